@@ -57,6 +57,12 @@ impl ConsistencyLevel {
         }
     }
 
+    /// Returns the name that [`ConsistencyLevel::parse`] accepts for this level, if it has one.
+    pub(crate) fn name(self) -> Option<&'static str> {
+        let mut names = ["one", "quorum", "local_quorum", "all"].into_iter();
+        names.find(|name| ConsistencyLevel::parse(name.as_bytes()) == Some(self))
+    }
+
     /// Returns this level as a [`GlobalLevel`], or `None` if it counts the replicas of one zone.
     pub(crate) fn global(self) -> Option<GlobalLevel> {
         Some(match self {

@@ -131,7 +131,7 @@ fn del() -> Syntax {
         usage: vec![("kvstore del [flags] KEY..", ""), ("kvstore del [flags] -prefix PREFIX", "")],
         about: "Deletes keys. It is not an error if a key does not exist.",
         flags: vec![
-            flag("prefix", "prefix", "", "delete all keys with this prefix, as a majority of replicas lists them; asks on a terminal").single_valued(),
+            flag("prefix", "prefix", "", "delete all keys with this prefix, as a majority of replicas lists them (in the zone, with local_quorum); asks on a terminal").single_valued(),
             flag("if", "condition", "", "delete one KEY, and only if it is \"present\", has this version, or both (\"present,VERSION\")").single_valued(),
             YES,
         ],

@@ -13,7 +13,6 @@ use std::net::IpAddr;
 
 use super::settings::{AllSettings, Join, Settings, Source};
 use super::zones::{check_default_level, place_replicas};
-use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::ANTI_ENTROPY_AGE_MIN;
 use crate::base::member::NodeId;
 use crate::cli::StartError;
@@ -130,11 +129,21 @@ fn notes(settings: &AllSettings, topology: &Topology) -> Vec<String> {
     let accepts = settings.accept_member.iter().map(|name| {
         format!("{name} is accepted with any data directory and is sent its missing data; remove -accept-member before the next start")
     });
-    let local = (settings.default_level == ConsistencyLevel::LocalQuorum).then(|| {
-        "requests that name no consistency use local_quorum instead of W and R".to_owned()
-    });
     let notes = imbalance_note(topology).into_iter().chain(accepts);
-    notes.chain(local).collect()
+    notes.chain(overridden_quorums_note(settings)).collect()
+}
+
+/// Returns the message that W or R is set in vain, if `CLUSTER_CONSISTENCY` is set too.
+fn overridden_quorums_note(settings: &AllSettings) -> Option<String> {
+    let level = settings.default_level.name()?;
+    let mut names = vec!["CLUSTER_WRITE_QUORUM", "CLUSTER_READ_QUORUM"];
+    names.retain(|name| settings.source(name) != Source::Default);
+    (!names.is_empty()).then(|| {
+        format!(
+            "CLUSTER_CONSISTENCY={level} applies instead of {}",
+            names.join(" and ")
+        )
+    })
 }
 
 /// Builds the topology of the members `names`.

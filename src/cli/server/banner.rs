@@ -7,7 +7,7 @@ use super::log::escape;
 use crate::base::units::{show_duration, show_size};
 use crate::cli::VERSION;
 use crate::cli::config::cluster::{Replication, requires_auth};
-use crate::cli::config::settings::{Join, Settings};
+use crate::cli::config::settings::{AllSettings, Join, Settings};
 use crate::node::Started;
 use crate::rt::linux::Backend;
 use crate::rt::tls::Mode;
@@ -31,13 +31,13 @@ pub struct Facts<'a> {
 /// Returns the first part of the banner, which is printed before the shards are opened.
 #[must_use]
 pub fn starting(settings: &Settings, facts: &Facts<'_>) -> String {
-    starting_on(None, settings, facts)
+    starting_on(None, &settings.clone().into(), facts)
 }
 
 /// Like [`starting`], with a row for the I/O backend if that is known.
 pub(super) fn starting_on(
     backend: Option<Backend>,
-    settings: &Settings,
+    settings: &AllSettings,
     facts: &Facts<'_>,
 ) -> String {
     let mut text = format!("{RULE}\n kv-store Starting...\n{RULE}\n");
@@ -64,6 +64,15 @@ pub(super) fn starting_on(
     let members = replication.members;
     if members > 1 {
         text.push_str(&format!("{:<18}{members} members\n", "Cluster:"));
+    }
+    if let Some(replicas) = &settings.zone_replicas {
+        text.push_str(&format!("{:<18}{replicas}\n", "Zone Replicas:"));
+    }
+    if let Some(level) = settings.default_level.name() {
+        text.push_str(&format!(
+            "{:<18}{level}, instead of W and R\n",
+            "Consistency:"
+        ));
     }
     // A node that is waiting to join adopts the N of the cluster that adds it, so its own capped N is not worth a note.
     let may_wait = members == 1 && settings.join != Join::No;
@@ -110,6 +119,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::base::consistency::ConsistencyLevel;
+    use crate::cluster::ring::zone_replicas::ZoneReplicas;
 
     /// The expected text is the banner in docs/operating.md, with the N of a single node.
     #[test]
@@ -138,8 +149,8 @@ mod tests {
             wal_time: Duration::from_micros(45),
             ..Started::default()
         };
-        let text =
-            starting_on(Some(Backend::IoUring), &settings, &facts) + &running(8081, &started);
+        let text = starting_on(Some(Backend::IoUring), &settings.into(), &facts)
+            + &running(8081, &started);
         let expected = format!(
             "\
 ===============================================
@@ -205,5 +216,12 @@ I/O Backend:      io_uring
             text.contains("\nClients:          with a token\n"),
             "{text}"
         );
+        let mut settings = AllSettings::from(settings);
+        settings.default_level = ConsistencyLevel::LocalQuorum;
+        settings.zone_replicas = ZoneReplicas::parse("east:1").ok();
+        let text = starting_on(None, &settings, &facts);
+        let rows =
+            "\nZone Replicas:    east:1\nConsistency:      local_quorum, instead of W and R\n";
+        assert!(text.contains(rows), "{text}");
     }
 }

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use super::context::AdminContext;
+use crate::base::consistency::ConsistencyLevel;
 use crate::node::peer::membership::members_file;
 use crate::node::peer::purge_file;
 use crate::node::shared::backup_files;
@@ -203,7 +204,12 @@ fn plan_backup(core: &AdminContext<'_>, name: BackupName) -> Result<BackupPlan, 
     if let Some(cluster) = &core.cluster {
         let (member, members) = cluster.members.for_backup().map_err(BackupError::Failed)?;
         let n = cluster.members.peers.member_table.epoch.list.n;
-        let (w, r) = cluster.members.config.quorums(n);
+        // A backup records W and R but no level. Majorities of all replicas guarantee what `local_quorum` does.
+        let level = match cluster.members.default_level {
+            ConsistencyLevel::LocalQuorum => ConsistencyLevel::Quorum,
+            level => level,
+        };
+        let (w, r) = level.quorums(cluster.members.config.quorums(n), n);
         plan.member = Some(member);
         plan.replication = Some(Replication { n, w, r });
         plan.metadata_files.push((members_file::FILE, members));

@@ -284,3 +284,15 @@ fn unauthenticated_access_needs_an_explicit_flag() {
         }
     }
 }
+
+#[test]
+fn quorums_that_the_default_level_overrides_are_named() {
+    let mut settings = AllSettings::defaults();
+    settings
+        .sources
+        .insert("CLUSTER_READ_QUORUM", Source::Environment);
+    assert_eq!(overridden_quorums_note(&settings), None);
+    settings.default_level = crate::base::consistency::ConsistencyLevel::One;
+    let note = "CLUSTER_CONSISTENCY=one applies instead of CLUSTER_READ_QUORUM";
+    assert_eq!(overridden_quorums_note(&settings).as_deref(), Some(note));
+}
