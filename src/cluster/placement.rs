@@ -20,6 +20,7 @@ mod zones;
 
 use std::rc::Rc;
 
+pub(crate) use self::zones::ZoneCoverage;
 use self::zones::Zones;
 use super::epoch::{Configuration, Epoch};
 use super::quorum::{Quorum, QuorumGroup, RequiredAcks, mask_of};

@@ -230,6 +230,10 @@ fn a_zone_that_is_cut_off_is_named(browser: &mut Browser, all: &Value) {
         "#sentence",
         "b:1 and c:1 are down, so writes and reads fail",
     );
+    all["members"][1]["state"] = "up".into();
+    (0..2).for_each(|at| all["members"][at]["copies"] = 0.into());
+    mock_response(browser, &all, &json!({"zone": "west"}));
+    wait_for_element_text(browser, "#sentence", "Zone east has no replica of any key");
 }
 
 fn a_change_of_members_is_shown(browser: &mut Browser, all: &Value) {

@@ -5,6 +5,7 @@
 //!
 //! Exit codes: 0 done, 1 refused or not done, 2 usage, 3 no node reached. Ctrl-C ends the command, but not the change.
 
+use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::time::Duration;
 
@@ -16,8 +17,10 @@ use super::{NOT_DONE, confirm, print, warn};
 use crate::base::units::show_bytes;
 use crate::cli::server::log;
 use crate::cli::{StartError, text_table};
-use crate::cluster::change::{ChangeRequest, Transfer};
+use crate::cluster::change::{ChangeRequest, Setting, Transfer};
 use crate::cluster::epoch::CANCEL;
+use crate::cluster::ring::ring_name;
+use crate::cluster::ring::zone_replicas::ZoneReplicas;
 use crate::http::request::Method;
 use crate::remote::Request;
 use crate::rt::threaded::Clock;
@@ -159,6 +162,12 @@ impl AdminClient {
         plan_lines(&plan)
             .iter()
             .try_for_each(|line| self.print_line(line))?;
+        for zone in zones_without_replicas(&before, change) {
+            let text = format!(
+                "the zone {zone} will keep no keys, so its members will refuse local_quorum requests"
+            );
+            warn(self.quiet, &text);
+        }
         if change.dry_run {
             return Ok(());
         }
@@ -184,9 +193,7 @@ impl AdminClient {
         let clock = Clock::start();
         let stable = self.await_change(epoch, clock)?;
         let (number, last) = (&stable["epoch"], text(&stable["last_change"]));
-        let is_member = |name: &String| {
-            names(&stable).any(|member| member == crate::cluster::ring::ring_name(name))
-        };
+        let is_member = |name: &String| names(&stable).any(|member| member == ring_name(name));
         let is_done = change.joining_nodes().all(is_member) && !change.remove.iter().any(is_member);
         if !is_done || *number == epoch + 1 && last.starts_with(CANCEL) {
             return Err(StartError::new(
@@ -274,6 +281,26 @@ fn format_duration(duration: Duration) -> String {
         seconds @ 60..3600 => format!("{} min {} s", seconds / 60, seconds % 60),
         seconds => format!("{} h {} min", seconds / 3600, seconds / 60 % 60),
     }
+}
+
+/// Returns the zones that the new replicas per zone of a change leave out, although present members stay in them.
+fn zones_without_replicas(cluster: &Value, change: &ChangeRequest) -> BTreeSet<String> {
+    let replicas = match change.set.get("replicas") {
+        Some(Setting::Text(list)) => ZoneReplicas::parse(list).ok(),
+        _ => None,
+    };
+    let moved = change
+        .set
+        .keys()
+        .filter_map(|key| key.strip_prefix("zone:"));
+    let removed = change.remove.iter().map(String::as_str);
+    let leaving: Vec<String> = moved.chain(removed).map(ring_name).collect();
+    let members = elements(&cluster["members"]).iter();
+    let staying = members.filter(|member| !leaving.contains(&text(&member["name"])));
+    let zones = staying.map(|member| text(&member["zone"]));
+    zones
+        .filter(|zone| replicas.as_ref().is_some_and(|it| it.of(zone) == 0))
+        .collect()
 }
 
 /// Formats the plan, with one line for each member that receives rows.
@@ -424,10 +451,20 @@ fn show_latency(micros: u64) -> String {
     format!("{:.1} ms", micros as f64 / 1e3)
 }
 
-/// Returns the highest latency for which a member that is up reports `member` as slow, in microseconds.
+/// Returns the highest latency for which a member that is up reports `member` as slow, in microseconds. If all of a
+/// zone's several members are reported, the cause is taken to be distance, and only reports from that zone count.
 fn slow_latency(member: &Value, members: &[Value]) -> Option<u64> {
-    let up = members.iter().filter(|it| it["state"] == "up");
-    let reports = up.flat_map(|it| elements(&it["slow_peers"]));
+    let up = || members.iter().filter(|it| it["state"] == "up");
+    let zone: Vec<&Value> = up().filter(|it| it["zone"] == member["zone"]).collect();
+    match zone.len() > 1 && zone.iter().all(|it| reported_latency(it, up()).is_some()) {
+        true => reported_latency(member, zone.into_iter()),
+        false => reported_latency(member, up()),
+    }
+}
+
+/// Returns the highest latency for which one of `reporters` reports `member` as slow, in microseconds.
+fn reported_latency<'a>(member: &Value, reporters: impl Iterator<Item = &'a Value>) -> Option<u64> {
+    let reports = reporters.flat_map(|it| elements(&it["slow_peers"]));
     let reports = reports.filter(|it| it["name"] == member["name"]);
     reports.filter_map(|it| it["latency_us"].as_u64()).max()
 }
@@ -456,6 +493,40 @@ fn note(member: &Value, members: &[Value]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Returns a member that is up, and reports the members `slow` as slow.
+    fn member(name: &str, zone: &str, slow: &[&str]) -> Value {
+        let report = |name| serde_json::json!({"name": name, "latency_us": 40_000});
+        let slow: Value = slow.iter().map(report).collect();
+        serde_json::json!({"name": name, "zone": zone, "state": "up", "slow_peers": slow})
+    }
+
+    #[test]
+    fn the_distance_between_sites_makes_no_member_slow() {
+        let members = [
+            member("a:1", "east", &["b:1", "c:1", "d:1"]),
+            member("b:1", "east", &["c:1", "d:1"]),
+            member("c:1", "west", &["a:1", "b:1"]),
+            member("d:1", "west", &["a:1", "b:1"]),
+        ];
+        let slow = members.each_ref().map(|it| slow_latency(it, &members));
+        assert_eq!(slow, [None, Some(40_000), None, None]);
+    }
+
+    #[test]
+    fn a_zone_that_keeps_members_but_no_replicas_is_found() {
+        let cluster = serde_json::json!({"members": [member("a:1", "east", &[]), member("b:1", "west", &[])]});
+        for (change, zones) in [
+            (r#"{"set":{"replicas":"east:1"}}"#, &["west"][..]),
+            (r#"{"set":{"replicas":"east:1,west:1"}}"#, &[]),
+            (r#"{"set":{"replicas":"1"}}"#, &[]),
+            (r#"{"set":{"replicas":"east:1"},"remove":["b:1"]}"#, &[]),
+            (r#"{"set":{"replicas":"east:2","zone:b:1":"east"}}"#, &[]),
+        ] {
+            let found = zones_without_replicas(&cluster, &serde_json::from_str(change).unwrap());
+            assert_eq!(Vec::from_iter(found), zones, "{change}");
+        }
+    }
 
     #[test]
     fn the_table_shows_latencies_and_the_member_that_others_avoid() {

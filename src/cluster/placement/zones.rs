@@ -25,6 +25,17 @@ const NEW: usize = 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Zone(usize);
 
+/// Whether the zone of a member has replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ZoneCoverage {
+    /// The zone has replicas of some or all slices.
+    Present,
+    /// A membership change is bringing the first replica of some slice into the zone.
+    Filling,
+    /// The zone has no replica at all, or the member has no zone.
+    Absent,
+}
+
 /// The zones of the members of one epoch.
 #[derive(Debug)]
 pub(super) struct Zones {
@@ -103,13 +114,21 @@ impl Placement {
         }
     }
 
-    /// True while a membership change brings the first replica of some slice into the zone of `me`.
-    pub(crate) fn is_filling_zone(&self, me: NodeId) -> bool {
+    /// Returns whether the zone of `me` has replicas. This may examine every slice.
+    pub(crate) fn zone_coverage(&self, me: NodeId) -> ZoneCoverage {
         let is_arriving = |slice| {
             !self.has_local_replica(slice, me)
                 && self.local_replicas(NEW, slice, me).next().is_some()
         };
-        self.next.is_some() && Slice::all().any(is_arriving)
+        if self.zone_of(me).is_none() {
+            ZoneCoverage::Absent
+        } else if self.next.is_some() && Slice::all().any(is_arriving) {
+            ZoneCoverage::Filling
+        } else if Slice::all().any(|slice| self.has_local_replica(slice, me)) {
+            ZoneCoverage::Present
+        } else {
+            ZoneCoverage::Absent
+        }
     }
 
     /// True if the replicas for which `can_serve` holds can serve `local_quorum` requests for all keys through `me`.

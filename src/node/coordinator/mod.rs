@@ -266,7 +266,7 @@ impl Coordinator {
             .has_local_replica(slice, members.config.me)
         {
             true => Ok(()),
-            false => Err(Failure::NoLocalReplica),
+            false => Err(members.missing_local_replica()),
         }
     }
 
@@ -358,7 +358,7 @@ impl Coordinator {
         let quorum = members
             .placement
             .quorum_through(members.config.me, slice, targets, needed)
-            .ok_or(Failure::NoLocalReplica)?;
+            .ok_or_else(|| members.missing_local_replica())?;
         match quorum.progress(mask_of(targets, |it| it.state != PeerState::Down)) {
             (alive, needed) if alive < needed => Err(Failure::NotApplied { alive, needed }),
             _ => Ok(()),

@@ -298,7 +298,8 @@ impl Coordinator {
         let (count, bootstrapping) = members.read_targets(slice, &mut targets);
         let (me, targets) = (members.config.me, &mut targets[..count]);
         let Some(quorum) = placement.quorum_through(me, slice, targets, needed) else {
-            return self.reply(client, Reply::Got(Err(Failure::NoLocalReplica)));
+            let failure = members.missing_local_replica();
+            return self.reply(client, Reply::Got(Err(failure)));
         };
         let has_local_replica = targets.first().is_some_and(|first| first.node == me);
         let shard = hash.shard(self.shards.owners.shards());

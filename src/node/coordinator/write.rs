@@ -269,7 +269,9 @@ impl Coordinator {
         let slice = Slice::of(request.hash.token());
         let Some(quorum) = placement.write_quorum_through(me, slice, targets, request.needed)
         else {
-            return self.reply(request.client, Reply::Written(Err(Failure::NoLocalReplica)));
+            let cluster = self.cluster.as_ref();
+            let failure = cluster.map_or(Failure::Closed, |it| it.members.missing_local_replica());
+            return self.reply(request.client, Reply::Written(Err(failure)));
         };
         let mut state_machine = Write::with_quorum(targets, quorum, None, &mut actions);
         for node in client_nodes {

@@ -396,6 +396,7 @@ impl From<Failure> for RefusalReason {
             | Failure::Undecided
             | Failure::Lost
             | Failure::NoLocalReplica
+            | Failure::ZoneFilling
             | Failure::Stale
             | Failure::ConditionFailed(_)
             | Failure::Rejected(..)

@@ -33,6 +33,8 @@ pub(crate) struct ClusterView {
     /// True if it is not known yet whether this node may answer clients, or if its default is `local_quorum` and its
     /// zone is still receiving its first replicas.
     pub joining: bool,
+    /// True if this node's default is `local_quorum` and its zone has no replica, so that it refuses that level.
+    pub no_local_replicas: bool,
     /// True if this node is not a member.
     pub not_member: bool,
     /// True if this node is about to leave the cluster.
@@ -88,6 +90,7 @@ impl ClusterView {
             *mine = (*mine).max(*theirs);
         }
         self.joining |= other.joining;
+        self.no_local_replicas |= other.no_local_replicas;
         self.not_member |= other.not_member;
         self.leaving |= other.leaving;
         self.refused |= other.refused;
@@ -129,6 +132,7 @@ impl ClusterView {
             ("leaving", self.leaving),
             ("mismatch", self.refused || 2 * mismatched.count() > others),
             ("joining", self.joining),
+            ("no_local_replicas", self.no_local_replicas),
             ("clock_skew", self.skewed),
             ("unlinked", self.unlinked),
         ];

@@ -244,6 +244,8 @@ pub(crate) enum Failure {
     TimedOut { answered: u16, needed: u16 },
     /// The request needs a majority in this node's zone, which has no replica of the key. Nothing happened.
     NoLocalReplica,
+    /// Like `NoLocalReplica`, while a membership change is bringing replicas into the zone.
+    ZoneFilling,
     /// No readable replica has a version as new as the one that the client has seen.
     Stale,
     /// A peer was lost in the middle of a scan.

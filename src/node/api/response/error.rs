@@ -246,6 +246,7 @@ fn describe_fixed_failure(failure: Failure) -> (Status, &'static str, &'static s
             "outcome: unknown; a failure or a concurrent write interrupted consensus on this write; it may or may not be in effect",
         ),
         Failure::NoLocalReplica => (Status::BadRequest, "bad_consistency", NO_LOCAL_REPLICA),
+        Failure::ZoneFilling => (unavailable, "joining", ZONE_FILLING),
         Failure::Busy => (
             unavailable,
             "overloaded",
@@ -320,6 +321,9 @@ const LEVELS: &str = "consistency is one, quorum or all, or local_quorum; instea
 
 const NO_LOCAL_REPLICA: &str = "local_quorum needs a replica in this node's zone, and a requested key has none there; \
     nothing was done; use another consistency, or give the zone replicas with kvstore cluster set replicas=..";
+
+const ZONE_FILLING: &str = "local_quorum needs a replica in this node's zone, which is still receiving its first ones; \
+    nothing was done, try again";
 
 const NO_ZONE: &str = "local_quorum needs a node with a zone, and this node has none; use another consistency, or set \
     the zones with CLUSTER_ZONES or kvstore cluster set zone:HOST:PORT=..";

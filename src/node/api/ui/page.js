@@ -159,6 +159,16 @@ function* ofAbsent(cluster) {
   else yield ["warn", `${what}: start ${it} or check the network, and the others will send ${it} what was missed.`];
 }
 
+/** Reports that the zone of the node that serves this page lacks replicas that the node's default level needs. */
+function* ofOwnZone({ members, me, change, local_quorum: local }) {
+  const zone = members.find((it) => it.name === me)?.zone;
+  const copies = sum(members.filter((it) => it.zone === zone).map((it) => it.copies));
+  if (local?.default && !change && copies < SLICES) {
+    const what = `Zone ${zone} has no replica of ${copies ? "some keys" : "any key"}, so ${me} refuses requests with its default level: `;
+    yield ["bad", what, "give the zone replicas with ", code("kvstore cluster set replicas=.."), ", or change ", code("CLUSTER_CONSISTENCY"), "."];
+  }
+}
+
 /**
  * Reports the members that others avoid as slow. Between zones the cause may be distance, which needs no remedy. If other
  * zones avoid all of a zone's several members, that is taken to be the cause.
@@ -238,7 +248,7 @@ function findings(cluster) {
   // A node that is not a member has only outdated information about the others, or none.
   if (cluster.not_member) return [["warn", `${cluster.not_member}.`]];
   const fresh = members.filter(isFresh);
-  const all = [...members.map((it) => ofLink(it, cluster)).filter(Boolean), ...ofAbsent(cluster)];
+  const all = [...members.map((it) => ofLink(it, cluster)).filter(Boolean), ...ofAbsent(cluster), ...ofOwnZone(cluster)];
   if (change) all.push(["note", `The members are changing (${change.what}): keep all of them running until that is done.`]);
   all.push(...fresh.flatMap((it) => [...ofMember(it, cluster)]));
   const mute = members.filter((it) => it.state === "up" && !isFresh(it)).map(nameOf);

@@ -264,7 +264,7 @@ fn choose_sources(
                 .has_local_replica(slice, members.config.me)
         };
         match needed == Required::LocalQuorum && !Slice::all().all(is_in_zone) {
-            true => Failure::NoLocalReplica,
+            true => members.missing_local_replica(),
             false => Failure::Unavailable {
                 alive: gap.alive as u16,
                 needed: gap.needed as u16,

@@ -39,11 +39,12 @@ use crate::base::slices::{Slice, Slices};
 use crate::base::version::Version;
 use crate::cluster::bootstrap::Bootstrap;
 use crate::cluster::epoch::Epoch;
-use crate::cluster::placement::Placement;
+use crate::cluster::placement::{Placement, ZoneCoverage};
 use crate::cluster::scan_plan::ScanPlanner;
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::node::shared::cluster_view::ClusterView;
 use crate::node::shared::logging::Logger;
+use crate::node::shared::mesh::Failure;
 use crate::node::shared::purge_status::PurgeState;
 use crate::rt::Rt;
 use crate::rt::net::{Net, Token};
@@ -60,6 +61,8 @@ pub(crate) struct Membership {
     pub default_level: ConsistencyLevel,
     /// The default W and R under the current placement.
     pub quorums: (u16, u16),
+    /// Whether this node's zone has replicas under the current placement.
+    zone_coverage: ZoneCoverage,
     /// The slices that each member and this node both replicate, indexed by [`NodeId`].
     shared: Vec<Slices>,
     /// The scan planners: one for the current configuration and, in a joint epoch, a second for the new one.
@@ -104,6 +107,7 @@ impl Membership {
             placement: Rc::new(peers.member_table.placement()),
             default_level,
             quorums: (1, 1),
+            zone_coverage: ZoneCoverage::Present,
             shared: Vec::new(),
             scan_planners: Vec::new(),
             peers,
@@ -312,6 +316,7 @@ impl Membership {
             .map(|ring| ScanPlanner::new(ring, me))
             .collect();
         self.quorums = self.default_quorums(placement.replication_factor());
+        self.zone_coverage = placement.zone_coverage(me);
         self.placement = placement;
         let exclusion = member_table.exclusion_reason();
         self.serving.routes_as_member = exclusion.is_none();
@@ -349,6 +354,14 @@ impl Membership {
     /// True if this node has a zone.
     pub(crate) fn has_zone(&self) -> bool {
         self.placement.zone_of(self.config.me).is_some()
+    }
+
+    /// Returns the failure of a `local_quorum` request for a key that has no replica in this node's zone.
+    pub(crate) fn missing_local_replica(&self) -> Failure {
+        match self.zone_coverage {
+            ZoneCoverage::Filling => Failure::ZoneFilling,
+            ZoneCoverage::Present | ZoneCoverage::Absent => Failure::NoLocalReplica,
+        }
     }
 
     /// True if enough members of this node's zone can be reached for `local_quorum` requests of all keys.

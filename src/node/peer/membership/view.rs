@@ -9,6 +9,7 @@ use super::serving_state::ServingState;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::member::NodeId;
 use crate::cluster::PeerState;
+use crate::cluster::placement::ZoneCoverage;
 use crate::node::shared::cluster_view::{ClusterView, PeerStatus};
 use crate::node::shared::mesh::{Msg, MsgKind, broadcast};
 use crate::rt::mesh::Port;
@@ -100,6 +101,7 @@ impl Membership {
             (_, PeerState::Down) => PeerStatus::Down,
         };
         let (epoch, me) = (&self.peers.member_table.epoch, self.config.own_name());
+        let is_local = self.default_level == ConsistencyLevel::LocalQuorum;
         ClusterView {
             peers: nodes.map(peer_status).collect(),
             not_member: !self.serving.routes_as_member,
@@ -110,8 +112,10 @@ impl Membership {
                     .is_some_and(|next| next.member(me).is_none()),
             joining: self.serving.state == ServingState::Undecided
                 || !self.serving.has_probed_peers
-                || self.default_level == ConsistencyLevel::LocalQuorum
-                    && self.placement.is_filling_zone(self.config.me),
+                || is_local && self.zone_coverage == ZoneCoverage::Filling,
+            no_local_replicas: is_local
+                && self.serving.routes_as_member
+                && self.zone_coverage == ZoneCoverage::Absent,
             refused: matches!(
                 self.serving.state,
                 ServingState::IdentityRejected(_) | ServingState::Outvoted(_)

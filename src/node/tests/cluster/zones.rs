@@ -1,9 +1,12 @@
 //! Tests of `local_quorum` and of the replicas per zone, with up to six simulated nodes.
 
+mod purging;
+
 use std::path::Path;
 use std::time::Duration;
 
 use super::fixture::{CLIENTS, SETTLE_TIME, address, ip_of, put_with};
+use crate::base::checksummed;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::member::NodeId;
 use crate::cluster::ring::zone_replicas::ZoneReplicas;
@@ -25,6 +28,8 @@ struct Sites {
     zones: &'static [&'static str],
     replicas: Option<ZoneReplicas>,
     default_level: ConsistencyLevel,
+    /// A short `GC_GRACE`, which comes with frequent anti-entropy and compactions.
+    gc_grace: Option<Duration>,
 }
 
 impl Sites {
@@ -33,6 +38,15 @@ impl Sites {
         replicas: Option<&str>,
         default_level: ConsistencyLevel,
     ) -> Sites {
+        Sites::start_with_grace(zones, replicas, default_level, None)
+    }
+
+    fn start_with_grace(
+        zones: &'static [&'static str],
+        replicas: Option<&str>,
+        default_level: ConsistencyLevel,
+        gc_grace: Option<Duration>,
+    ) -> Sites {
         let world = World::new(1);
         let sites = Sites {
             client: world.boot(CLIENTS, 1).remove(0),
@@ -40,6 +54,7 @@ impl Sites {
             zones,
             replicas: replicas.map(|text| ZoneReplicas::parse(text).unwrap()),
             default_level,
+            gc_grace,
         };
         for node in sites.nodes() {
             init_disk(&sites.world, ip_of(node), 2);
@@ -71,6 +86,11 @@ impl Sites {
         let mut config = config(2);
         config.store.node_uuid = 100 + u128::from(node);
         config.listen = vec![address(node)];
+        let mut comparing = AntiEntropyConfig::default();
+        if let Some(grace) = self.gc_grace {
+            (config.store.gc_grace, config.store.memtable_bytes) = (grace, 2 << 10);
+            (comparing.every, comparing.age_min) = (Some(grace / 5), grace / 10);
+        }
         config.cluster = Some(ClusterConfig {
             topology: topology.with_zone_replicas(self.replicas.clone()).unwrap(),
             me: NodeId(node),
@@ -78,7 +98,7 @@ impl Sites {
             write_quorum: 1,
             read_quorum: 1,
             timeout: Duration::from_secs(2),
-            comparing: AntiEntropyConfig::default(),
+            comparing,
             gc_grace: config.store.gc_grace,
             secret: None,
             accept: Vec::new(),
@@ -349,6 +369,25 @@ fn a_global_default_level_takes_the_place_of_w_and_r() {
 }
 
 #[test]
+fn a_backup_records_quorums_that_guarantee_as_much_as_the_default_level() {
+    for (level, quorum) in [
+        (ConsistencyLevel::Default, 1),
+        (ConsistencyLevel::LocalQuorum, 2),
+        (ConsistencyLevel::All, 3),
+    ] {
+        let sites = Sites::start(&["east", "east", "west"], None, level);
+        let disk = sites.world.disk(ip_of(0));
+        let identity = checksummed::encode(&serde_json::json!({"format": 1}));
+        disk.write(Path::new("/data/NODE"), &identity);
+        let response = sites.request(0, &post("/backup?name=b", ""));
+        let label = disk.read_durable(Path::new("/data/backups/b/BACKUP"));
+        let label = String::from_utf8(label.expect(&response)).unwrap();
+        let expected = format!(r#"{{"n":3,"w":{quorum},"r":{quorum}}}"#);
+        assert!(label.contains(&expected), "{level:?}: {label}");
+    }
+}
+
+#[test]
 fn replicas_per_zone_are_set_kept_and_given_up_while_the_cluster_serves() {
     let sites = Sites::start(TWO_SITES, None, ConsistencyLevel::LocalQuorum);
     (0..40).for_each(|key| sites.expect(key % 6, &put(&format!("k{key}"), "v"), 200, "OK"));
@@ -420,9 +459,11 @@ fn wrong_clocks_do_not_outvote_the_correct_one_of_their_zone_when_it_is_cut_off(
 }
 
 #[test]
-fn a_node_is_not_ready_while_its_zone_receives_its_first_replicas() {
+fn a_node_is_not_ready_until_its_zone_has_received_its_first_replicas() {
     let zones = &["east", "east", "west"];
     let sites = Sites::start(zones, Some("east:2"), ConsistencyLevel::LocalQuorum);
+    sites.expect(2, &get("/ready"), 503, r#"["no_local_replicas"]"#);
+    sites.expect(0, &get("/ready"), 200, "");
     let change = post("/cluster", r#"{"set":{"replicas":"east:2,west:1"}}"#);
     while sites.request(0, &change).contains("clean") {
         sites.world.run_for(Duration::from_secs(2));
@@ -432,6 +473,17 @@ fn a_node_is_not_ready_while_its_zone_receives_its_first_replicas() {
         sites.request(2, &get("/ready")).contains("joining")
     };
     assert!((0..200).any(is_joining));
+    // The cut keeps the change from completing.
+    sites.cut(|node| node == 2);
+    for request in [
+        get("/get?key=k"),
+        get("/mget?key=k"),
+        get("/scan"),
+        put("k", "v"),
+    ] {
+        sites.expect(2, &request, 503, "still receiving its first");
+    }
+    sites.world.heal();
     sites.world.run_for(SETTLE_TIME);
     sites.expect(2, &get("/ready"), 200, "");
     sites.expect(2, &put("k", "v"), 200, "OK");
