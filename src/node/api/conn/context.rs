@@ -41,11 +41,13 @@ impl Context<'_> {
     /// Returns true if `op`, the next request of a connection, must be held back. The connection is woken when it is
     /// worth asking again.
     pub(super) fn must_hold(&mut self, token: Token, op: &Op<'_>) -> bool {
-        self.must_wait_for_peers(op)
-            || matches!(op, Op::Scan { .. })
-                && !self
-                    .scan_queue
-                    .admit(token, self.coordinator.scans_to_admit())
+        self.must_wait_for_peers(op) || matches!(op, Op::Scan { .. }) && !self.admit_scan(token)
+    }
+
+    /// Returns true if the connection may start a scan now. Otherwise it waits in the queue, and is woken in its turn.
+    pub(in crate::node::api) fn admit_scan(&mut self, token: Token) -> bool {
+        let places = self.coordinator.scans_to_admit();
+        self.scan_queue.admit(token, places)
     }
 
     /// Returns true if `op` must be held back, because the node has just started and has not yet reached the peers that

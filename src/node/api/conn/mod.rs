@@ -243,7 +243,7 @@ impl Conn {
         if let Some(watch) = self.responder.pipeline.watch() {
             watch.end(context);
         }
-        if self.responder.pipeline.is_held() {
+        if !self.responder.pipeline.is_empty() {
             context.scan_queue.remove(self.responder.token);
         }
         context.net.close(self.responder.token);

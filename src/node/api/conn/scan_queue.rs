@@ -1,4 +1,4 @@
-//! Pure. The connections whose scans wait because their core runs as many scans as it may.
+//! Pure. The connections whose scans or prefix deletions wait because their core runs as many scans as it may.
 
 use std::collections::VecDeque;
 
@@ -29,8 +29,8 @@ impl ScanQueue {
         self.0.iter().copied().take(places)
     }
 
-    /// Removes a connection that has closed.
-    pub(super) fn remove(&mut self, token: Token) {
+    /// Removes a connection that has closed, or that no longer wants to scan.
+    pub(in crate::node::api) fn remove(&mut self, token: Token) {
         self.0.retain(|waiting| *waiting != token);
     }
 }

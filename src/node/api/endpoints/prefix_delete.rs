@@ -3,6 +3,7 @@
 //! A round scans a majority of the replicas for the next keys, and deletes those keys with a batch. Replicas, watches
 //! and conditional writes therefore see ordinary deletions, and only the keys of one round are in memory. With
 //! `local_quorum`, both steps count only the replicas in this node's zone, and with `all` both need every replica.
+//! While the core runs as many scans as it may, a round waits in the same queue as other scans.
 //!
 //! The request ends early, with `"more":true`, at its limit, after `PREFIX_DELETE_TIME_MAX`, during a shutdown, and
 //! when the client has closed its side. It always runs one round, so a client that repeats it makes progress.
@@ -60,8 +61,8 @@ pub(crate) struct PrefixDeletion {
 /// What the current round waits for.
 #[derive(Clone, Copy)]
 enum Step {
-    /// The round has not begun.
-    Idle,
+    /// A place among the core's scans. The request may end instead of beginning any round but the first.
+    Idle { is_first: bool },
     /// The scan with this ticket.
     Listing(u64),
     /// The batch that deletes this many keys.
@@ -82,7 +83,7 @@ impl PrefixDeletion {
             request,
             request_id,
             deadline: context.now + PREFIX_DELETE_TIME_MAX,
-            step: Step::Idle,
+            step: Step::Idle { is_first: true },
             is_at_limit: false,
             deleted: 0,
             outcome: None,
@@ -93,7 +94,7 @@ impl PrefixDeletion {
     pub(in crate::node::api) fn scan(&self) -> Option<u64> {
         match self.step {
             Step::Listing(ticket) => Some(ticket),
-            Step::Idle | Step::Deleting(_) => None,
+            Step::Idle { .. } | Step::Deleting(_) => None,
         }
     }
 
@@ -142,7 +143,16 @@ impl PrefixDeletion {
     ) -> Result<StreamProgress, ApiError> {
         loop {
             self.step = match self.step {
-                Step::Idle => Step::Listing(self.start_listing(context.coordinator)?),
+                Step::Idle { is_first: false } if must_end => {
+                    context.scan_queue.remove(self.request_id.token);
+                    return Ok(StreamProgress::Done);
+                }
+                Step::Idle { .. } => {
+                    if !context.admit_scan(self.request_id.token) {
+                        return Ok(StreamProgress::Waiting);
+                    }
+                    Step::Listing(self.start_listing(context.coordinator)?)
+                }
                 Step::Listing(ticket) => {
                     let listed = match context.coordinator.next_scan_chunk(ticket) {
                         ScanChunk::Waiting => return Ok(StreamProgress::Waiting),
@@ -166,10 +176,10 @@ impl PrefixDeletion {
                         return Ok(StreamProgress::Waiting);
                     };
                     self.count(keys, outcome)?;
-                    if self.next.is_none() || self.is_at_limit || must_end {
+                    if self.next.is_none() || self.is_at_limit {
                         return Ok(StreamProgress::Done);
                     }
-                    Step::Idle
+                    Step::Idle { is_first: false }
                 }
             };
         }

@@ -63,6 +63,12 @@ fn keys_come_from_the_query() {
 }
 
 #[test]
+fn a_prefix_deletion_without_a_limit_stops_after_100_000_keys() {
+    let text = decode_to_text("POST /delete?prefix=p HTTP/1.1\nHost: localhost\n\n");
+    assert!(text.contains("keys_max: 100000,"), "{text}");
+}
+
+#[test]
 fn no_write_ignores_a_condition() {
     for line in [
         "POST /put",

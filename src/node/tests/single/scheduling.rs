@@ -167,17 +167,76 @@ fn batches_that_wait_for_their_turn_are_answered_during_a_shutdown() {
 
 #[test]
 fn more_clients_than_the_limit_of_scans_get_their_short_scans_answered() {
-    let node = TestNode::new(1, 1, 1);
-    node.client(async |_: &mut Client| {
-        let mut clients = connect_and_pause(&node, 2 * SCANS_PER_CORE_MAX).await;
-        for client in &mut clients {
-            client.send(get("/scan?limit=1").as_bytes()).await;
+    for (request, want) in [
+        (get("/scan?limit=1"), "200 {}\n"),
+        (
+            get("/scan?delimiter=/"),
+            "200 {\"prefixes\":[],\"rows\":{}}\n",
+        ),
+        (
+            post("/delete?prefix=p", ""),
+            "200 {\"deleted\":0,\"more\":false}\n",
+        ),
+    ] {
+        let node = TestNode::new(1, 1, 1);
+        node.client(async |_: &mut Client| {
+            let mut clients = connect_and_pause(&node, 2 * SCANS_PER_CORE_MAX).await;
+            for client in &mut clients {
+                client.send(request.as_bytes()).await;
+            }
+            node.client.sleep(DELIVERY).await;
+            node.world.resume(SERVER);
+            for client in &mut clients {
+                assert_eq!(client.read_response(Method::Get).await, want);
+            }
+        });
+    }
+}
+
+#[test]
+fn a_prefix_deletion_waits_behind_scans_of_a_slow_disk_unless_its_connection_breaks() {
+    const LEAVING: u16 = CLIENT + 1;
+    let (node, value) = (TestNode::new(1, 1, 1), "v".repeat(4000));
+    node.world.widen_sockets();
+    node.client(async |client: &mut Client| {
+        for at in 0..300 {
+            client.request(&put(&format!("k{at:03}"), &value)).await;
+        }
+    });
+    // After a restart, no block is in the cache.
+    node.world.run_for(Duration::from_secs(1));
+    assert!(node.stop(SHUTDOWN_GRACE));
+    node.boot(1);
+    let (disk, leaving) = (node.world.disk(SERVER), node.world.boot(LEAVING, 1));
+    node.client(async |staying: &mut Client| {
+        let mut leaving = Client::connect(&leaving[0], node.server(), 1);
+        let mut scanners = connect_and_pause(&node, SCANS_PER_CORE_MAX).await;
+        for (at, client) in scanners.iter_mut().enumerate() {
+            let scan = get(&format!("/scan?limit=1&start=k{:03}", at / 2));
+            client.send(scan.as_bytes()).await;
+        }
+        disk.slow_down(10 * DELIVERY);
+        node.world.resume(SERVER);
+        node.client.sleep(DELIVERY).await;
+        for (client, prefix) in [(&mut leaving, "k28"), (&mut *staying, "k29")] {
+            let delete = post(&format!("/delete?prefix={prefix}"), "");
+            client.send(delete.as_bytes()).await;
         }
         node.client.sleep(DELIVERY).await;
-        node.world.resume(SERVER);
-        for client in &mut clients {
-            assert_eq!(client.read_response(Method::Get).await, "200 {}\n");
+        node.world.crash(LEAVING);
+        node.client.sleep(DELIVERY).await;
+        disk.heal();
+        let response = staying.read_response(Method::Post).await;
+        assert_eq!(response, "200 {\"deleted\":10,\"more\":false}\n");
+        for client in &mut scanners {
+            assert!(client.read_response(Method::Get).await.starts_with("200 "));
         }
+        let left = staying.request(&get("/scan?prefix=k28&count")).await;
+        assert_eq!(left, "200 {\"count\":10}\n");
+        // The event loop would spin if a closed connection were still in the queue.
+        let since = node.world.now();
+        node.client.sleep(DELIVERY).await;
+        assert!(node.world.last_idle() >= since);
     });
 }
 
