@@ -191,6 +191,25 @@ fn tokens_are_shown_to_nobody() {
 }
 
 #[test]
+fn a_prefix_without_its_token_is_still_a_token_and_causes_a_warning_at_each_load() {
+    const FORGOTTEN: &str = "prefix=hush/hush/";
+    let dir = scratch();
+    let file = dir.path().join("tokens");
+    replace(&file, FORGOTTEN);
+    let settings = [("CLIENT_TOKEN_FILE", "tokens")];
+    let mut node = Node::start(dir.path(), &settings, &["-cores", "1"]);
+    assert!(node.has_printed("tokens:1 looks like a prefix"));
+    let (mut client, put) = (node.connect(), request("PUT /kv/a", FORGOTTEN, "1"));
+    client.send(put.as_bytes()).expect("it is open");
+    assert_eq!(next(&mut client).status, 200);
+    replace(&file, format!("{NEW}\n{FORGOTTEN}\n"));
+    assert!(node.has_printed("tokens:2 looks like a prefix"));
+    let printed = node.printed();
+    assert_eq!(printed.matches("looks like").count(), 2, "{printed}");
+    assert!(!printed.contains("hush"), "{printed}");
+}
+
+#[test]
 fn a_token_that_would_not_protect_is_refused_at_the_start() {
     let dir = scratch();
     write(&dir.path().join("open"), OLD, 0o644);

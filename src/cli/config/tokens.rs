@@ -8,7 +8,8 @@
 //!
 //! Each has a `_FILE` variant that names a file with one token per line. All tokens in the file are valid, so that a
 //! new token can be added before the old one is removed. `prefix=` after a token limits the token to the keys with that
-//! prefix.
+//! prefix. A word that looks like a prefix or a comment is still a valid token, as in the releases, but causes a
+//! warning.
 //!
 //! Tokens are never passed as arguments, which `ps` shows to every user. They never appear in messages either: an error
 //! names the setting and the line instead.
@@ -39,8 +40,36 @@ struct ListedToken {
     place: String,
 }
 
-/// Loads the tokens that a node accepts from its clients.
-pub(in crate::cli) fn load_for_node(settings: &Settings) -> Result<Tokens, StartError> {
+impl ListedToken {
+    /// Returns a warning if the token was probably not meant as one, and so allows more than its author expects.
+    fn warning(&self) -> Option<String> {
+        let (place, token) = (&self.place, &self.forms[0]);
+        if mentions_prefix(token) {
+            return Some(format!(
+                "{place} looks like a prefix, but the whole word is accepted as a token for ALL keys, and it limits no \
+                 other token; to limit a token, write TOKEN prefix=app1/ on one line of a token file"
+            ));
+        }
+        token.starts_with('#').then(|| {
+            format!(
+                "{place} looks like a comment, but the whole word, with its #, is accepted as a token; remove it, or \
+                 replace it with a token that does not begin with #"
+            )
+        })
+    }
+}
+
+/// Returns true if `word` contains `prefix=` or a likely misspelling, which no generated token does.
+fn mentions_prefix(word: &str) -> bool {
+    let word = word.to_ascii_lowercase();
+    let spellings = ["prefix=", "prefix:", "prefixes=", "prefixes:"];
+    spellings.iter().any(|spelling| word.contains(spelling))
+}
+
+/// Loads the tokens that a node accepts from its clients. Also returns the warnings about them.
+pub(in crate::cli) fn load_for_node(
+    settings: &Settings,
+) -> Result<(Tokens, Vec<String>), StartError> {
     if settings.read_token.is_set() && !settings.token.is_set() {
         return Err(StartError::new(
             "CLIENT_READ_TOKEN is set and CLIENT_TOKEN is not: nobody could write",
@@ -53,7 +82,7 @@ pub(in crate::cli) fn load_for_node(settings: &Settings) -> Result<Tokens, Start
             format!("set CLIENT_TOKEN too ({GENERATE_TOKEN_HINT})"),
         ));
     }
-    let (mut tokens, mut earlier) = (Tokens::default(), Vec::new());
+    let (mut tokens, mut earlier) = (Tokens::default(), Vec::<ListedToken>::new());
     for (source, name, right) in [
         (&settings.token, "CLIENT_TOKEN", Right::Write),
         (&settings.read_token, "CLIENT_READ_TOKEN", Right::Read),
@@ -67,7 +96,8 @@ pub(in crate::cli) fn load_for_node(settings: &Settings) -> Result<Tokens, Start
             earlier.push(listed);
         }
     }
-    Ok(tokens)
+    let warnings = earlier.iter().filter_map(ListedToken::warning).collect();
+    Ok((tokens, warnings))
 }
 
 /// Refuses prefixes that would not limit their token: on an admin token, or on a token that is listed twice.
@@ -194,18 +224,22 @@ fn load_tokens(
 /// Parses one line of a token file: nothing, or a token with any number of `prefix=`. An error quotes no part of the
 /// line, because any word of a malformed line may be a token.
 fn parse_line(line: &str, place: String) -> Result<Option<ListedToken>, StartError> {
+    const LINE_HINT: &str = "a line is TOKEN, or TOKEN prefix=app1/ with prefix= repeated for several; \
+        write a space in a prefix as %20, a percent sign as %25 and a quotation mark as %22 or %27";
     let bad = |why: &str, hint: String| StartError::new(format!("{place} {why}"), hint);
-    let mut words = line.split_whitespace();
+    let mut words = line.split_whitespace().peekable();
     let Some(first) = words.next() else {
         return Ok(None);
     };
-    let token =
-        token(first).map_err(|allowed| bad("is not a token", format!("allowed: {allowed}")))?;
-    let prefixes = words.map(parse_prefix).collect::<Result<Vec<_>, _>>().map_err(|why| {
-        let hint = "a line is TOKEN, or TOKEN prefix=app1/ with prefix= repeated for several; \
-                    write a space in a prefix as %20, a percent sign as %25 and a quotation mark as %22 or %27";
-        bad(why, hint.to_owned())
-    })?;
+    let token = token(first);
+    // Only a line with one word can come from a release, which has accepted that word as a token.
+    if mentions_prefix(first) && (token.is_err() || words.peek().is_some()) {
+        let why = "has no token and space before its first prefix";
+        return Err(bad(why, LINE_HINT.to_owned()));
+    }
+    let token = token.map_err(|allowed| bad("is not a token", format!("allowed: {allowed}")))?;
+    let prefixes: Result<Vec<_>, _> = words.map(parse_prefix).collect();
+    let prefixes = prefixes.map_err(|why| bad(why, LINE_HINT.to_owned()))?;
     if prefixes.len() > TOKEN_PREFIXES_MAX {
         let hint = format!("each key is compared with all of them: at most {TOKEN_PREFIXES_MAX}");
         return Err(bad(&format!("has {} prefixes", prefixes.len()), hint));
@@ -306,6 +340,10 @@ mod tests {
             (b"prefix=hush\xe9/", "not UTF-8"),
             (b"prefix=\"hush/\"", "in quotes"),
             (b"Prefix=hush/", "another word"),
+            (b"prefix =hush/", "another word"),
+            (b"prefix = hush/", "another word"),
+            (b"prefix:hush/", "another word"),
+            (b"hush/", "another word"),
             (b"prefix=a/ # hush", "another word"),
             (GOOD.as_bytes(), "another word"),
             (long.as_bytes(), "longer than any key"),
@@ -337,6 +375,11 @@ mod tests {
                 [&format!("\"{GOOD}\"\n{scoped}"), other, other],
                 ":2 repeats the token",
             ),
+            (
+                [&format!("{scoped}\r\n{GOOD}\tprefix=b/"), other, other],
+                ":2 repeats the token",
+            ),
+            ([&scoped, other, GOOD], ":1 repeats the token"),
             ([&scoped, GOOD, other], ":1 repeats the token"),
             ([other, other, &scoped], "cannot change the cluster"),
         ] {
@@ -346,6 +389,54 @@ mod tests {
                 files.each_ref().map(|it| it.1.clone());
             let found = load_for_node(&settings).unwrap_err().error;
             assert!(found.contains(error) && !found.contains(GOOD), "{found}");
+        }
+    }
+
+    /// Loads a `CLIENT_TOKEN_FILE` with this text, and returns the warnings.
+    fn warnings_for(text: &str) -> Result<Vec<String>, StartError> {
+        let (_file, source) = file(text.as_bytes(), 0o600);
+        let mut settings = Settings::defaults();
+        settings.token = source;
+        load_for_node(&settings).map(|(_, warnings)| warnings)
+    }
+
+    #[test]
+    fn a_token_that_looks_like_a_prefix_or_a_comment_causes_a_warning_that_quotes_nothing() {
+        for (line, warning) in [
+            ("prefix=hush/hush/", "a prefix"),
+            ("\tPrefix=hush/hush/ ", "a prefix"),
+            ("\"prefix=hush/hush/\"", "a prefix"),
+            ("prefixes:hush/,hush/", "a prefix"),
+            ("hush-hush-hush-hush,prefix=a/", "a prefix"),
+            ("#hush-hush-hush-hush", "a comment"),
+            ("#hush-hush-hush-hush prefix=a/", "a comment"),
+        ] {
+            let found = warnings_for(&format!("\u{feff}{GOOD}\r\n{line}\r\n")).unwrap();
+            assert_eq!(found.len(), 1, "{line}");
+            let wanted = format!(":2 looks like {warning}");
+            assert!(found[0].contains(&wanted), "{found:?}");
+            assert!(!found[0].contains("hush"), "{found:?}");
+        }
+        let intended = format!("{GOOD} prefix=a/\nthe-token-of-a-prefix#1=");
+        assert!(warnings_for(&intended).unwrap().is_empty());
+        let mut settings = Settings::defaults();
+        settings.token.value = Some(format!("{GOOD};prefix=a/"));
+        let found = load_for_node(&settings).unwrap().1;
+        assert!(found[0].starts_with("CLIENT_TOKEN looks like a prefix"));
+    }
+
+    #[test]
+    fn a_prefix_in_place_of_the_token_is_an_error_where_no_release_accepted_the_line() {
+        for line in [
+            "prefix=hush/",
+            "prefix=hush/ hush-hush-hush-hush",
+            "prefix=hush/hush/ hush-hush-hush-hush",
+            "prefix=hush/hush/ prefix=b/",
+            "hush-hush-hush-hushprefix=a/ prefix=b/",
+        ] {
+            let found = warnings_for(line).unwrap_err();
+            assert!(found.error.contains(":1 has no token"), "{found:?}");
+            assert!(!format!("{found:?}").contains("hush"), "{found:?}");
         }
     }
 
@@ -409,7 +500,7 @@ mod tests {
         assert_eq!(error, "CLIENT_TOKEN and CLIENT_TOKEN_FILE are both set");
         let mut settings = Settings::defaults();
         assert_eq!(
-            format!("{:?}", load_for_node(&settings).unwrap()),
+            format!("{:?}", load_for_node(&settings).unwrap().0),
             "Tokens(0)"
         );
         settings.read_token.value = Some(GOOD.to_string());
@@ -417,12 +508,12 @@ mod tests {
         assert!(error.contains("nobody could write"), "{error}");
         settings.token.value = Some(GOOD.to_string());
         assert_eq!(
-            format!("{:?}", load_for_node(&settings).unwrap()),
+            format!("{:?}", load_for_node(&settings).unwrap().0),
             "Tokens(2)"
         );
         settings.admin_token = std::mem::take(&mut settings.read_token);
         assert_eq!(
-            format!("{:?}", load_for_node(&settings).unwrap()),
+            format!("{:?}", load_for_node(&settings).unwrap().0),
             "Tokens(2)"
         );
         settings.token.value = None;

@@ -23,6 +23,8 @@ pub(in crate::cli) struct Reloader {
     tokens: FileGroup,
     certificates: FileGroup,
     latest: Latest<Credentials>,
+    /// The warnings about the tokens in use that have not been logged yet.
+    token_warnings: Vec<String>,
     /// The last warning about the certificate's expiry, kept so that it is not repeated.
     expiry_warning: Option<String>,
 }
@@ -49,8 +51,9 @@ impl Reloader {
         } = settings;
         let tokens = FileGroup::new(&[&token.file, &read_token.file, &admin_token.file]);
         let certificates = FileGroup::new(&[&tls.certificate, &tls.key, &tls.authorities]);
+        let (first_tokens, token_warnings) = tokens::load_for_node(settings)?;
         let first = Credentials {
-            tokens: tokens::load_for_node(settings)?,
+            tokens: first_tokens,
             tls: tls::load_for_node(tls, member)?,
             is_stale: false,
         };
@@ -64,6 +67,7 @@ impl Reloader {
                 FileGroup::new(&[])
             },
             latest: Latest::new(first),
+            token_warnings,
             expiry_warning: None,
         })
     }
@@ -73,6 +77,7 @@ impl Reloader {
         if let Some(warning) = tls::unused_certificate_warning(&self.settings) {
             log.warn(warning);
         }
+        self.log_token_warnings(log);
         let (latest, log) = (self.latest.clone(), log.clone());
         if !(self.tokens.paths.is_empty() && self.certificates.paths.is_empty()) {
             reload::start(RELOAD_INTERVAL, move || self.poll(&log)).map_err(|error| {
@@ -85,6 +90,12 @@ impl Reloader {
         Ok(latest)
     }
 
+    fn log_token_warnings(&mut self, log: &Log) {
+        for warning in self.token_warnings.drain(..) {
+            log.warn(&warning);
+        }
+    }
+
     /// Reloads the files that have changed, and warns if the certificate expires soon.
     fn poll(&mut self, log: &Log) {
         let mut next = self.latest.get();
@@ -92,8 +103,9 @@ impl Reloader {
         let tls = self
             .certificates
             .poll(|| tls::load_for_node(&self.settings.tls, self.member.as_deref()));
+        let tokens = tokens.map(|read| read.map(|it| (next.tokens, self.token_warnings) = it));
         let outcomes = [
-            ("tokens", tokens.map(|read| read.map(|it| next.tokens = it))),
+            ("tokens", tokens),
             ("certificates", tls.map(|read| read.map(|it| next.tls = it))),
         ];
         next.is_stale = self.tokens.last_error.is_some() || self.certificates.last_error.is_some();
@@ -106,6 +118,7 @@ impl Reloader {
                 Err(why) => log.warn(&format!("the {what} stay as they were: {why}")),
             }
         }
+        self.log_token_warnings(log);
         let expiry_warning = next
             .tls
             .and_then(|it| tls::expiry_warning(it.expiry(), wall_ms() / 1000));
