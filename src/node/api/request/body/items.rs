@@ -7,14 +7,14 @@ use serde::de::{MapAccess, SeqAccess};
 
 use super::{
     BadBody, FieldError, FieldName, FromJson, Item, RawItem, RawOptions, Skip, Value, field_names,
-    object, skip_array, validate_key, validate_length,
+    object, refuse_update_options, skip_array, validate_key, validate_length,
 };
 use crate::base::limits::BATCH_ITEMS_MAX;
 use crate::http::status::Status;
 use crate::node::api::request::write_options::{IF_IN_BATCH, KEEP_IN_BATCH, WriteOptions};
 use crate::node::coordinator::batch::{BatchItem, Content};
 
-/// Parses a batch in which every item writes a text value.
+/// Parses a batch in which every item writes a text value. `"ttl":"keep"` is an error.
 pub fn batch(body: &[u8]) -> Result<Vec<Item<'_>>, BadBody> {
     let item = |(
         index,
@@ -25,12 +25,9 @@ pub fn batch(body: &[u8]) -> Result<Vec<Item<'_>>, BadBody> {
         Content::Text(value) => Ok(Item { key, value }),
         _ => Err(BadBody::new(format!("items[{index}] writes no text"))),
     };
-    parse_batch(body)?
-        .0
-        .into_iter()
-        .enumerate()
-        .map(item)
-        .collect()
+    let (items, options) = parse_batch(body)?;
+    refuse_update_options(&options)?;
+    items.into_iter().enumerate().map(item).collect()
 }
 
 /// Parses any batch, and returns its items and write options. If an item is invalid, the error names the first such

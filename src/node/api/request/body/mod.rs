@@ -46,11 +46,22 @@ pub struct Item<'a> {
     pub value: Cow<'a, str>,
 }
 
-/// Parses the body of a `POST /put` that writes text.
+/// Parses the body of a `POST /put` that writes text. `"ttl":"keep"` and `"if":"present,VERSION"` are errors.
 pub fn put(body: &[u8]) -> Result<Item<'_>, BadBody> {
-    match parse_put(body)? {
-        (key, Content::Text(value), _) => Ok(Item { key, value }),
+    let (key, content, options) = parse_put(body)?;
+    refuse_update_options(&options)?;
+    match content {
+        Content::Text(value) => Ok(Item { key, value }),
         _ => Err(BadBody::new("the body writes no text")),
+    }
+}
+
+/// Refuses the options that are errors for the released [`put`] and [`batch`], whose callers would never see them.
+fn refuse_update_options(options: &WriteOptions) -> Result<(), BadBody> {
+    match (options.keeps_expiry, options.if_present) {
+        (true, _) => Err(BadBody::new(BAD_TTL)),
+        (_, true) => Err(BadBody::new("if is absent, present, any, or a version")),
+        _ => Ok(()),
     }
 }
 

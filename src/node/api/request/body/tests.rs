@@ -219,6 +219,25 @@ fn batches() {
 }
 
 #[test]
+fn the_released_functions_refuse_options_that_they_would_drop() {
+    let item = |option: &str| format!(r#"{{"key":"a","value":"x",{option}}}"#);
+    for option in [
+        r#""ttl":"keep""#,
+        r#""if":"present,0000000000000001.00000001""#,
+    ] {
+        assert!(parse_put(item(option).as_bytes()).is_ok(), "{option}");
+        for text in [
+            put_text(&item(option)),
+            batch_text(&format!(r#"{{"items":[{}]}}"#, item(option))),
+            batch_text(&format!(r#"{{"items":[],{option}}}"#)),
+        ] {
+            assert!(text.starts_with("400 "), "{option}: {text}");
+        }
+    }
+    assert_eq!(put_text(&item(r#""ttl":60,"if":"present""#)), "a=x");
+}
+
+#[test]
 fn nesting_is_bounded_everywhere() {
     for open in ["[", "{\"a\":"] {
         let (close, inner) = if open == "[" { ("]", "") } else { ("}", "0") };
