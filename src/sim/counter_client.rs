@@ -4,16 +4,13 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::client::client_host;
 use super::cluster::SimCluster;
-use super::connection::Connection;
+use super::conditional_client::ConditionalClient;
 use super::plan::Plan;
 use super::recorder::Recorder;
 use crate::checker::counters::call::CounterOp;
 use crate::checker::counters::workload::{CounterRequest, CounterWorkload, FIRST_KEY};
 use crate::checker::encoding::Keys;
-use crate::checker::response::Reply;
-use crate::rt::Rt;
 
 /// The id of the first such client, which is above those of the compare-and-set clients.
 const FIRST_ID: u16 = 350;
@@ -24,11 +21,8 @@ const OPS_PER_BURST: usize = 2;
 const BURSTS_PER_KEY: usize = 8;
 
 struct CounterClient {
-    rt: Rt,
+    client: ConditionalClient,
     workload: CounterWorkload,
-    plan: Rc<Plan>,
-    recorder: Rc<Recorder>,
-    connection: Connection,
 }
 
 /// Returns the number of counter clients. Half of the plans with conditional writes have any. It uses a separate
@@ -42,7 +36,7 @@ fn count(plan: &Plan) -> u16 {
 pub(super) fn start(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>) {
     for id in 0..count(plan) {
         let it = CounterClient::new(cluster, id, plan, recorder);
-        it.rt.clone().spawn(it.work());
+        it.client.rt.clone().spawn(it.work());
     }
 }
 
@@ -52,16 +46,19 @@ pub(super) fn audit(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorde
         return;
     }
     let mut it = CounterClient::new(cluster, count(plan), plan, recorder);
-    it.rt.clone().spawn(async move {
-        for key in FIRST_KEY..=key_of(it.plan.bursts) {
-            let ends_ms = it.rt.wall_ms() + 60_000;
+    it.client.rt.clone().spawn(async move {
+        for key in FIRST_KEY..=key_of(it.client.plan.bursts) {
+            let ends_ms = it.client.rt.wall_ms() + 60_000;
             for op in [CounterOp::Get, CounterOp::Increment { max: None, ends_ms }] {
-                let (node, wall_ms) = (it.workload.rng.u16(1..=it.plan.nodes), it.rt.wall_ms());
+                let (node, wall_ms) = (
+                    it.workload.rng.u16(1..=it.client.plan.nodes),
+                    it.client.rt.wall_ms(),
+                );
                 it.execute(node, &CounterRequest { key, op, wall_ms }, true)
                     .await;
             }
         }
-        it.finish();
+        it.client.finish();
     });
 }
 
@@ -76,79 +73,42 @@ impl CounterClient {
         plan: &Rc<Plan>,
         recorder: &Rc<Recorder>,
     ) -> CounterClient {
-        let rt = cluster.world.boot(client_host(FIRST_ID + id), 1).remove(0);
-        recorder.busy.update(|busy| busy + 1);
         CounterClient {
+            client: ConditionalClient::new(cluster, FIRST_ID + id, plan, recorder),
             workload: CounterWorkload::new(id, plan.seed, Keys::Prefixed("n".to_owned())),
-            plan: Rc::clone(plan),
-            recorder: Rc::clone(recorder),
-            connection: Connection::new(&rt),
-            rt,
         }
     }
 
     async fn work(mut self) {
-        for burst in 0..self.plan.bursts {
-            let node = self.workload.rng.u16(1..=self.plan.nodes);
-            let node = self.recorder.target_node(&self.plan, node);
+        let plan = Rc::clone(&self.client.plan);
+        for burst in 0..plan.bursts {
+            let node = self.workload.rng.u16(1..=plan.nodes);
+            let node = self.client.recorder.target_node(&plan, node);
             for _ in 0..OPS_PER_BURST {
-                let (unique, wall_ms) = (self.recorder.next_value(), self.rt.wall_ms());
+                let (unique, wall_ms) =
+                    (self.client.recorder.next_value(), self.client.rt.wall_ms());
                 let request = self.workload.next(key_of(burst), unique, wall_ms);
-                if !self
-                    .execute(node, &request, self.plan.faults.are_none())
-                    .await
-                {
+                if !self.execute(node, &request, plan.faults.are_none()).await {
                     let pause = Duration::from_millis(self.workload.rng.u64(1..200));
-                    self.rt.sleep(pause).await;
+                    self.client.rt.sleep(pause).await;
                 }
             }
-            // All clients begin their bursts at the same instants, so that their increments share rounds.
-            let period_ns = self.plan.think_ms_max * 500_000;
-            let pause = Duration::from_nanos(period_ns - self.rt.now().0 % period_ns);
-            self.rt.sleep(pause).await;
+            self.client.await_next_burst().await;
         }
-        self.finish();
+        self.client.finish();
     }
 
-    fn finish(mut self) {
-        self.connection.close();
-        self.recorder.busy.update(|busy| busy - 1);
-    }
-
-    /// Sends and records one request, and returns true if it was carried out. If `must_succeed` is true, a failure is a
-    /// violation.
-    async fn execute(&mut self, node: u16, request: &CounterRequest, must_succeed: bool) -> bool {
-        let (bytes, invoke) = (self.workload.request(request).bytes("node"), self.rt.now());
-        let timeout = self.plan.timeout * 2 + Duration::from_secs(1);
-        let (reply, complete) = self
-            .connection
-            .send(node, &[bytes], timeout)
-            .await
-            .remove(0);
-        let is_done = matches!(
-            reply,
-            Reply::Answer {
-                status: 200 | 404 | 412,
-                ..
-            }
-        );
-        let is_required = must_succeed && !self.recorder.is_excused(invoke, &reply);
-        match self
-            .workload
-            .record_reply(request, (invoke, complete), &reply)
-        {
-            Ok(call) if is_done || !is_required => {
-                call.into_iter()
-                    .for_each(|call| self.recorder.counter_call(call));
-            }
-            recorded => {
-                let what = recorded.err();
-                let what = what
-                    .as_deref()
-                    .unwrap_or("refused although nothing is wrong");
-                let text = format!("node {node}, {request:?}: {what}: {}", reply.show());
-                self.recorder.report_violation(text);
-            }
+    /// Sends and records one request; see [`ConditionalClient::execute`].
+    async fn execute(&mut self, node: u16, op: &CounterRequest, must_succeed: bool) -> bool {
+        let CounterClient { client, workload } = self;
+        let request = (op, workload.request(op).bytes("node"));
+        let (is_done, call) = client
+            .execute(node, request, must_succeed, |span, reply| {
+                workload.record_reply(op, span, reply)
+            })
+            .await;
+        if let Some(call) = call {
+            client.recorder.counter_call(call);
         }
         is_done
     }

@@ -19,6 +19,7 @@
 mod cas_client;
 mod client;
 mod cluster;
+mod conditional_client;
 mod connection;
 mod counter_client;
 mod deleter;

@@ -1,0 +1,88 @@
+//! What the simulated compare-and-set clients and counter clients have in common: a host, a connection, and the check
+//! that a request is refused only while something is wrong.
+
+use std::fmt::Debug;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::client::client_host;
+use super::cluster::SimCluster;
+use super::connection::Connection;
+use super::plan::Plan;
+use super::recorder::Recorder;
+use crate::base::time::Instant;
+use crate::checker::response::Reply;
+use crate::rt::Rt;
+
+/// A client that sends one request at a time. It counts as busy until [`ConditionalClient::finish`].
+pub(super) struct ConditionalClient {
+    pub rt: Rt,
+    pub plan: Rc<Plan>,
+    pub recorder: Rc<Recorder>,
+    connection: Connection,
+}
+
+impl ConditionalClient {
+    pub(super) fn new(
+        cluster: &SimCluster,
+        id: u16,
+        plan: &Rc<Plan>,
+        recorder: &Rc<Recorder>,
+    ) -> ConditionalClient {
+        let rt = cluster.world.boot(client_host(id), 1).remove(0);
+        recorder.busy.update(|busy| busy + 1);
+        ConditionalClient {
+            plan: Rc::clone(plan),
+            recorder: Rc::clone(recorder),
+            connection: Connection::new(&rt),
+            rt,
+        }
+    }
+
+    /// Sends `request`, which encodes `op`. Returns true if it was carried out, and the call that `interpret` makes of
+    /// the reply. An error of `interpret` is a violation, and so is a failed request if `must_succeed` is true.
+    pub(super) async fn execute<Call>(
+        &mut self,
+        node: u16,
+        (op, request): (&impl Debug, Vec<u8>),
+        must_succeed: bool,
+        interpret: impl FnOnce((Instant, Instant), &Reply) -> Result<Option<Call>, String>,
+    ) -> (bool, Option<Call>) {
+        let invoke = self.rt.now();
+        let timeout = self.plan.timeout * 2 + Duration::from_secs(1);
+        let (reply, complete) = self
+            .connection
+            .send(node, &[request], timeout)
+            .await
+            .remove(0);
+        let is_done = matches!(
+            reply,
+            Reply::Answer {
+                status: 200 | 404 | 412,
+                ..
+            }
+        );
+        let is_required = must_succeed && !self.recorder.is_excused(invoke, &reply);
+        let what = match interpret((invoke, complete), &reply) {
+            Ok(call) if is_done || !is_required => return (is_done, call),
+            Ok(_) => "refused although nothing is wrong".to_owned(),
+            Err(what) => what,
+        };
+        let text = format!("node {node}, {op:?}: {what}: {}", reply.show());
+        self.recorder.report_violation(text);
+        (is_done, None)
+    }
+
+    /// Waits for the next burst. All clients begin their bursts at the same instants, so that their requests conflict
+    /// or share rounds.
+    pub(super) async fn await_next_burst(&self) {
+        let period_ns = self.plan.think_ms_max * 500_000;
+        let pause = Duration::from_nanos(period_ns - self.rt.now().0 % period_ns);
+        self.rt.sleep(pause).await;
+    }
+
+    pub(super) fn finish(mut self) {
+        self.connection.close();
+        self.recorder.busy.update(|busy| busy - 1);
+    }
+}
