@@ -26,6 +26,9 @@ pub(crate) const EXPIRY_AHEAD_MAX: Duration = Duration::from_secs(TTL_MAX.as_sec
 /// The shortest lease of `kvstore lock`, of which more than half is a margin for clock skew. A shorter one is a usage
 /// error.
 pub(crate) const LOCK_TTL_MIN: Duration = Duration::from_secs(2);
+/// The maximum number of writes of `kvstore lock` that are confirmed too late to start the command. After the last one,
+/// it releases the lock and exits with 3.
+pub(crate) const LOCK_LATE_GRANTS_MAX: u32 = 5;
 /// The maximum length of an `Idempotency-Key`. A longer one gets 400.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 64;
 /// The maximum number of conditional writes that are queued for one key. Further ones get 503.
@@ -173,7 +176,8 @@ pub const SCAN_PAGE_BYTES: usize = 64 << 10;
 /// and a row may have 8 MiB. A scan that exceeds it gets 503, or its connection is closed if part of its response has
 /// been sent.
 pub const SCAN_BYTES_PER_CORE_MAX: usize = 512 << 20;
-/// The maximum number of concurrent scans on one core. Further scans get 503.
+/// The maximum number of concurrent scans on one core. Further scans wait while pages are queued, and otherwise get
+/// 503.
 pub const SCANS_PER_CORE_MAX: usize = 256;
 
 /// The maximum number of scan pages that one core reads from disk at once. Further pages are queued. Each page holds a

@@ -3,7 +3,7 @@
 mod contention;
 
 use std::fs::{self, File, Permissions};
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -11,8 +11,9 @@ use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 
 use tempfile::TempDir;
 
+use crate::client::Connection;
 use crate::process::{Node, command, free_port, output, scratch};
-use crate::test_ca::{Authority, settings};
+use crate::test_ca::{Authority, replace, settings};
 use crate::three_nodes::{ThreeNodes, get, wait_until};
 
 /// A lease that no test waits for, so a lock that is free again has been released.
@@ -27,6 +28,14 @@ const STUBBORN: &str =
 
 /// A script that fails if a process of [`STUBBORN`] is alive.
 const IS_ALONE: &str = "flock -n busy true";
+
+/// A Python program that makes the start of the program `blocked` hang, with a lease on its file. It prints a line when
+/// it has the lease, and writes the file `started` when somebody tries to start the program.
+const BLOCKER: &str = "import fcntl, os, signal
+signal.signal(signal.SIGIO, lambda *_: os.system('echo >started'))
+fcntl.fcntl(os.open('blocked', os.O_RDONLY), fcntl.F_SETLEASE, fcntl.F_WRLCK)
+print(flush=True)
+os.read(0, 1)";
 
 /// A running program, which is killed when this is dropped.
 struct Running(Child);
@@ -88,6 +97,16 @@ fn await_line(file: &Path) -> String {
     read().trim().to_owned()
 }
 
+/// Waits until the metrics of a node show this many long polls.
+fn await_waiters(count: u64, read_metrics: impl Fn() -> String) {
+    wait_until("waiting", || {
+        let metrics = read_metrics();
+        let json: serde_json::Value = serde_json::from_str(&metrics).expect("it is JSON");
+        let is_met = json["watches"] == count;
+        is_met.then_some(()).ok_or(metrics)
+    });
+}
+
 /// One node, and a directory in which commands run.
 struct Fixture {
     node: Node,
@@ -111,6 +130,15 @@ impl Fixture {
         lock
     }
 
+    /// Returns a shell that runs `script` with `lock` as its arguments.
+    fn in_shell(&self, script: &str, lock: &Command) -> Command {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", script, "sh"]).arg(lock.get_program());
+        shell.args(lock.get_args()).env("KVSTORE_URL", self.url());
+        shell.current_dir(self.dir.path());
+        shell
+    }
+
     fn exit_code(&self, flags: &str, script: &str) -> Option<i32> {
         output(&mut self.lock(flags, script)).status.code()
     }
@@ -118,11 +146,16 @@ impl Fixture {
     /// Starts a holder with its standard error in the file `errors`, and waits until its script has written the file
     /// `started`. Returns that file's content too. A holder that loses its lease earlier is replaced.
     fn hold(&self, flags: &str, script: &str) -> (Running, String) {
+        self.hold_with(self.lock(flags, script))
+    }
+
+    /// Like [`Fixture::hold`], for any command.
+    fn hold_with(&self, mut command: Command) -> (Running, String) {
         let started = self.dir.path().join("started");
-        let start = || {
+        let mut start = || {
             fs::write(&started, "").expect("it is writable");
             let errors = File::create(self.dir.path().join("errors")).expect("it is writable");
-            Running::start(self.lock(flags, script).stderr(errors))
+            Running::start(command.stderr(errors))
         };
         let mut holder = start();
         wait_until("started", || {
@@ -171,15 +204,6 @@ impl Fixture {
     fn is_free(&self) -> bool {
         get(&self.node, "/kv/job").0 == 404
     }
-
-    fn await_waiters(&self, count: u64) {
-        wait_until("waiting", || {
-            let metrics = get(&self.node, "/metrics").1;
-            let json: serde_json::Value = serde_json::from_str(&metrics).expect("it is JSON");
-            let is_met = json["watches"] == count;
-            is_met.then_some(()).ok_or(metrics)
-        });
-    }
 }
 
 #[test]
@@ -212,7 +236,7 @@ fn waiters_use_a_long_poll_and_a_signal_reaches_the_command_and_frees_the_lock()
     let script = "trap 'exit 9' TERM; sh -c 'echo >started; exec sleep 120'";
     let (mut holder, _) = it.hold(LONG_LEASE, script);
     let mut waiters = [0, 1].map(|_| Running::start(&mut it.lock(LONG_LEASE, "exit 6")));
-    it.await_waiters(2);
+    await_waiters(2, || get(&it.node, "/metrics").1);
     assert_eq!(it.exit_code("-wait 0", "true"), Some(1));
     assert_eq!(it.exit_code("-wait 100ms", "true"), Some(1));
     waiters[0].signal("TERM");
@@ -242,6 +266,28 @@ fn the_processes_of_a_stopped_job_end_before_the_next_holder_starts() {
 }
 
 #[test]
+#[expect(clippy::print_stdout, reason = "the log must show what was skipped")]
+fn a_command_whose_start_hangs_is_killed_before_the_next_holder_starts() {
+    let it = Fixture::start();
+    let dir = it.dir.path();
+    // A shell writes the file, because a child that another test forks could keep a descriptor of this process open.
+    let mut blocker = Command::new("sh");
+    let script = r#"echo '#!/bin/sh' >blocked; chmod +x blocked; exec python3 -c "$0""#;
+    blocker.args(["-c", script, BLOCKER]).current_dir(dir);
+    let mut blocker = Running::start(blocker.stdin(Stdio::piped()).stdout(Stdio::piped()));
+    let printed = BufReader::new(blocker.0.stdout.take().expect("it is piped"));
+    if printed.lines().next().is_none() {
+        println!("skipped: python3 is not installed, or the file system has no leases");
+        return;
+    }
+    let mut blocked = lock(dir, &it.url(), SHORT_LEASE);
+    let script = r#"exec 9>busy; flock 9; exec "$@""#;
+    let (holder, _) = it.hold_with(it.in_shell(script, blocked.arg("./blocked")));
+    holder.signal("KILL");
+    assert_eq!(it.exit_code(LONG_LEASE, IS_ALONE), Some(0));
+}
+
+#[test]
 fn a_command_does_not_outlive_its_watchdog() {
     let it = Fixture::start();
     let (mut holder, watchdog) = it.hold(LONG_LEASE, STUBBORN);
@@ -256,12 +302,8 @@ fn a_child_from_before_the_lock_survives_the_death_of_the_watchdog() {
     let it = Fixture::start();
     let dir = it.dir.path();
     let script = r#"exec 3<&0; (read line <&3; echo $line >sidecar) & exec "$@""#;
-    let lock = it.lock(LONG_LEASE, STUBBORN);
-    let mut shell = Command::new("sh");
-    shell.args(["-c", script, "sh"]).arg(lock.get_program());
-    shell.args(lock.get_args()).env("KVSTORE_URL", it.url());
-    shell.current_dir(dir).stderr(Stdio::null());
-    let mut holder = Running::start(shell.stdin(Stdio::piped()));
+    let mut shell = it.in_shell(script, &it.lock(LONG_LEASE, STUBBORN));
+    let mut holder = Running::start(shell.stdin(Stdio::piped()).stderr(Stdio::null()));
     let mut input = holder.0.stdin.take().expect("it is piped");
     kill("KILL", &await_line(&dir.join("started")));
     assert_eq!(holder.exit_code(), Some(4));
@@ -321,6 +363,26 @@ fn a_command_reads_the_terminal_and_gets_ctrl_c() {
 }
 
 #[test]
+fn a_command_that_handles_ctrl_c_gets_it_once() {
+    let it = Fixture::start();
+    let dir = it.dir.path();
+    let script = "trap 'echo INT >>signals' INT; trap 'echo TERM >>signals; exit 7' TERM; \
+        sleep 120 & echo >started; until wait; do :; done";
+    fs::write(dir.join("script"), script).expect("it is writable");
+    let line = r#"echo $$ >holder; exec "$KVSTORE" lock -ttl 1h job -- sh script"#;
+    let Some((mut terminal, mut keyboard)) = it.on_terminal(line) else {
+        return;
+    };
+    await_line(&dir.join("started"));
+    keyboard.write_all(b"\x03").expect("it is open");
+    await_line(&dir.join("signals"));
+    // Signals are passed on in order, so a second SIGINT would arrive before this one.
+    kill("TERM", &await_line(&dir.join("holder")));
+    assert_eq!(terminal.exit_code(), Some(7));
+    assert_eq!(await_line(&dir.join("signals")), "INT\nTERM");
+}
+
+#[test]
 fn ctrl_c_ends_a_command_in_another_process_group_and_the_calling_script() {
     let it = Fixture::start();
     let line = r#""$KVSTORE" lock -ttl 1h job -- setsid sh -c 'echo >started; exec sleep 120'; echo >continued"#;
@@ -347,6 +409,38 @@ fn a_holder_keeps_its_token_while_the_token_file_is_missing_or_ahead_of_the_node
         // A release that fails causes a warning.
         assert!(run.status.success() && run.stderr.is_empty(), "{run:?}");
     }
+}
+
+#[test]
+fn a_holder_keeps_a_token_that_it_has_reloaded_while_it_waited() {
+    let (old, new) = ("the-token-of-all-clients", "the-next-token-of-all-clients");
+    let scratch = scratch();
+    let dir = scratch.path();
+    replace(&dir.join("accepted"), format!("{old}\n{new}"));
+    replace(&dir.join("token"), old);
+    let mut node = Node::start(dir, &[("CLIENT_TOKEN_FILE", "accepted")], &["-cores", "1"]);
+    let port = node.port;
+    let send = |line: &str| {
+        let fields = format!("Host: localhost\r\nAuthorization: Bearer {new}\r\nContent-Length: 0");
+        let request = format!("{line} HTTP/1.1\r\n{fields}\r\n\r\n");
+        let mut client = Connection::open(port).expect("the node accepts");
+        client.send(request.as_bytes()).expect("it is open");
+        client.answer().expect("an answer")
+    };
+    assert_eq!(send("PUT /kv/job").status, 200);
+    let mut command = lock(dir, &format!("localhost:{port}"), LONG_LEASE);
+    command.args(["sh", "-c", "rm token; echo >started; cat"]);
+    command.env("CLIENT_TOKEN_FILE", "token");
+    let mut holder = Running::start(command.stdin(Stdio::piped()));
+    await_waiters(1, || send("GET /metrics").text());
+    replace(&dir.join("token"), new);
+    assert_eq!(send("DELETE /kv/job").status, 200);
+    await_line(&dir.join("started"));
+    replace(&dir.join("accepted"), new);
+    assert!(node.has_printed("tokens were read again"));
+    drop(holder.0.stdin.take());
+    assert_eq!(holder.exit_code(), Some(0));
+    assert_eq!(send("GET /kv/job").status, 404);
 }
 
 #[test]

@@ -12,6 +12,7 @@ use std::time::Duration;
 use super::lease::{Deadlines, Schedule};
 use super::request::{Attempt, Cause, Operation, POLL_WAIT, Reply};
 use super::supervisor::{Ending, Order};
+use crate::base::limits::LOCK_LATE_GRANTS_MAX;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cli::StartError;
@@ -25,9 +26,6 @@ const LEASE_LOST: u8 = UNKNOWN;
 /// The initial and the maximum pause before requests that have made no progress are repeated.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-
-/// The holder gives up when this many writes were confirmed too late to start the command.
-const LATE_GRANTS_MAX: u32 = 5;
 
 const STATUS_HINT: &str = "kvstore status shows the state of the nodes";
 const INTERRUPTED_HINT: &str = "the command may have done only a part of its work";
@@ -274,7 +272,7 @@ impl Holder {
             Stage::Acquiring => {
                 self.late_grants += 1;
                 let is_out_of_time = operation != Operation::Acquire && self.is_wait_over(now);
-                if is_out_of_time || self.late_grants == LATE_GRANTS_MAX {
+                if is_out_of_time || self.late_grants == LOCK_LATE_GRANTS_MAX {
                     let error = "the nodes answer too slowly for the lease";
                     self.finish(now, failed(NOT_DONE, error, "use a longer -ttl"), now);
                 }

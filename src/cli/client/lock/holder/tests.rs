@@ -292,11 +292,35 @@ fn ctrl_c_interrupts_the_caller_after_the_release_only_if_the_command_has_died_o
 #[test]
 fn a_lock_that_is_always_confirmed_late_is_released_and_given_up() {
     let mut it = Scenario::start(None);
-    let last = u64::from(LATE_GRANTS_MAX);
+    let last = u64::from(LOCK_LATE_GRANTS_MAX);
     for grant in 1..=last {
         it.now = it.now + Duration::from_secs(4);
         assert_eq!(it.reply(Reply::Applied(version(grant))), []);
     }
     assert_eq!(it.last().operation, Operation::Release(version(last)));
     assert_eq!(exit_code(&it.reply(Reply::Applied(version(last + 1)))), 3);
+}
+
+#[test]
+fn a_lock_that_is_confirmed_late_after_the_wait_gets_one_renewal() {
+    let mut it = Scenario::start(Some(1));
+    for (grant, next) in [
+        (1, Operation::Renew(version(1))),
+        (2, Operation::Release(version(2))),
+    ] {
+        it.now = it.now + Duration::from_secs(4);
+        assert_eq!(it.reply(Reply::Applied(version(grant))), []);
+        assert_eq!(it.last().operation, next);
+    }
+    assert_eq!(exit_code(&it.reply(Reply::Applied(version(3)))), 3);
+}
+
+#[test]
+fn ctrl_c_does_not_hide_that_the_lock_was_lost() {
+    let mut it = Scenario::running();
+    it.signal(true);
+    it.step(Event::Ended(Ending::Exited(Exit::Signal(SIGINT))));
+    let actions = it.reply(Reply::Unmet(Some(version(9))));
+    assert!(!actions.contains(&Action::EndByInterrupt));
+    assert_eq!(exit_code(&actions), 4);
 }
