@@ -54,6 +54,20 @@ fn with_deleted_count(done: u64, all: Option<u64>) -> impl FnOnce(StartError) ->
     }
 }
 
+/// Like [`with_deleted_count`], for a prefix, of which a request with an unknown outcome may have deleted any part.
+fn with_prefix_progress(done: u64, all: Option<u64>) -> impl FnOnce(StartError) -> StartError {
+    move |failure| match failure.exit {
+        UNKNOWN => StartError {
+            hint: format!(
+                "at least {} deleted, and some may remain; run the command again",
+                count_text(done)
+            ),
+            ..failure
+        },
+        _ => with_deleted_count(done, all)(failure),
+    }
+}
+
 fn count_text(keys: u64) -> String {
     match keys {
         1 => "1 key".to_owned(),
@@ -77,7 +91,7 @@ pub(super) fn prefix(nodes: &mut Nodes, prefix: Vec<u8>, yes: bool) -> Result<()
     let is_done = status.is_some()
         && !must_ask
         && delete_on_node(nodes, &prefix, &mut deleted)
-            .map_err(with_deleted_count(deleted, None))?;
+            .map_err(with_prefix_progress(deleted, None))?;
     if !is_done {
         let range = Range {
             prefix,
@@ -147,7 +161,7 @@ fn delete_in_batches(
     for chunk in keys.chunks(IMPORT_BATCH_ROWS) {
         let item = |key| serde_json::json!({"key": key, "delete": true});
         let sent = nodes.batch(&chunk.iter().map(item).collect::<Vec<_>>());
-        sent.map_err(with_deleted_count(*deleted, Some(all)))?;
+        sent.map_err(with_prefix_progress(*deleted, Some(all)))?;
         *deleted += chunk.len() as u64;
     }
     Ok(())
@@ -182,10 +196,9 @@ fn keys_to_delete(
     list(nodes, pages().with_majority()).or_else(|failure: StartError| {
         let keys = list(nodes, pages())?;
         let why = failure.error;
-        warn(
-            nodes.options().quiet,
-            &format!("no majority could list the keys, so some may not be deleted ({why})"),
-        );
+        let text = format!("no majority could list the keys, so some may not be deleted ({why})");
+        // The exit code does not show this, so `-q` does not hide it.
+        warn(false, &text);
         Ok(keys)
     })
 }

@@ -24,6 +24,9 @@ const UNKNOWN_OUTCOME_HINT: &str =
 
 const VALUE_HINT: &str = "kvstore get prints the current value";
 
+const OLD_NODE_HINT: &str =
+    "the node may be older than this program: kvstore status shows its version";
+
 const BACKUPS_HINT: &str = "kvstore backup -list shows the backups, and -rm NAME removes one";
 
 fn failed(exit: u8, error: String, hint: &str) -> StartError {
@@ -31,6 +34,14 @@ fn failed(exit: u8, error: String, hint: &str) -> StartError {
         exit,
         ..StartError::new(error, hint)
     }
+}
+
+/// True if an error is the one with which an older node refuses a new parameter, `ttl=keep`, a `ttl` below a second, or
+/// `if=present,VERSION`.
+fn refuses_new_option(code: &str, message: &str) -> bool {
+    code == "unknown_parameter"
+        || message.starts_with("ttl is from 1 second")
+        || message.starts_with("if is absent, present, any, or a version as")
 }
 
 /// Returns a successful response unchanged, and turns any other into an error. `node` is the node that sent it.
@@ -81,11 +92,11 @@ pub(super) fn check_response(
         ("not_an_integer" | "overflow", _) => failed(NOT_DONE, error, VALUE_HINT),
         ("no_such_backup", _) => failed(NOT_FOUND, error, BACKUPS_HINT),
         ("backup_conflict", _) => failed(NOT_DONE, error, BACKUPS_HINT),
-        ("unknown_parameter" | "no_such_endpoint", _) => failed(
-            NOT_DONE,
-            error,
-            "the node may be older than this program: kvstore status shows its version",
-        ),
+        // The message lists all endpoints.
+        ("no_such_endpoint", _) => {
+            failed(NOT_DONE, format!("{node}: no such endpoint"), OLD_NODE_HINT)
+        }
+        _ if refuses_new_option(code, message) => failed(NOT_DONE, error, OLD_NODE_HINT),
         _ if json["outcome"] == "unknown" => failed(UNKNOWN, error, UNKNOWN_OUTCOME_HINT),
         (_, 401 | 403) => failed(
             NOT_DONE,
@@ -202,6 +213,32 @@ mod tests {
                 want,
                 "{status} {body} {kind:?}"
             );
+        }
+    }
+
+    #[test]
+    fn a_request_that_an_older_node_does_not_know_gets_one_line_and_a_hint_at_its_version() {
+        for (status, code, message) in [
+            (
+                404,
+                "no_such_endpoint",
+                "no such endpoint; there are:\n  POST /put",
+            ),
+            (400, "bad_parameter", "ttl is from 1 second to 10 years"),
+        ] {
+            let body = serde_json::json!({"error": code, "message": message});
+            let response = Response {
+                status,
+                version: None,
+                ours: true,
+                next: None,
+                body: body.to_string().into_bytes(),
+            };
+            let failure = check_response(response, RequestKind::Write, "a:1")
+                .err()
+                .unwrap();
+            assert_eq!((failure.exit, &*failure.hint), (NOT_DONE, OLD_NODE_HINT));
+            assert!(!failure.error.contains('\n'), "{failure:?}");
         }
     }
 

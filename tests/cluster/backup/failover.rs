@@ -74,4 +74,11 @@ fn a_prefix_is_deleted_through_a_member_that_has_missed_its_keys() {
         alone.stderr.starts_with(b"warning: no majority"),
         "{alone:?}"
     );
+    let quiet = attempt("del -q -prefix u/");
+    assert!(
+        quiet.stderr.starts_with(b"warning: no majority"),
+        "{quiet:?}"
+    );
+    let strict = attempt("del -consistency quorum -prefix u/");
+    assert_eq!(strict.status.code(), Some(3), "{strict:?}");
 }

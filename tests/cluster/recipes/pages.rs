@@ -125,7 +125,7 @@ pub(super) const PAGES: &[Page] = &[
     page("docs/conditions.md", 1, &[
         recipe("session?ttl=30m", Procedure).prints(&["OK", "OK", "X-KV-TTL: 1"]),
         recipe("allow() {", Procedure).prints(&["admitted"]),
-        recipe("sessions/7", Procedure).prints(&["X-KV-TTL: 1", "cart=book"]),
+        recipe("sessions/7", Procedure).prints(&["X-KV-TTL: 1", "cart=book", "Deleted"]),
         recipe("write() {", Procedure),
         Recipe { uses: Some("write() {"), ..recipe("lock?if=absent", Procedure).prints(&["Deleted"]).repaired_by("kvstore del lock") },
         Recipe { uses: Some("write() {"), ..recipe("add() {", Procedure).prints(&["OK2"]) },

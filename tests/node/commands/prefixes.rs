@@ -97,7 +97,10 @@ fn del_lists_the_rest_of_a_prefix_if_the_node_cannot_delete_it_and_counts_every_
         r#"{"error":"uncertain","outcome":"unknown","deleted":2}"#,
     );
     let (_, hint) = refused(&delete_with_responses(&[status, first, unknown]), 4);
-    assert!(hint.starts_with("7 keys were deleted before"), "{hint}");
+    assert!(
+        hint.starts_with("at least 7 keys deleted, and some may remain"),
+        "{hint}"
+    );
 }
 
 #[test]

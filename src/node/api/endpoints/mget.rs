@@ -54,7 +54,7 @@ impl MultiGet {
                 return;
             }
             Outcome::Failed(failure) => failure.into(),
-            _ => ApiError::TooManyKeys,
+            _ => ApiError::TooManyValueBytes,
         };
         (self.found, self.bytes) = (Err(error), 0);
         self.unread.clear();

@@ -17,8 +17,7 @@ const EMPTY_RANGE: &str = "min is above max, so no result could be within the bo
 const NO_IDEMPOTENCY: &str = "an increment takes no Idempotency-Key: a key remembers only its last writer, so a retry \
                               would be counted again";
 const NOTHING_TO_KEEP: &str = "ttl=keep is for puts; an increment always keeps an existing expiry";
-const NO_EXPIRY: &str =
-    "/expire needs a ttl such as 30m, ttl=none to remove the expiry, or an ends above 0";
+const NO_EXPIRY: &str = "/expire needs one of these in the query: a ttl such as 30m, ttl=none to remove the expiry, or an ends above 0";
 
 /// Decodes `POST /incr`.
 pub(super) fn increment<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {

@@ -269,7 +269,7 @@ pub(super) fn check_conditional_headers(request: &Request<'_>) -> Result<(), Api
     match request.path.starts_with(BYTES_PATH) {
         true => Ok(()),
         false => Err(ApiError::BadCondition(
-            "If-Match and If-None-Match hold only for writes below /kv/; /put and /delete take if=",
+            "If-Match and If-None-Match hold only for writes below /kv/; /put, /delete and /expire take if=",
         )),
     }
 }

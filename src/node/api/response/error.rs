@@ -66,6 +66,8 @@ pub(crate) enum ApiError {
     BadParameter(&'static str),
     /// A multi-get exceeds its limit of keys or bytes.
     TooManyKeys,
+    /// The values of a multi-get exceed `MGET_BYTES_MAX`.
+    TooManyValueBytes,
     TooManyWatches,
     Backup(BackupError),
     Change(ChangeError),
@@ -424,10 +426,12 @@ fn describe_backup_error(error: &BackupError) -> (Status, &'static str, Cow<'_, 
     }
 }
 
-fn too_many_keys() -> Cow<'static, str> {
-    let mib = MGET_BYTES_MAX >> 20;
-    let keys = format!("{MGET_KEYS_MAX} keys ({MGET_BODY_KEYS_MAX} with POST)");
-    format!("one request reads up to {keys} and {mib} MiB; ask for fewer").into()
+fn too_many_keys(error: &ApiError) -> Cow<'static, str> {
+    let limit = match error {
+        ApiError::TooManyValueBytes => format!("{} MiB of values", MGET_BYTES_MAX >> 20),
+        _ => format!("{MGET_KEYS_MAX} keys ({MGET_BODY_KEYS_MAX} with POST)"),
+    };
+    format!("one request reads up to {limit}; ask for fewer keys").into()
 }
 
 fn describe_beyond_memory(bytes_max: usize) -> (Status, &'static str, Cow<'static, str>) {
@@ -468,7 +472,9 @@ impl ApiError {
             ApiError::BadLimit => (bad, "bad_limit", LIMIT.into()),
             ApiError::BadFormat(text) => (bad, "bad_format", (*text).into()),
             ApiError::BadParameter(text) => (bad, "bad_parameter", (*text).into()),
-            ApiError::TooManyKeys => (bad, "too_many_keys", too_many_keys()),
+            ApiError::TooManyKeys | ApiError::TooManyValueBytes => {
+                (bad, "too_many_keys", too_many_keys(self))
+            }
             ApiError::TooManyWatches => (unavailable, "too_many_watches", TOO_MANY_WATCHES.into()),
             ApiError::Backup(error) => describe_backup_error(error),
             ApiError::Change(declined) => describe_reconfig_error(declined),

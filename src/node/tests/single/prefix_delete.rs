@@ -72,7 +72,10 @@ fn a_request_that_may_mean_fewer_keys_deletes_nothing() {
             post("/delete?prefix=p", r#"{"key":"p0"}"#),
             "400 the deletion of a prefix takes no body",
         ),
-        (post("/delete", r#"{"prefix":"p"}"#), "400 key must be"),
+        (
+            post("/delete", r#"{"prefix":"p"}"#),
+            "400 key must be a non-empty string; to delete a prefix,",
+        ),
         (
             delete("key=p&limit=1"),
             "400 limit, cursor and start go with prefix",

@@ -85,13 +85,22 @@ pub(super) fn parse_put(body: &[u8]) -> Result<(Cow<'_, str>, Content<'_>, Write
 
 /// Parses the body of `POST /delete`. Returns the key and the write options.
 pub(super) fn parse_delete(body: &[u8]) -> Result<(Cow<'_, str>, WriteOptions), BadBody> {
+    const PREFIX_FIELD: &[u8] = br#""prefix":"#;
     let fields: RawItem<'_> = object(body, r#"{"key":...}"#)?;
     let misspellings = fields.raw_options.misspellings;
     let options = fields
         .raw_options
         .without_expiry()
         .options(field_names::DELETE_FIELDS)?;
-    let key = validate_key(fields.key, misspellings).map_err(|error| error.bad)?;
+    let key = validate_key(fields.key, misspellings).map_err(|mut error| {
+        if body
+            .windows(PREFIX_FIELD.len())
+            .any(|it| it == PREFIX_FIELD)
+        {
+            error.bad.text += "; to delete a prefix, give prefix= in the query";
+        }
+        error.bad
+    })?;
     misspellings.check(&["key"])?;
     Ok((key, options))
 }
