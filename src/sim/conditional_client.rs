@@ -48,6 +48,7 @@ impl ConditionalClient {
         must_succeed: bool,
         interpret: impl FnOnce((Instant, Instant), &Reply) -> Result<Option<Call>, String>,
     ) -> (bool, Option<Call>) {
+        self.connection.close_if_stale(&self.recorder);
         let invoke = self.rt.now();
         let timeout = self.plan.timeout * 2 + Duration::from_secs(1);
         let (reply, complete) = self
