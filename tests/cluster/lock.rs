@@ -266,7 +266,6 @@ fn the_processes_of_a_stopped_job_end_before_the_next_holder_starts() {
 }
 
 #[test]
-#[expect(clippy::print_stdout, reason = "the log must show what was skipped")]
 fn a_command_whose_start_hangs_is_killed_before_the_next_holder_starts() {
     let it = Fixture::start();
     let dir = it.dir.path();
