@@ -7,8 +7,6 @@ use super::wal::WalPolicy;
 
 /// The `Options::wal_segment_bytes` that a node uses.
 pub const WAL_SEGMENT_BYTES: u64 = 64 << 20;
-/// The size to which WAL segments grow, however small the memtable is.
-const SMALL_WAL_SEGMENT_BYTES: u64 = 16 << 20;
 
 /// Settings of one shard. Sizes in bytes.
 #[derive(Clone, Debug)]
@@ -29,8 +27,7 @@ pub struct Options {
     /// minimum number of bits per table.
     pub bloom_l0: u64,
     pub bloom_l1: u64,
-    /// The size to which WAL segments grow, unless the memtable is small or one group needs more. Users cannot set it;
-    /// tests use small segments.
+    /// The size to which WAL segments grow, unless one group needs more. Users cannot set it; tests use small segments.
     pub wal_segment_bytes: u64,
     /// WAL_MAX_BATCH_SIZE: the maximum number of records in one WAL group.
     pub wal_records_per_group_max: usize,
@@ -39,14 +36,10 @@ pub struct Options {
 }
 
 impl Options {
-    /// Returns the limits of the WAL. A busy log fills three segments with zeros before it recycles them, so a small
-    /// memtable gets segments of only about twice its size.
     pub(crate) fn wal_policy(&self) -> WalPolicy {
-        let memtable_bytes = self.memtable_bytes.min(self.wal_segment_bytes);
-        let suitable = (2 * memtable_bytes.next_power_of_two()).max(SMALL_WAL_SEGMENT_BYTES);
         WalPolicy {
             records_per_group_max: self.wal_records_per_group_max,
-            segment_bytes: self.wal_segment_bytes.min(suitable),
+            segment_bytes: self.wal_segment_bytes,
         }
     }
 

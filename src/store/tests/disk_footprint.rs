@@ -112,17 +112,6 @@ fn an_empty_shard_has_one_small_segment_until_its_first_write() {
 }
 
 #[test]
-fn a_shard_with_a_small_memtable_has_small_segments() {
-    for (memtable_mib, segment_mib) in [(1, 16), (8, 16), (12, 32), (32, 64), (1024, 64)] {
-        let options = Options {
-            memtable_bytes: memtable_mib * MIB,
-            ..defaults()
-        };
-        assert_eq!(options.wal_policy().segment_bytes, segment_mib * MIB);
-    }
-}
-
-#[test]
 fn a_shard_with_a_few_writes_stays_small_through_restarts() {
     let (world, disk) = large_disk(40);
     for round in 0..12 {
