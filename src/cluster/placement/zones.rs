@@ -142,8 +142,18 @@ impl Placement {
             let up = up.filter(|node| can_serve(slice, *node)).count();
             up >= usize::from(self.local_majority(configuration, slice, me))
         };
+        // A write of a slice that leaves the zone needs new replicas elsewhere; see `write_quorum_through`.
+        let has_new_replicas = |slice| {
+            let new = self.replicas_in(NEW, slice);
+            let up = new.iter().filter(|node| can_serve(slice, **node)).count();
+            up >= new.len().min(self.local_majority(OLD, slice, me).into())
+        };
+        let has_new_quorum = |slice| match self.local_majority(NEW, slice, me) {
+            0 => has_new_replicas(slice),
+            _ => has_quorum(NEW, slice),
+        };
         Slice::all()
-            .all(|slice| has_quorum(OLD, slice) && (self.next.is_none() || has_quorum(NEW, slice)))
+            .all(|slice| has_quorum(OLD, slice) && (self.next.is_none() || has_new_quorum(slice)))
     }
 
     /// Like [`Placement::quorum`], for a request that `me` coordinates. Returns `None` if the request needs replicas in

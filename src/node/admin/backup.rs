@@ -204,7 +204,7 @@ fn plan_backup(core: &AdminContext<'_>, name: BackupName) -> Result<BackupPlan, 
     if let Some(cluster) = &core.cluster {
         let (member, members) = cluster.members.for_backup().map_err(BackupError::Failed)?;
         let n = cluster.members.peers.member_table.epoch.list.n;
-        // A backup records W and R but no level. Majorities of all replicas guarantee what `local_quorum` does.
+        // A backup records W and R but no level. Majorities of all replicas come closest to `local_quorum`.
         let level = match cluster.members.default_level {
             ConsistencyLevel::LocalQuorum => ConsistencyLevel::Quorum,
             level => level,

@@ -502,6 +502,8 @@ fn a_zone_that_gives_up_its_replicas_acknowledges_no_write_that_only_they_have()
     sites.world.run_for(Duration::from_secs(1));
     sites.expect(0, &put("during", "v"), 503, "outcome: ");
     sites.expect(0, &get("/get?key=before"), 200, "v");
+    sites.world.run_for(SETTLE_TIME);
+    sites.expect(0, &get("/cluster"), 200, r#""available":false"#);
     sites.world.heal();
     sites.world.run_for(SETTLE_TIME);
     sites.expect(2, &get("/get?key=before"), 200, "v");
