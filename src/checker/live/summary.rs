@@ -15,6 +15,13 @@ pub(super) fn written(history: &[Record]) -> BTreeSet<u16> {
 /// True if the history has something to check: at least one acknowledged write and one read.
 #[must_use]
 pub fn is_checkable(history: &[Record]) -> bool {
+    has_write_and_read(history.iter())
+}
+
+/// Like [`is_checkable`], for a part of a history.
+pub(super) fn has_write_and_read<'a>(
+    mut records: impl Iterator<Item = &'a Record> + Clone,
+) -> bool {
     let is_acked = |of: &Record| {
         let RecordedOp::Write { outcome, .. } = &of.act else {
             return false;
@@ -30,7 +37,7 @@ pub fn is_checkable(history: &[Record]) -> bool {
             }
         )
     };
-    history.iter().any(is_acked) && history.iter().any(is_read)
+    records.clone().any(is_acked) && records.any(is_read)
 }
 
 /// Returns a line for the user that counts the observations by kind.

@@ -5,11 +5,15 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+use super::summary::has_write_and_read;
 use super::timed_client::REQUEST_TIMEOUT;
 use super::{Node, Plan};
 use crate::checker::history::{Anomaly, Record, Rules, check_with_zones};
 use crate::checker::local_quorum;
-use crate::remote::once;
+use crate::http::request::Method;
+use crate::remote::Request;
+use crate::remote::connection::Connection;
+use crate::rt::threaded::Clock;
 
 /// The nodes that take `local_quorum` requests, by zone.
 #[derive(Debug)]
@@ -56,10 +60,27 @@ impl Zones {
         &self.zones[self.index_of(client)].1
     }
 
+    /// Returns the index of the zone whose client made a record, or `None` for the final reads of single replicas.
+    fn zone_of(&self, plan: &Plan, record: &Record) -> Option<usize> {
+        (record.client < plan.clients).then(|| self.index_of(record.client))
+    }
+
+    /// Returns the zones whose clients have no acknowledged write or no answered read in the history.
+    pub(crate) fn unchecked(&self, plan: &Plan, history: &[Record]) -> Vec<&str> {
+        let is_checked = |at: usize| {
+            let records = history.iter();
+            has_write_and_read(records.filter(|record| self.zone_of(plan, record) == Some(at)))
+        };
+        let names = self.names().into_iter().enumerate();
+        names
+            .filter(|(at, _)| !is_checked(*at))
+            .map(|(_, name)| name)
+            .collect()
+    }
+
     /// Like [`Plan::check_history`], with the guarantee of `local_quorum`. The membership must not have changed.
     pub(crate) fn check_history(&self, plan: &Plan, history: &[Record]) -> Result<(), Anomaly> {
-        let zone_of =
-            |record: &Record| (record.client < plan.clients).then(|| self.index_of(record.client));
+        let zone_of = |record: &Record| self.zone_of(plan, record);
         let rules = Rules {
             ordered: true,
             ..plan.rules(false)
@@ -71,9 +92,14 @@ impl Zones {
 /// Returns the zone of a node and its epoch, or why it cannot take `local_quorum` requests for all keys.
 fn zone_and_epoch(node: &Node, authorization: Option<&str>) -> Result<(String, u64), String> {
     let get = |path: &str| {
-        once::get(node, path, authorization, REQUEST_TIMEOUT).map_err(|error| error.to_string())
+        let request = Request::new(Method::Get, path)
+            .with("Accept", Some("application/json"))
+            .with("Authorization", authorization);
+        let mut connection = Connection::new(Clock::start()).map_err(|error| error.to_string())?;
+        let response = connection.send(node, &request, REQUEST_TIMEOUT);
+        response.map_err(|failure| failure.error.to_string())
     };
-    let status: Value = serde_json::from_slice(&get("/cluster")?.1).unwrap_or_default();
+    let status: Value = serde_json::from_slice(&get("/cluster")?.body).unwrap_or_default();
     let mut members = status["members"].as_array().into_iter().flatten();
     let own = members.find(|member| member["name"] == status["me"]);
     let zone = own.and_then(|member| member["zone"].as_str());
@@ -85,10 +111,22 @@ fn zone_and_epoch(node: &Node, authorization: Option<&str>) -> Result<(String, u
         "/scan?prefix=kvstore-verify&limit=1{}",
         local_quorum::PARAMETER
     );
-    match get(&scan)? {
-        (400, body) => Err(String::from_utf8_lossy(&body).trim_end().to_owned()),
-        _ => Ok((zone.to_owned(), status["epoch"].as_u64().unwrap_or(0))),
+    let response = get(&scan)?;
+    match refusal(response.status, &response.body) {
+        Some(why) => Err(why),
+        None => Ok((zone.to_owned(), status["epoch"].as_u64().unwrap_or(0))),
     }
+}
+
+/// Returns the node's message if the response to a `local_quorum` scan says that the zone lacks replicas, or is still
+/// receiving its first ones. A zone whose replicas are only down stays in the run, because they may return.
+fn refusal(status: u16, body: &[u8]) -> Option<String> {
+    let json: Value = serde_json::from_slice(body).unwrap_or_default();
+    let is_refused = status == 400 || status == 503 && json["error"] == "joining";
+    is_refused.then(|| match json["message"].as_str() {
+        Some(message) => message.to_owned(),
+        None => String::from_utf8_lossy(body).trim_end().to_owned(),
+    })
 }
 
 #[cfg(test)]
@@ -101,7 +139,25 @@ mod tests {
     use crate::checker::history::{Outcome, ReadKind, ReadResult, RecordedOp};
 
     #[test]
-    fn a_missed_write_is_a_violation_only_within_its_zone() {
+    fn a_zone_is_left_out_if_it_lacks_replicas_but_not_if_they_are_down() {
+        for (status, code, is_left_out) in [
+            (400, "bad_consistency", true),
+            (503, "joining", true),
+            (503, "unavailable", false),
+            (200, "joining", false),
+        ] {
+            let body = format!(r#"{{"error":"{code}","message":"why"}}"#);
+            let found = refusal(status, body.as_bytes());
+            assert_eq!(
+                found.as_deref(),
+                is_left_out.then_some("why"),
+                "{status} {code}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_write_and_a_read_are_checked_only_within_their_zone() {
         let plan = Plan {
             clients: 4,
             keys: 1,
@@ -143,6 +199,16 @@ mod tests {
             let history = [record(0, 0, write.clone()), record(reader, 2, miss.clone())];
             let checked = zones.check_history(&plan, &history);
             assert_eq!(checked.is_err(), is_violation, "client {reader}");
+            let unchecked: &[&str] = if is_violation {
+                &["west"]
+            } else {
+                &["east", "west"]
+            };
+            assert_eq!(
+                zones.unchecked(&plan, &history),
+                unchecked,
+                "client {reader}"
+            );
         }
     }
 }

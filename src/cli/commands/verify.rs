@@ -10,7 +10,8 @@
 //!
 //! Exit codes: 0 no guarantee was violated, 1 one was, 2 usage, 3 inconclusive. A run is inconclusive if no node is
 //! reachable, if some are unreachable at the end, if too few requests were answered, if it was interrupted, or if the
-//! nodes belong to different clusters. With `local_quorum`, it is also inconclusive if the membership has changed.
+//! nodes belong to different clusters. With `local_quorum`, it is also inconclusive if the membership has changed, or
+//! if too few requests were answered in one of the zones.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -37,7 +38,8 @@ use crate::rt::stop::Stop;
 use crate::rt::threaded::Clock;
 
 /// The hint of a usage error.
-const USAGE: &str = "kvstore verify [-duration 60s] [-c 8] [-keys 24] [-w 2 -r 2] [-seed 1] [-settle 60s] [-conditions] URL..";
+const USAGE: &str = "kvstore verify [-duration 60s] [-c 8] [-keys 24] [-w 2 -r 2] [-consistency LEVEL] [-seed 1] \
+    [-settle 60s] [-conditions] URL..";
 const SECOND_SIGNAL_MESSAGE: &str =
     "error: a second signal ends the run at once\nhint: the keys of the run were not deleted\n";
 
@@ -464,19 +466,13 @@ fn report_results(
             "no write or no read was answered: nothing is verified\n",
         );
     }
-    let are_zones_unknown = members.zones.is_some() && members.have_changed;
-    if are_zones_unknown {
-        print_to(
-            out,
-            "the membership has changed, so the guarantee of local_quorum is not checked\n",
-        );
-    }
+    let are_zones_checked = report_unchecked_zones(plan, members, observations, out);
     let complete = settled.is_complete();
     // Replicas that differ are not a violation while a node is unreachable, because that node may hold the missing
     // writes.
     match (
         is_consistent && (settled.unequal == 0 || !complete),
-        is_conclusive && complete && !are_zones_unknown,
+        is_conclusive && complete && are_zones_checked,
     ) {
         (false, _) => ExitCode::FAILURE,
         (true, false) => ExitCode::from(EXIT_INCONCLUSIVE),
@@ -485,6 +481,35 @@ fn report_results(
             ExitCode::SUCCESS
         }
     }
+}
+
+/// Prints where the guarantee of `local_quorum` could not be checked. Returns true if the run does not use that level,
+/// or has checked it in every zone.
+fn report_unchecked_zones(
+    plan: &Plan,
+    members: &Members,
+    observations: &Observations,
+    out: &mut dyn Write,
+) -> bool {
+    let Some(zones) = &members.zones else {
+        return true;
+    };
+    if members.have_changed {
+        print_to(
+            out,
+            "the membership has changed, so the guarantee of local_quorum is not checked\n",
+        );
+        return false;
+    }
+    let unchecked = zones.unchecked(plan, &observations.history);
+    for zone in &unchecked {
+        let zone = escape(zone);
+        print_to(
+            out,
+            &format!("the zone {zone} is not checked: no write or no read was answered there\n"),
+        );
+    }
+    unchecked.is_empty()
 }
 
 /// Prints every wrong response and the first violated guarantee. Returns true if there is none.

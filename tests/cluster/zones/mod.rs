@@ -250,7 +250,15 @@ fn verify_checks_local_quorum_in_each_zone_and_in_one_that_is_left_alone() {
     let [first, second, _west] = start_three(dir.path(), "node", ports);
     verify("-c 4", &ports, 0, "N=3 local_quorum in east and west");
     verify("-c 1", &ports, 2, "each of the 2 zones needs a client");
-    drop((first, second));
+    // The zone east needs both of its replicas.
+    drop(second);
+    verify(
+        "-c 2",
+        &[ports[0], ports[2]],
+        3,
+        "the zone east is not checked",
+    );
+    drop(first);
     verify("-c 2", &ports[2..], 0, "all promises kept");
 }
 
