@@ -256,6 +256,7 @@ pub(crate) const PREFIX_DELETE_KEYS_DEFAULT: u64 = 100_000;
 /// The number of keys that `POST /delete?prefix=` lists and deletes in one round, which bounds its memory.
 pub(crate) const PREFIX_DELETE_ROUND_KEYS: u64 = 1000;
 /// The time after which `POST /delete?prefix=` begins no further round, so that it answers before a proxy gives up.
+/// The last round, and its wait for a place among the core's scans, may add to this time.
 pub(crate) const PREFIX_DELETE_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// The maximum number of `/watch` streams and long polls on one core. Further ones get 503.

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::nodes::{Nodes, put_parameter};
 use super::options::{Range, WriteOptions};
 use super::pages::Pages;
-use super::response::{RequestKind, check_response};
+use super::response::{RequestKind, UNKNOWN_OUTCOME_HINT, check_response};
 use super::{UNKNOWN, confirm, not_done, print, warn};
 use crate::base::limits::IMPORT_BATCH_ROWS;
 use crate::cli::StartError;
@@ -57,13 +57,18 @@ fn with_deleted_count(done: u64, all: Option<u64>) -> impl FnOnce(StartError) ->
 /// Like [`with_deleted_count`], for a prefix, of which a request with an unknown outcome may have deleted any part.
 fn with_prefix_progress(done: u64, all: Option<u64>) -> impl FnOnce(StartError) -> StartError {
     move |failure| match failure.exit {
-        UNKNOWN => StartError {
-            hint: format!(
-                "at least {} deleted, and some may remain; run the command again",
-                count_text(done)
-            ),
-            ..failure
-        },
+        UNKNOWN => {
+            let progress = match done {
+                0 => "some keys may have been deleted".to_owned(),
+                _ => format!("at least {} deleted", count_text(done)),
+            };
+            let advice = match failure.hint.as_str() {
+                UNKNOWN_OUTCOME_HINT => "run the command again",
+                specific => specific,
+            };
+            let hint = format!("{progress}, and some may remain; {advice}");
+            StartError { hint, ..failure }
+        }
         _ => with_deleted_count(done, all)(failure),
     }
 }
@@ -201,4 +206,28 @@ fn keys_to_delete(
         warn(false, &text);
         Ok(keys)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_outcome_keeps_a_specific_hint_and_does_not_count_zero_keys() {
+        let hint_after = |done, hint: &str| {
+            let failure = StartError {
+                exit: UNKNOWN,
+                ..StartError::new("failed", hint)
+            };
+            with_prefix_progress(done, None)(failure).hint
+        };
+        assert_eq!(
+            hint_after(0, UNKNOWN_OUTCOME_HINT),
+            "some keys may have been deleted, and some may remain; run the command again"
+        );
+        assert_eq!(
+            hint_after(7, "check the proxy"),
+            "at least 7 keys deleted, and some may remain; check the proxy"
+        );
+    }
 }

@@ -19,7 +19,7 @@ pub(super) enum RequestKind {
     IdempotentWrite,
 }
 
-const UNKNOWN_OUTCOME_HINT: &str =
+pub(super) const UNKNOWN_OUTCOME_HINT: &str =
     "it may have been done or not; repeat it, unless another client has changed the key since";
 
 const VALUE_HINT: &str = "kvstore get prints the current value";
