@@ -31,13 +31,15 @@ pub struct Facts<'a> {
 /// Returns the first part of the banner, which is printed before the shards are opened.
 #[must_use]
 pub fn starting(settings: &Settings, facts: &Facts<'_>) -> String {
-    starting_on(None, &settings.clone().into(), facts)
+    starting_on(None, &settings.clone().into(), false, facts)
 }
 
-/// Like [`starting`], with a row for the I/O backend if that is known.
+/// Like [`starting`], with a row for the I/O backend if that is known. `has_voted` is true if the data directory has
+/// taken part in a membership change, after which the stored replicas per zone apply instead of the setting.
 pub(super) fn starting_on(
     backend: Option<Backend>,
     settings: &AllSettings,
+    has_voted: bool,
     facts: &Facts<'_>,
 ) -> String {
     let mut text = format!("{RULE}\n kv-store Starting...\n{RULE}\n");
@@ -65,7 +67,9 @@ pub(super) fn starting_on(
     if members > 1 {
         text.push_str(&format!("{:<18}{members} members\n", "Cluster:"));
     }
-    if let Some(replicas) = &settings.zone_replicas {
+    if let Some(replicas) = &settings.zone_replicas
+        && (!has_voted || settings.reform)
+    {
         text.push_str(&format!("{:<18}{replicas}\n", "Zone Replicas:"));
     }
     if let Some(level) = settings.default_level.name() {
@@ -149,7 +153,7 @@ mod tests {
             wal_time: Duration::from_micros(45),
             ..Started::default()
         };
-        let text = starting_on(Some(Backend::IoUring), &settings.into(), &facts)
+        let text = starting_on(Some(Backend::IoUring), &settings.into(), false, &facts)
             + &running(8081, &started);
         let expected = format!(
             "\
@@ -219,9 +223,14 @@ I/O Backend:      io_uring
         let mut settings = AllSettings::from(settings);
         settings.default_level = ConsistencyLevel::LocalQuorum;
         settings.zone_replicas = ZoneReplicas::parse("east:1").ok();
-        let text = starting_on(None, &settings, &facts);
+        let text = starting_on(None, &settings, false, &facts);
         let rows =
             "\nZone Replicas:    east:1\nConsistency:      local_quorum, instead of W and R\n";
+        assert!(text.contains(rows), "{text}");
+        let text = starting_on(None, &settings, true, &facts);
+        assert!(!text.contains("Zone Replicas"), "{text}");
+        settings.reform = true;
+        let text = starting_on(None, &settings, true, &facts);
         assert!(text.contains(rows), "{text}");
     }
 }

@@ -245,6 +245,7 @@ fn run(
     log.plain(banner::starting_on(
         Some(cores.backend),
         settings,
+        identity::has_voted(dir),
         &banner::Facts {
             replication: setup.replication,
             shards: identity.shards,
