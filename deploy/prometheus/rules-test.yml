@@ -59,9 +59,9 @@ tests:
         eval_time: 3m
         exp_alerts:
           - exp_labels: { severity: critical, instance: "b:1" }
-            exp_annotations: { summary: "b:1 serves no data; its /ready says why" }
+            exp_annotations: { summary: "b:1 is not ready; its /ready says why" }
           - exp_labels: { severity: critical, instance: "c:1" }
-            exp_annotations: { summary: "c:1 serves no data; its /ready says why" }
+            exp_annotations: { summary: "c:1 is not ready; its /ready says why" }
       - alertname: KvstoreReloadFailed
         eval_time: 5m
       - alertname: KvstoreReloadFailed

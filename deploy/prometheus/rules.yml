@@ -15,7 +15,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} serves no data; its /ready says why"
+          summary: "{{ $labels.instance }} is not ready; its /ready says why"
 
       - alert: KvstorePeerDown
         expr: kvstore_peer_up == 0

@@ -176,6 +176,7 @@ const PROBLEMS: &[(&str, &str)] = &[
     (r#"{"slow_peers":[{"name":"b:1","latency_us":40200}]}"#, "b:1 is slow (40 ms), so the others avoid it: check its disk"),
     (r#"{"zone":"west","slow_peers":[{"name":"a:1","latency_us":9000}]}"#, "a:1 is slow (9 ms) for other zones"),
     (r#"{"zone":"west","slow_peers":[{"name":"a:1","latency_us":9000},{"name":"b:1","latency_us":8000}]}"#, "All 3 members are up"),
+    (r#"{"zone":"west","copies":0}"#, "Zone west has no replica of any key, so its members refuse local_quorum"),
     (r#"{"age_ms":9000}"#, "No figures come from c:1"),
     (r#"{"certificate_seconds":3000000}"#, "All 3 members are up"),
 ];

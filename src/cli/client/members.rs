@@ -5,7 +5,8 @@
 //!
 //! Exit codes: 0 done, 1 refused or not done, 2 usage, 3 no node reached. Ctrl-C ends the command, but not the change.
 
-use std::collections::BTreeSet;
+mod empty_zones;
+
 use std::io::IsTerminal;
 use std::time::Duration;
 
@@ -17,10 +18,9 @@ use super::{NOT_DONE, confirm, print, warn};
 use crate::base::units::show_bytes;
 use crate::cli::server::log;
 use crate::cli::{StartError, text_table};
-use crate::cluster::change::{ChangeRequest, Setting, Transfer};
+use crate::cluster::change::{ChangeRequest, Transfer};
 use crate::cluster::epoch::CANCEL;
 use crate::cluster::ring::ring_name;
-use crate::cluster::ring::zone_replicas::ZoneReplicas;
 use crate::http::request::Method;
 use crate::remote::Request;
 use crate::rt::threaded::Clock;
@@ -162,11 +162,8 @@ impl AdminClient {
         plan_lines(&plan)
             .iter()
             .try_for_each(|line| self.print_line(line))?;
-        for zone in zones_without_replicas(&before, change) {
-            let text = format!(
-                "the zone {zone} will keep no keys, so its members will refuse local_quorum requests"
-            );
-            warn(self.quiet, &text);
+        for warning in empty_zones::warnings(&before, change, &plan) {
+            warn(self.quiet, &warning);
         }
         if change.dry_run {
             return Ok(());
@@ -281,26 +278,6 @@ fn format_duration(duration: Duration) -> String {
         seconds @ 60..3600 => format!("{} min {} s", seconds / 60, seconds % 60),
         seconds => format!("{} h {} min", seconds / 3600, seconds / 60 % 60),
     }
-}
-
-/// Returns the zones that the new replicas per zone of a change leave out, although present members stay in them.
-fn zones_without_replicas(cluster: &Value, change: &ChangeRequest) -> BTreeSet<String> {
-    let replicas = match change.set.get("replicas") {
-        Some(Setting::Text(list)) => ZoneReplicas::parse(list).ok(),
-        _ => None,
-    };
-    let moved = change
-        .set
-        .keys()
-        .filter_map(|key| key.strip_prefix("zone:"));
-    let removed = change.remove.iter().map(String::as_str);
-    let leaving: Vec<String> = moved.chain(removed).map(ring_name).collect();
-    let members = elements(&cluster["members"]).iter();
-    let staying = members.filter(|member| !leaving.contains(&text(&member["name"])));
-    let zones = staying.map(|member| text(&member["zone"]));
-    zones
-        .filter(|zone| replicas.as_ref().is_some_and(|it| it.of(zone) == 0))
-        .collect()
 }
 
 /// Formats the plan, with one line for each member that receives rows.
@@ -511,21 +488,6 @@ mod tests {
         ];
         let slow = members.each_ref().map(|it| slow_latency(it, &members));
         assert_eq!(slow, [None, Some(40_000), None, None]);
-    }
-
-    #[test]
-    fn a_zone_that_keeps_members_but_no_replicas_is_found() {
-        let cluster = serde_json::json!({"members": [member("a:1", "east", &[]), member("b:1", "west", &[])]});
-        for (change, zones) in [
-            (r#"{"set":{"replicas":"east:1"}}"#, &["west"][..]),
-            (r#"{"set":{"replicas":"east:1,west:1"}}"#, &[]),
-            (r#"{"set":{"replicas":"1"}}"#, &[]),
-            (r#"{"set":{"replicas":"east:1"},"remove":["b:1"]}"#, &[]),
-            (r#"{"set":{"replicas":"east:2","zone:b:1":"east"}}"#, &[]),
-        ] {
-            let found = zones_without_replicas(&cluster, &serde_json::from_str(change).unwrap());
-            assert_eq!(Vec::from_iter(found), zones, "{change}");
-        }
     }
 
     #[test]

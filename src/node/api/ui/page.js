@@ -159,13 +159,19 @@ function* ofAbsent(cluster) {
   else yield ["warn", `${what}: start ${it} or check the network, and the others will send ${it} what was missed.`];
 }
 
-/** Reports that the zone of the node that serves this page lacks replicas that the node's default level needs. */
-function* ofOwnZone({ members, me, change, local_quorum: local }) {
-  const zone = members.find((it) => it.name === me)?.zone;
-  const copies = sum(members.filter((it) => it.zone === zone).map((it) => it.copies));
-  if (local?.default && !change && copies < SLICES) {
-    const what = `Zone ${zone} has no replica of ${copies ? "some keys" : "any key"}, so ${me} refuses requests with its default level: `;
-    yield ["bad", what, "give the zone replicas with ", code("kvstore cluster set replicas=.."), ", or change ", code("CLUSTER_CONSISTENCY"), "."];
+/** Reports the zones that lack replicas. The default level is known only for the node that serves this page. */
+function* ofZoneReplicas({ members, me, change, local_quorum: local }) {
+  if (change) return;
+  const own = members.find((it) => it.name === me)?.zone;
+  for (const zone of new Set(members.map((it) => it.zone).filter(Boolean))) {
+    const copies = sum(members.filter((it) => it.zone === zone).map((it) => it.copies));
+    const what = `Zone ${zone} has no replica of ${copies ? "some keys" : "any key"}`;
+    const remedy = ["give the zone replicas with ", code("kvstore cluster set replicas=..")];
+    if (zone === own && local?.default && copies < SLICES) {
+      yield ["bad", `${what}, so ${me} refuses requests with its default level: `, ...remedy, ", or change ", code("CLUSTER_CONSISTENCY"), "."];
+    } else if (copies === 0) {
+      yield ["note", `${what}, so its members refuse `, code("local_quorum"), ": if their clients use that level, ", ...remedy, "."];
+    }
   }
 }
 
@@ -248,7 +254,7 @@ function findings(cluster) {
   // A node that is not a member has only outdated information about the others, or none.
   if (cluster.not_member) return [["warn", `${cluster.not_member}.`]];
   const fresh = members.filter(isFresh);
-  const all = [...members.map((it) => ofLink(it, cluster)).filter(Boolean), ...ofAbsent(cluster), ...ofOwnZone(cluster)];
+  const all = [...members.map((it) => ofLink(it, cluster)).filter(Boolean), ...ofAbsent(cluster), ...ofZoneReplicas(cluster)];
   if (change) all.push(["note", `The members are changing (${change.what}): keep all of them running until that is done.`]);
   all.push(...fresh.flatMap((it) => [...ofMember(it, cluster)]));
   const mute = members.filter((it) => it.state === "up" && !isFresh(it)).map(nameOf);
