@@ -7,7 +7,7 @@
 use std::rc::Rc;
 
 use super::error::FileError;
-use super::format::blob::{BlobRef, with_value};
+use super::format::blob::{BlobRef, fingerprint, with_value};
 use super::format::block::{Block, StoredEntry};
 use super::format::table::BlockHandle;
 use super::recovery::gaps;
@@ -157,6 +157,18 @@ impl Store {
                     .is_none_or(|best| best.version <= stored.entry.version)
             {
                 let blob = table.blob(&stored.entry);
+                // As in a merge, a second copy of the same write is not read, so its corruption does no harm.
+                let is_copy = |best: &OwnedEntry| {
+                    best.version == stored.entry.version
+                        && best.as_entry().value().map(fingerprint)
+                            == Some(blob.reference.fingerprint())
+                };
+                if best.as_ref().is_some_and(is_copy) {
+                    match stored.late {
+                        true => continue,
+                        false => break,
+                    }
+                }
                 value = match self.blob_in_memory(&blob, loaded) {
                     Some(value) => value,
                     None => return Ok(Lookup::Disk(Miss(Missing::Blob(blob)))),

@@ -79,7 +79,7 @@ impl BlobRef {
             true => decompress(&blob).map_err(|_| corrupt)?,
             false => blob,
         };
-        match (value.len(), crc32fast::hash(&value)) == self.fingerprint() {
+        match fingerprint(&value) == self.fingerprint() {
             true => Ok(value),
             false => Err(corrupt),
         }
@@ -89,6 +89,11 @@ impl BlobRef {
     pub(crate) fn fingerprint(&self) -> (usize, u32) {
         (self.value_bytes as usize, self.crc)
     }
+}
+
+/// Returns what [`BlobRef::fingerprint`] would return for a reference to `value`.
+pub(crate) fn fingerprint(value: &[u8]) -> (usize, u32) {
+    (value.len(), crc32fast::hash(value))
 }
 
 /// Returns the length of the value without its row metadata, or 0 for a tombstone.

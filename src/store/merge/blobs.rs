@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 use super::{Merge, Source};
 use crate::base::record::Entry;
 use crate::store::error::FileError;
-use crate::store::format::blob::with_value;
+use crate::store::format::blob::{fingerprint, with_value};
 use crate::store::table::blobs::{Blob, BlobValue};
 
 impl Source {
@@ -34,10 +34,7 @@ impl Source {
     fn fingerprint(&self) -> Option<(usize, u32)> {
         match self.blob() {
             Some(blob) => Some(blob.reference.fingerprint()),
-            None => {
-                let value = self.head()?.1.entry.value()?;
-                Some((value.len(), crc32fast::hash(value)))
-            }
+            None => self.head()?.1.entry.value().map(fingerprint),
         }
     }
 }

@@ -258,6 +258,17 @@ fn a_cold_read_takes_two_disk_reads_and_reserves_the_value_first() {
     });
 }
 
+/// Hinted handoff and read repair can deliver a write twice.
+#[test]
+fn a_lookup_does_not_read_the_older_copy_of_the_same_write() {
+    with_shard(async |_, world, mut shard| {
+        let (model, key) = (shard.fill_with_values(1).await, key(0));
+        assert!(shard.try_store(&key, model[&key].as_entry()).await);
+        world.disk(1).rot_reads(".blob", 1);
+        assert_eq!(shard.entry(&key).await.unwrap().as_ref(), model.get(&key));
+    });
+}
+
 #[test]
 fn keys_versions_and_metadata_are_read_without_blobs() {
     with_shard(async |_, world, mut shard| {
