@@ -4,12 +4,14 @@
 //! There is only one search, and it is synchronous. A lookup that needs the disk loads the missing block or blob and
 //! searches again, so the rules are implemented only once.
 
+use std::cmp::Ordering;
 use std::rc::Rc;
 
 use super::error::FileError;
-use super::format::blob::{BlobRef, fingerprint, with_value};
+use super::format::blob::{BlobRef, fingerprint};
 use super::format::block::{Block, StoredEntry};
 use super::format::table::BlockHandle;
+use super::merge::blobs::resolved;
 use super::recovery::gaps;
 use super::table::blobs::{Blob, BlobValue};
 use super::table::{Probe, Table};
@@ -127,7 +129,34 @@ impl Store {
                 _ => {}
             }
         }
-        for table in state.levels.candidates(key, hash) {
+        self.search_tables(
+            state.levels.candidates(key, hash),
+            key,
+            loaded,
+            best,
+            answer,
+        )
+    }
+
+    /// Continues a search in the tables. `best` is the newest of the late entries so far. Only the blob of the newest
+    /// entry is read, so a corrupt value that has been superseded does no harm.
+    fn search_tables<'t, R>(
+        &self,
+        tables: impl Iterator<Item = &'t Rc<Table>>,
+        key: &[u8],
+        loaded: &Loaded,
+        mut best: Option<OwnedEntry>,
+        answer: impl FnOnce(Option<Entry<'_>>) -> Result<Lookup<R>, ReadError>,
+    ) -> Result<Lookup<R>, ReadError> {
+        let answer_with = |found: Option<Found<'_>>| match found {
+            None => answer(None),
+            Some(found) => match self.blob_value(found, loaded) {
+                Ok(value) => answer(Some(resolved(found.entry, value.as_ref()))),
+                Err(miss) => Ok(Lookup::Disk(miss)),
+            },
+        };
+        let mut best_blob = None;
+        for table in tables {
             if best
                 .as_ref()
                 .is_some_and(|best| table.meta().max_version < best.version)
@@ -145,41 +174,54 @@ impl Store {
             };
             let found = block.lookup(key);
             let found = found.map_err(|why| self.on_read_error(table.damaged_at(key, why)))?;
-            let value;
-            let Some((mut stored, is_reference)) = found else {
+            let Some((StoredEntry { entry, late }, is_reference)) = found else {
                 continue;
             };
-            // An entry that loses by its version needs no value.
-            if is_reference
-                && loaded.blob_source != BlobSource::Nowhere
-                && best
-                    .as_ref()
-                    .is_none_or(|best| best.version <= stored.entry.version)
-            {
-                let blob = table.blob(&stored.entry);
-                // As in a merge, a second copy of the same write is not read, so its corruption does no harm.
-                let is_copy = |best: &OwnedEntry| {
-                    best.version == stored.entry.version
-                        && best.as_entry().value().map(fingerprint)
-                            == Some(blob.reference.fingerprint())
-                };
-                if best.as_ref().is_some_and(is_copy) {
-                    match stored.late {
-                        true => continue,
-                        false => break,
-                    }
-                }
-                value = match self.blob_in_memory(&blob, loaded) {
-                    Some(value) => value,
-                    None => return Ok(Lookup::Disk(Miss(Missing::Blob(blob)))),
-                };
-                stored.entry = with_value(stored.entry, &value);
-            }
-            if ends_search(&stored, &mut best) {
-                return answer(Some(newer_of(stored.entry, best.as_ref())));
+            let needs_blob = is_reference && loaded.blob_source != BlobSource::Nowhere;
+            let blob = needs_blob.then(|| table.blob(&entry));
+            let found = Found::new(entry, &blob);
+            let is_newest = match best.as_ref().map(OwnedEntry::as_entry) {
+                None => true,
+                Some(best) => match self.order(found, Found::new(best, &best_blob), loaded) {
+                    Ok(order) => order.is_gt(),
+                    Err(miss) => return Ok(Lookup::Disk(miss)),
+                },
+            };
+            match (is_newest, late) {
+                (true, false) => return answer_with(Some(found)),
+                (true, true) => (best, best_blob) = (Some(entry.to_owned()), blob),
+                (false, false) => break,
+                (false, true) => {}
             }
         }
-        answer(best.as_ref().map(OwnedEntry::as_entry))
+        answer_with(
+            best.as_ref()
+                .map(|best| Found::new(best.as_entry(), &best_blob)),
+        )
+    }
+
+    /// Orders two entries by [`Entry::order`]. As in a merge, their blobs are needed only if they have the same version
+    /// and are not copies of one write.
+    fn order(&self, one: Found<'_>, other: Found<'_>, loaded: &Loaded) -> Result<Ordering, Miss> {
+        if one.entry.version != other.entry.version {
+            return Ok(one.entry.order(&other.entry));
+        }
+        if one.blob.or(other.blob).is_some() && one.fingerprint() == other.fingerprint() {
+            return Ok(Ordering::Equal);
+        }
+        let value = self.blob_value(one, loaded)?;
+        let other_value = self.blob_value(other, loaded)?;
+        let other = resolved(other.entry, other_value.as_ref());
+        Ok(resolved(one.entry, value.as_ref()).order(&other))
+    }
+
+    /// Returns the value of an entry if it is in a blob file, or the `Miss` if that blob must be read first.
+    fn blob_value(&self, found: Found<'_>, loaded: &Loaded) -> Result<Option<BlobValue>, Miss> {
+        let value = |blob: &Blob| {
+            let value = self.blob_in_memory(blob, loaded);
+            value.ok_or_else(|| Miss(Missing::Blob(blob.clone())))
+        };
+        found.blob.map(value).transpose()
     }
 
     fn blob_in_memory(&self, blob: &Blob, loaded: &Loaded) -> Option<BlobValue> {
@@ -188,6 +230,27 @@ impl Store {
         }
         let found = loaded.blobs.iter().find(|(at, _)| *at == blob.reference);
         found.map(|(_, value)| Rc::clone(value))
+    }
+}
+
+/// An entry of the key that is looked up. If `blob` is set, the entry holds a reference in place of its value.
+#[derive(Clone, Copy)]
+struct Found<'a> {
+    entry: Entry<'a>,
+    blob: Option<&'a Blob>,
+}
+
+impl<'a> Found<'a> {
+    fn new(entry: Entry<'a>, blob: &'a Option<Blob>) -> Found<'a> {
+        let blob = blob.as_ref();
+        Found { entry, blob }
+    }
+
+    fn fingerprint(self) -> Option<(usize, u32)> {
+        match self.blob {
+            Some(blob) => Some(blob.reference.fingerprint()),
+            None => self.entry.value().map(fingerprint),
+        }
     }
 }
 

@@ -270,6 +270,21 @@ fn a_lookup_does_not_read_the_older_copy_of_the_same_write() {
 }
 
 #[test]
+fn a_lookup_does_not_read_the_blob_of_a_late_write_that_is_superseded() {
+    with_shard(async |_, world, mut shard| {
+        let (key, late) = (key(0), shard.next_entry(VALUE_BYTES, RowMeta::default()));
+        let newest = shard.next_entry(THRESHOLD / 2, RowMeta::default());
+        for entry in [&newest, &late] {
+            assert!(shard.try_store(&key, entry.as_entry()).await);
+            shard.store.flush().await;
+        }
+        assert_eq!(blob_files(&world.disk(1)).len(), 1);
+        world.disk(1).rot_reads(".blob", 1);
+        assert_eq!(shard.entry(&key).await.unwrap(), Some(newest));
+    });
+}
+
+#[test]
 fn keys_versions_and_metadata_are_read_without_blobs() {
     with_shard(async |_, world, mut shard| {
         let (mut model, meta) = (
