@@ -208,7 +208,7 @@ impl LinkContext<'_> {
         let remains = scan.rows_max == Scan::REMAINS;
         // A member that repairs a gap cannot finish sending its rows to this node before it has had this node's rows.
         if self.members.is_incomplete_in_any(slices)
-            && !(remains && self.members.awaits_only_replicas_of(slices))
+            && !(remains && self.members.may_serve_gap_repair(slices))
         {
             return Err(RefusalReason::Partial);
         }

@@ -218,13 +218,17 @@ impl Membership {
         missing.is_some_and(|missing| missing.intersects(slices)) || self.is_completeness_unknown()
     }
 
-    /// True if every member that may still send rows to this node is a replica of all these slices. A peer that asks
-    /// all replicas of the slices then misses no row because this node is incomplete.
-    pub(crate) fn awaits_only_replicas_of(&self, slices: &Slices) -> bool {
-        self.bootstrap.awaited().all(|node| {
+    /// True if this node, although it is incomplete, may send its rows of these slices to a peer that repairs a gap.
+    ///
+    /// Every member that may still send rows to this node must be a replica of all the slices, so that the peer asks it
+    /// too. There must also be a third replica. Otherwise the rows of the gap are certainly lost, and closing the gap
+    /// would turn the errors for their keys into "not found".
+    pub(crate) fn may_serve_gap_repair(&self, slices: &Slices) -> bool {
+        let is_replica = |node| {
             let mut others = slices.clone();
             others.subtract(&self.shared_slices(node));
             others.is_empty()
-        })
+        };
+        self.replication_factor() > 2 && self.bootstrap.awaited().all(is_replica)
     }
 }
