@@ -74,7 +74,8 @@ fn kill(name: &str, target: &str) {
     assert!(sent.status.success(), "{sent:?}");
 }
 
-/// Returns `kvstore lock FLAGS job --` in a process group of its own.
+/// Returns `kvstore lock FLAGS job --` in a process group of its own. In the group of the tests, the end of a command
+/// could make the kernel resume the nodes that other tests have stopped (docs/commands.md).
 fn lock(dir: &Path, urls: &str, flags: &str) -> Command {
     let mut lock = command(dir);
     lock.env("PATH", std::env::var_os("PATH").expect("there is a PATH"));
@@ -135,7 +136,7 @@ impl Fixture {
         let mut shell = Command::new("sh");
         shell.args(["-c", script, "sh"]).arg(lock.get_program());
         shell.args(lock.get_args()).env("KVSTORE_URL", self.url());
-        shell.current_dir(self.dir.path());
+        shell.current_dir(self.dir.path()).process_group(0);
         shell
     }
 

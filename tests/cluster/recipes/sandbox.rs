@@ -3,6 +3,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::symlink;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
@@ -54,7 +55,9 @@ impl Sandbox {
         let (place, root) = (dir.path().display(), env!("CARGO_MANIFEST_DIR"));
         let path = std::env::var("PATH").expect("there is a PATH");
         let real_path = format!("{place}/program:{root}/target/openapi-venv/bin:{path}");
+        // Recipes run `kvstore lock`, which must not share a process group with nodes that other tests have stopped.
         let mut driver = unshare(DRIVER)
+            .process_group(0)
             .current_dir(dir.path())
             .env_clear()
             .envs(
