@@ -163,14 +163,16 @@ start_etcd() {
     until_open 28479
 }
 
-kvstore_trio() {
-    local peers=127.0.0.1:28181,127.0.0.1:28182,127.0.0.1:28183
-    trio=()
+# Starts three nodes on the ports PREFIX1 to PREFIX3, and fills the array NAME with their process ids.
+kvstore_trio() { # name prefix program
+    local -n pids=$1
+    local peers=127.0.0.1:${2}1,127.0.0.1:${2}2,127.0.0.1:${2}3
+    pids=()
     for at in 1 2 3; do
-        taskset -c 0 "$kvstore" -port 2818$at -peers $peers -dir "$dir/trio$at" -cores 1 >"$dir/log.trio$at" 2>&1 &
-        started+=($!) trio+=($!)
+        taskset -c 0 "$3" -port "$2$at" -peers "$peers" -dir "$dir/$1$at" -cores 1 >"$dir/log.$1$at" 2>&1 &
+        started+=($!) pids+=($!)
     done
-    until_open 28181; until_open 28182; until_open 28183
+    for at in 1 2 3; do until_open "$2$at"; done
 }
 
 etcd_trio() {
@@ -388,9 +390,11 @@ three() { # row
     case $1 in
         put3)
             http "$1" kvstore "${trio[*]}" -c 64 -m POST -d "$body" "http://127.0.0.1:28181/put?w=2"
+            [ -z "$old_kvstore" ] || http "$1" old "${old_trio[*]}" -c 64 -m POST -d "$body" "http://127.0.0.1:28171/put?w=2"
             [ -z "${leader-}" ] || http "$1" etcd "${etcds[*]}" -c 64 -m POST $etcd_keys -d "$etcd_put" http://127.0.0.1:$leader/v3/kv/put ;;
         get3)
             http "$1" kvstore "${trio[*]}" -c 64 "http://127.0.0.1:28181/get?key=hot&r=2"
+            [ -z "$old_kvstore" ] || http "$1" old "${old_trio[*]}" -c 64 "http://127.0.0.1:28171/get?key=hot&r=2"
             [ -z "${leader-}" ] || http "$1" etcd "${etcds[*]}" -c 64 -m POST -d "$etcd_get" http://127.0.0.1:$leader/v3/kv/range ;;
     esac
 }
@@ -550,10 +554,13 @@ if wanted any1 || wanted any2; then
 fi
 if wanted put3 get3 if3 counter3; then
     # Three nodes do not fit on one core beside the client: everything runs on all cores.
-    kvstore_trio
+    kvstore_trio trio 2818 "$kvstore"
+    [ -z "$old_kvstore" ] || kvstore_trio old_trio 2817 "$old_kvstore"
     etcd_trio
     sleep 4 # the members find each other
-    curl -sf -X POST "127.0.0.1:28181/put?w=3" -d "{\"key\":\"hot\",\"value\":\"$value\"}" >/dev/null
+    for port in 28181 ${old_kvstore:+28171}; do
+        curl -sf -X POST "127.0.0.1:$port/put?w=3" -d "{\"key\":\"hot\",\"value\":\"$value\"}" >/dev/null
+    done
     if [ -n "${leader-}" ]; then
         hot="{\"key\":\"$(base64_of hot)\",\"value\":\"$(base64_of "$value")\"}"
         curl -sf -X POST http://127.0.0.1:$leader/v3/kv/put -d "$hot" >/dev/null
