@@ -1,7 +1,7 @@
 //! kvstore is a distributed key-value store with one thread per core and no shared state.
 //!
 //! The supported interfaces are the command line and the HTTP API. The library is public for the tests and benchmarks.
-//! Its released names keep working, through the hidden aliases in the `released.rs` of each layer.
+//! Its released names keep working, through the aliases and frozen copies in `compat`.
 //!
 //! Read the modules in the order of this table. A module may use only those in its "may name" column. A pure module has
 //! no `async` code and touches no clock, file, socket or thread. `tests/tidy` checks the code against this table.
@@ -20,6 +20,7 @@
 //! | load    | base rt http remote checker |      | the load generator, which knows a server only through HTTP
 //! | sim     | base rt http wire store cluster node checker | | whole clusters in one thread, with seeded faults
 //! | cli     | base rt http wire store cluster node remote checker load sim | | flags, settings and commands
+//! | compat  | base rt http wire store cluster node remote checker load sim cli | | the released Rust API
 //! ```
 //!
 //! Only `rt` uses glommio, `std::fs`, `std::net`, `std::thread` or a clock, and only `rt` shares memory between cores.
@@ -29,6 +30,7 @@ pub mod base;
 pub mod checker;
 pub mod cli;
 pub mod cluster;
+mod compat;
 pub mod http;
 pub mod load;
 pub mod node;
@@ -39,4 +41,4 @@ pub mod store;
 pub mod wire;
 
 #[doc(hidden)]
-pub use crate::checker::released::in_root::*;
+pub use crate::compat::aliases::checker::in_root::*;

@@ -18,7 +18,7 @@ use std::collections::VecDeque;
 use super::limits::{CACHE_BYTES_PER_CORE, MEMORY_BYTES_MIN};
 
 #[doc(hidden)]
-pub use crate::base::released::in_budget::*;
+pub use crate::compat::aliases::base::in_budget::*;
 
 /// The memory that a shard needs for writes, as a multiple of the memtable size. A shard has one active memtable and up
 /// to three that wait for their flush. Its hint store has as many, each a quarter of the size.

@@ -8,7 +8,7 @@ use std::cell::Cell;
 
 /// A bug that a test can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Bug {
+pub(crate) enum Bug {
     /// A write is acknowledged before its WAL group is durable.
     AckBeforeSync,
     /// The body of a WAL group is accepted even if its checksum is wrong.
@@ -21,9 +21,9 @@ pub enum Bug {
     FirstHitWins,
     /// A replica assigns its own version to a peer's write. Replicas then disagree about which of two writes is newer,
     /// and an old value that gets a new version in a repair hides an acknowledged write.
-    ReplicaStamps,
+    ReplicaAssignsVersion,
     /// A hint is replayed with a new version, so its old value replaces a newer one.
-    HintStamped,
+    HintGetsNewVersion,
     /// The row that arrives last replaces the stored row regardless of versions, so a late write, hint or repair from a
     /// peer undoes an acknowledged write.
     LastArrivalWins,
@@ -31,24 +31,24 @@ pub enum Bug {
     /// acknowledged write.
     HintAcknowledges,
     /// Read repair skips tombstones, so a key that was reported as deleted is found again.
-    GraveUnrepaired,
+    TombstoneUnrepaired,
     /// Replicas omit tombstones from scan pages, so a scan returns a deleted key that one replica still holds.
-    GravesStripped,
+    TombstonesOmitted,
     /// A hint is dropped although the replica has not received it, so that replica stays stale permanently.
     HintForgotten,
     /// A slice that becomes dirty again while it is being sent counts as clean when that pass ends.
-    MarkOverlooked,
+    DirtySliceOverlooked,
     /// Dirty slices count as clean as soon as the first page of their pass has been sent.
-    MarkClearedEarly,
+    DirtySliceClearedEarly,
     /// A bootstrapping node with an empty disk serves reads before it has all its data, and so misses acknowledged
     /// writes.
-    PartialAnswers,
+    ReadsWhileBootstrapping,
     /// Puts use the disk space that is reserved for deletions, so a full disk cannot be freed.
     ReserveSpent,
     /// Anti-entropy sends the rows that the other replica lacks, but not those of which it has an older version.
     OldCopyOverlooked,
     /// An unreadable table block is skipped without being reported.
-    LossUnnamed,
+    LossUnreported,
     /// A large request body is read without reserving memory, so many such bodies exceed the memory limit.
     BodyUncounted,
     /// Bytes count as sent once they are encrypted, so the end of a response is never sent.
@@ -61,24 +61,24 @@ pub enum Bug {
     /// Reads ignore gaps, so keys that were lost to corruption are reported as not found.
     GapForgotten,
     /// A corrupt shard is wiped although other replicas are corrupt too.
-    EmptiedUnasked,
+    WipedWithoutIntactReplica,
     /// A write to a majority takes its version from the local clock alone, so it may lose to a write that was
     /// acknowledged before it began.
-    StampedUnasked,
+    VersionWithoutQuery,
     /// A row counts as accepted although a higher ballot was promised, so a conditional write can skip it unnoticed.
     PromiseIgnored,
     /// A read returns a row although a higher ballot was promised.
-    ShownUnderPromise,
+    ReadIgnoresPromise,
     /// A restart forgets all Paxos promises.
     PromiseInMemory,
     /// A Paxos round that writes a value again changes the version that clients see.
-    FirstLost,
+    RewriteChangesVersion,
     /// A plain write that was preempted by a promise is written again although it has already taken effect.
     BaseIgnored,
     /// The condition of a preempted conditional write is evaluated again although the write may have taken effect.
-    OvertakenAgain,
+    ReevaluatedAfterPreemption,
     /// A condition is reported as false on the basis of a row that no majority holds.
-    FalseUnheld,
+    ConditionFailsOnMinorityRow,
     /// A node without a cluster evaluates a condition while earlier writes are still on their way into its WAL.
     LogNotDrained,
     /// Watchers are sent the row that arrived last instead of the key's current row.
@@ -88,18 +88,18 @@ pub enum Bug {
     /// A watch drops the changes of one shard.
     ShardUnwatched,
     /// An expired row is dropped without leaving a tombstone, so an older value reappears.
-    EndedDropped,
+    ExpiredWithoutTombstone,
     /// The epoch fence is never raised, so requests that were routed by an older epoch are served indefinitely.
-    DoorOpen,
+    FenceNeverRaised,
     /// A replica that gives up a slice starts streaming it before the fence, while it still accepts writes that only
     /// the old configuration receives.
-    PassBeforeDoor,
+    StreamsBeforeFence,
     /// In a joint epoch, a write needs a quorum of the old configuration only.
-    OneListWrites,
+    OldQuorumWrites,
     /// In a joint epoch, a read needs a quorum of the old configuration only.
-    OneListReads,
+    OldQuorumReads,
     /// In a joint epoch, the row that a read returns needs to be held by replicas of the old configuration only.
-    OneListHolds,
+    OldQuorumHolds,
     /// In a joint epoch, one quorum is counted over the union of both configurations.
     UnionQuorum,
     /// A new replica is filled from an arbitrary replica instead of the one that it replaces.
@@ -107,7 +107,7 @@ pub enum Bug {
     /// The successor of a lost replica is filled from only one of the remaining replicas.
     LostOneSource,
     /// A member cleans up the slices that it has given up while it still serves reads for them.
-    EmptyAnswers,
+    CleanupWhileServing,
     /// A vote on the next epoch is not persisted.
     VoteForgotten,
     /// A restart uses the member list from the flags, ignoring later membership changes.
@@ -119,152 +119,39 @@ pub enum Bug {
     /// A member with a rolled-back data directory serves requests, unless the membership has changed since the
     /// directory was copied.
     OldCopyServes,
-}
-
-/// The bugs that can be observed on a single node.
-pub const BUGS: [Bug; 5] = [
-    Bug::AckBeforeSync,
-    Bug::GroupUnchecked,
-    Bug::BlockUnchecked,
-    Bug::ReplaySkips,
-    Bug::FirstHitWins,
-];
-
-/// The bugs that can be observed only in a cluster. All but the last two existed in the program that kvstore replaces.
-pub const CLUSTER_BUGS: [Bug; 9] = [
-    Bug::ReplicaStamps,
-    Bug::HintStamped,
-    Bug::LastArrivalWins,
-    Bug::HintAcknowledges,
-    Bug::GraveUnrepaired,
-    Bug::GravesStripped,
-    Bug::HintForgotten,
-    Bug::PartialAnswers,
-    Bug::OldCopyOverlooked,
-];
-
-/// The bugs in tracking the dirty slices of a member that was unavailable.
-pub const HANDOFF_BUGS: [Bug; 2] = [Bug::MarkOverlooked, Bug::MarkClearedEarly];
-
-/// The bugs that can be observed when clients use conditional writes.
-pub const CAS_BUGS: [Bug; 8] = [
-    Bug::StampedUnasked,
-    Bug::PromiseIgnored,
-    Bug::ShownUnderPromise,
-    Bug::FirstLost,
-    Bug::BaseIgnored,
-    Bug::OvertakenAgain,
-    Bug::FalseUnheld,
-    Bug::LogNotDrained,
-];
-
-/// The bugs that only watchers can observe.
-pub const WATCH_BUGS: [Bug; 3] = [Bug::LateRowShown, Bug::ResumedLate, Bug::ShardUnwatched];
-
-/// The bugs that can be observed when a disk fills up.
-pub const DISK_SPACE_BUGS: [Bug; 1] = [Bug::ReserveSpent];
-
-/// Injectable bugs in the purging of tombstones. They are not part of [`Bug`], because its list of variants is
-/// released.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PurgeBug {
     /// A tombstone is purged after `GC_GRACE`, whether or not all replicas have it.
-    ByAgeAlone,
+    PurgedByAgeAlone,
     /// An anti-entropy pass counts although it has skipped rows that could not be read.
     PartialPassCounts,
     /// A node serves requests although a peer has purged tombstones that the node lacks.
     OutdatedServes,
-}
-
-/// Injectable bugs in increments and changes of expiry. Like [`PurgeBug`], they cannot be part of [`Bug`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CounterBug {
     /// The row of several increments holds the result of the first one.
     IncrementsLost,
     /// A preempted round forgets its proposal, so its increments may be applied on top of their own result.
-    AppliedTwice,
+    IncrementsAppliedTwice,
     /// All increments of a round are answered with the result of the last one.
-    NumberRepeated,
+    IncrementResultRepeated,
     /// An increment replaces the expiry of an existing value.
     ExpiryReplaced,
     /// A change of the expiry is acknowledged, but the old expiry stays.
     ExpiryUnchanged,
-}
-
-/// Injectable bugs in `local_quorum`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ZoneBug {
     /// One replica of the zone is enough for a request.
-    OneReplicaSuffices,
+    OneLocalReplicaSuffices,
     /// A membership change keeps each row on enough replicas of the cluster, but not of each zone.
     StreamsIgnoreZones,
 }
 
 thread_local! {
-    static INJECTED_ZONE_BUG: Cell<Option<ZoneBug>> = const { Cell::new(None) };
     static INJECTED: Cell<Option<Bug>> = const { Cell::new(None) };
-    static INJECTED_PURGE_BUG: Cell<Option<PurgeBug>> = const { Cell::new(None) };
-    static INJECTED_COUNTER_BUG: Cell<Option<CounterBug>> = const { Cell::new(None) };
-}
-
-/// Like [`inject`], but for a [`PurgeBug`].
-#[cfg(test)]
-pub(crate) fn inject_purge_bug(bug: Option<PurgeBug>) {
-    INJECTED_PURGE_BUG.set(bug);
-}
-
-/// Like [`is_active`], but for a [`PurgeBug`].
-pub(crate) fn is_purge_bug(bug: PurgeBug) -> bool {
-    cfg!(test) && INJECTED_PURGE_BUG.get() == Some(bug)
-}
-
-/// Like [`inject`], but for a [`CounterBug`].
-#[cfg(test)]
-pub(crate) fn inject_counter_bug(bug: Option<CounterBug>) {
-    INJECTED_COUNTER_BUG.set(bug);
-}
-
-/// Like [`is_active`], but for a [`CounterBug`].
-pub(crate) fn is_counter_bug(bug: CounterBug) -> bool {
-    cfg!(test) && INJECTED_COUNTER_BUG.get() == Some(bug)
-}
-
-/// Like [`inject`], but for a [`ZoneBug`].
-#[cfg(test)]
-pub(crate) fn inject_zone_bug(bug: Option<ZoneBug>) {
-    INJECTED_ZONE_BUG.set(bug);
-}
-
-/// Like [`is_active`], but for a [`ZoneBug`].
-pub(crate) fn is_zone_bug(bug: ZoneBug) -> bool {
-    cfg!(test) && INJECTED_ZONE_BUG.get() == Some(bug)
 }
 
 /// Switches one bug on for this thread, or all bugs off with `None`. It has no effect in a release build.
-pub fn inject(bug: Option<Bug>) {
+pub(crate) fn inject(bug: Option<Bug>) {
     INJECTED.set(bug);
 }
 
 /// Returns true if `bug` is switched on for this thread, in which case the caller must exhibit it.
 #[must_use]
-pub fn is_active(bug: Bug) -> bool {
+pub(crate) fn is_active(bug: Bug) -> bool {
     cfg!(debug_assertions) && INJECTED.get() == Some(bug)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_injected_bug_is_active() {
-        assert!(!BUGS.into_iter().any(is_active));
-        inject(Some(Bug::ReplaySkips));
-        assert!(
-            BUGS.into_iter()
-                .filter(|bug| is_active(*bug))
-                .eq([Bug::ReplaySkips])
-        );
-        inject(None);
-        assert!(!BUGS.into_iter().any(is_active));
-    }
 }

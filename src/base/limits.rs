@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 #[doc(hidden)]
-pub use crate::base::released::in_limits::*;
+pub use crate::compat::aliases::base::in_limits::*;
 
 /// The maximum length of a key. A longer key gets 400.
 pub const KEY_BYTES_MAX: usize = 4096;

@@ -3,6 +3,7 @@
 //! Code that waits, reads a clock, or depends on HTTP or the disk layout does not belong here.
 
 pub mod budget;
+pub(crate) mod bugs;
 pub mod changefeed;
 pub mod checksummed;
 pub mod codec;
@@ -10,13 +11,11 @@ pub mod condition;
 pub mod consistency;
 pub mod hash;
 pub mod histogram;
-pub mod injected_bugs;
 pub mod limits;
 pub mod member;
 pub(crate) mod notify;
 pub(crate) mod prefetch;
 pub mod record;
-mod released;
 pub mod row_meta;
 pub mod rows;
 pub(crate) mod scan;
@@ -28,7 +27,8 @@ pub mod units;
 pub mod version;
 
 #[doc(hidden)]
-pub use self::released::*;
+pub use crate::compat::aliases::base::*;
+pub use crate::compat::injected_bugs;
 
 /// Golden files: the expected output of tests, kept as readable text in `tests/golden`. `UPDATE=1` rewrites them.
 #[cfg(test)]

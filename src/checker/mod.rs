@@ -21,6 +21,5 @@ pub mod live;
 pub(crate) mod local_quorum;
 mod order_graph;
 pub mod record;
-pub(crate) mod released;
 pub mod request;
 pub mod response;

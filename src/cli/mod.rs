@@ -32,7 +32,6 @@ mod client;
 pub mod commands;
 pub mod config;
 pub mod offline;
-mod released;
 pub mod server;
 mod text_table;
 
@@ -46,7 +45,7 @@ use self::config::load::load_settings;
 use self::config::settings::{BadValue, Source};
 
 #[doc(hidden)]
-pub use self::released::*;
+pub use crate::compat::aliases::cli::*;
 
 /// The failure of a command or of a node's startup: an error message and a hint on how to fix it, one line each.
 #[derive(Debug, PartialEq, Eq)]

@@ -23,8 +23,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
 use crate::wire::anti_entropy::KeyVersion;
@@ -232,8 +232,7 @@ pub fn rows_to_send(local: &[LocalRow], theirs: &mut [KeyVersion]) -> Vec<usize>
     let is_missing =
         |local: &LocalRow| match theirs.binary_search_by_key(&local.head.key, |their| their.key) {
             Ok(at) => {
-                theirs[at].version < local.head.version
-                    && !injected_bugs::is_active(Bug::OldCopyOverlooked)
+                theirs[at].version < local.head.version && !bugs::is_active(Bug::OldCopyOverlooked)
             }
             Err(_) => !local.over_older_only,
         };

@@ -32,8 +32,8 @@
 //! removed. As long as no member has reported pending rows, nothing is known to be missing, so the first node of a new
 //! cluster can serve.
 
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 
@@ -100,7 +100,7 @@ impl Bootstrap {
     pub fn mark_incomplete(&mut self, slices: &Slices) {
         if !slices.is_empty()
             && !self.is_nothing_pending()
-            && !injected_bugs::is_active(Bug::PartialAnswers)
+            && !bugs::is_active(Bug::ReadsWhileBootstrapping)
         {
             let incomplete = self
                 .incomplete

@@ -35,10 +35,10 @@ use std::collections::VecDeque;
 
 use self::increments::SharedIncrements;
 use self::request::{Applied, Attempt, CurrentRow, Evaluation, NEVER_WRITTEN, Request};
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::condition::update::{Rejection, Update};
 use crate::base::condition::{Condition, Proposal};
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::{Bug, CounterBug};
 use crate::base::limits::{INCREMENTS_PER_KEY_MAX, WAITING_PER_KEY_MAX};
 use crate::base::record::OwnedEntry;
 use crate::base::row_meta::{Lineage, RowMeta};
@@ -134,7 +134,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     /// Returns false if no request is left.
     pub fn begin(&mut self, now: Instant) -> bool {
         self.active.append(&mut self.waiting);
-        if injected_bugs::is_counter_bug(CounterBug::AppliedTwice) {
+        if bugs::is_active(Bug::IncrementsAppliedTwice) {
             self.active.iter_mut().for_each(|it| it.attempts.clear());
         }
         self.give_up(|request| request.deadline <= now, &CasResult::Contended);
@@ -221,7 +221,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         now_ms: u64,
         uses_paxos: bool,
     ) -> (OwnedEntry, u16) {
-        if injected_bugs::is_active(Bug::FalseUnheld) {
+        if bugs::is_active(Bug::ConditionFailsOnMinorityRow) {
             self.on_chosen(state, now_ms);
         }
         let current = CurrentRow::of(state, now_ms);
@@ -258,7 +258,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
                 row
             }
             None => {
-                let is_lost = injected_bugs::is_active(Bug::FirstLost);
+                let is_lost = bugs::is_active(Bug::RewriteChangesVersion);
                 let lineage = lineage_from(if is_lost { ballot } else { first });
                 let (meta, content) = newest.split_meta();
                 RowMeta { lineage, ..meta }.wrap(ballot, content)

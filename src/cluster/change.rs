@@ -18,14 +18,14 @@ use super::epoch_rpc::Report;
 use super::placement::Placement;
 use super::ring::ring_name;
 use super::vote::votes_needed;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::member::NodeId;
 use crate::base::slices::{SLICES, Slice, Slices};
 use crate::base::units::show_bytes;
 
 #[doc(hidden)]
-pub use crate::cluster::released::in_change::*;
+pub use crate::compat::aliases::cluster::in_change::*;
 
 /// An operator's request for a membership change: the body of `POST /cluster`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -351,7 +351,7 @@ impl Planner<'_> {
                 }
                 None => (zone, name.clone()),
             };
-            let number = if injected_bugs::is_active(Bug::NumberReused) {
+            let number = if bugs::is_active(Bug::NumberReused) {
                 0
             } else {
                 number

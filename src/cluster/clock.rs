@@ -41,7 +41,7 @@ use crate::base::member::NodeId;
 use crate::base::time::Instant;
 
 #[doc(hidden)]
-pub use crate::cluster::released::in_clock::*;
+pub use crate::compat::aliases::cluster::in_clock::*;
 
 /// How long a sample of a peer's clock stays valid. A drift of 500 ppm causes an error of 30 ms in that time.
 const SAMPLE_LIFETIME: Duration = Duration::from_secs(60);

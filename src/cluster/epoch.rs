@@ -22,7 +22,7 @@ use super::ring::zone_replicas::ZoneReplicas;
 use super::ring::{Member, Topology};
 
 #[doc(hidden)]
-pub use crate::cluster::released::in_epoch::*;
+pub use crate::compat::aliases::cluster::in_epoch::*;
 
 /// One member of a configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

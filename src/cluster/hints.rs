@@ -33,13 +33,13 @@
 
 use std::time::Duration;
 
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
 
 #[doc(hidden)]
-pub use crate::cluster::released::in_hints::*;
+pub use crate::compat::aliases::cluster::in_hints::*;
 
 /// The size of the first batch or page after the target returns. It takes the target's disk a fraction of a
 /// millisecond, so that a cold node is not flooded.
@@ -236,7 +236,7 @@ impl Handoff {
     pub fn mark_dirty(&mut self, slice: Slice) {
         self.dirty.insert(slice);
         if let Some(pass) = &mut self.pass
-            && !injected_bugs::is_active(Bug::MarkOverlooked)
+            && !bugs::is_active(Bug::DirtySliceOverlooked)
         {
             // The pass may already have gone past the key of the missing hint.
             pass.remove(slice);
@@ -393,7 +393,7 @@ impl Handoff {
                 let until = self.unreadable.as_ref().map(|(_, until)| *until);
                 return Step::Idle { until };
             }
-            if injected_bugs::is_active(Bug::MarkClearedEarly)
+            if bugs::is_active(Bug::DirtySliceClearedEarly)
                 && let Some(pass) = &self.pass
             {
                 self.dirty.subtract(pass);

@@ -34,7 +34,7 @@ use crate::base::rows::Rows;
 use crate::base::scan::Direction;
 
 #[doc(hidden)]
-pub use crate::cluster::released::in_merge::*;
+pub use crate::compat::aliases::cluster::in_merge::*;
 
 /// The result of one step of the merge.
 #[derive(Debug, PartialEq, Eq)]

@@ -57,7 +57,6 @@ pub mod quorum;
 pub mod quorum_tracker;
 pub mod read;
 pub mod rebalance;
-mod released;
 pub(crate) mod reverse_search;
 pub mod ring;
 pub mod scan_plan;
@@ -67,7 +66,7 @@ pub mod write;
 use crate::base::member::NodeId;
 
 #[doc(hidden)]
-pub use self::released::*;
+pub use crate::compat::aliases::cluster::*;
 
 /// The maximum number of replicas of one key. A larger `CLUSTER_REPLICATION_FACTOR` is rejected at startup, so that a
 /// request can store its replicas inline, without an allocation.

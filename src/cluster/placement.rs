@@ -26,8 +26,8 @@ use super::epoch::{Configuration, Epoch};
 use super::quorum::{Quorum, QuorumGroup, RequiredAcks, mask_of};
 use super::ring::Ring;
 use super::{REPLICAS_MAX, Target};
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 
@@ -269,7 +269,7 @@ impl Placement {
 fn pairs_for(roles: &[Vec<NodeId>; 3], old_count: usize) -> Vec<(NodeId, NodeId)> {
     let [staying, leaving, joining] = roles.each_ref().map(Vec::as_slice);
     let (old, new) = ([staying, leaving].concat(), [staying, joining].concat());
-    let senders = if injected_bugs::is_active(Bug::AnySource) && !staying.is_empty() {
+    let senders = if bugs::is_active(Bug::AnySource) && !staying.is_empty() {
         staying
     } else {
         leaving
@@ -289,7 +289,7 @@ fn pairs_for(roles: &[Vec<NodeId>; 3], old_count: usize) -> Vec<(NodeId, NodeId)
         );
     };
     let lost = old_count - old.len();
-    let sources = if injected_bugs::is_active(Bug::LostOneSource) {
+    let sources = if bugs::is_active(Bug::LostOneSource) {
         old.len().min(1)
     } else {
         old.len()

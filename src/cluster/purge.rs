@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::PurgeBug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::member::NodeId;
 use crate::base::time::{Instant, millis};
 
@@ -286,7 +286,7 @@ impl Tracker {
 
     /// Returns the purge limit: tombstones that are older may be purged.
     pub(crate) fn limit_ms(&self, stored: &Watermarks) -> u64 {
-        match injected_bugs::is_purge_bug(PurgeBug::ByAgeAlone) {
+        match bugs::is_active(Bug::PurgedByAgeAlone) {
             true => u64::MAX,
             false => stored.purged_ms.min(self.watermarks.purgeable_ms),
         }

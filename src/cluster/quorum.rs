@@ -13,11 +13,11 @@
 //! A stable epoch is represented by two equal configurations, so the same code counts in both cases.
 
 use super::{REPLICAS_MAX, majority};
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::{Bug, ZoneBug};
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 
 #[doc(hidden)]
-pub use crate::cluster::released::in_quorum::*;
+pub use crate::compat::aliases::cluster::in_quorum::*;
 
 /// A set of a request's replicas, as a bit mask. Bit i stands for the target at index i.
 pub type ReplicaMask = u8;
@@ -149,7 +149,7 @@ pub struct Quorum([(QuorumGroup, u16); 2]);
 impl Quorum {
     #[must_use]
     pub fn new(groups: [QuorumGroup; 2], required: RequiredAcks) -> Quorum {
-        if injected_bugs::is_active(Bug::UnionQuorum) && groups[0] != groups[1] {
+        if bugs::is_active(Bug::UnionQuorum) && groups[0] != groups[1] {
             let mask = groups[0].places | groups[1].places;
             return Quorum(
                 [(
@@ -166,7 +166,7 @@ impl Quorum {
 
     /// Returns the quorum that requires a majority of each group.
     pub(super) fn majorities(groups: [QuorumGroup; 2]) -> Quorum {
-        let needed = |copies| match injected_bugs::is_zone_bug(ZoneBug::OneReplicaSuffices) {
+        let needed = |copies| match bugs::is_active(Bug::OneLocalReplicaSuffices) {
             true => 1,
             false => majority(copies),
         };
@@ -201,7 +201,7 @@ impl Quorum {
     /// Returns this quorum unchanged, unless a test has injected `bug`. In that case only the old configuration counts.
     #[must_use]
     pub(super) fn unless_injected(self, bug: Bug) -> Quorum {
-        if injected_bugs::is_active(bug) {
+        if bugs::is_active(bug) {
             Quorum([self.0[0]; 2])
         } else {
             self

@@ -41,14 +41,14 @@
 pub use super::digest::Digest;
 use super::quorum::{Quorum, ReplicaMask, RequiredAcks, mask_of};
 use super::{PeerState, REPLICAS_MAX, Target};
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::member::NodeId;
 use crate::base::record::OwnedEntry;
 use crate::base::version::Version;
 
 #[doc(hidden)]
-pub use crate::cluster::released::in_read::*;
+pub use crate::compat::aliases::cluster::in_read::*;
 
 /// The state of one read. Each request has one, owned by the core that coordinates it.
 #[derive(Debug)]
@@ -200,7 +200,7 @@ impl Read {
     pub fn with_quorum(plan: &ReadPlan<'_>, quorum: Quorum, out: &mut Vec<Action>) -> Read {
         let mut read = Read {
             replicas: [None; REPLICAS_MAX],
-            quorum: quorum.unless_injected(Bug::OneListReads),
+            quorum: quorum.unless_injected(Bug::OldQuorumReads),
             after: plan.after,
             is_local_reply: plan.own,
             local_is_bootstrapping: plan.partial,
@@ -492,7 +492,7 @@ impl Read {
         let half = self
             .quorum
             .with(|n| n.div_ceil(2))
-            .unless_injected(Bug::OneListHolds);
+            .unless_injected(Bug::OldQuorumHolds);
         let newest = Some(self.digest);
         if half.is_met(self.mask_where(|r| r.holds == newest)) {
             return Some(Outcome::Found);
@@ -532,7 +532,7 @@ impl Read {
     /// True if a tombstone is not to be repaired, which happens only if a test has injected that bug.
     fn skips_tombstone_repair(&self) -> bool {
         let newest = self.newest.as_ref().map(OwnedEntry::as_entry);
-        injected_bugs::is_active(Bug::GraveUnrepaired)
+        bugs::is_active(Bug::TombstoneUnrepaired)
             && newest.is_some_and(|entry| entry.value().is_none())
     }
 

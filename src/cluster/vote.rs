@@ -12,7 +12,7 @@
 use serde::{Deserialize, Serialize};
 
 #[doc(hidden)]
-pub use crate::cluster::released::in_vote::*;
+pub use crate::compat::aliases::cluster::in_vote::*;
 
 /// The number of one Paxos attempt, ordered by `round` and then by `chance`. No two attempts share a ballot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

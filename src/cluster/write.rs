@@ -28,8 +28,8 @@ use std::fmt;
 
 use super::quorum::{Quorum, ReplicaMask, RequiredAcks, mask_of};
 use super::{PeerState, REPLICAS_MAX, Target, majority};
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::member::NodeId;
 
 /// The state of one write, which covers one row or several rows with the same preference list. Each request has one,
@@ -153,7 +153,7 @@ impl Write {
     ) -> Write {
         let mut write = Write {
             replicas: [None; REPLICAS_MAX],
-            quorum: quorum.unless_injected(Bug::OneListWrites),
+            quorum: quorum.unless_injected(Bug::OldQuorumWrites),
             answered: false,
             finished: false,
         };
@@ -243,7 +243,7 @@ impl Write {
     /// Returns the outcome as soon as it is certain.
     fn outcome(&self) -> Option<Outcome> {
         let mut acks = self.mask_of_state(WriteState::Applied);
-        if injected_bugs::is_active(Bug::HintAcknowledges) {
+        if bugs::is_active(Bug::HintAcknowledges) {
             acks |= self.mask_of_state(WriteState::Down) | self.mask_of_state(WriteState::Lost);
         }
         let open = self.mask_of_state(WriteState::Sent);

@@ -10,7 +10,7 @@ use super::response::put_decimal;
 use crate::base::limits::HEAD_BYTES_MAX;
 
 #[doc(hidden)]
-pub use crate::http::released::in_client::*;
+pub use crate::compat::aliases::http::in_client::*;
 
 /// Appends one request. `target` must be encoded already; `fields` are further header fields. A body is sent
 /// with its length; `None` sends no length, as curl does for a POST without data.

@@ -27,7 +27,6 @@ pub mod fields;
 mod head;
 pub mod parser;
 pub mod query;
-mod released;
 pub mod request;
 pub mod response;
 pub mod status;

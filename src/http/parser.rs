@@ -23,7 +23,7 @@ use super::status::{Reject, Status};
 use crate::base::limits::HEAD_BYTES_MAX;
 
 #[doc(hidden)]
-pub use crate::http::released::in_parser::*;
+pub use crate::compat::aliases::http::in_parser::*;
 
 /// A callback that returns the maximum body length for a request head, or `None` if the head alone is reason to refuse
 /// the request. It is called at most once per request, before any body byte is consumed, so the request has no body

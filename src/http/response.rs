@@ -20,7 +20,7 @@ use super::request::{Method, Request};
 use super::status::Status;
 
 #[doc(hidden)]
-pub use crate::http::released::in_response::*;
+pub use crate::compat::aliases::http::in_response::*;
 
 /// The interim answer that lets a client send the body it holds back.
 pub const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";

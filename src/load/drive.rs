@@ -14,7 +14,7 @@ use crate::rt::threaded::net::{Ready, Sockets};
 use crate::rt::threaded::{Clock, net, threads};
 
 #[doc(hidden)]
-pub use crate::load::released::in_drive::*;
+pub use crate::compat::aliases::load::in_drive::*;
 
 /// The most bytes one read takes.
 const READ_BYTES: usize = 256 << 10;

@@ -19,7 +19,6 @@ pub mod pace;
 pub mod phases;
 pub mod plan;
 mod queue;
-mod released;
 pub mod report;
 mod requests;
 mod schedule;
@@ -31,4 +30,4 @@ pub mod values;
 pub mod worker;
 
 #[doc(hidden)]
-pub use self::released::*;
+pub use crate::compat::aliases::load::*;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::base::time::Instant;
 
 #[doc(hidden)]
-pub use crate::load::released::in_phases::*;
+pub use crate::compat::aliases::load::in_phases::*;
 
 /// A part of a request's time. The order is that of the reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

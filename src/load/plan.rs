@@ -10,7 +10,7 @@ use super::values::Values;
 use crate::remote::Server;
 
 #[doc(hidden)]
-pub use crate::load::released::in_plan::*;
+pub use crate::compat::aliases::load::in_plan::*;
 
 /// One run of the load generator.
 #[derive(Clone, Debug)]

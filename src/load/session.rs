@@ -11,7 +11,7 @@ use crate::http::request::Method;
 use crate::remote::RESPONSE_BYTES_MAX;
 
 #[doc(hidden)]
-pub use crate::load::released::in_session::*;
+pub use crate::compat::aliases::load::in_session::*;
 
 /// One connection.
 pub struct Session {

@@ -13,7 +13,7 @@ use std::fmt::Write;
 use super::keys::KeyFormat;
 
 #[doc(hidden)]
-pub use crate::load::released::in_template::*;
+pub use crate::compat::aliases::load::in_template::*;
 
 /// A parsed text with its placeholders.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -26,7 +26,7 @@ use crate::base::time::Instant;
 use crate::http::request::Method;
 
 #[doc(hidden)]
-pub use crate::load::released::in_worker::*;
+pub use crate::compat::aliases::load::in_worker::*;
 
 /// A connection that could not be opened is tried again after this; each try costs one request of the run.
 const REOPEN_PAUSE: Duration = Duration::from_millis(10);

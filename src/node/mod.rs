@@ -67,7 +67,6 @@ mod coordinator;
 mod event_loop;
 pub mod peer;
 mod reconfig;
-mod released;
 pub mod repair;
 mod replica;
 mod shards;
@@ -112,7 +111,7 @@ pub use self::shared::logging::LogHandler;
 pub use self::shared::mesh::Started;
 
 #[doc(hidden)]
-pub use self::released::*;
+pub use crate::compat::aliases::node::*;
 
 /// The settings of a node. Every core gets its own copy.
 #[derive(Clone, Debug)]

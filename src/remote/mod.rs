@@ -4,7 +4,6 @@
 
 pub mod connection;
 pub mod once;
-mod released;
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,7 +14,7 @@ use crate::rt::blocking_fs;
 use crate::rt::threaded::net::Sockets;
 
 #[doc(hidden)]
-pub use self::released::*;
+pub use crate::compat::aliases::remote::*;
 
 /// The maximum size of a response body, in bytes. It exceeds any page of a scan, but keeps a response from exhausting
 /// the memory.

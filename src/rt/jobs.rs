@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use super::threaded::threads::run;
 
 #[doc(hidden)]
-pub use crate::rt::released::in_jobs::*;
+pub use crate::compat::aliases::rt::in_jobs::*;
 
 /// The number of threads this machine runs at once.
 #[must_use]

@@ -29,7 +29,6 @@ pub mod mesh;
 pub mod net;
 pub mod notify;
 pub mod read_handle;
-mod released;
 pub mod reload;
 pub mod resolve;
 pub mod sim;
@@ -48,7 +47,7 @@ use std::time::Duration;
 use crate::base::time::Instant;
 
 #[doc(hidden)]
-pub use self::released::*;
+pub use crate::compat::aliases::rt::*;
 
 /// A handle on the runtime of one core. It never leaves that core, and clones share the same state.
 #[derive(Clone)]

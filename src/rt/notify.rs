@@ -11,7 +11,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 #[doc(hidden)]
-pub use crate::rt::released::in_notify::*;
+pub use crate::compat::aliases::rt::in_notify::*;
 
 /// A state of the node that is reported to the service manager.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

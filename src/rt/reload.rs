@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 #[doc(hidden)]
-pub use crate::rt::released::in_reload::*;
+pub use crate::compat::aliases::rt::in_reload::*;
 
 /// A shared value that is occasionally replaced. Each clone tracks which version it has seen.
 #[derive(Clone, Debug)]

@@ -24,7 +24,7 @@ use std::time::Duration;
 use super::blocking_fs;
 
 #[doc(hidden)]
-pub use crate::rt::released::in_resolve::*;
+pub use crate::compat::aliases::rt::in_resolve::*;
 
 /// Pause between two rounds of lookups.
 const PAUSE: Duration = Duration::from_secs(5);

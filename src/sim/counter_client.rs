@@ -119,8 +119,8 @@ mod tests {
     use super::super::plan::{Faults, NODES_MAX, Plan};
     use super::super::run;
     use super::{FIRST_KEY, count};
-    use crate::base::injected_bugs;
-    use crate::base::injected_bugs::CounterBug;
+    use crate::base::bugs;
+    use crate::base::bugs::Bug;
 
     /// Returns short runs on three replicas, in which broken links make several nodes propose for the same key.
     fn contended_plans() -> impl Iterator<Item = Plan> {
@@ -149,18 +149,18 @@ mod tests {
     fn injected_bugs_in_counters_are_caught() {
         let counter_key = format!("key {}", FIRST_KEY / 100);
         for bug in [
-            CounterBug::IncrementsLost,
-            CounterBug::AppliedTwice,
-            CounterBug::NumberRepeated,
-            CounterBug::ExpiryReplaced,
-            CounterBug::ExpiryUnchanged,
+            Bug::IncrementsLost,
+            Bug::IncrementsAppliedTwice,
+            Bug::IncrementResultRepeated,
+            Bug::ExpiryReplaced,
+            Bug::ExpiryUnchanged,
         ] {
-            injected_bugs::inject_counter_bug(Some(bug));
+            bugs::inject(Some(bug));
             let caught = contended_plans().find_map(|plan| {
                 let violation = run(&plan).err().filter(|it| it.0.contains(&counter_key))?;
                 Some((plan, violation))
             });
-            injected_bugs::inject_counter_bug(None);
+            bugs::inject(None);
             let (plan, violation) = caught.unwrap_or_else(|| panic!("no client sees {bug:?}"));
             eprintln!("{bug:?} is caught: {:.120}", violation.0);
             assert_eq!(run(&plan).err(), None, "without {bug:?}");

@@ -210,16 +210,16 @@ impl Deleter {
 mod tests {
     use super::super::plan::{NODES_MAX, Plan};
     use super::super::run;
-    use crate::base::injected_bugs;
-    use crate::base::injected_bugs::PurgeBug;
+    use crate::base::bugs;
+    use crate::base::bugs::Bug;
 
     #[test]
     fn purging_by_age_alone_is_caught() {
         let plans = (0..2_000).map(|seed| Plan::draw(seed, NODES_MAX));
         let mut plans = plans.filter(|plan| plan.short_grace().is_some());
-        injected_bugs::inject_purge_bug(Some(PurgeBug::ByAgeAlone));
+        bugs::inject(Some(Bug::PurgedByAgeAlone));
         let caught = plans.find(|plan| run(plan).is_err_and(|it| it.0.contains("has come back")));
-        injected_bugs::inject_purge_bug(None);
+        bugs::inject(None);
         let plan = caught.expect("some deleted key comes back");
         assert_eq!(run(&plan).err(), None);
     }

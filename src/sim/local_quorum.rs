@@ -88,8 +88,8 @@ mod tests {
     use super::super::plan::NODES_MAX;
     use super::super::{run, run_recorded};
     use super::*;
-    use crate::base::injected_bugs;
-    use crate::base::injected_bugs::ZoneBug;
+    use crate::base::bugs;
+    use crate::base::bugs::Bug;
 
     /// Runs a plan, and returns true if an initial member has ended in another zone.
     fn moves_a_member(plan: &Plan) -> bool {
@@ -113,10 +113,10 @@ mod tests {
     fn a_local_quorum_of_one_replica_is_caught() {
         let plans = (0..2_000).map(|seed| Plan::draw(seed, NODES_MAX));
         let mut plans = plans.filter(|plan| has_zone_cuts(plan) && plan.copies >= 3);
-        injected_bugs::inject_zone_bug(Some(ZoneBug::OneReplicaSuffices));
+        bugs::inject(Some(Bug::OneLocalReplicaSuffices));
         let caught =
             plans.find(|plan| run(plan).is_err_and(|it| it.0.contains("no order explains")));
-        injected_bugs::inject_zone_bug(None);
+        bugs::inject(None);
         let plan = caught.expect("some read misses a write of its zone");
         assert_eq!(run(&plan).err(), None);
     }

@@ -28,7 +28,6 @@ mod nemesis;
 mod operator;
 pub mod plan;
 mod recorder;
-mod released;
 pub mod scenarios;
 mod slowness;
 mod watcher;
@@ -53,7 +52,7 @@ use crate::checker::{counters, history, linearizability};
 use crate::rt::sim::wall_ms_at;
 
 #[doc(hidden)]
-pub use self::released::*;
+pub use crate::compat::aliases::sim::*;
 
 /// A violated guarantee, described so that it can be understood without repeating the run.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use crate::store::format::compress::Compression;
 use crate::store::options::Options;
 
 #[doc(hidden)]
-pub use crate::sim::released::in_plan::*;
+pub use crate::compat::aliases::sim::in_plan::*;
 
 /// The maximum number of nodes wherever a seed is reported or replayed. It is fixed so that a seed always draws the
 /// same plan.

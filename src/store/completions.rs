@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use crate::base::notify::Notify;
 
 #[doc(hidden)]
-pub use crate::store::released::in_completions::*;
+pub use crate::compat::aliases::store::in_completions::*;
 
 /// Outcome of one accepted write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -39,8 +39,8 @@ use std::rc::Rc;
 use super::boundary::SkipTarget;
 use super::format::block::StoredEntry;
 use super::format::edit::TableMeta;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::prefetch::prefetch;
 use crate::base::record::{Entry, State};
 use crate::base::scan::Direction;
@@ -78,7 +78,7 @@ impl Memtable {
                 // SAFETY: the slot belongs to this table, so its span points into `self.arena`.
                 let existing = unsafe { slot.entry() };
                 if entry.order(&existing) == Ordering::Greater
-                    || injected_bugs::is_active(Bug::LastArrivalWins)
+                    || bugs::is_active(Bug::LastArrivalWins)
                 {
                     self.tombstones += is_tombstone(&entry);
                     self.tombstones -= is_tombstone(&existing);

@@ -25,8 +25,8 @@ use super::error::FileError;
 use super::format::block::StoredEntry;
 use super::memtable::{MemtableCursor, Prefix, compare_keys, prefix};
 use super::table::cursor::TableCursor;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::scan::Direction;
 use crate::base::version::Version;
 
@@ -308,9 +308,7 @@ impl Merge {
                     self.has_tie |=
                         by_version.is_eq() && (is_reference(at) || is_reference(winner));
                     let by_version = by_version.then_with(|| self.order_of_entries(at, winner));
-                    if by_version == Ordering::Greater
-                        && !injected_bugs::is_active(Bug::FirstHitWins)
-                    {
+                    if by_version == Ordering::Greater && !bugs::is_active(Bug::FirstHitWins) {
                         best = Some((at, mine));
                         self.current.insert(0, at);
                     } else {

@@ -41,7 +41,6 @@ pub mod options;
 mod paxos;
 pub(crate) mod read;
 pub mod recovery;
-mod released;
 pub(crate) mod scan;
 pub mod shared;
 pub mod space;
@@ -83,7 +82,7 @@ use crate::rt::Rt;
 use crate::rt::usage::Space;
 
 #[doc(hidden)]
-pub use self::released::*;
+pub use crate::compat::aliases::store::*;
 
 /// The LSM tree of one shard. One core owns it, so calls can overlap only as futures on that core.
 pub struct Store {

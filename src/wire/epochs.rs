@@ -20,7 +20,7 @@ use crate::base::codec::{Cursor, put_prefixed};
 use crate::base::limits::EPOCH_RPC_BYTES_MAX;
 
 #[doc(hidden)]
-pub use crate::wire::released::in_epochs::*;
+pub use crate::compat::aliases::wire::in_epochs::*;
 
 /// A message about membership or rollback detection.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -29,7 +29,7 @@ use crate::base::codec::{Cursor, Short};
 use crate::base::limits::FRAME_BODY_BYTES_MAX;
 
 #[doc(hidden)]
-pub use crate::wire::released::in_frame::*;
+pub use crate::compat::aliases::wire::in_frame::*;
 
 /// The size of a frame's header.
 pub const FRAME_HEAD_BYTES: usize = 20;

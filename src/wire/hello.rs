@@ -37,7 +37,7 @@ use super::proof::{HandshakeContext, Mac, Role, Secret};
 use crate::base::limits::{RING_NAME_BYTES_MAX, SHARDS_MAX, TOPOLOGY_BYTES_MAX};
 
 #[doc(hidden)]
-pub use crate::wire::released::in_hello::*;
+pub use crate::compat::aliases::wire::in_hello::*;
 
 /// The HTTP path to which peers connect. It is not for clients.
 pub const PATH: &str = "/internal/peer";

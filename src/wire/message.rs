@@ -428,7 +428,7 @@ fn read_pong(cursor: &mut Cursor<'_>) -> Result<Message<'static>, Malformed> {
 pub(super) mod samples;
 
 #[doc(hidden)]
-pub use crate::wire::released::in_message::*;
+pub use crate::compat::aliases::wire::in_message::*;
 
 #[cfg(test)]
 mod tests;

@@ -38,12 +38,11 @@ pub mod hello;
 pub mod message;
 pub mod paxos;
 pub mod proof;
-mod released;
 mod update;
 pub mod watch;
 
 #[doc(hidden)]
-pub use self::released::*;
+pub use crate::compat::aliases::wire::*;
 
 /// A reader for golden files of bytes in hex, in which `#` starts the title of a block.
 #[cfg(test)]

@@ -27,7 +27,7 @@ use sha2::Sha256;
 use super::hello::Hello;
 
 #[doc(hidden)]
-pub use crate::wire::released::in_proof::*;
+pub use crate::compat::aliases::wire::in_proof::*;
 
 /// The minimum length of the cluster secret. A node with a shorter secret does not start.
 pub const SECRET_BYTES_MIN: usize = 16;

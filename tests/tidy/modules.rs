@@ -11,10 +11,10 @@ const CYCLE_FILES_MAX: usize = 3;
 /// The top row of the table in `src/node/mod.rs`. The items of that file itself belong to it.
 const TOP_MODULE: &str = "event_loop";
 
-/// Returns the submodule of `node` that a file belongs to. Tests and the released aliases belong to none.
+/// Returns the submodule of `node` that a file belongs to. Tests belong to none.
 fn node_module_of(source: &Source) -> Option<&str> {
     match source.path.strip_prefix("src/node/")?.split('/').next()? {
-        "tests" | "released.rs" => None,
+        "tests" => None,
         "mod.rs" => Some(TOP_MODULE),
         module => Some(module),
     }
@@ -47,7 +47,7 @@ pub(crate) fn check_node_modules(table: &[Layer], sources: &[Source]) -> Vec<Str
         };
         for import in product_imports(source) {
             let named = match &import.path[..] {
-                [layer, name, ..] if layer == "node" && name != "released" => name.as_str(),
+                [layer, name, ..] if layer == "node" => name.as_str(),
                 _ => continue,
             };
             let named = if modules.contains(named) {
@@ -64,12 +64,10 @@ pub(crate) fn check_node_modules(table: &[Layer], sources: &[Source]) -> Vec<Str
     complaints
 }
 
-/// Returns the files that each file of `src` imports, except for its ancestors and descendants and the released
-/// aliases.
+/// Returns the files that each file of `src` imports, except for its ancestors and descendants and `compat`.
 fn import_graph(sources: &[Source]) -> BTreeMap<&str, BTreeSet<&str>> {
-    let is_counted = |source: &&Source| {
-        source.path.starts_with("src/") && !source.path.ends_with("/released.rs")
-    };
+    let is_counted =
+        |source: &&Source| source.path.starts_with("src/") && !source.has_released_names();
     let files: BTreeMap<Vec<String>, &Source> = sources
         .iter()
         .filter(is_counted)
@@ -169,7 +167,6 @@ mod planted {
     fn tree_with(path: &str, text: &str) -> Vec<Source> {
         let mut files = BTreeMap::from([
             ("src/node/mod.rs", "use self::high::x;"),
-            ("src/node/released.rs", "pub use super::high::x;"),
             ("src/node/shared/words.rs", "pub struct Word;\nimpl Word {}"),
             ("src/node/low/mod.rs", "use super::shared::words::Word;"),
             ("src/node/high/x.rs", "use crate::node::low::Data;"),

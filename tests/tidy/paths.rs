@@ -29,55 +29,71 @@ fn exported_names(body: &str) -> Vec<&str> {
     names
 }
 
-/// Returns the path of every alias. A module gets its aliases from a glob import of a `released.rs` or a part of one.
-fn alias_paths(sources: &[Source]) -> BTreeSet<Vec<String>> {
-    let mut aliases = BTreeSet::new();
-    for source in sources
-        .iter()
-        .filter(|it| it.path.starts_with("src/") && it.code.contains("released::"))
-    {
-        for import in imports_from(source, &["crate", "self"]) {
-            let [layer, released, part @ ..] = &import.path[..] else {
-                continue;
-            };
-            let file = format!("src/{layer}/released.rs");
-            let Some(file) = sources
-                .iter()
-                .find(|it| released == "released" && it.path == file)
-            else {
-                continue;
-            };
-            let body = match part.first() {
-                Some(part) => file
-                    .code
-                    .split_once(&format!("mod {part} {{"))
-                    .map_or("", |(_, body)| body),
-                None => &file.code,
+/// What a public path that leads into `compat` names.
+#[derive(Clone, Copy, PartialEq)]
+enum Released {
+    /// The old name of an item, which is re-exported with a glob from `compat::aliases`.
+    Alias,
+    /// A frozen copy, which is re-exported by its name.
+    FrozenCopy,
+}
+
+fn released_paths(sources: &[Source]) -> BTreeMap<Vec<String>, Released> {
+    let mut paths = BTreeMap::new();
+    let is_product = |it: &&Source| it.path.starts_with("src/") && !it.has_released_names();
+    for source in sources.iter().filter(is_product) {
+        for (at, start) in source.code.match_indices("pub use crate::compat::") {
+            let item = source.code[at..].split(';').next().unwrap_or("");
+            let (body, kind) = match item[start.len()..].strip_prefix("aliases::") {
+                Some(path) => (aliases_at(path, sources), Released::Alias),
+                None => (item, Released::FrozenCopy),
             };
             for name in exported_names(body) {
-                aliases.insert([module_of(&source.path), vec![name.to_owned()]].concat());
+                paths.insert(
+                    [module_of(&source.path), vec![name.to_owned()]].concat(),
+                    kind,
+                );
             }
         }
     }
-    aliases
+    paths
 }
 
-/// No import or qualified path goes through a released alias. Aliases of methods are not checked.
+/// Returns the code that `LAYER::*` or `LAYER::PART::*` names in `compat::aliases`.
+fn aliases_at<'a>(path: &str, sources: &'a [Source]) -> &'a str {
+    let mut segments = path.trim_end_matches("::*").split("::");
+    let file = format!("src/compat/aliases/{}.rs", segments.next().unwrap_or(""));
+    let code = sources
+        .iter()
+        .find(|it| it.path == file)
+        .map_or("", |it| &it.code);
+    match segments.next() {
+        Some(part) => code
+            .split_once(&format!("mod {part} {{"))
+            .map_or("", |(_, body)| body),
+        None => code,
+    }
+}
+
+/// No import or qualified path goes through a released alias, and none in `src` through a frozen copy. Tests and
+/// benches may use those, because they see only public items. Methods are not checked.
 pub(crate) fn check_released_aliases(sources: &[Source]) -> Vec<String> {
-    let aliases = alias_paths(sources);
+    let released = released_paths(sources);
     let mut complaints = Vec::new();
     for source in sources.iter().filter(|it| !it.has_released_names()) {
-        let roots: &[&str] = if source.path.starts_with("src/") {
+        let is_product = source.path.starts_with("src/");
+        let roots: &[&str] = if is_product {
             &["crate", "self", "super"]
         } else {
             &["kvstore"]
         };
+        let is_forbidden = |kind: &Released| is_product || *kind == Released::Alias;
         for import in imports_from(source, roots) {
             let mut prefixes = (1..=import.path.len()).map(|length| &import.path[..length]);
-            if let Some(alias) = prefixes.find(|prefix| aliases.contains(*prefix)) {
+            if let Some(path) = prefixes.find(|it| released.get(*it).is_some_and(is_forbidden)) {
                 let what = format!(
-                    "{} is a released alias: use the current name",
-                    alias.join("::")
+                    "{} is part of compat: use the current item",
+                    path.join("::")
                 );
                 complaints.push(source.complain(import.line, what));
             }
@@ -158,13 +174,13 @@ mod planted {
         let files = BTreeMap::from([
             (
                 "src/a/mod.rs",
-                "pub mod new; pub use self::released::*; pub struct New;",
+                "pub mod new; pub use crate::compat::aliases::a::*; pub use crate::compat::x::{Frozen, f}; pub struct New;",
             ),
             (
                 "src/a/new.rs",
-                "pub use crate::a::released::in_new::*; pub enum Item { One }",
+                "pub use crate::compat::aliases::a::in_new::*; pub enum Item { One }",
             ),
-            ("src/a/released.rs", released),
+            ("src/compat/aliases/a.rs", released),
             (path, text),
         ]);
         files
@@ -185,6 +201,8 @@ mod planted {
             ("src/b.rs", "fn f() { crate::a::old::f() }", 1),
             ("src/a/c.rs", "use super::new::Thing;", 1),
             ("tests/t.rs", "use kvstore::a::gone::Kept;", 1),
+            ("src/b.rs", "use crate::a::Frozen;", 1),
+            ("tests/t.rs", "use kvstore::a::Frozen;", 0),
             ("tests/compat/api/v1.rs", "use kvstore::a::Old;", 0),
         ] {
             assert_eq!(

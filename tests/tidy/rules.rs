@@ -66,7 +66,7 @@ pub(crate) fn check_table(table: &[Layer], sources: &[Source]) -> Vec<String> {
     complaints
 }
 
-/// A module names only the layers its row allows.
+/// A module names only the layers its row allows, except that it may re-export from `compat`.
 pub(crate) fn check_layers(table: &[Layer], source: &Source) -> Vec<String> {
     let Some(own) = table.iter().find(|layer| layer.name == source.layer()) else {
         return Vec::new();
@@ -89,6 +89,10 @@ pub(crate) fn check_layers(table: &[Layer], source: &Source) -> Vec<String> {
     named
         .into_iter()
         .filter(|(_, name)| is_layer(name) && *name != own.name && !own.may_name.contains(name))
+        .filter(|(at, _)| {
+            let line = source.code.lines().nth(source.line_of(*at) - 1);
+            !line.is_some_and(|line| line.starts_with("pub use crate::compat::"))
+        })
         .map(|(at, name)| {
             source.complain(
                 source.line_of(at),

@@ -78,9 +78,9 @@ impl Source {
             .filter(|(_, line)| line.trim_start().starts_with("//"))
     }
 
-    /// Returns true for the files that define or test the released aliases, and therefore contain old names.
+    /// Returns true for the files that define or test the released API, and therefore contain old names.
     pub(crate) fn has_released_names(&self) -> bool {
-        self.path.ends_with("/released.rs") || self.path.starts_with("tests/compat/api/")
+        self.path.starts_with("src/compat/") || self.path.starts_with("tests/compat/api/")
     }
 
     pub(crate) fn line_of(&self, offset: usize) -> usize {

@@ -55,12 +55,8 @@ const RETIRED: &[(&str, &str)] = &[
 
 /// Identifiers that cannot change: released public fields and variants, and names that are stored or sent.
 const EXCEPTIONS: &[&str] = &[
-    "DoorOpen",
-    "GraveUnrepaired",
-    "GravesStripped",
     "OUTBID",
     "Outbid",
-    "PassBeforeDoor",
     "ayes",
     "door",
     "graves_from",
@@ -103,6 +99,10 @@ pub(crate) fn check_vocabulary(source: &Source) -> Vec<String> {
     }
     let mut complaints = Vec::from_iter(check_name(&source.path));
     let mut checked = BTreeSet::from_iter(EXCEPTIONS.iter().copied());
+    if source.path.starts_with("tests/sim/") {
+        // These tests inject bugs through the released API.
+        checked.extend(["GraveUnrepaired", "GravesStripped"]);
+    }
     for (at, line) in source.code.lines().enumerate() {
         let names = identifiers(line).filter(|name| checked.insert(name));
         complaints.extend(
@@ -130,7 +130,7 @@ mod planted {
                 "fn amend(config: Config) { config.door; \"desk\"; } // town",
                 0,
             ),
-            ("src/a/released.rs", "pub use LogHandler as Journal;", 0),
+            ("src/compat/a.rs", "pub use LogHandler as Journal;", 0),
         ] {
             assert_eq!(
                 check_vocabulary(&Source::new(path, text)).len(),

@@ -34,7 +34,7 @@ use crate::rt::stop::Stop;
 use crate::rt::{linux, threaded};
 
 #[doc(hidden)]
-pub use crate::cli::released::in_bench::*;
+pub use crate::compat::aliases::cli::in_bench::*;
 
 /// The exit code when more requests have failed than allowed, or no request has completed.
 const EXIT_FAILED: u8 = 3;

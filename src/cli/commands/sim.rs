@@ -118,7 +118,7 @@ fn install_seed_panic_hook() {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::injected_bugs::{Bug, inject};
+    use crate::base::bugs::{Bug, inject};
 
     fn capture(command: impl FnOnce(&mut dyn Write) -> ExitCode) -> (ExitCode, String) {
         let mut out = Vec::new();
@@ -132,7 +132,7 @@ mod tests {
         assert_eq!(code, ExitCode::SUCCESS, "{text}");
         assert!(text.starts_with("Plan { seed: 0,"), "{text}");
         assert!(text.contains("\nReport { acked: "), "{text}");
-        inject(Some(Bug::HintStamped));
+        inject(Some(Bug::HintGetsNewVersion));
         // The first seed that triggers the bug changes whenever the messages between nodes change.
         let mut runs = (0..100).map(|seed| capture(|out| replay(seed, out)));
         let failure = runs.find(|(code, _)| *code == ExitCode::FAILURE);

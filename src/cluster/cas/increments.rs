@@ -6,8 +6,8 @@
 //! instead of applying the increment again.
 
 use super::request::{Applied, Attempt, CurrentRow, Request};
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::CounterBug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::record::{OwnedEntry, State};
 use crate::base::row_meta::{Lineage, RowMeta};
 use crate::base::version::Version;
@@ -42,7 +42,7 @@ impl SharedIncrements {
             let Some(Ok(sum)) = increment.map(|it| it.add_to(count)) else {
                 continue;
             };
-            if !is_present || injected_bugs::is_counter_bug(CounterBug::ExpiryReplaced) {
+            if !is_present || bugs::is_active(Bug::ExpiryReplaced) {
                 ends_ms = match increment.and_then(|it| it.ttl_ms) {
                     Some(ttl_ms) => Some(now_ms.saturating_add(ttl_ms.get())),
                     None => request.proposed_meta().ends_ms,
@@ -66,7 +66,7 @@ impl SharedIncrements {
         ballot: Version,
         lineage: Option<Lineage>,
     ) -> OwnedEntry {
-        let stored = match injected_bugs::is_counter_bug(CounterBug::IncrementsLost) {
+        let stored = match bugs::is_active(Bug::IncrementsLost) {
             true => self.results.first(),
             false => self.results.last(),
         };
@@ -86,7 +86,7 @@ impl SharedIncrements {
             });
         }
         for (later, (at, count)) in (0..).zip(self.results.into_iter().rev()) {
-            let is_repeated = injected_bugs::is_counter_bug(CounterBug::NumberRepeated);
+            let is_repeated = bugs::is_active(Bug::IncrementResultRepeated);
             let applied = Some(Applied {
                 version: Version {
                     hlc: ballot.hlc - later,

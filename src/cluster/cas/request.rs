@@ -1,9 +1,9 @@
 //! Pure. One queued compare-and-set request, and its evaluation against a row of its key.
 
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::condition::update::{Effect, Rejection, Update, parse_integer};
 use crate::base::condition::{Condition, Proposal};
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::{Bug, CounterBug};
 use crate::base::record::{Entry, OwnedEntry, State};
 use crate::base::row_meta::{Lineage, RowMeta};
 use crate::base::time::Instant;
@@ -110,9 +110,7 @@ impl<A> Request<A> {
         let Lineage { first, base } = current.lineage;
         let holds = match self.proposal.condition {
             // The preempted plain write is done: a round has built on it, or a concurrent plain write has replaced it.
-            Condition::Missed(version)
-                if base >= version && !injected_bugs::is_active(Bug::BaseIgnored) =>
-            {
+            Condition::Missed(version) if base >= version && !bugs::is_active(Bug::BaseIgnored) => {
                 return Evaluation::Done(Applied::at(version));
             }
             Condition::Any | Condition::Missed(_) => true,
@@ -147,7 +145,7 @@ impl<A> Request<A> {
             return Some(Evaluation::Done(Applied::at(first)));
         }
         let is_superseded = self.attempts.first().is_some_and(|it| it.ballot < first);
-        (is_superseded && !injected_bugs::is_active(Bug::OvertakenAgain))
+        (is_superseded && !bugs::is_active(Bug::ReevaluatedAfterPreemption))
             .then_some(Evaluation::Superseded)
     }
 
@@ -163,7 +161,7 @@ impl<A> Request<A> {
             // An expiry time in the past has turned the request into a deletion.
             _ if state == State::Deleted => (meta, state),
             Effect::KeepExpiry => (with_current_expiry, state),
-            Effect::KeepValue if injected_bugs::is_counter_bug(CounterBug::ExpiryUnchanged) => {
+            Effect::KeepValue if bugs::is_active(Bug::ExpiryUnchanged) => {
                 (with_current_expiry, current.state)
             }
             Effect::KeepValue => (meta, current.state),

@@ -1,8 +1,8 @@
 //! Tests of hinted handoff: golden scenarios, and a randomized model which checks that no missed write is forgotten.
 
 use super::*;
+use crate::base::bugs::Bug;
 use crate::base::golden;
-use crate::base::injected_bugs::HANDOFF_BUGS;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write;
 
@@ -369,11 +369,11 @@ fn no_missed_write_is_forgotten_and_all_work_completes() {
 
 #[test]
 fn injected_bugs_are_caught() {
-    for bug in HANDOFF_BUGS {
-        injected_bugs::inject(Some(bug));
+    for bug in [Bug::DirtySliceOverlooked, Bug::DirtySliceClearedEarly] {
+        bugs::inject(Some(bug));
         let seen =
             (0..2000).find(|seed| std::panic::catch_unwind(|| run_model(*seed..seed + 1)).is_err());
-        injected_bugs::inject(None);
+        bugs::inject(None);
         assert!(seen.is_some(), "nobody sees {bug:?}");
     }
 }

@@ -89,7 +89,7 @@ fn loses_rows() -> Option<u64> {
 fn streaming_leaves_every_row_on_enough_replicas() {
     assert_eq!(loses_rows(), None);
     for bug in [Bug::AnySource, Bug::LostOneSource] {
-        injected_bugs::inject(Some(bug));
+        bugs::inject(Some(bug));
         assert!(loses_rows().is_some(), "{bug:?}");
     }
 }
@@ -168,12 +168,12 @@ fn is_answered_by_old_replicas_alone() -> [bool; 3] {
 fn joint_requests_need_both_configurations() {
     for (bug, answered) in [
         (None, [false; 3]),
-        (Some(Bug::OneListWrites), [true, false, false]),
-        (Some(Bug::OneListReads), [false, true, true]),
-        (Some(Bug::OneListHolds), [false, false, true]),
+        (Some(Bug::OldQuorumWrites), [true, false, false]),
+        (Some(Bug::OldQuorumReads), [false, true, true]),
+        (Some(Bug::OldQuorumHolds), [false, false, true]),
         (Some(Bug::UnionQuorum), [true; 3]),
     ] {
-        injected_bugs::inject(bug);
+        bugs::inject(bug);
         assert_eq!(is_answered_by_old_replicas_alone(), answered, "{bug:?}");
     }
 }

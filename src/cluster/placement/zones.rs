@@ -8,8 +8,8 @@
 use std::collections::BTreeSet;
 
 use super::{Placement, pairs_for};
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::ZoneBug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::member::NodeId;
 use crate::base::slices::Slice;
 use crate::cluster::epoch::{Configuration, Epoch};
@@ -210,7 +210,7 @@ impl Placement {
 
     /// Returns the (sender, receiver) pairs that keep the rows of a slice on enough replicas of each zone.
     pub(super) fn pairs_within_zones(&self, slice: Slice) -> Vec<(NodeId, NodeId)> {
-        if injected_bugs::is_zone_bug(ZoneBug::StreamsIgnoreZones) {
+        if bugs::is_active(Bug::StreamsIgnoreZones) {
             return Vec::new();
         }
         let old = self.ring.replicas(slice).iter();

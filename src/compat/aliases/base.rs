@@ -1,5 +1,4 @@
-//! The released names of `base` that have since changed. They keep older programs compiling, and no code of this
-//! repository uses them.
+//! The released names of `base` that have since changed.
 
 pub mod durations {
     pub use crate::base::histogram::LatencyHistogram as Durations;

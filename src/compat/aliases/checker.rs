@@ -1,5 +1,4 @@
-//! The released names of `checker` that have since changed. They keep older programs compiling, and no code of this
-//! repository uses them.
+//! The released names of `checker` that have since changed.
 
 pub(crate) mod in_root {
 

@@ -1,5 +1,4 @@
-//! The released names of `cli` that have since changed. They keep older programs compiling, and no code of this
-//! repository uses them.
+//! The released names of `cli` that have since changed.
 
 pub use crate::base::units;
 pub use crate::cli::bench::compare;

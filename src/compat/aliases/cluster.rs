@@ -1,5 +1,4 @@
-//! The released names of `cluster` that have since changed. They keep older programs compiling, and no code of this
-//! repository uses them.
+//! The released names of `cluster` that have since changed.
 
 pub mod catchup {
     pub use crate::cluster::bootstrap::{Bootstrap as CatchUp, PendingRows as Debt};

@@ -1,5 +1,4 @@
-//! The released names of `http` that have since changed. They keep older programs compiling, and no code of this
-//! repository uses them.
+//! The released names of `http` that have since changed.
 
 pub(crate) mod in_client {
     pub use crate::http::client::{ParsedResponse as Got, ResponseParser as Answers};

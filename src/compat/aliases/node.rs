@@ -1,5 +1,4 @@
-//! The released names of `node` that have since changed. They keep older programs compiling, and no code of this
-//! repository uses them.
+//! The released names of `node` that have since changed.
 
 pub use crate::node::{LogHandler as Journal, repair as healing};
 

@@ -1,5 +1,4 @@
-//! The released names of `remote` that have since changed. They keep older programs compiling, and no code of this
-//! repository uses them.
+//! The released names of `remote` that have since changed.
 
 pub use crate::remote::RESPONSE_BYTES_MAX as ANSWER_BYTES_MAX;
 

@@ -1,5 +1,4 @@
-//! The released names of `rt` that have since changed. They keep older programs compiling, and no code of this
-//! repository uses them.
+//! The released names of `rt` that have since changed.
 
 pub mod early {
     pub use crate::rt::blocking_fs::{AppendFile as Appended, *};

@@ -1,5 +1,4 @@
-//! The released names of `sim` that have since changed. They keep older programs compiling, and no code of this
-//! repository uses them.
+//! The released names of `sim` that have since changed.
 
 pub mod wide {
     pub use crate::sim::scenarios::scale::{ScaleCluster as Wide, *};

@@ -1,5 +1,4 @@
-//! The released names of `store` that have since changed. They keep older programs compiling, and no code of this
-//! repository uses them.
+//! The released names of `store` that have since changed.
 
 pub use crate::store::wal::replay;
 pub use crate::store::{Lookup as Got, WriteRejected as Refused};

@@ -1,5 +1,4 @@
-//! The released names of `wire` that have since changed. They keep older programs compiling, and no code of this
-//! repository uses them.
+//! The released names of `wire` that have since changed.
 
 pub mod compare {
     pub use crate::wire::anti_entropy::{

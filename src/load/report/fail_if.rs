@@ -17,7 +17,7 @@ use super::metric::Metric;
 use super::significance::{SECONDS_MIN, SIGNIFICANCE_LEVEL, Significance, test_significance};
 
 #[doc(hidden)]
-pub use crate::load::released::in_report_fail_if::*;
+pub use crate::compat::aliases::load::in_report_fail_if::*;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct FailIf {

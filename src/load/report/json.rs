@@ -14,7 +14,7 @@ use crate::base::time::nanos;
 use crate::load::stats::{OpStats, RequestStats};
 
 #[doc(hidden)]
-pub use crate::load::released::in_report_json::*;
+pub use crate::compat::aliases::load::in_report_json::*;
 
 pub const SCHEMA: u32 = 1;
 

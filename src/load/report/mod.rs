@@ -32,7 +32,7 @@ use hdrhistogram::Histogram;
 use super::stats::{OpStats, RequestStats};
 
 #[doc(hidden)]
-pub use crate::load::released::in_report::*;
+pub use crate::compat::aliases::load::in_report::*;
 
 /// Returns the headline latencies: response times if there are any, otherwise service times.
 fn headline_latencies(stats: &RequestStats) -> Histogram<u64> {

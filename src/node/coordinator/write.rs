@@ -27,10 +27,10 @@ use std::rc::Rc;
 
 use super::outcome::Denied;
 use super::{Coordinator, Pending};
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::consistency::{ConsistencyLevel, GlobalLevel};
 use crate::base::hash::KeyHash;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
 use crate::base::member::NodeId;
 use crate::base::record::{OwnedRow, Row};
 use crate::base::slices::Slice;
@@ -209,7 +209,7 @@ impl Coordinator {
         let Some(request) = self.split_if_needed(request) else {
             return;
         };
-        if !self.is_version_deferred(needed) || injected_bugs::is_active(Bug::StampedUnasked) {
+        if !self.is_version_deferred(needed) || bugs::is_active(Bug::VersionWithoutQuery) {
             let version = self.shards.next_version();
             return self.start_replication(request, version, self.me());
         }

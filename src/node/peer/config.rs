@@ -19,7 +19,7 @@ use crate::rt::tls::Binding;
 use crate::wire::proof::Secret;
 
 #[doc(hidden)]
-pub use crate::node::released::in_peer_config::*;
+pub use crate::compat::aliases::node::in_peer_config::*;
 
 /// The cluster settings of a process. Each core gets its own clone.
 #[derive(Clone, Debug)]

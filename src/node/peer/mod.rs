@@ -32,4 +32,4 @@ pub(super) mod purging;
 pub(super) mod small_file;
 
 #[doc(hidden)]
-pub use crate::node::released::in_peer::*;
+pub use crate::compat::aliases::node::in_peer::*;

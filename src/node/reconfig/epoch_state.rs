@@ -10,8 +10,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::loop_request::LoopRequest;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::limits::MEMBERS_MAX;
 use crate::base::member::NodeId;
 use crate::base::slices::Slices;
@@ -515,10 +515,10 @@ impl EpochState {
             .epoch
             .as_ref()
             .is_some_and(|epoch| epoch.next.is_some());
-        let skips_fence = injected_bugs::is_active(if is_joint {
-            Bug::PassBeforeDoor
+        let skips_fence = bugs::is_active(if is_joint {
+            Bug::StreamsBeforeFence
         } else {
-            Bug::EmptyAnswers
+            Bug::CleanupWhileServing
         });
         if !is_streaming_started
             && self.all_cores(|status| {

@@ -42,9 +42,9 @@ use super::shared::counters::{Metric, Snapshot};
 use super::shared::epoch_msg::{CoreEpochStatus, EpochMsg};
 use super::shared::mailbox::{Mailbox, ReplyTo};
 use super::shared::mesh::{Msg, MsgKind, Reply, broadcast};
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::hash::KeyHash;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
 use crate::base::member::NodeId;
 use crate::base::slab::Slab;
 use crate::base::slices::Slices;
@@ -394,7 +394,7 @@ impl Reconfig {
     /// Returns the oldest epoch whose requests this core serves.
     #[inline]
     pub(crate) fn lowest_epoch(&self) -> u64 {
-        if injected_bugs::is_active(Bug::DoorOpen) {
+        if bugs::is_active(Bug::FenceNeverRaised) {
             0
         } else {
             self.min_epoch

@@ -17,9 +17,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::loop_request::{LoopRequest, Oneshot};
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::hash::KeyHash;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
 use crate::base::rows::Rows;
 use crate::base::slices::{Slice, Slices};
 use crate::cluster::placement::SliceTransfer;
@@ -219,7 +219,7 @@ impl Streaming {
         for (key, ballot) in store
             .promises_open()
             .into_iter()
-            .filter(|_| !injected_bugs::is_active(Bug::PromisesLeft))
+            .filter(|_| !bugs::is_active(Bug::PromisesLeft))
         {
             let hash = KeyHash::of(&key);
             let is_settled = async || match store.version_from_disk(&key, hash).await {

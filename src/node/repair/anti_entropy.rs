@@ -25,9 +25,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::{ReplicaRepair, TaskResult};
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::hash::KeyHash;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::PurgeBug;
 use crate::base::limits::{
     ANTI_ENTROPY_PAGE_BYTES_MAX, ANTI_ENTROPY_PAGE_ROWS, CLOCK_SKEW_MAX, FRAME_BODY_BYTES_MAX,
     KEY_BYTES_MAX, VALUE_BYTES_MAX,
@@ -369,7 +369,7 @@ impl AntiEntropyDriver {
     /// Counts a finished pass and, if it was complete, keeps it for the report to core 0.
     fn end_pass(&mut self, shards: &Shards, members: &Membership, is_complete: bool) {
         self.check_pass(shards, members);
-        let counts = is_complete || injected_bugs::is_purge_bug(PurgeBug::PartialPassCounts);
+        let counts = is_complete || bugs::is_active(Bug::PartialPassCounts);
         if let Some(pass) = self.pass.take().filter(|_| counts) {
             self.completed = Some(pass);
         }

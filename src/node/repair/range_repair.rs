@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use super::anti_entropy::overlapping_shards;
 use super::{ReplicaRepair, TaskResult};
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::hash::KeyHash;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
 use crate::base::member::NodeId;
 use crate::base::record::Row;
 use crate::base::time::Instant;
@@ -225,7 +225,7 @@ impl ReplicaRepair {
         if resume.is_none() {
             job.sources.pop_front();
         }
-        if injected_bugs::is_active(Bug::GapClosedEarly) {
+        if bugs::is_active(Bug::GapClosedEarly) {
             job.sources.clear();
         }
         job.after = resume;

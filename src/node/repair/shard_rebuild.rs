@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use super::range_repair::repair_sources;
 use super::{ReplicaRepair, TaskResult};
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::limits::CLOCK_SKEW_MAX;
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
@@ -182,7 +182,7 @@ impl ReplicaRepair {
         if rebuild.request_id != request_id {
             return;
         }
-        if !confirms_intact(response) && !injected_bugs::is_active(Bug::EmptiedUnasked) {
+        if !confirms_intact(response) && !bugs::is_active(Bug::WipedWithoutIntactReplica) {
             return rebuild.back_off(shards.rt.now());
         }
         remaining.pop_front();

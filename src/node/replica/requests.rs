@@ -4,12 +4,12 @@
 use std::borrow::Cow;
 
 use super::link::{LinkContext, ReplyWriter};
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::changefeed::FeedRequest;
 use crate::base::condition::Proposal;
 use crate::base::condition::update::Update;
 use crate::base::hash::KeyHash;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
 use crate::base::limits::{
     FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS, VALUE_BYTES_MAX,
 };
@@ -44,7 +44,7 @@ impl LinkContext<'_> {
             .iter()
             .map(|row| (KeyHash::of(row.key).shard(shards), *row))
             .collect();
-        if injected_bugs::is_active(Bug::ReplicaStamps) {
+        if bugs::is_active(Bug::ReplicaAssignsVersion) {
             for (_, row) in &mut rows {
                 row.entry.version = self.shards.next_version();
             }
@@ -216,7 +216,7 @@ impl LinkContext<'_> {
             Extension::ScanOptions(options) => options,
             _ => ScanOptions::default(),
         };
-        let strips_tombstones = injected_bugs::is_active(Bug::GravesStripped);
+        let strips_tombstones = bugs::is_active(Bug::TombstonesOmitted);
         options.live_at_ms.take_if(|_| strips_tombstones);
         let owned = |end: Option<&[u8]>| end.map(Box::from);
         let range = ScanRange {

@@ -14,12 +14,12 @@ use super::counters::Snapshot;
 use super::epoch_msg::EpochMsg;
 use super::purge_status::PurgeMessage;
 use super::send_buffer::SendBuffer;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::changefeed::{FeedRequest, FeedResponse};
 use crate::base::condition::Proposal;
 use crate::base::condition::update::{Rejection, Update};
 use crate::base::hash::KeyHash;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
 use crate::base::member::NodeId;
 use crate::base::record::{OwnedEntry, OwnedRow};
 use crate::base::scan::ScanOptions;
@@ -171,7 +171,7 @@ impl PromiseCheck {
     ) -> Result<(), Failure> {
         let own = match self {
             PromiseCheck::Ignore => return Ok(()),
-            PromiseCheck::Enforce if injected_bugs::is_active(Bug::ShownUnderPromise) => {
+            PromiseCheck::Enforce if bugs::is_active(Bug::ReadIgnoresPromise) => {
                 return Ok(());
             }
             PromiseCheck::Enforce => None,

@@ -17,10 +17,10 @@ use std::collections::VecDeque;
 
 use super::expiry_queue::ExpiryQueue;
 use super::resume_token::ResumeToken;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
 use crate::base::hash::KeyHash;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
 use crate::base::limits::{SCAN_PAGE_BYTES, WATCH_HEARTBEAT_CHANGES};
 use crate::base::rows::Rows;
 use crate::base::time::Instant;
@@ -278,7 +278,7 @@ impl WatchState {
             _ if reply.more => CursorStep::CatchUp,
             _ => CursorStep::Wait,
         };
-        if !(injected_bugs::is_active(Bug::ShardUnwatched) && at == 1) {
+        if !(bugs::is_active(Bug::ShardUnwatched) && at == 1) {
             self.emit_from_source(at, reply.rows, context);
         }
         if self.phase == Phase::Changes && self.changes_since_heartbeat >= WATCH_HEARTBEAT_CHANGES {
@@ -314,8 +314,7 @@ impl WatchState {
             for (cursor, number) in self.cursors.iter_mut().zip(after.numbers) {
                 cursor.position.number = number
                     + u64::from(
-                        injected_bugs::is_active(Bug::ResumedLate)
-                            && number < cursor.position.number,
+                        bugs::is_active(Bug::ResumedLate) && number < cursor.position.number,
                     );
             }
         } else {

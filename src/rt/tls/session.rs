@@ -14,8 +14,8 @@ use rustls::Connection;
 
 use super::Binding;
 use super::diagnosis::explain;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 
 /// Size of the buffer through which the sessions of one thread read records.
 pub(in crate::rt) const SCRATCH_BYTES: usize = 64 << 10;
@@ -60,8 +60,7 @@ impl Session {
 
     /// True if `read` can return data, the end of the stream or an error without reading the socket.
     pub(in crate::rt) fn is_readable(&self) -> bool {
-        let has_bytes =
-            !self.unread.is_empty() && !injected_bugs::is_active(Bug::DecryptedUnreported);
+        let has_bytes = !self.unread.is_empty() && !bugs::is_active(Bug::DecryptedUnreported);
         has_bytes || self.has_ended || self.failure.is_some()
     }
 
@@ -260,7 +259,7 @@ impl Session {
             taken += piece.len();
             self.flush(socket);
             if self.connection.wants_write() {
-                self.has_held_back_byte = !injected_bugs::is_active(Bug::EncryptedCountsAsSent);
+                self.has_held_back_byte = !bugs::is_active(Bug::EncryptedCountsAsSent);
                 break;
             }
         }

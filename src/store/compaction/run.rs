@@ -28,8 +28,8 @@ use super::job::JobError;
 use super::new_tables::{COMPRESSED_FROM, NewTables};
 use super::pace::Pace;
 use super::picker::Compaction;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::record::{Entry, OwnedEntry};
 use crate::base::version::Version;
 use crate::store::Store;
@@ -134,7 +134,7 @@ impl Store {
             let expired = stored.entry.expiry_tombstone(expired_ms);
             let entry = expired.as_ref().map_or(stored.entry, OwnedEntry::as_entry);
             let purges = self.may_purge(key, &entry, purge_before, job)
-                || expired.is_some() && injected_bugs::is_active(Bug::EndedDropped);
+                || expired.is_some() && bugs::is_active(Bug::ExpiredWithoutTombstone);
             let needed = purges && merge.has_older_in(job.upper.len());
             if purges && !(needed && is_low_on_space) {
                 may_install_steps &= !needed;

@@ -12,10 +12,10 @@ use std::collections::{BTreeSet, VecDeque};
 
 use self::expiries::ExpiryIndex;
 use super::{Lookup, ReadError, Store};
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse};
 use crate::base::hash::{KeyHash, Map};
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
 use crate::base::limits::{
     CLOCK_SKEW_MAX, FEED_KEYS_MAX, FEED_WAIT_RESPONSE_BYTES, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS,
 };
@@ -54,7 +54,7 @@ impl Feed {
         if row.entry.is_promise() {
             return;
         }
-        if injected_bugs::is_active(Bug::LateRowShown) {
+        if bugs::is_active(Bug::LateRowShown) {
             self.last_written
                 .insert(row.key.into(), row.entry.to_owned());
         }
@@ -248,7 +248,7 @@ impl Store {
                 };
                 fits.then(|| rows.push(Row { key, entry })).is_some()
             };
-            let got = match injected_bugs::is_active(Bug::LateRowShown) {
+            let got = match bugs::is_active(Bug::LateRowShown) {
                 true => {
                     let feed = self.feed.borrow();
                     let last = feed.as_ref().and_then(|it| it.last_written.get(key));

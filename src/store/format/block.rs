@@ -36,7 +36,7 @@ use crate::base::record::{Entry, State};
 use crate::base::version::Version;
 
 #[doc(hidden)]
-pub use crate::store::released::in_format_block::*;
+pub use crate::compat::aliases::store::in_format_block::*;
 
 /// A data block in memory, verified and decompressed.
 #[derive(Debug)]

@@ -33,9 +33,9 @@
 //! acknowledged bytes at risk.
 
 use super::Owner;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::codec::{Cursor, Short};
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
 use crate::base::limits::DISK_PAGE_BYTES;
 
 /// The size of a group's head, which precedes its body.
@@ -281,7 +281,7 @@ impl GroupHead {
         let len = usize::try_from(self.body_len).ok()?;
         let body = group.get(GROUP_HEAD_BYTES..)?.get(..len)?;
         let is_intact = seeded_crc(header.salt ^ self.seq, body) == self.body_crc;
-        (is_intact || injected_bugs::is_active(Bug::GroupUnchecked)).then_some(body)
+        (is_intact || bugs::is_active(Bug::GroupUnchecked)).then_some(body)
     }
 }
 

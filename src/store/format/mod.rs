@@ -32,7 +32,7 @@ use std::path::{Path, PathBuf};
 use crate::base::codec::Short;
 
 #[doc(hidden)]
-pub use crate::store::released::in_format::*;
+pub use crate::compat::aliases::store::in_format::*;
 
 /// A decoding error caused by corrupt bytes. The caller reports the file and the offset, and never turns the error into
 /// "not found".

@@ -25,9 +25,9 @@ use std::borrow::Cow;
 use super::Corrupt;
 use super::compress::{Compressor, decompress};
 use super::edit::TableMeta;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::codec::Cursor;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
 use crate::base::limits::DISK_PAGE_BYTES;
 
 /// The location of a block in its file.
@@ -119,7 +119,7 @@ pub(crate) fn verify(
     let short = Corrupt("a block shorter than its trailer");
     let (covered, crc) = block.split_last_chunk::<4>().ok_or(short)?;
     let is_intact = block_crc(covered, table, offset) == u32::from_le_bytes(*crc);
-    if !is_intact && !injected_bugs::is_active(Bug::BlockUnchecked) {
+    if !is_intact && !bugs::is_active(Bug::BlockUnchecked) {
         return Err(Corrupt("the checksum of a block does not match"));
     }
     let (payload, trailer) = covered.split_last_chunk::<6>().ok_or(short)?;

@@ -12,9 +12,9 @@ use std::rc::Rc;
 use super::block_search::FoundBlock;
 use super::listing::ListedTable;
 use super::{Damage, KeyRange, Lost, ShardFiles, block_search, is_access_error, read_or_zero};
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::codec::Cursor;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
 use crate::base::limits::{STORED_KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::rt::Rt;
 use crate::rt::file::{File, Mode};
@@ -88,7 +88,7 @@ pub(super) async fn read(
     let missing = meta
         .as_ref()
         .map(|meta| meta.entries - sink.count.min(meta.entries));
-    let should_report = missing != Some(0) && !injected_bugs::is_active(Bug::LossUnnamed);
+    let should_report = missing != Some(0) && !bugs::is_active(Bug::LossUnreported);
     for gap in gaps.into_iter().filter(|_| should_report) {
         let keys = gap.keys.within(meta.as_ref());
         let count = missing;

@@ -14,9 +14,9 @@
 
 use std::collections::BTreeMap;
 
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::hash::KeyHash;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
 use crate::base::limits::PROMISES_OPEN_MAX;
 use crate::base::version::Version;
 use crate::store::format::edit::OpenPromises;
@@ -64,7 +64,7 @@ impl Promises {
         for open in self.open.values_mut() {
             open.max_promised = self.floor;
         }
-        if injected_bugs::is_active(Bug::PromiseInMemory) {
+        if bugs::is_active(Bug::PromiseInMemory) {
             *self = Promises::default();
         }
     }
@@ -107,7 +107,7 @@ impl Promises {
     /// Returns a ballot above `version` that may have been promised for `key`, for a row that is being written now.
     #[inline]
     pub(crate) fn preempting_ballot(&self, key: &[u8], version: Version) -> Option<Version> {
-        if version >= self.highest || injected_bugs::is_active(Bug::PromiseIgnored) {
+        if version >= self.highest || bugs::is_active(Bug::PromiseIgnored) {
             return None;
         }
         Some(self.max_promised(key)).filter(|max_promised| *max_promised > version)

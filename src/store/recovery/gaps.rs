@@ -8,8 +8,8 @@
 //! ([`GAPS`](super::format::edit::GAPS)). The node closes a gap when it has fetched the range from all other replicas.
 //! A gap of one key also closes when that key has been written again.
 
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::limits::STORED_KEY_BYTES_MAX;
 use crate::base::version::Version;
 use crate::store::ReadError;
@@ -69,7 +69,7 @@ impl Gaps {
 
     /// Returns true if the newest row of `key` may have been lost, given the version `found` that a lookup has read.
     pub(crate) fn may_hide_newest(&self, key: &[u8], found: Option<Version>) -> bool {
-        if injected_bugs::is_active(Bug::GapForgotten) {
+        if bugs::is_active(Bug::GapForgotten) {
             return false;
         }
         let may_be_newer = |gap: &TableMeta| found.is_none_or(|found| found < gap.max_version);

@@ -15,8 +15,8 @@ use super::disk_space::{self, DiskSpace, SpaceNeeds};
 use super::footprint::Footprint;
 use super::reserve::Reserve;
 use super::throttle::Throttle;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::limits::L0_FILES_WAIT_MIN;
 use crate::base::time::Instant;
 use crate::base::version::Version;
@@ -184,7 +184,7 @@ impl Admission {
         has_compaction: impl FnOnce() -> bool,
         may_free_blobs: impl Fn() -> bool,
     ) -> WriteStall {
-        if injected_bugs::is_active(Bug::ReserveSpent) {
+        if bugs::is_active(Bug::ReserveSpent) {
             return WriteStall::Off;
         }
         let memtables_full = state.is_frozen_limit_reached(self.options.memtable_bytes);

@@ -7,9 +7,9 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use super::{LONG_WAIT, TestShard, options, world};
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::hash::KeyHash;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
 use crate::base::record::{Entry, OwnedState, Row, State};
 use crate::base::version::Version;
 use crate::rt::Rt;
@@ -74,9 +74,9 @@ fn injected_bug_of_a_forgotten_gap_is_detected() {
         assert!(read(&shard, "a").await.is_err());
         rt.sleep(SCRUB_WAIT).await;
         assert!(read(&shard, "a").await.is_err());
-        injected_bugs::inject(Some(Bug::GapForgotten));
+        bugs::inject(Some(Bug::GapForgotten));
         let forgotten = read(&shard, "a").await;
-        injected_bugs::inject(None);
+        bugs::inject(None);
         assert_eq!(forgotten.expect("an answer"), None);
     });
 }

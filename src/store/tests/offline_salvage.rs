@@ -9,7 +9,7 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use super::{TestShard, options, world};
-use crate::base::injected_bugs::{Bug, inject};
+use crate::base::bugs::{Bug, inject};
 use crate::base::limits::DISK_PAGE_BYTES;
 use crate::base::record::{OwnedEntry, OwnedState};
 use crate::rt::Rt;
@@ -364,7 +364,7 @@ fn files_of_a_newer_format_are_not_treated_as_corrupt() {
 
 #[test]
 fn injected_bug_of_an_unreported_loss_is_detected() {
-    inject(Some(Bug::LossUnnamed));
+    inject(Some(Bug::LossUnreported));
     let wrong = first_unreported_loss(Corruption::Byte, 20, 50);
     inject(None);
     assert!(wrong.is_some());

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::{LONG_WAIT, TestShard, options, world};
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::changefeed::{FeedPosition, FeedRequest, WatchedKeys};
 use crate::base::hash::KeyHash;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
 use crate::base::record::{Row, State};
 use crate::base::row_meta::RowMeta;
 use crate::base::version::Version;
@@ -78,8 +78,8 @@ fn the_manifest_is_upgraded_before_row_metadata_reaches_the_disk() {
 
 #[test]
 fn expired_values_free_their_space_and_resurrect_no_older_value() {
-    for bug in [None, Some(Bug::EndedDropped)] {
-        injected_bugs::inject(bug);
+    for bug in [None, Some(Bug::ExpiredWithoutTombstone)] {
+        bugs::inject(bug);
         let world = world(1);
         let rt = world.boot(1, 1).remove(0);
         let mut options = options();
@@ -108,7 +108,7 @@ fn expired_values_free_their_space_and_resurrect_no_older_value() {
             assert!(bug.is_some() || shard.keys(all, 9).await == ["lasting"]);
         });
     }
-    injected_bugs::inject(None);
+    bugs::inject(None);
 }
 
 /// The scan is delayed until a compaction would have replaced the expired values by tombstones.
@@ -162,7 +162,7 @@ fn a_paxos_promise_survives_power_loss_and_a_flush() {
         (true, None),
         (true, Some(Bug::PromiseInMemory)),
     ] {
-        injected_bugs::inject(bug);
+        bugs::inject(bug);
         let world = world(2);
         let rt = world.boot(1, 1).remove(0);
         world.run(&rt, async {
@@ -186,5 +186,5 @@ fn a_paxos_promise_survives_power_loss_and_a_flush() {
             });
         }
     }
-    injected_bugs::inject(None);
+    bugs::inject(None);
 }

@@ -46,9 +46,9 @@ use super::format::Owner;
 use super::format::frame::Kind;
 use super::space::reserve::Reserve;
 use super::space::throttle::RateLimiter;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::histogram::LatencyHistogram;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
 use crate::base::notify::Notify;
 use crate::base::record::Row;
 use crate::rt::Rt;
@@ -454,7 +454,7 @@ impl Wal {
             };
         }
         let started_at = self.rt.now();
-        let early = injected_bugs::is_active(Bug::AckBeforeSync);
+        let early = bugs::is_active(Bug::AckBeforeSync);
         if early {
             durable(group, writer.seq() + 1).await;
         }

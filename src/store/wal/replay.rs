@@ -17,8 +17,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::limits::DISK_PAGE_BYTES;
 use crate::base::record::Row;
 use crate::rt::Rt;
@@ -205,7 +205,7 @@ async fn replay_segment(
                 for op in Ops::new(group.body) {
                     let op = op.map_err(|Corrupt(why)| corrupt(reader.at(), why))?;
                     replayed.entries += 1;
-                    if replayed.entries != 3 || !injected_bugs::is_active(Bug::ReplaySkips) {
+                    if replayed.entries != 3 || !bugs::is_active(Bug::ReplaySkips) {
                         apply(group.seq, op);
                     }
                 }

@@ -1,8 +1,8 @@
 //! Tests of the replicas per zone: their syntax, their placement, and the streams that keep a zone's quorums whole.
 
 use super::*;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::ZoneBug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::member::NodeId;
 use crate::base::slices::Slice;
 use crate::cluster::epoch::{Configuration, Epoch};
@@ -147,8 +147,8 @@ fn loses_rows_of_a_zone() -> Option<u64> {
 #[test]
 fn streaming_leaves_every_row_on_enough_replicas_of_its_zone() {
     assert_eq!(loses_rows_of_a_zone(), None);
-    injected_bugs::inject_zone_bug(Some(ZoneBug::StreamsIgnoreZones));
+    bugs::inject(Some(Bug::StreamsIgnoreZones));
     let caught = loses_rows_of_a_zone();
-    injected_bugs::inject_zone_bug(None);
+    bugs::inject(None);
     assert!(caught.is_some());
 }

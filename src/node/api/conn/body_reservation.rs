@@ -10,8 +10,8 @@
 
 use super::Conn;
 use super::context::Context;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::limits::{BODY_COPIES, SMALL_REQUEST_BYTES_MAX};
 use crate::http::status::{Reject, Status};
 use crate::rt::memory_pool::Grant;
@@ -102,7 +102,7 @@ impl Conn {
             }
             BodyReservation::None => {}
         }
-        if !is_large || injected_bugs::is_active(Bug::BodyUncounted) {
+        if !is_large || bugs::is_active(Bug::BodyUncounted) {
             return true;
         }
         if !self.responder.pipeline.is_empty() {

@@ -12,10 +12,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::forward::failure_reply;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::condition::Condition;
 use crate::base::hash::KeyHash;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
 use crate::base::member::NodeId;
 use crate::base::record::{OwnedEntry, OwnedRow, Row};
 use crate::base::slices::Slice;
@@ -286,7 +286,7 @@ impl Coordinator {
         if self.cluster.is_none() {
             // Otherwise a key with continuous conditional writes would hold plain writes back forever.
             self.release_held_writes();
-            let waits = !injected_bugs::is_active(Bug::LogNotDrained)
+            let waits = !bugs::is_active(Bug::LogNotDrained)
                 && self.shards.waits_for_log(round.shard, this_round);
             return if waits {
                 CasStep::Drain

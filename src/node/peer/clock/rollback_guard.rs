@@ -20,8 +20,8 @@
 //! closes the link for the moment. No client is served before core 0 has probed the peers
 //! (`peer::membership::serving_state`).
 
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::node::peer::link::peers::Peers;
 use crate::node::peer::log_messages::LogLine;
 use crate::node::shared::cluster_view::RollbackState;
@@ -63,7 +63,7 @@ impl RollbackGuard {
         let generations = seen.zip(self.state.generation);
         generations.is_some_and(|(seen, own)| seen.is_after(own))
             && peers.member_table.epoch.list.replication_factor() > 1
-            && !injected_bugs::is_active(Bug::OldCopyServes)
+            && !bugs::is_active(Bug::OldCopyServes)
     }
 
     /// Declares a rollback, because the authenticated peer `name` has seen a later generation. It has an effect only on

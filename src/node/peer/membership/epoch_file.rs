@@ -12,10 +12,10 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use crate::base::bugs::Bug;
 use crate::base::checksummed::{InvalidFile, NODE_FORMAT};
-use crate::base::injected_bugs::Bug;
 use crate::base::slices::Slices;
-use crate::base::{checksummed, injected_bugs};
+use crate::base::{bugs, checksummed};
 use crate::cluster::epoch::Epoch;
 use crate::cluster::placement::Placement;
 use crate::cluster::vote::Acceptor;
@@ -96,7 +96,7 @@ impl EpochFile {
             format: if has_zone_replicas { FORMAT } else { 1 },
             ..self.clone()
         };
-        if injected_bugs::is_active(Bug::VoteForgotten) {
+        if bugs::is_active(Bug::VoteForgotten) {
             content.vote = Default::default();
         }
         rt.replace(&dir.join(FILE), &checksummed::encode(&content))

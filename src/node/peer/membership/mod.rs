@@ -31,9 +31,9 @@ use super::link::peers::Peers;
 use super::link::state::LinkEvent;
 use super::log_messages::LogLine;
 use super::small_file::SmallFile;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::consistency::ConsistencyLevel;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 use crate::base::version::Version;
@@ -135,7 +135,7 @@ impl Membership {
         mut epoch_file: EpochFile,
     ) -> EpochFile {
         let reforms = self.config.changes.reforms;
-        if injected_bugs::is_active(Bug::FlagsWin) {
+        if bugs::is_active(Bug::FlagsWin) {
             epoch_file.epoch = None;
         }
         let discarded = epoch_file

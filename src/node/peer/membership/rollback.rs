@@ -6,8 +6,8 @@ use std::rc::Rc;
 
 use super::Membership;
 use super::member_table::Role;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::PurgeBug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::time::show_time;
 use crate::node::peer::link::state::Handshake;
 use crate::node::peer::log_messages::LogLine;
@@ -77,7 +77,7 @@ impl Membership {
         self.purge.stored.age_ms() < purged_ms
             && !self.purge.started_empty
             && self.peers.member_table.epoch.list.replication_factor() > 1
-            && !injected_bugs::is_purge_bug(PurgeBug::OutdatedServes)
+            && !bugs::is_active(Bug::OutdatedServes)
     }
 
     /// Stops serving permanently, because `peer` has purged tombstones that this data directory may lack. It has an

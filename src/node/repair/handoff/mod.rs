@@ -24,9 +24,9 @@ use std::time::Duration;
 use super::hint_log::{Damaged, HintLog, Lost, Pending};
 use super::hint_row::{Hint, hint_bytes};
 use super::{ReplicaRepair, TaskResult};
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::hash::KeyHash;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
 use crate::base::limits::{
     FRAME_BODY_BYTES_MAX, HINT_BYTES_PER_MEMBER_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX,
 };
@@ -426,7 +426,7 @@ impl ReplicaRepair {
         if self.redirect_hints(shards, members, pair, &mut hints) {
             return self.remove_hints(&shards.rt, pair, hints);
         }
-        if injected_bugs::is_active(Bug::HintStamped) {
+        if bugs::is_active(Bug::HintGetsNewVersion) {
             let version = shards.next_version();
             hints.iter_mut().for_each(|h| h.entry.version = version);
         }
@@ -550,7 +550,7 @@ impl ReplicaRepair {
             return;
         }
         let is_batch = matches!(target.in_flight, InFlight::Batch { .. });
-        let forgets = is_batch && injected_bugs::is_active(Bug::HintForgotten);
+        let forgets = is_batch && bugs::is_active(Bug::HintForgotten);
         if !matches!(response, PeerResponse::Written) && !forgets {
             target.fail();
             return self.drive_handoff(shards, pair, Event::Failed);

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::membership::{ADD_C, two_members};
 use super::{A, B, C, SETTLE_TIME, TestCluster, address, handshake_request};
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::record::{Entry, Row, State};
 use crate::base::version::Version;
 use crate::cluster::epoch_rpc::{EpochOp, EpochRequest, Report};
@@ -101,16 +101,16 @@ impl<'t> Link<'t> {
 /// Asserts that `guarantee` holds normally, and fails when `bug` is injected.
 fn assert_broken_only_by(bug: Bug, guarantee: impl Fn(u64) -> bool) {
     for seed in 0..2 {
-        injected_bugs::inject(None);
+        bugs::inject(None);
         assert!(guarantee(seed), "seed {seed}");
-        injected_bugs::inject(Some(bug));
+        bugs::inject(Some(bug));
         assert!(!guarantee(seed), "seed {seed}: {bug:?} is not noticed");
     }
 }
 
 #[test]
 fn a_request_of_an_old_epoch_is_eventually_fenced() {
-    assert_broken_only_by(Bug::DoorOpen, |seed| {
+    assert_broken_only_by(Bug::FenceNeverRaised, |seed| {
         let cluster = two_members(seed, 2);
         cluster.request_change(A, ADD_C);
         cluster.world.run_for(SETTLE_TIME);
@@ -121,7 +121,7 @@ fn a_request_of_an_old_epoch_is_eventually_fenced() {
 
 #[test]
 fn writes_that_a_leaving_replica_accepts_before_the_fence_are_streamed() {
-    assert_broken_only_by(Bug::PassBeforeDoor, |seed| {
+    assert_broken_only_by(Bug::StreamsBeforeFence, |seed| {
         let cluster = two_members(seed, 2);
         let mut link = Link::open(&cluster, false);
         cluster.request_change(A, REPLACE_A);
@@ -134,7 +134,7 @@ fn writes_that_a_leaving_replica_accepts_before_the_fence_are_streamed() {
 
 #[test]
 fn rows_are_kept_while_reads_of_the_old_epoch_are_served() {
-    assert_broken_only_by(Bug::EmptyAnswers, |seed| {
+    assert_broken_only_by(Bug::CleanupWhileServing, |seed| {
         let cluster = two_members(seed, 2);
         let mut link = Link::open(&cluster, false);
         let keys = || (0..12).map(|n| format!("k{n}"));

@@ -2,8 +2,8 @@
 
 use super::replication::{read_local, wait_for_peer_state, write};
 use super::*;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 
 const KEYS: usize = 300;
 
@@ -281,9 +281,9 @@ fn a_scan_reads_corrupt_ranges_from_other_replicas() {
 
 #[test]
 fn injected_bug_of_closing_a_gap_too_early_is_detected() {
-    injected_bugs::inject(Some(Bug::GapClosedEarly));
+    bugs::inject(Some(Bug::GapClosedEarly));
     let detected = (0..4).any(|seed| misread(&corrupted_and_repaired(seed)) > 0);
-    injected_bugs::inject(None);
+    bugs::inject(None);
     assert!(detected);
 }
 

@@ -5,8 +5,8 @@ use std::cell::RefCell;
 
 use super::repair::damage_tables;
 use super::*;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::http::client::put_query_value;
 
@@ -15,9 +15,9 @@ const ALL: [u16; NODES as usize] = [A, B, C];
 /// Runs a scenario twice. It must pass normally, and fail when `bug` is injected.
 fn assert_broken_only_by(bug: Bug, scenario: impl Fn() -> bool) {
     assert!(scenario());
-    injected_bugs::inject(Some(bug));
+    bugs::inject(Some(bug));
     let passed = scenario();
-    injected_bugs::inject(None);
+    bugs::inject(None);
     assert!(!passed, "the scenario passes with {bug:?} too");
 }
 
@@ -68,7 +68,7 @@ pub(super) fn wait_for_peer_state(cluster: &TestCluster, node: u16, other: u16, 
 #[test]
 fn late_hints_do_not_overwrite_newer_values() {
     for seed in 0..3 {
-        assert_broken_only_by(Bug::HintStamped, || {
+        assert_broken_only_by(Bug::HintGetsNewVersion, || {
             let cluster = TestCluster::running(seed);
             for key in ["put", "deleted"] {
                 write(&cluster, A, (key, Some("first")), 3);
@@ -105,7 +105,7 @@ fn late_hints_do_not_overwrite_newer_values() {
 #[test]
 fn all_replicas_store_a_write_with_the_same_version() {
     for seed in 0..3 {
-        assert_broken_only_by(Bug::ReplicaStamps, || {
+        assert_broken_only_by(Bug::ReplicaAssignsVersion, || {
             let cluster = TestCluster::running(seed);
             write(&cluster, A, ("put", Some("v")), 3);
             write(&cluster, B, ("deleted", None), 3);
@@ -128,7 +128,7 @@ fn all_replicas_store_a_write_with_the_same_version() {
 #[test]
 fn scans_return_the_newest_row_of_their_replicas_or_fail() {
     for seed in 0..3 {
-        assert_broken_only_by(Bug::GravesStripped, || {
+        assert_broken_only_by(Bug::TombstonesOmitted, || {
             let cluster = TestCluster::running(seed);
             for key in ["changed", "deleted"] {
                 write(&cluster, A, (key, Some("zzz")), 3);

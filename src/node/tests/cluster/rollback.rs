@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::membership::{Files, KEYS};
 use super::{A, B, C, SETTLE_TIME, TestCluster, fill, ip_of, put_with};
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::node::tests::client::{get, post};
 use crate::rt::sim::disk::Fault;
 
@@ -78,9 +78,9 @@ fn a_rolled_back_directory_serves_nothing_until_it_is_replaced() {
 fn injected_bug_of_serving_a_rolled_back_directory_is_detected() {
     let cluster = TestCluster::running(0);
     let old = take_stale_snapshot(&cluster, true);
-    injected_bugs::inject(Some(Bug::OldCopyServes));
+    bugs::inject(Some(Bug::OldCopyServes));
     let responses = first_responses(&cluster, &old);
-    injected_bugs::inject(None);
+    bugs::inject(None);
     assert!(responses[0].starts_with("404 "), "{responses:?}");
 }
 

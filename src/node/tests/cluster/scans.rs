@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::limits::SCANS_PER_CORE_MAX;
 use crate::http::request::Method;
 use crate::node::tests::client::Client;
@@ -77,9 +77,9 @@ fn a_queue_shows_no_deleted_key_in_either_direction_although_a_replica_missed_de
         for node in [B, C] {
             assert!(scans_return(&cluster, node, &live), "SEED={seed}");
         }
-        injected_bugs::inject(Some(Bug::GravesStripped));
+        bugs::inject(Some(Bug::TombstonesOmitted));
         let is_right = scans_return(&cluster, C, &live);
-        injected_bugs::inject(None);
+        bugs::inject(None);
         assert!(!is_right, "SEED={seed}: C has no stale rows");
     }
 }

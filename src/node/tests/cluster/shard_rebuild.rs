@@ -3,9 +3,9 @@
 
 use super::replication::{read_local, wait_for_peer_state, write};
 use super::*;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::hash::KeyHash;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
 
 const KEYS: usize = 60;
 /// The shard that the tests corrupt.
@@ -280,8 +280,8 @@ fn no_shard_is_reset_if_all_replicas_are_corrupt() {
 
 #[test]
 fn injected_bug_of_a_reset_without_checking_peers_is_detected() {
-    injected_bugs::inject(Some(Bug::EmptiedUnasked));
+    bugs::inject(Some(Bug::WipedWithoutIntactReplica));
     let reset_count = reset_count(1);
-    injected_bugs::inject(None);
+    bugs::inject(None);
     assert!(reset_count > 0);
 }

@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use super::membership::Files;
 use super::replication::{read_local, wait_for_peer_state, write};
 use super::{A, B, C, SETTLE_TIME, TestCluster, fill, ip_of, put_with};
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::hash::KeyHash;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::PurgeBug;
 use crate::base::member::NodeId;
 use crate::base::slices::Slice;
 use crate::cluster::ring::Ring;
@@ -107,10 +107,10 @@ fn a_member_down_for_longer_than_gc_grace_resurrects_no_key() {
 
 #[test]
 fn purging_by_age_alone_resurrects_keys() {
-    injected_bugs::inject_purge_bug(Some(PurgeBug::ByAgeAlone));
+    bugs::inject(Some(Bug::PurgedByAgeAlone));
     let cluster = start_purging_cluster(0);
     delete_while_c_is_down(&cluster);
-    injected_bugs::inject_purge_bug(None);
+    bugs::inject(None);
     assert_eq!(keys_found(&cluster, A), DELETED_KEYS);
 }
 
@@ -174,9 +174,9 @@ fn advances_without_readable_tables() -> bool {
 #[test]
 fn a_pass_that_skips_unreadable_rows_does_not_count() {
     assert!(!advances_without_readable_tables());
-    injected_bugs::inject_purge_bug(Some(PurgeBug::PartialPassCounts));
+    bugs::inject(Some(Bug::PartialPassCounts));
     let advances = advances_without_readable_tables();
-    injected_bugs::inject_purge_bug(None);
+    bugs::inject(None);
     assert!(advances);
 }
 
@@ -231,9 +231,9 @@ fn a_snapshot_from_before_a_purge_neither_serves_nor_sends_until_replaced() {
 fn serving_a_snapshot_from_before_a_purge_resurrects_keys() {
     let cluster = start_purging_cluster(0);
     let snapshot = outdated_snapshot(&cluster);
-    injected_bugs::inject_purge_bug(Some(PurgeBug::OutdatedServes));
+    bugs::inject(Some(Bug::OutdatedServes));
     restore_c(&cluster, &snapshot);
-    injected_bugs::inject_purge_bug(None);
+    bugs::inject(None);
     assert_eq!(keys_found(&cluster, A), DELETED_KEYS);
 }
 

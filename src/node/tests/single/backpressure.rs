@@ -1,8 +1,8 @@
 //! Tests of backpressure: clients that read slowly or not at all, and requests that exceed the memory or disk space.
 
 use super::*;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::Bug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::node::tests::client::POLL_PAUSE_MIN;
 
 #[test]
@@ -211,9 +211,9 @@ fn large_requests_wait_for_memory_instead_of_being_refused() {
     for seed in 0..4 {
         assert_eq!(rejected_concurrent_puts(seed), 0, "SEED={seed}");
     }
-    injected_bugs::inject(Some(Bug::BodyUncounted));
+    bugs::inject(Some(Bug::BodyUncounted));
     assert!(rejected_concurrent_puts(0) > 0);
-    injected_bugs::inject(None);
+    bugs::inject(None);
 }
 
 #[test]

@@ -112,10 +112,10 @@ fn bytes_arrive_wherever_records_are_split() {
 #[test]
 fn bytes_left_in_a_session_would_be_noticed() {
     for bug in [Bug::EncryptedCountsAsSent, Bug::DecryptedUnreported] {
-        injected_bugs::inject(Some(bug));
+        bugs::inject(Some(bug));
         assert!(!all_arrives(101, 7), "{bug:?}");
     }
-    injected_bugs::inject(None);
+    bugs::inject(None);
 }
 
 #[test]

@@ -6,8 +6,8 @@ use std::ops::Range;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::base::injected_bugs;
-use crate::base::injected_bugs::PurgeBug;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 
 const GRACE: Duration = Duration::from_secs(10);
 const KEYS: usize = 36;
@@ -118,10 +118,10 @@ fn keys_deleted_during_a_long_cut_stay_deleted_and_are_purged_after_it() {
 
 #[test]
 fn purging_by_age_alone_resurrects_keys_after_a_cut() {
-    injected_bugs::inject_purge_bug(Some(PurgeBug::ByAgeAlone));
+    bugs::inject(Some(Bug::PurgedByAgeAlone));
     let sites = Sites::purging(UNEQUAL_SITES, "east:2,west:1");
     sites.delete_during_cut(0..KEYS);
-    injected_bugs::inject_purge_bug(None);
+    bugs::inject(None);
     sites.world.heal();
     assert!(sites.keys_left_after_purge() > 0);
 }

@@ -1,0 +1,10 @@
+//! The released Rust API, where it differs from the product's own types.
+//!
+//! A released type may not get new fields or variants. When the product needs one to grow, the type becomes
+//! `pub(crate)`, and a frozen copy here takes over its public path through a one-line re-export. The released functions
+//! that mention the type move here too: they convert their arguments and call the product.
+//!
+//! The product never uses this layer, which `tests/tidy` checks.
+
+pub(crate) mod aliases;
+pub mod injected_bugs;
