@@ -2,7 +2,7 @@
 
 use crate::base::record::Entry;
 use crate::base::version::Version;
-use crate::wire::message;
+use crate::wire::protocol;
 
 /// The version and checksum of a replica's row. Two replicas agree on a key if their digests are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ impl Digest {
         };
         Digest {
             version: entry.version,
-            sum: message::sum(entry),
+            sum: protocol::sum(entry),
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Pure. The request and the reply of the membership RPC. The request travels as JSON in an
-//! [`Ask`](crate::wire::epochs::Epochs) message, and the reply in the response to it.
+//! `EpochMessage::RpcRequest`, and the reply in the response to it.
 //!
 //! Every request carries the sender's epoch, and the reply carries the receiver's epoch if that is later. After any
 //! exchange, both nodes therefore know the later of their epochs.

@@ -8,3 +8,4 @@
 
 pub(crate) mod aliases;
 pub mod injected_bugs;
+pub(crate) mod wire;

@@ -5,9 +5,9 @@
 //! 06 Compare  shard u16, of u16, part u16, young_from u64, young_to u64,
 //!             graves_from u64, rows u32, sum u64, flags u8, [after], to, slices 512
 //! 87 Same
-//! 88 Heads    flags u8, [resume], count varint, (key u64, version)*
+//! 88 KeyVersions  flags u8, [resume], count varint, (key u64, version)*
 //!
-//! flags = Compare: 1 AFTER    Heads: 1 RESUME
+//! flags = Compare: 1 AFTER    KeyVersions: 1 RESUME
 //! ```
 //!
 //! A row never changes under its version, so two replicas are equal if they have the same set of (key, version) pairs,
@@ -28,7 +28,7 @@ use crate::base::record::Entry;
 use crate::base::slices::{SLICES_BYTES, Slices};
 use crate::base::version::Version;
 
-/// The only flag of `Compare` and of `Heads`.
+/// The only flag of `Compare` and of `KeyVersions`.
 const SET: u8 = 1;
 /// The encoded size of a key hash and a version.
 const KEY_VERSION_BYTES: usize = 8 + 12;
@@ -111,9 +111,11 @@ impl KeyVersion {
 }
 
 impl RangeDigest {
-    pub fn add(&mut self, head: KeyVersion) {
+    pub fn add(&mut self, key_version: KeyVersion) {
         self.rows = self.rows.wrapping_add(1);
-        self.sum = self.sum.wrapping_add(KeyHash::of(&head.to_bytes()).token());
+        self.sum = self
+            .sum
+            .wrapping_add(KeyHash::of(&key_version.to_bytes()).token());
     }
 }
 
@@ -174,12 +176,16 @@ impl KeyVersion {
     }
 }
 
-/// Encodes the body of `Heads`. `resume` is the last key examined, if the range continues after it.
-pub(super) fn put_key_versions(out: &mut Vec<u8>, heads: &[KeyVersion], resume: Option<&[u8]>) {
+/// Encodes the body of `KeyVersions`. `resume` is the last key examined, if the range continues after it.
+pub(super) fn put_key_versions(
+    out: &mut Vec<u8>,
+    key_versions: &[KeyVersion],
+    resume: Option<&[u8]>,
+) {
     put_optional(out, resume);
-    put_varint(out, heads.len() as u64);
-    for head in heads {
-        out.extend_from_slice(&head.to_bytes());
+    put_varint(out, key_versions.len() as u64);
+    for key_version in key_versions {
+        out.extend_from_slice(&key_version.to_bytes());
     }
 }
 
@@ -191,11 +197,11 @@ pub(super) fn read_key_versions<'a>(
     if count > MESSAGE_ROWS_MAX || count > cursor.rest().len() / KEY_VERSION_BYTES {
         return Err(Malformed);
     }
-    let mut heads = Vec::with_capacity(count);
+    let mut key_versions = Vec::with_capacity(count);
     for _ in 0..count {
-        heads.push(KeyVersion::read(cursor)?);
+        key_versions.push(KeyVersion::read(cursor)?);
     }
-    Ok((heads, resume))
+    Ok((key_versions, resume))
 }
 
 fn put_optional(out: &mut Vec<u8>, bound: Option<&[u8]>) {
@@ -215,31 +221,36 @@ mod tests {
     use super::*;
     use crate::base::record::State;
 
-    fn head(key: u64, hlc: u64) -> KeyVersion {
+    fn key_version(key: u64, hlc: u64) -> KeyVersion {
         let version = Version { hlc, origin: 1 };
         KeyVersion { key, version }
     }
 
-    fn sum(heads: &[KeyVersion]) -> RangeDigest {
+    fn sum(key_versions: &[KeyVersion]) -> RangeDigest {
         let mut sum = RangeDigest::default();
-        heads.iter().for_each(|head| sum.add(*head));
+        key_versions
+            .iter()
+            .for_each(|key_version| sum.add(*key_version));
         sum
     }
 
     #[test]
     fn range_digests_distinguish_sets_and_ignore_order() {
-        let heads = [head(1, 5), head(2, 5), head(3, 9)];
-        let mut reversed = heads;
+        let key_versions = [key_version(1, 5), key_version(2, 5), key_version(3, 9)];
+        let mut reversed = key_versions;
         reversed.reverse();
-        assert_eq!(sum(&heads), sum(&reversed));
-        assert_ne!(sum(&heads), sum(&heads[1..]));
-        assert_ne!(sum(&heads), sum(&[head(1, 5), head(2, 6), head(3, 9)]));
+        assert_eq!(sum(&key_versions), sum(&reversed));
+        assert_ne!(sum(&key_versions), sum(&key_versions[1..]));
+        assert_ne!(
+            sum(&key_versions),
+            sum(&[key_version(1, 5), key_version(2, 6), key_version(3, 9)])
+        );
         // The versions are swapped: the same numbers occur, but in different pairs.
         assert_ne!(
-            sum(&[head(1, 5), head(2, 6)]),
-            sum(&[head(1, 6), head(2, 5)])
+            sum(&[key_version(1, 5), key_version(2, 6)]),
+            sum(&[key_version(1, 6), key_version(2, 5)])
         );
-        assert_ne!(sum(&[]), sum(&[head(0, 0)]));
+        assert_ne!(sum(&[]), sum(&[key_version(0, 0)]));
     }
 
     #[test]

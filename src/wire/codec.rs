@@ -1,6 +1,6 @@
 //! Pure. Encodes and decodes the fields that all groups of messages share: rows, entries, keys, versions and flags.
 //!
-//! [`super::message`] describes the format. Each reader validates its field, and returns [`Malformed`] if the field is
+//! [`super::protocol`] describes the format. Each reader validates its field, and returns [`Malformed`] if the field is
 //! truncated or exceeds a limit.
 
 use crate::base::codec::{Cursor, Short, prefixed_len, put_prefixed, put_varint, put_version};

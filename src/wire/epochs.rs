@@ -1,47 +1,27 @@
-//! Pure. The messages and handshake fields for membership changes and rollback detection. Releases before 0.7.0 support
-//! none of them, and releases before 0.7.2 ignore the generation counter.
+//! Pure. The handshake fields for membership changes and rollback detection. Releases before 0.7.0 support none of
+//! them, and releases before 0.7.2 ignore the generation counter.
 //!
 //! ```text
-//! 20 Mark  oldest u64, newest u64                  has no reply
-//! 21 Ask   varint length, a JSON object            a1 Answer  varint length, a JSON object
-//!                                                  a2 Beat    u64; before each Pong, under an id that no request has
-//!
 //! X-KV-Epoch: 5     in both heads of a handshake, from epoch 1 on: the sender's epoch
-//! X-KV-Call: yes    in a request: the connection carries one Ask, and neither node needs to be a member
+//! X-KV-Call: yes    in a request: the connection carries one RPC, and neither node needs to be a member
 //! X-KV-Heard: 81..  in both heads: the other node's latest generation that the sender has seen, in decimal
 //! X-KV-Purged: 17.. in both heads, from 0.9.0 on: the sender may have purged tombstones up to this time (Unix ms)
 //! ```
 
 use serde::{Deserialize, Serialize};
 
-use super::codec::{Malformed, read_bytes};
 use super::hello::{append_field, field};
-use crate::base::codec::{Cursor, put_prefixed};
-use crate::base::limits::EPOCH_RPC_BYTES_MAX;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::wire::in_epochs::*;
-
-/// A message about membership or rollback detection.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum EpochMessage<'a> {
-    /// The epoch watermark of a link: all later requests on it were planned in epoch `oldest` or later. `newest` is the
-    /// latest epoch that the sender knows.
-    Mark { oldest: u64, newest: u64 },
-    /// A request of the membership RPC ([`crate::cluster::epoch_rpc`]), as JSON.
-    Ask(&'a [u8]),
-    /// The reply of the membership RPC, as JSON.
-    Answer(&'a [u8]),
-    /// The generation that the responder has stored on its disk. This is not a heartbeat.
-    Beat(Generation),
-}
+pub use crate::compat::wire::epochs::EpochMessage;
 
 /// The generation counter of a data directory, which reveals a rollback.
 ///
 /// The lower 32 bits count. The upper 32 bits are chosen at random when the counter starts, and generations that differ
 /// in them cannot be compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Generation(u64);
+pub struct Generation(pub(super) u64);
 
 impl Generation {
     /// Starts a new counter, whose upper half is taken from `entropy`.
@@ -62,54 +42,10 @@ impl Generation {
     }
 }
 
-const MARK: u8 = 0x20;
-const ASK: u8 = 0x21;
-const ANSWER: u8 = 0xa1;
-const BEAT: u8 = 0xa2;
-
 const EPOCH: &str = "X-KV-Epoch";
 const RPC: &str = "X-KV-Call";
 const SEEN_GENERATION: &str = "X-KV-Heard";
 const PURGED: &str = "X-KV-Purged";
-
-impl<'a> EpochMessage<'a> {
-    pub(super) fn kind(&self) -> u8 {
-        match self {
-            EpochMessage::Mark { .. } => MARK,
-            EpochMessage::Ask(_) => ASK,
-            EpochMessage::Answer(_) => ANSWER,
-            EpochMessage::Beat(_) => BEAT,
-        }
-    }
-
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
-        match self {
-            EpochMessage::Mark { oldest, newest } => {
-                out.extend(oldest.to_le_bytes());
-                out.extend(newest.to_le_bytes());
-            }
-            EpochMessage::Ask(json) | EpochMessage::Answer(json) => put_prefixed(out, json),
-            EpochMessage::Beat(generation) => out.extend(generation.0.to_le_bytes()),
-        }
-    }
-
-    /// Decodes the body of a message. Returns `None` if `kind` is not one of these messages.
-    pub(super) fn read(
-        kind: u8,
-        cursor: &mut Cursor<'a>,
-    ) -> Result<Option<EpochMessage<'a>>, Malformed> {
-        Ok(Some(match kind {
-            MARK => EpochMessage::Mark {
-                oldest: cursor.u64()?,
-                newest: cursor.u64()?,
-            },
-            ASK => EpochMessage::Ask(read_bytes(cursor, EPOCH_RPC_BYTES_MAX)?),
-            ANSWER => EpochMessage::Answer(read_bytes(cursor, EPOCH_RPC_BYTES_MAX)?),
-            BEAT => EpochMessage::Beat(Generation(cursor.u64()?)),
-            _ => return Ok(None),
-        }))
-    }
-}
 
 /// Adds the sender's epoch to a handshake head, unless it is 0.
 pub fn put_epoch(head: &mut Vec<u8>, number: u64) {

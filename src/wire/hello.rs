@@ -51,7 +51,7 @@ pub const PROTOCOL_VERSION_WATCH: u16 = 3;
 pub(crate) const PROTOCOL_VERSION_EPOCHS: u16 = 4;
 /// The first protocol version with the messages of `wire::extension`.
 pub(crate) const PROTOCOL_VERSION_SCAN_OPTIONS: u16 = 5;
-/// The first protocol version whose members skip a slow proposer, and refuse a `Decide` that is meant for a successor.
+/// The first protocol version whose members skip a slow proposer, and refuse a `Cas` that is meant for a successor.
 pub(crate) const PROTOCOL_VERSION_SUCCESSORS: u16 = 6;
 /// The first protocol version whose members decide the updates of `wire::update`.
 pub(crate) const PROTOCOL_VERSION_UPDATES: u16 = 6;

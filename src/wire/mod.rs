@@ -13,9 +13,9 @@
 //!    | <---- Pong Written Got Digest Page Same .., in any order    |  `frame::put`
 //! ```
 //!
-//! Start reading at [`message`], which defines the messages; [`anti_entropy`], [`paxos`], [`watch`] and [`epochs`] add
-//! further groups of them. [`frame`] wraps a message for transport, and [`hello`] and [`proof`] are the handshake and
-//! its authentication. `codec` encodes the fields that several groups of messages share.
+//! Start reading at `protocol`, which defines the messages and the frame that carries them. [`anti_entropy`] has the
+//! fields of a comparison. [`hello`], [`epochs`] and [`proof`] are the handshake and its authentication. `codec`
+//! encodes the fields that several groups of messages share.
 //!
 //! Invariants:
 //! - Requests flow only from the initiator to the responder, and replies only the other way. A reply repeats the id of
@@ -32,21 +32,17 @@
 pub mod anti_entropy;
 mod codec;
 pub mod epochs;
-pub(crate) mod extension;
-pub mod frame;
 pub mod hello;
-pub mod message;
-pub mod paxos;
 pub mod proof;
-mod update;
-pub mod watch;
+pub(crate) mod protocol;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::wire::*;
+pub use crate::compat::wire::{frame, message, paxos, watch};
 
 /// A reader for golden files of bytes in hex, in which `#` starts the title of a block.
 #[cfg(test)]
-mod golden {
+pub(crate) mod golden {
     /// Returns each titled block of bytes of a golden file, in order.
     pub(crate) fn blocks(file: &str) -> Vec<(&str, Vec<u8>)> {
         let mut blocks: Vec<(&str, Vec<u8>)> = Vec::new();

@@ -27,8 +27,8 @@ use crate::node::peer::membership::member_table::{MemberTable, Role};
 use crate::node::shared::cluster_view::{ClusterView, PeerStatus};
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::Reply;
-use crate::wire::message::Message;
-use crate::wire::watch::WatchMessage;
+use crate::wire::protocol::Message;
+use crate::wire::protocol::watch::WatchMessage;
 
 const QUERY_INTERVAL: Duration = Duration::from_secs(1);
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
@@ -66,7 +66,7 @@ impl ClusterStatusQuery {
         {
             let (peers, message) = (
                 &mut cluster.members.peers,
-                Message::Observe(WatchMessage::Tell),
+                Message::Watch(WatchMessage::StatusRequest),
             );
             self.queried_at = Some(now);
             self.awaited = others.names.iter().map(|(node, _)| *node).collect();

@@ -76,7 +76,7 @@ use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::rt::Rt;
 use crate::rt::memory_pool::Grant;
 use crate::rt::net::Token;
-use crate::wire::message::Message;
+use crate::wire::protocol::Message;
 
 /// The request coordinator of one core, with all requests that are in flight on that core.
 pub(crate) struct Coordinator {

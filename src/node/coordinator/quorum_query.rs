@@ -30,8 +30,8 @@ use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{Failure, FreeSpace, Reply, VersionBound};
-use crate::wire::message::{Message, RefusalReason};
-use crate::wire::paxos::PaxosMessage;
+use crate::wire::protocol::paxos::PaxosMessage;
+use crate::wire::protocol::{Message, RefusalReason};
 
 /// A quorum query in flight.
 pub(super) struct QuorumQuery {
@@ -173,10 +173,10 @@ impl Coordinator {
         self.query_replicas(
             (ticket, &mut replies),
             hash,
-            PaxosMessage::Promise {
+            PaxosMessage::Prepare {
                 key,
                 ballot,
-                adds: only_adds_data,
+                only_adds_data,
             },
             true,
         );
@@ -218,7 +218,7 @@ impl Coordinator {
         self.query_replicas(
             query,
             request.hash,
-            PaxosMessage::Newest { horizon, keys },
+            PaxosMessage::VersionQuery { horizon, keys },
             all,
         );
     }
@@ -232,7 +232,7 @@ impl Coordinator {
         query: PaxosMessage<'_>,
         all: bool,
     ) {
-        let (message, (nodes, count)) = (Message::Order(query), replies.replicas);
+        let (message, (nodes, count)) = (Message::Paxos(query), replies.replicas);
         let peers = self.cluster.as_ref().map(|cluster| &cluster.members.peers);
         let mut states = [PeerState::Up; REPLICAS_MAX];
         for (state, node) in states.iter_mut().zip(&nodes[..count]) {
@@ -263,16 +263,16 @@ impl Coordinator {
             members.is_incomplete(Slice::of(KeyHash::of(key).token()), members.config.me)
         };
         match message {
-            Message::Order(PaxosMessage::Newest { horizon, keys }) => {
+            Message::Paxos(PaxosMessage::VersionQuery { horizon, keys }) => {
                 let bootstrapping = keys.iter().any(is_bootstrapping);
                 self.shards
                     .newest_version(keys, *horizon, bootstrapping, reply_to)
                     .map(Reply::VersionBound)
             }
-            Message::Order(PaxosMessage::Promise {
+            Message::Paxos(PaxosMessage::Prepare {
                 key,
                 ballot,
-                adds: only_adds_data,
+                only_adds_data,
             }) if !is_bootstrapping(key) => {
                 let made =
                     self.shards
@@ -291,7 +291,7 @@ impl Coordinator {
         message: &Message<'_>,
     ) -> Option<Reply> {
         if self.is_legacy_peer(node)
-            && matches!(message, Message::Order(PaxosMessage::Newest { .. }))
+            && matches!(message, Message::Paxos(PaxosMessage::VersionQuery { .. }))
         {
             // A peer before 0.5.0 cannot answer this query. Until it is upgraded, writes are ordered by the clocks
             // alone.

@@ -32,8 +32,8 @@ use crate::node::shared::counters::Metric;
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
 use crate::node::shared::mesh::{CoreRequest, Failure, PromiseCheck, Reply};
 use crate::store::Lookup;
-use crate::wire::message::{Message, RefusalReason};
-use crate::wire::paxos::PaxosMessage;
+use crate::wire::protocol::paxos::PaxosMessage;
+use crate::wire::protocol::{Message, RefusalReason};
 
 /// One in this many reads with R = 1 compares all replicas, so that stale replicas are found even if nothing else
 /// checks them. The same share of all reads does so while a replica is slow, because no other read reaches it.
@@ -499,7 +499,7 @@ impl Coordinator {
         let message =
             match pending.promise_check == PromiseCheck::Ignore || self.is_legacy_peer(node) {
                 true => Message::Read { key, digest_only },
-                false => Message::Order(PaxosMessage::Look { key, digest_only }),
+                false => Message::Paxos(PaxosMessage::Read { key, digest_only }),
             };
         let sent = self.send(node, Some(pending.hash), request, &message);
         sent.is_err().then_some(read::Event::Failed(node))

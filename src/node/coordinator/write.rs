@@ -46,8 +46,8 @@ use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::counters::WriteKind;
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
 use crate::node::shared::mesh::{CoreRequest, Failure, FreeSpace, PromiseCheck, Reply};
-use crate::wire::message::{Message, RefusalReason};
-use crate::wire::paxos::PaxosMessage;
+use crate::wire::protocol::paxos::PaxosMessage;
+use crate::wire::protocol::{Message, RefusalReason};
 
 /// A write of rows that share one set of replicas and one shard of this core.
 #[derive(Clone)]
@@ -430,7 +430,7 @@ impl Coordinator {
     ) -> Message<'a> {
         match promise_check == PromiseCheck::Ignore || self.is_legacy_peer(node) {
             true => Message::Write { rows },
-            false => Message::Order(PaxosMessage::Put { rows }),
+            false => Message::Paxos(PaxosMessage::Accept { rows }),
         }
     }
 

@@ -29,8 +29,8 @@ use crate::node::shared::purge_status::{
     PurgeMessage, PurgeReport, PurgeState, PurgeWarning, Reason, ReportedPass,
 };
 use crate::rt::mesh::Port;
-use crate::wire::message::Message;
-use crate::wire::watch::WatchMessage;
+use crate::wire::protocol::Message;
+use crate::wire::protocol::watch::WatchMessage;
 
 /// A member is asked for its report this many times per `REPAIR_INTERVAL`.
 const POLLS_PER_INTERVAL: u32 = 4;
@@ -164,7 +164,7 @@ impl PurgeController {
             {
                 let (request, message) = (
                     (now.0, RequestKind::PurgeReport),
-                    Message::Observe(WatchMessage::Tell),
+                    Message::Watch(WatchMessage::StatusRequest),
                 );
                 poll.sent_at = peers.send(node, None, request, &message).ok().map(|()| now);
             }

@@ -56,7 +56,7 @@ use crate::cluster::epoch::Epoch;
 use crate::cluster::placement::Placement;
 
 use crate::rt::net::{Net, Token};
-use crate::wire::message::Message;
+use crate::wire::protocol::Message;
 
 /// How often a core checks its progress while an epoch is new or a membership RPC is open. Otherwise it checks whenever
 /// it sends pings.

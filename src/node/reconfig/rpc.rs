@@ -19,13 +19,14 @@ use crate::node::peer::link::peers::Peers;
 use crate::node::peer::link::state::describe_refusal;
 use crate::node::shared::send_buffer::SendBuffer;
 use crate::rt::net::{Net, Token};
-use crate::wire::epochs::{EpochMessage, put_rpc};
-use crate::wire::frame;
+use crate::wire::epochs::put_rpc;
 use crate::wire::hello::{
     HelloResponse, PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_ZONE_REPLICAS, protocol_version,
     put_protocol_version,
 };
-use crate::wire::message::Message;
+use crate::wire::protocol::Message;
+use crate::wire::protocol::epochs::EpochMessage;
+use crate::wire::protocol::frame;
 
 /// The time limit for a whole RPC, which includes a write to the other node's disk.
 const RPC_TIMEOUT: Duration = Duration::from_secs(3);
@@ -230,7 +231,7 @@ impl OpenRpc {
         frame::put(
             self.out.tail(),
             0,
-            &Message::Epochs(EpochMessage::Ask(&self.rpc.request)),
+            &Message::Epoch(EpochMessage::RpcRequest(&self.rpc.request)),
         );
         (self.nonce, self.input) = (None, Vec::new());
         Ok(())
@@ -240,7 +241,7 @@ impl OpenRpc {
     fn parse_response(&self) -> Outcome {
         match frame::next(&self.input).map(|next| next.map(|(frame, _)| frame.message)) {
             Ok(None) => Ok(None),
-            Ok(Some(Message::Epochs(EpochMessage::Answer(json)))) => Ok(Some(json.to_vec())),
+            Ok(Some(Message::Epoch(EpochMessage::RpcResponse(json)))) => Ok(Some(json.to_vec())),
             Ok(Some(_)) => Err("it cannot answer now; its log says why".to_owned()),
             Err(broken) => Err(format!("it sent an invalid frame: {broken:?}")),
         }

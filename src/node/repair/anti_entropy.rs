@@ -48,7 +48,7 @@ use crate::node::shared::mesh::ShardFilter;
 use crate::rt::Rt;
 use crate::store::{Page, ScanRange};
 use crate::wire::anti_entropy::{Compare, KeyVersion, RangeDigest, RepairFilter};
-use crate::wire::message::{Message, RefusalReason};
+use crate::wire::protocol::{Message, RefusalReason};
 
 /// A request fails if it has no response within this time.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

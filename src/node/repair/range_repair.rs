@@ -32,7 +32,8 @@ use crate::node::shards::{OnCommit, Shards};
 use crate::node::shared::counters::Metric;
 use crate::node::shared::mailbox::ReplyTo;
 use crate::store::format::edit::TableMeta;
-use crate::wire::message::{Message, Scan};
+use crate::wire::protocol::Message;
+use crate::wire::protocol::scan::Scan;
 
 /// How often a core checks its shards for gaps. A check costs only an allocation or two.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -188,11 +189,12 @@ impl ReplicaRepair {
         };
         let message = Message::Scan(Scan {
             shard: *shard,
-            rows_max: Scan::REMAINS,
+            rows_max: Scan::SKIP_GAPS,
             from: Some(&job.gap.smallest),
             after: job.after.as_deref(),
             to: Some(&job.gap.largest),
             slices: Some(Box::new(members.shared_slices(*node))),
+            options: None,
         });
         let request = (range_repair.request_id, RequestKind::RangeRepair);
         let sent = members.peers.send(*node, None, request, &message);

@@ -32,7 +32,8 @@ use crate::node::peer::membership::Membership;
 use crate::node::shards::{FailedShard, Shards};
 use crate::store::recovery::reset::{ReopenError, reset_shard};
 use crate::store::{Opened, Store};
-use crate::wire::message::{Message, Scan};
+use crate::wire::protocol::Message;
+use crate::wire::protocol::scan::Scan;
 
 /// The pause between two attempts to open a shard.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -154,11 +155,12 @@ impl ReplicaRepair {
         rebuild.request_id += 1;
         let message = Message::Scan(Scan {
             shard: *shard,
-            rows_max: Scan::NONE,
+            rows_max: Scan::CHECK_ONLY,
             from: None,
             after: None,
             to: None,
             slices: Some(Box::new(members.shared_slices(*node))),
+            options: None,
         });
         let request = (rebuild.request_id, RequestKind::IntegrityCheck);
         let sent = members.peers.send(*node, None, request, &message);
@@ -262,7 +264,7 @@ fn confirms_intact(response: &PeerResponse) -> bool {
 mod tests {
     use super::*;
     use crate::base::record::{Entry, Row, State};
-    use crate::wire::message::RefusalReason;
+    use crate::wire::protocol::RefusalReason;
 
     #[test]
     fn only_an_empty_final_page_confirms_an_intact_replica() {

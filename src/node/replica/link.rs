@@ -16,15 +16,14 @@ use crate::cluster::failure_detector::PONGS_TO_RETURN_FLAPPING;
 use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
 use crate::node::shared::mailbox::PeerRequestId;
-use crate::node::shared::mesh::{CasRequest, Failure, InboundPeer, PromiseCheck, Reply};
+use crate::node::shared::mesh::{CasRequest, InboundPeer, PromiseCheck, Reply};
 use crate::rt::net::{Net, Token};
-use crate::wire::epochs::EpochMessage;
-use crate::wire::extension::Extension;
-use crate::wire::frame;
-use crate::wire::message::{Message, RefusalReason};
-use crate::wire::paxos::PaxosMessage;
 use crate::wire::proof::{Role, Secret};
-use crate::wire::watch::WatchMessage;
+use crate::wire::protocol::epochs::EpochMessage;
+use crate::wire::protocol::frame;
+use crate::wire::protocol::paxos::PaxosMessage;
+use crate::wire::protocol::watch::WatchMessage;
+use crate::wire::protocol::{Message, RefusalReason};
 
 /// The parts of the core that a link may use while the event loop serves it.
 pub(crate) struct LinkContext<'a> {
@@ -91,19 +90,14 @@ pub(super) struct ReplyWriter<'a> {
 impl ReplyWriter<'_> {
     /// Appends the reply. A peer that would misread row metadata gets a refusal instead of a message that has any.
     pub(super) fn send(&mut self, message: &Message<'_>) {
-        self.send_extended(message, Extension::None);
-    }
-
-    fn send_extended(&mut self, message: &Message<'_>, extension: Extension) {
         let refused = Message::Refused {
             why: RefusalReason::Unreadable,
         };
         let is_misread = self.is_legacy && message.has_row_meta();
-        frame::put_extended(
+        frame::put(
             self.out,
             self.request_id.id,
             if is_misread { &refused } else { message },
-            extension,
         );
     }
 }
@@ -185,16 +179,8 @@ impl InboundLink {
     /// Appends a reply that had to wait. `InboundLink::flush` sends it. If `digest` is true, the peer wants only the
     /// digest of an entry.
     pub(crate) fn deliver(&mut self, id: u64, reply: &Reply, digest: bool) {
-        let extension = match reply {
-            Reply::LivePage(_) => Extension::OmitsDeadRows,
-            Reply::Counted(_, count) => Extension::Counted(*count),
-            Reply::Written(Err(Failure::Rejected(why, _))) => Extension::Rejected(*why),
-            _ => Extension::None,
-        };
         if self.state == LinkState::Serving {
-            with_message(reply, digest, |message| {
-                self.reply_writer(id).send_extended(message, extension)
-            });
+            with_message(reply, digest, |message| self.reply_writer(id).send(message));
         }
     }
 
@@ -274,16 +260,15 @@ impl InboundLink {
         let mut used = 0;
         loop {
             let next = match self.is_authenticated {
-                true => frame::next_extended(&bytes[used..]),
-                false => frame::next_unauthenticated(&bytes[used..])
-                    .map(|next| next.map(|(frame, count)| (frame, Extension::None, count))),
+                true => frame::next(&bytes[used..]),
+                false => frame::next_unauthenticated(&bytes[used..]),
             };
-            let Some((frame, extension, count)) = next.map_err(broken)? else {
+            let Some((frame, count)) = next.map_err(broken)? else {
                 return Ok(used);
             };
             used += count;
             self.last_frame_at = context.shards.rt.now();
-            self.serve(context, frame.id, frame.message, extension)?;
+            self.serve(context, frame.id, frame.message)?;
         }
     }
 
@@ -292,7 +277,6 @@ impl InboundLink {
         context: &mut LinkContext<'_>,
         id: u64,
         message: Message<'_>,
-        extension: Extension,
     ) -> Result<(), LinkClosed> {
         if let Message::Proof { mac } = &message {
             let secret = context
@@ -312,7 +296,7 @@ impl InboundLink {
                 "it sent a response instead of a request".to_owned(),
             ));
         }
-        if let Err(why) = self.execute(context, id, message, extension) {
+        if let Err(why) = self.execute(context, id, message) {
             self.reply(id, &Message::Refused { why });
         }
         Ok(())
@@ -323,7 +307,7 @@ impl InboundLink {
         if let Some(generation) = members.generation() {
             self.reply(
                 frame::UNSOLICITED_ID,
-                &Message::Epochs(EpochMessage::Beat(generation)),
+                &Message::Epoch(EpochMessage::Generation(generation)),
             );
         }
         self.reply(id, &members.pong(&self.peer.name, context.shards.wall_ms));
@@ -335,14 +319,13 @@ impl InboundLink {
         context: &mut LinkContext<'_>,
         id: u64,
         message: Message<'_>,
-        extension: Extension,
     ) -> Result<(), RefusalReason> {
         match message {
-            Message::Epochs(EpochMessage::Mark { oldest, newest }) => {
+            Message::Epoch(EpochMessage::Watermark { oldest, newest }) => {
                 self.epochs = (oldest, newest);
                 return Ok(());
             }
-            Message::Epochs(EpochMessage::Ask(rpc)) if self.peer.is_rpc => {
+            Message::Epoch(EpochMessage::RpcRequest(rpc)) if self.peer.is_rpc => {
                 let request_id = self.reply_writer(id).request_id;
                 context.epoch_rpcs.push((request_id, rpc.into()));
                 return Ok(());
@@ -351,16 +334,16 @@ impl InboundLink {
             _ if self.peer.is_rpc => return Err(RefusalReason::Unsupported),
             // These pass the epoch fence. In particular, this node routes a forwarded compare-and-set by its own epoch.
             Message::Ping
-            | Message::Observe(WatchMessage::Tell)
-            | Message::Order(PaxosMessage::Decide { .. }) => {}
+            | Message::Watch(WatchMessage::StatusRequest)
+            | Message::Paxos(PaxosMessage::Cas { .. }) => {}
             _ if self.epochs.0 < context.min_epoch => return Err(RefusalReason::Outdated),
             _ => {}
         }
         let (reads, wants_values) = match message {
             Message::Read { digest_only, .. }
-            | Message::Order(PaxosMessage::Look { digest_only, .. }) => (true, !digest_only),
-            Message::Scan(_) | Message::Order(PaxosMessage::Promise { .. }) => (true, true),
-            Message::Observe(WatchMessage::Follow(_)) => (true, true),
+            | Message::Paxos(PaxosMessage::Read { digest_only, .. }) => (true, !digest_only),
+            Message::Scan(_) | Message::Paxos(PaxosMessage::Prepare { .. }) => (true, true),
+            Message::Watch(WatchMessage::FeedRequest(_)) => (true, true),
             _ => (false, false),
         };
         // One read of the socket may hold a thousand requests for a value of 8 MiB.
@@ -383,18 +366,16 @@ impl InboundLink {
             Message::Read { key, digest_only } => {
                 context.read(writer, key, digest_only, PromiseCheck::Ignore)
             }
-            Message::Scan(scan) => context.scan(writer.request_id, scan, extension),
+            Message::Scan(scan) => context.scan(writer.request_id, scan),
             Message::Compare(compare) => context.compare(writer.request_id, compare),
-            Message::Observe(WatchMessage::Follow(follow)) => {
-                context.follow(writer.request_id, follow)
+            Message::Watch(WatchMessage::FeedRequest(request)) => {
+                context.read_changes(writer.request_id, request)
             }
-            Message::Observe(WatchMessage::Tell) => {
+            Message::Watch(WatchMessage::StatusRequest) => {
                 context.status_requests.push(writer.request_id);
                 Ok(())
             }
-            Message::Order(order) => {
-                context.serve_paxos(writer, (order, extension), peer_has_reported)
-            }
+            Message::Paxos(paxos) => context.serve_paxos(writer, paxos, peer_has_reported),
             _ => Err(RefusalReason::Unsupported),
         }
     }

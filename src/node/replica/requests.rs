@@ -14,8 +14,8 @@ use crate::base::limits::{
     FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS, VALUE_BYTES_MAX,
 };
 use crate::base::record::{OwnedEntry, Row};
-use crate::base::scan::ScanOptions;
 use crate::base::slices::{Slice, Slices};
+use crate::base::version::Version;
 use crate::cluster::majority;
 use crate::node::shards::keep_newest_per_key;
 use crate::node::shared::mailbox::{PeerRequestId, ReplyTo};
@@ -25,11 +25,11 @@ use crate::node::shared::mesh::{
 };
 use crate::store::{Lookup, ScanRange};
 use crate::wire::anti_entropy::Compare;
-use crate::wire::epochs::EpochMessage;
-use crate::wire::extension::Extension;
-use crate::wire::message::{Message, RefusalReason, Scan};
-use crate::wire::paxos::PaxosMessage;
-use crate::wire::watch::WatchMessage;
+use crate::wire::protocol::epochs::EpochMessage;
+use crate::wire::protocol::paxos::{CasVerdict, PaxosMessage};
+use crate::wire::protocol::scan::Scan;
+use crate::wire::protocol::watch::WatchMessage;
+use crate::wire::protocol::{Message, RefusalReason};
 
 impl LinkContext<'_> {
     /// Makes a peer's rows durable. The reply is sent later.
@@ -112,12 +112,12 @@ impl LinkContext<'_> {
     pub(super) fn serve_paxos(
         &mut self,
         writer: &mut ReplyWriter<'_>,
-        (message, extension): (PaxosMessage<'_>, Extension),
+        message: PaxosMessage<'_>,
         peer_has_reported: bool,
     ) -> Result<(), RefusalReason> {
         let reply_to = ReplyTo::Peer(writer.request_id);
         match message {
-            PaxosMessage::Newest { horizon, keys } => {
+            PaxosMessage::VersionQuery { horizon, keys } => {
                 let bootstrapping = !peer_has_reported
                     || keys
                         .iter()
@@ -132,42 +132,41 @@ impl LinkContext<'_> {
                 }
                 Ok(())
             }
-            PaxosMessage::Put { rows } => {
+            PaxosMessage::Accept { rows } => {
                 self.write(writer.request_id, &rows, PromiseCheck::Enforce)
             }
-            PaxosMessage::Look { key, digest_only } => {
+            PaxosMessage::Read { key, digest_only } => {
                 self.read(writer, key, digest_only, PromiseCheck::Enforce)
             }
-            PaxosMessage::Promise { key, .. } if self.is_bootstrapping(KeyHash::of(key)) => {
+            PaxosMessage::Prepare { key, .. } if self.is_bootstrapping(KeyHash::of(key)) => {
                 Err(RefusalReason::Partial)
             }
-            PaxosMessage::Promise {
+            PaxosMessage::Prepare {
                 key,
                 ballot,
-                adds: only_adds_data,
+                only_adds_data,
             } => Ok(self
                 .shards
                 .promise(key.into(), (ballot, only_adds_data), reply_to)?),
-            PaxosMessage::Decide { .. } if !self.members.may_propose() => {
-                Err(RefusalReason::Closed)
-            }
-            PaxosMessage::Decide {
+            PaxosMessage::Cas { .. } if !self.members.may_propose() => Err(RefusalReason::Closed),
+            PaxosMessage::Cas {
                 key,
                 condition,
                 needed,
                 change,
+                update,
             } => {
                 let proposal = Proposal {
                     condition,
                     needed: needed.max(majority(self.members.replication_factor())),
                     change: change.to_owned(),
                 };
-                self.queue_forwarded(writer, key, proposal, extension);
+                self.queue_forwarded(writer, key, proposal, update);
                 Ok(())
             }
-            PaxosMessage::Bound { .. }
-            | PaxosMessage::Outbid { .. }
-            | PaxosMessage::Verdict { .. } => Err(RefusalReason::Unsupported),
+            PaxosMessage::VersionBound { .. }
+            | PaxosMessage::Preempted { .. }
+            | PaxosMessage::CasResult { .. } => Err(RefusalReason::Unsupported),
         }
     }
 
@@ -177,15 +176,12 @@ impl LinkContext<'_> {
         writer: &ReplyWriter<'_>,
         key: &[u8],
         proposal: Proposal,
-        extension: Extension,
+        update: Update,
     ) {
         let request = CasRequest {
             key: key.into(),
             proposal,
-            update: match extension {
-                Extension::Update(update) => update,
-                _ => Update::default(),
-            },
+            update,
             forwarded_by: self.members.peers.member_table.find(writer.name),
         };
         self.cas_requests.push((writer.request_id, request));
@@ -201,21 +197,17 @@ impl LinkContext<'_> {
         &mut self,
         request_id: PeerRequestId,
         scan: Scan<'_>,
-        extension: Extension,
     ) -> Result<(), RefusalReason> {
         self.check_shard(scan.shard)?;
         let slices = scan.slices.as_deref().unwrap_or(&Slices::ALL);
-        let remains = scan.rows_max == Scan::REMAINS;
+        let remains = scan.rows_max == Scan::SKIP_GAPS;
         // A member that repairs a gap cannot finish sending its rows to this node before it has had this node's rows.
         if self.members.is_incomplete_in_any(slices)
             && !(remains && self.members.may_serve_gap_repair(slices))
         {
             return Err(RefusalReason::Partial);
         }
-        let mut options = match extension {
-            Extension::ScanOptions(options) => options,
-            _ => ScanOptions::default(),
-        };
+        let mut options = scan.options.unwrap_or_default();
         let strips_tombstones = bugs::is_active(Bug::TombstonesOmitted);
         options.live_at_ms.take_if(|_| strips_tombstones);
         let owned = |end: Option<&[u8]>| end.map(Box::from);
@@ -239,19 +231,19 @@ impl LinkContext<'_> {
     }
 
     /// Reads the change feed of a shard for a peer. The reply is sent later.
-    pub(super) fn follow(
+    pub(super) fn read_changes(
         &mut self,
         request_id: PeerRequestId,
-        follow: Box<FeedRequest>,
+        request: Box<FeedRequest>,
     ) -> Result<(), RefusalReason> {
-        self.check_shard(follow.shard)?;
+        self.check_shard(request.shard)?;
         if self
             .members
-            .is_incomplete_in_any(follow.slices.as_deref().unwrap_or(&Slices::ALL))
+            .is_incomplete_in_any(request.slices.as_deref().unwrap_or(&Slices::ALL))
         {
             return Err(RefusalReason::Partial);
         }
-        self.shards.read_changes(follow, ReplyTo::Peer(request_id));
+        self.shards.read_changes(request, ReplyTo::Peer(request_id));
         Ok(())
     }
 
@@ -319,33 +311,32 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
             send(&Message::Page {
                 rows: page.rows.iter().collect(),
                 resume: page.resume.as_deref(),
+                omits_dead_rows: matches!(reply, Reply::LivePage(_)),
             });
         }
-        Reply::Changes(Ok(it)) => {
-            send(&Message::Observe(WatchMessage::Followed(Cow::Borrowed(it))))
-        }
-        Reply::Json(json) => send(&Message::Observe(WatchMessage::Told {
-            vitals: json.as_bytes(),
+        Reply::Changes(Ok(it)) => send(&Message::Watch(WatchMessage::FeedResponse(Cow::Borrowed(
+            it,
+        )))),
+        Reply::Json(json) => send(&Message::Watch(WatchMessage::Status {
+            json: json.as_bytes(),
         })),
-        Reply::EpochRpc(Some(json)) => send(&Message::Epochs(EpochMessage::Answer(json))),
+        Reply::EpochRpc(Some(json)) => send(&Message::Epoch(EpochMessage::RpcResponse(json))),
         Reply::Compared(Ok(CompareResult::Same)) => send(&Message::Same),
-        Reply::Compared(Ok(CompareResult::Differs { versions, resume })) => send(&Message::Heads {
-            heads: versions.clone(),
-            resume: resume.as_deref(),
-        }),
+        Reply::Compared(Ok(CompareResult::Differs { versions, resume })) => {
+            send(&Message::KeyVersions {
+                key_versions: versions.clone(),
+                resume: resume.as_deref(),
+            })
+        }
         &Reply::VersionBound(Ok(VersionBound {
             version,
             bootstrapping,
-        })) => send(&Message::Order(PaxosMessage::Bound {
+        })) => send(&Message::Paxos(PaxosMessage::VersionBound {
             version,
-            partial: bootstrapping,
+            is_incomplete: bootstrapping,
         })),
-        &Reply::Written(Ok(version)) | &Reply::Counted(version, _) => {
-            send(&Message::Order(PaxosMessage::Verdict {
-                done: true,
-                version,
-            }))
-        }
+        &Reply::Written(Ok(version)) => send(&cas_result(CasVerdict::Written, version)),
+        &Reply::Counted(version, count) => send(&cas_result(CasVerdict::Counted(count), version)),
         Reply::Applied(Err(failure))
         | Reply::VersionBound(Err(failure))
         | Reply::Written(Err(failure))
@@ -364,15 +355,15 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
     }
 }
 
+fn cas_result(verdict: CasVerdict, version: Version) -> Message<'static> {
+    Message::Paxos(PaxosMessage::CasResult { verdict, version })
+}
+
 fn failure_message(failure: Failure) -> Message<'static> {
     match failure {
-        Failure::Preempted(by) => Message::Order(PaxosMessage::Outbid { by }),
-        Failure::ConditionFailed(version) | Failure::Rejected(_, version) => {
-            Message::Order(PaxosMessage::Verdict {
-                done: false,
-                version,
-            })
-        }
+        Failure::Preempted(by) => Message::Paxos(PaxosMessage::Preempted { by }),
+        Failure::ConditionFailed(version) => cas_result(CasVerdict::Unmet, version),
+        Failure::Rejected(why, version) => cas_result(CasVerdict::Rejected(why), version),
         _ => Message::Refused {
             why: failure.into(),
         },

@@ -2,11 +2,12 @@
 
 use super::peer::membership::Membership;
 use crate::base::member::NodeId;
+use crate::base::scan::ScanOptions;
 use crate::base::slices::Slices;
 use crate::cluster::scan_plan;
 use crate::store::ScanRange;
-use crate::wire::message as wire;
-use crate::wire::message::Message;
+use crate::wire::protocol::Message;
+use crate::wire::protocol::scan::Scan;
 
 /// One source of pages: a shard of a node, restricted to some slices.
 #[derive(Clone, Debug)]
@@ -56,13 +57,19 @@ pub(super) fn sources_of_plan(
 }
 
 /// The message that asks a peer for one page of its shard.
-pub(super) fn page_request(shard: u16, range: &ScanRange, rows_max: usize) -> Message<'_> {
-    Message::Scan(wire::Scan {
+pub(super) fn page_request(
+    shard: u16,
+    range: &ScanRange,
+    rows_max: usize,
+    options: Option<ScanOptions>,
+) -> Message<'_> {
+    Message::Scan(Scan {
         shard,
         rows_max: rows_max as u32,
         from: range.from.as_deref(),
         after: range.after.as_deref(),
         to: range.to.as_deref(),
         slices: range.slices.clone(),
+        options,
     })
 }

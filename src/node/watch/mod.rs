@@ -36,8 +36,8 @@ use crate::base::time::Instant;
 use crate::cluster::PeerState;
 use crate::rt::net::Token;
 use crate::store::Page;
-use crate::wire::message::{Message, RefusalReason};
-use crate::wire::watch::WatchMessage;
+use crate::wire::protocol::watch::WatchMessage;
+use crate::wire::protocol::{Message, RefusalReason};
 
 /// The interval at which watches are polled for timeouts, expired values and retries, while any watch exists.
 const TICK: Duration = Duration::from_millis(250);
@@ -288,11 +288,11 @@ impl Watches {
                     node,
                     hash,
                     ticket,
-                    &page_request(shard, &range, SCAN_PAGE_ROWS),
+                    &page_request(shard, &range, SCAN_PAGE_ROWS, None),
                 )
             }
             (Some(node), _) => {
-                let message = Message::Observe(WatchMessage::Follow(state.changes_request(at)));
+                let message = Message::Watch(WatchMessage::FeedRequest(state.changes_request(at)));
                 core.send(node, hash, ticket, &message)
             }
         };

@@ -1,4 +1,4 @@
-# Makes frame.txt from the grammar in src/wire/frame.rs and message.rs, independently of the Rust code.
+# Makes frame.txt from the grammar in src/wire/protocol, independently of the Rust code.
 # python3 frame.py > frame.txt
 import struct
 import zlib

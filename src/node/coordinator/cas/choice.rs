@@ -12,8 +12,8 @@ use crate::node::coordinator::Coordinator;
 use crate::node::peer::link::peers::NotSent;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::mesh::CasRequest;
-use crate::wire::message::{Message, RefusalReason};
-use crate::wire::paxos::PaxosMessage;
+use crate::wire::protocol::paxos::PaxosMessage;
+use crate::wire::protocol::{Message, RefusalReason};
 
 /// A peer that is to propose a request.
 #[derive(Clone, Copy)]
@@ -97,14 +97,14 @@ impl Coordinator {
         request: (u64, RequestKind),
         cas: &CasRequest,
     ) -> Result<(), NotSent> {
-        let message = Message::Order(PaxosMessage::Decide {
+        let message = Message::Paxos(PaxosMessage::Cas {
             key: &cas.key,
             condition: cas.proposal.condition,
             needed: cas.proposal.needed,
             change: cas.proposal.change.as_entry(),
+            update: cas.update,
         });
-        let peers = &mut self.cluster.as_mut().ok_or(NotSent::Down)?.members.peers;
-        peers.send_decide((node, KeyHash::of(&cas.key)), request, &message, cas.update)
+        self.send(node, Some(KeyHash::of(&cas.key)), request, &message)
     }
 
     /// Records whether a peer has served a request as this node's successor.

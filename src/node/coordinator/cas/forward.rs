@@ -22,10 +22,11 @@ use crate::cluster::quorum::{Required, RequiredAcks};
 use crate::node::coordinator::outcome::Denied;
 use crate::node::coordinator::write::WriteRequest;
 use crate::node::coordinator::{Coordinator, Pending};
-use crate::node::peer::link::state::{CasVerdict, PeerResponse, RequestKind};
+use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{CasRequest, CoreRequest, Failure, Reply};
-use crate::wire::message::RefusalReason;
+use crate::wire::protocol::RefusalReason;
+use crate::wire::protocol::paxos::CasVerdict;
 
 /// When Paxos promises have preempted a plain write, the proposer confirms or rewrites each of its rows. This is the
 /// maximum number of rows of one write that the proposer works on at a time.

@@ -27,7 +27,7 @@ use crate::node::shared::mesh::Failure;
 use crate::node::sources::page_request;
 use crate::store::Page;
 use crate::store::scan::ScanPage;
-use crate::wire::message::RefusalReason;
+use crate::wire::protocol::RefusalReason;
 
 /// A scan in progress for one client.
 pub(super) struct PendingScan {
@@ -219,13 +219,18 @@ impl Coordinator {
 
     fn request_peer_page(&mut self, ticket: u64, node: NodeId, request: &PageRequest) {
         let (now, at) = (self.now(), request.id);
-        let message = page_request(request.source.shard, &request.range, request.rows_max);
+        let message = page_request(
+            request.source.shard,
+            &request.range,
+            request.rows_max,
+            request.options,
+        );
         let Some(cluster) = &mut self.cluster else {
             return;
         };
-        let (options, request) = (request.options, (ticket, RequestKind::Page(at)));
+        let request = (ticket, RequestKind::Page(at));
         let members = &mut cluster.members;
-        let sent = members.peers.send_scan(node, request, &message, options);
+        let sent = members.peers.send(node, None, request, &message);
         let deadline = now + members.config.timeout;
         if sent.is_err() {
             return self.replace_scan_replica(ticket, node, Failure::Lost);

@@ -27,12 +27,12 @@ use crate::rt::tls::is_tls_failure;
 use crate::wire::epochs::{
     epoch, purged, put_epoch, put_purged, put_seen_generation, seen_generation,
 };
-use crate::wire::frame;
 use crate::wire::hello::{
     Hello, HelloResponse, MAJORITY_LIST_SUFFIX, TOPOLOGY_MISMATCH_PREFIX, is_replaced,
     protocol_version, put_initiator_core, put_protocol_version,
 };
-use crate::wire::message::Message;
+use crate::wire::protocol::Message;
+use crate::wire::protocol::frame;
 
 /// How often the address cache is checked for a peer whose name has not been resolved yet.
 const UNRESOLVED_RETRY_DELAY: Duration = Duration::from_millis(200);

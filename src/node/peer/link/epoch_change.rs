@@ -13,10 +13,10 @@ use crate::cluster::PeerState;
 use crate::cluster::epoch::Epoch;
 use crate::node::peer::membership::member_table::Role;
 use crate::rt::net::Net;
-use crate::wire::epochs::EpochMessage;
-use crate::wire::frame;
 use crate::wire::hello::PROTOCOL_VERSION_EPOCHS;
-use crate::wire::message::Message;
+use crate::wire::protocol::Message;
+use crate::wire::protocol::epochs::EpochMessage;
+use crate::wire::protocol::frame;
 
 impl Peers {
     /// Makes `epoch` the source of this core's member table, without changing any link. Returns the members that are
@@ -144,7 +144,7 @@ impl Peers {
             frame::put(
                 link.out.tail(),
                 0,
-                &Message::Epochs(EpochMessage::Mark { oldest, newest }),
+                &Message::Epoch(EpochMessage::Watermark { oldest, newest }),
             );
             self.to_flush.push(token);
         }

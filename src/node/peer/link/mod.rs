@@ -5,6 +5,4 @@ mod connect;
 mod epoch_change;
 mod peer_status;
 pub(in crate::node) mod peers;
-mod scan_request;
 pub(in crate::node) mod state;
-mod update_request;

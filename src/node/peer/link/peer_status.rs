@@ -11,8 +11,9 @@ use crate::cluster::PeerState;
 use crate::node::shared::counters::{Metric, Snapshot};
 use crate::wire::epochs::Generation;
 use crate::wire::hello::{
-    PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_PAXOS, PROTOCOL_VERSION_SUCCESSORS,
-    PROTOCOL_VERSION_WATCH, PROTOCOL_VERSION_ZONE_REPLICAS,
+    PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_PAXOS, PROTOCOL_VERSION_SCAN_OPTIONS,
+    PROTOCOL_VERSION_SUCCESSORS, PROTOCOL_VERSION_UPDATES, PROTOCOL_VERSION_WATCH,
+    PROTOCOL_VERSION_ZONE_REPLICAS,
 };
 
 /// How long scans prefer other replicas to one with corrupt data. After that, a scan finds out whether the corruption
@@ -74,6 +75,18 @@ impl Peers {
     /// True if the protocol version that the member last reported supports replicas per zone.
     pub(crate) fn supports_zone_replicas(&self, node: NodeId) -> bool {
         self.peers[node.index()].protocol_version >= Some(PROTOCOL_VERSION_ZONE_REPLICAS)
+    }
+
+    /// True if the protocol version that the member last reported supports scans with options.
+    pub(crate) fn supports_scan_options(&self, node: NodeId) -> bool {
+        self.peers[node.index()].protocol_version >= Some(PROTOCOL_VERSION_SCAN_OPTIONS)
+    }
+
+    /// True if the member is known to run a version that cannot decide updates.
+    pub(crate) fn predates_updates(&self, node: NodeId) -> bool {
+        self.peers[node.index()]
+            .protocol_version
+            .is_some_and(|version| version < PROTOCOL_VERSION_UPDATES)
     }
 
     /// True unless a member that is not down runs a version that chooses proposers by ring order alone.

@@ -45,10 +45,9 @@ use crate::node::peer::membership::member_table::MemberTable;
 use crate::node::shared::logging::Logger;
 use crate::rt::Rt;
 use crate::rt::net::{Net, Token};
-use crate::wire::epochs::EpochMessage;
-use crate::wire::extension::Extension;
-use crate::wire::frame;
-use crate::wire::message::{Message, RefusalReason};
+use crate::wire::protocol::epochs::EpochMessage;
+use crate::wire::protocol::frame;
+use crate::wire::protocol::{Message, RefusalReason};
 
 /// The time limit for connecting and completing the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -195,12 +194,15 @@ impl Peers {
         request: (u64, RequestKind),
         message: &Message<'_>,
     ) -> Result<(), NotSent> {
-        if self.predates_paxos(node) && message.has_row_meta() {
+        let peer = &mut self.peers[node.index()];
+        if peer
+            .protocol_version
+            .is_some_and(|version| message.is_too_new_for(version))
+        {
             return Err(NotSent::Down);
         }
-        let core = self.peers[node.index()].core_for(hash);
-        let core = core.ok_or(NotSent::Down)? as u16;
-        self.send_on(LinkId { node, core }, request, message, Extension::None)
+        let core = peer.core_for(hash).ok_or(NotSent::Down)? as u16;
+        self.send_on(LinkId { node, core }, request, message)
     }
 
     /// Queues a request on the given link. See [`Peers::send`].
@@ -209,7 +211,6 @@ impl Peers {
         link_id: LinkId,
         (ticket, kind): (u64, RequestKind),
         message: &Message<'_>,
-        extension: Extension,
     ) -> Result<(), NotSent> {
         let peer = &mut self.peers[link_id.node.index()];
         let link = &mut peer.links[usize::from(link_id.core)];
@@ -237,7 +238,7 @@ impl Peers {
             self.to_flush.push(token);
         }
         let before = link.out.len();
-        frame::put_extended(link.out.tail(), id, message, extension);
+        frame::put(link.out.tail(), id, message);
         let bytes = (link.out.len() - before) * usize::from(kind != RequestKind::Watch);
         peer.in_flight_bytes += bytes;
         if let Some(request) = self.requests.get_mut(id) {
@@ -436,13 +437,8 @@ impl Peers {
 
     pub(super) fn ping(&mut self, link_id: LinkId) {
         // A busy link needs no ping: its outstanding requests show whether the peer responds.
-        self.send_on(
-            link_id,
-            (0, RequestKind::Ping),
-            &Message::Ping,
-            Extension::None,
-        )
-        .ok();
+        self.send_on(link_id, (0, RequestKind::Ping), &Message::Ping)
+            .ok();
     }
 
     pub(super) fn link(&mut self, link_id: LinkId) -> &mut Link {
@@ -503,7 +499,7 @@ impl Peers {
         let now = self.rt.now();
         let token = self.link(link_id).state.token();
         let mut used = 0;
-        while let Some((frame, extension, count)) = frame::next_extended(&bytes[used..])? {
+        while let Some((frame, count)) = frame::next(&bytes[used..])? {
             used += count;
             if frame == frame::GOAWAY
                 && let LinkState::Open {
@@ -512,7 +508,7 @@ impl Peers {
             {
                 *received_goaway = true;
             }
-            if let Message::Epochs(EpochMessage::Beat(generation)) = frame.message {
+            if let Message::Epoch(EpochMessage::Generation(generation)) = frame.message {
                 self.record_generation(link_id.node, generation);
             }
             // A response is accepted only on the connection on which its request was sent.
@@ -542,12 +538,12 @@ impl Peers {
                     ticket: request.ticket,
                     node: link_id.node,
                     kind: request.kind,
-                    response: PeerResponse::from_message(frame.message, extension),
+                    response: PeerResponse::from_message(frame.message),
                 });
             } else if let Message::Pong {
                 wall_ms,
-                owes: has_pending,
-                lacks: missing_slices,
+                has_pending,
+                missing_slices,
             } = frame.message
             {
                 self.clocks

@@ -4,7 +4,6 @@
 //! is idle again.
 
 use crate::base::changefeed::FeedResponse;
-use crate::base::condition::update::Rejection;
 use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::record::OwnedEntry;
@@ -18,11 +17,10 @@ use crate::node::shared::send_buffer::SendBuffer;
 use crate::rt::net::Token;
 use crate::wire::anti_entropy::KeyVersion;
 use crate::wire::epochs::Generation;
-use crate::wire::extension::Extension;
-use crate::wire::message::{Message, RefusalReason};
-use crate::wire::paxos::PaxosMessage;
 use crate::wire::proof::Mac;
-use crate::wire::watch::WatchMessage;
+use crate::wire::protocol::paxos::{CasVerdict, PaxosMessage};
+use crate::wire::protocol::watch::WatchMessage;
+use crate::wire::protocol::{Message, RefusalReason};
 
 /// Identifies an outbound link by the peer and the peer's core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,7 +95,7 @@ pub(in crate::node::peer) enum LinkState {
         token: Token,
         /// When the link last received data, or last went from no outstanding request to one.
         last_received: Instant,
-        /// True if the peer has announced a graceful close with [`crate::wire::frame::GOAWAY`].
+        /// True if the peer has announced a graceful close with [`crate::wire::protocol::frame::GOAWAY`].
         received_goaway: bool,
     },
 }
@@ -216,17 +214,6 @@ pub(crate) enum PeerResponse {
     Lost,
 }
 
-/// How the proposer has decided a forwarded write.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum CasVerdict {
-    Written,
-    /// An increment has produced this value.
-    Counted(i64),
-    /// The condition is false.
-    Unmet,
-    Rejected(Rejection),
-}
-
 impl RequestKind {
     /// Returns what the response time of this request measures. Other requests do too variable an amount of work.
     pub(super) fn measures(self, message: &Message<'_>) -> Option<Measured> {
@@ -234,7 +221,7 @@ impl RequestKind {
             (RequestKind::Ping, _) => Some(Measured::Ping),
             (RequestKind::FullRow | RequestKind::Digest, _) => Some(Measured::Read),
             (RequestKind::Write, _) => Some(Measured::Write),
-            (_, Message::Order(PaxosMessage::Newest { .. })) => Some(Measured::Query),
+            (_, Message::Paxos(PaxosMessage::VersionQuery { .. })) => Some(Measured::Query),
             _ => None,
         }
     }
@@ -313,48 +300,44 @@ impl LinkState {
 }
 
 impl PeerResponse {
-    pub(super) fn from_message(message: Message<'_>, extension: Extension) -> PeerResponse {
+    pub(super) fn from_message(message: Message<'_>) -> PeerResponse {
         match message {
             Message::Written => PeerResponse::Written,
             Message::Refused { why } => PeerResponse::Refused(why),
             Message::Got { entry } => PeerResponse::Got(entry.map(|entry| entry.to_owned())),
             Message::Digest { version, sum } => PeerResponse::Digest(Digest { version, sum }),
-            Message::Page { rows, resume } => {
+            Message::Page {
+                rows,
+                resume,
+                omits_dead_rows,
+            } => {
                 let (rows, resume) = (rows.into_iter().collect(), resume.map(Box::from));
-                match extension {
-                    Extension::OmitsDeadRows => PeerResponse::LivePage { rows, resume },
-                    _ => PeerResponse::Page { rows, resume },
+                match omits_dead_rows {
+                    true => PeerResponse::LivePage { rows, resume },
+                    false => PeerResponse::Page { rows, resume },
                 }
             }
             Message::Same => PeerResponse::Same,
-            Message::Observe(WatchMessage::Followed(it)) => {
+            Message::Watch(WatchMessage::FeedResponse(it)) => {
                 PeerResponse::Changes(Box::new(it.into_owned()))
             }
-            Message::Observe(WatchMessage::Told { vitals: status }) => {
-                PeerResponse::NodeStatus(status.into())
-            }
-            Message::Heads {
-                heads: key_versions,
+            Message::Watch(WatchMessage::Status { json }) => PeerResponse::NodeStatus(json.into()),
+            Message::KeyVersions {
+                key_versions,
                 resume,
             } => PeerResponse::KeyVersions {
                 key_versions,
                 resume: resume.map(Box::from),
             },
-            Message::Order(PaxosMessage::Bound {
+            Message::Paxos(PaxosMessage::VersionBound {
                 version,
-                partial: is_incomplete,
+                is_incomplete,
             }) => PeerResponse::Bound {
                 version,
                 is_incomplete,
             },
-            Message::Order(PaxosMessage::Outbid { by }) => PeerResponse::Preempted(by),
-            Message::Order(PaxosMessage::Verdict { done, version }) => {
-                let verdict = match extension {
-                    Extension::Counted(count) => CasVerdict::Counted(count),
-                    Extension::Rejected(why) => CasVerdict::Rejected(why),
-                    _ if done => CasVerdict::Written,
-                    _ => CasVerdict::Unmet,
-                };
+            Message::Paxos(PaxosMessage::Preempted { by }) => PeerResponse::Preempted(by),
+            Message::Paxos(PaxosMessage::CasResult { verdict, version }) => {
                 PeerResponse::CasResult { verdict, version }
             }
             _ => PeerResponse::Lost,

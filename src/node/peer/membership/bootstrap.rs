@@ -27,7 +27,7 @@ use crate::cluster::scan_plan::{NoScanPlan, NodeSlices};
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::node::peer::log_messages::LogLine;
 use crate::node::shared::cluster_view::ClusterView;
-use crate::wire::message::Message;
+use crate::wire::protocol::Message;
 
 impl Membership {
     /// Handles a member's report of whether it has dirty slices to send to this node.
@@ -200,8 +200,8 @@ impl Membership {
         let missing = self.bootstrap.incomplete_slices();
         Message::Pong {
             wall_ms,
-            owes: sender.and_then(|node| self.has_dirty_slices_for(node)),
-            lacks: missing.cloned().map(Box::new),
+            has_pending: sender.and_then(|node| self.has_dirty_slices_for(node)),
+            missing_slices: missing.cloned().map(Box::new),
         }
     }
 

@@ -13,7 +13,7 @@ use crate::node::shards::Shards;
 use crate::store::Page;
 use crate::store::scan::blobs::may_lack_value;
 use crate::wire::anti_entropy::KeyVersion;
-use crate::wire::message::Message;
+use crate::wire::protocol::Message;
 
 impl ReplicaRepair {
     /// Sends the rows of the page that the member lacks. `key_versions` lists the member's key hashes and versions up

@@ -44,7 +44,7 @@ use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::PromiseCheck;
 use crate::rt::Rt;
 use crate::store::{Page, ScanRange};
-use crate::wire::message::Message;
+use crate::wire::protocol::Message;
 
 mod dropped_hints;
 mod epoch_change;

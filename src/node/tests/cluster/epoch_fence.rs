@@ -13,10 +13,11 @@ use crate::base::version::Version;
 use crate::cluster::epoch_rpc::{EpochOp, EpochRequest, Report};
 use crate::cluster::vote::Ballot;
 use crate::node::tests::client::{Client, get};
-use crate::wire::epochs::{EpochMessage, put_epoch, put_rpc};
-use crate::wire::frame;
-use crate::wire::message::{Message, RefusalReason};
-use crate::wire::paxos::PaxosMessage;
+use crate::wire::epochs::{put_epoch, put_rpc};
+use crate::wire::protocol::epochs::EpochMessage;
+use crate::wire::protocol::frame;
+use crate::wire::protocol::paxos::PaxosMessage;
+use crate::wire::protocol::{Message, RefusalReason};
 
 /// The membership change that moves all rows of A to C.
 const REPLACE_A: &str = r#"{"replace":{"a:1":"c:1"}}"#;
@@ -139,7 +140,7 @@ fn rows_are_kept_while_reads_of_the_old_epoch_are_served() {
         let mut link = Link::open(&cluster, false);
         let keys = || (0..12).map(|n| format!("k{n}"));
         assert!(keys().all(|key| link.write(&key)));
-        link.send(&Message::Epochs(EpochMessage::Mark {
+        link.send(&Message::Epoch(EpochMessage::Watermark {
             oldest: 1,
             newest: 1,
         }));
@@ -163,15 +164,15 @@ fn a_paxos_promise_of_a_leaving_replica_binds_the_new_replicas() {
     assert_broken_only_by(Bug::PromisesLeft, |seed| {
         let cluster = two_members(seed, 2);
         let ballot = Version::at_ms(cluster.client.wall_ms()).with_meta(true);
-        let promise = Message::Order(PaxosMessage::Promise {
+        let promise = Message::Paxos(PaxosMessage::Prepare {
             key: b"k",
             ballot,
-            adds: true,
+            only_adds_data: true,
         });
         let mut link = Link::open(&cluster, false);
         assert!(link.request(&promise, |response| response
             == Message::Got { entry: None }));
-        link.send(&Message::Epochs(EpochMessage::Mark {
+        link.send(&Message::Epoch(EpochMessage::Watermark {
             oldest: 2,
             newest: 0,
         }));
@@ -196,9 +197,9 @@ fn a_membership_vote_survives_a_restart() {
             };
             let request_json = serde_json::to_vec(&epoch_request).unwrap();
             Link::open(&cluster, true).request(
-                &Message::Epochs(EpochMessage::Ask(&request_json)),
+                &Message::Epoch(EpochMessage::RpcRequest(&request_json)),
                 |response| match response {
-                    Message::Epochs(EpochMessage::Answer(json)) => {
+                    Message::Epoch(EpochMessage::RpcResponse(json)) => {
                         serde_json::from_slice::<Report>(json)
                             .unwrap()
                             .vote

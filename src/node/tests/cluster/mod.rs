@@ -12,10 +12,10 @@ use crate::base::limits::OUTPUT_BYTES_HIGH;
 use crate::node::run;
 use crate::rt::mesh::mesh;
 use crate::rt::sim::World;
-use crate::wire::frame;
 use crate::wire::hello::Hello;
-use crate::wire::message::Message;
 use crate::wire::proof::Secret;
+use crate::wire::protocol::Message;
+use crate::wire::protocol::frame;
 
 mod clocks;
 mod counters;

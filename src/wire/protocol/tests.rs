@@ -13,6 +13,19 @@ fn body(message: &Message<'_>) -> Vec<u8> {
     body
 }
 
+/// Asserts that a message has this kind and body in a frame, and that no shorter or longer body decodes.
+pub(super) fn assert_encoding(message: &Message<'_>, kind: u8, body: &[u8]) {
+    let mut bytes = Vec::new();
+    frame::put(&mut bytes, 9, message);
+    assert_eq!((bytes[3], &bytes[frame::FRAME_HEAD_BYTES..]), (kind, body));
+    let (frame, count) = frame::next(&bytes).unwrap().unwrap();
+    assert_eq!((&frame.message, count), (message, bytes.len()));
+    for length in 0..body.len() {
+        assert_eq!(Message::read(kind, &body[..length]), Err(Malformed));
+    }
+    assert_eq!(Message::read(kind, &[body, &[0]].concat()), Err(Malformed));
+}
+
 /// Returns whether the bytes decode. If they do, checks that the message round-trips, and that its memory is bounded by
 /// the size of the input.
 fn check(kind: u8, bytes: &[u8], context: &str) -> bool {
@@ -39,11 +52,11 @@ fn check(kind: u8, bytes: &[u8], context: &str) -> bool {
 #[test]
 fn every_kind_round_trips_and_every_kind_has_a_sample() {
     let mut sampled = [false; 256];
-    for message in samples::all() {
+    for message in samples::all().into_iter().chain(samples::since_version_5()) {
         let kind = message.kind();
         assert_eq!(Message::read(kind, &body(&message)), Ok(message.clone()));
         let is_request =
-            samples::all()[..13].contains(&message) || matches!(kind, 0x10..=0x27 | 0x7f);
+            samples::all()[..13].contains(&message) || matches!(kind, 0x07 | 0x10..=0x2c | 0x7f);
         assert_eq!(message.is_reply(), !is_request, "{message:?}");
         sampled[usize::from(kind)] |= message != Message::Unknown(kind);
     }
@@ -204,7 +217,11 @@ fn impossible_versions_are_rejected() {
                 Message::Write { rows: rows.clone() },
                 Message::Got { entry: Some(entry) },
                 Message::digest_of(Some(&entry)),
-                Message::Page { rows, resume: None },
+                Message::Page {
+                    rows,
+                    resume: None,
+                    omits_dead_rows: false,
+                },
             ] {
                 let read = check(message.kind(), &body(&message), "as it was written");
                 assert_eq!(read, good, "{message:?}");
@@ -256,6 +273,7 @@ fn the_longest_row_fits_a_frame() {
     let page = Message::Page {
         rows: vec![longest],
         resume: Some(&[b'r'; SCAN_BOUND_BYTES_MAX]),
+        omits_dead_rows: false,
     };
     assert!(body(&page).len() <= FRAME_BODY_BYTES_MAX);
 }

@@ -1,55 +1,55 @@
 //! Pure. The messages for cluster status and for watches. Releases before 0.6.0 support none of them.
 //!
 //! ```text
-//! 18 Tell                                                           98 Told      varint length, a JSON object
-//! 19 Follow  flags u8, shard u16, position, prefix, [slices 512]    99 Followed  flags u8, position, rows
+//! 18 StatusRequest                                                       98 Status        varint length, a JSON object
+//! 19 FeedRequest  flags u8, shard u16, position, prefix, [slices 512]    99 FeedResponse  flags u8, position, rows
 //!
-//! position = feed u64, number u64      flags = Follow: 1 EXACT, 2 WAITS, 4 SLICES    Followed: 1 MORE, 2 LOST
+//! position = feed u64, number u64      flags = FeedRequest: 1 EXACT, 2 WAITS, 4 SLICES    FeedResponse: 1 MORE, 2 LOST
 //! ```
 //!
-//! [`crate::base::changefeed`] describes how a `Follow` request subscribes to expiries within this format.
+//! [`crate::base::changefeed`] describes how a `FeedRequest` subscribes to expiries within this format.
 
 use std::borrow::Cow;
 
-use super::codec::{Malformed, put_rows, read_bytes, read_flags, read_rows, read_slices};
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
 use crate::base::codec::{Cursor, put_prefixed};
 use crate::base::limits::{KEY_BYTES_MAX, MEMBER_STATUS_BYTES_MAX};
+use crate::wire::codec::{Malformed, put_rows, read_bytes, read_flags, read_rows, read_slices};
 
 /// A status or change feed message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WatchMessage<'a> {
+pub(crate) enum WatchMessage<'a> {
     /// Requests the responder's status.
-    Tell,
-    /// The reply to `Tell`: what `GET /cluster` shows about the responder. It is JSON, so that later releases can add
-    /// fields.
-    Told { vitals: &'a [u8] },
+    StatusRequest,
+    /// The reply to `StatusRequest`: what `GET /cluster` shows about the responder. It is JSON, so that later releases
+    /// can add fields.
+    Status { json: &'a [u8] },
     /// Requests the next changes from the change feed of one shard.
-    Follow(Box<FeedRequest>),
+    FeedRequest(Box<FeedRequest>),
     /// The reply to a change feed request.
-    Followed(Cow<'a, FeedResponse>),
+    FeedResponse(Cow<'a, FeedResponse>),
 }
 
-const TELL: u8 = 0x18;
-const TOLD: u8 = 0x98;
-const FOLLOW: u8 = 0x19;
-const FOLLOWED: u8 = 0x99;
+const STATUS_REQUEST: u8 = 0x18;
+const STATUS: u8 = 0x98;
+const FEED_REQUEST: u8 = 0x19;
+const FEED_RESPONSE: u8 = 0x99;
 
 impl<'a> WatchMessage<'a> {
     pub(super) fn kind(&self) -> u8 {
         match self {
-            WatchMessage::Tell => TELL,
-            WatchMessage::Told { .. } => TOLD,
-            WatchMessage::Follow(_) => FOLLOW,
-            WatchMessage::Followed(_) => FOLLOWED,
+            WatchMessage::StatusRequest => STATUS_REQUEST,
+            WatchMessage::Status { .. } => STATUS,
+            WatchMessage::FeedRequest(_) => FEED_REQUEST,
+            WatchMessage::FeedResponse(_) => FEED_RESPONSE,
         }
     }
 
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         match self {
-            WatchMessage::Tell => {}
-            WatchMessage::Told { vitals } => put_prefixed(out, vitals),
-            WatchMessage::Follow(it) => {
+            WatchMessage::StatusRequest => {}
+            WatchMessage::Status { json } => put_prefixed(out, json),
+            WatchMessage::FeedRequest(it) => {
                 out.push(
                     u8::from(it.keys.exact)
                         | u8::from(it.waits) << 1
@@ -62,7 +62,7 @@ impl<'a> WatchMessage<'a> {
                     out.extend(slices.to_bytes());
                 }
             }
-            WatchMessage::Followed(it) => {
+            WatchMessage::FeedResponse(it) => {
                 out.push(u8::from(it.more) | u8::from(it.lost) << 1);
                 put_position(out, it.next);
                 put_rows(out, &it.rows.iter().collect::<Vec<_>>());
@@ -76,13 +76,13 @@ impl<'a> WatchMessage<'a> {
         cursor: &mut Cursor<'a>,
     ) -> Result<Option<WatchMessage<'a>>, Malformed> {
         Ok(Some(match kind {
-            TELL => WatchMessage::Tell,
-            TOLD => WatchMessage::Told {
-                vitals: read_bytes(cursor, MEMBER_STATUS_BYTES_MAX)?,
+            STATUS_REQUEST => WatchMessage::StatusRequest,
+            STATUS => WatchMessage::Status {
+                json: read_bytes(cursor, MEMBER_STATUS_BYTES_MAX)?,
             },
-            FOLLOW => {
+            FEED_REQUEST => {
                 let flags = read_flags(cursor, 7)?;
-                WatchMessage::Follow(Box::new(FeedRequest {
+                WatchMessage::FeedRequest(Box::new(FeedRequest {
                     shard: cursor.u16()?,
                     from: read_position(cursor)?,
                     keys: WatchedKeys {
@@ -93,9 +93,9 @@ impl<'a> WatchMessage<'a> {
                     slices: read_slices(cursor, flags & 4 != 0)?,
                 }))
             }
-            FOLLOWED => {
+            FEED_RESPONSE => {
                 let flags = read_flags(cursor, 3)?;
-                WatchMessage::Followed(Cow::Owned(FeedResponse {
+                WatchMessage::FeedResponse(Cow::Owned(FeedResponse {
                     next: read_position(cursor)?,
                     rows: read_rows(cursor)?.into_iter().collect(),
                     more: flags & 1 != 0,

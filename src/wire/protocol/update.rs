@@ -1,5 +1,4 @@
-//! Pure. The fields with which `wire::extension` forwards an update to the proposer of its key, and reports why it was
-//! rejected.
+//! Pure. The fields that forward an update to the proposer of its key, and that report why it was rejected.
 //!
 //! ```text
 //! update    = flags u8, effect       flags = 1 IF_PRESENT
@@ -9,9 +8,9 @@
 
 use std::num::NonZeroU64;
 
-use super::codec::{Malformed, read_flags};
 use crate::base::codec::Cursor;
 use crate::base::condition::update::{Effect, Increment, Rejection, Update};
+use crate::wire::codec::{Malformed, read_flags};
 
 const IF_PRESENT: u8 = 1;
 
@@ -76,29 +75,29 @@ mod tests {
     use crate::base::condition::Condition;
     use crate::base::record::{Entry, State};
     use crate::base::version::Version;
-    use crate::wire::extension::Extension;
-    use crate::wire::frame::{self, FRAME_HEAD_BYTES};
-    use crate::wire::message::Message;
-    use crate::wire::paxos::PaxosMessage;
+    use crate::wire::protocol::Message;
+    use crate::wire::protocol::paxos::{CasVerdict, PaxosMessage};
+    use crate::wire::protocol::tests::assert_encoding;
 
     #[test]
-    fn updates_and_their_results_have_fixed_bytes_and_are_unknown_to_releases() {
+    fn updates_and_their_results_have_fixed_bytes() {
         let version = Version { hlc: 5, origin: 7 };
-        let decide = Message::Order(PaxosMessage::Decide {
-            key: b"k",
-            condition: Condition::Any,
-            needed: 2,
-            change: Entry {
-                version,
-                state: State::Deleted,
-            },
-        });
-        let verdict = Message::Order(PaxosMessage::Verdict {
-            done: true,
-            version,
-        });
-        let update = |effect, if_present| Extension::Update(Update { effect, if_present });
-        let rejected = Extension::Rejected;
+        let cas = |effect, if_present| {
+            Message::Paxos(PaxosMessage::Cas {
+                key: b"k",
+                condition: Condition::Any,
+                needed: 2,
+                update: Update { effect, if_present },
+                change: Entry {
+                    version,
+                    state: State::Deleted,
+                },
+            })
+        };
+        let result = |verdict| Message::Paxos(PaxosMessage::CasResult { verdict, version });
+        let rejected = |why| result(CasVerdict::Rejected(why));
+        let plain = cas(Effect::Replace, false);
+        let (written, unmet) = (result(CasVerdict::Written), result(CasVerdict::Unmet));
         let (by, min, max, ttl_ms) = (-1, 2, 3, NonZeroU64::new(4));
         let increment = Effect::Increment(Increment {
             by,
@@ -108,35 +107,25 @@ mod tests {
         });
         let numbers = b"\0\x03\xff\xff\xff\xff\xff\xff\xff\xff\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\
                         \x04\0\0\0\0\0\0\0";
-        for (message, extension, kind, fields) in [
-            (&decide, update(Effect::Replace, true), 0x2c, &b"\x01\0"[..]),
-            (&decide, update(Effect::KeepExpiry, false), 0x2c, b"\0\x01"),
-            (&decide, update(Effect::KeepValue, true), 0x2c, b"\x01\x02"),
-            (&decide, update(increment, false), 0x2c, numbers),
+        for (base, message, kind, fields) in [
+            (&plain, cas(Effect::Replace, true), 0x2c, &b"\x01\0"[..]),
+            (&plain, cas(Effect::KeepExpiry, false), 0x2c, b"\0\x01"),
+            (&plain, cas(Effect::KeepValue, true), 0x2c, b"\x01\x02"),
+            (&plain, cas(increment, false), 0x2c, numbers),
             (
-                &verdict,
-                Extension::Counted(258),
+                &written,
+                result(CasVerdict::Counted(258)),
                 0xac,
                 b"\x02\x01\0\0\0\0\0\0",
             ),
-            (&verdict, rejected(Rejection::NoValue), 0xad, b"\0"),
-            (&verdict, rejected(Rejection::NotAnInteger), 0xad, b"\x01"),
-            (&verdict, rejected(Rejection::Overflow), 0xad, b"\x02"),
-            (&verdict, rejected(Rejection::OutOfBounds), 0xad, b"\x03"),
+            (&unmet, rejected(Rejection::NoValue), 0xad, b"\0"),
+            (&unmet, rejected(Rejection::NotAnInteger), 0xad, b"\x01"),
+            (&unmet, rejected(Rejection::Overflow), 0xad, b"\x02"),
+            (&unmet, rejected(Rejection::OutOfBounds), 0xad, b"\x03"),
         ] {
-            let (mut bytes, mut body) = (Vec::new(), fields.to_vec());
-            frame::put_extended(&mut bytes, 9, message, extension);
-            message.put_body(&mut body);
-            assert_eq!((bytes[3], &bytes[FRAME_HEAD_BYTES..]), (kind, &body[..]));
-            assert_eq!(
-                Extension::read(kind, &body),
-                Ok((message.clone(), extension))
-            );
-            let (frame, _) = frame::next(&bytes).unwrap().unwrap();
-            assert_eq!(frame.message, Message::Unknown(kind));
-            for length in 0..body.len() {
-                assert_eq!(Extension::read(kind, &body[..length]), Err(Malformed));
-            }
+            let mut body = fields.to_vec();
+            base.put_body(&mut body);
+            assert_encoding(&message, kind, &body);
         }
     }
 }

@@ -21,15 +21,11 @@
 //! that it claims have arrived or, if they never do, by the silence of the connection. A second checksum is not
 //! worthwhile: TCP has one, and the frame's is only for the errors that TCP misses.
 
-use super::codec::Malformed;
-use super::extension::Extension;
-use super::message::{Message, RefusalReason};
-use super::proof::Mac;
+use super::{Message, RefusalReason};
 use crate::base::codec::{Cursor, Short};
 use crate::base::limits::FRAME_BODY_BYTES_MAX;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::wire::in_frame::*;
+use crate::wire::codec::Malformed;
+use crate::wire::proof::Mac;
 
 /// The size of a frame's header.
 pub const FRAME_HEAD_BYTES: usize = 20;
@@ -43,7 +39,7 @@ const _: () = assert!(FRAME_BODY_BYTES_MAX <= u32::MAX as usize);
 
 /// One complete frame. Its message borrows from the input.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Frame<'a> {
+pub(crate) struct Frame<'a> {
     pub id: u64,
     pub message: Message<'a>,
 }
@@ -52,9 +48,9 @@ pub struct Frame<'a> {
 /// the frame ignores it.
 pub const UNSOLICITED_ID: u64 = u64::MAX;
 
-/// The last frame of a responder that shuts down gracefully, from release 0.7.1 on. It guarantees that no `Decide`
+/// The last frame of a responder that shuts down gracefully, from release 0.7.1 on. It guarantees that no `Cas`
 /// request that is still unanswered was started.
-pub const GOAWAY: Frame<'static> = Frame {
+pub(crate) const GOAWAY: Frame<'static> = Frame {
     id: UNSOLICITED_ID,
     message: Message::Refused {
         why: RefusalReason::Closed,
@@ -82,24 +78,14 @@ pub enum FrameError {
 /// # Panics
 /// If the body is longer than `FRAME_BODY_BYTES_MAX`. Callers that collect rows for a message must stay below that
 /// limit.
-pub fn put(out: &mut Vec<u8>, id: u64, message: &Message<'_>) {
-    put_extended(out, id, message, Extension::None);
-}
-
-/// Like [`put`], for a message with an extension.
-pub(crate) fn put_extended(
-    out: &mut Vec<u8>,
-    id: u64,
-    message: &Message<'_>,
-    extension: Extension,
-) {
+pub(crate) fn put(out: &mut Vec<u8>, id: u64, message: &Message<'_>) {
     let start = out.len();
     out.extend_from_slice(&MAGIC.to_le_bytes());
-    out.extend_from_slice(&[VERSION, extension.kind(message)]);
+    out.extend_from_slice(&[VERSION, message.kind()]);
     out.extend_from_slice(&[0; 4]);
     out.extend_from_slice(&id.to_le_bytes());
     out.extend_from_slice(&[0; 4]);
-    extension.put_body(out, message);
+    message.put_body(out);
     let (head, body) = out[start..].split_at_mut(FRAME_HEAD_BYTES);
     assert!(
         body.len() <= FRAME_BODY_BYTES_MAX,
@@ -113,38 +99,22 @@ pub(crate) fn put_extended(
 
 /// Decodes the frame at the start of `bytes`, and returns it with its length. Returns `None` while the frame is
 /// incomplete.
-pub fn next(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
-    next_plain(bytes, FRAME_BODY_BYTES_MAX)
-}
-
-/// A frame with its extension and its length.
-pub(crate) type ExtendedFrame<'a> = (Frame<'a>, Extension, usize);
-
-/// Like [`next`], but also decodes extended messages, which `next` returns as unknown.
-pub(crate) fn next_extended(bytes: &[u8]) -> Result<Option<ExtendedFrame<'_>>, FrameError> {
-    next_within(bytes, FRAME_BODY_BYTES_MAX, Extension::read)
+pub(crate) fn next(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
+    next_within(bytes, FRAME_BODY_BYTES_MAX, Message::read)
 }
 
 /// Like [`next`], for an initiator that has not authenticated yet. A frame that is longer than a proof is rejected by
 /// its header, so that an unauthenticated peer cannot make this node buffer a long frame.
-pub fn next_unauthenticated(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
-    next_plain(bytes, size_of::<Mac>())
+pub(crate) fn next_unauthenticated(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
+    next_within(bytes, size_of::<Mac>(), Message::read)
 }
 
-fn next_plain(
-    bytes: &[u8],
-    body_bytes_max: usize,
-) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
-    let read = |kind, body| Ok((Message::read(kind, body)?, Extension::None));
-    let next = next_within(bytes, body_bytes_max, read)?;
-    Ok(next.map(|(frame, _, count)| (frame, count)))
-}
-
-fn next_within<'a>(
+/// Like [`next`], with a limit for the body, which `read` decodes.
+pub(crate) fn next_within<'a>(
     bytes: &'a [u8],
     body_bytes_max: usize,
-    read: impl FnOnce(u8, &'a [u8]) -> Result<(Message<'a>, Extension), Malformed>,
-) -> Result<Option<ExtendedFrame<'a>>, FrameError> {
+    read: impl FnOnce(u8, &'a [u8]) -> Result<Message<'a>, Malformed>,
+) -> Result<Option<(Frame<'a>, usize)>, FrameError> {
     let mut cursor = Cursor::new(bytes);
     let Ok(head) = FrameHeader::read(&mut cursor) else {
         return Ok(None);
@@ -167,13 +137,13 @@ fn next_within<'a>(
     if crc(covered, body) != head.crc {
         return Err(FrameError::Checksum);
     }
-    let (message, extension) =
+    let message =
         read(head.kind, body).map_err(|Malformed| FrameError::Body { kind: head.kind })?;
     let frame = Frame {
         id: head.id,
         message,
     };
-    Ok(Some((frame, extension, FRAME_HEAD_BYTES + body_bytes)))
+    Ok(Some((frame, FRAME_HEAD_BYTES + body_bytes)))
 }
 
 /// Passes the received input to `take`: the bytes that earlier calls left in `buffered`, followed by `bytes`. `take`
@@ -234,9 +204,9 @@ fn crc(covered: &[u8], body: &[u8]) -> u32 {
 mod tests {
     use super::*;
     use crate::wire::golden;
-    use crate::wire::message::{RefusalReason, samples};
+    use crate::wire::protocol::{RefusalReason, samples};
 
-    const GOLDEN: &str = include_str!("../../tests/golden/wire/frame.txt");
+    const GOLDEN: &str = include_str!("../../../tests/golden/wire/frame.txt");
 
     /// Returns the id that frame.py gives to the frame at this index.
     fn id_at(at: usize) -> u64 {

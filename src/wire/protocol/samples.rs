@@ -2,10 +2,13 @@
 
 use std::borrow::Cow;
 
+use super::paxos::CasVerdict;
 use super::*;
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
 use crate::base::condition::Condition;
+use crate::base::condition::update::{Rejection, Update};
 use crate::base::record::State;
+use crate::base::scan::ScanOptions;
 use crate::base::slices::Slice;
 use crate::wire::anti_entropy::{RangeDigest, RepairFilter};
 use crate::wire::epochs::Generation;
@@ -71,6 +74,7 @@ fn requests() -> Vec<Message<'static>> {
         after: None,
         to: None,
         slices: None,
+        options: None,
     };
     vec![
         Message::Ping,
@@ -118,10 +122,10 @@ fn replies() -> Vec<Message<'static>> {
     let got = |state| Message::Got {
         entry: Some(row(b"", 5, state).entry),
     };
-    let pong = |wall_ms, owes, lacks| Message::Pong {
+    let pong = |wall_ms, has_pending, missing_slices| Message::Pong {
         wall_ms,
-        owes,
-        lacks,
+        has_pending,
+        missing_slices,
     };
     let mut replies = vec![
         pong(u64::MAX, Some(false), None),
@@ -140,14 +144,16 @@ fn replies() -> Vec<Message<'static>> {
         Message::Page {
             rows: rows(),
             resume: Some(b"kkk"),
+            omits_dead_rows: false,
         },
         Message::Page {
             rows: Vec::new(),
             resume: None,
+            omits_dead_rows: false,
         },
         Message::Same,
-        Message::Heads {
-            heads: [5, 6]
+        Message::KeyVersions {
+            key_versions: [5, 6]
                 .map(|hlc| KeyVersion {
                     key: hlc << 40,
                     version: version(hlc),
@@ -155,8 +161,8 @@ fn replies() -> Vec<Message<'static>> {
                 .to_vec(),
             resume: Some(b"kkk"),
         },
-        Message::Heads {
-            heads: Vec::new(),
+        Message::KeyVersions {
+            key_versions: Vec::new(),
             resume: None,
         },
     ];
@@ -176,27 +182,27 @@ fn replies() -> Vec<Message<'static>> {
 fn paxos_messages() -> Vec<Message<'static>> {
     let (key, five) = (&b"a"[..], version(5));
     let messages = [
-        PaxosMessage::Newest {
+        PaxosMessage::VersionQuery {
             horizon: five,
             keys: vec![key, b"bc"],
         },
-        PaxosMessage::Put { rows: rows() },
-        PaxosMessage::Look {
+        PaxosMessage::Accept { rows: rows() },
+        PaxosMessage::Read {
             key,
             digest_only: true,
         },
-        PaxosMessage::Promise {
+        PaxosMessage::Prepare {
             key,
             ballot: five,
-            adds: true,
+            only_adds_data: true,
         },
-        PaxosMessage::Bound {
+        PaxosMessage::VersionBound {
             version: five,
-            partial: true,
+            is_incomplete: true,
         },
-        PaxosMessage::Outbid { by: five },
-        PaxosMessage::Verdict {
-            done: true,
+        PaxosMessage::Preempted { by: five },
+        PaxosMessage::CasResult {
+            verdict: CasVerdict::Written,
             version: five,
         },
     ];
@@ -208,13 +214,14 @@ fn paxos_messages() -> Vec<Message<'static>> {
         Condition::Missed(five),
         Condition::Never,
     ];
-    let decides = conditions.map(|condition| PaxosMessage::Decide {
+    let decides = conditions.map(|condition| PaxosMessage::Cas {
         key,
         condition,
         needed: 2,
+        update: Update::default(),
         change: row(key, 0, live(b"xy", true)).entry,
     });
-    let messages = messages.into_iter().chain(decides).map(Message::Order);
+    let messages = messages.into_iter().chain(decides).map(Message::Paxos);
     messages
         .chain([Message::Refused {
             why: RefusalReason::Contended,
@@ -228,7 +235,7 @@ fn watch_messages() -> Vec<Message<'static>> {
         number: 258,
     };
     let follow = |exact: bool| {
-        WatchMessage::Follow(Box::new(FeedRequest {
+        WatchMessage::FeedRequest(Box::new(FeedRequest {
             shard: 3,
             keys: WatchedKeys {
                 prefix: (*b"a").into(),
@@ -240,7 +247,7 @@ fn watch_messages() -> Vec<Message<'static>> {
         }))
     };
     let followed = |more: bool| {
-        WatchMessage::Followed(Cow::Owned(FeedResponse {
+        WatchMessage::FeedResponse(Cow::Owned(FeedResponse {
             rows: rows().into_iter().filter(|_| more).collect(),
             next: at,
             more,
@@ -248,14 +255,14 @@ fn watch_messages() -> Vec<Message<'static>> {
         }))
     };
     let all = [
-        WatchMessage::Tell,
-        WatchMessage::Told { vitals: b"{}" },
+        WatchMessage::StatusRequest,
+        WatchMessage::Status { json: b"{}" },
         follow(true),
         follow(false),
         followed(true),
         followed(false),
     ];
-    all.map(Message::Observe).to_vec()
+    all.map(Message::Watch).to_vec()
 }
 
 pub(crate) fn all() -> Vec<Message<'static>> {
@@ -267,21 +274,59 @@ pub(crate) fn all() -> Vec<Message<'static>> {
         paxos_messages(),
         watch_messages(),
         [
-            EpochMessage::Mark {
+            EpochMessage::Watermark {
                 oldest: 4,
                 newest: 258,
             },
-            EpochMessage::Ask(b"{}"),
-            EpochMessage::Answer(b"{}"),
+            EpochMessage::RpcRequest(b"{}"),
+            EpochMessage::RpcResponse(b"{}"),
         ]
-        .map(Message::Epochs)
+        .map(Message::Epoch)
         .to_vec(),
         vec![Message::Refused {
             why: RefusalReason::Outdated,
         }],
-        vec![Message::Epochs(EpochMessage::Beat(
+        vec![Message::Epoch(EpochMessage::Generation(
             Generation::first(7).next(),
         ))],
     ]
     .concat()
+}
+
+/// One sample of each kind that was added in protocol version 5 or later. The golden file has none of them.
+pub(crate) fn since_version_5() -> Vec<Message<'static>> {
+    let result = |verdict| {
+        Message::Paxos(PaxosMessage::CasResult {
+            verdict,
+            version: version(5),
+        })
+    };
+    vec![
+        Message::Scan(Scan {
+            shard: 2,
+            rows_max: 3,
+            from: None,
+            after: None,
+            to: None,
+            slices: None,
+            options: Some(ScanOptions::default()),
+        }),
+        Message::Page {
+            rows: rows(),
+            resume: None,
+            omits_dead_rows: true,
+        },
+        Message::Paxos(PaxosMessage::Cas {
+            key: b"k",
+            condition: Condition::Any,
+            needed: 2,
+            change: rows()[0].entry,
+            update: Update {
+                if_present: true,
+                ..Update::default()
+            },
+        }),
+        result(CasVerdict::Counted(-1)),
+        result(CasVerdict::Rejected(Rejection::Overflow)),
+    ]
 }

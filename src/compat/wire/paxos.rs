@@ -1,0 +1,136 @@
+//! The released messages that order the writes of a key.
+
+use crate::base::condition::Condition;
+use crate::base::condition::update::Update;
+use crate::base::record::{Entry, Row};
+use crate::base::version::Version;
+use crate::wire::protocol::paxos::{CasVerdict, PaxosMessage as Current};
+
+/// A request or reply of compare-and-set or of majority reads and writes. See docs/internals/cas.md.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PaxosMessage<'a> {
+    Newest {
+        horizon: Version,
+        keys: Vec<&'a [u8]>,
+    },
+    Put {
+        rows: Vec<Row<'a>>,
+    },
+    Look {
+        key: &'a [u8],
+        digest_only: bool,
+    },
+    Promise {
+        key: &'a [u8],
+        ballot: Version,
+        adds: bool,
+    },
+    Decide {
+        key: &'a [u8],
+        condition: Condition,
+        needed: u16,
+        change: Entry<'a>,
+    },
+    Bound {
+        version: Version,
+        partial: bool,
+    },
+    Outbid {
+        by: Version,
+    },
+    Verdict {
+        done: bool,
+        version: Version,
+    },
+}
+
+impl<'a> PaxosMessage<'a> {
+    pub(super) fn to_current(&self) -> Current<'a> {
+        match self.clone() {
+            Self::Newest { horizon, keys } => Current::VersionQuery { horizon, keys },
+            Self::Put { rows } => Current::Accept { rows },
+            Self::Look { key, digest_only } => Current::Read { key, digest_only },
+            Self::Promise { key, ballot, adds } => Current::Prepare {
+                key,
+                ballot,
+                only_adds_data: adds,
+            },
+            Self::Bound { version, partial } => Current::VersionBound {
+                version,
+                is_incomplete: partial,
+            },
+            Self::Outbid { by } => Current::Preempted { by },
+            Self::Verdict {
+                done: true,
+                version,
+            } => Current::CasResult {
+                verdict: CasVerdict::Written,
+                version,
+            },
+            Self::Verdict {
+                done: false,
+                version,
+            } => Current::CasResult {
+                verdict: CasVerdict::Unmet,
+                version,
+            },
+            Self::Decide {
+                key,
+                condition,
+                needed,
+                change,
+            } => Current::Cas {
+                key,
+                condition,
+                needed,
+                change,
+                update: Update::default(),
+            },
+        }
+    }
+
+    pub(super) fn from_current(message: Current<'a>) -> Option<Self> {
+        Some(match message {
+            Current::VersionQuery { horizon, keys } => Self::Newest { horizon, keys },
+            Current::Accept { rows } => Self::Put { rows },
+            Current::Read { key, digest_only } => Self::Look { key, digest_only },
+            Current::Prepare {
+                key,
+                ballot,
+                only_adds_data: adds,
+            } => Self::Promise { key, ballot, adds },
+            Current::VersionBound {
+                version,
+                is_incomplete: partial,
+            } => Self::Bound { version, partial },
+            Current::Preempted { by } => Self::Outbid { by },
+            Current::CasResult {
+                verdict: CasVerdict::Written,
+                version,
+            } => Self::Verdict {
+                done: true,
+                version,
+            },
+            Current::CasResult {
+                verdict: CasVerdict::Unmet,
+                version,
+            } => Self::Verdict {
+                done: false,
+                version,
+            },
+            Current::Cas {
+                key,
+                condition,
+                needed,
+                change,
+                update,
+            } if update.is_plain() => Self::Decide {
+                key,
+                condition,
+                needed,
+                change,
+            },
+            _ => return None,
+        })
+    }
+}

@@ -1,0 +1,35 @@
+//! The released messages for cluster status and for watches.
+
+use std::borrow::Cow;
+
+use crate::base::changefeed::{FeedRequest, FeedResponse};
+use crate::wire::protocol::watch::WatchMessage as Current;
+
+/// A status or change feed message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WatchMessage<'a> {
+    Tell,
+    Told { vitals: &'a [u8] },
+    Follow(Box<FeedRequest>),
+    Followed(Cow<'a, FeedResponse>),
+}
+
+impl<'a> WatchMessage<'a> {
+    pub(super) fn to_current(&self) -> Current<'a> {
+        match self.clone() {
+            Self::Tell => Current::StatusRequest,
+            Self::Told { vitals } => Current::Status { json: vitals },
+            Self::Follow(request) => Current::FeedRequest(request),
+            Self::Followed(response) => Current::FeedResponse(response),
+        }
+    }
+
+    pub(super) fn from_current(message: Current<'a>) -> Self {
+        match message {
+            Current::StatusRequest => Self::Tell,
+            Current::Status { json: vitals } => Self::Told { vitals },
+            Current::FeedRequest(request) => Self::Follow(request),
+            Current::FeedResponse(response) => Self::Followed(response),
+        }
+    }
+}
