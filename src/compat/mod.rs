@@ -8,4 +8,5 @@
 
 pub(crate) mod aliases;
 pub mod injected_bugs;
+pub(crate) mod scans;
 pub(crate) mod wire;

@@ -75,14 +75,13 @@ use self::table::Table;
 use self::table::blobs::Blob;
 use self::wal::{Wal, WalStats};
 use crate::base::record::Row;
-use crate::base::rows::Rows;
-use crate::base::slices::Slices;
 use crate::base::version::Version;
 use crate::rt::Rt;
 use crate::rt::usage::Space;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::store::*;
+pub use crate::compat::scans::{Page, ScanRange};
 
 /// The LSM tree of one shard. One core owns it, so calls can overlap only as futures on that core.
 pub struct Store {
@@ -217,35 +216,6 @@ pub enum Lookup<R> {
     Answer(R),
     /// A block must be read first.
     Disk(Miss),
-}
-
-/// One page of a scan.
-#[derive(Debug, Default)]
-pub struct Page {
-    /// The rows in key order. Tombstones are included only on request.
-    pub rows: Rows,
-    /// The key strictly after which the scan continues, or `None` if the range is exhausted.
-    pub resume: Option<Box<[u8]>>,
-}
-
-/// The key range and the options of one page of a scan. A bound of `None` is open.
-#[derive(Clone, Debug, Default)]
-pub struct ScanRange {
-    /// First key, inclusive.
-    pub from: Option<Box<[u8]>>,
-    /// If set, only greater keys are returned. This is the `resume` key of an earlier page.
-    pub after: Option<Box<[u8]>>,
-    /// Last key, inclusive.
-    pub to: Option<Box<[u8]>>,
-    /// Whether tombstones are returned as rows.
-    pub dead: bool,
-    /// Restricts the scan to the keys of these slices of the ring. `None` selects all keys.
-    pub slices: Option<Box<Slices>>,
-    /// Marks a background scan of the whole shard. Such a scan bypasses the block cache, so that it does not evict what
-    /// clients read, and can continue past corrupt blocks (see `ReadError::upto`).
-    pub apart: bool,
-    /// If true, gaps are skipped without an error. The scan returns the rows that survive, which may be incomplete.
-    pub remains: bool,
 }
 
 /// Counters and gauges of one shard.

@@ -24,10 +24,10 @@ use super::merge::{LevelCursor, Merge, Source, TableFilter};
 use super::recovery::gaps;
 use super::table::blobs::Blob;
 use super::table::{CorruptRange, Table, predecessor_key, successor_key};
-use super::{Page, ReadError, ScanRange, Store};
+use super::{ReadError, Store};
 use crate::base::hash::KeyHash;
 use crate::base::record::{Entry, Row, State};
-use crate::base::scan::{Direction, ScanOptions};
+use crate::base::scan::{Direction, Page, ScanRange};
 use crate::base::slices::Slice;
 
 /// The maximum number of entries examined for one page, including tombstones. A page that covers mostly tombstones ends
@@ -47,18 +47,9 @@ const SKIP_COST: usize = 32;
 /// While skipping, this many entries of a memtable count as one examined entry.
 const SKIPPED_PER_EXAMINED: usize = 8;
 
-/// A page, with what the released [`Page`] does not say about it.
-#[derive(Debug, Default)]
-pub(crate) struct ScanPage {
-    pub page: Page,
-    /// True if tombstones or expired values have been left out because of `ScanOptions::live_at_ms`.
-    pub omits_dead_rows: bool,
-}
-
 /// What one page reads.
 struct PageRequest<'a> {
     range: &'a ScanRange,
-    options: ScanOptions,
     /// If true, the rows whose values are in blob files are returned as with `keys_only`.
     omits_blobs: bool,
     /// The boundary at which the page starts.
@@ -107,30 +98,18 @@ impl TableFilter {
 
 impl Store {
     /// Returns one page of the range. The page has at most `rows_max` rows, and ends early when it reaches `bytes_max`.
-    pub async fn scan(
+    pub(crate) async fn scan_page(
         &self,
         range: &ScanRange,
         rows_max: usize,
         bytes_max: usize,
     ) -> Result<Page, ReadError> {
-        let scanned = self.scan_page(range, ScanOptions::default(), rows_max, bytes_max);
-        Ok(scanned.await?.page)
-    }
-
-    /// Like [`Store::scan`], with further options.
-    pub(crate) async fn scan_page(
-        &self,
-        range: &ScanRange,
-        options: ScanOptions,
-        rows_max: usize,
-        bytes_max: usize,
-    ) -> Result<ScanPage, ReadError> {
-        self.read_page(&PageRequest::new(range, options, rows_max, bytes_max))
+        self.read_page(&PageRequest::new(range, rows_max, bytes_max))
             .await
     }
 
-    /// Like [`Store::scan`], but reads no blob file. A row whose value is in one has its metadata and an empty value,
-    /// until [`Store::add_values`] reads it.
+    /// Like [`Store::scan_page`], but reads no blob file. A row whose value is in one has its metadata and an empty
+    /// value, until [`Store::add_values`] reads it.
     pub(crate) async fn scan_without_blobs(
         &self,
         range: &ScanRange,
@@ -139,18 +118,18 @@ impl Store {
     ) -> Result<Page, ReadError> {
         let request = PageRequest {
             omits_blobs: true,
-            ..PageRequest::new(range, ScanOptions::default(), rows_max, bytes_max)
+            ..PageRequest::new(range, rows_max, bytes_max)
         };
-        Ok(self.read_page(&request).await?.page)
+        self.read_page(&request).await
     }
 
-    async fn read_page(&self, request: &PageRequest<'_>) -> Result<ScanPage, ReadError> {
+    async fn read_page(&self, request: &PageRequest<'_>) -> Result<Page, ReadError> {
         let mut blobs = PageBlobs::default();
-        let mut scanned = self.merge_page(request, &mut blobs).await?;
+        let mut page = self.merge_page(request, &mut blobs).await?;
         if !blobs.is_empty() {
-            Box::pin(self.read_page_blobs(&mut scanned.page, blobs, request.range.apart)).await?;
+            Box::pin(self.read_page_blobs(&mut page, blobs, request.range.is_background)).await?;
         }
-        Ok(scanned)
+        Ok(page)
     }
 
     /// Returns a page in which the rows that are listed in `blobs` still hold references.
@@ -158,36 +137,35 @@ impl Store {
         &self,
         request: &PageRequest<'_>,
         blobs: &mut PageBlobs,
-    ) -> Result<ScanPage, ReadError> {
-        let (range, options) = (request.range, request.options);
-        let last = match options.direction {
+    ) -> Result<Page, ReadError> {
+        let range = request.range;
+        let last = match range.direction {
             Direction::Forward => &range.to,
             Direction::Reverse => &range.from,
         };
         let mut bounds = Rc::new(TableFilter {
-            direction: options.direction,
+            direction: range.direction,
             last: self.last_before_gap(request)?.or_else(|| last.clone()),
             excluded: Vec::new(),
         });
-        let mut scanned = ScanPage::default();
+        let mut page = Page::default();
         loop {
-            let filled = self.fill_page(&mut scanned, blobs, request, &bounds).await;
-            let page = &mut scanned.page;
+            let filled = self.fill_page(&mut page, blobs, request, &bounds).await;
             let Err(error) = filled else {
                 if page.resume.is_none() && bounds.last != *last {
                     // If the page was cut short before corruption, the next page resumes there and reports it. The end
                     // of the requested range needs no resume key.
                     page.resume.clone_from(&bounds.last);
                 }
-                return Ok(scanned);
+                return Ok(page);
             };
             // A background scan returns the rows before the corruption, and meets it again at the start of a later
             // page.
-            if let Some(last) = page.rows.last().filter(|_| range.apart) {
+            if let Some(last) = page.rows.last().filter(|_| range.is_background) {
                 page.resume = Some(last.key.into());
-                return Ok(scanned);
+                return Ok(page);
             }
-            let Some(damage) = self.corrupt_range(&error).filter(|_| range.apart) else {
+            let Some(damage) = self.corrupt_range(&error).filter(|_| range.is_background) else {
                 return Err(self.on_read_error(error));
             };
             let start = range.after.as_ref().max(range.from.as_ref());
@@ -206,8 +184,8 @@ impl Store {
     /// starts in a gap.
     fn last_before_gap(&self, request: &PageRequest<'_>) -> Result<Option<Box<[u8]>>, ReadError> {
         let (gaps, range) = (&self.state.borrow().gaps, request.range);
-        let last = match request.options.direction {
-            _ if range.remains => Ok(None),
+        let last = match range.direction {
+            _ if range.skips_gaps => Ok(None),
             Direction::Forward => gaps
                 .readable_end(&request.start, range.to.as_deref())
                 .map_err(Some),
@@ -235,27 +213,26 @@ impl Store {
     /// Fills a page from a merge of the current memtables and tables.
     async fn fill_page(
         &self,
-        scanned: &mut ScanPage,
+        page: &mut Page,
         blobs: &mut PageBlobs,
         request: &PageRequest<'_>,
         bounds: &Rc<TableFilter>,
     ) -> Result<(), FileError> {
-        let (page, options) = (&mut scanned.page, request.options);
+        let range = request.range;
         let sources = self.scan_sources(request, bounds);
-        let mut merge =
-            Merge::seek_in_direction(sources, &request.start, options.direction).await?;
+        let mut merge = Merge::seek_in_direction(sources, &request.start, range.direction).await?;
         let (mut examined, mut dead_run) = (0, DeadRun::NONE);
         while let Some((key, stored)) = merge.head().filter(|(key, _)| !bounds.ends_before(key)) {
             let entry = stored.entry;
-            let is_wanted = match options.live_at_ms {
+            let is_wanted = match range.live_at_ms {
                 Some(now_ms) => entry.is_live(now_ms),
-                None => entry.value().is_some() || request.range.dead,
+                None => entry.value().is_some() || range.with_tombstones,
             };
             if is_wanted {
                 dead_run = DeadRun::NONE;
                 request.add_row(page, blobs, Row { key, entry }, merge.blob());
             } else {
-                scanned.omits_dead_rows = options.live_at_ms.is_some();
+                page.omits_dead_rows = range.live_at_ms.is_some();
             }
             examined += 1;
             let is_full = page.rows.len() >= request.rows_max
@@ -264,11 +241,8 @@ impl Store {
                 page.resume = Some(key.into());
                 return Ok(());
             }
-            if let Some(now_ms) = options
-                .live_at_ms
-                .filter(|_| !is_wanted && dead_run.extend())
-            {
-                let end = SkipTarget::beyond(options.direction, bounds.last.as_deref(), now_ms);
+            if let Some(now_ms) = range.live_at_ms.filter(|_| !is_wanted && dead_run.extend()) {
+                let end = SkipTarget::beyond(range.direction, bounds.last.as_deref(), now_ms);
                 let mut target = end.clone();
                 examined += SKIP_COST + merge.limit_skip(&mut target) / SKIPPED_PER_EXAMINED;
                 if target == end {
@@ -301,7 +275,7 @@ impl Store {
             is_ahead && bounds.accepts(meta)
         };
         let state = self.state.borrow();
-        let cache = (!request.range.apart).then(|| Rc::clone(self.shared.cache()));
+        let cache = (!request.range.is_background).then(|| Rc::clone(self.shared.cache()));
         // A memtable reads ahead its share of the page, assuming equal sources, plus the key after which the page
         // starts.
         let tables = (0..LEVELS).map(|level| match level {
@@ -334,17 +308,11 @@ impl Store {
 }
 
 impl<'a> PageRequest<'a> {
-    fn new(
-        range: &'a ScanRange,
-        options: ScanOptions,
-        rows_max: usize,
-        bytes_max: usize,
-    ) -> PageRequest<'a> {
+    fn new(range: &'a ScanRange, rows_max: usize, bytes_max: usize) -> PageRequest<'a> {
         PageRequest {
             range,
-            options,
             omits_blobs: false,
-            start: range.start(options.direction),
+            start: range.start(),
             rows_max: rows_max.min(EXAMINED_MAX),
             bytes_max,
         }
@@ -362,7 +330,7 @@ impl<'a> PageRequest<'a> {
         if !self.range.in_slices(row.key) {
             return;
         }
-        if self.options.keys_only || self.omits_blobs && blob.is_some() {
+        if self.range.keys_only || self.omits_blobs && blob.is_some() {
             row.entry = without_value(row.entry);
         } else if let Some(blob) = blob {
             blobs.push(page.rows.len(), blob);
@@ -396,8 +364,8 @@ fn without_value(entry: Entry<'_>) -> Entry<'_> {
 
 impl ScanRange {
     /// Returns the boundary at which a page starts.
-    fn start(&self, direction: Direction) -> Cow<'_, [u8]> {
-        let after = self.after.as_deref();
+    fn start(&self) -> Cow<'_, [u8]> {
+        let (after, direction) = (self.after.as_deref(), self.direction);
         let start = match direction {
             Direction::Forward => {
                 let above = after.map(|after| Cow::Owned(successor_key(after)));

@@ -138,10 +138,7 @@ impl Coordinator {
             }
             (ReplyTo::Request(ticket), reply) => self.on_local_reply(ticket, reply),
             (ReplyTo::ScanPage { scan, source }, Reply::Page(page)) => {
-                self.on_local_page(scan, source, page, false)
-            }
-            (ReplyTo::ScanPage { scan, source }, Reply::LivePage(page)) => {
-                self.on_local_page(scan, source, Ok(page), true)
+                self.on_local_page(scan, source, page)
             }
             (ReplyTo::ReadRepair(ticket), Reply::Applied(outcome)) => {
                 self.on_local_repair(ticket, outcome)

@@ -257,7 +257,7 @@ impl<'r> EventLoop<'r> {
                 }
                 MsgKind::Reply {
                     ticket,
-                    reply: page @ (Reply::Page(_) | Reply::LivePage(_)),
+                    reply: page @ Reply::Page(_),
                 } => self.bulk.arrived_pages.push_back((from, ticket, page)),
                 MsgKind::Reply { ticket, reply } => {
                     self.coordinator.on_core_reply(from, ticket, reply)

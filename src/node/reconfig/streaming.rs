@@ -21,6 +21,7 @@ use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::KeyHash;
 use crate::base::rows::Rows;
+use crate::base::scan::{Page, ScanRange};
 use crate::base::slices::{Slice, Slices};
 use crate::cluster::placement::SliceTransfer;
 use crate::node::peer::link::state::PeerResponse;
@@ -30,7 +31,7 @@ use crate::node::shared::epoch_msg::StreamProgress;
 use crate::node::shared::logging::Logger;
 use crate::node::shared::mailbox::Mailbox;
 use crate::rt::Rt;
-use crate::store::{Page, ScanRange, Store};
+use crate::store::Store;
 
 /// The maximum number of rows in a page. A receiver applies a page in one step, which takes its core about a
 /// millisecond.
@@ -169,8 +170,8 @@ impl Streaming {
         self.wait_for_open_promises(shard_index).await?;
         let mut range = ScanRange {
             after: (!progress.after.is_empty()).then(|| progress.after.clone().into()),
-            dead: true,
-            apart: true,
+            with_tombstones: true,
+            is_background: true,
             slices: Some(Box::new(self.slices.clone())),
             ..ScanRange::default()
         };
@@ -181,14 +182,14 @@ impl Streaming {
                 let page = self
                     .store(shard_index)
                     .await?
-                    .scan(&range, PAGE_ROWS, page_bytes)
+                    .scan_page(&range, PAGE_ROWS, page_bytes)
                     .await;
                 page.map_err(|error| {
                     self.logger.unreadable(&error);
                     format!("part of shard {shard} cannot be read")
                 })
             };
-            let Page { rows, resume } = self.retry(read).await?;
+            let Page { rows, resume, .. } = self.retry(read).await?;
             let bytes = self.send(&rows).await?;
             progress.bytes += bytes;
             progress.is_done = resume.is_none();

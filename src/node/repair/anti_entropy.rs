@@ -35,6 +35,7 @@ use crate::base::limits::{
 use crate::base::member::NodeId;
 use crate::base::record::Row;
 use crate::base::rows::Rows;
+use crate::base::scan::{Page, ScanRange};
 use crate::base::time::{Instant, millis};
 use crate::base::version::Version;
 use crate::cluster::PeerState;
@@ -46,7 +47,6 @@ use crate::node::shards::Shards;
 use crate::node::shared::counters::Metric;
 use crate::node::shared::mesh::ShardFilter;
 use crate::rt::Rt;
-use crate::store::{Page, ScanRange};
 use crate::wire::anti_entropy::{Compare, KeyVersion, RangeDigest, RepairFilter};
 use crate::wire::protocol::{Message, RefusalReason};
 
@@ -217,8 +217,8 @@ impl ReplicaRepair {
         };
         let range = Box::new(ScanRange {
             after,
-            dead: true,
-            apart: true,
+            with_tombstones: true,
+            is_background: true,
             slices: Some(Box::new(members.shared_slices(job.node))),
             ..ScanRange::default()
         });
@@ -254,7 +254,7 @@ impl ReplicaRepair {
         let InFlight::Reading { job, range } = in_flight else {
             return;
         };
-        let Page { rows, resume } = match page {
+        let Page { rows, resume, .. } = match page {
             Ok(page) => page,
             Err(upto) => {
                 return self.drive_anti_entropy(shards, members, Event::Unreadable { upto });

@@ -38,9 +38,9 @@ use super::shared::mailbox::Mailbox;
 use super::shared::mesh::{Msg, MsgKind};
 use super::shared::purge_status::PurgeMessage;
 use crate::base::member::NodeId;
+use crate::base::scan::Page;
 use crate::base::time::Instant;
 use crate::rt::Rt;
-use crate::store::Page;
 
 /// The background repair of one core's shards. The event loop lends it the shards and the membership for each call.
 pub(crate) struct ReplicaRepair {

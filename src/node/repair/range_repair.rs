@@ -24,6 +24,7 @@ use crate::base::bugs::Bug;
 use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::record::Row;
+use crate::base::scan::Page;
 use crate::base::time::Instant;
 use crate::cluster::PeerState;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
@@ -221,7 +222,7 @@ impl ReplicaRepair {
         else {
             return;
         };
-        let PeerResponse::Page { rows, resume } = response else {
+        let PeerResponse::Page(Page { rows, resume, .. }) = response else {
             return range_repair.fail(now);
         };
         if resume.is_none() {

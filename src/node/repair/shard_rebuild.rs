@@ -257,13 +257,14 @@ impl ReplicaRepair {
 /// True if the response confirms that the member's replica is intact. Versions before 0.4.0 do not know this check and
 /// send a row instead, which says nothing about their other rows.
 fn confirms_intact(response: &PeerResponse) -> bool {
-    matches!(response, PeerResponse::Page { rows, resume: None } if rows.is_empty())
+    matches!(response, PeerResponse::Page(page) if page.rows.is_empty() && page.resume.is_none())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::base::record::{Entry, Row, State};
+    use crate::base::scan::Page;
     use crate::wire::protocol::RefusalReason;
 
     #[test]
@@ -272,9 +273,12 @@ mod tests {
             version: Version::ZERO,
             state: State::Deleted,
         };
-        let page = |rows: &[Row<'_>], resume: Option<&[u8]>| PeerResponse::Page {
-            rows: rows.iter().copied().collect(),
-            resume: resume.map(Box::from),
+        let page = |rows: &[Row<'_>], resume: Option<&[u8]>| {
+            PeerResponse::Page(Page {
+                rows: rows.iter().copied().collect(),
+                resume: resume.map(Box::from),
+                omits_dead_rows: false,
+            })
         };
         let row = Row { key: b"a", entry };
         assert!(confirms_intact(&page(&[], None)));

@@ -14,6 +14,7 @@ use crate::base::limits::{
     FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS, VALUE_BYTES_MAX,
 };
 use crate::base::record::{OwnedEntry, Row};
+use crate::base::scan::ScanRange;
 use crate::base::slices::{Slice, Slices};
 use crate::base::version::Version;
 use crate::cluster::majority;
@@ -23,7 +24,7 @@ use crate::node::shared::mesh::{
     CasRequest, CompareRequest, CompareResult, CoreRequest, Failure, LocalRequest, PromiseCheck,
     Reply, ShardFilter, VersionBound,
 };
-use crate::store::{Lookup, ScanRange};
+use crate::store::Lookup;
 use crate::wire::anti_entropy::Compare;
 use crate::wire::protocol::epochs::EpochMessage;
 use crate::wire::protocol::paxos::{CasVerdict, PaxosMessage};
@@ -200,33 +201,31 @@ impl LinkContext<'_> {
     ) -> Result<(), RefusalReason> {
         self.check_shard(scan.shard)?;
         let slices = scan.slices.as_deref().unwrap_or(&Slices::ALL);
-        let remains = scan.rows_max == Scan::SKIP_GAPS;
+        let skips_gaps = scan.rows_max == Scan::SKIP_GAPS;
         // A member that repairs a gap cannot finish sending its rows to this node before it has had this node's rows.
         if self.members.is_incomplete_in_any(slices)
-            && !(remains && self.members.may_serve_gap_repair(slices))
+            && !(skips_gaps && self.members.may_serve_gap_repair(slices))
         {
             return Err(RefusalReason::Partial);
         }
-        let mut options = scan.options.unwrap_or_default();
+        let options = scan.options.unwrap_or_default();
         let strips_tombstones = bugs::is_active(Bug::TombstonesOmitted);
-        options.live_at_ms.take_if(|_| strips_tombstones);
         let owned = |end: Option<&[u8]>| end.map(Box::from);
         let range = ScanRange {
             from: owned(scan.from),
             after: owned(scan.after),
             to: owned(scan.to),
-            dead: !strips_tombstones,
+            with_tombstones: !strips_tombstones,
             slices: scan.slices,
-            apart: false,
-            remains,
+            is_background: false,
+            skips_gaps,
+            direction: options.direction,
+            live_at_ms: options.live_at_ms.filter(|_| !strips_tombstones),
+            keys_only: options.keys_only,
         };
         let rows_max = (scan.rows_max as usize).min(SCAN_PAGE_ROWS);
-        self.shards.scan_with_options(
-            scan.shard,
-            (range, options),
-            rows_max,
-            ReplyTo::Peer(request_id),
-        );
+        self.shards
+            .scan(scan.shard, range, rows_max, ReplyTo::Peer(request_id));
         Ok(())
     }
 
@@ -266,8 +265,8 @@ impl LinkContext<'_> {
             range: ScanRange {
                 after: compare.after.map(Box::from),
                 to: Some(compare.to.into()),
-                dead: true,
-                apart: true,
+                with_tombstones: true,
+                is_background: true,
                 slices: Some(compare.slices),
                 ..ScanRange::default()
             },
@@ -307,11 +306,11 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
                 send(&Message::Got { entry });
             }
         }
-        Reply::Page(Ok(page)) | Reply::LivePage(page) => {
+        Reply::Page(Ok(page)) => {
             send(&Message::Page {
                 rows: page.rows.iter().collect(),
                 resume: page.resume.as_deref(),
-                omits_dead_rows: matches!(reply, Reply::LivePage(_)),
+                omits_dead_rows: page.omits_dead_rows,
             });
         }
         Reply::Changes(Ok(it)) => send(&Message::Watch(WatchMessage::FeedResponse(Cow::Borrowed(

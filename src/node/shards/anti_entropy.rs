@@ -127,12 +127,12 @@ mod tests {
 
     use super::*;
     use crate::base::record::{Entry, Row, State};
+    use crate::base::scan::ScanRange;
     use crate::base::slices::Slices;
     use crate::base::version::Version;
     use crate::node::shared::logging::LogHandler;
     use crate::node::shared::mesh::ShardFilter;
     use crate::rt::sim::World;
-    use crate::store::ScanRange;
     use crate::store::format::initial_current;
     use crate::store::shared::Shared;
     use crate::wire::anti_entropy::RepairFilter;
@@ -171,8 +171,8 @@ mod tests {
             };
             let range = ScanRange {
                 to: Some((*b"c").into()),
-                dead: true,
-                apart: true,
+                with_tombstones: true,
+                is_background: true,
                 slices: Some(Box::new(Slices::ALL)),
                 ..ScanRange::default()
             };

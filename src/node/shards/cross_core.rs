@@ -46,10 +46,7 @@ impl Shards {
         ticket: u64,
         reply: Reply,
     ) -> Option<(ReplyTo, Reply)> {
-        let is_page = matches!(
-            reply,
-            Reply::Page(_) | Reply::LivePage(_) | Reply::Changes(_)
-        );
+        let is_page = matches!(reply, Reply::Page(_) | Reply::Changes(_));
         self.in_flight[from] = self.in_flight[from].saturating_sub(usize::from(!is_page));
         match self.tickets.remove(ticket) {
             Some(PendingOp::CoreRequest(reply_to, _)) => Some((reply_to, reply)),
@@ -119,9 +116,8 @@ impl Shards {
             LocalRequest::Scan {
                 shard,
                 range,
-                options,
                 rows_max,
-            } => self.scan_with_options(shard, (range, options), rows_max, reply_to),
+            } => self.scan(shard, range, rows_max, reply_to),
             LocalRequest::Changes(follow) => self.read_changes(follow, reply_to),
             LocalRequest::Compare(compare) => self.compare(*compare, reply_to),
         }

@@ -6,10 +6,9 @@ use std::rc::Rc;
 
 use super::Shards;
 use crate::base::limits::{SCAN_PAGE_BYTES, SHORT_PAGE_ROWS_MAX};
-use crate::base::scan::ScanOptions;
+use crate::base::scan::{Page, ScanRange};
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{CoreRequest, LocalRequest, Reply};
-use crate::store::{Page, ScanRange};
 
 /// The kinds of pages that are queued separately, so that a scan of a few rows does not wait for long scans.
 #[derive(Clone, Copy)]
@@ -29,7 +28,6 @@ pub(super) struct Pages {
 struct PageRequest {
     shard: u16,
     range: ScanRange,
-    options: ScanOptions,
     rows_max: usize,
     reply_to: ReplyTo,
     generation: Rc<()>,
@@ -45,23 +43,11 @@ impl Shards {
         rows_max: usize,
         reply_to: ReplyTo,
     ) {
-        self.scan_with_options(shard, (range, ScanOptions::default()), rows_max, reply_to);
-    }
-
-    /// Like [`Shards::scan`], with options. The reply is `Reply::LivePage` if dead rows have been left out.
-    pub(crate) fn scan_with_options(
-        &mut self,
-        shard: u16,
-        (range, options): (ScanRange, ScanOptions),
-        rows_max: usize,
-        reply_to: ReplyTo,
-    ) {
         let core = self.owners.core_of(shard);
         if core != self.rt.core() {
             let request = LocalRequest::Scan {
                 shard,
                 range,
-                options,
                 rows_max,
             };
             return self.send_request(core, reply_to, CoreRequest::Local(request));
@@ -73,7 +59,6 @@ impl Shards {
         self.pages.queued[length as usize].push_back(PageRequest {
             shard,
             range,
-            options,
             rows_max,
             reply_to,
             generation: Rc::clone(&self.generation),
@@ -101,7 +86,7 @@ impl Shards {
             let is_lost = self
                 .closed()
                 .any(|(at, failed)| failed.is_lost.get() && self.first() + at as u16 == shard);
-            let page = match request.range.remains && is_lost {
+            let page = match request.range.skips_gaps && is_lost {
                 // The shard's rows are lost, so the requester need not wait for more.
                 true => Ok(Page::default()),
                 false => Err(self.not_open_failure(shard)),
@@ -114,19 +99,16 @@ impl Shards {
         reading.update(|count| count + 1);
         self.rt.start(async move {
             let _held = request.generation;
-            let (range, options) = (&request.range, request.options);
-            let reply = match request.rows_max {
+            let page = match request.rows_max {
                 // A request for no rows only checks that the whole shard is readable.
-                0 => store.check_intact().map(|page| Reply::Page(Ok(page))),
+                0 => store.ensure_intact().map(|()| Page::default()),
                 rows_max => {
-                    let scanned = store.scan_page(range, options, rows_max, SCAN_PAGE_BYTES);
-                    scanned.await.map(|scanned| match scanned.omits_dead_rows {
-                        true => Reply::LivePage(scanned.page),
-                        false => Reply::Page(Ok(scanned.page)),
-                    })
+                    store
+                        .scan_page(&request.range, rows_max, SCAN_PAGE_BYTES)
+                        .await
                 }
             };
-            let reply = reply.unwrap_or_else(|error| Reply::Page(Err(logger.unreadable(&error))));
+            let reply = Reply::Page(page.map_err(|error| logger.unreadable(&error)));
             reading.update(|count| count - 1);
             mailbox.push((reply_to, reply));
         });

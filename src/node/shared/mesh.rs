@@ -22,7 +22,7 @@ use crate::base::condition::update::{Rejection, Update};
 use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::record::{OwnedEntry, OwnedRow};
-use crate::base::scan::ScanOptions;
+use crate::base::scan::{Page, ScanRange};
 use crate::base::version::Version;
 use crate::cluster::change;
 use crate::cluster::quorum::Required;
@@ -31,7 +31,7 @@ use crate::rt::memory_pool::Grant;
 use crate::rt::mesh::Port;
 use crate::rt::net::Detached;
 use crate::store::completions::WriteFailure;
-use crate::store::{Page, ScanRange, Store, WriteRejected};
+use crate::store::{Store, WriteRejected};
 use crate::wire::anti_entropy::{KeyVersion, RangeDigest, RepairFilter};
 use crate::wire::proof::HandshakeContext;
 
@@ -132,7 +132,6 @@ pub(crate) enum LocalRequest {
     Scan {
         shard: u16,
         range: ScanRange,
-        options: ScanOptions,
         rows_max: usize,
     },
     /// Compare a key range with a peer's, for anti-entropy.
@@ -205,8 +204,6 @@ pub(crate) enum Reply {
     Applied(Result<(), Failure>),
     VersionBound(Result<VersionBound, Failure>),
     Page(Result<Page, Failure>),
-    /// A page from which tombstones or expired values have been omitted.
-    LivePage(Page),
     Changes(Result<Box<FeedResponse>, Failure>),
     Compared(Result<CompareResult, Failure>),
     Snapshot(Box<Snapshot>),

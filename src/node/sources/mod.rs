@@ -2,12 +2,11 @@
 
 use super::peer::membership::Membership;
 use crate::base::member::NodeId;
-use crate::base::scan::ScanOptions;
+use crate::base::scan::ScanRange;
 use crate::base::slices::Slices;
 use crate::cluster::scan_plan;
-use crate::store::ScanRange;
 use crate::wire::protocol::Message;
-use crate::wire::protocol::scan::Scan;
+use crate::wire::protocol::scan::{Scan, ScanOptions};
 
 /// One source of pages: a shard of a node, restricted to some slices.
 #[derive(Clone, Debug)]
@@ -56,12 +55,13 @@ pub(super) fn sources_of_plan(
     plan.iter().flat_map(of_part).collect()
 }
 
-/// The message that asks a peer for one page of its shard.
+/// The message that asks a peer for one page of its shard. Without `with_options`, every release understands it, but
+/// the peer scans forward and returns all rows with their values.
 pub(super) fn page_request(
     shard: u16,
     range: &ScanRange,
     rows_max: usize,
-    options: Option<ScanOptions>,
+    with_options: bool,
 ) -> Message<'_> {
     Message::Scan(Scan {
         shard,
@@ -70,6 +70,10 @@ pub(super) fn page_request(
         after: range.after.as_deref(),
         to: range.to.as_deref(),
         slices: range.slices.clone(),
-        options,
+        options: with_options.then_some(ScanOptions {
+            direction: range.direction,
+            live_at_ms: range.live_at_ms,
+            keys_only: range.keys_only,
+        }),
     })
 }

@@ -35,7 +35,6 @@ use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::cluster::PeerState;
 use crate::rt::net::Token;
-use crate::store::Page;
 use crate::wire::protocol::watch::WatchMessage;
 use crate::wire::protocol::{Message, RefusalReason};
 
@@ -288,7 +287,7 @@ impl Watches {
                     node,
                     hash,
                     ticket,
-                    &page_request(shard, &range, SCAN_PAGE_ROWS, None),
+                    &page_request(shard, &range, SCAN_PAGE_ROWS, false),
                 )
             }
             (Some(node), _) => {
@@ -312,7 +311,7 @@ impl Watches {
         response: PeerResponse,
     ) {
         let reply = match response {
-            PeerResponse::Page { rows, resume } => Reply::Page(Ok(Page { rows, resume })),
+            PeerResponse::Page(page) => Reply::Page(Ok(page)),
             PeerResponse::Changes(answer) => Reply::Changes(Ok(answer)),
             PeerResponse::Refused(RefusalReason::Busy) => Reply::Changes(Err(Failure::Busy)),
             PeerResponse::Lost => Reply::Changes(Err(Failure::Lost)),

@@ -23,10 +23,10 @@ use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKe
 use crate::base::hash::KeyHash;
 use crate::base::limits::{SCAN_PAGE_BYTES, WATCH_HEARTBEAT_CHANGES};
 use crate::base::rows::Rows;
+use crate::base::scan::{Page, ScanRange};
 use crate::base::time::Instant;
 use crate::node::shared::mesh::Failure;
 use crate::node::sources::ScanSource;
-use crate::store::{Page, ScanRange};
 
 /// An event for the client.
 #[derive(Debug)]

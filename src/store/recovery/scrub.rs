@@ -35,7 +35,7 @@ use crate::store::format::table::BlockHandle;
 use crate::store::format::{DAMAGED_SUFFIX, blob_name, table_name};
 use crate::store::table::Table;
 use crate::store::table::blobs::Blob;
-use crate::store::{Page, ReadError, Store};
+use crate::store::{ReadError, Store};
 
 /// The minimum time between the two scrubs that find a corrupt block.
 const REREAD_DELAY: Duration = Duration::from_secs(1);
@@ -335,12 +335,12 @@ impl Store {
         !gaps.is_empty() && gaps.cover_all_keys()
     }
 
-    /// Returns an empty page if the shard has no gap and no suspect table, and an error otherwise.
-    pub fn check_intact(&self) -> Result<Page, ReadError> {
+    /// Fails if the shard has a gap or a suspect table.
+    pub(crate) fn ensure_intact(&self) -> Result<(), ReadError> {
         let state = self.state.borrow();
         let mut tables = state.levels.with_levels();
         match state.gaps.is_empty() && !tables.any(|(_, table)| table.is_suspect()) {
-            true => Ok(Page::default()),
+            true => Ok(()),
             false => Err(gaps::gap_error(self.options.shard, None)),
         }
     }

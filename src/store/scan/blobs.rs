@@ -5,9 +5,10 @@ use std::rc::Rc;
 use crate::base::hash::KeyHash;
 use crate::base::record::{Entry, Row, State};
 use crate::base::rows::Rows;
+use crate::base::scan::Page;
 use crate::store::format::blob::with_value;
 use crate::store::table::blobs::{Blob, BlobReader};
-use crate::store::{Page, ReadError, Store};
+use crate::store::{ReadError, Store};
 
 /// The rows of a page that still hold references.
 #[derive(Default)]
@@ -47,6 +48,7 @@ impl Store {
         let ending_early = |rows: Rows| Page {
             resume: rows.last().map(|last| last.key.into()),
             rows,
+            omits_dead_rows: page.omits_dead_rows,
         };
         for row @ Row { key, entry } in page.rows.iter() {
             if !rows.is_empty() && rows.byte_len() >= bytes_max {

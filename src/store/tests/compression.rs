@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 
 use super::{TestShard, options, world};
+use crate::base::scan::ScanRange;
 use crate::rt::sim::World;
-use crate::store::ScanRange;
 use crate::store::format::compress::Compression;
 use crate::store::format::table::{FOOTER_BYTES, Footer};
 use crate::store::format::table_id;

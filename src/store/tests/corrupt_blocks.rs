@@ -11,12 +11,13 @@ use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::KeyHash;
 use crate::base::record::{Entry, OwnedState, Row, State};
+use crate::base::scan::ScanRange;
 use crate::base::version::Version;
 use crate::rt::Rt;
 use crate::rt::sim::World;
+use crate::store::ReadError;
 use crate::store::format::edit::TableMeta;
 use crate::store::format::{Corrupt, DAMAGED_SUFFIX};
-use crate::store::{ReadError, ScanRange};
 
 /// A wait that exceeds the delays before a corrupt table is scrubbed.
 const SCRUB_WAIT: Duration = Duration::from_secs(30);
@@ -84,12 +85,12 @@ fn injected_bug_of_a_forgotten_gap_is_detected() {
 /// Scans all keys, and skips the ranges that are unreadable.
 async fn scan_past_gaps(shard: &TestShard) -> Vec<String> {
     let mut range = ScanRange {
-        apart: true,
+        is_background: true,
         ..ScanRange::default()
     };
     let mut keys = Vec::new();
     loop {
-        range.after = match shard.store.scan(&range, 5, 1 << 20).await {
+        range.after = match shard.store.scan_page(&range, 5, 1 << 20).await {
             Ok(page) => {
                 let found = page.rows.iter().map(|row| row.key.to_vec());
                 keys.extend(found.map(|key| String::from_utf8(key).expect("text")));
@@ -215,8 +216,8 @@ fn a_suspect_table_is_scrubbed_even_if_no_read_reports_it() {
         shard.store.flush().await;
         rt.sleep(LONG_WAIT).await;
         shard.store.levels().level(0)[0].damaged_at(b"a", Corrupt("injected"));
-        assert!(shard.store.check_intact().is_err());
+        assert!(shard.store.ensure_intact().is_err());
         rt.sleep(LONG_WAIT).await;
-        assert!(shard.store.check_intact().is_ok());
+        assert!(shard.store.ensure_intact().is_ok());
     });
 }

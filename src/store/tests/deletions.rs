@@ -4,10 +4,11 @@
 use std::time::Duration;
 
 use super::{LONG_WAIT, TestShard, options, world};
+use crate::base::scan::ScanRange;
 use crate::base::version::Version;
 use crate::rt::Rt;
+use crate::store::Store;
 use crate::store::options::Options;
-use crate::store::{ScanRange, Store};
 
 /// Sleeps for `time` in short steps, so that endless compactions fail the test instead of hanging it.
 async fn sleep_with_compaction_limit(rt: &Rt, store: &Store, time: Duration, compactions_max: u64) {

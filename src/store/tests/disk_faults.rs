@@ -6,11 +6,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::{LONG_WAIT, TestShard, options, world};
+use crate::base::scan::ScanRange;
 use crate::rt::sim::World;
 use crate::store::format::{initial_current, shard_dir};
 use crate::store::options::Options;
 use crate::store::shared::Shared;
-use crate::store::{ScanRange, Store, WriteRejected};
+use crate::store::{Store, WriteRejected};
 
 /// Flips one bit in every table that the shard has on disk.
 fn damage_tables(world: &World, shard: u16) {

@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use super::{LONG_WAIT, TestShard, options, world};
 use crate::base::limits::DISK_PAGE_BYTES;
+use crate::base::scan::ScanRange;
 use crate::base::version::Version;
 use crate::rt::Rt;
 use crate::rt::file::Mode;
 use crate::rt::sim::World;
 use crate::rt::sim::disk::{Disk, Fault};
+use crate::store::WriteRejected;
 use crate::store::format::{RESERVE, shard_dir};
 use crate::store::options::{Options, WAL_SEGMENT_BYTES};
-use crate::store::{ScanRange, WriteRejected};
 
 const MIB: u64 = 1 << 20;
 const HALF_A_MINUTE: Duration = Duration::from_secs(30);

@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::{LONG_WAIT, TestShard, options, world};
+use crate::base::scan::ScanRange;
 use crate::rt::Rt;
 use crate::rt::sim::World;
 use crate::rt::sim::disk::{Disk, Fault};
+use crate::store::WriteRejected;
 use crate::store::format::RESERVE;
 use crate::store::options::Options;
-use crate::store::{ScanRange, WriteRejected};
 
 const DISK: u64 = 12 << 20;
 const VALUE: usize = 4000;

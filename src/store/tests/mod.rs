@@ -8,10 +8,11 @@ use std::time::Duration;
 use super::format::initial_current;
 use super::options::Options;
 use super::shared::Shared;
-use super::{FROZEN_MAX, ScanRange, Store, WriteRejected};
+use super::{FROZEN_MAX, Store, WriteRejected};
 use crate::base::hash::KeyHash;
 use crate::base::limits::L0_FILES_WAIT_MIN;
 use crate::base::record::{Entry, OwnedState, Row, State};
+use crate::base::scan::ScanRange;
 use crate::base::version::Version;
 use crate::rt::Rt;
 use crate::rt::sim::World;
@@ -169,7 +170,7 @@ impl TestShard {
         loop {
             let page = self
                 .store
-                .scan(&range, rows_max, 1 << 20)
+                .scan_page(&range, rows_max, 1 << 20)
                 .await
                 .expect("readable");
             keys.extend(
@@ -262,7 +263,7 @@ fn an_older_version_arriving_late_never_hides_a_newer_one() {
         assert_eq!(shard.get("b").await.as_deref(), Some("only"));
         let page = shard
             .store
-            .scan(&ScanRange::default(), 10, 1 << 20)
+            .scan_page(&ScanRange::default(), 10, 1 << 20)
             .await
             .expect("readable");
         assert_eq!(
@@ -279,7 +280,10 @@ fn an_older_version_arriving_late_never_hides_a_newer_one() {
 #[test]
 fn overwritten_values_are_never_returned_from_any_level() {
     async fn assert_reads(shard: &TestShard, value: Option<&str>) {
-        let page = shard.store.scan(&ScanRange::default(), 10, 1 << 20).await;
+        let page = shard
+            .store
+            .scan_page(&ScanRange::default(), 10, 1 << 20)
+            .await;
         let page = page.expect("readable");
         let live = page.rows.iter().filter_map(|row| row.entry.value());
         let live: Vec<&[u8]> = live.collect();

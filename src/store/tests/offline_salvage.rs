@@ -12,6 +12,7 @@ use super::{TestShard, options, world};
 use crate::base::bugs::{Bug, inject};
 use crate::base::limits::DISK_PAGE_BYTES;
 use crate::base::record::{OwnedEntry, OwnedState};
+use crate::base::scan::ScanRange;
 use crate::rt::Rt;
 use crate::rt::sim::World;
 use crate::store::format::Owner;
@@ -21,7 +22,7 @@ use crate::store::format::table::FOOTER_BYTES;
 use crate::store::offline::{Damage, Layout, Lost, ShardFiles, check, salvage};
 use crate::store::options::Options;
 use crate::store::shared::Shared;
-use crate::store::{ReadError, ScanRange, Store};
+use crate::store::{ReadError, Store};
 
 /// Every key of a shard with its newest entry, including tombstones. Each entry was written in its own WAL group, and
 /// its version is that group's sequence number.
@@ -71,12 +72,12 @@ fn filled(seed: u64) -> FilledShard {
 
 async fn entries(shard: &TestShard) -> Result<Entries, ReadError> {
     let mut range = ScanRange {
-        dead: true,
+        with_tombstones: true,
         ..ScanRange::default()
     };
     let mut found = Entries::new();
     loop {
-        let page = shard.store.scan(&range, 100, 1 << 20).await?;
+        let page = shard.store.scan_page(&range, 100, 1 << 20).await?;
         let rows = page.rows.iter();
         found.extend(rows.map(|row| (row.key.to_vec(), row.entry.to_owned())));
         match page.resume {

@@ -9,10 +9,10 @@ use crate::base::changefeed::{FeedPosition, FeedRequest, WatchedKeys};
 use crate::base::hash::KeyHash;
 use crate::base::record::{Row, State};
 use crate::base::row_meta::RowMeta;
+use crate::base::scan::ScanRange;
 use crate::base::version::Version;
 use crate::rt::Rt;
 use crate::rt::sim::World;
-use crate::store::ScanRange;
 use crate::store::feed::FeedMemory;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -102,7 +102,7 @@ fn expired_values_free_their_space_and_resurrect_no_older_value() {
             shard.store.flush().await;
             rt.sleep(61 * MINUTE + LONG_WAIT).await;
             let all = ScanRange {
-                dead: true,
+                with_tombstones: true,
                 ..ScanRange::default()
             };
             assert!(bug.is_some() || shard.keys(all, 9).await == ["lasting"]);

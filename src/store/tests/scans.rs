@@ -8,11 +8,11 @@ use fastrand::Rng;
 use super::{LONG_WAIT, TestShard, options, world};
 use crate::base::record::{OwnedEntry, Row, State};
 use crate::base::row_meta::RowMeta;
-use crate::base::scan::{Direction, ScanOptions};
+use crate::base::scan::{Direction, ScanRange};
 use crate::base::version::Version;
 use crate::rt::Rt;
+use crate::store::ReadError;
 use crate::store::options::Options;
-use crate::store::{ReadError, ScanRange};
 
 const DIRECTIONS: [Direction; 2] = [Direction::Forward, Direction::Reverse];
 /// Values expire from this time on. The simulated clock never reaches it, so compactions keep them.
@@ -44,11 +44,11 @@ fn without_purging() -> Options {
     }
 }
 
-fn live_rows(direction: Direction) -> ScanOptions {
-    ScanOptions {
+fn live_rows(direction: Direction) -> ScanRange {
+    ScanRange {
         direction,
         live_at_ms: Some(EXPIRY_MS),
-        keys_only: false,
+        ..ScanRange::default()
     }
 }
 
@@ -74,16 +74,11 @@ impl TestShard {
         }
     }
 
-    async fn scan_all(
-        &self,
-        mut range: ScanRange,
-        options: ScanOptions,
-        rows_max: usize,
-    ) -> Result<Scanned, ReadError> {
+    async fn scan_all(&self, mut range: ScanRange, rows_max: usize) -> Result<Scanned, ReadError> {
         let (mut rows, mut pages) = (Vec::new(), 0);
         loop {
-            let scanned = self.store.scan_page(&range, options, rows_max, 1 << 20);
-            let page = scanned.await?.page;
+            let scanned = self.store.scan_page(&range, rows_max, 1 << 20);
+            let page = scanned.await?;
             rows.extend(
                 page.rows
                     .iter()
@@ -111,13 +106,11 @@ async fn check_random_scan(shard: &TestShard, model: &Model, rng: &mut Rng, seed
     let range = ScanRange {
         from: bound(),
         to: bound(),
-        dead: true,
-        ..ScanRange::default()
-    };
-    let options = ScanOptions {
+        with_tombstones: true,
         direction: DIRECTIONS[rng.usize(..2)],
         live_at_ms: (rng.u8(..4) > 0).then(|| EXPIRY_MS + rng.u64(..4)),
         keys_only: rng.u8(..4) == 0,
+        ..ScanRange::default()
     };
     let mut within = model.clone();
     within.retain(|key, _| {
@@ -128,27 +121,27 @@ async fn check_random_scan(shard: &TestShard, model: &Model, rng: &mut Rng, seed
     for (key, entry) in &within {
         let entry = entry.as_entry();
         let (meta, mut state) = entry.split_meta();
-        if options.keys_only && state != State::Deleted {
+        if range.keys_only && state != State::Deleted {
             state = State::text("");
         }
-        if options.live_at_ms.is_none_or(|now| entry.is_live(now)) {
+        if range.live_at_ms.is_none_or(|now| entry.is_live(now)) {
             want.push((key.clone(), meta.wrap(entry.version, state)));
         }
     }
-    if options.direction == Direction::Reverse {
+    if range.direction == Direction::Reverse {
         want.reverse();
     }
-    let context = format!("SEED={seed} {range:?} {options:?}");
-    let whole = shard.store.scan_page(&range, options, 1000, 1 << 20).await;
+    let context = format!("SEED={seed} {range:?}");
+    let whole = shard.store.scan_page(&range, 1000, 1 << 20).await;
     let whole = whole.expect("readable");
-    if whole.page.resume.is_none() {
+    if whole.resume.is_none() {
         assert_eq!(
             whole.omits_dead_rows,
             want.len() < within.len(),
             "{context}"
         );
     }
-    let scanned = shard.scan_all(range, options, rng.usize(1..100)).await;
+    let scanned = shard.scan_all(range, rng.usize(1..100)).await;
     assert_eq!(scanned.expect("readable").0, want, "{context}");
 }
 
@@ -220,7 +213,7 @@ fn half_a_minute_after_a_mass_deletion_a_scan_skips_it_although_writes_continue(
         assert_eq!(shard.store.stats().tombstones, u64::from(KEYS) - 2);
         for direction in DIRECTIONS {
             let before = world.disk(1).ops();
-            let scanned = shard.scan_all(ScanRange::default(), live_rows(direction), 10);
+            let scanned = shard.scan_all(live_rows(direction), 10);
             let (rows, pages) = scanned.await.expect("readable");
             assert_eq!((rows.len(), pages), (2, 1), "{direction:?}");
             assert!(world.disk(1).ops() - before <= 4, "{direction:?}");
@@ -244,8 +237,8 @@ fn expired_values_are_read_once_and_then_skipped() {
         let expiring = entry(&rt, 1, Some("v"), Some(EXPIRY_MS));
         shard.write_run(0..6000, expiring).await;
         shard.store.flush().await;
-        let scan = async |options| {
-            let scanned = shard.scan_all(ScanRange::default(), options, 4000).await;
+        let scan = async |range| {
+            let scanned = shard.scan_all(range, 4000).await;
             let (rows, pages) = scanned.expect("readable");
             (rows.len(), pages)
         };
@@ -255,9 +248,9 @@ fn expired_values_are_read_once_and_then_skipped() {
         ));
         assert_eq!(scan(live_rows(Direction::Forward)).await, (0, 1));
         assert_eq!(scan(live_rows(Direction::Reverse)).await, (0, 1));
-        let before_expiry = ScanOptions {
+        let before_expiry = ScanRange {
             live_at_ms: Some(EXPIRY_MS - 1),
-            ..ScanOptions::default()
+            ..ScanRange::default()
         };
         assert_eq!(scan(before_expiry).await.0, 6000);
         shard.store.close().await;
@@ -285,7 +278,7 @@ fn a_live_value_among_expired_ones_is_never_skipped() {
         }
         shard.store.flush().await;
         for direction in DIRECTIONS.repeat(2) {
-            let scanned = shard.scan_all(ScanRange::default(), live_rows(direction), 100);
+            let scanned = shard.scan_all(live_rows(direction), 100);
             assert_eq!(
                 scanned.await.expect("readable").0.len(),
                 10,
@@ -315,17 +308,17 @@ fn a_scan_in_either_direction_fails_at_a_corrupt_block_and_at_its_gap() {
         let (table, _) = files.iter().find(|(path, _)| is_table(path)).unwrap();
         assert!(world.disk(1).flip(table, 800, 1));
         for direction in DIRECTIONS {
-            let scanned = shard.scan_all(ScanRange::default(), live_rows(direction), 1000);
+            let scanned = shard.scan_all(live_rows(direction), 1000);
             assert!(scanned.await.is_err(), "{direction:?}");
         }
         rt.sleep(LONG_WAIT).await;
         assert_eq!(shard.store.stats().gaps, 1);
         let mut readable = 0;
         for direction in DIRECTIONS {
-            let (mut range, options) = (ScanRange::default(), live_rows(direction));
-            while let Ok(scanned) = shard.store.scan_page(&range, options, 7, 1 << 20).await {
-                readable += scanned.page.rows.len();
-                range.after = Some(scanned.page.resume.expect("the range is incomplete"));
+            let mut range = live_rows(direction);
+            while let Ok(page) = shard.store.scan_page(&range, 7, 1 << 20).await {
+                readable += page.rows.len();
+                range.after = Some(page.resume.expect("the range is incomplete"));
             }
         }
         assert_eq!(readable, 96, "only the four rows of the block are lost");

@@ -3,12 +3,12 @@
 use std::borrow::Cow;
 
 use super::paxos::CasVerdict;
+use super::scan::ScanOptions;
 use super::*;
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
 use crate::base::condition::Condition;
 use crate::base::condition::update::{Rejection, Update};
 use crate::base::record::State;
-use crate::base::scan::ScanOptions;
 use crate::base::slices::Slice;
 use crate::wire::anti_entropy::{RangeDigest, RepairFilter};
 use crate::wire::epochs::Generation;

@@ -10,7 +10,7 @@
 //! ```
 
 use crate::base::codec::{Cursor, put_prefixed};
-use crate::base::scan::{Direction, ScanOptions};
+use crate::base::scan::Direction;
 use crate::base::slices::Slices;
 use crate::wire::codec::{Malformed, read_bound, read_flags, read_slices};
 
@@ -30,6 +30,14 @@ pub(crate) struct Scan<'a> {
     pub slices: Option<Box<Slices>>,
     /// `None` selects the encoding that members before protocol version 5 understand.
     pub options: Option<ScanOptions>,
+}
+
+/// The fields of a [`ScanRange`](crate::base::scan::ScanRange) that were added to the message in protocol version 5.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ScanOptions {
+    pub direction: Direction,
+    pub live_at_ms: Option<u64>,
+    pub keys_only: bool,
 }
 
 pub(super) const SCAN: u8 = 0x04;

@@ -15,6 +15,7 @@ use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::record::{OwnedEntry, Row, State};
 use crate::base::row_meta::RowMeta;
+use crate::base::scan::ScanRange;
 use crate::base::slices::{Slice, Slices};
 use crate::base::version::Version;
 use crate::cli::server::identity::{INCOMPLETE, Identity};
@@ -25,13 +26,13 @@ use crate::node::shared::epoch_msg::StreamProgress;
 use crate::rt::Rt;
 use crate::rt::sim::World;
 use crate::rt::sim::disk::Fault;
+use crate::store::Store;
 use crate::store::error::FileError;
 use crate::store::format::compress::Compression;
 use crate::store::format::table::{FOOTER_BYTES, Footer};
 use crate::store::format::{initial_current, table_id};
 use crate::store::options::Options;
 use crate::store::shared::Shared;
-use crate::store::{ScanRange, Store};
 
 const NODE_UUID: u128 = 7;
 const MEMBERS: [&str; 2] = ["a:1", "b:1"];
@@ -167,11 +168,11 @@ fn contents(world: &World, dir: &str, shards: u16) -> Contents {
             let check_shard = |key: &[u8]| assert_eq!(KeyHash::of(key).shard(shards), shard);
             let (store, _) = open_store(&rt, dir, shard).await;
             let range = ScanRange {
-                dead: true,
+                with_tombstones: true,
                 ..ScanRange::default()
             };
             let page = store
-                .scan(&range, 1 << 20, 1 << 30)
+                .scan_page(&range, 1 << 20, 1 << 30)
                 .await
                 .expect("intact tables");
             assert_eq!(page.resume, None);

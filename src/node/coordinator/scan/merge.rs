@@ -16,14 +16,12 @@ use crate::base::hash::KeyHash;
 use crate::base::limits::{LISTING_ROWS_PER_ENTRY, PUT_BODY_BYTES_MAX, SCAN_PAGE_ROWS};
 use crate::base::member::NodeId;
 use crate::base::record::Row;
-use crate::base::scan::{Direction, ScanOptions};
+use crate::base::scan::{Direction, Page, ScanRange};
 use crate::base::slices::{Slice, Slices};
 use crate::cluster::live_merge::{LiveMerge, Step};
 use crate::cluster::merge::InvalidPage;
 use crate::cluster::reverse_search::{PROBE_ROWS_MIN, ReverseSearch};
 use crate::node::sources::{ScanSource, standalone_sources};
-use crate::store::scan::ScanPage;
-use crate::store::{Page, ScanRange};
 
 /// The encoder for the rows of a response.
 pub(crate) struct RowWriter {
@@ -71,8 +69,8 @@ pub(crate) struct PageRequest {
     pub id: usize,
     pub source: ScanSource,
     pub range: ScanRange,
-    /// `None` for a member that does not support options.
-    pub options: Option<ScanOptions>,
+    /// False if the range has no options, because the member does not support them.
+    pub with_options: bool,
     pub rows_max: usize,
 }
 
@@ -174,7 +172,7 @@ impl ScanMerge {
         self.query.rows_max.is_some()
     }
 
-    /// Returns the next page to request. `supports_options` says whether a peer understands [`ScanOptions`].
+    /// Returns the next page to request. `supports_options` says whether a peer understands scan options.
     pub(crate) fn next_page_request(
         &mut self,
         supports_options: impl Fn(NodeId) -> bool,
@@ -210,22 +208,24 @@ impl ScanMerge {
             }
             None => ([query.from.clone(), query.to.clone()], after, rows_max),
         };
+        let mut range = ScanRange {
+            from,
+            after,
+            to,
+            with_tombstones: true,
+            slices: source.slices.clone(),
+            ..ScanRange::default()
+        };
+        let with_options = !is_older && stream.search.is_none();
+        if with_options {
+            range.direction = query.direction;
+            range.live_at_ms = (!with_tombstones).then_some(self.now_ms);
+            range.keys_only = !query.writer.needs_values || ignores_rows;
+        }
         Some(PageRequest {
             id: self.first_id + at,
-            range: ScanRange {
-                from,
-                after,
-                to,
-                dead: true,
-                slices: source.slices.clone(),
-                apart: false,
-                remains: false,
-            },
-            options: (!is_older && stream.search.is_none()).then_some(ScanOptions {
-                direction: query.direction,
-                live_at_ms: (!with_tombstones).then_some(self.now_ms),
-                keys_only: !query.writer.needs_values || ignores_rows,
-            }),
+            range,
+            with_options,
             source,
             rows_max,
         })
@@ -322,9 +322,9 @@ impl ScanMerge {
 
     /// Adds a page that was requested. Fails if its rows are out of order or out of range, so that its source cannot be
     /// trusted.
-    pub(crate) fn add(&mut self, id: usize, scanned: ScanPage) -> Result<(), InvalidPage> {
+    pub(crate) fn add(&mut self, id: usize, page: Page) -> Result<(), InvalidPage> {
         let at = id.checked_sub(self.first_id).ok_or(InvalidPage)?;
-        let Page { rows, resume } = scanned.page;
+        let Page { rows, resume, .. } = page;
         let (rows, resume) = match &mut self.streams.get_mut(at).ok_or(InvalidPage)?.search {
             Some(search) => {
                 let Some(page) = search.on_probe(&rows, resume.as_deref())? else {
@@ -349,7 +349,7 @@ impl ScanMerge {
         if let Some(listing) = &self.query.listing {
             self.streams[at].rows_max = listing.next_page_rows(&rows, self.now_ms);
         }
-        self.merge.add(at, rows, resume, scanned.omits_dead_rows)
+        self.merge.add(at, rows, resume, page.omits_dead_rows)
     }
 
     /// Appends the rows that are available, until `out` holds `bytes_max` bytes. A scan with a limit then ends.

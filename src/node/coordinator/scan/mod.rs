@@ -19,14 +19,13 @@ use self::replicas::ScanReplicas;
 use super::{Coordinator, Pending};
 use crate::base::limits::{SCAN_BUFFER_BYTES, SCAN_PAGE_BYTES, SCANS_PER_CORE_MAX};
 use crate::base::member::NodeId;
+use crate::base::scan::Page;
 use crate::cluster::merge::InvalidPage;
 use crate::cluster::quorum::Required;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
 use crate::node::shared::mesh::Failure;
 use crate::node::sources::page_request;
-use crate::store::Page;
-use crate::store::scan::ScanPage;
 use crate::wire::protocol::RefusalReason;
 
 /// A scan in progress for one client.
@@ -75,14 +74,8 @@ impl PendingScan {
     }
 
     /// Adds a page of a source. An invalid page counts as a failure of that source.
-    fn add(&mut self, source: usize, page: Page, omits_dead_rows: bool) -> Result<(), Failure> {
-        let added = self.scan.add(
-            source,
-            ScanPage {
-                page,
-                omits_dead_rows,
-            },
-        );
+    fn add(&mut self, source: usize, page: Page) -> Result<(), Failure> {
+        let added = self.scan.add(source, page);
         added.map_err(|InvalidPage| Failure::Lost)
     }
 
@@ -212,9 +205,8 @@ impl Coordinator {
             scan: ticket,
             source: request.id,
         };
-        let range = (request.range, request.options.unwrap_or_default());
         self.shards
-            .scan_with_options(source.shard, range, request.rows_max, reply_to);
+            .scan(source.shard, request.range, request.rows_max, reply_to);
     }
 
     fn request_peer_page(&mut self, ticket: u64, node: NodeId, request: &PageRequest) {
@@ -223,7 +215,7 @@ impl Coordinator {
             request.source.shard,
             &request.range,
             request.rows_max,
-            request.options,
+            request.with_options,
         );
         let Some(cluster) = &mut self.cluster else {
             return;
@@ -256,12 +248,7 @@ impl Coordinator {
             return;
         }
         let added = match (response, &mut self.cluster) {
-            (PeerResponse::Page { rows, resume }, _) => {
-                pending.add(at, Page { rows, resume }, false)
-            }
-            (PeerResponse::LivePage { rows, resume }, _) => {
-                pending.add(at, Page { rows, resume }, true)
-            }
+            (PeerResponse::Page(page), _) => pending.add(at, page),
             (
                 PeerResponse::Refused(RefusalReason::Unreadable | RefusalReason::Partial),
                 Some(cluster),
@@ -290,20 +277,14 @@ impl Coordinator {
     }
 
     /// Handles a page from a local shard. If the shard is corrupt, other replicas continue in its place.
-    pub(super) fn on_local_page(
-        &mut self,
-        ticket: u64,
-        at: usize,
-        page: Result<Page, Failure>,
-        omits_dead_rows: bool,
-    ) {
+    pub(super) fn on_local_page(&mut self, ticket: u64, at: usize, page: Result<Page, Failure>) {
         let Some(Pending::Scan(pending)) = self.pending.get_mut(ticket) else {
             return;
         };
         if pending.scan.has_ended(at) {
             return;
         }
-        let added = page.and_then(|page| pending.add(at, page, omits_dead_rows));
+        let added = page.and_then(|page| pending.add(at, page));
         match (added, &mut self.cluster) {
             (Ok(()), _) => {}
             (Err(why @ (Failure::Unreadable | Failure::Damaged(_))), Some(cluster)) => {

@@ -7,7 +7,7 @@ use crate::base::changefeed::FeedResponse;
 use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::record::OwnedEntry;
-use crate::base::rows::Rows;
+use crate::base::scan::Page;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
 use crate::base::version::Version;
@@ -177,15 +177,7 @@ pub(crate) enum PeerResponse {
     Refused(RefusalReason),
     Got(Option<OwnedEntry>),
     Digest(Digest),
-    Page {
-        rows: Rows,
-        resume: Option<Box<[u8]>>,
-    },
-    /// A page from which the peer has omitted tombstones or expired values.
-    LivePage {
-        rows: Rows,
-        resume: Option<Box<[u8]>>,
-    },
+    Page(Page),
     /// The range that anti-entropy has compared is equal on both replicas.
     Same,
     /// The compared range differs. These are the peer's key hashes and versions in it.
@@ -310,13 +302,11 @@ impl PeerResponse {
                 rows,
                 resume,
                 omits_dead_rows,
-            } => {
-                let (rows, resume) = (rows.into_iter().collect(), resume.map(Box::from));
-                match omits_dead_rows {
-                    true => PeerResponse::LivePage { rows, resume },
-                    false => PeerResponse::Page { rows, resume },
-                }
-            }
+            } => PeerResponse::Page(Page {
+                rows: rows.into_iter().collect(),
+                resume: resume.map(Box::from),
+                omits_dead_rows,
+            }),
             Message::Same => PeerResponse::Same,
             Message::Watch(WatchMessage::FeedResponse(it)) => {
                 PeerResponse::Changes(Box::new(it.into_owned()))

@@ -6,11 +6,11 @@ use super::{ComparedPage, InFlight};
 use crate::base::hash::KeyHash;
 use crate::base::limits::ANTI_ENTROPY_PAGE_BYTES_MAX;
 use crate::base::record::Row;
+use crate::base::scan::Page;
 use crate::cluster::anti_entropy::{Event, Job, LocalRow, rows_to_send};
 use crate::node::peer::membership::Membership;
 use crate::node::repair::{ReplicaRepair, TaskResult};
 use crate::node::shards::Shards;
-use crate::store::Page;
 use crate::store::scan::blobs::may_lack_value;
 use crate::wire::anti_entropy::KeyVersion;
 use crate::wire::protocol::Message;
@@ -57,6 +57,7 @@ impl ReplicaRepair {
         let missing = Page {
             rows: missing.into_iter().filter_map(|at| rows.get(at)).collect(),
             resume: peer_resume.or(resume),
+            omits_dead_rows: false,
         };
         let needs_blobs = missing.rows.iter().any(|row| may_lack_value(&row.entry));
         match needs_blobs {
@@ -103,7 +104,9 @@ impl ReplicaRepair {
 
     /// Sends the rows of `missing` to the other member. The pass then continues after `missing.resume`.
     fn write_rows(&mut self, shards: &Shards, members: &mut Membership, job: Job, missing: Page) {
-        let Page { rows, resume: upto } = missing;
+        let Page {
+            rows, resume: upto, ..
+        } = missing;
         let Some(first) = rows.get(0) else {
             return self.drive_anti_entropy(shards, members, Event::Done { upto });
         };

@@ -35,6 +35,7 @@ use crate::base::record::{OwnedRow, Row};
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
 
+use crate::base::scan::{Page, ScanRange};
 use crate::cluster::hints::{Event, Handoff, HintDecision, Step, WINDOW_BYTES_MAX};
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::peer::membership::Membership;
@@ -43,7 +44,6 @@ use crate::node::shared::counters::Metric;
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::PromiseCheck;
 use crate::rt::Rt;
-use crate::store::{Page, ScanRange};
 use crate::wire::protocol::Message;
 
 mod dropped_hints;
@@ -329,8 +329,8 @@ impl ReplicaRepair {
                 let remaining = target.remaining.take();
                 let mut remaining = remaining.unwrap_or_else(|| {
                     Box::new(ScanRange {
-                        dead: true,
-                        apart: true,
+                        with_tombstones: true,
+                        is_background: true,
                         slices: target.state.pass().cloned().map(Box::new),
                         ..ScanRange::default()
                     })
@@ -342,7 +342,7 @@ impl ReplicaRepair {
                 let logger = shards.logger.clone();
                 self.spawn(&shards.rt, (shard_index, node), async move {
                     let page = store
-                        .scan(&remaining, PAGE_ROWS_MAX, bytes_max as usize)
+                        .scan_page(&remaining, PAGE_ROWS_MAX, bytes_max as usize)
                         .await;
                     let page = page.map_err(|error| {
                         logger.unreadable(&error);

@@ -32,6 +32,7 @@ use super::hint_row::{
 use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::record::{Entry, OwnedEntry, Row, State};
+use crate::base::scan::{Page, ScanRange};
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
 use crate::base::version::{Clock, Version};
@@ -40,7 +41,7 @@ use crate::store::completions::{Completion, WriteFailure};
 use crate::store::format::{CURRENT, initial_current};
 use crate::store::options::Options;
 use crate::store::shared::Shared;
-use crate::store::{OpenError, Page, ReadError, ScanRange, Store, WriteRejected};
+use crate::store::{OpenError, ReadError, Store, WriteRejected};
 
 mod open;
 
@@ -439,7 +440,10 @@ impl HintLog {
     /// Reads one page of `range`. Returns `None` if there is no store.
     async fn page(&self, range: &ScanRange, bytes_max: usize) -> Result<Option<Page>, ReadError> {
         match self.store() {
-            Some(store) => store.scan(range, BATCH_ROWS_MAX, bytes_max).await.map(Some),
+            Some(store) => store
+                .scan_page(range, BATCH_ROWS_MAX, bytes_max)
+                .await
+                .map(Some),
             None => Ok(None),
         }
     }

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use super::{HintLog, Inner, StoreState, Target, cannot_open};
 use crate::base::member::NodeId;
+use crate::base::scan::ScanRange;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
 use crate::base::version::Clock;
@@ -26,7 +27,7 @@ use crate::rt::Rt;
 use crate::store::format::shard_dir;
 use crate::store::options::Options;
 use crate::store::shared::Shared;
-use crate::store::{OpenError, ReadError, ScanRange};
+use crate::store::{OpenError, ReadError};
 
 /// Memtables and log segments are small, because hints are rare and each shard has such a store.
 const MEMTABLE_BYTES: u64 = 4 << 20;

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use super::{Model, THRESHOLD, blob_files, key, large_options, open_with, with_shard};
 use crate::base::row_meta::RowMeta;
+use crate::base::scan::ScanRange;
 use crate::rt::sim::World;
+use crate::store::Store;
 use crate::store::format::Owner;
 use crate::store::offline::{self, Layout, Lost, ShardFiles};
 use crate::store::options::Options;
 use crate::store::tests::TestShard;
-use crate::store::{ScanRange, Store};
 
 /// Writes ten keys twice, and flips a bit in the newer value of key 1. The older value stays in the tree.
 async fn fill_and_flip(world: &World, shard: &mut TestShard) -> Model {
@@ -42,12 +43,21 @@ fn a_flipped_bit_in_a_blob_costs_one_value_until_it_is_repaired() {
     with_shard(async |rt, world, mut shard| {
         let model = fill_and_flip(world, &mut shard).await;
         let mut range = ScanRange {
-            apart: true,
+            is_background: true,
             ..ScanRange::default()
         };
-        range.after = shard.store.scan(&range, 100, 1 << 20).await.unwrap().resume;
+        range.after = shard
+            .store
+            .scan_page(&range, 100, 1 << 20)
+            .await
+            .unwrap()
+            .resume;
         assert_eq!(range.after.as_deref(), Some(&key(0)[..]));
-        let error = shard.store.scan(&range, 100, 1 << 20).await.unwrap_err();
+        let error = shard
+            .store
+            .scan_page(&range, 100, 1 << 20)
+            .await
+            .unwrap_err();
         assert!(error.file.ends_with(".blob") && error.upto.as_deref() == Some(&key(1)[..]));
         for _ in 0..2 {
             for (at, (key, entry)) in model.iter().enumerate() {
@@ -58,7 +68,13 @@ fn a_flipped_bit_in_a_blob_costs_one_value_until_it_is_repaired() {
                 from: Some(key(1).into()),
                 ..ScanRange::default()
             };
-            assert!(shard.store.scan(&from_key_1, 100, 1 << 20).await.is_err());
+            assert!(
+                shard
+                    .store
+                    .scan_page(&from_key_1, 100, 1 << 20)
+                    .await
+                    .is_err()
+            );
             rt.sleep(Duration::from_secs(10)).await;
         }
         let [gap] = &shard.store.gaps()[..] else {
@@ -94,7 +110,7 @@ fn a_block_or_a_blob_is_given_up_only_if_five_reads_find_the_same_bit_flipped() 
                 let is_given_up = !shard.store.gaps().is_empty();
                 assert_eq!(is_given_up, wrong_reads == 5, "{extension}, {wrong_reads}");
                 if !is_given_up {
-                    assert!(shard.store.check_intact().is_ok());
+                    assert!(shard.store.ensure_intact().is_ok());
                     shard.assert_holds(&model).await;
                 }
             });

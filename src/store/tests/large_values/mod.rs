@@ -15,7 +15,7 @@ use super::{TestShard, options, world};
 use crate::base::hash::KeyHash;
 use crate::base::record::{Entry, OwnedEntry, Row, State};
 use crate::base::row_meta::RowMeta;
-use crate::base::scan::ScanOptions;
+use crate::base::scan::ScanRange;
 use crate::base::slices::{Slice, Slices};
 use crate::base::version::Version;
 use crate::rt::Rt;
@@ -26,7 +26,7 @@ use crate::store::format::golden;
 use crate::store::options::Options;
 use crate::store::read::Loaded;
 use crate::store::shared::Shared;
-use crate::store::{Lookup, ReadError, ScanRange};
+use crate::store::{Lookup, ReadError};
 
 const THRESHOLD: usize = 1000;
 const VALUE_BYTES: usize = 8000;
@@ -145,7 +145,7 @@ impl TestShard {
     async fn assert_holds(&self, model: &Model) {
         let (mut range, mut found) = (ScanRange::default(), Model::new());
         loop {
-            let page = self.store.scan(&range, 100, 64 << 10).await.unwrap();
+            let page = self.store.scan_page(&range, 100, 64 << 10).await.unwrap();
             assert!(page.rows.byte_len() < (64 << 10) + 2 * VALUE_BYTES);
             let live = page.rows.iter().filter(|row| !row.entry.is_deletion());
             found.extend(live.map(|row| (row.key.to_vec(), row.entry.to_owned())));
@@ -298,15 +298,11 @@ fn keys_versions_and_metadata_are_read_without_blobs() {
         shard.settle().await;
         world.disk(1).rot_reads(".blob", 1);
         let (store, range) = (&shard.store, ScanRange::default());
-        let options = ScanOptions {
+        let keys_only = ScanRange {
             keys_only: true,
-            ..ScanOptions::default()
+            ..ScanRange::default()
         };
-        let keys = store
-            .scan_page(&range, options, 100, 4096)
-            .await
-            .unwrap()
-            .page;
+        let keys = store.scan_page(&keys_only, 100, 4096).await.unwrap();
         for page in [
             keys,
             store.scan_without_blobs(&range, 100, 4096).await.unwrap(),

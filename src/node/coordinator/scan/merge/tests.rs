@@ -39,13 +39,14 @@ fn forward(bounds: [Option<Box<[u8]>>; 2], rows_max: Option<u64>, shards: u16) -
     new_scan(bounds, rows_max, shards, Direction::Forward)
 }
 
-fn page(rows: &[Row<'_>], resume: Option<&str>) -> ScanPage {
+fn page(rows: &[Row<'_>], resume: Option<&str>) -> Page {
     let (rows, resume) = (
         rows.iter().copied().collect(),
         resume.map(|key| key.as_bytes().into()),
     );
-    ScanPage {
-        page: Page { rows, resume },
+    Page {
+        rows,
+        resume,
         omits_dead_rows: false,
     }
 }
@@ -181,8 +182,8 @@ fn a_scan_of_keys_or_a_count_asks_for_no_values() {
     ] {
         let mut scan = forward([None, None], None, 1);
         scan.query.writer = format.writer();
-        let options = scan.next_page_request(|_| true).unwrap().options.unwrap();
-        assert_eq!(options.keys_only, format != RowFormat::Lines);
+        let range = scan.next_page_request(|_| true).unwrap().range;
+        assert_eq!(range.keys_only, format != RowFormat::Lines);
     }
 }
 

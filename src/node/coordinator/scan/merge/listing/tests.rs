@@ -9,10 +9,10 @@ use super::*;
 use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::record::{Entry, State};
+use crate::base::scan::Page;
 use crate::base::version::Version;
 use crate::node::api::response::row_format::RowFormat;
 use crate::node::sources::ScanSource;
-use crate::store::scan::ScanPage;
 
 /// The version of each key, and whether the key has a value.
 type Replica = BTreeMap<Vec<u8>, (u64, bool)>;
@@ -71,42 +71,42 @@ impl Replicas {
         }
     }
 
-    fn page(&mut self, request: &PageRequest) -> ScanPage {
-        let (range, options) = (&request.range, request.options.unwrap_or_default());
+    fn page(&mut self, request: &PageRequest) -> Page {
+        let range = &request.range;
         let member = &self.members[usize::from(request.source.node.unwrap().0)];
         let [from, to] = [&range.from, &range.to].map(|it| it.as_deref().unwrap_or_default());
         let is_wanted = |key: &[u8]| {
-            let is_beyond = |after| options.direction.order(key, after).is_gt();
+            let is_beyond = |after| range.direction.order(key, after).is_gt();
             key >= from && key <= to && range.after.as_deref().is_none_or(is_beyond)
         };
         let shard = member[usize::from(request.source.shard)].iter();
         let mut rows: Vec<_> = shard.filter(|(key, _)| is_wanted(key)).collect();
-        if options.direction == Direction::Reverse {
+        if range.direction == Direction::Reverse {
             rows.reverse();
         }
-        let mut scanned = ScanPage::default();
+        let mut page = Page::default();
         for (key, &(hlc, is_live)) in rows {
-            if !is_live && options.live_at_ms.is_some() {
-                scanned.omits_dead_rows = true;
+            if !is_live && range.live_at_ms.is_some() {
+                page.omits_dead_rows = true;
                 continue;
             }
-            let value = State::text(if options.keys_only { "" } else { "v" });
+            let value = State::text(if range.keys_only { "" } else { "v" });
             let state = if is_live { value } else { State::Deleted };
             let version = Version {
                 hlc: hlc << 20,
                 origin: 0,
             };
-            scanned.page.rows.push(Row {
+            page.rows.push(Row {
                 key,
                 entry: Entry { version, state },
             });
-            if scanned.page.rows.len() == request.rows_max {
-                scanned.page.resume = Some(key[..].into());
+            if page.rows.len() == request.rows_max {
+                page.resume = Some(key[..].into());
                 break;
             }
         }
-        self.rows_read += scanned.page.rows.len();
-        scanned
+        self.rows_read += page.rows.len();
+        page
     }
 
     /// Returns one response, and the key at which the next begins.
