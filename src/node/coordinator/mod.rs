@@ -14,11 +14,11 @@
 //! - `replies` passes each reply to the request that waits for it.
 //! - `outcome` defines the results that clients get.
 //!
-//! The coordinator also holds the core's [`Watches`] and [`Admin`], because all replies pass through it. It lends them
-//! the shards and the cluster state, and passes their replies on.
+//! The coordinator also holds the core's [`Scans`], [`Watches`] and [`Admin`], because all replies pass through it. It
+//! lends them the shards and the cluster state, and passes their replies on.
 //!
-//! Every pending request has a slot in `Coordinator::pending`, identified by a ticket. When a connection closes, only
-//! its scans are freed: reads and writes keep their slots until they are answered.
+//! Every pending read and write has a slot in `Coordinator::pending`, identified by a ticket. It keeps that slot until
+//! it is answered, even if its connection closes.
 //!
 //! Sockets and HTTP are in `node::api`, links and failure detection in `node::peer`, and hinted handoff and repair in
 //! `node::repair`.
@@ -49,8 +49,9 @@ use self::local_read::LocalRead;
 use self::outcome::Outcome;
 use self::quorum_query::QuorumQuery;
 use self::read::PendingRead;
-use self::scan::PendingScan;
+use self::scan::{ScanContext, Scans};
 use self::split::SplitWrite;
+use self::timers::Timer;
 use self::write::PendingWrite;
 use super::admin::Admin;
 use super::admin::context::{AdminContext, Answer, ClusterParts};
@@ -88,8 +89,7 @@ pub(crate) struct Coordinator {
     cas: CasQueues,
     /// The number of client reads that wait for the disk, another core or other replicas.
     pending_reads: usize,
-    /// The number of open scans.
-    scans: usize,
+    scans: Scans,
     watches: Watches,
     admin: Admin,
     data_dir: PathBuf,
@@ -111,7 +111,7 @@ pub(crate) struct ClusterState {
     pub reconfig: Reconfig,
     /// The deadlines of pending requests, with their tickets. All requests have the same timeout, so a FIFO queue stays
     /// sorted.
-    deadlines: VecDeque<(Instant, u64)>,
+    deadlines: VecDeque<(Instant, Timer)>,
     /// The times at which reads and quorum queries send hedged requests, with their tickets, in ascending order.
     hedges: VecDeque<(Instant, u64)>,
     /// Picks the reads with R = 1 that also compare all replicas.
@@ -133,7 +133,6 @@ enum Pending {
     /// A request that is restarted after a short delay.
     Delayed(Box<dyn FnOnce(&mut Coordinator)>),
     Batch(Batch),
-    Scan(Box<PendingScan>),
 }
 
 impl ClusterState {
@@ -162,7 +161,7 @@ impl Coordinator {
             pending: Slab::new(),
             cas: CasQueues::default(),
             pending_reads: 0,
-            scans: 0,
+            scans: Scans::new(),
             watches: Watches::new(),
             data_dir,
             outcomes: Vec::new(),
@@ -189,11 +188,24 @@ impl Coordinator {
 
     /// True if a local connection or another core still waits for a reply.
     pub(crate) fn is_busy(&self) -> bool {
-        self.pending.len() > 0 || self.shards.is_busy() || self.admin.is_busy()
+        self.pending.len() > 0
+            || self.scans.is_busy()
+            || self.shards.is_busy()
+            || self.admin.is_busy()
     }
 
     pub(crate) fn now(&self) -> Instant {
         self.shards.rt.now()
+    }
+
+    /// The scans of this core, with the parts of the core that they use.
+    pub(crate) fn scans(&mut self) -> (&mut Scans, ScanContext<'_>) {
+        let core = ScanContext {
+            shards: &mut self.shards,
+            cluster: self.cluster.as_deref_mut(),
+            writable: &mut self.writable,
+        };
+        (&mut self.scans, core)
     }
 
     /// The watches of this core, with the parts of the core that they use.

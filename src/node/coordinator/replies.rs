@@ -138,7 +138,8 @@ impl Coordinator {
             }
             (ReplyTo::Request(ticket), reply) => self.on_local_reply(ticket, reply),
             (ReplyTo::ScanPage { scan, source }, Reply::Page(page)) => {
-                self.on_local_page(scan, source, page)
+                let (scans, mut core) = self.scans();
+                scans.on_local_page(&mut core, scan, source, page)
             }
             (ReplyTo::ReadRepair(ticket), Reply::Applied(outcome)) => {
                 self.on_local_repair(ticket, outcome)
@@ -271,7 +272,10 @@ impl Coordinator {
                 let (watches, mut core) = self.watches();
                 watches.on_peer_response(&mut core, ticket, response);
             }
-            RequestKind::Page(stream) => self.on_peer_page(ticket, (node, stream), response),
+            RequestKind::Page(source) => {
+                let (scans, mut core) = self.scans();
+                scans.on_peer_page(&mut core, ticket, source, response)
+            }
             RequestKind::Streaming
             | RequestKind::Handoff(_)
             | RequestKind::AntiEntropy

@@ -1,6 +1,5 @@
 //! The coordinator's timers: request deadlines, hedged requests, delayed retries and the timeouts of status requests.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::{Coordinator, Pending};
@@ -14,6 +13,13 @@ use crate::node::shared::mailbox::ReplyTo;
 
 /// The delay before a request is retried that failed only because this node has just started.
 const STARTUP_RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// What a deadline belongs to, with its ticket.
+#[derive(Clone, Copy)]
+pub(super) enum Timer {
+    Request(u64),
+    Scan(u64),
+}
 
 impl Coordinator {
     /// True if this node has just started. A replica may then report itself as bootstrapping only because it has not
@@ -49,19 +55,28 @@ impl Coordinator {
             return local;
         };
         // Most requests are finished long before their deadline.
-        for queue in [&mut cluster.deadlines, &mut cluster.hedges] {
-            while queue
-                .front()
-                .is_some_and(|(_, ticket)| self.pending.get(*ticket).is_none())
-            {
-                queue.pop_front();
-            }
+        let is_finished = |ticket| self.pending.get(ticket).is_none();
+        while cluster
+            .deadlines
+            .front()
+            .is_some_and(|(_, timer)| match *timer {
+                Timer::Request(ticket) => is_finished(ticket),
+                Timer::Scan(ticket) => !self.scans.is_open(ticket),
+            })
+        {
+            cluster.deadlines.pop_front();
         }
-        let front = |queue: &VecDeque<(Instant, u64)>| queue.front().map(|(at, _)| *at);
+        while cluster
+            .hedges
+            .front()
+            .is_some_and(|(_, ticket)| is_finished(*ticket))
+        {
+            cluster.hedges.pop_front();
+        }
         [
             local,
-            front(&cluster.deadlines),
-            front(&cluster.hedges),
+            cluster.deadlines.front().map(|(at, _)| *at),
+            cluster.hedges.front().map(|(at, _)| *at),
             Some(cluster.repair.wake_at()),
             cluster.reconfig.wake_at(),
             Some(cluster.members.peers.wake_at()),
@@ -94,20 +109,30 @@ impl Coordinator {
                 _ => self.on_read_event(ticket, read::Event::Hedge),
             }
         }
-        while let Some(ticket) = self
+        while let Some(timer) = self
             .cluster
             .as_mut()
             .and_then(|cluster| pop_due(&mut cluster.deadlines, now))
         {
-            match self.pending.get(ticket) {
-                Some(Pending::Write(_)) => self.on_write_event(ticket, write::Event::Deadline),
-                Some(Pending::Read(_)) => self.on_read_event(ticket, read::Event::Deadline),
-                Some(Pending::QuorumQuery(_)) => self.finish_query(ticket),
-                Some(Pending::ForwardedCas(_)) => {
-                    self.on_forwarded_response(ticket, PeerResponse::Lost)
+            match timer {
+                Timer::Request(ticket) => self.on_deadline(ticket),
+                Timer::Scan(ticket) => {
+                    let (scans, mut core) = self.scans();
+                    scans.on_deadline(&mut core, ticket);
                 }
-                _ => self.on_scan_overdue(ticket),
             }
+        }
+    }
+
+    fn on_deadline(&mut self, ticket: u64) {
+        match self.pending.get(ticket) {
+            Some(Pending::Write(_)) => self.on_write_event(ticket, write::Event::Deadline),
+            Some(Pending::Read(_)) => self.on_read_event(ticket, read::Event::Deadline),
+            Some(Pending::QuorumQuery(_)) => self.finish_query(ticket),
+            Some(Pending::ForwardedCas(_)) => {
+                self.on_forwarded_response(ticket, PeerResponse::Lost)
+            }
+            _ => {}
         }
     }
 
@@ -122,7 +147,9 @@ impl Coordinator {
             return;
         };
         let timeout = cluster.members.config.timeout;
-        cluster.deadlines.push_back((now + timeout, ticket));
+        cluster
+            .deadlines
+            .push_back((now + timeout, Timer::Request(ticket)));
         let delay = cluster.members.peers.latencies.start_request(asked);
         let due = now + delay.min(timeout / 2);
         let place = cluster.hedges.partition_point(|(at, _)| *at <= due);
@@ -143,7 +170,7 @@ impl Coordinator {
         if let Some(cluster) = &mut self.cluster {
             cluster
                 .deadlines
-                .push_back((now + cluster.members.config.timeout, ticket));
+                .push_back((now + cluster.members.config.timeout, Timer::Request(ticket)));
         }
     }
 }

@@ -144,7 +144,8 @@ impl EventLoop<'_> {
 
     /// Wakes the connections whose scans need not wait any longer.
     pub(super) fn wake_waiting_scans(&mut self) {
-        let places = self.coordinator.scans_to_admit();
+        let (scans, core) = self.coordinator.scans();
+        let places = scans.places(&core);
         let admitted = self.clients.scan_queue.first(places);
         self.coordinator.writable.extend(admitted);
     }

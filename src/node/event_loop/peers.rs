@@ -40,8 +40,8 @@ impl EventLoop<'_> {
                 .reconfig
                 .on_ready(&mut self.net, &cluster.members, token, &mut self.input)
         {
-            let (members, ready) = (&mut cluster.members, (readable, writable));
-            members.on_link_ready(&mut self.net, token, &mut self.input, ready);
+            let members = &mut cluster.members;
+            members.on_link_ready(&mut self.net, token, &mut self.input, readable, writable);
         }
     }
 
@@ -287,10 +287,10 @@ impl EventLoop<'_> {
         );
         let links = || self.inbound_links.iter().filter(|(_, link)| link.is_link());
         let oldest_inbound_epoch = links()
-            .map(|(_, link)| link.epochs.0)
+            .map(|(_, link)| link.watermark.oldest)
             .min()
             .unwrap_or(u64::MAX);
-        let ahead = links().filter(|(_, link)| link.epochs.1 > member_list.epoch.number);
+        let ahead = links().filter(|(_, link)| link.watermark.newest > member_list.epoch.number);
         let ahead = ahead.map(|(_, link)| link.name().to_owned()).collect();
         // A former member that has not learned of its removal reconnects after its link is closed, and is then told.
         let has_left = |link: &InboundLink| {
@@ -300,7 +300,9 @@ impl EventLoop<'_> {
                 .is_none()
         };
         let is_over = |link: &InboundLink| {
-            min_epoch == member_list.epoch.number && link.epochs.1 <= min_epoch && has_left(link)
+            min_epoch == member_list.epoch.number
+                && link.watermark.newest <= min_epoch
+                && has_left(link)
         };
         let gone: Vec<Token> = links()
             .filter(|(_, link)| is_over(link))

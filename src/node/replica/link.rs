@@ -52,8 +52,7 @@ pub(crate) struct InboundLink {
     /// refused, because a key that is absent here may exist elsewhere.
     peer_has_reported: bool,
     state: LinkState,
-    /// Whether the socket is polled for reading, and for writing.
-    interest: (bool, bool),
+    interest: Interest,
     /// The maximum number of bytes of replies that the peer may leave unread.
     unsent_bytes_max: usize,
     /// The bytes that have been sent and not yet counted in the metrics.
@@ -62,9 +61,23 @@ pub(crate) struct InboundLink {
     pub last_frame_at: Instant,
     /// The number of pings answered, up to [`PONGS_TO_RETURN_FLAPPING`].
     pongs: u8,
-    /// The peer's epoch watermark: the oldest epoch by which its further requests may have been routed, and the latest
-    /// epoch that it knows.
-    pub epochs: (u64, u64),
+    pub watermark: Watermark,
+}
+
+/// What the socket is polled for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Interest {
+    read: bool,
+    write: bool,
+}
+
+/// The epoch watermark that the peer has last sent.
+#[derive(Default)]
+pub(crate) struct Watermark {
+    /// The oldest epoch by which its further requests may have been routed.
+    pub oldest: u64,
+    /// The latest epoch that it knows.
+    pub newest: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -126,12 +139,15 @@ impl InboundLink {
             peer_has_reported: false,
             state: LinkState::Serving,
             peer,
-            interest: (true, false),
+            interest: Interest {
+                read: true,
+                write: false,
+            },
             unsent_bytes_max: PEER_UNSENT_BYTES_MAX.min(memory_budget as usize / 8),
             uncounted_bytes: 0,
             last_frame_at: now,
             pongs: 0,
-            epochs: (0, 0),
+            watermark: Watermark::default(),
         }
     }
 
@@ -164,7 +180,7 @@ impl InboundLink {
         buffer: &mut [u8],
         readable: bool,
     ) -> Result<(), LinkClosed> {
-        if readable && self.interest.0 {
+        if readable && self.interest.read {
             match context.net.read(self.token, buffer) {
                 Ok(0) => return Err(LinkClosed::Disconnected),
                 Ok(_) if self.state != LinkState::Serving => {}
@@ -227,10 +243,13 @@ impl InboundLink {
             self.state = LinkState::Closed;
             net.shutdown_write(self.token);
         }
-        let interest = (out.len() < self.unsent_bytes_max, !out.is_empty());
+        let interest = Interest {
+            read: out.len() < self.unsent_bytes_max,
+            write: !out.is_empty(),
+        };
         if interest != self.interest {
             self.interest = interest;
-            net.set_interest(self.token, interest.0, interest.1)
+            net.set_interest(self.token, interest.read, interest.write)
                 .map_err(|_| LinkClosed::Disconnected)?;
         }
         Ok(())
@@ -322,7 +341,7 @@ impl InboundLink {
     ) -> Result<(), RefusalReason> {
         match message {
             Message::Epoch(EpochMessage::Watermark { oldest, newest }) => {
-                self.epochs = (oldest, newest);
+                self.watermark = Watermark { oldest, newest };
                 return Ok(());
             }
             Message::Epoch(EpochMessage::RpcRequest(rpc)) if self.peer.is_rpc => {
@@ -336,7 +355,7 @@ impl InboundLink {
             Message::Ping
             | Message::Watch(WatchMessage::StatusRequest)
             | Message::Paxos(PaxosMessage::Cas { .. }) => {}
-            _ if self.epochs.0 < context.min_epoch => return Err(RefusalReason::Outdated),
+            _ if self.watermark.oldest < context.min_epoch => return Err(RefusalReason::Outdated),
             _ => {}
         }
         let (reads, wants_values) = match message {

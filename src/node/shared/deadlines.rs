@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use crate::base::time::Instant;
 
 /// Removes and returns the first ticket of the queue if it is due.
-pub(crate) fn pop_due(queue: &mut VecDeque<(Instant, u64)>, now: Instant) -> Option<u64> {
+pub(crate) fn pop_due<T: Copy>(queue: &mut VecDeque<(Instant, T)>, now: Instant) -> Option<T> {
     let &(at, ticket) = queue.front()?;
     (at <= now).then(|| {
         queue.pop_front();

@@ -46,7 +46,8 @@ impl Context<'_> {
 
     /// Returns true if the connection may start a scan now. Otherwise it waits in the queue, and is woken in its turn.
     pub(in crate::node::api) fn admit_scan(&mut self, token: Token) -> bool {
-        let places = self.coordinator.scans_to_admit();
+        let (scans, core) = self.coordinator.scans();
+        let places = scans.places(&core);
         self.scan_queue.admit(token, places)
     }
 

@@ -236,9 +236,9 @@ impl Conn {
 
     /// Closes the socket, and ends the connection's scans and its watch in the coordinator.
     pub(crate) fn abandon(&mut self, context: &mut Context<'_>) {
-        let scans: Vec<u64> = self.responder.pipeline.scans().collect();
-        for ticket in scans {
-            context.coordinator.end_scan(ticket);
+        let (scans, core) = context.coordinator.scans();
+        for ticket in self.responder.pipeline.scans() {
+            scans.end(&core, ticket);
         }
         if let Some(watch) = self.responder.pipeline.watch() {
             watch.end(context);

@@ -154,7 +154,8 @@ impl PrefixDeletion {
                     Step::Listing(self.start_listing(context.coordinator)?)
                 }
                 Step::Listing(ticket) => {
-                    let listed = match context.coordinator.next_scan_chunk(ticket) {
+                    let (scans, mut core) = context.coordinator.scans();
+                    let listed = match scans.next_chunk(&mut core, ticket) {
                         ScanChunk::Waiting => return Ok(StreamProgress::Waiting),
                         ScanChunk::Last { rows, .. }
                             if rows.len() >= BULK_BYTES_MIN && !context.is_bulk_step =>
@@ -168,7 +169,7 @@ impl PrefixDeletion {
                         ScanChunk::Failed(failure) => Err(failure),
                         ScanChunk::Part(_) => unreachable!("a scan with a limit has one chunk"),
                     };
-                    context.coordinator.end_scan(ticket);
+                    scans.end(&core, ticket);
                     Step::Deleting(self.start_batch(context.coordinator, &listed?)?)
                 }
                 Step::Deleting(keys) => {
@@ -208,7 +209,8 @@ impl PrefixDeletion {
             (_, ConsistencyLevel::All) => coordinator.read_quorum(ConsistencyLevel::All)?,
             _ => coordinator.read_quorum(ConsistencyLevel::Quorum)?,
         };
-        Ok(coordinator.start_scan(self.request_id, query, needed)?)
+        let (scans, mut core) = coordinator.scans();
+        Ok(scans.start(&mut core, self.request_id.token, query, needed)?)
     }
 
     /// Starts to delete the listed keys that are within the limit, and returns their number.

@@ -85,7 +85,8 @@ impl ScanResponse {
             writer,
             listing,
         };
-        let ticket = coordinator.start_scan(request_id, query, needed)?;
+        let (scans, mut core) = coordinator.scans();
+        let ticket = scans.start(&mut core, request_id.token, query, needed)?;
         Ok(ScanResponse {
             direction,
             ..ScanResponse::new(ticket, format)
@@ -101,8 +102,9 @@ impl ScanResponse {
         bytes_max: usize,
     ) -> StreamProgress {
         let (out, date) = (&mut *context.out, &context.encoder.date);
+        let (scans, mut core) = context.coordinator.scans();
         let progress = loop {
-            match context.coordinator.next_scan_chunk(self.ticket) {
+            match scans.next_chunk(&mut core, self.ticket) {
                 ScanChunk::Waiting => return StreamProgress::Waiting,
                 ScanChunk::Part(rows) => {
                     let stream = *self.stream.get_or_insert_with(|| {
@@ -140,7 +142,7 @@ impl ScanResponse {
                 }
             }
         };
-        context.coordinator.end_scan(self.ticket);
+        scans.end(&core, self.ticket);
         progress
     }
 }

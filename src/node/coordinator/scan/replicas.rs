@@ -10,22 +10,22 @@
 //! Pages are requested only under the latest placement. All replicas are chosen again when a new epoch begins, when
 //! one fails during a joint epoch, and after a dispute about a key.
 
-use super::merge::ScanSources;
+use super::ScanContext;
+use super::merge::{ScanMerge, ScanSources};
 use crate::base::member::NodeId;
 use crate::base::scan::Direction;
 use crate::base::slices::{Slice, Slices};
 use crate::base::time::Instant;
 use crate::cluster::quorum::Required;
-use crate::node::coordinator::{Coordinator, Pending};
 use crate::node::peer::membership::Membership;
 use crate::node::shared::mesh::Failure;
 use crate::node::sources::sources_of_plan;
 
 /// The peers that take part in one scan.
-pub(in crate::node::coordinator) struct ScanReplicas {
+pub(super) struct ScanReplicas {
     needed: Required,
     /// The epoch in which the replicas were chosen.
-    epoch: u64,
+    pub epoch: u64,
     direction: Direction,
     outstanding: Vec<PageRequest>,
     /// The members that have failed, each with the key after which it could not continue.
@@ -63,13 +63,13 @@ impl ScanReplicas {
         });
     }
 
-    /// Records that a page has arrived. Returns false if the page is no longer expected.
-    pub(super) fn on_response(&mut self, source: usize) -> bool {
+    /// Records that a page has arrived, and returns its sender. Returns `None` if the page is no longer expected.
+    pub(super) fn on_response(&mut self, source: usize) -> Option<NodeId> {
         let at = self
             .outstanding
             .iter()
             .position(|request| request.source == source);
-        at.map(|at| self.outstanding.swap_remove(at)).is_some()
+        at.map(|at| self.outstanding.swap_remove(at).node)
     }
 
     /// Returns a peer that has missed a deadline, if any.
@@ -113,128 +113,96 @@ impl ScanReplicas {
             *lost == node && order.is_le()
         })
     }
-}
 
-impl Coordinator {
-    /// Chooses which nodes read which slices, so that each key is read from `needed` replicas.
-    pub(super) fn choose_scan_sources(&mut self, needed: Required) -> Result<ScanSources, Failure> {
-        let local_shards = self.shards.owners.shards();
-        match &mut self.cluster {
-            Some(cluster) => choose_sources(&mut cluster.members, local_shards, needed, |_| false),
+    /// Chooses which nodes read which slices, so that each key is read from as many replicas as needed.
+    pub(super) fn choose(
+        &self,
+        core: &mut ScanContext<'_>,
+        is_excluded: impl Fn(NodeId) -> bool + Clone,
+    ) -> Result<ScanSources, Failure> {
+        let local_shards = core.shards.owners.shards();
+        match &mut core.cluster {
+            Some(cluster) => {
+                choose_sources(&mut cluster.members, local_shards, self.needed, is_excluded)
+            }
             None => Ok(ScanSources::standalone(local_shards)),
         }
     }
 
-    /// Chooses all replicas again if they were chosen in an earlier epoch.
-    pub(super) fn replan_scan_if_outdated(&mut self, ticket: u64) {
-        if matches!(self.pending.get(ticket), Some(Pending::Scan(pending)) if pending.replicas.epoch != self.epoch())
-        {
-            self.replan_scan(ticket, None);
-        }
-    }
-
-    /// Chooses all replicas of a scan again. `lost` names a replica that has just failed, and how. It is excluded,
-    /// together with those that failed earlier in the same epoch.
-    pub(super) fn replan_scan(&mut self, ticket: u64, lost: Option<(NodeId, Failure)>) {
-        let (local_shards, epoch) = (self.shards.owners.shards(), self.epoch());
-        let (Some(Pending::Scan(pending)), Some(cluster)) =
-            (self.pending.get_mut(ticket), &mut self.cluster)
-        else {
-            return;
-        };
-        let replicas = &mut pending.replicas;
-        if std::mem::replace(&mut replicas.epoch, epoch) != epoch {
-            replicas.failed.clear();
+    /// Chooses all replicas again. `lost` names a replica that has just failed. It is excluded, together with those
+    /// that failed earlier in the same epoch.
+    pub(super) fn replan(
+        &mut self,
+        core: &mut ScanContext<'_>,
+        merge: &mut ScanMerge,
+        lost: Option<NodeId>,
+    ) -> Result<(), Failure> {
+        let epoch = core.epoch();
+        if std::mem::replace(&mut self.epoch, epoch) != epoch {
+            self.failed.clear();
         } else {
-            replicas.failed.extend(lost.map(|(node, _)| (node, None)));
+            self.failed.extend(lost.map(|node| (node, None)));
         }
-        replicas.outstanding.clear();
-        let is_excluded = |node| replicas.failed.iter().any(|(lost, _)| *lost == node);
-        match choose_sources(
-            &mut cluster.members,
-            local_shards,
-            replicas.needed,
-            is_excluded,
-        ) {
-            Ok(sources) => pending.scan.replace_sources(sources),
-            Err(failure) => {
-                pending
-                    .failure
-                    .get_or_insert(lost.map_or(failure, |(_, failure)| failure));
-                self.writable.push(pending.request_id.token);
-            }
-        }
+        self.outstanding.clear();
+        let is_excluded = |node| self.failed.iter().any(|(lost, _)| *lost == node);
+        merge.replace_sources(self.choose(core, is_excluded)?);
+        Ok(())
     }
 
-    /// Chooses the replicas that are read again from a disputed key on, this time with their tombstones.
-    pub(super) fn resolve_scan_dispute(&mut self, ticket: u64) {
-        let local_shards = self.shards.owners.shards();
-        let Some(Pending::Scan(pending)) = self.pending.get_mut(ticket) else {
-            return;
-        };
-        let Some(cluster) = &mut self.cluster else {
-            // A standalone node has no disputes, so this is the second pass of a listing.
-            return (pending.scan).resolve_dispute(ScanSources::standalone(local_shards));
-        };
-        let (replicas, members) = (&mut pending.replicas, &mut cluster.members);
-        replicas.on_dispute();
-        let has_failed = |node| replicas.failed_before_dispute.contains(&node);
-        let sources = choose_sources(members, local_shards, replicas.needed, has_failed)
-            .or_else(|_| choose_sources(members, local_shards, replicas.needed, |_| false));
-        match sources {
-            Ok(sources) => pending.scan.resolve_dispute(sources),
-            Err(failure) => {
-                pending.failure.get_or_insert(failure);
-                self.writable.push(pending.request_id.token);
-            }
-        }
+    /// Chooses the replicas that are read again from a disputed key on, this time with their tombstones. The second
+    /// pass of a listing begins in the same way, also on a standalone node.
+    pub(super) fn resolve_dispute(
+        &mut self,
+        core: &mut ScanContext<'_>,
+        merge: &mut ScanMerge,
+    ) -> Result<(), Failure> {
+        self.on_dispute();
+        let has_failed = |node| self.failed_before_dispute.contains(&node);
+        let sources = self
+            .choose(core, has_failed)
+            .or_else(|_| self.choose(core, |_| false))?;
+        merge.resolve_dispute(sources);
+        Ok(())
     }
 
-    /// Continues the scan on other replicas in place of `node`, which may be this node. If too few remain, the scan
-    /// fails with `failure`.
-    pub(super) fn replace_scan_replica(&mut self, ticket: u64, node: NodeId, failure: Failure) {
-        let local_shards = self.shards.owners.shards();
-        let Some(Pending::Scan(pending)) = self.pending.get_mut(ticket) else {
-            return;
-        };
-        let Some(cluster) = &self.cluster else {
-            pending.failure.get_or_insert(failure);
-            return;
-        };
-        if cluster.members.placement.next.is_some()
-            || cluster.members.placement.number != pending.replicas.epoch
-        {
-            return self.replan_scan(ticket, Some((node, failure)));
+    /// Continues the scan on other replicas in place of `node`, which may be this node. Returns `failure` if too few
+    /// remain.
+    pub(super) fn replace(
+        &mut self,
+        core: &mut ScanContext<'_>,
+        merge: &mut ScanMerge,
+        node: NodeId,
+        failure: Failure,
+    ) -> Result<(), Failure> {
+        let cluster = core.cluster.as_ref().ok_or(failure)?;
+        if cluster.members.placement.next.is_some() || core.epoch() != self.epoch {
+            return self.replan(core, merge, Some(node)).map_err(|_| failure);
         }
         let me = cluster.members.config.me;
-        let Some(remainder) = pending.scan.abandon_node((node != me).then_some(node)) else {
-            return;
+        let Some(remainder) = merge.abandon_node((node != me).then_some(node)) else {
+            return Ok(());
         };
         let (members, after) = (&cluster.members, remainder.after.as_deref());
-        pending.replicas.mark_failed(node, remainder.after.clone());
+        self.mark_failed(node, remainder.after.clone());
         let replicas = members.scan_candidates().enumerate();
         let replicas = replicas.map(|(at, (state, missing))| {
             let node = NodeId(at as u16);
-            let is_outside_zone = pending.replicas.needed == Required::LocalQuorum
-                && !members.placement.is_local(0, node, me);
-            if is_outside_zone || pending.replicas.has_failed(node, after) {
+            let is_outside_zone =
+                self.needed == Required::LocalQuorum && !members.placement.is_local(0, node, me);
+            if is_outside_zone || self.has_failed(node, after) {
                 return (state, Slices::ALL);
             }
-            let mut excluded = pending.scan.slices_read_from((node != me).then_some(node));
+            let mut excluded = merge.slices_read_from((node != me).then_some(node));
             excluded.union(missing.unwrap_or(&Slices::NONE));
             (state, excluded)
         });
         let replicas: Vec<_> = replicas.collect();
-        match members.scan_planners[0].plan_replacements(&remainder.slices, &replicas) {
-            Ok(plan) => {
-                let sources = sources_of_plan(members, local_shards, &plan);
-                pending.scan.add_sources(sources, after);
-            }
-            Err(_) => {
-                pending.failure.get_or_insert(failure);
-                self.writable.push(pending.request_id.token);
-            }
-        }
+        let plan = members.scan_planners[0]
+            .plan_replacements(&remainder.slices, &replicas)
+            .map_err(|_| failure)?;
+        let sources = sources_of_plan(members, core.shards.owners.shards(), &plan);
+        merge.add_sources(sources, after);
+        Ok(())
     }
 }
 

@@ -274,7 +274,8 @@ impl Peers {
         net: &mut Net,
         token: Token,
         buffer: &mut [u8],
-        (readable, writable): (bool, bool),
+        readable: bool,
+        writable: bool,
     ) {
         let Some(&link_id) = self.by_token.get(&token) else {
             return;

@@ -259,9 +259,10 @@ impl Membership {
         net: &mut Net,
         token: Token,
         buffer: &mut [u8],
-        ready: (bool, bool),
+        readable: bool,
+        writable: bool,
     ) {
-        self.peers.on_ready(net, token, buffer, ready);
+        self.peers.on_ready(net, token, buffer, readable, writable);
         while let Some(event) = self.peers.events.pop_front() {
             match event {
                 LinkEvent::Handshake(handshake) => self.on_handshake(net, &handshake),

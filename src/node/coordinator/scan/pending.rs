@@ -1,0 +1,267 @@
+//! One scan in progress: requests its pages, encodes its rows, and replaces the replicas that fail.
+
+use std::cell::Cell;
+
+use super::merge::{PageRequest, ScanMerge, ScanProgress};
+use super::replicas::ScanReplicas;
+use super::{ScanChunk, ScanContext};
+use crate::base::limits::{SCAN_BUFFER_BYTES, SCAN_PAGE_BYTES};
+use crate::base::member::NodeId;
+use crate::base::scan::Page;
+use crate::cluster::merge::InvalidPage;
+use crate::node::coordinator::timers::Timer;
+use crate::node::peer::link::state::{PeerResponse, RequestKind};
+use crate::node::shared::mailbox::ReplyTo;
+use crate::node::shared::mesh::Failure;
+use crate::node::sources::page_request;
+use crate::rt::net::Token;
+use crate::wire::protocol::RefusalReason;
+
+/// A scan in progress for one client.
+pub(super) struct PendingScan {
+    ticket: u64,
+    connection: Token,
+    merge: ScanMerge,
+    /// The encoded rows for the client. If `taken` is set, the client has received them, and they are cleared before
+    /// more are written.
+    body: Vec<u8>,
+    taken: bool,
+    progress: ScanProgress,
+    /// True once part of the response has been handed to the connection.
+    is_streaming: bool,
+    failure: Option<Failure>,
+    /// This scan's share of `MemoryUsage::scans`, the bytes that the core's scans hold.
+    pub accounted_bytes: usize,
+    replicas: ScanReplicas,
+}
+
+impl PendingScan {
+    pub(super) fn new(
+        ticket: u64,
+        connection: Token,
+        merge: ScanMerge,
+        replicas: ScanReplicas,
+    ) -> PendingScan {
+        PendingScan {
+            ticket,
+            connection,
+            merge,
+            body: Vec::new(),
+            taken: false,
+            progress: ScanProgress::Blocked,
+            is_streaming: false,
+            failure: None,
+            accounted_bytes: 0,
+            replicas,
+        }
+    }
+
+    /// Encodes rows while the body has space, and requests the pages that are needed next. A scan that would push the
+    /// memory of all scans over the limit fails before it encodes anything.
+    pub(super) fn advance(&mut self, core: &mut ScanContext<'_>, bytes_max: usize) {
+        if self.replicas.epoch != core.epoch() {
+            self.replan(core);
+        }
+        if std::mem::take(&mut self.taken) {
+            self.body.clear();
+        }
+        let before = self.accounted_bytes;
+        let bytes = &core.shards.memory.scans;
+        self.update_memory(bytes);
+        let writes = (self.body.len() < bytes_max || self.merge.is_limited())
+            && self.progress != ScanProgress::Done;
+        let more = match writes {
+            true => self.merge.write_bytes_max(bytes_max),
+            false => 0,
+        };
+        let is_only_scan = bytes.get() == self.accounted_bytes;
+        let grows = self.accounted_bytes + more > before;
+        if grows && !is_only_scan && bytes.get() + more > core.shards.memory.scan_bytes_max() {
+            self.failure = Some(Failure::Busy);
+            return;
+        }
+        if writes {
+            // Reserving about the size of the buffered rows takes one allocation instead of a dozen doublings.
+            self.body.reserve(self.merge.held_bytes().min(bytes_max));
+            self.progress = self.merge.write(&mut self.body, bytes_max);
+            self.update_memory(bytes);
+        }
+        if self.progress == ScanProgress::Disputed {
+            self.progress = ScanProgress::Blocked;
+            let resolved = self.replicas.resolve_dispute(core, &mut self.merge);
+            self.fail_on_error(core, resolved);
+        }
+        // A page request that fails replaces its source, which can make further pages necessary.
+        while self.failure.is_none()
+            && let Some(request) = self
+                .merge
+                .next_page_request(|node| core.supports_options(node))
+        {
+            self.request_page(core, request);
+        }
+    }
+
+    fn request_page(&mut self, core: &mut ScanContext<'_>, request: PageRequest) {
+        let PageRequest {
+            id,
+            source,
+            range,
+            with_options,
+            rows_max,
+        } = request;
+        let (Some(node), Some(cluster)) = (source.node, &mut core.cluster) else {
+            let reply_to = ReplyTo::ScanPage {
+                scan: self.ticket,
+                source: id,
+            };
+            return core.shards.scan(source.shard, range, rows_max, reply_to);
+        };
+        let peers = &mut cluster.members.peers;
+        if peers.shards(node) != source.shards {
+            // The member was resharded while the client did not read, so its shard numbers now mean other keys.
+            return self.replan(core);
+        }
+        let deadline = core.shards.rt.now() + cluster.members.config.timeout;
+        let message = page_request(source.shard, &range, rows_max, with_options);
+        let sent = peers.send(node, None, (self.ticket, RequestKind::Page(id)), &message);
+        if sent.is_err() {
+            return self.replace_replica(core, node, Failure::Lost);
+        }
+        let timer = Timer::Scan(self.ticket);
+        cluster.deadlines.push_back((deadline, timer));
+        self.replicas.on_requested(id, node, deadline);
+    }
+
+    /// Handles a peer's response to a page request. If the peer has no page to give, other replicas take its place.
+    pub(super) fn on_peer_page(
+        &mut self,
+        core: &mut ScanContext<'_>,
+        source: usize,
+        response: PeerResponse,
+    ) {
+        let Some(node) = self.replicas.on_response(source) else {
+            return;
+        };
+        let added = match (response, &mut core.cluster) {
+            (PeerResponse::Page(page), _) => self.add(source, page),
+            (
+                PeerResponse::Refused(RefusalReason::Unreadable | RefusalReason::Partial),
+                Some(cluster),
+            ) => {
+                cluster.members.peers.avoid_in_scans(node);
+                Err(self.replicas.unavailable_failure(&cluster.members))
+            }
+            (PeerResponse::Refused(RefusalReason::Busy), _) => Err(Failure::Busy),
+            _ => Err(Failure::Lost),
+        };
+        if let Err(failure) = added {
+            self.replace_replica(core, node, failure);
+        }
+        self.resume(core);
+    }
+
+    /// Replaces the peers that have not sent their pages in time.
+    pub(super) fn on_deadline(&mut self, core: &mut ScanContext<'_>) {
+        let now = core.shards.rt.now();
+        while let Some(node) = self.replicas.overdue(now) {
+            self.replace_replica(core, node, Failure::Lost);
+            self.resume(core);
+        }
+    }
+
+    /// Handles a page from a local shard. If the shard is corrupt, other replicas take its place.
+    pub(super) fn on_local_page(
+        &mut self,
+        core: &mut ScanContext<'_>,
+        source: usize,
+        page: Result<Page, Failure>,
+    ) {
+        if self.merge.has_ended(source) {
+            return;
+        }
+        let added = page.and_then(|page| self.add(source, page));
+        match (added, &mut core.cluster) {
+            (Ok(()), _) => {}
+            (Err(why @ (Failure::Unreadable | Failure::Damaged(_))), Some(cluster)) => {
+                let me = cluster.members.config.me;
+                cluster.members.peers.avoid_in_scans(me);
+                self.replace_replica(core, me, why);
+            }
+            (Err(failure), _) => {
+                self.failure.get_or_insert(failure);
+            }
+        }
+        self.resume(core);
+    }
+
+    pub(super) fn next_chunk(&mut self, core: &mut ScanContext<'_>) -> ScanChunk<'_> {
+        if self.taken {
+            self.advance(core, SCAN_PAGE_BYTES);
+        }
+        if let Some(failure) = self.failure {
+            return ScanChunk::Failed(failure);
+        }
+        if !self.has_output() {
+            return ScanChunk::Waiting;
+        }
+        if self.progress == ScanProgress::Done {
+            return ScanChunk::Last {
+                rows: &self.body,
+                next: self.merge.next_key(),
+            };
+        }
+        (self.taken, self.is_streaming) = (true, true);
+        ScanChunk::Part(&self.body)
+    }
+
+    /// Encodes the rows that are available, and wakes the connection if there is output for it.
+    fn resume(&mut self, core: &mut ScanContext<'_>) {
+        if self.failure.is_none() {
+            self.advance(core, SCAN_BUFFER_BYTES);
+        }
+        if self.has_output() {
+            core.writable.push(self.connection);
+        }
+    }
+
+    fn replan(&mut self, core: &mut ScanContext<'_>) {
+        let planned = self.replicas.replan(core, &mut self.merge, None);
+        self.fail_on_error(core, planned);
+    }
+
+    fn replace_replica(&mut self, core: &mut ScanContext<'_>, node: NodeId, failure: Failure) {
+        let replaced = self.replicas.replace(core, &mut self.merge, node, failure);
+        self.fail_on_error(core, replaced);
+    }
+
+    fn fail_on_error(&mut self, core: &mut ScanContext<'_>, result: Result<(), Failure>) {
+        if let Err(failure) = result {
+            self.failure.get_or_insert(failure);
+            core.writable.push(self.connection);
+        }
+    }
+
+    /// True if there is output or a failure for the connection to take.
+    fn has_output(&self) -> bool {
+        self.failure.is_some()
+            || match self.progress {
+                ScanProgress::Done | ScanProgress::Full => true,
+                ScanProgress::Blocked | ScanProgress::Disputed => {
+                    self.is_streaming && !self.body.is_empty()
+                }
+            }
+    }
+
+    /// Adds a page of a source. An invalid page counts as a failure of that source.
+    fn add(&mut self, source: usize, page: Page) -> Result<(), Failure> {
+        let added = self.merge.add(source, page);
+        added.map_err(|InvalidPage| Failure::Lost)
+    }
+
+    /// Updates this scan's share of `sum`, the bytes that all scans hold.
+    fn update_memory(&mut self, sum: &Cell<usize>) {
+        let held = self.merge.held_bytes() + self.body.len();
+        sum.set(sum.get() - self.accounted_bytes + held);
+        self.accounted_bytes = held;
+    }
+}
