@@ -49,11 +49,11 @@ pub const PROTOCOL_VERSION_PAXOS: u16 = 2;
 pub const PROTOCOL_VERSION_WATCH: u16 = 3;
 /// The first protocol version with the messages of [`crate::wire::epochs`].
 pub(crate) const PROTOCOL_VERSION_EPOCHS: u16 = 4;
-/// The first protocol version with the messages of `wire::extension`.
+/// The first protocol version with the messages of `protocol::scan`.
 pub(crate) const PROTOCOL_VERSION_SCAN_OPTIONS: u16 = 5;
 /// The first protocol version whose members skip a slow proposer, and refuse a `Cas` that is meant for a successor.
 pub(crate) const PROTOCOL_VERSION_SUCCESSORS: u16 = 6;
-/// The first protocol version whose members decide the updates of `wire::update`.
+/// The first protocol version whose members decide the updates of `protocol::update`.
 pub(crate) const PROTOCOL_VERSION_UPDATES: u16 = 6;
 /// The first protocol version whose members can place a chosen number of replicas in each zone.
 pub(crate) const PROTOCOL_VERSION_ZONE_REPLICAS: u16 = 6;

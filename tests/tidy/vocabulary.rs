@@ -54,15 +54,7 @@ const RETIRED: &[(&str, &str)] = &[
 ];
 
 /// Identifiers that cannot change: released public fields and variants, and names that are stored or sent.
-const EXCEPTIONS: &[&str] = &[
-    "OUTBID",
-    "Outbid",
-    "ayes",
-    "door",
-    "graves_from",
-    "hollow",
-    "seats",
-];
+const EXCEPTIONS: &[&str] = &["ayes", "door", "graves_from", "hollow", "seats"];
 
 /// Splits a name in snake case or camel case, or a path, into its words in lower case.
 fn words(name: &str) -> Vec<String> {

@@ -3,11 +3,11 @@
 //!
 //! There are two kinds:
 //!
-//! - Before a write to a majority, `Order::Newest` finds the newest version, and the write gets a higher one. A later
+//! - Before a write to a majority, `VersionQuery` finds the newest version, and the write gets a higher one. A later
 //!   write therefore wins regardless of the clocks. This query normally touches no disk, and is sent together with the
 //!   loop iteration's other messages for that member. It goes to the fastest bare majority, and to the other replicas
 //!   only if one of those fails or is late. Before a `local_quorum` write, it goes only to this node's zone.
-//! - In a Paxos round, `Order::Promise` is the prepare phase. It goes to all replicas, and yields the newest of their
+//! - In a Paxos round, `Prepare` is the prepare phase. It goes to all replicas, and yields the newest of their
 //!   rows.
 //!
 //! If either query fails, no row has been written. Replies count only in the epoch in which they were requested.
