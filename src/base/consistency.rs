@@ -1,32 +1,6 @@
 //! The consistency level of a request: how many replicas it waits for.
 
-/// A consistency level that counts the replicas of all zones alike. Its list of variants is released.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum GlobalLevel {
-    /// The W or R that is configured for the node.
-    #[default]
-    Default,
-    One,
-    Quorum,
-    All,
-    Exactly(u16),
-}
-
-impl GlobalLevel {
-    /// Returns the number of replicas that this level requires with the replication factor `replication_factor`, or
-    /// `None` if that number is not between 1 and `replication_factor`.
-    #[must_use]
-    pub fn needed(self, default: u16, replication_factor: u16) -> Option<u16> {
-        let needed = match self {
-            GlobalLevel::Default => default,
-            GlobalLevel::One => 1,
-            GlobalLevel::Quorum => replication_factor / 2 + 1,
-            GlobalLevel::All => replication_factor,
-            GlobalLevel::Exactly(needed) => needed,
-        };
-        (1..=replication_factor).contains(&needed).then_some(needed)
-    }
-}
+pub use crate::compat::consistency::GlobalLevel;
 
 /// The consistency level that a request chooses with `?consistency=`, `?w=` or `?r=`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,26 +37,24 @@ impl ConsistencyLevel {
         names.find(|name| ConsistencyLevel::parse(name.as_bytes()) == Some(self))
     }
 
-    /// Returns this level as a [`GlobalLevel`], or `None` if it counts the replicas of one zone.
-    pub(crate) fn global(self) -> Option<GlobalLevel> {
-        Some(match self {
-            ConsistencyLevel::Default => GlobalLevel::Default,
-            ConsistencyLevel::One => GlobalLevel::One,
-            ConsistencyLevel::Quorum => GlobalLevel::Quorum,
-            ConsistencyLevel::All => GlobalLevel::All,
-            ConsistencyLevel::Exactly(needed) => GlobalLevel::Exactly(needed),
+    /// Returns how many of all replicas this level requires. Returns `None` if that number is not between 1 and
+    /// `replication_factor`, or if the level counts the replicas of one zone.
+    pub(crate) fn needed(self, default: u16, replication_factor: u16) -> Option<u16> {
+        let needed = match self {
+            ConsistencyLevel::Default => default,
+            ConsistencyLevel::One => 1,
+            ConsistencyLevel::Quorum => replication_factor / 2 + 1,
+            ConsistencyLevel::All => replication_factor,
+            ConsistencyLevel::Exactly(needed) => needed,
             ConsistencyLevel::LocalQuorum => return None,
-        })
+        };
+        (1..=replication_factor).contains(&needed).then_some(needed)
     }
 
     /// Returns W and R of a node that has this level as its setting. `configured` applies unless the level names a
     /// number of all replicas.
     pub(crate) fn quorums(self, configured: (u16, u16), replication_factor: u16) -> (u16, u16) {
-        let needed = |default| {
-            let global = self.global();
-            let needed = global.and_then(|level| level.needed(default, replication_factor));
-            needed.unwrap_or(default)
-        };
+        let needed = |default| self.needed(default, replication_factor).unwrap_or(default);
         (needed(configured.0), needed(configured.1))
     }
 }
@@ -94,12 +66,13 @@ mod tests {
     #[test]
     fn levels_are_numbers_between_one_and_all() {
         for (level, of_one, of_three, of_four) in [
-            (GlobalLevel::Default, Some(1), Some(1), Some(1)),
-            (GlobalLevel::One, Some(1), Some(1), Some(1)),
-            (GlobalLevel::Quorum, Some(1), Some(2), Some(3)),
-            (GlobalLevel::All, Some(1), Some(3), Some(4)),
-            (GlobalLevel::Exactly(3), None, Some(3), Some(3)),
-            (GlobalLevel::Exactly(0), None, None, None),
+            (ConsistencyLevel::Default, Some(1), Some(1), Some(1)),
+            (ConsistencyLevel::One, Some(1), Some(1), Some(1)),
+            (ConsistencyLevel::Quorum, Some(1), Some(2), Some(3)),
+            (ConsistencyLevel::All, Some(1), Some(3), Some(4)),
+            (ConsistencyLevel::Exactly(3), None, Some(3), Some(3)),
+            (ConsistencyLevel::Exactly(0), None, None, None),
+            (ConsistencyLevel::LocalQuorum, None, None, None),
         ] {
             let needed = [1, 3, 4].map(|replication_factor| level.needed(1, replication_factor));
             assert_eq!(needed, [of_one, of_three, of_four], "{level:?}");

@@ -4,13 +4,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::client_request::ClientRequest;
 use super::encoding::Encoding;
 use super::linearizability::{Call, CallResult, Change};
 use super::record::{Outcome, ReadKind};
-use super::request::{ClientRequest, Operation};
+use super::request::Operation;
 use super::response::{Reply, value_got, write_outcome};
 use crate::base::condition::Condition;
-use crate::base::consistency::GlobalLevel;
+use crate::base::consistency::ConsistencyLevel;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::remote::Request;
@@ -94,7 +95,7 @@ impl CasWorkload {
 
     #[must_use]
     pub fn request(&self, op: &CasOp) -> Request {
-        let (operation, level) = (op.operation.clone(), GlobalLevel::Quorum);
+        let (operation, level) = (op.operation.clone(), ConsistencyLevel::Quorum);
         let mut request = ClientRequest {
             ask: operation,
             level,

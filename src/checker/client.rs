@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use super::client_request::ClientRequest;
 use super::encoding::Encoding;
 use super::history::{Outcome, ReadKind, Record, RecordedOp};
-use super::request::{ClientRequest, Operation, Rows};
+use super::request::{Operation, Rows};
 use super::response::{Reply, recorded_ops};
-use crate::base::consistency::GlobalLevel;
+use crate::base::consistency::ConsistencyLevel;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 
@@ -44,7 +45,7 @@ pub struct Client {
     pub rng: fastrand::Rng,
     /// The highest version of each key that this client has received.
     newest: BTreeMap<u16, Version>,
-    /// True if about half of the scans run in reverse. Released nodes refuse some of those.
+    /// True if about half of the scans run in reverse. Nodes before 0.9.0 refuse some of those.
     scans_both_ways: bool,
 }
 
@@ -71,7 +72,7 @@ impl Client {
     /// Draws the next request, for keys in the given range. `new_value` must return a unique number.
     ///
     /// The order of the random draws is part of every simulation. Changing it changes the run of every seed.
-    pub fn next(
+    pub(crate) fn draw(
         &mut self,
         odds: &OpMix,
         keys: Range<u16>,
@@ -114,18 +115,18 @@ impl Client {
         };
         let level = match self.rng.u8(..100) < odds.explicit {
             true => match self.rng.u8(..4) {
-                0 => GlobalLevel::One,
-                1 => GlobalLevel::Quorum,
-                2 => GlobalLevel::All,
-                _ => GlobalLevel::Exactly(self.rng.u16(1..=self.config.copies)),
+                0 => ConsistencyLevel::One,
+                1 => ConsistencyLevel::Quorum,
+                2 => ConsistencyLevel::All,
+                _ => ConsistencyLevel::Exactly(self.rng.u16(1..=self.config.copies)),
             },
-            false => GlobalLevel::Default,
+            false => ConsistencyLevel::Default,
         };
         ClientRequest { ask, level }
     }
 
     /// Turns a reply into history records. Fails if no correct server can give this reply.
-    pub fn record_reply(
+    pub(crate) fn record(
         &mut self,
         op: &ClientRequest,
         invoke: Instant,
@@ -159,8 +160,11 @@ impl Client {
         Ok(records)
     }
 
-    /// Returns the number of replicas that this request waits for.
+    /// Returns the number of replicas that this request waits for, or 0 if it counts only those of one zone.
     fn quorum(&self, op: &ClientRequest) -> u16 {
+        if op.level == ConsistencyLevel::LocalQuorum {
+            return 0;
+        }
         let default = match op.ask.is_write() {
             true => self.config.write_quorum,
             false => self.config.read_quorum,
@@ -212,9 +216,9 @@ mod tests {
         ClientRequest {
             ask: ask.clone(),
             level: if is_last {
-                GlobalLevel::One
+                ConsistencyLevel::One
             } else {
-                GlobalLevel::Default
+                ConsistencyLevel::Default
             },
         }
     }
@@ -224,8 +228,7 @@ mod tests {
         let mut client = client();
         let mut history = Vec::new();
         for (ask, from, to, reply) in operations {
-            let records =
-                client.record_reply(&with_level(ask), Instant(*from), Instant(*to), reply);
+            let records = client.record(&with_level(ask), Instant(*from), Instant(*to), reply);
             history.extend(records.expect("an answer of our server"));
         }
         let rules = Rules {
@@ -303,7 +306,7 @@ mod tests {
         let get = || Operation::get(3, ReadKind::Get);
         let record = |ask, reply| {
             let (from, to) = (Instant(0), Instant(1));
-            client().record_reply(&with_level(&ask), from, to, &reply)
+            client().record(&with_level(&ask), from, to, &reply)
         };
         for (ask, reply) in [
             (get(), http_reply(200, 5, "1.somebody elses")),
@@ -325,8 +328,7 @@ mod tests {
         let mut client = client();
         for (hlc, newest) in [(5, 5), (9, 9), (7, 9)] {
             let put = with_level(&Operation::Put { key: 3, value: hlc });
-            let reported =
-                client.record_reply(&put, Instant(0), Instant(1), &http_reply(200, hlc, "OK"));
+            let reported = client.record(&put, Instant(0), Instant(1), &http_reply(200, hlc, "OK"));
             reported.expect("an answer of our server");
             let odds = OpMix {
                 get: 100,
@@ -336,7 +338,7 @@ mod tests {
                 explicit: 0,
                 after: 100,
             };
-            let next = client.next(&odds, 3..4, || unreachable!("nothing is written"));
+            let next = client.draw(&odds, 3..4, || unreachable!("nothing is written"));
             let after = Version {
                 hlc: newest,
                 origin: 1,

@@ -1,7 +1,7 @@
 //! The consistency checker. It checks the operations that clients have observed, both in the simulator and in the live
 //! cluster that `kvstore verify` tests.
 //!
-//! [`client`] draws an operation, and [`request`] turns it into an HTTP request, with keys and values encoded by
+//! [`client`] draws an operation, and `client_request` turns it into an HTTP request, with keys and values encoded by
 //! [`encoding`]. [`response`] interprets the response as entries of a history ([`record`]). [`history`] then checks
 //! that one register per key explains all entries.
 //!
@@ -12,6 +12,7 @@
 
 pub mod cas_workload;
 pub mod client;
+pub(crate) mod client_request;
 pub(crate) mod counters;
 pub mod encoding;
 pub mod history;

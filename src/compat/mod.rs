@@ -7,6 +7,9 @@
 //! The product never uses this layer, which `tests/tidy` checks.
 
 pub(crate) mod aliases;
+pub(crate) mod checker;
+pub(crate) mod consistency;
 pub mod injected_bugs;
 pub(crate) mod scans;
 pub(crate) mod wire;
+pub(crate) mod live;

@@ -13,12 +13,13 @@ use super::plan::{OpMix, Plan};
 use super::recorder::Recorder;
 use super::scenarios::rolling_restart::is_ready;
 use super::zones::UNKNOWN_ZONE_CLIENT;
+use crate::base::consistency::ConsistencyLevel;
 use crate::base::time::Instant;
 use crate::checker::client;
+use crate::checker::client_request::ClientRequest;
 use crate::checker::encoding::Encoding;
 use crate::checker::history::{Outcome, ReadKind, Record, RecordedOp};
 use crate::checker::local_quorum;
-use crate::checker::request::ClientRequest;
 use crate::checker::response::Reply;
 use crate::rt::Rt;
 
@@ -93,9 +94,10 @@ impl Client {
             });
             if let Some(node) = self.workload.rng.choice(nodes) {
                 (self.node, self.local_to) = (node, membership(node));
-                let op = self
+                let mut op = self
                     .workload
-                    .next(&odds, 0..plan.keys, || recorder.next_value());
+                    .draw(&odds, 0..plan.keys, || recorder.next_value());
+                op.level = ConsistencyLevel::LocalQuorum;
                 self.execute(node, &[op]).await;
             }
             let think_us = self.workload.rng.u64(1..=plan.think_ms_max * 1_000);
@@ -127,12 +129,13 @@ impl Client {
     fn draw(&mut self) -> ClientRequest {
         let (plan, recorder) = (&self.plan, &self.recorder);
         let new_value = || recorder.next_value();
-        self.workload.next(&plan.odds, 0..plan.keys, new_value)
+        self.workload.draw(&plan.odds, 0..plan.keys, new_value)
     }
 
     /// Sends a burst and records the results. Returns true if every request succeeded.
     pub(super) async fn execute(&mut self, node: u16, burst: &[ClientRequest]) -> bool {
-        let requests: Vec<Vec<u8>> = burst.iter().map(|op| self.encode(op)).collect();
+        let encode = |op: &ClientRequest| op.request(&self.encoding).bytes("node");
+        let requests: Vec<Vec<u8>> = burst.iter().map(encode).collect();
         let invoke = self.rt.now();
         // The timeout is longer than the node's own, so that its response is not missed.
         let timeout = self.plan.timeout * 2 + Duration::from_secs(1);
@@ -152,16 +155,8 @@ impl Client {
         all_succeeded
     }
 
-    fn encode(&self, op: &ClientRequest) -> Vec<u8> {
-        let mut request = op.request(&self.encoding);
-        if self.local_to.is_some() {
-            request.target.push_str(local_quorum::PARAMETER);
-        }
-        request.bytes("node")
-    }
-
-    /// Marks records as those of a `local_quorum` request, if they are.
-    fn mark_local(&self, mut records: Vec<Record>) -> Vec<Record> {
+    /// Marks the records of a `local_quorum` request whose node has not stayed in its zone.
+    fn mark_unknown_zone(&self, mut records: Vec<Record>) -> Vec<Record> {
         if self.local_to.is_none() {
             return records;
         }
@@ -175,7 +170,7 @@ impl Client {
                 .iter_mut()
                 .for_each(|record| record.client = UNKNOWN_ZONE_CLIENT);
         }
-        local_quorum::marked(records)
+        records
     }
 
     /// Records a reply. Returns true if the request succeeded.
@@ -190,8 +185,8 @@ impl Client {
             .local_to
             .and_then(|_| local_quorum::without_local_replica(reply));
         let reply = outside_zone.as_ref().unwrap_or(reply);
-        let records = self.workload.record_reply(op, invoke, complete, reply)?;
-        let records = self.mark_local(records);
+        let records = self.workload.record(op, invoke, complete, reply)?;
+        let records = self.mark_unknown_zone(records);
         self.count(op, reply, &records);
         let done = matches!(
             reply,

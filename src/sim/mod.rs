@@ -45,9 +45,10 @@ use self::plan::Plan;
 use self::recorder::Recorder;
 pub use self::recorder::Report;
 use self::slowness::Slowness;
-use crate::base::consistency::GlobalLevel;
+use crate::base::consistency::ConsistencyLevel;
+use crate::checker::client_request::ClientRequest;
 use crate::checker::history::ReadKind;
-use crate::checker::request::{ClientRequest, Operation, Rows};
+use crate::checker::request::{Operation, Rows};
 use crate::checker::{counters, history, linearizability};
 use crate::rt::sim::wall_ms_at;
 
@@ -254,19 +255,19 @@ async fn audit(mut client: Client, plan: Rc<Plan>, recorder: Rc<Recorder>) {
     };
     if let Some(how) = unread {
         for (key, node) in key_node_pairs(&plan) {
-            requests.push((node, get(key, how, GlobalLevel::One)));
+            requests.push((node, get(key, how, ConsistencyLevel::One)));
         }
     }
     for key in 0..plan.keys {
-        requests.push((1, get(key, ReadKind::Get, GlobalLevel::All)));
+        requests.push((1, get(key, ReadKind::Get, ConsistencyLevel::All)));
     }
     let last = requests.len();
     for (key, node) in key_node_pairs(&plan) {
-        requests.push((node, get(key, ReadKind::Last, GlobalLevel::One)));
+        requests.push((node, get(key, ReadKind::Last, ConsistencyLevel::One)));
     }
     for node in 1..=plan.nodes {
         requests.push((node, scan_of_all(&plan)));
-        let level = GlobalLevel::All;
+        let level = ConsistencyLevel::All;
         let ask = Operation::Put {
             // This key is outside the range that the clients use.
             key: plan.keys,
@@ -294,7 +295,7 @@ fn scan_of_all(plan: &Plan) -> ClientRequest {
         to: plan.keys - 1,
         rows_max: None,
     });
-    let level = GlobalLevel::All;
+    let level = ConsistencyLevel::All;
     ClientRequest { ask, level }
 }
 

@@ -5,13 +5,15 @@ use std::io;
 use std::time::Duration;
 
 use super::members::present;
+use super::observations::Observations;
 use super::summary::written;
 use super::timed_client::TimedClient;
-use super::{Node, Observations, Plan, describe_invalid};
-use crate::base::consistency::GlobalLevel;
+use super::{Node, Plan, describe_invalid};
+use crate::base::consistency::ConsistencyLevel;
 use crate::checker::client::Client;
+use crate::checker::client_request::ClientRequest;
 use crate::checker::history::{ReadKind, Record};
-use crate::checker::request::{ClientRequest, Operation};
+use crate::checker::request::Operation;
 use crate::checker::response::Reply;
 use crate::rt::stop::Stop;
 use crate::rt::threaded::Clock;
@@ -21,20 +23,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The result of waiting for the replicas to converge.
 #[derive(Debug, Default)]
-pub struct Settled {
+pub(crate) struct Convergence {
     /// The number of keys whose replicas still differ.
     pub unequal: usize,
     /// The indices of the nodes that did not answer for some key.
     pub silent: BTreeSet<usize>,
+    /// The indices of the nodes that were skipped because they are not members.
+    pub non_members: BTreeSet<usize>,
     /// True if a signal ended the wait, so that it is unknown whether the replicas converge.
     pub interrupted: bool,
     pub took: Duration,
 }
 
-impl Settled {
+impl Convergence {
     /// True if every replica was read, and the wait was not interrupted.
-    #[must_use]
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.silent.is_empty() && !self.interrupted
     }
 }
@@ -50,28 +53,16 @@ struct Reader<'n> {
 /// Reads every written key from each member among `nodes` separately, until all replicas are equal or `timeout` has
 /// passed. The last reads of each key are added to the history only if all members answered until the end. Otherwise a
 /// replica may legitimately be stale: the rows that it lacks may be in transit, or be held by the silent node.
-pub fn settle(
+pub(crate) fn await_convergence(
     plan: &Plan,
     nodes: &[Node],
     clock: Clock,
     stop: &Stop,
     timeout: Duration,
     observations: &mut Observations,
-) -> io::Result<Settled> {
-    settle_members(plan, nodes, clock, stop, timeout, observations).map(|(settled, _)| settled)
-}
-
-/// Like [`settle`], and also returns the indices of the nodes that were skipped because they are not members.
-pub(crate) fn settle_members(
-    plan: &Plan,
-    nodes: &[Node],
-    clock: Clock,
-    stop: &Stop,
-    timeout: Duration,
-    observations: &mut Observations,
-) -> io::Result<(Settled, BTreeSet<usize>)> {
+) -> io::Result<Convergence> {
     let mut http = TimedClient::new(plan, clock)?;
-    let mut settled = Settled::default();
+    let mut settled = Convergence::default();
     let start = clock.now();
     let reader = |(at, node)| {
         let id = plan.clients + u16::try_from(at).unwrap_or(u16::MAX);
@@ -79,7 +70,7 @@ pub(crate) fn settle_members(
         Reader { at, node, client }
     };
     let mut readers: Vec<Reader<'_>> = nodes.iter().enumerate().map(reader).collect();
-    let mut non_members = remove_non_members(&mut readers, plan, nodes);
+    settled.non_members = remove_non_members(&mut readers, plan, nodes);
     let mut last = Vec::new();
     for key in written(&observations.history) {
         loop {
@@ -97,7 +88,9 @@ pub(crate) fn settle_members(
             }
             // While a member is down, a removed node cannot be told from that member, so the question is repeated.
             if !silent.is_empty() {
-                non_members.extend(remove_non_members(&mut readers, plan, nodes));
+                settled
+                    .non_members
+                    .extend(remove_non_members(&mut readers, plan, nodes));
             }
             http.sleep(POLL_INTERVAL)?;
         }
@@ -106,7 +99,7 @@ pub(crate) fn settle_members(
         observations.history.extend(last);
     }
     settled.took = clock.now() - start;
-    Ok((settled, non_members))
+    Ok(settled)
 }
 
 /// Removes the readers of the nodes that are known not to be members, and returns the indices of those nodes.
@@ -135,12 +128,12 @@ fn read_replicas(
     let mut silent = BTreeSet::new();
     let op = ClientRequest {
         ask: Operation::get(key, ReadKind::Last),
-        level: GlobalLevel::One,
+        level: ConsistencyLevel::One,
     };
     for Reader { at, node, client } in readers {
         let timed = http.execute(node, &op);
         let records = client
-            .record_reply(&op, timed.invoke, timed.complete, &timed.reply)
+            .record(&op, timed.invoke, timed.complete, &timed.reply)
             .unwrap_or_else(|what| {
                 if timed.refusal().is_none() {
                     observations.add_invalid_response(describe_invalid(
@@ -160,23 +153,9 @@ fn read_replicas(
     (reads, silent)
 }
 
-/// Deletes every written key, until a signal arrives, and returns how many keys may still exist. Each deletion is sent
+/// Deletes the given keys, until a signal arrives, and returns how many keys may still exist. Each deletion is sent
 /// to every node that is not in `silent`. A restarted node's clock may be ahead of the others (docs/guarantees.md), and
 /// their deletions would then be older than its writes.
-pub fn clear_up(
-    plan: &Plan,
-    nodes: &[Node],
-    clock: Clock,
-    stop: &Stop,
-    silent: &BTreeSet<usize>,
-    observations: &Observations,
-) -> io::Result<usize> {
-    let mut keys = written(&observations.history);
-    keys.extend(observations.calls.iter().map(|call| call.key));
-    delete_keys(plan, nodes, clock, stop, silent, keys)
-}
-
-/// Like [`clear_up`], for the given keys.
 pub(crate) fn delete_keys(
     plan: &Plan,
     nodes: &[Node],
@@ -274,7 +253,7 @@ mod tests {
         others_are_silent: bool,
         stop: &Stop,
         timeout: Duration,
-    ) -> (Observations, Settled) {
+    ) -> (Observations, Convergence) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let node = |address| Node {
@@ -309,7 +288,7 @@ mod tests {
                     scope.spawn(|| serve(stream.unwrap(), answer, &has_read));
                 }
             });
-            let settled = settle(
+            let settled = await_convergence(
                 &plan(),
                 &nodes,
                 Clock::start(),
@@ -354,7 +333,7 @@ mod tests {
         for (status, wrong) in [(421, 0), (401, 0), (418, 1)] {
             let answer = format!("HTTP/1.1 {status} No\r\nContent-Length: 0\r\n\r\n");
             let (observations, settled) = settled(&answer, false, &Stop::default(), Duration::ZERO);
-            assert_eq!(observations.wrong.len(), wrong, "{status}");
+            assert_eq!(observations.invalid_responses.len(), wrong, "{status}");
             assert!(!settled.is_complete(), "{status}");
         }
     }

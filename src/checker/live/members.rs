@@ -6,9 +6,10 @@ use serde_json::Value;
 
 use super::timed_client::{REQUEST_TIMEOUT, TimedClient};
 use super::{Node, Plan};
-use crate::base::consistency::GlobalLevel;
+use crate::base::consistency::ConsistencyLevel;
+use crate::checker::client_request::ClientRequest;
 use crate::checker::history::ReadKind;
-use crate::checker::request::{ClientRequest, Operation};
+use crate::checker::request::Operation;
 use crate::checker::response::Reply;
 use crate::http::request::Method;
 use crate::remote::connection::Connection;
@@ -29,7 +30,7 @@ pub fn find_cluster_mismatch(
     clock: Clock,
 ) -> io::Result<Option<(usize, usize)>> {
     // The probe uses majorities, whatever the run's quorums are, because any two majorities overlap.
-    let level = GlobalLevel::Exactly(plan.copies / 2 + 1);
+    let level = ConsistencyLevel::Exactly(plan.copies / 2 + 1);
     let mut http = TimedClient::new(plan, clock)?;
     let mut status = |ask: Operation, at: usize| {
         let timed = http.execute(&nodes[at], &ClientRequest { ask, level });

@@ -9,6 +9,7 @@
 
 mod convergence;
 mod members;
+pub(crate) mod observations;
 mod plan;
 pub(crate) mod summary;
 mod timed_client;
@@ -18,8 +19,7 @@ use std::fmt::Debug;
 use std::io;
 use std::time::Duration;
 
-pub use self::convergence::{Settled, clear_up, settle};
-pub(crate) use self::convergence::{delete_keys, settle_members};
+pub(crate) use self::convergence::{Convergence, await_convergence, delete_keys};
 pub use self::members::{find_cluster_mismatch, members_of, present, replication_factor_of};
 pub use self::plan::Plan;
 pub use self::summary::{is_checkable, summary};
@@ -31,44 +31,21 @@ use super::counters::call::CounterCall;
 use super::counters::workload::{CounterWorkload, needs_upgrade};
 use super::history::Record;
 use super::linearizability::Call;
-use super::local_quorum;
 use super::response::Reply;
+use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::VERIFY_RECORDS_MAX;
 pub use crate::remote::Server as Node;
 use crate::rt::stop::Stop;
 use crate::rt::threaded::{Clock, threads, wall_ms};
 
+pub use crate::compat::live::{
+    Observations, Settled, clear_up, settle, work, work_with_conditions,
+};
+
 /// The pause between two requests of a client. The aim is to observe the cluster, not to load it.
 const REQUEST_PAUSE: Duration = Duration::from_millis(3);
 /// The pause after a request that got no response.
 const FAILURE_PAUSE: Duration = Duration::from_millis(50);
-/// The maximum number of invalid responses that are kept.
-const INVALID_RESPONSES_MAX: usize = 5;
-
-/// Everything that the clients have observed.
-#[derive(Debug, Default)]
-pub struct Observations {
-    pub history: Vec<Record>,
-    /// The operations on the keys with conditional writes.
-    pub calls: Vec<Call>,
-    /// The number of reads that failed or were not answered, and of requests that could not be sent.
-    pub unanswered: u64,
-    /// The first few responses that no correct server gives.
-    pub wrong: Vec<String>,
-    /// Set if a node rejected the token, the host name or conditional writes, so that its guarantees cannot be checked.
-    pub refused: Option<String>,
-    /// True if the run ended early because the limit on records was reached.
-    pub full: bool,
-}
-
-/// What the clients have observed of the keys with increments. It is not part of [`Observations`], whose fields are
-/// released.
-#[derive(Debug, Default)]
-pub(crate) struct CounterObservations {
-    pub calls: Vec<CounterCall>,
-    /// True if a member runs a version without increments.
-    pub needs_upgrade: bool,
-}
 
 /// The requests that the clients send. Each choice includes the ones before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,15 +53,6 @@ pub(crate) enum Workloads {
     Plain,
     Conditions,
     Counters,
-}
-
-impl Observations {
-    /// Records a response that no correct server gives, unless the limit has been reached.
-    fn add_invalid_response(&mut self, what: String) {
-        if self.wrong.len() < INVALID_RESPONSES_MAX {
-            self.wrong.push(what);
-        }
-    }
 }
 
 /// A message from a client thread to the thread that collects the history.
@@ -95,30 +63,13 @@ enum ClientEvent {
     Counted(CounterCall),
     /// A member runs a version without increments.
     NeedsUpgrade,
-    /// See [`TimedReply::refusal`](caller::Heard::refusal).
+    /// See [`timed_client::TimedReply::refusal`].
     Refused(String),
     InvalidResponse(String),
 }
 
-/// Runs the clients until the plan's duration has passed or `stop` is raised.
-#[must_use]
-pub fn work(plan: &Plan, nodes: &[Node], clock: Clock, stop: &Stop) -> Observations {
-    run_clients(plan, nodes, clock, stop, Workloads::Plain, None).0
-}
-
-/// Like [`work`], but the clients also write a few additional keys with conditions and TTLs. Afterwards, versions
-/// before 0.5.0 can no longer open the data of the nodes.
-#[must_use]
-pub fn work_with_conditions(
-    plan: &Plan,
-    nodes: &[Node],
-    clock: Clock,
-    stop: &Stop,
-) -> Observations {
-    run_clients(plan, nodes, clock, stop, Workloads::Conditions, None).0
-}
-
-/// Like [`work`], with the given workloads. With `zones`, the plain requests use `local_quorum`.
+/// Runs the clients until the plan's duration has passed or `stop` is raised. With `zones`, the plain requests use
+/// `local_quorum`.
 pub(crate) fn run_clients(
     plan: &Plan,
     nodes: &[Node],
@@ -126,9 +77,8 @@ pub(crate) fn run_clients(
     stop: &Stop,
     workloads: Workloads,
     zones: Option<&Zones>,
-) -> (Observations, CounterObservations) {
-    let mut observations = Observations::default();
-    let mut counters = CounterObservations::default();
+) -> observations::Observations {
+    let mut observations = observations::Observations::default();
     // This flag is separate from the caller's, because reaching the limit must stop only these clients.
     let enough = Stop::default();
     let body = |id: usize, notify: &dyn Fn(ClientEvent)| {
@@ -150,23 +100,23 @@ pub(crate) fn run_clients(
     threads::run(usize::from(plan.clients), body, |event| match event {
         ClientEvent::Observed(records) => {
             observations.history.extend(records);
-            let calls = observations.calls.len() + counters.calls.len();
+            let calls = observations.calls.len() + observations.counter_calls.len();
             if observations.history.len() + calls >= VERIFY_RECORDS_MAX {
-                observations.full = true;
+                observations.is_full = true;
                 enough.raise();
             }
         }
         ClientEvent::Called(call) => observations.calls.push(call),
-        ClientEvent::Counted(call) => counters.calls.push(call),
-        ClientEvent::NeedsUpgrade => counters.needs_upgrade = true,
+        ClientEvent::Counted(call) => observations.counter_calls.push(call),
+        ClientEvent::NeedsUpgrade => observations.needs_upgrade = true,
         ClientEvent::Unanswered => observations.unanswered += 1,
         ClientEvent::Refused(why) => {
-            observations.refused = Some(why);
+            observations.refusal = Some(why);
             enough.raise();
         }
         ClientEvent::InvalidResponse(what) => observations.add_invalid_response(what),
     });
-    (observations, counters)
+    observations
 }
 
 fn client(
@@ -199,20 +149,19 @@ fn client(
             node = client.rng.usize(..nodes.len());
         }
         let keys = plan.keys_at(elapsed, &mut client.rng);
-        let op = plan.with_quorum(client.next(&plan::OP_MIX, keys, &mut new_value).ask);
-        let timed = match zones {
-            Some(_) => http.execute_in_zone(&nodes[node], &op),
-            None => http.execute(&nodes[node], &op),
-        };
+        let mut op = plan.with_quorum(client.draw(&plan::OP_MIX, keys, &mut new_value).ask);
+        if zones.is_some() {
+            op.level = ConsistencyLevel::LocalQuorum;
+        }
+        let timed = http.execute(&nodes[node], &op);
         if let Some(needed) = timed.refusal() {
             let (host, shown) = (&nodes[node].host, timed.reply.show());
             notify(ClientEvent::Refused(format!("{needed}: {host}: {shown}")));
             return Ok(());
         }
-        let recorded = client.record_reply(&op, timed.invoke, timed.complete, &timed.reply);
+        let recorded = client.record(&op, timed.invoke, timed.complete, &timed.reply);
         notify(match recorded {
             Ok(records) if records.is_empty() => ClientEvent::Unanswered,
-            Ok(records) if zones.is_some() => ClientEvent::Observed(local_quorum::marked(records)),
             Ok(records) => ClientEvent::Observed(records),
             Err(what) => invalid_response(&nodes[node], &op, &what, &timed.reply),
         });

@@ -8,16 +8,17 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::base::consistency::GlobalLevel;
+use crate::base::consistency::ConsistencyLevel;
 use crate::checker::cas_workload::FIRST_KEY;
 use crate::checker::client::{ClientConfig, OpMix};
+use crate::checker::client_request::ClientRequest;
 use crate::checker::counters;
 use crate::checker::counters::call::CounterCall;
 use crate::checker::encoding::{Encoding, Keys};
 use crate::checker::history::{Anomaly, Record, Rules, check};
 use crate::checker::linearizability;
 use crate::checker::linearizability::{Call, Tolerance};
-use crate::checker::request::{ClientRequest, Operation};
+use crate::checker::request::Operation;
 
 /// The maximum number of letters after the number in a value.
 const VALUE_BYTES_MAX: usize = 100;
@@ -142,9 +143,9 @@ impl Plan {
         };
         // The level `quorum` remains a majority when N changes.
         let level = if quorum == self.copies / 2 + 1 {
-            GlobalLevel::Quorum
+            ConsistencyLevel::Quorum
         } else {
-            GlobalLevel::Exactly(quorum)
+            ConsistencyLevel::Exactly(quorum)
         };
         ClientRequest {
             ask: operation,
@@ -203,7 +204,7 @@ mod tests {
         let op = plan(1, Duration::ZERO).with_quorum(Operation::Batch { items });
         let items = vec![(1, 12), (2, 11)];
         assert_eq!(op.ask, Operation::Batch { items });
-        assert_eq!(op.level, GlobalLevel::Quorum);
+        assert_eq!(op.level, ConsistencyLevel::Quorum);
     }
 
     #[test]

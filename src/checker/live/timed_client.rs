@@ -4,11 +4,11 @@ use std::io;
 use std::time::Duration;
 
 use super::{Node, Plan};
-use crate::base::consistency::GlobalLevel;
+use crate::base::consistency::ConsistencyLevel;
 use crate::base::time::Instant;
+use crate::checker::client_request::ClientRequest;
 use crate::checker::encoding::Encoding;
 use crate::checker::local_quorum;
-use crate::checker::request::ClientRequest;
 use crate::checker::response::Reply;
 use crate::remote::Request;
 use crate::remote::connection::Connection;
@@ -44,22 +44,11 @@ impl<'p> TimedClient<'p> {
 
     /// Sends a request to a node and waits for the reply.
     pub(super) fn execute(&mut self, node: &Node, op: &ClientRequest) -> TimedReply {
-        self.send(node, op.request(&self.encoding))
-    }
-
-    /// Like [`TimedClient::execute`], with `local_quorum` instead of the level of `op`.
-    pub(super) fn execute_in_zone(&mut self, node: &Node, op: &ClientRequest) -> TimedReply {
-        let without_level = ClientRequest {
-            ask: op.ask.clone(),
-            level: GlobalLevel::Default,
-        };
-        let mut request = without_level.request(&self.encoding);
-        request.target.push_str(local_quorum::PARAMETER);
-        let timed = self.send(node, request);
-        TimedReply {
-            reply: local_quorum::without_local_replica(&timed.reply).unwrap_or(timed.reply),
-            ..timed
+        let mut timed = self.send(node, op.request(&self.encoding));
+        if op.level == ConsistencyLevel::LocalQuorum {
+            timed.reply = local_quorum::without_local_replica(&timed.reply).unwrap_or(timed.reply);
         }
+        timed
     }
 
     pub(super) fn send(&mut self, node: &Node, request: Request) -> TimedReply {

@@ -9,7 +9,6 @@ use super::summary::has_write_and_read;
 use super::timed_client::REQUEST_TIMEOUT;
 use super::{Node, Plan};
 use crate::checker::history::{Anomaly, Record, Rules, check_with_zones};
-use crate::checker::local_quorum;
 use crate::http::request::Method;
 use crate::remote::Request;
 use crate::remote::connection::Connection;
@@ -107,11 +106,7 @@ fn zone_and_epoch(node: &Node, authorization: Option<&str>) -> Result<(String, u
         .filter(|zone| !zone.is_empty())
         .ok_or("it reports no zone")?;
     // A scan is refused unless the zone has a replica of every key.
-    let scan = format!(
-        "/scan?prefix=kvstore-verify&limit=1{}",
-        local_quorum::PARAMETER
-    );
-    let response = get(&scan)?;
+    let response = get("/scan?prefix=kvstore-verify&limit=1&consistency=local_quorum")?;
     match refusal(response.status, &response.body) {
         Some(why) => Err(why),
         None => Ok((zone.to_owned(), status["epoch"].as_u64().unwrap_or(0))),

@@ -23,9 +23,8 @@ use crate::base::consistency::ConsistencyLevel;
 use crate::base::units::{parse_seconds, show_duration};
 use crate::checker::history::Anomaly;
 use crate::checker::live;
-use crate::checker::live::{
-    CounterObservations, Node, Observations, Plan, Settled, Workloads, Zones, is_checkable, summary,
-};
+use crate::checker::live::observations::Observations;
+use crate::checker::live::{Convergence, Node, Plan, Workloads, Zones, is_checkable, summary};
 use crate::cli::args::flag::{Syntax, flag, switch};
 use crate::cli::args::url::authority;
 use crate::cli::config::parse::consistency;
@@ -73,8 +72,6 @@ struct VerifyOptions {
 struct Members {
     count: usize,
     have_changed: bool,
-    /// The indices of the nodes that were not compared because they are not members.
-    absent: BTreeSet<usize>,
     /// The zones as they were at the start, if the run uses `local_quorum`.
     zones: Option<Zones>,
 }
@@ -104,9 +101,9 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
         true => Workloads::Counters,
         false => Workloads::Plain,
     };
-    let (mut observations, counters) =
+    let mut observations =
         live::run_clients(&plan, &nodes, clock, &stop, workloads, zones.as_ref());
-    let settled = live::settle_members(
+    let settled = live::await_convergence(
         &plan,
         &nodes,
         clock,
@@ -114,7 +111,7 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
         options.settle,
         &mut observations,
     );
-    let (settled, absent) = settled.map_err(local_error)?;
+    let settled = settled.map_err(local_error)?;
     // The membership may have changed during the run.
     let (last_epoch, present) = live::present(&nodes, plan.authorization.as_deref());
     let count = present
@@ -123,16 +120,12 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
     let members = Members {
         count: count.unwrap_or(first_count),
         have_changed: last_epoch != zones.as_ref().map_or(epoch, |zones| zones.epoch),
-        absent,
         zones,
     };
-    let observed = (&observations, &counters);
-    let code = report_results(&plan, &nodes, &members, observed, &settled, out);
-    let skipped = &settled.silent | &members.absent;
-    let left = live::clear_up(&plan, &nodes, clock, &stop, &skipped, &observations);
-    let counter_keys = counters.calls.iter().map(|call| call.key).collect();
-    let counters_left = live::delete_keys(&plan, &nodes, clock, &stop, &skipped, counter_keys);
-    let left = left.map_err(local_error)? + counters_left.map_err(local_error)?;
+    let code = report_results(&plan, &nodes, &members, &observations, &settled, out);
+    let skipped = &settled.silent | &settled.non_members;
+    let left = live::delete_keys(&plan, &nodes, clock, &stop, &skipped, observations.keys());
+    let left = left.map_err(local_error)?;
     if left > 0 {
         let text = format!(
             "warning: {left} keys {}.. could not be deleted\n",
@@ -431,8 +424,8 @@ fn report_results(
     plan: &Plan,
     nodes: &[Node],
     members: &Members,
-    (observations, counters): (&Observations, &CounterObservations),
-    settled: &Settled,
+    observations: &Observations,
+    settled: &Convergence,
     out: &mut dyn Write,
 ) -> ExitCode {
     print_to(
@@ -442,7 +435,7 @@ fn report_results(
             summary(&observations.history, observations.unanswered)
         ),
     );
-    if observations.full {
+    if observations.is_full {
         print_to(
             out,
             "the run ended early: the limit of recorded observations was reached\n",
@@ -454,12 +447,12 @@ fn report_results(
             "W + R is not more than N, so reads may miss writes; that is not checked\n",
         );
     }
-    let is_consistent = report_violations(plan, (observations, counters), members, out);
+    let is_consistent = report_violations(plan, observations, members, out);
     report_convergence(members, nodes, settled, out);
-    if let Some(why) = &observations.refused {
+    if let Some(why) = &observations.refusal {
         print_to(out, &format!("{}\n", escape(why)));
     }
-    let is_conclusive = observations.refused.is_none() && is_checkable(&observations.history);
+    let is_conclusive = observations.refusal.is_none() && is_checkable(&observations.history);
     if !is_conclusive {
         print_to(
             out,
@@ -515,12 +508,12 @@ fn report_unchecked_zones(
 /// Prints every wrong response and the first violated guarantee. Returns true if there is none.
 fn report_violations(
     plan: &Plan,
-    (observations, counters): (&Observations, &CounterObservations),
+    observations: &Observations,
     members: &Members,
     out: &mut dyn Write,
 ) -> bool {
     let mut is_consistent = true;
-    for what in &observations.wrong {
+    for what in &observations.invalid_responses {
         is_consistent = false;
         print_to(out, &format!("invalid response: {}\n", escape(what)));
     }
@@ -529,7 +522,7 @@ fn report_violations(
         _ => plan.check_history_across_changes(&observations.history, members.have_changed),
     };
     let calls_result = check_linearizability(plan, observations, out);
-    let counters_result = check_counters(plan, counters, out);
+    let counters_result = check_counters(plan, observations, out);
     if let Err(unexplained) = calls_result.and(counters_result).and(history_result) {
         is_consistent = false;
         let (key, text) = (unexplained.key, unexplained.text);
@@ -551,7 +544,7 @@ fn check_linearizability(
     observations: &Observations,
     out: &mut dyn Write,
 ) -> Result<(), Anomaly> {
-    if observations.refused.is_some() {
+    if observations.refusal.is_some() {
         // Members of an earlier version do not guarantee linearizability.
         return Ok(());
     }
@@ -570,30 +563,35 @@ fn check_linearizability(
 /// Checks the history of the keys with increments, and prints the number of requests checked.
 fn check_counters(
     plan: &Plan,
-    counters: &CounterObservations,
+    observations: &Observations,
     out: &mut dyn Write,
 ) -> Result<(), Anomaly> {
-    if counters.needs_upgrade {
+    if observations.needs_upgrade {
         print_to(
             out,
             "counters are checked only while all members run 0.9.0 or later\n",
         );
     }
-    let count = counters.calls.len();
+    let count = observations.counter_calls.len();
     if count > 0 {
         print_to(
             out,
             &format!("{count} requests for counters and their expiry, checked\n"),
         );
     }
-    plan.check_counters(&counters.calls)
+    plan.check_counters(&observations.counter_calls)
 }
 
 /// Prints whether the replicas have converged, and which nodes could not be compared.
-fn report_convergence(members: &Members, nodes: &[Node], settled: &Settled, out: &mut dyn Write) {
+fn report_convergence(
+    members: &Members,
+    nodes: &[Node],
+    settled: &Convergence,
+    out: &mut dyn Write,
+) {
     let took = show_duration(settled.took);
     // The same node may have been given twice.
-    let remaining = (0..nodes.len()).filter(|at| !members.absent.contains(at));
+    let remaining = (0..nodes.len()).filter(|at| !settled.non_members.contains(at));
     let compared: BTreeSet<SocketAddr> = remaining.map(|at| nodes[at].address).collect();
     let (compared, members) = (compared.len(), members.count);
     match settled.unequal {

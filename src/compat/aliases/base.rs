@@ -99,7 +99,7 @@ mod methods {
     impl GlobalLevel {
         #[doc(hidden)]
         pub fn of_word(text: &[u8]) -> Option<GlobalLevel> {
-            ConsistencyLevel::parse(text)?.global()
+            GlobalLevel::of(ConsistencyLevel::parse(text)?)
         }
     }
 

@@ -250,9 +250,10 @@ impl Coordinator {
     /// not reached.
     pub(crate) fn exceeds_default_quorum(&self, level: ConsistencyLevel) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| {
-            let Some(level) = self.effective_level(level).global() else {
+            let level = self.effective_level(level);
+            if level == ConsistencyLevel::LocalQuorum {
                 return cluster.members.has_zone() && !cluster.members.has_local_quorums();
-            };
+            }
             let usual = cluster.members.replicas_needed();
             let needed = level.needed(usual, cluster.members.replication_factor());
             needed.is_some_and(|needed| needed > usual)

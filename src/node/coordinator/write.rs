@@ -29,7 +29,7 @@ use super::outcome::Denied;
 use super::{Coordinator, Pending};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::consistency::{ConsistencyLevel, GlobalLevel};
+use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::record::{OwnedRow, Row};
@@ -107,17 +107,19 @@ impl Coordinator {
         level: ConsistencyLevel,
         default: u16,
     ) -> Result<Required, Denied> {
-        match (self.effective_level(level).global(), &self.cluster) {
-            (Some(level), _) => self.required_acks(level, default).map(Required::Global),
-            (None, Some(cluster)) if cluster.members.has_zone() => Ok(Required::LocalQuorum),
-            (None, _) => Err(Denied::NoZone),
+        match (self.effective_level(level), &self.cluster) {
+            (ConsistencyLevel::LocalQuorum, Some(cluster)) if cluster.members.has_zone() => {
+                Ok(Required::LocalQuorum)
+            }
+            (ConsistencyLevel::LocalQuorum, _) => Err(Denied::NoZone),
+            (level, _) => self.required_acks(level, default).map(Required::Global),
         }
     }
 
-    /// The number of replicas that `level` requires, where `default` applies to `GlobalLevel::Default`.
+    /// The number of replicas that `level` requires, where `default` applies to `ConsistencyLevel::Default`.
     pub(super) fn required_acks(
         &self,
-        level: GlobalLevel,
+        level: ConsistencyLevel,
         default: u16,
     ) -> Result<RequiredAcks, Denied> {
         let replication_factor = self.replication_factor();

@@ -70,9 +70,11 @@ impl Coordinator {
     /// Like [`Coordinator::write_quorum`], but for a conditional write, which needs at least a majority of all
     /// replicas even if the node's default is `local_quorum`.
     pub(crate) fn cas_quorum(&self, level: ConsistencyLevel) -> Result<RequiredAcks, Denied> {
-        let global = level.global().ok_or(Denied::LocalCondition)?;
+        if level == ConsistencyLevel::LocalQuorum {
+            return Err(Denied::LocalCondition);
+        }
         let (needed, least) = (
-            self.required_acks(global, self.default_write_quorum()?)?
+            self.required_acks(level, self.default_write_quorum()?)?
                 .count,
             majority(self.replication_factor()),
         );
