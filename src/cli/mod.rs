@@ -167,7 +167,7 @@ fn dispatch() -> Result<ExitCode, StartError> {
     }
     let (mut settings, mut warnings) = load_settings(&args)?;
     warnings.extend(backups::start::prepare(&mut settings)?);
-    server::serve::serve_with(&settings, &warnings)
+    server::serve::run_node(&settings, &warnings)
 }
 
 /// Version of this program.

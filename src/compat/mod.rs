@@ -13,3 +13,5 @@ pub mod injected_bugs;
 pub(crate) mod scans;
 pub(crate) mod wire;
 pub(crate) mod live;
+pub(crate) mod node;
+pub(crate) mod settings;

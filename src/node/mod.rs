@@ -97,7 +97,6 @@ use self::shards::owners::ShardMap;
 use self::shared::logging::Logger;
 use self::shared::mesh::{Msg, MsgKind, broadcast};
 use crate::base::consistency::ConsistencyLevel;
-use crate::base::limits::BLOB_THRESHOLD_DEFAULT;
 use crate::base::version::ORIGIN_CORE_BITS;
 use crate::rt::Rt;
 use crate::rt::mesh::Port;
@@ -112,10 +111,11 @@ pub use self::shared::mesh::Started;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::node::*;
+pub use crate::compat::node::{Config, run};
 
 /// The settings of a node. Every core gets its own copy.
 #[derive(Clone, Debug)]
-pub struct Config {
+pub(crate) struct NodeConfig {
     /// The settings of every shard. The field `shard` is filled in for each.
     pub store: Options,
     /// The number of shards in the data directory, fixed when it was created.
@@ -127,32 +127,18 @@ pub struct Config {
     pub table_bytes: u64,
     /// The compression of the tables in the lower levels.
     pub compression: Compression,
-    /// The addresses on which every core listens.
-    pub listen: Vec<SocketAddr>,
-    /// The access policy of the client API.
-    pub door: AccessPolicy,
-    /// The TLS settings, and the tokens that replace those of the access policy. They can be reloaded.
-    pub credentials: Option<Latest<Credentials>>,
-    /// The cluster of which this node is a member, or `None` for a standalone node.
-    pub cluster: Option<ClusterConfig>,
-}
-
-/// The settings of a node that the released [`Config`] has no field for.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ExtraConfig {
     /// The length from which values are stored in blob files, or `None` to keep all values in tables.
     pub blob_threshold: Option<usize>,
     /// The consistency level of requests that name none.
     pub default_level: ConsistencyLevel,
-}
-
-impl Default for ExtraConfig {
-    fn default() -> ExtraConfig {
-        ExtraConfig {
-            blob_threshold: Some(BLOB_THRESHOLD_DEFAULT),
-            default_level: ConsistencyLevel::Default,
-        }
-    }
+    /// The addresses on which every core listens.
+    pub listen: Vec<SocketAddr>,
+    /// The access policy of the client API.
+    pub access_policy: AccessPolicy,
+    /// The TLS settings, and the tokens that replace those of the access policy. They can be reloaded.
+    pub credentials: Option<Latest<Credentials>>,
+    /// The cluster of which this node is a member, or `None` for a standalone node.
+    pub cluster: Option<ClusterConfig>,
 }
 
 /// Why a core stopped serving. The process ends; the other cores have been asked to stop through `Rt::stop`.
@@ -187,22 +173,10 @@ pub type Announce = Box<dyn FnOnce(&Started)>;
 ///
 /// Called once on each core, with that core's end of the mesh. `announce` is used only on core 0. `log_handler`
 /// receives occasional log lines for the operator: corrupt data, a failed log, peers that go down and come back.
-pub async fn run(
+pub(crate) async fn run_core(
     rt: Rt,
     port: Port<Msg>,
-    config: Config,
-    announce: Announce,
-    log_handler: impl Into<LogHandler>,
-) -> Result<(), NodeError> {
-    let config = (config, ExtraConfig::default());
-    run_with(rt, port, config, announce, log_handler).await
-}
-
-/// Like [`run`], with the settings that the released [`Config`] lacks.
-pub(crate) async fn run_with(
-    rt: Rt,
-    port: Port<Msg>,
-    (config, extra): (Config, ExtraConfig),
+    config: NodeConfig,
     announce: Announce,
     log_handler: impl Into<LogHandler>,
 ) -> Result<(), NodeError> {
@@ -210,7 +184,7 @@ pub(crate) async fn run_with(
     let shared = Shared::new(&rt, config.cache_bytes, logger.warnings());
     shared.limit_table_memory(config.table_bytes);
     shared.compress_tables(config.compression);
-    shared.separate_values(extra.blob_threshold);
+    shared.separate_values(config.blob_threshold);
     shared.use_request_memory_for_wal_queues(&rt);
     shared.divide_disk(config.shards);
     let owners = ShardMap::new(config.shards, port.cores());
@@ -224,7 +198,7 @@ pub(crate) async fn run_with(
             fields: cluster.topology.fields(),
         };
         let cluster = Rc::new(cluster.clone());
-        let settings = (&cluster, extra.default_level);
+        let settings = (&cluster, config.default_level);
         let members = Membership::new(&rt, settings, identity, &dir, logger.clone());
         Box::new(ClusterState::new(&rt, members))
     });
@@ -261,7 +235,7 @@ pub(crate) async fn run_with(
 async fn serve(
     rt: &Rt,
     coordinator: &mut Coordinator,
-    config: Config,
+    config: NodeConfig,
     announce: Announce,
 ) -> Result<(), NodeError> {
     let clock_floor = load_cluster_state(rt, coordinator).await?;
@@ -287,7 +261,14 @@ async fn serve(
     let net = rt.net(&config.listen).map_err(NodeError::Listen)?;
     let net = net.with_tls(config.credentials.as_ref().and_then(|it| it.get().tls));
     let announce = (announce, gathered.started);
-    let mut core = EventLoop::new(rt, net, coordinator, config.door, gathered.early, announce);
+    let mut core = EventLoop::new(
+        rt,
+        net,
+        coordinator,
+        config.access_policy,
+        gathered.early,
+        announce,
+    );
     core.credentials = config.credentials;
     core.serve().await.map_err(NodeError::Net)?;
     match core.fault.take() {

@@ -10,7 +10,7 @@
 //! 4. Some seeds continue with a rolling restart under load, and some with exhausted memory and disks.
 //! 5. The checker validates the recorded history.
 //!
-//! The nodes run the production server, `node::run` on each core. A seed replays exactly. A failure reports the seed,
+//! The nodes run the production server, `node::run_core`. A seed replays exactly. A failure reports the seed,
 //! the plan, the violation, and the last steps before it.
 //!
 //! The simulator does not cover real time, real sockets, or one slow core beside fast ones (only whole processes are

@@ -154,14 +154,14 @@ pub(crate) fn io_uses(source: &Source) -> Vec<(usize, String)> {
     found
 }
 
-/// Only `rt` names files, sockets, threads and clocks. The command line may use `std::process` and `std::env`.
+/// Only `rt` names files, sockets, threads and clocks. `cli` and `compat` may use `std::process` and `std::env`.
 pub(crate) fn check_io(source: &Source) -> Vec<String> {
     let allowed_in_cli = ["std::process", "std::env"];
     io_uses(source)
         .into_iter()
         .filter(|(_, name)| match source.layer() {
             "rt" => false,
-            "cli" | "" => !allowed_in_cli.contains(&name.as_str()),
+            "cli" | "compat" | "" => !allowed_in_cli.contains(&name.as_str()),
             _ => true,
         })
         .map(|(at, name)| source.complain(source.line_of(at), format!("only rt may name {name}")))

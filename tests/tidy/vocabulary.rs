@@ -54,7 +54,7 @@ const RETIRED: &[(&str, &str)] = &[
 ];
 
 /// Identifiers that cannot change: released public fields and variants, and names that are stored or sent.
-const EXCEPTIONS: &[&str] = &["ayes", "door", "graves_from", "hollow", "seats"];
+const EXCEPTIONS: &[&str] = &["ayes", "graves_from", "hollow", "seats"];
 
 /// Splits a name in snake case or camel case, or a path, into its words in lower case.
 fn words(name: &str) -> Vec<String> {
@@ -119,7 +119,7 @@ mod planted {
             ("src/steward/mod.rs", "", 1),
             (
                 "src/a.rs",
-                "fn amend(config: Config) { config.door; \"desk\"; } // town",
+                "fn amend(epoch: Epoch) { epoch.seats; \"desk\"; } // town",
                 0,
             ),
             ("src/compat/a.rs", "pub use LogHandler as Journal;", 0),

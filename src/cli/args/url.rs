@@ -1,7 +1,7 @@
 //! Pure. Parses `http://host:port/path?query`, as far as the load generator and the client commands need it.
 
 use crate::cli::StartError;
-use crate::cli::config::settings::Settings;
+use crate::cli::config::Settings;
 use crate::load::template::Template;
 use crate::remote::HTTPS;
 

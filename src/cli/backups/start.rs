@@ -8,8 +8,9 @@ use super::member_list::{MemberList, read_checksummed};
 use super::{describe_nested, is_unused, set};
 use crate::base::checksummed;
 use crate::cli::StartError;
+use crate::cli::config::Settings;
 use crate::cli::config::cluster;
-use crate::cli::config::settings::{AllSettings, Join, Settings, Source};
+use crate::cli::config::settings::{Join, Source};
 use crate::cluster::quorum::scale_quorums;
 use crate::node::peer::membership::members_file::OTHER_MEMBERS;
 use crate::node::shared::backup_files::{IDENTITY, RESTORED, Replication, Restored};
@@ -18,7 +19,7 @@ use crate::rt::{blocking_fs, linux, tree};
 const QUORUMS: [&str; 2] = ["CLUSTER_WRITE_QUORUM", "CLUSTER_READ_QUORUM"];
 
 /// Checks the data directory for backups, and adjusts the settings if it was restored. Returns warnings for the log.
-pub(in crate::cli) fn prepare(settings: &mut AllSettings) -> Result<Vec<String>, StartError> {
+pub(in crate::cli) fn prepare(settings: &mut Settings) -> Result<Vec<String>, StartError> {
     let dir = PathBuf::from(&settings.dir);
     let nested = check_nested(&dir)?;
     // A corrupt `MEMBERS` is reported later, when the node opens it.
@@ -52,7 +53,7 @@ fn check_nested(dir: &Path) -> Result<Option<String>, StartError> {
 /// Overrides the settings with the configuration that the cluster of a restored directory had chosen. Returns a warning
 /// if the two differ.
 fn restore_settings(
-    settings: &mut AllSettings,
+    settings: &mut Settings,
     dir: &Path,
     list: &MemberList,
 ) -> Result<Option<String>, StartError> {
@@ -102,9 +103,11 @@ fn members_by_flags(settings: &Settings) -> Result<(Vec<String>, String), StartE
     let relaxed = Settings {
         insecure_no_auth: true,
         sources: Default::default(),
+        default_level: Default::default(),
+        zone_replicas: None,
         ..settings.clone()
     };
-    let cluster = cluster::validate_member(&relaxed.into(), true)?.cluster;
+    let cluster = cluster::validate_member(&relaxed, true)?.cluster;
     let cluster = cluster.expect("a node that has voted is never alone");
     let names = cluster.topology.members().iter().map(|it| it.name.clone());
     Ok((names.collect(), cluster.own_name().to_owned()))
@@ -116,7 +119,7 @@ fn flags_override_warning(list: &MemberList) -> String {
 }
 
 /// True if the settings have the same N, zones, replicas per zone and virtual nodes as `list`.
-fn has_same_placement(settings: &AllSettings, list: &MemberList) -> bool {
+fn has_same_placement(settings: &Settings, list: &MemberList) -> bool {
     let members = list.topology.members().len();
     let zone =
         |(name, zone): &(String, String)| (crate::cluster::ring::ring_name(name), zone.clone());
@@ -145,7 +148,7 @@ fn save(dir: &Path, list: &MemberList) -> Result<Restored, StartError> {
 
 /// Applies the recorded N, zones, replicas per zone and virtual nodes. If neither W nor R is set, they are taken from
 /// the backup. Otherwise they are adjusted to N in the same way as when a running cluster changes N.
-fn apply(settings: &mut AllSettings, list: &MemberList, recorded: Option<Replication>) {
+fn apply(settings: &mut Settings, list: &MemberList, recorded: Option<Replication>) {
     let topology = &list.topology;
     let (flags_n, effective_n) = (
         settings.replication_factor as u16,

@@ -11,7 +11,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::settings::{AllSettings, Join, Settings, Source};
+use super::Settings;
+use super::settings::{Join, Source};
 use super::zones::{check_default_level, place_replicas};
 use crate::base::limits::ANTI_ENTROPY_AGE_MIN;
 use crate::base::member::NodeId;
@@ -20,6 +21,8 @@ use crate::cluster::REPLICAS_MAX;
 use crate::cluster::ring::{Member, Ring, Topology, ring_name};
 use crate::node::peer::config::{AntiEntropyConfig, ClusterConfig, ReconfigOptions};
 use crate::wire::proof::{SECRET_BYTES_MIN, Secret};
+
+pub use crate::compat::settings::validate;
 
 /// The effective N, W and R, and the number of members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,14 +46,10 @@ pub struct ClusterSetup {
 }
 
 /// Validates the members, the quorums, the cluster secret and the authentication of the listen addresses.
-pub fn validate(settings: &Settings) -> Result<ClusterSetup, StartError> {
-    validate_member(&settings.clone().into(), false)
-}
-
-/// Like [`validate`]. `has_voted` is true if the data directory has taken part in a membership change, in which case
-/// the flags need not list the current members.
-pub(in crate::cli) fn validate_member(
-    settings: &AllSettings,
+/// `has_voted` is true if the data directory has taken part in a membership change, in which case the flags need not
+/// list the current members.
+pub(crate) fn validate_member(
+    settings: &Settings,
     has_voted: bool,
 ) -> Result<ClusterSetup, StartError> {
     let (mut names, own_name) = members(settings)?;
@@ -111,7 +110,7 @@ pub(in crate::cli) fn validate_member(
 }
 
 /// Returns the effective N, W and R.
-fn replication(settings: &AllSettings, copies: u32, members: u32) -> Replication {
+fn replication(settings: &Settings, copies: u32, members: u32) -> Replication {
     let configured = [settings.write_quorum, settings.read_quorum].map(|it| it.min(copies) as u16);
     let (w, r) = settings
         .default_level
@@ -125,7 +124,7 @@ fn replication(settings: &AllSettings, copies: u32, members: u32) -> Replication
 }
 
 /// Returns the messages for the log of a member that starts.
-fn notes(settings: &AllSettings, topology: &Topology) -> Vec<String> {
+fn notes(settings: &Settings, topology: &Topology) -> Vec<String> {
     let accepts = settings.accept_member.iter().map(|name| {
         format!("{name} is accepted with any data directory and is sent its missing data; remove -accept-member before the next start")
     });
@@ -134,7 +133,7 @@ fn notes(settings: &AllSettings, topology: &Topology) -> Vec<String> {
 }
 
 /// Returns the message that W or R is set in vain, if `CLUSTER_CONSISTENCY` is set too.
-fn overridden_quorums_note(settings: &AllSettings) -> Option<String> {
+fn overridden_quorums_note(settings: &Settings) -> Option<String> {
     let level = settings.default_level.name()?;
     let mut names = vec!["CLUSTER_WRITE_QUORUM", "CLUSTER_READ_QUORUM"];
     names.retain(|name| settings.source(name) != Source::Default);

@@ -1,6 +1,6 @@
 //! Pure. Chooses the number of serving cores and their CPUs, and checks that the number of shards suits them.
 
-use super::settings::Settings;
+use super::Settings;
 use crate::cli::StartError;
 use crate::rt::linux::CpuQuota;
 

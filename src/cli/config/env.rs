@@ -3,33 +3,15 @@
 
 use std::ffi::OsString;
 
+use super::Settings;
 use super::env_file::{self, Assignment};
-use super::settings::{AllSettings, BadValue, SECRETS, Setting, Settings, Source};
+use super::settings::{BadValue, SECRETS, Setting, Source};
 use crate::cli::args::suggest::{is_misspelt, unknown_setting_warning};
 
 impl Settings {
-    /// Applies the assignments of a `.env` file. Returns a warning for each name that is not a setting.
-    pub fn apply_file(
-        &mut self,
-        path: &str,
-        assignments: &[Assignment],
-    ) -> Result<Vec<String>, BadValue> {
-        self.update(|all| all.apply_file(path, assignments))
-    }
-
-    /// Applies environment variables. Returns a warning for each unknown name that resembles a setting.
-    pub fn apply_environment(
-        &mut self,
-        variables: impl Iterator<Item = (OsString, OsString)>,
-    ) -> Result<Vec<String>, BadValue> {
-        self.update(|all| all.apply_environment(variables))
-    }
-}
-
-impl AllSettings {
     /// Applies the assignments of a `.env` file. Returns a warning for each name that is not a setting. An empty value
     /// counts as unset, except that an empty token is an error, so that authentication is not disabled by mistake.
-    pub(super) fn apply_file(
+    pub(crate) fn apply_file(
         &mut self,
         path: &str,
         assignments: &[Assignment],
@@ -68,7 +50,7 @@ impl AllSettings {
 
     /// Applies `variables`, the environment of the process. Returns a warning for each unknown name that resembles a
     /// setting. An empty value counts as unset, because scripts and containers cannot always omit a variable.
-    pub(super) fn apply_environment(
+    pub(crate) fn apply_environment(
         &mut self,
         variables: impl Iterator<Item = (OsString, OsString)>,
     ) -> Result<Vec<String>, BadValue> {

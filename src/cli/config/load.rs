@@ -6,9 +6,10 @@
 
 use std::path::Path;
 
+use super::Settings;
 use super::env_file::{self, ParsedFile};
 use super::paths::{SHELL_EXPANSION_HINT, resolve_data_dir, shell_expand};
-use super::settings::{AllSettings, SETTINGS, Setting, Source};
+use super::settings::{SETTINGS, Setting, Source};
 use super::zones::adopt_replication_factor;
 use crate::base::text;
 use crate::cli::args::Args;
@@ -17,8 +18,8 @@ use crate::cli::{StartError, invalid_setting};
 use crate::rt::blocking_fs;
 
 /// Loads the settings, and returns them with any warnings about their sources.
-pub(in crate::cli) fn load_settings(args: &Args) -> Result<(AllSettings, Vec<String>), StartError> {
-    let mut settings = AllSettings::defaults();
+pub(in crate::cli) fn load_settings(args: &Args) -> Result<(Settings, Vec<String>), StartError> {
+    let mut settings = Settings::defaults();
     let mut warnings = read_file(args.env_file.as_deref(), &mut settings)?;
     let env_warnings = settings
         .apply_environment(std::env::vars_os())
@@ -55,7 +56,7 @@ pub(super) fn env_var(name: &str) -> Option<String> {
 }
 
 /// Applies the file `named`, or else `.env` if that exists. Returns the warnings.
-fn read_file(named: Option<&str>, settings: &mut AllSettings) -> Result<Vec<String>, StartError> {
+fn read_file(named: Option<&str>, settings: &mut Settings) -> Result<Vec<String>, StartError> {
     let path = named.unwrap_or(".env");
     let bytes = blocking_fs::read_small(Path::new(path)).map_err(|error| {
         StartError::new(
@@ -84,7 +85,7 @@ fn apply_bytes(
     path: &str,
     bytes: &[u8],
     is_named: bool,
-    settings: &mut AllSettings,
+    settings: &mut Settings,
 ) -> Result<Vec<String>, StartError> {
     let text = text::decode(bytes);
     let mut parsed = env_file::parse_lenient(&text.text, |name| Setting::named(name).is_some());
@@ -151,8 +152,8 @@ fn remove_unrelated_lines(parsed: &mut ParsedFile) -> Option<(usize, usize)> {
 mod tests {
     use super::*;
 
-    fn apply_default_file(text: &str) -> (AllSettings, Result<Vec<String>, StartError>) {
-        let mut settings = AllSettings::defaults();
+    fn apply_default_file(text: &str) -> (Settings, Result<Vec<String>, StartError>) {
+        let mut settings = Settings::defaults();
         let result = apply_bytes(".env", text.as_bytes(), false, &mut settings);
         (settings, result)
     }
@@ -172,7 +173,7 @@ mod tests {
 
     #[test]
     fn every_line_of_a_named_file_is_validated() {
-        let mut settings = AllSettings::defaults();
+        let mut settings = Settings::defaults();
         let bytes = FOREIGN_ENV_FILE.as_bytes();
         let bad = apply_bytes("my.env", bytes, true, &mut settings).unwrap_err();
         assert!(bad.error.starts_with("my.env:4: "), "{bad:?}");
@@ -195,7 +196,7 @@ mod tests {
 
     #[test]
     fn invalid_utf8_is_an_error_only_in_a_setting() {
-        let mut settings = AllSettings::defaults();
+        let mut settings = Settings::defaults();
         let comment = b"# caf\xe9\nNET_PORT=8082\n";
         apply_bytes(".env", comment, true, &mut settings).unwrap();
         assert_eq!(settings.port, 8082);

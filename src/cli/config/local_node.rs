@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use super::Settings;
 use super::load::load_settings;
-use super::settings::Settings;
 use crate::cli::StartError;
 use crate::cli::args::Args;
 use crate::remote::HTTPS;
@@ -14,7 +14,7 @@ use crate::rt::tls::Mode;
 pub(in crate::cli) fn settings() -> Result<Settings, StartError> {
     let loaded = load_settings(&Args::default());
     loaded
-        .map(|(settings, _)| settings.released)
+        .map(|(settings, _)| settings)
         .map_err(|refused| StartError::usage(refused.error, refused.hint))
 }
 

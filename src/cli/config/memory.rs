@@ -1,6 +1,6 @@
 //! Determines the memory limit of the node from `MEMORY_LIMIT`, or else from the host or its control group.
 
-use super::settings::Settings;
+use super::Settings;
 use crate::base::budget::Budget;
 use crate::base::units::show_size;
 use crate::cli::StartError;

@@ -18,3 +18,5 @@ pub mod tls;
 mod tls_settings;
 pub(super) mod tokens;
 mod zones;
+
+pub(crate) use self::settings::values::Settings;

@@ -5,8 +5,9 @@
 //! removed, and a path that needs expansion is rejected. The exception is a directory of that literal name that already
 //! holds data, which is used with a warning.
 
+use super::Settings;
 use super::env_file::unquoted;
-use super::settings::{BadValue, Settings};
+use super::settings::BadValue;
 
 /// The explanation that follows the expanded path in a hint.
 pub(super) const SHELL_EXPANSION_HINT: &str = "only a shell expands ~ and $ in a path";

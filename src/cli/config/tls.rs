@@ -5,8 +5,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Once;
 
+use super::Settings;
 use super::load::env_var;
-use super::settings::Settings;
 use super::{local_node, tokens};
 use crate::base::limits::CERTIFICATE_EXPIRY_WARNING;
 use crate::base::text;

@@ -17,11 +17,12 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use super::Settings;
 use super::env_file::unquoted;
 use super::load::env_var;
 use super::parse::{GENERATE_TOKEN_HINT, token};
 use super::paths::{SHELL_EXPANSION_HINT, shell_expand};
-use super::settings::{Settings, TokenSource};
+use super::settings::TokenSource;
 use crate::base::limits::{CLIENT_TOKENS_MAX, KEY_BYTES_MAX, TOKEN_PREFIXES_MAX};
 use crate::base::text;
 use crate::cli::{StartError, invalid_setting};

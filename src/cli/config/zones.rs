@@ -1,12 +1,13 @@
 //! Pure. Validates the settings that depend on zones: `CLUSTER_REPLICAS` and `CLUSTER_CONSISTENCY=local_quorum`.
 
-use super::settings::{AllSettings, Source};
+use super::Settings;
+use super::settings::Source;
 use crate::base::consistency::ConsistencyLevel;
 use crate::cli::StartError;
 use crate::cluster::ring::Topology;
 
 /// Makes the sum of `CLUSTER_REPLICAS` the replication factor. Fails if another replication factor is set.
-pub(super) fn adopt_replication_factor(settings: &mut AllSettings) -> Result<(), StartError> {
+pub(super) fn adopt_replication_factor(settings: &mut Settings) -> Result<(), StartError> {
     let Some(total) = settings.zone_replicas.as_ref().map(|it| it.total()) else {
         return Ok(());
     };
@@ -29,7 +30,7 @@ pub(super) fn adopt_replication_factor(settings: &mut AllSettings) -> Result<(),
 /// Returns `topology` with `CLUSTER_REPLICAS`. If `is_provisional`, a vote of the cluster decides the placement instead
 /// of the settings, so the members that the settings list need not suffice.
 pub(super) fn place_replicas(
-    settings: &AllSettings,
+    settings: &Settings,
     topology: Topology,
     is_provisional: bool,
 ) -> Result<Topology, StartError> {
@@ -49,10 +50,7 @@ pub(super) fn place_replicas(
 }
 
 /// Fails if `local_quorum` is the default level of a node that has no zone.
-pub(super) fn check_default_level(
-    settings: &AllSettings,
-    has_zone: bool,
-) -> Result<(), StartError> {
+pub(super) fn check_default_level(settings: &Settings, has_zone: bool) -> Result<(), StartError> {
     if has_zone || settings.default_level != ConsistencyLevel::LocalQuorum {
         return Ok(());
     }

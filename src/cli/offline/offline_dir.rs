@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::base::checksummed;
 use crate::base::limits::SHARDS_MAX;
-use crate::cli::config::settings::Settings;
+use crate::cli::config::Settings;
 use crate::cli::server::identity;
 use crate::cli::server::identity::{Identity, NodeFiles};
 use crate::cli::{StartError, backups};

@@ -6,11 +6,14 @@
 use super::log::escape;
 use crate::base::units::{show_duration, show_size};
 use crate::cli::VERSION;
+use crate::cli::config::Settings;
 use crate::cli::config::cluster::{Replication, requires_auth};
-use crate::cli::config::settings::{AllSettings, Join, Settings};
+use crate::cli::config::settings::Join;
 use crate::node::Started;
 use crate::rt::linux::Backend;
 use crate::rt::tls::Mode;
+
+pub use crate::compat::settings::starting;
 
 const RULE: &str = "===============================================";
 
@@ -29,16 +32,12 @@ pub struct Facts<'a> {
 }
 
 /// Returns the first part of the banner, which is printed before the shards are opened.
-#[must_use]
-pub fn starting(settings: &Settings, facts: &Facts<'_>) -> String {
-    starting_on(None, &settings.clone().into(), false, facts)
-}
-
-/// Like [`starting`], with a row for the I/O backend if that is known. `has_voted` is true if the data directory has
-/// taken part in a membership change, after which the stored replicas per zone apply instead of the setting.
-pub(super) fn starting_on(
+///
+/// `has_voted` is true if the data directory has taken part in a membership change, after which the stored replicas per
+/// zone apply instead of the setting.
+pub(crate) fn starting_on(
     backend: Option<Backend>,
-    settings: &AllSettings,
+    settings: &Settings,
     has_voted: bool,
     facts: &Facts<'_>,
 ) -> String {
@@ -153,7 +152,7 @@ mod tests {
             wal_time: Duration::from_micros(45),
             ..Started::default()
         };
-        let text = starting_on(Some(Backend::IoUring), &settings.into(), false, &facts)
+        let text = starting_on(Some(Backend::IoUring), &settings, false, &facts)
             + &running(8081, &started);
         let expected = format!(
             "\
@@ -203,7 +202,7 @@ I/O Backend:      io_uring
             memory: "",
             listen: "0.0.0.0:8081",
         };
-        let text = starting(&settings, &facts);
+        let text = starting_on(None, &settings, false, &facts);
         assert!(
             text.contains("\nCopies:           1 node, so N is 1 instead of 3\n"),
             "{text}"
@@ -211,7 +210,7 @@ I/O Backend:      io_uring
         assert!(text.contains("\nWARNING: no access control"), "{text}");
         assert!(text.contains("a\\nPort: 1\n"), "no line is forged: {text}");
         settings.token.value = Some("0123456789abcdef".to_string());
-        let text = starting(&settings, &facts);
+        let text = starting_on(None, &settings, false, &facts);
         assert!(
             !text.contains("WARNING") && !text.contains("0123"),
             "{text}"
@@ -220,7 +219,6 @@ I/O Backend:      io_uring
             text.contains("\nClients:          with a token\n"),
             "{text}"
         );
-        let mut settings = AllSettings::from(settings);
         settings.default_level = ConsistencyLevel::LocalQuorum;
         settings.zone_replicas = ZoneReplicas::parse("east:1").ok();
         let text = starting_on(None, &settings, false, &facts);

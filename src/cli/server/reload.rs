@@ -8,7 +8,7 @@
 use super::log::Log;
 use crate::base::limits::RELOAD_INTERVAL;
 use crate::cli::StartError;
-use crate::cli::config::settings::Settings;
+use crate::cli::config::Settings;
 use crate::cli::config::{tls, tokens};
 use crate::node::Credentials;
 use crate::rt::reload;

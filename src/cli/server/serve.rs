@@ -21,15 +21,15 @@ use super::reload::Reloader;
 use super::{banner, identity};
 use crate::base::budget::Budget;
 use crate::base::limits::SHUTDOWN_GRACE;
+use crate::cli::config::Settings;
 use crate::cli::config::cluster::ClusterSetup;
-use crate::cli::config::settings::{AllSettings, Settings};
 use crate::cli::config::{cluster, cpus, memory};
 use crate::cli::{StartError, VERSION};
 use crate::node;
 use crate::node::api::auth::access_policy::{AccessPolicy, Origin};
 use crate::node::peer::config::ClusterConfig;
 use crate::node::peer::membership::{epoch_file, members_file};
-use crate::node::{Config, Credentials, NodeError};
+use crate::node::{Credentials, NodeConfig, NodeError};
 use crate::rt::linux::{Backend, Cores, RunError};
 use crate::rt::notify::{ServiceState, notify};
 use crate::rt::reload::Latest;
@@ -37,6 +37,8 @@ use crate::rt::stop::Stop;
 use crate::rt::threaded::wall_ms;
 use crate::rt::{Rt, blocking_fs, linux, log, mesh, resolve};
 use crate::store::options::{Options, WAL_SEGMENT_BYTES};
+
+pub use crate::compat::settings::serve;
 
 /// The exit code if `IO_BACKEND=io_uring` is set and the host does not provide io_uring (EX_CONFIG).
 const EXIT_NO_IO_URING: u8 = 78;
@@ -58,15 +60,7 @@ const BUSY_SHARD_LOG_BYTES: u64 = 84 << 20;
 const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
 
 /// Runs a node until it is asked to stop. `warnings` are written to its log at startup.
-pub fn serve(settings: &Settings, warnings: &[String]) -> Result<ExitCode, StartError> {
-    serve_with(&settings.clone().into(), warnings)
-}
-
-/// Like [`serve`], but also takes the settings that [`Settings`] has no field for.
-pub(in crate::cli) fn serve_with(
-    settings: &AllSettings,
-    warnings: &[String],
-) -> Result<ExitCode, StartError> {
+pub(crate) fn run_node(settings: &Settings, warnings: &[String]) -> Result<ExitCode, StartError> {
     let dir = Path::new(&settings.dir);
     let has_voted = identity::has_voted(dir);
     let setup = cluster::validate_member(settings, has_voted)?;
@@ -200,7 +194,7 @@ fn low_space_warning(dir: &Path, shards: u16, free: u64) -> Option<String> {
 
 /// Runs the node, once the port, the directory lock and the log are in place.
 fn run(
-    settings: &AllSettings,
+    settings: &Settings,
     setup: ClusterSetup,
     reloader: Reloader,
     cpus: &[usize],
@@ -287,15 +281,11 @@ fn warn_of_fallbacks(cores: &Cores, dir: &Path, log: &Log) {
 fn serve_on(
     cores: Cores,
     stop: &Stop,
-    settings: &AllSettings,
-    (config, memory): (Config, &memory::MemoryPlan),
+    settings: &Settings,
+    (config, memory): (NodeConfig, &memory::MemoryPlan),
     log: &Log,
 ) -> Result<(), StartError> {
     let (budget, port) = (memory.budget, settings.port);
-    let extra = node::ExtraConfig {
-        blob_threshold: settings.blob_threshold,
-        default_level: settings.default_level,
-    };
     if memory.storage.is_small() {
         linux::keep_little();
     }
@@ -314,10 +304,10 @@ fn serve_on(
             warn: Rc::new(move |text: &str| warn_log.warn(text)),
             info: Rc::new(move |text: &str| info_log.notice(text)),
         };
-        node::run_with(
+        node::run_core(
             rt,
             mesh_end,
-            (config.clone(), extra),
+            config.clone(),
             Box::new(announce),
             log_handler,
         )
@@ -379,8 +369,8 @@ fn config(
     listen: &[SocketAddr],
     credentials: Latest<Credentials>,
     cluster: Option<ClusterConfig>,
-) -> Config {
-    Config {
+) -> NodeConfig {
+    NodeConfig {
         store: Options {
             dir: settings.dir.clone().into(),
             shard: 0,
@@ -398,8 +388,10 @@ fn config(
         cache_bytes: budget.cache_bytes(settings.cache_bytes),
         table_bytes: budget.table_bytes(),
         compression: settings.compression,
+        blob_threshold: settings.blob_threshold,
+        default_level: settings.default_level,
         listen: listen.to_vec(),
-        door: AccessPolicy {
+        access_policy: AccessPolicy {
             host_names: host_names(settings),
             origins: settings.origins.iter().map(|it| Origin::new(it)).collect(),
             tokens: credentials.get().tokens,

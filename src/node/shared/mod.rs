@@ -8,7 +8,7 @@ pub(crate) mod epoch_msg;
 pub(super) mod logging;
 pub(super) mod mailbox;
 pub(super) mod memory;
-pub(super) mod mesh;
+pub(crate) mod mesh;
 pub(super) mod purge_status;
 pub(super) mod send_buffer;
 mod tar;

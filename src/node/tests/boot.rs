@@ -6,8 +6,10 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
+use crate::base::consistency::ConsistencyLevel;
+use crate::base::limits::BLOB_THRESHOLD_DEFAULT;
 use crate::node::api::auth::access_policy::AccessPolicy;
-use crate::node::{Config, ExtraConfig, NodeError, Started, run_with};
+use crate::node::{NodeConfig, NodeError, Started, run_core};
 use crate::rt::Rt;
 use crate::rt::mesh::mesh;
 use crate::rt::sim::World;
@@ -37,8 +39,8 @@ pub(super) fn init_disk(world: &World, host: u16, shards: u16) {
 }
 
 /// Returns the configuration of a standalone node.
-pub(in crate::node) fn config(shards: u16) -> Config {
-    Config {
+pub(in crate::node) fn config(shards: u16) -> NodeConfig {
+    NodeConfig {
         store: Options {
             dir: PathBuf::from(DATA_DIR),
             shard: 0,
@@ -56,9 +58,11 @@ pub(in crate::node) fn config(shards: u16) -> Config {
         cache_bytes: 1 << 20,
         table_bytes: 1 << 30,
         compression: Compression::Off,
+        blob_threshold: Some(BLOB_THRESHOLD_DEFAULT),
+        default_level: ConsistencyLevel::Default,
         listen: vec![SocketAddr::new(World::ip(SERVER), PORT)],
         credentials: None,
-        door: AccessPolicy::default(),
+        access_policy: AccessPolicy::default(),
         cluster: None,
     }
 }
@@ -66,22 +70,7 @@ pub(in crate::node) fn config(shards: u16) -> Config {
 /// Starts a node on these cores. The returned flag is set when the node announces that it has started.
 pub(super) fn start(
     cores: Vec<Rt>,
-    config: impl Fn() -> Config,
-    log: &Log,
-    core_results: &CoreResults,
-) -> Rc<Cell<bool>> {
-    start_with(
-        cores,
-        || (config(), ExtraConfig::default()),
-        log,
-        core_results,
-    )
-}
-
-/// Like [`start`], with the settings that [`Config`] has no field for.
-pub(super) fn start_with(
-    cores: Vec<Rt>,
-    config: impl Fn() -> (Config, ExtraConfig),
+    config: impl Fn() -> NodeConfig,
     log: &Log,
     core_results: &CoreResults,
 ) -> Rc<Cell<bool>> {
@@ -93,7 +82,7 @@ pub(super) fn start_with(
         let flag = Rc::clone(&announced);
         let announce = move |_: &Started| assert!(!flag.replace(true), "announced once");
         let log = Rc::new(move |text: &str| log.borrow_mut().push(text.to_owned()));
-        let node = run_with(rt.clone(), port, config(), Box::new(announce), log);
+        let node = run_core(rt.clone(), port, config(), Box::new(announce), log);
         rt.spawn(async move {
             let result = node.await;
             core_results.borrow_mut().push(result);

@@ -21,9 +21,10 @@ use crate::base::time::Instant;
 
 use crate::node::api::auth::access_policy::AccessPolicy;
 
+use crate::base::consistency::ConsistencyLevel;
 use crate::node;
 use crate::node::peer::membership::epoch_file;
-use crate::node::{Config, ExtraConfig, Started};
+use crate::node::{NodeConfig, Started};
 use crate::rt::memory_pool::MemoryPool;
 use crate::rt::mesh::mesh;
 use crate::rt::sim::World;
@@ -254,12 +255,8 @@ impl SimCluster {
                 );
                 recorder.step(clock.now(), &format!("node {node}: {text}"));
             };
-            let extra = ExtraConfig {
-                blob_threshold: self.plan.blob_threshold(cores),
-                ..ExtraConfig::default()
-            };
-            let config = (self.config(node, cores), extra);
-            let served = node::run_with(rt.clone(), port, config, Box::new(announce), Rc::new(log));
+            let config = self.config(node, cores);
+            let served = node::run_core(rt.clone(), port, config, Box::new(announce), Rc::new(log));
             rt.spawn(async move {
                 let exit = served.await.map_err(|error| format!("{error:?}"));
                 exits.borrow_mut().push(exit);
@@ -276,9 +273,9 @@ impl SimCluster {
         fresh.exits = exits;
     }
 
-    fn config(&self, node: u16, cores: usize) -> Config {
+    fn config(&self, node: u16, cores: usize) -> NodeConfig {
         let plan = &self.plan;
-        Config {
+        NodeConfig {
             store: Options {
                 node_uuid: self.uuid(node),
                 ..plan.store_options()
@@ -291,9 +288,11 @@ impl SimCluster {
                 1 => plan.compression,
                 _ => Compression::Off,
             },
+            blob_threshold: plan.blob_threshold(cores),
+            default_level: ConsistencyLevel::Default,
             listen: vec![address(node)],
             credentials: None,
-            door: AccessPolicy::default(),
+            access_policy: AccessPolicy::default(),
             cluster: (plan.nodes > 1).then(|| self.cluster_config(node)),
         }
     }

@@ -5,7 +5,7 @@ use super::*;
 fn validate_with(change: impl FnOnce(&mut Settings)) -> Result<ClusterSetup, StartError> {
     let mut settings = Settings::defaults();
     change(&mut settings);
-    validate(&settings)
+    validate_member(&settings, false)
 }
 
 fn peers(list: &[&str]) -> Vec<String> {
@@ -287,7 +287,7 @@ fn unauthenticated_access_needs_an_explicit_flag() {
 
 #[test]
 fn quorums_that_the_default_level_overrides_are_named() {
-    let mut settings = AllSettings::defaults();
+    let mut settings = Settings::defaults();
     settings
         .sources
         .insert("CLUSTER_READ_QUORUM", Source::Environment);

@@ -7,10 +7,7 @@
 //! failure later, when the override is removed. Checks that involve several settings, such as a quorum above the
 //! replication factor, are in [`crate::cli::config::cluster`].
 
-use std::collections::BTreeMap;
 use std::fmt;
-use std::net::IpAddr;
-use std::time::Duration;
 
 use super::addresses::{addresses, host_names, origins, peers, zones};
 use super::join::join;
@@ -18,78 +15,14 @@ use super::parse::{
     blob_threshold, boolean, compression, consistency, duration, integer, io_backend, path, size,
     token,
 };
-use super::tls_settings::{self, TlsSettings};
+use super::tls_settings;
 use crate::base::limits::SHARDS_MAX;
 use crate::cluster::ring::zone_replicas::ZoneReplicas;
-use crate::store::format::compress::Compression;
 
-mod all;
-pub(in crate::cli) use self::all::AllSettings;
+pub(super) mod values;
+
 pub use super::join::Join;
-
-/// The validated settings of the process, in the units that the code uses.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Settings {
-    pub port: u16,
-    pub peers: Vec<String>,
-    /// The `host:port` at which the other members reach this node. If `None`, it is derived from `peers`.
-    pub advertise: Option<String>,
-    /// Members that are accepted even if their data directory is not the known one.
-    pub accept_member: Vec<String>,
-    pub join: Join,
-    /// If true, the members in `peers` replace the cluster's stored configuration at this start.
-    pub reform: bool,
-    /// The limit on streaming during a membership change, in bytes per second.
-    pub move_rate: u64,
-    pub cluster_secret: Option<String>,
-    /// The tokens that allow clients to read and write.
-    pub token: TokenSource,
-    /// The tokens that allow only reads.
-    pub read_token: TokenSource,
-    /// The tokens that also allow membership changes.
-    pub admin_token: TokenSource,
-    pub tls: TlsSettings,
-    /// The data directory as the user wrote it, because the banner prints it.
-    pub dir: String,
-    pub listen: Vec<IpAddr>,
-    pub host_names: Vec<String>,
-    /// The allowed CORS origins, in the form in which browsers send them in `Origin`.
-    pub origins: Vec<String>,
-    pub insecure_no_auth: bool,
-    /// The nodes that client commands contact, not yet parsed. A node does not use this setting.
-    pub url: Option<String>,
-    /// The number of shards. If `None`, a new directory gets one for each serving core.
-    pub shards: Option<u16>,
-    /// The number of serving cores. If `None`, there is one for each available CPU, within the CPU quota.
-    pub cores: Option<usize>,
-    /// True if there may be more cores than CPUs.
-    pub shares_cpus: bool,
-    /// The memory limit in bytes. If `None`, it is derived from the memory of the host or control group.
-    pub memory_limit: Option<u64>,
-    pub memtable_bytes: u64,
-    pub l0_files_max: usize,
-    pub keys_per_block_max: usize,
-    /// The total size of the block caches of all cores. If `None`, each core gets `CACHE_BYTES_PER_CORE`.
-    pub cache_bytes: Option<u64>,
-    /// The compression of tables in level 2 and deeper.
-    pub compression: Compression,
-    pub gc_grace: Duration,
-    pub wal_records_per_group_max: usize,
-    pub virtual_nodes: u32,
-    /// The (member, zone) pairs.
-    pub zones: Vec<(String, String)>,
-    pub replication_factor: u32,
-    pub write_quorum: u32,
-    pub read_quorum: u32,
-    pub network_timeout: Duration,
-    /// The pause between anti-entropy passes. Zero disables anti-entropy.
-    pub repair_interval: Duration,
-    pub batch_concurrency: usize,
-    pub bloom_l0: u64,
-    pub bloom_l1: u64,
-    /// The source of each setting, by the name of its environment variable. A setting without an entry has its default.
-    pub sources: BTreeMap<&'static str, Source>,
-}
+pub use crate::compat::settings::Settings;
 
 /// The source of one kind of token: a single token or a file. At most one of the two may be set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -125,7 +58,7 @@ pub struct Setting {
     pub default: &'static str,
     pub help: &'static str,
     /// Parses and stores a value. The error describes the allowed values.
-    set: fn(&mut AllSettings, &str) -> Result<(), String>,
+    set: fn(&mut values::Settings, &str) -> Result<(), String>,
 }
 
 /// The settings whose values are never printed, not even in an error about them.
@@ -531,25 +464,6 @@ impl Setting {
     /// Returns the setting with this environment variable name.
     pub(super) fn named(env: &str) -> Option<&'static Setting> {
         SETTINGS.iter().find(|row| row.env == env)
-    }
-}
-
-impl Settings {
-    /// Returns the default settings.
-    #[must_use]
-    pub fn defaults() -> Settings {
-        AllSettings::defaults().released
-    }
-
-    /// Parses and stores the value of one setting. Sources must be applied in order of increasing precedence.
-    pub fn apply(&mut self, row: &Setting, value: &str, source: Source) -> Result<(), BadValue> {
-        self.update(|all| all.apply(row, value, source))
-    }
-
-    /// Returns the source of the setting named `env`.
-    #[must_use]
-    pub fn source(&self, env: &str) -> Source {
-        self.sources.get(env).cloned().unwrap_or(Source::Default)
     }
 }
 

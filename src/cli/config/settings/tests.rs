@@ -1,6 +1,11 @@
 //! Tests of the default settings, and of the values that each setting accepts and rejects.
 
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::values::Settings;
 use super::*;
+use crate::store::format::compress::Compression;
 
 fn row(env: &str) -> &'static Setting {
     Setting::named(env).unwrap()
@@ -165,7 +170,7 @@ fn examples_are_allowed_values() {
 #[test]
 fn the_blob_threshold_is_a_size_or_off() {
     let (mut settings, row) = (
-        AllSettings::defaults(),
+        Settings::defaults(),
         Setting::named("BLOB_THRESHOLD").unwrap(),
     );
     for value in ["0", "127", "9MB", "on", ""] {

@@ -238,7 +238,7 @@ fn a_corrupt_clock_file_is_refused() {
     let path = PathBuf::from("/data/CLOCK");
     assert!(cluster.world.disk(ip_of(A)).flip(&path, 20, 1));
     let (rt, port) = (cluster.world.boot(ip_of(A), 1).remove(0), mesh(1).remove(0));
-    let node = run(
+    let node = run_core(
         rt.clone(),
         port,
         cluster.config(A),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::base::member::NodeId;
 use crate::cluster::ring::{Member, Topology};
-use crate::node::Config;
+use crate::node::NodeConfig;
 use crate::node::peer::config::{AntiEntropyConfig, ClusterConfig, ReconfigOptions};
 use crate::node::tests::boot::{CoreResults, Log, PORT, config, init_disk, start, until_announced};
 use crate::node::tests::client::{Client, get, put, with_client};
@@ -127,7 +127,7 @@ impl TestCluster {
         self.setup(node).uuid.set(uuid);
     }
 
-    pub(super) fn config(&self, node: u16) -> Config {
+    pub(super) fn config(&self, node: u16) -> NodeConfig {
         let member = |node: u16| Member {
             name: NAMES[usize::from(node)].to_owned(),
             zone: self.zones[usize::from(node)].to_owned(),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::boot::PORT;
 use super::client::{Client, get, post, put};
 use crate::base::limits::OUTPUT_BYTES_HIGH;
-use crate::node::run;
+use crate::node::run_core;
 use crate::rt::mesh::mesh;
 use crate::rt::sim::World;
 use crate::wire::hello::Hello;

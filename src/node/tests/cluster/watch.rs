@@ -325,7 +325,7 @@ fn standalone_with_memory(request_bytes: u64) -> TestCluster {
     let cluster = TestCluster::new(0);
     cluster.setup(A).shards.set(1);
     cluster.wipe(A, 100);
-    let standalone_config = || crate::node::Config {
+    let standalone_config = || crate::node::NodeConfig {
         cluster: None,
         ..cluster.config(A)
     };

@@ -11,9 +11,8 @@ use crate::base::consistency::ConsistencyLevel;
 use crate::base::member::NodeId;
 use crate::cluster::ring::zone_replicas::ZoneReplicas;
 use crate::cluster::ring::{Member, Topology};
-use crate::node::ExtraConfig;
 use crate::node::peer::config::{AntiEntropyConfig, ClusterConfig, ReconfigOptions};
-use crate::node::tests::boot::{config, init_disk, start_with, until_announced};
+use crate::node::tests::boot::{config, init_disk, start, until_announced};
 use crate::node::tests::client::{Client, get, post, put, with_client};
 use crate::rt::Rt;
 use crate::rt::sim::World;
@@ -111,13 +110,10 @@ impl Sites {
                 vec![address(other)],
             );
         }
-        let extra = ExtraConfig {
-            default_level: self.default_level,
-            ..ExtraConfig::default()
-        };
+        config.default_level = self.default_level;
         let cores = self.world.boot(ip_of(node), 1 + usize::from(node == 1));
         let (log, results) = Default::default();
-        let announced = start_with(cores, || (config.clone(), extra), &log, &results);
+        let announced = start(cores, || config.clone(), &log, &results);
         until_announced(&self.world, &announced);
     }
 

@@ -7,7 +7,7 @@ use super::*;
 use crate::base::hash::KeyHash;
 use crate::node::api::auth::scope::Scope;
 use crate::node::api::auth::tokens::{Right, Tokens};
-use crate::node::{Config, Credentials};
+use crate::node::{Credentials, NodeConfig};
 use crate::rt::reload::Latest;
 
 const REFUSED: &str = "403 this token is limited to prefixes";
@@ -28,7 +28,7 @@ fn credentials(prefixes: &[&str]) -> Credentials {
 fn node_with(latest: &Latest<Credentials>) -> TestNode {
     let node = TestNode::new(1, 2, 2);
     assert!(node.stop(SHUTDOWN_GRACE));
-    let with_tokens = || Config {
+    let with_tokens = || NodeConfig {
         credentials: Some(latest.clone()),
         ..config(2)
     };
