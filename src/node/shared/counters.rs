@@ -1,127 +1,19 @@
 //! Pure. The counters and gauges of one core, which all modules of the node update, and their sum over all cores.
 //!
 //! A core has one [`Counters`]. `/metrics` asks every core for a [`Snapshot`] and adds them up. The names that clients
-//! see are defined in `node::api`.
+//! see are defined in [`super::metrics`].
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
+use super::metrics::METRICS;
+pub(crate) use super::metrics::Metric;
 use crate::base::histogram::LatencyHistogram;
 use crate::base::member::NodeId;
 use crate::cluster::latency::LatencyReport;
 use crate::store::Stats;
 use crate::store::blob::live::BlobStats;
 use crate::store::space::disk_space::DiskSpace;
-
-/// One counter or gauge. Responses list them in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Metric {
-    Writes,
-    Reads,
-    Batches,
-    Scans,
-    Deletes,
-    /// Responses with a 5xx status.
-    Errors,
-    Compactions,
-    Flushes,
-    WalSyncs,
-    L0Files,
-    Sstables,
-    SstableBytes,
-    BlobFiles,
-    /// The length of all blob files. `SstableBytes` includes it.
-    BlobBytes,
-    /// The bytes in blob files that no table refers to any more.
-    BlobGarbageBytes,
-    /// Garbage collections of blob files.
-    BlobCollections,
-    /// Tombstones in tables and memtables.
-    Tombstones,
-    /// Indexes and filters of tables, held in memory.
-    IndexBytes,
-    MemtableBytes,
-    FrozenMemtables,
-    /// Shards that reject writes because the disk is full.
-    ShardsFull,
-    /// Shards that are low on disk space, including those that are full.
-    ShardsLow,
-    WalBytes,
-    /// The total size of the files of all backups.
-    BackupBytes,
-    CacheHits,
-    CacheMisses,
-    /// Connections that are open now.
-    Connections,
-    ConnectionsAccepted,
-    /// Connections rejected because the core already had `CONNECTIONS_PER_CORE_MAX`.
-    ConnectionsRefused,
-    /// Open `/watch` streams and blocking reads.
-    Watches,
-    /// The bytes of unfinished request bodies, unsent responses and TLS sessions, over all connections.
-    HeldBytes,
-    /// Responses with a 4xx status, except a plain "Not Found" for a key.
-    BadRequests,
-    /// Responses with status 503 because a queue was full.
-    RejectedOverload,
-    /// Reads and scans that were started, and failed or were cut off.
-    ReadsFailed,
-    /// Puts, deletions and batches that were accepted and then failed. A false condition (412) is not a failure.
-    WritesFailed,
-    /// The memory of table indexes and filters.
-    MemoryPinned,
-    /// The memory of memtables and log queues.
-    MemoryWriting,
-    /// The memory that [`MemoryUsage`](super::memory::Memory) counts for requests.
-    MemoryRequests,
-    /// The memory of the block cache.
-    MemoryCache,
-    /// Large requests of clients that had to wait for memory.
-    MemoryWaits,
-    /// When the TLS certificate expires, in seconds since 1970; 0 without TLS.
-    CertificateExpiry,
-    /// 1 while a file of tokens or certificates cannot be used.
-    ReloadFailed,
-    /// Reads and version queries that were also sent to a further replica, because a reply was late.
-    Hedges,
-    /// The bytes sent to members in other zones, as requests and as replies.
-    CrossZoneBytes,
-    /// Requests handed to another core.
-    Forwarded,
-    /// Rows that a replica has missed, and for which this node has stored a hint.
-    HintsKept,
-    /// Hinted rows that have been delivered.
-    HintsReplayed,
-    /// Missed rows for which no hint was kept, so that their slices must be repaired.
-    HintsDropped,
-    /// The bytes of hints that wait to be delivered.
-    HintBytes,
-    /// The slices that wait to be sent to a member in full.
-    DirtySlices,
-    /// The latest epoch.
-    Epoch,
-    /// The bytes streamed to new replicas in this epoch.
-    MovedBytes,
-    /// An estimate of the bytes that are still to be streamed.
-    MovingBytes,
-    /// The bytes of tables that await cleanup.
-    CleaningBytes,
-    /// Rows that anti-entropy has sent to replicas that lacked them.
-    RowsRepaired,
-    /// Anti-entropy passes in which a core compared its shards with all other replicas.
-    RepairPasses,
-    /// Anti-entropy passes in which a core could not compare them all.
-    RepairPassesIncomplete,
-    /// Key ranges that cannot be read on this node, because blocks are corrupt.
-    Gaps,
-    /// Rows that other replicas have sent to fill those ranges.
-    RowsRefilled,
-    /// Shards that are not served because they are corrupt.
-    ShardsClosed,
-}
-
-/// The number of metrics: one more than the last.
-pub(crate) const METRICS: usize = Metric::ShardsClosed as usize + 1;
 
 /// One in this many reads of a core is timed, from the first.
 pub(crate) const READS_PER_TIMED: u64 = 16;

@@ -9,6 +9,7 @@ pub(super) mod logging;
 pub(super) mod mailbox;
 pub(super) mod memory;
 pub(crate) mod mesh;
+pub(super) mod metrics;
 pub(super) mod purge_status;
 pub(super) mod send_buffer;
 mod tar;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::*;
 use crate::base::member::NodeId;
 use crate::node::shared::cluster_view::ClusterView;
-use crate::node::shared::counters::{Counters, WorkClass, WriteKind};
+use crate::node::shared::counters::{Counters, Metric, WorkClass, WriteKind};
 use crate::node::shared::purge_status::{PurgeReport, Reason};
 
 fn status() -> NodeStatus {
@@ -69,11 +69,11 @@ fn json_names_follow_the_enum_and_start_with_the_original_nine() {
 
 #[test]
 fn every_metric_is_in_exactly_one_family() {
-    let values = FAMILIES.iter().flat_map(|(_, _, samples)| *samples);
+    let values = FAMILIES.iter().flat_map(|family| family.samples);
     let values: Vec<usize> = values.map(|(_, metric)| *metric as usize).collect();
     let once: BTreeSet<usize> = values.iter().copied().collect();
     assert_eq!(once.len(), values.len(), "a metric is listed twice");
-    assert!(once.into_iter().eq(0..NAMES.len()), "one is missing");
+    assert!(once.into_iter().eq(0..JSON_NAMES.len()), "one is missing");
 }
 
 #[test]

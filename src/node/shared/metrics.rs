@@ -1,0 +1,212 @@
+//! Pure. The table of the counters and gauges that each core keeps, with their names in both formats of `/metrics`.
+
+/// A Prometheus metric family. It is a counter if its name ends in `_total`, and otherwise a gauge.
+pub(crate) struct Family {
+    pub name: &'static str,
+    pub help: &'static str,
+    /// Each metric with its label, which may be empty.
+    pub samples: &'static [(&'static str, Metric)],
+}
+
+/// Declares the families, each with its name, its help text and its metrics.
+///
+/// A metric has a position and a name in the JSON object, and a label if its family has several. A new one takes the
+/// next position. A gap or a duplicate among the positions does not compile.
+macro_rules! metrics {
+    ($($family:literal: $help:literal {
+        $($(#[$doc:meta])* $metric:ident = $position:literal, $json:literal $(, $label:ident = $value:literal)?;)+
+    })+) => {
+        /// One counter or gauge.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Metric {
+            $($(#[doc = $help] $(#[$doc])* $metric = $position,)+)+
+        }
+
+        /// The number of metrics.
+        pub(crate) const METRICS: usize = [$($($json,)+)+].len();
+
+        /// The JSON field names, indexed by [`Metric`].
+        pub(crate) const JSON_NAMES: [&str; METRICS] = {
+            let mut names = [""; METRICS];
+            $($(names[$position] = $json;)+)+
+            names
+        };
+
+        /// The families, in the order of the Prometheus format.
+        pub(crate) const FAMILIES: &[Family] = &[$(Family {
+            name: $family,
+            help: $help,
+            samples: &[$((concat!($(stringify!($label), "=\"", $value, "\"")?), Metric::$metric),)+],
+        },)+];
+    };
+}
+
+metrics! {
+    "kvstore_requests_total": "Data requests accepted." {
+        Reads = 1, "reads", op = "get";
+        Writes = 0, "writes", op = "put";
+        Deletes = 4, "deletes", op = "delete";
+        Batches = 2, "batches", op = "batch";
+        Scans = 3, "scans", op = "scan";
+    }
+    "kvstore_error_answers_total": "Responses with an error status, except Not Found for a missing key." {
+        BadRequests = 31, "bad_requests", class = "4xx";
+        Errors = 5, "errors", class = "5xx";
+    }
+    "kvstore_overload_answers_total": "Responses with status 503 because a queue was full." {
+        RejectedOverload = 32, "rejected_overload";
+    }
+    "kvstore_failed_reads_total": "Accepted reads and scans that failed or were cut off." {
+        ReadsFailed = 33, "reads_failed";
+    }
+    "kvstore_failed_writes_total":
+    "Accepted puts, deletions and batches that failed; a false condition (412) is not a failure." {
+        WritesFailed = 34, "writes_failed";
+    }
+    "kvstore_hedged_requests_total":
+    "Reads and version queries that were also sent to a further replica, because a reply was late." {
+        Hedges = 42, "hedged_requests";
+    }
+    "kvstore_cross_zone_sent_bytes_total":
+    "Bytes of requests and replies sent to members in other zones, without the overhead of TCP and TLS." {
+        CrossZoneBytes = 43, "cross_zone_bytes";
+    }
+    "kvstore_forwarded_total": "Requests forwarded from one core of this node to another." {
+        Forwarded = 44, "forwarded";
+    }
+    "kvstore_connections": "Open connections of clients." {
+        Connections = 26, "connections";
+    }
+    "kvstore_connections_accepted_total": "Connections of clients since the start." {
+        ConnectionsAccepted = 27, "connections_accepted";
+    }
+    "kvstore_connections_refused_total": "Connections refused because a core had too many." {
+        ConnectionsRefused = 28, "connections_refused";
+    }
+    "kvstore_certificate_end_timestamp_seconds": "When the certificate in use expires; 0 without TLS." {
+        CertificateExpiry = 40, "certificate_end";
+    }
+    "kvstore_reload_failed": "1 while a file of tokens or certificates cannot be used." {
+        ReloadFailed = 41, "reload_failed";
+    }
+    "kvstore_watches": "Open /watch streams and long polls." {
+        Watches = 29, "watches";
+    }
+    "kvstore_held_bytes": "Memory of incomplete request bodies, unsent responses, and TLS sessions." {
+        HeldBytes = 30, "held_bytes";
+    }
+    "kvstore_memory_bytes": "Memory in use, for each share of MEMORY_LIMIT." {
+        /// Table indexes and filters.
+        MemoryPinned = 35, "memory_pinned_bytes", part = "pinned";
+        /// Memtables and log queues.
+        MemoryWriting = 36, "memory_writing_bytes", part = "writing";
+        MemoryRequests = 37, "memory_request_bytes", part = "requests";
+        MemoryCache = 38, "memory_cache_bytes", part = "cache";
+    }
+    "kvstore_memory_waits_total": "Large requests that had to wait for memory." {
+        MemoryWaits = 39, "memory_waits";
+    }
+    "kvstore_memtable_bytes": "Writes in memory that are not in tables yet." {
+        MemtableBytes = 18, "memtable_bytes";
+    }
+    "kvstore_frozen_memtables": "Full memtables that wait for their flush." {
+        FrozenMemtables = 19, "frozen_memtables";
+    }
+    "kvstore_shards_full": "Shards that refuse writes for lack of disk space." {
+        ShardsFull = 20, "shards_full";
+    }
+    "kvstore_shards_closed": "Shards that are not served because one of their files is damaged." {
+        ShardsClosed = 59, "shards_closed";
+    }
+    "kvstore_shards_low": "Shards that have little disk space left, or none." {
+        ShardsLow = 21, "shards_low";
+    }
+    "kvstore_flushes_total": "Memtables written out as tables." {
+        Flushes = 7, "flushes";
+    }
+    "kvstore_compactions_total": "Merges of tables." {
+        Compactions = 6, "compactions";
+    }
+    "kvstore_l0_files": "Tables of level 0, of all shards." {
+        L0Files = 9, "l0_files";
+    }
+    "kvstore_sstables": "Tables of all levels." {
+        Sstables = 10, "sstables";
+    }
+    "kvstore_sstable_bytes": "Length of all tables and their blob files." {
+        SstableBytes = 11, "sstable_bytes";
+    }
+    "kvstore_blob_files": "Files that hold large values." {
+        BlobFiles = 12, "blob_files";
+    }
+    "kvstore_blob_bytes": "Length of all blob files." {
+        BlobBytes = 13, "blob_bytes";
+    }
+    "kvstore_blob_garbage_bytes": "Bytes in blob files that no table refers to any more." {
+        BlobGarbageBytes = 14, "blob_garbage_bytes";
+    }
+    "kvstore_blob_collections_total": "Garbage collections of blob files." {
+        BlobCollections = 15, "blob_collections";
+    }
+    "kvstore_tombstones": "Tombstones in tables and memtables, and rows that a compaction has found expired." {
+        Tombstones = 16, "tombstones";
+    }
+    "kvstore_backup_bytes": "Length of all backups; a table takes space of its own once the node has replaced it." {
+        BackupBytes = 23, "backup_bytes";
+    }
+    "kvstore_index_bytes": "Indexes and filters of tables, in memory." {
+        IndexBytes = 17, "index_bytes";
+    }
+    "kvstore_wal_syncs_total": "Durable writes to the write-ahead log, including marks and headers." {
+        WalSyncs = 8, "wal_syncs";
+    }
+    "kvstore_wal_written_bytes_total": "Bytes written to the write-ahead log." {
+        WalBytes = 22, "wal_bytes";
+    }
+    "kvstore_cache_lookups_total": "Lookups in the block cache." {
+        CacheHits = 24, "cache_hits", result = "hit";
+        CacheMisses = 25, "cache_misses", result = "miss";
+    }
+    "kvstore_hints_kept_total": "Hints stored for members that have missed a write." {
+        HintsKept = 45, "hints_kept";
+    }
+    "kvstore_hints_replayed_total": "Hints delivered to their member." {
+        HintsReplayed = 46, "hints_replayed";
+    }
+    "kvstore_hints_dropped_total": "Missed writes that got no hint and only marked their slice as dirty." {
+        HintsDropped = 47, "hints_dropped";
+    }
+    "kvstore_hint_bytes": "Bytes of hints that await delivery." {
+        HintBytes = 48, "hint_bytes";
+    }
+    "kvstore_dirty_slices": "Slices (token ranges) that must be sent to a member in full." {
+        DirtySlices = 49, "dirty_slices";
+    }
+    "kvstore_epoch": "The latest membership epoch." {
+        Epoch = 50, "epoch";
+    }
+    "kvstore_moved_bytes": "Bytes of rows streamed to their new replicas in this epoch." {
+        MovedBytes = 51, "moved_bytes";
+    }
+    "kvstore_moving_bytes": "Estimated bytes of rows still to be streamed to their new replicas." {
+        MovingBytes = 52, "moving_bytes";
+    }
+    "kvstore_cleaning_bytes": "Bytes of tables with rows that this node no longer replicates." {
+        CleaningBytes = 53, "cleaning_bytes";
+    }
+    "kvstore_rows_repaired_total": "Rows sent to replicas that lacked them." {
+        RowsRepaired = 54, "rows_repaired";
+    }
+    "kvstore_repair_passes_total": "Anti-entropy passes of a core with all other replicas." {
+        RepairPasses = 55, "repair_passes";
+    }
+    "kvstore_repair_passes_cut_total": "Anti-entropy passes in which some replica could not be compared." {
+        RepairPassesIncomplete = 56, "repair_passes_cut";
+    }
+    "kvstore_gaps": "Ranges of keys that cannot be read here because a block is damaged." {
+        Gaps = 57, "gaps";
+    }
+    "kvstore_rows_refilled_total": "Rows that other replicas have sent to restore damaged key ranges." {
+        RowsRefilled = 58, "rows_refilled";
+    }
+}
