@@ -7,6 +7,7 @@
 //! The product never uses this layer, which `tests/tidy` checks.
 
 pub(crate) mod aliases;
+pub(crate) mod bodies;
 pub(crate) mod checker;
 pub(crate) mod consistency;
 pub mod injected_bugs;
@@ -14,4 +15,6 @@ pub(crate) mod scans;
 pub(crate) mod wire;
 pub(crate) mod live;
 pub(crate) mod node;
+pub(crate) mod private_file;
 pub(crate) mod settings;
+pub mod uring;

@@ -14,6 +14,8 @@ use std::net::SocketAddr;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+pub use crate::compat::private_file::read_private;
+
 /// A file this large is not a settings or identity file.
 const SMALL_FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -28,19 +30,14 @@ pub fn read_within(path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
     read_if(path, bytes_max, |_| Ok(()))
 }
 
-/// [`read_small`] for a secret: `PermissionDenied` if anybody but the owner may read or change the file.
-pub fn read_private(path: &Path) -> io::Result<Option<Vec<u8>>> {
-    read_without(path, 0o066)
-}
-
-/// Like [`read_private`], but the file's group may read it, because Debian, systemd and Kubernetes provide secrets that
-/// way.
+/// Reads a small file with a secret. Only its owner may change it. Its group may read it, because Debian, systemd and
+/// Kubernetes provide secrets that way.
 pub fn read_key(path: &Path) -> io::Result<Option<Vec<u8>>> {
     read_without(path, 0o026)
 }
 
 /// Like [`read_small`], but fails with `PermissionDenied` if the file's mode has any of the bits in `permissions`.
-fn read_without(path: &Path, permissions: u32) -> io::Result<Option<Vec<u8>>> {
+pub(crate) fn read_without(path: &Path, permissions: u32) -> io::Result<Option<Vec<u8>>> {
     read_if(path, SMALL_FILE_BYTES_MAX, |file| {
         let mode = file.mode() & 0o777;
         if mode & permissions == 0 {

@@ -37,7 +37,6 @@ mod tcp;
 pub mod threaded;
 pub mod tls;
 pub(crate) mod tree;
-pub mod uring;
 pub mod usage;
 
 use std::future::Future;
@@ -48,6 +47,7 @@ use crate::base::time::Instant;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::rt::*;
+pub use crate::compat::uring;
 
 /// A handle on the runtime of one core. It never leaves that core, and clones share the same state.
 #[derive(Clone)]

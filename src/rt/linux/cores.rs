@@ -25,7 +25,7 @@ use crate::rt::stop::Stop;
 use crate::rt::threaded::Clock;
 use crate::rt::{Inner, Rt};
 
-/// Why [`run`] ended without all bodies returning Ok.
+/// Why the cores ended without all bodies returning Ok.
 #[derive(Debug)]
 pub enum RunError<E> {
     /// No body ran.
@@ -47,48 +47,6 @@ impl<E> From<StartError> for RunError<E> {
     fn from(error: StartError) -> Self {
         Self::Start(error)
     }
-}
-
-/// Runs `body` once per CPU of `cpus`, each pinned to it, and returns when all have returned. Core `i` gets
-/// `seeds[i]` (its end of the mesh, say). The cores use io_uring where it works, and the epoll backend elsewhere. Call
-/// [`preflight`](super::preflight()) first; blocks the caller.
-///
-/// Creates `data_dir` if necessary, and writes `data_dir/tmp/probe`. If a body returns an error, `stop` is raised for
-/// the others. A panic in any task aborts the process, which relies on WAL recovery instead of unwinding.
-pub fn run<S, E, B, F>(
-    cpus: &[usize],
-    data_dir: &Path,
-    stop: &Stop,
-    seeds: Vec<S>,
-    body: B,
-) -> Result<(), RunError<E>>
-where
-    S: Send + 'static,
-    E: Send + 'static,
-    B: Fn(Rt, S) -> F + Clone + Send + 'static,
-    F: Future<Output = Result<(), E>> + 'static,
-{
-    let cores = Cores::start(None, cpus, data_dir)?;
-    let _watchdog = cores.start_watchdog()?;
-    cores.run(stop, seeds, body)
-}
-
-/// Like [`run`], but without the watchdog. It is for the test that must observe a hang from which the watchdog would
-/// recover.
-pub fn run_unwatched<S, E, B, F>(
-    cpus: &[usize],
-    data_dir: &Path,
-    stop: &Stop,
-    seeds: Vec<S>,
-    body: B,
-) -> Result<(), RunError<E>>
-where
-    S: Send + 'static,
-    E: Send + 'static,
-    B: Fn(Rt, S) -> F + Clone + Send + 'static,
-    F: Future<Output = Result<(), E>> + 'static,
-{
-    Cores::start(None, cpus, data_dir)?.run(stop, seeds, body)
 }
 
 /// Runs `body` on one core to read the files of a stopped node, and returns what it returns. Nothing in `dir` changes;
@@ -195,7 +153,8 @@ impl Cores {
         Ok(keep_running)
     }
 
-    /// Runs `body` on every core, as the function [`run`] describes.
+    /// Runs `body` on every core, and returns when all have returned. Core `i` gets `seeds[i]`. If a body returns an
+    /// error, `stop` is raised for the others. A panic in any task aborts the process.
     pub(crate) fn run<S, E, B, F>(
         self,
         stop: &Stop,

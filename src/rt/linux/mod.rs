@@ -51,7 +51,7 @@ pub(crate) use backend::Backend;
 pub(crate) use cgroup::{CpuQuota, cpu_quota, memory_high};
 pub use cgroup::{Memory, memory};
 pub(crate) use cores::Cores;
-pub use cores::{RunError, run, run_offline, run_unwatched};
+pub use cores::{RunError, run_offline};
 pub(super) use direct_io::Buf;
 pub use error::{Holder, StartError, remedy};
 pub(super) use file::File;

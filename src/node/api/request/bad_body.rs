@@ -10,7 +10,7 @@ pub struct BadBody {
 }
 
 impl BadBody {
-    pub(in crate::node::api) fn new(text: impl Into<String>) -> BadBody {
+    pub(crate) fn new(text: impl Into<String>) -> BadBody {
         BadBody {
             status: Status::BadRequest,
             text: text.into(),

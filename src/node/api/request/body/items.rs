@@ -7,30 +7,14 @@ use serde::de::{MapAccess, SeqAccess};
 
 use super::{
     BadBody, FieldError, FieldName, FromJson, Item, RawItem, RawOptions, Skip, Value, field_names,
-    object, refuse_update_options, skip_array, validate_key, validate_length,
+    object, skip_array, validate_key, validate_length,
 };
 use crate::base::limits::BATCH_ITEMS_MAX;
 use crate::http::status::Status;
 use crate::node::api::request::write_options::{IF_IN_BATCH, KEEP_IN_BATCH, WriteOptions};
 use crate::node::coordinator::batch::{BatchItem, Content};
 
-/// Parses a batch in which every item writes a text value. `"ttl":"keep"` is an error.
-pub fn batch(body: &[u8]) -> Result<Vec<Item<'_>>, BadBody> {
-    let item = |(
-        index,
-        BatchItem {
-            key, content: to, ..
-        },
-    )| match to {
-        Content::Text(value) => Ok(Item { key, value }),
-        _ => Err(BadBody::new(format!("items[{index}] writes no text"))),
-    };
-    let (items, options) = parse_batch(body)?;
-    refuse_update_options(&options)?;
-    items.into_iter().enumerate().map(item).collect()
-}
-
-/// Parses any batch, and returns its items and write options. If an item is invalid, the error names the first such
+/// Parses a batch, and returns its items and write options. If an item is invalid, the error names the first such
 /// item.
 pub(crate) fn parse_batch(body: &[u8]) -> Result<(Vec<BatchItem<'_>>, WriteOptions), BadBody> {
     let batch: Batch<'_> = object(body, r#"{"items":[{"key":...,"value":...}]}"#)?;

@@ -27,17 +27,17 @@ use super::write_options::{
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::http::status::Status;
-use crate::node::coordinator::batch::Content;
 use crate::node::coordinator::expiry::Expiry;
 
 mod field_names;
 mod items;
 mod keys;
 
-pub use self::items::batch;
-pub(in crate::node::api) use self::items::parse_batch;
+pub(crate) use self::items::parse_batch;
 pub(super) use self::keys::parse_keys;
 pub use super::bad_body::BadBody;
+pub use crate::compat::bodies::{batch, put};
+pub(crate) use crate::node::coordinator::batch::Content;
 
 /// One requested write. The key has 1..=`KEY_BYTES_MAX` bytes, the value at most `VALUE_BYTES_MAX`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,28 +46,9 @@ pub struct Item<'a> {
     pub value: Cow<'a, str>,
 }
 
-/// Parses the body of a `POST /put` that writes text. `"ttl":"keep"` and `"if":"present,VERSION"` are errors.
-pub fn put(body: &[u8]) -> Result<Item<'_>, BadBody> {
-    let (key, content, options) = parse_put(body)?;
-    refuse_update_options(&options)?;
-    match content {
-        Content::Text(value) => Ok(Item { key, value }),
-        _ => Err(BadBody::new("the body writes no text")),
-    }
-}
-
-/// Refuses the options that are errors for the released [`put`] and [`batch`], whose callers would never see them.
-fn refuse_update_options(options: &WriteOptions) -> Result<(), BadBody> {
-    match (options.keeps_expiry, options.if_present) {
-        (true, _) => Err(BadBody::new(BAD_TTL)),
-        (_, true) => Err(BadBody::new("if is absent, present, any, or a version")),
-        _ => Ok(()),
-    }
-}
-
-/// Parses any body of `POST /put`. Returns the key, the value from `value` or else from `base64`, and the write
+/// Parses the body of `POST /put`. Returns the key, the value from `value` or else from `base64`, and the write
 /// options.
-pub(super) fn parse_put(body: &[u8]) -> Result<(Cow<'_, str>, Content<'_>, WriteOptions), BadBody> {
+pub(crate) fn parse_put(body: &[u8]) -> Result<(Cow<'_, str>, Content<'_>, WriteOptions), BadBody> {
     let fields: RawItem<'_> = object(body, r#"{"key":...,"value":...}"#)?;
     let options = fields.raw_options.options(field_names::VALUE_FIELDS)?;
     let misspellings = fields.raw_options.misspellings;

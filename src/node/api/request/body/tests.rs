@@ -2,18 +2,25 @@
 
 use super::*;
 
+fn item_text(key: &str, content: &Content<'_>) -> String {
+    match content {
+        Content::Text(value) => format!("{key}={value}"),
+        other => format!("{key}: {other:?}"),
+    }
+}
+
 fn put_text(body: &str) -> String {
-    match put(body.as_bytes()) {
-        Ok(item) => format!("{}={}", item.key, item.value),
+    match parse_put(body.as_bytes()) {
+        Ok((key, content, _)) => item_text(&key, &content),
         Err(bad) => format!("{} {}", bad.status.code(), bad.text),
     }
 }
 
 fn batch_text(body: &str) -> String {
-    match batch(body.as_bytes()) {
-        Ok(items) => items
+    match parse_batch(body.as_bytes()) {
+        Ok((items, _)) => items
             .iter()
-            .map(|item| format!("{}={};", item.key, item.value))
+            .map(|item| item_text(&item.key, &item.content) + ";")
             .collect(),
         Err(bad) => format!("{} {}", bad.status.code(), bad.text),
     }
@@ -161,7 +168,7 @@ fn syntax_errors_show_the_offending_text() {
 
 #[test]
 fn utf8_is_checked_first() {
-    let bad = put(b"{\"key\":\"a\",\"value\":\"\xff\"}").expect_err("not UTF-8");
+    let bad = parse_put(b"{\"key\":\"a\",\"value\":\"\xff\"}").expect_err("not UTF-8");
     assert_eq!(bad.text, "body is not valid UTF-8 at byte 20");
 }
 
@@ -219,25 +226,6 @@ fn batches() {
 }
 
 #[test]
-fn the_released_functions_refuse_options_that_they_would_drop() {
-    let item = |option: &str| format!(r#"{{"key":"a","value":"x",{option}}}"#);
-    for option in [
-        r#""ttl":"keep""#,
-        r#""if":"present,0000000000000001.00000001""#,
-    ] {
-        assert!(parse_put(item(option).as_bytes()).is_ok(), "{option}");
-        for text in [
-            put_text(&item(option)),
-            batch_text(&format!(r#"{{"items":[{}]}}"#, item(option))),
-            batch_text(&format!(r#"{{"items":[],{option}}}"#)),
-        ] {
-            assert!(text.starts_with("400 "), "{option}: {text}");
-        }
-    }
-    assert_eq!(put_text(&item(r#""ttl":60,"if":"present""#)), "a=x");
-}
-
-#[test]
 fn nesting_is_bounded_everywhere() {
     for open in ["[", "{\"a\":"] {
         let (close, inner) = if open == "[" { ("]", "") } else { ("}", "0") };
@@ -287,9 +275,9 @@ fn limits_apply_to_the_decoded_bytes() {
 
 #[test]
 fn plain_strings_are_not_copied() {
-    let item = put(br#"{"key":"a","value":"x"}"#).expect("good");
+    let (key, content, _) = parse_put(br#"{"key":"a","value":"x"}"#).expect("good");
     assert!(matches!(
-        (item.key, item.value),
-        (Cow::Borrowed("a"), Cow::Borrowed("x"))
+        (key, content),
+        (Cow::Borrowed("a"), Content::Text(Cow::Borrowed("x")))
     ));
 }
