@@ -1,10 +1,11 @@
 //! The I/O driver of the load generator, which moves bytes between the workers and their sockets. Each worker has its
 //! own thread, epoll set and read buffer.
 
+use std::borrow::Cow;
 use std::io;
 use std::time::Duration;
 
-use super::plan::Plan;
+use super::plan::LoadPlan;
 use super::stats::{Failure, RequestStats};
 use super::worker::{SocketAction, Worker};
 use crate::base::time::Instant;
@@ -15,6 +16,7 @@ use crate::rt::threaded::{Clock, net, threads};
 
 #[doc(hidden)]
 pub use crate::compat::aliases::load::in_drive::*;
+pub use crate::compat::load::run;
 
 /// The most bytes one read takes.
 const READ_BYTES: usize = 256 << 10;
@@ -43,8 +45,8 @@ pub enum ThreadReport {
 
 /// Runs the plan from `start` on, and passes the threads' reports to `on_report`. Returns when all requests have ended,
 /// or soon after `stop` is raised.
-pub fn run(
-    plan: &Plan,
+pub(crate) fn run_workers(
+    plan: &LoadPlan,
     clock: Clock,
     start: Instant,
     stop: &Stop,
@@ -61,7 +63,7 @@ pub fn run(
 }
 
 struct Driver<'a> {
-    plan: &'a Plan,
+    plan: &'a LoadPlan,
     thread: usize,
     clock: Clock,
     worker: Worker<'a>,
@@ -74,12 +76,17 @@ struct Driver<'a> {
 }
 
 impl<'a> Driver<'a> {
-    fn new(plan: &'a Plan, thread: usize, clock: Clock, start: Instant) -> io::Result<Driver<'a>> {
+    fn new(
+        plan: &'a LoadPlan,
+        thread: usize,
+        clock: Clock,
+        start: Instant,
+    ) -> io::Result<Driver<'a>> {
         Ok(Driver {
             plan,
             thread,
             clock,
-            worker: Worker::new(plan, thread, start),
+            worker: Worker::for_thread(Cow::Borrowed(plan), thread, start),
             sockets: Sockets::new()?,
             buffer: vec![0; READ_BYTES],
             last_cpu_sample: (clock.now(), threads::processor_time()),

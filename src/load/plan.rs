@@ -11,13 +11,14 @@ use crate::remote::Server;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::load::in_plan::*;
+pub use crate::compat::load::{Plan, Work};
 
 /// One run of the load generator.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub(crate) struct LoadPlan {
     /// The servers over which the connections are spread. There is at least one.
     pub targets: Vec<Target>,
-    pub work: Work,
+    pub work: Workload,
     /// The exact number of measured requests; with `None`, the run lasts for `duration`.
     pub requests: Option<u64>,
     /// Nothing is sent later than this after the measurement began.
@@ -53,7 +54,7 @@ pub struct Target {
     /// As [`Server::host`].
     pub host: String,
     pub address: SocketAddr,
-    /// The path and query of a custom request ([`Work::Spelt`]).
+    /// The path and query of a custom request.
     pub path: Template,
 }
 
@@ -66,10 +67,11 @@ impl From<&Target> for Server {
     }
 }
 
+/// The requests of a run.
 #[derive(Clone, Debug)]
-pub enum Work {
+pub(crate) enum Workload {
     /// A custom HTTP request from the command line, for any server.
-    Spelt {
+    Custom {
         method: String,
         /// Header fields that differ from request to request, each with its line end.
         fields: Template,
@@ -79,9 +81,11 @@ pub enum Work {
     },
     /// A mix of kvstore API operations, each with its weight.
     Mix {
-        acts: Vec<(WorkloadOp, u32)>,
+        ops: Vec<(WorkloadOp, u32)>,
         space: KeySpace,
     },
+    /// Each connection appends a job, scans for the oldest, and deletes it.
+    Queue { space: KeySpace },
 }
 
 /// One operation of a workload.
@@ -110,34 +114,17 @@ pub struct KeySpace {
     pub scan_rows_vary: bool,
 }
 
-/// The name of the workload that [`Work::queue`] describes.
+/// The name of [`Workload::Queue`].
 pub(crate) const QUEUE_WORKLOAD: &str = "queue";
 
-/// The operations of the queue. They have no weights, because they follow each other instead of being drawn at random.
-const QUEUE_OPS: [(WorkloadOp, u32); 3] = [
-    (WorkloadOp::Insert, 0),
-    (WorkloadOp::Scan, 0),
-    (WorkloadOp::Delete, 0),
-];
-
-impl Work {
-    /// Returns the workload `queue`. It is a kind of [`Work::Mix`], because this enum is released and gets no variant.
-    pub(crate) fn queue(space: KeySpace) -> Work {
-        let acts = QUEUE_OPS.to_vec();
-        Work::Mix { acts, space }
-    }
-
-    pub(crate) fn is_queue(&self) -> bool {
-        matches!(self, Work::Mix { acts, .. } if *acts == QUEUE_OPS)
-    }
-
+impl Workload {
     /// Returns the operation type under which a request is counted if it could not even be generated.
-    #[must_use]
-    pub fn main_op(&self) -> Op {
+    pub(crate) fn main_op(&self) -> Op {
         match self {
-            Work::Spelt { .. } => Op::Request,
-            Work::Mix { acts, .. } => {
-                let most = acts.iter().max_by_key(|(_, weight)| *weight);
+            Workload::Custom { .. } => Op::Request,
+            Workload::Queue { .. } => Op::Delete,
+            Workload::Mix { ops, .. } => {
+                let most = ops.iter().max_by_key(|(_, weight)| *weight);
                 match most.map_or(WorkloadOp::Get, |(op, _)| *op) {
                     WorkloadOp::Get | WorkloadOp::ReadModifyWrite => Op::Get,
                     WorkloadOp::Put | WorkloadOp::Insert => Op::Put,
@@ -149,10 +136,11 @@ impl Work {
         }
     }
 
-    #[must_use]
-    pub fn space(&self) -> &KeySpace {
+    pub(crate) fn space(&self) -> &KeySpace {
         match self {
-            Work::Spelt { space, .. } | Work::Mix { space, .. } => space,
+            Workload::Custom { space, .. }
+            | Workload::Mix { space, .. }
+            | Workload::Queue { space } => space,
         }
     }
 }

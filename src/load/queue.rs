@@ -6,6 +6,7 @@
 
 use std::ops::Range;
 
+use super::keys::KeyFormat;
 use super::plan::KeySpace;
 use crate::checker::listing::listed;
 use crate::http::client::Answer;
@@ -19,8 +20,8 @@ pub(super) enum Step {
 }
 
 /// The state of the connections of one thread.
-pub(super) struct Queue<'a> {
-    space: &'a KeySpace,
+pub(super) struct Queue {
+    format: KeyFormat,
     /// The number of connections of all threads.
     stride: u64,
     clients: Vec<Client>,
@@ -34,9 +35,9 @@ struct Client {
     job: u64,
 }
 
-impl<'a> Queue<'a> {
+impl Queue {
     /// `connections` are this thread's part of all `stride` connections. New jobs follow the keys of `space`.
-    pub(super) fn new(space: &'a KeySpace, connections: Range<u64>, stride: u64) -> Queue<'a> {
+    pub(super) fn new(space: &KeySpace, connections: Range<u64>, stride: u64) -> Queue {
         let loaded = space.keys.count();
         let clients = connections.map(|index| {
             let job = loaded + (index + stride - loaded % stride) % stride;
@@ -44,7 +45,7 @@ impl<'a> Queue<'a> {
             Client { step, job }
         });
         Queue {
-            space,
+            format: space.format.clone(),
             stride,
             clients: clients.collect(),
             jobs_end: 0,
@@ -70,7 +71,7 @@ impl<'a> Queue<'a> {
         let (200, Ok(rows)) = (response.status, listed(response.body)) else {
             return;
         };
-        let format = &self.space.format;
+        let format = &self.format;
         let jobs = || rows.iter().filter_map(|(key, _)| format.number(key));
         let remainder = self.clients[at].job % self.stride;
         if let Some(oldest) = jobs().find(|job| job % self.stride == remainder) {

@@ -1,9 +1,10 @@
 //! Pure. Chooses the next request of each connection of a thread: at random from a mix, or by the state of the queue.
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use super::generator::{RequestGenerator, RequestInfo, Thread};
-use super::plan::Plan;
+use super::plan::{LoadPlan, Workload};
 use super::queue::Queue;
 use super::stats::Op;
 use crate::http::client::Answer;
@@ -11,16 +12,25 @@ use crate::http::client::Answer;
 /// The requests of one thread.
 pub(super) struct Requests<'a> {
     pub(super) generator: RequestGenerator<'a>,
-    queue: Option<Queue<'a>>,
+    queue: Option<Queue>,
 }
 
 impl<'a> Requests<'a> {
     /// `connections` are the indices of this thread's connections among those of all threads.
-    pub(super) fn new(plan: &'a Plan, thread: Thread, connections: Range<u64>) -> Requests<'a> {
-        let queue = || Queue::new(plan.work.space(), connections, plan.connections as u64);
+    pub(super) fn new(
+        plan: Cow<'a, LoadPlan>,
+        thread: Thread,
+        connections: Range<u64>,
+    ) -> Requests<'a> {
+        let queue = match &plan.work {
+            Workload::Queue { space } => {
+                Some(Queue::new(space, connections, plan.connections as u64))
+            }
+            _ => None,
+        };
         Requests {
-            generator: RequestGenerator::new(plan, thread),
-            queue: plan.work.is_queue().then(queue),
+            generator: RequestGenerator::for_thread(plan, thread),
+            queue,
         }
     }
 

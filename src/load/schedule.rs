@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::generator::Thread;
 use super::pace::Pace;
-use super::plan::Plan;
+use super::plan::LoadPlan;
 use crate::base::time::Instant;
 
 /// How long requests in flight may take once the run was asked to stop.
@@ -43,7 +43,12 @@ pub(super) struct Due {
 
 impl Schedule {
     /// `left`: the number of measured requests that fall to this thread, if that is known.
-    pub(super) fn new(plan: &Plan, thread: Thread, start: Instant, left: Option<u64>) -> Schedule {
+    pub(super) fn new(
+        plan: &LoadPlan,
+        thread: Thread,
+        start: Instant,
+        left: Option<u64>,
+    ) -> Schedule {
         // Each thread paces its share; together they are evenly spaced when the shares are equal.
         let pace = plan.rate.map(|rate| {
             let offset = Duration::from_secs_f64(thread.index as f64 / rate);
@@ -166,7 +171,7 @@ mod tests {
 
     #[test]
     fn warmup_requests_are_not_measured() {
-        let plan = Plan {
+        let plan = LoadPlan {
             rate: Some(100.0),
             warmup: Duration::from_millis(20),
             ..plan()

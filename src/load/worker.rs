@@ -11,12 +11,13 @@
 //! Time is an argument. The driver ([`crate::load::drive`]) owns the sockets, calls [`Worker::tick`] now and then,
 //! reports what happens to the connections, and does what these calls leave in `todo`.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::generator::Thread;
 use super::phases::PhaseTimes;
-use super::plan::{Plan, Work, share};
+use super::plan::{LoadPlan, Workload, share};
 use super::requests::Requests;
 use super::schedule::{Due, Schedule};
 use super::seconds::IntervalStats;
@@ -45,7 +46,7 @@ pub enum SocketAction {
 
 /// One thread's part of a run.
 pub struct Worker<'a> {
-    plan: &'a Plan,
+    plan: Cow<'a, LoadPlan>,
     requests: Requests<'a>,
     schedule: Schedule,
     sessions: Vec<Session>,
@@ -60,8 +61,7 @@ pub struct Worker<'a> {
 
 impl<'a> Worker<'a> {
     /// The part of thread `index`, which begins at `start`.
-    #[must_use]
-    pub fn new(plan: &'a Plan, index: usize, start: Instant) -> Worker<'a> {
+    pub(crate) fn for_thread(plan: Cow<'a, LoadPlan>, index: usize, start: Instant) -> Worker<'a> {
         let (connections, before) = share(plan.connections as u64, index, plan.threads);
         // Requests are divided in proportion to the connections, as the rate is, so that all threads finish together.
         let requests = plan.requests.map(|all| {
@@ -79,15 +79,14 @@ impl<'a> Worker<'a> {
             first: requests.map(|(_, first)| first),
         };
         let method = match &plan.work {
-            Work::Spelt { method, .. } if method == "HEAD" => Method::Head,
+            Workload::Custom { method, .. } if method == "HEAD" => Method::Head,
             _ => Method::Get,
         };
         let target = |at: u64| ((before + at) % plan.targets.len() as u64) as usize;
         let left = requests.map(|(mine, _)| mine);
-        let schedule = Schedule::new(plan, thread, start, left);
+        let schedule = Schedule::new(&plan, thread, start, left);
         Worker {
-            plan,
-            requests: Requests::new(plan, thread, before..before + connections),
+            requests: Requests::new(plan.clone(), thread, before..before + connections),
             sessions: (0..connections)
                 .map(|at| Session::new(target(at), method))
                 .collect(),
@@ -97,6 +96,7 @@ impl<'a> Worker<'a> {
             schedule,
             last_sweep: Instant(0),
             todo: VecDeque::new(),
+            plan,
         }
     }
 

@@ -8,7 +8,7 @@ use super::{EXIT_INTERRUPTED, run};
 use crate::cli::{StartError, print_to};
 use crate::load::keys::{Distribution, Keys};
 use crate::load::outcome::Run;
-use crate::load::plan::{KeySpace, Plan, Work, WorkloadOp};
+use crate::load::plan::{KeySpace, LoadPlan, Workload, WorkloadOp};
 use crate::load::stats::Op;
 use crate::rt::stop::Stop;
 
@@ -17,11 +17,11 @@ const CONNECTIONS_MAX: usize = 16;
 const REMOVALS_IN_FLIGHT: usize = 16;
 
 /// Returns a plan that applies `op` to each of the first `keys` keys, without a rate limit.
-fn for_each_key(plan: &Plan, op: WorkloadOp, keys: u64, requests: u64) -> Plan {
+fn for_each_key(plan: &LoadPlan, op: WorkloadOp, keys: u64, requests: u64) -> LoadPlan {
     let connections = plan.connections.min(CONNECTIONS_MAX);
-    Plan {
-        work: Work::Mix {
-            acts: vec![(op, 1)],
+    LoadPlan {
+        work: Workload::Mix {
+            ops: vec![(op, 1)],
             space: KeySpace {
                 keys: Keys::new(Distribution::Sequential, keys),
                 ..plan.work.space().clone()
@@ -85,7 +85,7 @@ pub(super) fn clean(options: &BenchOptions, keys_end: u64) -> Result<(), StartEr
     let mut removed = 0;
     // One key is tried first, so that a server that refuses deletions does not get a request for every key.
     for keys in [1, all] {
-        let plan = Plan {
+        let plan = LoadPlan {
             pipeline: REMOVALS_IN_FLIGHT,
             ..for_each_key(&options.plan, WorkloadOp::Delete, keys, keys)
         };

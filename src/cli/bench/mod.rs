@@ -25,7 +25,7 @@ use super::{StartError, print_to};
 use crate::base::hash::KeyHash;
 use crate::base::time::nanos;
 use crate::load::outcome::{Outcome, Run};
-use crate::load::plan::{Plan, Target, Work, WorkloadOp};
+use crate::load::plan::{LoadPlan, Target, Workload, WorkloadOp};
 use crate::load::report::bottleneck;
 use crate::load::stats::{Op, RequestStats};
 use crate::load::template::Template;
@@ -213,7 +213,7 @@ fn token(options: &BenchOptions) -> Result<String, StartError> {
         return Ok(String::new());
     }
     let is_other = |target: &&Target| !once::is_node(*target, PROBE_TIMEOUT);
-    if let Work::Spelt { .. } = options.plan.work
+    if let Workload::Custom { .. } = options.plan.work
         && let Some(other) = options.plan.targets.iter().find(is_other)
     {
         let note = format!(
@@ -228,10 +228,10 @@ fn token(options: &BenchOptions) -> Result<String, StartError> {
 
 /// Returns the first target's response to `GET /health`. It is requested only for workloads, which imply kvstore nodes,
 /// so that other servers get no requests except the intended ones.
-fn health(plan: &Plan) -> String {
-    let Work::Mix { .. } = plan.work else {
+fn health(plan: &LoadPlan) -> String {
+    if let Workload::Custom { .. } = plan.work {
         return String::new();
-    };
+    }
     match once::get(&plan.targets[0], "/health", None, PROBE_TIMEOUT) {
         Ok((_, body)) => String::from_utf8_lossy(&body).trim().to_string(),
         Err(error) => error.to_string(),
@@ -242,8 +242,8 @@ fn describe_run(options: &BenchOptions, argv: &[String]) -> Run {
     let plan = &options.plan;
     let words = ["kvstore", "bench"].map(str::to_string);
     let workload = match &plan.work {
-        Work::Spelt { method, .. } => method.as_str(),
-        Work::Mix { .. } => options.workload.unwrap_or_default(),
+        Workload::Custom { method, .. } => method.as_str(),
+        Workload::Mix { .. } | Workload::Queue { .. } => options.workload.unwrap_or_default(),
     };
     Run {
         command: words.into_iter().chain(flags::redacted(argv)).collect(),
@@ -274,7 +274,7 @@ fn settings(options: &BenchOptions) -> BTreeMap<String, String> {
         ("awake", plan.awake.to_string()),
         ("key-format", space.format.to_string()),
     ];
-    if let Work::Spelt { body, .. } = &plan.work {
+    if let Workload::Custom { body, .. } = &plan.work {
         let path = |url: &Url| String::from_utf8_lossy(&url.path.source()).into_owned();
         let paths: Vec<String> = options.urls.iter().map(path).collect();
         let hash = |body: &Template| KeyHash::of(&body.source()).token();
@@ -286,8 +286,7 @@ fn settings(options: &BenchOptions) -> BTreeMap<String, String> {
                 body.map_or("none".to_string(), |hash| format!("hash {hash:016x}")),
             ),
         ]);
-    }
-    if let Work::Mix { acts, .. } = &plan.work {
+    } else {
         let level = plan.query.strip_prefix("consistency=");
         settings.extend([
             ("keys", space.keys.count().to_string()),
@@ -295,11 +294,14 @@ fn settings(options: &BenchOptions) -> BTreeMap<String, String> {
             ("value-size", space.values.sizes().to_string()),
             ("consistency", level.unwrap_or("unset").to_string()),
         ]);
-        let share = |act: WorkloadOp| acts.iter().find(|(of, _)| *of == act).map(|of| of.1);
+        let share = |op: WorkloadOp| match &plan.work {
+            Workload::Mix { ops, .. } => ops.iter().find(|(of, _)| *of == op).map(|of| of.1),
+            _ => None,
+        };
         if share(WorkloadOp::Batch).is_some() {
             settings.push(("batch-size", space.batch_items.to_string()));
         }
-        if share(WorkloadOp::Scan).is_some() {
+        if share(WorkloadOp::Scan).is_some() || matches!(plan.work, Workload::Queue { .. }) {
             settings.push(("scan-len", space.scan_rows.to_string()));
         }
         if options.workload == Some("mixed") {

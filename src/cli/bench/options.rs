@@ -8,7 +8,7 @@ use super::request::{consistency, fields, work, workload};
 use crate::cli::StartError;
 use crate::cli::args::url::{Url, url};
 use crate::cli::args::{describe_error, normalize_flags};
-use crate::load::plan::{Plan, QUEUE_WORKLOAD, Work};
+use crate::load::plan::{LoadPlan, QUEUE_WORKLOAD, Workload};
 use crate::load::template::Template;
 
 /// The options of a benchmark run.
@@ -16,7 +16,7 @@ use crate::load::template::Template;
 pub(super) struct BenchOptions {
     pub(super) urls: Vec<Url>,
     /// The plan without its targets and thread count, which depend on the reachable servers and on this host.
-    pub(super) plan: Plan,
+    pub(super) plan: LoadPlan,
     pub(super) threads: Option<usize>,
     /// The name of the workload, or `None` if the command line describes the request itself.
     pub(super) workload: Option<&'static str>,
@@ -84,7 +84,7 @@ fn parse_options(raw: &RawFlags<'_>, urls: Vec<Url>) -> Result<BenchOptions, Sta
         None => None,
         Some(_) => Some(raw.number("cpus", 1, THREADS_MAX)? as usize),
     };
-    let plan = Plan {
+    let plan = LoadPlan {
         targets: Vec::new(),
         threads: 0,
         requests,
@@ -156,8 +156,8 @@ fn check_urls(raw: &RawFlags<'_>, urls: &[Url], workload: Option<&str>) -> Resul
 /// Rejects a flag that would have no effect, because the user expects one.
 fn check_flags_have_effect(raw: &RawFlags<'_>, options: &BenchOptions) -> Result<(), StartError> {
     let keyed = match &options.plan.work {
-        Work::Mix { .. } => true,
-        Work::Spelt { fields, body, .. } => {
+        Workload::Mix { .. } | Workload::Queue { .. } => true,
+        Workload::Custom { fields, body, .. } => {
             let in_url = options.urls.iter().any(|url| url.path.has_keys());
             in_url || fields.has_keys() || body.as_ref().is_some_and(Template::has_keys)
         }
@@ -297,7 +297,7 @@ mod tests {
         assert_eq!(options.plan.fields, "Content-Type: application/json\r\n");
         assert_eq!(options.urls[0].authority, "localhost:8081");
         assert!(
-            matches!(&options.plan.work, Work::Spelt { method, body: Some(_), .. } if method == "POST")
+            matches!(&options.plan.work, Workload::Custom { method, body: Some(_), .. } if method == "POST")
         );
         let options = run(&[
             "-z",
@@ -366,7 +366,7 @@ mod tests {
             "HTTP://h",
         ]);
         assert_eq!(options.plan.fields, "X: 1\r\n");
-        let Work::Spelt {
+        let Workload::Custom {
             method,
             fields,
             body: Some(body),

@@ -8,7 +8,7 @@ use super::flags::{HELP_HINT, RawFlags, invalid_value, template};
 use crate::base::text;
 use crate::cli::StartError;
 use crate::load::keys::{Distribution, Keys};
-use crate::load::plan::{KeySpace, QUEUE_WORKLOAD, WORKLOADS, Work, acts};
+use crate::load::plan::{KeySpace, QUEUE_WORKLOAD, WORKLOADS, Workload, acts};
 use crate::load::template::Template;
 use crate::load::values::{Sizes, Values};
 use crate::rt::blocking_fs;
@@ -33,14 +33,14 @@ pub(super) fn work(
     raw: &RawFlags<'_>,
     workload: Option<&str>,
     fields: Template,
-) -> Result<Work, StartError> {
+) -> Result<Workload, StartError> {
     let Some(name) = workload else {
         // The method is converted to upper case, as `hey` does.
         let method = raw.value("m").to_ascii_uppercase();
         if method.is_empty() || !method.bytes().all(|byte| byte.is_ascii_alphabetic()) {
             return Err(invalid_value("m", &method, "a method such as GET or POST"));
         }
-        return Ok(Work::Spelt {
+        return Ok(Workload::Custom {
             body: body(raw, &method)?,
             method,
             fields,
@@ -61,8 +61,8 @@ pub(super) fn work(
         return queue(raw, space(raw, workload)?);
     }
     let reads = raw.number("read-ratio", 0, 100)?;
-    Ok(Work::Mix {
-        acts: acts(name, reads as u32).expect("every name in the table has acts"),
+    Ok(Workload::Mix {
+        ops: acts(name, reads as u32).expect("every name in the table has acts"),
         space: space(raw, workload)?,
     })
 }
@@ -70,7 +70,7 @@ pub(super) fn work(
 /// The key format of a queue must keep at least this many jobs in order, and twice the number that `-load` writes.
 const QUEUE_JOBS_MIN: u64 = 100_000_000;
 
-fn queue(raw: &RawFlags<'_>, space: KeySpace) -> Result<Work, StartError> {
+fn queue(raw: &RawFlags<'_>, space: KeySpace) -> Result<Workload, StartError> {
     if raw.text("dist").is_some() {
         let error = "-dist does not go with -workload queue, which takes its keys in order";
         return Err(StartError::usage(error, HELP_HINT));
@@ -81,7 +81,7 @@ fn queue(raw: &RawFlags<'_>, space: KeySpace) -> Result<Work, StartError> {
         let needs = format!("jobs must sort by age, which needs at least {{seq:{digits:02}}}");
         return Err(invalid_value("key-format", raw.value("key-format"), &needs));
     }
-    Ok(Work::queue(space))
+    Ok(Workload::Queue { space })
 }
 
 fn body(raw: &RawFlags<'_>, method: &str) -> Result<Option<Template>, StartError> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::cli::{StartError, print_to};
 use crate::load::drive::{self, ThreadReport};
 use crate::load::outcome::{Run, Second};
-use crate::load::plan::Plan;
+use crate::load::plan::LoadPlan;
 use crate::load::report::hlog::Hlog;
 use crate::load::report::live;
 use crate::load::report::recorder::Recorder;
@@ -50,7 +50,7 @@ pub(super) fn progress(quiet: bool, prefix: &'static str) -> Progress {
 
 /// Runs the plan until all requests are answered or `stop` is raised.
 pub(super) fn run(
-    plan: &Plan,
+    plan: &LoadPlan,
     run_info: &Run,
     stop: &Stop,
     mut show: Progress,
@@ -69,7 +69,7 @@ pub(super) fn run(
             show(&live::line(&Second::of(second, &stats), failed));
         }
     };
-    drive::run(plan, clock, start, stop, |message| match message {
+    drive::run_workers(plan, clock, start, stop, |message| match message {
         ThreadReport::Second {
             thread,
             second,

@@ -3,7 +3,7 @@
 use super::*;
 use crate::http::client::{ParsedResponse, ResponseParser};
 use crate::http::request::Method;
-use crate::load::keys::Distribution;
+use crate::load::keys::{Distribution, Keys};
 use crate::load::plan::acts;
 use crate::load::values::{Sizes, Values};
 
@@ -20,12 +20,12 @@ fn space(format: &str) -> KeySpace {
     }
 }
 
-fn plan(workload: &str, format: &str, loaded: bool) -> Plan {
-    let work = Work::Mix {
-        acts: acts(workload, 50).unwrap(),
+fn plan(workload: &str, format: &str, loaded: bool) -> LoadPlan {
+    let work = Workload::Mix {
+        ops: acts(workload, 50).unwrap(),
         space: space(format),
     };
-    Plan {
+    LoadPlan {
         verify: true,
         loaded,
         ..crate::load::worker::tests::plan_of(work)
@@ -33,14 +33,14 @@ fn plan(workload: &str, format: &str, loaded: bool) -> Plan {
 }
 
 /// Validates this response to a request for key number `key`.
-fn validated(plan: &Plan, op: Op, key: u64, status: &str, body: &str) -> ResponseResult {
+fn validated(plan: &LoadPlan, op: Op, key: u64, status: &str, body: &str) -> ResponseResult {
     let thread = Thread {
         index: 0,
         count: 1,
         connections: 1,
         first: None,
     };
-    let generator = RequestGenerator::new(plan, thread);
+    let generator = RequestGenerator::for_thread(Cow::Borrowed(plan), thread);
     let bytes = format!(
         "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
@@ -73,7 +73,7 @@ fn loaded_keys_must_exist_unless_the_workload_deletes() {
     assert_eq!(lost("get", false, 1), (None, true));
     assert_eq!(lost("delete", true, 1), (None, true));
     assert_eq!(lost("ycsb-d", true, KEYS), (None, true), "added by the run");
-    let one = Plan {
+    let one = LoadPlan {
         query: "consistency=one".to_string(),
         ..plan("get", "{seq:2}", true)
     };

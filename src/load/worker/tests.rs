@@ -7,8 +7,8 @@ use crate::load::plan::{KeySpace, Target};
 use crate::load::template::Template;
 use crate::load::values::{Sizes, Values};
 
-pub(in crate::load) fn plan() -> Plan {
-    plan_of(Work::Spelt {
+pub(in crate::load) fn plan() -> LoadPlan {
+    plan_of(Workload::Custom {
         method: "GET".to_string(),
         fields: Template::default(),
         body: None,
@@ -23,8 +23,8 @@ pub(in crate::load) fn plan() -> Plan {
     })
 }
 
-pub(in crate::load) fn plan_of(work: Work) -> Plan {
-    Plan {
+pub(in crate::load) fn plan_of(work: Workload) -> LoadPlan {
+    LoadPlan {
         targets: vec![Target {
             host: "h:1".to_string(),
             address: ([127, 0, 0, 1], 1).into(),
@@ -102,8 +102,8 @@ impl MockServer {
 }
 
 /// A worker that has begun, and a server that does not answer yet.
-fn unanswered(plan: &Plan) -> (Worker<'_>, MockServer) {
-    let mut worker = Worker::new(plan, 0, ms(0));
+fn unanswered(plan: &LoadPlan) -> (Worker<'_>, MockServer) {
+    let mut worker = Worker::for_thread(Cow::Borrowed(plan), 0, ms(0));
     let mut server = MockServer::new();
     server.silent = true;
     server.step(&mut worker, ms(0));
@@ -121,13 +121,13 @@ fn numbers(sent: &[String]) -> Vec<u64> {
 #[test]
 fn exactly_the_requested_number_is_sent_and_each_is_numbered() {
     for (connections, pipeline, keep_alive) in [(1, 1, true), (2, 3, true), (7, 1, false)] {
-        let plan = Plan {
+        let plan = LoadPlan {
             connections,
             pipeline,
             keep_alive,
             ..plan()
         };
-        let mut worker = Worker::new(&plan, 0, ms(20));
+        let mut worker = Worker::for_thread(Cow::Borrowed(&plan), 0, ms(20));
         let mut server = MockServer::new();
         server.step(&mut worker, ms(1));
         assert_eq!(server.sent.len(), 0, "connections first");
@@ -146,14 +146,14 @@ fn exactly_the_requested_number_is_sent_and_each_is_numbered() {
 
 #[test]
 fn thread_shares_add_up_to_the_request_count() {
-    let plan = Plan {
+    let plan = LoadPlan {
         threads: 2,
         connections: 3,
         ..plan()
     };
     let mut server = MockServer::new();
     for index in 0..2 {
-        let mut worker = Worker::new(&plan, index, ms(0));
+        let mut worker = Worker::for_thread(Cow::Borrowed(&plan), index, ms(0));
         server.step(&mut worker, ms(0));
         assert!(worker.is_done(ms(0)));
     }
@@ -163,14 +163,14 @@ fn thread_shares_add_up_to_the_request_count() {
 /// As many for each connection, so that all threads are done at about the same time.
 #[test]
 fn threads_with_more_connections_send_more() {
-    let plan = Plan {
+    let plan = LoadPlan {
         threads: 32,
         connections: 50,
         requests: Some(1_000),
         ..plan()
     };
     for index in 0..32 {
-        let worker = Worker::new(&plan, index, ms(0));
+        let worker = Worker::for_thread(Cow::Borrowed(&plan), index, ms(0));
         assert_eq!(
             worker.schedule.left,
             Some(20 * worker.sessions.len() as u64)
@@ -180,7 +180,7 @@ fn threads_with_more_connections_send_more() {
 
 #[test]
 fn a_request_that_is_lost_after_the_end_does_not_make_the_run_longer() {
-    let plan = Plan {
+    let plan = LoadPlan {
         connections: 1,
         requests: None,
         duration: Some(Duration::from_millis(100)),
@@ -197,7 +197,7 @@ fn a_request_that_is_lost_after_the_end_does_not_make_the_run_longer() {
 
 #[test]
 fn a_new_connection_for_each_request_is_part_of_its_latency() {
-    let mut plan = Plan {
+    let mut plan = LoadPlan {
         connections: 1,
         keep_alive: false,
         requests: Some(1),
@@ -205,7 +205,7 @@ fn a_new_connection_for_each_request_is_part_of_its_latency() {
     };
     for (rate, latency) in [(None, 30), (Some(1.0), 5)] {
         plan.rate = rate;
-        let mut worker = Worker::new(&plan, 0, ms(20));
+        let mut worker = Worker::for_thread(Cow::Borrowed(&plan), 0, ms(20));
         worker.tick(ms(1));
         assert_eq!(worker.todo.pop_front(), Some(SocketAction::Open(0, 0)));
         worker.tick(ms(20));
@@ -219,12 +219,12 @@ fn a_new_connection_for_each_request_is_part_of_its_latency() {
 
 #[test]
 fn the_time_of_a_request_is_divided_among_its_phases() {
-    let plan = Plan {
+    let plan = LoadPlan {
         connections: 1,
         requests: Some(1),
         ..plan()
     };
-    let mut worker = Worker::new(&plan, 0, ms(0));
+    let mut worker = Worker::for_thread(Cow::Borrowed(&plan), 0, ms(0));
     worker.tick(ms(0));
     worker.opened(0, ms(3));
     let bytes = worker.output(0).len();
@@ -240,12 +240,12 @@ fn the_time_of_a_request_is_divided_among_its_phases() {
 #[test]
 fn the_put_that_follows_a_get_outlives_the_connection() {
     let mut plan = plan();
-    plan.work = Work::Mix {
-        acts: vec![(crate::load::plan::WorkloadOp::ReadModifyWrite, 1)],
+    plan.work = Workload::Mix {
+        ops: vec![(crate::load::plan::WorkloadOp::ReadModifyWrite, 1)],
         space: plan.work.space().clone(),
     };
     (plan.connections, plan.keep_alive, plan.requests) = (1, false, Some(4));
-    let mut worker = Worker::new(&plan, 0, ms(0));
+    let mut worker = Worker::for_thread(Cow::Borrowed(&plan), 0, ms(0));
     let mut server = MockServer::new();
     server.step(&mut worker, ms(0));
     let methods = server.sent.iter().map(|head| &head[..4]);
@@ -257,7 +257,7 @@ fn the_put_that_follows_a_get_outlives_the_connection() {
 
 #[test]
 fn server_stall_counts_for_all_due_requests() {
-    let plan = Plan {
+    let plan = LoadPlan {
         rate: Some(100.0),
         requests: None,
         duration: Some(Duration::from_millis(500)),
@@ -288,14 +288,14 @@ fn server_stall_counts_for_all_due_requests() {
 #[test]
 fn client_stall_is_not_attributed_to_the_server() {
     for is_busy in [false, true] {
-        let plan = Plan {
+        let plan = LoadPlan {
             rate: Some(500.0),
             requests: None,
             duration: Some(Duration::from_secs(3)),
             connections: 1,
             ..plan()
         };
-        let mut worker = Worker::new(&plan, 0, ms(0));
+        let mut worker = Worker::for_thread(Cow::Borrowed(&plan), 0, ms(0));
         let mut server = MockServer::new();
         for at in (0..100).step_by(2) {
             server.step(&mut worker, ms(at));
@@ -323,7 +323,7 @@ fn client_stall_is_not_attributed_to_the_server() {
 
 #[test]
 fn unanswered_requests_fail_and_the_connection_reopens() {
-    let plan = Plan {
+    let plan = LoadPlan {
         connections: 1,
         pipeline: 3,
         ..plan()
@@ -346,7 +346,7 @@ fn unanswered_requests_fail_and_the_connection_reopens() {
 
 #[test]
 fn a_closing_connection_gets_no_further_request() {
-    let plan = Plan {
+    let plan = LoadPlan {
         connections: 1,
         pipeline: 2,
         ..plan()
@@ -362,11 +362,11 @@ fn a_closing_connection_gets_no_further_request() {
     server.step(&mut worker, ms(2));
     assert_eq!((server.sent.len(), server.opened), (4, 2), "opened once");
     // A server that closes a connection before any request is reconnected only after a pause.
-    let plan = Plan {
+    let plan = LoadPlan {
         rate: Some(1.0),
         ..plan
     };
-    let mut worker = Worker::new(&plan, 0, ms(1000));
+    let mut worker = Worker::for_thread(Cow::Borrowed(&plan), 0, ms(1000));
     let mut server = MockServer::new();
     server.step(&mut worker, ms(0));
     worker.ended(0, ms(1));
@@ -380,7 +380,7 @@ fn a_closing_connection_gets_no_further_request() {
 fn a_refused_connection_costs_a_request_and_a_pause() {
     let mut plan = plan();
     plan.connections = 1;
-    let mut worker = Worker::new(&plan, 0, ms(0));
+    let mut worker = Worker::for_thread(Cow::Borrowed(&plan), 0, ms(0));
     let mut server = MockServer::new();
     server.refuse = true;
     for at in 0..20 {
@@ -396,14 +396,14 @@ fn a_refused_connection_costs_a_request_and_a_pause() {
 
 #[test]
 fn warmup_is_not_counted_and_a_stop_ends_the_run() {
-    let plan = Plan {
+    let plan = LoadPlan {
         warmup: Duration::from_millis(100),
         requests: None,
         duration: Some(Duration::from_secs(100)),
         rate: Some(1000.0),
         ..plan()
     };
-    let mut worker = Worker::new(&plan, 0, ms(0));
+    let mut worker = Worker::for_thread(Cow::Borrowed(&plan), 0, ms(0));
     let mut server = MockServer::new();
     for at in 0..150 {
         server.step(&mut worker, ms(at));
@@ -426,7 +426,7 @@ fn idempotent_request_is_retried_after_a_close() {
         let mut plan = plan();
         plan.connections = 1;
         plan.requests = Some(3);
-        let Work::Spelt { method: of, .. } = &mut plan.work else {
+        let Workload::Custom { method: of, .. } = &mut plan.work else {
             panic!("a request that is spelt out")
         };
         *of = method.to_string();
@@ -454,7 +454,7 @@ fn idempotent_request_is_retried_after_a_close() {
 
 #[test]
 fn no_request_is_resent_once_its_response_has_begun() {
-    let plan = Plan {
+    let plan = LoadPlan {
         connections: 1,
         ..plan()
     };
