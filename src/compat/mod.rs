@@ -17,5 +17,6 @@ pub(crate) mod node;
 pub(crate) mod private_file;
 pub(crate) mod scans;
 pub(crate) mod settings;
+mod store;
 pub mod uring;
 pub(crate) mod wire;

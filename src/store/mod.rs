@@ -59,13 +59,15 @@ use std::time::Duration;
 
 use self::blob::BlobDir;
 use self::blob::live::{BlobStats, LiveBlobs};
+use self::compaction::cleanup::Cleanup;
 use self::compaction::scheduler::Scheduler;
-use self::feed::Feed;
+use self::feed::ChangeFeed;
 use self::format::table::BlockHandle;
 use self::levels::Levels;
 use self::manifest::Manifest;
 use self::memtable::Memtable;
 use self::options::Options;
+use self::paxos::acceptor::Acceptor;
 use self::paxos::promises::Promises;
 use self::recovery::gaps::Gaps;
 use self::shared::Shared;
@@ -99,10 +101,9 @@ pub struct Store {
     scheduler: Scheduler,
     state: RefCell<State>,
     applying: RefCell<write::ApplyingGroup>,
-    /// The change feed, or `None` while it has no subscribers.
-    feed: RefCell<Option<Feed>>,
-    /// The state of the running cleanup, or `None` if no rows are to be removed.
-    cleanup: RefCell<Option<compaction::cleanup::Cleanup>>,
+    pub(crate) acceptor: Acceptor,
+    pub(crate) feed: ChangeFeed,
+    pub(crate) cleanup: Cleanup,
     next_table_id: Cell<u64>,
     counters: Counters,
     /// A task is waiting to unlink replaced tables that are still being read.
@@ -131,8 +132,6 @@ pub(crate) struct State {
     wal_bytes_before: u64,
     /// The key ranges that were lost to corruption.
     gaps: Gaps,
-    /// The Paxos promises. They have their own `RefCell`, because they are queried and updated during lookups.
-    promises: RefCell<Promises>,
     /// Replaced tables that a reader may still hold.
     obsolete: Vec<Rc<Table>>,
     blobs: LiveBlobs,
@@ -253,6 +252,15 @@ impl Store {
         self.rt.space(&self.dir)
     }
 
+    /// Returns an upper bound on the versions of all rows and the ballots of all promises in this shard.
+    #[must_use]
+    pub fn newest_version(&self) -> Version {
+        self.state
+            .borrow()
+            .max_version()
+            .max(self.acceptor.highest_ballot())
+    }
+
     /// Handles a fatal error. The shard refuses further writes and notifies the core, which ends the process.
     fn fail(&self, why: &str) {
         self.closing.set(true);
@@ -332,13 +340,11 @@ impl State {
     }
 
     /// Applies a row or a Paxos promise from the WAL group `seq`.
-    fn insert(&mut self, row: Row<'_>, seq: u64) {
+    fn insert(&mut self, row: Row<'_>, seq: u64, promises: &mut Promises) {
         if row.entry.is_promise() {
-            return self.promises.get_mut().record(row.key, row.entry.version);
+            return promises.record(row.key, row.entry.version);
         }
-        self.promises
-            .get_mut()
-            .on_row_stored(row.key, row.entry.version);
+        promises.on_row_stored(row.key, row.entry.version);
         let late = row.entry.version <= self.sealed_max;
         let mut active = self.active.borrow_mut();
         active.insert(row.key, row.entry, late, seq);

@@ -9,6 +9,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use super::Store;
+use super::compaction::dispatch::run_job;
 use super::compaction::job::{JobError, Lane, Work};
 use super::compaction::pace::Pace;
 use super::compaction::scheduler;
@@ -55,8 +56,14 @@ pub struct Shared {
     log: Rc<dyn Fn(&str)>,
 }
 
-/// A job that could run next: its urgency, its round-robin rank among equally urgent jobs, its shard and the work.
-type Candidate = (f64, (bool, Reverse<u16>), Rc<Store>, Work);
+/// A job that could run next.
+struct Candidate {
+    urgency: f64,
+    /// The round-robin rank among equally urgent jobs.
+    rank: (bool, Reverse<u16>),
+    store: Rc<Store>,
+    work: Work,
+}
 
 impl Shared {
     /// Creates the shared state of a core, and starts its background tasks. `cache_bytes` is the capacity of the core's
@@ -219,7 +226,7 @@ impl Shared {
         stores
             .iter()
             .filter_map(Weak::upgrade)
-            .for_each(|store| store.start_cleanup(slices));
+            .for_each(|store| store.cleanup.start(&store, slices));
     }
 
     /// The log that the operator reads.
@@ -259,7 +266,7 @@ impl Shared {
         self.completions.fail(why);
     }
 
-    async fn wait_for_job(&self, lane: Lane) -> (Rc<Store>, Work) {
+    async fn wait_for_job(&self, lane: Lane) -> Candidate {
         poll_fn(|cx| match self.next_job(lane) {
             Some(job) => Poll::Ready(job),
             None => {
@@ -271,7 +278,7 @@ impl Shared {
     }
 
     /// Returns the most urgent job of any shard. Shards with equally urgent jobs are served round-robin.
-    fn next_job(&self, lane: Lane) -> Option<(Rc<Store>, Work)> {
+    fn next_job(&self, lane: Lane) -> Option<Candidate> {
         let mut stores = self.stores.borrow_mut();
         stores.retain(|store| store.strong_count() > 0);
         let last = self.last_served[lane as usize].get();
@@ -279,12 +286,19 @@ impl Shared {
             let (urgency, work) = store.scheduler.next_work(&store, lane)?;
             let shard = store.options.shard;
             let rank = (shard > last, Reverse(shard));
-            Some((urgency, rank, store, work))
+            Some(Candidate {
+                urgency,
+                rank,
+                store,
+                work,
+            })
         });
-        let order = |a: &Candidate, b: &Candidate| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1));
-        let (_, _, store, work) = jobs.max_by(order)?;
-        self.last_served[lane as usize].set(store.options.shard);
-        Some((store, work))
+        let order = |a: &Candidate, b: &Candidate| {
+            a.urgency.total_cmp(&b.urgency).then(a.rank.cmp(&b.rank))
+        };
+        let job = jobs.max_by(order)?;
+        self.last_served[lane as usize].set(job.store.options.shard);
+        Some(job)
     }
 
     /// Updates the lane's backoff with the result of a job, and logs a new kind of failure or a recovery.
@@ -370,8 +384,8 @@ async fn run_maintenance(rt: Rt, shared: Weak<Shared>) {
 async fn run_jobs(rt: Rt, shared: Rc<Shared>, lane: Lane) {
     let pace = Pace::new(&rt);
     loop {
-        let (store, work) = shared.wait_for_job(lane).await;
-        let result = pace.drive(store.run_job(&work, &pace)).await;
+        let Candidate { store, work, .. } = shared.wait_for_job(lane).await;
+        let result = pace.drive(run_job(&store, &work, &pace)).await;
         shared.record_job_result(&rt, &store, lane, result);
         store.update_admission();
         shared.fit_cache();

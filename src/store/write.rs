@@ -4,8 +4,10 @@
 use std::io;
 use std::rc::Rc;
 
+use super::compaction::job::JobError;
 use super::compaction::scheduler;
 use super::completions::{Completion, WriteFailure};
+use super::format::edit::Edit;
 use super::format::record::Ops;
 use super::space::disk_space::DiskSpace;
 use super::wal::queue::{PendingGroup, WriteStall};
@@ -51,6 +53,24 @@ impl Store {
             self.update_admission();
         }
         appended
+    }
+
+    /// Upgrades the manifest to the format that allows row metadata. This must happen before the first such row enters
+    /// the WAL, because an older version of the program would return the metadata as part of the value. Returns true if
+    /// the manifest has that format now.
+    pub(super) async fn enable_row_meta(&self) -> bool {
+        if !self.has_row_meta.get() {
+            let edit = Edit {
+                promises: Some(Vec::new()),
+                ..self.empty_edit()
+            };
+            match self.commit_edit(edit).await {
+                Ok(()) => self.has_row_meta.set(true),
+                Err(JobError::Manifest(why)) => self.fail(&why),
+                Err(_) => {}
+            }
+        }
+        self.has_row_meta.get()
     }
 
     /// Whether puts are refused now.
@@ -103,12 +123,13 @@ impl Store {
         if group.bytes_left == 0 {
             return true;
         }
-        let (mut state, mut feed) = (self.state.borrow_mut(), self.feed.borrow_mut());
+        let (mut state, mut feed) = (self.state.borrow_mut(), self.feed.current());
+        let mut promises = self.acceptor.promises();
         let mut ops = Ops::new(&group.body[group.body.len() - group.bytes_left..]);
         let mut rows = 0;
         while let Some(row) = ops.next() {
             let row = row.expect("the body was encoded by this process");
-            state.insert(row, group.seq);
+            state.insert(row, group.seq, &mut promises);
             if let Some(feed) = &mut *feed {
                 feed.push(row);
             }

@@ -218,7 +218,8 @@ impl Streaming {
     async fn wait_for_open_promises(&self, shard_index: usize) -> Option<()> {
         let store = self.retry(async || self.store(shard_index).await).await?;
         for (key, ballot) in store
-            .promises_open()
+            .acceptor
+            .open_promises()
             .into_iter()
             .filter(|_| !bugs::is_active(Bug::PromisesLeft))
         {

@@ -67,7 +67,7 @@ impl Shards {
         let shard_of = |key: &[u8]| KeyHash::of(key).shard(shards);
         let first = keys.first().map_or(0, |key| shard_of(key));
         if keys.iter().skip(1).all(|key| shard_of(key) == first) {
-            return self.newest_version_in(first, keys, (horizon, bootstrapping), reply_to);
+            return self.newest_version_in(first, keys, horizon, bootstrapping, reply_to);
         }
         let mut keys = keys.to_vec();
         keys.sort_by_cached_key(|key| shard_of(key));
@@ -79,7 +79,7 @@ impl Shards {
         );
         for part in parts {
             if let Some(bound) =
-                self.newest_version_in(shard_of(part[0]), part, (horizon, bootstrapping), reply_to)
+                self.newest_version_in(shard_of(part[0]), part, horizon, bootstrapping, reply_to)
             {
                 self.reply_soon(reply_to, Reply::VersionBound(bound));
             }
@@ -94,7 +94,8 @@ impl Shards {
         &mut self,
         shard: u16,
         keys: &[impl AsRef<[u8]>],
-        (horizon, bootstrapping): (Version, bool),
+        horizon: Version,
+        bootstrapping: bool,
         reply_to: ReplyTo,
     ) -> Option<Result<VersionBound, Failure>> {
         let owned = || {
@@ -132,7 +133,7 @@ impl Shards {
             for (count, key) in (1..).zip(&keys) {
                 let found = store.version_from_disk(key, KeyHash::of(key)).await;
                 let found = found.map(|version| version.unwrap_or(Version::ZERO));
-                let found = found.map(|row| store.promised_above(key, row).unwrap_or(row));
+                let found = found.map(|row| store.acceptor.promised_above(key, row).unwrap_or(row));
                 version = version.max(found.unwrap_or(shard_newest));
                 if count % LOOKUPS_PER_YIELD == 0 {
                     rt.yield_now().await;
@@ -176,7 +177,7 @@ impl Shards {
         }
         self.observe(ballot);
         let ticket = self.tickets.reserve();
-        let taken = store.promise(&key, ballot, ticket);
+        let taken = store.acceptor.promise(&store, &key, ballot, ticket);
         self.tickets.put_back(
             ticket,
             PendingOp::Promised {

@@ -59,8 +59,8 @@ impl Shards {
         reply_to: ReplyTo,
     ) -> Result<(), Failure> {
         if let Some(store) = self.local(shard) {
-            let promised =
-                (promise_check != PromiseCheck::Ignore).then(|| store.promised_against(rows));
+            let promised = (promise_check != PromiseCheck::Ignore)
+                .then(|| store.acceptor.promised_against(rows));
             let on_commit = promised
                 .flatten()
                 .map_or(OnCommit::Applied, OnCommit::Preempted);

@@ -89,7 +89,7 @@ impl Shards {
                 bootstrapping,
             } => {
                 if let Some(bound) =
-                    self.newest_version_in(shard, &keys, (horizon, bootstrapping), reply_to)
+                    self.newest_version_in(shard, &keys, horizon, bootstrapping, reply_to)
                 {
                     self.mailbox.push((reply_to, Reply::VersionBound(bound)));
                 }

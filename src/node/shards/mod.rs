@@ -452,7 +452,7 @@ impl Shards {
                 } else {
                     stats.table_bytes + stats.memtable_bytes
                 };
-                (sum.0 + rows, sum.1 + store.cleanup_pending_bytes())
+                (sum.0 + rows, sum.1 + store.cleanup.pending_bytes(store))
             })
     }
 

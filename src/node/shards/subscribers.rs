@@ -171,19 +171,19 @@ impl Shards {
             .subscribes
             .then(|| feed.subscribe(request, now))
             .flatten();
-        let (keys, answer) = feed.page(request);
+        let page = feed.page(request);
         drop(feed);
-        if clock_ms.is_some() && answer.lost {
+        if clock_ms.is_some() && page.response.lost {
             // The subscription may be new, and need a scan.
             let soon = now + EXPIRY_POLL_MIN;
             let at = self.subscribers.expiries_at.get_or_insert(soon);
             *at = soon.min(*at);
         }
-        if may_wait && keys.is_empty() && !answer.lost {
+        if may_wait && page.keys.is_empty() && !page.response.lost {
             if self.subscribers.bytes >= FEED_WAITERS_BYTES_MAX {
                 return self.reply_soon(reply_to, Reply::Changes(Err(Failure::Busy)));
             }
-            request.from = answer.next;
+            request.from = page.response.next;
             self.subscribers.bytes += bytes_of(request);
             let queue = self.subscribers.queues.entry(request.shard).or_default();
             return queue.add(subscriber);
@@ -191,9 +191,7 @@ impl Shards {
         let (mailbox, logger) = (Rc::clone(&self.mailbox), self.logger.clone());
         let is_small = request.waits;
         self.rt.start(async move {
-            let answer = store
-                .fill_feed_page((keys, answer), is_small, clock_ms)
-                .await;
+            let answer = store.feed.fill_page(&store, page, is_small, clock_ms).await;
             let answer = answer
                 .map(Box::new)
                 .map_err(|error| logger.unreadable(&error));
@@ -209,7 +207,7 @@ impl Shards {
             ring_bytes: per_core.min(FEED_BYTES_PER_CORE_MAX) / self.slots.len(),
             expiry_bytes: per_core.min(SCAN_BYTES_PER_CORE_MAX / 2) / self.slots.len(),
         };
-        store.feed(memory, self.now_ms())
+        store.feed.get_or_start(&self.rt, memory, self.now_ms())
     }
 
     /// When [`Shards::poll_subscribers`] must run next even if nothing is written.
@@ -238,7 +236,7 @@ impl Shards {
                 let feed = store.map(|store| self.feed_of(store));
                 taken.append(&mut queue.take(feed.as_deref(), all));
             } else if now.since(queue.last_request_at) >= FEED_LINGER {
-                store.into_iter().for_each(|store| store.end_feed());
+                store.into_iter().for_each(|store| store.feed.end());
                 return false;
             }
             true
@@ -279,7 +277,7 @@ impl Shards {
             let (rt, is_scanning) = (self.rt.clone(), Rc::clone(&self.subscribers.is_scanning));
             self.rt.spawn(async move {
                 for store in to_scan.iter().filter_map(Weak::upgrade) {
-                    store.scan_for_expiries().await;
+                    store.feed.scan_for_expiries(&store).await;
                     rt.yield_now().await;
                 }
                 is_scanning.set(false);

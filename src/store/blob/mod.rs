@@ -31,7 +31,7 @@ use crate::rt::read_handle::ReadHandle;
 pub(crate) struct BlobDir {
     rt: Rt,
     path: PathBuf,
-    shard: u16,
+    pub shard: u16,
     files: RefCell<BTreeMap<u64, Weak<BlobFile>>>,
 }
 

@@ -2,9 +2,10 @@
 
 use std::io;
 
-use crate::base::record::Entry;
+use crate::base::record::{Entry, Row};
 use crate::rt::file::Mode;
 use crate::store::Store;
+use crate::store::compaction::job::Job;
 use crate::store::compaction::new_tables::NewTables;
 use crate::store::format::blob::{BlobRef, client_value_len, with_value};
 use crate::store::format::compress::{Compression, Compressor};
@@ -14,7 +15,7 @@ use crate::store::table::writer::TableWriter;
 /// The blob files that one job writes, one after the other. A file is created only when it gets its first value.
 pub(crate) struct Separator<'a> {
     store: &'a Store,
-    new_tables: &'a NewTables,
+    new_tables: &'a NewTables<'a>,
     /// Values of at least this length are separated.
     threshold: usize,
     compressor: Option<Compressor>,
@@ -23,7 +24,10 @@ pub(crate) struct Separator<'a> {
 }
 
 impl<'a> Separator<'a> {
-    pub(crate) fn new(store: &'a Store, new_tables: &'a NewTables) -> Separator<'a> {
+    pub(crate) fn new(job: &'a Job<'a>) -> Separator<'a> {
+        let Job {
+            store, new_tables, ..
+        } = job;
         let compresses = store.shared.compression() == Compression::Lz4;
         Separator {
             store,
@@ -45,7 +49,7 @@ impl<'a> Separator<'a> {
     pub(crate) async fn add(
         &mut self,
         table: &mut TableWriter,
-        (key, entry): (&[u8], Entry<'_>),
+        Row { key, entry }: Row<'_>,
         late: bool,
     ) -> io::Result<u64> {
         // The margin above the size of a table lets a memtable, which is a little larger than that, fit in one file.
@@ -60,7 +64,7 @@ impl<'a> Separator<'a> {
         let (id, out) = match &mut self.file {
             Some(file) => file,
             none => {
-                let (rt, id) = (&self.store.rt, self.store.new_blob_id(self.new_tables));
+                let (rt, id) = (&self.store.rt, self.new_tables.new_blob_id());
                 let file = rt
                     .open(&self.store.blob_dir.path_of(id), Mode::Create)
                     .await?;

@@ -14,29 +14,36 @@ use crate::base::slices::{Slice, Slices};
 use crate::store::memtable::Memtable;
 use crate::store::{State, Store};
 
+/// The cleanup of one shard.
+#[derive(Default)]
+pub(crate) struct Cleanup {
+    /// `None` if no rows are to be removed.
+    running: RefCell<Option<Running>>,
+}
+
 /// The state of a running cleanup.
-pub(in crate::store) struct Cleanup {
+struct Running {
     /// The slices whose rows are removed.
-    pub slices: Rc<Slices>,
+    slices: Rc<Slices>,
     /// The newest memtable that may contain rows of the slices.
     memtable: Weak<RefCell<Memtable>>,
     /// Tables with this id or a higher one have no rows of the slices. `None` while such tables may still be created.
     clean_from: Option<u64>,
 }
 
-impl Store {
+impl Cleanup {
     /// Starts to remove the rows of these slices, unless the running cleanup already covers them all.
-    pub(in crate::store) fn start_cleanup(&self, slices: &Slices) {
+    pub(in crate::store) fn start(&self, store: &Store, slices: &Slices) {
         let mut new_slices = slices.clone();
         new_slices.subtract(
-            self.cleanup
+            self.running
                 .borrow()
                 .as_ref()
                 .map_or(&Slices::NONE, |it| &it.slices),
         );
         if !new_slices.is_empty() {
-            self.freeze();
-            let memtable = self
+            store.freeze();
+            let memtable = store
                 .state
                 .borrow()
                 .frozen
@@ -44,7 +51,7 @@ impl Store {
                 .map(Rc::downgrade)
                 .unwrap_or_default();
             let slices = Rc::new(slices.clone());
-            self.cleanup.replace(Some(Cleanup {
+            self.running.replace(Some(Running {
                 slices,
                 memtable,
                 clean_from: None,
@@ -54,9 +61,9 @@ impl Store {
 
     /// Returns a function that says whether the row of a key is to be removed. Every job that rewrites a table must
     /// omit those rows, because a cleanup takes new tables for clean.
-    pub(in crate::store) fn cleanup_filter(&self) -> impl Fn(&[u8]) -> bool + use<> {
+    pub(in crate::store) fn filter(&self) -> impl Fn(&[u8]) -> bool + use<> {
         let slices = self
-            .cleanup
+            .running
             .borrow()
             .as_ref()
             .map(|it| Rc::clone(&it.slices));
@@ -68,12 +75,11 @@ impl Store {
     }
 
     /// Returns the size of the tables that still await cleanup. It is at least 1 until the cleanup has finished.
-    #[must_use]
-    pub fn cleanup_pending_bytes(&self) -> u64 {
-        let Some(Cleanup { clean_from, .. }) = *self.cleanup.borrow() else {
+    pub(crate) fn pending_bytes(&self, store: &Store) -> u64 {
+        let Some(Running { clean_from, .. }) = *self.running.borrow() else {
             return 0;
         };
-        let levels = self.levels();
+        let levels = store.levels();
         let tables = levels
             .with_levels()
             .map(|(_, table)| table.meta_with_blobs());
@@ -86,13 +92,14 @@ impl Store {
 
     /// Returns the next compaction of the cleanup, and ends the cleanup if none is left. It may be called only while no
     /// compaction of this shard runs.
-    pub(super) fn next_cleanup_job(
+    pub(super) fn next_job(
         &self,
+        store: &Store,
         state: &State,
         policy: &PickerPolicy,
     ) -> Option<Compaction> {
-        let mut cleanup = self.cleanup.borrow_mut();
-        let Cleanup {
+        let mut cleanup = self.running.borrow_mut();
+        let Running {
             memtable,
             clean_from,
             ..
@@ -104,7 +111,7 @@ impl Store {
         {
             return None;
         }
-        let clean_from = *clean_from.get_or_insert(self.next_table_id.get());
+        let clean_from = *clean_from.get_or_insert(store.next_table_id.get());
         let job = picker::rewrite(&state.levels.metas(), policy, |table| table.id < clean_from);
         if job.is_none() {
             *cleanup = None;

@@ -10,12 +10,10 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use super::job::JobError;
-use super::new_tables::NewTables;
-use super::pace::Pace;
+use super::job::{Job, JobError};
 use crate::base::limits::MEMTABLE_BYTES_LARGE;
+use crate::base::record::Row;
 use crate::rt::Rt;
-use crate::store::Store;
 use crate::store::blob::separator::Separator;
 use crate::store::format::edit::{Edit, TableMeta};
 use crate::store::memtable::{Memtable, MemtableCursor};
@@ -27,88 +25,88 @@ const STEP_ENTRIES: usize = 32;
 /// The number of entries of a flushed memtable that are freed between two yields, which takes about one time quantum.
 const FREE_STEP_ENTRIES: usize = 4096;
 
-impl Store {
-    /// Flushes the oldest frozen memtable, if there is one.
-    ///
-    /// On a full disk, all frozen memtables become one table. That table omits the values that their tombstones hide,
-    /// so it may fit although the oldest memtable alone would not.
-    pub(crate) async fn flush_oldest(
-        &self,
-        pace: &Pace,
-        new_tables: &NewTables,
-    ) -> Result<(), JobError> {
-        let memtables: Vec<Rc<RefCell<Memtable>>> = {
-            let state = self.state.borrow();
-            let all = self.admission.space_state() == DiskSpace::Full
-                || self.scheduler.flush_is_blocked.get();
-            let count = if all { state.frozen.len() } else { 1 };
-            state.frozen.iter().take(count).cloned().collect()
-        };
-        let Some(newest) = memtables.last() else {
-            return Ok(());
-        };
-        let (count, flushed_seq) = (memtables.len(), newest.borrow().last_seq());
-        let bytes: u64 = memtables.iter().map(|it| it.borrow().bytes()).sum();
-        let meta = self.write_level_0(&memtables, pace, new_tables).await?;
-        let table = self.open_table(meta.clone()).await?;
-        let edit = Edit {
-            added: vec![(0, meta)],
-            flushed_seq: Some(flushed_seq),
-            promises: self.promises_for_manifest(),
-            ..self.empty_edit()
-        };
-        self.commit_edit(edit).await?;
-        self.install_tables(&[], vec![(0, table)], |state| {
-            state.frozen.drain(..count);
-        });
-        match bytes >= MEMTABLE_BYTES_LARGE {
-            true => self.rt.spawn(free_in_steps(self.rt.clone(), memtables)),
-            false => drop(memtables),
-        }
-        self.scheduler.flush_is_blocked.set(false);
-        self.update_admission();
-        self.counters.flushes.update(|count| count + 1);
-        let released = self.wal.release(flushed_seq).await;
-        released.map_err(JobError::Release)
+/// Flushes the oldest frozen memtable, if there is one.
+///
+/// On a full disk, all frozen memtables become one table. That table omits the values that their tombstones hide,
+/// so it may fit although the oldest memtable alone would not.
+pub(super) async fn flush_oldest(job: &Job<'_>) -> Result<(), JobError> {
+    let store = job.store;
+    let memtables: Vec<Rc<RefCell<Memtable>>> = {
+        let state = store.state.borrow();
+        let all = store.admission.space_state() == DiskSpace::Full
+            || store.scheduler.flush_is_blocked.get();
+        let count = if all { state.frozen.len() } else { 1 };
+        state.frozen.iter().take(count).cloned().collect()
+    };
+    let Some(newest) = memtables.last() else {
+        return Ok(());
+    };
+    let (count, flushed_seq) = (memtables.len(), newest.borrow().last_seq());
+    let bytes: u64 = memtables.iter().map(|it| it.borrow().bytes()).sum();
+    let meta = write_level_0(job, &memtables).await?;
+    let table = job.new_tables.open(meta.clone()).await?;
+    let edit = Edit {
+        added: vec![(0, meta)],
+        flushed_seq: Some(flushed_seq),
+        promises: store.acceptor.promises_for_manifest(store),
+        ..store.empty_edit()
+    };
+    store.commit_edit(edit).await?;
+    store.install_tables(&[], vec![(0, table)], |state| {
+        state.frozen.drain(..count);
+    });
+    match bytes >= MEMTABLE_BYTES_LARGE {
+        true => store.rt.spawn(free_in_steps(store.rt.clone(), memtables)),
+        false => drop(memtables),
     }
+    store.scheduler.flush_is_blocked.set(false);
+    store.update_admission();
+    store.counters.flushes.update(|count| count + 1);
+    let released = store.wal.release(flushed_seq).await;
+    released.map_err(JobError::Release)
+}
 
-    /// Merges `memtables`, which are given oldest first, into one new table.
-    async fn write_level_0(
-        &self,
-        memtables: &[Rc<RefCell<Memtable>>],
-        pace: &Pace,
-        new_tables: &NewTables,
-    ) -> Result<TableMeta, JobError> {
-        let mut writer = self.new_table(0, new_tables).await?;
-        let newest_first = memtables.iter().rev();
-        let sources =
-            newest_first.map(|it| Source::Memtable(MemtableCursor::new(it, STEP_ENTRIES)));
-        let mut merge = Merge::seek(sources.collect(), b"").await?;
-        let (mut separator, mut steps) = (Separator::new(self, new_tables), 0);
-        while let Some((key, stored)) = merge.head() {
-            if separator.takes(&stored.entry) {
-                let added = separator.add(&mut writer, (key, stored.entry), stored.late);
-                added.await.map_err(JobError::Disk)?;
-            } else {
-                writer.add(key, stored.entry, stored.late);
-            }
-            if writer.is_full() {
-                writer.drain().await.map_err(JobError::Disk)?;
-            }
-            if !merge.step()? {
-                merge.advance().await?;
-            }
-            steps += 1;
-            if steps % STEP_ENTRIES == 0 {
-                self.yield_if_due(pace).await?;
-            }
+/// Merges `memtables`, which are given oldest first, into one new table.
+async fn write_level_0(
+    job: &Job<'_>,
+    memtables: &[Rc<RefCell<Memtable>>],
+) -> Result<TableMeta, JobError> {
+    let mut writer = job.new_tables.create(0).await?;
+    let newest_first = memtables.iter().rev();
+    let sources = newest_first.map(|it| Source::Memtable(MemtableCursor::new(it, STEP_ENTRIES)));
+    let mut merge = Merge::seek(sources.collect(), b"").await?;
+    let (mut separator, mut steps) = (Separator::new(job), 0);
+    while let Some((key, stored)) = merge.head() {
+        if separator.takes(&stored.entry) {
+            let added = separator.add(
+                &mut writer,
+                Row {
+                    key,
+                    entry: stored.entry,
+                },
+                stored.late,
+            );
+            added.await.map_err(JobError::Disk)?;
+        } else {
+            writer.add(key, stored.entry, stored.late);
         }
-        separator.finish().await.map_err(JobError::Disk)?;
-        self.finish_table(writer, new_tables)
-            .join()
-            .await
-            .map_err(JobError::Disk)
+        if writer.is_full() {
+            writer.drain().await.map_err(JobError::Disk)?;
+        }
+        if !merge.step()? {
+            merge.advance().await?;
+        }
+        steps += 1;
+        if steps % STEP_ENTRIES == 0 {
+            job.yield_if_due().await?;
+        }
     }
+    separator.finish().await.map_err(JobError::Disk)?;
+    job.new_tables
+        .finish(writer)
+        .join()
+        .await
+        .map_err(JobError::Disk)
 }
 
 /// Frees flushed memtables, except those that a reader still holds. Freeing a tree of 100 000 keys in one step would

@@ -10,13 +10,11 @@
 //!
 //! Level 0 is ordered by table id, so its tables cannot be replaced by copies. Their files have no garbage yet.
 
-use std::io;
 use std::rc::Rc;
 
 use super::gc_picker::{self, Collection, FileUsage, GcPolicy};
-use super::job::JobError;
-use super::new_tables::NewTables;
-use super::pace::Pace;
+use super::job::{Job, JobError};
+use crate::base::record::Row;
 use crate::store::blob::separator::Separator;
 use crate::store::format::blob::with_value;
 use crate::store::format::edit::{Edit, TableMeta};
@@ -34,90 +32,103 @@ struct Step {
     bytes: u64,
 }
 
-impl Store {
-    /// Returns the garbage collection that is due, if there is one.
-    pub(super) fn next_collection(&self, state: &State) -> Option<Collection> {
-        let in_level_0 = |id| {
-            let mut tables = state.levels.level(0).iter();
-            tables.any(|table| table.blob_file(id).is_some())
-        };
-        let files: Vec<FileUsage> = state
-            .blobs
-            .usage()
-            .filter(|it| !in_level_0(it.id))
-            .collect();
-        if files.is_empty() {
-            return None;
+/// Returns the garbage collection that is due, if there is one.
+pub(super) fn next_collection(store: &Store, state: &State) -> Option<Collection> {
+    let in_level_0 = |id| {
+        let mut tables = state.levels.level(0).iter();
+        tables.any(|table| table.blob_file(id).is_some())
+    };
+    let files: Vec<FileUsage> = state
+        .blobs
+        .usage()
+        .filter(|it| !in_level_0(it.id))
+        .collect();
+    if files.is_empty() {
+        return None;
+    }
+    let tables = state.levels.with_levels().map(|(_, table)| table);
+    let referring = tables.filter(|table| !table.blob_files().is_empty());
+    let policy = GcPolicy {
+        space: store.admission.space_state(),
+        spare_bytes: store.admission.spare_bytes(state) / 2,
+        table_target: store.table_bytes_target(),
+        table_bytes: referring.map(|table| table.meta().bytes).sum(),
+        is_draining: store.shared.blob_threshold().is_none(),
+    };
+    let paused = store.scheduler.paused_collection.borrow();
+    gc_picker::resume(&files, &paused, &policy).or_else(|| gc_picker::pick(&files, &policy))
+}
+
+/// One running garbage collection.
+pub(super) struct Collector<'a> {
+    store: &'a Store,
+    job: &'a Job<'a>,
+    plan: &'a Collection,
+    separator: Separator<'a>,
+}
+
+impl<'a> Collector<'a> {
+    pub(super) fn new(job: &'a Job<'a>, plan: &'a Collection) -> Collector<'a> {
+        Collector {
+            store: job.store,
+            job,
+            plan,
+            separator: Separator::new(job),
         }
-        let tables = state.levels.with_levels().map(|(_, table)| table);
-        let referring = tables.filter(|table| !table.blob_files().is_empty());
-        let policy = GcPolicy {
-            space: self.admission.space_state(),
-            spare_bytes: self.admission.spare_bytes(state) / 2,
-            table_target: self.table_bytes_target(),
-            table_bytes: referring.map(|table| table.meta().bytes).sum(),
-            is_draining: self.shared.blob_threshold().is_none(),
-        };
-        let paused = self.scheduler.paused_collection.borrow();
-        gc_picker::resume(&files, &paused, &policy).or_else(|| gc_picker::pick(&files, &policy))
     }
 
-    /// Runs one garbage collection until it ends or pauses.
-    pub(super) async fn collect_garbage(
-        &self,
-        job: &Collection,
-        pace: &Pace,
-        new_tables: &NewTables,
-    ) -> Result<(), JobError> {
-        self.scheduler.paused_collection.take();
+    /// Runs the collection until it ends or pauses.
+    pub(super) async fn run(mut self) -> Result<(), JobError> {
+        self.store.scheduler.paused_collection.take();
         let inputs: Vec<(u8, Rc<Table>)> = self
+            .store
             .levels()
             .with_levels()
-            .filter(|(_, table)| job.bytes_in(table) > 0)
+            .filter(|(_, table)| self.plan.bytes_in(table) > 0)
             .map(|(level, table)| (level, Rc::clone(table)))
             .collect();
-        self.admission.compaction_pending_bytes.set(job.live_bytes);
-        let (mut separator, mut step) = (Separator::new(self, new_tables), Step::default());
+        self.store
+            .admission
+            .compaction_pending_bytes
+            .set(self.plan.live_bytes);
+        let mut step = Step::default();
         for (level, table) in inputs {
-            if step.bytes >= self.table_bytes_target() {
-                self.install_copies(std::mem::take(&mut step), &mut separator)
-                    .await?;
-                if self.is_level_0_long() {
-                    self.scheduler.paused_collection.replace(job.files.clone());
+            if step.bytes >= self.store.table_bytes_target() {
+                self.install_copies(std::mem::take(&mut step)).await?;
+                if self.store.is_level_0_long() {
+                    self.store
+                        .scheduler
+                        .paused_collection
+                        .replace(self.plan.files.clone());
                     return Ok(());
                 }
-                self.unlink_obsolete().await;
+                self.store.unlink_obsolete().await;
             }
-            let copy = self.copy_table((level, &table), job, &mut separator, (pace, new_tables));
+            let copy = self.copy_table(level, &table);
             let copy = copy.await?;
-            step.bytes += copy.as_ref().map_or(0, |meta| meta.bytes) + job.bytes_in(&table);
+            step.bytes += copy.as_ref().map_or(0, |meta| meta.bytes) + self.plan.bytes_in(&table);
             step.added.extend(copy.map(|meta| (level, meta)));
             step.removed.push((level, table.meta().id));
         }
         if !step.removed.is_empty() {
-            self.install_copies(step, &mut separator).await?;
+            self.install_copies(step).await?;
         }
-        self.counters.collections.update(|count| count + 1);
+        self.store.counters.collections.update(|count| count + 1);
         Ok(())
     }
 
     /// Returns the blobs of `table` that the job moves, in key order.
-    async fn blobs_to_move(
-        &self,
-        table: &Rc<Table>,
-        job: &Collection,
-        pace: &Pace,
-    ) -> Result<Vec<Blob>, JobError> {
+    async fn blobs_to_move(&self, table: &Rc<Table>) -> Result<Vec<Blob>, JobError> {
         let (mut cursor, mut blobs) = (
             table.cursor(None).with_expected_rows(usize::MAX),
             Vec::new(),
         );
         cursor.seek(b"").await?;
         while cursor.head().is_some() {
-            blobs.extend(cursor.blob().filter(|blob| job.moves(blob)));
+            blobs.extend(cursor.blob().filter(|blob| self.plan.moves(blob)));
             if !cursor.advance_in_block()? {
                 cursor.advance().await?;
-                self.yield_if_due(pace).await?;
+                self.job.yield_if_due().await?;
             }
         }
         Ok(blobs)
@@ -125,31 +136,32 @@ impl Store {
 
     /// Writes a copy of `table` that refers to none of the job's files. Returns `None` if a cleanup has left no row.
     async fn copy_table(
-        &self,
-        (level, table): (u8, &Rc<Table>),
-        job: &Collection,
-        separator: &mut Separator<'_>,
-        (pace, new_tables): (&Pace, &NewTables),
+        &mut self,
+        level: u8,
+        table: &Rc<Table>,
     ) -> Result<Option<TableMeta>, JobError> {
-        let mut values = BlobReader::new(self.blobs_to_move(table, job, pace).await?, None);
-        let is_cleaned_up = self.cleanup_filter();
+        let mut values = BlobReader::new(self.blobs_to_move(table).await?, None);
+        let is_cleaned_up = self.store.cleanup.filter();
         let mut cursor = table.cursor(None).with_expected_rows(usize::MAX);
         let mut writer = None;
         cursor.seek(b"").await?;
         while let Some((key, stored)) = cursor.head() {
             let (blob, mut written) = (cursor.blob(), 0);
             let moved = match &blob {
-                Some(blob) if job.moves(blob) => Some(values.next().await?),
+                Some(blob) if self.plan.moves(blob) => Some(values.next().await?),
                 _ => None,
             };
             if !is_cleaned_up(key) {
                 let writer = match &mut writer {
                     Some(writer) => writer,
-                    none => none.insert(self.new_table(level.into(), new_tables).await?),
+                    none => none.insert(self.job.new_tables.create(level.into()).await?),
                 };
                 match moved.as_ref().map(|value| with_value(stored.entry, value)) {
-                    Some(entry) if separator.takes(&entry) => {
-                        let added = separator.add(writer, (key, entry), stored.late).await;
+                    Some(entry) if self.separator.takes(&entry) => {
+                        let added = self
+                            .separator
+                            .add(writer, Row { key, entry }, stored.late)
+                            .await;
                         written = added.map_err(JobError::Disk)?;
                     }
                     Some(entry) => writer.add(key, entry, stored.late),
@@ -159,48 +171,34 @@ impl Store {
                 if writer.is_full() {
                     written += writer.drain().await.map_err(JobError::Disk)?;
                 }
-                self.on_output_written(written)?;
+                self.job.on_output_written(written)?;
             }
             if !cursor.advance_in_block()? {
                 cursor.advance().await?;
             }
-            self.yield_if_due(pace).await?;
+            self.job.yield_if_due().await?;
         }
         let Some(writer) = writer else {
             return Ok(None);
         };
-        let finished = self.finish_table(writer, new_tables).join().await;
+        let finished = self.job.new_tables.finish(writer).join().await;
         finished.map(Some).map_err(JobError::Disk)
     }
 
-    /// Accounts for bytes that a job of the compaction lane has written. Fails if the job endangers flushes.
-    pub(super) fn on_output_written(&self, bytes: u64) -> Result<(), JobError> {
-        let pending = &self.admission.compaction_pending_bytes;
-        pending.update(|left| left.saturating_sub(bytes));
-        match bytes == 0 || self.admission.has_space_for_flushes(&self.state.borrow()) {
-            true => Ok(()),
-            false => Err(JobError::Disk(io::ErrorKind::StorageFull.into())),
-        }
-    }
-
-    async fn install_copies(
-        &self,
-        step: Step,
-        separator: &mut Separator<'_>,
-    ) -> Result<(), JobError> {
-        separator.finish().await.map_err(JobError::Disk)?;
+    async fn install_copies(&mut self, step: Step) -> Result<(), JobError> {
+        self.separator.finish().await.map_err(JobError::Disk)?;
         let mut tables = Vec::new();
         for (level, meta) in &step.added {
-            tables.push((*level, self.open_table(meta.clone()).await?));
+            tables.push((*level, self.job.new_tables.open(meta.clone()).await?));
         }
         let removed: Vec<u64> = step.removed.iter().map(|(_, id)| *id).collect();
         let edit = Edit {
             added: step.added,
             removed: step.removed,
-            ..self.empty_edit()
+            ..self.store.empty_edit()
         };
-        self.commit_edit(edit).await?;
-        self.install_tables(&removed, tables, |_| {});
+        self.store.commit_edit(edit).await?;
+        self.store.install_tables(&removed, tables, |_| {});
         Ok(())
     }
 }

@@ -9,6 +9,7 @@ use crate::store::format::edit::Edit;
 use crate::store::format::table_name;
 use crate::store::levels::Levels;
 use crate::store::manifest::AppendError;
+use crate::store::space::disk_space;
 use crate::store::table::Table;
 use crate::store::{State, Store};
 
@@ -24,6 +25,17 @@ impl State {
 impl Store {
     pub(crate) fn levels(&self) -> Rc<Levels> {
         Rc::clone(&self.state.borrow().levels)
+    }
+
+    /// Target size of one table.
+    pub(crate) fn table_bytes_target(&self) -> u64 {
+        disk_space::table_bytes(&self.options)
+    }
+
+    /// Returns true if level 0 has so many tables that writes are throttled. A long job of the compaction lane must
+    /// then make way for a compaction, or writes would stall until the job ends.
+    pub(crate) fn is_level_0_long(&self) -> bool {
+        self.levels().level(0).len() >= self.admission.l0_throttle_threshold()
     }
 
     /// Returns a manifest edit that changes no table, but records the next file id and the highest sealed version.

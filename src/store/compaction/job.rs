@@ -1,8 +1,6 @@
-//! The kinds of background job and their errors, and the steps that all jobs share: dispatching, pausing, and removing
-//! files afterwards.
+//! The kinds of background job, their errors, and the context in which they run.
 
 use std::io;
-use std::rc::Rc;
 use std::time::Duration;
 
 use super::gc_picker::Collection;
@@ -11,7 +9,6 @@ use super::pace::Pace;
 use super::picker::Compaction;
 use crate::store::Store;
 use crate::store::error::FileError;
-use crate::store::space::reserve::is_out_of_space;
 
 /// The reason why a background job did not finish. Except after `Manifest` and `Release`, nothing has changed and the
 /// job may be retried.
@@ -82,89 +79,46 @@ pub(crate) enum Work {
     Collect(Collection),
 }
 
-impl Store {
-    /// Runs one job, then unlinks replaced tables that are no longer read or, if the job failed, the files it has made.
-    pub(crate) async fn run_job(self: &Rc<Self>, work: &Work, pace: &Pace) -> Result<(), JobError> {
-        self.scheduler.job_started();
-        let new_tables = NewTables::default();
-        let mut result = self.dispatch_job(work, pace, &new_tables).await;
-        if matches!(&result, Err(JobError::Disk(error)) if is_out_of_space(error))
-            && self.admission.reserve.release().await
-        {
-            result = Err(JobError::Retry);
-        }
-        match &result {
-            Ok(()) => self.unlink_obsolete().await,
-            Err(JobError::Manifest(_)) => {}
-            Err(_) => self.discard_new_tables(&new_tables).await,
-        }
-        if matches!(work, Work::Flush) {
-            // A flush reads only the table that it has just written, so corruption means that the disk is at fault.
-            let full = match &result {
-                // `ResourceBusy` means too many open files, which freeing disk space would not help.
-                Err(JobError::Disk(error)) => error.kind() != io::ErrorKind::ResourceBusy,
-                result => matches!(result, Err(JobError::Damaged(_))),
-            };
-            self.scheduler.flush_is_blocked.set(full);
-        }
-        self.unlink_later();
-        self.scheduler.job_ended();
-        if let Err(JobError::Manifest(why)) = &result {
-            self.fail(why);
-        }
-        result
-    }
+/// The context of one running job.
+pub(crate) struct Job<'a> {
+    pub store: &'a Store,
+    pub new_tables: NewTables<'a>,
+    pace: &'a Pace,
+}
 
-    async fn dispatch_job(
-        &self,
-        work: &Work,
-        pace: &Pace,
-        new_tables: &NewTables,
-    ) -> Result<(), JobError> {
-        match work {
-            Work::Flush => self.flush_oldest(pace, new_tables).await,
-            Work::ReleaseLog(seq) => self.release_log(*seq).await,
-            Work::Scrub(table) => self.scrub(*table, pace, new_tables).await,
-            Work::Verify(table) => self.verify(*table, pace).await,
-            Work::Collect(job) => {
-                self.scheduler.is_turn_of_compaction.set(true);
-                let done = self.collect_garbage(job, pace, new_tables).await;
-                self.admission.compaction_pending_bytes.set(0);
-                done
-            }
-            Work::Compact(job) => {
-                self.scheduler.is_turn_of_compaction.set(false);
-                if job.from == 0 {
-                    self.admission
-                        .update_throttle(|throttle| throttle.compaction_started(self.rt.now()));
-                }
-                let done = self.compact(job, pace, new_tables).await;
-                self.admission.compaction_pending_bytes.set(0);
-                if job.from == 0 && done.is_ok() {
-                    let more = self.levels().level(0).len() >= self.options.l0_files_max;
-                    self.admission.update_throttle(|throttle| {
-                        throttle.compaction_finished(self.rt.now(), job.upper.len(), more)
-                    });
-                }
-                done
-            }
+impl<'a> Job<'a> {
+    pub(super) fn new(store: &'a Store, pace: &'a Pace) -> Job<'a> {
+        Job {
+            store,
+            new_tables: NewTables::new(store),
+            pace,
         }
-    }
-
-    /// Returns true if level 0 has so many tables that writes are throttled. A long job of the compaction lane must
-    /// then make way for a compaction, or writes would stall until the job ends.
-    pub(crate) fn is_level_0_long(&self) -> bool {
-        self.levels().level(0).len() >= self.admission.l0_throttle_threshold()
     }
 
     /// Yields if the job has used up its time quantum. Returns `Closing` if the store is closing.
-    pub(crate) async fn yield_if_due(&self, pace: &Pace) -> Result<(), JobError> {
-        pace.yield_if_due(|| self.shared.has_stalled_writers())
+    pub(crate) async fn yield_if_due(&self) -> Result<(), JobError> {
+        self.pace
+            .yield_if_due(|| self.store.shared.has_stalled_writers())
             .await;
-        if self.closing.get() {
+        if self.store.closing.get() {
             Err(JobError::Closing)
         } else {
             Ok(())
+        }
+    }
+
+    /// Accounts for bytes that a job of the compaction lane has written. Fails if the job endangers flushes.
+    pub(super) fn on_output_written(&self, bytes: u64) -> Result<(), JobError> {
+        let pending = &self.store.admission.compaction_pending_bytes;
+        pending.update(|left| left.saturating_sub(bytes));
+        match bytes == 0
+            || self
+                .store
+                .admission
+                .has_space_for_flushes(&self.store.state.borrow())
+        {
+            true => Ok(()),
+            false => Err(JobError::Disk(io::ErrorKind::StorageFull.into())),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 mod backoff;
 pub(super) mod cleanup;
+pub(super) mod dispatch;
 pub(super) mod expiry;
 mod flush;
 mod gc;

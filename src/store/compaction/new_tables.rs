@@ -16,7 +16,6 @@ use crate::store::format::bloom::BloomSize;
 use crate::store::format::compress::Compression;
 use crate::store::format::edit::{LEVELS, TableMeta};
 use crate::store::format::{TMP_SUFFIX, table_name};
-use crate::store::space::disk_space;
 use crate::store::table::Table;
 use crate::store::table::writer::{TablePolicy, TableWriter};
 
@@ -26,8 +25,8 @@ pub(in crate::store) const BLOCK_BYTES_MAX: usize = 4 << 10;
 pub(crate) const COMPRESSED_FROM: usize = 2;
 
 /// The tables and blob files that a job has created, so that they can be removed if it fails.
-#[derive(Default)]
-pub(crate) struct NewTables {
+pub(crate) struct NewTables<'a> {
+    store: &'a Store,
     ids: RefCell<Vec<u64>>,
     blob_ids: RefCell<Vec<u64>>,
     finishing: Rc<Finishing>,
@@ -41,7 +40,16 @@ struct Finishing {
     decreased: Notify,
 }
 
-impl NewTables {
+impl<'a> NewTables<'a> {
+    pub(super) fn new(store: &'a Store) -> NewTables<'a> {
+        NewTables {
+            store,
+            ids: RefCell::default(),
+            blob_ids: RefCell::default(),
+            finishing: Rc::default(),
+        }
+    }
+
     /// Waits until none of the job's files is being written or renamed.
     async fn wait_until_finished(&self) {
         poll_fn(|cx| {
@@ -53,62 +61,58 @@ impl NewTables {
         })
         .await;
     }
-}
 
-impl Store {
     /// Removes the tables that a failed job has made, complete or not, except any that are already in use.
-    pub(super) async fn discard_new_tables(&self, new_tables: &NewTables) {
-        let sst = self.dir.join("sst");
-        new_tables.wait_until_finished().await;
-        let ids = new_tables.ids.take();
+    pub(super) async fn discard(&self) {
+        let sst = self.store.dir.join("sst");
+        self.wait_until_finished().await;
+        let ids = self.ids.take();
         for id in ids
             .into_iter()
-            .filter(|id| !self.state.borrow().references_table(*id))
+            .filter(|id| !self.store.state.borrow().references_table(*id))
         {
             let name = table_name(id);
             for name in [name.clone() + TMP_SUFFIX, name] {
                 // Usually only one of the two exists. A file that stays is removed at the next open.
-                self.rt.remove(&sst.join(name)).await.ok();
+                self.store.rt.remove(&sst.join(name)).await.ok();
             }
         }
-        for id in new_tables.blob_ids.take() {
-            if !self.state.borrow().blobs.contains(id) {
-                self.rt.remove(&self.blob_dir.path_of(id)).await.ok();
+        for id in self.blob_ids.take() {
+            if !self.store.state.borrow().blobs.contains(id) {
+                self.store
+                    .rt
+                    .remove(&self.store.blob_dir.path_of(id))
+                    .await
+                    .ok();
             }
         }
     }
 
     /// Returns the id for a new blob file of a job.
-    pub(crate) fn new_blob_id(&self, new_tables: &NewTables) -> u64 {
-        let id = self.next_table_id.replace(self.next_table_id.get() + 1);
-        new_tables.blob_ids.borrow_mut().push(id);
+    pub(crate) fn new_blob_id(&self) -> u64 {
+        let id = self
+            .store
+            .next_table_id
+            .replace(self.store.next_table_id.get() + 1);
+        self.blob_ids.borrow_mut().push(id);
         id
     }
 
-    /// Target size of one table.
-    pub(crate) fn table_bytes_target(&self) -> u64 {
-        disk_space::table_bytes(&self.options)
-    }
-
     /// Starts a table file under its temporary name.
-    pub(crate) async fn new_table(
-        &self,
-        level: usize,
-        new_tables: &NewTables,
-    ) -> Result<TableWriter, JobError> {
-        let id = self.next_table_id.get();
-        new_tables.ids.borrow_mut().push(id);
-        self.next_table_id.set(id + 1);
+    pub(crate) async fn create(&self, level: usize) -> Result<TableWriter, JobError> {
+        let id = self.store.next_table_id.get();
+        self.ids.borrow_mut().push(id);
+        self.store.next_table_id.set(id + 1);
         let bloom = if level == 0 {
-            self.options.bloom_l0
+            self.store.options.bloom_l0
         } else {
-            self.options.bloom_l1
+            self.store.options.bloom_l1
         };
         let bloom = BloomSize::new(bloom);
-        let levels = self.levels();
+        let levels = self.store.levels();
         let is_last = (level + 1..LEVELS).all(|below| levels.level(below).is_empty());
         let policy = TablePolicy {
-            keys_per_block_max: self.options.keys_per_block_max,
+            keys_per_block_max: self.store.options.keys_per_block_max,
             block_bytes_max: BLOCK_BYTES_MAX,
             bloom: if is_last {
                 bloom
@@ -116,30 +120,26 @@ impl Store {
                 bloom.for_upper_level()
             },
             compression: match level >= COMPRESSED_FROM {
-                true => self.shared.compression(),
+                true => self.store.shared.compression(),
                 false => Compression::Off,
             },
         };
-        let path = self.dir.join("sst").join(table_name(id) + TMP_SUFFIX);
-        TableWriter::create(&self.rt, &path, id, policy)
+        let path = self.store.dir.join("sst").join(table_name(id) + TMP_SUFFIX);
+        TableWriter::create(&self.store.rt, &path, id, policy)
             .await
             .map_err(JobError::Disk)
     }
 
     /// Finishes a table in a separate task, and durably renames it to its final name. The table becomes part of the
     /// tree when the manifest lists it.
-    pub(crate) fn finish_table(
-        &self,
-        writer: TableWriter,
-        new_tables: &NewTables,
-    ) -> InFlight<io::Result<TableMeta>> {
+    pub(crate) fn finish(&self, writer: TableWriter) -> InFlight<io::Result<TableMeta>> {
         let (rt, sst, finishing) = (
-            self.rt.clone(),
-            self.dir.join("sst"),
-            Rc::clone(&new_tables.finishing),
+            self.store.rt.clone(),
+            self.store.dir.join("sst"),
+            Rc::clone(&self.finishing),
         );
         finishing.count.update(|count| count + 1);
-        InFlight::start(&self.rt, async move {
+        InFlight::start(&self.store.rt, async move {
             let finished = finish(&rt, &sst, writer).await;
             finishing.count.update(|count| count - 1);
             finishing.decreased.notify();
@@ -147,12 +147,11 @@ impl Store {
         })
     }
 
-    pub(crate) async fn open_table(&self, meta: TableMeta) -> Result<Rc<Table>, JobError> {
-        let path = self.dir.join("sst").join(table_name(meta.id));
-        let table =
-            Table::open_sharing(&self.rt, &path, (self.options.shard, &self.blob_dir), meta)
-                .await
-                .map_err(|failed| failed.error)?;
+    pub(crate) async fn open(&self, meta: TableMeta) -> Result<Rc<Table>, JobError> {
+        let path = self.store.dir.join("sst").join(table_name(meta.id));
+        let table = Table::open_sharing(&self.store.rt, &path, &self.store.blob_dir, meta)
+            .await
+            .map_err(|failed| failed.error)?;
         table.open_blob_files().await?;
         Ok(table)
     }

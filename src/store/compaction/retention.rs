@@ -23,7 +23,7 @@ impl Store {
             true => self
                 .version_at_age(2 * CLOCK_SKEW_MAX)
                 .wall_ms()
-                .min(self.erasable_expiry_ms()),
+                .min(self.feed.erasable_expiry_ms()),
             false => 0,
         }
     }

@@ -24,13 +24,12 @@ use std::io;
 use std::rc::Rc;
 
 use super::in_flight::InFlight;
-use super::job::JobError;
-use super::new_tables::{COMPRESSED_FROM, NewTables};
-use super::pace::Pace;
+use super::job::{Job, JobError};
+use super::new_tables::COMPRESSED_FROM;
 use super::picker::Compaction;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::record::{Entry, OwnedEntry};
+use crate::base::record::{Entry, OwnedEntry, Row};
 use crate::base::version::Version;
 use crate::store::Store;
 use crate::store::blob::separator::Separator;
@@ -41,43 +40,49 @@ use crate::store::space::disk_space::DiskSpace;
 use crate::store::table::Table;
 use crate::store::table::writer::TableWriter;
 
-impl Store {
-    /// Runs one compaction to completion. After a failure the tree is unchanged, except for the incremental steps that
+/// One running compaction.
+pub(super) struct Compactor<'a> {
+    store: &'a Store,
+    job: &'a Job<'a>,
+    plan: &'a Compaction,
+}
+
+impl<'a> Compactor<'a> {
+    pub(super) fn new(job: &'a Job<'a>, plan: &'a Compaction) -> Compactor<'a> {
+        let store = job.store;
+        Compactor { store, job, plan }
+    }
+
+    /// Runs the compaction to completion. After a failure the tree is unchanged, except for the incremental steps that
     /// were installed.
-    pub(crate) async fn compact(
-        &self,
-        job: &Compaction,
-        pace: &Pace,
-        new_tables: &NewTables,
-    ) -> Result<(), JobError> {
-        if job.is_trivial_move && !self.should_rewrite_to_compress(job) {
-            let tables = self.tables_of(&job.upper);
-            self.replace_tables(job, &job.upper, &[], tables).await?;
+    pub(super) async fn run(&self) -> Result<(), JobError> {
+        if self.plan.is_trivial_move && !self.should_rewrite_to_compress() {
+            let tables = self.tables_of(&self.plan.upper);
+            self.replace_tables(&self.plan.upper, &[], tables).await?;
         } else {
-            self.merge_tables(job, pace, new_tables).await?;
+            self.merge_tables().await?;
         }
-        self.counters.compactions.update(|count| count + 1);
+        self.store.counters.compactions.update(|count| count + 1);
         Ok(())
     }
 
     /// Returns true if a table that could simply be moved should be rewritten, because it enters the compressed levels
     /// and there is enough disk space.
-    fn should_rewrite_to_compress(&self, job: &Compaction) -> bool {
-        let enters = job.from < COMPRESSED_FROM && job.to >= COMPRESSED_FROM;
-        let compresses = self.shared.compression() != Compression::Off;
-        enters && compresses && self.admission.space_state() == DiskSpace::Ample
+    fn should_rewrite_to_compress(&self) -> bool {
+        let enters = self.plan.from < COMPRESSED_FROM && self.plan.to >= COMPRESSED_FROM;
+        let compresses = self.store.shared.compression() != Compression::Off;
+        enters && compresses && self.store.admission.space_state() == DiskSpace::Ample
     }
 
     /// Replaces the tables `upper` and `lower` with `added`, first in the manifest and then for readers.
     async fn replace_tables(
         &self,
-        job: &Compaction,
         upper: &[u64],
         lower: &[u64],
         added: Vec<Rc<Table>>,
     ) -> Result<(), JobError> {
-        let to = u8::try_from(job.to).expect("a tree has five levels");
-        let from = u8::try_from(job.from).expect("a tree has five levels");
+        let to = u8::try_from(self.plan.to).expect("a tree has five levels");
+        let from = u8::try_from(self.plan.from).expect("a tree has five levels");
         let removed = upper.iter().map(|id| (from, *id));
         let edit = Edit {
             added: added
@@ -85,18 +90,18 @@ impl Store {
                 .map(|table| (to, table.meta().clone()))
                 .collect(),
             removed: removed.chain(lower.iter().map(|id| (to, *id))).collect(),
-            ..self.empty_edit()
+            ..self.store.empty_edit()
         };
-        self.commit_edit(edit).await?;
+        self.store.commit_edit(edit).await?;
         let removed: Vec<u64> = upper.iter().chain(lower).copied().collect();
         let added = added.into_iter().map(|table| (to, table)).collect();
-        self.install_tables(&removed, added, |_| {});
+        self.store.install_tables(&removed, added, |_| {});
         Ok(())
     }
 
     /// Returns the tables with these ids, in the order of their level.
     fn tables_of(&self, ids: &[u64]) -> Vec<Rc<Table>> {
-        let levels = self.levels();
+        let levels = self.store.levels();
         let chosen = levels.with_levels().map(|(_, table)| table);
         chosen
             .filter(|table| ids.contains(&table.meta().id))
@@ -104,38 +109,34 @@ impl Store {
             .collect()
     }
 
-    async fn merge_tables(
-        &self,
-        job: &Compaction,
-        pace: &Pace,
-        new_tables: &NewTables,
-    ) -> Result<(), JobError> {
-        let mut outputs = Outputs::new(self, job.to, new_tables);
-        let is_cleaned_up = self.cleanup_filter();
-        let (purge_before, expired_ms) = (self.purge_before(), self.expired_ms());
-        let mut lower = LowerInputs::new(&self.tables_of(&job.lower));
+    async fn merge_tables(&self) -> Result<(), JobError> {
+        let mut outputs = Outputs::new(self.job, self.plan.to);
+        let is_cleaned_up = self.store.cleanup.filter();
+        let (purge_before, expired_ms) = (self.store.purge_before(), self.store.expired_ms());
+        let mut lower = LowerInputs::new(&self.tables_of(&self.plan.lower));
         // Incremental steps are allowed only while no tombstone has been purged that hides a row in the upper tables.
         let mut may_install_steps = true;
-        let may_not_fit = self.claim_output_space(job);
-        let mut merge = Merge::seek(self.compaction_inputs(job), b"").await?;
+        let may_not_fit = self.claim_output_space();
+        let mut merge = Merge::seek(self.inputs(), b"").await?;
         let mut steps = 0u32;
         while let Some((key, stored)) = merge.head() {
-            let is_low_on_space = may_not_fit || self.admission.space_state() > DiskSpace::Ample;
+            let is_low_on_space =
+                may_not_fit || self.store.admission.space_state() > DiskSpace::Ample;
             if may_install_steps
                 && is_low_on_space
                 && outputs.is_worth_a_step()
                 && lower.is_between(key)
             {
                 let tables = outputs.take().await?;
-                self.replace_tables(job, &[], &lower.take_passed(key), tables)
+                self.replace_tables(&[], &lower.take_passed(key), tables)
                     .await?;
-                self.unlink_obsolete().await;
+                self.store.unlink_obsolete().await;
             }
             let expired = stored.entry.expiry_tombstone(expired_ms);
             let entry = expired.as_ref().map_or(stored.entry, OwnedEntry::as_entry);
-            let purges = self.may_purge(key, &entry, purge_before, job)
+            let purges = self.may_purge(key, &entry, purge_before)
                 || expired.is_some() && bugs::is_active(Bug::ExpiredWithoutTombstone);
-            let needed = purges && merge.has_older_in(job.upper.len());
+            let needed = purges && merge.has_older_in(self.plan.upper.len());
             if purges && !(needed && is_low_on_space) {
                 may_install_steps &= !needed;
             } else if !is_cleaned_up(key) {
@@ -147,81 +148,75 @@ impl Store {
             }
             steps += 1;
             if steps.is_multiple_of(16) {
-                self.yield_if_due(pace).await?;
+                self.job.yield_if_due().await?;
             }
         }
         drop(merge);
         let tables = outputs.take().await?;
-        self.replace_tables(job, &job.upper, &lower.take_all(), tables)
+        self.replace_tables(&self.plan.upper, &lower.take_all(), tables)
             .await
     }
 
-    /// Accounts for the disk space that the output of `job` needs. Returns true if the whole output may not fit beside
+    /// Accounts for the disk space that the output needs. Returns true if the whole output may not fit beside
     /// the inputs.
-    fn claim_output_space(&self, job: &Compaction) -> bool {
+    fn claim_output_space(&self) -> bool {
         let bytes = |ids| -> u64 {
             let tables = self.tables_of(ids);
             tables.iter().map(|table| table.meta().bytes).sum()
         };
-        let (upper, lower) = (bytes(&job.upper), bytes(&job.lower));
-        let may_not_fit = upper + lower > self.admission.spare_bytes(&self.state.borrow());
-        self.admission.compaction_pending_bytes.set(if may_not_fit {
-            upper
-        } else {
-            upper + lower
-        });
+        let (upper, lower) = (bytes(&self.plan.upper), bytes(&self.plan.lower));
+        let may_not_fit =
+            upper + lower > self.store.admission.spare_bytes(&self.store.state.borrow());
+        self.store
+            .admission
+            .compaction_pending_bytes
+            .set(if may_not_fit { upper } else { upper + lower });
         may_not_fit
     }
 
-    /// The tables of the first level below `level` that has any.
-    fn tables_below(&self, level: usize) -> Vec<Rc<Table>> {
-        let levels = self.levels();
-        let mut below = (level + 1..LEVELS).map(|level| levels.level(level));
-        let below = below.find(|tables| !tables.is_empty());
-        below.unwrap_or_default().to_vec()
-    }
-
-    fn compaction_inputs(&self, job: &Compaction) -> Vec<Source> {
-        let levels = self.levels();
+    fn inputs(&self) -> Vec<Source> {
+        let levels = self.store.levels();
         let upper = levels
-            .level(job.from)
+            .level(self.plan.from)
             .iter()
-            .filter(|table| job.upper.contains(&table.meta().id));
+            .filter(|table| self.plan.upper.contains(&table.meta().id));
         let mut sources: Vec<Source> = upper
             .map(|table| Source::Table(table.cursor(None).with_expected_rows(usize::MAX)))
             .collect();
         let lower = levels
-            .level(job.to)
+            .level(self.plan.to)
             .iter()
-            .filter(|table| job.lower.contains(&table.meta().id));
+            .filter(|table| self.plan.lower.contains(&table.meta().id));
         sources.push(Source::Level(LevelCursor::new(lower.cloned().collect())));
         sources
     }
 
     /// Returns true if `entry` is a tombstone that may be purged, by the rules in the module header.
-    fn may_purge(
-        &self,
-        key: &[u8],
-        entry: &Entry<'_>,
-        purge_before: Version,
-        job: &Compaction,
-    ) -> bool {
+    fn may_purge(&self, key: &[u8], entry: &Entry<'_>, purge_before: Version) -> bool {
         if !entry.is_deletion() || entry.version >= purge_before {
             return false;
         }
-        let state = self.state.borrow();
+        let state = self.store.state.borrow();
         let in_memory = state.memtables().any(|memtable| {
             let memtable = memtable.borrow();
             let stored = memtable.get(key);
             stored.is_some_and(|stored| stored.entry.version < entry.version)
         });
-        let is_input = |id: u64| job.upper.contains(&id) || job.lower.contains(&id);
+        let is_input = |id: u64| self.plan.upper.contains(&id) || self.plan.lower.contains(&id);
         let in_tables = state.levels.overlapping(key).any(|table| {
             let meta = table.meta();
             !is_input(meta.id) && meta.min_version < entry.version
         });
         !in_memory && !in_tables && !state.gaps.may_hold_older(key, entry.version)
     }
+}
+
+/// The tables of the first level below `level` that has any.
+fn tables_below(store: &Store, level: usize) -> Vec<Rc<Table>> {
+    let levels = store.levels();
+    let mut below = (level + 1..LEVELS).map(|level| levels.level(level));
+    let below = below.find(|tables| !tables.is_empty());
+    below.unwrap_or_default().to_vec()
 }
 
 /// An output table ends when it overlaps this many times its target size in the level below. Otherwise a few tombstones
@@ -233,8 +228,7 @@ const ALIGN_SIZE_DIVISOR: u64 = 3;
 
 /// The output tables of a compaction, which are written one after the other.
 struct Outputs<'a> {
-    store: &'a Store,
-    new_tables: &'a NewTables,
+    job: &'a Job<'a>,
     level: usize,
     writer: Option<TableWriter>,
     separator: Separator<'a>,
@@ -252,17 +246,16 @@ struct Outputs<'a> {
 }
 
 impl<'a> Outputs<'a> {
-    fn new(store: &'a Store, level: usize, new_tables: &'a NewTables) -> Outputs<'a> {
+    fn new(job: &'a Job<'a>, level: usize) -> Outputs<'a> {
         Outputs {
-            store,
-            new_tables,
+            job,
             level,
             writer: None,
-            separator: Separator::new(store, new_tables),
-            separates: store.blob_stats().files > 0,
+            separator: Separator::new(job),
+            separates: job.store.blob_stats().files > 0,
             done: Vec::new(),
             finishing: None,
-            below: store.tables_below(level),
+            below: tables_below(job.store, level),
             passed: 0,
             overlap_bytes: 0,
         }
@@ -275,7 +268,7 @@ impl<'a> Outputs<'a> {
         late: bool,
         is_reference: bool,
     ) -> Result<(), JobError> {
-        let target = self.store.table_bytes_target();
+        let target = self.job.store.table_bytes_target();
         let passed_before = self.passed;
         while let Some(table) = self.below.get(self.passed)
             && table.meta().largest.as_slice() < key
@@ -297,28 +290,28 @@ impl<'a> Outputs<'a> {
         }
         if self.writer.is_none() {
             self.overlap_bytes = 0;
-            self.writer = Some(self.store.new_table(self.level, self.new_tables).await?);
+            self.writer = Some(self.job.new_tables.create(self.level).await?);
         }
         let writer = self.writer.as_mut().expect("a writer was just created");
         if is_reference {
             writer.add_reference(key, entry, late);
         } else if self.separates && self.separator.takes(&entry) {
-            let written = self.separator.add(writer, (key, entry), late).await;
-            self.store
+            let written = self.separator.add(writer, Row { key, entry }, late).await;
+            self.job
                 .on_output_written(written.map_err(JobError::Disk)?)?;
         } else {
             writer.add(key, entry, late);
         }
         if writer.is_full() {
             let written = writer.drain().await.map_err(JobError::Disk)?;
-            self.store.on_output_written(written)?;
+            self.job.on_output_written(written)?;
         }
         Ok(())
     }
 
     /// Returns true if an incremental step now would leave tables of at least half the target size, on average.
     fn is_worth_a_step(&self) -> bool {
-        let half = self.store.table_bytes_target() / 2;
+        let half = self.job.store.table_bytes_target() / 2;
         let written = self.writer.as_ref().map_or(0, TableWriter::bytes);
         written >= half || self.finishing.is_some() || !self.done.is_empty()
     }
@@ -327,7 +320,7 @@ impl<'a> Outputs<'a> {
     async fn cut(&mut self) -> Result<(), JobError> {
         if let Some(writer) = self.writer.take() {
             self.await_finishing().await?;
-            self.finishing = Some(self.store.finish_table(writer, self.new_tables));
+            self.finishing = Some(self.job.new_tables.finish(writer));
         }
         Ok(())
     }
@@ -348,7 +341,7 @@ impl<'a> Outputs<'a> {
         self.await_finishing().await?;
         let mut tables = Vec::new();
         for meta in self.done.drain(..) {
-            tables.push(self.store.open_table(meta).await?);
+            tables.push(self.job.new_tables.open(meta).await?);
         }
         Ok(tables)
     }

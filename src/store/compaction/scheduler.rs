@@ -12,6 +12,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use super::backoff::Backoff;
+use super::gc::next_collection;
 use super::job::{Lane, Work};
 use super::picker;
 use super::picker::{Compaction, PickerPolicy};
@@ -73,11 +74,13 @@ impl Scheduler {
         if let Some((_, table)) = tables.find(|(_, table)| table.is_suspect()) {
             return Some((f64::INFINITY, Work::Scrub(table.meta().id)));
         }
-        let cleanup = store.next_cleanup_job(&state, &picker_policy(store, &state));
+        let cleanup = store
+            .cleanup
+            .next_job(store, &state, &picker_policy(store, &state));
         let compaction = next_compaction(store, &state).or(cleanup.map(|job| (0.0, job)));
         // Compactions go first, because they may free whole blob files without moving a value. Urgent
         // collections alternate with them.
-        match (compaction, store.next_collection(&state)) {
+        match (compaction, next_collection(store, &state)) {
             (compaction, Some(job)) if job.is_urgent && self.is_compaction_working() => {
                 let score = compaction.as_ref().map_or(1.0, |(score, _)| score.max(1.0));
                 match compaction.filter(|_| self.is_turn_of_compaction.get()) {
@@ -205,7 +208,7 @@ pub(crate) fn next_compaction(store: &Store, state: &State) -> Option<(f64, Comp
 pub(crate) fn may_free_blobs(store: &Store, state: &State) -> bool {
     let tables = state.levels.with_levels().map(|(_, table)| table);
     blob_factor(tables) > 1 && next_compaction(store, state).is_some()
-        || store.next_collection(state).is_some()
+        || next_collection(store, state).is_some()
 }
 
 /// Returns how many times larger these tables are with their blobs than without them, rounded down.

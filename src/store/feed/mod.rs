@@ -7,7 +7,7 @@
 mod expiries;
 mod scan;
 
-use std::cell::RefMut;
+use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeSet, VecDeque};
 
 use self::expiries::ExpiryIndex;
@@ -22,6 +22,7 @@ use crate::base::limits::{
 use crate::base::record::{Entry, OwnedEntry, Row, State};
 use crate::base::time::Instant;
 use crate::base::version::Version;
+use crate::rt::Rt;
 
 /// The entry that is sent for a key that has no row, because its tombstone has been purged.
 const PURGED: Entry<'static> = Entry {
@@ -118,7 +119,7 @@ impl Feed {
         Some(next_ms.saturating_sub(self.expiries.clock_ms))
     }
 
-    /// Starts the scans that the expiry index needs. Returns true if [`Store::scan_for_expiries`] has work.
+    /// Starts the scans that the expiry index needs. Returns true if [`ChangeFeed::scan_for_expiries`] has work.
     pub(crate) fn begin_scans(&mut self) -> bool {
         self.expiries.begin_scans()
     }
@@ -154,9 +155,8 @@ impl Feed {
         is_known.then_some(keys.filter(|(_, key)| !key.is_empty()))
     }
 
-    /// Returns a page of the changed keys that match the request, without duplicates, and a response that has no rows
-    /// yet.
-    pub(crate) fn page(&self, follow: &FeedRequest) -> (Vec<ChangedKey>, FeedResponse) {
+    /// Returns a page of the changed keys that match the request, without duplicates.
+    pub(crate) fn page(&self, follow: &FeedRequest) -> FeedPage {
         let (mut keys, mut seen, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
         let since = self.since(follow.from);
         let mut response = FeedResponse {
@@ -174,9 +174,12 @@ impl Feed {
                 break;
             }
             bytes += key.len();
-            keys.push((number, key.into()));
+            keys.push(ChangedKey {
+                number,
+                key: key.into(),
+            });
         }
-        (keys, response)
+        FeedPage { keys, response }
     }
 }
 
@@ -188,19 +191,44 @@ pub(crate) struct FeedMemory {
 }
 
 /// The sequence number of a change in the feed, and its key.
-pub(crate) type ChangedKey = (u64, Box<[u8]>);
+pub(crate) struct ChangedKey {
+    number: u64,
+    key: Box<[u8]>,
+}
 
-impl Store {
+/// Changed keys, and a response that lacks their rows.
+pub(crate) struct FeedPage {
+    pub keys: Vec<ChangedKey>,
+    pub response: FeedResponse,
+}
+
+/// The change feed of one shard. It borrows the store to read rows.
+#[derive(Default)]
+pub(crate) struct ChangeFeed {
+    /// `None` while there are no subscribers.
+    current: RefCell<Option<Feed>>,
+}
+
+impl ChangeFeed {
+    pub(super) fn current(&self) -> RefMut<'_, Option<Feed>> {
+        self.current.borrow_mut()
+    }
+
     /// Returns the change feed, and creates it if there is none. `now_ms` is the time against which expiry is
     /// evaluated.
-    pub(crate) fn feed(&self, memory: FeedMemory, now_ms: u64) -> RefMut<'_, Feed> {
-        RefMut::map(self.feed.borrow_mut(), |feed| {
+    pub(crate) fn get_or_start(
+        &self,
+        rt: &Rt,
+        memory: FeedMemory,
+        now_ms: u64,
+    ) -> RefMut<'_, Feed> {
+        RefMut::map(self.current.borrow_mut(), |feed| {
             let is_set_back =
                 |feed: &Feed| now_ms + CLOCK_STEP_BACK_MAX_MS < feed.expiries.clock_ms;
             feed.take_if(|feed| feed.expiries.has_ranges() && is_set_back(feed));
             let feed = feed.get_or_insert_with(|| Feed {
                 first: FeedPosition {
-                    feed: self.rt.entropy() | 1,
+                    feed: rt.entropy() | 1,
                     number: 0,
                 },
                 bytes_max: memory.ring_bytes,
@@ -217,25 +245,26 @@ impl Store {
     /// Returns the latest expiry time that a compaction may erase. A scan must still find later expiries for a
     /// subscriber.
     pub(super) fn erasable_expiry_ms(&self) -> u64 {
-        let feed = self.feed.borrow();
+        let feed = self.current.borrow();
         let from_ms = feed.as_ref().and_then(|it| it.expiries.unindexed_from_ms());
         from_ms.map_or(u64::MAX, |from_ms| from_ms.saturating_sub(1))
     }
 
-    pub(crate) fn end_feed(&self) {
-        self.feed.take();
+    pub(crate) fn end(&self) {
+        self.current.take();
     }
 
     /// Completes a [`Feed::page`] with the current rows of its keys. If `is_small` is true, it adds only rows that are
     /// in memory, up to a small size. `clock_ms` is set for a subscriber to expiries, which receives a value that has
     /// expired by then as a deletion.
-    pub(crate) async fn fill_feed_page(
+    pub(crate) async fn fill_page(
         &self,
-        (keys, mut response): (Vec<ChangedKey>, FeedResponse),
+        store: &Store,
+        FeedPage { keys, mut response }: FeedPage,
         is_small: bool,
         clock_ms: Option<u64>,
     ) -> Result<FeedResponse, ReadError> {
-        for (number, key) in &keys {
+        for ChangedKey { number, key } in &keys {
             let (hash, rows) = (KeyHash::of(key), &mut response.rows);
             let mut add = |entry: Option<Entry<'_>>| {
                 let entry = entry.unwrap_or(PURGED);
@@ -250,16 +279,16 @@ impl Store {
             };
             let got = match bugs::is_active(Bug::LateRowShown) {
                 true => {
-                    let feed = self.feed.borrow();
+                    let feed = self.current.borrow();
                     let last = feed.as_ref().and_then(|it| it.last_written.get(key));
                     Lookup::Answer(add(last.map(OwnedEntry::as_entry)))
                 }
-                false => self.get(key, hash, &mut add)?,
+                false => store.get(key, hash, &mut add)?,
             };
             let is_added = match got {
                 Lookup::Answer(is_added) => is_added,
                 Lookup::Disk(_) if is_small => false,
-                Lookup::Disk(_) => add(self
+                Lookup::Disk(_) => add(store
                     .get_from_disk(key, hash)
                     .await?
                     .as_ref()

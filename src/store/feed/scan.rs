@@ -5,6 +5,7 @@
 
 use std::rc::Rc;
 
+use super::ChangeFeed;
 use super::expiries::{ExpiryIndex, FoundPage, PageRequest};
 use crate::base::limits::SCAN_PAGE_BYTES;
 use crate::store::Store;
@@ -22,18 +23,18 @@ const PAGES_PER_CALL: usize = 32;
 /// The number of entries that a cursor reads ahead.
 const READ_AHEAD: usize = 128;
 
-impl Store {
+impl ChangeFeed {
     /// Reads some pages of the scans that the expiry index has started.
-    pub(crate) async fn scan_for_expiries(&self) {
-        let pace = Pace::new(&self.rt);
+    pub(crate) async fn scan_for_expiries(&self, store: &Store) {
+        let pace = Pace::new(&store.rt);
         let pages = async {
             for _ in 0..PAGES_PER_CALL {
                 let request = self.with_expiries(ExpiryIndex::next_page).flatten();
-                let Some(request) = request.filter(|_| !self.rt.stop().is_raised()) else {
+                let Some(request) = request.filter(|_| !store.rt.stop().is_raised()) else {
                     return;
                 };
-                let page = self.read_expiries(&request).await;
-                let page = page.map_err(|error| self.on_read_error(error)).ok();
+                let page = read_expiries(store, &request).await;
+                let page = page.map_err(|error| store.on_read_error(error)).ok();
                 self.with_expiries(|expiries| expiries.add_page(&request, page));
                 pace.yield_if_due(|| false).await;
             }
@@ -42,52 +43,52 @@ impl Store {
     }
 
     fn with_expiries<T>(&self, act: impl FnOnce(&mut ExpiryIndex) -> T) -> Option<T> {
-        let mut feed = self.feed.borrow_mut();
+        let mut feed = self.current();
         feed.as_mut().map(|feed| act(&mut feed.expiries))
     }
+}
 
-    async fn read_expiries(&self, request: &PageRequest) -> Result<FoundPage, FileError> {
-        let above = request.after.as_deref().map(successor_key);
-        let from = above.as_deref().unwrap_or(&request.keys.prefix);
-        let last = request.keys.last();
-        let (sources, to) = self.sources_with_row_meta(from, &last);
-        let mut merge = Merge::seek(sources, from).await?;
-        let (mut page, mut examined, mut bytes) = (FoundPage::default(), 0, 0);
-        while let Some((key, stored)) = merge.head().filter(|(key, _)| **key <= *to) {
-            let expires_at_ms = stored.entry.split_meta().0.ends_ms;
-            if let Some(expires_at_ms) = expires_at_ms.filter(|it| *it >= request.from_ms) {
-                bytes += key.len();
-                page.rows
-                    .push(((expires_at_ms, key.into()), stored.entry.version));
-            }
-            examined += 1;
-            if examined >= PAGE_KEYS || bytes >= SCAN_PAGE_BYTES {
-                page.resume = Some(key.into());
-                return Ok(page);
-            }
-            merge.advance().await?;
+async fn read_expiries(store: &Store, request: &PageRequest) -> Result<FoundPage, FileError> {
+    let above = request.after.as_deref().map(successor_key);
+    let from = above.as_deref().unwrap_or(&request.keys.prefix);
+    let last = request.keys.last();
+    let (sources, to) = sources_with_row_meta(store, from, &last);
+    let mut merge = Merge::seek(sources, from).await?;
+    let (mut page, mut examined, mut bytes) = (FoundPage::default(), 0, 0);
+    while let Some((key, stored)) = merge.head().filter(|(key, _)| **key <= *to) {
+        let expires_at_ms = stored.entry.split_meta().0.ends_ms;
+        if let Some(expires_at_ms) = expires_at_ms.filter(|it| *it >= request.from_ms) {
+            bytes += key.len();
+            page.rows
+                .push(((expires_at_ms, key.into()), stored.entry.version));
         }
-        page.resume = (to < last).then_some(to);
-        Ok(page)
+        examined += 1;
+        if examined >= PAGE_KEYS || bytes >= SCAN_PAGE_BYTES {
+            page.resume = Some(key.into());
+            return Ok(page);
+        }
+        merge.advance().await?;
     }
+    page.resume = (to < last).then_some(to);
+    Ok(page)
+}
 
-    /// Returns cursors over the memtables and over the tables with row metadata between two keys, and the last key that
-    /// the cursors cover. Each level below level 0 contributes only its first such table.
-    fn sources_with_row_meta(&self, from: &[u8], last: &[u8]) -> (Vec<Source>, Box<[u8]>) {
-        let state = self.state.borrow();
-        let is_needed = |table: &&Rc<Table>| {
-            let meta = table.meta();
-            meta.thins_ms.is_some() && *meta.largest >= *from && *meta.smallest <= *last
-        };
-        let first_of = |level| state.levels.level(level).iter().find(is_needed);
-        let sorted: Vec<_> = (1..LEVELS).filter_map(first_of).collect();
-        let largest_keys = sorted.iter().map(|table| &table.meta().largest[..]);
-        let to = largest_keys.fold(last, Ord::min).into();
-        let tables = state.levels.level(0).iter().filter(is_needed).chain(sorted);
-        let tables =
-            tables.map(|table| Source::Table(table.cursor(None).with_expected_rows(READ_AHEAD)));
-        let memtables = state.memtables();
-        let memtables = memtables.map(|it| Source::Memtable(MemtableCursor::new(it, READ_AHEAD)));
-        (memtables.chain(tables).collect(), to)
-    }
+/// Returns cursors over the memtables and over the tables with row metadata between two keys, and the last key that
+/// the cursors cover. Each level below level 0 contributes only its first such table.
+fn sources_with_row_meta(store: &Store, from: &[u8], last: &[u8]) -> (Vec<Source>, Box<[u8]>) {
+    let state = store.state.borrow();
+    let is_needed = |table: &&Rc<Table>| {
+        let meta = table.meta();
+        meta.thins_ms.is_some() && *meta.largest >= *from && *meta.smallest <= *last
+    };
+    let first_of = |level| state.levels.level(level).iter().find(is_needed);
+    let sorted: Vec<_> = (1..LEVELS).filter_map(first_of).collect();
+    let largest_keys = sorted.iter().map(|table| &table.meta().largest[..]);
+    let to = largest_keys.fold(last, Ord::min).into();
+    let tables = state.levels.level(0).iter().filter(is_needed).chain(sorted);
+    let tables =
+        tables.map(|table| Source::Table(table.cursor(None).with_expected_rows(READ_AHEAD)));
+    let memtables = state.memtables();
+    let memtables = memtables.map(|it| Source::Memtable(MemtableCursor::new(it, READ_AHEAD)));
+    (memtables.chain(tables).collect(), to)
 }

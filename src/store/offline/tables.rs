@@ -58,7 +58,7 @@ pub(super) async fn read(
     let mut meta = meta_result.as_ref().ok().cloned();
     let blob_dir = BlobDir::new(rt, &tree.path("sst"), tree.owner.shard);
     let opened = match meta_result {
-        Ok(meta) => Table::open_sharing(rt, &path, (tree.owner.shard, &blob_dir), meta)
+        Ok(meta) => Table::open_sharing(rt, &path, &blob_dir, meta)
             .await
             .map_err(FileError::from),
         Err(error) => Err(error),

@@ -2,6 +2,7 @@
 
 pub(super) mod gaps;
 mod open;
+mod repair;
 pub mod reset;
-mod scrub;
+pub(super) mod scrub;
 mod writable;

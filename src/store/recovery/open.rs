@@ -16,14 +16,17 @@ use crate::base::version::Version;
 use crate::rt::Rt;
 use crate::store::blob::BlobDir;
 use crate::store::blob::live::LiveBlobs;
+use crate::store::compaction::cleanup::Cleanup;
 use crate::store::compaction::scheduler::Scheduler;
 use crate::store::error::{FileError, LoadError};
+use crate::store::feed::ChangeFeed;
 use crate::store::format::edit::TableMeta;
 use crate::store::format::{CURRENT, Owner, TMP_SUFFIX, blob_id, shard_dir, table_id, table_name};
 use crate::store::levels::Levels;
 use crate::store::manifest::{Contents, RecoveredManifest};
 use crate::store::memtable::Memtable;
 use crate::store::options::Options;
+use crate::store::paxos::acceptor::Acceptor;
 use crate::store::paxos::promises::Promises;
 use crate::store::shared::Shared;
 use crate::store::space::admission::Admission;
@@ -61,27 +64,26 @@ impl Store {
         let found = RecoveredManifest::read(rt, &dir, owner).await?;
         let (gaps, listed) = found.contents.split_gaps_and_tables();
         let blob_dir = BlobDir::new(rt, &dir.join("sst"), options.shard);
-        let tables = open_tables(rt, &dir, (options.shard, &blob_dir), &listed).await?;
+        let tables = open_tables(rt, &dir, &blob_dir, &listed).await?;
         let tables_done = rt.now();
         let next_table_id = (largest_file_id(rt, &dir).await? + 1).max(found.contents.next_file_id);
         let mut state = State::recovered(Levels::new(tables), gaps, &found.contents);
+        let (mut promises, bytes) = (listed_promises(&found.contents), options.memtable_bytes);
         let (wal_dir, flushed_seq) = (dir.join("wal"), found.contents.flushed_seq);
-        let replayed = state.replay(rt, &wal_dir, owner, flushed_seq, options.memtable_bytes);
+        let replayed = state.replay(rt, &wal_dir, owner, flushed_seq, bytes, &mut promises);
         let (replayed, unapplied_wal) = replayed.await?;
-        let unapplied = unapplied_wal
-            .as_ref()
-            .map_or(Version::ZERO, |it| it.max_version);
+        let unapplied = unapplied_wal.iter().map(|it| it.max_version);
         let opened = Opened {
             tables: state.levels.with_levels().count() as u64,
             tables_time: tables_done - started_at,
             wal_entries: replayed.entries,
             wal_time: rt.now() - tables_done,
             torn_tail: replayed.torn_tail,
-            max_version: state.max_version().max(unapplied),
+            max_version: unapplied.fold(state.max_version(), Version::max),
         };
         let has_row_meta = found.contents.promises.is_some();
         if has_row_meta {
-            state.promises.get_mut().resume(opened.max_version);
+            promises.resume(opened.max_version);
         }
         let (resume, policy, log) = (replayed.resume, options.wal_policy(), shared.log());
         let wal = Wal::new(rt, wal_dir, owner, policy, &resume, log, &reserve);
@@ -92,12 +94,13 @@ impl Store {
             wal,
             manifest: found.into_manifest(rt, disk_space::manifest_bytes(disk, shards)),
             applying: RefCell::default(),
-            feed: RefCell::default(),
+            acceptor: Acceptor::new(promises),
+            feed: ChangeFeed::default(),
             dir,
             shared: Rc::clone(shared),
             blob_dir,
             state: RefCell::new(state),
-            cleanup: RefCell::default(),
+            cleanup: Cleanup::default(),
             next_table_id: Cell::new(next_table_id),
             counters: Counters::default(),
             has_unlink_task: Cell::new(false),
@@ -117,10 +120,6 @@ impl Store {
 
 impl State {
     fn recovered(levels: Levels, gaps: Gaps, contents: &Contents) -> State {
-        let mut promises = Promises::default();
-        for (key, ballot) in contents.promises.iter().flatten() {
-            promises.record(key, *ballot);
-        }
         let in_tables = levels
             .with_levels()
             .map(|(_, table)| table.meta().max_version)
@@ -131,7 +130,6 @@ impl State {
             blobs,
             active: Rc::new(RefCell::new(Memtable::default())),
             frozen: VecDeque::new(),
-            promises: RefCell::new(promises),
             sealed_max: contents.sealed_max.max(in_tables.unwrap_or(Version::ZERO)),
             levels: Rc::new(levels),
             gaps,
@@ -154,17 +152,25 @@ impl State {
     }
 }
 
+fn listed_promises(contents: &Contents) -> Promises {
+    let mut promises = Promises::default();
+    for (key, ballot) in contents.promises.iter().flatten() {
+        promises.record(key, *ballot);
+    }
+    promises
+}
+
 async fn open_tables(
     rt: &Rt,
     dir: &Path,
-    shard: (u16, &Rc<BlobDir>),
+    blob_dir: &Rc<BlobDir>,
     listed: &BTreeMap<u64, (u8, TableMeta)>,
 ) -> Result<Vec<(u8, Rc<Table>)>, LoadError> {
     check_levels_disjoint(dir, listed)?;
     let mut tables = Vec::new();
     for (level, meta) in listed.values() {
         let path = dir.join("sst").join(table_name(meta.id));
-        let table = Table::open_sharing(rt, &path, shard, meta.clone()).await?;
+        let table = Table::open_sharing(rt, &path, blob_dir, meta.clone()).await?;
         table.open_blob_files().await?;
         tables.push((*level, table));
     }

@@ -22,20 +22,17 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::gaps;
-use crate::base::hash::KeyHash;
 use crate::base::version::Version;
-use crate::store::compaction::job::JobError;
-use crate::store::compaction::new_tables::NewTables;
-use crate::store::compaction::pace::Pace;
+use crate::store::Store;
+use crate::store::compaction::job::{Job, JobError};
 use crate::store::error::FileError;
 use crate::store::format::block::{Block, BlockCursor};
 use crate::store::format::edit::{Edit, GAPS, TableMeta};
 use crate::store::format::table::BlockHandle;
 use crate::store::format::{DAMAGED_SUFFIX, blob_name, table_name};
+use crate::store::levels::Levels;
 use crate::store::table::Table;
 use crate::store::table::blobs::Blob;
-use crate::store::{ReadError, Store};
 
 /// The minimum time between the two scrubs that find a corrupt block.
 const REREAD_DELAY: Duration = Duration::from_secs(1);
@@ -64,103 +61,114 @@ struct BlobRow {
     blob: Blob,
 }
 
-impl Store {
-    /// Scrubs a suspect table: replaces it if it is corrupt, and marks it healthy if it can be read completely.
-    pub(crate) async fn scrub(
-        &self,
-        id: u64,
-        pace: &Pace,
-        new_tables: &NewTables,
-    ) -> Result<(), JobError> {
-        let levels = self.levels();
-        let mut tables = levels.with_levels();
-        let Some((level, table)) = tables.find(|(_, table)| table.meta().id == id) else {
-            return Ok(());
-        };
-        let damage = self.find_bad_parts(table, pace, || true).await?;
+/// The part of a corrupt table that can be read.
+struct IntactPart {
+    /// `None` if no row is left.
+    copy: Option<Rc<Table>>,
+    /// The number of intact rows, including those that a cleanup removes.
+    rows: u64,
+}
+
+/// Scrubs a suspect table: replaces it if it is corrupt, and marks it healthy if it can be read completely.
+pub(in crate::store) async fn scrub(job: &Job<'_>, id: u64) -> Result<(), JobError> {
+    let levels = job.store.levels();
+    match Scrub::of(job, &levels, id) {
+        Some(scrub) => scrub.run().await,
+        None => Ok(()),
+    }
+}
+
+/// Reads a table and its blobs. If that fails, the table becomes suspect, so that it is scrubbed next. The
+/// verification ends early if level 0 needs a compaction.
+pub(in crate::store) async fn verify(job: &Job<'_>, id: u64) -> Result<(), JobError> {
+    job.store.scheduler.verification_due.set(None);
+    let levels = job.store.levels();
+    if let Some(scrub) = Scrub::of(job, &levels, id) {
+        scrub
+            .find_bad_parts(|| !job.store.is_level_0_long())
+            .await?;
+    }
+    Ok(())
+}
+
+/// The scrub of one table.
+struct Scrub<'a> {
+    store: &'a Store,
+    job: &'a Job<'a>,
+    table: &'a Rc<Table>,
+    level: u8,
+}
+
+impl<'a> Scrub<'a> {
+    /// Returns `None` if the table has left the tree.
+    fn of(job: &'a Job<'a>, levels: &'a Levels, id: u64) -> Option<Scrub<'a>> {
+        let (level, table) = levels.with_levels().find(|(_, it)| it.meta().id == id)?;
+        Some(Scrub {
+            store: job.store,
+            job,
+            table,
+            level,
+        })
+    }
+
+    async fn run(&self) -> Result<(), JobError> {
+        let damage = self.find_bad_parts(|| true).await?;
         let Some(first) = damage.first() else {
-            table.mark_healthy();
+            self.table.mark_healthy();
             return Ok(());
         };
         let delay = match damage.iter().any(|bad| bad.checksum.is_none()) {
             true => IO_ERROR_TIMEOUT,
             false => REREAD_DELAY,
         };
-        let now = self.rt.now();
-        if now.since(table.suspect_since(fingerprint(&damage), now)) < delay
-            || !self.confirm_damage(table, &damage, pace).await?
+        let now = self.store.rt.now();
+        if now.since(self.table.suspect_since(fingerprint(&damage), now)) < delay
+            || !self.confirm_damage(&damage).await?
         {
             // The lane does not wait here. It retries the job after its backoff.
             return Err(JobError::Damaged(first.error.to_string()));
         }
-        let (copy, intact_rows) = self
-            .copy_intact_blocks(table, level, &damage, pace, new_tables)
-            .await?;
-        self.replace_corrupt_table(table, level, &damage, (copy, intact_rows))
-            .await
+        let intact = self.copy_intact_blocks(&damage).await?;
+        self.replace_corrupt_table(&damage, intact).await
     }
 
     /// Reads the parts with wrong bytes again, and returns true if every read returns the same bytes as before. Parts
     /// that the disk refuses to read are left out, because they have been tried for `IO_ERROR_TIMEOUT`.
-    async fn confirm_damage(
-        &self,
-        table: &Table,
-        damage: &[BadPart],
-        pace: &Pace,
-    ) -> Result<bool, JobError> {
+    async fn confirm_damage(&self, damage: &[BadPart]) -> Result<bool, JobError> {
         for _ in 0..CONFIRMING_READS {
-            self.rt.sleep(CONFIRMING_READ_DELAY).await;
+            self.store.rt.sleep(CONFIRMING_READ_DELAY).await;
             for bad in damage.iter().filter(|bad| bad.checksum.is_some()) {
                 let read = match &bad.blob_row {
                     Some(row) => row.blob.read_raw().await,
-                    None => table.read(bad.block.offset, bad.block.bytes as usize).await,
+                    None => {
+                        self.table
+                            .read(bad.block.offset, bad.block.bytes as usize)
+                            .await
+                    }
                 };
                 if checksum_of(&read) != bad.checksum {
                     return Ok(false);
                 }
-                self.yield_if_due(pace).await?;
+                self.job.yield_if_due().await?;
             }
         }
         Ok(true)
     }
 
-    /// Reads a table and its blobs. If that fails, the table becomes suspect, so that it is scrubbed next. The
-    /// verification ends early if level 0 needs a compaction.
-    pub(crate) async fn verify(&self, id: u64, pace: &Pace) -> Result<(), JobError> {
-        self.scheduler.verification_due.set(None);
-        let levels = self.levels();
-        if let Some((_, table)) = levels
-            .with_levels()
-            .find(|(_, table)| table.meta().id == id)
-        {
-            self.find_bad_parts(table, pace, || !self.is_level_0_long())
-                .await?;
-        }
-        Ok(())
-    }
-
     /// Reads the table with its blobs while `goes_on` returns true, and returns the parts that cannot be read.
-    async fn find_bad_parts(
-        &self,
-        table: &Rc<Table>,
-        pace: &Pace,
-        goes_on: impl Fn() -> bool,
-    ) -> Result<Vec<BadPart>, JobError> {
+    async fn find_bad_parts(&self, goes_on: impl Fn() -> bool) -> Result<Vec<BadPart>, JobError> {
         let mut damage = Vec::new();
-        let blocks = (0..).map_while(|number| table.index().handle(number));
+        let blocks = (0..).map_while(|number| self.table.index().handle(number));
         for handle in blocks.take_while(|_| goes_on()) {
-            let read = table.read(handle.offset, handle.bytes as usize).await;
+            let read = self.table.read(handle.offset, handle.bytes as usize).await;
             match check(handle, read, |bytes| {
-                parse_and_verify(table, handle, &bytes)
+                parse_and_verify(self.table, handle, &bytes)
             }) {
-                Ok(_) if table.blob_files().is_empty() => {}
-                Ok(block) => {
-                    self.find_bad_blobs(table, (handle, block), &mut damage, pace)
-                        .await?
-                }
+                Ok(_) if self.table.blob_files().is_empty() => {}
+                Ok(block) => self.find_bad_blobs(handle, block, &mut damage).await?,
                 Err(bad) => damage.push(*bad),
             }
-            self.yield_if_due(pace).await?;
+            self.job.yield_if_due().await?;
         }
         Ok(damage)
     }
@@ -168,10 +176,9 @@ impl Store {
     /// Reads the blobs that one block refers to, and adds those that cannot be read to `damage`.
     async fn find_bad_blobs(
         &self,
-        table: &Rc<Table>,
-        (handle, block): (BlockHandle, Rc<Block>),
+        handle: BlockHandle,
+        block: Rc<Block>,
         damage: &mut Vec<BadPart>,
-        pace: &Pace,
     ) -> Result<(), JobError> {
         let mut entries = BlockCursor::new(block);
         while entries.step().unwrap_or(false)
@@ -180,7 +187,7 @@ impl Store {
             if !entries.is_reference() {
                 continue;
             }
-            let blob = table.blob(&stored.entry);
+            let blob = self.table.blob(&stored.entry);
             let read = blob.read_raw().await;
             if let Err(bad) = check(handle, read, |bytes| blob.unpack(bytes)) {
                 let blob_row = Some(BlobRow {
@@ -190,21 +197,13 @@ impl Store {
                 });
                 damage.push(BadPart { blob_row, ..*bad });
             }
-            self.yield_if_due(pace).await?;
+            self.job.yield_if_due().await?;
         }
         Ok(())
     }
 
-    /// Writes a copy of the table without the corrupt blocks and the rows of corrupt blobs. Returns the copy, unless no
-    /// row is left, and the number of intact rows, which includes those that a cleanup removes.
-    async fn copy_intact_blocks(
-        &self,
-        table: &Table,
-        level: u8,
-        damage: &[BadPart],
-        pace: &Pace,
-        new_tables: &NewTables,
-    ) -> Result<(Option<Rc<Table>>, u64), JobError> {
+    /// Writes a copy of the table without the corrupt blocks and the rows of corrupt blobs.
+    async fn copy_intact_blocks(&self, damage: &[BadPart]) -> Result<IntactPart, JobError> {
         let is_damaged = |handle: &BlockHandle| {
             damage
                 .iter()
@@ -212,28 +211,31 @@ impl Store {
         };
         let lost_rows = damage.iter().filter_map(|bad| bad.blob_row.as_ref());
         let lost_keys: BTreeSet<&[u8]> = lost_rows.map(|row| &row.key[..]).collect();
-        let blocks = (0..).map_while(|number| table.index().handle(number));
-        let (mut writer, mut intact_rows, is_cleaned_up) = (None, 0, self.cleanup_filter());
+        let blocks = (0..).map_while(|number| self.table.index().handle(number));
+        let (mut writer, mut rows, is_cleaned_up) = (None, 0, self.store.cleanup.filter());
         for handle in blocks.filter(|handle| !is_damaged(handle)) {
-            let bytes = table.read(handle.offset, handle.bytes as usize).await?;
-            let mut entries = BlockCursor::new(parse_and_verify(table, handle, &bytes)?);
+            let bytes = self
+                .table
+                .read(handle.offset, handle.bytes as usize)
+                .await?;
+            let mut entries = BlockCursor::new(parse_and_verify(self.table, handle, &bytes)?);
             while entries.step().unwrap_or(false)
                 && let Some((key, stored)) = entries.head()
             {
                 if lost_keys.contains(key) {
                     continue;
                 }
-                intact_rows += 1;
+                rows += 1;
                 if is_cleaned_up(key) {
                     continue;
                 }
                 let writer = match &mut writer {
                     Some(writer) => writer,
-                    none => none.insert(self.new_table(level.into(), new_tables).await?),
+                    none => none.insert(self.job.new_tables.create(self.level.into()).await?),
                 };
                 // Level 0 is searched from the newest file to the oldest. The copy has a higher id than tables that
                 // were written after the original, so none of its entries may end a search.
-                let late = stored.late || level == 0;
+                let late = stored.late || self.level == 0;
                 match entries.is_reference() {
                     true => writer.add_reference(key, stored.entry, late),
                     false => writer.add(key, stored.entry, late),
@@ -242,66 +244,67 @@ impl Store {
             if let Some(writer) = writer.as_mut().filter(|writer| writer.is_full()) {
                 writer.drain().await.map_err(JobError::Disk)?;
             }
-            self.yield_if_due(pace).await?;
+            self.job.yield_if_due().await?;
         }
         let Some(writer) = writer else {
-            return Ok((None, intact_rows));
+            return Ok(IntactPart { copy: None, rows });
         };
         let meta = self
-            .finish_table(writer, new_tables)
+            .job
+            .new_tables
+            .finish(writer)
             .join()
             .await
             .map_err(JobError::Disk)?;
-        Ok((Some(self.open_table(meta).await?), intact_rows))
+        let copy = Some(self.job.new_tables.open(meta).await?);
+        Ok(IntactPart { copy, rows })
     }
 
     /// Replaces a corrupt table with the copy of its intact blocks, and with gaps for the others.
     async fn replace_corrupt_table(
         &self,
-        table: &Rc<Table>,
-        level: u8,
         damage: &[BadPart],
-        (copy, intact_rows): (Option<Rc<Table>>, u64),
+        IntactPart { copy, rows }: IntactPart,
     ) -> Result<(), JobError> {
-        let meta = table.meta();
+        let meta = self.table.meta();
         // The first gap takes the id of the table, which tells recovery not to remove the table's file.
         let mut id = meta.id;
         let mut gaps = Vec::new();
-        for gap in damage.iter().filter_map(|bad| bad.gap(table)) {
+        for gap in damage.iter().filter_map(|bad| bad.gap(self.table)) {
             gaps.push(TableMeta { id, ..gap });
-            id = self.next_table_id.get();
-            self.next_table_id.set(id + 1);
+            id = self.store.next_table_id.get();
+            self.store.next_table_id.set(id + 1);
         }
-        let copied = copy.iter().map(|copy| (level, copy.meta().clone()));
+        let copied = copy.iter().map(|copy| (self.level, copy.meta().clone()));
         let edit = Edit {
             added: copied
                 .chain(gaps.iter().map(|gap| (GAPS, gap.clone())))
                 .collect(),
-            removed: vec![(level, meta.id)],
-            ..self.empty_edit()
+            removed: vec![(self.level, meta.id)],
+            ..self.store.empty_edit()
         };
-        self.commit_edit(edit).await?;
-        let lost = meta.entries - intact_rows;
-        let added = copy.into_iter().map(|copy| (level, copy)).collect();
-        self.install_tables(&[meta.id], added, |state| {
+        self.store.commit_edit(edit).await?;
+        let lost = meta.entries - rows;
+        let added = copy.into_iter().map(|copy| (self.level, copy)).collect();
+        self.store.install_tables(&[meta.id], added, |state| {
             state.obsolete.retain(|other| other.meta().id != meta.id);
             gaps.into_iter().for_each(|gap| state.gaps.add(gap));
             // Watchers may have received rows that are now lost, so they must fetch the current state again.
-            self.end_feed();
+            self.store.feed.end();
         });
-        table.erase_from(self.shared.cache());
-        self.quarantine_table(meta.id).await;
+        self.table.erase_from(self.store.shared.cache());
+        quarantine_table(self.store, meta.id).await;
         let lost_rows = damage.iter().filter_map(|bad| bad.blob_row.as_ref());
         let files: BTreeSet<u64> = lost_rows.map(|row| row.blob.reference.file).collect();
         for file in files {
             // The file stays in use for its other values. The second name keeps it from garbage collection.
-            let path = self.blob_dir.path_of(file);
-            self.rt.link(&path, &quarantined(&path)).await.ok();
+            let path = self.store.blob_dir.path_of(file);
+            self.store.rt.link(&path, &quarantined(&path)).await.ok();
         }
-        self.shared.log()(&format!(
+        self.store.shared.log()(&format!(
             "shard {}: {} of {} rows of a table are lost here until other replicas have sent theirs: {}; the damaged \
              file is kept as {}{DAMAGED_SUFFIX}",
-            self.options.shard,
+            self.store.options.shard,
             lost,
             meta.entries,
             damage[0].error,
@@ -314,78 +317,13 @@ impl Store {
         ));
         Ok(())
     }
+}
 
-    /// Renames the file of a corrupt table, so that it is not removed as an orphan. If that fails, the next open
-    /// renames it.
-    pub(crate) async fn quarantine_table(&self, table: u64) {
-        let file = self.dir.join("sst").join(table_name(table));
-        self.rt.rename(&file, &quarantined(&file)).await.ok();
-    }
-
-    /// Returns the key ranges that this shard has lost. The `max_version` of each bounds the versions of the lost rows.
-    #[must_use]
-    pub fn gaps(&self) -> Vec<TableMeta> {
-        self.state.borrow().gaps.iter().cloned().collect()
-    }
-
-    /// Returns true if this shard has lost all its rows, and waits for those of the other replicas.
-    #[must_use]
-    pub fn is_wiped(&self) -> bool {
-        let gaps = &self.state.borrow().gaps;
-        !gaps.is_empty() && gaps.cover_all_keys()
-    }
-
-    /// Fails if the shard has a gap or a suspect table.
-    pub(crate) fn ensure_intact(&self) -> Result<(), ReadError> {
-        let state = self.state.borrow();
-        let mut tables = state.levels.with_levels();
-        match state.gaps.is_empty() && !tables.any(|(_, table)| table.is_suspect()) {
-            true => Ok(()),
-            false => Err(gaps::gap_error(self.options.shard, None)),
-        }
-    }
-
-    /// Closes the gaps of single keys that have been written or deleted since, so that their lost rows no longer
-    /// matter. After an error the gap stays open until the next call.
-    pub(crate) async fn close_overwritten_gaps(&self) {
-        let gaps = self.gaps().into_iter();
-        for gap in gaps.filter(|gap| gap.smallest == gap.largest && self.is_writable.get()) {
-            let key = &gap.smallest;
-            let found = self.version_from_disk(key, KeyHash::of(key)).await;
-            if found.is_ok_and(|version| version > Some(gap.max_version)) {
-                self.close_gap(gap.id).await.ok();
-            }
-        }
-    }
-
-    /// Closes a gap whose rows have been fetched from elsewhere or are given up. After an error the gap stays open.
-    pub async fn close_gap(&self, id: u64) -> Result<(), String> {
-        if self.closing.get() || !self.gaps().iter().any(|gap| gap.id == id) {
-            return Ok(());
-        }
-        // Removing one gap twice would contradict the manifest, which is fatal.
-        if self.is_closing_gap.replace(true) {
-            return Err("a gap is already being closed".to_owned());
-        }
-        self.scheduler.job_started();
-        let edit = Edit {
-            removed: vec![(GAPS, id)],
-            ..self.empty_edit()
-        };
-        let committed = self.commit_edit(edit).await;
-        if committed.is_ok() {
-            self.state.borrow_mut().gaps.remove(id);
-        }
-        self.is_closing_gap.set(false);
-        self.scheduler.job_ended();
-        committed.map_err(|error| match error {
-            JobError::Manifest(why) => {
-                self.fail(&why);
-                why
-            }
-            other => format!("{other:?}"),
-        })
-    }
+/// Renames the file of a corrupt table, so that it is not removed as an orphan. If that fails, the next open
+/// renames it.
+pub(super) async fn quarantine_table(store: &Store, table: u64) {
+    let file = store.dir.join("sst").join(table_name(table));
+    store.rt.rename(&file, &quarantined(&file)).await.ok();
 }
 
 impl BadPart {

@@ -7,6 +7,7 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::scrub::quarantine_table;
 use crate::store::Store;
 use crate::store::error::FileError;
 use crate::store::format::{DAMAGED_SUFFIX, TMP_SUFFIX, blob_id, table_id};
@@ -153,7 +154,7 @@ impl Store {
         for name in names {
             let orphan = match table_id(&name) {
                 Some(id) if gaps.iter().any(|gap| gap.id == id) => {
-                    self.quarantine_table(id).await;
+                    quarantine_table(self, id).await;
                     false
                 }
                 Some(id) => !self.state.borrow().references_table(id),

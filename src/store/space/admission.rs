@@ -152,8 +152,8 @@ impl Admission {
     /// Returns the limit on the WAL bytes per second, or `None` if writes are not throttled.
     pub(crate) fn write_rate(&self, state: &State, scheduler: &Scheduler) -> Option<f64> {
         let waiting = state.levels.level(0).len() + state.frozen.len();
-        let bounds = (self.l0_throttle_threshold(), self.l0_stall_threshold());
-        let rate = self.throttle.get().rate(waiting, bounds);
+        let (from, upto) = (self.l0_throttle_threshold(), self.l0_stall_threshold());
+        let rate = self.throttle.get().rate(waiting, from, upto);
         rate.filter(|_| scheduler.is_compaction_working())
     }
 

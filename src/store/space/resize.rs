@@ -66,7 +66,7 @@ impl Store {
         if self.wal.retained_bytes() > 0 {
             let edit = Edit {
                 flushed_seq: Some(seq),
-                promises: self.promises_for_manifest(),
+                promises: self.acceptor.promises_for_manifest(self),
                 ..self.empty_edit()
             };
             self.commit_edit(edit).await?;

@@ -76,7 +76,7 @@ impl Throttle {
 
     /// Returns the limit in WAL bytes per second when level 0 has this many `tables`, or `None` if there is no limit.
     /// Throttling starts at `from` tables, and writes stall at `upto`.
-    pub(crate) fn rate(&self, tables: usize, (from, upto): (usize, usize)) -> Option<f64> {
+    pub(crate) fn rate(&self, tables: usize, from: usize, upto: usize) -> Option<f64> {
         let progress = tables.checked_sub(from)? as f64 / (upto.saturating_sub(from)).max(1) as f64;
         let [start, middle, end] = RATES;
         let factor = if progress < 0.5 {
@@ -142,19 +142,19 @@ mod tests {
     #[test]
     fn the_rate_falls_only_while_level_0_is_long() {
         let throttle = measured();
-        let rate = |tables| throttle.rate(tables, (8, 20)).map(f64::round);
+        let rate = |tables| throttle.rate(tables, 8, 20).map(f64::round);
         let rates = [7, 8, 11, 14, 17, 20, 30].map(rate);
         let expected = [20_000.0, 15_000.0, 10_000.0, 1826.0, 333.0, 333.0];
         assert_eq!(rates[0], None);
         assert_eq!(rates[1..], expected.map(Some));
-        assert_eq!(Throttle::default().rate(20, (8, 20)), None);
+        assert_eq!(Throttle::default().rate(20, 8, 20), None);
     }
 
     /// Level 0 stays at the length at which writes and compactions balance, until a compaction is late.
     #[test]
     fn the_last_tables_outlast_three_compactions() {
         let throttle = measured();
-        let rates = (14..20).filter_map(|tables| throttle.rate(tables, (8, 20)));
+        let rates = (14..20).filter_map(|tables| throttle.rate(tables, 8, 20));
         let seconds: f64 = rates.map(|rate| 1000.0 / rate).sum();
         assert!(seconds > 3.0, "{seconds}");
     }
@@ -165,7 +165,7 @@ mod tests {
         throttle.compaction_finished(Instant(2 * SECOND), 10, false);
         throttle.compaction_started(Instant(100 * SECOND));
         throttle.compaction_finished(Instant(101 * SECOND), 10, false);
-        assert_eq!(throttle.rate(14, (8, 20)).map(f64::round), Some(10_000.0));
+        assert_eq!(throttle.rate(14, 8, 20).map(f64::round), Some(10_000.0));
     }
 
     #[test]

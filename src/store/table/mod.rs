@@ -147,16 +147,17 @@ impl Table {
         meta: TableMeta,
     ) -> Result<Rc<Table>, FileError> {
         let blob_dir = BlobDir::new(rt, path.parent().unwrap_or(path), shard);
-        Ok(Table::open_sharing(rt, path, (shard, &blob_dir), meta).await?)
+        Ok(Table::open_sharing(rt, path, &blob_dir, meta).await?)
     }
 
     /// Like [`Table::open`], but the table shares its blob files with the other tables of `blob_dir`.
     pub(crate) async fn open_sharing(
         rt: &Rt,
         path: &Path,
-        (shard, blob_dir): (u16, &Rc<BlobDir>),
+        blob_dir: &Rc<BlobDir>,
         meta: TableMeta,
     ) -> Result<Rc<Table>, LoadError> {
+        let shard = blob_dir.shard;
         let name = relative_path(shard, meta.id);
         let file = rt.open_reader(path).await.map_err(FileError::io(&name))?;
         let Tail {

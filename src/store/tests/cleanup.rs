@@ -29,7 +29,7 @@ fn cleanup_removes_exactly_the_rows_of_dropped_slices() {
             shard.wait_for_writes(0).await;
             shard.shared.start_cleanup(&dropped_slices);
             let until = rt.now() + Duration::from_secs(10);
-            while shard.store.cleanup_pending_bytes() > 0 {
+            while shard.store.cleanup.pending_bytes(&shard.store) > 0 {
                 assert!(rt.now() < until, "seed {seed}");
                 rt.sleep(Duration::from_millis(1)).await;
             }
@@ -64,7 +64,7 @@ fn cleanup_removes_the_rows_of_a_table_that_is_scrubbed_meanwhile() {
         shard.shared.start_cleanup(&Slices::ALL);
         rt.sleep(LONG_WAIT).await;
         let stats = shard.store.stats();
-        assert_eq!(shard.store.cleanup_pending_bytes(), 0);
+        assert_eq!(shard.store.cleanup.pending_bytes(&shard.store), 0);
         assert_eq!((stats.gaps, stats.tables), (1, 0));
     });
 }

@@ -272,10 +272,14 @@ fn inject_fault_at_each_step_of_a_shrink(inject_fault: impl Fn(&Disk, u64)) {
             shard.put_pipelined(&key(KEYS), 900 << 10).await.unwrap();
             ballot.hlc = shard.hlc + 1;
             shard.wait_for_writes(0).await;
-            shard.store.promise(b"promised", ballot, 0).unwrap();
+            shard
+                .store
+                .acceptor
+                .promise(&shard.store, b"promised", ballot, 0)
+                .unwrap();
             shard.in_flight += 1;
             shard.wait_for_writes(0).await;
-            ballot = shard.store.promises_open()[0].1;
+            ballot = shard.store.acceptor.open_promises()[0].1;
             rt.sleep(Duration::from_secs(15)).await;
             assert!(log_bytes(&disk) > 3 * MIB);
             first_op = disk.ops();
@@ -298,7 +302,11 @@ fn inject_fault_at_each_step_of_a_shrink(inject_fault: impl Fn(&Disk, u64)) {
             let keys = shard.keys(ScanRange::default(), 500).await;
             assert!(keys.into_iter().eq((1..=KEYS).map(key)), "operation {op}");
             let promised = (b"promised"[..].into(), ballot);
-            assert_eq!(shard.store.promises_open(), [promised], "operation {op}");
+            assert_eq!(
+                shard.store.acceptor.open_promises(),
+                [promised],
+                "operation {op}"
+            );
             shard.write(&[("after", Some("1"))]).await;
             rt.sleep(HALF_A_MINUTE).await;
             assert!(log_bytes(&disk) < 4 * MIB, "operation {op}");
@@ -356,11 +364,15 @@ fn a_log_that_holds_only_promises_shrinks_without_losing_them() {
                 hlc: shard.hlc + 1,
                 ..Version::ZERO
             };
-            shard.store.promise(key(n).as_bytes(), ballot, 0).unwrap();
+            shard
+                .store
+                .acceptor
+                .promise(&shard.store, key(n).as_bytes(), ballot, 0)
+                .unwrap();
             shard.in_flight += 1;
             shard.wait_for_writes(0).await;
         }
-        let (before, promised) = (log_bytes(&disk), shard.store.promises_open());
+        let (before, promised) = (log_bytes(&disk), shard.store.acceptor.open_promises());
         rt.sleep(HALF_A_MINUTE).await;
         let after = log_bytes(&disk);
         assert!(after < before / 2, "{before} to {after}");
@@ -368,6 +380,8 @@ fn a_log_that_holds_only_promises_shrinks_without_losing_them() {
         promised
     });
     world.crash(1);
-    let found = boot(&world, async |_, shard| shard.store.promises_open());
+    let found = boot(&world, async |_, shard| {
+        shard.store.acceptor.open_promises()
+    });
     assert!(found.is_some() && found == promised);
 }

@@ -128,7 +128,12 @@ fn a_subscriber_gets_the_expiries_in_tables_however_late_they_are_scanned() {
             ring_bytes: 1 << 20,
             expiry_bytes: 1 << 20,
         };
-        let feed = || shard.store.feed(memory, rt.wall_ms());
+        let feed = || {
+            shard
+                .store
+                .feed
+                .get_or_start(&shard.store.rt, memory, rt.wall_ms())
+        };
         let mut subscription = FeedRequest {
             shard: 0,
             keys: WatchedKeys {
@@ -143,10 +148,10 @@ fn a_subscriber_gets_the_expiries_in_tables_however_late_they_are_scanned() {
         subscription.from = feed().end();
         rt.sleep(2 * MINUTE).await;
         while feed().begin_scans() {
-            shard.store.scan_for_expiries().await;
+            shard.store.feed.scan_for_expiries(&shard.store).await;
         }
         assert_eq!(feed().push_expired(1000), None);
-        assert_eq!(feed().page(&subscription).0.len(), 200);
+        assert_eq!(feed().page(&subscription).keys.len(), 200);
         let before = shard.store.stats().table_bytes;
         rt.sleep(MINUTE).await;
         let after = shard.store.stats().table_bytes;
@@ -167,7 +172,11 @@ fn a_paxos_promise_survives_power_loss_and_a_flush() {
         let rt = world.boot(1, 1).remove(0);
         world.run(&rt, async {
             let mut shard = TestShard::open(&rt, options(), 0).await;
-            shard.store.promise(b"a", ballot, 0).unwrap();
+            shard
+                .store
+                .acceptor
+                .promise(&shard.store, b"a", ballot, 0)
+                .unwrap();
             shard.in_flight += 1;
             shard.wait_for_writes(0).await;
             shard.write(&[("a", Some("below"))]).await;
@@ -181,7 +190,7 @@ fn a_paxos_promise_survives_power_loss_and_a_flush() {
             world.run(&rt, async {
                 let shard = TestShard::open(&rt, options(), 0).await;
                 assert_eq!(shard.get("a").await.as_deref(), Some("below"));
-                let promised = shard.store.promised_above(b"a", Version::at_ms(1));
+                let promised = shard.store.acceptor.promised_above(b"a", Version::at_ms(1));
                 assert_eq!(promised, bug.is_none().then_some(ballot));
             });
         }

@@ -20,6 +20,7 @@ use crate::store::format::frame::{Header, Log};
 use crate::store::format::log_reader::LogReader;
 use crate::store::format::record::Ops;
 use crate::store::format::{Corrupt, Owner};
+use crate::store::paxos::promises::Promises;
 use crate::store::{FROZEN_MAX, State, Store};
 
 /// Replay yields to other tasks after this many bytes of groups.
@@ -45,6 +46,7 @@ impl State {
         owner: Owner,
         flushed_seq: u64,
         memtable_bytes: u64,
+        promises: &mut Promises,
     ) -> Result<(Replayed, Option<UnappliedWal>), LoadError> {
         let mut group = flushed_seq;
         let mut unapplied: Option<UnappliedWal> = None;
@@ -66,7 +68,7 @@ impl State {
             group = seq;
             match &mut unapplied {
                 Some(rest) => rest.max_version = rest.max_version.max(op.entry.version),
-                None => self.insert(op, seq),
+                None => self.insert(op, seq, promises),
             }
         };
         let replayed = replay::load(rt, wal_dir, owner, flushed_seq, &mut apply).await?;
@@ -108,7 +110,7 @@ impl Store {
                     let mut state = self.state.borrow_mut();
                     for op in Ops::new(group.body) {
                         let op = op.map_err(|Corrupt(_)| changed(reader.at()))?;
-                        state.insert(op, group.seq);
+                        state.insert(op, group.seq, &mut self.acceptor.promises());
                     }
                 }
                 unyielded += group.body.len();

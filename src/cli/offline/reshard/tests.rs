@@ -96,7 +96,7 @@ async fn fill_store(rt: &Rt, (shard, shards): (u16, u16), writes: u64, rng: &mut
         let (key, entry) = (&key_of(shard, shards, rng)[..], any_entry(rng));
         let entry = entry.as_entry();
         let accepted = match rng.u8(..6) {
-            0 => store.promise(key, entry.version, ticket),
+            0 => store.acceptor.promise(&store, key, entry.version, ticket),
             _ => store.write(&[Row { key, entry }], ticket),
         };
         if accepted.is_ok() {
@@ -182,7 +182,7 @@ fn contents(world: &World, dir: &str, shards: u16) -> Contents {
                 check_shard(row.key);
                 found.rows.insert(row.key.to_vec(), row.entry.to_owned());
             }
-            for (key, ballot) in store.promises_open() {
+            for (key, ballot) in store.acceptor.open_promises() {
                 check_shard(&key);
                 found.promises.insert(key, ballot);
             }

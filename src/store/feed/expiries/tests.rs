@@ -30,7 +30,7 @@ impl Shard {
         self.index.on_write(Row { key, entry });
     }
 
-    /// Reads a page of at most 16 keys, as `Store::scan_for_expiries` does.
+    /// Reads a page of at most 16 keys, as `ChangeFeed::scan_for_expiries` does.
     fn read(&self, request: &PageRequest) -> FoundPage {
         let is_next =
             |key: &[u8]| request.keys.contains(key) && Some(key) > request.after.as_deref();

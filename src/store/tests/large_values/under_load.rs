@@ -7,6 +7,7 @@ use fastrand::Rng;
 
 use super::{THRESHOLD, VALUE_BYTES, blob_files, large_options, open_with, with_shard};
 use crate::rt::sim::disk::Op;
+use crate::store::compaction::dispatch::run_job;
 use crate::store::compaction::gc_picker::Collection;
 use crate::store::compaction::job::{Lane, Work};
 use crate::store::compaction::pace::Pace;
@@ -35,7 +36,9 @@ impl TestShard {
 
     async fn run_job(&self, work: Work) {
         let pace = Pace::new(&self.store.rt);
-        pace.drive(self.store.run_job(&work, &pace)).await.unwrap();
+        pace.drive(run_job(&self.store, &work, &pace))
+            .await
+            .unwrap();
     }
 }
 
