@@ -1,11 +1,12 @@
 //! Pure. Conditional writes (compare-and-set): the condition, and the write that depends on it.
 
-pub(crate) mod update;
+pub(crate) mod proposal;
 
 use std::fmt;
 
-use super::record::OwnedEntry;
 use super::version::Version;
+
+pub use crate::compat::cas::Proposal;
 
 /// The state that a key must be in for a conditional write to be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,17 +24,6 @@ pub enum Condition {
     Missed(Version),
     /// Never true, so the request only reads the key. Only nodes use this condition, not clients.
     Never,
-}
-
-/// A conditional write of one key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Proposal {
-    pub condition: Condition,
-    /// The number of replicas that must store the write. It is at least a majority.
-    pub needed: u16,
-    /// The entry to write, with its expiry time and idempotency hash as row metadata. Its version only indicates
-    /// whether there is any metadata.
-    pub change: OwnedEntry,
 }
 
 impl Condition {

@@ -8,6 +8,7 @@
 
 pub(crate) mod aliases;
 pub(crate) mod bodies;
+pub(crate) mod cas;
 pub(crate) mod checker;
 pub(crate) mod consistency;
 pub mod injected_bugs;

@@ -53,7 +53,7 @@ pub(crate) const PROTOCOL_VERSION_EPOCHS: u16 = 4;
 pub(crate) const PROTOCOL_VERSION_SCAN_OPTIONS: u16 = 5;
 /// The first protocol version whose members skip a slow proposer, and refuse a `Cas` that is meant for a successor.
 pub(crate) const PROTOCOL_VERSION_SUCCESSORS: u16 = 6;
-/// The first protocol version whose members decide the updates of `protocol::update`.
+/// The first protocol version whose members decide the updates of `wire::protocol::cas`.
 pub(crate) const PROTOCOL_VERSION_UPDATES: u16 = 6;
 /// The first protocol version whose members can place a chosen number of replicas in each zone.
 pub(crate) const PROTOCOL_VERSION_ZONE_REPLICAS: u16 = 6;

@@ -4,7 +4,7 @@
 use serde::Deserialize;
 
 use super::call::{CounterCall, CounterOp, CounterResult, NEVER_MS, PUT_STEP};
-use crate::base::condition::update::parse_integer;
+use crate::base::condition::proposal::parse_integer;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::checker::encoding::Keys;

@@ -5,9 +5,10 @@
 //! increment remembers its result under the ballot, so that a later round that finds the row answers with that result
 //! instead of applying the increment again.
 
-use super::request::{Applied, Attempt, CurrentRow, Request};
+use super::request::{Attempt, CurrentRow, Request};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
+use crate::base::condition::proposal::{Output, Verdict};
 use crate::base::record::{OwnedEntry, State};
 use crate::base::row_meta::{Lineage, RowMeta};
 use crate::base::version::Version;
@@ -35,7 +36,7 @@ impl SharedIncrements {
         let mut is_present = current.is_present();
         let mut results = Vec::new();
         for (at, request) in requests.iter().enumerate() {
-            let increment = request.update.increment();
+            let increment = request.proposal.effect.increment();
             let increment = increment.filter(|_| {
                 request.is_proposed() == is_in_doubt && request.proposal.needed == needed
             });
@@ -87,12 +88,12 @@ impl SharedIncrements {
         }
         for (later, (at, count)) in (0..).zip(self.results.into_iter().rev()) {
             let is_repeated = bugs::is_active(Bug::IncrementResultRepeated);
-            let applied = Some(Applied {
+            let applied = Some(Verdict {
                 version: Version {
                     hlc: ballot.hlc - later,
                     ..ballot
                 },
-                count: Some(if is_repeated { stored } else { count }),
+                result: Ok(Output::Integer(if is_repeated { stored } else { count })),
             });
             requests[at].attempts.pop_if(|it| it.ballot == ballot);
             requests[at].attempts.push(Attempt { ballot, applied });

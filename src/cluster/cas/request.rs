@@ -2,8 +2,8 @@
 
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::condition::update::{Effect, Rejection, Update, parse_integer};
-use crate::base::condition::{Condition, Proposal};
+use crate::base::condition::Condition;
+use crate::base::condition::proposal::{Effect, Proposal, Rejection, Verdict, parse_integer};
 use crate::base::record::{Entry, OwnedEntry, State};
 use crate::base::row_meta::{Lineage, RowMeta};
 use crate::base::time::Instant;
@@ -14,7 +14,6 @@ use crate::base::version::Version;
 pub(super) struct Request<A> {
     pub waiter: A,
     pub proposal: Proposal,
-    pub update: Update,
     pub deadline: Instant,
     /// The rows that were proposed since this request first took part in one, and that may still take effect. Their
     /// ballots ascend.
@@ -27,15 +26,7 @@ pub(super) struct Attempt {
     pub ballot: Version,
     /// The request's result if this row takes effect. `None` means that the row holds neither the request nor an
     /// earlier attempt of it.
-    pub applied: Option<Applied>,
-}
-
-/// The result of a request that has taken effect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Applied {
-    pub version: Version,
-    /// The value that an increment has produced.
-    pub count: Option<i64>,
+    pub applied: Option<Verdict>,
 }
 
 /// The row that stands in for a key that was never written: a tombstone with version zero.
@@ -63,22 +54,10 @@ pub(super) enum Evaluation {
     /// The condition holds, so the request's row should be proposed.
     Write,
     /// The request has already taken effect.
-    Done(Applied),
-    /// The condition is false.
-    False,
+    Done(Verdict),
     Rejected(Rejection),
     /// The request's row was proposed, but later writes hide whether it took effect.
     Superseded,
-}
-
-impl Applied {
-    /// The result of a write that is not an increment.
-    pub(super) fn at(version: Version) -> Applied {
-        Applied {
-            version,
-            count: None,
-        }
-    }
 }
 
 impl<'a> CurrentRow<'a> {
@@ -111,7 +90,7 @@ impl<A> Request<A> {
         let holds = match self.proposal.condition {
             // The preempted plain write is done: a round has built on it, or a concurrent plain write has replaced it.
             Condition::Missed(version) if base >= version && !bugs::is_active(Bug::BaseIgnored) => {
-                return Evaluation::Done(Applied::at(version));
+                return Evaluation::Done(Verdict::written(version));
             }
             Condition::Any | Condition::Missed(_) => true,
             Condition::Absent => !current.is_present(),
@@ -119,9 +98,11 @@ impl<A> Request<A> {
             Condition::Is(version) => first == version,
             Condition::Never => false,
         };
-        match self.update.effect {
+        match self.proposal.effect {
             Effect::KeepValue if !current.is_present() => Evaluation::Rejected(Rejection::NoValue),
-            _ if !holds || self.update.if_present && !current.is_present() => Evaluation::False,
+            _ if !holds || self.proposal.if_present && !current.is_present() => {
+                Evaluation::Rejected(Rejection::ConditionFalse)
+            }
             Effect::Increment(increment) => increment
                 .add_to(current.count)
                 .map_or_else(Evaluation::Rejected, |_| Evaluation::Write),
@@ -142,7 +123,7 @@ impl<A> Request<A> {
             && idempotency_hash == current.idempotency_hash
             && current.is_present() == self.adds_data()
         {
-            return Some(Evaluation::Done(Applied::at(first)));
+            return Some(Evaluation::Done(Verdict::written(first)));
         }
         let is_superseded = self.attempts.first().is_some_and(|it| it.ballot < first);
         (is_superseded && !bugs::is_active(Bug::ReevaluatedAfterPreemption))
@@ -157,7 +138,7 @@ impl<A> Request<A> {
             ends_ms: current.ends_ms,
             ..meta
         };
-        match self.update.effect {
+        match self.proposal.effect {
             // An expiry time in the past has turned the request into a deletion.
             _ if state == State::Deleted => (meta, state),
             Effect::KeepExpiry => (with_current_expiry, state),
@@ -179,7 +160,7 @@ impl<A> Request<A> {
     }
 
     pub(super) fn is_increment(&self) -> bool {
-        self.update.increment().is_some()
+        self.proposal.effect.increment().is_some()
     }
 
     /// True if the request writes a value rather than a tombstone.

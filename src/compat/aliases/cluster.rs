@@ -81,15 +81,13 @@ pub(crate) mod in_vote {
 }
 
 mod methods {
-    use crate::base::condition::update::Update;
-    use crate::base::condition::{Condition, Proposal};
     use crate::base::member::NodeId;
     use crate::base::record::OwnedEntry;
     use crate::base::slices::{Slice, Slices};
     use crate::base::time::Instant;
     use crate::base::version::Version;
     use crate::cluster::bootstrap::{Bootstrap, PendingRows};
-    use crate::cluster::cas::{CasQueue, CasResult, Decision};
+    use crate::cluster::cas::CasQueue;
     use crate::cluster::change::{ChangeError, ChangeRequest};
     use crate::cluster::clock::{SkewDetector, SkewEvent};
     use crate::cluster::epoch::{Configuration, Epoch, MemberConfig};
@@ -152,34 +150,8 @@ mod methods {
         }
 
         #[doc(hidden)]
-        pub fn has_room_for(&self, condition: Condition) -> bool {
-            self.has_capacity_for(condition, Update::default())
-        }
-
-        #[doc(hidden)]
         pub fn is_serving(&self) -> bool {
             self.has_active()
-        }
-
-        #[doc(hidden)]
-        pub fn next_verdict(&mut self) -> Option<(A, CasResult<F>)> {
-            let (waiter, decision) = self.next_result()?;
-            let result = match decision {
-                Decision::Cas(result) => result,
-                Decision::Counted(version, _) => CasResult::Done(version),
-                Decision::Rejected(_, version) => CasResult::Unmet(version),
-            };
-            Some((waiter, result))
-        }
-
-        #[doc(hidden)]
-        pub fn push(&mut self, waiter: A, proposal: Proposal, deadline: Instant) {
-            self.enqueue(waiter, (proposal, Update::default()), deadline)
-        }
-
-        #[doc(hidden)]
-        pub fn writer(&self) -> Option<A> {
-            self.writers().next()
         }
 
         #[doc(hidden)]

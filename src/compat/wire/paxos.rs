@@ -1,10 +1,10 @@
 //! The released messages that order the writes of a key.
 
 use crate::base::condition::Condition;
-use crate::base::condition::update::Update;
+use crate::base::condition::proposal::{Output, Proposal, Rejection, Verdict};
 use crate::base::record::{Entry, Row};
 use crate::base::version::Version;
-use crate::wire::protocol::paxos::{CasVerdict, PaxosMessage as Current};
+use crate::wire::protocol::paxos::PaxosMessage as Current;
 
 /// A request or reply of compare-and-set or of majority reads and writes. See docs/internals/cas.md.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,17 +63,11 @@ impl<'a> PaxosMessage<'a> {
             Self::Verdict {
                 done: true,
                 version,
-            } => Current::CasResult {
-                verdict: CasVerdict::Written,
-                version,
-            },
+            } => Current::CasResult(Verdict::written(version)),
             Self::Verdict {
                 done: false,
                 version,
-            } => Current::CasResult {
-                verdict: CasVerdict::Unmet,
-                version,
-            },
+            } => Current::CasResult(Verdict::rejected(Rejection::ConditionFalse, version)),
             Self::Decide {
                 key,
                 condition,
@@ -81,10 +75,7 @@ impl<'a> PaxosMessage<'a> {
                 change,
             } => Current::Cas {
                 key,
-                condition,
-                needed,
-                change,
-                update: Update::default(),
+                proposal: Proposal::replace(condition, needed, change),
             },
         }
     }
@@ -104,31 +95,19 @@ impl<'a> PaxosMessage<'a> {
                 is_incomplete: partial,
             } => Self::Bound { version, partial },
             Current::Preempted { by } => Self::Outbid { by },
-            Current::CasResult {
-                verdict: CasVerdict::Written,
+            Current::CasResult(Verdict {
                 version,
-            } => Self::Verdict {
-                done: true,
-                version,
-            },
-            Current::CasResult {
-                verdict: CasVerdict::Unmet,
-                version,
-            } => Self::Verdict {
-                done: false,
+                result: result @ (Ok(Output::None) | Err(Rejection::ConditionFalse)),
+                ..
+            }) => Self::Verdict {
+                done: result.is_ok(),
                 version,
             },
-            Current::Cas {
+            Current::Cas { key, proposal } if !proposal.is_update() => Self::Decide {
                 key,
-                condition,
-                needed,
-                change,
-                update,
-            } if update.is_plain() => Self::Decide {
-                key,
-                condition,
-                needed,
-                change,
+                condition: proposal.condition,
+                needed: proposal.needed,
+                change: proposal.change,
             },
             _ => return None,
         })

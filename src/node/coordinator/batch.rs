@@ -9,10 +9,10 @@ use std::borrow::Cow;
 
 use super::expiry::Expiry;
 use super::outcome::{Outcome, PartialBatch};
+use super::replicas::Replicas;
 use super::{Coordinator, Pending};
 use crate::base::hash::KeyHash;
 use crate::base::record::{Entry, Row, State};
-use crate::base::slices::Slice;
 use crate::base::version::Version;
 use crate::cluster::REPLICAS_MAX;
 use crate::cluster::quorum::Required;
@@ -34,7 +34,7 @@ pub(crate) struct BatchItem<'a> {
 pub(crate) enum Content<'a> {
     Text(Cow<'a, str>),
     /// A value that is not UTF-8.
-    Bytes(Vec<u8>),
+    Bytes(Cow<'a, [u8]>),
     Deleted,
 }
 
@@ -43,17 +43,29 @@ impl BatchItem<'_> {
         BatchItem {
             key: Cow::Owned(self.key.into_owned()),
             expiry: self.expiry,
-            content: match self.content {
-                Content::Text(text) => Content::Text(Cow::Owned(text.into_owned())),
-                Content::Bytes(bytes) => Content::Bytes(bytes),
-                Content::Deleted => Content::Deleted,
-            },
+            content: self.content.into_owned(),
         }
     }
 }
 
 impl Content<'_> {
-    fn state(&self) -> State<'_> {
+    pub(crate) fn of(value: &[u8]) -> Content<'_> {
+        match str::from_utf8(value) {
+            Ok(text) => Content::Text(text.into()),
+            Err(_) => Content::Bytes(value.into()),
+        }
+    }
+
+    pub(crate) fn into_owned(self) -> Content<'static> {
+        match self {
+            Content::Text(text) => Content::Text(text.into_owned().into()),
+            Content::Bytes(bytes) => Content::Bytes(bytes.into_owned().into()),
+            Content::Deleted => Content::Deleted,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn state(&self) -> State<'_> {
         match self {
             Content::Text(text) => State::text(text),
             Content::Bytes(value) => State::Live { value, text: false },
@@ -100,7 +112,7 @@ impl Coordinator {
         needed: Required,
         request_id: RequestId,
     ) {
-        let kept = self.group_into_parts(items);
+        let kept = group_into_parts(items, self.shards.owners.shards(), self.replicas());
         let batch = self.pending.insert(Pending::Batch(Batch {
             request_id,
             // This function counts as one part, so that the batch cannot finish before the last part has been sent.
@@ -138,48 +150,12 @@ impl Coordinator {
                 batch,
                 items: range,
             };
-            let sent = self.route_write((part[0].0.shard, needed), &mut rows, reply_to);
+            let sent = self.route_write(part[0].0.shard, needed, &mut rows, reply_to);
             if let Err(failure) = sent {
                 self.finish_batch_part(batch, range, Err(failure));
             }
         }
         self.finish_batch_part(batch, ItemRange { first, count: 0 }, Ok(()));
-    }
-
-    /// Returns the array positions of the items to be written, sorted into parts, each with one shard and one set of
-    /// replicas. If a key occurs more than once, only its last item is kept.
-    fn group_into_parts(&self, items: &[BatchItem<'_>]) -> Vec<(PartKey, usize)> {
-        let shards = self.shards.owners.shards();
-        let part_of = |item: &BatchItem<'_>| {
-            let hash = KeyHash::of(item.key.as_bytes());
-            PartKey {
-                shard: hash.shard(shards),
-                replicas: self.replicas_of(hash),
-                piece: 0,
-            }
-        };
-        let mut kept: Vec<(PartKey, usize)> = last_of_each_key(items)
-            .map(|at| (part_of(&items[at]), at))
-            .collect();
-        // The sort is stable, so the keys of each part stay in the order that is fastest for the memtable.
-        kept.sort_by_key(|(part, _)| *part);
-        if self.cluster.is_some() {
-            split_large_parts(&mut kept, |at| {
-                items[at].key.len() + items[at].content.bytes()
-            });
-        }
-        kept
-    }
-
-    /// The replicas of a key as a sort key. On a standalone node, it is the same for all keys.
-    pub(super) fn replicas_of(&self, hash: KeyHash) -> [u32; REPLICAS_MAX] {
-        let placement = |cluster: &super::ClusterState| {
-            cluster
-                .members
-                .placement
-                .replica_signature(Slice::of(hash.token()))
-        };
-        self.cluster.as_deref().map(placement).unwrap_or_default()
     }
 
     /// Records the outcome of one part, and answers the client after the last one.
@@ -221,6 +197,34 @@ impl Coordinator {
         self.pending.remove(ticket);
         self.outcomes.push((request_id, outcome));
     }
+}
+
+/// Returns the array positions of the items to be written, sorted into parts, each with one shard and one set of
+/// replicas. If a key occurs more than once, only its last item is kept.
+fn group_into_parts(
+    items: &[BatchItem<'_>],
+    shards: u16,
+    replicas: Replicas<'_>,
+) -> Vec<(PartKey, usize)> {
+    let part_of = |item: &BatchItem<'_>| {
+        let hash = KeyHash::of(item.key.as_bytes());
+        PartKey {
+            shard: hash.shard(shards),
+            replicas: replicas.signature(hash),
+            piece: 0,
+        }
+    };
+    let mut kept: Vec<(PartKey, usize)> = last_of_each_key(items)
+        .map(|at| (part_of(&items[at]), at))
+        .collect();
+    // The sort is stable, so the keys of each part stay in the order that is fastest for the memtable.
+    kept.sort_by_key(|(part, _)| *part);
+    if replicas.members.is_some() {
+        split_large_parts(&mut kept, |at| {
+            items[at].key.len() + items[at].content.bytes()
+        });
+    }
+    kept
 }
 
 /// Returns the array position of the last item of each key, in key order.

@@ -13,10 +13,10 @@ use crate::store::{Lookup, Store};
 
 /// A pending disk read that the local replica answers alone.
 pub(super) struct LocalRead {
-    client: ReplyTo,
-    key: Box<[u8]>,
-    hash: KeyHash,
-    after: Version,
+    pub client: ReplyTo,
+    pub key: Box<[u8]>,
+    pub hash: KeyHash,
+    pub after: Version,
 }
 
 impl Coordinator {
@@ -37,7 +37,13 @@ impl Coordinator {
         match got {
             Ok(Lookup::Answer(entry)) => self.finish_local_read(client, entry, after),
             Ok(Lookup::Disk(miss)) => {
-                self.read_local_from_disk(client, (store, miss.bytes()), key, (hash, after))
+                let read = LocalRead {
+                    client,
+                    key,
+                    hash,
+                    after,
+                };
+                self.read_local_from_disk(read, store, miss.bytes())
             }
             Err(error) => {
                 let failure = self.shards.logger.unreadable(&error);
@@ -47,19 +53,8 @@ impl Coordinator {
     }
 
     /// Like [`Coordinator::read_local`], for a key that must be read from disk or must wait for memory.
-    pub(super) fn read_local_from_disk(
-        &mut self,
-        client: ReplyTo,
-        (store, bytes): (Rc<Store>, usize),
-        key: Box<[u8]>,
-        (hash, after): (KeyHash, Version),
-    ) {
-        let read = LocalRead {
-            client,
-            key: key.clone(),
-            hash,
-            after,
-        };
+    pub(super) fn read_local_from_disk(&mut self, read: LocalRead, store: Rc<Store>, bytes: usize) {
+        let (key, hash) = (read.key.clone(), read.hash);
         let ticket = self.pending.insert(Pending::LocalRead(Box::new(read)));
         self.shards.read_later(
             (store, bytes),

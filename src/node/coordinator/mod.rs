@@ -3,6 +3,7 @@
 //! A request goes to the local replica through [`Shards`], which may pass it to another core, and to remote replicas
 //! through the peer links. The replies complete the pending request, which yields an [`Outcome`] for the client.
 //!
+//! - `admission` checks a request and finds its quorum. `replicas` describes the replicas of keys.
 //! - `write` assigns a version and waits for W replicas. `batch` writes many keys, and `split` divides a write whose
 //!   rows no longer share their replicas.
 //! - `quorum_query` asks a majority for its newest version, or for Paxos promises.
@@ -23,14 +24,17 @@
 //! Sockets and HTTP are in `node::api`, links and failure detection in `node::peer`, and hinted handoff and repair in
 //! `node::repair`.
 
+mod admission;
 pub(super) mod batch;
 mod cas;
+mod context;
 pub(super) mod expiry;
 mod local_read;
 mod multi_read;
 pub(super) mod outcome;
 mod quorum_query;
-mod read;
+pub(super) mod read;
+mod replicas;
 mod replies;
 pub(super) mod scan;
 mod split;
@@ -39,45 +43,33 @@ mod write;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::rc::Rc;
 
+use self::admission::Admission;
 use self::batch::Batch;
-use self::cas::any_of::AnyOf;
-use self::cas::forward::{ForwardedCas, PreemptedWrite};
-use self::cas::proposer::{CasQueues, CasRound};
+use self::cas::Cas;
+use self::context::{RequestContext, Timer};
 use self::local_read::LocalRead;
 use self::outcome::Outcome;
-use self::quorum_query::QuorumQuery;
+use self::quorum_query::QuorumQueries;
 use self::read::PendingRead;
+use self::replicas::Replicas;
 use self::scan::{ScanContext, Scans};
 use self::split::SplitWrite;
-use self::timers::Timer;
 use self::write::PendingWrite;
 use super::admin::Admin;
 use super::admin::context::{AdminContext, Answer, ClusterParts};
-use super::peer::link::peers::NotSent;
-use super::peer::link::state::RequestKind;
 use super::peer::membership::Membership;
 use super::reconfig::Reconfig;
 use super::repair::ReplicaRepair;
 use super::shards::Shards;
-use super::shared::cluster_view::NO_TARGET;
 use super::shared::mailbox::{PeerRequestId, RequestId};
-use super::shared::mesh::{Failure, FreeSpace, PromiseCheck, Reply};
+use super::shared::mesh::{Failure, FreeSpace, Reply};
 use super::watch::{WatchContext, Watches};
-use crate::base::consistency::ConsistencyLevel;
-use crate::base::hash::KeyHash;
-use crate::base::member::NodeId;
 use crate::base::slab::Slab;
-use crate::base::slices::Slice;
 use crate::base::time::Instant;
-use crate::cluster::placement::Placement;
-use crate::cluster::quorum::{Required, RequiredAcks, mask_of};
-use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::rt::Rt;
 use crate::rt::memory_pool::Grant;
 use crate::rt::net::Token;
-use crate::wire::protocol::Message;
 
 /// The request coordinator of one core, with all requests that are in flight on that core.
 pub(crate) struct Coordinator {
@@ -86,7 +78,8 @@ pub(crate) struct Coordinator {
     pub cluster: Option<Box<ClusterState>>,
     /// The pending requests, by ticket.
     pending: Slab<Pending>,
-    cas: CasQueues,
+    queries: QuorumQueries,
+    cas: Cas,
     /// The number of client reads that wait for the disk, another core or other replicas.
     pending_reads: usize,
     scans: Scans,
@@ -109,11 +102,10 @@ pub(crate) struct ClusterState {
     pub members: Membership,
     pub repair: ReplicaRepair,
     pub reconfig: Reconfig,
-    /// The deadlines of pending requests, with their tickets. All requests have the same timeout, so a FIFO queue stays
-    /// sorted.
+    /// The deadlines of pending requests. All requests have the same timeout, so a FIFO queue stays sorted.
     deadlines: VecDeque<(Instant, Timer)>,
-    /// The times at which reads and quorum queries send hedged requests, with their tickets, in ascending order.
-    hedges: VecDeque<(Instant, u64)>,
+    /// The times at which reads and quorum queries send hedged requests, in ascending order.
+    hedges: VecDeque<(Instant, Timer)>,
     /// Picks the reads with R = 1 that also compare all replicas.
     rng: fastrand::Rng,
 }
@@ -124,11 +116,6 @@ enum Pending {
     LocalRead(Box<LocalRead>),
     Write(Box<PendingWrite>),
     Read(Box<PendingRead>),
-    QuorumQuery(Box<QuorumQuery>),
-    Cas(Box<CasRound>),
-    ForwardedCas(Box<ForwardedCas>),
-    PreemptedWrite(Box<PreemptedWrite>),
-    AnyOf(Box<AnyOf>),
     Split(Box<SplitWrite>),
     /// A request that is restarted after a short delay.
     Delayed(Box<dyn FnOnce(&mut Coordinator)>),
@@ -159,7 +146,8 @@ impl Coordinator {
             shards,
             cluster,
             pending: Slab::new(),
-            cas: CasQueues::default(),
+            queries: QuorumQueries::new(),
+            cas: Cas::new(),
             pending_reads: 0,
             scans: Scans::new(),
             watches: Watches::new(),
@@ -189,6 +177,8 @@ impl Coordinator {
     /// True if a local connection or another core still waits for a reply.
     pub(crate) fn is_busy(&self) -> bool {
         self.pending.len() > 0
+            || self.queries.is_busy()
+            || self.cas.is_busy()
             || self.scans.is_busy()
             || self.shards.is_busy()
             || self.admin.is_busy()
@@ -246,52 +236,26 @@ impl Coordinator {
         result
     }
 
-    /// True if `level` requires more replicas than the configured W and R, or replicas in this node's zone that it has
-    /// not reached.
-    pub(crate) fn exceeds_default_quorum(&self, level: ConsistencyLevel) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| {
-            let level = self.effective_level(level);
-            if level == ConsistencyLevel::LocalQuorum {
-                return cluster.members.has_zone() && !cluster.members.has_local_quorums();
-            }
-            let usual = cluster.members.replicas_needed();
-            let needed = level.needed(usual, cluster.members.replication_factor());
-            needed.is_some_and(|needed| needed > usual)
-        })
+    #[inline]
+    pub(crate) fn replicas(&self) -> Replicas<'_> {
+        let members = self.cluster.as_ref().map(|cluster| &cluster.members);
+        Replicas { members }
     }
 
-    /// Returns the level that a plain request has if it asks for `level`.
-    fn effective_level(&self, level: ConsistencyLevel) -> ConsistencyLevel {
-        match (level, &self.cluster) {
-            (ConsistencyLevel::Default, Some(cluster)) => cluster.members.default_level,
-            _ => level,
-        }
+    #[inline]
+    pub(crate) fn admission(&self) -> Admission<'_> {
+        let replicas = self.replicas();
+        Admission { replicas }
     }
 
-    /// Fails if the request needs replicas in this node's zone, and the key has none there.
-    pub(crate) fn check_zone_has(&self, key: &[u8], needed: Required) -> Result<(), Failure> {
-        let (Required::LocalQuorum, Some(cluster)) = (needed, &self.cluster) else {
-            return Ok(());
-        };
-        let (members, slice) = (&cluster.members, Slice::of(KeyHash::of(key).token()));
-        match members
-            .placement
-            .has_local_replica(slice, members.config.me)
-        {
-            true => Ok(()),
-            false => Err(members.missing_local_replica()),
-        }
-    }
-
-    /// The replication factor N, which is 1 on a standalone node.
-    fn replication_factor(&self) -> u16 {
-        let cluster = self.cluster.as_ref();
-        cluster.map_or(1, |cluster| cluster.members.replication_factor())
+    #[inline]
+    fn context(&mut self) -> RequestContext<'_> {
+        RequestContext::new(&mut self.shards, &mut self.cluster)
     }
 
     /// True if other members also store this node's keys.
     pub(crate) fn has_other_replicas(&self) -> bool {
-        self.replication_factor() > 1
+        self.replicas().replication_factor() > 1
     }
 
     /// Adds detail to `failure` if a local shard is its cause: the shard's corrupt file, or the free space on its disk.
@@ -303,89 +267,5 @@ impl Coordinator {
             (Failure::Full(FreeSpace::Unknown), _) => self.shards.disk_full_failure(shard),
             _ => failure,
         }
-    }
-
-    fn me(&self) -> Option<NodeId> {
-        let cluster = self.cluster.as_ref()?;
-        Some(cluster.members.config.me)
-    }
-
-    fn is_me(&self, node: NodeId) -> bool {
-        self.me() == Some(node)
-    }
-
-    /// True if `node` runs a release before 0.5.0, which knows neither row metadata nor Paxos promises.
-    fn is_legacy_peer(&self, node: NodeId) -> bool {
-        self.cluster
-            .as_ref()
-            .is_some_and(|cluster| cluster.members.peers.predates_paxos(node))
-    }
-
-    /// Requests to a majority must respect Paxos promises. Other requests have no ordering guarantee and ignore them.
-    fn promise_check_for(&self, needed: Required) -> PromiseCheck {
-        match self.cluster.is_some() && needed.is_majority() {
-            true => PromiseCheck::Enforce,
-            false => PromiseCheck::Ignore,
-        }
-    }
-
-    /// The replicas of a key with their current states, this node first. Empty on a standalone node.
-    fn targets<'t>(&self, hash: KeyHash, out: &'t mut [Target; REPLICAS_MAX]) -> &'t [Target] {
-        let slice = Slice::of(hash.token());
-        let count = self
-            .cluster
-            .as_ref()
-            .map_or(0, |cluster| cluster.members.targets(slice, out));
-        &out[..count]
-    }
-
-    /// The current replica placement, or `None` on a standalone node. While a request holds the returned reference, the
-    /// epoch watermark of this core's links does not advance past that epoch.
-    fn placement(&self) -> Option<Rc<Placement>> {
-        Some(Rc::clone(&self.cluster.as_ref()?.members.placement))
-    }
-
-    fn epoch(&self) -> u64 {
-        self.cluster
-            .as_ref()
-            .map_or(0, |cluster| cluster.members.placement.number)
-    }
-
-    /// The acknowledgements that a Paxos round needs: a majority, or `count` if that is more.
-    fn at_least_majority(&self, count: u16) -> RequiredAcks {
-        let RequiredAcks { count: least, of } = RequiredAcks::majority(self.replication_factor());
-        RequiredAcks {
-            count: count.clamp(least, of),
-            of,
-        }
-    }
-
-    /// Fails with `Failure::NotApplied` if too few replicas of the key are reachable for the quorum.
-    fn check_quorum_alive(&self, hash: KeyHash, needed: Required) -> Result<(), Failure> {
-        let Some(cluster) = &self.cluster else {
-            return Ok(());
-        };
-        let mut targets = [NO_TARGET; REPLICAS_MAX];
-        let targets = self.targets(hash, &mut targets);
-        let (members, slice) = (&cluster.members, Slice::of(hash.token()));
-        let quorum = members
-            .placement
-            .quorum_through(members.config.me, slice, targets, needed)
-            .ok_or_else(|| members.missing_local_replica())?;
-        match quorum.progress(mask_of(targets, |it| it.state != PeerState::Down)) {
-            (alive, needed) if alive < needed => Err(Failure::NotApplied { alive, needed }),
-            _ => Ok(()),
-        }
-    }
-
-    fn send(
-        &mut self,
-        node: NodeId,
-        hash: Option<KeyHash>,
-        request: (u64, RequestKind),
-        message: &Message<'_>,
-    ) -> Result<(), NotSent> {
-        let cluster = self.cluster.as_mut().ok_or(NotSent::Down)?;
-        cluster.members.peers.send(node, hash, request, message)
     }
 }

@@ -14,7 +14,7 @@ impl Coordinator {
         let mut order: Vec<usize> = (0..keys.len()).collect();
         order.sort_by_cached_key(|at| {
             let hash = KeyHash::of(&keys[*at]);
-            (hash.shard(shards), self.replicas_of(hash))
+            (hash.shard(shards), self.replicas().signature(hash))
         });
         order
     }

@@ -1,6 +1,7 @@
 //! Pure. The outcomes of client requests, and the reasons for rejecting one before it starts. `node::api` encodes them
 //! as HTTP responses.
 
+use crate::base::condition::proposal::Verdict;
 use crate::base::record::OwnedEntry;
 use crate::base::version::Version;
 use crate::node::admin::status::{NodeStatus, StatusPurpose};
@@ -13,10 +14,10 @@ use crate::node::shared::mesh::{ChangeResult, Failure};
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Found(Option<OwnedEntry>),
-    /// The write is durable. The version is given for a single write, but not for a batch.
+    /// A plain write is durable. The version is given for a single write, but not for a batch.
     Written(WriteKind, Option<Version>),
-    /// An increment is durable with this version, and has produced this value.
-    Counted(Version, i64),
+    /// The proposer has applied or rejected a conditional write.
+    Verdict(WriteKind, Verdict),
     Failed(Failure),
     /// Some parts of a batch are durable, others are not.
     PartialBatch(Box<PartialBatch>),
@@ -58,7 +59,7 @@ impl Outcome {
             Outcome::Found(Some(entry)) => entry.as_entry().value().map_or(0, <[u8]>::len),
             Outcome::Found(None)
             | Outcome::Written(..)
-            | Outcome::Counted(..)
+            | Outcome::Verdict(..)
             | Outcome::Failed(_)
             | Outcome::PartialBatch(_)
             | Outcome::Backup(_)

@@ -14,11 +14,14 @@
 
 use std::rc::Rc;
 
+use super::Coordinator;
+use super::context::{RequestContext, Timer};
+use super::replicas::Replicas;
 use super::write::WriteRequest;
-use super::{Coordinator, Pending};
 use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::record::OwnedEntry;
+use crate::base::slab::Slab;
 use crate::base::slices::Slice;
 use crate::base::version::Version;
 use crate::cluster::placement::Placement;
@@ -32,6 +35,11 @@ use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{Failure, FreeSpace, Reply, VersionBound};
 use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::{Message, RefusalReason};
+
+/// The quorum queries of one core. A method that finishes a query returns it.
+pub(super) struct QuorumQueries {
+    pending: Slab<QuorumQuery>,
+}
 
 /// A quorum query in flight.
 pub(super) struct QuorumQuery {
@@ -51,8 +59,9 @@ enum QueryPurpose {
 struct QueryReplies {
     /// The placement in effect when the query began.
     placement: Rc<Placement>,
-    /// The replicas in the order in which they are queried, and their number.
-    replicas: ([NodeId; REPLICAS_MAX], usize),
+    /// The replicas in the order in which they are queried. Only the first `count` are used.
+    nodes: [NodeId; REPLICAS_MAX],
+    count: usize,
     tracker: QuorumTracker,
     /// The replicas that have been queried, as a bit for each position.
     queried: ReplicaMask,
@@ -65,11 +74,90 @@ struct QueryReplies {
 }
 
 impl QueryReplies {
+    /// The initial state of a query among the replicas of this key that count for `needed`. Returns `None` if there are
+    /// none, as on a standalone node.
+    fn new(replicas: Replicas<'_>, hash: KeyHash, needed: Required) -> Option<QueryReplies> {
+        let (placement, mut targets) = (replicas.placement()?, [NO_TARGET; REPLICAS_MAX]);
+        let mut count = replicas.targets(hash, &mut targets).len();
+        let peers = &replicas.members?.peers;
+        peers.latencies.sort(&mut targets[..count]);
+        let (me, slice) = (peers.config.me, Slice::of(hash.token()));
+        let mut quorum = placement.quorum_through(me, slice, &targets[..count], needed)?;
+        if needed == Required::LocalQuorum {
+            let all = std::mem::replace(&mut targets, [NO_TARGET; REPLICAS_MAX]);
+            let local = (0..count).filter(|at| quorum.counts(*at));
+            count = local.clone().count();
+            targets
+                .iter_mut()
+                .zip(local)
+                .for_each(|(target, at)| *target = all[at]);
+            quorum = placement.quorum_through(me, slice, &targets[..count], needed)?;
+        }
+        Some(QueryReplies {
+            placement,
+            nodes: targets.map(|it| it.node),
+            count,
+            tracker: QuorumTracker::new(quorum),
+            queried: 0,
+            version: Version::ZERO,
+            row: None,
+            refusal: None,
+        })
+    }
+
+    fn send_version_query(
+        &mut self,
+        core: &mut RequestContext<'_>,
+        ticket: u64,
+        request: &WriteRequest,
+        all: bool,
+    ) {
+        let keys = request.keys().collect();
+        let horizon = core.shards.horizon();
+        self.send(
+            core,
+            ticket,
+            request.hash,
+            PaxosMessage::VersionQuery { horizon, keys },
+            all,
+        );
+    }
+
+    /// Sends the query to replicas that have not had it yet. A majority is enough, unless `all` is set, a replica is
+    /// not up, or a replica has failed or is bootstrapping.
+    fn send(
+        &mut self,
+        core: &mut RequestContext<'_>,
+        ticket: u64,
+        hash: KeyHash,
+        query: PaxosMessage<'_>,
+        all: bool,
+    ) {
+        let (message, nodes, count) = (Message::Paxos(query), self.nodes, self.count);
+        let peers = core.cluster.as_ref().map(|cluster| &cluster.members.peers);
+        let mut states = [PeerState::Up; REPLICAS_MAX];
+        for (state, node) in states.iter_mut().zip(&nodes[..count]) {
+            *state = peers.map_or(PeerState::Down, |peers| peers.state(*node));
+        }
+        let all = all || states != [PeerState::Up; REPLICAS_MAX];
+        for (at, node) in nodes.into_iter().enumerate().take(count) {
+            let is_needed =
+                all || !self.tracker.are_all_complete() || self.tracker.needs(at, self.queried);
+            if self.queried >> at & 1 != 0 || !is_needed {
+                continue;
+            }
+            self.queried |= 1 << at;
+            let reply = match states[at] {
+                PeerState::Down => Some(Reply::Got(Err(Failure::Closed))),
+                _ if core.replicas().is_me(node) => query_local_replica(core, ticket, &message),
+                _ => query_peer(core, node, ticket, hash, &message),
+            };
+            reply.into_iter().for_each(|reply| self.add(node, reply));
+        }
+    }
+
     fn add(&mut self, node: NodeId, reply: Reply) {
-        let Some(position) = self.replicas.0[..self.replicas.1]
-            .iter()
-            .position(|it| *it == node)
-        else {
+        let Some(position) = self.nodes[..self.count].iter().position(|it| *it == node) else {
             return;
         };
         let vote = match reply {
@@ -110,51 +198,118 @@ impl QueryReplies {
     }
 }
 
-impl Coordinator {
-    /// The initial state of a query among the replicas of this key that count for `needed`. Returns `None` if there are
-    /// none, as on a standalone node.
-    fn new_query(&self, hash: KeyHash, needed: Required) -> Option<QueryReplies> {
-        let (placement, mut targets) = (self.placement()?, [NO_TARGET; REPLICAS_MAX]);
-        let mut count = self.targets(hash, &mut targets).len();
-        let peers = &self.cluster.as_ref()?.members.peers;
-        peers.latencies.sort(&mut targets[..count]);
-        let (me, slice) = (peers.config.me, Slice::of(hash.token()));
-        let mut quorum = placement.quorum_through(me, slice, &targets[..count], needed)?;
-        if needed == Required::LocalQuorum {
-            let all = std::mem::replace(&mut targets, [NO_TARGET; REPLICAS_MAX]);
-            let local = (0..count).filter(|at| quorum.counts(*at));
-            count = local.clone().count();
-            targets
-                .iter_mut()
-                .zip(local)
-                .for_each(|(target, at)| *target = all[at]);
-            quorum = placement.quorum_through(me, slice, &targets[..count], needed)?;
+impl QuorumQueries {
+    pub(super) fn new() -> QuorumQueries {
+        QuorumQueries {
+            pending: Slab::new(),
         }
-        Some(QueryReplies {
-            placement,
-            replicas: (targets.map(|it| it.node), count),
-            tracker: QuorumTracker::new(quorum),
-            queried: 0,
-            version: Version::ZERO,
-            row: None,
-            refusal: None,
-        })
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.pending.len() > 0
+    }
+
+    pub(super) fn is_pending(&self, ticket: u64) -> bool {
+        self.pending.get(ticket).is_some()
+    }
+
+    /// Keeps a query that has been sent under a reserved ticket, unless it is decided already.
+    fn await_quorum(
+        &mut self,
+        core: &mut RequestContext<'_>,
+        ticket: u64,
+        query: QuorumQuery,
+    ) -> Option<QuorumQuery> {
+        if query.replies.is_decided() {
+            self.pending.free(ticket);
+            return Some(query);
+        }
+        let asked = (0..REPLICAS_MAX)
+            .filter(|at| query.replies.queried >> at & 1 == 1)
+            .map(|at| query.replies.nodes[at]);
+        core.set_hedged_deadline(Timer::Query(ticket), core.now(), asked);
+        self.pending.put_back(ticket, query);
+        None
+    }
+
+    /// Handles the reply of one replica. `node` is `None` for the local replica.
+    pub(super) fn on_reply(
+        &mut self,
+        core: &mut RequestContext<'_>,
+        ticket: u64,
+        node: Option<NodeId>,
+        reply: Reply,
+    ) -> Option<QuorumQuery> {
+        let query = self.pending.get_mut(ticket)?;
+        query.replies.add(node.or(core.replicas().me())?, reply);
+        if !query.replies.tracker.are_all_complete() && !query.replies.is_decided() {
+            query.widen(core, ticket);
+        }
+        self.finish_if_decided(ticket)
+    }
+
+    /// Asks the remaining replicas, because those that were asked are late.
+    pub(super) fn hedge(
+        &mut self,
+        core: &mut RequestContext<'_>,
+        ticket: u64,
+    ) -> Option<QuorumQuery> {
+        let query = self.pending.get_mut(ticket)?;
+        let queried_before = query.replies.queried;
+        query.widen(core, ticket);
+        if query.replies.queried != queried_before {
+            core.count_hedge();
+        }
+        self.finish_if_decided(ticket)
+    }
+
+    /// Finishes a query with the replies received so far.
+    pub(super) fn finish(&mut self, ticket: u64) -> Option<QuorumQuery> {
+        self.pending.remove(ticket)
+    }
+
+    fn finish_if_decided(&mut self, ticket: u64) -> Option<QuorumQuery> {
+        match self.pending.get(ticket)?.replies.is_decided() {
+            true => self.finish(ticket),
+            false => None,
+        }
+    }
+}
+
+impl QuorumQuery {
+    /// Sends the query to the replicas that were left out. A prepare phase leaves none out.
+    fn widen(&mut self, core: &mut RequestContext<'_>, ticket: u64) {
+        if let QueryPurpose::Write(request) = &self.purpose {
+            self.replies.send_version_query(core, ticket, request, true);
+        }
+    }
+}
+
+impl Coordinator {
+    /// Runs `work` on the quorum queries, and continues the request whose query it has finished.
+    #[inline]
+    pub(super) fn with_queries(
+        &mut self,
+        work: impl FnOnce(&mut QuorumQueries, &mut RequestContext<'_>) -> Option<QuorumQuery>,
+    ) {
+        let mut core = RequestContext::new(&mut self.shards, &mut self.cluster);
+        if let Some(query) = work(&mut self.queries, &mut core) {
+            self.on_query_finished(query);
+        }
     }
 
     /// Asks a majority for the newest version of a write's keys, then assigns a higher version and sends the write.
     pub(super) fn query_newest_version(&mut self, request: WriteRequest) {
-        let Some(mut replies) = self.new_query(request.hash, request.needed) else {
+        let Some(mut replies) = QueryReplies::new(self.replicas(), request.hash, request.needed)
+        else {
             return self.reply(request.client, Reply::Written(Err(Failure::Closed)));
         };
-        let ticket = self.pending.reserve();
-        self.send_version_query((ticket, &mut replies), &request, false);
-        self.await_quorum(
-            ticket,
-            QuorumQuery {
-                replies,
-                purpose: QueryPurpose::Write(request),
-            },
-        );
+        let ticket = self.queries.pending.reserve();
+        replies.send_version_query(&mut self.context(), ticket, &request, false);
+        let purpose = QueryPurpose::Write(request);
+        self.with_queries(|it, core| {
+            it.await_quorum(core, ticket, QuorumQuery { replies, purpose })
+        });
     }
 
     /// Runs the Paxos prepare phase for `ballot`. The reply carries the newest row of the majority that promised.
@@ -162,215 +317,47 @@ impl Coordinator {
         &mut self,
         reply_to: ReplyTo,
         key: &[u8],
-        (ballot, only_adds_data): (Version, bool),
+        ballot: Version,
+        only_adds_data: bool,
     ) {
         let hash = KeyHash::of(key);
-        let needed = Required::majority(self.replication_factor());
-        let Some(mut replies) = self.new_query(hash, needed) else {
+        let needed = Required::majority(self.replicas().replication_factor());
+        let Some(mut replies) = QueryReplies::new(self.replicas(), hash, needed) else {
             return self.reply(reply_to, Reply::Got(Err(Failure::Closed)));
         };
-        let ticket = self.pending.reserve();
-        self.query_replicas(
-            (ticket, &mut replies),
-            hash,
-            PaxosMessage::Prepare {
-                key,
-                ballot,
-                only_adds_data,
-            },
-            true,
-        );
-        self.await_quorum(
-            ticket,
-            QuorumQuery {
-                replies,
-                purpose: QueryPurpose::Prepare(reply_to),
-            },
-        );
-    }
-
-    /// Sends the query to the replicas that were left out, and returns true if there were any. The ticket must belong
-    /// to a quorum query.
-    pub(super) fn widen_query(&mut self, ticket: u64) -> bool {
-        let Some(Pending::QuorumQuery(mut query)) = self.pending.take(ticket) else {
-            return false;
+        let ticket = self.queries.pending.reserve();
+        let prepare = PaxosMessage::Prepare {
+            key,
+            ballot,
+            only_adds_data,
         };
-        let queried_before = query.replies.queried;
-        if let QueryPurpose::Write(request) = &query.purpose {
-            self.send_version_query((ticket, &mut query.replies), request, true);
-        }
-        let (is_decided, queried) = (query.replies.is_decided(), query.replies.queried);
-        self.pending.put_back(ticket, Pending::QuorumQuery(query));
-        if is_decided {
-            self.finish_query(ticket);
-        }
-        queried != queried_before
+        replies.send(&mut self.context(), ticket, hash, prepare, true);
+        let purpose = QueryPurpose::Prepare(reply_to);
+        self.with_queries(|it, core| {
+            it.await_quorum(core, ticket, QuorumQuery { replies, purpose })
+        });
     }
 
-    fn send_version_query(
-        &mut self,
-        query: (u64, &mut QueryReplies),
-        request: &WriteRequest,
-        all: bool,
-    ) {
-        let keys = request.rows.iter().map(|row| &row.key[..]).collect();
-        let horizon = self.shards.horizon();
-        self.query_replicas(
-            query,
-            request.hash,
-            PaxosMessage::VersionQuery { horizon, keys },
-            all,
-        );
-    }
-
-    /// Sends the query to replicas that have not had it yet. A majority is enough, unless `all` is set, a replica is
-    /// not up, or a replica has failed or is bootstrapping.
-    fn query_replicas(
-        &mut self,
-        (ticket, replies): (u64, &mut QueryReplies),
-        hash: KeyHash,
-        query: PaxosMessage<'_>,
-        all: bool,
-    ) {
-        let (message, (nodes, count)) = (Message::Paxos(query), replies.replicas);
-        let peers = self.cluster.as_ref().map(|cluster| &cluster.members.peers);
-        let mut states = [PeerState::Up; REPLICAS_MAX];
-        for (state, node) in states.iter_mut().zip(&nodes[..count]) {
-            *state = peers.map_or(PeerState::Down, |peers| peers.state(*node));
-        }
-        let all = all || states != [PeerState::Up; REPLICAS_MAX];
-        for (at, node) in nodes.into_iter().enumerate().take(count) {
-            let is_needed = all
-                || !replies.tracker.are_all_complete()
-                || replies.tracker.needs(at, replies.queried);
-            if replies.queried >> at & 1 != 0 || !is_needed {
-                continue;
-            }
-            replies.queried |= 1 << at;
-            let reply = match states[at] {
-                PeerState::Down => Some(Reply::Got(Err(Failure::Closed))),
-                _ if self.is_me(node) => self.query_local_replica(ticket, &message),
-                _ => self.query_peer(node, (ticket, hash), &message),
-            };
-            reply.into_iter().for_each(|reply| replies.add(node, reply));
-        }
-    }
-
-    /// Queries the local replica. Returns the reply if it is known at once.
-    fn query_local_replica(&mut self, ticket: u64, message: &Message<'_>) -> Option<Reply> {
-        let (members, reply_to) = (&self.cluster.as_ref()?.members, ReplyTo::Request(ticket));
-        let is_bootstrapping = |key: &&[u8]| {
-            members.is_incomplete(Slice::of(KeyHash::of(key).token()), members.config.me)
-        };
-        match message {
-            Message::Paxos(PaxosMessage::VersionQuery { horizon, keys }) => {
-                let bootstrapping = keys.iter().any(is_bootstrapping);
-                self.shards
-                    .newest_version(keys, *horizon, bootstrapping, reply_to)
-                    .map(Reply::VersionBound)
-            }
-            Message::Paxos(PaxosMessage::Prepare {
-                key,
-                ballot,
-                only_adds_data,
-            }) if !is_bootstrapping(key) => {
-                let made =
-                    self.shards
-                        .promise(Box::from(*key), (*ballot, *only_adds_data), reply_to);
-                made.err().map(|failure| Reply::Got(Err(failure)))
-            }
-            _ => Some(Reply::Got(Err(Failure::Closed))),
-        }
-    }
-
-    /// Queries a peer. Returns the reply if it is known at once.
-    fn query_peer(
-        &mut self,
-        node: NodeId,
-        (ticket, hash): (u64, KeyHash),
-        message: &Message<'_>,
-    ) -> Option<Reply> {
-        if self.is_legacy_peer(node)
-            && matches!(message, Message::Paxos(PaxosMessage::VersionQuery { .. }))
-        {
-            // A peer before 0.5.0 cannot answer this query. Until it is upgraded, writes are ordered by the clocks
-            // alone.
-            return Some(Reply::VersionBound(Ok(VersionBound::default())));
-        }
-        let failure = match self
-            .send(
-                node,
-                Some(hash),
-                (ticket, RequestKind::QuorumQuery),
-                message,
-            )
-            .err()?
-        {
-            NotSent::Down => Failure::Closed,
-            NotSent::Busy => Failure::Busy,
-        };
-        Some(Reply::Got(Err(failure)))
-    }
-
-    fn await_quorum(&mut self, ticket: u64, query: QuorumQuery) {
-        let is_decided = query.replies.is_decided();
-        let (queried, nodes) = (query.replies.queried, query.replies.replicas.0);
-        let asked = (0..REPLICAS_MAX)
-            .filter(|at| queried >> at & 1 == 1)
-            .map(|at| nodes[at]);
-        self.pending
-            .put_back(ticket, Pending::QuorumQuery(Box::new(query)));
-        match is_decided {
-            true => self.finish_query(ticket),
-            false => self.set_hedged_deadline(ticket, self.now(), asked),
-        }
-    }
-
-    /// Handles the reply of one replica. `node` is `None` for the local replica.
-    pub(super) fn on_query_reply(&mut self, ticket: u64, node: Option<NodeId>, reply: Reply) {
-        if let Some(node) = node.or(self.me())
-            && let Some(Pending::QuorumQuery(query)) = self.pending.get_mut(ticket)
-        {
-            query.replies.add(node, reply);
-            if query.replies.is_decided() {
-                self.finish_query(ticket);
-            } else if !query.replies.tracker.are_all_complete() {
-                self.widen_query(ticket);
-            }
-        }
-    }
-
-    fn restart_write(&mut self, request: WriteRequest) {
-        self.coordinate_write(
-            request.client,
-            (request.shard, request.needed),
-            request.rows,
-            request.epoch,
-        );
-    }
-
-    /// Finishes a quorum query with the replies received so far. The ticket must belong to a quorum query.
-    pub(super) fn finish_query(&mut self, ticket: u64) {
-        let Some(Pending::QuorumQuery(query)) = self.pending.remove(ticket) else {
-            return;
-        };
-        let QuorumQuery { replies, purpose } = *query;
+    /// Passes the result of a finished query to the write or the Paxos round that waits for it.
+    fn on_query_finished(&mut self, QuorumQuery { replies, purpose }: QuorumQuery) {
         let (alive, needed) = replies.tracker.complete_count();
         let failure = replies
             .refusal
             .unwrap_or(Failure::NotApplied { alive, needed });
         match (purpose, replies.tracker.is_enough() == Some(true)) {
-            (QueryPurpose::Write(request), true) if replies.placement.number != self.epoch() => {
-                self.restart_write(request)
+            (QueryPurpose::Write(request), true)
+                if replies.placement.number != self.replicas().epoch() =>
+            {
+                self.coordinate_write(request)
             }
             (QueryPurpose::Write(request), true) => {
                 let version = self.shards.next_version_above(replies.version);
-                self.start_replication(request, version, self.me());
+                self.start_replication(request, version, self.replicas().me());
             }
             (QueryPurpose::Write(request), false)
-                if replies.tracker.any_is_bootstrapping() && self.has_just_started() =>
+                if replies.tracker.any_is_bootstrapping() && self.replicas().has_just_started() =>
             {
-                self.retry_later(|coordinator| coordinator.restart_write(request));
+                self.retry_later(|coordinator| coordinator.coordinate_write(request));
             }
             (QueryPurpose::Write(request), false) => {
                 self.reply(request.client, Reply::Written(Err(failure)))
@@ -383,6 +370,66 @@ impl Coordinator {
             }
         }
     }
+}
+
+/// Queries the local replica. Returns the reply if it is known at once.
+fn query_local_replica(
+    core: &mut RequestContext<'_>,
+    ticket: u64,
+    message: &Message<'_>,
+) -> Option<Reply> {
+    let (members, reply_to) = (&core.cluster.as_ref()?.members, ReplyTo::Query(ticket));
+    let is_bootstrapping =
+        |key: &&[u8]| members.is_incomplete(Slice::of(KeyHash::of(key).token()), members.config.me);
+    match message {
+        Message::Paxos(PaxosMessage::VersionQuery { horizon, keys }) => {
+            let bootstrapping = keys.iter().any(is_bootstrapping);
+            core.shards
+                .newest_version(keys, *horizon, bootstrapping, reply_to)
+                .map(Reply::VersionBound)
+        }
+        Message::Paxos(PaxosMessage::Prepare {
+            key,
+            ballot,
+            only_adds_data,
+        }) if !is_bootstrapping(key) => {
+            let made = core
+                .shards
+                .promise(Box::from(*key), (*ballot, *only_adds_data), reply_to);
+            made.err().map(|failure| Reply::Got(Err(failure)))
+        }
+        _ => Some(Reply::Got(Err(Failure::Closed))),
+    }
+}
+
+/// Queries a peer. Returns the reply if it is known at once.
+fn query_peer(
+    core: &mut RequestContext<'_>,
+    node: NodeId,
+    ticket: u64,
+    hash: KeyHash,
+    message: &Message<'_>,
+) -> Option<Reply> {
+    if core.replicas().is_legacy_peer(node)
+        && matches!(message, Message::Paxos(PaxosMessage::VersionQuery { .. }))
+    {
+        // A peer before 0.5.0 cannot answer this query. Until it is upgraded, writes are ordered by the clocks
+        // alone.
+        return Some(Reply::VersionBound(Ok(VersionBound::default())));
+    }
+    let failure = match core
+        .send(
+            node,
+            Some(hash),
+            (ticket, RequestKind::QuorumQuery),
+            message,
+        )
+        .err()?
+    {
+        NotSent::Down => Failure::Closed,
+        NotSent::Busy => Failure::Busy,
+    };
+    Some(Reply::Got(Err(failure)))
 }
 
 /// Converts a peer's response into the reply that a local shard would give.

@@ -12,10 +12,10 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use super::local_read::is_stale;
-use super::outcome::Denied;
+use super::context::{RequestContext, Timer};
+use super::local_read::{LocalRead, is_stale};
+use super::replicas::Replicas;
 use super::{Coordinator, Pending};
-use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::KeyHash;
 use crate::base::limits::{READS_WAITING_MAX, SMALL_REQUEST_BYTES_MAX};
 use crate::base::member::NodeId;
@@ -30,7 +30,7 @@ use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::counters::Metric;
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
-use crate::node::shared::mesh::{CoreRequest, Failure, PromiseCheck, Reply};
+use crate::node::shared::mesh::{CasRequest, CoreRequest, Failure, PromiseCheck, Reply};
 use crate::store::Lookup;
 use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::{Message, RefusalReason};
@@ -47,7 +47,7 @@ pub(super) struct PendingRead {
     client: ReplyTo,
     key: Box<[u8]>,
     hash: KeyHash,
-    needed: Required,
+    options: ReadOptions,
     /// True if the local shard is open and has not been wiped.
     has_rows: bool,
     /// True if the local replica cannot be read and may be the only one with the key. Its absence elsewhere is then an
@@ -61,19 +61,23 @@ pub(super) struct PendingRead {
     must_repeat: bool,
     /// True if a replica has reported that it is bootstrapping.
     saw_bootstrapping: bool,
-    /// The oldest version that the client accepts.
-    after: Version,
     /// The number of times that the read has been restarted.
     repeats: usize,
     is_answered: bool,
 }
 
-/// The requirements of a read.
-struct ReadRequest {
+/// What a client requires of a read.
+#[derive(Clone, Copy)]
+pub(crate) struct ReadOptions {
     /// The number of replicas that must answer.
-    needed: Required,
+    pub needed: Required,
     /// An answer with an older version does not count.
-    after: Version,
+    pub after: Version,
+}
+
+/// One attempt at a read.
+struct ReadRequest {
+    options: ReadOptions,
     /// True if the local replica cannot be read and may be the only one with the key. Its absence elsewhere is then an
     /// error.
     local_unreadable: bool,
@@ -87,6 +91,68 @@ impl PendingRead {
         self.preempted_by = Some(by);
     }
 
+    /// Requests a row or digest from a peer. Returns an event if the request fails at once.
+    fn read_from_peer(
+        &self,
+        core: &mut RequestContext<'_>,
+        node: NodeId,
+        ticket: u64,
+        kind: RequestKind,
+    ) -> Option<read::Event> {
+        let (key, digest_only) = (&self.key[..], kind == RequestKind::Digest);
+        let message = match self.promise_check == PromiseCheck::Ignore
+            || core.replicas().is_legacy_peer(node)
+        {
+            true => Message::Read { key, digest_only },
+            false => Message::Paxos(PaxosMessage::Read { key, digest_only }),
+        };
+        let sent = core.send(node, Some(self.hash), (ticket, kind), &message);
+        sent.is_err().then_some(read::Event::Failed(node))
+    }
+
+    /// Read repair: sends the newest row to a stale replica. Returns an event if that fails at once.
+    fn send_repair(
+        &self,
+        core: &mut RequestContext<'_>,
+        node: NodeId,
+        ticket: u64,
+    ) -> Option<read::Event> {
+        let Some(newest) = self.state_machine.newest() else {
+            return Some(read::Event::RepairFailed(node));
+        };
+        let entry = newest.as_entry();
+        let key = &self.key[..];
+        let sent = if core.replicas().is_me(node) {
+            let shard = self.hash.shard(core.shards.owners.shards());
+            let reply_to = ReplyTo::ReadRepair(ticket);
+            let row = Row { key, entry };
+            core.shards
+                .apply(shard, &[row], self.promise_check, reply_to)
+                .is_ok()
+        } else {
+            let message =
+                core.replicas()
+                    .write_message(node, vec![Row { key, entry }], self.promise_check);
+            let request = (ticket, RequestKind::ReadRepair);
+            core.send(node, Some(self.hash), request, &message).is_ok()
+        };
+        (!sent).then_some(read::Event::RepairFailed(node))
+    }
+
+    fn apply(
+        &mut self,
+        replicas: Replicas<'_>,
+        event: read::Event,
+        actions: &mut Vec<read::Action>,
+    ) {
+        if let read::Event::Failed(node) = event {
+            let needs_one =
+                matches!(self.options.needed, Required::Global(acks) if acks.count == 1);
+            self.local_unreadable |= needs_one && self.has_rows && replicas.is_me(node);
+        }
+        self.state_machine.on(event, actions);
+    }
+
     /// Converts the local replica's result into an event for the state machine.
     fn local_event(&mut self, me: NodeId, got: Result<Option<OwnedEntry>, Failure>) -> read::Event {
         if let Err(Failure::Preempted(by)) = got {
@@ -98,11 +164,17 @@ impl PendingRead {
     }
 }
 
+impl ReadOptions {
+    pub(crate) fn any_version(needed: Required) -> ReadOptions {
+        let after = Version::ZERO;
+        ReadOptions { needed, after }
+    }
+}
+
 impl ReadRequest {
-    fn of_client(needed: Required, after: Version) -> ReadRequest {
+    fn of_client(options: ReadOptions) -> ReadRequest {
         ReadRequest {
-            needed,
-            after,
+            options,
             local_unreadable: false,
             repeats: 0,
         }
@@ -110,17 +182,6 @@ impl ReadRequest {
 }
 
 impl Coordinator {
-    /// Returns R for a request that asks for `level`, or why the request is refused.
-    pub(crate) fn read_quorum(&self, level: ConsistencyLevel) -> Result<Required, Denied> {
-        let Some(cluster) = &self.cluster else {
-            return self.required_replicas(level, 1);
-        };
-        let write = false;
-        let serves = cluster.members.may_serve(write);
-        serves.map_err(|why| Denied::NotServing { why, write })?;
-        self.required_replicas(level, cluster.members.quorums.1)
-    }
-
     /// Fails if too many reads are pending, because each may return a value of the maximum length.
     fn check_pending_reads(&self) -> Result<(), Failure> {
         if self.pending_reads < READS_WAITING_MAX {
@@ -135,7 +196,7 @@ impl Coordinator {
     pub(crate) fn get<R>(
         &mut self,
         key: &[u8],
-        (needed, after): (Required, Version),
+        options: ReadOptions,
         request_id: RequestId,
         read: impl FnOnce(Option<Entry<'_>>) -> R,
     ) -> Option<Result<R, Failure>> {
@@ -144,17 +205,17 @@ impl Coordinator {
         let shard = hash.shard(self.shards.owners.shards());
         let client = ReplyTo::Client(request_id);
         let Some(store) = self.shards.local(shard).map(Rc::clone) else {
-            let started = self.get_without_local_store(client, (key, hash), (needed, after));
+            let started = self.get_without_local_store(client, key, hash, options);
             return started.err().map(Err);
         };
-        let is_local_only = self.can_read_locally(hash, needed, after);
+        let is_local_only = self.can_read_locally(hash, options);
         let shards = &mut self.shards;
         let got = is_local_only.then(|| {
             store.get(key, hash, |entry| {
                 let version = entry.map(|entry| entry.version);
                 shards.observe(version.unwrap_or(Version::ZERO));
                 let value = entry.and_then(|entry| entry.value()).unwrap_or_default();
-                match is_stale(version, after) {
+                match is_stale(version, options.after) {
                     true => Ok(Err(Failure::Stale)),
                     false if value.len() > SMALL_REQUEST_BYTES_MAX && shards.memory.is_full() => {
                         Err(value.len())
@@ -177,13 +238,19 @@ impl Coordinator {
         self.pending_reads += 1;
         match got {
             Some(Ok(bytes)) => {
-                self.read_local_from_disk(client, (store, bytes), key.into(), (hash, after));
+                let read = LocalRead {
+                    client,
+                    key: key.into(),
+                    hash,
+                    after: options.after,
+                };
+                self.read_local_from_disk(read, store, bytes);
             }
             Some(Err(error)) => {
                 let failure = self.shards.logger.unreadable(&error);
                 self.read_from_other_replicas(client, key, hash, failure);
             }
-            None => self.start_read(client, key, hash, ReadRequest::of_client(needed, after)),
+            None => self.start_read(client, key, hash, ReadRequest::of_client(options)),
         }
         None
     }
@@ -192,14 +259,15 @@ impl Coordinator {
     fn get_without_local_store(
         &mut self,
         client: ReplyTo,
-        (key, hash): (&[u8], KeyHash),
-        (needed, after): (Required, Version),
+        key: &[u8],
+        hash: KeyHash,
+        options: ReadOptions,
     ) -> Result<(), Failure> {
         let shard = hash.shard(self.shards.owners.shards());
         if self.cluster.is_some() && self.shards.owns(shard) {
             self.check_pending_reads()?;
             self.pending_reads += 1;
-            self.start_read(client, key, hash, ReadRequest::of_client(needed, after));
+            self.start_read(client, key, hash, ReadRequest::of_client(options));
             return Ok(());
         }
         let core = self.shards.remote_owner(shard)?;
@@ -208,8 +276,8 @@ impl Coordinator {
         let core_request = CoreRequest::Get {
             key: key.into(),
             hash,
-            needed,
-            after,
+            needed: options.needed,
+            after: options.after,
         };
         self.shards.send_request(core, client, core_request);
         Ok(())
@@ -221,17 +289,18 @@ impl Coordinator {
         reply_to: ReplyTo,
         key: Box<[u8]>,
         hash: KeyHash,
-        (needed, after): (Required, Version),
+        options: ReadOptions,
     ) {
-        if self.can_read_locally(hash, needed, after) {
-            self.read_local(reply_to, key, hash, after);
+        if self.can_read_locally(hash, options) {
+            self.read_local(reply_to, key, hash, options.after);
         } else {
-            self.start_read(reply_to, &key, hash, ReadRequest::of_client(needed, after));
+            self.start_read(reply_to, &key, hash, ReadRequest::of_client(options));
         }
     }
 
     /// True if the local replica answers this read alone. The answer may still be too old ([`is_stale`]).
-    fn can_read_locally(&mut self, hash: KeyHash, needed: Required, after: Version) -> bool {
+    fn can_read_locally(&mut self, hash: KeyHash, options: ReadOptions) -> bool {
+        let ReadOptions { needed, after } = options;
         let Some(cluster) = &mut self.cluster else {
             return true;
         };
@@ -256,16 +325,15 @@ impl Coordinator {
         hash: KeyHash,
         failure: Failure,
     ) {
-        let others = self.replication_factor() - 1;
+        let others = self.replicas().replication_factor() - 1;
         if others == 0 {
             return self.reply(client, Reply::Got(Err(failure)));
         }
         let read_request = ReadRequest {
-            needed: Required::Global(RequiredAcks {
+            options: ReadOptions::any_version(Required::Global(RequiredAcks {
                 count: others,
                 of: others + 1,
-            }),
-            after: Version::ZERO,
+            })),
             local_unreadable: true,
             repeats: 0,
         };
@@ -274,8 +342,8 @@ impl Coordinator {
 
     /// Reads one of this core's keys from a majority.
     pub(super) fn read_majority(&mut self, reply_to: ReplyTo, key: &[u8], hash: KeyHash) {
-        let read_request =
-            ReadRequest::of_client(Required::majority(self.replication_factor()), Version::ZERO);
+        let needed = Required::majority(self.replicas().replication_factor());
+        let read_request = ReadRequest::of_client(ReadOptions::any_version(needed));
         self.start_read(reply_to, key, hash, read_request);
     }
 
@@ -287,7 +355,7 @@ impl Coordinator {
         hash: KeyHash,
         read_request: ReadRequest,
     ) {
-        let ReadRequest { needed, after, .. } = read_request;
+        let ReadOptions { needed, after } = read_request.options;
         self.shards.observe(after);
         let Some(cluster) = &mut self.cluster else {
             return self.reply(client, Reply::Got(Err(Failure::Closed)));
@@ -329,21 +397,22 @@ impl Coordinator {
         let state_machine = Read::with_quorum(&plan, quorum, &mut actions);
 
         let ticket = self.pending.reserve();
-        self.set_hedged_deadline(ticket, now, actions.iter().filter_map(replica_read_by));
+        let asked = actions.iter().filter_map(replica_read_by);
+        self.context()
+            .set_hedged_deadline(Timer::Request(ticket), now, asked);
         let pending = Box::new(PendingRead {
             state_machine,
             _placement: placement,
             client,
             key: key.into(),
             hash,
-            needed,
+            options: read_request.options,
             has_rows,
             local_unreadable: read_request.local_unreadable,
-            promise_check: self.promise_check_for(needed),
+            promise_check: self.replicas().promise_check_for(needed),
             preempted_by: None,
             must_repeat: false,
             saw_bootstrapping: false,
-            after,
             repeats: read_request.repeats,
             is_answered: false,
         });
@@ -354,7 +423,8 @@ impl Coordinator {
     pub(super) fn on_peer_read(
         &mut self,
         ticket: u64,
-        (node, kind): (NodeId, RequestKind),
+        node: NodeId,
+        kind: RequestKind,
         response: PeerResponse,
     ) {
         if let (PeerResponse::Refused(RefusalReason::Partial), Some(Pending::Read(pending))) =
@@ -369,7 +439,7 @@ impl Coordinator {
         let read_request = ReadRequest {
             local_unreadable: pending.local_unreadable,
             repeats,
-            ..ReadRequest::of_client(pending.needed, pending.after)
+            options: pending.options,
         };
         self.start_read(pending.client, &pending.key, pending.hash, read_request);
     }
@@ -382,9 +452,9 @@ impl Coordinator {
             return;
         };
         let (mut actions, is_hedge) = (Vec::new(), matches!(event, read::Event::Hedge));
-        self.apply_read_event(&mut pending, event, &mut actions);
+        pending.apply(self.replicas(), event, &mut actions);
         if is_hedge && actions.iter().any(|it| replica_read_by(it).is_some()) {
-            self.count_hedge();
+            self.context().count_hedge();
         }
         self.run_read_actions(ticket, pending, actions);
     }
@@ -407,7 +477,9 @@ impl Coordinator {
                 break;
             };
             match action {
-                read::Action::Full(node) | read::Action::Digest(node) if self.is_me(node) => {
+                read::Action::Full(node) | read::Action::Digest(node)
+                    if self.replicas().is_me(node) =>
+                {
                     let got = self.shards.fetch(
                         &pending.key,
                         pending.hash,
@@ -416,21 +488,23 @@ impl Coordinator {
                     );
                     events.extend(got.map(|got| pending.local_event(node, got)));
                 }
-                read::Action::Full(node) => events.extend(self.read_from_peer(
+                read::Action::Full(node) => events.extend(pending.read_from_peer(
+                    &mut self.context(),
                     node,
-                    (ticket, RequestKind::FullRow),
-                    &pending,
+                    ticket,
+                    RequestKind::FullRow,
                 )),
-                read::Action::Digest(node) => events.extend(self.read_from_peer(
+                read::Action::Digest(node) => events.extend(pending.read_from_peer(
+                    &mut self.context(),
                     node,
-                    (ticket, RequestKind::Digest),
-                    &pending,
+                    ticket,
+                    RequestKind::Digest,
                 )),
                 read::Action::Repair(node) => {
-                    events.extend(self.send_read_repair(node, ticket, &pending))
+                    events.extend(pending.send_repair(&mut self.context(), node, ticket))
                 }
                 read::Action::Answer(read::Outcome::Unavailable { .. })
-                    if pending.saw_bootstrapping && self.has_just_started() =>
+                    if pending.saw_bootstrapping && self.replicas().has_just_started() =>
                 {
                     self.pending.free(ticket);
                     return self
@@ -439,10 +513,10 @@ impl Coordinator {
                 read::Action::Answer(outcome) => self.answer_read(&mut pending, outcome),
                 read::Action::Finished => return self.pending.free(ticket),
             }
-            if actions.is_empty() {
+            if actions.is_empty() && !events.is_empty() {
                 let mut next = Vec::new();
                 for event in events.drain(..) {
-                    self.apply_read_event(&mut pending, event, &mut next);
+                    pending.apply(self.replicas(), event, &mut next);
                 }
                 actions.extend(next);
             }
@@ -471,71 +545,16 @@ impl Coordinator {
         match client {
             _ if pending.must_repeat => self.restart_read(&pending, pending.repeats + 1),
             ReplyTo::Cas(_) => self.reply(client, Reply::Got(Err(Failure::Preempted(by)))),
-            _ => self.start_cas(client, self.read_only_cas(pending.key)),
+            _ => self.start_cas(
+                client,
+                CasRequest::read(pending.key, self.replicas().replication_factor()),
+            ),
         }
-    }
-
-    fn apply_read_event(
-        &self,
-        pending: &mut PendingRead,
-        event: read::Event,
-        actions: &mut Vec<read::Action>,
-    ) {
-        if let read::Event::Failed(node) = event {
-            let needs_one = matches!(pending.needed, Required::Global(acks) if acks.count == 1);
-            pending.local_unreadable |= needs_one && pending.has_rows && self.is_me(node);
-        }
-        pending.state_machine.on(event, actions);
-    }
-
-    /// Requests a row or digest from a peer. Returns an event if the request fails at once.
-    fn read_from_peer(
-        &mut self,
-        node: NodeId,
-        request: (u64, RequestKind),
-        pending: &PendingRead,
-    ) -> Option<read::Event> {
-        let (key, digest_only) = (&pending.key[..], request.1 == RequestKind::Digest);
-        let message =
-            match pending.promise_check == PromiseCheck::Ignore || self.is_legacy_peer(node) {
-                true => Message::Read { key, digest_only },
-                false => Message::Paxos(PaxosMessage::Read { key, digest_only }),
-            };
-        let sent = self.send(node, Some(pending.hash), request, &message);
-        sent.is_err().then_some(read::Event::Failed(node))
-    }
-
-    /// Read repair: sends the newest row to a stale replica. Returns an event if that fails at once.
-    fn send_read_repair(
-        &mut self,
-        node: NodeId,
-        ticket: u64,
-        pending: &PendingRead,
-    ) -> Option<read::Event> {
-        let Some(newest) = pending.state_machine.newest() else {
-            return Some(read::Event::RepairFailed(node));
-        };
-        let entry = newest.as_entry();
-        let key = &pending.key[..];
-        let sent = if self.is_me(node) {
-            let shard = pending.hash.shard(self.shards.owners.shards());
-            let reply_to = ReplyTo::ReadRepair(ticket);
-            let row = Row { key, entry };
-            self.shards
-                .apply(shard, &[row], pending.promise_check, reply_to)
-                .is_ok()
-        } else {
-            let message = self.write_message(node, vec![Row { key, entry }], pending.promise_check);
-            let request = (ticket, RequestKind::ReadRepair);
-            self.send(node, Some(pending.hash), request, &message)
-                .is_ok()
-        };
-        (!sent).then_some(read::Event::RepairFailed(node))
     }
 
     /// Handles the local replica's row, which the state machine has requested.
     pub(super) fn on_local_row(&mut self, ticket: u64, got: Result<Option<OwnedEntry>, Failure>) {
-        if let Some(me) = self.me()
+        if let Some(me) = self.replicas().me()
             && let Some(Pending::Read(pending)) = self.pending.get_mut(ticket)
         {
             let event = pending.local_event(me, got);
@@ -545,11 +564,11 @@ impl Coordinator {
 
     /// Handles the result of a read repair of the local replica.
     pub(super) fn on_local_repair(&mut self, ticket: u64, outcome: Result<(), Failure>) {
-        let Some(me) = self.me() else {
+        let Some(me) = self.replicas().me() else {
             return;
         };
         if let Err(Failure::Preempted(by)) = outcome {
-            self.note_preempted(ticket, (me, by), RequestKind::ReadRepair);
+            self.note_preempted(ticket, me, by, RequestKind::ReadRepair);
         }
         let event = match outcome.is_ok() {
             true => read::Event::Repaired(me),

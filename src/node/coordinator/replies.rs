@@ -7,6 +7,8 @@
 use std::task::{Context, Poll};
 
 use super::outcome::Outcome;
+use super::read::ReadOptions;
+use super::write::WriteRequest;
 use super::{ClusterState, Coordinator, Pending, quorum_query, write};
 use crate::base::limits::LOOP_ITERATION_BUDGET;
 use crate::base::member::NodeId;
@@ -31,13 +33,13 @@ impl Coordinator {
                 hash,
                 needed,
                 after,
-            } => self.coordinate_read(reply_to, key, hash, (needed, after)),
+            } => self.coordinate_read(reply_to, key, hash, ReadOptions { needed, after }),
             CoreRequest::Write {
                 shard,
                 rows,
                 needed,
                 epoch,
-            } => self.coordinate_write(reply_to, (shard, needed), rows, epoch),
+            } => self.coordinate_write(WriteRequest::new(reply_to, shard, rows, needed, epoch)),
             CoreRequest::Cas(cas) => self.start_cas(reply_to, *cas),
             CoreRequest::Local(request) => self.shards.serve(reply_to, request),
             CoreRequest::Backup(backup) => {
@@ -129,9 +131,15 @@ impl Coordinator {
                 self.outcomes
                     .push((request_id, result.map_or_else(Outcome::Failed, succeeded)));
             }
-            (ReplyTo::WritingClient { request_id, .. }, Reply::Counted(version, count)) => {
+            (
+                ReplyTo::WritingClient {
+                    request_id,
+                    written,
+                },
+                Reply::Verdict(verdict),
+            ) => {
                 self.outcomes
-                    .push((request_id, Outcome::Counted(version, count)));
+                    .push((request_id, Outcome::Verdict(written, verdict)));
             }
             (ReplyTo::BatchPart { batch, items }, Reply::Written(outcome)) => {
                 self.finish_batch_part(batch, items, outcome.map(drop));
@@ -144,9 +152,9 @@ impl Coordinator {
             (ReplyTo::ReadRepair(ticket), Reply::Applied(outcome)) => {
                 self.on_local_repair(ticket, outcome)
             }
-            (ReplyTo::Cas(ticket), reply) => self.on_cas_step(ticket, reply),
-            (ReplyTo::PreemptedWrite(ticket), reply) => self.on_row_resolved(ticket, &reply),
-            (ReplyTo::AnyOf(ticket), reply) => self.on_any_of(ticket, reply),
+            (ReplyTo::Query(ticket), reply) => {
+                self.with_queries(|queries, core| queries.on_reply(core, ticket, None, reply))
+            }
             (ReplyTo::Split(ticket), reply) => self.on_split_reply(ticket, &reply),
             (ReplyTo::Discard, _) => {}
             (ReplyTo::Gather(ticket), reply) => {
@@ -162,10 +170,19 @@ impl Coordinator {
         }
     }
 
-    /// Delivers a reply for which a watch, an operator's request or a repair waits.
+    /// Delivers a reply for which a compare-and-set, a watch, an operator's request or a repair waits.
     fn pass_reply_on(&mut self, reply_to: ReplyTo, reply: Reply) {
         let is_applied = matches!(reply, Reply::Applied(Ok(())));
         match (reply_to, reply, &mut self.cluster) {
+            (ReplyTo::Cas(ticket), reply, _) => {
+                self.with_cas(|cas, core| cas.on_step(core, ticket, reply))
+            }
+            (ReplyTo::PreemptedWrite(ticket), reply, _) => {
+                self.with_cas(|cas, core| cas.on_row_resolved(core, ticket, &reply))
+            }
+            (ReplyTo::AnyOf(ticket), reply, _) => {
+                self.with_cas(|cas, core| cas.on_any_of(core, ticket, reply))
+            }
             (ReplyTo::Watch(ticket), reply, _) => {
                 let (watches, mut core) = self.watches();
                 watches.on_reply(&mut core, ticket, reply);
@@ -215,7 +232,6 @@ impl Coordinator {
                 self.on_local_write(ticket, outcome);
             }
             (Some(Pending::Delayed(_)), _) => self.run_delayed(ticket),
-            (Some(Pending::QuorumQuery(_)), reply) => self.on_query_reply(ticket, None, reply),
             // The request has finished without this reply.
             (None, _) => {}
             (Some(_), _) => on_mismatched_reply(ReplyTo::Request(ticket)),
@@ -250,23 +266,26 @@ impl Coordinator {
             response,
         } = arrived;
         if let PeerResponse::Preempted(by) = response {
-            self.note_preempted(ticket, (node, by), kind);
+            self.note_preempted(ticket, node, by, kind);
         }
         match kind {
             RequestKind::Ping => {}
             RequestKind::NodeStatus => self.with_admin(|admin, core| {
                 admin.cluster_status.on_member_status(core, node, response)
             }),
-            RequestKind::QuorumQuery => {
-                self.on_query_reply(ticket, Some(node), quorum_query::reply_of(response))
+            RequestKind::QuorumQuery => self.with_queries(|queries, core| {
+                queries.on_reply(core, ticket, Some(node), quorum_query::reply_of(response))
+            }),
+            RequestKind::Cas => {
+                self.with_cas(|cas, core| cas.on_forwarded_response(core, ticket, response))
             }
-            RequestKind::Cas => self.on_forwarded_response(ticket, response),
             RequestKind::SuccessorSearch => {
-                self.on_successor_response(ReplicaOrder(ticket), node, &response)
+                let (order, now) = (ReplicaOrder(ticket), self.now());
+                self.cas.on_successor_response(order, node, &response, now)
             }
             RequestKind::Write => self.on_write_event(ticket, write::event_of(node, &response)),
             RequestKind::FullRow | RequestKind::Digest | RequestKind::ReadRepair => {
-                self.on_peer_read(ticket, (node, kind), response);
+                self.on_peer_read(ticket, node, kind, response);
             }
             RequestKind::Watch => {
                 let (watches, mut core) = self.watches();
@@ -289,12 +308,17 @@ impl Coordinator {
     pub(super) fn note_preempted(
         &mut self,
         ticket: u64,
-        (node, by): (NodeId, Version),
+        node: NodeId,
+        by: Version,
         kind: RequestKind,
     ) {
-        match self.pending.get_mut(ticket) {
-            Some(Pending::Read(read)) => read.note_preempted(by, kind),
-            Some(Pending::Write(pending)) => pending.note_preempted(node, by),
+        // The ticket of any other kind of request does not refer to `pending`.
+        match (kind, self.pending.get_mut(ticket)) {
+            (
+                RequestKind::FullRow | RequestKind::Digest | RequestKind::ReadRepair,
+                Some(Pending::Read(read)),
+            ) => read.note_preempted(by, kind),
+            (RequestKind::Write, Some(Pending::Write(write))) => write.note_preempted(node, by),
             _ => {}
         }
     }

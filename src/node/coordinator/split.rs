@@ -52,7 +52,8 @@ impl Coordinator {
         };
         let reply_to = ReplyTo::Split(self.pending.insert(Pending::Split(Box::new(split))));
         for rows in parts.into_values() {
-            self.coordinate_write(reply_to, (request.shard, request.needed), rows, epoch);
+            let part = WriteRequest::new(reply_to, request.shard, rows, request.needed, epoch);
+            self.coordinate_write(part);
         }
         None
     }

@@ -2,34 +2,18 @@
 
 use std::time::Duration;
 
+use super::context::Timer;
 use super::{Coordinator, Pending};
-use crate::base::member::NodeId;
 use crate::base::time::Instant;
 use crate::cluster::{read, write};
 use crate::node::peer::link::state::PeerResponse;
-use crate::node::shared::counters::Metric;
 use crate::node::shared::deadlines::pop_due;
 use crate::node::shared::mailbox::ReplyTo;
 
 /// The delay before a request is retried that failed only because this node has just started.
 const STARTUP_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// What a deadline belongs to, with its ticket.
-#[derive(Clone, Copy)]
-pub(super) enum Timer {
-    Request(u64),
-    Scan(u64),
-}
-
 impl Coordinator {
-    /// True if this node has just started. A replica may then report itself as bootstrapping only because it has not
-    /// heard from this node yet.
-    pub(super) fn has_just_started(&self) -> bool {
-        self.cluster
-            .as_ref()
-            .is_some_and(|cluster| cluster.members.peers.has_just_started())
-    }
-
     /// Calls `begin` after `STARTUP_RETRY_DELAY`, to restart a request.
     pub(super) fn retry_later(&mut self, begin: impl FnOnce(&mut Coordinator) + 'static) {
         let ticket = self.pending.insert(Pending::Delayed(Box::new(begin)));
@@ -54,24 +38,17 @@ impl Coordinator {
         let Some(cluster) = &mut self.cluster else {
             return local;
         };
+        let is_pending = |timer| match timer {
+            Timer::Request(ticket) => self.pending.get(ticket).is_some(),
+            Timer::Query(ticket) => self.queries.is_pending(ticket),
+            Timer::ForwardedCas(ticket) => self.cas.is_forwarded(ticket),
+            Timer::Scan(ticket) => self.scans.is_open(ticket),
+        };
         // Most requests are finished long before their deadline.
-        let is_finished = |ticket| self.pending.get(ticket).is_none();
-        while cluster
-            .deadlines
-            .front()
-            .is_some_and(|(_, timer)| match *timer {
-                Timer::Request(ticket) => is_finished(ticket),
-                Timer::Scan(ticket) => !self.scans.is_open(ticket),
-            })
-        {
-            cluster.deadlines.pop_front();
-        }
-        while cluster
-            .hedges
-            .front()
-            .is_some_and(|(_, ticket)| is_finished(*ticket))
-        {
-            cluster.hedges.pop_front();
+        for queue in [&mut cluster.deadlines, &mut cluster.hedges] {
+            while queue.front().is_some_and(|it| !is_pending(it.1)) {
+                queue.pop_front();
+            }
         }
         [
             local,
@@ -95,18 +72,17 @@ impl Coordinator {
         let (watches, mut core) = self.watches();
         watches.poll(&mut core, now);
         self.shards.poll_subscribers(now);
-        while let Some(ticket) = self
+        while let Some(timer) = self
             .cluster
             .as_mut()
             .and_then(|cluster| pop_due(&mut cluster.hedges, now))
         {
-            match self.pending.get(ticket) {
-                Some(Pending::QuorumQuery(_)) => {
-                    if self.widen_query(ticket) {
-                        self.count_hedge();
-                    }
+            match timer {
+                Timer::Query(ticket) => {
+                    self.with_queries(|queries, core| queries.hedge(core, ticket))
                 }
-                _ => self.on_read_event(ticket, read::Event::Hedge),
+                Timer::Request(ticket) => self.on_read_event(ticket, read::Event::Hedge),
+                Timer::ForwardedCas(_) | Timer::Scan(_) => {}
             }
         }
         while let Some(timer) = self
@@ -115,62 +91,20 @@ impl Coordinator {
             .and_then(|cluster| pop_due(&mut cluster.deadlines, now))
         {
             match timer {
-                Timer::Request(ticket) => self.on_deadline(ticket),
+                Timer::Request(ticket) => match self.pending.get(ticket) {
+                    Some(Pending::Write(_)) => self.on_write_event(ticket, write::Event::Deadline),
+                    Some(Pending::Read(_)) => self.on_read_event(ticket, read::Event::Deadline),
+                    _ => {}
+                },
+                Timer::Query(ticket) => self.with_queries(|queries, _| queries.finish(ticket)),
+                Timer::ForwardedCas(ticket) => self.with_cas(|cas, core| {
+                    cas.on_forwarded_response(core, ticket, PeerResponse::Lost)
+                }),
                 Timer::Scan(ticket) => {
                     let (scans, mut core) = self.scans();
                     scans.on_deadline(&mut core, ticket);
                 }
             }
-        }
-    }
-
-    fn on_deadline(&mut self, ticket: u64) {
-        match self.pending.get(ticket) {
-            Some(Pending::Write(_)) => self.on_write_event(ticket, write::Event::Deadline),
-            Some(Pending::Read(_)) => self.on_read_event(ticket, read::Event::Deadline),
-            Some(Pending::QuorumQuery(_)) => self.finish_query(ticket),
-            Some(Pending::ForwardedCas(_)) => {
-                self.on_forwarded_response(ticket, PeerResponse::Lost)
-            }
-            _ => {}
-        }
-    }
-
-    /// Like [`Coordinator::set_deadline`], and also schedules a hedged request for when the replicas `asked` are late.
-    pub(super) fn set_hedged_deadline(
-        &mut self,
-        ticket: u64,
-        now: Instant,
-        asked: impl Iterator<Item = NodeId>,
-    ) {
-        let Some(cluster) = &mut self.cluster else {
-            return;
-        };
-        let timeout = cluster.members.config.timeout;
-        cluster
-            .deadlines
-            .push_back((now + timeout, Timer::Request(ticket)));
-        let delay = cluster.members.peers.latencies.start_request(asked);
-        let due = now + delay.min(timeout / 2);
-        let place = cluster.hedges.partition_point(|(at, _)| *at <= due);
-        cluster.hedges.insert(place, (due, ticket));
-    }
-
-    /// Counts a hedged request that has been sent.
-    pub(super) fn count_hedge(&mut self) {
-        self.shards.counters.count(Metric::Hedges);
-        if let Some(cluster) = &mut self.cluster {
-            cluster.members.peers.latencies.on_hedge();
-        }
-    }
-
-    /// Sets the deadline of the request with this ticket to `NETWORK_TIMEOUT` from now.
-    pub(super) fn set_deadline(&mut self, ticket: u64) {
-        let now = self.now();
-        if let Some(cluster) = &mut self.cluster {
-            cluster
-                .deadlines
-                .push_back((now + cluster.members.config.timeout, Timer::Request(ticket)));
         }
     }
 }

@@ -8,15 +8,15 @@
 //! 3. `Coordinator::coordinate_write` runs on that core and assigns the version, exactly once. A write to a majority,
 //!    of all replicas or of those in this node's zone, first asks that majority for the newest version
 //!    (`quorum_query`).
-//! 4. On a standalone node, `Coordinator::write_standalone` appends the rows to the write-ahead log, and the write ends
-//!    there.
+//! 4. On a standalone node, `WriteRequest::write_standalone` appends the rows to the write-ahead log, and the write
+//!    ends there.
 //! 5. In a cluster, `Coordinator::start_replication` creates the state machine that replicates the rows. Paxos
 //!    proposals enter here.
 //! 6. `Coordinator::run_write_actions` executes the state machine's actions, at first and after each event: it sends
 //!    the rows, stores hints and answers the client.
 //!
 //! For a write to a majority, a replica that has promised a higher ballot does not count towards that majority
-//! (`cas::forward`). The rows are kept until the state machine finishes, because a hint may need them long after the
+//! (`cas::preempted`). The rows are kept until the state machine finishes, because a hint may need them long after the
 //! client was answered. If the client disconnects, the write still goes to all replicas.
 //!
 //! Invariants: all actions of the state machine are executed before it gets the next event, and an event for a freed
@@ -25,29 +25,27 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use super::outcome::Denied;
+use super::context::{RequestContext, Timer};
 use super::{Coordinator, Pending};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::record::{OwnedRow, Row};
 use crate::base::slices::Slice;
 use crate::base::version::Version;
 use crate::cluster::placement::Placement;
-use crate::cluster::quorum::{Required, RequiredAcks};
+use crate::cluster::quorum::Required;
 use crate::cluster::write::Write;
 use crate::cluster::{REPLICAS_MAX, write};
 use crate::node::peer::link::peers::NotSent;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
-use crate::node::shards::OnCommit;
+use crate::node::shards::{OnCommit, Shards};
 use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::counters::WriteKind;
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
-use crate::node::shared::mesh::{CoreRequest, Failure, FreeSpace, PromiseCheck, Reply};
-use crate::wire::protocol::paxos::PaxosMessage;
-use crate::wire::protocol::{Message, RefusalReason};
+use crate::node::shared::mesh::{CoreRequest, Failure, FreeSpace, Reply};
+use crate::wire::protocol::RefusalReason;
 
 /// A write of rows that share one set of replicas and one shard of this core.
 #[derive(Clone)]
@@ -77,7 +75,80 @@ pub(super) struct PendingWrite {
     deferred_hints: Option<Vec<NodeId>>,
 }
 
+impl WriteRequest {
+    pub(super) fn new(
+        client: ReplyTo,
+        shard: u16,
+        rows: Vec<OwnedRow>,
+        needed: Required,
+        epoch: u64,
+    ) -> WriteRequest {
+        let hash = KeyHash::of(rows.first().map_or(&[], |row| &row.key));
+        WriteRequest {
+            client,
+            rows,
+            hash,
+            shard,
+            needed,
+            epoch,
+        }
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.rows.iter().map(|row| &row.key[..])
+    }
+
+    /// Completes a write on a standalone node: assigns a version and appends the rows to the local log.
+    pub(super) fn write_standalone(&self, shards: &mut Shards) -> Result<(), Failure> {
+        let mut rows: Vec<Row<'_>> = self.rows.iter().map(OwnedRow::as_row).collect();
+        assign_version_and_log(shards, self.shard, &mut rows, self.client)
+    }
+}
+
 impl PendingWrite {
+    fn send(
+        &self,
+        core: &mut RequestContext<'_>,
+        node: NodeId,
+        ticket: u64,
+    ) -> Result<(), write::Refusal> {
+        let rows: Vec<Row<'_>> = self.request.rows.iter().map(OwnedRow::as_row).collect();
+        let promise_check = core.replicas().promise_check_for(self.request.needed);
+        if core.replicas().is_me(node) {
+            let reply_to = ReplyTo::Request(ticket);
+            let sent = core
+                .shards
+                .apply(self.request.shard, &rows, promise_check, reply_to);
+            return sent.map_err(|failure| match failure {
+                Failure::Full(_) => write::Refusal::Full,
+                Failure::Closed => write::Refusal::Closed,
+                _ => write::Refusal::Busy,
+            });
+        }
+        let message = core.replicas().write_message(node, rows, promise_check);
+        let hash = Some(self.request.hash);
+        let tag = (ticket, RequestKind::Write);
+        core.send(node, hash, tag, &message)
+            .map_err(|not_sent| match not_sent {
+                NotSent::Down => write::Refusal::Closed,
+                NotSent::Busy => write::Refusal::Busy,
+            })
+    }
+
+    /// Stores a hint for a replica that has missed the write.
+    fn store_hint(&self, core: &mut RequestContext<'_>, node: NodeId) {
+        if let Some(cluster) = &mut core.cluster {
+            let (members, repair) = (&cluster.members, &mut cluster.repair);
+            repair.store_hints(
+                core.shards,
+                members,
+                node,
+                self.request.shard,
+                &self.request.rows,
+            );
+        }
+    }
+
     pub(super) fn note_preempted(&mut self, node: NodeId, by: Version) {
         self.preempted.push(node);
         self.promised = self.promised.max(by);
@@ -85,53 +156,6 @@ impl PendingWrite {
 }
 
 impl Coordinator {
-    /// Returns W for a plain write that asks for `level`, or why the request is refused.
-    pub(crate) fn write_quorum(&self, level: ConsistencyLevel) -> Result<Required, Denied> {
-        self.required_replicas(level, self.default_write_quorum()?)
-    }
-
-    /// Returns the configured W, or why this node refuses writes.
-    pub(super) fn default_write_quorum(&self) -> Result<u16, Denied> {
-        let Some(cluster) = &self.cluster else {
-            return Ok(1);
-        };
-        let write = true;
-        let serves = cluster.members.may_serve(write);
-        serves.map_err(|why| Denied::NotServing { why, write })?;
-        Ok(cluster.members.quorums.0)
-    }
-
-    /// The replicas that a plain request with `level` requires. `default` is the configured W or R.
-    pub(super) fn required_replicas(
-        &self,
-        level: ConsistencyLevel,
-        default: u16,
-    ) -> Result<Required, Denied> {
-        match (self.effective_level(level), &self.cluster) {
-            (ConsistencyLevel::LocalQuorum, Some(cluster)) if cluster.members.has_zone() => {
-                Ok(Required::LocalQuorum)
-            }
-            (ConsistencyLevel::LocalQuorum, _) => Err(Denied::NoZone),
-            (level, _) => self.required_acks(level, default).map(Required::Global),
-        }
-    }
-
-    /// The number of replicas that `level` requires, where `default` applies to `ConsistencyLevel::Default`.
-    pub(super) fn required_acks(
-        &self,
-        level: ConsistencyLevel,
-        default: u16,
-    ) -> Result<RequiredAcks, Denied> {
-        let replication_factor = self.replication_factor();
-        let needed = level.needed(default, replication_factor);
-        needed
-            .map(|count| RequiredAcks {
-                count,
-                of: replication_factor,
-            })
-            .ok_or(Denied::Level { replication_factor })
-    }
-
     /// Starts a client's write of one key. The row's version only indicates whether the row has metadata; the real
     /// version is assigned later. After `Ok`, the outcome is delivered to the request later.
     pub(crate) fn write_key(
@@ -147,7 +171,7 @@ impl Coordinator {
             request_id,
             written,
         };
-        self.route_write((shard, needed), &mut [row], reply_to)
+        self.route_write(shard, needed, &mut [row], reply_to)
     }
 
     /// Routes rows of one shard to the core that owns it, where they are written with one common version. On a
@@ -155,7 +179,8 @@ impl Coordinator {
     /// outcome is delivered later as a reply.
     pub(super) fn route_write(
         &mut self,
-        (shard, needed): (u16, Required),
+        shard: u16,
+        needed: Required,
         rows: &mut [Row<'_>],
         reply_to: ReplyTo,
     ) -> Result<(), Failure> {
@@ -164,13 +189,19 @@ impl Coordinator {
         let is_local = self.shards.owns(shard);
         if is_local
             && self.cluster.is_none()
-            && !self.must_hold_write(rows.iter().map(|row| row.key))
+            && !self.cas.must_hold_write(rows.iter().map(|row| row.key))
         {
-            return self.assign_version_and_log(shard, rows, reply_to);
+            return assign_version_and_log(&mut self.shards, shard, rows, reply_to);
         }
         if is_local {
             let rows = rows.iter().map(OwnedRow::of).collect();
-            self.coordinate_write(reply_to, (shard, needed), rows, self.epoch());
+            self.coordinate_write(WriteRequest::new(
+                reply_to,
+                shard,
+                rows,
+                needed,
+                self.replicas().epoch(),
+            ));
             return Ok(());
         }
         let core = self.shards.remote_owner(shard)?;
@@ -178,75 +209,41 @@ impl Coordinator {
             shard,
             rows: rows.iter().map(OwnedRow::of).collect(),
             needed,
-            epoch: self.epoch(),
+            epoch: self.replicas().epoch(),
         };
         self.shards.send_request(core, reply_to, core_request);
         Ok(())
     }
 
     /// Coordinates a write on the core that owns its shard: assigns the version, if necessary after a quorum query, and
-    /// starts the write. The reply to `client` carries the version.
-    pub(super) fn coordinate_write(
-        &mut self,
-        client: ReplyTo,
-        (shard, needed): (u16, Required),
-        rows: Vec<OwnedRow>,
-        epoch: u64,
-    ) {
-        let hash = KeyHash::of(rows.first().map_or(&[], |row| &row.key));
-        let request = WriteRequest {
+    /// starts the write. The reply to its client carries the version.
+    pub(super) fn coordinate_write(&mut self, request: WriteRequest) {
+        let WriteRequest {
             client,
-            rows,
             hash,
-            shard,
             needed,
-            epoch,
-        };
+            ..
+        } = request;
         if self.cluster.is_none() {
-            return match self.must_hold_write(request.rows.iter().map(|row| &row.key[..])) {
-                true => self.cas.held.push_back(request),
-                false => self.write_standalone(&request),
-            };
+            if self.cas.must_hold_write(request.keys()) {
+                self.cas.hold_write(request);
+            } else if let Err(failure) = request.write_standalone(&mut self.shards) {
+                self.reply(client, Reply::Written(Err(failure)));
+            }
+            return;
         }
         let Some(request) = self.split_if_needed(request) else {
             return;
         };
-        if !self.is_version_deferred(needed) || bugs::is_active(Bug::VersionWithoutQuery) {
+        if !self.replicas().is_version_deferred(needed) || bugs::is_active(Bug::VersionWithoutQuery)
+        {
             let version = self.shards.next_version();
-            return self.start_replication(request, version, self.me());
+            return self.start_replication(request, version, self.replicas().me());
         }
-        match self.check_quorum_alive(hash, needed) {
+        match self.replicas().check_quorum_alive(hash, needed) {
             Ok(()) => self.query_newest_version(request),
             Err(failure) => self.reply(client, Reply::Written(Err(failure))),
         }
-    }
-
-    /// True if a write with this quorum gets its version only after other replicas have reported their newest one.
-    pub(crate) fn is_version_deferred(&self, needed: Required) -> bool {
-        needed == Required::LocalQuorum || self.promise_check_for(needed) != PromiseCheck::Ignore
-    }
-
-    /// Completes a write on a standalone node: assigns a version and appends the rows to the local log.
-    pub(super) fn write_standalone(&mut self, request: &WriteRequest) {
-        let mut rows: Vec<Row<'_>> = request.rows.iter().map(OwnedRow::as_row).collect();
-        if let Err(failure) = self.assign_version_and_log(request.shard, &mut rows, request.client)
-        {
-            self.reply(request.client, Reply::Written(Err(failure)));
-        }
-    }
-
-    fn assign_version_and_log(
-        &mut self,
-        shard: u16,
-        rows: &mut [Row<'_>],
-        reply_to: ReplyTo,
-    ) -> Result<(), Failure> {
-        let version = set_versions(
-            rows.iter_mut().map(|row| &mut row.entry.version),
-            self.shards.next_version(),
-        );
-        self.shards
-            .append_to_log(shard, rows, reply_to, OnCommit::Versioned(version))
     }
 
     /// Starts to replicate a write under a version that is already chosen, and replies to its client with the outcome.
@@ -263,9 +260,9 @@ impl Coordinator {
             version,
         );
         let mut targets = [NO_TARGET; REPLICAS_MAX];
-        let targets = self.targets(request.hash, &mut targets);
+        let targets = self.replicas().targets(request.hash, &mut targets);
         let mut actions = Vec::with_capacity(REPLICAS_MAX);
-        let Some((placement, me)) = self.placement().zip(self.me()) else {
+        let Some((placement, me)) = self.replicas().placement().zip(self.replicas().me()) else {
             return self.reply(request.client, Reply::Written(Err(Failure::Closed)));
         };
         let slice = Slice::of(request.hash.token());
@@ -280,7 +277,7 @@ impl Coordinator {
             state_machine.await_replica(node);
         }
         let ticket = self.pending.reserve();
-        self.set_deadline(ticket);
+        self.context().set_deadline(Timer::Request(ticket));
         let pending = Box::new(PendingWrite {
             state_machine,
             version,
@@ -308,13 +305,13 @@ impl Coordinator {
 
     /// Handles the local replica's result for a write.
     pub(super) fn on_local_write(&mut self, ticket: u64, outcome: Result<(), Failure>) {
-        let Some(me) = self.me() else {
+        let Some(me) = self.replicas().me() else {
             return;
         };
         let event = match outcome {
             Ok(()) => write::Event::Applied(me),
             Err(Failure::Preempted(by)) => {
-                self.note_preempted(ticket, (me, by), RequestKind::Write);
+                self.note_preempted(ticket, me, by, RequestKind::Write);
                 write::Event::Applied(me)
             }
             Err(Failure::Full(_)) => write::Event::Refused(me, write::Refusal::Full),
@@ -336,25 +333,27 @@ impl Coordinator {
         let mut events = Vec::new();
         while let Some(action) = actions.pop_front() {
             match action {
-                write::Action::Send(node) => match self.send_write(node, ticket, &pending) {
-                    Ok(()) => {}
-                    // The local replica is sent the write first, so no replica has it yet. If the others stored it now,
-                    // reads through this node would miss a write that it has acknowledged.
-                    Err(write::Refusal::Busy) if self.is_me(node) => {
-                        self.reply(pending.request.client, Reply::Written(Err(Failure::Busy)));
-                        return self.pending.free(ticket);
+                write::Action::Send(node) => {
+                    match pending.send(&mut self.context(), node, ticket) {
+                        Ok(()) => {}
+                        // The local replica is sent the write first, so no replica has it yet. If the others stored it
+                        // now, reads through this node would miss a write that it has acknowledged.
+                        Err(write::Refusal::Busy) if self.replicas().is_me(node) => {
+                            self.reply(pending.request.client, Reply::Written(Err(Failure::Busy)));
+                            return self.pending.free(ticket);
+                        }
+                        // The state machine gets the event only after all its actions have been executed.
+                        Err(refusal) => events.push(write::Event::Refused(node, refusal)),
                     }
-                    // The state machine gets the event only after all its actions have been executed.
-                    Err(refusal) => events.push(write::Event::Refused(node, refusal)),
-                },
+                }
                 write::Action::Hint(node) => match &mut pending.deferred_hints {
                     Some(nodes) => nodes.push(node),
-                    None => self.store_hint(node, &pending),
+                    None => pending.store_hint(&mut self.context(), node),
                 },
                 write::Action::Answer(outcome) => self.answer_write(&mut pending, outcome),
                 write::Action::Finished => return self.pending.free(ticket),
             }
-            if actions.is_empty() {
+            if actions.is_empty() && !events.is_empty() {
                 let mut next = Vec::new();
                 for event in events.drain(..) {
                     pending.state_machine.on(event, &mut next);
@@ -389,66 +388,24 @@ impl Coordinator {
             .take_if(|_| outcome.is_ok())
             .unwrap_or_default()
         {
-            self.store_hint(node, pending);
+            pending.store_hint(&mut self.context(), node);
         }
         self.reply(client, Reply::Written(outcome));
     }
+}
 
-    fn send_write(
-        &mut self,
-        node: NodeId,
-        ticket: u64,
-        pending: &PendingWrite,
-    ) -> Result<(), write::Refusal> {
-        let rows: Vec<Row<'_>> = pending.request.rows.iter().map(OwnedRow::as_row).collect();
-        let promise_check = self.promise_check_for(pending.request.needed);
-        if self.is_me(node) {
-            let reply_to = ReplyTo::Request(ticket);
-            let sent = self
-                .shards
-                .apply(pending.request.shard, &rows, promise_check, reply_to);
-            return sent.map_err(|failure| match failure {
-                Failure::Full(_) => write::Refusal::Full,
-                Failure::Closed => write::Refusal::Closed,
-                _ => write::Refusal::Busy,
-            });
-        }
-        let message = self.write_message(node, rows, promise_check);
-        let hash = Some(pending.request.hash);
-        let tag = (ticket, RequestKind::Write);
-        self.send(node, hash, tag, &message)
-            .map_err(|not_sent| match not_sent {
-                NotSent::Down => write::Refusal::Closed,
-                NotSent::Busy => write::Refusal::Busy,
-            })
-    }
-
-    /// Builds the write message for a replica. Peers before 0.5.0 have no Paxos state, so they get a plain `Write`.
-    pub(super) fn write_message<'a>(
-        &self,
-        node: NodeId,
-        rows: Vec<Row<'a>>,
-        promise_check: PromiseCheck,
-    ) -> Message<'a> {
-        match promise_check == PromiseCheck::Ignore || self.is_legacy_peer(node) {
-            true => Message::Write { rows },
-            false => Message::Paxos(PaxosMessage::Accept { rows }),
-        }
-    }
-
-    /// Stores a hint for a replica that has missed the write.
-    fn store_hint(&mut self, node: NodeId, pending: &PendingWrite) {
-        if let Some(cluster) = &mut self.cluster {
-            let (members, repair) = (&cluster.members, &mut cluster.repair);
-            repair.store_hints(
-                &self.shards,
-                members,
-                node,
-                pending.request.shard,
-                &pending.request.rows,
-            );
-        }
-    }
+#[inline]
+fn assign_version_and_log(
+    shards: &mut Shards,
+    shard: u16,
+    rows: &mut [Row<'_>],
+    reply_to: ReplyTo,
+) -> Result<(), Failure> {
+    let version = set_versions(
+        rows.iter_mut().map(|row| &mut row.entry.version),
+        shards.next_version(),
+    );
+    shards.append_to_log(shard, rows, reply_to, OnCommit::Versioned(version))
 }
 
 /// Gives rows a version, keeping each row's metadata flag. Returns the version of the last row.

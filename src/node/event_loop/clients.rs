@@ -15,7 +15,7 @@ use crate::node::api::conn::pipeline::Slot;
 use crate::node::api::conn::scan_queue::ScanQueue;
 use crate::node::api::response::encode::Encoder;
 use crate::node::coordinator::outcome::Outcome;
-use crate::node::shared::counters::{Counters, Metric, WriteKind};
+use crate::node::shared::counters::{Counters, Metric};
 use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::mesh::Failure;
 use crate::rt::net::Token;
@@ -95,9 +95,8 @@ impl EventLoop<'_> {
                         (Outcome::Written(written, _), Some(since)) => {
                             self.counters.add_write(*written, self.now.since(since));
                         }
-                        (Outcome::Counted(..), Some(since)) => {
-                            self.counters
-                                .add_write(WriteKind::Put, self.now.since(since));
+                        (Outcome::Verdict(written, it), Some(since)) if it.result.is_ok() => {
+                            self.counters.add_write(*written, self.now.since(since));
                         }
                         (Outcome::Found(_), Some(since)) => {
                             self.counters.add_read(self.rt.now().since(since));

@@ -7,8 +7,6 @@ use super::link::{LinkContext, ReplyWriter};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::changefeed::FeedRequest;
-use crate::base::condition::Proposal;
-use crate::base::condition::update::Update;
 use crate::base::hash::KeyHash;
 use crate::base::limits::{
     FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS, VALUE_BYTES_MAX,
@@ -16,7 +14,6 @@ use crate::base::limits::{
 use crate::base::record::{OwnedEntry, Row};
 use crate::base::scan::ScanRange;
 use crate::base::slices::{Slice, Slices};
-use crate::base::version::Version;
 use crate::cluster::majority;
 use crate::node::shards::keep_newest_per_key;
 use crate::node::shared::mailbox::{PeerRequestId, ReplyTo};
@@ -27,7 +24,7 @@ use crate::node::shared::mesh::{
 use crate::store::Lookup;
 use crate::wire::anti_entropy::Compare;
 use crate::wire::protocol::epochs::EpochMessage;
-use crate::wire::protocol::paxos::{CasVerdict, PaxosMessage};
+use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::scan::Scan;
 use crate::wire::protocol::watch::WatchMessage;
 use crate::wire::protocol::{Message, RefusalReason};
@@ -150,42 +147,21 @@ impl LinkContext<'_> {
                 .shards
                 .promise(key.into(), (ballot, only_adds_data), reply_to)?),
             PaxosMessage::Cas { .. } if !self.members.may_propose() => Err(RefusalReason::Closed),
-            PaxosMessage::Cas {
-                key,
-                condition,
-                needed,
-                change,
-                update,
-            } => {
-                let proposal = Proposal {
-                    condition,
-                    needed: needed.max(majority(self.members.replication_factor())),
-                    change: change.to_owned(),
+            PaxosMessage::Cas { key, mut proposal } => {
+                let least = majority(self.members.replication_factor());
+                proposal.needed = proposal.needed.max(least);
+                let request = CasRequest {
+                    key: key.into(),
+                    proposal: proposal.into_owned(),
+                    forwarded_by: self.members.peers.member_table.find(writer.name),
                 };
-                self.queue_forwarded(writer, key, proposal, update);
+                self.cas_requests.push((writer.request_id, request));
                 Ok(())
             }
             PaxosMessage::VersionBound { .. }
             | PaxosMessage::Preempted { .. }
-            | PaxosMessage::CasResult { .. } => Err(RefusalReason::Unsupported),
+            | PaxosMessage::CasResult(_) => Err(RefusalReason::Unsupported),
         }
-    }
-
-    /// Queues a forwarded compare-and-set for the coordinator.
-    fn queue_forwarded(
-        &mut self,
-        writer: &ReplyWriter<'_>,
-        key: &[u8],
-        proposal: Proposal,
-        update: Update,
-    ) {
-        let request = CasRequest {
-            key: key.into(),
-            proposal,
-            update,
-            forwarded_by: self.members.peers.member_table.find(writer.name),
-        };
-        self.cas_requests.push((writer.request_id, request));
     }
 
     fn is_bootstrapping(&self, hash: KeyHash) -> bool {
@@ -334,8 +310,7 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
             version,
             is_incomplete: bootstrapping,
         })),
-        &Reply::Written(Ok(version)) => send(&cas_result(CasVerdict::Written, version)),
-        &Reply::Counted(version, count) => send(&cas_result(CasVerdict::Counted(count), version)),
+        Reply::Verdict(verdict) => send(&Message::Paxos(PaxosMessage::CasResult(*verdict))),
         Reply::Applied(Err(failure))
         | Reply::VersionBound(Err(failure))
         | Reply::Written(Err(failure))
@@ -345,6 +320,7 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
         | Reply::Page(Err(failure)) => send(&failure_message(*failure)),
         // No request of a peer has such a reply.
         Reply::EpochRpc(None)
+        | Reply::Written(Ok(_))
         | Reply::Changed(_)
         | Reply::Snapshot(_)
         | Reply::Backup(_)
@@ -354,15 +330,9 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
     }
 }
 
-fn cas_result(verdict: CasVerdict, version: Version) -> Message<'static> {
-    Message::Paxos(PaxosMessage::CasResult { verdict, version })
-}
-
 fn failure_message(failure: Failure) -> Message<'static> {
     match failure {
         Failure::Preempted(by) => Message::Paxos(PaxosMessage::Preempted { by }),
-        Failure::ConditionFailed(version) => cas_result(CasVerdict::Unmet, version),
-        Failure::Rejected(why, version) => cas_result(CasVerdict::Rejected(why), version),
         _ => Message::Refused {
             why: failure.into(),
         },
@@ -388,8 +358,6 @@ impl From<Failure> for RefusalReason {
             | Failure::NoLocalReplica
             | Failure::ZoneFilling
             | Failure::Stale
-            | Failure::ConditionFailed(_)
-            | Failure::Rejected(..)
             | Failure::Preempted(_) => RefusalReason::Unknown,
         }
     }

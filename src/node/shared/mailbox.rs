@@ -24,6 +24,8 @@ pub(crate) enum ReplyTo {
     BatchPart { batch: u64, items: ItemRange },
     /// A client request that is pending in the coordinator.
     Request(u64),
+    /// A quorum query, for the local replica's reply.
+    Query(u64),
     /// One source of the scan with this ticket.
     ScanPage { scan: u64, source: usize },
     /// A watch, for its request with this ticket.

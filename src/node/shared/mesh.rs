@@ -1,7 +1,7 @@
 //! The messages between the cores of a node. A message owns its bytes: nothing points into the sender's memory.
 //!
-//! A core that needs another core's shard sends an [`Ask`] with a ticket. The owning core reads or writes its shard,
-//! and sends exactly one [`Reply`] with the same ticket.
+//! A core that needs another core's shard sends a [`CoreRequest`] with a ticket. The owning core reads or writes its
+//! shard, and sends exactly one [`Reply`] with the same ticket.
 //!
 //! The other kinds of [`Msg`] take all cores through startup and shutdown together (see `node::event_loop`), and share
 //! what one core has learned about the other members.
@@ -17,15 +17,15 @@ use super::send_buffer::SendBuffer;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::changefeed::{FeedRequest, FeedResponse};
-use crate::base::condition::Proposal;
-use crate::base::condition::update::{Rejection, Update};
+use crate::base::condition::Condition;
+use crate::base::condition::proposal::{Proposal, Verdict};
 use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
-use crate::base::record::{OwnedEntry, OwnedRow};
+use crate::base::record::{OwnedEntry, OwnedRow, OwnedState};
 use crate::base::scan::{Page, ScanRange};
 use crate::base::version::Version;
-use crate::cluster::change;
 use crate::cluster::quorum::Required;
+use crate::cluster::{change, majority};
 use crate::rt::Rt;
 use crate::rt::memory_pool::Grant;
 use crate::rt::mesh::Port;
@@ -141,12 +141,32 @@ pub(crate) enum LocalRequest {
 }
 
 /// A compare-and-set request on its way to the proposer's queue for its key.
+#[derive(Clone)]
 pub(crate) struct CasRequest {
     pub key: Box<[u8]>,
     pub proposal: Proposal,
-    pub update: Update,
     /// The member that forwarded the request, if any. A forwarded request is not forwarded again.
     pub forwarded_by: Option<NodeId>,
+}
+
+impl CasRequest {
+    pub(crate) fn new(key: Box<[u8]>, proposal: Proposal) -> CasRequest {
+        CasRequest {
+            key,
+            proposal,
+            forwarded_by: None,
+        }
+    }
+
+    /// Returns a request that only reads a key through its proposer, which also closes the key's open promises.
+    pub(crate) fn read(key: Box<[u8]>, replication_factor: u16) -> CasRequest {
+        let unused = OwnedEntry {
+            version: Version::ZERO,
+            state: OwnedState::Deleted,
+        };
+        let needed = majority(replication_factor);
+        CasRequest::new(key, Proposal::replace(Condition::Never, needed, unused))
+    }
 }
 
 /// Whether a read or write of the local replica checks Paxos promises, and reports them as [`Failure::Preempted`].
@@ -192,14 +212,14 @@ pub(crate) struct VersionBound {
     pub bootstrapping: bool,
 }
 
-/// The reply to an [`Ask`], or the result of a task.
+/// The reply to a [`CoreRequest`], or the result of a task.
 pub(crate) enum Reply {
     /// The newest entry of a key, which may be a tombstone.
     Got(Result<Option<OwnedEntry>, Failure>),
-    /// The version under which a write is durable, or why it failed.
+    /// The version under which a plain write is durable, or why a write of any kind failed.
     Written(Result<Version, Failure>),
-    /// The version under which an increment is durable, and the value that it has produced.
-    Counted(Version, i64),
+    /// The proposer's decision on a conditional write.
+    Verdict(Verdict),
     /// Whether rows that already had their versions are durable on this node.
     Applied(Result<(), Failure>),
     VersionBound(Result<VersionBound, Failure>),
@@ -251,10 +271,6 @@ pub(crate) enum Failure {
     Unreadable,
     /// The shard is closed because the file named in the text is corrupt. Nothing happened.
     Damaged(&'static str),
-    /// The condition is false for the current version, which is zero if the key was never written. Nothing happened.
-    ConditionFailed(Version),
-    /// The update cannot be applied to the current version, which is given. Nothing happened.
-    Rejected(Rejection, Version),
     /// Too many conditional writes compete for this key; nothing happened.
     Contended,
     /// Failures or competing conditional writes interrupted the write, so it is unknown whether it took effect.
@@ -275,11 +291,6 @@ pub(crate) enum FreeSpace {
 }
 
 impl Failure {
-    /// True if the key's state has refused the write. That is an answer to the client and no fault of the node.
-    pub(crate) fn is_caused_by_row(self) -> bool {
-        matches!(self, Failure::ConditionFailed(_) | Failure::Rejected(..))
-    }
-
     /// Whether a write that failed in this way may have been applied nevertheless.
     pub(crate) fn may_have_applied(self) -> bool {
         matches!(

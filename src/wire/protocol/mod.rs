@@ -29,11 +29,11 @@
 //! needs a new kind of message, which older nodes answer with `Refused`. Bit 7 lets them recognise replies of unknown
 //! kinds, which must not be answered.
 
+mod cas;
 pub(crate) mod epochs;
 pub(crate) mod frame;
 pub(crate) mod paxos;
 pub(crate) mod scan;
-mod update;
 pub(crate) mod watch;
 
 use self::epochs::EpochMessage;
@@ -218,8 +218,8 @@ impl<'a> Message<'a> {
     /// True if the message has fields that a member with this protocol version would misread or could not decide.
     pub(crate) fn is_too_new_for(&self, version: u16) -> bool {
         match self {
-            Message::Paxos(PaxosMessage::Cas { update, .. }) => {
-                version < PROTOCOL_VERSION_UPDATES && !update.is_plain()
+            Message::Paxos(PaxosMessage::Cas { proposal, .. }) => {
+                version < PROTOCOL_VERSION_UPDATES && proposal.is_update()
             }
             _ => version < PROTOCOL_VERSION_PAXOS && self.has_row_meta(),
         }

@@ -6,26 +6,19 @@
 //! 11 Accept        rows                                   Written, or 91 Preempted  version
 //! 12 Read          flags u8, key                          Got or Digest, or Preempted
 //! 13 Prepare       flags u8, ballot version, key          Got, or Preempted
-//! 14 Cas           condition, needed u16, entry, key      92 CasResult  flags u8, version; or Got
-//! 2c Cas           update, the body of 14                 ac CasResult  count i64, the body of 92
-//!                                                         ad CasResult  rejection, the body of 92
 //!
-//! condition = 0 ANY | 1 ABSENT | 2 PRESENT | 3 IS version | 4 MISSED version | 5 NEVER
-//! flags     = Read: 1 DIGEST    Prepare: 1 ADDS_DATA    VersionBound: 1 INCOMPLETE    CasResult: 1 WRITTEN
+//! flags     = Read: 1 DIGEST    Prepare: 1 ADDS_DATA    VersionBound: 1 INCOMPLETE
 //! ```
 //!
-//! Kind 2c needs protocol version 6, and can also get any reply to kind 14. [`super::update`] describes its fields.
+//! [`super::cas`] encodes `Cas` and `CasResult`.
 
-use super::update::{put_rejection, put_update, read_rejection, read_update};
+use super::cas;
 use crate::base::codec::{Cursor, put_prefixed, put_varint, put_version};
-use crate::base::condition::Condition;
-use crate::base::condition::update::{Rejection, Update};
+use crate::base::condition::proposal::{Proposal, Verdict};
 use crate::base::limits::MESSAGE_ROWS_MAX;
 use crate::base::record::{Entry, Row};
 use crate::base::version::Version;
-use crate::wire::codec::{
-    Malformed, put_entry, put_rows, read_entry, read_flags, read_key, read_rows, read_version,
-};
+use crate::wire::codec::{Malformed, put_rows, read_flags, read_key, read_rows, read_version};
 
 /// A request or reply of compare-and-set or of majority reads and writes. See docs/internals/cas.md.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,14 +42,10 @@ pub(crate) enum PaxosMessage<'a> {
         ballot: Version,
         only_adds_data: bool,
     },
-    /// Forwards a client's compare-and-set to the key's proposer. `needed` is the number of replicas that must store
-    /// the write.
+    /// Forwards a client's compare-and-set to the key's proposer.
     Cas {
         key: &'a [u8],
-        condition: Condition,
-        needed: u16,
-        change: Entry<'a>,
-        update: Update,
+        proposal: Proposal<Entry<'a>>,
     },
 
     /// The reply to `VersionQuery`. `is_incomplete` is true if the replica is still bootstrapping.
@@ -67,35 +56,16 @@ pub(crate) enum PaxosMessage<'a> {
     /// The reply that the request was preempted. `by` is the ballot that was promised or, for `Prepare`, possibly the
     /// version of a newer row.
     Preempted { by: Version },
-    /// The reply to `Cas`, with the version that was written or else the key's current one.
-    CasResult {
-        verdict: CasVerdict,
-        version: Version,
-    },
-}
-
-/// How the proposer has decided a forwarded write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CasVerdict {
-    Written,
-    /// An increment has produced this value.
-    Counted(i64),
-    /// The condition is false.
-    Unmet,
-    Rejected(Rejection),
+    /// The reply to `Cas`.
+    CasResult(Verdict),
 }
 
 const VERSION_QUERY: u8 = 0x10;
 const ACCEPT: u8 = 0x11;
 const READ: u8 = 0x12;
 const PREPARE: u8 = 0x13;
-const CAS: u8 = 0x14;
-const CAS_WITH_UPDATE: u8 = 0x2c;
 const VERSION_BOUND: u8 = 0x90;
 const PREEMPTED: u8 = 0x91;
-const CAS_RESULT: u8 = 0x92;
-const CAS_COUNTED: u8 = 0xac;
-const CAS_REJECTED: u8 = 0xad;
 
 impl<'a> PaxosMessage<'a> {
     pub(super) fn kind(&self) -> u8 {
@@ -104,15 +74,10 @@ impl<'a> PaxosMessage<'a> {
             PaxosMessage::Accept { .. } => ACCEPT,
             PaxosMessage::Read { .. } => READ,
             PaxosMessage::Prepare { .. } => PREPARE,
-            PaxosMessage::Cas { update, .. } if update.is_plain() => CAS,
-            PaxosMessage::Cas { .. } => CAS_WITH_UPDATE,
+            PaxosMessage::Cas { proposal, .. } => cas::proposal_kind(proposal),
             PaxosMessage::VersionBound { .. } => VERSION_BOUND,
             PaxosMessage::Preempted { .. } => PREEMPTED,
-            PaxosMessage::CasResult { verdict, .. } => match verdict {
-                CasVerdict::Written | CasVerdict::Unmet => CAS_RESULT,
-                CasVerdict::Counted(_) => CAS_COUNTED,
-                CasVerdict::Rejected(_) => CAS_REJECTED,
-            },
+            PaxosMessage::CasResult(verdict) => cas::verdict_kind(verdict),
         }
     }
 
@@ -137,19 +102,8 @@ impl<'a> PaxosMessage<'a> {
                 put_version(out, *ballot);
                 put_prefixed(out, key);
             }
-            PaxosMessage::Cas {
-                key,
-                condition,
-                needed,
-                change,
-                update,
-            } => {
-                if !update.is_plain() {
-                    put_update(out, *update);
-                }
-                put_condition(out, *condition);
-                out.extend_from_slice(&needed.to_le_bytes());
-                put_entry(out, change);
+            PaxosMessage::Cas { key, proposal } => {
+                cas::put_proposal(out, proposal);
                 put_prefixed(out, key);
             }
             PaxosMessage::VersionBound {
@@ -159,10 +113,7 @@ impl<'a> PaxosMessage<'a> {
                 out.push(u8::from(*is_incomplete));
                 put_version(out, *version);
             }
-            PaxosMessage::CasResult { verdict, version } => {
-                put_verdict(out, *verdict);
-                put_version(out, *version);
-            }
+            PaxosMessage::CasResult(verdict) => cas::put_verdict(out, verdict),
             PaxosMessage::Preempted { by } => put_version(out, *by),
         }
     }
@@ -190,14 +141,8 @@ impl<'a> PaxosMessage<'a> {
                 ballot: read_version(cursor)?,
                 key: read_key(cursor)?,
             },
-            CAS | CAS_WITH_UPDATE => PaxosMessage::Cas {
-                update: match kind {
-                    CAS => Update::default(),
-                    _ => read_update(cursor)?,
-                },
-                condition: read_condition(cursor)?,
-                needed: cursor.u16()?,
-                change: read_entry(cursor)?.ok_or(Malformed)?,
+            cas::REPLACE | cas::UPDATE => PaxosMessage::Cas {
+                proposal: cas::read_proposal(kind, cursor)?,
                 key: read_key(cursor)?,
             },
             VERSION_BOUND => PaxosMessage::VersionBound {
@@ -207,36 +152,12 @@ impl<'a> PaxosMessage<'a> {
             PREEMPTED => PaxosMessage::Preempted {
                 by: read_version(cursor)?,
             },
-            CAS_RESULT | CAS_COUNTED | CAS_REJECTED => PaxosMessage::CasResult {
-                verdict: read_verdict(kind, cursor)?,
-                version: read_version(cursor)?,
-            },
+            cas::VERDICT | cas::INTEGER | cas::REJECTED => {
+                PaxosMessage::CasResult(cas::read_verdict(kind, cursor)?)
+            }
             _ => return Ok(None),
         }))
     }
-}
-
-fn put_verdict(out: &mut Vec<u8>, verdict: CasVerdict) {
-    match verdict {
-        CasVerdict::Written | CasVerdict::Unmet => {}
-        CasVerdict::Counted(count) => out.extend_from_slice(&count.to_le_bytes()),
-        CasVerdict::Rejected(why) => put_rejection(out, why),
-    }
-    let is_written = matches!(verdict, CasVerdict::Written | CasVerdict::Counted(_));
-    out.push(u8::from(is_written));
-}
-
-fn read_verdict(kind: u8, cursor: &mut Cursor<'_>) -> Result<CasVerdict, Malformed> {
-    let of_update = match kind {
-        CAS_COUNTED => Some(CasVerdict::Counted(cursor.u64()?.cast_signed())),
-        CAS_REJECTED => Some(CasVerdict::Rejected(read_rejection(cursor)?)),
-        _ => None,
-    };
-    let plain = match read_flags(cursor, 1)? {
-        0 => CasVerdict::Unmet,
-        _ => CasVerdict::Written,
-    };
-    Ok(of_update.unwrap_or(plain))
 }
 
 fn read_keys<'a>(cursor: &mut Cursor<'a>) -> Result<Vec<&'a [u8]>, Malformed> {
@@ -245,31 +166,4 @@ fn read_keys<'a>(cursor: &mut Cursor<'a>) -> Result<Vec<&'a [u8]>, Malformed> {
         return Err(Malformed);
     }
     (0..count).map(|_| read_key(cursor)).collect()
-}
-
-fn put_condition(out: &mut Vec<u8>, condition: Condition) {
-    out.push(match condition {
-        Condition::Any => 0,
-        Condition::Absent => 1,
-        Condition::Present => 2,
-        Condition::Is(_) => 3,
-        Condition::Missed(_) => 4,
-        Condition::Never => 5,
-    });
-    if let Condition::Is(version) | Condition::Missed(version) = condition {
-        put_version(out, version);
-    }
-}
-
-fn read_condition(cursor: &mut Cursor<'_>) -> Result<Condition, Malformed> {
-    Ok(match cursor.u8()? {
-        0 => Condition::Any,
-        1 => Condition::Absent,
-        2 => Condition::Present,
-        // A client may name a version that no clock can have assigned, so this version is not validated.
-        3 => Condition::Is(cursor.version()?),
-        4 => Condition::Missed(read_version(cursor)?),
-        5 => Condition::Never,
-        _ => return Err(Malformed),
-    })
 }

@@ -2,12 +2,11 @@
 
 use std::borrow::Cow;
 
-use super::paxos::CasVerdict;
 use super::scan::ScanOptions;
 use super::*;
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
 use crate::base::condition::Condition;
-use crate::base::condition::update::{Rejection, Update};
+use crate::base::condition::proposal::{Output, Proposal, Rejection, Verdict};
 use crate::base::record::State;
 use crate::base::slices::Slice;
 use crate::wire::anti_entropy::{RangeDigest, RepairFilter};
@@ -201,10 +200,7 @@ fn paxos_messages() -> Vec<Message<'static>> {
             is_incomplete: true,
         },
         PaxosMessage::Preempted { by: five },
-        PaxosMessage::CasResult {
-            verdict: CasVerdict::Written,
-            version: five,
-        },
+        PaxosMessage::CasResult(Verdict::written(five)),
     ];
     let conditions = [
         Condition::Any,
@@ -216,10 +212,7 @@ fn paxos_messages() -> Vec<Message<'static>> {
     ];
     let decides = conditions.map(|condition| PaxosMessage::Cas {
         key,
-        condition,
-        needed: 2,
-        update: Update::default(),
-        change: row(key, 0, live(b"xy", true)).entry,
+        proposal: Proposal::replace(condition, 2, row(key, 0, live(b"xy", true)).entry),
     });
     let messages = messages.into_iter().chain(decides).map(Message::Paxos);
     messages
@@ -295,11 +288,11 @@ pub(crate) fn all() -> Vec<Message<'static>> {
 
 /// One sample of each kind that was added in protocol version 5 or later. The golden file has none of them.
 pub(crate) fn since_version_5() -> Vec<Message<'static>> {
-    let result = |verdict| {
-        Message::Paxos(PaxosMessage::CasResult {
-            verdict,
+    let result = |result| {
+        Message::Paxos(PaxosMessage::CasResult(Verdict {
+            result,
             version: version(5),
-        })
+        }))
     };
     vec![
         Message::Scan(Scan {
@@ -318,15 +311,12 @@ pub(crate) fn since_version_5() -> Vec<Message<'static>> {
         },
         Message::Paxos(PaxosMessage::Cas {
             key: b"k",
-            condition: Condition::Any,
-            needed: 2,
-            change: rows()[0].entry,
-            update: Update {
+            proposal: Proposal {
                 if_present: true,
-                ..Update::default()
+                ..Proposal::replace(Condition::Any, 2, rows()[0].entry)
             },
         }),
-        result(CasVerdict::Counted(-1)),
-        result(CasVerdict::Rejected(Rejection::Overflow)),
+        result(Ok(Output::Integer(-1))),
+        result(Err(Rejection::Overflow)),
     ]
 }

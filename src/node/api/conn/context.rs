@@ -64,18 +64,16 @@ impl Context<'_> {
             | Op::Batch(_, level) => *level,
             Op::DeletePrefix(request) if request.level == ConsistencyLevel::All => request.level,
             Op::DeletePrefix(_) => ConsistencyLevel::Quorum,
-            _ => op
-                .single_write()
-                .map_or(ConsistencyLevel::Default, |(_, options)| {
-                    match options.level {
-                        ConsistencyLevel::Default if options.condition.is_some() => {
-                            ConsistencyLevel::Quorum
-                        }
-                        level => level,
-                    }
-                }),
+            Op::Write(write) => match write.options.level {
+                ConsistencyLevel::Default if write.options.condition.is_some() => {
+                    ConsistencyLevel::Quorum
+                }
+                level => level,
+            },
+            _ => ConsistencyLevel::Default,
         };
-        self.connectivity == Connectivity::Pending || self.coordinator.exceeds_default_quorum(level)
+        self.connectivity == Connectivity::Pending
+            || self.coordinator.admission().exceeds_default_quorum(level)
     }
 }
 

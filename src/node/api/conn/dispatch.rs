@@ -3,13 +3,11 @@
 use super::context::Context;
 use super::pipeline::{KeyBarrier, Slot, State};
 use super::responder::Responder;
-use crate::base::condition::update::Effect;
-use crate::base::condition::{Condition, Proposal};
+use crate::base::condition::Condition;
+use crate::base::condition::proposal::Proposal;
 use crate::base::consistency::ConsistencyLevel;
-use crate::base::record;
 use crate::base::record::{Entry, OwnedEntry, Row};
 use crate::base::version::Version;
-use crate::cluster::quorum::Required;
 use crate::node::admin::change_membership;
 use crate::node::admin::status::{StatusPurpose, not_ready_reasons};
 use crate::node::api::endpoints::backup::BackupResponse;
@@ -19,15 +17,16 @@ use crate::node::api::endpoints::scan::ScanResponse;
 use crate::node::api::endpoints::watch::WatchResponse;
 use crate::node::api::request::body::BadBody;
 use crate::node::api::request::etags::TagLists;
-use crate::node::api::request::op::Op;
-use crate::node::api::request::write_options::{WriteOptions, check_expiry};
+use crate::node::api::request::op::{KeyWrite, Op};
+use crate::node::api::request::write_options::check_expiry;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::coordinator::Coordinator;
-use crate::node::coordinator::batch::BatchItem;
+use crate::node::coordinator::batch::{BatchItem, Content};
 use crate::node::coordinator::outcome::Outcome;
+use crate::node::coordinator::read::ReadOptions;
 use crate::node::shared::cluster_view::Connectivity;
-use crate::node::shared::counters::{Metric, WriteKind};
+use crate::node::shared::counters::{Counters, Metric, WriteKind};
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
 use crate::node::shared::mesh::{CasRequest, Failure};
 
@@ -50,12 +49,14 @@ impl Responder {
                 level,
                 after,
                 tags,
-            } => match context.coordinator.read_quorum(level) {
+            } => match context.coordinator.admission().read_quorum(level) {
                 Ok(needed) => {
-                    return self.get(context, options, request_id, &key, (needed, after), tags);
+                    let required = ReadOptions { needed, after };
+                    return self.get(context, options, request_id, &key, required, tags);
                 }
                 Err(denied) => Err(denied.into()),
             },
+            Op::Write(mut request) => write(context, request_id, &mut request),
             Op::Scan { .. } | Op::MultiGet { .. } | Op::DeletePrefix(_)
                 if context.is_memory_full =>
             {
@@ -79,8 +80,6 @@ impl Responder {
                 let write = |out: &mut Vec<u8>| file.encode(out, options.frame, &encoder.date);
                 return self.push_response(context, options, write);
             }
-            Op::Backup(request) => BackupResponse::start(context, request_id, *request)
-                .map(|it| State::Backup(Box::new(it))),
             Op::Ready => {
                 let view = context.coordinator.with_admin(|_, core| core.view());
                 let reasons = not_ready_reasons(view.as_ref(), context.stopping);
@@ -112,8 +111,8 @@ impl Responder {
         options: ResponseOptions,
         mut mget: Box<MultiGet>,
     ) {
-        let required = match context.coordinator.read_quorum(mget.level) {
-            Ok(needed) => (needed, Version::ZERO),
+        let required = match context.coordinator.admission().read_quorum(mget.level) {
+            Ok(needed) => ReadOptions::any_version(needed),
             Err(denied) => return self.refuse(context, options, &denied.into()),
         };
         let slots_max = self.pipeline.len() + context.coordinator.wave_reads_max();
@@ -146,14 +145,14 @@ impl Responder {
         }
     }
 
-    /// Reads one key. `required` holds the required number of replicas and the minimum version.
+    /// Reads one key.
     fn get(
         &mut self,
         context: &mut Context<'_>,
         options: ResponseOptions,
         request_id: RequestId,
         key: &[u8],
-        required: (Required, Version),
+        required: ReadOptions,
         tags: Option<Box<TagLists>>,
     ) {
         let first = self.pipeline.is_empty();
@@ -196,43 +195,10 @@ fn start(context: &mut Context<'_>, request_id: RequestId, op: Op<'_>) -> Result
     let coordinator = &mut *context.coordinator;
     let counters = &context.encoder.counters;
     match op {
-        Op::Put(item, write_options) => {
-            let change = (record::State::text(&item.value), Effect::Replace);
-            write(
-                context,
-                request_id,
-                item.key.as_bytes(),
-                change,
-                write_options,
-            )
-        }
-        Op::PutBytes {
-            key,
-            value,
-            write_options,
-        } => {
-            let (value, text) = (&value[..], std::str::from_utf8(&value).is_ok());
-            let change = (record::State::Live { value, text }, Effect::Replace);
-            write(context, request_id, &key, change, write_options)
-        }
-        Op::Delete { key, write_options } => {
-            let change = (record::State::Deleted, Effect::Replace);
-            write(context, request_id, &key, change, write_options)
-        }
-        Op::Increment {
-            key,
-            increment,
-            write_options,
-        } => {
-            let change = (record::State::text(""), Effect::Increment(increment));
-            write(context, request_id, &key, change, write_options)
-        }
-        Op::Expire { key, write_options } => {
-            let change = (record::State::text(""), Effect::KeepValue);
-            write(context, request_id, &key, change, write_options)
-        }
         Op::DeletePrefix(request) => PrefixDeletion::start(context, request_id, *request)
             .map(|it| State::PrefixDeletion(Box::new(it))),
+        Op::Backup(request) => BackupResponse::start(context, request_id, *request)
+            .map(|it| State::Backup(Box::new(it))),
         Op::Batch(items, level) => write_batch(context, request_id, &items, level),
         Op::Scan {
             from,
@@ -243,7 +209,7 @@ fn start(context: &mut Context<'_>, request_id: RequestId, op: Op<'_>) -> Result
             reverse,
             delimiter,
         } => {
-            let needed = coordinator.read_quorum(level)?;
+            let needed = coordinator.admission().read_quorum(level)?;
             counters.count(Metric::Scans);
             let started = ScanResponse::start(
                 coordinator,
@@ -267,22 +233,25 @@ fn write_batch(
     level: ConsistencyLevel,
 ) -> Result<State, ApiError> {
     let (coordinator, now) = (&mut *context.coordinator, context.now);
-    let needed = coordinator.write_quorum(level)?;
+    let needed = coordinator.admission().write_quorum(level)?;
     for (at, item) in items.iter().enumerate() {
         check_expiry(item.expiry, context.encoder.now_ms)
             .map_err(|rule| BadBody::new(format!("items[{at}]: {rule}")))?;
     }
     for item in items {
-        coordinator.check_zone_has(item.key.as_bytes(), needed)?;
+        coordinator
+            .replicas()
+            .check_zone_has(item.key.as_bytes(), needed)?;
     }
     if items.iter().any(|item| item.expiry.is_some()) {
-        coordinator.may_use_row_meta()?;
+        coordinator.admission().may_use_row_meta()?;
     }
     context.encoder.counters.count(Metric::Batches);
     coordinator.write_batch(items, needed, request_id);
     Ok(State::Write(
         now,
         coordinator
+            .replicas()
             .is_version_deferred(needed)
             .then_some(KeyBarrier::All),
     ))
@@ -317,73 +286,77 @@ fn start_admin(
         .with_admin(|admin, core| admin.request_node_status(core, request_id, purpose))?)
 }
 
-/// Starts the write of one key. The value in `state` is unused if `effect` derives the new value from the current one.
+/// Starts the write of one key.
 fn write(
     context: &mut Context<'_>,
     request_id: RequestId,
-    key: &[u8],
-    (state, effect): (record::State<'_>, Effect),
-    mut write_options: WriteOptions,
+    request: &mut KeyWrite<'_>,
 ) -> Result<State, ApiError> {
-    let (coordinator, now_ms) = (&mut *context.coordinator, context.encoder.now_ms);
-    check_expiry(write_options.expiry, now_ms).map_err(ApiError::BadParameter)?;
-    if write_options.idempotency_key.is_some()
-        && write_options.condition.is_none()
-        && coordinator.can_deduplicate(write_options.level)
+    let (coordinator, encoder) = (&mut *context.coordinator, context.encoder);
+    let (admission, options) = (coordinator.admission(), &mut request.options);
+    check_expiry(options.expiry, encoder.now_ms).map_err(ApiError::BadParameter)?;
+    if options.idempotency_key.is_some()
+        && options.condition.is_none()
+        && admission.can_deduplicate(options.level)
     {
-        write_options.condition = Some(Condition::Any);
+        options.condition = Some(Condition::Any);
     }
-    let update = write_options.update(effect);
-    let needed = match (write_options.condition, write_options.expiry) {
-        (None, None) => coordinator.write_quorum(write_options.level)?,
-        (None, Some(_)) => coordinator
-            .may_use_row_meta()
-            .and(coordinator.write_quorum(write_options.level))?,
-        (Some(_), _) => {
-            if !update.is_plain() {
-                coordinator.may_update()?;
-            }
-            Required::Global(coordinator.cas_quorum(write_options.level)?)
-        }
-    };
-    let (written, metric) = match state {
-        record::State::Deleted => (WriteKind::Delete, Metric::Deletes),
-        record::State::Live { .. } => (WriteKind::Put, Metric::Writes),
-    };
-    context.encoder.counters.count(metric);
-    let version = Version::ZERO;
-    if let Some(condition) = write_options.condition {
-        let proposal = Proposal {
-            condition,
-            needed: needed.count(),
-            change: write_options.entry(state, update, now_ms),
-        };
-        let cas_request = CasRequest {
-            key: key.into(),
-            proposal,
-            update,
-            forwarded_by: None,
-        };
-        let client = ReplyTo::WritingClient {
-            request_id,
-            written,
-        };
-        coordinator.start_cas_any_of(client, cas_request, write_options.any_of);
-    } else {
-        // Only a value with an expiry is copied, in order to put the row metadata in front of it.
-        let expiring = write_options
-            .expiry
-            .map(|_| write_options.entry(state, update, now_ms));
-        let entry = expiring
-            .as_ref()
-            .map_or(Entry { version, state }, OwnedEntry::as_entry);
-        let started = coordinator.write_key(Row { key, entry }, needed, written, request_id);
-        started.inspect_err(|_| context.encoder.counters.count(Metric::WritesFailed))?;
+    if let Some(condition) = options.condition {
+        return propose(context, request_id, request, condition);
     }
-    let is_version_deferred =
-        write_options.condition.is_some() || coordinator.is_version_deferred(needed);
-    Ok(State::Write(
-        context.now,
-        is_version_deferred.then(|| KeyBarrier::on(key)),
-    ))
+    if options.expiry.is_some() {
+        admission.may_use_row_meta()?;
+    }
+    let needed = admission.write_quorum(options.level)?;
+    let written = count_write(&encoder.counters, &request.content);
+    let (key, version, state) = (&request.key[..], Version::ZERO, request.content.state());
+    // Only a value with an expiry is copied, in order to put the row metadata in front of it.
+    let expiring = options
+        .expiry
+        .map(|_| options.entry(state, request.effect, encoder.now_ms));
+    let entry = expiring
+        .as_ref()
+        .map_or(Entry { version, state }, OwnedEntry::as_entry);
+    let started = coordinator.write_key(Row { key, entry }, needed, written, request_id);
+    started.inspect_err(|_| encoder.counters.count(Metric::WritesFailed))?;
+    let is_version_deferred = coordinator.replicas().is_version_deferred(needed);
+    let barrier = is_version_deferred.then(|| KeyBarrier::on(key));
+    Ok(State::Write(context.now, barrier))
+}
+
+/// Starts a write that the proposer of its key decides.
+fn propose(
+    context: &mut Context<'_>,
+    request_id: RequestId,
+    request: &mut KeyWrite<'_>,
+    condition: Condition,
+) -> Result<State, ApiError> {
+    let (coordinator, encoder) = (&mut *context.coordinator, context.encoder);
+    let (key, options) = (&request.key[..], &mut request.options);
+    let mut proposal = Proposal {
+        condition,
+        if_present: options.if_present,
+        effect: request.effect,
+        needed: 0,
+        change: options.entry(request.content.state(), request.effect, encoder.now_ms),
+    };
+    coordinator.admission().may_request(&proposal)?;
+    proposal.needed = coordinator.admission().cas_quorum(options.level)?;
+    let client = ReplyTo::WritingClient {
+        request_id,
+        written: count_write(&encoder.counters, &request.content),
+    };
+    let any_of = std::mem::take(&mut options.any_of);
+    coordinator.start_cas_any_of(client, CasRequest::new(key.into(), proposal), any_of);
+    Ok(State::Write(context.now, Some(KeyBarrier::on(key))))
+}
+
+/// Counts a write of one key in the metrics, and returns its kind.
+fn count_write(counters: &Counters, content: &Content<'_>) -> WriteKind {
+    let (written, metric) = match content {
+        Content::Deleted => (WriteKind::Delete, Metric::Deletes),
+        Content::Text(_) | Content::Bytes(_) => (WriteKind::Put, Metric::Writes),
+    };
+    counters.count(metric);
+    written
 }

@@ -167,15 +167,15 @@ impl Pipeline {
 
     /// Returns true if the write `op` might take effect before an earlier write to the same key.
     fn might_overtake(&self, op: &Op<'_>) -> bool {
-        let is_conditional = op.single_write().is_some_and(|(_, write_options)| {
-            write_options.condition.is_some() || write_options.idempotency_key.is_some()
-        });
+        let is_conditional = matches!(op, Op::Write(write)
+            if write.options.condition.is_some() || write.options.idempotency_key.is_some());
         if !self.has_barrier && !is_conditional {
             return false;
         }
-        let own = op
-            .single_write()
-            .map_or(KeyBarrier::All, |(key, _)| KeyBarrier::on(key));
+        let own = match op {
+            Op::Write(write) => KeyBarrier::on(&write.key),
+            _ => KeyBarrier::All,
+        };
         self.slots.iter().any(|slot| match slot.state {
             State::Write(_, Some(barrier)) => {
                 barrier == own || [barrier, own].contains(&KeyBarrier::All)
@@ -359,6 +359,7 @@ mod tests {
     use crate::base::consistency::ConsistencyLevel;
     use crate::base::version::Version;
     use crate::node::api::response::row_format::RowFormat;
+    use crate::node::coordinator::batch::Content;
     use std::borrow::Cow;
 
     fn slot(state: State) -> Slot {
@@ -395,7 +396,7 @@ mod tests {
         pipeline.push(slot(State::Scan(ScanResponse::new(9, RowFormat::Object))));
         let key = Cow::Owned(b"k".to_vec());
         let write_options = Default::default();
-        let delete = Op::Delete { key, write_options };
+        let delete = Op::write(key, Content::Deleted, write_options);
         assert!(pipeline.must_wait(&delete) && !pipeline.must_wait(&Op::Health));
         pipeline.push(slot(State::Held(delete)));
         assert!(

@@ -206,8 +206,12 @@ impl PrefixDeletion {
             self.request.level,
         ) {
             (Required::LocalQuorum, _) => Required::LocalQuorum,
-            (_, ConsistencyLevel::All) => coordinator.read_quorum(ConsistencyLevel::All)?,
-            _ => coordinator.read_quorum(ConsistencyLevel::Quorum)?,
+            (_, ConsistencyLevel::All) => {
+                coordinator.admission().read_quorum(ConsistencyLevel::All)?
+            }
+            _ => coordinator
+                .admission()
+                .read_quorum(ConsistencyLevel::Quorum)?,
         };
         let (scans, mut core) = coordinator.scans();
         Ok(scans.start(&mut core, self.request_id.token, query, needed)?)
@@ -245,10 +249,12 @@ impl PrefixDeletion {
 /// Returns W for the deletions, which is at least a majority by default. The listing needs a majority anyway, and only
 /// a write to a majority is certain to get a higher version than the listed row.
 fn write_quorum(coordinator: &Coordinator, level: ConsistencyLevel) -> Result<Required, Denied> {
-    match coordinator.write_quorum(level)? {
+    match coordinator.admission().write_quorum(level)? {
         Required::LocalQuorum => Ok(Required::LocalQuorum),
         needed if level != ConsistencyLevel::Default || needed.is_majority() => Ok(needed),
-        _ => coordinator.write_quorum(ConsistencyLevel::Quorum),
+        _ => coordinator
+            .admission()
+            .write_quorum(ConsistencyLevel::Quorum),
     }
 }
 

@@ -18,6 +18,7 @@ use crate::node::api::response::encode::{ResponseOptions, Tag};
 use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::{put_deletion, put_line};
 use crate::node::coordinator::outcome::Outcome;
+use crate::node::coordinator::read::ReadOptions;
 use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::mesh::Failure;
 use crate::node::watch::resume_token::ResumeToken;
@@ -65,9 +66,11 @@ impl WatchResponse {
             WatchMode::LongPoll(poll) => (poll.level, Some(context.now + poll.wait)),
             WatchMode::Lines | WatchMode::Events => (ConsistencyLevel::One, None),
         };
-        let needed = context.coordinator.read_quorum(level)?;
+        let needed = context.coordinator.admission().read_quorum(level)?;
         let coordinator = &context.coordinator;
-        coordinator.check_zone_has(&request.keys.prefix, needed)?;
+        coordinator
+            .replicas()
+            .check_zone_has(&request.keys.prefix, needed)?;
         let (watches, mut core) = context.coordinator.watches();
         let (keys, after) = (request.keys.clone(), request.after.take());
         let id = watches.start(&mut core, request_id.token, keys, after, deadline);
@@ -266,8 +269,8 @@ impl WatchResponse {
             if matches!(read, Read::Final(_)) {
                 self.end(context);
             }
-            let needed = context.coordinator.read_quorum(poll.level)?;
-            let required = match read {
+            let needed = context.coordinator.admission().read_quorum(poll.level)?;
+            let (needed, after) = match read {
                 // The read may go to a different replica than the watched one, so it demands the version that the watch
                 // has seen.
                 Read::Final(min_version) | Read::Search(min_version) => {
@@ -276,11 +279,14 @@ impl WatchResponse {
                 Read::Quorum if needed.is_majority() => (needed, poll.after),
                 // One zone may merely be behind another, so only a majority of all zones can confirm a restore.
                 Read::Quorum => {
-                    let needed = context.coordinator.read_quorum(ConsistencyLevel::Quorum)?;
+                    let needed = context
+                        .coordinator
+                        .admission()
+                        .read_quorum(ConsistencyLevel::Quorum)?;
                     (needed, poll.after)
                 }
             };
-            let key = &self.request.keys.prefix;
+            let (key, required) = (&self.request.keys.prefix, ReadOptions { needed, after });
             let found = context
                 .coordinator
                 .get(key, required, self.request_id, |entry| {
@@ -347,6 +353,10 @@ fn ends_poll(read: Read, outcome: &Outcome, known: Option<Tag>, now_ms: u64) -> 
 
 /// Returns the error for a failed watch. If the node has stopped serving, that reason is reported instead of `failure`.
 fn failure_to_error(context: &Context<'_>, failure: Failure) -> ApiError {
-    let denied = context.coordinator.read_quorum(ConsistencyLevel::One).err();
+    let denied = context
+        .coordinator
+        .admission()
+        .read_quorum(ConsistencyLevel::One)
+        .err();
     denied.map_or(failure.into(), ApiError::from)
 }

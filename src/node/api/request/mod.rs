@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 use std::str::FromStr;
 
-use self::body::{BadBody, Item};
+use self::body::BadBody;
 use self::etags::TagLists;
 use self::op::{Op, PrefixDeleteRequest};
 use self::routes::{ALLOW_ANY, BYTES_PATH, ROUTES, Route, Target, required_right};
@@ -132,39 +132,28 @@ fn decode_body<'a>(
         DecodedHead::Put(write_options) => {
             let (key, content, body_options) = body::parse_put(request.body)?;
             let write_options = write_options.merge(&body_options, key_fields)?;
-            Ok(match content {
-                Content::Text(value) => Op::Put(Item { key, value }, write_options),
-                Content::Bytes(value) => Op::PutBytes {
-                    key: key_bytes(key),
-                    value: value.into(),
-                    write_options,
-                },
-                Content::Deleted => unreachable!("the body of a put has a value"),
-            })
+            Ok(Op::write(key_bytes(key), content, write_options))
         }
-        DecodedHead::PutBytes(key, write_options) => Ok(Op::PutBytes {
-            key,
-            value: request.body.into(),
-            write_options: write_options.merge(&WriteOptions::default(), key_fields)?,
-        }),
+        DecodedHead::PutBytes(key, write_options) => {
+            let write_options = write_options.merge(&WriteOptions::default(), key_fields)?;
+            Ok(Op::write(key, Content::of(request.body), write_options))
+        }
         DecodedHead::Batch(write_options) => {
             let (items, body_options) = body::parse_batch(request.body)?;
             batch(items, &write_options.merge(&body_options, key_fields)?)
         }
-        DecodedHead::Delete(Some(key), write_options) => Ok(Op::Delete {
-            key,
-            write_options: write_options
-                .merge(&body::parse_delete_options(request.body)?, key_fields)?,
-        }),
+        DecodedHead::Delete(Some(key), write_options) => {
+            let body_options = body::parse_delete_options(request.body)?;
+            let write_options = write_options.merge(&body_options, key_fields)?;
+            Ok(Op::write(key, Content::Deleted, write_options))
+        }
         DecodedHead::Delete(None, _) if request.body.is_empty() => {
             Err(ApiError::MissingKey(NO_KEY))
         }
         DecodedHead::Delete(None, write_options) => {
             let (key, body_options) = body::parse_delete(request.body)?;
-            Ok(Op::Delete {
-                key: key_bytes(key),
-                write_options: write_options.merge(&body_options, key_fields)?,
-            })
+            let write_options = write_options.merge(&body_options, key_fields)?;
+            Ok(Op::write(key_bytes(key), Content::Deleted, write_options))
         }
     }
 }
@@ -183,7 +172,10 @@ fn batch<'a>(mut items: Vec<BatchItem<'a>>, options: &WriteOptions) -> Result<Op
 }
 
 fn key_bytes(key: Cow<'_, str>) -> Cow<'_, [u8]> {
-    Cow::Owned(key.into_owned().into_bytes())
+    match key {
+        Cow::Borrowed(key) => key.as_bytes().into(),
+        Cow::Owned(key) => key.into_bytes().into(),
+    }
 }
 
 /// Checks access, finds the route, and decodes everything that does not depend on the body. `scope` is set if the

@@ -3,17 +3,16 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-use super::body::Item;
 use super::etags::TagLists;
 use super::write_options::WriteOptions;
 use crate::base::changefeed::WatchedKeys;
-use crate::base::condition::update::Increment;
+use crate::base::condition::proposal::Effect;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::version::Version;
 use crate::cluster::change;
 use crate::node::api::response::row_format::RowFormat;
 use crate::node::api::ui;
-use crate::node::coordinator::batch::BatchItem;
+use crate::node::coordinator::batch::{BatchItem, Content};
 use crate::node::coordinator::scan::merge::listing::Delimiter;
 use crate::node::shared::backup_files::BackupRequest;
 use crate::node::watch::resume_token::ResumeToken;
@@ -29,28 +28,8 @@ pub(crate) enum Op<'a> {
         /// The versions in the conditional headers, if a header lists several.
         tags: Option<Box<TagLists>>,
     },
-    Put(Item<'a>, WriteOptions),
-    /// A write whose value may be any bytes.
-    PutBytes {
-        key: Cow<'a, [u8]>,
-        value: Cow<'a, [u8]>,
-        write_options: WriteOptions,
-    },
-    Delete {
-        key: Cow<'a, [u8]>,
-        write_options: WriteOptions,
-    },
+    Write(KeyWrite<'a>),
     DeletePrefix(Box<PrefixDeleteRequest>),
-    Increment {
-        key: Cow<'a, [u8]>,
-        increment: Increment,
-        write_options: WriteOptions,
-    },
-    /// A change of the expiry that keeps the value.
-    Expire {
-        key: Cow<'a, [u8]>,
-        write_options: WriteOptions,
-    },
     Batch(Vec<BatchItem<'a>>, ConsistencyLevel),
     Scan {
         from: Option<Cow<'a, [u8]>>,
@@ -98,6 +77,17 @@ pub(crate) enum Op<'a> {
     },
 }
 
+/// A decoded write of one key: a put, a deletion, or an operation that derives the new row from the current one.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct KeyWrite<'a> {
+    pub key: Cow<'a, [u8]>,
+    /// The value that the request has sent, which is empty if `effect` needs none.
+    pub content: Content<'a>,
+    pub effect: Effect,
+    /// The options, which have a condition unless `effect` is `Replace`.
+    pub options: WriteOptions,
+}
+
 /// A decoded request to delete the keys with a prefix.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct PrefixDeleteRequest {
@@ -141,26 +131,31 @@ pub(crate) struct LongPoll {
     pub after: Version,
 }
 
-impl Op<'_> {
+impl<'a> Op<'a> {
+    /// Returns a put or a deletion.
+    #[inline]
+    pub(crate) fn write(key: Cow<'a, [u8]>, content: Content<'a>, options: WriteOptions) -> Op<'a> {
+        let effect = match options.keeps_expiry {
+            true => Effect::KeepExpiry,
+            false => Effect::Replace,
+        };
+        Op::Write(KeyWrite {
+            key,
+            content,
+            effect,
+            options,
+        })
+    }
+
     /// Returns a copy that does not borrow from the request's bytes, for an operation that has to wait.
     #[rustfmt::skip] // Keeps each variant on one or two lines.
     pub(crate) fn into_owned(self) -> Op<'static> {
         let own = |bytes: Cow<'_, [u8]>| Cow::Owned(bytes.into_owned());
-        let own_item = |item: Item<'_>| Item {
-            key: Cow::Owned(item.key.into_owned()),
-            value: Cow::Owned(item.value.into_owned()),
-        };
         match self {
             Op::Get { key, level, after, tags } => Op::Get { key: own(key), level, after, tags },
-            Op::Put(item, write_options) => Op::Put(own_item(item), write_options),
-            Op::PutBytes { key, value, write_options } => {
-                Op::PutBytes { key: own(key), value: own(value), write_options }
+            Op::Write(KeyWrite { key, content, effect, options }) => {
+                Op::Write(KeyWrite { key: own(key), content: content.into_owned(), effect, options })
             }
-            Op::Delete { key, write_options } => Op::Delete { key: own(key), write_options },
-            Op::Increment { key, increment, write_options } => {
-                Op::Increment { key: own(key), increment, write_options }
-            }
-            Op::Expire { key, write_options } => Op::Expire { key: own(key), write_options },
             Op::Batch(items, level) => Op::Batch(
                 items.into_iter().map(BatchItem::into_owned).collect(),
                 level,
@@ -187,22 +182,6 @@ impl Op<'_> {
         }
     }
 
-    /// Returns the key and the write options if this is a write of one key.
-    pub(crate) fn single_write(&self) -> Option<(&[u8], &WriteOptions)> {
-        match self {
-            Op::Put(item, write_options) => Some((item.key.as_bytes(), write_options)),
-            Op::PutBytes {
-                key, write_options, ..
-            }
-            | Op::Increment {
-                key, write_options, ..
-            }
-            | Op::Expire { key, write_options }
-            | Op::Delete { key, write_options } => Some((key, write_options)),
-            _ => None,
-        }
-    }
-
     /// Returns true if the operation reads or writes keys.
     pub(crate) fn accesses_keys(&self) -> bool {
         self.access() != Access::None && !matches!(self, Op::Metrics { .. } | Op::Backup(_))
@@ -215,12 +194,7 @@ impl Op<'_> {
             Op::Scan { .. } | Op::MultiGet { .. } | Op::Watch(_) | Op::Backup(_) => Access::Scan,
             // Like a scan, the deletion of a prefix waits for all earlier requests.
             Op::DeletePrefix(_) => Access::Scan,
-            Op::Put(..)
-            | Op::PutBytes { .. }
-            | Op::Delete { .. }
-            | Op::Increment { .. }
-            | Op::Expire { .. }
-            | Op::Batch(..) => Access::Write,
+            Op::Write(_) | Op::Batch(..) => Access::Write,
             Op::Health
             | Op::Cluster
             | Op::Reconfigure(_)

@@ -3,7 +3,7 @@
 //! Every request becomes an [`Op`] in `request::decode`, which ends with this check. The check sees the keys and ranges
 //! that will be executed, whether they came from the path, the query, a cursor or the body.
 
-use super::op::Op;
+use super::op::{KeyWrite, Op};
 use crate::node::api::auth::scope::Scope;
 use crate::node::api::auth::tokens::BadToken;
 
@@ -11,12 +11,7 @@ use crate::node::api::auth::tokens::BadToken;
 /// until it has a rule here.
 pub(super) fn check(scope: &Scope, op: &Op<'_>) -> Result<(), BadToken> {
     let is_inside = match op {
-        Op::Get { key, .. }
-        | Op::PutBytes { key, .. }
-        | Op::Delete { key, .. }
-        | Op::Increment { key, .. }
-        | Op::Expire { key, .. } => scope.contains(key),
-        Op::Put(item, _) => scope.contains(item.key.as_bytes()),
+        Op::Get { key, .. } | Op::Write(KeyWrite { key, .. }) => scope.contains(key),
         Op::Batch(items, _) => items.iter().all(|item| scope.contains(item.key.as_bytes())),
         Op::MultiGet { keys, .. } => keys.iter().all(|key| scope.contains(key)),
         Op::Scan { from, to, .. } => scope.contains_range(from.as_deref(), to.as_deref()),

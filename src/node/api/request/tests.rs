@@ -198,11 +198,11 @@ fn methods_and_paths() {
     );
     assert_eq!(
         with("DELETE", "/delete?key=a"),
-        "Delete { key: [97], write_options: WriteOptions { level: Default } }"
+        "Write(KeyWrite { key: [97], content: Deleted, effect: Replace, options: WriteOptions { level: Default } })"
     );
     assert_eq!(
         with("POST", "/delete?key=a"),
-        "Delete { key: [97], write_options: WriteOptions { level: Default } }"
+        "Write(KeyWrite { key: [97], content: Deleted, effect: Replace, options: WriteOptions { level: Default } })"
     );
     assert_eq!(
         with("GET", "/delete?key=a"),
@@ -237,7 +237,7 @@ fn below_kv_the_path_is_the_key_and_the_body_the_value() {
     assert_eq!(
         with("PUT", "/kv/a/b+c%20d?w=2", "x"),
         format!(
-            "PutBytes {{ key: {:?}, value: [120], write_options: WriteOptions {{ level: Exactly(2) }} }}",
+            r#"Write(KeyWrite {{ key: {:?}, content: Text("x"), effect: Replace, options: WriteOptions {{ level: Exactly(2) }} }})"#,
             b"a/b+c d"
         )
     );
@@ -247,7 +247,7 @@ fn below_kv_the_path_is_the_key_and_the_body_the_value() {
     );
     assert_eq!(
         with("DELETE", "/kv/a", ""),
-        "Delete { key: [97], write_options: WriteOptions { level: Default } }"
+        "Write(KeyWrite { key: [97], content: Deleted, effect: Replace, options: WriteOptions { level: Default } })"
     );
     for (method, target, answer) in [
         ("PUT", "/kv/", "400 missing key: it must follow /kv/"),
@@ -272,7 +272,7 @@ fn bodies_are_validated_before_execution() {
     };
     assert_eq!(
         put(r#"{"key":"a","value":"b"}"#),
-        r#"Put(Item { key: "a", value: "b" }, WriteOptions { level: Default })"#
+        r#"Write(KeyWrite { key: [97], content: Text("b"), effect: Replace, options: WriteOptions { level: Default } })"#
     );
     assert_eq!(put("{}"), "400 key must be a non-empty string");
 }

@@ -2,14 +2,15 @@
 
 use std::num::NonZeroU64;
 
-use super::op::Op;
+use super::op::{KeyWrite, Op};
 use super::write_options::WriteOptions;
 use super::{BadBody, check_new_key, key_from_query, level, parameters, routes};
 use crate::base::condition::Condition;
-use crate::base::condition::update::{Increment, parse_integer};
+use crate::base::condition::proposal::{Effect, Increment, parse_integer};
 use crate::http::fields;
 use crate::http::request::Request;
 use crate::node::api::response::error::ApiError;
+use crate::node::coordinator::batch::Content;
 use crate::node::coordinator::expiry::Expiry;
 
 const BAD_NUMBER: &str = "by, min and max are whole numbers of 64 bits, such as 5 or -5, without a plus sign or leading zeros";
@@ -54,11 +55,12 @@ pub(super) fn increment<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
         increment.ttl_ms = NonZeroU64::new(ttl.as_millis() as u64);
     }
     write_options.condition = Some(Condition::Any);
-    Ok(Op::Increment {
+    Ok(Op::Write(KeyWrite {
         key,
-        increment,
-        write_options,
-    })
+        content: Content::of(b""),
+        effect: Effect::Increment(increment),
+        options: write_options,
+    }))
 }
 
 /// Decodes `POST /expire`.
@@ -78,10 +80,12 @@ pub(super) fn expire<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
         return Err(ApiError::BadParameter(NO_EXPIRY));
     }
     write_options.condition.get_or_insert(Condition::Any);
-    Ok(Op::Expire {
+    Ok(Op::Write(KeyWrite {
         key,
-        write_options: write_options.merge(&WriteOptions::default(), Some(request.fields))?,
-    })
+        content: Content::of(b""),
+        effect: Effect::KeepValue,
+        options: write_options.merge(&WriteOptions::default(), Some(request.fields))?,
+    }))
 }
 
 /// Refuses a body, because ignoring an amount or an option in it would write something else than the client meant.

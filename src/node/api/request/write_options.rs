@@ -9,7 +9,7 @@ use super::bad_body::BadBody;
 use super::etags::{self, IF_MATCH, IF_NONE_MATCH};
 use super::routes::BYTES_PATH;
 use crate::base::condition::Condition;
-use crate::base::condition::update::{Effect, Update};
+use crate::base::condition::proposal::Effect;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::KeyHash;
 use crate::base::limits::{EXPIRY_AHEAD_MAX, IDEMPOTENCY_KEY_BYTES_MAX, TTL_MAX, TTL_MIN};
@@ -173,24 +173,13 @@ impl WriteOptions {
         })
     }
 
-    /// Returns the update of a write that has the given effect unless it has `ttl=keep`.
-    pub(in crate::node::api) fn update(&self, effect: Effect) -> Update {
-        Update {
-            effect: match self.keeps_expiry {
-                true => Effect::KeepExpiry,
-                false => effect,
-            },
-            if_present: self.if_present,
-        }
-    }
-
     /// Returns the entry to write, with its row metadata but without a version. The idempotency hash covers the
     /// condition, the expiry and the value, so that a different request with the same `Idempotency-Key` is not taken
     /// for a retry. All releases must compute the same hash, because a retry may reach any member.
     pub(in crate::node::api) fn entry(
         &self,
         state: State<'_>,
-        update: Update,
+        effect: Effect,
         now_ms: u64,
     ) -> OwnedEntry {
         let mark = self
@@ -206,18 +195,15 @@ impl WriteOptions {
                     Some(Expiry::After(ttl)) => ttl.as_millis().to_string(),
                     Some(Expiry::At(expires_at_ms)) => format!("at {expires_at_ms}"),
                 };
-                let present = if update.if_present { "present," } else { "" };
-                let kept = match update.effect {
-                    Effect::KeepExpiry => " keep expiry",
-                    Effect::KeepValue => " keep value",
-                    Effect::Replace | Effect::Increment(_) => "",
-                };
-                let text = format!("{idempotency_key} {present}{condition} {expiry} {value}{kept}");
+                let present = if self.if_present { "present," } else { "" };
+                let suffix = effect.idempotency_suffix();
+                let text =
+                    format!("{idempotency_key} {present}{condition} {expiry} {value}{suffix}");
                 KeyHash::of(text.as_bytes()).token()
             });
         let (meta, state) = match self.expiry {
             // A time in the past must not delete a counter that exists.
-            Some(Expiry::At(ends_ms)) if update.increment().is_some() => {
+            Some(Expiry::At(ends_ms)) if effect.increment().is_some() => {
                 let ends_ms = Some(ends_ms);
                 (
                     RowMeta {

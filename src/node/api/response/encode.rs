@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use super::error::ApiError;
 use super::json;
+use crate::base::condition::proposal::{Output, Verdict};
 use crate::base::record::{Entry, OwnedEntry, State};
 use crate::base::version::Version;
 use crate::http::date::Date;
@@ -123,14 +124,9 @@ impl Encoder {
             Outcome::Written(written, version) => {
                 self.written(out, options, confirmation(*written), *version)
             }
-            Outcome::Counted(version, count) => {
-                self.written(out, options, count.to_string().as_bytes(), Some(*version))
-            }
+            Outcome::Verdict(written, verdict) => self.verdict(out, options, *written, verdict),
             Outcome::Failed(failure) => {
-                if !options.is_read
-                    && !failure.is_caused_by_row()
-                    && *failure != Failure::NoLocalReplica
-                {
+                if !options.is_read && *failure != Failure::NoLocalReplica {
                     self.counters.count(Metric::WritesFailed);
                 }
                 self.error(out, options, &(*failure).into());
@@ -266,6 +262,23 @@ impl Encoder {
         options
             .frame
             .answer(out, &self.date, status, kind, extra, value);
+    }
+
+    fn verdict(
+        &self,
+        out: &mut Vec<u8>,
+        options: ResponseOptions,
+        written: WriteKind,
+        verdict: &Verdict,
+    ) {
+        let version = verdict.version;
+        match verdict.result {
+            Ok(Output::None) => self.written(out, options, confirmation(written), Some(version)),
+            Ok(Output::Integer(number)) => {
+                self.written(out, options, number.to_string().as_bytes(), Some(version))
+            }
+            Err(why) => self.error(out, options, &ApiError::Rejected(why, version)),
+        }
     }
 
     fn written(

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::base::condition::update::Rejection;
+use crate::base::condition::proposal::Rejection;
 use crate::base::limits::{
     BACKUPS_MAX, KEY_BYTES_MAX, MGET_BODY_KEYS_MAX, MGET_BYTES_MAX, MGET_KEYS_MAX,
 };
@@ -102,6 +102,8 @@ pub(crate) enum ApiError {
     Unencrypted,
     Token(BadToken),
     Store(Failure),
+    /// The key's row has refused a conditional write. The row has this version, or zero if there is none.
+    Rejected(Rejection, Version),
     /// Only some items of a batch were written.
     PartialBatch(PartialBatch),
     /// The deletion of a prefix has failed, after it had certainly deleted this many keys.
@@ -231,12 +233,6 @@ fn describe_fixed_failure(failure: Failure) -> (Status, &'static str, &'static s
             "stale",
             "no replica that can be read has the version asked for with X-KV-After",
         ),
-        Failure::ConditionFailed(_) => (
-            Status::PreconditionFailed,
-            "unmatched",
-            "the condition is false; nothing was done",
-        ),
-        Failure::Rejected(why, _) => describe_rejection(why),
         Failure::Contended | Failure::Preempted(_) => (
             unavailable,
             "contended",
@@ -285,8 +281,13 @@ fn describe_fixed_failure(failure: Failure) -> (Status, &'static str, &'static s
     }
 }
 
-fn describe_rejection(why: Rejection) -> (Status, &'static str, &'static str) {
-    match why {
+fn describe_rejection(why: Rejection) -> (Status, &'static str, Cow<'static, str>) {
+    let (status, code, text) = match why {
+        Rejection::ConditionFalse => (
+            Status::PreconditionFailed,
+            "unmatched",
+            "the condition is false; nothing was done",
+        ),
         Rejection::NoValue => (
             Status::NotFound,
             "not_found",
@@ -307,7 +308,8 @@ fn describe_rejection(why: Rejection) -> (Status, &'static str, &'static str) {
             "out_of_bounds",
             "the result would be below min or above max; nothing was done",
         ),
-    }
+    };
+    (status, code, text.into())
 }
 
 /// Returns the `outcome` of a failed write: `unknown` if it may have been applied, and otherwise `not_applied`.
@@ -496,6 +498,7 @@ impl ApiError {
             ),
             ApiError::Token(bad) => bad.describe(),
             ApiError::Store(failure) => describe_failure(*failure),
+            ApiError::Rejected(why, _) => describe_rejection(*why),
             ApiError::BadLevel => (bad, "bad_consistency", LEVELS.into()),
             ApiError::Denied(denied) => describe_denied(denied),
             ApiError::Parameter { name, known } => {
@@ -527,11 +530,7 @@ impl ApiError {
     /// Returns the key's current version after a false condition or a rejected update, if the key has a version.
     pub(crate) fn current_version(&self) -> Option<Version> {
         match self {
-            ApiError::Store(Failure::ConditionFailed(version) | Failure::Rejected(_, version))
-                if *version > Version::ZERO =>
-            {
-                Some(*version)
-            }
+            ApiError::Rejected(_, version) if *version > Version::ZERO => Some(*version),
             _ => None,
         }
     }
@@ -554,6 +553,7 @@ impl ApiError {
             ApiError::PartialDeletion { cause, .. } => cause.outcome().or(Some("not_applied")),
             ApiError::Change(ChangeError::Unknown) => Some("unknown"),
             ApiError::Change(ChangeError::NotApplied(_))
+            | ApiError::Rejected(..)
             | ApiError::Denied(Denied::NotServing { write: true, .. }) => Some("not_applied"),
             _ => None,
         }

@@ -4,59 +4,60 @@
 //! write is tried again with that version. Each attempt is atomic, and a failed one writes nothing, so the last attempt
 //! alone decides the outcome. The versions of a key only rise, so there is at most one more attempt than versions.
 
+use super::Cas;
+use super::rounds::Step;
 use crate::base::condition::Condition;
+use crate::base::condition::proposal::Rejection;
 use crate::base::version::Version;
-use crate::node::coordinator::{Coordinator, Pending};
+use crate::node::coordinator::context::RequestContext;
 use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{CasRequest, Failure, Reply};
+use crate::node::shared::mesh::{CasRequest, Reply};
 
 /// The state needed for the next attempt.
-pub(in crate::node::coordinator) struct AnyOf {
+pub(super) struct AnyOf {
     reply_to: ReplyTo,
     cas: CasRequest,
     versions: Vec<Version>,
 }
 
-impl Coordinator {
-    /// Like [`Coordinator::start_cas`], but the write also succeeds if the key has one of `versions`.
-    pub(crate) fn start_cas_any_of(
+impl Cas {
+    /// Like [`Cas::start`], but the write also succeeds if the key has one of `versions`.
+    pub(super) fn start_any_of(
         &mut self,
+        core: &mut RequestContext<'_>,
         reply_to: ReplyTo,
         cas: CasRequest,
         versions: Vec<Version>,
-    ) {
+    ) -> Option<Step> {
         if versions.is_empty() {
-            return self.start_cas(reply_to, cas);
+            return self.start(core, reply_to, cas);
         }
-        let attempt = CasRequest {
-            key: cas.key.clone(),
-            proposal: cas.proposal.clone(),
-            update: cas.update,
-            forwarded_by: cas.forwarded_by,
-        };
-        let any_of = AnyOf {
+        let ticket = self.any_of.insert(AnyOf {
             reply_to,
-            cas,
+            cas: cas.clone(),
             versions,
-        };
-        let ticket = self.pending.insert(Pending::AnyOf(Box::new(any_of)));
-        self.start_cas(ReplyTo::AnyOf(ticket), attempt);
+        });
+        self.start(core, ReplyTo::AnyOf(ticket), cas)
     }
 
     /// Handles the outcome of an attempt, and either tries again or passes the outcome on.
-    pub(in crate::node::coordinator) fn on_any_of(&mut self, ticket: u64, reply: Reply) {
-        let Some(Pending::AnyOf(mut any_of)) = self.pending.remove(ticket) else {
-            return;
-        };
+    pub(in crate::node::coordinator) fn on_any_of(
+        &mut self,
+        core: &mut RequestContext<'_>,
+        ticket: u64,
+        reply: Reply,
+    ) -> Option<Step> {
+        let mut any_of = self.any_of.remove(ticket)?;
         match reply {
-            Reply::Written(Err(Failure::ConditionFailed(current)))
-                if any_of.versions.contains(&current) =>
+            Reply::Verdict(verdict)
+                if verdict.result == Err(Rejection::ConditionFalse)
+                    && any_of.versions.contains(&verdict.version) =>
             {
-                any_of.cas.proposal.condition = Condition::Is(current);
-                any_of.versions.retain(|version| *version > current);
-                self.start_cas_any_of(any_of.reply_to, any_of.cas, any_of.versions);
+                any_of.cas.proposal.condition = Condition::Is(verdict.version);
+                any_of.versions.retain(|version| *version > verdict.version);
+                self.start_any_of(core, any_of.reply_to, any_of.cas, any_of.versions)
             }
-            reply => self.reply(any_of.reply_to, reply),
+            reply => self.answer(any_of.reply_to, reply),
         }
     }
 }

@@ -1,14 +1,16 @@
 //! Applies the rules of [`crate::cluster::latency::proposer`]: chooses the proposer of a key, and finds out whether a
 //! peer has taken over from this node.
 
+use super::Cas;
 use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::slices::Slice;
+use crate::base::time::Instant;
 use crate::cluster::latency::proposer::{
     Candidate, Proposer, ReplicaOrder, choose, choose_for_forwarded,
 };
 use crate::cluster::{PeerState, REPLICAS_MAX};
-use crate::node::coordinator::Coordinator;
+use crate::node::coordinator::context::RequestContext;
 use crate::node::peer::link::peers::NotSent;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::mesh::CasRequest;
@@ -25,19 +27,20 @@ pub(super) struct RemoteProposer {
     pub successor_for: Option<ReplicaOrder>,
 }
 
-impl Coordinator {
+impl Cas {
     /// Chooses the proposer of a request among the replicas at or after position `from`. `None` stands for this node.
     pub(super) fn find_proposer(
         &mut self,
+        core: &mut RequestContext<'_>,
         cas: &CasRequest,
         from: usize,
     ) -> Option<RemoteProposer> {
-        let (members, now) = (&self.cluster.as_ref()?.members, self.now());
+        let (members, now) = (&core.cluster.as_ref()?.members, core.now());
         let (peers, me) = (&members.peers, members.config.me);
         let nodes = members
             .placement
             .replicas(Slice::of(KeyHash::of(&cas.key).token()));
-        let (order, successors) = (ReplicaOrder::of(nodes), &mut self.cas.successors);
+        let (order, successors) = (ReplicaOrder::of(nodes), &mut self.successors);
         if let Some(sender) = cas.forwarded_by {
             // A successor that forwards a request to this node no longer regards itself as the proposer.
             successors.remove(order, sender);
@@ -64,7 +67,7 @@ impl Coordinator {
         // This node would propose, were it not for a successor.
         let is_next = !matches!(proposer, Proposer::Peer(_));
         if uses_latency && is_next && successors.take_search(order, now) {
-            self.search_successor(&cas.key, replicas, order);
+            search_successor(core, &cas.key, replicas, order);
         }
         let (position, successor_for) = match proposer {
             Proposer::Local => return None,
@@ -78,41 +81,13 @@ impl Coordinator {
         })
     }
 
-    /// Asks the later replicas of a key whether one of them has taken over from this node. The question is a forwarded
-    /// read of the key, which only such a replica serves. The ticket of the question is the order of the replicas.
-    fn search_successor(&mut self, key: &[u8], replicas: &[Candidate], order: ReplicaOrder) {
-        let (read, me) = (self.read_only_cas(key.into()), self.me());
-        let later = replicas.iter().skip_while(|it| Some(it.node) != me).skip(1);
-        for peer in later.filter(|it| it.is_up) {
-            // A peer that cannot be asked is no successor.
-            self.send_cas(peer.node, (order.0, RequestKind::SuccessorSearch), &read)
-                .ok();
-        }
-    }
-
-    /// Sends a compare-and-set request to a peer, which is to propose it.
-    pub(super) fn send_cas(
-        &mut self,
-        node: NodeId,
-        request: (u64, RequestKind),
-        cas: &CasRequest,
-    ) -> Result<(), NotSent> {
-        let message = Message::Paxos(PaxosMessage::Cas {
-            key: &cas.key,
-            condition: cas.proposal.condition,
-            needed: cas.proposal.needed,
-            change: cas.proposal.change.as_entry(),
-            update: cas.update,
-        });
-        self.send(node, Some(KeyHash::of(&cas.key)), request, &message)
-    }
-
     /// Records whether a peer has served a request as this node's successor.
     pub(in crate::node::coordinator) fn on_successor_response(
         &mut self,
         order: ReplicaOrder,
         node: NodeId,
         response: &PeerResponse,
+        now: Instant,
     ) {
         let has_served = match response {
             // Only a proposer reports contention, and a second proposer would make it worse.
@@ -120,10 +95,48 @@ impl Coordinator {
             PeerResponse::Lost => false,
             _ => true,
         };
-        let now = self.now();
         match has_served {
-            true => self.cas.successors.confirm(order, node, now),
-            false => self.cas.successors.remove(order, node),
+            true => self.successors.confirm(order, node, now),
+            false => self.successors.remove(order, node),
         }
     }
+}
+
+/// Asks the later replicas of a key whether one of them has taken over from this node. The question is a forwarded
+/// read of the key, which only such a replica serves. The ticket of the question is the order of the replicas.
+fn search_successor(
+    core: &mut RequestContext<'_>,
+    key: &[u8],
+    replicas: &[Candidate],
+    order: ReplicaOrder,
+) {
+    let read = CasRequest::read(key.into(), core.replicas().replication_factor());
+    let me = core.replicas().me();
+    let later = replicas.iter().skip_while(|it| Some(it.node) != me).skip(1);
+    for peer in later.filter(|it| it.is_up) {
+        // A peer that cannot be asked is no successor.
+        send_cas(
+            core,
+            peer.node,
+            order.0,
+            RequestKind::SuccessorSearch,
+            &read,
+        )
+        .ok();
+    }
+}
+
+/// Sends a compare-and-set request to a peer, which is to propose it.
+pub(super) fn send_cas(
+    core: &mut RequestContext<'_>,
+    node: NodeId,
+    ticket: u64,
+    kind: RequestKind,
+    cas: &CasRequest,
+) -> Result<(), NotSent> {
+    let message = Message::Paxos(PaxosMessage::Cas {
+        key: &cas.key,
+        proposal: cas.proposal.as_borrowed(),
+    });
+    core.send(node, Some(KeyHash::of(&cas.key)), (ticket, kind), &message)
 }

@@ -1,6 +1,166 @@
 //! Compare-and-set: forwards conditional writes to the proposer of their key, which decides them by Paxos.
+//!
+//! - `forward` takes a request to the proposer that `choice` finds.
+//! - `rounds` drives the state machines of the keys for which this node is the proposer.
+//! - `any_of` and `preempted` handle writes that take several requests.
+//!
+//! Paxos uses the coordinator's reads, quorum queries and writes. A method of [`Cas`] that needs one of them returns a
+//! [`Step`], which `Coordinator::with_cas` starts.
 
-pub(super) mod any_of;
+mod any_of;
 mod choice;
-pub(super) mod forward;
-pub(super) mod proposer;
+mod forward;
+mod preempted;
+mod rounds;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use self::any_of::AnyOf;
+use self::forward::ForwardedCas;
+use self::preempted::{CONCURRENT_RESOLUTIONS_MAX, PreemptedWrite};
+use self::rounds::{ReplicaRequest, Round, Step};
+use super::Coordinator;
+use super::context::RequestContext;
+use super::write::WriteRequest;
+use crate::base::condition::Condition;
+use crate::base::slab::Slab;
+use crate::base::time::Instant;
+use crate::base::version::Version;
+use crate::cluster::latency::proposer::Successors;
+use crate::node::shared::mailbox::ReplyTo;
+use crate::node::shared::mesh::{CasRequest, Failure, Reply};
+
+/// The compare-and-set requests of one core.
+pub(super) struct Cas {
+    rounds: Slab<Box<Round>>,
+    /// The ticket of each key's round.
+    by_key: BTreeMap<Box<[u8]>, u64>,
+    forwarded: Slab<ForwardedCas>,
+    any_of: Slab<AnyOf>,
+    preempted: Slab<PreemptedWrite>,
+    /// The plain writes that are held back on a standalone node.
+    held: VecDeque<WriteRequest>,
+    successors: Successors,
+    /// The time of the last check for abandoned promises.
+    last_sweep: Instant,
+    /// The replies that the coordinator has yet to deliver.
+    replies: VecDeque<(ReplyTo, Reply)>,
+}
+
+impl Cas {
+    pub(super) fn new() -> Cas {
+        Cas {
+            rounds: Slab::new(),
+            by_key: BTreeMap::new(),
+            forwarded: Slab::new(),
+            any_of: Slab::new(),
+            preempted: Slab::new(),
+            held: VecDeque::new(),
+            successors: Successors::default(),
+            last_sweep: Instant::default(),
+            replies: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.rounds.len() + self.forwarded.len() + self.any_of.len() + self.preempted.len() > 0
+    }
+
+    /// True if the forwarded request with this ticket still waits for its response.
+    pub(super) fn is_forwarded(&self, ticket: u64) -> bool {
+        self.forwarded.get(ticket).is_some()
+    }
+
+    /// Ends a request with this reply, so no step follows.
+    fn answer(&mut self, reply_to: ReplyTo, reply: Reply) -> Option<Step> {
+        self.replies.push_back((reply_to, reply));
+        None
+    }
+}
+
+impl Coordinator {
+    /// Runs `work` on the compare-and-set requests, starts the step that it returns, and delivers its replies.
+    #[inline(never)] // Keeps the callers small, which plain reads and writes pass through.
+    pub(super) fn with_cas(
+        &mut self,
+        work: impl FnOnce(&mut Cas, &mut RequestContext<'_>) -> Option<Step>,
+    ) {
+        let mut core = RequestContext::new(&mut self.shards, &mut self.cluster);
+        if let Some(step) = work(&mut self.cas, &mut core) {
+            self.start_cas_step(step);
+        }
+        while let Some((reply_to, reply)) = self.cas.replies.pop_front() {
+            self.reply(reply_to, reply);
+        }
+    }
+
+    fn start_cas_step(&mut self, Step { round, request }: Step) {
+        let reply_to = round.address();
+        match request {
+            ReplicaRequest::Read => self.read_majority(reply_to, &round.key, round.hash),
+            ReplicaRequest::Prepare {
+                ballot,
+                only_adds_data,
+            } => self.send_prepare(reply_to, &round.key, ballot, only_adds_data),
+            ReplicaRequest::Accept { write, ballot } => {
+                self.start_replication(write, ballot, round.client_nodes(self.replicas().me()))
+            }
+        }
+        self.cas.suspend(&mut self.shards, round);
+    }
+
+    /// Starts a compare-and-set, on any core. The outcome is delivered as a reply.
+    pub(crate) fn start_cas(&mut self, reply_to: ReplyTo, request: CasRequest) {
+        self.with_cas(|cas, core| cas.start(core, reply_to, request));
+    }
+
+    /// Like [`Coordinator::start_cas`], but the write also succeeds if the key has one of `versions`.
+    pub(crate) fn start_cas_any_of(
+        &mut self,
+        reply_to: ReplyTo,
+        request: CasRequest,
+        versions: Vec<Version>,
+    ) {
+        self.with_cas(|cas, core| cas.start_any_of(core, reply_to, request, versions));
+    }
+
+    /// Resolves a preempted plain write through the proposers of its keys.
+    pub(super) fn resolve_preempted_write(&mut self, request: WriteRequest) {
+        let concurrent = request.rows.len().min(CONCURRENT_RESOLUTIONS_MAX);
+        let ticket = self.cas.preempted.insert(PreemptedWrite::new(request));
+        for _ in 0..concurrent {
+            self.with_cas(|cas, core| cas.resolve_next_row(core, ticket));
+        }
+    }
+
+    /// Runs a round for each abandoned promise. This settles the write of a proposer that has died, and lets streaming
+    /// begin.
+    pub(crate) fn sweep_promises(&mut self) {
+        let Some(cluster) = &self.cluster else {
+            return;
+        };
+        for request in self.cas.sweep(&self.shards, &cluster.members) {
+            self.start_cas(ReplyTo::Discard, request);
+        }
+    }
+}
+
+/// Wraps a failure in the reply type that the requester expects: that of a read for `Condition::Never`, and otherwise
+/// that of a write.
+fn failure_reply(condition: Condition, failure: Failure) -> Reply {
+    match (condition, failure) {
+        (Condition::Never, _) => Reply::Got(Err(failure)),
+        (
+            _,
+            Failure::Unavailable { alive, needed }
+            | Failure::TimedOut {
+                answered: alive,
+                needed,
+            },
+        ) => Reply::Written(Err(Failure::NotApplied {
+            alive: alive.min(needed - 1),
+            needed,
+        })),
+        _ => Reply::Written(Err(failure)),
+    }
+}

@@ -9,7 +9,7 @@ use crate::base::limits::{SCAN_BUFFER_BYTES, SCAN_PAGE_BYTES};
 use crate::base::member::NodeId;
 use crate::base::scan::Page;
 use crate::cluster::merge::InvalidPage;
-use crate::node::coordinator::timers::Timer;
+use crate::node::coordinator::context::Timer;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::Failure;

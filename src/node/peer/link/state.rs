@@ -4,6 +4,7 @@
 //! is idle again.
 
 use crate::base::changefeed::FeedResponse;
+use crate::base::condition::proposal::Verdict;
 use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::record::OwnedEntry;
@@ -18,7 +19,7 @@ use crate::rt::net::Token;
 use crate::wire::anti_entropy::KeyVersion;
 use crate::wire::epochs::Generation;
 use crate::wire::proof::Mac;
-use crate::wire::protocol::paxos::{CasVerdict, PaxosMessage};
+use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::watch::WatchMessage;
 use crate::wire::protocol::{Message, RefusalReason};
 
@@ -196,11 +197,8 @@ pub(crate) enum PeerResponse {
     Changes(Box<FeedResponse>),
     /// The peer has promised this higher Paxos ballot.
     Preempted(Version),
-    /// The result of a compare-and-set request, with the version that was written or else the current one.
-    CasResult {
-        verdict: CasVerdict,
-        version: Version,
-    },
+    /// The proposer's decision on a forwarded write.
+    Verdict(Verdict),
     /// The link closed before the response arrived, or the response was not understood. The outcome of the request is
     /// unknown.
     Lost,
@@ -327,9 +325,7 @@ impl PeerResponse {
                 is_incomplete,
             },
             Message::Paxos(PaxosMessage::Preempted { by }) => PeerResponse::Preempted(by),
-            Message::Paxos(PaxosMessage::CasResult { verdict, version }) => {
-                PeerResponse::CasResult { verdict, version }
-            }
+            Message::Paxos(PaxosMessage::CasResult(verdict)) => PeerResponse::Verdict(verdict),
             _ => PeerResponse::Lost,
         }
     }

@@ -23,6 +23,7 @@
 //! ahead. Once enough members for W and R have responded, only requests that ask for more replicas continue to wait.
 
 use super::Membership;
+use crate::base::condition::proposal::Proposal;
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
 use crate::cluster::PeerState;
@@ -186,8 +187,11 @@ impl Membership {
         )
     }
 
-    /// Checks whether updates may be requested. They may if every member that might be their proposer can decide them.
-    pub(crate) fn may_update(&self) -> Result<(), NotServing> {
+    /// Checks whether every member that might become the proposer can decide `proposal`.
+    pub(crate) fn may_request(&self, proposal: &Proposal) -> Result<(), NotServing> {
+        if !proposal.is_update() {
+            return Ok(());
+        }
         self.check_upgraded(
             Peers::predates_updates,
             "/incr, /expire, ttl=keep and if=present,VERSION need kvstore 0.9.0 or later",

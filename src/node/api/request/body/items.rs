@@ -129,7 +129,7 @@ pub(super) fn decode_base64(encoded: &str) -> Result<Content<'static>, FieldErro
     validate_length("base64", bytes.len())?;
     Ok(match String::from_utf8(bytes) {
         Ok(text) => Content::Text(text.into()),
-        Err(other) => Content::Bytes(other.into_bytes()),
+        Err(other) => Content::Bytes(other.into_bytes().into()),
     })
 }
 

@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 
 use super::*;
-use crate::base::condition::update::{Effect, Increment};
+use crate::base::condition::proposal::{Increment, Output, Rejection};
 use crate::base::record::State;
 
 type Queue = CasQueue<usize, ()>;
@@ -29,8 +29,6 @@ fn add(queue: &mut Queue, bounds: &[i64]) {
             condition: Condition::Any,
             needed: 2,
             change: RowMeta::default().wrap(Version::ZERO, State::text("")),
-        };
-        let update = Update {
             effect: Effect::Increment(Increment {
                 by: 1,
                 min: 0,
@@ -39,7 +37,7 @@ fn add(queue: &mut Queue, bounds: &[i64]) {
             }),
             if_present: false,
         };
-        queue.enqueue(waiter, (proposal, update), Instant(1));
+        queue.enqueue(waiter, proposal, Instant(1));
     }
     assert!(queue.begin(Instant(0)));
 }
@@ -47,11 +45,11 @@ fn add(queue: &mut Queue, bounds: &[i64]) {
 fn propose(queue: &mut Queue, state: &OwnedEntry, ballot: u64) -> OwnedEntry {
     queue
         .build_proposal(Some(state), version(ballot), 0, true)
-        .0
+        .row
 }
 
 /// Reports the row as chosen, and returns its value and the decisions.
-fn choose(queue: &mut Queue, row: &OwnedEntry) -> (String, Vec<Decision<()>>) {
+fn choose(queue: &mut Queue, row: &OwnedEntry) -> (String, Vec<CasResult<()>>) {
     queue.on_chosen(Some(row), 0);
     let value = row.as_entry().client_view(0).0.value().unwrap();
     let decisions = std::iter::from_fn(|| queue.next_result()).map(|(_, it)| it);
@@ -61,8 +59,15 @@ fn choose(queue: &mut Queue, row: &OwnedEntry) -> (String, Vec<Decision<()>>) {
     )
 }
 
-fn counted(hlc: u64, count: i64) -> Decision<()> {
-    Decision::Counted(version(hlc), count)
+fn counted(hlc: u64, count: i64) -> CasResult<()> {
+    CasResult::Decided(Verdict {
+        version: version(hlc),
+        result: Ok(Output::Integer(count)),
+    })
+}
+
+fn out_of_bounds(hlc: u64) -> CasResult<()> {
+    CasResult::Decided(Verdict::rejected(Rejection::OutOfBounds, version(hlc)))
 }
 
 #[test]
@@ -70,7 +75,7 @@ fn increments_share_a_row_and_get_their_own_numbers_and_versions() {
     let mut queue = Queue::default();
     add(&mut queue, &[9, 6, 9]);
     let proposed = propose(&mut queue, &row("5", 10), 20);
-    let beyond = Decision::Rejected(Rejection::OutOfBounds, version(20));
+    let beyond = out_of_bounds(20);
     let decisions = vec![counted(19, 6), beyond, counted(20, 7)];
     assert_eq!(choose(&mut queue, &proposed), ("7".to_owned(), decisions));
 }
@@ -102,7 +107,7 @@ fn a_preempted_round_that_finds_its_own_row_does_not_count_again() {
 
 #[test]
 fn the_attempt_that_takes_effect_determines_the_answers() {
-    let beyond = Decision::Rejected(Rejection::OutOfBounds, version(30));
+    let beyond = out_of_bounds(30);
     for (finds_first, value, decisions) in [
         (true, "7", vec![counted(19, 6), counted(20, 7)]),
         (false, "7", vec![counted(30, 7), beyond]),
@@ -122,7 +127,7 @@ fn increments_that_a_later_write_hides_are_unknown_and_not_repeated() {
     add(&mut queue, &[99, 99]);
     propose(&mut queue, &row("5", 10), 20);
     let again = propose(&mut queue, &row("8", 25), 30);
-    let decisions = vec![Decision::Cas(CasResult::Unknown); 2];
+    let decisions = vec![CasResult::Unknown; 2];
     assert_eq!(choose(&mut queue, &again), ("8".to_owned(), decisions));
 }
 
@@ -130,11 +135,11 @@ fn increments_that_a_later_write_hides_are_unknown_and_not_repeated() {
 fn waiting_increments_have_their_own_limit() {
     let mut queue = Queue::default();
     add(&mut queue, &[9; INCREMENTS_PER_KEY_MAX - 1]);
-    let increment = queue.active[0].update;
+    let increment = queue.active[0].proposal.effect;
     assert!(queue.has_capacity_for(Condition::Any, increment));
     add(&mut queue, &[9]);
     assert!(!queue.has_capacity_for(Condition::Any, increment));
-    assert!(queue.has_capacity_for(Condition::Any, Update::default()));
+    assert!(queue.has_capacity_for(Condition::Any, Effect::Replace));
 }
 
 #[test]
@@ -148,14 +153,14 @@ fn increments_that_have_waited_longer_than_their_ttl_keep_the_limit() {
             ..RowMeta::default()
         };
         request.proposal.change = meta.wrap(Version::ZERO, State::text(""));
-        request.update.effect = Effect::Increment(Increment {
+        request.proposal.effect = Effect::Increment(Increment {
             ttl_ms: NonZeroU64::new(100),
-            ..request.update.increment().unwrap()
+            ..request.proposal.effect.increment().unwrap()
         });
     }
-    let (proposed, _) = queue.build_proposal(None, version(20), 500, true);
+    let proposed = queue.build_proposal(None, version(20), 500, true).row;
     assert_eq!(proposed.as_entry().client_view(500).1, Some(600));
-    let beyond = Decision::Rejected(Rejection::OutOfBounds, version(20));
+    let beyond = out_of_bounds(20);
     let decisions = vec![counted(19, 1), counted(20, 2), beyond];
     assert_eq!(choose(&mut queue, &proposed), ("2".to_owned(), decisions));
 }
@@ -165,7 +170,10 @@ fn an_increment_that_waits_for_all_replicas_gets_a_round_of_its_own() {
     let mut queue = Queue::default();
     add(&mut queue, &[9, 9, 9]);
     queue.active[1].proposal.needed = 3;
-    let (proposed, needed) = queue.build_proposal(Some(&row("5", 10)), version(20), 0, true);
+    let ProposedRow {
+        row: proposed,
+        needed,
+    } = queue.build_proposal(Some(&row("5", 10)), version(20), 0, true);
     assert_eq!(needed, 2);
     let decisions = vec![counted(19, 6), counted(20, 7)];
     assert_eq!(choose(&mut queue, &proposed), ("7".to_owned(), decisions));

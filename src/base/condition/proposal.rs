@@ -1,0 +1,189 @@
+//! Pure. The request and the result of an operation that the proposer of a key decides. Both pass unchanged between the
+//! HTTP API and the proposer, across cores and members.
+
+use std::num::NonZeroU64;
+
+use super::Condition;
+use crate::base::record::{Entry, OwnedEntry};
+use crate::base::version::Version;
+
+/// A conditional write of one key. In a message between members, `E` is a borrowed [`Entry`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Proposal<E = OwnedEntry> {
+    pub condition: Condition,
+    /// True if the key must have a value, in addition to meeting the condition.
+    pub if_present: bool,
+    pub effect: Effect,
+    /// The number of replicas that must store the write. It is at least a majority.
+    pub needed: u16,
+    /// The proposed entry, with its expiry time and idempotency hash as row metadata. Its version only indicates
+    /// whether there is any metadata.
+    pub change: E,
+}
+
+/// How the new row is made from the proposed entry and the key's current row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Effect {
+    /// The proposed entry replaces the row.
+    Replace,
+    /// The proposed value gets the current expiry.
+    KeepExpiry,
+    /// The current value gets the proposed expiry.
+    KeepValue,
+    /// The current value is incremented. The proposed expiry applies only if the key has no value.
+    Increment(Increment),
+}
+
+/// An addition to a counter, whose result must lie between `min` and `max`, both included.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Increment {
+    pub by: i64,
+    pub min: i64,
+    pub max: i64,
+    /// The time to live of a counter that this increment creates. The proposer counts that time from the write, because
+    /// increments that had waited for longer would otherwise each create an expired counter and evade `max`.
+    pub ttl_ms: Option<NonZeroU64>,
+}
+
+/// How the proposer has decided a [`Proposal`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Verdict {
+    /// The version that was written or, after a rejection, the current one, which is zero if the key was never written.
+    pub version: Version,
+    pub result: Result<Output, Rejection>,
+}
+
+/// What a write that has taken effect returns to its client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Output {
+    None,
+    /// A number, such as the new value of a counter.
+    Integer(i64),
+}
+
+/// Why a proposal cannot be applied to the key's current row. Nothing was written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rejection {
+    ConditionFalse,
+    /// The key has no value whose expiry could change.
+    NoValue,
+    NotAnInteger,
+    /// The sum does not fit into 64 bits.
+    Overflow,
+    /// The sum is below `min` or above `max`.
+    OutOfBounds,
+}
+
+/// The length of the longest 64-bit integer in decimal, with its sign.
+const INTEGER_BYTES_MAX: usize = 20;
+
+impl<E> Proposal<E> {
+    /// Returns the proposal to replace the key's row by `change`.
+    pub(crate) fn replace(condition: Condition, needed: u16, change: E) -> Proposal<E> {
+        Proposal {
+            condition,
+            if_present: false,
+            effect: Effect::Replace,
+            needed,
+            change,
+        }
+    }
+
+    /// True if the proposal asks for more than [`Proposal::replace`], which members before 0.9.0 cannot decide.
+    pub(crate) fn is_update(&self) -> bool {
+        self.if_present || self.effect != Effect::Replace
+    }
+
+    fn with_change<T>(&self, change: T) -> Proposal<T> {
+        Proposal {
+            condition: self.condition,
+            if_present: self.if_present,
+            effect: self.effect,
+            needed: self.needed,
+            change,
+        }
+    }
+}
+
+impl Proposal {
+    pub(crate) fn as_borrowed(&self) -> Proposal<Entry<'_>> {
+        self.with_change(self.change.as_entry())
+    }
+}
+
+impl Proposal<Entry<'_>> {
+    pub(crate) fn into_owned(self) -> Proposal {
+        self.with_change(self.change.to_owned())
+    }
+}
+
+impl Effect {
+    pub(crate) fn increment(self) -> Option<Increment> {
+        match self {
+            Effect::Increment(increment) => Some(increment),
+            _ => None,
+        }
+    }
+
+    /// The text that tells this effect from others in an idempotency hash. It must be the same in all releases.
+    pub(crate) fn idempotency_suffix(self) -> &'static str {
+        match self {
+            Effect::KeepExpiry => " keep expiry",
+            Effect::KeepValue => " keep value",
+            Effect::Replace | Effect::Increment(_) => "",
+        }
+    }
+}
+
+impl Verdict {
+    /// Returns the verdict on a write that has taken effect and has no output.
+    pub(crate) fn written(version: Version) -> Verdict {
+        let result = Ok(Output::None);
+        Verdict { version, result }
+    }
+
+    pub(crate) fn rejected(why: Rejection, version: Version) -> Verdict {
+        let result = Err(why);
+        Verdict { version, result }
+    }
+}
+
+impl Increment {
+    /// Returns the new value of a counter. `current` is `None` if the key's value is not an integer.
+    pub(crate) fn add_to(self, current: Option<i64>) -> Result<i64, Rejection> {
+        let sum = current.ok_or(Rejection::NotAnInteger)?.checked_add(self.by);
+        let sum = sum.ok_or(Rejection::Overflow)?;
+        match (self.min..=self.max).contains(&sum) {
+            true => Ok(sum),
+            false => Err(Rejection::OutOfBounds),
+        }
+    }
+}
+
+/// Parses a 64-bit integer in the form that an increment writes: without a plus sign, leading zeros or white space. An
+/// increment could not preserve any other form.
+pub(crate) fn parse_integer(text: &[u8]) -> Option<i64> {
+    let is_canonical = matches!(text, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
+    if !is_canonical || text.len() > INTEGER_BYTES_MAX {
+        return None;
+    }
+    str::from_utf8(text).ok()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_canonical_form_is_an_integer() {
+        for number in [0, 7, -7, 10, i64::MIN, i64::MAX] {
+            assert_eq!(parse_integer(number.to_string().as_bytes()), Some(number));
+        }
+        let too_large = "9223372036854775808";
+        for text in [
+            "", "-", "+5", " 5", "5 ", "5\n", "007", "-0", "1.0", "1e3", too_large,
+        ] {
+            assert_eq!(parse_integer(text.as_bytes()), None, "{text:?}");
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! Pure. The state machine that takes the requests of one key through the phases of Paxos.
+//!
+//! In a cluster, an attempt is a majority read, prepare and accept, repeated for the requests that remain. It skips the
+//! read if that could not decide anything. A preempted round waits for a random backoff and starts again.
+//!
+//! A standalone node needs no Paxos. It waits until earlier writes in the log are durable, reads the key and logs the
+//! new row.
+//!
+//! ```text
+//! cluster      Read ─▶ ReserveVersions ─▶ Prepare ─▶ Accept ─▶ Finished, or the next attempt
+//! standalone   DrainLog ─▶ Read ─▶ ReserveVersions ─▶ Accept ─▶ Finished, or the next attempt
+//! ```
+//!
+//! Each [`Event`] yields one [`Action`], whose result is the next event.
+
+use std::time::Duration;
+
+use super::queue::{CasQueue, CasResult, ProposedRow};
+use crate::base::condition::proposal::Proposal;
+use crate::base::record::OwnedEntry;
+use crate::base::time::Instant;
+use crate::base::version::Version;
+
+/// The upper bound of the random backoff after a lost round. It doubles with each further lost round, at most
+/// `BACKOFF_DOUBLINGS_MAX` times.
+const BACKOFF_INITIAL: Duration = Duration::from_millis(1);
+const BACKOFF_DOUBLINGS_MAX: u32 = 7;
+
+/// The proposer's state for one key. `A` and `F` are those of [`CasQueue`].
+pub(crate) struct Proposer<A, F> {
+    queue: CasQueue<A, F>,
+    phase: Phase,
+    /// False on a standalone node.
+    uses_paxos: bool,
+    /// The row that was read or proposed, while a later event needs it.
+    row: Option<OwnedEntry>,
+    /// The highest version or ballot seen for the key. The next ballot must exceed it.
+    seen: Version,
+    /// The number of consecutive lost rounds, which determines the backoff.
+    lost_rounds: u32,
+}
+
+/// The action in progress, to which the next event belongs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Idle,
+    Backoff,
+    DrainLog,
+    Read,
+    ReserveVersions,
+    /// Promises count only in the epoch in which they were requested.
+    Prepare {
+        ballot: Version,
+        epoch: u64,
+    },
+    Accept {
+        ballot: Version,
+    },
+}
+
+/// The clocks and the membership epoch at an event.
+#[derive(Clone, Copy)]
+pub(crate) struct Now {
+    pub instant: Instant,
+    /// The time against which expiry is tested.
+    pub wall_ms: u64,
+    pub epoch: u64,
+}
+
+/// The result of the last action.
+pub(crate) enum Event<F> {
+    /// The action has succeeded. This event also starts an idle proposer.
+    Done,
+    /// A read or a prepare phase has succeeded, and this is the newest row.
+    Found(Option<OwnedEntry>),
+    /// This is the highest of the reserved versions.
+    Reserved(Version),
+    /// A replica has a promise or a row with this higher version.
+    Preempted(Version),
+    /// Too few replicas have confirmed the row in time.
+    Unconfirmed,
+    /// The action has failed, and nothing was stored.
+    Refused(F),
+    /// The action has failed, and its row may have been stored.
+    Failed(F),
+}
+
+/// What the driver must do next.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Action<'a> {
+    /// Wait for a random time of up to `max`.
+    Backoff { max: Duration },
+    /// Wait until the earlier writes in the local log are durable.
+    DrainLog,
+    /// Read the key from a majority.
+    Read,
+    /// Assign `count` versions with consecutive timestamps.
+    ReserveVersions { above: Version, count: u64 },
+    /// Ask a majority to promise the ballot. A replica with a full disk refuses if the round `only_adds_data`.
+    Prepare {
+        ballot: Version,
+        only_adds_data: bool,
+    },
+    /// Store the row, whose version is the ballot, on a majority and on at least `needed` replicas.
+    Accept { row: &'a OwnedEntry, needed: u16 },
+    /// Every request has its result.
+    Finished,
+}
+
+impl<A: Copy, F: Clone> Proposer<A, F> {
+    pub(crate) fn new(uses_paxos: bool) -> Proposer<A, F> {
+        Proposer {
+            queue: CasQueue::default(),
+            phase: Phase::Idle,
+            uses_paxos,
+            row: None,
+            seen: Version::ZERO,
+            lost_rounds: 0,
+        }
+    }
+
+    /// Queues a request for the next attempt. Returns false if the queue is full.
+    pub(crate) fn enqueue(&mut self, waiter: A, proposal: Proposal, deadline: Instant) -> bool {
+        let has_capacity = self
+            .queue
+            .has_capacity_for(proposal.condition, proposal.effect);
+        if has_capacity {
+            self.queue.enqueue(waiter, proposal, deadline);
+        }
+        has_capacity
+    }
+
+    /// Removes and returns the next result, together with its waiter.
+    pub(crate) fn next_result(&mut self) -> Option<(A, CasResult<F>)> {
+        self.queue.next_result()
+    }
+
+    /// Returns the waiters of the requests whose proposal is in doubt.
+    pub(crate) fn writers(&self) -> impl Iterator<Item = A> {
+        self.queue.writers()
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.phase == Phase::Idle
+    }
+
+    /// True while a standalone node must hold plain writes of the key back, because the read could miss them.
+    pub(crate) fn is_reading(&self) -> bool {
+        matches!(self.phase, Phase::DrainLog | Phase::Read)
+    }
+
+    /// Handles the result of the last action, and returns the next action.
+    pub(crate) fn on(&mut self, event: Event<F>, now: Now) -> Action<'_> {
+        let row = self.row.take();
+        match (event, self.phase) {
+            (Event::Done, Phase::DrainLog) => self.enter(Phase::Read, Action::Read),
+            (Event::Done, Phase::Accept { .. }) => {
+                self.lost_rounds = 0;
+                let is_counting = self.queue.is_counting();
+                self.queue.on_chosen(row.as_ref(), now.wall_ms);
+                self.begin_attempt(is_counting || self.queue.has_active(), now)
+            }
+            (Event::Done, _) => self.begin_attempt(self.queue.is_in_doubt(), now),
+            (Event::Found(state), _) => self.on_found(state, now),
+            (Event::Reserved(version), _) if self.uses_paxos => {
+                self.prepare(version.with_meta(true), now.epoch)
+            }
+            (Event::Reserved(version), _) => self.accept(row.as_ref(), version, now),
+            (Event::Preempted(by), phase) => {
+                self.seen = self.seen.max(by);
+                match phase {
+                    Phase::Read => self.begin_attempt(true, now),
+                    // Plain writes never back off, so a longer wait does not help against them.
+                    _ => self.back_off(by.has_meta()),
+                }
+            }
+            (Event::Unconfirmed, _) => self.back_off(true),
+            (Event::Refused(why), Phase::Accept { ballot }) => {
+                self.queue.on_refused(ballot, why);
+                self.begin_attempt(false, now)
+            }
+            (Event::Refused(why) | Event::Failed(why), _) => {
+                self.queue.on_failed(why);
+                self.begin_attempt(false, now)
+            }
+        }
+    }
+
+    fn on_found(&mut self, state: Option<OwnedEntry>, now: Now) -> Action<'_> {
+        if let Some(row) = &state {
+            self.seen = self.seen.max(row.version);
+        }
+        if let Phase::Prepare { ballot, epoch } = self.phase {
+            return match epoch == now.epoch {
+                true => self.accept(state.as_ref(), ballot, now),
+                false => self.begin_attempt(true, now),
+            };
+        }
+        self.queue.on_chosen(state.as_ref(), now.wall_ms);
+        if !self.uses_paxos && self.queue.has_active() {
+            self.row = state;
+            return self.reserve_versions();
+        }
+        self.begin_attempt(self.queue.has_active(), now)
+    }
+
+    /// Starts a new attempt for all queued requests.
+    fn begin_attempt(&mut self, skips_read: bool, now: Now) -> Action<'static> {
+        if !self.queue.begin(now.instant) {
+            self.enter(Phase::Idle, Action::Finished)
+        } else if !self.uses_paxos {
+            self.enter(Phase::DrainLog, Action::DrainLog)
+        } else if skips_read {
+            self.reserve_versions()
+        } else {
+            self.enter(Phase::Read, Action::Read)
+        }
+    }
+
+    fn reserve_versions(&mut self) -> Action<'static> {
+        self.phase = Phase::ReserveVersions;
+        Action::ReserveVersions {
+            above: self.seen,
+            count: self.queue.versions_needed(),
+        }
+    }
+
+    fn prepare(&mut self, ballot: Version, epoch: u64) -> Action<'static> {
+        self.seen = ballot;
+        self.phase = Phase::Prepare { ballot, epoch };
+        Action::Prepare {
+            ballot,
+            only_adds_data: self.queue.only_adds_data(),
+        }
+    }
+
+    fn accept(&mut self, state: Option<&OwnedEntry>, ballot: Version, now: Now) -> Action<'_> {
+        let ProposedRow { row, needed } =
+            self.queue
+                .build_proposal(state, ballot, now.wall_ms, self.uses_paxos);
+        self.phase = Phase::Accept {
+            ballot: row.version,
+        };
+        let row = self.row.insert(row);
+        Action::Accept { row, needed }
+    }
+
+    fn back_off(&mut self, doubles_next: bool) -> Action<'static> {
+        let max = BACKOFF_INITIAL * (1 << self.lost_rounds.min(BACKOFF_DOUBLINGS_MAX));
+        self.lost_rounds += u32::from(doubles_next);
+        self.enter(Phase::Backoff, Action::Backoff { max })
+    }
+
+    fn enter(&mut self, phase: Phase, action: Action<'static>) -> Action<'static> {
+        self.phase = phase;
+        action
+    }
+}
+
+#[cfg(test)]
+mod tests;

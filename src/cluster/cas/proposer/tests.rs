@@ -1,0 +1,229 @@
+//! Tests of the order of a proposer's actions, and of the results that they lead to.
+
+use super::Event::{Done, Failed, Found, Preempted, Refused, Reserved, Unconfirmed};
+use super::*;
+use crate::base::condition::Condition;
+use crate::base::condition::proposal::{Effect, Increment, Rejection, Verdict};
+use crate::base::limits::WAITING_PER_KEY_MAX;
+use crate::base::record::State;
+use crate::base::row_meta::RowMeta;
+
+const DEADLINE: Instant = Instant(100);
+
+struct Driver {
+    proposer: Proposer<(), &'static str>,
+    now: Now,
+    /// The row of the last accept phase.
+    proposed: Option<OwnedEntry>,
+}
+
+fn plain(hlc: u64) -> Version {
+    Version { hlc, origin: 1 }.with_meta(false)
+}
+
+fn ballot(hlc: u64) -> Version {
+    plain(hlc).with_meta(true)
+}
+
+fn row(hlc: u64) -> OwnedEntry {
+    RowMeta::default().wrap(plain(hlc), State::text("1"))
+}
+
+fn put_if(condition: Condition) -> Proposal {
+    Proposal::replace(condition, 2, row(0))
+}
+
+fn written(version: Version) -> CasResult<&'static str> {
+    CasResult::Decided(Verdict::written(version))
+}
+
+impl Driver {
+    fn new(uses_paxos: bool, proposal: Proposal) -> Driver {
+        let mut proposer = Proposer::new(uses_paxos);
+        assert!(proposer.enqueue((), proposal, DEADLINE));
+        Driver {
+            proposer,
+            now: Now {
+                instant: Instant(0),
+                wall_ms: 0,
+                epoch: 1,
+            },
+            proposed: None,
+        }
+    }
+
+    /// Returns a proposer that has read version 5, and waits for promises of ballot 10.
+    fn preparing(proposal: Proposal) -> Driver {
+        let mut it = Driver::new(true, proposal);
+        it.expect(Done, "Read");
+        it.expect(Found(Some(row(5))), "reserve 1 above 5");
+        it.expect(Reserved(plain(10)), "prepare 10");
+        it
+    }
+
+    /// Returns a proposer that has proposed to replace version 5 under ballot 10.
+    fn accepting() -> Driver {
+        let mut it = Driver::preparing(put_if(Condition::Is(plain(5))));
+        it.expect(Found(Some(row(5))), "accept 10 on 2");
+        it
+    }
+
+    #[track_caller]
+    fn expect(&mut self, event: Event<&'static str>, expected: &str) {
+        let action = match self.proposer.on(event, self.now) {
+            Action::Backoff { max } => format!("wait {max:?}"),
+            Action::ReserveVersions { above, count } => {
+                format!("reserve {count} above {}", above.hlc)
+            }
+            Action::Prepare { ballot, .. } => format!("prepare {}", ballot.hlc),
+            Action::Accept { row, needed } => {
+                self.proposed = Some(row.clone());
+                format!("accept {} on {needed}", row.version.hlc)
+            }
+            other => format!("{other:?}"),
+        };
+        assert_eq!(action, expected);
+    }
+
+    /// Asserts that the only request is undecided until `event`, and returns its result.
+    #[track_caller]
+    fn finish(mut self, event: Event<&'static str>) -> CasResult<&'static str> {
+        assert_eq!(self.proposer.next_result(), None);
+        self.expect(event, "Finished");
+        assert!(self.proposer.is_idle());
+        self.proposer.next_result().unwrap().1
+    }
+}
+
+#[test]
+fn a_write_is_answered_after_read_prepare_and_accept() {
+    assert_eq!(Driver::accepting().finish(Done), written(ballot(10)));
+}
+
+#[test]
+fn a_false_condition_needs_only_a_read() {
+    let mut it = Driver::new(true, put_if(Condition::Absent));
+    it.expect(Done, "Read");
+    let verdict = Verdict::rejected(Rejection::ConditionFalse, plain(5));
+    assert_eq!(it.finish(Found(Some(row(5)))), CasResult::Decided(verdict));
+}
+
+#[test]
+fn a_row_from_the_prepare_phase_is_chosen_before_it_fails_a_condition() {
+    let mut it = Driver::preparing(put_if(Condition::Is(plain(5))));
+    it.expect(Found(Some(row(7))), "accept 10 on 0");
+    let verdict = Verdict::rejected(Rejection::ConditionFalse, plain(7));
+    assert_eq!(it.finish(Done), CasResult::Decided(verdict));
+}
+
+#[test]
+fn a_read_that_meets_a_promise_starts_a_higher_round_at_once() {
+    let mut it = Driver::new(true, put_if(Condition::Never));
+    it.expect(Done, "Read");
+    it.expect(Preempted(ballot(8)), "reserve 1 above 8");
+}
+
+#[test]
+fn promises_of_an_earlier_epoch_do_not_count() {
+    let mut it = Driver::preparing(put_if(Condition::Any));
+    it.now.epoch += 1;
+    it.expect(Found(None), "reserve 1 above 10");
+}
+
+#[test]
+fn a_proposal_in_doubt_is_settled_by_a_round_and_keeps_its_version() {
+    for (event, next) in [
+        (Preempted(ballot(15)), "reserve 1 above 15"),
+        (Unconfirmed, "reserve 1 above 10"),
+    ] {
+        let mut it = Driver::accepting();
+        it.expect(event, "wait 1ms");
+        it.expect(Done, next);
+        it.expect(Reserved(plain(20)), "prepare 20");
+        it.expect(Found(it.proposed.clone()), "accept 20 on 2");
+        assert_eq!(it.finish(Done), written(ballot(10)));
+    }
+}
+
+#[test]
+fn the_backoff_doubles_up_to_a_limit_but_not_against_plain_writes() {
+    for (is_ballot, waits_ms) in [(true, [1, 2, 4, 8, 16, 32, 64, 128, 128]), (false, [1; 9])] {
+        let mut it = Driver::preparing(put_if(Condition::Any));
+        for (hlc, ms) in (11..).step_by(2).zip(waits_ms) {
+            let by = plain(hlc).with_meta(is_ballot);
+            it.expect(Preempted(by), &format!("wait {ms}ms"));
+            it.expect(Done, "Read");
+            it.expect(Found(None), &format!("reserve 1 above {hlc}"));
+            it.expect(Reserved(plain(hlc + 1)), &format!("prepare {}", hlc + 1));
+        }
+    }
+}
+
+#[test]
+fn a_failure_is_definite_only_if_no_row_can_have_been_stored() {
+    let (preparing, failed) = (
+        Driver::preparing(put_if(Condition::Any)),
+        CasResult::Failed("disk"),
+    );
+    assert_eq!(preparing.finish(Failed("disk")), failed);
+    assert_eq!(Driver::accepting().finish(Refused("disk")), failed);
+    assert_eq!(
+        Driver::accepting().finish(Failed("disk")),
+        CasResult::Unknown
+    );
+}
+
+#[test]
+fn at_its_deadline_a_request_is_contended_unless_it_was_proposed() {
+    for (mut it, result) in [
+        (
+            Driver::preparing(put_if(Condition::Any)),
+            CasResult::Contended,
+        ),
+        (Driver::accepting(), CasResult::Unknown),
+    ] {
+        it.expect(Preempted(ballot(15)), "wait 1ms");
+        it.now.instant = DEADLINE;
+        assert_eq!(it.finish(Done), result);
+    }
+}
+
+#[test]
+fn increments_that_follow_increments_skip_the_read_and_get_a_version_each() {
+    let increment = Proposal {
+        effect: Effect::Increment(Increment {
+            by: 1,
+            min: 0,
+            max: 9,
+            ttl_ms: None,
+        }),
+        ..put_if(Condition::Any)
+    };
+    let mut it = Driver::preparing(increment.clone());
+    it.expect(Found(Some(row(5))), "accept 10 on 2");
+    for _ in 0..3 {
+        assert!(it.proposer.enqueue((), increment.clone(), DEADLINE));
+    }
+    it.expect(Done, "reserve 3 above 10");
+}
+
+#[test]
+fn a_full_queue_takes_reads_but_no_writes() {
+    let mut it = Driver::accepting();
+    let mut enqueue = |condition| it.proposer.enqueue((), put_if(condition), DEADLINE);
+    assert!((1..WAITING_PER_KEY_MAX).all(|_| enqueue(Condition::Any)));
+    assert!(!enqueue(Condition::Any) && enqueue(Condition::Never));
+}
+
+#[test]
+fn a_standalone_node_holds_plain_writes_until_its_row_goes_to_the_log() {
+    let mut it = Driver::new(false, put_if(Condition::Is(plain(5))));
+    for action in ["DrainLog", "Read"] {
+        it.expect(Done, action);
+        assert!(it.proposer.is_reading());
+    }
+    it.expect(Found(Some(row(5))), "reserve 1 above 5");
+    it.expect(Reserved(plain(10)), "accept 10 on 2");
+    assert!(!it.proposer.is_reading());
+    assert_eq!(it.finish(Done), written(plain(10)));
+}

@@ -1,0 +1,255 @@
+//! Pure. The conditional writes that wait for one key, and the rules that give each its result.
+
+use std::collections::VecDeque;
+
+use super::increments::SharedIncrements;
+use super::request::{Attempt, CurrentRow, Evaluation, NEVER_WRITTEN, Request};
+use crate::base::bugs;
+use crate::base::bugs::Bug;
+use crate::base::condition::Condition;
+use crate::base::condition::proposal::{Effect, Proposal, Verdict};
+use crate::base::limits::{INCREMENTS_PER_KEY_MAX, WAITING_PER_KEY_MAX};
+use crate::base::record::OwnedEntry;
+use crate::base::row_meta::{Lineage, RowMeta};
+use crate::base::time::Instant;
+use crate::base::version::Version;
+
+/// The compare-and-set requests that wait for one key. `A` identifies the waiter that gets a request's result, and `F`
+/// describes a failure of the replicas.
+#[derive(Debug)]
+pub(crate) struct CasQueue<A, F> {
+    /// The requests that were queued when the current step began, in order of arrival. Only these may be answered from
+    /// the result of that step.
+    active: Vec<Request<A>>,
+    /// The requests that have arrived since the current step began.
+    waiting: Vec<Request<A>>,
+    /// The results that the caller has not yet collected.
+    results: VecDeque<(A, CasResult<F>)>,
+}
+
+/// The result of a compare-and-set request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum CasResult<F> {
+    Decided(Verdict),
+    /// The key's current row, if any. This answers a read, which is queued with [`Condition::Never`].
+    Read(Option<OwnedEntry>),
+    /// Nothing was written: either the queue was full, or other proposers kept preempting this one until the deadline.
+    Contended,
+    /// Nothing was written, because of this failure of the replicas.
+    Failed(F),
+    /// The write may have taken effect, may do so later, or may never do so.
+    Unknown,
+}
+
+/// A row to store under a ballot.
+pub(crate) struct ProposedRow {
+    pub row: OwnedEntry,
+    /// The number of acknowledgements that the writing requests need, or 0 if there is no such request.
+    pub needed: u16,
+}
+
+impl<A, F> Default for CasQueue<A, F> {
+    fn default() -> CasQueue<A, F> {
+        CasQueue {
+            active: Vec::new(),
+            waiting: Vec::new(),
+            results: VecDeque::new(),
+        }
+    }
+}
+
+impl<A: Copy, F: Clone> CasQueue<A, F> {
+    /// True if the queue can take such a request. Reads and plain writes that have met a promise are always taken,
+    /// because they are limited elsewhere.
+    pub(crate) fn has_capacity_for(&self, condition: Condition, effect: Effect) -> bool {
+        let queued = self.active.len() + self.waiting.len();
+        if effect.increment().is_some() {
+            return queued < INCREMENTS_PER_KEY_MAX;
+        }
+        let others = self.active.iter().chain(&self.waiting);
+        matches!(condition, Condition::Never | Condition::Missed(_))
+            || queued < WAITING_PER_KEY_MAX
+            || others.filter(|it| !it.is_increment()).count() < WAITING_PER_KEY_MAX
+    }
+
+    /// Queues a request. It takes part from the next call of [`CasQueue::begin`].
+    pub(crate) fn enqueue(&mut self, waiter: A, proposal: Proposal, deadline: Instant) {
+        self.waiting.push(Request {
+            waiter,
+            proposal,
+            deadline,
+            attempts: Vec::new(),
+        });
+    }
+
+    /// Removes and returns the next result, together with its waiter.
+    pub(crate) fn next_result(&mut self) -> Option<(A, CasResult<F>)> {
+        self.results.pop_front()
+    }
+
+    /// Begins a step (a read or a Paxos round) for all queued requests, after ending those whose deadline has passed.
+    /// Returns false if no request is left.
+    pub(crate) fn begin(&mut self, now: Instant) -> bool {
+        self.active.append(&mut self.waiting);
+        if bugs::is_active(Bug::IncrementsAppliedTwice) {
+            self.active.iter_mut().for_each(|it| it.attempts.clear());
+        }
+        self.give_up(|request| request.deadline <= now, &CasResult::Contended);
+        !self.active.is_empty()
+    }
+
+    /// True if a client request that the current attempt has taken from the queue is still unanswered.
+    pub(crate) fn has_active(&self) -> bool {
+        !self.active.is_empty()
+    }
+
+    /// True if a proposal was sent and its outcome is unknown. A quorum read cannot settle that; a full Paxos round is
+    /// needed.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.active.iter().any(Request::is_proposed)
+    }
+
+    /// Returns the waiters of the requests whose proposal is in doubt.
+    pub(crate) fn writers(&self) -> impl Iterator<Item = A> {
+        let writers = self.active.iter().filter(|it| it.is_proposed());
+        writers.map(|it| it.waiter)
+    }
+
+    /// True if increments have been proposed and further ones wait. Those will probably be written too, so a read
+    /// before their round would only delay them.
+    pub(crate) fn is_counting(&self) -> bool {
+        let is_proposed_increment = |it: &Request<A>| it.is_proposed() && it.is_increment();
+        self.active.iter().any(is_proposed_increment)
+            && self.waiting.iter().any(Request::is_increment)
+    }
+
+    /// The number of consecutive timestamps that the proposer must reserve for this step. The last one is the ballot.
+    pub(crate) fn versions_needed(&self) -> u64 {
+        let increments = self.active.iter().filter(|it| it.is_increment());
+        (increments.count() as u64).max(1)
+    }
+
+    /// True if every request of this step writes a value and none has a proposal in doubt. A round is then useful only
+    /// if the replicas have free disk space.
+    pub(crate) fn only_adds_data(&self) -> bool {
+        self.active
+            .iter()
+            .all(|request| request.adds_data() && !request.is_proposed())
+    }
+
+    /// Answers every request that the chosen row `state` decides. The row comes from a majority read or from a
+    /// successful accept phase. Requests whose condition holds stay queued for the next round.
+    pub(crate) fn on_chosen(&mut self, state: Option<&OwnedEntry>, now_ms: u64) {
+        let current = CurrentRow::of(state, now_ms);
+        self.active.retain_mut(|request| {
+            let evaluation = request.evaluate(&current);
+            request.attempts.clear();
+            let first = current.lineage.first;
+            let result = match (evaluation, request.proposal.condition) {
+                (Evaluation::Write, _) => return true,
+                (Evaluation::Done(verdict), _) => CasResult::Decided(verdict),
+                (Evaluation::Rejected(_), Condition::Never) => CasResult::Read(state.cloned()),
+                (Evaluation::Rejected(why), _) => CasResult::Decided(Verdict::rejected(why, first)),
+                (Evaluation::Superseded, _) => CasResult::Unknown,
+            };
+            self.results.push_back((request.waiter, result));
+            false
+        });
+    }
+
+    /// Builds the row to propose under `ballot`, given the newest row `state` from the prepare phase. The row is the
+    /// change of one request, that of several increments or, if no request may write now, `state` again.
+    ///
+    /// `uses_paxos` is false on a node without a cluster, where no row is ever in doubt and rows need no lineage.
+    pub(crate) fn build_proposal(
+        &mut self,
+        state: Option<&OwnedEntry>,
+        ballot: Version,
+        now_ms: u64,
+        uses_paxos: bool,
+    ) -> ProposedRow {
+        if bugs::is_active(Bug::ConditionFailsOnMinorityRow) {
+            self.on_chosen(state, now_ms);
+        }
+        let current = CurrentRow::of(state, now_ms);
+        let Lineage { first, base } = current.lineage;
+        // If a request has already taken effect, `state` must be chosen first: a new row of another request would hide
+        // that outcome.
+        let is_done =
+            |request: &Request<A>| matches!(request.evaluate(&current), Evaluation::Done(_));
+        let (any_done, any_proposed) = (self.active.iter().any(is_done), self.is_in_doubt());
+        let writer = self.active.iter().position(|request| {
+            !any_done
+                && request.is_proposed() == any_proposed
+                && request.evaluate(&current) == Evaluation::Write
+        });
+        let lineage_from = |first| uses_paxos.then_some(Lineage { first, base });
+        let newest = state.map_or(NEVER_WRITTEN, OwnedEntry::as_entry);
+        let row = match writer {
+            Some(at) if self.active[at].is_increment() => {
+                // Only the reserved timestamps above the current row can be versions of its successors.
+                let count_max = ballot.hlc.saturating_sub(newest.version.hlc).max(1);
+                let needed = self.active[at].proposal.needed;
+                let increments =
+                    SharedIncrements::collect(&self.active, &current, needed, count_max, now_ms);
+                increments.propose(&mut self.active, ballot, lineage_from(ballot))
+            }
+            Some(at) => {
+                let (meta, content) = self.active[at].new_content(&current);
+                let lineage = lineage_from(ballot);
+                let row = RowMeta { lineage, ..meta }.wrap(ballot, content);
+                self.active[at].attempts.push(Attempt {
+                    ballot: row.version,
+                    applied: Some(Verdict::written(row.version)),
+                });
+                row
+            }
+            None => {
+                let is_lost = bugs::is_active(Bug::RewriteChangesVersion);
+                let lineage = lineage_from(if is_lost { ballot } else { first });
+                let (meta, content) = newest.split_meta();
+                RowMeta { lineage, ..meta }.wrap(ballot, content)
+            }
+        };
+        let writers = self.active.iter().filter(|request| request.is_proposed());
+        let needed = writers.map(|it| it.proposal.needed).max().unwrap_or(0);
+        ProposedRow { row, needed }
+    }
+
+    /// Handles an accept phase in which no replica stored the row of `ballot`. Each writing request fails with `why`,
+    /// or ends as unknown if an earlier proposal of it is in doubt. If no request was writing, all requests of the step
+    /// fail.
+    pub(crate) fn on_refused(&mut self, ballot: Version, why: F) {
+        if !self.is_in_doubt() {
+            return self.on_failed(why);
+        }
+        for writer in self.active.extract_if(.., |it| it.is_proposed()) {
+            let result = match writer.attempts.iter().all(|it| it.ballot == ballot) {
+                true => CasResult::Failed(why.clone()),
+                false => CasResult::Unknown,
+            };
+            self.results.push_back((writer.waiter, result));
+        }
+    }
+
+    /// Ends all requests of the current step, because the step cannot be completed. Requests with a proposal in doubt
+    /// end as unknown.
+    pub(crate) fn on_failed(&mut self, why: F) {
+        self.give_up(|_| true, &CasResult::Failed(why));
+    }
+
+    /// Ends the matching requests of the current step with the given result, or as unknown if they have a proposal in
+    /// doubt.
+    fn give_up(&mut self, predicate: impl Fn(&Request<A>) -> bool, result: &CasResult<F>) {
+        for request in self.active.extract_if(.., |request| predicate(request)) {
+            let result = match request.is_proposed() {
+                true => CasResult::Unknown,
+                false => result.clone(),
+            };
+            self.results.push_back((request.waiter, result));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,121 @@
+//! Decides whether this node takes a request, and how many replicas its consistency level requires.
+
+use super::outcome::Denied;
+use super::replicas::Replicas;
+use crate::base::condition::proposal::Proposal;
+use crate::base::consistency::ConsistencyLevel;
+use crate::cluster::majority;
+use crate::cluster::quorum::{Required, RequiredAcks};
+use crate::node::peer::membership::Membership;
+use crate::node::peer::membership::serving_state::NotServing;
+
+/// The checks that a request passes before it starts.
+#[derive(Clone, Copy)]
+pub(crate) struct Admission<'a> {
+    pub(super) replicas: Replicas<'a>,
+}
+
+impl Admission<'_> {
+    /// Returns R for a read that asks for `level`.
+    pub(crate) fn read_quorum(self, level: ConsistencyLevel) -> Result<Required, Denied> {
+        self.required_replicas(level, self.default_quorum(false)?)
+    }
+
+    /// Returns W for a plain write that asks for `level`.
+    pub(crate) fn write_quorum(self, level: ConsistencyLevel) -> Result<Required, Denied> {
+        self.required_replicas(level, self.default_quorum(true)?)
+    }
+
+    /// Returns W for a conditional write, which needs at least a majority of all replicas even if the node's default is
+    /// `local_quorum`.
+    pub(crate) fn cas_quorum(self, level: ConsistencyLevel) -> Result<u16, Denied> {
+        if level == ConsistencyLevel::LocalQuorum {
+            return Err(Denied::LocalCondition);
+        }
+        let needed = self.required_acks(level, self.default_quorum(true)?)?;
+        let least = majority(needed.of);
+        if needed.count < least && level != ConsistencyLevel::Default {
+            return Err(Denied::Minority { least });
+        }
+        self.may_use_row_meta()?;
+        Ok(needed.count.max(least))
+    }
+
+    /// True if a write at this level can be made conditional without needing more replicas than it already does.
+    pub(crate) fn can_deduplicate(self, level: ConsistencyLevel) -> bool {
+        self.write_quorum(level).is_ok_and(Required::is_majority) && self.may_use_row_meta().is_ok()
+    }
+
+    /// Fails if requests may not have a condition or a TTL at present. Both need rows with metadata.
+    pub(crate) fn may_use_row_meta(self) -> Result<(), Denied> {
+        self.may_write(Membership::may_write_row_meta)
+    }
+
+    /// Fails if a member that might become the proposer is too old to decide `proposal`.
+    pub(crate) fn may_request(self, proposal: &Proposal) -> Result<(), Denied> {
+        self.may_write(|members| members.may_request(proposal))
+    }
+
+    /// True if `level` requires more replicas than the configured W and R, or replicas in this node's zone that it has
+    /// not reached.
+    pub(crate) fn exceeds_default_quorum(self, level: ConsistencyLevel) -> bool {
+        let Some(members) = self.replicas.members else {
+            return false;
+        };
+        let usual = members.replicas_needed();
+        match self.required_replicas(level, usual) {
+            Ok(Required::Global(needed)) => needed.count > usual,
+            Ok(Required::LocalQuorum) => !members.has_local_quorums(),
+            Err(_) => false,
+        }
+    }
+
+    fn may_write(
+        self,
+        check: impl FnOnce(&Membership) -> Result<(), NotServing>,
+    ) -> Result<(), Denied> {
+        let may = self.replicas.members.map_or(Ok(()), check);
+        may.map_err(|why| Denied::NotServing { why, write: true })
+    }
+
+    /// Returns the configured W or R, or why this node refuses such requests.
+    #[inline]
+    fn default_quorum(self, write: bool) -> Result<u16, Denied> {
+        let Some(members) = self.replicas.members else {
+            return Ok(1);
+        };
+        let serves = members.may_serve(write);
+        serves.map_err(|why| Denied::NotServing { why, write })?;
+        let (write_quorum, read_quorum) = members.quorums;
+        Ok(if write { write_quorum } else { read_quorum })
+    }
+
+    /// The replicas that a plain request with `level` requires. `default` is the configured W or R.
+    #[inline]
+    fn required_replicas(self, level: ConsistencyLevel, default: u16) -> Result<Required, Denied> {
+        let members = self.replicas.members;
+        let level = match (level, members) {
+            (ConsistencyLevel::Default, Some(members)) => members.default_level,
+            _ => level,
+        };
+        match level {
+            ConsistencyLevel::LocalQuorum if members.is_some_and(Membership::has_zone) => {
+                Ok(Required::LocalQuorum)
+            }
+            ConsistencyLevel::LocalQuorum => Err(Denied::NoZone),
+            _ => self.required_acks(level, default).map(Required::Global),
+        }
+    }
+
+    /// The number of replicas for a level that counts all zones alike.
+    fn required_acks(self, level: ConsistencyLevel, default: u16) -> Result<RequiredAcks, Denied> {
+        let replication_factor = self.replicas.replication_factor();
+        match level.needed(default, replication_factor) {
+            Some(count) => Ok(RequiredAcks {
+                count,
+                of: replication_factor,
+            }),
+            None => Err(Denied::Level { replication_factor }),
+        }
+    }
+}

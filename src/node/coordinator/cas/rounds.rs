@@ -1,0 +1,318 @@
+//! Drives one [`Proposer`] for each key whose conditional writes this node decides.
+//!
+//! On a standalone node, plain writes of a key are held back while its proposer reads it. All later plain writes queue
+//! behind them, which preserves their order.
+
+use std::time::Duration;
+
+use super::{Cas, failure_reply};
+use crate::base::bugs;
+use crate::base::bugs::Bug;
+use crate::base::condition::Condition;
+use crate::base::hash::KeyHash;
+use crate::base::member::NodeId;
+use crate::base::record::{OwnedRow, Row};
+use crate::base::slices::Slice;
+use crate::base::time::Instant;
+use crate::base::version::Version;
+use crate::cluster::cas::proposer::{Action, Event, Now, Proposer};
+use crate::cluster::cas::queue::CasResult;
+use crate::cluster::quorum::Required;
+use crate::node::coordinator::context::RequestContext;
+use crate::node::coordinator::write::WriteRequest;
+use crate::node::peer::membership::Membership;
+use crate::node::shards::{OnCommit, Shards};
+use crate::node::shared::mailbox::ReplyTo;
+use crate::node::shared::mesh::{CasRequest, Failure, PromiseCheck, Reply};
+
+/// The interval between checks for abandoned promises. If no row has fulfilled a promise after one or two intervals,
+/// the node that made it runs a round to close it.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A key with its proposer.
+pub(super) struct Round {
+    ticket: u64,
+    pub key: Box<[u8]>,
+    pub hash: KeyHash,
+    proposer: Proposer<Waiter, Failure>,
+}
+
+/// A request that waits in a key's queue.
+#[derive(Clone, Copy)]
+struct Waiter {
+    reply_to: ReplyTo,
+    condition: Condition,
+    /// The member that forwarded the request, if any.
+    forwarded_by: Option<NodeId>,
+}
+
+/// A round that needs the replicas. Once its request has been started, it must be returned with [`Cas::suspend`].
+pub(in crate::node::coordinator) struct Step {
+    pub(super) round: Box<Round>,
+    pub(super) request: ReplicaRequest,
+}
+
+/// An [`Action`] that involves the replicas.
+pub(super) enum ReplicaRequest {
+    Read,
+    Prepare {
+        ballot: Version,
+        only_adds_data: bool,
+    },
+    Accept {
+        write: WriteRequest,
+        ballot: Version,
+    },
+}
+
+impl Round {
+    /// The recipient of the results of the round's actions.
+    pub(super) fn address(&self) -> ReplyTo {
+        ReplyTo::Cas(self.ticket)
+    }
+
+    /// The nodes that have the connections of the clients whose row is proposed, or else this node.
+    pub(super) fn client_nodes(&self, me: Option<NodeId>) -> impl Iterator<Item = NodeId> {
+        let mut writers = self.proposer.writers().peekable();
+        let if_no_writer = me.filter(|_| writers.peek().is_none());
+        writers
+            .filter_map(move |it| it.forwarded_by.or(me))
+            .chain(if_no_writer)
+    }
+}
+
+impl Cas {
+    /// Queues a request with this node as the proposer. The key must belong to a shard of this core.
+    pub(super) fn enqueue(
+        &mut self,
+        core: &mut RequestContext<'_>,
+        reply_to: ReplyTo,
+        cas: CasRequest,
+    ) -> Option<Step> {
+        let timeout = core.cluster.as_ref().map(|it| it.members.config.timeout);
+        let deadline = timeout.map_or(Instant(u64::MAX), |timeout| core.now() + timeout);
+        let condition = cas.proposal.condition;
+        let waiter = Waiter {
+            reply_to,
+            condition,
+            forwarded_by: cas.forwarded_by,
+        };
+        let ticket = self.by_key.get(&cas.key);
+        if let Some(round) = ticket.and_then(|it| self.rounds.get_mut(*it)) {
+            return match round.proposer.enqueue(waiter, cas.proposal, deadline) {
+                true => None,
+                false => self.answer(reply_to, failure_reply(condition, Failure::Contended)),
+            };
+        }
+        let mut round = Box::new(Round {
+            ticket: self.rounds.reserve(),
+            hash: KeyHash::of(&cas.key),
+            key: cas.key,
+            proposer: Proposer::new(core.cluster.is_some()),
+        });
+        self.by_key.insert(round.key.clone(), round.ticket);
+        round.proposer.enqueue(waiter, cas.proposal, deadline);
+        self.resume(core, round, Event::Done)
+    }
+
+    /// Handles the result of a round's action.
+    pub(in crate::node::coordinator) fn on_step(
+        &mut self,
+        core: &mut RequestContext<'_>,
+        ticket: u64,
+        reply: Reply,
+    ) -> Option<Step> {
+        let Some(round) = self.rounds.take(ticket) else {
+            // The step finished while it was still being started, so its reply is delivered later.
+            core.shards.reply_soon(ReplyTo::Cas(ticket), reply);
+            return None;
+        };
+        self.resume(core, round, event_of(reply))
+    }
+
+    fn resume(
+        &mut self,
+        core: &mut RequestContext<'_>,
+        mut round: Box<Round>,
+        event: Event<Failure>,
+    ) -> Option<Step> {
+        let Some(request) = self.run_actions(core, &mut round, event) else {
+            self.suspend(core.shards, round);
+            return None;
+        };
+        Some(Step { round, request })
+    }
+
+    /// Executes the proposer's actions until one has to wait or needs the replicas.
+    fn run_actions(
+        &mut self,
+        core: &mut RequestContext<'_>,
+        round: &mut Round,
+        mut event: Event<Failure>,
+    ) -> Option<ReplicaRequest> {
+        let (reply_to, key, hash) = (round.address(), &round.key[..], round.hash);
+        let (shard, is_standalone) = (
+            hash.shard(core.shards.owners.shards()),
+            core.cluster.is_none(),
+        );
+        let now = Now {
+            instant: core.now(),
+            wall_ms: core.shards.now_ms(),
+            epoch: core.replicas().epoch(),
+        };
+        loop {
+            let shards = &mut *core.shards;
+            event = match round.proposer.on(event, now) {
+                Action::Finished => return None,
+                Action::Backoff { max } => {
+                    let delay_us = 1 + shards.rt.entropy() % max.as_micros() as u64;
+                    shards.wake_after(Duration::from_micros(delay_us), reply_to);
+                    return None;
+                }
+                Action::DrainLog => {
+                    // Otherwise a key with continuous conditional writes would hold plain writes back forever.
+                    self.release_held_writes(shards);
+                    let drains = !bugs::is_active(Bug::LogNotDrained);
+                    if drains && shards.waits_for_log(shard, reply_to) {
+                        return None;
+                    }
+                    Event::Done
+                }
+                Action::Read if is_standalone => {
+                    let got = shards.fetch(key, hash, PromiseCheck::Ignore, reply_to)?;
+                    event_of(Reply::Got(got))
+                }
+                Action::Read => return Some(ReplicaRequest::Read),
+                Action::ReserveVersions { above, count } => {
+                    Event::Reserved(shards.reserve_versions_above(above, count))
+                }
+                Action::Prepare {
+                    ballot,
+                    only_adds_data,
+                } => {
+                    return Some(ReplicaRequest::Prepare {
+                        ballot,
+                        only_adds_data,
+                    });
+                }
+                Action::Accept { row, .. } if is_standalone => {
+                    let entry = row.as_entry();
+                    append_to_log(shards, shard, Row { key, entry }, reply_to);
+                    return None;
+                }
+                Action::Accept { row, needed } => {
+                    let (ballot, entry) = (row.version, row.as_entry());
+                    let rows = vec![OwnedRow::of(&Row { key, entry })];
+                    let needed = Required::Global(core.replicas().at_least_majority(needed));
+                    let write = WriteRequest::new(reply_to, shard, rows, needed, now.epoch);
+                    return Some(ReplicaRequest::Accept { write, ballot });
+                }
+            };
+        }
+    }
+
+    /// Replies to the requests that are decided, and then returns the round to its slot, or frees it if it is idle.
+    pub(super) fn suspend(&mut self, shards: &mut Shards, mut round: Box<Round>) {
+        while let Some((waiter, result)) = round.proposer.next_result() {
+            let (reply_to, reply) = (waiter.reply_to, reply_of(result, waiter.condition));
+            match reply_to {
+                // These recipients start another request, so a direct reply would recurse for each of their requests.
+                ReplyTo::PreemptedWrite(_) | ReplyTo::AnyOf(_) => {
+                    shards.reply_soon(reply_to, reply)
+                }
+                _ => self.replies.push_back((reply_to, reply)),
+            }
+        }
+        if round.proposer.is_idle() {
+            self.by_key.remove(&round.key);
+            self.rounds.free(round.ticket);
+        } else {
+            self.rounds.put_back(round.ticket, round);
+        }
+        self.release_held_writes(shards);
+    }
+
+    /// True if a standalone node must pass a plain write of these keys to [`Cas::hold_write`].
+    #[inline]
+    pub(in crate::node::coordinator) fn must_hold_write<'a>(
+        &self,
+        mut keys: impl Iterator<Item = &'a [u8]>,
+    ) -> bool {
+        !self.held.is_empty() || !self.by_key.is_empty() && keys.any(|key| self.is_reading(key))
+    }
+
+    pub(in crate::node::coordinator) fn hold_write(&mut self, request: WriteRequest) {
+        self.held.push_back(request);
+    }
+
+    fn is_reading(&self, key: &[u8]) -> bool {
+        let round = self.by_key.get(key).and_then(|it| self.rounds.get(*it));
+        round.is_some_and(|round| round.proposer.is_reading())
+    }
+
+    fn release_held_writes(&mut self, shards: &mut Shards) {
+        while let Some(request) = self.held.pop_front() {
+            if request.keys().any(|key| self.is_reading(key)) {
+                return self.held.push_front(request);
+            }
+            if let Err(failure) = request.write_standalone(shards) {
+                self.answer(request.client, Reply::Written(Err(failure)));
+            }
+        }
+    }
+
+    /// Returns the requests that close the abandoned promises of the local replica, if a check is due.
+    #[inline]
+    pub(super) fn sweep(&mut self, shards: &Shards, members: &Membership) -> Vec<CasRequest> {
+        let (now, me) = (shards.rt.now(), members.config.me);
+        if now < self.last_sweep + SWEEP_INTERVAL
+            || shards.rt.stop().is_raised()
+            || !members.may_propose()
+        {
+            return Vec::new();
+        }
+        self.last_sweep = now;
+        let keys = shards.open().flat_map(|(_, store)| store.sweep_promises());
+        let slice_of = |key: &[u8]| Slice::of(KeyHash::of(key).token());
+        keys.filter(|key| members.placement.is_replica(slice_of(key), me))
+            .map(|key| CasRequest {
+                // This node must propose, because another member's majority read might not include this replica.
+                forwarded_by: Some(me),
+                ..CasRequest::read(key, members.replication_factor())
+            })
+            .collect()
+    }
+}
+
+/// Logs the row of a standalone node. The result is delivered later, even if the log refuses it.
+fn append_to_log(shards: &mut Shards, shard: u16, row: Row<'_>, reply_to: ReplyTo) {
+    if let Err(failure) = shards.append_to_log(shard, &[row], reply_to, OnCommit::Applied) {
+        shards.reply_soon(reply_to, Reply::Applied(Err(failure)));
+    }
+}
+
+/// Converts the reply to an action into an event for the proposer.
+fn event_of(reply: Reply) -> Event<Failure> {
+    match reply {
+        Reply::Got(Ok(row)) => Event::Found(row),
+        Reply::Got(Err(why)) | Reply::Written(Err(why)) | Reply::Applied(Err(why)) => match why {
+            Failure::Preempted(by) => Event::Preempted(by),
+            Failure::Uncertain { .. } => Event::Unconfirmed,
+            _ if why.may_have_applied() => Event::Failed(why),
+            _ => Event::Refused(why),
+        },
+        _ => Event::Done,
+    }
+}
+
+/// Converts the result of a request with this condition into its reply.
+fn reply_of(result: CasResult<Failure>, condition: Condition) -> Reply {
+    let failure = match result {
+        CasResult::Decided(verdict) => return Reply::Verdict(verdict),
+        CasResult::Read(row) => return Reply::Got(Ok(row)),
+        CasResult::Contended => Failure::Contended,
+        CasResult::Failed(failure) => failure,
+        CasResult::Unknown => Failure::Undecided,
+    };
+    failure_reply(condition, failure)
+}

@@ -1,0 +1,94 @@
+//! The parts of a core that the coordinator lends to its requests: the shards, the links and the timers.
+
+use super::ClusterState;
+use super::replicas::Replicas;
+use crate::base::hash::KeyHash;
+use crate::base::member::NodeId;
+use crate::base::time::Instant;
+use crate::node::peer::link::peers::NotSent;
+use crate::node::peer::link::state::RequestKind;
+use crate::node::shards::Shards;
+use crate::node::shared::counters::Metric;
+use crate::wire::protocol::Message;
+
+pub(super) struct RequestContext<'a> {
+    pub shards: &'a mut Shards,
+    /// `None` on a standalone node.
+    pub cluster: Option<&'a mut ClusterState>,
+}
+
+/// The request to which a deadline or a hedge belongs, with its ticket.
+#[derive(Clone, Copy)]
+pub(super) enum Timer {
+    /// A request in `Coordinator::pending`.
+    Request(u64),
+    Query(u64),
+    ForwardedCas(u64),
+    Scan(u64),
+}
+
+impl<'a> RequestContext<'a> {
+    #[inline]
+    pub(super) fn new(shards: &'a mut Shards, cluster: &'a mut Option<Box<ClusterState>>) -> Self {
+        let cluster = cluster.as_deref_mut();
+        RequestContext { shards, cluster }
+    }
+
+    pub(super) fn now(&self) -> Instant {
+        self.shards.rt.now()
+    }
+
+    #[inline]
+    pub(super) fn replicas(&self) -> Replicas<'_> {
+        let members = self.cluster.as_ref().map(|cluster| &cluster.members);
+        Replicas { members }
+    }
+
+    pub(super) fn send(
+        &mut self,
+        node: NodeId,
+        hash: Option<KeyHash>,
+        request: (u64, RequestKind),
+        message: &Message<'_>,
+    ) -> Result<(), NotSent> {
+        let cluster = self.cluster.as_mut().ok_or(NotSent::Down)?;
+        cluster.members.peers.send(node, hash, request, message)
+    }
+
+    /// Sets the deadline of a request to `NETWORK_TIMEOUT` from now.
+    pub(super) fn set_deadline(&mut self, timer: Timer) {
+        let now = self.now();
+        if let Some(cluster) = &mut self.cluster {
+            cluster
+                .deadlines
+                .push_back((now + cluster.members.config.timeout, timer));
+        }
+    }
+
+    /// Like [`RequestContext::set_deadline`], and also schedules a hedged request for when the replicas `asked` are
+    /// late.
+    pub(super) fn set_hedged_deadline(
+        &mut self,
+        timer: Timer,
+        now: Instant,
+        asked: impl Iterator<Item = NodeId>,
+    ) {
+        let Some(cluster) = &mut self.cluster else {
+            return;
+        };
+        let timeout = cluster.members.config.timeout;
+        cluster.deadlines.push_back((now + timeout, timer));
+        let delay = cluster.members.peers.latencies.start_request(asked);
+        let due = now + delay.min(timeout / 2);
+        let place = cluster.hedges.partition_point(|(at, _)| *at <= due);
+        cluster.hedges.insert(place, (due, timer));
+    }
+
+    /// Counts a hedged request that has been sent.
+    pub(super) fn count_hedge(&mut self) {
+        self.shards.counters.count(Metric::Hedges);
+        if let Some(cluster) = &mut self.cluster {
+            cluster.members.peers.latencies.on_hedge();
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! What a request needs to know about the replicas of its keys. A standalone node is the only replica of every key.
+
+use std::rc::Rc;
+
+use crate::base::hash::KeyHash;
+use crate::base::member::NodeId;
+use crate::base::record::Row;
+use crate::base::slices::Slice;
+use crate::cluster::placement::Placement;
+use crate::cluster::quorum::{Required, RequiredAcks, mask_of};
+use crate::cluster::{PeerState, REPLICAS_MAX, Target};
+use crate::node::peer::membership::Membership;
+use crate::node::shared::cluster_view::NO_TARGET;
+use crate::node::shared::mesh::{Failure, PromiseCheck};
+use crate::wire::protocol::Message;
+use crate::wire::protocol::paxos::PaxosMessage;
+
+/// A read-only view of the placement and the state of replicas.
+#[derive(Clone, Copy)]
+pub(crate) struct Replicas<'a> {
+    /// `None` on a standalone node.
+    pub(super) members: Option<&'a Membership>,
+}
+
+impl Replicas<'_> {
+    /// The replication factor N.
+    pub(super) fn replication_factor(self) -> u16 {
+        self.members.map_or(1, Membership::replication_factor)
+    }
+
+    pub(super) fn me(self) -> Option<NodeId> {
+        Some(self.members?.config.me)
+    }
+
+    pub(super) fn is_me(self, node: NodeId) -> bool {
+        self.me() == Some(node)
+    }
+
+    pub(super) fn epoch(self) -> u64 {
+        self.members.map_or(0, |it| it.placement.number)
+    }
+
+    /// The current replica placement, or `None` on a standalone node. While a request holds the returned reference, the
+    /// epoch watermark of this core's links does not advance past that epoch.
+    pub(super) fn placement(self) -> Option<Rc<Placement>> {
+        Some(Rc::clone(&self.members?.placement))
+    }
+
+    /// True if this node has just started. A replica may then report itself as bootstrapping only because it has not
+    /// heard from this node yet.
+    pub(super) fn has_just_started(self) -> bool {
+        self.members.is_some_and(|it| it.peers.has_just_started())
+    }
+
+    /// True if `node` runs a release before 0.5.0, which knows neither row metadata nor Paxos promises.
+    pub(super) fn is_legacy_peer(self, node: NodeId) -> bool {
+        self.members.is_some_and(|it| it.peers.predates_paxos(node))
+    }
+
+    /// The replicas of a key with their current states, this node first. Empty on a standalone node.
+    pub(super) fn targets(self, hash: KeyHash, out: &mut [Target; REPLICAS_MAX]) -> &[Target] {
+        let slice = Slice::of(hash.token());
+        let count = self.members.map_or(0, |it| it.targets(slice, out));
+        &out[..count]
+    }
+
+    /// The replicas of a key as a sort key.
+    pub(super) fn signature(self, hash: KeyHash) -> [u32; REPLICAS_MAX] {
+        let slice = Slice::of(hash.token());
+        let signature = self.members.map(|it| it.placement.replica_signature(slice));
+        signature.unwrap_or_default()
+    }
+
+    /// Requests to a majority must respect Paxos promises. Other requests have no ordering guarantee and ignore them.
+    pub(super) fn promise_check_for(self, needed: Required) -> PromiseCheck {
+        match self.members.is_some() && needed.is_majority() {
+            true => PromiseCheck::Enforce,
+            false => PromiseCheck::Ignore,
+        }
+    }
+
+    /// Fails if the request needs replicas in this node's zone, and the key has none there.
+    pub(crate) fn check_zone_has(self, key: &[u8], needed: Required) -> Result<(), Failure> {
+        let (Required::LocalQuorum, Some(members)) = (needed, self.members) else {
+            return Ok(());
+        };
+        let (slice, me) = (Slice::of(KeyHash::of(key).token()), members.config.me);
+        match members.placement.has_local_replica(slice, me) {
+            true => Ok(()),
+            false => Err(members.missing_local_replica()),
+        }
+    }
+
+    /// The acknowledgements that a Paxos round needs: a majority, or `count` if that is more.
+    pub(super) fn at_least_majority(self, count: u16) -> RequiredAcks {
+        let RequiredAcks { count: least, of } = RequiredAcks::majority(self.replication_factor());
+        RequiredAcks {
+            count: count.clamp(least, of),
+            of,
+        }
+    }
+
+    /// Fails with `Failure::NotApplied` if too few replicas of the key are reachable for the quorum.
+    pub(super) fn check_quorum_alive(self, hash: KeyHash, needed: Required) -> Result<(), Failure> {
+        let Some(members) = self.members else {
+            return Ok(());
+        };
+        let mut targets = [NO_TARGET; REPLICAS_MAX];
+        let targets = self.targets(hash, &mut targets);
+        let slice = Slice::of(hash.token());
+        let quorum = members
+            .placement
+            .quorum_through(members.config.me, slice, targets, needed)
+            .ok_or_else(|| members.missing_local_replica())?;
+        match quorum.progress(mask_of(targets, |it| it.state != PeerState::Down)) {
+            (alive, needed) if alive < needed => Err(Failure::NotApplied { alive, needed }),
+            _ => Ok(()),
+        }
+    }
+
+    /// True if a write with this quorum gets its version only after other replicas have reported their newest one.
+    pub(crate) fn is_version_deferred(self, needed: Required) -> bool {
+        needed == Required::LocalQuorum || self.promise_check_for(needed) != PromiseCheck::Ignore
+    }
+
+    /// Builds the write message for a replica. Peers before 0.5.0 have no Paxos state, so they get a plain `Write`.
+    pub(super) fn write_message(
+        self,
+        node: NodeId,
+        rows: Vec<Row<'_>>,
+        promise_check: PromiseCheck,
+    ) -> Message<'_> {
+        match promise_check == PromiseCheck::Ignore || self.is_legacy_peer(node) {
+            true => Message::Write { rows },
+            false => Message::Paxos(PaxosMessage::Accept { rows }),
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! Pure. The encoding of a proposal that is forwarded to the proposer of its key, and of the verdict. Each uses the
+//! oldest kind of message that can express it. Kind 2c needs protocol version 6.
+//!
+//! ```text
+//! 14 Cas  condition, needed u16, entry, key      92 CasResult  written u8, version; or Got
+//! 2c Cas  update, the body of 14                 ac CasResult  output i64, the body of 92
+//!                                                ad CasResult  rejection, the body of 92
+//!
+//! condition = 0 ANY | 1 ABSENT | 2 PRESENT | 3 IS version | 4 MISSED version | 5 NEVER
+//! update    = flags u8, effect       flags = 1 IF_PRESENT
+//! effect    = 0 REPLACE | 1 KEEP_EXPIRY | 2 KEEP_VALUE | 3 INCREMENT by i64, min i64, max i64, ttl_ms u64 (0 = none)
+//! rejection = 0 NO_VALUE | 1 NOT_AN_INTEGER | 2 OVERFLOW | 3 OUT_OF_BOUNDS
+//! ```
+
+use std::num::NonZeroU64;
+
+use crate::base::codec::{Cursor, put_version};
+use crate::base::condition::Condition;
+use crate::base::condition::proposal::{Effect, Increment, Output, Proposal, Rejection, Verdict};
+use crate::base::record::Entry;
+use crate::wire::codec::{Malformed, put_entry, read_entry, read_flags, read_version};
+
+pub(super) const REPLACE: u8 = 0x14;
+pub(super) const UPDATE: u8 = 0x2c;
+pub(super) const VERDICT: u8 = 0x92;
+pub(super) const INTEGER: u8 = 0xac;
+pub(super) const REJECTED: u8 = 0xad;
+
+const IF_PRESENT: u8 = 1;
+
+pub(super) fn proposal_kind(proposal: &Proposal<Entry<'_>>) -> u8 {
+    match proposal.is_update() {
+        true => UPDATE,
+        false => REPLACE,
+    }
+}
+
+pub(super) fn put_proposal(out: &mut Vec<u8>, proposal: &Proposal<Entry<'_>>) {
+    if proposal.is_update() {
+        out.push(if proposal.if_present { IF_PRESENT } else { 0 });
+        put_effect(out, proposal.effect);
+    }
+    put_condition(out, proposal.condition);
+    out.extend_from_slice(&proposal.needed.to_le_bytes());
+    put_entry(out, &proposal.change);
+}
+
+pub(super) fn read_proposal<'a>(
+    kind: u8,
+    cursor: &mut Cursor<'a>,
+) -> Result<Proposal<Entry<'a>>, Malformed> {
+    let (flags, effect) = match kind {
+        UPDATE => (read_flags(cursor, IF_PRESENT)?, read_effect(cursor)?),
+        _ => (0, Effect::Replace),
+    };
+    Ok(Proposal {
+        if_present: flags & IF_PRESENT != 0,
+        effect,
+        condition: read_condition(cursor)?,
+        needed: cursor.u16()?,
+        change: read_entry(cursor)?.ok_or(Malformed)?,
+    })
+}
+
+pub(super) fn verdict_kind(verdict: &Verdict) -> u8 {
+    match verdict.result {
+        Ok(Output::None) | Err(Rejection::ConditionFalse) => VERDICT,
+        Ok(Output::Integer(_)) => INTEGER,
+        Err(_) => REJECTED,
+    }
+}
+
+pub(super) fn put_verdict(out: &mut Vec<u8>, verdict: &Verdict) {
+    match verdict.result {
+        Ok(Output::None) | Err(Rejection::ConditionFalse) => {}
+        Ok(Output::Integer(number)) => out.extend(number.to_le_bytes()),
+        Err(Rejection::NoValue) => out.push(0),
+        Err(Rejection::NotAnInteger) => out.push(1),
+        Err(Rejection::Overflow) => out.push(2),
+        Err(Rejection::OutOfBounds) => out.push(3),
+    }
+    out.push(u8::from(verdict.result.is_ok()));
+    put_version(out, verdict.version);
+}
+
+pub(super) fn read_verdict(kind: u8, cursor: &mut Cursor<'_>) -> Result<Verdict, Malformed> {
+    let of_update = match kind {
+        INTEGER => Some(Ok(Output::Integer(cursor.u64()?.cast_signed()))),
+        REJECTED => Some(Err(read_rejection(cursor)?)),
+        _ => None,
+    };
+    let plain = match read_flags(cursor, 1)? {
+        0 => Err(Rejection::ConditionFalse),
+        _ => Ok(Output::None),
+    };
+    Ok(Verdict {
+        result: of_update.unwrap_or(plain),
+        version: read_version(cursor)?,
+    })
+}
+
+fn put_condition(out: &mut Vec<u8>, condition: Condition) {
+    out.push(match condition {
+        Condition::Any => 0,
+        Condition::Absent => 1,
+        Condition::Present => 2,
+        Condition::Is(_) => 3,
+        Condition::Missed(_) => 4,
+        Condition::Never => 5,
+    });
+    if let Condition::Is(version) | Condition::Missed(version) = condition {
+        put_version(out, version);
+    }
+}
+
+fn read_condition(cursor: &mut Cursor<'_>) -> Result<Condition, Malformed> {
+    Ok(match cursor.u8()? {
+        0 => Condition::Any,
+        1 => Condition::Absent,
+        2 => Condition::Present,
+        // A client may name a version that no clock can have assigned, so this version is not validated.
+        3 => Condition::Is(cursor.version()?),
+        4 => Condition::Missed(read_version(cursor)?),
+        5 => Condition::Never,
+        _ => return Err(Malformed),
+    })
+}
+
+fn put_effect(out: &mut Vec<u8>, effect: Effect) {
+    match effect {
+        Effect::Replace => out.push(0),
+        Effect::KeepExpiry => out.push(1),
+        Effect::KeepValue => out.push(2),
+        Effect::Increment(Increment {
+            by,
+            min,
+            max,
+            ttl_ms,
+        }) => {
+            out.push(3);
+            out.extend([by, min, max].into_iter().flat_map(i64::to_le_bytes));
+            out.extend(ttl_ms.map_or(0, NonZeroU64::get).to_le_bytes());
+        }
+    }
+}
+
+fn read_effect(cursor: &mut Cursor<'_>) -> Result<Effect, Malformed> {
+    Ok(match cursor.u8()? {
+        0 => Effect::Replace,
+        1 => Effect::KeepExpiry,
+        2 => Effect::KeepValue,
+        3 => Effect::Increment(Increment {
+            by: cursor.u64()?.cast_signed(),
+            min: cursor.u64()?.cast_signed(),
+            max: cursor.u64()?.cast_signed(),
+            ttl_ms: NonZeroU64::new(cursor.u64()?),
+        }),
+        _ => return Err(Malformed),
+    })
+}
+
+fn read_rejection(cursor: &mut Cursor<'_>) -> Result<Rejection, Malformed> {
+    Ok(match cursor.u8()? {
+        0 => Rejection::NoValue,
+        1 => Rejection::NotAnInteger,
+        2 => Rejection::Overflow,
+        3 => Rejection::OutOfBounds,
+        _ => return Err(Malformed),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::record::State;
+    use crate::base::version::Version;
+    use crate::wire::protocol::Message;
+    use crate::wire::protocol::paxos::PaxosMessage;
+    use crate::wire::protocol::tests::assert_encoding;
+
+    #[test]
+    fn updates_and_their_results_have_fixed_bytes() {
+        let version = Version { hlc: 5, origin: 7 };
+        let cas = |effect, if_present| {
+            Message::Paxos(PaxosMessage::Cas {
+                key: b"k",
+                proposal: Proposal {
+                    condition: Condition::Any,
+                    if_present,
+                    effect,
+                    needed: 2,
+                    change: Entry {
+                        version,
+                        state: State::Deleted,
+                    },
+                },
+            })
+        };
+        let result = |result| Message::Paxos(PaxosMessage::CasResult(Verdict { version, result }));
+        let rejected = |why| result(Err(why));
+        let plain = cas(Effect::Replace, false);
+        let (written, unmet) = (
+            result(Ok(Output::None)),
+            rejected(Rejection::ConditionFalse),
+        );
+        let (by, min, max, ttl_ms) = (-1, 2, 3, NonZeroU64::new(4));
+        let increment = Effect::Increment(Increment {
+            by,
+            min,
+            max,
+            ttl_ms,
+        });
+        let numbers = b"\0\x03\xff\xff\xff\xff\xff\xff\xff\xff\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\
+                        \x04\0\0\0\0\0\0\0";
+        for (base, message, kind, fields) in [
+            (&plain, cas(Effect::Replace, true), 0x2c, &b"\x01\0"[..]),
+            (&plain, cas(Effect::KeepExpiry, false), 0x2c, b"\0\x01"),
+            (&plain, cas(Effect::KeepValue, true), 0x2c, b"\x01\x02"),
+            (&plain, cas(increment, false), 0x2c, numbers),
+            (
+                &written,
+                result(Ok(Output::Integer(258))),
+                0xac,
+                b"\x02\x01\0\0\0\0\0\0",
+            ),
+            (&unmet, rejected(Rejection::NoValue), 0xad, b"\0"),
+            (&unmet, rejected(Rejection::NotAnInteger), 0xad, b"\x01"),
+            (&unmet, rejected(Rejection::Overflow), 0xad, b"\x02"),
+            (&unmet, rejected(Rejection::OutOfBounds), 0xad, b"\x03"),
+        ] {
+            let mut body = fields.to_vec();
+            base.put_body(&mut body);
+            assert_encoding(&message, kind, &body);
+        }
+    }
+}
