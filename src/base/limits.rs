@@ -303,6 +303,9 @@ pub(crate) const BACKUP_LABEL_BYTES_MAX: u64 = 256 << 20;
 /// The number of bytes of a backup that are read and sent at a time.
 pub const BACKUP_PIECE_BYTES: u64 = 256 << 10;
 
+/// The number of non-blank rows of a CSV file among which `kvstore import` looks for the header. A file with a later
+/// header is refused.
+pub(crate) const IMPORT_HEADER_ROWS_MAX: usize = 10;
 /// The number of rows at which `kvstore import` ends a batch.
 pub const IMPORT_BATCH_ROWS: usize = 1000;
 /// The number of bytes at which `kvstore import` ends a batch.

@@ -168,6 +168,31 @@ fn bad_json_is_named_by_line_and_column_and_is_never_taken_for_complete() {
 }
 
 #[test]
+fn the_lines_above_the_header_of_a_csv_file_are_skipped_and_named() {
+    let test_node = TestNode::new();
+    for (csv, warning) in [
+        ("Prices,\n,\nkey,value\nk,1\n", "lines 1 to 2 are above"),
+        ("Key, value pairs\nkey,value\nk,1\n", "line 1 is above"),
+        (
+            "sep=;\r\n\"Two\r\nlines\"\r\nBy;me\r\n\r\nValue;Key\r\n1;k",
+            "lines 1 to 5 are above",
+        ),
+    ] {
+        let run = test_node.run_with_input("import", csv);
+        assert!(
+            String::from_utf8_lossy(&run.stderr).contains(warning),
+            "{run:?}"
+        );
+        assert_eq!(
+            imported(&test_node, "", csv),
+            "{\"key\":\"k\",\"value\":\"1\"}\n"
+        );
+    }
+    let late = "a,1\n".repeat(10) + "key,value\nk,1\n";
+    refused(&test_node.run_with_input("import", &late), 3);
+}
+
+#[test]
 fn a_bad_csv_row_is_named_and_can_be_skipped() {
     let test_node = TestNode::new();
     let cases = [

@@ -6,7 +6,7 @@ use std::io::{self, Chain, Read};
 use csv::{ByteRecord, Reader, ReaderBuilder};
 
 use super::rows::{ParseError, Parsed, Parser};
-use crate::base::limits::IMPORT_LINE_BYTES_MAX;
+use crate::base::limits::{IMPORT_HEADER_ROWS_MAX, IMPORT_LINE_BYTES_MAX};
 use crate::cli::client::ndjson::{ExportLine, RowFields};
 
 const DELIMITERS: [u8; 4] = *b",;\t|";
@@ -26,15 +26,47 @@ const MISLEADING: [&str; 6] = [
 /// sentinel then ends up inside a field. It is not UTF-8, so no valid file contains it.
 const END_RECORD: &[u8] = b"\n\xffend\n";
 
-/// Returns the delimiter with which the first non-blank record has a column `key`.
-pub(super) fn delimiter_of(sample: &[u8]) -> Option<u8> {
-    DELIMITERS.into_iter().find(|delimiter| {
-        let mut records = reader(sample, *delimiter)
-            .into_byte_records()
-            .map_while(Result::ok);
-        let header = records.find(|record| !is_blank(record) && !is_delimiter_line(record));
-        header.is_some_and(|it| it.len() > 1 && it.iter().any(|cell| column_name(cell) == "key"))
-    })
+/// The delimiter of a file, and the place of its header.
+#[derive(Clone, Copy)]
+pub(super) struct Layout {
+    delimiter: u8,
+    /// The number of non-blank records above the header, such as a title.
+    preamble: usize,
+}
+
+impl Layout {
+    pub(super) const PLAIN: Layout = Layout {
+        delimiter: b',',
+        preamble: 0,
+    };
+
+    /// Finds the first record with the columns that an import needs. If there is none, a first record with a column
+    /// `key` is the header, so that the error can say what it lacks.
+    pub(super) fn of(sample: &[u8]) -> Option<Layout> {
+        let has = |record: &ByteRecord, name: &str| record.iter().any(|it| column_name(it) == name);
+        let find = |rows: usize, is_header: &dyn Fn(&ByteRecord) -> bool| {
+            let layouts = DELIMITERS.into_iter().filter_map(|delimiter| {
+                let records = reader(sample, delimiter)
+                    .into_byte_records()
+                    .map_while(Result::ok);
+                let records = records.filter(|it| !is_blank(it) && !is_delimiter_line(it));
+                // A row of an export may contain what looks like a header.
+                let records = records.take_while(|it| !it.as_slice().starts_with(b"{\""));
+                let preamble = records
+                    .take(rows)
+                    .position(|it| has(&it, "key") && is_header(&it))?;
+                Some(Layout {
+                    delimiter,
+                    preamble,
+                })
+            });
+            layouts.min_by_key(|it| it.preamble)
+        };
+        find(IMPORT_HEADER_ROWS_MAX, &|it| {
+            has(it, "value") || has(it, "base64")
+        })
+        .or_else(|| find(1, &|it| it.len() > 1))
+    }
 }
 
 fn reader<R: Read>(input: R, delimiter: u8) -> Reader<R> {
@@ -110,13 +142,15 @@ pub(super) struct CsvParser<R> {
     /// The lines on which the last record begins and ends.
     first_line: u64,
     last_line: u64,
+    /// The number of non-blank records above the header.
+    preamble: usize,
     /// Empty until the header has been read.
     columns: Vec<Column>,
     warn: Box<dyn Fn(&str)>,
 }
 
 impl<R: Read> CsvParser<R> {
-    pub(super) fn new(input: R, delimiter: u8, warn: Box<dyn Fn(&str)>) -> CsvParser<R> {
+    pub(super) fn new(input: R, layout: Layout, warn: Box<dyn Fn(&str)>) -> CsvParser<R> {
         let tracker = LineTracker {
             input: input.chain(END_RECORD),
             offset: 0,
@@ -125,7 +159,8 @@ impl<R: Read> CsvParser<R> {
             record_start: 0,
         };
         CsvParser {
-            reader: reader(tracker, delimiter),
+            reader: reader(tracker, layout.delimiter),
+            preamble: layout.preamble,
             record: ByteRecord::new(),
             first_line: 0,
             last_line: 0,
@@ -170,6 +205,12 @@ impl<R: Read> CsvParser<R> {
     }
 
     fn read_header(&mut self) -> Result<(), ParseError> {
+        if self.preamble > 0 {
+            (self.warn)(&match self.first_line - 1 {
+                1 => "line 1 is above the header, and is skipped".to_owned(),
+                last => format!("lines 1 to {last} are above the header, and are skipped"),
+            });
+        }
         for (index, cell) in self.record.iter().enumerate() {
             let name = column_name(cell);
             let is_known = COLUMNS.contains(&&*name);
@@ -253,6 +294,7 @@ impl<R: Read> CsvParser<R> {
 
 impl<R: Read> Parser for CsvParser<R> {
     fn next(&mut self) -> Result<Option<Parsed>, ParseError> {
+        let mut skipped = 0;
         while self.read_record()? {
             let has_header = !self.columns.is_empty();
             if is_blank(&self.record) || !has_header && is_delimiter_line(&self.record) {
@@ -264,6 +306,10 @@ impl<R: Read> Parser for CsvParser<R> {
                     content: self.read_row(),
                     bytes,
                 }));
+            }
+            if skipped < self.preamble {
+                skipped += 1;
+                continue;
             }
             self.read_header()?;
         }

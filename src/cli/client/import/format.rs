@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
-use super::csv::{self, CsvParser};
+use super::csv::{CsvParser, Layout};
 use super::json::{self, JsonParser, Shape};
 use super::ndjson::NdjsonRows;
 use super::rows::{CountedRows, Rows};
@@ -42,7 +42,7 @@ impl Format {
             Some(shape) => Format::Json(shape),
             // The first row of an export may contain what looks like the header of a CSV file.
             None if sample.trim_ascii_start().starts_with(b"{") => Format::Ndjson,
-            None if csv::delimiter_of(sample).is_some() => Format::Csv,
+            None if Layout::of(sample).is_some() => Format::Csv,
             None => Format::Ndjson,
         }
     }
@@ -67,7 +67,7 @@ pub(super) fn open<'a>(
     if format != Format::Ndjson {
         ndjson::check_encoding(&sample).map_err(|why| refused(format!("line 1: {why}")))?;
     }
-    let delimiter = csv::delimiter_of(&sample).unwrap_or(b',');
+    let layout = Layout::of(&sample).unwrap_or(Layout::PLAIN);
     let input: Box<dyn BufRead> = Box::new(BufReader::new(Cursor::new(sample).chain(input)));
     Ok(match format {
         Format::Ndjson => Box::new(NdjsonRows::new(input, skip, partial)),
@@ -77,7 +77,7 @@ pub(super) fn open<'a>(
             partial,
         )),
         Format::Csv => Box::new(CountedRows::new(
-            CsvParser::new(input, delimiter, warn),
+            CsvParser::new(input, layout, warn),
             skip,
             partial,
         )),
@@ -92,6 +92,10 @@ mod tests {
     fn an_export_whose_first_value_looks_like_a_csv_header_is_an_export() {
         let export = br#"{"key":"a","value":"id,key,value,note"}"#;
         assert_eq!(Format::detect(export), Format::Ndjson);
+        assert_eq!(
+            Format::detect(&[b"a bad line\n", &export[..]].concat()),
+            Format::Ndjson
+        );
         assert_eq!(Format::detect(b"id,key,value,note\n"), Format::Csv);
     }
 }
