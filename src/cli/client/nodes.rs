@@ -30,6 +30,9 @@ use crate::rt::tls::is_tls_failure;
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
+const LOCAL_QUORUM_HINT: &str = "this node's zone still serves -consistency local_quorum, at which the zones may \
+    miss each other's latest writes";
+
 /// An HTTP client with one connection, which fails over between the nodes of a list.
 pub(super) struct Nodes {
     options: CommonOptions,
@@ -342,11 +345,18 @@ impl Nodes {
                 // A bulk import only needs to know that the key exists, not whether its own earlier attempt wrote it.
                 let is_conclusive =
                     failure.exit == UNKNOWN || self.is_bulk && failure.exit == NOT_FOUND;
-                return Err(if may_be_applied && !is_conclusive {
-                    after_unknown_outcome(failure)
-                } else {
-                    failure
-                });
+                let mut failure = match may_be_applied && !is_conclusive {
+                    true => after_unknown_outcome(failure),
+                    false => failure,
+                };
+                if self.is_bulk
+                    && is_refused
+                    && is_transient
+                    && self.would_local_quorum_serve(&request)
+                {
+                    failure.hint = format!("{LOCAL_QUORUM_HINT}; {}", failure.hint);
+                }
+                return Err(failure);
             }
             may_be_applied |= failure.exit == UNKNOWN;
             if is_refused {
@@ -355,6 +365,21 @@ impl Nodes {
             self.sleep(pause);
             pause = BACKOFF_MAX.min(pause * 2);
         }
+    }
+
+    /// True if members are down, and the node's zone could still serve `request` with `local_quorum`.
+    fn would_local_quorum_serve(&mut self, request: &Request) -> bool {
+        // A conditional write always needs a majority of all replicas.
+        let mut parameters = request.target.split(['?', '&']).skip(1);
+        if parameters.any(|it| it.starts_with("if=") || it == "consistency=local_quorum") {
+            return false;
+        }
+        let Ok((_, response)) = self.request_once(Request::new(Method::Get, "/cluster")) else {
+            return false;
+        };
+        let status: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        let mut members = status["members"].as_array().into_iter().flatten();
+        status["local_quorum"]["available"] == true && members.any(|it| it["state"] != "up")
     }
 
     /// Requests an endless response stream, and returns its first lines.

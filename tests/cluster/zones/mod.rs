@@ -239,6 +239,26 @@ fn start_three(dir: &Path, folder: &str, ports: [u16; 3]) -> [Node; 3] {
 }
 
 #[test]
+fn export_and_import_suggest_local_quorum_while_the_other_zone_is_down() {
+    let (dir, ports) = (scratch(), ports::<3>());
+    let [first, second, west] = start_three(dir.path(), "node", ports);
+    drop((first, second));
+    wait_until("alone", || {
+        let status = get(&west, "/cluster").1;
+        (status.matches(r#""state":"down""#).count() == 2)
+            .then_some(())
+            .ok_or(status)
+    });
+    std::fs::write(dir.path().join("rows.csv"), "key,value\nk,v\n").expect("a scratch file");
+    let url = [("KVSTORE_URL", &*peer_list(&ports[2..]))];
+    let advice = "-consistency local_quorum";
+    for line in ["import rows.csv", "export"] {
+        expect(dir.path(), &url, &format!("{line} -timeout 2s"), 3, advice);
+        expect(dir.path(), &url, &format!("{line} {advice}"), 0, "1 row");
+    }
+}
+
+#[test]
 #[ignore = "long run"]
 fn verify_checks_local_quorum_in_each_zone_and_in_one_that_is_left_alone() {
     let (dir, ports) = (scratch(), ports::<3>());
