@@ -2,6 +2,7 @@
 
 mod downloads;
 mod formats;
+mod rotation;
 
 use std::net::TcpListener;
 use std::process::{Command, Output};

@@ -388,7 +388,7 @@ fn backup() -> Syntax {
                 "keep",
                 "number",
                 "",
-                "with -into: afterwards, remove the oldest backups there until this many are left",
+                "with -into: afterwards, remove the oldest backups of this store until this many are left",
             ),
             switch(
                 "rm",

@@ -12,8 +12,9 @@ use std::path::{Path, PathBuf};
 use super::discovery::{Membership, discover};
 use super::{list, make, remove};
 use crate::cli::StartError;
+use crate::cli::backups::rotation::{Rotation, dated_name};
 use crate::cli::backups::set::{BackupSet, MemberBackup};
-use crate::cli::backups::staging::{self, Staging};
+use crate::cli::backups::staging::Staging;
 use crate::cli::backups::unpack::Unpacker;
 use crate::cli::backups::{first_damage, io_failure};
 use crate::cli::client::nodes::Nodes;
@@ -60,10 +61,13 @@ struct BackupRun {
 
 pub(super) fn download(target: &Target, options: CommonOptions) -> Result<(), StartError> {
     linux::prepare_process();
-    let (quiet, dated) = (options.quiet, staging::dated_name(wall_ms()));
-    let dir = match target {
-        Target::New(dir) => dir.clone(),
-        Target::Dated { parent, .. } => parent.join(&dated),
+    let (quiet, dated) = (options.quiet, dated_name(wall_ms()));
+    let (dir, rotation) = match target {
+        Target::New(dir) => (dir.clone(), None),
+        Target::Dated { parent, keep } => {
+            let rotation = Rotation::begin(parent, wall_ms);
+            (rotation.path(), Some((rotation, *keep)))
+        }
     };
     let mut nodes = Nodes::new(options)?;
     let stop = Stop::default();
@@ -92,15 +96,12 @@ pub(super) fn download(target: &Target, options: CommonOptions) -> Result<(), St
         dir.display(),
         megabytes(bytes)
     )];
-    if let Target::Dated { parent, keep } = target {
-        if let Err(failure) = staging::mark_latest(parent) {
-            warn(
-                quiet,
-                &format!("the link is not up to date: {}", failure.error),
-            );
+    if let Some((rotation, keep)) = rotation {
+        let warn = |text: &str| warn(quiet, text);
+        if let Err(failure) = rotation.mark_latest(warn) {
+            warn(&format!("the link is not up to date: {}", failure.error));
         }
-        let keep = keep.unwrap_or(usize::MAX);
-        let removed = staging::rotate(parent, &dated, keep, |text| warn(quiet, text));
+        let removed = keep.map_or(Ok(Vec::new()), |keep| rotation.remove_old(keep, warn));
         let removed = removed.map_err(|failure| StartError {
             error: format!(
                 "the backup is complete, but an old one stays: {}",
