@@ -29,6 +29,8 @@ pub(crate) const LOCK_TTL_MIN: Duration = Duration::from_secs(2);
 /// The maximum number of writes of `kvstore lock` that are confirmed too late to start the command. After the last one,
 /// it releases the lock and exits with 3.
 pub(crate) const LOCK_LATE_GRANTS_MAX: u32 = 5;
+/// How long the processes that a command of `kvstore lock` leaves behind may run on. Then they get SIGTERM.
+pub(crate) const LOCK_LEFTOVERS_WAIT: Duration = Duration::from_secs(5);
 /// The maximum length of an `Idempotency-Key`. A longer one gets 400.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 64;
 /// The maximum number of conditional writes that are queued for one key. Further ones get 503.

@@ -1,6 +1,7 @@
 //! `kvstore lock` with real processes, signals and terminals.
 
 mod contention;
+mod restricted;
 
 use std::fs::{self, File, Permissions};
 use std::io::{BufRead, BufReader, Write};
@@ -14,7 +15,7 @@ use tempfile::TempDir;
 use crate::client::Connection;
 use crate::process::{Node, command, free_port, output, scratch};
 use crate::test_ca::{Authority, replace, settings};
-use crate::three_nodes::{ThreeNodes, get, wait_until};
+use crate::three_nodes::{ThreeNodes, get, put, wait_until};
 
 /// A lease that no test waits for, so a lock that is free again has been released.
 const LONG_LEASE: &str = "-ttl 1h";
@@ -225,10 +226,63 @@ fn a_command_gets_a_growing_fence_and_its_exit_code_is_returned() {
         assert!(String::from_utf8_lossy(&run.stderr).contains(program) && it.is_free());
     }
     let leaves_a_child = "exec 9>busy; flock 9; setsid sleep 120 & exit 5";
-    assert_eq!(it.exit_code(LONG_LEASE, leaves_a_child), Some(5));
+    let run = output(&mut it.lock(LONG_LEASE, leaves_a_child));
+    assert_eq!(run.status.code(), Some(5));
+    assert!(
+        String::from_utf8_lossy(&run.stderr).contains("(sleep)"),
+        "{run:?}"
+    );
     assert_eq!(it.exit_code(LONG_LEASE, IS_ALONE), Some(0));
     let nowhere = format!("-url localhost:{}", free_port());
     assert_eq!(it.exit_code(&nowhere, "true"), Some(3));
+}
+
+#[test]
+fn the_end_of_a_pipeline_finishes_after_the_command() {
+    let it = Fixture::start();
+    let script = "(while kill -0 $$ 2>/dev/null; do sleep 0.1; done; sleep 0.2; echo whole) &";
+    let run = output(&mut it.lock(LONG_LEASE, script));
+    assert!(run.status.success() && run.stderr.is_empty(), "{run:?}");
+    assert_eq!(run.stdout, b"whole\n");
+}
+
+#[test]
+fn user_defined_signals_reach_only_the_first_process_and_end_no_wait() {
+    let it = Fixture::start();
+    let script = "trap 'echo >USR1' USR1; trap 'kill $!; wait $!; exit $?' USR2; \
+        sh -c 'echo >started; exec sleep 120' & until wait; do :; done";
+    let (mut holder, _) = it.hold(LONG_LEASE, script);
+    let mut waiter = Running::start(&mut it.lock(LONG_LEASE, "exit 6"));
+    await_waiters(1, || get(&it.node, "/metrics").1);
+    waiter.signal("USR1");
+    holder.signal("USR1");
+    await_line(&it.dir.path().join("USR1"));
+    holder.signal("USR2");
+    assert_eq!(
+        (holder.exit_code(), waiter.exit_code()),
+        (Some(143), Some(6))
+    );
+}
+
+#[test]
+fn a_waiter_says_what_it_waits_for() {
+    let it = Fixture::start();
+    let assert_explained = |expected: &str| {
+        let file = it.dir.path().join("waiting");
+        let errors = File::create(&file).expect("it is writable");
+        let _waiter = Running::start(it.lock(LONG_LEASE, "true").stderr(errors));
+        let text = await_line(&file);
+        assert!(
+            text.contains(expected) && !text.contains("secret"),
+            "{text}"
+        );
+    };
+    let (holder, _) = it.hold(LONG_LEASE, "echo >started; exec sleep 120");
+    assert_explained(&format!("\"job\": process {} on ", holder.0.id()));
+    put(&it.node, "/put?ttl=90m", "job", "secret");
+    assert_explained("a value that expires in 1h");
+    put(&it.node, "/put", "job", "secret");
+    assert_explained("never expires");
 }
 
 #[test]

@@ -2,9 +2,11 @@
 
 #![expect(unsafe_code, reason = "the standard library has no CLOCK_BOOTTIME")]
 
+use std::io;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
+use super::threads::no_thread;
 use crate::base::time::Instant;
 
 /// The timeout of a channel does not count suspension, so a wait compares its deadline with the clock this often.
@@ -35,10 +37,12 @@ impl<M: Send + 'static> Inbox<M> {
     }
 
     /// Runs `body` on a thread that nobody waits for. `body` gets a function to send with.
-    pub(crate) fn spawn(&self, body: impl FnOnce(&dyn Fn(M)) + Send + 'static) {
+    pub(crate) fn spawn(&self, body: impl FnOnce(&dyn Fn(M)) + Send + 'static) -> io::Result<()> {
         let sender = self.sender.clone();
         // A message is of no use once the inbox is gone.
-        std::thread::spawn(move || body(&|message| sender.send(message).unwrap_or_default()));
+        let main = move || body(&|message| sender.send(message).unwrap_or_default());
+        let spawned = std::thread::Builder::new().spawn(main);
+        spawned.map(drop).map_err(|error| no_thread(&error))
     }
 
     /// Returns the next message, or `None` if there is none when [`boot_time`] reaches `deadline`.

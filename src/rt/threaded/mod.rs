@@ -7,6 +7,7 @@
 
 pub(crate) mod inbox;
 pub mod net;
+pub(crate) mod pool;
 pub(crate) mod process;
 pub mod threads;
 

@@ -5,10 +5,10 @@
 
 #![expect(
     unsafe_code,
-    reason = "prctl, kill, raise, waitpid and sigaction have no safe wrapper"
+    reason = "prctl, kill, raise, setpgid, waitpid and sigaction have no safe wrapper"
 )]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{CStr, OsStr, OsString};
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::os::fd::{AsRawFd, FromRawFd, RawFd};
@@ -27,7 +27,7 @@ use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
 pub(crate) use libc::{SIGCONT, SIGINT, SIGKILL, SIGTERM};
 
-/// A signal that asks this process to end.
+/// A signal that this process has caught.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Signal {
     pub(crate) number: i32,
@@ -35,10 +35,24 @@ pub(crate) struct Signal {
     pub(crate) is_from_keyboard: bool,
 }
 
-/// Catches SIGHUP, SIGINT, SIGQUIT and SIGTERM from now on, and returns a function that waits for the next one. A
-/// signal that is ignored, as under `nohup`, stays ignored, also in child processes.
+impl Signal {
+    /// True for SIGUSR1 and SIGUSR2. The other signals ask a process to end.
+    pub(crate) fn is_user_defined(self) -> bool {
+        [libc::SIGUSR1, libc::SIGUSR2].contains(&self.number)
+    }
+}
+
+/// Catches SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1 and SIGUSR2 from now on, and returns a function that waits for the
+/// next one. A signal that is ignored, as under `nohup`, stays ignored, also in child processes.
 pub(crate) fn catch_signals() -> io::Result<impl FnMut() -> Option<Signal> + Send> {
-    let numbers = [libc::SIGHUP, SIGINT, libc::SIGQUIT, SIGTERM];
+    let numbers = [
+        libc::SIGHUP,
+        SIGINT,
+        libc::SIGQUIT,
+        SIGTERM,
+        libc::SIGUSR1,
+        libc::SIGUSR2,
+    ];
     let numbers = numbers.into_iter().filter(|number| !is_ignored(*number));
     let mut signals = SignalsInfo::<WithRawSiginfo>::new(numbers)?;
     Ok(move || {
@@ -91,6 +105,9 @@ fn check(outcome: libc::c_int) -> io::Result<()> {
     }
 }
 
+/// The id of a process group whose leader is outside this PID namespace. Such a group can be inherited, but not joined.
+const OUTER_GROUP: i32 = 0;
+
 /// Returns the process group of this process.
 pub(crate) fn own_group() -> i32 {
     // SAFETY: the call has no arguments.
@@ -99,13 +116,15 @@ pub(crate) fn own_group() -> i32 {
 
 /// Starts a command in the process group `group`, with one more environment variable, and returns its process id. The
 /// kernel kills the command when the calling thread ends. [`wait_for_child`] returns how it has ended.
+///
+/// The calling process has a process group of its own afterwards.
 pub(crate) fn spawn(argv: &[OsString], variable: (&str, &str), group: i32) -> io::Result<u32> {
     let (program, arguments) = argv.split_first().ok_or(ErrorKind::InvalidInput)?;
     let mut command = Command::new(program);
-    command
-        .args(arguments)
-        .envs([variable])
-        .process_group(group);
+    command.args(arguments).envs([variable]);
+    if group != OUTER_GROUP {
+        command.process_group(group);
+    }
     let parent = std::process::id();
     // SAFETY: between fork and exec, the closure only makes system calls and allocates nothing.
     unsafe {
@@ -120,7 +139,10 @@ pub(crate) fn spawn(argv: &[OsString], variable: (&str, &str), group: i32) -> io
             }
         });
     }
-    command.spawn().map(|child| child.id())
+    let child = command.spawn()?;
+    // SAFETY: the call takes no pointer.
+    unsafe { libc::setpgid(0, 0) };
+    Ok(child.id())
 }
 
 /// How a process has ended.
@@ -158,19 +180,41 @@ pub(crate) fn wait_for_child() -> Option<(u32, Exit)> {
     }
 }
 
-/// Sends each of `signals` to the descendants of this process that are not in `except_group`, parents first. A process
-/// that is started meanwhile may be missed, and so is one that this process has no permission to signal.
-pub(crate) fn signal_descendants(signals: &[i32], except_group: Option<i32>) {
-    let descendants = descendants(&[]).into_iter();
+/// Sends a signal to a child that has not been waited for.
+pub(crate) fn signal_child(child: u32, signal: i32) {
+    Process::own_child(child).signal(signal);
+}
+
+/// Sends each of `signals` to the descendants of this process that are not in `except_group`, parents first. They
+/// include `child`, whatever `/proc` shows. A process that is started meanwhile may be missed, and so is one that this
+/// process has no permission to signal.
+pub(crate) fn signal_descendants(child: Option<u32>, signals: &[i32], except_group: Option<i32>) {
+    let descendants = descendants(child, &[]).into_iter();
     for process in descendants.filter(|it| Some(it.group) != except_group) {
         signals.iter().for_each(|signal| process.signal(*signal));
     }
 }
 
+/// Describes each descendant of this process that has not ended, as in `process 12 (gzip)`.
+pub(crate) fn describe_descendants() -> Vec<String> {
+    let describe = |Process { id, .. }| match std::fs::read(format!("/proc/{id}/comm")) {
+        Ok(name) => format!(
+            "process {id} ({})",
+            String::from_utf8_lossy(&name).trim_end()
+        ),
+        Err(_) => format!("process {id}"),
+    };
+    let descendants = descendants(None, &[]).into_iter();
+    descendants
+        .filter(|it| !it.is_zombie)
+        .map(describe)
+        .collect()
+}
+
 /// Returns the ids of the children of this process. An id is not reused until this process has waited for the child.
 pub(crate) fn children() -> Vec<i32> {
     let own_id = std::process::id().cast_signed();
-    let children = descendants(&[])
+    let children = descendants(None, &[])
         .into_iter()
         .filter(|it| it.parent == own_id);
     children.map(|it| it.id).collect()
@@ -181,7 +225,7 @@ pub(crate) fn children() -> Vec<i32> {
 pub(crate) fn kill_descendants(spared: &[i32], interval: Duration) {
     loop {
         // A child that has ended is listed until it is waited for, so a list that misses a new process is not empty.
-        let left = descendants(spared);
+        let left = descendants(None, spared);
         if left.is_empty() {
             return;
         }
@@ -195,11 +239,11 @@ pub(crate) fn kill_descendants(spared: &[i32], interval: Duration) {
     }
 }
 
-/// A process that `/proc` lists.
 struct Process {
     id: i32,
     parent: i32,
     group: i32,
+    is_zombie: bool,
 }
 
 impl Process {
@@ -209,10 +253,32 @@ impl Process {
         let stat = std::fs::read(format!("/proc/{id}/stat")).ok()?;
         // The state, the parent and the group follow the name, which is in parentheses and may contain any bytes.
         let fields = str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?;
-        let mut fields = fields.split_whitespace().skip(1);
+        let mut fields = fields.split_whitespace();
+        let is_zombie = fields.next()? == "Z";
         let parent = fields.next()?.parse().ok()?;
         let group = fields.next()?.parse().ok()?;
-        Some(Process { id, parent, group })
+        Some(Process {
+            id,
+            parent,
+            group,
+            is_zombie,
+        })
+    }
+
+    /// Describes a process without its entry in `/proc`.
+    fn unlisted(id: i32, parent: i32) -> Process {
+        // SAFETY: the call takes no pointer.
+        let group = unsafe { libc::getpgid(id) };
+        Process {
+            id,
+            parent,
+            group,
+            is_zombie: false,
+        }
+    }
+
+    fn own_child(id: u32) -> Process {
+        Process::unlisted(id.cast_signed(), std::process::id().cast_signed())
     }
 
     fn signal(&self, signal: i32) {
@@ -221,20 +287,40 @@ impl Process {
     }
 }
 
-/// Returns the descendants of this process, parents first, without the processes in `spared` and their descendants.
-fn descendants(spared: &[i32]) -> Vec<Process> {
+/// Returns the children that the threads of `parent` list. These lists include the processes that `hidepid` hides, but
+/// can miss a child while another one ends, and need a kernel with `CONFIG_PROC_CHILDREN`.
+fn children_of_threads(parent: i32) -> Vec<Process> {
+    let threads = std::fs::read_dir(format!("/proc/{parent}/task"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let lists: Vec<String> = threads
+        .filter_map(|it| std::fs::read_to_string(it.path().join("children")).ok())
+        .collect();
+    let ids = lists.iter().flat_map(|list| list.split_whitespace());
+    ids.filter_map(|id| Some(Process::unlisted(id.parse().ok()?, parent)))
+        .collect()
+}
+
+/// Returns the descendants of this process, parents first, with `child`, and without the processes in `spared` and
+/// their descendants. A hidden child of a hidden process is found only once it has been adopted.
+fn descendants(child: Option<u32>, spared: &[i32]) -> Vec<Process> {
     let mut children: BTreeMap<i32, Vec<Process>> = BTreeMap::new();
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let processes = entries.filter_map(|entry| Process::read(&entry.file_name()));
-    for process in processes.filter(|it| !spared.contains(&it.id)) {
+    for process in processes.chain(child.map(Process::own_child)) {
         children.entry(process.parent).or_default().push(process);
     }
+    let mut seen: BTreeSet<i32> = spared.iter().copied().collect();
     let mut found = Vec::new();
     let mut parents = vec![std::process::id().cast_signed()];
     while let Some(parent) = parents.pop() {
-        for child in children.remove(&parent).unwrap_or_default() {
-            parents.push(child.id);
-            found.push(child);
+        let listed = children.remove(&parent).unwrap_or_default();
+        for child in listed.into_iter().chain(children_of_threads(parent)) {
+            if seen.insert(child.id) {
+                parents.push(child.id);
+                found.push(child);
+            }
         }
     }
     found
@@ -247,12 +333,16 @@ pub(crate) struct Channel(Arc<UnixStream>);
 
 impl Channel {
     /// Starts this program again as `name`, in a process group of its own. The child calls [`Channel::from_parent`].
+    /// If this process is in [`OUTER_GROUP`], the child stays there until [`spawn`] has passed the group on.
     pub(crate) fn to_new_child(name: &CStr) -> io::Result<Channel> {
         let (ours, theirs) = UnixStream::pair()?;
         let descriptor = theirs.as_raw_fd();
         let mut command = Command::new("/proc/self/exe");
         command.arg0(OsStr::from_bytes(name.to_bytes()));
-        command.arg(descriptor.to_string()).process_group(0);
+        command.arg(descriptor.to_string());
+        if own_group() != OUTER_GROUP {
+            command.process_group(0);
+        }
         // SAFETY: between fork and exec, the closure only makes a system call. It lets the child inherit its end.
         unsafe { command.pre_exec(move || check(libc::fcntl(descriptor, libc::F_SETFD, 0))) };
         command.spawn().map(|_| Channel(Arc::new(ours)))

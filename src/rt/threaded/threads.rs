@@ -5,48 +5,87 @@
     reason = "the processor time of a thread is a system call"
 )]
 
-use std::sync::mpsc;
+use std::cell::RefCell;
+use std::io;
+use std::sync::{OnceLock, mpsc};
+use std::thread::Builder;
 use std::time::Duration;
 
 /// Runs `body` on `count` threads and passes their messages to `on_message` until all have ended. `body` gets the index
 /// of its thread and a function to send with. A panic in a thread is passed on.
+///
+/// If the system does not grant all threads, the bodies run on the calling thread, one after the other.
 pub fn run<M: Send>(
     count: usize,
     body: impl Fn(usize, &dyn Fn(M)) + Sync,
     mut on_message: impl FnMut(M),
 ) {
-    let (sender, receiver) = mpsc::channel();
-    std::thread::scope(|scope| {
-        for index in 0..count {
-            let (sender, body) = (sender.clone(), &body);
-            scope.spawn(move || {
-                // The receiver listens until the last thread has ended.
-                body(index, &|message| sender.send(message).unwrap_or_default());
-            });
-        }
-        drop(sender);
-        for message in receiver {
-            on_message(message);
-        }
-    });
+    if try_run(count, &body, &mut on_message).is_err() {
+        let on_message = RefCell::new(on_message);
+        (0..count).for_each(|index| body(index, &|message| (*on_message.borrow_mut())(message)));
+    }
 }
 
-/// Runs `work` for each item on a thread of its own, and `meanwhile` on this one. The results keep the order.
+/// Like [`run`], for bodies that must run at the same time. If the system does not grant all threads, none runs.
+pub(crate) fn try_run<M: Send>(
+    count: usize,
+    body: impl Fn(usize, &dyn Fn(M)) + Sync,
+    on_message: impl FnMut(M),
+) -> io::Result<()> {
+    let (sender, receiver) = mpsc::channel();
+    let (body, have_all_started) = (&body, &OnceLock::<bool>::new());
+    std::thread::scope(|scope| {
+        let started = (0..count).try_for_each(|index| {
+            let sender = sender.clone();
+            let main = move || {
+                if *have_all_started.wait() {
+                    // The receiver listens until the last thread has ended.
+                    body(index, &|message| sender.send(message).unwrap_or_default());
+                }
+            };
+            Builder::new().spawn_scoped(scope, main).map(drop)
+        });
+        have_all_started.get_or_init(|| started.is_ok());
+        drop(sender);
+        receiver.into_iter().for_each(on_message);
+        started.map_err(|error| no_thread(&error))
+    })
+}
+
+/// Explains the error with which the system has refused a thread.
+pub(super) fn no_thread(error: &io::Error) -> io::Error {
+    let why = format!("no thread can be started (ulimit -u, TasksMax=): {error}");
+    io::Error::new(error.kind(), why)
+}
+
+/// Runs `work` for each item on a thread of its own, and `meanwhile` on this one. The results keep the order. An item
+/// for which the system grants no thread is handled on this one, after `meanwhile`.
 pub fn each<T: Send, R: Send>(
     items: impl IntoIterator<Item = T>,
     work: impl Fn(T) -> R + Sync,
     meanwhile: impl FnOnce(),
 ) -> Vec<R> {
+    let work = &work;
     std::thread::scope(|scope| {
-        let threads: Vec<_> = items
-            .into_iter()
-            .map(|item| scope.spawn(|| work(item)))
-            .collect();
+        let start = |item: T| {
+            // A thread that fails to start drops what it has captured, so the item is sent afterwards.
+            let (sender, receiver) = mpsc::channel();
+            let main = move || work(receiver.recv().expect("the item follows"));
+            let Ok(thread) = Builder::new().spawn_scoped(scope, main) else {
+                return Err(item);
+            };
+            sender.send(item).expect("the thread waits for its item");
+            Ok(thread)
+        };
+        let started: Vec<_> = items.into_iter().map(start).collect();
         meanwhile();
-        let ended = threads.into_iter().map(|thread| thread.join());
-        ended
-            .map(|end| end.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-            .collect()
+        let results = started.into_iter().map(|started| match started {
+            Ok(thread) => thread
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            Err(item) => work(item),
+        });
+        results.collect()
     })
 }
 

@@ -42,6 +42,8 @@ pub(super) struct Config {
     pub(super) timeout: Duration,
     /// When to stop waiting for the lock.
     pub(super) wait_until: Option<Instant>,
+    /// When to tell the user what the wait is for. It is `None` once that is done, or if it is not wanted.
+    pub(super) explain_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -59,6 +61,8 @@ pub(super) enum Action {
     Start(Version, Deadlines),
     Order(Order),
     Warn(String),
+    /// Ask the node with this index what the key holds, and tell the user.
+    ExplainWait(usize),
     /// End by the default action of SIGINT, without which a calling shell would go on with its script.
     EndByInterrupt,
     Exit(Outcome),
@@ -141,8 +145,9 @@ impl Holder {
     /// Returns when [`Event::Timer`] is due.
     pub(super) fn due(&self) -> Option<Instant> {
         let is_waiting = self.attempt.operation == Operation::Wait;
-        let wait_until = self.config.wait_until.filter(|_| is_waiting);
-        self.attempt_due.into_iter().chain(wait_until).min()
+        let of_wait = [self.config.wait_until, self.config.explain_at];
+        let of_wait = of_wait.into_iter().flatten().filter(|_| is_waiting);
+        self.attempt_due.into_iter().chain(of_wait).min()
     }
 
     pub(super) fn step(&mut self, now: Instant, event: Event) -> Vec<Action> {
@@ -166,6 +171,10 @@ impl Holder {
         let number = signal.number;
         self.has_received_sigint |= number == SIGINT;
         match self.stage {
+            Stage::Running if signal.is_user_defined() => {
+                self.actions.push(Action::Order(Order::UserSignal(number)));
+            }
+            _ if signal.is_user_defined() => {}
             Stage::Acquiring => {
                 let exit = Exit::Signal(number);
                 self.exit = Some(exit);
@@ -186,6 +195,11 @@ impl Holder {
             let error = format!("somebody else holds the lock {:?}", self.config.name);
             let hint = "kvstore get with the lock's name prints its holder";
             self.finish(now, failed(NOT_ACQUIRED, error, hint), now);
+        }
+        let is_waiting =
+            matches!(self.stage, Stage::Acquiring) && self.attempt.operation == Operation::Wait;
+        if is_waiting && self.config.explain_at.take_if(|at| *at <= now).is_some() {
+            self.actions.push(Action::ExplainWait(self.attempt.node));
         }
         if self.is_in_flight && is_due(self) {
             let node = &self.config.nodes[self.attempt.node];

@@ -7,6 +7,7 @@ mod holder;
 mod lease;
 mod request;
 mod supervisor;
+mod waiting;
 mod watchdog;
 
 use std::ffi::OsString;
@@ -26,7 +27,11 @@ use crate::cli::StartError;
 use crate::remote::Request;
 use crate::rt::linux::{host, random_u64};
 use crate::rt::threaded::inbox::{Inbox, boot_time};
+use crate::rt::threaded::pool::Pool;
 use crate::rt::threaded::process;
+
+/// One thread for each node is started in advance, up to the number of attempts to renew that fit into a lease.
+const REQUEST_THREADS_MAX: usize = 4;
 
 /// The arguments of `kvstore lock`.
 #[derive(Debug, PartialEq, Eq)]
@@ -44,6 +49,33 @@ enum Input {
     Event(Event),
     /// The credentials as an attempt has left them. The next attempt may need the previous token that they contain.
     Credentials(Credentials),
+    Warning(String),
+    /// What the lock is being waited for.
+    Explanation(String),
+}
+
+impl Lock {
+    fn requests(&self, options: &CommonOptions) -> Requests {
+        Requests {
+            key: self.name.clone(),
+            ttl: self.ttl,
+            holder: format!("process {} on {}", std::process::id(), host()),
+            id: u128::from(random_u64()) << 64 | u128::from(random_u64()),
+            w: options.w,
+            consistency: options.consistency.clone(),
+        }
+    }
+
+    fn config(&self, options: &CommonOptions) -> Config {
+        Config {
+            name: String::from_utf8_lossy(&self.name).into_owned(),
+            nodes: options.nodes.clone(),
+            schedule: Schedule::of(self.ttl),
+            timeout: options.timeout,
+            wait_until: self.wait.map(|wait| boot_time() + wait),
+            explain_at: (!options.quiet).then(|| boot_time() + waiting::EXPLAIN_AFTER),
+        }
+    }
 }
 
 /// Runs the command under the lock, and returns its exit code.
@@ -51,32 +83,20 @@ pub(super) fn lock(lock: &Lock, options: CommonOptions) -> Result<u8, StartError
     let options = Nodes::new(options)?.options().clone();
     let mut credentials = Credentials::read(&options.nodes)?;
     let inbox = Inbox::new();
-    prepare_process(&inbox).map_err(|error| {
-        let error = format!("cannot supervise a command: {error}");
-        not_done(StartError::new(error, "kvstore lock needs /proc"))
-    })?;
-    let requests = Requests {
-        key: lock.name.clone(),
-        ttl: lock.ttl,
-        holder: format!("process {} on {}", std::process::id(), host()),
-        id: u128::from(random_u64()) << 64 | u128::from(random_u64()),
-        w: options.w,
-        consistency: options.consistency.clone(),
-    };
-    let config = Config {
-        name: String::from_utf8_lossy(&lock.name).into_owned(),
-        nodes: options.nodes.clone(),
-        schedule: Schedule::of(lock.ttl),
-        timeout: options.timeout,
-        wait_until: lock.wait.map(|wait| boot_time() + wait),
-    };
-    let mut holder = Holder::new(config, boot_time());
+    let pool = prepare_process(&inbox, options.nodes.len())?;
+    let requests = lock.requests(&options);
+    let mut holder = Holder::new(lock.config(&options), boot_time());
     let mut watchdog: Option<Watchdog> = None;
     loop {
         let event = match inbox.receive(holder.due()) {
             Some(Input::Event(event)) => event,
             Some(Input::Credentials(latest)) => {
                 credentials = latest;
+                continue;
+            }
+            Some(Input::Explanation(_)) if watchdog.is_some() => continue,
+            Some(Input::Warning(text) | Input::Explanation(text)) => {
+                warn(options.quiet, &text);
                 continue;
             }
             None => Event::Timer,
@@ -88,7 +108,7 @@ pub(super) fn lock(lock: &Lock, options: CommonOptions) -> Result<u8, StartError
                     let credentials = credentials.clone();
                     // Each attempt has its own thread and connection, so a node or a name lookup that hangs delays
                     // nothing else.
-                    inbox.spawn(move |send| {
+                    pool.run(move |send| {
                         let reply = exchange(attempt, request, options, credentials, send);
                         send(Input::Event(Event::Reply(attempt, reply)));
                     });
@@ -96,13 +116,19 @@ pub(super) fn lock(lock: &Lock, options: CommonOptions) -> Result<u8, StartError
                 Action::Start(fence, deadlines) => {
                     let started = Watchdog::start(&lock.command, fence, deadlines);
                     watchdog = started.clone().ok();
-                    inbox.spawn(move |send| {
-                        let ending = started.map_or_else(|it| it, |it| it.wait());
+                    pool.run(move |send| {
+                        let warn = |text| send(Input::Warning(text));
+                        let ending = started.map_or_else(|it| it, |it| it.wait(warn));
                         send(Input::Event(Event::Ended(ending)));
                     });
                 }
                 Action::Order(order) => watchdog.iter().for_each(|it| it.order(order)),
                 Action::Warn(text) => warn(options.quiet, &text),
+                Action::ExplainWait(node) => {
+                    let (key, mut options) = (lock.name.clone(), options.clone());
+                    options.nodes.rotate_left(node);
+                    pool.run(move |send| send(Input::Explanation(waiting::explain(&key, options))));
+                }
                 Action::EndByInterrupt => process::end_by_interrupt(),
                 Action::Exit(outcome) => return outcome,
             }
@@ -110,16 +136,28 @@ pub(super) fn lock(lock: &Lock, options: CommonOptions) -> Result<u8, StartError
     }
 }
 
-/// Makes this process a subreaper, and turns its signals into events.
-fn prepare_process(inbox: &Inbox<Input>) -> io::Result<()> {
-    process::become_subreaper()?;
-    let mut next_signal = process::catch_signals()?;
-    inbox.spawn(move |send| {
-        while let Some(signal) = next_signal() {
-            send(Input::Event(Event::Signal(signal)));
-        }
+/// Makes this process a subreaper, turns its signals into events, and starts the threads for the requests and for the
+/// watchdog's reports. Later, the command may use up all threads that the system grants.
+fn prepare_process(inbox: &Inbox<Input>, nodes: usize) -> Result<Pool<'_, Input>, StartError> {
+    let failed = |error: io::Error, hint: &str| {
+        let error = format!("cannot supervise a command: {error}");
+        not_done(StartError::new(error, hint))
+    };
+    process::become_subreaper().map_err(|error| failed(error, "kvstore lock needs /proc"))?;
+    let pool = process::catch_signals().and_then(|mut next_signal| {
+        inbox.spawn(move |send| {
+            while let Some(signal) = next_signal() {
+                send(Input::Event(Event::Signal(signal)));
+            }
+        })?;
+        Pool::start(inbox, nodes.min(REQUEST_THREADS_MAX) + 1)
     });
-    Ok(())
+    pool.map_err(|error| {
+        failed(
+            error,
+            "check the limits of threads and open files (ulimit -a)",
+        )
+    })
 }
 
 /// Sends a request to the attempt's node. The new connection reloads the credentials, which are then sent back.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::lease::Deadlines;
+use crate::base::limits::LOCK_LEFTOVERS_WAIT;
 use crate::base::time::Instant;
 use crate::rt::threaded::process::Exit;
 
@@ -20,6 +21,8 @@ pub(super) enum Order {
     Signal(i32),
     /// Pass this signal on to the processes that the terminal has not reached.
     KeyboardSignal(i32),
+    /// Pass this signal on to the command's first process. It would end those of its children that do not expect it.
+    UserSignal(i32),
     /// End the command now.
     Terminate,
 }
@@ -54,7 +57,11 @@ pub(super) enum Delivery {
     Forward(i32),
     /// Forward a signal only to the processes that have left the process group of `kvstore lock`.
     ForwardOutsideGroup(i32),
+    /// Forward a signal only to the command's first process.
+    ForwardToFirst(i32),
     Terminate,
+    /// Terminate the processes that the command has left behind, and warn of them.
+    TerminateLeftovers,
     Kill,
 }
 
@@ -63,8 +70,8 @@ pub(super) struct Supervisor {
     deadlines: Deadlines,
     /// When SIGKILL is due next. It is set once the command is being ended, and no renewal delays it.
     kill_at: Option<Instant>,
-    /// How the command has ended, if it has ended before SIGTERM.
-    exit: Option<Exit>,
+    /// How the command has ended, if it has ended before SIGTERM, and until when its other processes may run on.
+    exit: Option<(Exit, Instant)>,
     has_started: bool,
     /// The last signal that was due before the command could receive it.
     postponed: Option<Delivery>,
@@ -83,12 +90,15 @@ impl Supervisor {
 
     /// Returns when [`Event::Timer`] is due.
     pub(super) fn due(&self) -> Instant {
-        self.kill_at.unwrap_or(self.deadlines.terminate_at())
+        let lease_ends = self.deadlines.terminate_at();
+        let terminate_at = self.exit.map_or(lease_ends, |(_, at)| at.min(lease_ends));
+        self.kill_at.unwrap_or(terminate_at)
     }
 
     /// Returns how the command has ended, once none of its processes is left.
     pub(super) fn ending(&self) -> Ending {
-        self.exit.map_or(Ending::Terminated, Ending::Exited)
+        self.exit
+            .map_or(Ending::Terminated, |(exit, _)| Ending::Exited(exit))
     }
 
     pub(super) fn step(&mut self, now: Instant, event: Event) -> Option<Delivery> {
@@ -100,6 +110,7 @@ impl Supervisor {
         self.postponed = match delivery {
             // The terminal cannot have reached a command that has not started.
             Some(Delivery::ForwardOutsideGroup(number)) => Some(Delivery::Forward(number)),
+            Some(Delivery::ForwardToFirst(_)) => self.postponed.or(delivery),
             _ => delivery.or(self.postponed),
         };
         None
@@ -108,6 +119,7 @@ impl Supervisor {
     fn decide(&mut self, now: Instant, event: Event) -> Option<Delivery> {
         // After a suspension, SIGKILL may be due before SIGTERM was sent. A handler would run beside the next holder.
         if self.kill_at.unwrap_or(self.deadlines.kill_at()) <= now {
+            self.exit = self.exit.filter(|_| self.kill_at.is_some());
             self.kill_at = Some(now + KILL_INTERVAL);
             return Some(Delivery::Kill);
         }
@@ -117,6 +129,9 @@ impl Supervisor {
             Event::Order(Order::KeyboardSignal(number)) => {
                 return Some(Delivery::ForwardOutsideGroup(number));
             }
+            Event::Order(Order::UserSignal(number)) => {
+                return Some(Delivery::ForwardToFirst(number));
+            }
             _ if self.kill_at.is_some() => return None,
             _ if is_due => {}
             Event::Started | Event::Timer => return None,
@@ -125,11 +140,19 @@ impl Supervisor {
                 return None;
             }
             Event::Order(Order::Terminate) => {}
-            // The processes that the command leaves behind must not run beside the next holder either.
-            Event::Exited(exit) => self.exit = Some(exit),
+            // The end of a pipeline may still be at work.
+            Event::Exited(exit) => {
+                self.exit = Some((exit, now + LOCK_LEFTOVERS_WAIT));
+                return None;
+            }
         }
         self.kill_at = Some(self.deadlines.kill_at_if_terminated(now));
-        Some(Delivery::Terminate)
+        // If the end of the lease cuts the wait short, the command counts as interrupted.
+        self.exit = self.exit.filter(|(_, until)| *until <= now);
+        Some(
+            self.exit
+                .map_or(Delivery::Terminate, |_| Delivery::TerminateLeftovers),
+        )
     }
 }
 
@@ -197,6 +220,7 @@ mod tests {
         for (order, delivery) in [
             (Order::Signal(15), Delivery::Forward(15)),
             (Order::KeyboardSignal(2), Delivery::Forward(2)),
+            (Order::UserSignal(10), Delivery::ForwardToFirst(10)),
             (Order::Terminate, Delivery::Terminate),
         ] {
             let mut supervisor = Supervisor::new(lease(0));
@@ -213,9 +237,25 @@ mod tests {
         assert_eq!(forwarded, Some(Delivery::Forward(2)));
         let forwarded = supervisor.step(second(1), Event::Order(Order::KeyboardSignal(2)));
         assert_eq!(forwarded, Some(Delivery::ForwardOutsideGroup(2)));
-        assert_eq!(supervisor.step(second(1), Event::Exited(exit)), TERMINATE);
-        assert_eq!(supervisor.step(second(4), Event::Timer), None);
-        assert_eq!(supervisor.step(second(5), Event::Timer), KILL);
+        assert_eq!(supervisor.step(second(9), Event::Exited(exit)), None);
+        let renewal = Event::Order(Order::Extend(lease(9)));
+        assert_eq!(supervisor.step(second(10), renewal), None);
+        assert_eq!(supervisor.due(), second(14));
+        let ended = supervisor.step(second(14), Event::Timer);
+        assert_eq!(ended, Some(Delivery::TerminateLeftovers));
+        assert_eq!(supervisor.step(second(17), Event::Timer), None);
+        assert_eq!(supervisor.step(second(18), Event::Timer), KILL);
         assert_eq!(supervisor.ending(), Ending::Exited(exit));
+    }
+
+    #[test]
+    fn a_pipeline_whose_end_is_cut_off_by_the_lease_has_not_succeeded() {
+        for (now, delivery) in [(lease(0).terminate_at(), TERMINATE), (second(99), KILL)] {
+            let mut supervisor = started();
+            assert_eq!(supervisor.step(second(9), SUCCESS), None);
+            assert_eq!(supervisor.due(), lease(0).terminate_at());
+            assert_eq!(supervisor.step(now, Event::Timer), delivery);
+            assert_eq!(supervisor.ending(), Ending::Terminated);
+        }
     }
 }

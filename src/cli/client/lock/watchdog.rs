@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::lease::Deadlines;
 use super::supervisor::{Delivery, Ending, Event, KILL_INTERVAL, Order, Supervisor};
+use crate::base::limits::LOCK_LEFTOVERS_WAIT;
 use crate::base::version::Version;
 use crate::rt::threaded::inbox::{Inbox, boot_time};
 use crate::rt::threaded::process::{self, Channel, SIGCONT, SIGKILL, SIGTERM, signal_descendants};
@@ -26,11 +27,21 @@ const FENCE_VARIABLE: &str = "KVSTORE_FENCE";
 const NOT_EXECUTABLE: u8 = 126;
 const NO_SUCH_COMMAND: u8 = 127;
 
+/// A warning names at most this many processes. A long message could block the watchdog while its reader is stopped.
+const LEFTOVERS_SHOWN: usize = 10;
+
 /// A message to the watchdog. The first is `Start`, and all others are orders.
 #[derive(Serialize, Deserialize)]
 enum Message {
     Start(Start),
     Order(Order),
+}
+
+/// A message from the watchdog. The last is `Ended`.
+#[derive(Serialize, Deserialize)]
+enum Report {
+    Warning(String),
+    Ended(Ending),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -74,10 +85,15 @@ impl Watchdog {
 
     /// Waits until all processes of the command have ended. The calling process must be a subreaper, so that it adopts
     /// them if the watchdog dies.
-    pub(super) fn wait(&self) -> Ending {
-        if let Some(ending) = self.channel.messages().next() {
-            process::wait_for_child();
-            return ending;
+    pub(super) fn wait(&self, warn: impl Fn(String)) -> Ending {
+        for report in self.channel.messages() {
+            match report {
+                Report::Warning(text) => warn(text),
+                Report::Ended(ending) => {
+                    process::wait_for_child();
+                    return ending;
+                }
+            }
         }
         process::kill_descendants(&self.inherited, KILL_INTERVAL);
         Ending::WatchdogDied
@@ -94,8 +110,8 @@ fn cannot_supervise(error: &io::Error) -> Ending {
 /// Runs the watchdog and returns its exit code, if this process was started as one.
 pub(in crate::cli) fn run_if_watchdog() -> Option<ExitCode> {
     let channel = Channel::from_parent(NAME)?;
-    let ending = supervise(channel.clone()).unwrap_or_else(|error| cannot_supervise(&error));
-    channel.send(&ending);
+    let ending = supervise(&channel).unwrap_or_else(|error| cannot_supervise(&error));
+    channel.send(&Report::Ended(ending));
     Some(ExitCode::SUCCESS)
 }
 
@@ -103,51 +119,92 @@ pub(in crate::cli) fn run_if_watchdog() -> Option<ExitCode> {
 enum Input {
     Start(Start),
     Event(Event),
+    /// The command's first process runs, with this id.
+    Started(u32),
     NotStarted(Ending),
     /// All processes of the command have ended.
     NoneLeft,
 }
 
 /// Starts the command, and returns when all of its processes have ended.
-fn supervise(channel: Channel) -> io::Result<Ending> {
+fn supervise(channel: &Channel) -> io::Result<Ending> {
     process::become_subreaper()?;
     // A service manager may signal all processes at once. The watchdog must outlive the command.
     let _caught = process::catch_signals()?;
     let inbox = Inbox::new();
+    let incoming = channel.clone();
     inbox.spawn(move |send| {
-        for message in channel.messages() {
+        for message in incoming.messages() {
             send(match message {
                 Message::Start(start) => Input::Start(start),
                 Message::Order(order) => Input::Event(Event::Order(order)),
             });
         }
         send(Input::Event(Event::Order(Order::Terminate)));
-    });
+    })?;
     let start = match inbox.receive(None) {
         Some(Input::Start(start)) if boot_time() < start.deadlines.terminate_at() => start,
         _ => return Ok(Ending::Terminated),
     };
     let (group, mut supervisor) = (start.group, Supervisor::new(start.deadlines));
     // Starting a program can block, for example on a network file system, and the deadlines apply meanwhile.
-    inbox.spawn(move |send| run_command(&start, send));
+    inbox.spawn(move |send| run_command(&start, send))?;
+    let mut first = None;
     loop {
         let event = match inbox.receive(Some(supervisor.due())) {
             Some(Input::NoneLeft) => return Ok(supervisor.ending()),
             Some(Input::NotStarted(ending)) => return Ok(ending),
+            Some(Input::Started(id)) => {
+                first = Some(id);
+                Event::Started
+            }
             Some(Input::Event(event)) => event,
             Some(Input::Start(_)) | None => Event::Timer,
         };
-        // A stopped process handles a signal only after SIGCONT.
-        match supervisor.step(boot_time(), event) {
-            Some(Delivery::Forward(number)) => signal_descendants(&[number, SIGCONT], None),
-            Some(Delivery::ForwardOutsideGroup(number)) => {
-                signal_descendants(&[number, SIGCONT], Some(group));
-            }
-            Some(Delivery::Terminate) => signal_descendants(&[SIGTERM, SIGCONT], None),
-            Some(Delivery::Kill) => signal_descendants(&[SIGKILL], None),
-            None => {}
+        if let Event::Exited(_) = event {
+            // Another process may get the id now.
+            first = None;
+        }
+        if let Some(delivery) = supervisor.step(boot_time(), event) {
+            deliver(delivery, first, group, channel);
         }
     }
+}
+
+/// Signals the command, which was started in `group`. `first` is the id of its first process, while that exists.
+fn deliver(delivery: Delivery, first: Option<u32>, group: i32, channel: &Channel) {
+    // A stopped process handles a signal only after SIGCONT.
+    let signal = |number, except_group| signal_descendants(first, &[number, SIGCONT], except_group);
+    match delivery {
+        Delivery::Forward(number) => signal(number, None),
+        Delivery::ForwardOutsideGroup(number) => signal(number, Some(group)),
+        Delivery::ForwardToFirst(number) => {
+            if let Some(first) = first {
+                process::signal_child(first, number);
+            }
+        }
+        Delivery::Terminate => signal(SIGTERM, None),
+        Delivery::TerminateLeftovers => {
+            let leftovers = process::describe_descendants();
+            signal(SIGTERM, None);
+            if !leftovers.is_empty() {
+                channel.send(&Report::Warning(leftovers_warning(leftovers)));
+            }
+        }
+        Delivery::Kill => signal_descendants(first, &[SIGKILL], None),
+    }
+}
+
+fn leftovers_warning(mut leftovers: Vec<String>) -> String {
+    if leftovers.len() > LEFTOVERS_SHOWN {
+        let more = leftovers.split_off(LEFTOVERS_SHOWN).len();
+        leftovers.push(format!("and {more} more"));
+    }
+    format!(
+        "ending what still runs {} s after the command: {}; let the command wait for work that must finish",
+        LOCK_LEFTOVERS_WAIT.as_secs(),
+        leftovers.join(", ")
+    )
 }
 
 /// Starts the command and waits for all of its processes. The kernel kills the command if this thread ends earlier.
@@ -157,7 +214,7 @@ fn run_command(start: &Start, send: &dyn Fn(Input)) {
         Ok(command) => command,
         Err(error) => return send(Input::NotStarted(not_started(&start.command[0], &error))),
     };
-    send(Input::Event(Event::Started));
+    send(Input::Started(command));
     while let Some((child, exit)) = process::wait_for_child() {
         if child == command {
             send(Input::Event(Event::Exited(exit)));

@@ -36,6 +36,7 @@ impl Scenario {
             schedule: Schedule::of(TTL),
             timeout: Duration::from_secs(5),
             wait_until: wait_seconds.map(second),
+            explain_at: None,
         };
         let mut scenario = Scenario {
             holder: Holder::new(config, second(0)),
@@ -124,6 +125,15 @@ fn a_waiter_sends_one_long_poll_and_gives_up_when_its_time_is_over() {
     assert_eq!(exit_code(&it.advance()), 1);
     assert_eq!((it.now, it.sent.len()), (second(20), 2));
     assert_eq!(it.last().operation, Operation::Wait);
+}
+
+#[test]
+fn a_long_wait_is_explained_once() {
+    let mut it = Scenario::start(Some(20));
+    it.holder.config.explain_at = Some(second(2));
+    assert_eq!(it.reply(Reply::Unmet(Some(version(1)))), []);
+    assert_eq!(it.advance(), [Action::ExplainWait(0)]);
+    assert_eq!((it.now, it.holder.due()), (second(2), Some(second(20))));
 }
 
 #[test]
