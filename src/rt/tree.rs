@@ -48,15 +48,31 @@ pub(crate) fn has_standard_input() -> bool {
     metadata.is_ok_and(|it| it.len() > 0 || it.file_type().is_fifo() || it.file_type().is_socket())
 }
 
-/// Creates a file that must not exist, and the directories above it. Nothing is durable before [`sync`].
-pub(crate) fn create(path: &Path) -> io::Result<impl Write + use<>> {
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    File::create_new(path)
+/// A file that is being written.
+pub(crate) struct NewFile(File);
+
+impl NewFile {
+    pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.write_all(bytes)
+    }
+
+    /// Makes the content durable. A descriptor that is opened later may never learn of a failed write.
+    pub(crate) fn finish(self) -> io::Result<()> {
+        self.0.sync_all()
+    }
 }
 
-/// Copies the content of a file to a name that [`create`] accepts, and returns its length.
+/// Creates a file that must not exist, and the directories above it. The names are not durable before [`sync`].
+pub(crate) fn create(path: &Path) -> io::Result<NewFile> {
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    File::create_new(path).map(NewFile)
+}
+
+/// Copies the content of a file durably to a name that [`create`] accepts, and returns its length.
 pub(crate) fn copy(from: &Path, to: &Path) -> io::Result<u64> {
-    io::copy(&mut File::open(from)?, &mut create(to)?)
+    let (mut from, mut to) = (File::open(from)?, create(to)?);
+    let bytes = io::copy(&mut from, &mut to.0)?;
+    to.finish().map(|()| bytes)
 }
 
 /// Creates a directory and its missing parents durably.
@@ -68,7 +84,7 @@ pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
     parents.try_for_each(super::blocking_fs::sync_dir)
 }
 
-/// Makes a file durable, or a directory with everything in it.
+/// Makes the names and owners of `path` and of everything in it durable.
 pub(crate) fn sync(path: &Path) -> io::Result<()> {
     visit(path, &|path| File::open(path)?.sync_all())
 }
@@ -77,11 +93,30 @@ pub(crate) fn sync(path: &Path) -> io::Result<()> {
 /// other users nothing changes.
 pub(crate) fn chown_like(path: &Path, model: &Path) -> io::Result<()> {
     let model = fs::metadata(model)?;
-    let (user, group) = (Some(model.uid()), Some(model.gid()));
-    match visit(path, &|path| std::os::unix::fs::lchown(path, user, group)) {
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
-        changed => changed,
-    }
+    let (user, group) = (model.uid(), model.gid());
+    visit(path, &|path| {
+        let found = fs::symlink_metadata(path)?;
+        // Some file systems refuse even a call that changes nothing.
+        if (found.uid(), found.gid()) == (user, group) {
+            return Ok(());
+        }
+        match std::os::unix::fs::lchown(path, Some(user), Some(group)) {
+            Err(error) if error.kind() != ErrorKind::PermissionDenied || is_root() => {
+                let why = format!(
+                    "cannot give {} the owner {user}:{group}: {error}",
+                    path.display()
+                );
+                Err(io::Error::new(error.kind(), why))
+            }
+            _ => Ok(()),
+        }
+    })
+}
+
+#[expect(unsafe_code, reason = "geteuid has no safe wrapper")]
+fn is_root() -> bool {
+    // SAFETY: the call has no arguments.
+    unsafe { libc::geteuid() == 0 }
 }
 
 /// Calls `action` for everything below `path`, and then for `path`. Symbolic links are not followed.
@@ -102,6 +137,11 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     }
+}
+
+/// Removes a directory, which must be empty.
+pub(crate) fn remove_empty(dir: &Path) -> io::Result<()> {
+    fs::remove_dir(dir)
 }
 
 /// Renames an entry of `dir` durably.

@@ -24,7 +24,6 @@ use super::offline::{damage_report, offline_dir};
 use crate::base::checksummed;
 use crate::node::shared::backup_files::LABEL;
 use crate::rt::{blocking_fs, linux, tree};
-use crate::store::format::shard_dir;
 use crate::store::offline;
 use crate::store::offline::{Damage, Lost, LostWrites};
 
@@ -34,7 +33,16 @@ const NESTED_SHOWN: usize = 3;
 /// True if `dir` is a backup on which no node has started, so that `BACKUP` still describes its files.
 pub(super) fn is_unused(dir: &Path) -> bool {
     let has = |name: &str| tree::exists(&dir.join(name));
-    has(LABEL) && !has("LOCK") && !has("node.log") && !has(&format!("{}/wal", shard_dir(0)))
+    has(LABEL) && !has("LOCK") && !has("node.log") && !has_served(dir)
+}
+
+/// True if a node has opened the shards in `dir`. A backup has no write-ahead log.
+fn has_served(dir: &Path) -> bool {
+    let shards = dir.join("shards");
+    let names = blocking_fs::list(&shards).unwrap_or_default();
+    names
+        .iter()
+        .any(|name| tree::exists(&shards.join(name).join("wal")))
 }
 
 /// Returns the sorted names of the backups and backup sets that are direct subdirectories of `dir`.

@@ -1,7 +1,7 @@
 //! `kvstore restore DIR DATA_DIR`: verifies the backup of one member, and creates a data directory from it.
 //!
-//! DATA_DIR may be a mount point, so it is filled in place instead of being renamed. A marker that every version
-//! rejects is written first and `NODE` last, so that no node starts on an interrupted restore.
+//! DATA_DIR may be a mount point, so it is filled in place instead of being renamed. It is marked as incomplete
+//! before the backup is verified, and gets its `NODE` last, so that no node starts on an interrupted restore.
 //!
 //! Exit codes: 0 done, 1 the backup is damaged, 2 usage or DATA_DIR holds data, 3 failed.
 
@@ -12,23 +12,24 @@ use std::process::ExitCode;
 use super::label::read_label;
 use super::member_list::MemberList;
 use super::set::{BackupSet, MemberBackup};
-use super::{check_listed_files, describe_nested, first_damage, io_failure, start_command};
+use super::{
+    check_listed_files, describe_nested, first_damage, has_served, io_failure, start_command,
+};
 use crate::base::checksummed;
 use crate::cli::args::flag::{Syntax, flag, switch};
 use crate::cli::client::progress::Progress;
 use crate::cli::offline::damage_report;
+use crate::cli::offline::incomplete::{INCOMPLETE, RESTORE};
 use crate::cli::offline::offline_dir::{
     LOST_AND_FOUND, OfflineDir, check_disjoint, with_failure_exit,
 };
 use crate::cli::server::identity;
-use crate::cli::server::identity::{INCOMPLETE, RESTORING};
 use crate::cli::server::log::{escape, format_time};
 use crate::cli::{StartError, help_if_requested, print_to, write_output};
 use crate::cluster::ring::ring_name;
 use crate::node::shared::backup_files::{BackupLabel, IDENTITY, LABEL, RESTORED, Restored};
 use crate::remote::split_scheme;
 use crate::rt::{blocking_fs, linux, tree};
-use crate::store::format::shard_dir;
 
 const HELP_HINT: &str = "kvstore restore -help";
 
@@ -51,6 +52,17 @@ struct Source {
     entry: Option<MemberBackup>,
 }
 
+/// DATA_DIR, while it is marked as incomplete and locked against other restores.
+struct Target {
+    dir: PathBuf,
+    /// The number of directories that this run has created: `dir` and its parents.
+    created: usize,
+    /// True if an earlier restore into `dir` was interrupted.
+    was_marked: bool,
+    /// `None` on a file system without locks.
+    _claim: Option<tree::Claim>,
+}
+
 /// Runs `kvstore restore` with the arguments that follow the subcommand.
 pub(in crate::cli) fn restore(
     argv: &[String],
@@ -63,12 +75,11 @@ pub(in crate::cli) fn restore(
     let data_dir = &options.data_dir;
     linux::prepare_process();
     check_disjoint(&options.dir, data_dir, HELP_HINT)?;
-    leftovers(data_dir)?;
+    check_target(data_dir)?;
     let Source { dir, label, entry } = choose(&options)?;
-    if let Some(location) = first_damage(&dir)? {
-        return Err(damaged(&dir, &location));
-    }
-    let list = MemberList::read(&dir).map_err(|why| damaged(&dir, &why))?;
+    let target = Target::mark(data_dir)?;
+    // If the markers cannot be removed, the next restore accepts them.
+    let list = verify(&dir).inspect_err(|_| target.undo().unwrap_or_default())?;
     let replication = label
         .replication
         .or(entry.as_ref().and_then(|it| it.replication));
@@ -103,6 +114,7 @@ pub(in crate::cli) fn restore(
          CLUSTER_CONSISTENCY, NET_LISTEN, tokens, CLUSTER_SECRET and TLS"
     ));
     write_output(out, &format!("{command}\n")).map_err(with_failure_exit)?;
+    RESTORE.unmark(data_dir).map_err(io_failure(data_dir))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -200,10 +212,12 @@ fn choose(options: &RestoreOptions) -> Result<Source, StartError> {
             hint,
         ));
     };
-    if tree::exists(&dir.join(shard_dir(0)).join("wal")) {
+    // A resharded data directory has no write-ahead log either, but it has `tmp` and other files than `BACKUP` lists.
+    let is_rewritten = || tree::exists(&dir.join("tmp")) && !check_listed_files(&dir).is_empty();
+    if has_served(&dir) || is_rewritten() {
         let hint = "it is a data directory now: start the node on it, or on a plain copy";
         return Err(refused(
-            "began as a backup, but a node has changed it".to_owned(),
+            "began as a backup, but a node or kvstore reshard has changed it".to_owned(),
             hint,
         ));
     }
@@ -282,14 +296,22 @@ fn choose_in_set(options: &RestoreOptions, set: &BackupSet) -> Result<MemberBack
     Ok(chosen.clone())
 }
 
-/// Returns the entries that an interrupted restore has left in DATA_DIR. Fails if the directory contains anything else.
-fn leftovers(data_dir: &Path) -> Result<Vec<String>, StartError> {
-    let mut names = blocking_fs::list(data_dir).map_err(io_failure(data_dir))?;
-    names.retain(|name| !HARMLESS.contains(&&**name));
+/// Reads every file of a member's backup, and returns its member list.
+fn verify(dir: &Path) -> Result<Option<MemberList>, StartError> {
+    match first_damage(dir)? {
+        Some(location) => Err(damaged(dir, &location)),
+        None => MemberList::read(dir).map_err(|why| damaged(dir, &why)),
+    }
+}
+
+/// Fails unless DATA_DIR is empty, or holds an interrupted restore on which no node has started.
+fn check_target(data_dir: &Path) -> Result<(), StartError> {
+    let names = blocking_fs::list(data_dir).map_err(io_failure(data_dir))?;
     let has_identity = names.iter().any(|name| IDENTITY.contains(&&**name));
-    let is_marked = tree::exists(&data_dir.join(INCOMPLETE).join(RESTORING));
-    if names.is_empty() || is_marked && !has_identity {
-        return Ok(names);
+    let is_used = has_identity && (has_served(data_dir) || linux::hold_stopped(data_dir).is_err());
+    let is_empty = names.iter().all(|name| HARMLESS.contains(&&**name));
+    if is_empty || RESTORE.has_marked(data_dir) && !is_used {
+        return Ok(());
     }
     let what = match identity::inspect(data_dir).is_ok_and(|found| found.identity.is_some()) {
         true => "holds the data of a node",
@@ -301,6 +323,42 @@ fn leftovers(data_dir: &Path) -> Result<Vec<String>, StartError> {
     ))
 }
 
+impl Target {
+    fn mark(dir: &Path) -> Result<Target, StartError> {
+        let failure = io_failure(dir);
+        let absolute = std::path::absolute(dir).map_err(&failure)?;
+        let created = absolute
+            .ancestors()
+            .take_while(|it| !tree::exists(it))
+            .count();
+        RESTORE.create(dir).map_err(&failure)?;
+        let claim = tree::claim(dir);
+        if matches!(claim, Ok(None)) {
+            let error = format!("another restore is writing {}", dir.display());
+            let hint = "wait until that restore has finished";
+            return Err(with_failure_exit(StartError::new(error, hint)));
+        }
+        check_target(dir)?;
+        let was_marked = created == 0 && RESTORE.has_marked(dir);
+        RESTORE.mark(dir).map_err(&failure)?;
+        Ok(Target {
+            dir: absolute,
+            created,
+            was_marked,
+            _claim: claim.ok().flatten(),
+        })
+    }
+
+    /// Leaves the directory as it was found. Nothing may have been copied yet.
+    fn undo(&self) -> io::Result<()> {
+        if !self.was_marked {
+            RESTORE.unmark(&self.dir)?;
+        }
+        let mut created = self.dir.ancestors().take(self.created);
+        created.try_for_each(tree::remove_empty)
+    }
+}
+
 /// Copies a verified backup into DATA_DIR.
 fn install(
     source: &Path,
@@ -310,18 +368,6 @@ fn install(
 ) -> Result<(), StartError> {
     let dir = &options.data_dir;
     let failure = io_failure(dir);
-    tree::create_dir(dir).map_err(&failure)?;
-    let claim = tree::claim(dir);
-    if matches!(claim, Ok(None)) {
-        let error = format!("another restore is writing {}", dir.display());
-        return Err(with_failure_exit(StartError::new(
-            error,
-            "wait until that restore has finished",
-        )));
-    }
-    leftovers(dir)?;
-    let marker = dir.join(INCOMPLETE);
-    tree::create_dir(&marker.join(RESTORING)).map_err(&failure)?;
     let mut entries: Vec<&str> = label
         .files
         .iter()
@@ -345,8 +391,9 @@ fn install(
             let content = blocking_fs::read_small(&source.join(name))?;
             blocking_fs::replace_small(&dir.join(name), &content.ok_or(io::ErrorKind::NotFound)?)?;
             tree::chown_like(&dir.join(name), dir)?;
+            tree::sync(&dir.join(name))?;
         }
-        tree::remove(&marker)
+        Ok(())
     };
     write().map_err(|error| {
         let failure = failure(error);
@@ -355,9 +402,13 @@ fn install(
     })
 }
 
-/// Removes the files of an interrupted restore, except for its marker. Files with other names are kept, because they
+/// Removes the files of an interrupted restore, except for its markers. Files with other names are kept, because they
 /// may belong to the operator.
 fn remove_earlier_attempt(dir: &Path) -> io::Result<()> {
+    for name in IDENTITY {
+        tree::remove(&dir.join(name))?;
+    }
+    blocking_fs::sync_dir(dir)?;
     let shards = dir.join("shards");
     for path in blocking_fs::list(&shards)?
         .iter()
@@ -383,7 +434,7 @@ fn remove_earlier_attempt(dir: &Path) -> io::Result<()> {
 fn copy_files(source: &Path, label: &BackupLabel, options: &RestoreOptions) -> io::Result<()> {
     let dir = &options.data_dir;
     tree::copy(&source.join(LABEL), &dir.join(LABEL))?;
-    tree::sync(&dir.join(LABEL))?;
+    blocking_fs::sync_dir(dir)?;
     let mut progress = Progress::start(options.quiet);
     let total = label.files.iter().map(|(_, bytes)| bytes).sum();
     for (path, bytes) in &label.files {

@@ -2,7 +2,7 @@
 //!
 //! Only what a node writes is accepted: regular files with unique, plain relative paths, followed by the end marker.
 
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use super::label::{is_plain_path, read_label};
@@ -19,7 +19,7 @@ pub(in crate::cli) struct Unpacker<'a> {
     /// The bytes of the next header that have arrived so far.
     header: Vec<u8>,
     /// The file that is being written, and the number of bytes that it still lacks.
-    file: Option<(Box<dyn Write>, u64)>,
+    file: Option<(tree::NewFile, u64)>,
     padding_left: u64,
     zero_blocks: usize,
     paths: Vec<String>,
@@ -47,7 +47,7 @@ impl<'a> Unpacker<'a> {
             };
             if let Some((file, left)) = self.file.as_mut().filter(|(_, left)| *left > 0) {
                 let content = take(*left);
-                file.write_all(content)?;
+                file.append(content)?;
                 *left -= content.len() as u64;
             } else if self.padding_left > 0 {
                 self.padding_left -= take(self.padding_left).len() as u64;
@@ -64,7 +64,9 @@ impl<'a> Unpacker<'a> {
     }
 
     fn begin_entry(&mut self, header: &[u8]) -> io::Result<()> {
-        self.file = None;
+        if let Some((file, _)) = self.file.take() {
+            file.finish()?;
+        }
         if header.iter().all(|byte| *byte == 0) {
             self.zero_blocks += 1;
             return Ok(());
@@ -73,7 +75,7 @@ impl<'a> Unpacker<'a> {
             return Err(invalid("the archive has data after its end marker"));
         }
         let (path, bytes) = parse_header(header)?;
-        self.file = Some((Box::new(tree::create(&self.dir.join(&path))?), bytes));
+        self.file = Some((tree::create(&self.dir.join(&path))?, bytes));
         self.padding_left = bytes.wrapping_neg() % BLOCK_BYTES as u64;
         self.paths.push(path);
         Ok(())

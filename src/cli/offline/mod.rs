@@ -2,6 +2,7 @@
 
 pub mod check;
 pub(super) mod damage_report;
+pub(super) mod incomplete;
 pub(super) mod offline_dir;
 pub(super) mod reshard;
 pub mod salvage;

@@ -14,10 +14,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use super::damage_report;
+use super::incomplete::SALVAGE;
 use super::offline_dir::{
     Contents, OfflineDir, check_empty_target, contents, layout, run_offline, with_failure_exit,
 };
 use crate::cli::args::flag::Syntax;
+use crate::cli::backups::io_failure;
 use crate::cli::server::identity;
 use crate::cli::server::identity::Identity;
 use crate::cli::server::log::{escape, format_time};
@@ -41,6 +43,7 @@ pub fn salvage(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartEr
     let [dir, new] = parse(argv)?;
     linux::prepare_process();
     let source = OfflineDir::open(&dir)?;
+    SALVAGE.mark(&new).map_err(io_failure(&new))?;
     let _lock = linux::lock_dir(&new).map_err(|error| with_failure_exit(error.into()))?;
     let mut losses = Vec::new();
     for damage in &source.damages {
@@ -63,6 +66,7 @@ pub fn salvage(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartEr
     }
     copy_purge_file(&dir, &new)?;
     identity::finalize(&new, copied.identity, wall_ms()).map_err(with_failure_exit)?;
+    SALVAGE.unmark(&new).map_err(io_failure(&new))?;
     let new = escape(&new.display().to_string());
     let lost = match copied.losses.len() {
         0 => "nothing is lost".to_owned(),
@@ -136,13 +140,7 @@ fn copy_purge_file(dir: &Path, new: &Path) -> Result<(), StartError> {
 }
 
 fn write(path: &Path, bytes: &[u8]) -> Result<(), StartError> {
-    blocking_fs::replace_small(path, bytes).map_err(|error| {
-        let hint = linux::remedy(error.kind());
-        with_failure_exit(StartError::new(
-            format!("{}: {error}", path.display()),
-            hint,
-        ))
-    })
+    blocking_fs::replace_small(path, bytes).map_err(io_failure(path))
 }
 
 /// The command line of `kvstore salvage`.

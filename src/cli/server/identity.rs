@@ -28,6 +28,7 @@ use crate::base::limits::SHARDS_MAX;
 use crate::cli::StartError;
 use crate::cli::backups::label::read_label;
 use crate::cli::config::settings::Source;
+use crate::cli::offline::incomplete::check_not_incomplete;
 use crate::node::peer::membership::epoch_file;
 use crate::rt::blocking_fs;
 use crate::rt::linux::{random_u64, remedy};
@@ -38,11 +39,6 @@ const FORMAT: u32 = 1;
 
 /// The marker file that says that another directory has taken over this identity. Its existence alone prevents a start.
 pub(in crate::cli) const RESHARDED: &str = "RESHARDED";
-/// The directory for the temporary files of `kvstore reshard`, within its output. It is in `shards/` because every
-/// released version rejects a data directory that has entries there and no `NODE`.
-pub(in crate::cli) const INCOMPLETE: &str = "shards/incomplete";
-/// The subdirectory of [`INCOMPLETE`] that exists while `kvstore restore` writes the data directory.
-pub(in crate::cli) const RESTORING: &str = "restore";
 
 /// The identity of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -145,31 +141,6 @@ pub(in crate::cli) fn check_not_resharded(dir: &Path) -> Result<(), StartError> 
             path.display()
         ),
     ))
-}
-
-/// Rejects the partial output of an interrupted `kvstore reshard` or `kvstore restore`. Call this only for a directory
-/// without `NODE`.
-fn check_not_incomplete(dir: &Path) -> Result<(), StartError> {
-    let names = blocking_fs::list(&dir.join(INCOMPLETE)).unwrap_or_default();
-    if names.iter().any(|name| name == RESTORING) {
-        return Err(StartError::new(
-            format!(
-                "{} is incomplete: kvstore restore has not finished it",
-                dir.display()
-            ),
-            "run kvstore restore again",
-        ));
-    }
-    if !names.is_empty() {
-        return Err(StartError::new(
-            format!(
-                "{} is incomplete: kvstore reshard has not finished it",
-                dir.display()
-            ),
-            "delete it and run kvstore reshard again; the old directory has all the data",
-        ));
-    }
-    Ok(())
 }
 
 /// The content and condition of `NODE` and `NODE.bak`.
@@ -431,6 +402,7 @@ impl fmt::Display for NodeFileError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::offline::incomplete::INCOMPLETE;
 
     #[test]
     fn the_identity_is_created_once_and_independent_of_the_cores() {

@@ -181,6 +181,19 @@ impl BackupLabel {
         checksummed::decode(bytes, FORMAT)
     }
 
+    /// Lists the files of the shards in `dir` in place of those that the backup was made with.
+    pub(crate) async fn relist_shards(
+        &mut self,
+        rt: &Rt,
+        dir: &Path,
+        shards: u16,
+    ) -> io::Result<()> {
+        let paths = shard_paths(rt, dir, shards).await?;
+        self.files.retain(|(path, _)| !path.starts_with("shards/"));
+        self.files.extend(with_lengths(rt, dir, paths).await?);
+        Ok(())
+    }
+
     /// Reads the label of a backup. Fails if the backup is not complete.
     async fn read(rt: &Rt, dir: &Path) -> Result<BackupLabel, BackupError> {
         if !has(rt, dir, IDENTITY[0]).await? {
@@ -272,17 +285,7 @@ pub(crate) async fn begin(rt: &Rt, data_dir: &Path, name: &BackupName) -> Backup
 /// Completes a backup once all its shards have been checkpointed.
 pub(crate) async fn complete(rt: &Rt, data_dir: &Path, plan: &BackupPlan) -> BackupResult {
     let dir = plan.name.path_in(data_dir);
-    let mut paths = Vec::new();
-    for shard in (0..plan.shards).map(shard_dir) {
-        for folder in [format!("{shard}/sst"), shard] {
-            let names = rt.list(&dir.join(&folder)).await?.into_iter();
-            paths.extend(
-                names
-                    .filter(|name| name != "sst")
-                    .map(|name| format!("{folder}/{name}")),
-            );
-        }
-    }
+    let mut paths = shard_paths(rt, &dir, plan.shards).await?;
     for (name, content) in &plan.metadata_files {
         let content = match *name {
             "MEMBERS" => inherit_decision(rt, data_dir, content).await?,
@@ -291,11 +294,7 @@ pub(crate) async fn complete(rt: &Rt, data_dir: &Path, plan: &BackupPlan) -> Bac
         rt.replace(&dir.join(name), &content).await?;
         paths.push((*name).to_owned());
     }
-    let mut files = Vec::new();
-    for path in paths {
-        let bytes = rt.open(&dir.join(&path), Mode::Read).await?.len();
-        files.push((path, bytes));
-    }
+    let files = with_lengths(rt, &dir, paths).await?;
     let label = BackupLabel {
         format: FORMAT,
         name: plan.name.0.clone(),
@@ -327,6 +326,31 @@ pub(crate) async fn complete(rt: &Rt, data_dir: &Path, plan: &BackupPlan) -> Bac
         &plan.name,
         Some(label),
     )))
+}
+
+/// Returns the paths of the shards' files in the backup `dir`, relative to it.
+async fn shard_paths(rt: &Rt, dir: &Path, shards: u16) -> io::Result<Vec<String>> {
+    let mut paths = Vec::new();
+    for shard in (0..shards).map(shard_dir) {
+        for folder in [format!("{shard}/sst"), shard] {
+            let names = rt.list(&dir.join(&folder)).await?.into_iter();
+            paths.extend(
+                names
+                    .filter(|name| name != "sst")
+                    .map(|name| format!("{folder}/{name}")),
+            );
+        }
+    }
+    Ok(paths)
+}
+
+async fn with_lengths(rt: &Rt, dir: &Path, paths: Vec<String>) -> io::Result<Vec<(String, u64)>> {
+    let mut files = Vec::new();
+    for path in paths {
+        let bytes = rt.open(&dir.join(&path), Mode::Read).await?.len();
+        files.push((path, bytes));
+    }
+    Ok(files)
 }
 
 /// Returns the `MEMBERS` of a backup, marked as decided if its list is the one in this node's `RESTORED`. A restored

@@ -277,6 +277,32 @@ fn a_single_node_is_restored_into_a_new_volume_and_resharded() {
 }
 
 #[test]
+fn a_resharded_backup_is_a_backup() {
+    let test_node = TestNode::with(&rows(3));
+    test_node.run_ok("backup -q -to b");
+    let summary = test_node.run_ok("reshard -q -shards 5 b/node five");
+    assert!(!summary.contains("must not serve again"), "{summary}");
+    test_node.run_ok("reshard -q -shards 4 five four");
+    assert_eq!(
+        entries(&test_node.1.path().join("five")),
+        entries(&test_node.1.path().join("b/node"))
+    );
+    test_node.run_ok("check four");
+    fs::write(test_node.1.path().join("five/BACKUP"), "damaged").expect("it is ours");
+    test_node.run_ok("reshard -q -shards 1 five one");
+    let dir = scratch();
+    test_node.run_ok(&format!("restore -q four {}/data", dir.path().display()));
+    let restored = TestNode(Node::start(dir.path(), &[], &[]), dir);
+    assert_eq!(restored.run_ok("scan"), rows(3));
+
+    let TestNode(node, dir) = restored;
+    node.kill();
+    printed(&run(dir.path(), "", "reshard -q -shards 1 data served"), 0);
+    let (_, hint) = refused(&run(dir.path(), "", "restore served new"), 2);
+    assert!(hint.contains("it is a data directory now"), "{hint}");
+}
+
+#[test]
 fn restoring_a_backup_that_is_not_there_says_what_to_name() {
     let test_node = TestNode::new();
     let path = |name: &str| test_node.1.path().join(name);

@@ -1,6 +1,6 @@
 //! Writes the resharded data directory, in an order that makes an interruption safe.
 //!
-//! 1. `OUT/shards/incomplete`, which prevents a start on OUT until step 5.
+//! 1. The markers of `offline::incomplete`, which prevent a start on OUT until step 5.
 //! 2. The hints, the tables and the manifests.
 //! 3. The metadata files, except for `NODE`.
 //! 4. `DIR/RESHARDED`, which prevents a start on DIR from then on.
@@ -19,13 +19,14 @@ use crate::base::checksummed;
 use crate::base::checksummed::NODE_FORMAT;
 use crate::base::hash::KeyHash;
 use crate::base::record::Row;
+use crate::cli::offline::incomplete::INCOMPLETE;
 use crate::cli::offline::offline_dir::{contents, layout};
-use crate::cli::server::identity::{INCOMPLETE, Identity, RESHARDED};
+use crate::cli::server::identity::{Identity, RESHARDED};
 use crate::node::peer::membership::epoch_file;
 use crate::node::peer::membership::epoch_file::EpochFile;
 use crate::node::peer::purge_file;
 use crate::node::repair::anti_entropy::overlapping_shards;
-use crate::node::shared::backup_files::{LABEL, RESTORED};
+use crate::node::shared::backup_files::{BackupLabel, LABEL, RESTORED};
 use crate::rt::Rt;
 use crate::store::error::FileError;
 use crate::store::format::Owner;
@@ -47,7 +48,7 @@ pub(super) struct Plan {
     pub(super) identity: Identity,
     /// The number of shards of `out`.
     pub(super) shards: u16,
-    /// The content of `RESHARDED`, or `None` if `dir` gets no such file.
+    /// The content of `RESHARDED`, or `None` if `dir` is a backup, which may be restored any number of times.
     pub(super) marker: Option<String>,
 }
 
@@ -78,7 +79,7 @@ impl Plan {
 }
 
 /// Returns the path, relative to OUT, of the temporary tables for the data.
-pub(super) fn data_scratch() -> PathBuf {
+fn data_scratch() -> PathBuf {
     Path::new(INCOMPLETE).join("data")
 }
 
@@ -131,6 +132,8 @@ pub(super) async fn copy(
         copied.marker_error = replace(rt, &plan.dir.join(RESHARDED), text.as_bytes())
             .await
             .err();
+    } else {
+        write_label(rt, plan).await?;
     }
     for name in ["NODE.bak", "NODE"] {
         replace(rt, &plan.out.join(name), &node_file).await?;
@@ -140,6 +143,18 @@ pub(super) async fn copy(
         rt.remove_dir(folder).await.ok();
     }
     Ok(copied)
+}
+
+/// Gives the copy of a backup a `BACKUP` that lists its new files. A damaged one stays, since a node starts without it.
+async fn write_label(rt: &Rt, plan: &Plan) -> Result<(), FileError> {
+    let path = plan.dir.join(LABEL);
+    let bytes = rt.read_file(&path).await.map_err(FileError::io(&path))?;
+    let Ok(mut label) = BackupLabel::decode(&bytes) else {
+        return Ok(());
+    };
+    let listed = label.relist_shards(rt, &plan.out, plan.shards).await;
+    listed.map_err(FileError::io(&plan.out))?;
+    replace(rt, &plan.out.join(LABEL), &checksummed::encode(&label)).await
 }
 
 async fn replace(rt: &Rt, path: &Path, bytes: &[u8]) -> Result<(), FileError> {

@@ -15,11 +15,13 @@ use std::process::ExitCode;
 
 use self::copy::{Copied, Plan};
 use super::damage_report;
+use super::incomplete::RESHARD;
 use super::offline_dir::{
     LOST_AND_FOUND, OfflineDir, check_empty_target, run_offline, with_failure_exit,
 };
 use crate::base::limits::SHARDS_MAX;
 use crate::cli::args::flag::{Syntax, flag, switch};
+use crate::cli::backups::io_failure;
 use crate::cli::client::progress::Progress;
 use crate::cli::config::parse::integer;
 use crate::cli::server::identity;
@@ -27,7 +29,7 @@ use crate::cli::server::identity::{Identity, RESHARDED};
 use crate::cli::server::log::{escape, format_time};
 use crate::cli::{StartError, backups, help_if_requested, print_to};
 use crate::rt::threaded::wall_ms;
-use crate::rt::{blocking_fs, linux};
+use crate::rt::{blocking_fs, linux, tree};
 use crate::store::error::FileError;
 
 const HELP_HINT: &str = "kvstore reshard -help";
@@ -75,10 +77,9 @@ pub(in crate::cli) fn reshard(
     let identity = intact_identity(&source)?;
     let names = blocking_fs::list(&dir).map_err(io_failure(&dir))?;
     linux::prepare_process();
-    mark_incomplete(&out).map_err(io_failure(&out))?;
+    RESHARD.mark(&out).map_err(io_failure(&out))?;
     let _lock = linux::lock_dir(&out).map_err(|error| with_failure_exit(error.into()))?;
     let plan = Plan {
-        // A backup may be restored any number of times, so it gets no marker.
         marker: (!backups::is_unused(&dir)).then(|| marker_text(&out, shards)),
         dir,
         out,
@@ -93,6 +94,8 @@ pub(in crate::cli) fn reshard(
         ),
         ..error
     })?;
+    // OUT is complete, so a failure is harmless.
+    clean_up(&plan).unwrap_or_default();
     if let Some(why) = &copied.marker_error {
         let warning = format!(
             "warning: nothing prevents a node from starting on the old directory, because {why}"
@@ -174,25 +177,13 @@ fn damaged(dir: &Path, location: &str) -> StartError {
     )
 }
 
-fn io_failure(path: &Path) -> impl FnOnce(std::io::Error) -> StartError {
-    move |error| {
-        let hint = linux::remedy(error.kind());
-        with_failure_exit(StartError::new(
-            format!("{}: {error}", path.display()),
-            hint,
-        ))
+/// Removes what this run has needed in OUT. With `LOCK` and `tmp`, a backup would count as one that a node has used.
+fn clean_up(plan: &Plan) -> std::io::Result<()> {
+    if plan.marker.is_none() {
+        tree::remove(&plan.out.join("tmp"))?;
+        tree::remove(&plan.out.join("LOCK"))?;
     }
-}
-
-/// Creates `out` together with the subdirectories that make every version reject it as incomplete. This precedes all
-/// slow disk operations, because a node would treat an empty `out` as a new store.
-fn mark_incomplete(out: &Path) -> std::io::Result<()> {
-    let scratch = std::path::absolute(out.join(copy::data_scratch()))?;
-    let is_missing = |folder: &&Path| blocking_fs::list(folder).is_ok_and(|names| names.is_empty());
-    let created = scratch.ancestors().take_while(is_missing).count();
-    blocking_fs::create_dir(&scratch)?;
-    let mut parents = scratch.ancestors().skip(1).take(created);
-    parents.try_for_each(blocking_fs::sync_dir)
+    RESHARD.unmark(&plan.out)
 }
 
 /// Returns the content of `RESHARDED`. The error of a rejected start quotes its first line.
@@ -264,10 +255,14 @@ fn summary(plan: &Plan, copied: &Copied, names: &[String]) -> Vec<String> {
             left.join(", ")
         ));
     }
+    if plan.marker.is_none() {
+        lines.push(format!("{out} is a backup too: restore it with kvstore restore, or start the node with -dir {out}"));
+        return lines;
+    }
     lines.push(format!(
         "start the node with -dir {out}; {dir} must not serve again once {out} has"
     ));
-    if plan.marker.is_some() && copied.marker_error.is_none() {
+    if copied.marker_error.is_none() {
         let marker = plan.dir.join(RESHARDED);
         lines.push(format!(
             "to go back before that, delete {out} and then {}",
