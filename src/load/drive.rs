@@ -50,7 +50,7 @@ pub(crate) fn run_workers(
     clock: Clock,
     start: Instant,
     stop: &Stop,
-    on_report: impl FnMut(ThreadReport),
+    mut on_report: impl FnMut(ThreadReport),
 ) {
     let work = |thread: usize, report: &dyn Fn(ThreadReport)| {
         let driver = Driver::new(plan, thread, clock, start);
@@ -59,7 +59,9 @@ pub(crate) fn run_workers(
             stop.raise();
         }
     };
-    threads::run(plan.threads, work, on_report);
+    if let Err(error) = threads::try_run(plan.threads, work, &mut on_report) {
+        on_report(ThreadReport::Failed(error));
+    }
 }
 
 struct Driver<'a> {

@@ -3,6 +3,7 @@
 mod downloads;
 mod formats;
 mod rotation;
+mod system_calls;
 
 use std::net::TcpListener;
 use std::process::{Command, Output};

@@ -97,7 +97,7 @@ pub(crate) fn run_clients(
             enough.raise();
         }
     };
-    threads::run(usize::from(plan.clients), body, |event| match event {
+    let ran = threads::try_run(usize::from(plan.clients), body, |event| match event {
         ClientEvent::Observed(records) => {
             observations.history.extend(records);
             let calls = observations.calls.len() + observations.counter_calls.len();
@@ -116,6 +116,9 @@ pub(crate) fn run_clients(
         }
         ClientEvent::InvalidResponse(what) => observations.add_invalid_response(what),
     });
+    if let Err(error) = ran {
+        observations.refusal = Some(error.to_string());
+    }
     observations
 }
 
