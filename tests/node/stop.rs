@@ -7,6 +7,18 @@ use crate::client::Connection;
 use crate::process::{Node, scratch};
 
 #[test]
+fn user_defined_signals_are_logged_and_ignored() {
+    let dir = scratch();
+    let mut node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    for name in ["USR1", "USR2"] {
+        node.signal(name);
+        assert!(node.has_printed(&format!("SIG{name} is ignored")));
+    }
+    assert_eq!(node.connect().put("k", "v").expect("an answer").status, 200);
+    assert_eq!(node.stop().code(), Some(0));
+}
+
+#[test]
 fn a_signal_to_stop_exits_0_and_keeps_everything() {
     // Under nohup, a child would inherit that SIGHUP is ignored. A handler is not inherited.
     let flag = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));

@@ -321,18 +321,23 @@ fn serve_on(
 /// Installs the signal handlers. The first signal raises the returned `Stop`, and a second one ends the process.
 fn install_signal_handlers(log: Log) -> Result<Stop, StartError> {
     let stop = Stop::default();
+    let signal_log = log.clone();
+    let ignore =
+        move |name: &str| signal_log.notice(&format!("{name} is ignored; SIGTERM stops the node"));
     let announce = move || {
         let grace = SHUTDOWN_GRACE.as_secs();
         log.notice(&format!(
             "stopping: requests in flight have {grace} s to finish; another Ctrl-C or SIGTERM ends the node at once"
         ));
     };
-    linux::raise_on_signals(&stop, announce, SECOND_SIGNAL_MESSAGE).map_err(|error| {
-        StartError::new(
-            format!("cannot watch for signals: {error}"),
-            "check the limits of threads and open files (ulimit -a)",
-        )
-    })?;
+    linux::handle_signals(&stop, announce, SECOND_SIGNAL_MESSAGE, Some(ignore)).map_err(
+        |error| {
+            StartError::new(
+                format!("cannot watch for signals: {error}"),
+                "check the limits of threads and open files (ulimit -a)",
+            )
+        },
+    )?;
     Ok(stop)
 }
 

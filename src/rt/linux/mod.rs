@@ -64,6 +64,7 @@ pub(super) use net::{Detached, Net};
 pub(crate) use preflight::prepare_process;
 pub use preflight::{available_cpus, check_descriptors, file_system, preflight, random_u64};
 pub(super) use reactor_yield::task_time;
+pub(crate) use signals::handle_signals;
 pub use signals::raise_on_signals;
 pub(crate) use uring::check_io_uring;
 pub(crate) use usage::known_space;

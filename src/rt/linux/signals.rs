@@ -6,7 +6,7 @@
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 
 use crate::rt::notify::{ServiceState, notify};
@@ -20,13 +20,28 @@ const DEBOUNCE: Duration = Duration::from_secs(1);
 
 /// Installs the signal handling. The first signal raises `stop` and calls `announce`, which must not block. A later
 /// signal prints `exit_message` and exits immediately.
-#[expect(clippy::disallowed_methods, reason = "rt owns the clock")]
 pub fn raise_on_signals(
     stop: &Stop,
     announce: impl Fn() + Send + 'static,
     exit_message: &'static str,
 ) -> io::Result<()> {
+    handle_signals(stop, announce, exit_message, None::<fn(&str)>)
+}
+
+/// Like [`raise_on_signals`]. With `on_user_signal`, SIGUSR1 and SIGUSR2 do not end the process, and that function gets
+/// their names.
+#[expect(clippy::disallowed_methods, reason = "rt owns the clock")]
+pub(crate) fn handle_signals(
+    stop: &Stop,
+    announce: impl Fn() + Send + 'static,
+    exit_message: &'static str,
+    on_user_signal: Option<impl Fn(&str) + Send + 'static>,
+) -> io::Result<()> {
     let mut signals = Signals::new([SIGTERM, SIGINT])?;
+    if on_user_signal.is_some() {
+        signals.add_signal(SIGUSR1)?;
+        signals.add_signal(SIGUSR2)?;
+    }
     if !is_hangup_ignored() {
         signals.add_signal(SIGHUP)?;
     }
@@ -36,7 +51,11 @@ pub fn raise_on_signals(
         .spawn(move || {
             // Remembered here and not read from `stop`, which a failed core may have raised before.
             let mut first_signal_at: Option<Instant> = None;
-            for _ in &mut signals {
+            for signal in &mut signals {
+                if let (SIGUSR1 | SIGUSR2, Some(report)) = (signal, &on_user_signal) {
+                    report(signal_hook::low_level::signal_name(signal).unwrap_or_default());
+                    continue;
+                }
                 match first_signal_at {
                     Some(first_signal_at) if first_signal_at.elapsed() > DEBOUNCE => {
                         force_exit(exit_message)
