@@ -5,7 +5,6 @@
 
 x-node: &node
   image: kvstore:0.9.0
-  build: { context: ../.., dockerfile: deploy/docker/Dockerfile }
   restart: on-failure
   stop_grace_period: 30s
   read_only: true
@@ -23,16 +22,20 @@ x-settings: &settings
 services:
   kv1:
     <<: *node
+    # Only this service builds the image, because concurrent builds of one tag can fail.
+    build: { context: ../.., dockerfile: deploy/docker/Dockerfile }
     environment: { <<: *settings, KVSTORE_ADVERTISE: "kv1:8081" }
     ports: ["127.0.0.1:8081:8081"]
     volumes: ["kv1:/data"]
   kv2:
     <<: *node
+    pull_policy: never
     environment: { <<: *settings, KVSTORE_ADVERTISE: "kv2:8081" }
     ports: ["127.0.0.1:8082:8081"]
     volumes: ["kv2:/data"]
   kv3:
     <<: *node
+    pull_policy: never
     environment: { <<: *settings, KVSTORE_ADVERTISE: "kv3:8081" }
     ports: ["127.0.0.1:8083:8081"]
     volumes: ["kv3:/data"]

@@ -1,5 +1,7 @@
 //! The files in `deploy/` name only things that exist: metrics of a running node, settings of this program.
 
+mod seccomp_profile;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -116,6 +118,7 @@ fn all_files_name_the_same_image() {
         "README.md",
         "docker/Dockerfile",
         "docker/compose.yaml",
+        "k8s/components/backup/cronjob.yaml",
         "k8s/statefulset.yaml",
     ] {
         let text = file(name);
@@ -162,17 +165,40 @@ fn the_token_file_is_readable_only_by_its_owner() {
 /// A token in an environment variable, or in a file that is mounted with `subPath`, changes only with a restart.
 #[test]
 fn kubernetes_mounts_the_token_as_a_file_that_rotates() {
-    let text = file("k8s/statefulset.yaml");
-    for line in [
-        "- { name: CLIENT_TOKEN_FILE, value: /tokens/client-token }",
-        "- { name: tokens, mountPath: /tokens, readOnly: true }",
-        "items: [{ key: client-token, path: client-token }]",
-        &format!("defaultMode: {}", 0o440),
-        "fsGroup: 10001",
-    ] {
-        assert!(text.lines().any(|it| it.trim() == line), "{line}");
+    for name in ["k8s/statefulset.yaml", "k8s/components/backup/cronjob.yaml"] {
+        let text = file(name);
+        for line in [
+            "- { name: CLIENT_TOKEN_FILE, value: /tokens/client-token }",
+            "- { name: tokens, mountPath: /tokens, readOnly: true }",
+            "items: [{ key: client-token, path: client-token }]",
+            &format!("defaultMode: {}", 0o440),
+            "fsGroup: 10001",
+        ] {
+            assert!(text.lines().any(|it| it.trim() == line), "{name}: {line}");
+        }
+        assert!(words(&text).all(|word| word != "CLIENT_TOKEN"), "{name}");
     }
-    assert!(words(&text).all(|word| word != "CLIENT_TOKEN"));
+}
+
+/// Kubernetes stops a pod for an update even while one with a lower number is down.
+#[test]
+fn the_documented_update_waits_for_a_healthy_cluster() {
+    let text = file("README.md");
+    let (_, section) = text.split_once("### Updating").expect("a section");
+    let (before, _) = section.split_once("kubectl apply").expect("an update");
+    for check in ["kubectl rollout status", "/kvstore status &&"] {
+        assert!(before.contains(check), "{check}");
+    }
+}
+
+/// Compose builds services concurrently, and all but the first build of one tag can fail.
+#[test]
+fn one_compose_service_builds_the_image() {
+    let text = file("docker/compose.yaml");
+    let (shared, services) = text.split_once("\nservices:").expect("services");
+    assert!(!shared.contains("build:"));
+    assert_eq!(services.matches("build:").count(), 1);
+    assert_eq!(services.matches("pull_policy: never").count(), 2);
 }
 
 /// A file that cannot be parsed would be noticed only by those who use it.

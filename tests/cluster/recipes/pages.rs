@@ -28,6 +28,7 @@ pub(super) const PAGES: &[Page] = &[
         recipe("--security-opt", NotRun("is a list of options for another command")),
         recipe("kubectl apply -k deploy/k8s", Stubbed(KUBERNETES)),
         recipe("generic kvstore-tls", Stubbed(KUBERNETES)),
+        recipe("rollout status", Stubbed(KUBERNETES)),
         recipe("cluster add", Stubbed(KUBERNETES)),
         recipe("cluster remove", Stubbed(KUBERNETES)),
         recipe("cluster replace", Stubbed(KUBERNETES)),

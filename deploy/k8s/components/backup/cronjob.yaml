@@ -28,17 +28,25 @@ spec:
               args: ["backup", "-into", "/backups", "-keep", "7"]
               env:
                 - { name: KVSTORE_URL, value: "http://kvstore:8081" }
-                - name: CLIENT_TOKEN
-                  valueFrom: { secretKeyRef: { name: kvstore, key: client-token } }
+                # During a rotation the secret has several tokens, which only a file may hold.
+                - { name: CLIENT_TOKEN_FILE, value: /tokens/client-token }
               resources:
                 requests: { cpu: 250m, memory: 256Mi }
               securityContext:
                 allowPrivilegeEscalation: false
                 readOnlyRootFilesystem: true
                 capabilities: { drop: [ALL] }
-              volumeMounts: [{ name: backups, mountPath: /backups }]
+              volumeMounts:
+                - { name: backups, mountPath: /backups }
+                - { name: tokens, mountPath: /tokens, readOnly: true }
           volumes:
             - { name: backups, persistentVolumeClaim: { claimName: kvstore-backups } }
+            - name: tokens
+              secret:
+                secretName: kvstore
+                items: [{ key: client-token, path: client-token }]
+                # 288 is mode 0440: kvstore refuses a file of tokens that everybody may read.
+                defaultMode: 288
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
