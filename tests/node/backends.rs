@@ -1,6 +1,7 @@
 //! The choice of the I/O backend: a node serves wherever io_uring is refused, and says which backend it runs on.
 
 use std::path::Path;
+use std::process::Command;
 
 use crate::process::{Node, command, free_port, has_io_uring, output, scratch};
 use crate::seccomp;
@@ -97,6 +98,39 @@ fn a_node_falls_back_to_epoll_with_little_locked_memory() {
     let node = Node::start_under(before, dir.path(), &["-cores", "1"]);
     assert_serves_on(&node, "epoll");
     assert_eq!(warnings(&node, "locked-memory limit is 64 KiB").len(), 1);
+}
+
+#[test]
+fn a_node_falls_back_to_epoll_with_few_threads() {
+    // The limit counts all threads of the real user, and does not apply to a process with either capability.
+    let user = format!("--ruid={}", 1_000_000 + std::process::id());
+    let limited = |threads: usize| {
+        let mut setpriv = Command::new("setpriv");
+        setpriv.args([&user, "--bounding-set=-sys_admin,-sys_resource", "prlimit"]);
+        setpriv.arg(format!("--nproc={threads}")).env_clear();
+        setpriv
+    };
+    if !limited(1)
+        .arg("true")
+        .output()
+        .is_ok_and(|it| it.status.success())
+    {
+        return println!("skipped: it takes root and setpriv to run as an unused user");
+    }
+    // With 13 threads the node just stays on io_uring.
+    for threads in [9, 10, 13] {
+        let (dir, mut program) = (scratch(), limited(threads));
+        program
+            .current_dir(dir.path())
+            .arg(command(dir.path()).get_program());
+        let node = Node::try_run(program, dir.path(), free_port(), &["-cores", "1"]);
+        let node = node.unwrap_or_else(|printed| panic!("{threads}: {printed}"));
+        assert_eq!(node.connect().put("k", "v").expect("an answer").status, 200);
+        assert_eq!(
+            warnings(&node, "more threads are needed").len(),
+            usize::from(threads < 13)
+        );
+    }
 }
 
 /// Kernels before 5.11 lack `epoll_pwait2`, which an idle core uses for short waits, and some sandboxes forbid pinning

@@ -4,7 +4,7 @@
 //!
 //! | Limit | Version 2 | Version 1 |
 //! |---|---|---|
-//! | memory, above which the process is killed | `memory.max` | `memory.limit_in_bytes` |
+//! | memory, above which the process is killed | `memory.max` | `memory.limit_in_bytes`, `memory.stat` |
 //! | memory, above which the process is slowed down | `memory.high` | none |
 //! | CPU time | `cpu.max` | `cpu.cfs_quota_us` of each `cpu.cfs_period_us` |
 
@@ -13,6 +13,10 @@
 use std::path::{Path, PathBuf};
 
 use super::usage::memory_page_bytes;
+
+/// The files with the memory above which the process is killed. In version 1, `memory.stat` also covers the ancestor
+/// groups that a container cannot see.
+const HARD_LIMIT_FILES: [&str; 3] = ["memory.max", "memory.limit_in_bytes", "memory.stat"];
 
 /// The memory this process may take.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,10 +42,7 @@ pub fn memory() -> Memory {
         bytes: host_memory_bytes(),
         group: None,
     };
-    let limit = lowest_memory(
-        &own_groups("memory"),
-        &["memory.max", "memory.limit_in_bytes"],
-    );
+    let limit = lowest_memory(&own_groups("memory"), &HARD_LIMIT_FILES);
     limit.filter(|it| it.bytes < host.bytes).unwrap_or(host)
 }
 
@@ -56,12 +57,16 @@ pub(crate) fn cpu_quota() -> Option<CpuQuota> {
 }
 
 fn lowest_memory(groups: &[PathBuf], names: &[&str]) -> Option<Memory> {
-    let files = groups
+    let files = names
         .iter()
-        .flat_map(|group| names.iter().map(|name| group.join(name)));
+        .flat_map(|name| groups.iter().map(move |group| group.join(name)));
     let limits = files.filter_map(|file| {
+        let text = read(&file)?;
+        let inherited = text
+            .lines()
+            .find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
         // A group without a limit says `max`, or in version 1 a number beyond any machine.
-        let bytes = read(&file)?.trim().parse().ok()?;
+        let bytes = inherited.unwrap_or(&text).trim().parse().ok()?;
         let group = Some(file);
         Some(Memory { bytes, group })
     });
@@ -218,6 +223,19 @@ mod tests {
         let lowest = with_groups(&[&limits[0], &limits[1], &limits[2]], high);
         assert_eq!(lowest.map(|it| it.bytes), Some(4096));
         assert_eq!(with_groups(&[&limits[0]], high), None);
+    }
+
+    #[test]
+    fn the_limit_of_a_hidden_ancestor_counts_in_version_1() {
+        let limit = |stat| {
+            let files = [("memory.limit_in_bytes", "8192\n"), ("memory.stat", stat)];
+            with_groups(&[&files], |it| lowest_memory(it, &HARD_LIMIT_FILES)).map(|it| it.bytes)
+        };
+        assert_eq!(
+            limit("rss 1\nhierarchical_memory_limit 4096\ntotal_rss 2\n"),
+            Some(4096)
+        );
+        assert_eq!(limit("anon 1\nfile 2\n"), Some(8192));
     }
 
     #[test]

@@ -25,6 +25,11 @@ use crate::rt::stop::Stop;
 use crate::rt::threaded::Clock;
 use crate::rt::{Inner, Rt};
 
+/// The threads that a core needs on io_uring: its own, glommio's, two I/O threads and a worker of the kernel.
+const IO_URING_THREADS_PER_CORE: usize = 5;
+/// The threads that a node starts after its cores: for signals, the watchdog, the heap, reloading and name resolution.
+const SERVICE_THREADS: usize = 5;
+
 /// Why the cores ended without all bodies returning Ok.
 #[derive(Debug)]
 pub enum RunError<E> {
@@ -127,7 +132,13 @@ impl Cores {
         probes: &[Probe],
     ) -> Result<Cores, StartError> {
         let first_choice = backend.unwrap_or(Backend::IoUring);
-        let (backend, io_uring_refusal, threads) = match start_threads(first_choice, cpus) {
+        let started = match backend {
+            Some(backend) => start_threads(backend, cpus),
+            None => {
+                check_io_uring_threads(cpus.len()).and_then(|()| start_threads(first_choice, cpus))
+            }
+        };
+        let (backend, io_uring_refusal, threads) = match started {
             Err(why) if backend.is_none() => {
                 let threads = start_threads(Backend::Epoll, cpus)?;
                 (Backend::Epoll, Some(why), threads)
@@ -210,6 +221,14 @@ impl Cores {
         };
         running.into_iter().map(join).collect()
     }
+}
+
+/// The kernel starts its workers on demand, and cancels a write for which it gets none. By then it is too late to fall
+/// back to epoll, which needs fewer threads.
+fn check_io_uring_threads(cores: usize) -> Result<(), StartError> {
+    let count = IO_URING_THREADS_PER_CORE * cores + SERVICE_THREADS;
+    preflight::check_threads(count)
+        .map_err(|why| cannot_start(0, &format!("{count} more threads are needed: {why}")))
 }
 
 /// Starts a thread with an executor on each CPU. After an error, all of these threads have ended.

@@ -8,6 +8,7 @@
 use std::io;
 use std::os::fd::RawFd;
 use std::path::Path;
+use std::sync::mpsc;
 
 use super::error::StartError;
 use super::uring::check_io_uring;
@@ -65,6 +66,35 @@ pub(super) fn descriptors_for_tables() -> RawFd {
     let all = limit(libc::RLIMIT_NOFILE).rlim_cur;
     let clients = RawFd::try_from(all / 4).unwrap_or(RawFd::MAX);
     descriptors_for_connections().saturating_sub(clients)
+}
+
+/// The stack of a thread that only waits for the end of [`check_threads`].
+const TRIAL_STACK_BYTES: usize = 64 << 10;
+
+/// Checks that `count` more threads can run at once, by starting them. Reading the limits would not tell, because other
+/// processes count towards them too.
+pub(super) fn check_threads(count: usize) -> io::Result<()> {
+    let mut started = Vec::new();
+    let outcome = (0..count).try_for_each(|_| {
+        let (release, released) = mpsc::sync_channel::<()>(0);
+        let thread = std::thread::Builder::new().stack_size(TRIAL_STACK_BYTES);
+        let handle = thread.spawn(move || {
+            released.recv().unwrap_or_default();
+            thread_id()
+        })?;
+        started.push((release, handle));
+        Ok(())
+    });
+    let handles: Vec<_> = started.into_iter().map(|(_, handle)| handle).collect();
+    for handle in handles {
+        let id = handle.join().expect("the thread only waits");
+        // A joined thread counts towards the limits until the kernel has released its id.
+        // SAFETY: no pointers, and signal 0 only asks whether the thread exists.
+        while unsafe { libc::syscall(libc::SYS_tgkill, libc::getpid(), id, 0) } == 0 {
+            std::thread::yield_now();
+        }
+    }
+    outcome
 }
 
 /// CPUs this process may run on, ascending: its affinity mask, which cpusets and taskset narrow.
