@@ -247,6 +247,12 @@ impl SkewDetector {
         self.refuses_writes.then_some(self.offset_ms)
     }
 
+    /// Returns the majority's wall clock at `now`, if client writes are refused because the local clock is behind it.
+    pub(crate) fn majority_wall_ms_if_behind(&self, now: Instant) -> Option<u64> {
+        let is_behind = self.refuses_writes && self.offset_ms > 0;
+        is_behind.then(|| (now.0 / 1_000_000).saturating_add_signed(self.majority_ms))
+    }
+
     /// True if the clocks of a majority are known and agree with the local clock. If the clocks of a two-member cluster
     /// differ, neither is confirmed.
     #[must_use]

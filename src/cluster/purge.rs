@@ -31,7 +31,7 @@ use crate::base::time::{Instant, millis};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Watermarks {
     /// The time up to which the directory was assumed to be current when it began to keep these watermarks. That is the
-    /// time of its newest row or of its backup if it had rows, and otherwise the first confirmed wall clock time. It
+    /// time of its newest row or of its backup if it had rows, and otherwise the first known time of a majority. It
     /// stands in for `received_ms` while that is smaller.
     pub baseline_ms: u64,
     /// This directory has received every tombstone that is older than this.
@@ -195,6 +195,15 @@ impl Tracker {
     /// The watermarks that are to be stored. They take effect once they are on the disk.
     pub(crate) fn watermarks(&self) -> Watermarks {
         self.watermarks
+    }
+
+    /// Sets the baseline of a directory that has started empty and has none yet. Returns false for any other.
+    pub(crate) fn set_first_baseline(&mut self, wall_ms: u64) -> bool {
+        let is_first = self.started_empty && self.watermarks.baseline_ms == 0;
+        if is_first {
+            self.watermarks.baseline_ms = wall_ms;
+        }
+        is_first
     }
 
     pub(crate) fn mark_outdated(&mut self) {

@@ -242,3 +242,13 @@ fn backups_of_one_run_accept_each_other_but_not_one_from_long_before() {
     assert!(backup(100_000).age_ms() < backup(200_000).purged_ms);
     assert_eq!(Watermarks::default().for_backup(), None);
 }
+
+#[test]
+fn only_a_new_directory_takes_its_age_from_the_majority() {
+    for (started_empty, expected_ms) in [(true, 5), (false, 0)] {
+        let mut tracker = Node::new(Watermarks::default(), started_empty).tracker;
+        assert_eq!(tracker.set_first_baseline(5), started_empty);
+        assert!(!tracker.set_first_baseline(9));
+        assert_eq!(tracker.watermarks().age_ms(), expected_ms);
+    }
+}

@@ -47,6 +47,11 @@ impl EventLoop<'_> {
         if let (Some((_, started)), Some(cluster)) =
             (&self.startup.announce, &mut self.coordinator.cluster)
         {
+            if let Some(purging) = &mut cluster.repair.purging {
+                purging
+                    .record_age_if_clock_is_behind(&cluster.members)
+                    .await;
+            }
             cluster.members.init_clock_bound(started.newest).await;
         }
         // The view is shared before the node is announced, or `/health` might still say that it is joining.

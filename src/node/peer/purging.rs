@@ -115,6 +115,21 @@ impl PurgeController {
         purging
     }
 
+    /// Records the majority's time as the age of a new directory, if the local clock is behind. Call it before the
+    /// first write of `CLOCK`, which then holds no real time. Without `PURGE`, the next start would take the age from
+    /// there, and the directory would count as outdated.
+    pub(crate) async fn record_age_if_clock_is_behind(&mut self, members: &Membership) {
+        let (rt, clocks) = (&members.rt, &members.peers.clocks);
+        if let Some(wall_ms) = clocks.majority_wall_ms_if_behind(rt.now())
+            && self.tracker.set_first_baseline(wall_ms)
+        {
+            let bytes = purge_file::encode(self.tracker.watermarks());
+            if let Err(why) = self.file.write_now(rt, &bytes).await {
+                members.logger.warn(&why);
+            }
+        }
+    }
+
     /// Polls the members, advances and stores the watermarks, and notifies the other cores of any change. It runs with
     /// each heartbeat.
     pub(crate) fn advance(&mut self, members: &mut Membership, port: &mut Port<Msg>) {

@@ -267,6 +267,33 @@ fn a_snapshot_younger_than_gc_grace_serves_and_is_repaired() {
     (A..=C).for_each(|node| assert_eq!(keys_found(&cluster, node), 0));
 }
 
+/// The snapshot stands for a crash after the first rows, and before the directory has learned any peer's watermarks.
+#[test]
+fn a_new_directory_whose_clock_is_behind_is_not_taken_for_an_old_copy() {
+    let mut cluster = TestCluster::new(0);
+    (cluster.gc_grace, cluster.repair_every) = (Some(GRACE), Some(Duration::from_secs(2)));
+    (A..=B).for_each(|node| cluster.boot(node));
+    cluster.launch(C);
+    cluster.world.set_skew_ms(ip_of(C), -3_600_000);
+    wait_for_peer_state(&cluster, A, C, "up");
+    write(&cluster, A, ("k", Some("v")), 3);
+    cluster.world.run_for(Duration::from_secs(2));
+    let snapshot = cluster.snapshot(C);
+    let file = purge_file::decode(cluster.file(C, "PURGE").as_bytes());
+    assert_eq!(file.expect("intact").expect("watermarks").received_ms, 0);
+    cluster.world.set_skew_ms(ip_of(C), 0);
+    cluster.world.run_for(SETTLE_TIME);
+    let file = purge_file::decode(cluster.file(A, "PURGE").as_bytes());
+    assert!(file.expect("intact").expect("watermarks").purged_ms > 0);
+    (A..=C).for_each(|node| cluster.world.kill(ip_of(node)));
+    (A..=B).for_each(|node| cluster.boot(node));
+    cluster.world.set_skew_ms(ip_of(C), -3_600_000);
+    cluster.restore(C, &snapshot);
+    cluster.world.set_skew_ms(ip_of(C), 0);
+    cluster.wait_for_health(C, "\"status\":\"ok\"");
+    assert_eq!(read_local(&cluster, C, "k"), "200 v");
+}
+
 #[test]
 fn a_member_without_anti_entropy_makes_all_purge_by_age_and_warn() {
     let mut cluster = start_purging_cluster(0);
