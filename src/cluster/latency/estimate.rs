@@ -17,8 +17,13 @@ const FORGET_AFTER: Duration = Duration::from_secs(3);
 pub(super) const MARGIN: Duration = Duration::from_micros(500);
 /// The excess over the fastest peer from which a window counts as evidence that a slow peer should not propose.
 const EVIDENCE_EXCESS_MIN: Duration = Duration::from_millis(2);
-/// The evidence at which a slow peer stops being a proposer. Each such window adds 1, and any other takes 2 away.
-const EVIDENCE_NEEDED: u8 = 8;
+/// The evidence at which a slow peer stops being a proposer.
+const EVIDENCE_NEEDED: u8 = 32;
+/// The evidence from a window in which every response was slow. A window that is not slow takes twice as much away.
+const STRONG_EVIDENCE: u8 = 4;
+/// The evidence from a window that was slow only on average. If all peers stall now and then, the one that gets the
+/// most requests has many such windows, although it is no slower than the others.
+const WEAK_EVIDENCE: u8 = 1;
 
 /// The recent response times of one peer for one kind of request.
 #[derive(Clone, Debug, Default)]
@@ -26,6 +31,8 @@ pub(super) struct Estimate {
     /// The sum and the number of the samples in the current window.
     sum_ns: u64,
     samples: u64,
+    /// The shortest sample of the newest window that has any.
+    shortest: Duration,
     /// The means of the last `windows` windows that had samples, the newest first.
     means: [Duration; WINDOWS_KEPT],
     windows: usize,
@@ -41,6 +48,9 @@ pub(super) struct Estimate {
 impl Estimate {
     pub(super) fn add(&mut self, took: Duration) {
         self.sum_ns = self.sum_ns.saturating_add(nanos(took));
+        if self.samples == 0 || took < self.shortest {
+            self.shortest = took;
+        }
         self.samples += 1;
     }
 
@@ -81,10 +91,12 @@ impl Estimate {
             false => above(fastest + distance) + exceptions >= self.windows,
         };
         if self.updated == now && !self.is_persistently_slow() {
-            self.evidence = match self.means[0] > fastest + distance.max(EVIDENCE_EXCESS_MIN) {
-                true => EVIDENCE_NEEDED.min(self.evidence + 1),
-                false => self.evidence.saturating_sub(2),
-            };
+            let limit = fastest + distance.max(EVIDENCE_EXCESS_MIN);
+            self.evidence = EVIDENCE_NEEDED.min(match self.means[0] > limit {
+                true if self.shortest > limit => self.evidence + STRONG_EVIDENCE,
+                true => self.evidence + WEAK_EVIDENCE,
+                false => self.evidence.saturating_sub(2 * STRONG_EVIDENCE),
+            });
         }
     }
 

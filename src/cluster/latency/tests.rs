@@ -121,6 +121,35 @@ fn proposers_change_only_for_a_large_and_lasting_difference() {
     assert!(!run(4, FAST) && !run(7, FAR));
 }
 
+/// One write in eight stalls at every peer, but node 2 gets seven times as many as the others.
+#[test]
+fn the_busiest_of_equal_peers_stays_a_proposer() {
+    let (mut fixture, mut writes) = (Fixture::new(), [0_u32; 4]);
+    for window in 0..200 {
+        for node in [0, 3].into_iter().chain([2; 7]) {
+            let count = &mut writes[usize::from(node)];
+            *count += 1;
+            let micros = if count.is_multiple_of(8) { FAR } else { FAST };
+            fixture.respond(node, Measured::Write, micros);
+        }
+        fixture.wait(WINDOW);
+        assert!(
+            !fixture.latencies.is_persistently_slow(NodeId(2)),
+            "{window}"
+        );
+    }
+}
+
+#[test]
+fn a_peer_that_stalls_in_every_window_stops_proposing() {
+    let mut fixture = Fixture::new();
+    for _ in 0..40 {
+        fixture.respond(2, Measured::Write, FAST);
+        fixture.run(1, Measured::Write, [FAST, FAR, FAST]);
+    }
+    assert!(fixture.latencies.is_persistently_slow(NodeId(2)));
+}
+
 #[test]
 fn peers_are_compared_only_on_recent_requests_of_one_kind() {
     let mut fixture = Fixture::new();
