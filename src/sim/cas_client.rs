@@ -61,10 +61,10 @@ impl CasClient {
         let plan = Rc::clone(&self.client.plan);
         for _ in 0..plan.bursts {
             let node = self.workload.rng.u16(1..=plan.nodes);
-            let node = self.client.recorder.target_node(&plan, node);
             // The first key is preferred, so that the clients often conflict.
             let key = self.workload.rng.u16(KEYS).min(self.workload.rng.u16(KEYS));
             for _ in 0..OPS_PER_BURST {
+                let node = self.client.recorder.target_node(&plan, node);
                 let op = self.workload.next(key, self.client.recorder.next_value());
                 if !self.execute(node, &op, plan.faults.are_none()).await {
                     let pause = Duration::from_millis(self.workload.rng.u64(1..200));

@@ -143,7 +143,7 @@ impl Client {
         let replies = self.connection.send(node, &requests, timeout).await;
         let mut all_succeeded = true;
         for (op, (reply, complete)) in burst.iter().zip(replies) {
-            match self.record_reply(op, invoke, complete, &reply) {
+            match self.record_reply(node, op, invoke, complete, &reply) {
                 Ok(done) => all_succeeded &= done,
                 Err(what) => {
                     let reply = reply.show();
@@ -176,6 +176,7 @@ impl Client {
     /// Records a reply. Returns true if the request succeeded.
     fn record_reply(
         &mut self,
+        node: u16,
         op: &ClientRequest,
         invoke: Instant,
         complete: Instant,
@@ -199,7 +200,11 @@ impl Client {
             let text = format!("client {} {op:?}: {}", self.id, reply.show());
             self.recorder.step(complete, &text);
         }
-        if !done && outside_zone.is_none() && self.plan.faults.are_none() {
+        if !done
+            && outside_zone.is_none()
+            && self.plan.faults.are_none()
+            && !self.recorder.is_misdirected(node, invoke, reply)
+        {
             return Err("refused although nothing is wrong".to_owned());
         }
         for record in records {

@@ -63,7 +63,9 @@ impl ConditionalClient {
                 ..
             }
         );
-        let is_required = must_succeed && !self.recorder.is_excused(invoke, &reply);
+        let is_required = must_succeed
+            && !self.recorder.is_excused(invoke, &reply)
+            && !self.recorder.is_misdirected(node, invoke, &reply);
         let what = match interpret((invoke, complete), &reply) {
             Ok(call) if is_done || !is_required => return (is_done, call),
             Ok(_) => "refused although nothing is wrong".to_owned(),

@@ -83,8 +83,8 @@ impl CounterClient {
         let plan = Rc::clone(&self.client.plan);
         for burst in 0..plan.bursts {
             let node = self.workload.rng.u16(1..=plan.nodes);
-            let node = self.client.recorder.target_node(&plan, node);
             for _ in 0..OPS_PER_BURST {
+                let node = self.client.recorder.target_node(&plan, node);
                 let (unique, wall_ms) =
                     (self.client.recorder.next_value(), self.client.rt.wall_ms());
                 let request = self.workload.next(key_of(burst), unique, wall_ms);

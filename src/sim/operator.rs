@@ -135,12 +135,13 @@ impl Operator {
                     .as_ref()
                     .is_none_or(|next| next.member(name).is_some())
         };
-        self.recorder.stable_members.replace(
-            cluster
-                .node_ids()
-                .filter(|node| stays(&cluster.name(*node)))
-                .collect(),
-        );
+        let (stable, others): (Vec<u16>, Vec<u16>) = cluster
+            .node_ids()
+            .partition(|node| stays(&cluster.name(*node)));
+        self.recorder.stable_members.replace(stable);
+        let until = cluster.world.now() + EPOCH_PROPAGATION_TIME;
+        let mut unsettled_until = self.recorder.unsettled_until.borrow_mut();
+        unsettled_until.extend(others.into_iter().map(|node| (node, until)));
     }
 
     fn record_epoch(&mut self, epoch: &Epoch) {

@@ -128,6 +128,8 @@ pub(super) struct Recorder {
     pub(super) emptied_at: RefCell<BTreeMap<u16, Instant>>,
     /// The time until which a membership change may be in progress, or not yet known to all members.
     pub(super) changing_until: Cell<Instant>,
+    /// For each node that joins or leaves, the time until which it may refuse clients for that reason.
+    pub(super) unsettled_until: RefCell<BTreeMap<u16, Instant>>,
     pub(super) zones: RefCell<ZoneView>,
 }
 
@@ -160,6 +162,14 @@ impl Recorder {
     /// change, a key gets another proposer, and for a moment it has two.
     pub(super) fn is_excused(&self, invoke: Instant, reply: &Reply) -> bool {
         invoke < self.changing_until.get() && reply.show().contains("interrupted consensus")
+    }
+
+    /// True if `node` has refused a request that began at `invoke` because it was joining or leaving. Clients choose
+    /// their node by the latest epoch on any disk, and the node may be in another when the request arrives.
+    pub(super) fn is_misdirected(&self, node: u16, invoke: Instant, reply: &Reply) -> bool {
+        let reasons = ["is being added to the cluster", "is no member in epoch"];
+        self.unsettled_until.borrow().get(&node) > Some(&invoke)
+            && reasons.iter().any(|reason| reply.show().contains(reason))
     }
 
     pub(super) fn records(&self) -> Ref<'_, [Record]> {
@@ -219,5 +229,32 @@ impl Recorder {
     pub(super) fn next_value(&self) -> u64 {
         self.last_value.set(self.last_value.get() + 1);
         self.last_value.get()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_may_refuse_clients_as_a_non_member_only_while_it_joins_or_leaves() {
+        let recorder = Recorder::default();
+        recorder.unsettled_until.borrow_mut().insert(2, Instant(10));
+        let is_misdirected = |node, at, text: &str| {
+            let reply = Reply::Answer {
+                status: 503,
+                version: None,
+                body: text.into(),
+            };
+            recorder.is_misdirected(node, Instant(at), &reply)
+        };
+        for text in [
+            "this node is being added to the cluster",
+            "node2:8081 is no member in epoch 6",
+        ] {
+            assert!(is_misdirected(2, 9, text));
+            assert!(!is_misdirected(2, 10, text) && !is_misdirected(1, 9, text));
+        }
+        assert!(!is_misdirected(2, 9, "too few replicas can be read"));
     }
 }
