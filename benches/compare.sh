@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Compares kvstore with other servers in one run, and prints tables in Markdown. The servers take turns at the same
 # work on one core, and the load generator runs on another. A server that is not installed is skipped with a message.
-# docs/performance.md describes the method of each row.
+# docs/performance.md describes the method, and -publish writes its figures.
 #
 # CPU time is utime + stime of the server's processes (/proc/PID/stat), divided by the requests that the load generator
 # counted. Each figure is the median of the rounds. A ratio is the median of the rounds' ratios, not the ratio of two
@@ -13,6 +13,8 @@ usage() {
     cat >&2 <<'USAGE'
 usage: benches/compare.sh [flags]
   -only get64,put64  rows or groups of rows to run; all by default
+  -publish .         run the rows of docs/performance.md, and write the page, its chart and the README below this
+                     folder; needs Valkey, etcd and db_bench
   -rounds 3          repetitions of each measurement
   -seconds 3         length of one measurement
   -bin PATH          the kvstore to measure, which is also the load generator; built by default
@@ -36,7 +38,7 @@ USAGE
     exit 2
 }
 
-rounds=3 seconds=3 only= kvstore= old_kvstore= bare_server= status=0
+rounds=3 seconds=3 only= kvstore= old_kvstore= bare_server= status=0 publish=''
 jobs=1000000 wait=60 large_mb=2048 memtable_mb=64 large_rounds=1 timeout=60
 arguments=$*
 while [ $# -gt 0 ]; do
@@ -45,6 +47,7 @@ while [ $# -gt 0 ]; do
         -rounds) rounds=$2 ;;
         -seconds) seconds=$2 ;;
         -only) only=,$2, ;;
+        -publish) publish=$(realpath -e "$2") ;;
         -bin) kvstore=$(realpath -e "$2") ;;
         -old) old_kvstore=$(realpath -e "$2") ;;
         -bare) bare_server=$(realpath -e "$2") ;;
@@ -57,6 +60,12 @@ while [ $# -gt 0 ]; do
     shift 2
 done
 [ "$jobs" -ge 100 ] || { echo "error: -jobs must be at least 100" >&2; exit 2; }
+if [ -n "$publish" ]; then
+    [ -z "$only$old_kvstore" ] || { echo "error: -publish excludes -only and -old" >&2; exit 2; }
+    [ -w "$publish/docs/performance.md" ] || { echo "error: cannot write $publish/docs/performance.md" >&2; exit 2; }
+    hash python3 valkey-server valkey-cli valkey-benchmark etcd db_bench
+    only=,hot,put512,put1,if1,counter1,batch,scan,get3,put3,if3,large32k,queue1,newest1,mixed,
+fi
 only=${only/,workloads,/,queue,newest,large,mixed,hot,}
 only=${only/,queue,/,queue1,queue3,}
 only=${only/,newest,/,newest1,newest3,}
@@ -71,6 +80,7 @@ if [ -z "$kvstore" ]; then
     kvstore=$PWD/target/release/kvstore
 fi
 # On the disk of the sources, not in /tmp: that may be memory, and durable writes are what is measured.
+mkdir -p target
 dir=$(mktemp -d "$PWD/target/compare.XXXXXX")
 results=$dir/results.tsv
 : >"$results"
@@ -161,6 +171,7 @@ start_etcd() {
         --listen-peer-urls http://127.0.0.1:28480
     etcd=$last
     until_open 28479
+    curl -sf --retry 5 -X POST http://127.0.0.1:28479/v3/kv/put -d "$etcd_hot" >/dev/null
 }
 
 # Starts three nodes on the ports PREFIX1 to PREFIX3, and fills the array NAME with their process ids.
@@ -288,6 +299,7 @@ gets() { # row connections pipeline
     [ -z "${bare-}" ] || [ "$3" != 1 ] || http "$1" bare "$bare" $at "http://127.0.0.1:28079/get?key=hot"
     [ -z "${nginx-}" ] || http "$1" nginx "$nginx" $at http://127.0.0.1:28080/
     [ -z "${redis-}" ] || redis "$1" "$2" "$3" get $((many * $3))
+    [ -z "${etcd-}" ] || [ "$3" != 1 ] || http "$1" etcd "$etcd" $at -m POST -d "$etcd_get" http://127.0.0.1:28479/v3/kv/range
 }
 
 # One durable overwrite of 4 KiB after the other, by fio. Its CPU time is not told.
@@ -310,14 +322,14 @@ puts() { # row connections
     wanted "$1" || return 0
     local body="{\"key\":\"bench:{{rand 100000}}\",\"value\":\"$value\"}"
     http "$1" kvstore "$kv" -c "$2" -m POST -d "$body" http://127.0.0.1:28081/put
+    rest "$kv"
     if [ -n "${old-}" ]; then
-        rest "$kv"
         http "$1" old "$old" -c "$2" -m POST -d "$body" http://127.0.0.1:28083/put
         rest "$old"
     fi
     [ -z "${bare-}" ] || http "$1" bare "$bare" -c "$2" -m POST -d "$body" http://127.0.0.1:28079/put
     [ -z "${nginx-}" ] || http "$1" nginx "$nginx" -c "$2" -m POST -d "$body" http://127.0.0.1:28080/
-    if [ "$1" = put1 ]; then
+    if [ "$1" = put1 ] && [ -z "$publish" ]; then
         # A client that does not sleep: what is left is the server and the disk. And the disk alone.
         http put1a kvstore "$kv" -awake -c 1 -m POST -d "$body" http://127.0.0.1:28081/put
         [ -z "${nginx-}" ] || http put1a nginx "$nginx" -awake -c 1 -m POST -d "$body" http://127.0.0.1:28080/
@@ -491,11 +503,22 @@ workloads() {
     wait $! || status=1
 }
 
+version_of() { "$1" --version 2>&1 | grep -Eo '[0-9]+\.[0-9]+\.[0-9]+' | sed -n 1p || true; }
+
+publish_results() {
+    local details
+    details="kvstore $(version_of "$kvstore"), Valkey $(version_of valkey-server), etcd $(version_of etcd) and"
+    details+=" RocksDB $(version_of db_bench) on $(df --output=fstype "$dir" | tail -n 1). The command was"
+    details+=" \`benches/compare.sh -publish . -rounds $rounds -seconds $seconds -jobs $jobs -wait $wait"
+    details+=" -large-mb $large_mb -memtable-mb $memtable_mb -large-rounds $large_rounds\`"
+    python3 -B benches/compare/publish.py "$dir" "$publish" "$machine" "$details"
+}
+
 # --- The run. ---
 
 cpu=$(awk -F': ' '/model name/ { print $2; exit }' /proc/cpuinfo)
-printf '%s, %s cores, Linux %s, %s. `benches/compare.sh%s`\n\n' \
-    "$cpu" "$(nproc)" "$(uname -r)" "$(date -u +%Y-%m-%d)" "${arguments:+ $arguments}"
+machine="$cpu, $(nproc) cores, Linux $(uname -r), $(date -u +%Y-%m-%d)"
+printf '%s. `benches/compare.sh%s`\n\n' "$machine" "${arguments:+ $arguments}"
 workloads
 # Stop here if -only has named no other row.
 [ "$only" != , ] || exit "$status"
@@ -505,10 +528,11 @@ start_kvstore
 etcd_keys="-keys 100000 -key-format {seq:08}"
 etcd_put="{\"key\":\"{{key}}\",\"value\":\"$(base64_of "$value")\"}"
 etcd_get="{\"key\":\"$(base64_of hot)\"}"
+etcd_hot="{\"key\":\"$(base64_of hot)\",\"value\":\"$(base64_of "$value")\"}"
 backends
 start_old
 start_bare
-start_nginx
+if [ -n "$publish" ]; then start_etcd; else start_nginx; fi
 start_redis
 for round in $(seq "$rounds"); do
     say "round $round of $rounds"
@@ -533,7 +557,7 @@ done
 stop "$kv" ${old-} ${bare-}
 unset redis nginx old bare
 encrypted
-start_etcd
+[ -n "${etcd-}" ] || start_etcd
 start_kvstore
 if [ -n "${etcd-}" ]; then
     for round in $(seq "$rounds"); do
@@ -553,7 +577,7 @@ if wanted any1 || wanted any2; then
     stop "${spread[@]}"
 fi
 if wanted put3 get3 if3 counter3; then
-    # Three nodes do not fit on one core beside the client: everything runs on all cores.
+    # The three nodes of kvstore share one core. The members of etcd and the client may use all cores.
     kvstore_trio trio 2818 "$kvstore"
     [ -z "$old_kvstore" ] || kvstore_trio old_trio 2817 "$old_kvstore"
     etcd_trio
@@ -562,8 +586,7 @@ if wanted put3 get3 if3 counter3; then
         curl -sf -X POST "127.0.0.1:$port/put?w=3" -d "{\"key\":\"hot\",\"value\":\"$value\"}" >/dev/null
     done
     if [ -n "${leader-}" ]; then
-        hot="{\"key\":\"$(base64_of hot)\",\"value\":\"$(base64_of "$value")\"}"
-        curl -sf -X POST http://127.0.0.1:$leader/v3/kv/put -d "$hot" >/dev/null
+        curl -sf -X POST http://127.0.0.1:$leader/v3/kv/put -d "$etcd_hot" >/dev/null
     fi
     for round in $(seq "$rounds"); do
         three put3
@@ -574,4 +597,5 @@ if wanted put3 get3 if3 counter3; then
 fi
 
 awk -F'\t' -v redis="${redis_name:-redis}" -f benches/compare/table.awk "$results" || status=1
+[ -z "$publish" ] || publish_results
 exit "$status"

@@ -7,6 +7,7 @@ import large
 import mixed
 import scans
 import settings
+from results import SAMPLES_FILE
 
 EXIT_INTERRUPTED = 130
 
@@ -19,6 +20,8 @@ def main() -> int:
         results = [rows.run(parsed) for rows in (scans, mixed, large)]
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
+    for table in results:
+        table.append_to(parsed.dir / SAMPLES_FILE)
     return 1 if any(table.failed for table in results) else 0
 
 

@@ -4,10 +4,13 @@ import contextlib
 import statistics
 import sys
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 
 from processes import Failed
+
+SAMPLES_FILE = "samples.tsv"
 
 
 @dataclass(frozen=True)
@@ -21,6 +24,17 @@ class Run:
 
 def say(message: str) -> None:
     print(message, file=sys.stderr, flush=True)
+
+
+def shown(value: float | None) -> str:
+    if value is None:
+        return ""
+    return f"{value:.0f}" if value >= 100 else f"{value:.3g}" if value < 1 else f"{value:#.3g}"
+
+
+def rounded(value: float | None, digits: int = 3) -> str:
+    """Returns a figure for the manual, with few significant digits and with commas between thousands."""
+    return "" if value is None else f"{float(f'{value:.{digits}g}'):,.12g}"
 
 
 class Results:
@@ -51,14 +65,25 @@ class Results:
         numerator, denominator = self.median(*above), self.median(*below)
         return numerator / denominator if numerator is not None and denominator else None
 
-    def cell(self, server: str, figure: str) -> str:
-        return "failed" if (server, figure) in self.failed else shown(self.median(server, figure))
+    def cell(self, server: str, figure: str, show: Callable[[float | None], str] = shown) -> str:
+        return "failed" if (server, figure) in self.failed else show(self.median(server, figure))
 
+    def add_text(self, server: str, figure: str, sample: str) -> None:
+        """Adds a sample from a file, which is a number or "failed"."""
+        if sample == "failed":
+            self.failed.add((server, figure))
+        else:
+            self.add(server, figure, float(sample))
 
-def shown(value: float | None) -> str:
-    if value is None:
-        return ""
-    return f"{value:.0f}" if value >= 100 else f"{value:.3g}" if value < 1 else f"{value:#.3g}"
+    def append_to(self, path: Path) -> None:
+        with path.open("a") as file:
+            for (server, figure), samples in self.samples.items():
+                file.writelines(f"{server}\t{figure}\t{sample}\n" for sample in samples)
+            file.writelines(f"{server}\t{figure}\tfailed\n" for server, figure in self.failed)
+
+    def load(self, path: Path) -> None:
+        for line in path.read_text().splitlines():
+            self.add_text(*line.split("\t"))
 
 
 def at_most(name: str, value: float | None, bound: float) -> str:
