@@ -18,7 +18,7 @@
 //! - `hot`, `hot10`, `hot100`: reads and scans within the first hundredth of the keys
 //!
 //! A folder that a `load` has filled can be measured again without it. Keys are those of RocksDB's `db_bench`, so that
-//! it can run beside this; docs/performance.md says how.
+//! it can run beside this; benches/engine.sh does that.
 #![expect(
     clippy::disallowed_methods,
     clippy::print_stdout,

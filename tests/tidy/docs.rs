@@ -1,4 +1,4 @@
-//! Rules for the documentation: the length of the README, links, and what the pages say about the code.
+//! Rules for the documentation: the length of the pages, links, and what the pages say about the code.
 //!
 //! Each fact is stated on one page and the others link to it, so every link must have a target. The lists of settings
 //! and error codes, the names of tests, and quoted Rust paths are compared with the code.
@@ -10,8 +10,10 @@ use crate::paths::Names;
 use crate::rules::{check_documents, check_evidence, check_numbered_rows, evidence};
 use crate::source::Source;
 
-/// The most lines of the front page. Other pages have no limit: they are split by topic, not by length.
+/// The most lines of the front page.
 const README_LINES_MAX: usize = 100;
+/// The most words of a page directly in `docs`, as `wc -w` counts them. Internals and decisions have no limit.
+const PAGE_WORDS_MAX: usize = 3000;
 
 /// The pages that list all error codes and all settings.
 const ERRORS: &str = "docs/errors.md";
@@ -81,6 +83,16 @@ fn check_length(page: &Page) -> Option<String> {
     let lines = page.text.lines().count();
     let what = format!("README.md: {lines} lines, {README_LINES_MAX} is the limit");
     (page.path == "README.md" && lines > README_LINES_MAX).then_some(what)
+}
+
+fn check_words(page: &Page) -> Option<String> {
+    let name = page.path.strip_prefix("docs/")?;
+    let words = page.text.split_whitespace().count();
+    let what = format!(
+        "{}: {words} words, {PAGE_WORDS_MAX} is the limit",
+        page.path
+    );
+    (!name.contains('/') && words > PAGE_WORDS_MAX).then_some(what)
 }
 
 /// There is no changelog: the commits record the history, and the pages describe the current product.
@@ -285,6 +297,7 @@ fn pages_are_short_and_their_links_lead_somewhere() {
     let exists = |name: &str| root().join(name).exists();
     assert!(pages.len() > 10, "the pages were not found");
     let mut complaints: Vec<String> = pages.iter().filter_map(check_length).collect();
+    complaints.extend(pages.iter().filter_map(check_words));
     complaints.extend(check_no_changelog(&pages));
     complaints.extend(check_links(&pages, exists));
     for page in &pages {
@@ -323,7 +336,7 @@ fn pages_name_real_tests() {
             .then(|| std::fs::read_to_string(path).unwrap_or_default())
     };
     let pages = pages();
-    let [guarantees, faults] = ["docs/guarantees.md", "docs/original-bugs.md"];
+    let [guarantees, faults] = ["docs/internals/evidence.md", "docs/original-bugs.md"];
     let guarantees = &named(&pages, guarantees).text;
     assert!(
         evidence(guarantees).count() > 20,
@@ -359,6 +372,18 @@ fn planted_lengths_and_changelogs() {
     }
     assert_eq!(check_no_changelog(&[page("CHANGELOG.md", "")]).len(), 1);
     assert!(check_no_changelog(&[page("docs/api.md", "")]).is_empty());
+}
+
+#[test]
+fn planted_word_counts() {
+    for (path, words, is_good) in [
+        ("docs/api.md", PAGE_WORDS_MAX, true),
+        ("docs/api.md", PAGE_WORDS_MAX + 1, false),
+        ("docs/internals/cas.md", PAGE_WORDS_MAX + 1, true),
+    ] {
+        let found = check_words(&page(path, &"x ".repeat(words)));
+        assert_eq!(found.is_none(), is_good, "{path}, {words} words");
+    }
 }
 
 #[test]

@@ -11,7 +11,7 @@
 //! away, so most waits end here, and the CPU idles in the meantime.
 //!
 //! An idle wait begins with busy polling if an event is imminent, because sleeping and being woken takes longer and
-//! costs both sides more CPU time (docs/decisions/0010-awake.md). There are two such cases:
+//! costs both sides more CPU time (docs/decisions/0010-busy-polling.md). There are two such cases:
 //! - One short write is all that is in flight, so that few clients wait for it, and the disk has been fast.
 //! - The recent waits were short ([`SpinPolicy`]): a client that sends its next request as soon as it has a response is
 //!   back within 20 µs. This does not apply when many clients arrive one by one, because it is then cheaper to sleep

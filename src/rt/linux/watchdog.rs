@@ -3,8 +3,8 @@
 //!
 //! ```text
 //! every 20 ms:  core answered the last ping?  yes: ping again (busy: now, parked: once a second)
-//!                                             no:  ping again (after SUSPICION once a second);
-//!                                                  unanswered for WATCHDOG_PATIENCE: abort
+//!                                             no:  ping again (after SUSPECT_AFTER once a second);
+//!                                                  unanswered for WATCHDOG_TIMEOUT: abort
 //! ping = wake the core's heartbeat task from outside; answer = that task ran
 //! ```
 //!
