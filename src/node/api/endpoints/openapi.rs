@@ -103,6 +103,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_304_has_the_headers_of_a_200() {
+        let all = describe();
+        for path in ["/get", "/kv/{key}"] {
+            let headers = |status: &str| {
+                let response = &all["paths"][path]["get"]["responses"][status];
+                let pointer = &response["$ref"].as_str().unwrap()[1..];
+                all.pointer(pointer).unwrap()["headers"]
+                    .as_object()
+                    .unwrap()
+            };
+            assert_eq!(headers("304"), headers("200"), "{path}");
+        }
+    }
+
+    #[test]
     fn every_operation_and_parameter_is_described_and_none_is_unused() {
         let (all, mut count) = (describe(), 0);
         for (path, methods) in all["paths"].as_object().unwrap() {

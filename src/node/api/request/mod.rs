@@ -143,7 +143,8 @@ fn decode_body<'a>(
             batch(items, &write_options.merge(&body_options, key_fields)?)
         }
         DecodedHead::Delete(Some(key), write_options) => {
-            let body_options = body::parse_delete_options(request.body)?;
+            let may_be_value = request.path.starts_with(BYTES_PATH);
+            let body_options = body::parse_delete_options(request.body, may_be_value)?;
             let write_options = write_options.merge(&body_options, key_fields)?;
             Ok(Op::write(key, Content::Deleted, write_options))
         }

@@ -426,3 +426,30 @@ fn an_idempotency_key_is_found_in_any_letter_case() {
         assert!(op.contains("idempotency_key: Some("), "{op}");
     }
 }
+
+#[test]
+fn options_in_the_body_count_when_the_url_names_the_deleted_key() {
+    let delete = |line: &str, body: &str| {
+        let length = body.len();
+        decode_to_text(&format!(
+            "{line} HTTP/1.1\nHost: localhost\nContent-Length: {length}\n\n{body}"
+        ))
+    };
+    for line in ["POST /delete?key=a", "DELETE /kv/a"] {
+        for (body, want) in [
+            (r#"{"consistency":"all"}"#, "level: All"),
+            (r#"{"consistency":"al"}"#, "400 consistency is"),
+            (r#"{"Consistency":"all"}"#, "400 "),
+            (r#"{"if":"absent",}"#, "400 bad JSON"),
+            ("\u{feff} {if:absent}", "400 bad JSON"),
+            ("\0{\0}", "400 body is UTF-16"),
+            (r#"{"key":"b"}"#, "key: [97]"),
+            ("null", "level: Default"),
+        ] {
+            let decoded = delete(line, body);
+            assert!(decoded.contains(want), "{line} {body}: {decoded}");
+        }
+    }
+    assert!(delete("POST /delete?key=a", r#"{"w":3}"#).contains("Exactly(3)"));
+    assert!(delete("POST /delete?key=a&w=2", r#"{"w":3}"#).starts_with("400 "));
+}

@@ -86,18 +86,31 @@ pub(super) fn parse_delete(body: &[u8]) -> Result<(Cow<'_, str>, WriteOptions), 
     Ok((key, options))
 }
 
-/// Returns the condition in the body of a deletion whose key is in the URL. Everything else in that body is ignored.
-pub(super) fn parse_delete_options(body: &[u8]) -> Result<WriteOptions, BadBody> {
-    let fields = (!body.is_empty()).then(|| object::<RawItem<'_>>(body, ""));
-    let Some(Ok(RawItem { raw_options, .. })) = fields else {
+/// Returns the condition and the consistency in the body of a deletion whose key is in the URL. Other fields are
+/// ignored, and so is a body that does not begin like a JSON object.
+///
+/// `may_be_value` is true below `/kv/`, where some clients send the value that they delete. Its `w` could be a width.
+pub(super) fn parse_delete_options(
+    body: &[u8],
+    may_be_value: bool,
+) -> Result<WriteOptions, BadBody> {
+    // White space, a byte-order mark and the zero bytes of UTF-16 may precede the brace.
+    if body.iter().find(|byte| byte.is_ascii_graphic()) != Some(&b'{') {
         return Ok(WriteOptions::default());
+    }
+    let RawItem { raw_options, .. } = object(body, r#"{"if":...}"#)?;
+    let (w, known) = match may_be_value {
+        true => (Value::Absent, &["consistency", "if"][..]),
+        false => (raw_options.w, field_names::DELETE_FIELDS),
     };
-    let only_condition = RawOptions {
+    let honoured = RawOptions {
         condition: raw_options.condition,
+        consistency: raw_options.consistency,
+        w,
         misspellings: raw_options.misspellings,
         ..RawOptions::default()
     };
-    only_condition.options(&["if"])
+    honoured.options(known)
 }
 
 /// Parses a body that must be a single JSON object. `expected` is the example that error messages show.
