@@ -1,5 +1,13 @@
 //! Pure. The keys that a token with prefixes may reach.
 
+/// The most bytes of a key, and the most prefixes, that an error message shows.
+const KEY_BYTES_SHOWN: usize = 100;
+const PREFIXES_SHOWN: usize = 10;
+
+/// The error that a request reaches beyond the prefixes of its token, with the message for the client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct OutsideScope(pub String);
+
 /// The keys that begin with any of some prefixes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Scope {
@@ -7,17 +15,45 @@ pub(crate) struct Scope {
 }
 
 impl Scope {
-    /// Returns true if `key` is inside the scope. All keys that begin with `key` are then inside too.
-    pub(in crate::node::api) fn contains(&self, key: &[u8]) -> bool {
-        self.prefixes().any(|prefix| key.starts_with(prefix))
+    /// Fails unless `key` is inside the scope. All keys that begin with `key` are then inside too.
+    pub(in crate::node::api) fn check(&self, key: &[u8]) -> Result<(), OutsideScope> {
+        if self.prefixes().any(|prefix| key.starts_with(prefix)) {
+            return Ok(());
+        }
+        let shown = String::from_utf8_lossy(key.get(..KEY_BYTES_SHOWN).unwrap_or(key));
+        Err(self.refuse(&match key.len() {
+            0 => "the range of all keys".to_owned(),
+            1..=KEY_BYTES_SHOWN => format!("{shown:?}"),
+            _ => format!("{shown:?}..."),
+        }))
     }
 
-    /// Returns true if one prefix has all keys between two inclusive bounds. `None` is unbounded.
-    pub(in crate::node::api) fn contains_range(
+    /// Fails unless one prefix has all keys between two inclusive bounds. `None` is unbounded.
+    pub(in crate::node::api) fn check_range(
         &self,
         from: Option<&[u8]>,
         to: Option<&[u8]>,
-    ) -> bool {
+    ) -> Result<(), OutsideScope> {
+        match self.contains_range(from, to) {
+            true => Ok(()),
+            false => Err(self.refuse("the range of the scan")),
+        }
+    }
+
+    fn refuse(&self, subject: &str) -> OutsideScope {
+        let (shown, others) = self
+            .prefixes
+            .split_at(self.prefixes.len().min(PREFIXES_SHOWN));
+        let more = match others.len() {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        OutsideScope(format!(
+            "this token is limited to prefixes {shown:?}{more}, and {subject} is not inside one; nothing was done"
+        ))
+    }
+
+    fn contains_range(&self, from: Option<&[u8]>, to: Option<&[u8]>) -> bool {
         let (Some(from), Some(to)) = (from, to) else {
             return false;
         };

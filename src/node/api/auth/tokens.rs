@@ -34,8 +34,6 @@ pub(crate) enum BadToken {
     Unknown,
     ReadOnly,
     NotAdmin,
-    /// The request names a key or a range that is not inside the token's prefixes.
-    OutsideScope,
     /// The request concerns the whole node or cluster, and the token has prefixes.
     Scoped,
 }
@@ -60,12 +58,6 @@ impl BadToken {
                 "not_admin_token",
                 "this token may not change the cluster: send the one in ADMIN_TOKEN",
             ),
-            BadToken::OutsideScope => (
-                Status::Forbidden,
-                "outside_prefix",
-                "this token is limited to prefixes, and a key or the range of the request is not inside one; \
-                 nothing was done",
-            ),
             BadToken::Scoped => (
                 Status::Forbidden,
                 "outside_prefix",
@@ -80,9 +72,7 @@ impl BadToken {
         match self {
             BadToken::Missing => Some("Bearer realm=\"kvstore\""),
             BadToken::Unknown => Some("Bearer realm=\"kvstore\", error=\"invalid_token\""),
-            BadToken::ReadOnly | BadToken::NotAdmin | BadToken::OutsideScope | BadToken::Scoped => {
-                None
-            }
+            BadToken::ReadOnly | BadToken::NotAdmin | BadToken::Scoped => None,
         }
     }
 }

@@ -52,6 +52,7 @@ use crate::rt::net::Token;
 use std::cell::Cell;
 use std::io::ErrorKind;
 use std::net::IpAddr;
+use std::num::NonZeroU32;
 
 /// The state of one accepted client connection. The core that serves the socket owns it.
 pub(crate) struct Conn {
@@ -67,6 +68,8 @@ pub(crate) struct Conn {
     pub(super) responder: Responder,
     /// The CORS response fields for the request whose body is still arriving.
     pub(super) cors: Option<&'static str>,
+    /// The length that the route allows for the body that is being received.
+    body_limit: Cell<Option<NonZeroU32>>,
     /// The memory that is reserved for a large request body.
     pub(super) reservation: BodyReservation,
     stage: Stage,
@@ -92,6 +95,7 @@ impl Conn {
             checks_host: access_policy::is_loopback(client),
             responder: Responder::new(token),
             cors: None,
+            body_limit: Cell::new(None),
             reservation: BodyReservation::default(),
             stage: Stage::Idle,
             since: now,
@@ -302,6 +306,8 @@ impl Conn {
             let body_limit = |head: &Request<'_>| {
                 cors.set(policy.cors_fields(head.origin));
                 let limit = request::body_limit(head, policy, checks_host);
+                self.body_limit
+                    .set(limit.and_then(|bytes| NonZeroU32::new(bytes as u32)));
                 limit.map(|bytes| bytes.min(body_bytes_max))
             };
             let (rest, mut hints) = (&input[used..], FieldHints::default());
@@ -318,6 +324,7 @@ impl Conn {
                 Next::Request { request, consumed } => {
                     used += consumed;
                     self.cors = None;
+                    self.body_limit.set(None);
                     self.since = context.now;
                     self.arrived_at_since = 0;
                     self.reservation.mark_received();
@@ -341,7 +348,8 @@ impl Conn {
                 Next::Reject { reject } => {
                     let cors = cors.get();
                     let cors = cors.or_else(|| policy.cors_fields_for_unparsed(&input[used..]));
-                    self.responder.reject(context, reject, cors);
+                    let limit = self.body_limit.get().map(|bytes| bytes.get() as usize);
+                    self.responder.reject(context, reject, cors, limit);
                     return input.len();
                 }
             }
@@ -479,7 +487,7 @@ impl Conn {
             Stage::Head | Stage::Body => {
                 let text = "the request did not arrive in time";
                 let reject = Reject::new(Status::RequestTimeout, text);
-                self.responder.reject(context, reject, self.cors);
+                self.responder.reject(context, reject, self.cors, None);
                 self.leftover = Vec::new();
                 self.advance(context)
             }

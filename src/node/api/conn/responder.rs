@@ -190,11 +190,13 @@ impl Responder {
 
     /// Responds with an error to a request that could not be read, and closes the connection, because further input
     /// cannot be parsed reliably. `cors` holds the CORS response fields, if the request's origin could be read.
+    /// `body_limit` is the length that its route allows, if that is known.
     pub(crate) fn reject(
         &mut self,
         context: &mut Context<'_>,
         reject: Reject,
         cors: Option<&'static str>,
+        body_limit: Option<usize>,
     ) {
         let mut options = ResponseOptions {
             json: reject.json,
@@ -202,9 +204,15 @@ impl Responder {
         };
         options.frame.cors = cors;
         let bytes_max = context.coordinator.shards.memory.body_bytes_max();
-        let error = match reject.status {
-            Status::ContentTooLarge if bytes_max < BATCH_BODY_BYTES_MAX => {
+        let error = match (reject.status, body_limit) {
+            (Status::ContentTooLarge, limit)
+                if bytes_max < limit.unwrap_or(BATCH_BODY_BYTES_MAX) =>
+            {
                 ApiError::BodyBeyondMemory { bytes_max }
+            }
+            // The JSON form stays as released, because programs compare it.
+            (Status::ContentTooLarge, Some(bytes_max)) if !reject.json => {
+                ApiError::BodyTooLarge { bytes_max }
             }
             _ => ApiError::Unreadable(reject),
         };

@@ -11,7 +11,7 @@ use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::http::response::{ContentType, Stream};
 use crate::http::status::Status;
-use crate::node::api::auth::tokens::{BadToken, Right};
+use crate::node::api::auth::tokens::Right;
 use crate::node::api::conn::context::Context;
 use crate::node::api::request::op::{LongPoll, WatchMode, WatchRequest};
 use crate::node::api::response::encode::{ResponseOptions, Tag};
@@ -97,7 +97,7 @@ impl WatchResponse {
         client_closed: bool,
     ) -> StreamProgress {
         let progress = match (self.authorize(context), self.request.mode) {
-            (Err(bad), _) => Err(bad.into()),
+            (Err(error), _) => Err(error),
             (_, WatchMode::LongPoll(poll)) => self.poll(context, options, poll, client_closed),
             _ if context.stopping => Err(Failure::Closed.into()),
             _ if client_closed || options.frame.head_only => {
@@ -114,17 +114,15 @@ impl WatchResponse {
     }
 
     /// Checks the client's token again, because the token may have been revoked or have lost a prefix.
-    fn authorize(&self, context: &Context<'_>) -> Result<(), BadToken> {
+    fn authorize(&self, context: &Context<'_>) -> Result<(), ApiError> {
         let authorization = self.request.authorization.as_deref();
         match context
             .policy
             .tokens
             .authorize(authorization, Right::Read)?
         {
-            Some(scope) if !scope.contains(&self.request.keys.prefix) => {
-                Err(BadToken::OutsideScope)
-            }
-            _ => Ok(()),
+            Some(scope) => Ok(scope.check(&self.request.keys.prefix)?),
+            None => Ok(()),
         }
     }
 

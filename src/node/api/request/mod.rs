@@ -194,7 +194,10 @@ fn decode_head<'a, 'p>(
         return Err(ApiError::ForeignHost);
     }
     if request.is_cross_site() && !policy.allows_origin(request.origin) {
-        return Err(ApiError::CrossSite);
+        return Err(match request.origin {
+            Some(_) => ApiError::CrossSite,
+            None => ApiError::NoOrigin,
+        });
     }
     if request.path == b"*" {
         return Ok(DecodedHead::Complete(options(request, ALLOW_ANY)));

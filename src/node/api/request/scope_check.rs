@@ -6,18 +6,21 @@
 use super::op::{KeyWrite, Op};
 use crate::node::api::auth::scope::Scope;
 use crate::node::api::auth::tokens::BadToken;
+use crate::node::api::response::error::ApiError;
 
 /// Refuses an operation that reaches beyond `scope`. The match has no wildcard, so a new operation does not compile
 /// until it has a rule here.
-pub(super) fn check(scope: &Scope, op: &Op<'_>) -> Result<(), BadToken> {
-    let is_inside = match op {
-        Op::Get { key, .. } | Op::Write(KeyWrite { key, .. }) => scope.contains(key),
-        Op::Batch(items, _) => items.iter().all(|item| scope.contains(item.key.as_bytes())),
-        Op::MultiGet { keys, .. } => keys.iter().all(|key| scope.contains(key)),
-        Op::Scan { from, to, .. } => scope.contains_range(from.as_deref(), to.as_deref()),
-        Op::DeletePrefix(request) => scope.contains(&request.prefix),
-        Op::Watch(watch) => scope.contains(&watch.keys.prefix),
-        Op::Backup(_) | Op::Reconfigure(_) => return Err(BadToken::Scoped),
+pub(super) fn check(scope: &Scope, op: &Op<'_>) -> Result<(), ApiError> {
+    let checked = match op {
+        Op::Get { key, .. } | Op::Write(KeyWrite { key, .. }) => scope.check(key),
+        Op::Batch(items, _) => items
+            .iter()
+            .try_for_each(|item| scope.check(item.key.as_bytes())),
+        Op::MultiGet { keys, .. } => keys.iter().try_for_each(|key| scope.check(key)),
+        Op::Scan { from, to, .. } => scope.check_range(from.as_deref(), to.as_deref()),
+        Op::DeletePrefix(request) => scope.check(&request.prefix),
+        Op::Watch(watch) => scope.check(&watch.keys.prefix),
+        Op::Backup(_) | Op::Reconfigure(_) => return Err(BadToken::Scoped.into()),
         // These responses contain neither keys nor values. A peer authenticates in its handshake.
         Op::Metrics { .. }
         | Op::Cluster
@@ -27,9 +30,9 @@ pub(super) fn check(scope: &Scope, op: &Op<'_>) -> Result<(), BadToken> {
         | Op::Page(_)
         | Op::Root { .. }
         | Op::Options { .. }
-        | Op::Peer => true,
+        | Op::Peer => Ok(()),
     };
-    is_inside.then_some(()).ok_or(BadToken::OutsideScope)
+    Ok(checked?)
 }
 
 #[cfg(test)]

@@ -410,7 +410,8 @@ fn foreign_hosts_and_origins_are_refused() {
     let listed = "Host: localhost\nOrigin: https://app.example\nSec-Fetch-Site: cross-site";
     assert_eq!(from(listed), "Health");
     assert!(from("Host: localhost\nOrigin: http://app.example").starts_with("403 "));
-    assert!(from("Host: localhost\nSec-Fetch-Site: cross-site").starts_with("403 "));
+    let image = from("Host: localhost\nSec-Fetch-Site: cross-site");
+    assert!(image.starts_with("403 ") && image.contains("crossorigin"));
     assert_eq!(
         from("Host: localhost:1\nOrigin: http://localhost:1"),
         "Health"

@@ -10,6 +10,7 @@ use crate::base::version::Version;
 use crate::cluster::change::ChangeError;
 use crate::http::query::BadPercent;
 use crate::http::status::{Reject, Status};
+use crate::node::api::auth::scope::OutsideScope;
 use crate::node::api::auth::tokens::BadToken;
 use crate::node::api::request::bad_body::BadBody;
 use crate::node::api::request::routes::ENDPOINTS;
@@ -22,6 +23,9 @@ const FOREIGN_HOST: &str = "this Host is not a name of this node; use localhost,
 
 const CROSS_SITE: &str =
     "requests from web pages of other sites are refused; the site can be listed in -cors-origins";
+
+const NO_ORIGIN: &str = "a web page of another site sent this request without an Origin; give its <img> or other \
+    element the attribute crossorigin, or fetch in mode cors, from a site that is in -cors-origins";
 
 const USE_TLS: &str = "this port speaks TLS: use https://";
 
@@ -93,14 +97,21 @@ pub(crate) enum ApiError {
     BodyBeyondMemory {
         bytes_max: usize,
     },
+    /// The body is longer than its route allows.
+    BodyTooLarge {
+        bytes_max: usize,
+    },
     Body(BadBody),
     /// The request comes from a web page of another site.
     CrossSite,
+    /// The same, but the browser does not name the site, as for an `<img>`.
+    NoOrigin,
     /// `Host` is not a name of this node.
     ForeignHost,
     /// TLS is required.
     Unencrypted,
     Token(BadToken),
+    OutsideScope(OutsideScope),
     Store(Failure),
     /// The key's row has refused a conditional write. The row has this version, or zero if there is none.
     Rejected(Rejection, Version),
@@ -131,6 +142,12 @@ impl From<BadToken> for ApiError {
     }
 }
 
+impl From<OutsideScope> for ApiError {
+    fn from(why: OutsideScope) -> ApiError {
+        ApiError::OutsideScope(why)
+    }
+}
+
 impl From<HandshakeRejection> for ApiError {
     fn from(why: HandshakeRejection) -> ApiError {
         ApiError::Peer(why)
@@ -155,7 +172,7 @@ pub(crate) struct Problem<'a> {
     pub status: Status,
     /// The error code for programs, which is the field `error` of the JSON form.
     pub code: &'static str,
-    /// The message for people. It echoes at most the name of a parameter from the request.
+    /// The message for people. It echoes at most the start of a key or of a parameter's name from the request.
     pub text: Cow<'a, str>,
 }
 
@@ -436,6 +453,11 @@ fn too_many_keys(error: &ApiError) -> Cow<'static, str> {
     format!("one request reads up to {limit}; ask for fewer keys").into()
 }
 
+fn describe_too_large(bytes_max: usize) -> (Status, &'static str, Cow<'static, str>) {
+    let text = format!("body too large: this endpoint takes up to {bytes_max} bytes");
+    (Status::ContentTooLarge, "bad_body", text.into())
+}
+
 fn describe_beyond_memory(bytes_max: usize) -> (Status, &'static str, Cow<'static, str>) {
     let text =
         format!("body too large: with its memory limit this node takes up to {bytes_max} bytes");
@@ -453,7 +475,7 @@ fn describe_unsupported_condition() -> (Status, &'static str, Cow<'static, str>)
 impl ApiError {
     /// Returns the status, code and message of this error.
     pub(crate) fn problem(&self) -> Problem<'_> {
-        let bad = Status::BadRequest;
+        let (bad, misdirected) = (Status::BadRequest, Status::MisdirectedRequest);
         let unavailable = Status::ServiceUnavailable;
         let (status, code, text): (_, _, Cow<'_, str>) = match self {
             ApiError::UnknownPath => {
@@ -486,16 +508,15 @@ impl ApiError {
             ApiError::Unmatched => (Status::PreconditionFailed, "unmatched", UNMATCHED.into()),
             ApiError::Encoded => (Status::UnsupportedMediaType, "encoded_body", ENCODED.into()),
             ApiError::BodyBeyondMemory { bytes_max } => describe_beyond_memory(*bytes_max),
+            ApiError::BodyTooLarge { bytes_max } => describe_too_large(*bytes_max),
             // The code appears only in the JSON form, which requires a valid head, so the error concerns the body.
             ApiError::Unreadable(reject) => (reject.status, "bad_body", reject.text.into()),
             ApiError::Body(bad) => (bad.status, "bad_body", bad.text.as_str().into()),
             ApiError::Unencrypted => (Status::BadRequest, "tls_required", USE_TLS.into()),
             ApiError::CrossSite => (Status::Forbidden, "cross_site", CROSS_SITE.into()),
-            ApiError::ForeignHost => (
-                Status::MisdirectedRequest,
-                "foreign_host",
-                FOREIGN_HOST.into(),
-            ),
+            ApiError::NoOrigin => (Status::Forbidden, "cross_site", NO_ORIGIN.into()),
+            ApiError::ForeignHost => (misdirected, "foreign_host", FOREIGN_HOST.into()),
+            ApiError::OutsideScope(why) => (Status::Forbidden, "outside_prefix", (&why.0).into()),
             ApiError::Token(bad) => bad.describe(),
             ApiError::Store(failure) => describe_failure(*failure),
             ApiError::Rejected(why, _) => describe_rejection(*why),

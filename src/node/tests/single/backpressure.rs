@@ -238,3 +238,32 @@ fn a_disk_full_error_states_the_remaining_space() {
     let (mib, _) = left.expect(&refused);
     assert!((1..20).contains(&mib.parse().expect("a number")), "{mib}");
 }
+
+#[test]
+fn a_413_names_the_limit_of_its_route() {
+    use crate::base::limits::{MGET_BODY_BYTES_MAX, VALUE_BYTES_MAX};
+    let node = TestNode::new(1, 1, 1);
+    for (line, limit) in [
+        ("PUT /kv/a", VALUE_BYTES_MAX),
+        ("POST /mget", MGET_BODY_BYTES_MAX),
+    ] {
+        let length = limit + 1;
+        for (field, body) in [
+            (format!("Content-Length: {length}"), String::new()),
+            (
+                "Transfer-Encoding: chunked".into(),
+                format!("{length:x}\r\n"),
+            ),
+        ] {
+            let head = format!("{line} HTTP/1.1\r\nHost: localhost\r\n{field}\r\n\r\n");
+            let response = node.client(async |client: &mut Client| {
+                client.send(head.as_bytes()).await;
+                node.client.sleep(Duration::from_millis(100)).await;
+                client.request(&body).await
+            });
+            let want =
+                format!("413 close body too large: this endpoint takes up to {limit} bytes\n");
+            assert_eq!(response, want, "{head}");
+        }
+    }
+}

@@ -140,3 +140,20 @@ fn a_reload_that_removes_a_prefix_ends_its_idle_watches_and_spares_the_others() 
         );
     });
 }
+
+#[test]
+fn a_refusal_names_the_key_and_the_prefixes_of_the_token() {
+    let node = node_with(&Latest::new(credentials(&["a/", "b/"])));
+    let long = "k".repeat(101);
+    let cut = format!("{:?}...", &long[1..]);
+    for (request, subject) in [
+        (put_all("", ["b/1", "c/2"]), r#""c/2""#),
+        (get("/mget?key=a/1&key=c%0A"), r#""c\n""#),
+        (get(&format!("/kv/{long}")), cut.as_str()),
+        (get("/scan?start=a/"), "the range of the scan"),
+        (get("/watch"), "the range of all keys"),
+    ] {
+        let want = format!(r#"{REFUSED} ["a/", "b/"], and {subject} is not inside one"#);
+        node.assert_pipelined(&[(by("app", &request), &want)]);
+    }
+}
