@@ -181,6 +181,9 @@ pub const SCAN_BYTES_PER_CORE_MAX: usize = 512 << 20;
 /// The maximum number of concurrent scans on one core. Further scans wait while pages are queued, and otherwise get
 /// 503.
 pub const SCANS_PER_CORE_MAX: usize = 256;
+/// The scans that a core admits beyond that, for tokens that have fewer than [`RESERVED_SCANS_PER_TOKEN`] on it.
+pub(crate) const RESERVED_SCANS_PER_CORE: usize = 64;
+pub(crate) const RESERVED_SCANS_PER_TOKEN: usize = 8;
 
 /// The maximum number of scan pages that one core reads from disk at once. Further pages are queued. Each page holds a
 /// block of every table that it reads, and a block with a long value has 8 MiB.
@@ -263,6 +266,9 @@ pub(crate) const PREFIX_DELETE_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// The maximum number of `/watch` streams and long polls on one core. Further ones get 503.
 pub const WATCHES_PER_CORE_MAX: usize = 1024;
+/// The watches that a core admits beyond that, for tokens that have fewer than [`RESERVED_WATCHES_PER_TOKEN`] on it.
+pub(crate) const RESERVED_WATCHES_PER_CORE: usize = 256;
+pub(crate) const RESERVED_WATCHES_PER_TOKEN: usize = 32;
 /// The interval at which a watch stream sends its resume token as a heartbeat. A longer silence means that the
 /// connection is broken.
 pub const WATCH_HEARTBEAT: Duration = Duration::from_secs(15);

@@ -11,5 +11,6 @@ pub(super) mod memory;
 pub(crate) mod mesh;
 pub(super) mod metrics;
 pub(super) mod purge_status;
+pub(super) mod quota;
 pub(super) mod send_buffer;
 mod tar;

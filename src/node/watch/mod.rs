@@ -29,11 +29,15 @@ use super::shared::mesh::{Failure, Reply};
 use super::sources::page_request;
 use crate::base::changefeed::WatchedKeys;
 use crate::base::hash::KeyHash;
-use crate::base::limits::{FEED_WAIT, SCAN_PAGE_ROWS, WATCH_HEARTBEAT, WATCHES_PER_CORE_MAX};
+use crate::base::limits::{
+    FEED_WAIT, RESERVED_WATCHES_PER_CORE, RESERVED_WATCHES_PER_TOKEN, SCAN_PAGE_ROWS,
+    WATCH_HEARTBEAT, WATCHES_PER_CORE_MAX,
+};
 use crate::base::member::NodeId;
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::cluster::PeerState;
+use crate::node::shared::quota::{Quota, QuotaLimits, Tenant};
 use crate::rt::net::Token;
 use crate::wire::protocol::watch::WatchMessage;
 use crate::wire::protocol::{Message, RefusalReason};
@@ -74,6 +78,7 @@ impl WatchContext<'_> {
 pub(crate) struct Watches {
     all: BTreeMap<u64, Box<Watch>>,
     last_id: u64,
+    quota: Quota,
     requests: Slab<SourceRequest>,
     /// The number of requests in flight that may return a page.
     large_requests: usize,
@@ -88,6 +93,7 @@ pub(crate) struct Watches {
 struct Watch {
     state: WatchState,
     connection: Token,
+    tenant: Tenant,
     /// The time from which the connection is woken even if nothing has happened.
     until: Option<Instant>,
     /// When the client is next sent its position, as a heartbeat.
@@ -113,6 +119,11 @@ impl Watches {
         Watches {
             all: BTreeMap::new(),
             last_id: 0,
+            quota: Quota::new(QuotaLimits {
+                shared: WATCHES_PER_CORE_MAX,
+                reserved: RESERVED_WATCHES_PER_CORE,
+                per_tenant: RESERVED_WATCHES_PER_TOKEN,
+            }),
             requests: Slab::new(),
             large_requests: 0,
             queue: VecDeque::new(),
@@ -130,19 +141,22 @@ impl Watches {
         &mut self,
         core: &mut WatchContext<'_>,
         connection: Token,
+        tenant: Tenant,
         keys: WatchedKeys,
         after: Option<ResumeToken>,
         until: Option<Instant>,
     ) -> Option<u64> {
         let now = core.shards.rt.now();
-        if self.all.len() >= WATCHES_PER_CORE_MAX {
+        if !self.quota.admits(tenant) {
             return None;
         }
+        self.quota.acquire(tenant);
         self.last_id += 1;
         let id = self.last_id;
         let watch = Watch {
             state: WatchState::new(keys, after, until.is_none()),
             connection,
+            tenant,
             until,
             heartbeat_at: now + WATCH_HEARTBEAT,
             excluded: Vec::new(),
@@ -162,6 +176,7 @@ impl Watches {
     /// Removes a watch, if it still exists. Replies that arrive for it later are dropped.
     pub(crate) fn end(&mut self, core: &mut WatchContext<'_>, id: u64) {
         if let Some(watch) = self.all.remove(&id) {
+            self.quota.release(watch.tenant);
             let (events, expiries) = watch.accounted_bytes;
             core.shards
                 .memory

@@ -14,7 +14,9 @@ use hmac::digest::CtOutput;
 use sha2::{Digest, Sha256};
 
 use super::scope::Scope;
+use crate::base::hash::KeyHash;
 use crate::http::status::Status;
+use crate::node::shared::quota::Tenant;
 
 /// What a token permits. Each right includes the lower ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,6 +77,14 @@ impl BadToken {
             BadToken::ReadOnly | BadToken::NotAdmin | BadToken::Scoped => None,
         }
     }
+}
+
+/// Returns the tenant against whose quota a request with this `Authorization` field counts.
+pub(in crate::node::api) fn tenant_of(authorization: Option<&[u8]>) -> Tenant {
+    let token = authorization.and_then(bearer);
+    token.map_or(Tenant::default(), |token| {
+        Tenant(KeyHash::of(&Sha256::digest(token)).token())
+    })
 }
 
 /// The digests of the configured tokens, with their rights. If there are none, every client may do everything.

@@ -11,6 +11,7 @@ use crate::node::api::request::op::Op;
 use crate::node::api::response::encode::Encoder;
 use crate::node::coordinator::Coordinator;
 use crate::node::shared::cluster_view::Connectivity;
+use crate::node::shared::quota::Tenant;
 use crate::rt::net::{Net, Token};
 
 /// The core's shared state, which the event loop passes to one connection at a time.
@@ -41,13 +42,17 @@ impl Context<'_> {
     /// Returns true if `op`, the next request of a connection, must be held back. The connection is woken when it is
     /// worth asking again.
     pub(super) fn must_hold(&mut self, token: Token, op: &Op<'_>) -> bool {
-        self.must_wait_for_peers(op) || matches!(op, Op::Scan { .. }) && !self.admit_scan(token)
+        self.must_wait_for_peers(op)
+            || matches!(op, Op::Scan { tenant, .. } if !self.admit_scan(token, *tenant))
     }
 
     /// Returns true if the connection may start a scan now. Otherwise it waits in the queue, and is woken in its turn.
-    pub(in crate::node::api) fn admit_scan(&mut self, token: Token) -> bool {
+    pub(in crate::node::api) fn admit_scan(&mut self, token: Token, tenant: Tenant) -> bool {
         let (scans, core) = self.coordinator.scans();
-        let places = scans.places(&core);
+        let places = match scans.has_reserve_for(tenant) {
+            true => usize::MAX,
+            false => scans.places(&core),
+        };
         self.scan_queue.admit(token, places)
     }
 

@@ -13,7 +13,7 @@ use crate::node::admin::status::{StatusPurpose, not_ready_reasons};
 use crate::node::api::endpoints::backup::BackupResponse;
 use crate::node::api::endpoints::mget::MultiGet;
 use crate::node::api::endpoints::prefix_delete::PrefixDeletion;
-use crate::node::api::endpoints::scan::ScanResponse;
+use crate::node::api::endpoints::scan::{ScanResponse, scan_query};
 use crate::node::api::endpoints::watch::WatchResponse;
 use crate::node::api::request::body::BadBody;
 use crate::node::api::request::etags::TagLists;
@@ -208,18 +208,17 @@ fn start(context: &mut Context<'_>, request_id: RequestId, op: Op<'_>) -> Result
             row_format,
             reverse,
             delimiter,
+            tenant,
         } => {
             let needed = coordinator.admission().read_quorum(level)?;
             counters.count(Metric::Scans);
-            let started = ScanResponse::start(
-                coordinator,
-                (request_id, needed),
-                [from, to],
-                rows_max,
-                (row_format, reverse),
-                delimiter,
-            );
-            Ok(State::Scan(started?))
+            let query = scan_query([from, to], rows_max, row_format, reverse, delimiter);
+            let direction = query.direction;
+            let (scans, mut core) = coordinator.scans();
+            let ticket = scans.start(&mut core, request_id.token, tenant, query, needed)?;
+            Ok(State::Scan(ScanResponse::new(
+                ticket, row_format, direction,
+            )))
         }
         other => start_admin(coordinator, request_id, other).map(|()| State::Admin),
     }

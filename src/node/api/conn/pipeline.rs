@@ -357,6 +357,7 @@ impl Pipeline {
 mod tests {
     use super::*;
     use crate::base::consistency::ConsistencyLevel;
+    use crate::base::scan::Direction;
     use crate::base::version::Version;
     use crate::node::api::response::row_format::RowFormat;
     use crate::node::coordinator::batch::Content;
@@ -393,7 +394,8 @@ mod tests {
         let mut pipeline = Pipeline::default();
         let read = pipeline.next_seq();
         pipeline.push(slot(State::Read(None)));
-        pipeline.push(slot(State::Scan(ScanResponse::new(9, RowFormat::Object))));
+        let scan = ScanResponse::new(9, RowFormat::Object, Direction::Forward);
+        pipeline.push(slot(State::Scan(scan)));
         let key = Cow::Owned(b"k".to_vec());
         let write_options = Default::default();
         let delete = Op::write(key, Content::Deleted, write_options);

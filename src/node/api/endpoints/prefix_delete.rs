@@ -148,7 +148,7 @@ impl PrefixDeletion {
                     return Ok(StreamProgress::Done);
                 }
                 Step::Idle { .. } => {
-                    if !context.admit_scan(self.request_id.token) {
+                    if !context.admit_scan(self.request_id.token, self.request.tenant) {
                         return Ok(StreamProgress::Waiting);
                     }
                     Step::Listing(self.start_listing(context.coordinator)?)
@@ -214,7 +214,13 @@ impl PrefixDeletion {
                 .read_quorum(ConsistencyLevel::Quorum)?,
         };
         let (scans, mut core) = coordinator.scans();
-        Ok(scans.start(&mut core, self.request_id.token, query, needed)?)
+        Ok(scans.start(
+            &mut core,
+            self.request_id.token,
+            self.request.tenant,
+            query,
+            needed,
+        )?)
     }
 
     /// Starts to delete the listed keys that are within the limit, and returns their number.

@@ -7,7 +7,6 @@ use std::borrow::Cow;
 
 use super::scan_cursor;
 use crate::base::scan::Direction;
-use crate::cluster::quorum::Required;
 use crate::http::client::put_query_value;
 use crate::http::date::Date;
 use crate::http::response::{ContentType, Stream};
@@ -15,13 +14,10 @@ use crate::http::status::Status;
 use crate::node::api::conn::context::Context;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::row_format::RowFormat;
-use crate::node::coordinator::Coordinator;
 use crate::node::coordinator::scan::ScanChunk;
 use crate::node::coordinator::scan::merge::ScanQuery;
 use crate::node::coordinator::scan::merge::listing::{Delimiter, Listing};
 use crate::node::shared::counters::Metric;
-use crate::node::shared::mailbox::RequestId;
-use crate::node::shared::mesh::Failure;
 
 /// The state of the response to a scan.
 pub(crate) struct ScanResponse {
@@ -46,51 +42,48 @@ pub(in crate::node::api) enum StreamProgress {
     Aborted,
 }
 
+/// Returns the query for the parameters of a request to `/scan`.
+pub(in crate::node::api) fn scan_query(
+    bounds: [Option<Cow<'_, [u8]>>; 2],
+    rows_max: Option<u64>,
+    format: RowFormat,
+    reverse: bool,
+    delimiter: Option<Box<Delimiter>>,
+) -> ScanQuery {
+    let [from, to] = bounds.map(|bound| bound.map(|key| key.into_owned().into()));
+    let direction = match reverse {
+        true => Direction::Reverse,
+        false => Direction::Forward,
+    };
+    let (writer, listing) = match delimiter {
+        None => (format.writer(), None),
+        Some(delimiter) => {
+            let (rows, prefixes) = format.listing_writers();
+            (rows, Some(Box::new(Listing::new(*delimiter, prefixes))))
+        }
+    };
+    ScanQuery {
+        from,
+        to,
+        direction,
+        rows_max,
+        writer,
+        listing,
+    }
+}
+
 impl ScanResponse {
-    pub(in crate::node::api) fn new(ticket: u64, format: RowFormat) -> ScanResponse {
+    pub(in crate::node::api) fn new(
+        ticket: u64,
+        format: RowFormat,
+        direction: Direction,
+    ) -> ScanResponse {
         ScanResponse {
             ticket,
             kind: format.kind(),
             stream: None,
-            direction: Direction::Forward,
+            direction,
         }
-    }
-
-    /// Starts a scan that reads `needed` replicas.
-    pub(in crate::node::api) fn start(
-        coordinator: &mut Coordinator,
-        (request_id, needed): (RequestId, Required),
-        bounds: [Option<Cow<'_, [u8]>>; 2],
-        rows_max: Option<u64>,
-        (format, reverse): (RowFormat, bool),
-        delimiter: Option<Box<Delimiter>>,
-    ) -> Result<ScanResponse, Failure> {
-        let [from, to] = bounds.map(|bound| bound.map(|key| key.into_owned().into()));
-        let direction = match reverse {
-            true => Direction::Reverse,
-            false => Direction::Forward,
-        };
-        let (writer, listing) = match delimiter {
-            None => (format.writer(), None),
-            Some(delimiter) => {
-                let (rows, prefixes) = format.listing_writers();
-                (rows, Some(Box::new(Listing::new(*delimiter, prefixes))))
-            }
-        };
-        let query = ScanQuery {
-            from,
-            to,
-            direction,
-            rows_max,
-            writer,
-            listing,
-        };
-        let (scans, mut core) = coordinator.scans();
-        let ticket = scans.start(&mut core, request_id.token, query, needed)?;
-        Ok(ScanResponse {
-            direction,
-            ..ScanResponse::new(ticket, format)
-        })
     }
 
     /// Appends the part of the response that is ready to the out buffer, until the buffer holds `bytes_max` bytes. It

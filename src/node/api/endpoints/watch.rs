@@ -11,7 +11,7 @@ use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::http::response::{ContentType, Stream};
 use crate::http::status::Status;
-use crate::node::api::auth::tokens::Right;
+use crate::node::api::auth::tokens::{Right, tenant_of};
 use crate::node::api::conn::context::Context;
 use crate::node::api::request::op::{LongPoll, WatchMode, WatchRequest};
 use crate::node::api::response::encode::{ResponseOptions, Tag};
@@ -73,7 +73,8 @@ impl WatchResponse {
             .check_zone_has(&request.keys.prefix, needed)?;
         let (watches, mut core) = context.coordinator.watches();
         let (keys, after) = (request.keys.clone(), request.after.take());
-        let id = watches.start(&mut core, request_id.token, keys, after, deadline);
+        let tenant = tenant_of(request.authorization.as_deref());
+        let id = watches.start(&mut core, request_id.token, tenant, keys, after, deadline);
         Ok(WatchResponse {
             id: id.ok_or(ApiError::TooManyWatches)?,
             request,

@@ -8,6 +8,7 @@ use super::op::{Op, PrefixDeleteRequest};
 use crate::base::limits::{KEY_BYTES_MAX, PREFIX_DELETE_KEYS_DEFAULT};
 use crate::http::request::Request;
 use crate::http::{fields, query};
+use crate::node::api::auth::tokens::tenant_of;
 use crate::node::api::endpoints::scan_cursor;
 use crate::node::api::response::error::ApiError;
 
@@ -61,6 +62,7 @@ pub(super) fn prefix_head(
         prefix,
         keys_max: limit.unwrap_or(PREFIX_DELETE_KEYS_DEFAULT),
         level: level(consistency, replicas)?,
+        tenant: tenant_of(request.authorization),
     }))
 }
 

@@ -11,6 +11,7 @@ use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::MGET_KEYS_MAX;
 use crate::http::query;
 use crate::http::request::Request;
+use crate::node::api::auth::tokens::tenant_of;
 use crate::node::api::endpoints::scan_cursor;
 use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::RowFormat;
@@ -73,6 +74,7 @@ pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
         row_format,
         reverse,
         delimiter,
+        tenant: tenant_of(request.authorization),
     })
 }
 

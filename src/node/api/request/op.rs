@@ -15,6 +15,7 @@ use crate::node::api::ui;
 use crate::node::coordinator::batch::{BatchItem, Content};
 use crate::node::coordinator::scan::merge::listing::Delimiter;
 use crate::node::shared::backup_files::BackupRequest;
+use crate::node::shared::quota::Tenant;
 use crate::node::watch::resume_token::ResumeToken;
 
 /// The operation that a request asks for.
@@ -40,6 +41,7 @@ pub(crate) enum Op<'a> {
         /// True to return the rows in descending key order.
         reverse: bool,
         delimiter: Option<Box<Delimiter>>,
+        tenant: Tenant,
     },
     /// A multi-get. The keys are sorted in byte order, without duplicates.
     MultiGet {
@@ -96,6 +98,7 @@ pub(crate) struct PrefixDeleteRequest {
     /// The lowest key to delete, which is not below `prefix`.
     pub from: Vec<u8>,
     pub keys_max: u64,
+    pub tenant: Tenant,
     /// The consistency level of the deletions. At least a majority lists the keys, of the zone with `local_quorum`.
     pub level: ConsistencyLevel,
 }
@@ -160,8 +163,8 @@ impl<'a> Op<'a> {
                 items.into_iter().map(BatchItem::into_owned).collect(),
                 level,
             ),
-            Op::Scan { from, to, rows_max, level, row_format, reverse, delimiter } => {
-                Op::Scan { from: from.map(own), to: to.map(own), rows_max, level, row_format, reverse, delimiter }
+            Op::Scan { from, to, rows_max, level, row_format, reverse, delimiter, tenant } => {
+                Op::Scan { from: from.map(own), to: to.map(own), rows_max, level, row_format, reverse, delimiter, tenant }
             }
             Op::DeletePrefix(request) => Op::DeletePrefix(request),
             Op::MultiGet { keys, level, row_format } => Op::MultiGet { keys, level, row_format },

@@ -27,7 +27,8 @@ fn decode_to_text(text: &str) -> String {
                     "",
                 )
                 .replace(", tags: None", "")
-                .replace(", delimiter: None", ""),
+                .replace(", delimiter: None", "")
+                .replace(", tenant: Tenant(0)", ""),
             Err(error) => {
                 let problem = error.problem();
                 format!("{} {}", problem.status.code(), problem.text)

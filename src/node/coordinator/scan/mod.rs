@@ -17,7 +17,9 @@ use self::merge::{ScanMerge, ScanQuery};
 use self::pending::PendingScan;
 use self::replicas::ScanReplicas;
 use super::ClusterState;
-use crate::base::limits::{SCAN_BUFFER_BYTES, SCANS_PER_CORE_MAX};
+use crate::base::limits::{
+    RESERVED_SCANS_PER_CORE, RESERVED_SCANS_PER_TOKEN, SCAN_BUFFER_BYTES, SCANS_PER_CORE_MAX,
+};
 use crate::base::member::NodeId;
 use crate::base::scan::Page;
 use crate::base::slab::Slab;
@@ -25,6 +27,7 @@ use crate::cluster::quorum::Required;
 use crate::node::peer::link::state::PeerResponse;
 use crate::node::shards::Shards;
 use crate::node::shared::mesh::Failure;
+use crate::node::shared::quota::{Quota, QuotaLimits, Tenant};
 use crate::rt::net::Token;
 
 /// The parts of a core that its scans use.
@@ -67,11 +70,19 @@ pub(crate) enum ScanChunk<'a> {
 /// The scans of one core, by ticket. Pages and deadlines of a scan that has ended are ignored.
 pub(crate) struct Scans {
     open: Slab<Box<PendingScan>>,
+    quota: Quota,
 }
 
 impl Scans {
     pub(super) fn new() -> Scans {
-        Scans { open: Slab::new() }
+        Scans {
+            open: Slab::new(),
+            quota: Quota::new(QuotaLimits {
+                shared: SCANS_PER_CORE_MAX,
+                reserved: RESERVED_SCANS_PER_CORE,
+                per_tenant: RESERVED_SCANS_PER_TOKEN,
+            }),
+        }
     }
 
     pub(super) fn is_busy(&self) -> bool {
@@ -92,24 +103,33 @@ impl Scans {
         }
     }
 
+    /// True if the limit is reached, but a scan of this tenant would start all the same.
+    pub(crate) fn has_reserve_for(&self, tenant: Tenant) -> bool {
+        self.quota.admits_to_reserve(tenant)
+    }
+
     /// Starts a scan, and returns the ticket with which [`Scans::next_chunk`] fetches the response.
     pub(crate) fn start(
         &mut self,
         core: &mut ScanContext<'_>,
         connection: Token,
+        tenant: Tenant,
         query: ScanQuery,
         needed: Required,
     ) -> Result<u64, Failure> {
-        if self.open.len() >= SCANS_PER_CORE_MAX {
+        if !self.quota.admits(tenant) {
             return Err(Failure::Busy);
         }
         let replicas = ScanReplicas::new(needed, core.epoch(), query.direction);
         let sources = replicas.choose(core, |_| false)?;
         let merge = ScanMerge::new(query, sources, core.shards.now_ms());
         let ticket = self.open.reserve();
-        let mut scan = Box::new(PendingScan::new(ticket, connection, merge, replicas));
+        let mut scan = Box::new(PendingScan::new(
+            ticket, connection, tenant, merge, replicas,
+        ));
         scan.advance(core, SCAN_BUFFER_BYTES);
         self.open.put_back(ticket, scan);
+        self.quota.acquire(tenant);
         Ok(ticket)
     }
 
@@ -125,6 +145,7 @@ impl Scans {
     /// Frees a scan that has finished or lost its connection.
     pub(crate) fn end(&mut self, core: &ScanContext<'_>, ticket: u64) {
         if let Some(scan) = self.open.remove(ticket) {
+            self.quota.release(scan.tenant);
             let bytes = &core.shards.memory.scans;
             bytes.update(|sum| sum - scan.accounted_bytes);
         }

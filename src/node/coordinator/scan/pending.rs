@@ -13,6 +13,7 @@ use crate::node::coordinator::context::Timer;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::Failure;
+use crate::node::shared::quota::Tenant;
 use crate::node::sources::page_request;
 use crate::rt::net::Token;
 use crate::wire::protocol::RefusalReason;
@@ -21,6 +22,7 @@ use crate::wire::protocol::RefusalReason;
 pub(super) struct PendingScan {
     ticket: u64,
     connection: Token,
+    pub tenant: Tenant,
     merge: ScanMerge,
     /// The encoded rows for the client. If `taken` is set, the client has received them, and they are cleared before
     /// more are written.
@@ -39,12 +41,14 @@ impl PendingScan {
     pub(super) fn new(
         ticket: u64,
         connection: Token,
+        tenant: Tenant,
         merge: ScanMerge,
         replicas: ScanReplicas,
     ) -> PendingScan {
         PendingScan {
             ticket,
             connection,
+            tenant,
             merge,
             body: Vec::new(),
             taken: false,

@@ -183,3 +183,31 @@ fn scans_above_the_limit_are_refused_while_the_others_wait_for_a_replica() {
         assert!(refused > 0);
     });
 }
+
+#[test]
+fn a_token_with_few_scans_is_admitted_while_another_has_reached_the_limit() {
+    let cluster = TestCluster::new(0).started();
+    assert_eq!(cluster.setup(A).cores, 1);
+    let scan = |token: &str, replicas: u16| {
+        format!("GET /scan?r={replicas} HTTP/1.1\r\nHost: a\r\nAuthorization: {token}\r\n\r\n")
+    };
+    cluster.world.run(&cluster.client, async {
+        let connect = |_| Client::connect(&cluster.client, address(A), 0);
+        let mut clients: Vec<Client> = (0..=SCANS_PER_CORE_MAX).map(connect).collect();
+        let mut last = clients.pop().unwrap();
+        let delivery = Duration::from_millis(100);
+        cluster.client.sleep(delivery).await;
+        cluster.world.pause(ip_of(A));
+        for client in &mut clients {
+            client.send(scan("Bearer one", 3).as_bytes()).await;
+        }
+        cluster.client.sleep(delivery).await;
+        cluster.world.pause(ip_of(B));
+        cluster.world.resume(ip_of(A));
+        cluster.client.sleep(delivery).await;
+        for (token, want) in [("Bearer two", "200 "), ("bearer one", "503 overloaded")] {
+            let response = last.request(&scan(token, 1)).await;
+            assert!(response.starts_with(want), "{token}: {response}");
+        }
+    });
+}

@@ -381,6 +381,9 @@ fn watches_are_limited_exempt_from_the_idle_timeout_and_cleaned_up() {
             .request(A, &get("/watch"))
             .starts_with("503 too many clients watch")
     );
+    let mut other = cluster.open(A, "/watch", "Authorization: Bearer other\r\n");
+    assert_eq!(other.events(MOMENT), ["begin", "end"], "from the reserve");
+    drop(other);
     all.truncate(1);
     assert_eq!(all[0].events(MOMENT), ["begin", "end"]);
     assert_eq!(cluster.metric(A, "watches"), 1);
