@@ -73,7 +73,7 @@ impl ClusterStatusQuery {
             self.awaited.retain(|&node| {
                 peers.supports_watch(node)
                     && peers
-                        .send(node, None, (0, RequestKind::NodeStatus), &message)
+                        .send(node, None, RequestKind::NodeStatus.tag(0), &message)
                         .is_ok()
             });
             core.shards

@@ -6,7 +6,7 @@ use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
 use crate::node::peer::link::peers::NotSent;
-use crate::node::peer::link::state::RequestKind;
+use crate::node::peer::link::state::RequestTag;
 use crate::node::shards::Shards;
 use crate::node::shared::counters::Metric;
 use crate::wire::protocol::Message;
@@ -48,7 +48,7 @@ impl<'a> RequestContext<'a> {
         &mut self,
         node: NodeId,
         hash: Option<KeyHash>,
-        request: (u64, RequestKind),
+        request: RequestTag,
         message: &Message<'_>,
     ) -> Result<(), NotSent> {
         let cluster = self.cluster.as_mut().ok_or(NotSent::Down)?;

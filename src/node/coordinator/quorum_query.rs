@@ -421,7 +421,7 @@ fn query_peer(
         .send(
             node,
             Some(hash),
-            (ticket, RequestKind::QuorumQuery),
+            RequestKind::QuorumQuery.tag(ticket),
             message,
         )
         .err()?

@@ -106,7 +106,7 @@ impl PendingRead {
             true => Message::Read { key, digest_only },
             false => Message::Paxos(PaxosMessage::Read { key, digest_only }),
         };
-        let sent = core.send(node, Some(self.hash), (ticket, kind), &message);
+        let sent = core.send(node, Some(self.hash), kind.tag(ticket), &message);
         sent.is_err().then_some(read::Event::Failed(node))
     }
 
@@ -133,7 +133,7 @@ impl PendingRead {
             let message =
                 core.replicas()
                     .write_message(node, vec![Row { key, entry }], self.promise_check);
-            let request = (ticket, RequestKind::ReadRepair);
+            let request = RequestKind::ReadRepair.tag(ticket);
             core.send(node, Some(self.hash), request, &message).is_ok()
         };
         (!sent).then_some(read::Event::RepairFailed(node))

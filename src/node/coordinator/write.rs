@@ -127,7 +127,7 @@ impl PendingWrite {
         }
         let message = core.replicas().write_message(node, rows, promise_check);
         let hash = Some(self.request.hash);
-        let tag = (ticket, RequestKind::Write);
+        let tag = RequestKind::Write.tag(ticket);
         core.send(node, hash, tag, &message)
             .map_err(|not_sent| match not_sent {
                 NotSent::Down => write::Refusal::Closed,

@@ -178,7 +178,7 @@ impl PurgeController {
                 .is_none_or(|sent_at| now.since(sent_at) >= pause)
             {
                 let (request, message) = (
-                    (now.0, RequestKind::PurgeReport),
+                    RequestKind::PurgeReport.tag(now.0),
                     Message::Watch(WatchMessage::StatusRequest),
                 );
                 poll.sent_at = peers.send(node, None, request, &message).ok().map(|()| now);

@@ -186,7 +186,7 @@ impl Reconfig {
                     if parts
                         .members
                         .peers
-                        .send(node, hash, (ticket, RequestKind::Streaming), &write)
+                        .send(node, hash, RequestKind::Streaming.tag(ticket), &write)
                         .is_err()
                     {
                         self.on_response(ticket, PeerResponse::Lost);

@@ -395,7 +395,7 @@ impl AntiEntropyDriver {
         message: &Message<'_>,
     ) -> bool {
         self.request_id += 1;
-        let request = (self.request_id, RequestKind::AntiEntropy);
+        let request = RequestKind::AntiEntropy.tag(self.request_id);
         let sent = members.peers.send(node, Some(hash), request, message);
         sent.is_ok()
     }

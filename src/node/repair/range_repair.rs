@@ -197,7 +197,7 @@ impl ReplicaRepair {
             slices: Some(Box::new(members.shared_slices(*node))),
             options: None,
         });
-        let request = (range_repair.request_id, RequestKind::RangeRepair);
+        let request = RequestKind::RangeRepair.tag(range_repair.request_id);
         let sent = members.peers.send(*node, None, request, &message);
         if sent.is_err() {
             range_repair.fail(now);

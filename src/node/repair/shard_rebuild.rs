@@ -162,7 +162,7 @@ impl ReplicaRepair {
             slices: Some(Box::new(members.shared_slices(*node))),
             options: None,
         });
-        let request = (rebuild.request_id, RequestKind::IntegrityCheck);
+        let request = RequestKind::IntegrityCheck.tag(rebuild.request_id);
         let sent = members.peers.send(*node, None, request, &message);
         if sent.is_err() {
             rebuild.back_off(now);

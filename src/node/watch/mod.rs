@@ -70,7 +70,7 @@ impl WatchContext<'_> {
         let members = self.members.as_mut().ok_or(NotSent::Down)?;
         members
             .peers
-            .send(node, hash, (ticket, RequestKind::Watch), message)
+            .send(node, hash, RequestKind::Watch.tag(ticket), message)
     }
 }
 

@@ -138,5 +138,10 @@ pub(super) fn send_cas(
         key: &cas.key,
         proposal: cas.proposal.as_borrowed(),
     });
-    core.send(node, Some(KeyHash::of(&cas.key)), (ticket, kind), &message)
+    core.send(
+        node,
+        Some(KeyHash::of(&cas.key)),
+        kind.tag(ticket),
+        &message,
+    )
 }

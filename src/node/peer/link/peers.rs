@@ -28,7 +28,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::accept::LocalIdentity;
-use super::state::{Link, LinkEvent, LinkId, LinkState, Peer, PeerResponse, RequestKind};
+use super::state::{
+    Link, LinkEvent, LinkId, LinkState, Peer, PeerResponse, RequestKind, RequestTag,
+};
 use crate::base::hash::{KeyHash, Map};
 use crate::base::limits::PEER_REQUESTS_MAX;
 use crate::base::member::NodeId;
@@ -185,13 +187,12 @@ impl Peers {
         self.rt.now().since(self.started) < DOWN_AFTER
     }
 
-    /// Queues a request for a peer. `request` holds the ticket and the kind that are returned with the response. `hash`
-    /// is the hash of the request's key, if it has one, and selects the peer's core.
+    /// Queues a request for a peer. `hash` is the hash of its key, if it has one, and selects the peer's core.
     pub(crate) fn send(
         &mut self,
         node: NodeId,
         hash: Option<KeyHash>,
-        request: (u64, RequestKind),
+        request: RequestTag,
         message: &Message<'_>,
     ) -> Result<(), NotSent> {
         let peer = &mut self.peers[node.index()];
@@ -209,7 +210,7 @@ impl Peers {
     pub(super) fn send_on(
         &mut self,
         link_id: LinkId,
-        (ticket, kind): (u64, RequestKind),
+        RequestTag { ticket, kind }: RequestTag,
         message: &Message<'_>,
     ) -> Result<(), NotSent> {
         let peer = &mut self.peers[link_id.node.index()];
@@ -438,7 +439,7 @@ impl Peers {
 
     pub(super) fn ping(&mut self, link_id: LinkId) {
         // A busy link needs no ping: its outstanding requests show whether the peer responds.
-        self.send_on(link_id, (0, RequestKind::Ping), &Message::Ping)
+        self.send_on(link_id, RequestKind::Ping.tag(0), &Message::Ping)
             .ok();
     }
 

@@ -204,7 +204,18 @@ pub(crate) enum PeerResponse {
     Lost,
 }
 
+/// What the sender of a request gets back with the response, to find what waits for it.
+#[derive(Clone, Copy)]
+pub(crate) struct RequestTag {
+    pub ticket: u64,
+    pub kind: RequestKind,
+}
+
 impl RequestKind {
+    pub(crate) fn tag(self, ticket: u64) -> RequestTag {
+        RequestTag { ticket, kind: self }
+    }
+
     /// Returns what the response time of this request measures. Other requests do too variable an amount of work.
     pub(super) fn measures(self, message: &Message<'_>) -> Option<Measured> {
         match (self, message) {

@@ -484,7 +484,7 @@ impl ReplicaRepair {
         }
         let hash = rows.first().map(|row| KeyHash::of(row.key));
         let message = Message::Write { rows };
-        let request = (sent, RequestKind::Handoff(shard_index));
+        let request = RequestKind::Handoff(shard_index).tag(sent);
         let sent = members.peers.send(node, hash, request, &message);
         sent.is_ok()
     }
