@@ -412,6 +412,40 @@ fn increments_and_changes_of_expiry_need_all_nodes_upgraded() {
 }
 
 #[test]
+fn members_count_together_with_0_9_but_refunds_need_all_nodes_upgraded() {
+    let program = match released("5689e8a9") {
+        Ok(program) => program,
+        Err(why) => return println!("skipped: {why}"),
+    };
+    let mut mixed = MixedCluster::start(&program);
+    let increment = |node: &Node, query: &str| {
+        let answer = node.connect().post(&format!("/incr?{query}"), b"");
+        answer.expect("an answer")
+    };
+    mixed.restart(2, None);
+    // With this many keys, each version almost certainly forwards to the other.
+    for key in 0..20 {
+        for (count, node) in (1..).zip(&mixed.nodes) {
+            let answer = increment(node, &format!("key={key}&ttl=1h"));
+            assert_eq!((answer.status, answer.text()), (200, format!("{count}")));
+        }
+    }
+    let refund = "key=0&by=-1&if=present";
+    let (refused, old) = (
+        increment(&mixed.nodes[2], refund),
+        format!(":{}", mixed.ports[0]),
+    );
+    assert!(refused.status == 503 && refused.text().contains(&old));
+    mixed.restart(1, None);
+    mixed.restart(0, None);
+    wait_until("upgraded", || {
+        let answer = increment(&mixed.nodes[2], refund);
+        let is_done = answer.text() == "2" && answer.field("X-KV-TTL").is_some();
+        is_done.then_some(()).ok_or(answer.text())
+    });
+}
+
+#[test]
 fn blob_files_prevent_a_downgrade_until_they_are_turned_off() {
     for commit in RELEASED {
         let program = match released(commit) {

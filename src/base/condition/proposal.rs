@@ -14,6 +14,9 @@ pub(crate) struct Proposal<E = OwnedEntry> {
     /// True if the key must have a value, in addition to meeting the condition.
     pub if_present: bool,
     pub effect: Effect,
+    /// True if the verdict on an increment is to give the expiry time. A forwarding member must ask for that, because
+    /// 0.9.0 could not read such a verdict.
+    pub wants_expiry: bool,
     /// The number of replicas that must store the write. It is at least a majority.
     pub needed: u16,
     /// The proposed entry, with its expiry time and idempotency hash as row metadata. Its version only indicates
@@ -51,6 +54,8 @@ pub(crate) struct Verdict {
     /// The version that was written or, after a rejection, the current one, which is zero if the key was never written.
     pub version: Version,
     pub result: Result<Output, Rejection>,
+    /// The expiry time of that version, if it has one and the proposal wants it.
+    pub ends_ms: Option<u64>,
 }
 
 /// What a write that has taken effect returns to its client.
@@ -84,6 +89,7 @@ impl<E> Proposal<E> {
             condition,
             if_present: false,
             effect: Effect::Replace,
+            wants_expiry: false,
             needed,
             change,
         }
@@ -91,7 +97,7 @@ impl<E> Proposal<E> {
 
     /// True if the proposal asks for more than [`Proposal::replace`], which members before 0.9.0 cannot decide.
     pub(crate) fn is_update(&self) -> bool {
-        self.if_present || self.effect != Effect::Replace
+        self.if_present || self.wants_expiry || self.effect != Effect::Replace
     }
 
     fn with_change<T>(&self, change: T) -> Proposal<T> {
@@ -99,6 +105,7 @@ impl<E> Proposal<E> {
             condition: self.condition,
             if_present: self.if_present,
             effect: self.effect,
+            wants_expiry: self.wants_expiry,
             needed: self.needed,
             change,
         }
@@ -136,15 +143,22 @@ impl Effect {
 }
 
 impl Verdict {
+    /// Returns a verdict without an expiry time.
+    pub(crate) fn new(version: Version, result: Result<Output, Rejection>) -> Verdict {
+        Verdict {
+            version,
+            result,
+            ends_ms: None,
+        }
+    }
+
     /// Returns the verdict on a write that has taken effect and has no output.
     pub(crate) fn written(version: Version) -> Verdict {
-        let result = Ok(Output::None);
-        Verdict { version, result }
+        Verdict::new(version, Ok(Output::None))
     }
 
     pub(crate) fn rejected(why: Rejection, version: Version) -> Verdict {
-        let result = Err(why);
-        Verdict { version, result }
+        Verdict::new(version, Err(why))
     }
 }
 

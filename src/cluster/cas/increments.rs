@@ -15,8 +15,15 @@ use crate::base::version::Version;
 
 /// The increments that share one row.
 pub(super) struct SharedIncrements {
-    /// The position of each increment among the requests, and its result, in the order in which they are applied.
-    results: Vec<(usize, i64)>,
+    /// The increments in the order in which they are applied.
+    results: Vec<Applied>,
+}
+
+/// The state of the counter after one increment.
+struct Applied {
+    /// The position of the increment among the requests.
+    at: usize,
+    count: i64,
     ends_ms: Option<u64>,
 }
 
@@ -38,7 +45,9 @@ impl SharedIncrements {
         for (at, request) in requests.iter().enumerate() {
             let increment = request.proposal.effect.increment();
             let increment = increment.filter(|_| {
-                request.is_proposed() == is_in_doubt && request.proposal.needed == needed
+                request.is_proposed() == is_in_doubt
+                    && request.proposal.needed == needed
+                    && (is_present || !request.proposal.if_present)
             });
             let Some(Ok(sum)) = increment.map(|it| it.add_to(count)) else {
                 continue;
@@ -52,12 +61,16 @@ impl SharedIncrements {
             // An `ends` in the past creates an expired value. The next increment then starts from 0 again.
             is_present = ends_ms.is_none_or(|ends_ms| ends_ms > now_ms);
             count = Some(if is_present { sum } else { 0 });
-            results.push((at, sum));
+            results.push(Applied {
+                at,
+                count: sum,
+                ends_ms,
+            });
             if results.len() as u64 >= count_max {
                 break;
             }
         }
-        SharedIncrements { results, ends_ms }
+        SharedIncrements { results }
     }
 
     /// Builds the row, and records it as an attempt of every request that it concerns.
@@ -71,9 +84,9 @@ impl SharedIncrements {
             true => self.results.first(),
             false => self.results.last(),
         };
-        let stored = stored.map_or(0, |(_, count)| *count);
+        let stored = stored.map_or(0, |it| it.count);
         let meta = RowMeta {
-            ends_ms: self.ends_ms,
+            ends_ms: self.results.last().and_then(|it| it.ends_ms),
             mark: None,
             lineage,
         };
@@ -86,7 +99,7 @@ impl SharedIncrements {
                 applied: None,
             });
         }
-        for (later, (at, count)) in (0..).zip(self.results.into_iter().rev()) {
+        for (later, Applied { at, count, ends_ms }) in (0..).zip(self.results.into_iter().rev()) {
             let is_repeated = bugs::is_active(Bug::IncrementResultRepeated);
             let applied = Some(Verdict {
                 version: Version {
@@ -94,6 +107,7 @@ impl SharedIncrements {
                     ..ballot
                 },
                 result: Ok(Output::Integer(if is_repeated { stored } else { count })),
+                ends_ms: ends_ms.filter(|_| requests[at].proposal.wants_expiry),
             });
             requests[at].attempts.pop_if(|it| it.ballot == ballot);
             requests[at].attempts.push(Attempt { ballot, applied });

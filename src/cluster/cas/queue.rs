@@ -149,7 +149,10 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
                 (Evaluation::Write, _) => return true,
                 (Evaluation::Done(verdict), _) => CasResult::Decided(verdict),
                 (Evaluation::Rejected(_), Condition::Never) => CasResult::Read(state.cloned()),
-                (Evaluation::Rejected(why), _) => CasResult::Decided(Verdict::rejected(why, first)),
+                (Evaluation::Rejected(why), _) => CasResult::Decided(Verdict {
+                    ends_ms: current.ends_ms.filter(|_| request.proposal.wants_expiry),
+                    ..Verdict::rejected(why, first)
+                }),
                 (Evaluation::Superseded, _) => CasResult::Unknown,
             };
             self.results.push_back((request.waiter, result));

@@ -98,7 +98,7 @@ impl<'a> PaxosMessage<'a> {
             Current::CasResult(Verdict {
                 version,
                 result: result @ (Ok(Output::None) | Err(Rejection::ConditionFalse)),
-                ..
+                ends_ms: None,
             }) => Self::Verdict {
                 done: result.is_ok(),
                 version,

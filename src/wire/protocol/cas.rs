@@ -1,13 +1,14 @@
 //! Pure. The encoding of a proposal that is forwarded to the proposer of its key, and of the verdict. Each uses the
-//! oldest kind of message that can express it. Kind 2c needs protocol version 6.
+//! oldest kind of message that can express it. [`Upgrade`] says what older members cannot decide.
 //!
 //! ```text
 //! 14 Cas  condition, needed u16, entry, key      92 CasResult  written u8, version; or Got
 //! 2c Cas  update, the body of 14                 ac CasResult  output i64, the body of 92
 //!                                                ad CasResult  rejection, the body of 92
+//!                                                ae CasResult  ends_ms u64, kind u8, the body of 92, ac or ad
 //!
 //! condition = 0 ANY | 1 ABSENT | 2 PRESENT | 3 IS version | 4 MISSED version | 5 NEVER
-//! update    = flags u8, effect       flags = 1 IF_PRESENT
+//! update    = flags u8, effect       flags = 1 IF_PRESENT, 2 WANTS_EXPIRY (since protocol version 7; allows kind ae)
 //! effect    = 0 REPLACE | 1 KEEP_EXPIRY | 2 KEEP_VALUE | 3 INCREMENT by i64, min i64, max i64, ttl_ms u64 (0 = none)
 //! rejection = 0 NO_VALUE | 1 NOT_AN_INTEGER | 2 OVERFLOW | 3 OUT_OF_BOUNDS
 //! ```
@@ -19,14 +20,44 @@ use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Effect, Increment, Output, Proposal, Rejection, Verdict};
 use crate::base::record::Entry;
 use crate::wire::codec::{Malformed, put_entry, read_entry, read_flags, read_version};
+use crate::wire::hello::{PROTOCOL_VERSION_COUNTER_EXPIRY, PROTOCOL_VERSION_UPDATES};
 
 pub(super) const REPLACE: u8 = 0x14;
 pub(super) const UPDATE: u8 = 0x2c;
 pub(super) const VERDICT: u8 = 0x92;
 pub(super) const INTEGER: u8 = 0xac;
 pub(super) const REJECTED: u8 = 0xad;
+pub(super) const EXPIRING: u8 = 0xae;
 
 const IF_PRESENT: u8 = 1;
+const WANTS_EXPIRY: u8 = 2;
+
+/// What a member must run to decide a proposal.
+pub(crate) struct Upgrade {
+    pub protocol_version: u16,
+    /// The same in words, for the client's error message.
+    pub requirement: &'static str,
+}
+
+impl Upgrade {
+    /// Returns `None` if every member that knows compare-and-set can decide `proposal`.
+    pub(crate) fn needed_for<E>(proposal: &Proposal<E>) -> Option<Upgrade> {
+        match proposal.effect {
+            Effect::Replace if !proposal.if_present => None,
+            // 0.9.0 would ignore the condition if the increment shared a row with others.
+            Effect::Increment(_) if proposal.if_present => Some(Upgrade {
+                protocol_version: PROTOCOL_VERSION_COUNTER_EXPIRY,
+                requirement: "/incr with if=present needs a kvstore later than 0.9.0",
+            }),
+            Effect::Replace | Effect::KeepExpiry | Effect::KeepValue | Effect::Increment(_) => {
+                Some(Upgrade {
+                    protocol_version: PROTOCOL_VERSION_UPDATES,
+                    requirement: "/incr, /expire, ttl=keep and if=present,VERSION need kvstore 0.9.0 or later",
+                })
+            }
+        }
+    }
+}
 
 pub(super) fn proposal_kind(proposal: &Proposal<Entry<'_>>) -> u8 {
     match proposal.is_update() {
@@ -37,7 +68,8 @@ pub(super) fn proposal_kind(proposal: &Proposal<Entry<'_>>) -> u8 {
 
 pub(super) fn put_proposal(out: &mut Vec<u8>, proposal: &Proposal<Entry<'_>>) {
     if proposal.is_update() {
-        out.push(if proposal.if_present { IF_PRESENT } else { 0 });
+        let flag = |is_set, bit| if is_set { bit } else { 0 };
+        out.push(flag(proposal.if_present, IF_PRESENT) | flag(proposal.wants_expiry, WANTS_EXPIRY));
         put_effect(out, proposal.effect);
     }
     put_condition(out, proposal.condition);
@@ -50,11 +82,15 @@ pub(super) fn read_proposal<'a>(
     cursor: &mut Cursor<'a>,
 ) -> Result<Proposal<Entry<'a>>, Malformed> {
     let (flags, effect) = match kind {
-        UPDATE => (read_flags(cursor, IF_PRESENT)?, read_effect(cursor)?),
+        UPDATE => (
+            read_flags(cursor, IF_PRESENT | WANTS_EXPIRY)?,
+            read_effect(cursor)?,
+        ),
         _ => (0, Effect::Replace),
     };
     Ok(Proposal {
         if_present: flags & IF_PRESENT != 0,
+        wants_expiry: flags & WANTS_EXPIRY != 0,
         effect,
         condition: read_condition(cursor)?,
         needed: cursor.u16()?,
@@ -63,7 +99,14 @@ pub(super) fn read_proposal<'a>(
 }
 
 pub(super) fn verdict_kind(verdict: &Verdict) -> u8 {
-    match verdict.result {
+    match verdict.ends_ms {
+        Some(_) => EXPIRING,
+        None => result_kind(verdict.result),
+    }
+}
+
+fn result_kind(result: Result<Output, Rejection>) -> u8 {
+    match result {
         Ok(Output::None) | Err(Rejection::ConditionFalse) => VERDICT,
         Ok(Output::Integer(_)) => INTEGER,
         Err(_) => REJECTED,
@@ -71,6 +114,10 @@ pub(super) fn verdict_kind(verdict: &Verdict) -> u8 {
 }
 
 pub(super) fn put_verdict(out: &mut Vec<u8>, verdict: &Verdict) {
+    if let Some(ends_ms) = verdict.ends_ms {
+        out.extend(ends_ms.to_le_bytes());
+        out.push(result_kind(verdict.result));
+    }
     match verdict.result {
         Ok(Output::None) | Err(Rejection::ConditionFalse) => {}
         Ok(Output::Integer(number)) => out.extend(number.to_le_bytes()),
@@ -84,10 +131,15 @@ pub(super) fn put_verdict(out: &mut Vec<u8>, verdict: &Verdict) {
 }
 
 pub(super) fn read_verdict(kind: u8, cursor: &mut Cursor<'_>) -> Result<Verdict, Malformed> {
+    let (ends_ms, kind) = match kind {
+        EXPIRING => (Some(cursor.u64()?), cursor.u8()?),
+        _ => (None, kind),
+    };
     let of_update = match kind {
         INTEGER => Some(Ok(Output::Integer(cursor.u64()?.cast_signed()))),
         REJECTED => Some(Err(read_rejection(cursor)?)),
-        _ => None,
+        VERDICT => None,
+        _ => return Err(Malformed),
     };
     let plain = match read_flags(cursor, 1)? {
         0 => Err(Rejection::ConditionFalse),
@@ -96,6 +148,7 @@ pub(super) fn read_verdict(kind: u8, cursor: &mut Cursor<'_>) -> Result<Verdict,
     Ok(Verdict {
         result: of_update.unwrap_or(plain),
         version: read_version(cursor)?,
+        ends_ms,
     })
 }
 
@@ -188,6 +241,7 @@ mod tests {
                     condition: Condition::Any,
                     if_present,
                     effect,
+                    wants_expiry: false,
                     needed: 2,
                     change: Entry {
                         version,
@@ -196,7 +250,8 @@ mod tests {
                 },
             })
         };
-        let result = |result| Message::Paxos(PaxosMessage::CasResult(Verdict { version, result }));
+        let result =
+            |result| Message::Paxos(PaxosMessage::CasResult(Verdict::new(version, result)));
         let rejected = |why| result(Err(why));
         let plain = cas(Effect::Replace, false);
         let (written, unmet) = (
@@ -231,6 +286,24 @@ mod tests {
             let mut body = fields.to_vec();
             base.put_body(&mut body);
             assert_encoding(&message, kind, &body);
+        }
+    }
+
+    #[test]
+    fn an_expiry_precedes_any_other_verdict() {
+        for result in [
+            Ok(Output::None),
+            Ok(Output::Integer(3)),
+            Err(Rejection::OutOfBounds),
+        ] {
+            let mut verdict = Verdict::new(Version { hlc: 5, origin: 7 }, result);
+            let mut body = vec![2, 1, 0, 0, 0, 0, 0, 0, verdict_kind(&verdict)];
+            put_verdict(&mut body, &verdict);
+            verdict.ends_ms = Some(258);
+            let message = Message::Paxos(PaxosMessage::CasResult(verdict));
+            assert_encoding(&message, 0xae, &body);
+            body[8] = 0xae;
+            assert_eq!(Message::read(0xae, &body), Err(Malformed));
         }
     }
 }

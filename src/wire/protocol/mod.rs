@@ -29,7 +29,7 @@
 //! needs a new kind of message, which older nodes answer with `Refused`. Bit 7 lets them recognise replies of unknown
 //! kinds, which must not be answered.
 
-mod cas;
+pub(crate) mod cas;
 pub(crate) mod epochs;
 pub(crate) mod frame;
 pub(crate) mod paxos;
@@ -54,7 +54,7 @@ use crate::wire::codec::{
     ABSENT, ROW_BYTES_MIN, put_entry, put_rows, read_array, read_bound, read_entry, read_flags,
     read_key, read_rows, read_slices, read_version,
 };
-use crate::wire::hello::{PROTOCOL_VERSION_PAXOS, PROTOCOL_VERSION_UPDATES};
+use crate::wire::hello::PROTOCOL_VERSION_PAXOS;
 use crate::wire::proof::Mac;
 
 pub use crate::wire::codec::Malformed;
@@ -219,7 +219,7 @@ impl<'a> Message<'a> {
     pub(crate) fn is_too_new_for(&self, version: u16) -> bool {
         match self {
             Message::Paxos(PaxosMessage::Cas { proposal, .. }) => {
-                version < PROTOCOL_VERSION_UPDATES && proposal.is_update()
+                cas::Upgrade::needed_for(proposal).is_some_and(|it| version < it.protocol_version)
             }
             _ => version < PROTOCOL_VERSION_PAXOS && self.has_row_meta(),
         }

@@ -152,7 +152,7 @@ impl<'a> PaxosMessage<'a> {
             PREEMPTED => PaxosMessage::Preempted {
                 by: read_version(cursor)?,
             },
-            cas::VERDICT | cas::INTEGER | cas::REJECTED => {
+            cas::VERDICT | cas::INTEGER | cas::REJECTED | cas::EXPIRING => {
                 PaxosMessage::CasResult(cas::read_verdict(kind, cursor)?)
             }
             _ => return Ok(None),

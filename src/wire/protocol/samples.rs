@@ -288,12 +288,7 @@ pub(crate) fn all() -> Vec<Message<'static>> {
 
 /// One sample of each kind that was added in protocol version 5 or later. The golden file has none of them.
 pub(crate) fn since_version_5() -> Vec<Message<'static>> {
-    let result = |result| {
-        Message::Paxos(PaxosMessage::CasResult(Verdict {
-            result,
-            version: version(5),
-        }))
-    };
+    let result = |result| Message::Paxos(PaxosMessage::CasResult(Verdict::new(version(5), result)));
     vec![
         Message::Scan(Scan {
             shard: 2,
@@ -313,10 +308,15 @@ pub(crate) fn since_version_5() -> Vec<Message<'static>> {
             key: b"k",
             proposal: Proposal {
                 if_present: true,
+                wants_expiry: true,
                 ..Proposal::replace(Condition::Any, 2, rows()[0].entry)
             },
         }),
         result(Ok(Output::Integer(-1))),
         result(Err(Rejection::Overflow)),
+        Message::Paxos(PaxosMessage::CasResult(Verdict {
+            ends_ms: Some(9),
+            ..Verdict::new(version(5), Ok(Output::Integer(1)))
+        })),
     ]
 }

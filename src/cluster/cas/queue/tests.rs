@@ -36,6 +36,7 @@ fn add(queue: &mut Queue, bounds: &[i64]) {
                 ttl_ms: None,
             }),
             if_present: false,
+            wants_expiry: false,
         };
         queue.enqueue(waiter, proposal, Instant(1));
     }
@@ -60,10 +61,7 @@ fn choose(queue: &mut Queue, row: &OwnedEntry) -> (String, Vec<CasResult<()>>) {
 }
 
 fn counted(hlc: u64, count: i64) -> CasResult<()> {
-    CasResult::Decided(Verdict {
-        version: version(hlc),
-        result: Ok(Output::Integer(count)),
-    })
+    CasResult::Decided(Verdict::new(version(hlc), Ok(Output::Integer(count))))
 }
 
 fn out_of_bounds(hlc: u64) -> CasResult<()> {
@@ -178,4 +176,26 @@ fn an_increment_that_waits_for_all_replicas_gets_a_round_of_its_own() {
     let decisions = vec![counted(19, 6), counted(20, 7)];
     assert_eq!(choose(&mut queue, &proposed), ("7".to_owned(), decisions));
     assert!(queue.has_active());
+}
+
+#[test]
+fn an_increment_that_needs_a_value_does_not_create_the_counter_of_a_shared_row() {
+    let mut queue = Queue::default();
+    add(&mut queue, &[9, 9, 9]);
+    let meta = RowMeta {
+        ends_ms: Some(100),
+        ..RowMeta::default()
+    };
+    queue.active[0].proposal.if_present = true;
+    queue.active[1].proposal.change = meta.wrap(Version::ZERO, State::text(""));
+    queue.active[2].proposal.if_present = true;
+    queue.active[2].proposal.wants_expiry = true;
+    let proposed = queue.build_proposal(None, version(20), 0, true).row;
+    let with_expiry = Verdict {
+        ends_ms: Some(100),
+        ..Verdict::new(version(20), Ok(Output::Integer(2)))
+    };
+    let decisions = vec![counted(19, 1), CasResult::Decided(with_expiry)];
+    assert_eq!(choose(&mut queue, &proposed), ("2".to_owned(), decisions));
+    assert!(queue.has_active(), "the first one gets the next round");
 }

@@ -336,6 +336,7 @@ fn propose(
         condition,
         if_present: options.if_present,
         effect: request.effect,
+        wants_expiry: request.effect.increment().is_some(),
         needed: 0,
         change: options.entry(request.content.state(), request.effect, encoder.now_ms),
     };

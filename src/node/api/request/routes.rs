@@ -85,8 +85,17 @@ pub(in crate::node::api) const ROUTES: &[Route] = &[
 pub(super) const GET_PARAMS: [&str; 3] = ["key", "consistency", "r"];
 pub(super) const KV_GET_PARAMS: [&str; 3] = ["consistency", "r", "wait"];
 pub(super) const PUT_PARAMS: [&str; 5] = ["consistency", "w", "ttl", "ends", "if"];
-pub(super) const INCR_PARAMS: [&str; 8] =
-    ["key", "by", "min", "max", "ttl", "ends", "consistency", "w"];
+pub(super) const INCR_PARAMS: [&str; 9] = [
+    "key",
+    "by",
+    "min",
+    "max",
+    "ttl",
+    "ends",
+    "consistency",
+    "w",
+    "if",
+];
 pub(super) const EXPIRE_PARAMS: [&str; 6] = ["key", "ttl", "ends", "if", "consistency", "w"];
 pub(super) const BATCH_PARAMS: [&str; 4] = ["consistency", "w", "ttl", "ends"];
 pub(super) const KV_DELETE_PARAMS: [&str; 3] = ["consistency", "w", "if"];

@@ -17,13 +17,23 @@ const BAD_NUMBER: &str = "by, min and max are whole numbers of 64 bits, such as 
 const EMPTY_RANGE: &str = "min is above max, so no result could be within the bounds";
 const NO_IDEMPOTENCY: &str = "an increment takes no Idempotency-Key: a key remembers only its last writer, so a retry \
                               would be counted again";
+const ONLY_IF_PRESENT: &str = "an increment takes only if=present; min and max bound its result";
 const NOTHING_TO_KEEP: &str = "ttl=keep is for puts; an increment always keeps an existing expiry";
 const NO_EXPIRY: &str = "/expire needs one of these in the query: a ttl such as 30m, ttl=none to remove the expiry, or an ends above 0";
 
 /// Decodes `POST /incr`.
 pub(super) fn increment<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
-    let [key, by, min, max, ttl, ends, consistency, replicas] =
-        parameters(request, &routes::INCR_PARAMS)?;
+    let [
+        key,
+        by,
+        min,
+        max,
+        ttl,
+        ends,
+        consistency,
+        replicas,
+        condition,
+    ] = parameters(request, &routes::INCR_PARAMS)?;
     let key = key_from_query(key)?;
     check_new_key(&key)?;
     let integer = |text: Option<&[u8]>, default| {
@@ -55,6 +65,11 @@ pub(super) fn increment<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
         increment.ttl_ms = NonZeroU64::new(ttl.as_millis() as u64);
     }
     write_options.condition = Some(Condition::Any);
+    write_options.if_present = match condition.as_deref() {
+        None => false,
+        Some(b"present") => true,
+        Some(_) => return Err(ApiError::BadCondition(ONLY_IF_PRESENT)),
+    };
     Ok(Op::Write(KeyWrite {
         key,
         content: Content::of(b""),

@@ -43,7 +43,7 @@ pub(crate) struct WriteOptions {
     pub level: ConsistencyLevel,
     pub expiry: Option<Expiry>,
     pub condition: Option<Condition>,
-    /// True for `if=present,VERSION`. `condition` then names the version.
+    /// True for `if=present,VERSION`, where `condition` names the version, and for an increment with `if=present`.
     pub if_present: bool,
     /// True for `ttl=keep`.
     pub keeps_expiry: bool,
@@ -255,7 +255,7 @@ pub(super) fn check_conditional_headers(request: &Request<'_>) -> Result<(), Api
     match request.path.starts_with(BYTES_PATH) {
         true => Ok(()),
         false => Err(ApiError::BadCondition(
-            "If-Match and If-None-Match hold only for writes below /kv/; /put, /delete and /expire take if=",
+            "If-Match and If-None-Match hold only for writes below /kv/; /put, /delete, /incr and /expire take if=",
         )),
     }
 }

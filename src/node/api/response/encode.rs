@@ -22,6 +22,8 @@ use crate::node::shared::mesh::Failure;
 
 /// The name of the field that carries the version of a value.
 const VERSION_FIELD: &str = "X-KV-Version";
+/// The name of the field that carries the seconds until a value expires.
+const TTL_FIELD: &str = "X-KV-TTL";
 
 /// The properties of a request that determine its response. It is small, because it is kept while the request is in
 /// progress.
@@ -243,11 +245,9 @@ impl Encoder {
         };
         let tag = ETag::of(version);
         let [version_field, quoted] = tag.fields();
-        let ttl_seconds = expires_at_ms
-            .flatten()
-            .map(|ms| (ms - self.now_ms).div_ceil(1000).to_string());
+        let ttl_seconds = expires_at_ms.flatten().map(|ms| self.seconds_until(ms));
         let extra = [
-            ("X-KV-TTL", ttl_seconds.as_deref().unwrap_or("").as_bytes()),
+            (TTL_FIELD, ttl_seconds.as_deref().unwrap_or("").as_bytes()),
             version_field,
             quoted,
         ];
@@ -264,6 +264,11 @@ impl Encoder {
             .answer(out, &self.date, status, kind, extra, value);
     }
 
+    fn seconds_until(&self, ends_ms: u64) -> String {
+        let left_ms = ends_ms.saturating_sub(self.now_ms);
+        left_ms.div_ceil(1000).to_string()
+    }
+
     fn verdict(
         &self,
         out: &mut Vec<u8>,
@@ -271,13 +276,26 @@ impl Encoder {
         written: WriteKind,
         verdict: &Verdict,
     ) {
-        let version = verdict.version;
+        let (version, ends_ms) = (verdict.version, verdict.ends_ms);
         match verdict.result {
             Ok(Output::None) => self.written(out, options, confirmation(written), Some(version)),
             Ok(Output::Integer(number)) => {
-                self.written(out, options, number.to_string().as_bytes(), Some(version))
+                let (version, body) = (format_version(version), number.to_string());
+                let ttl = ends_ms.map(|ms| self.seconds_until(ms)).unwrap_or_default();
+                let extra = [(VERSION_FIELD, &version[..]), (TTL_FIELD, ttl.as_bytes())];
+                let extra = &extra[..1 + usize::from(ends_ms.is_some())];
+                let (frame, kind) = (options.frame, ContentType::Text);
+                frame.answer(out, &self.date, Status::Ok, kind, extra, body.as_bytes());
             }
-            Err(why) => self.error(out, options, &ApiError::Rejected(why, version)),
+            Err(why) => self.error(
+                out,
+                options,
+                &ApiError::Rejected {
+                    why,
+                    version,
+                    ends_ms,
+                },
+            ),
         }
     }
 
@@ -308,6 +326,11 @@ impl Encoder {
         let current = error.current_version().map(ETag::of);
         let extra = current.iter().flat_map(ETag::fields);
         let mut extra: Vec<_> = extra.take(1 + usize::from(options.has_etag)).collect();
+        let ttl = match error {
+            ApiError::Rejected { ends_ms, .. } => ends_ms.map(|ms| self.seconds_until(ms)),
+            _ => None,
+        };
+        extra.extend(ttl.as_ref().map(|ttl| (TTL_FIELD, ttl.as_bytes())));
         if let Some(allow) = error.allow() {
             extra.push(("Allow", allow.as_bytes()));
         }

@@ -113,8 +113,14 @@ pub(crate) enum ApiError {
     Token(BadToken),
     OutsideScope(OutsideScope),
     Store(Failure),
-    /// The key's row has refused a conditional write. The row has this version, or zero if there is none.
-    Rejected(Rejection, Version),
+    /// The key's row has refused a conditional write.
+    Rejected {
+        why: Rejection,
+        /// The version of the row, or zero if there is none.
+        version: Version,
+        /// The expiry time to report.
+        ends_ms: Option<u64>,
+    },
     /// Only some items of a batch were written.
     PartialBatch(PartialBatch),
     /// The deletion of a prefix has failed, after it had certainly deleted this many keys.
@@ -519,7 +525,7 @@ impl ApiError {
             ApiError::OutsideScope(why) => (Status::Forbidden, "outside_prefix", (&why.0).into()),
             ApiError::Token(bad) => bad.describe(),
             ApiError::Store(failure) => describe_failure(*failure),
-            ApiError::Rejected(why, _) => describe_rejection(*why),
+            ApiError::Rejected { why, .. } => describe_rejection(*why),
             ApiError::BadLevel => (bad, "bad_consistency", LEVELS.into()),
             ApiError::Denied(denied) => describe_denied(denied),
             ApiError::Parameter { name, known } => {
@@ -551,7 +557,7 @@ impl ApiError {
     /// Returns the key's current version after a false condition or a rejected update, if the key has a version.
     pub(crate) fn current_version(&self) -> Option<Version> {
         match self {
-            ApiError::Rejected(_, version) if *version > Version::ZERO => Some(*version),
+            ApiError::Rejected { version, .. } if *version > Version::ZERO => Some(*version),
             _ => None,
         }
     }
@@ -574,7 +580,7 @@ impl ApiError {
             ApiError::PartialDeletion { cause, .. } => cause.outcome().or(Some("not_applied")),
             ApiError::Change(ChangeError::Unknown) => Some("unknown"),
             ApiError::Change(ChangeError::NotApplied(_))
-            | ApiError::Rejected(..)
+            | ApiError::Rejected { .. }
             | ApiError::Denied(Denied::NotServing { write: true, .. }) => Some("not_applied"),
             _ => None,
         }

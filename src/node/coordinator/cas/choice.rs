@@ -14,6 +14,7 @@ use crate::node::coordinator::context::RequestContext;
 use crate::node::peer::link::peers::NotSent;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::mesh::CasRequest;
+use crate::wire::hello::PROTOCOL_VERSION_COUNTER_EXPIRY;
 use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::{Message, RefusalReason};
 
@@ -134,9 +135,13 @@ pub(super) fn send_cas(
     kind: RequestKind,
     cas: &CasRequest,
 ) -> Result<(), NotSent> {
+    let peers = &core.cluster.as_ref().ok_or(NotSent::Down)?.members.peers;
+    let mut proposal = cas.proposal.as_borrowed();
+    // An older proposer decides the request without reporting the expiry.
+    proposal.wants_expiry &= !peers.predates(node, PROTOCOL_VERSION_COUNTER_EXPIRY);
     let message = Message::Paxos(PaxosMessage::Cas {
         key: &cas.key,
-        proposal: cas.proposal.as_borrowed(),
+        proposal,
     });
     core.send(
         node,

@@ -12,8 +12,7 @@ use crate::node::shared::counters::{Metric, Snapshot};
 use crate::wire::epochs::Generation;
 use crate::wire::hello::{
     PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_PAXOS, PROTOCOL_VERSION_SCAN_OPTIONS,
-    PROTOCOL_VERSION_SUCCESSORS, PROTOCOL_VERSION_UPDATES, PROTOCOL_VERSION_WATCH,
-    PROTOCOL_VERSION_ZONE_REPLICAS,
+    PROTOCOL_VERSION_SUCCESSORS, PROTOCOL_VERSION_WATCH, PROTOCOL_VERSION_ZONE_REPLICAS,
 };
 
 /// How long scans prefer other replicas to one with corrupt data. After that, a scan finds out whether the corruption
@@ -40,9 +39,7 @@ impl Peers {
 
     /// True if the member runs a version that supports neither row metadata nor Paxos promises.
     pub(crate) fn predates_paxos(&self, node: NodeId) -> bool {
-        self.peers[node.index()]
-            .protocol_version
-            .is_some_and(|version| version < PROTOCOL_VERSION_PAXOS)
+        self.predates(node, PROTOCOL_VERSION_PAXOS)
     }
 
     /// Returns the number of cores of a peer, or 1 before the first handshake.
@@ -82,11 +79,11 @@ impl Peers {
         self.peers[node.index()].protocol_version >= Some(PROTOCOL_VERSION_SCAN_OPTIONS)
     }
 
-    /// True if the member is known to run a version that cannot decide updates.
-    pub(crate) fn predates_updates(&self, node: NodeId) -> bool {
+    /// True if the member is known to have a protocol version below `first`.
+    pub(crate) fn predates(&self, node: NodeId, first: u16) -> bool {
         self.peers[node.index()]
             .protocol_version
-            .is_some_and(|version| version < PROTOCOL_VERSION_UPDATES)
+            .is_some_and(|version| version < first)
     }
 
     /// True unless a member that is not down runs a version that chooses proposers by ring order alone.

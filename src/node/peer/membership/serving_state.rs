@@ -32,6 +32,8 @@ use crate::cluster::failure_detector::DOWN_AFTER;
 use crate::node::peer::link::peers::Peers;
 use crate::node::peer::log_messages;
 use crate::node::shared::cluster_view::Connectivity;
+use crate::wire::hello::PROTOCOL_VERSION_PAXOS;
+use crate::wire::protocol::cas::Upgrade;
 
 /// Whether this node may serve clients, as one core sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -182,29 +184,24 @@ impl Membership {
     /// misread them.
     pub(crate) fn may_write_row_meta(&self) -> Result<(), NotServing> {
         self.check_upgraded(
-            Peers::predates_paxos,
+            PROTOCOL_VERSION_PAXOS,
             "conditions and ttl need kvstore 0.5.0 or later",
         )
     }
 
     /// Checks whether every member that might become the proposer can decide `proposal`.
     pub(crate) fn may_request(&self, proposal: &Proposal) -> Result<(), NotServing> {
-        if !proposal.is_update() {
-            return Ok(());
-        }
-        self.check_upgraded(
-            Peers::predates_updates,
-            "/incr, /expire, ttl=keep and if=present,VERSION need kvstore 0.9.0 or later",
-        )
+        Upgrade::needed_for(proposal).map_or(Ok(()), |it| {
+            self.check_upgraded(it.protocol_version, it.requirement)
+        })
     }
 
-    /// Fails if any other member `is_older`. `requirement` begins the message.
-    fn check_upgraded(
-        &self,
-        is_older: fn(&Peers, NodeId) -> bool,
-        requirement: &str,
-    ) -> Result<(), NotServing> {
-        let old = self.peers.others().filter(|it| is_older(&self.peers, *it));
+    /// Fails if any other member has a protocol version below `first`. `requirement` begins the message.
+    fn check_upgraded(&self, first: u16, requirement: &str) -> Result<(), NotServing> {
+        let old = self
+            .peers
+            .others()
+            .filter(|it| self.peers.predates(*it, first));
         let old: Vec<&str> = old.map(|node| self.peers.member_table.name(node)).collect();
         if old.is_empty() {
             return Ok(());

@@ -117,6 +117,33 @@ fn a_rate_limit_keeps_its_window_and_starts_again_after_it() {
 }
 
 #[test]
+fn a_refund_creates_no_counter_and_answers_say_when_the_window_ends() {
+    on_every_kind_of_node(|it, node| {
+        let expect = |query: &str, status: &str, ttl: Option<&str>| {
+            let request = format!("POST /incr?key=k{query} HTTP/1.1\r\nHost: node\r\n\r\n");
+            let response = with_client(&it.world, &it.client, address(node), async |client| {
+                client.send(request.as_bytes()).await;
+                String::from_utf8(client.receive_for(Duration::from_millis(150)).await).unwrap()
+            });
+            let field = response
+                .lines()
+                .find_map(|it| it.strip_prefix("X-KV-TTL: "));
+            assert_eq!((&response[9..12], field), (status, ttl), "{query}");
+        };
+        let (hit, refund) = ("&ttl=2s&max=1", "&by=-1&if=present");
+        expect(hit, "200", Some("2"));
+        expect(hit, "412", Some("2"));
+        it.wait_ms(1_000);
+        expect(refund, "200", Some("1"));
+        it.expect(node, "GET /kv/k", "", "200 0");
+        it.wait_ms(1_000);
+        expect(refund, "412", None);
+        it.expect(node, "GET /kv/k", "", "404");
+        expect("", "200", None);
+    });
+}
+
+#[test]
 fn a_session_is_extended_and_rewritten_without_losing_its_value_or_expiry() {
     on_every_kind_of_node(|it, node| {
         it.expect(node, "POST /expire?key=k&ttl=9", "", "404");
@@ -277,7 +304,11 @@ fn malformed_increments_say_what_is_allowed_and_write_nothing() {
         ("POST /incr?key=k&ttl=99ms", "", "400 ttl is"),
         ("POST /incr?key=k&ttl=none", "", "400 ttl is"),
         ("POST /incr?key=k&ttl=keep", "", "400 ttl=keep is for puts"),
-        ("POST /incr?key=k&if=absent", "", "400 unknown parameter if"),
+        (
+            "POST /incr?key=k&if=absent",
+            "",
+            "400 an increment takes only if=present",
+        ),
         ("POST /incr?key=k&w=2", "", "400"),
         (
             "POST /incr?key=k",
