@@ -308,6 +308,9 @@ pub const BACKUPS_MAX: usize = 256;
 /// The maximum length of a `BACKUP` file that commands read, which is enough to list millions of files. With a longer
 /// file, the backup counts as damaged.
 pub(crate) const BACKUP_LABEL_BYTES_MAX: u64 = 256 << 20;
+/// The longest time between the backups of two members that count as one backup of their cluster. Members that are
+/// restored from backups further apart get a warning in the status.
+pub(crate) const BACKUP_SPREAD_MAX: Duration = Duration::from_secs(12 * 3600);
 /// The number of bytes of a backup that are read and sent at a time.
 pub const BACKUP_PIECE_BYTES: u64 = 256 << 10;
 

@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::bugs;
 use crate::base::bugs::Bug;
+use crate::base::limits::BACKUP_SPREAD_MAX;
 use crate::base::member::NodeId;
 use crate::base::time::{Instant, millis};
 
@@ -125,9 +126,6 @@ pub(crate) struct Tracker {
 
 /// The three steps take up to this many repair intervals in a healthy cluster.
 const INTERVALS_PER_ROUND: u32 = 4;
-/// A backup understates `purged_ms` by this much. The members' backups are not made at the same moment, and must not
-/// reject each other when they are restored together.
-const BACKUP_SPREAD_MAX: Duration = Duration::from_secs(12 * 3600);
 /// `purged_ms` follows the clock in steps of `GC_GRACE` divided by this number, or of one repair interval if that is
 /// less.
 const STEPS_PER_GRACE: u32 = 10;
@@ -140,6 +138,9 @@ impl Watermarks {
 
     /// Returns the watermarks to store in a backup. Returns `None` if nothing has been received yet, in which case the
     /// backup is checked by its age.
+    ///
+    /// `purged_ms` is understated, because the members' backups are not made at the same moment, and must not reject
+    /// each other when they are restored together.
     pub(crate) fn for_backup(&self) -> Option<Watermarks> {
         (self.received_ms > 0).then(|| Watermarks {
             baseline_ms: self.baseline_ms,

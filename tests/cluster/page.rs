@@ -237,6 +237,12 @@ fn a_zone_that_is_cut_off_is_named(browser: &mut Browser, all: &Value) {
     wait_for_element_text(browser, "#sentence", "Zone east has no replica of any key");
 }
 
+fn a_mixed_restore_is_shown(browser: &mut Browser, all: &Value) {
+    let warning = json!({"restore_warning": "members were restored from different backups"});
+    mock_response(browser, &with_fields(all, &warning), &json!({}));
+    wait_for_element_text(browser, "#sentence", "The members were restored from");
+}
+
 fn a_change_of_members_is_shown(browser: &mut Browser, all: &Value) {
     let change =
         json!({"what": "add c:1", "slices": 3102, "slices_left": 1200, "waits_for": ["b:1"]});
@@ -305,6 +311,7 @@ fn each_problem_has_its_message_and_counters_become_rates() {
         wait_for_element_text(browser, "#sentence", words);
     }
     a_zone_that_is_cut_off_is_named(browser, &all);
+    a_mixed_restore_is_shown(browser, &all);
     a_change_of_members_is_shown(browser, &all);
     assert_eq!(browser.complaints, [""; 0]);
 }

@@ -42,6 +42,8 @@ struct NodeReport {
     health: Value,
     ready: Value,
     metrics: Value,
+    /// The warning of `/cluster` about members from different backups.
+    restore_warning: Option<String>,
     /// The reason why some or all of the requests failed.
     error: Option<String>,
 }
@@ -68,7 +70,7 @@ pub fn status(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
     let authorization = tokens::client_authorization()?;
     let reports: Vec<NodeReport> = authorities
         .iter()
-        .map(|node| query_node(node, authorization.as_deref()))
+        .map(|node| query_node(node, authorization.as_deref(), options.ready))
         .collect();
     let states: Vec<Health> = reports
         .iter()
@@ -125,13 +127,15 @@ fn parse(argv: &[String]) -> Result<StatusOptions, StartError> {
     })
 }
 
-/// Requests `/health`, `/ready` and `/metrics` from one node.
-fn query_node(node: &str, authorization: Option<&str>) -> NodeReport {
+/// Requests `/health`, `/ready` and `/metrics` from one node. Unless only its readiness counts, a member that
+/// reaches all others is also asked for `/cluster`.
+fn query_node(node: &str, authorization: Option<&str>, ready: bool) -> NodeReport {
     let mut report = NodeReport {
         node: node.to_owned(),
         health: Value::Null,
         ready: Value::Null,
         metrics: Value::Null,
+        restore_warning: None,
         error: None,
     };
     let server = match Server::find(node) {
@@ -166,6 +170,15 @@ fn query_node(node: &str, authorization: Option<&str>) -> NodeReport {
         };
         report.error = why.map(str::to_owned);
     }
+    if !ready
+        && report.error.is_none()
+        && report.status() == "ok"
+        && report.health["peers"][0].is_object()
+        && let Ok((200, answer)) = once::get(&server, "/cluster", authorization, REQUEST_TIMEOUT)
+    {
+        let cluster: Value = serde_json::from_slice(&answer).unwrap_or_default();
+        report.restore_warning = cluster["restore_warning"].as_str().map(str::to_owned);
+    }
     report
 }
 
@@ -178,7 +191,9 @@ impl NodeReport {
     fn classify(&self, ready: bool) -> Health {
         let serves = self.ready["status"] == "ready";
         // Without a response from /metrics, it is unknown whether the node has dirty slices to send.
-        let is_healthy = self.status() == "ok" && self.count("dirty_slices") == Some(0);
+        let is_healthy = self.status() == "ok"
+            && self.count("dirty_slices") == Some(0)
+            && self.restore_warning.is_none();
         match self.health.is_null() {
             true => Health::Unreachable,
             false if serves && (ready || is_healthy) => Health::Healthy,
@@ -271,6 +286,7 @@ impl NodeReport {
             self.certificate_expiry()
                 .and_then(|expires_at| tls::expiry_warning(expires_at, wall_ms() / 1000)),
         );
+        problems.extend(self.restore_warning.clone());
         problems.extend(self.error.clone());
         problems
     }
@@ -306,6 +322,7 @@ fn as_json(reports: &[NodeReport]) -> Value {
             "health": node.health,
             "ready": node.ready,
             "metrics": node.metrics,
+            "restore_warning": node.restore_warning,
         })
     });
     json!({ "nodes": nodes.collect::<Vec<Value>>() })
@@ -323,6 +340,7 @@ mod tests {
             health: json!({"status": "ok"}),
             ready: json!({"status": "ready", "reasons": []}),
             metrics: json!({"dirty_slices": 0}),
+            restore_warning: None,
             error: None,
         };
         assert_eq!(report.classify(false), Health::Healthy);

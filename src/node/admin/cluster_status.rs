@@ -12,6 +12,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::context::AdminContext;
+use super::mixed_restore;
 use super::status::{NodeStatus, status_report};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::Map;
@@ -181,6 +182,7 @@ impl ClusterStatusQuery {
             "replicas": epoch.list.zone_replicas().ok().flatten().map(|it| it.to_string()),
             "local_quorum": members.has_zone().then(|| local_quorum_status(members, &view)),
             "virtual_nodes": epoch.list.virtual_nodes,
+            "restore_warning": restore_warning(member_table, |node| Some(report_of(node)?.1)),
             "last_change": epoch.what,
             "change": epoch.next.as_ref().map(|_| change_progress(member_table, &placement, |node| Some(report_of(node)?.1))),
             "members": all.collect::<Value>(),
@@ -197,6 +199,19 @@ fn local_quorum_status(members: &Membership, view: &ClusterView) -> Value {
         "default": members.default_level == ConsistencyLevel::LocalQuorum,
         "available": members.placement.has_local_quorums(me, can_serve),
     })
+}
+
+/// Warns of members from different backups. A member that `kvstore cluster` has added or replaced does not count.
+fn restore_warning<'a>(
+    member_table: &MemberTable,
+    report_of: impl Fn(NodeId) -> Option<&'a Value>,
+) -> Option<String> {
+    let initial = member_table.epoch.members().filter(|it| it.since == 0);
+    let reports = initial.filter_map(|member| {
+        let report = report_of(member_table.find(&member.name)?)?["restored"].clone();
+        Some((&*member.name, serde_json::from_value(report).ok()?))
+    });
+    mixed_restore::warning(&reports.collect::<Vec<_>>())
 }
 
 /// The progress of a membership change, according to the reports of the members that stream rows.

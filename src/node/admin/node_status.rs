@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::context::AdminContext;
+use super::mixed_restore::RestoreReport;
 use super::status::{MembersStatus, NodeStatus, StatusPurpose};
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
@@ -143,6 +144,10 @@ impl StatusCollector {
             let (members, table) = (&cluster.members, &cluster.members.peers.member_table);
             MembersStatus {
                 replication_factor: members.replication_factor(),
+                restored: members.origin.clone().map(|backup| RestoreReport {
+                    backup,
+                    accepted: members.known_members.replaced.clone(),
+                }),
                 view: members.view(),
                 purge_report: members.purge_report(),
                 purge_warning: members.purge().warning.clone(),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use super::mixed_restore::RestoreReport;
 use crate::base::member::NodeId;
 use crate::node::shared::cluster_view::ClusterView;
 use crate::node::shared::counters::{Metric, Snapshot};
@@ -60,6 +61,8 @@ pub(crate) struct MembersStatus {
     pub replication_factor: u16,
     /// The name of each other member.
     pub names: Vec<(NodeId, String)>,
+    /// `None` unless this node was restored from a backup.
+    pub restored: Option<RestoreReport>,
     pub purge_report: PurgeReport,
     pub purge_warning: Option<PurgeWarning>,
 }
@@ -145,6 +148,7 @@ pub(super) fn status_report(status: &NodeStatus) -> Value {
         "cleaning_bytes": sum(&[Metric::CleaningBytes]),
         "purge": status.members.as_ref().map(|it| it.purge_report),
         "purge_warning": status.purge_warning(),
+        "restored": status.members.as_ref().map(|it| &it.restored),
         "l0_files": sum(&[Metric::L0Files]),
         "gaps": sum(&[Metric::Gaps]),
         "shards_closed": sum(&[Metric::ShardsClosed]),

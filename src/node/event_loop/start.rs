@@ -27,6 +27,7 @@ use crate::node::peer::purging::PurgeController;
 use crate::node::repair::handoff::ShardHints;
 use crate::node::repair::hint_log::HintLog;
 use crate::node::shards::Shards;
+use crate::node::shared::backup_files::Origin;
 use crate::node::shared::backup_files::{BackupLabel, LABEL};
 use crate::node::shared::mesh::{Msg, MsgKind, Started, broadcast};
 use crate::rt::Rt;
@@ -65,6 +66,7 @@ pub(in crate::node) async fn load_cluster_state(
     let clock_floor = Version::at_ms(clock.bound_ms);
     members.restore_rollback_state(clock.rollback_state);
     coordinator.shards.clock.observe(clock_floor);
+    members.origin = Origin::read(rt, &members.dir).await;
     let stored_members = MembersFile::open(rt, &members.dir).await?;
     if !members.config.changes.reforms {
         stored_members.check_backup(&members.config.topology)?;

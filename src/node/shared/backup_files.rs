@@ -23,6 +23,8 @@ use crate::store::format::shard_dir;
 pub(crate) const LABEL: &str = "BACKUP";
 /// The file with the configuration that a restored member uses instead of its flags.
 pub(crate) const RESTORED: &str = "RESTORED";
+/// The prefix of the name that `kvstore backup -to` gives a backup on the nodes. The rest is unique to the run.
+pub(crate) const DOWNLOAD_PREFIX: &str = "download-";
 /// The newest format of `BACKUP` and of `RESTORED`.
 const FORMAT: u32 = 1;
 /// The folder of all backups, in the data directory.
@@ -91,6 +93,13 @@ pub(crate) struct BackupLabel {
     /// `None` for a single node, and in backups made before 0.9.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<Replication>,
+}
+
+/// The backup from which a data directory was restored.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Origin {
+    pub name: String,
+    pub began_ms: u64,
 }
 
 /// The replication factor of a cluster, which may exceed its number of members, and a member's quorums for it.
@@ -201,6 +210,13 @@ impl BackupLabel {
         }
         let path = dir.join(LABEL);
         BackupLabel::decode(&rt.read_file(&path).await?).map_err(|bad| corrupt_file(&path, &bad))
+    }
+}
+
+impl Origin {
+    /// Returns `None` if the directory has no intact `BACKUP`, which a node does not need.
+    pub(crate) async fn read(rt: &Rt, data_dir: &Path) -> Option<Origin> {
+        checksummed::decode(&rt.read_file(&data_dir.join(LABEL)).await.ok()?, FORMAT).ok()
     }
 }
 

@@ -124,6 +124,47 @@ fn the_last_of_three_nightly_backups_is_restored_with_its_n_and_zones() {
     assert_eq!(run(dir, &format!("scan -url {}", ports[2])), rows);
 }
 
+#[test]
+fn members_from_different_backups_are_reported_unless_one_was_accepted_into_a_live_cluster() {
+    let (mut cluster, scratch) = (ThreeNodes::start(&[]), scratch());
+    let (dir, ports) = (scratch.path(), [0, 1, 2].map(|at| cluster.port(at)));
+    for day in ["monday", "tuesday", "wednesday"] {
+        run(dir, &format!("backup -to {day} {}", ports[0]));
+    }
+    let restore = |cluster: &mut ThreeNodes, at: usize, day: &str| {
+        run(
+            dir,
+            &format!("restore {day} copy -member localhost:{}", ports[at]),
+        );
+        super::replace_data_dir(cluster, at, &dir.join("copy"));
+    };
+    let await_status = |line: &str, exit: i32, expected: &str| {
+        for port in ports {
+            wait_until(expected, || {
+                let (code, text, _) = run_with_status(dir, &format!("{line} {port}"));
+                (code == exit && text.contains(expected))
+                    .then_some(())
+                    .ok_or(text)
+            });
+        }
+    };
+    for (at, day) in ["monday", "monday", "tuesday"].into_iter().enumerate() {
+        restore(&mut cluster, at, day);
+    }
+    (0..3).for_each(|at| cluster.start_node(at));
+    let third = peer_list(&ports[2..]);
+    await_status("status -ready", 0, "ok");
+    await_status("status", 1, &format!("{third} from the later download-"));
+
+    restore(&mut cluster, 2, "wednesday");
+    cluster.start_node(2);
+    for at in 0..2 {
+        cluster.stop(at);
+        cluster.start_node_with(at, &["-accept-member", &third]);
+    }
+    await_status("status", 0, "ok");
+}
+
 /// The second round backs up a restored cluster, which has not voted. Then a member is resharded and restarted.
 #[test]
 fn backups_copied_into_place_keep_the_decided_configuration_with_the_old_settings() {

@@ -22,12 +22,10 @@ use crate::cli::client::options::CommonOptions;
 use crate::cli::client::progress::{Progress, megabytes};
 use crate::cli::client::{not_done, print, warn};
 use crate::cli::server::log::escape;
+use crate::node::shared::backup_files::DOWNLOAD_PREFIX;
 use crate::rt::linux;
 use crate::rt::stop::Stop;
 use crate::rt::threaded::{threads, wall_ms};
-
-/// The prefix of a backup's name on a node. Later runs recognise the leftovers of a failed run by it.
-const NAME_PREFIX: &str = "download-";
 
 const SECOND_SIGNAL_MESSAGE: &str = "error: a second signal ends the backup at once\n\
     hint: kvstore backup -list shows what is left on the nodes\n";
@@ -73,7 +71,10 @@ pub(super) fn download(target: &Target, options: CommonOptions) -> Result<(), St
     let stop = Stop::default();
     linux::raise_on_signals(&stop, || {}, SECOND_SIGNAL_MESSAGE).map_err(io_failure(&dir))?;
     let staging = Staging::begin(&dir)?;
-    let name = format!("{NAME_PREFIX}{dated}-{:04x}", linux::random_u64() as u16);
+    let name = format!(
+        "{DOWNLOAD_PREFIX}{dated}-{:04x}",
+        linux::random_u64() as u16
+    );
     let (membership, members) = discover(&mut nodes, &name)?;
     let run = BackupRun {
         options: nodes.options().clone(),
@@ -224,7 +225,10 @@ impl BackupRun {
                 Ok(listed) => listed.into_iter().map(|it| it.name).collect(),
                 Err(_) => vec![name.clone()],
             };
-            for name in names.iter().filter(|name| name.starts_with(NAME_PREFIX)) {
+            for name in names
+                .iter()
+                .filter(|name| name.starts_with(DOWNLOAD_PREFIX))
+            {
                 let url = &member.url;
                 warn(
                     self.options.quiet,

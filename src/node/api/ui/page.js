@@ -257,6 +257,7 @@ function findings(cluster) {
   const all = [...members.map((it) => ofLink(it, cluster)).filter(Boolean), ...ofAbsent(cluster), ...ofZoneReplicas(cluster)];
   if (change) all.push(["note", `The members are changing (${change.what}): keep all of them running until that is done.`]);
   all.push(...fresh.flatMap((it) => [...ofMember(it, cluster)]));
+  if (cluster.restore_warning) all.push(["warn", `The ${cluster.restore_warning}.`]);
   const mute = members.filter((it) => it.state === "up" && !isFresh(it)).map(nameOf);
   if (mute.length) all.push(["note", `No figures come from ${listed(mute)}: versions before 0.6.0 report none, so upgrade if this lasts.`]);
   const versions = [...new Set(fresh.map((it) => it.version))].sort();

@@ -122,7 +122,7 @@ pub(crate) struct KnownMembers {
     /// The data directory identities of the members that this node has met.
     pub identities: Identities,
     /// The names of the members whose data directories were accepted as replacements for earlier ones.
-    pub(super) replaced: BTreeSet<String>,
+    pub replaced: BTreeSet<String>,
     /// The protocol versions of members that `-peers` no longer names, kept in case it names them again.
     pub(super) unlisted_protocol_versions: BTreeMap<String, u16>,
     /// The names and identities of newly met members. [`Membership::publish_identities`] drains this list.

@@ -42,6 +42,7 @@ use crate::cluster::epoch::Epoch;
 use crate::cluster::placement::{Placement, ZoneCoverage};
 use crate::cluster::scan_plan::ScanPlanner;
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
+use crate::node::shared::backup_files::Origin;
 use crate::node::shared::cluster_view::ClusterView;
 use crate::node::shared::logging::Logger;
 use crate::node::shared::mesh::Failure;
@@ -70,6 +71,8 @@ pub(crate) struct Membership {
     /// The outbound links.
     pub peers: Peers,
     pub known_members: KnownMembers,
+    /// The backup from which this node's data directory was restored, if any.
+    pub origin: Option<Origin>,
     /// This core's view of which slices the local replica is still missing.
     pub bootstrap: Bootstrap,
     pub serving: ServingGate,
@@ -115,6 +118,7 @@ impl Membership {
             config: Rc::clone(config),
             views: vec![ClusterView::default(); usize::from(identity.cores)],
             known_members: KnownMembers::default(),
+            origin: None,
             bootstrap: Bootstrap::new(config.topology.members().len(), config.me),
             serving: ServingGate::default(),
             rollback_guard: RollbackGuard::default(),

@@ -33,6 +33,7 @@ fn status() -> NodeStatus {
         stopping: false,
         members: Some(MembersStatus {
             replication_factor: 3,
+            restored: None,
             purge_report: PurgeReport::default(),
             purge_warning: Some(PurgeWarning::new(Reason::MemberDown, down, Some(10_000))),
             view,

@@ -1,0 +1,80 @@
+//! Pure. Detects a cluster whose members were restored from different backups.
+//!
+//! Members that are restored together accept each other, because a backup knows no identities. A member that is
+//! restored into a live cluster is refused until an operator accepts it as a replacement, and does not count here.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::limits::BACKUP_SPREAD_MAX;
+use crate::node::shared::backup_files::{DOWNLOAD_PREFIX, Origin};
+
+/// What a restored member reports in its status.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct RestoreReport {
+    pub backup: Origin,
+    /// The members that it has accepted with `-accept-member` since then.
+    pub accepted: BTreeSet<String>,
+}
+
+/// Returns a warning if the named members were restored together, but not from one backup.
+pub(super) fn warning(reports: &[(&str, RestoreReport)]) -> Option<String> {
+    let is_accepted = |name: &str| reports.iter().any(|(_, it)| it.accepted.contains(name));
+    let together = reports.iter().filter(|(name, _)| !is_accepted(name));
+    let mut together: Vec<_> = together.map(|(name, it)| (*name, &it.backup)).collect();
+    together.sort_by_key(|(_, backup)| backup.began_ms);
+    // Backups that were made node by node may each have a name of their own.
+    let names: BTreeSet<&str> = together.iter().map(|(_, it)| &*it.name).collect();
+    let do_names_tell =
+        names.len() < together.len() || names.iter().any(|it| it.starts_with(DOWNLOAD_PREFIX));
+    let (one, older) = together.first()?;
+    let (other, newer) = together.iter().rfind(|(_, it)| {
+        let is_later = u128::from(it.began_ms - older.began_ms) > BACKUP_SPREAD_MAX.as_millis();
+        is_later || do_names_tell && it.name != older.name
+    })?;
+    Some(format!(
+        "members were restored from different backups, so their data is mixed: {one} from {}, and {other} from the \
+         later {}; restore all from one backup or, to keep this data, remove the file BACKUP from the data directory \
+         of {other} and restart it",
+        older.name, newer.name
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the reports of three members whose backups have these names, and were made `minutes` apart.
+    fn reports(names: [&str; 3], minutes: u64) -> [(&'static str, RestoreReport); 3] {
+        [0, 1, 2].map(|at| {
+            let (name, began_ms) = (names[at].to_owned(), at as u64 * minutes * 60_000);
+            let (backup, accepted) = (Origin { name, began_ms }, BTreeSet::new());
+            (["a", "b", "c"][at], RestoreReport { backup, accepted })
+        })
+    }
+
+    #[test]
+    fn backups_differ_by_their_times_or_by_names_that_stand_for_the_cluster() {
+        for (names, minutes, is_mixed) in [
+            (["nightly"; 3], 1, false),
+            (["nightly"; 3], 1440, true),
+            (["of-a", "of-b", "of-c"], 10, false),
+            (["monday", "monday", "tuesday"], 0, true),
+            (["download-1", "download-2", "download-3"], 0, true),
+        ] {
+            assert_eq!(
+                warning(&reports(names, minutes)).is_some(),
+                is_mixed,
+                "{names:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_accepted_replacement_may_have_another_backup() {
+        let mut reports = reports(["monday", "monday", "tuesday"], 0);
+        reports[0].1.accepted.insert("c".to_owned());
+        assert_eq!(warning(&reports), None);
+    }
+}
