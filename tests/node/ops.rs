@@ -196,6 +196,33 @@ fn the_exit_code_of_status_reports_health() {
     assert_eq!(status(&url, &["-zzz"]).0, Some(2));
 }
 
+#[test]
+fn status_asks_the_nodes_in_kvstore_url_unless_it_is_a_health_check() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    let [local, dead] = [node.port, free_port()].map(|port| format!("http://localhost:{port}"));
+    let code = |urls: &str, args: &[&str]| {
+        let mut status = command(dir.path());
+        status.env("NET_PORT", node.port.to_string());
+        status.env("KVSTORE_URL", urls).arg("status").args(args);
+        output(&mut status).status.code()
+    };
+    assert_eq!(code(&dead, &[]), Some(2));
+    assert_eq!(code(&format!("{local},{dead}"), &[]), Some(1));
+    assert_eq!(code(&format!("{local}/path"), &[]), Some(2));
+    assert_eq!(code(&dead, &["-ready"]), Some(0));
+    assert_eq!(code(&dead, &[&local]), Some(0));
+}
+
+#[test]
+fn a_node_under_a_lock_does_not_warn_of_its_fencing_token() {
+    let dir = scratch();
+    let variables = [("KVSTORE_FENCE", "1"), ("KVSTORE_UNKNOWN", "1")];
+    let mut node = Node::start(dir.path(), &variables, &["-cores", "1"]);
+    assert!(node.has_printed("unknown setting KVSTORE_UNKNOWN"));
+    assert!(!node.printed().contains("KVSTORE_FENCE"));
+}
+
 /// Nothing runs at the peer's address. The cluster is degraded, but the node itself is fine.
 #[test]
 fn a_node_without_its_peer_is_degraded_and_ready() {

@@ -29,8 +29,8 @@ pub(in crate::cli) fn unknown_setting_warning(source: &Source, name: &str) -> St
 /// this holds only for names that begin with `KVSTORE_` or `CLUSTER_`, names that begin with `NET_` and resemble a
 /// setting, and names within one or two edits of a setting.
 pub(in crate::cli) fn is_misspelt(name: &str) -> bool {
-    // This variable belongs to OpenSSL, and is set on many hosts.
-    if name == "SSL_CERT_FILE" {
+    // The first belongs to OpenSSL, and is set on many hosts. `kvstore lock` sets the second for its command.
+    if matches!(name, "SSL_CERT_FILE" | "KVSTORE_FENCE") {
         return false;
     }
     let is_typo_of = |row: &Setting| strsim::damerau_levenshtein(row.env, name) <= 2;

@@ -98,6 +98,23 @@ pub(in crate::cli) fn authority(text: &str, hint: &str) -> Result<String, StartE
     Ok(url.authority)
 }
 
+/// Returns the `host:port` of each node in a comma-separated list of URLs.
+pub(in crate::cli) fn parse_node_list(urls: &str) -> Result<Vec<String>, StartError> {
+    let hint = "nodes are named like http://localhost:8081, separated by commas";
+    let urls = urls.split(',').map(str::trim).filter(|url| !url.is_empty());
+    let refused = |refused| StartError {
+        hint: hint.to_owned(),
+        ..refused
+    };
+    let nodes: Vec<String> = urls
+        .map(|url| authority(url, hint).map_err(refused))
+        .collect::<Result<_, _>>()?;
+    match nodes.is_empty() {
+        true => Err(StartError::usage("no node is named", hint)),
+        false => Ok(nodes),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

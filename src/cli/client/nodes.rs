@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::credentials::Credentials;
-use super::options::{CommonOptions, Ttl, WriteOptions, parse_node_list};
+use super::options::{CommonOptions, Ttl, WriteOptions};
 use super::response::{
     RequestKind, after_unknown_outcome, check_response, is_declined, may_fail_over,
     no_response_error,
@@ -542,14 +542,7 @@ pub(super) fn put_parameter(target: &mut String, name: &str, value: &[u8]) {
 /// Fills in the nodes from the settings (`KVSTORE_URL`, or else the local node) if the command line names none.
 fn with_default_nodes(mut options: CommonOptions) -> Result<CommonOptions, StartError> {
     if options.nodes.is_empty() {
-        let settings = local_node::settings()?;
-        options.nodes = match &settings.url {
-            Some(urls) => parse_node_list(urls).map_err(|refused| StartError {
-                error: format!("KVSTORE_URL: {}", refused.error),
-                ..refused
-            })?,
-            None => vec![local_node::address(&settings)],
-        };
+        options.nodes = local_node::default_nodes()?;
     }
     Ok(options)
 }

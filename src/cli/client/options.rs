@@ -3,8 +3,6 @@
 use std::time::Duration;
 
 use crate::base::condition::Condition;
-use crate::cli::StartError;
-use crate::cli::args::url;
 
 /// The optional condition and TTL of a write to one key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,21 +44,4 @@ pub(super) struct CommonOptions {
     pub(super) consistency: Option<String>,
     pub(super) timeout: Duration,
     pub(super) quiet: bool,
-}
-
-/// Returns the `host:port` of each node in a comma-separated list of URLs.
-pub(super) fn parse_node_list(urls: &str) -> Result<Vec<String>, StartError> {
-    let hint = "nodes are named like http://localhost:8081, separated by commas";
-    let urls = urls.split(',').map(str::trim).filter(|url| !url.is_empty());
-    let refused = |refused| StartError {
-        hint: hint.to_owned(),
-        ..refused
-    };
-    let nodes: Vec<String> = urls
-        .map(|url| url::authority(url, hint).map_err(refused))
-        .collect::<Result<_, _>>()?;
-    match nodes.is_empty() {
-        true => Err(StartError::usage("no node is named", hint)),
-        false => Ok(nodes),
-    }
 }

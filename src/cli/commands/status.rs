@@ -1,7 +1,7 @@
 //! `kvstore status [URL..]`: reports the state of nodes as a table, as JSON, or only through the exit code.
 //!
 //! The command uses HTTP like any client, so it also serves as the health check of a container without curl. Without a
-//! URL, it queries the node that the environment and `.env` describe.
+//! URL, it queries the nodes in `KVSTORE_URL`, or else the node that the environment and `.env` describe.
 //!
 //! Exit codes: 0 all nodes are healthy, 1 some are not, 2 none is reachable, or usage.
 
@@ -63,7 +63,9 @@ pub fn status(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
     }
     let options = parse(argv)?;
     let authorities = match &options.authorities[..] {
-        [] => vec![local_node::address(&local_node::settings()?)],
+        // A health check must report on its own node, even if that shares its environment with clients.
+        [] if options.ready => vec![local_node::address(&local_node::settings()?)],
+        [] => local_node::default_nodes()?,
         named => named.to_vec(),
     };
     tls::install_trust(&authorities)?;
@@ -97,7 +99,7 @@ fn exit_code(states: &[Health]) -> ExitCode {
 pub(in crate::cli) fn syntax() -> Syntax {
     Syntax {
         usage: vec![("kvstore status [flags] [URL..]", "")],
-        about: "Shows the state of nodes. Without a URL, it asks the node that the environment and .env describe.",
+        about: "Shows the state of nodes. Without a URL, it asks those in KVSTORE_URL, or the node that is configured here.",
         flags: vec![
             switch("json", "print the nodes' full responses as JSON"),
             switch(
@@ -107,6 +109,7 @@ pub(in crate::cli) fn syntax() -> Syntax {
             switch("q", "print nothing; report only through the exit code"),
         ],
         notes: vec![
+            "With -ready, KVSTORE_URL is ignored, so that a health check asks its own node.",
             "Exit codes: 0 all nodes are healthy, 1 some are not, 2 none is reachable, or usage",
         ],
         ..Syntax::default()

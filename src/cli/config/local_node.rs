@@ -6,6 +6,7 @@ use super::Settings;
 use super::load::load_settings;
 use crate::cli::StartError;
 use crate::cli::args::Args;
+use crate::cli::args::url::parse_node_list;
 use crate::remote::HTTPS;
 use crate::rt::tls::Mode;
 
@@ -16,6 +17,18 @@ pub(in crate::cli) fn settings() -> Result<Settings, StartError> {
     loaded
         .map(|(settings, _)| settings)
         .map_err(|refused| StartError::usage(refused.error, refused.hint))
+}
+
+/// Returns the nodes in `KVSTORE_URL`, or else the local node.
+pub(in crate::cli) fn default_nodes() -> Result<Vec<String>, StartError> {
+    let settings = settings()?;
+    match &settings.url {
+        Some(urls) => parse_node_list(urls).map_err(|refused| StartError {
+            error: format!("KVSTORE_URL: {}", refused.error),
+            ..refused
+        }),
+        None => Ok(vec![address(&settings)]),
+    }
 }
 
 /// Returns the address at which a node with these settings is reached from its own host.

@@ -15,7 +15,7 @@ use super::export::Export;
 use super::import::Import;
 use super::lock::Lock;
 use super::members::ClusterAction;
-use super::options::{CommonOptions, Range, Ttl, WriteOptions, parse_node_list};
+use super::options::{CommonOptions, Range, Ttl, WriteOptions};
 use super::syntax::syntax;
 use super::update::Increment;
 use super::watch::Watch;
@@ -24,6 +24,7 @@ use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::version::Version;
 use crate::cli::StartError;
 use crate::cli::args::parser::CommandLine;
+use crate::cli::args::url::parse_node_list;
 use crate::cli::config::parse::{consistency, duration, integer};
 use crate::node::api::request::write_options::{BAD_TTL, parse_condition, parse_ttl};
 
