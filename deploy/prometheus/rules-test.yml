@@ -111,6 +111,10 @@ tests:
     input_series:
       - series: kvstore_purge_held_seconds{instance="a:1", member="c:1", reason="member_down"}
         values: "85800+300x10"
+      - series: kvstore_purge_held_seconds{instance="d:1", member="c:1", reason="member_down"}
+        values: "85800+300x10"
+      - series: kvstore_purge_overdue{instance="d:1"}
+        values: "0x10"
       - series: kvstore_purge_by_age{instance="b:1"}
         values: "1x80"
     alert_rule_test:
@@ -123,7 +127,7 @@ tests:
             exp_annotations:
               summary: >-
                 c:1 has held up the purging of tombstones on a:1 for 1d 0h 30m 0s;
-                start it, or run kvstore cluster remove -lost c:1
+                start it, or see kvstore status
       - alertname: KvstorePurgeByAge
         eval_time: 5h
       - alertname: KvstorePurgeByAge

@@ -26,14 +26,14 @@ groups:
 
       # Tombstones take up space and slow down scans for as long as this lasts.
       - alert: KvstorePurgeHeld
-        expr: kvstore_purge_held_seconds > 24 * 3600
+        expr: kvstore_purge_held_seconds > 24 * 3600 unless on (job, instance) kvstore_purge_overdue == 0
         for: 15m
         labels: { severity: warning }
         annotations:
           summary: >-
             {{ $labels.member }} has held up the purging of tombstones on {{ $labels.instance }} for
-            {{ $value | humanizeDuration }}; {{ if eq $labels.reason "member_down" }}start it, or run kvstore cluster
-            remove -lost {{ $labels.member }}{{ else }}its anti-entropy is slow or fails{{ end }}
+            {{ $value | humanizeDuration }}; {{ if eq $labels.reason "member_down" }}start it, or see
+            kvstore status{{ else }}its anti-entropy is slow or fails{{ end }}
 
       # The delay leaves time for a rolling upgrade.
       - alert: KvstorePurgeByAge

@@ -428,7 +428,7 @@ impl Planner<'_> {
             if report.is_partial && self.request.lost.is_empty() && config.since < epoch.number {
                 return Err(ChangeError::NotYet(format!(
                     "{name} is still sending or receiving missing rows; if it is waiting for a member that is gone, \
-                     remove that member with -lost"
+                     remove that member with -lost, which gives up the writes that only it has"
                 )));
             }
             let stays = epoch
@@ -587,7 +587,7 @@ pub fn no_majority(replies: usize, all: usize, needed: usize) -> ChangeError {
     let verb = if replies == 1 { "answers" } else { "answer" };
     ChangeError::NotApplied(format!(
         "nothing was changed: {replies} of {all} members {verb}, {needed} are needed; if the others are gone for good, \
-         start those that are left with -reform"
+         start those that are left with -reform, which gives up the writes that only the others have"
     ))
 }
 

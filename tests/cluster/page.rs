@@ -211,6 +211,16 @@ fn rates_are_made_of_counters(browser: &mut Browser, all: &Value) {
     wait_for_element_text(browser, "tbody tr:last-child", "up – – –");
 }
 
+fn purging_is_mentioned_once_it_is_overdue(browser: &mut Browser, all: &Value) {
+    let all = with_fields(all, &json!({"me": "c:1"}));
+    for (is_overdue, words) in [(true, "Held up."), (false, "All 3 members are up")] {
+        let warning =
+            json!({"reason": "member_down", "message": "held up", "needs_attention": is_overdue});
+        mock_response(browser, &all, &json!({"purge_warning": warning}));
+        wait_for_element_text(browser, "#sentence", words);
+    }
+}
+
 fn a_zone_that_is_cut_off_is_named(browser: &mut Browser, all: &Value) {
     let local =
         |available| json!({"w": 1, "local_quorum": {"default": true, "available": available}});
@@ -266,6 +276,8 @@ fn a_change_of_members_is_shown(browser: &mut Browser, all: &Value) {
         "#sentence",
         "b:1 is down, and the change of members waits",
     );
+    // Without a majority, the change cannot be cancelled.
+    wait_for_element_text(browser, "#sentence", "start it, or check the network.");
     mock_response(browser, &all, &json!({"role": "leaving", "state": "down"}));
     wait_for_element_text(browser, "#sentence", "b:1 and c:1 are down, so writes fail");
 }
@@ -310,6 +322,7 @@ fn each_problem_has_its_message_and_counters_become_rates() {
         mock_response(browser, &all, &serde_json::from_str(fields).expect(fields));
         wait_for_element_text(browser, "#sentence", words);
     }
+    purging_is_mentioned_once_it_is_overdue(browser, &all);
     a_zone_that_is_cut_off_is_named(browser, &all);
     a_mixed_restore_is_shown(browser, &all);
     a_change_of_members_is_shown(browser, &all);

@@ -223,6 +223,19 @@ fn a_node_under_a_lock_does_not_warn_of_its_fencing_token() {
     assert!(!node.printed().contains("KVSTORE_FENCE"));
 }
 
+#[test]
+fn status_does_not_mention_purging_before_it_is_overdue() {
+    let dir = scratch();
+    let peer = format!("localhost:{}", free_port());
+    let node = Node::start(dir.path(), &[], &["-peers", &peer, "-cores", "1"]);
+    let url = format!("localhost:{}", node.port);
+    let is_held_up = |_| status(&url, &["-json"]).1.contains("member_down");
+    assert!((0..10_000).any(is_held_up));
+    let (_, screen) = status(&url, &[]);
+    assert!(screen.contains(" is down"), "{screen}");
+    assert!(!screen.contains("purging"), "{screen}");
+}
+
 /// Nothing runs at the peer's address. The cluster is degraded, but the node itself is fine.
 #[test]
 fn a_node_without_its_peer_is_degraded_and_ready() {

@@ -262,8 +262,10 @@ impl NodeReport {
                 problems.push(format!("peer {name} is {state}"));
             }
         }
-        let purge_warning = self.health["purge_warning"]["message"].as_str();
-        problems.extend(purge_warning.map(str::to_owned));
+        let purge_warning = &self.health["purge_warning"];
+        if purge_warning["needs_attention"] != false {
+            problems.extend(purge_warning["message"].as_str().map(str::to_owned));
+        }
         let full = self.count("shards_full").unwrap_or(0);
         if full > 0 {
             let why = "the disk is full or fails";

@@ -23,7 +23,10 @@ use crate::base::limits::CLOCK_SKEW_MAX;
 use crate::base::member::NodeId;
 use crate::base::time::{Instant, millis, nanos};
 use crate::cluster::PeerState;
-use crate::cluster::purge::{Observation, Pass, Peer, Report, Timing, Tracker, Watermarks};
+use crate::cluster::purge::{
+    Blockage, Observation, Pass, Peer, Report, Timing, Tracker, Watermarks,
+};
+use crate::cluster::vote::votes_needed;
 use crate::node::shared::mesh::{Msg, MsgKind, broadcast};
 use crate::node::shared::purge_status::{
     PurgeMessage, PurgeReport, PurgeState, PurgeWarning, Reason, ReportedPass,
@@ -241,14 +244,8 @@ impl PurgeController {
         };
         self.tracker.advance(&seen, &stored);
         let by_age = self.age_rule_warning(peers);
-        let blocked = self.tracker.blockage(&seen).map(|blockage| {
-            let reason = match blockage.are_down {
-                true => Reason::MemberDown,
-                false => Reason::RepairIncomplete,
-            };
-            let names = names_of(peers, blockage.members.into_iter());
-            PurgeWarning::new(reason, names, Some(blockage.since_ms))
-        });
+        let blockage = self.tracker.blockage(&seen);
+        let blocked = blockage.map(|it| members.blockage_warning(&it, seen.wall_ms));
         let reason = |warning: &Option<PurgeWarning>| warning.as_ref().map(|it| it.reason);
         if let Some(warning) = &by_age
             && reason(&by_age) != reason(&members.purge.warning)
@@ -309,6 +306,37 @@ impl PurgeController {
 }
 
 impl Membership {
+    fn blockage_warning(&self, blockage: &Blockage, wall_ms: u64) -> PurgeWarning {
+        let reason = match blockage.are_down {
+            true => Reason::MemberDown,
+            false => Reason::RepairIncomplete,
+        };
+        let names = names_of(&self.peers, blockage.members.iter().copied());
+        let mut warning = PurgeWarning::new(reason, names, Some(blockage.since_ms));
+        warning.needs_attention =
+            wall_ms.saturating_sub(blockage.since_ms) > millis(self.config.gc_grace);
+        // Several members that are down together are more likely cut off than lost.
+        if let [down] = blockage.members[..]
+            && blockage.are_down
+            && warning.needs_attention
+            && self.could_remove(down)
+        {
+            warning.suggest_removal();
+        }
+        warning
+    }
+
+    /// True if the others would agree to remove `down` without further arguments, as far as this node knows.
+    fn could_remove(&self, down: NodeId) -> bool {
+        let epoch = &self.peers.member_table.epoch;
+        let remaining = self.peers.others().count();
+        epoch.next.is_none()
+            && !epoch.has_zone_replicas()
+            && self.peers.supports_epochs(down)
+            && remaining >= votes_needed(remaining + 1, false)
+            && remaining >= usize::from(self.replicas_needed())
+    }
+
     /// Returns the purge report that this node sends to the other members.
     pub(crate) fn purge_report(&self) -> PurgeReport {
         PurgeReport {

@@ -39,6 +39,8 @@ pub(crate) struct PurgeWarning {
     /// The time beyond which the purge limit has not advanced; `None` if tombstones are purged by age.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since_ms: Option<u64>,
+    /// False while a member is down but no tombstone has had to outlive `GC_GRACE`.
+    pub needs_attention: bool,
     /// A sentence for the operator, with the cause and the remedy.
     pub message: String,
 }
@@ -99,9 +101,7 @@ impl PurgeWarning {
                       deleted keys back";
         let message = match reason {
             Reason::MemberDown => format!(
-                "{blocked} and waits for {names}; start a member that is down, or remove it for good with kvstore \
-                 cluster remove -lost {}",
-                members.join(" ")
+                "{blocked} and waits for {names}; start a member that is down, or check the network"
             ),
             Reason::RepairIncomplete => format!(
                 "{blocked}, because anti-entropy is slow or does not complete on {names}; look for damaged files, a full \
@@ -114,8 +114,15 @@ impl PurgeWarning {
             reason,
             members,
             since_ms,
+            needs_attention: true,
             message,
         }
+    }
+
+    /// Adds the command that removes the members, and what it costs.
+    pub(crate) fn suggest_removal(&mut self) {
+        self.message += "; if its disk is gone for good, give up the writes that only it has with kvstore cluster remove -lost ";
+        self.message += &self.members.join(" ");
     }
 
     /// Whether tombstones are purged by age alone. Otherwise purging is held up.

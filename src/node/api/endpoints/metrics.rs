@@ -171,6 +171,14 @@ fn put_purging(out: &mut Vec<u8>, members: &MembersStatus, wall_ms: u64) {
     let held = held.iter().map(|(label, seconds)| (&**label, *seconds));
     let help = "For how long this member has held up the purging of tombstones. Other members have no series.";
     put(out, "kvstore_purge_held_seconds", help, held);
+    let help = "1 while purging has been held up for longer than GC_GRACE.";
+    let is_overdue = warning.is_some_and(|it| it.needs_attention && !it.is_by_age());
+    put(
+        out,
+        "kvstore_purge_overdue",
+        help,
+        [("", f64::from(is_overdue))],
+    );
     let help = "1 while tombstones are purged by age alone, so that deleted keys can come back.";
     let by_age = f64::from(u8::from(warning.is_some_and(PurgeWarning::is_by_age)));
     put(out, "kvstore_purge_by_age", help, [("", by_age)]);

@@ -116,7 +116,7 @@ function ofLink(member, cluster) {
   const stranger = why.match(/(\S+) has a new or another data directory/)?.[1];
   if (stranger) {
     const command = code(`kvstore cluster replace ${stranger}`);
-    return ["bad", `${stranger} has a new or another data directory: correct its `, code("-dir"), " or, if its disk is lost, run ", command, "."];
+    return ["bad", `${stranger} has a new or another data directory: correct its `, code("-dir"), " or, if its disk is lost, give up the writes that only it had and run ", command, "."];
   }
   const remedy = REMEDIES.find(([words]) => words.test(why))?.[1]();
   if (remedy) return [state === "mismatch" ? "bad" : "warn", `${name} `, ...remedy, "."];
@@ -152,9 +152,12 @@ function* ofAbsent(cluster) {
     return;
   }
   const stalls = members.some((it) => down.includes(it.name) && (it.role === "joining" || change?.waits_for?.includes(it.name)));
+  const voters = members.filter((it) => it.role !== "joining");
+  const hasMajority = 2 * voters.filter(isAway).length < voters.length;
   const what = `${listed(down)} ${is} down`;
   const still = local?.available ? " Requests with local_quorum still work in this zone." : "";
   if (cost) yield ["bad", `${what}, so ${cost}: start ${it}, or check the network.${still}`];
+  else if (stalls && !hasMajority) yield ["warn", `${what}, and the change of members waits: start ${it}, or check the network.`];
   else if (stalls) yield ["warn", `${what}, and the change of members waits: start ${it}, or run `, code("kvstore cluster cancel"), "."];
   else yield ["warn", `${what}: start ${it} or check the network, and the others will send ${it} what was missed.`];
 }
@@ -218,7 +221,7 @@ function* ofMember(member, cluster) {
   if (isDamaged(member)) {
     yield cluster.n > 1
       ? ["warn", `${name} has damaged data, which the other members send again: check its disk, and see its `, log(), "."]
-      : ["bad", `${name} has damaged data that nobody else has: restore a backup, or stop it and run `, code("kvstore salvage"), "."];
+      : ["bad", `${name} has damaged data that nobody else has: restore a backup, or stop it and run `, code("kvstore salvage"), ", which keeps only what can still be read."];
   }
   if (endsSoon(member)) {
     yield seconds > 0
@@ -241,7 +244,7 @@ function* ofMember(member, cluster) {
 /** Reports why the node that serves this page does not purge tombstones normally. */
 function* ofPurging(cluster) {
   const warning = cluster.members.find((it) => it.name === cluster.me)?.purge_warning;
-  if (!warning) return;
+  if (!warning || warning.needs_attention === false) return;
   const sentence = `${warning.message[0].toUpperCase()}${warning.message.slice(1)}.`;
   // A member that is down or runs an older version has its own finding, which must come first.
   yield [["member_down", "older_version"].includes(warning.reason) ? "note" : "warn", sentence];

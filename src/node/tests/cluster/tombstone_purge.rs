@@ -156,6 +156,33 @@ fn the_purge_warning_names_a_down_member_until_it_is_removed() {
     assert_eq!(cluster.metric(A, "tombstones"), 0);
 }
 
+#[test]
+fn removing_a_member_is_suggested_only_when_purging_is_overdue_and_a_majority_is_left() {
+    let mut cluster = TestCluster::new(0);
+    cluster.gc_grace = Some(GRACE);
+    cluster.repair_every = Some(GRACE);
+    let cluster = cluster.started();
+    let advice = |after| {
+        cluster.world.run_for(after);
+        let warning = warning(&cluster, A);
+        let message = warning["message"].as_str().expect("a sentence");
+        assert_eq!(
+            message.contains("-lost"),
+            message.contains("give up the writes")
+        );
+        (
+            warning["needs_attention"] == true,
+            message.contains("-lost"),
+        )
+    };
+    wait_for_peer_state(&cluster, A, C, "up");
+    cluster.stop(C);
+    assert_eq!(advice(Duration::from_secs(6)), (false, false));
+    assert_eq!(advice(GRACE), (true, true));
+    cluster.stop(B);
+    assert_eq!(advice(Duration::from_secs(6)), (true, false));
+}
+
 /// Returns true if A's purge watermarks advance while C can read none of its tables.
 fn advances_without_readable_tables() -> bool {
     let cluster = start_purging_cluster(0);

@@ -95,6 +95,7 @@ fn samples_follow_their_help_and_type_lines() {
         "\nkvstore_busy_seconds_total{class=\"scan\"} 1.5\n",
         "\nkvstore_uptime_seconds 61.5\n",
         "\nkvstore_purge_held_seconds{member=\"c:3\",reason=\"member_down\"} 90\n",
+        "\nkvstore_purge_overdue 1\n",
         "\nkvstore_purge_by_age 0\n",
         "\nkvstore_clock_ahead_seconds -1.5\n",
         "\nkvstore_peer_up{peer=\"a:1\"} 1\nkvstore_peer_up{peer=\"b\\\"\\\\:2\"} 0\n",
