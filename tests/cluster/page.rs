@@ -185,7 +185,7 @@ fn rates_are_made_of_counters(browser: &mut Browser, all: &Value) {
     let told = |seconds: u64, requests: u64, errors: u64, [fast, slow]: [u64; 2]| {
         let times =
             json!({"within_us": [500, 2500], "counts": [fast, fast + slow], "count": fast + slow});
-        json!({"name": "d:1", "uptime_ms": seconds * 1000, "requests": requests, "errors": errors, "write_times": times})
+        json!({"name": "d:1", "uptime_ms": seconds * 1000, "requests": requests, "failures": errors, "write_times": times})
     };
     mock_response(browser, all, &told(100, 5000, 7, [900, 0]));
     mock_response(browser, all, &told(104, 9800, 9, [990, 10]));
@@ -206,6 +206,9 @@ fn rates_are_made_of_counters(browser: &mut Browser, all: &Value) {
     for part in [".charts", "tbody tr:last-child"] {
         wait_for_element_text(browser, part, "3 failed writes, 1 failed read");
     }
+    let mistakes = json!({"uptime_ms": 112_000, "errors": 99});
+    mock_response(browser, all, &with_fields(&later, &mistakes));
+    wait_for_element_text(browser, "#sentence", "All 3 members are up");
     // It was started again.
     mock_response(browser, all, &told(1, 10, 0, [0, 0]));
     wait_for_element_text(browser, "tbody tr:last-child", "up – – –");

@@ -135,6 +135,7 @@ pub(super) fn status_report(status: &NodeStatus) -> Value {
         "clock_offset_ms": status.members.as_ref().map_or(0, |it| it.view.ahead_tenths * 100),
         "requests": sum(&[Metric::Reads, Metric::Writes, Metric::Deletes, Metric::Batches, Metric::Scans]),
         "errors": sum(&[Metric::Errors]),
+        "failures": sum(&[Metric::Failures]),
         "reads_failed": sum(&[Metric::ReadsFailed]),
         "writes_failed": sum(&[Metric::WritesFailed]),
         "write_times": {"within_us": within_us, "counts": counts, "count": writes.count()},

@@ -16,6 +16,7 @@ use crate::node::api::conn::scan_queue::ScanQueue;
 use crate::node::api::response::encode::Encoder;
 use crate::node::coordinator::outcome::Outcome;
 use crate::node::shared::counters::{Counters, Metric};
+use crate::node::shared::logging::Logger;
 use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::mesh::Failure;
 use crate::rt::net::Token;
@@ -47,6 +48,7 @@ impl Clients {
     pub(super) fn new(
         access_policy: AccessPolicy,
         counters: &Rc<Counters>,
+        logger: Logger,
         wall_ms: u64,
     ) -> Clients {
         Clients {
@@ -56,6 +58,7 @@ impl Clients {
                 date: Date::new(wall_ms),
                 now_ms: wall_ms,
                 counters: Rc::clone(counters),
+                logger,
             },
             scan_queue: ScanQueue::default(),
             sweep_at: None,

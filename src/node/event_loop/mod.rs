@@ -98,13 +98,14 @@ impl<'r> EventLoop<'r> {
         announce: (Announce, Started),
     ) -> EventLoop<'r> {
         let counters = Rc::clone(&coordinator.shards.counters);
+        let logger = coordinator.shards.logger.clone();
         let announce = (rt.core() == 0).then_some(announce);
         EventLoop {
             rt: rt.clone(),
             net,
             startup: Startup::new(coordinator.shards.owners.cores(), announce),
             coordinator,
-            clients: Clients::new(access_policy, &counters, rt.wall_ms()),
+            clients: Clients::new(access_policy, &counters, logger, rt.wall_ms()),
             counters,
             inbound_links: Map::default(),
             credentials: None,

@@ -53,6 +53,9 @@ metrics! {
         BadRequests = 31, "bad_requests", class = "4xx";
         Errors = 5, "errors", class = "5xx";
     }
+    "kvstore_failures_total": "Valid requests that the node failed to serve. Each kind of failure is in its log." {
+        Failures = 60, "failures";
+    }
     "kvstore_overload_answers_total": "Responses with status 503 because a queue was full." {
         RejectedOverload = 32, "rejected_overload";
     }

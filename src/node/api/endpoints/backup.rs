@@ -73,7 +73,11 @@ impl BackupResponse {
             Ok(BackupReply::Removed | BackupReply::Step) => {
                 (ContentType::Text, "Deleted".to_owned())
             }
-            Err(_) if self.stream.is_some() => return StreamProgress::Aborted,
+            Err(error) if self.stream.is_some() => {
+                let error = ApiError::Backup(error);
+                context.encoder.report_failure(&error, &error.problem());
+                return StreamProgress::Aborted;
+            }
             Err(error) => {
                 context
                     .encoder

@@ -125,7 +125,9 @@ impl ScanResponse {
                     }
                     break StreamProgress::Done;
                 }
-                ScanChunk::Failed(_) if self.stream.is_some() => {
+                ScanChunk::Failed(failure) if self.stream.is_some() => {
+                    let error = failure.into();
+                    context.encoder.report_failure(&error, &error.problem());
                     context.encoder.counters.count(Metric::ReadsFailed);
                     break StreamProgress::Aborted;
                 }

@@ -1,4 +1,4 @@
-//! Pure. Encodes the responses of the client API: their bodies, header fields and media types.
+//! Encodes the responses of the client API: their bodies, header fields and media types.
 
 use std::rc::Rc;
 
@@ -18,6 +18,7 @@ use crate::node::api::request::{etags, routes};
 use crate::node::api::ui;
 use crate::node::coordinator::outcome::Outcome;
 use crate::node::shared::counters::{Counters, Metric, WriteKind};
+use crate::node::shared::logging::Logger;
 use crate::node::shared::mesh::Failure;
 
 /// The name of the field that carries the version of a value.
@@ -109,6 +110,7 @@ pub(crate) struct Encoder {
     /// The wall-clock time against which expiries are checked.
     pub now_ms: u64,
     pub counters: Rc<Counters>,
+    pub logger: Logger,
 }
 
 impl Encoder {
@@ -320,6 +322,7 @@ impl Encoder {
     /// Writes an error response, and counts it in the metrics.
     pub(crate) fn error(&self, out: &mut Vec<u8>, options: ResponseOptions, error: &ApiError) {
         let problem = error.problem();
+        self.report_failure(error, &problem);
         if problem.code != "not_found" {
             self.count(problem.status);
         }
@@ -528,12 +531,15 @@ fn hex_digits(value: u32) -> [u8; 8] {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rt::sim::World;
 
     fn encoder() -> Encoder {
+        let rt = World::new(1).boot(1, 1).remove(0);
         Encoder {
             now_ms: 0,
             date: Date::new(784_111_777_000),
             counters: Rc::default(),
+            logger: Logger::new(&rt, Rc::new(|_: &str| {}).into()),
         }
     }
 

@@ -2,5 +2,6 @@
 
 pub(in crate::node) mod encode;
 pub(super) mod error;
+mod failures;
 pub(crate) mod json;
 pub(crate) mod row_format;

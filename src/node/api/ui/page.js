@@ -66,7 +66,9 @@ function follow(member, { told, rates } = { told: [] }) {
   const writes = { ...now, count: now.count - then.count, counts: now.counts.map((n, at) => n - then.counts[at]) };
   // A member that runs an older program does not report these two counters.
   const [failedWrites, failedReads] = ["writes_failed", "reads_failed"].map((name) => perSecond(name) || 0);
-  return { told: [...kept, member], rates: { requests: perSecond("requests"), errors: perSecond("errors"), failedWrites, failedReads, writes } };
+  // Nor does it tell its own failures from other answers with a 5xx status.
+  const errors = perSecond("failures" in member ? "failures" : "errors");
+  return { told: [...kept, member], rates: { requests: perSecond("requests"), errors, failedWrites, failedReads, writes } };
 }
 
 function together(all) {

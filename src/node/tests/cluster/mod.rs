@@ -20,6 +20,7 @@ use crate::wire::protocol::frame;
 mod clocks;
 mod counters;
 mod epoch_fence;
+mod failures;
 mod fixture;
 mod large_values;
 mod latency;
