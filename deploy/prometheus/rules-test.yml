@@ -135,3 +135,57 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, instance: "b:1" }
             exp_annotations: { summary: "b:1 purges tombstones by age alone, so deleted keys can come back; its /health says why" }
+  - name: a member gets a new address, fails, vanishes and is removed, and then all vanish
+    interval: 1m
+    input_series:
+      - series: up{job="kvstore", instance="a:1"}
+        values: "1x50 stale"
+      - series: up{job="kvstore", instance="b:1"}
+        values: "1x50 stale"
+      - series: up{job="kvstore", instance="c:1"}
+        values: "1x10 stale"
+      - series: up{job="kvstore", instance="d:1"}
+        values: "_x10 1x9 0x9 stale"
+      - series: kvstore_peer_up{job="kvstore", instance="a:1", peer="b:1"}
+        values: "1x50 stale"
+      - series: kvstore_peer_up{job="kvstore", instance="a:1", peer="c:1"}
+        values: "1x19 0x19 stale"
+    alert_rule_test:
+      - alertname: KvstoreDown
+        eval_time: 15m
+      - alertname: KvstoreDown
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: kvstore, instance: "d:1" }
+            exp_annotations: { summary: "d:1 does not answer" }
+      - alertname: KvstoreDown
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: kvstore }
+            exp_annotations: { summary: "members have vanished from the targets; kvstore cluster shows which" }
+      - alertname: KvstoreDown
+        eval_time: 45m
+      - alertname: KvstoreDown
+        eval_time: 55m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: kvstore }
+            exp_annotations: { summary: "members have vanished from the targets; kvstore cluster shows which" }
+  - name: a backup is downloaded, the node restarts, and the next backup is late
+    interval: 5m
+    input_series:
+      - series: kvstore_backup_timestamp_seconds{job="kvstore", instance="a:1", state="downloaded"}
+        values: "0x11 3600x11 0x450"
+      - series: kvstore_backup_timestamp_seconds{job="kvstore", instance="a:1", state="kept"}
+        values: "0x461 138600x12"
+      - series: kvstore_backup_timestamp_seconds{job="without-backups", instance="b:1", state="kept"}
+        values: "0x474"
+    alert_rule_test:
+      - alertname: KvstoreBackupOld
+        eval_time: 36h
+      - alertname: KvstoreBackupOld
+        eval_time: 38h
+        exp_alerts:
+          - exp_labels: { severity: warning, job: kvstore }
+            exp_annotations: { summary: "the newest backup is 1d 13h 0m 0s old" }
+      - alertname: KvstoreBackupOld
+        eval_time: 39h

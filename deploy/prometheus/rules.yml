@@ -2,12 +2,21 @@
 groups:
   - name: kvstore
     rules:
+      # A pod that has vanished from DNS has no series at all. So this also fires if no target is left, or if their number
+      # has fallen below that of the members.
       - alert: KvstoreDown
-        expr: up{job="kvstore"} == 0
+        expr: >
+          up{job="kvstore"} == 0
+          or absent(up{job="kvstore"})
+          or count by (job) (up{job="kvstore"})
+            < max_over_time(count by (job) (up{job="kvstore"})[7d:5m])
+            < min by (job) (count by (job, instance) (kvstore_peer_up)) + 1
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: >-
+            {{ with $labels.instance }}{{ . }} does not answer{{ else }}members have vanished from the targets;
+            kvstore cluster shows which{{ end }}
 
       # A member that is being removed is not ready on purpose, for as long as it hands over its rows.
       - alert: KvstoreNotReady
@@ -125,3 +134,15 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot use a file of tokens or certificates; see its node.log"
+
+      # This suits daily backups, and is silent until the first one. A node forgets its downloads when it restarts.
+      - alert: KvstoreBackupOld
+        expr: >
+          time() - max by (job) (
+            kvstore_backup_timestamp_seconds{state="kept"} > 0
+            or max_over_time(kvstore_backup_timestamp_seconds{state="downloaded"}[30d]) > 0
+          ) > 36 * 3600
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "the newest backup is {{ $value | humanizeDuration }} old"

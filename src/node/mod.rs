@@ -80,7 +80,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use self::admin::backup::update_backup_gauge;
+use self::admin::backup::update_backup_gauges;
 use self::api::auth::access_policy::AccessPolicy;
 use self::coordinator::{ClusterState, Coordinator};
 use self::event_loop::EventLoop;
@@ -241,7 +241,7 @@ async fn serve(
     let clock_floor = load_cluster_state(rt, coordinator).await?;
     let local = open_shards(rt, coordinator, &config.store, clock_floor).await?;
     if rt.core() == 0 {
-        update_backup_gauge(rt, &config.store.dir, &coordinator.shards.counters).await;
+        update_backup_gauges(rt, &config.store.dir, &coordinator.shards.counters).await;
     }
     let open = coordinator.shards.open().count();
     let Some(gathered) = wait_for_all_cores(rt, &mut coordinator.shards.port, local, open).await

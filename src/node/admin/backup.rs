@@ -184,7 +184,7 @@ impl Backups {
         let counters = Rc::clone(&core.shards.counters);
         spawn_task(core, ReplyTo::Backup, async move |rt, data_dir| {
             let result = last(rt, data_dir).await;
-            update_backup_gauge(rt, data_dir, &counters).await;
+            update_backup_gauges(rt, data_dir, &counters).await;
             result
         });
     }
@@ -250,10 +250,12 @@ fn reply_backup(core: &mut AdminContext<'_>, reply_to: ReplyTo, result: BackupRe
     core.reply(reply_to, Reply::Backup(Box::new(result)));
 }
 
-/// Sets the gauge for the total size of all backups. Only core 0 calls this, because the counters of all cores are
-/// summed.
-pub(crate) async fn update_backup_gauge(rt: &Rt, data_dir: &Path, counters: &Counters) {
+/// Sets the gauges for the size and the age of the backups. Only core 0 calls this, because the counters of all cores
+/// are summed.
+pub(crate) async fn update_backup_gauges(rt: &Rt, data_dir: &Path, counters: &Counters) {
     if let Ok(all) = backup_files::list(rt, data_dir).await {
         counters.set(Metric::BackupBytes, all.iter().map(|it| it.bytes).sum());
+        let newest_ms = all.iter().map(|it| it.began_ms).max();
+        counters.set(Metric::BackupKeptAt, newest_ms.unwrap_or(0) / 1000);
     }
 }

@@ -157,6 +157,11 @@ metrics! {
     "kvstore_backup_bytes": "Length of all backups; a table takes space of its own once the node has replaced it." {
         BackupBytes = 23, "backup_bytes";
     }
+    "kvstore_backup_timestamp_seconds":
+    "When the newest backup that this node keeps began, and when this process last sent a whole one; 0 if none." {
+        BackupKeptAt = 61, "backup_kept_at", state = "kept";
+        BackupDownloadedAt = 62, "backup_downloaded_at", state = "downloaded";
+    }
     "kvstore_index_bytes": "Indexes and filters of tables, in memory." {
         IndexBytes = 17, "index_bytes";
     }

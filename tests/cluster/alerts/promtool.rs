@@ -146,3 +146,34 @@ pub(super) fn test_rules(file: &Path) {
         String::from_utf8_lossy(&printed)
     );
 }
+
+#[test]
+fn the_dashboard_shows_dead_members_and_the_stored_bytes() {
+    let series = [
+        (r#"up{instance="dead"}"#, "0"),
+        (r#"kvstore_ready{instance="a"}"#, "1"),
+        (r#"kvstore_peer_up{instance="a",peer="vanished"}"#, "0"),
+        (r#"kvstore_sstable_bytes{instance="a"}"#, "500"),
+        (r#"kvstore_memtable_bytes{instance="a"}"#, "20"),
+    ];
+    let series = series.map(|(series, values)| json!({"series": series, "values": values}));
+    let queries = dashboard_queries();
+    let lowest = [
+        ("kvstore_ready", 0),
+        ("max by (peer)", 0),
+        ("kvstore_sstable_bytes", 520),
+    ];
+    let tests = lowest.map(|(start, value)| {
+        let query = queries
+            .iter()
+            .find(|it| it.starts_with(start))
+            .expect(start);
+        json!({"expr": format!("min({query})"), "exp_samples": [{"labels": "{}", "value": value}]})
+    });
+    let group = json!({"interval": "1m", "input_series": series, "promql_expr_test": tests});
+    let dir = scratch();
+    let file = dir.path().join("dashboard");
+    std::fs::write(&file, json!({"tests": [group]}).to_string())
+        .expect("the scratch directory is writable");
+    test_rules(&file);
+}

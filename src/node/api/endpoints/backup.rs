@@ -8,6 +8,7 @@ use crate::node::api::conn::context::Context;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::shared::backup_files::{BackupReply, BackupRequest, BackupResult};
+use crate::node::shared::counters::Metric;
 use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::mesh::Failure;
 
@@ -59,6 +60,12 @@ impl BackupResponse {
                 stream.piece(out, &piece);
                 let Some(rest) = rest.filter(|_| !frame.head_only) else {
                     stream.end(out);
+                    if !frame.head_only {
+                        let encoder = &context.encoder;
+                        encoder
+                            .counters
+                            .set(Metric::BackupDownloadedAt, encoder.now_ms / 1000);
+                    }
                     return StreamProgress::Done;
                 };
                 let requested = self.request(context, BackupRequest::DownloadMore(rest));

@@ -214,3 +214,27 @@ fn offline_export_matches_the_node_after_power_loss_during_an_import() {
         }
     }
 }
+
+#[test]
+fn the_metrics_say_when_a_backup_was_made_and_downloaded() {
+    let (node, _) = filled(0);
+    let now = || node.client.wall_ms() / 1000;
+    let times = || {
+        let response = send_request(&node, &get("/metrics"));
+        let metrics: serde_json::Value = serde_json::from_str(&response[4..]).unwrap();
+        ["backup_kept_at", "backup_downloaded_at"].map(|name| metrics[name].as_u64().unwrap())
+    };
+    assert_eq!(times(), [0, 0]);
+    let began = now();
+    send_request(&node, &post("/backup?name=b", ""));
+    restart(&node, "/data", 7);
+    let [kept, downloaded] = times();
+    assert!((began..=now()).contains(&kept) && downloaded == 0);
+    // The connections reach both cores.
+    for _ in 0..6 {
+        send_request(&node, &get("/backup?name=b"));
+    }
+    send_request(&node, REMOVE);
+    let [kept, downloaded] = times();
+    assert!(kept == 0 && (began..=now()).contains(&downloaded));
+}
