@@ -481,7 +481,8 @@ fn describe_unsupported_condition() -> (Status, &'static str, Cow<'static, str>)
 impl ApiError {
     /// Returns the status, code and message of this error.
     pub(crate) fn problem(&self) -> Problem<'_> {
-        let (bad, misdirected) = (Status::BadRequest, Status::MisdirectedRequest);
+        let bad = Status::BadRequest;
+        let misdirected = Status::MisdirectedRequest;
         let unavailable = Status::ServiceUnavailable;
         let (status, code, text): (_, _, Cow<'_, str>) = match self {
             ApiError::UnknownPath => {
