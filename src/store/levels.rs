@@ -148,6 +148,20 @@ impl Levels {
         (upper.map(|(table, _)| table), lower)
     }
 
+    /// Returns the tables of `level` that overlap the key range of `range`.
+    pub(crate) fn overlapping_range<'a>(
+        &'a self,
+        level: usize,
+        range: &'a TableMeta,
+    ) -> impl Iterator<Item = &'a Rc<Table>> {
+        let mut tables = self.level(level);
+        if level > 0 {
+            tables = &tables[self.ending_before(level, &range.smallest)..];
+            tables = &tables[..tables.partition_point(|it| it.meta().smallest <= range.largest)];
+        }
+        tables.iter().filter(|it| range.overlaps(it.meta()))
+    }
+
     /// How many tables of a level below level 0 end before `key`.
     pub(crate) fn ending_before(&self, level: usize, key: &[u8]) -> usize {
         self.position(level, key_prefix(key), key)

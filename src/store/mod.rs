@@ -60,6 +60,8 @@ use std::time::Duration;
 use self::blob::BlobDir;
 use self::blob::live::{BlobStats, LiveBlobs};
 use self::compaction::cleanup::Cleanup;
+use self::compaction::manual::ManualCompaction;
+use self::compaction::reclaim::Reclaimer;
 use self::compaction::scheduler::Scheduler;
 use self::feed::ChangeFeed;
 use self::format::table::BlockHandle;
@@ -104,6 +106,8 @@ pub struct Store {
     pub(crate) acceptor: Acceptor,
     pub(crate) feed: ChangeFeed,
     pub(crate) cleanup: Cleanup,
+    pub(crate) manual_compaction: ManualCompaction,
+    reclaimer: Reclaimer,
     next_table_id: Cell<u64>,
     counters: Counters,
     /// A task is waiting to unlink replaced tables that are still being read.

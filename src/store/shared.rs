@@ -331,6 +331,7 @@ impl Shared {
             }
             return;
         };
+        store.manual_compaction.end(store, Some(&why));
         self.job_failures.update(|count| count + 1);
         let (pause, is_new_reason) = backoff.record_failure(rt.now(), &reason, lane.backoff_max());
         if is_new_reason {
@@ -363,6 +364,7 @@ async fn run_maintenance(rt: Rt, shared: Weak<Shared>) {
             store.admission.log_space_state();
             store.scheduler.freeze_for_tombstones(&store);
             store.scheduler.schedule_verification(&store);
+            store.reclaimer.on_maintenance();
             store.close_overwritten_gaps().await;
             store.shrink_if_idle().await;
             store.replenish_reserve().await;
@@ -386,7 +388,10 @@ async fn run_jobs(rt: Rt, shared: Rc<Shared>, lane: Lane) {
     loop {
         let Candidate { store, work, .. } = shared.wait_for_job(lane).await;
         let result = pace.drive(run_job(&store, &work, &pace)).await;
-        shared.record_job_result(&rt, &store, lane, result);
+        // A survey writes nothing, so its success does not show that compactions work again.
+        if !matches!((&work, &result), (Work::Survey, Ok(()))) {
+            shared.record_job_result(&rt, &store, lane, result);
+        }
         store.update_admission();
         shared.fit_cache();
         // A flush can create work for the compaction lane.

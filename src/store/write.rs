@@ -102,6 +102,7 @@ impl Store {
         let wal_bytes = self.wal.stats().bytes;
         let wal_is_long = wal_bytes - state.wal_bytes_before >= self.options.wal_flush_threshold();
         drop(state);
+        self.reclaimer.on_write(self);
         if memtable_is_full || wal_is_long {
             self.freeze();
         }
@@ -203,13 +204,23 @@ impl Store {
             self.flush_to_release_wal();
         }
         let state = self.state.borrow();
-        let has_compaction = || scheduler::next_compaction(self, &state).is_some();
+        let reclaimable = self.reclaimer.planned_bytes();
+        // The first put is refused only after a survey has found nothing to free.
+        let awaits_survey = || {
+            admission.space_state() == DiskSpace::Full
+                && !self.wal.stall().rejects_puts()
+                && self.reclaimer.needs_survey(self)
+        };
+        let has_compaction = || {
+            reclaimable > 0 || awaits_survey() || scheduler::next_compaction(self, &state).is_some()
+        };
         let may_free_blobs = || scheduler::may_free_blobs(self, &state);
         self.wal.set_stall(match is_writable {
             true => admission.write_stall(
                 &state,
                 &needs,
                 &self.scheduler,
+                reclaimable,
                 has_compaction,
                 may_free_blobs,
             ),

@@ -7,7 +7,8 @@ use super::flush::flush_oldest;
 use super::gc::Collector;
 use super::job::{Job, JobError, Work};
 use super::pace::Pace;
-use super::run::Compactor;
+use super::picker::Compaction;
+use super::run::{Compactor, Superseded};
 use crate::store::Store;
 use crate::store::recovery::scrub::{scrub, verify};
 use crate::store::space::reserve::is_out_of_space;
@@ -57,22 +58,36 @@ async fn dispatch(job: &Job<'_>, work: &Work) -> Result<(), JobError> {
             store.admission.compaction_pending_bytes.set(0);
             done
         }
-        Work::Compact(plan) => {
+        Work::Survey => {
             store.scheduler.is_turn_of_compaction.set(false);
-            if plan.from == 0 {
-                store
-                    .admission
-                    .update_throttle(|throttle| throttle.compaction_started(store.rt.now()));
-            }
-            let done = Compactor::new(job, plan).run().await;
-            store.admission.compaction_pending_bytes.set(0);
-            if plan.from == 0 && done.is_ok() {
-                let more = store.levels().level(0).len() >= store.options.l0_files_max;
-                store.admission.update_throttle(|throttle| {
-                    throttle.compaction_finished(store.rt.now(), plan.upper.len(), more)
-                });
-            }
-            done
+            store.reclaimer.survey(job).await
+        }
+        Work::Compact(plan) => compact(job, plan, Superseded::Keep).await,
+        Work::Reclaim(plan) => compact(job, plan, Superseded::Drop).await,
+        Work::Manual { plan, upto } => {
+            compact(job, plan, Superseded::Keep).await?;
+            store.manual_compaction.on_compacted(upto);
+            Ok(())
         }
     }
+}
+
+/// Runs a compaction, and measures it for the throttle.
+async fn compact(job: &Job<'_>, plan: &Compaction, superseded: Superseded) -> Result<(), JobError> {
+    let store = job.store;
+    store.scheduler.is_turn_of_compaction.set(false);
+    if plan.from == 0 {
+        store
+            .admission
+            .update_throttle(|throttle| throttle.compaction_started(store.rt.now()));
+    }
+    let done = Compactor::new(job, plan, superseded).run().await;
+    store.admission.compaction_pending_bytes.set(0);
+    if plan.from == 0 && done.is_ok() {
+        let more = store.levels().level(0).len() >= store.options.l0_files_max;
+        store.admission.update_throttle(|throttle| {
+            throttle.compaction_finished(store.rt.now(), plan.upper.len(), more)
+        });
+    }
+    done
 }

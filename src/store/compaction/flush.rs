@@ -52,6 +52,9 @@ pub(super) async fn flush_oldest(job: &Job<'_>) -> Result<(), JobError> {
         ..store.empty_edit()
     };
     store.commit_edit(edit).await?;
+    let blob_files = table.blob_files().iter().map(|(file, _)| file.bytes());
+    let added = table.meta().bytes + blob_files.sum::<u64>();
+    store.manual_compaction.on_flushed(added);
     store.install_tables(&[], vec![(0, table)], |state| {
         state.frozen.drain(..count);
     });

@@ -34,29 +34,38 @@ struct Step {
 
 /// Returns the garbage collection that is due, if there is one.
 pub(super) fn next_collection(store: &Store, state: &State) -> Option<Collection> {
-    let in_level_0 = |id| {
-        let mut tables = state.levels.level(0).iter();
-        tables.any(|table| table.blob_file(id).is_some())
-    };
-    let files: Vec<FileUsage> = state
-        .blobs
-        .usage()
-        .filter(|it| !in_level_0(it.id))
-        .collect();
+    let files: Vec<FileUsage> = collectable_files(state).collect();
     if files.is_empty() {
         return None;
     }
+    let policy = gc_policy(store, state);
+    let paused = store.scheduler.paused_collection.borrow();
+    gc_picker::resume(&files, &paused, &policy).or_else(|| gc_picker::pick(&files, &policy))
+}
+
+/// Returns a collection of files with an id below `below` that have any garbage.
+pub(super) fn full_collection(store: &Store, state: &State, below: u64) -> Option<Collection> {
+    let files = collectable_files(state).filter(|file| file.id < below);
+    gc_picker::pick_any_garbage(files.collect(), &gc_policy(store, state))
+}
+
+fn collectable_files(state: &State) -> impl Iterator<Item = FileUsage> {
+    state.blobs.usage().filter(|file| {
+        let mut tables = state.levels.level(0).iter();
+        tables.all(|table| table.blob_file(file.id).is_none())
+    })
+}
+
+fn gc_policy(store: &Store, state: &State) -> GcPolicy {
     let tables = state.levels.with_levels().map(|(_, table)| table);
     let referring = tables.filter(|table| !table.blob_files().is_empty());
-    let policy = GcPolicy {
+    GcPolicy {
         space: store.admission.space_state(),
         spare_bytes: store.admission.spare_bytes(state) / 2,
         table_target: store.table_bytes_target(),
         table_bytes: referring.map(|table| table.meta().bytes).sum(),
         is_draining: store.shared.blob_threshold().is_none(),
-    };
-    let paused = store.scheduler.paused_collection.borrow();
-    gc_picker::resume(&files, &paused, &policy).or_else(|| gc_picker::pick(&files, &policy))
+    }
 }
 
 /// One running garbage collection.

@@ -128,6 +128,14 @@ pub(crate) fn pick(files: &[FileUsage], policy: &GcPolicy) -> Option<Collection>
     Collection::of(&chosen, is_overdue || policy.space == DiskSpace::Low)
 }
 
+/// Returns a collection of files that have any garbage. Those with the least to move go first, because they make space
+/// for the others.
+pub(crate) fn pick_any_garbage(mut files: Vec<FileUsage>, policy: &GcPolicy) -> Option<Collection> {
+    files.retain(|file| file.garbage_bytes() > 0);
+    files.sort_by_key(|file| file.live_bytes);
+    Collection::of(policy.within_budget(&files), false)
+}
+
 /// Returns the rest of a paused collection, if it still fits on the disk. `paused` holds its file ids in ascending
 /// order. A new choice of files would rewrite the finished tables again, and might never reach the last table.
 pub(crate) fn resume(files: &[FileUsage], paused: &[u64], policy: &GcPolicy) -> Option<Collection> {

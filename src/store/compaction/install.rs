@@ -83,6 +83,7 @@ impl Store {
             state.blobs.remove(table);
         }
         state.levels = Rc::new(state.levels.with_edit(removed, added));
+        self.reclaimer.on_tables_changed(&gone);
         state.obsolete.extend(gone);
         also(&mut state);
     }

@@ -72,6 +72,15 @@ pub(crate) enum Work {
     /// Release the WAL segments up to this group.
     ReleaseLog(u64),
     Compact(Compaction),
+    /// A compaction that also drops the rows which other tables supersede.
+    Reclaim(Compaction),
+    /// A step of a manual compaction, which covers its level up to a key.
+    Manual {
+        plan: Compaction,
+        upto: Vec<u8>,
+    },
+    /// Estimate how much of each table has been superseded.
+    Survey,
     /// Scrub the table with this id.
     Scrub(u64),
     /// Read the table with this id and its blobs, to find corruption before a client does.

@@ -20,7 +20,7 @@
 //! can move down only a limited number of times, and is rewritten in place only if it loses all its tombstones.
 //!
 //! A memtable that does not fill up is flushed for the same reason. A table is also rewritten when enough of its values
-//! have expired (see `ExpiryStats`).
+//! have expired (see `ExpiryStats`). These estimates assume values of equal size; `reclaim` measures what they miss.
 
 use crate::base::version::Version;
 use crate::store::format::edit::{LEVELS, TableMeta};
@@ -127,7 +127,10 @@ fn score(levels: &[Vec<&TableMeta>], level: usize, policy: &PickerPolicy) -> f64
 ///
 /// These tables overlap each other, so taking a contiguous run of the oldest keeps newer data above older data. The
 /// more are taken at a time, the less often level 1 is rewritten.
-fn oldest_of_level_0(levels: &[Vec<&TableMeta>], policy: &PickerPolicy) -> Option<Compaction> {
+pub(super) fn oldest_of_level_0(
+    levels: &[Vec<&TableMeta>],
+    policy: &PickerPolicy,
+) -> Option<Compaction> {
     let newest_first = levels.first()?;
     let mut bytes = 0u64;
     let base = policy.base_bytes;
@@ -170,7 +173,11 @@ fn least_overlapping(levels: &[Vec<&TableMeta>], from: usize) -> Option<Compacti
 }
 
 /// Merges one table of `from` into the next level, or moves it there if it overlaps nothing.
-fn into_next_level(levels: &[Vec<&TableMeta>], from: usize, table: &TableMeta) -> Compaction {
+pub(super) fn into_next_level(
+    levels: &[Vec<&TableMeta>],
+    from: usize,
+    table: &TableMeta,
+) -> Compaction {
     let lower = ids(KeyRange::of_one(table).within(levels, from + 1));
     Compaction {
         from,
@@ -232,7 +239,7 @@ pub(crate) fn rewrite(
     })
 }
 
-fn in_place(level: usize, table: &TableMeta) -> Compaction {
+pub(super) fn in_place(level: usize, table: &TableMeta) -> Compaction {
     Compaction {
         from: level,
         to: level,

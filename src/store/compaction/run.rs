@@ -29,6 +29,7 @@ use super::new_tables::COMPRESSED_FROM;
 use super::picker::Compaction;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
+use crate::base::hash::KeyHash;
 use crate::base::record::{Entry, OwnedEntry, Row};
 use crate::base::version::Version;
 use crate::store::Store;
@@ -38,19 +39,38 @@ use crate::store::format::edit::{Edit, LEVELS, TableMeta};
 use crate::store::merge::{LevelCursor, Merge, Source};
 use crate::store::space::disk_space::DiskSpace;
 use crate::store::table::Table;
+use crate::store::table::newer_rows::NewerRows;
 use crate::store::table::writer::TableWriter;
+
+/// What a compaction does with a row whose successor is in a table outside its inputs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Superseded {
+    Keep,
+    /// This costs a lookup for each row.
+    Drop,
+}
 
 /// One running compaction.
 pub(super) struct Compactor<'a> {
     store: &'a Store,
     job: &'a Job<'a>,
     plan: &'a Compaction,
+    superseded: Superseded,
 }
 
 impl<'a> Compactor<'a> {
-    pub(super) fn new(job: &'a Job<'a>, plan: &'a Compaction) -> Compactor<'a> {
+    pub(super) fn new(
+        job: &'a Job<'a>,
+        plan: &'a Compaction,
+        superseded: Superseded,
+    ) -> Compactor<'a> {
         let store = job.store;
-        Compactor { store, job, plan }
+        Compactor {
+            store,
+            job,
+            plan,
+            superseded,
+        }
     }
 
     /// Runs the compaction to completion. After a failure the tree is unchanged, except for the incremental steps that
@@ -118,7 +138,7 @@ impl<'a> Compactor<'a> {
         let mut may_install_steps = true;
         let may_not_fit = self.claim_output_space();
         let mut merge = Merge::seek(self.inputs(), b"").await?;
-        let mut steps = 0u32;
+        let (mut steps, mut newer_rows) = (0u32, NewerRows::default());
         while let Some((key, stored)) = merge.head() {
             let is_low_on_space =
                 may_not_fit || self.store.admission.space_state() > DiskSpace::Ample;
@@ -139,7 +159,12 @@ impl<'a> Compactor<'a> {
             let needed = purges && merge.has_older_in(self.plan.upper.len());
             if purges && !(needed && is_low_on_space) {
                 may_install_steps &= !needed;
-            } else if !is_cleaned_up(key) {
+            } else if !is_cleaned_up(key)
+                && (self.superseded == Superseded::Keep
+                    || !self
+                        .is_superseded(&mut newer_rows, key, stored.entry.version)
+                        .await?)
+            {
                 let is_reference = expired.is_none() && merge.blob().is_some();
                 outputs.add(key, entry, stored.late, is_reference).await?;
             }
@@ -191,6 +216,28 @@ impl<'a> Compactor<'a> {
         sources
     }
 
+    fn is_input(&self, id: u64) -> bool {
+        self.plan.upper.contains(&id) || self.plan.lower.contains(&id)
+    }
+
+    /// Returns true if a table outside the inputs has a row of `key` above `version`.
+    async fn is_superseded(
+        &self,
+        newer_rows: &mut NewerRows,
+        key: &[u8],
+        version: Version,
+    ) -> Result<bool, JobError> {
+        let levels = self.store.levels();
+        for table in levels.candidates(key, KeyHash::of(key)) {
+            if !self.is_input(table.meta().id)
+                && newer_rows.find(table, key, version).await?.is_some()
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Returns true if `entry` is a tombstone that may be purged, by the rules in the module header.
     fn may_purge(&self, key: &[u8], entry: &Entry<'_>, purge_before: Version) -> bool {
         if !entry.is_deletion() || entry.version >= purge_before {
@@ -202,10 +249,9 @@ impl<'a> Compactor<'a> {
             let stored = memtable.get(key);
             stored.is_some_and(|stored| stored.entry.version < entry.version)
         });
-        let is_input = |id: u64| self.plan.upper.contains(&id) || self.plan.lower.contains(&id);
         let in_tables = state.levels.overlapping(key).any(|table| {
             let meta = table.meta();
-            !is_input(meta.id) && meta.min_version < entry.version
+            !self.is_input(meta.id) && meta.min_version < entry.version
         });
         !in_memory && !in_tables && !state.gaps.may_hold_older(key, entry.version)
     }

@@ -74,21 +74,27 @@ impl Scheduler {
         if let Some((_, table)) = tables.find(|(_, table)| table.is_suspect()) {
             return Some((f64::INFINITY, Work::Scrub(table.meta().id)));
         }
-        let cleanup = store
-            .cleanup
-            .next_job(store, &state, &picker_policy(store, &state));
+        let policy = picker_policy(store, &state);
+        let cleanup = store.cleanup.next_job(store, &state, &policy);
         let compaction = next_compaction(store, &state).or(cleanup.map(|job| (0.0, job)));
+        let compaction = compaction
+            .map(|(score, job)| (score, Work::Compact(job)))
+            .or_else(|| {
+                let reclaim = store.reclaimer.next_work(store, &state, &policy);
+                let manual = || store.manual_compaction.next_work(store, &state, &policy);
+                Some((0.0, reclaim.or_else(manual)?))
+            });
         // Compactions go first, because they may free whole blob files without moving a value. Urgent
         // collections alternate with them.
         match (compaction, next_collection(store, &state)) {
             (compaction, Some(job)) if job.is_urgent && self.is_compaction_working() => {
                 let score = compaction.as_ref().map_or(1.0, |(score, _)| score.max(1.0));
                 match compaction.filter(|_| self.is_turn_of_compaction.get()) {
-                    Some((_, compaction)) => Some((score, Work::Compact(compaction))),
+                    Some((_, compaction)) => Some((score, compaction)),
                     None => Some((score, Work::Collect(job))),
                 }
             }
-            (Some((score, job)), _) => Some((score, Work::Compact(job))),
+            (Some(compaction), _) => Some(compaction),
             (None, Some(job)) => Some((0.0, Work::Collect(job))),
             (None, None) => {
                 let verification = self.verification_due.get().map(Work::Verify);

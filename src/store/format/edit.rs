@@ -176,6 +176,11 @@ impl Edit {
 }
 
 impl TableMeta {
+    /// Returns true if the key ranges of the two tables overlap.
+    pub(crate) fn overlaps(&self, other: &TableMeta) -> bool {
+        self.smallest <= other.largest && other.smallest <= self.largest
+    }
+
     /// Appends the table's properties, which both the table file and the manifest store.
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.entries);

@@ -17,6 +17,8 @@ use crate::rt::Rt;
 use crate::store::blob::BlobDir;
 use crate::store::blob::live::LiveBlobs;
 use crate::store::compaction::cleanup::Cleanup;
+use crate::store::compaction::manual::ManualCompaction;
+use crate::store::compaction::reclaim::Reclaimer;
 use crate::store::compaction::scheduler::Scheduler;
 use crate::store::error::{FileError, LoadError};
 use crate::store::feed::ChangeFeed;
@@ -101,6 +103,8 @@ impl Store {
             blob_dir,
             state: RefCell::new(state),
             cleanup: Cleanup::default(),
+            manual_compaction: ManualCompaction::default(),
+            reclaimer: Reclaimer::default(),
             next_table_id: Cell::new(next_table_id),
             counters: Counters::default(),
             has_unlink_task: Cell::new(false),

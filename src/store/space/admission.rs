@@ -175,12 +175,14 @@ impl Admission {
     }
 
     /// Decides which writes a writable shard accepts, and whether they must wait. `has_compaction` returns true if a
-    /// compaction is due, and `may_free_blobs` if a job is due that frees space in blob files.
+    /// compaction is due, and `may_free_blobs` if a job is due that frees space in blob files. `reclaimable` is the
+    /// space that planned rewrites are expected to free.
     pub(crate) fn write_stall(
         &self,
         state: &State,
         needs: &SpaceNeeds,
         scheduler: &Scheduler,
+        reclaimable: u64,
         has_compaction: impl FnOnce() -> bool,
         may_free_blobs: impl Fn() -> bool,
     ) -> WriteStall {
@@ -202,8 +204,15 @@ impl Admission {
             && state.levels.level(0).len() >= self.l0_stall_threshold();
         let is_full = self.space_state.get() == DiskSpace::Full;
         // Records that have waited are written in the end. If each flush let more puts wait, they would use up the
-        // space that must stay free.
-        let wait = match is_full && self.wal.stall().rejects_puts() {
+        // space that must stay free. So puts wait again only if enough space is about to be freed.
+        let suffices =
+            |free| DiskSpace::Full.next_state(free + reclaimable, needs) != DiskSpace::Full;
+        let expects_space = || {
+            reclaimable > 0
+                && scheduler.is_compaction_working()
+                && self.free_bytes().is_some_and(suffices)
+        };
+        let wait = match is_full && self.wal.stall().rejects_puts() && !expects_space() {
             true => WriteStall::DeletesOnlyWait,
             false => WriteStall::Wait,
         };

@@ -41,6 +41,11 @@ impl Table {
         &self.blob_files
     }
 
+    /// Returns the length of all blobs that this table refers to.
+    pub(crate) fn blob_bytes(&self) -> u64 {
+        self.meta_with_blobs().bytes - self.meta.bytes
+    }
+
     pub(crate) fn blob_file(&self, id: u64) -> Option<&Rc<BlobFile>> {
         let at = self
             .blob_files

@@ -16,6 +16,7 @@ pub(super) mod cache;
 pub(super) mod cursor;
 pub(super) mod extents;
 mod liveness;
+pub(super) mod newer_rows;
 pub(super) mod writer;
 
 use std::cell::Cell;
@@ -275,6 +276,11 @@ impl Table {
         let parsed = self.parse(&bytes, block)?;
         cache.insert(self.block_id(block.offset), parsed.clone());
         Ok(parsed)
+    }
+
+    /// Reads a block, bypassing the cache.
+    pub(super) async fn read_block(&self, block: BlockHandle) -> Result<Rc<Block>, FileError> {
+        self.parse(&self.read(block.offset, block.bytes as usize).await?, block)
     }
 
     /// Removes the blocks of this table from the cache, after the table has been replaced.

@@ -2,6 +2,7 @@
 //! every operation are tested in `tests/sim`.
 
 mod damage;
+mod reclaim;
 mod under_load;
 
 use std::collections::BTreeMap;

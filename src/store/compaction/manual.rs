@@ -1,0 +1,243 @@
+//! A compaction that the operator has asked for, which frees all the space that can be freed.
+//!
+//! It flushes the memtable, merges each level into the next, rewrites the tables of the last level that may have
+//! something to drop, and collects every blob file with garbage. These are ordinary jobs, which run when no other
+//! compaction is due. Each phase has a fixed end, so it finishes although writes continue. Its state is not persisted.
+
+use std::cell::RefCell;
+
+use serde::{Deserialize, Serialize};
+
+use super::gc::full_collection;
+use super::job::Work;
+use super::picker::{self, Compaction, PickerPolicy};
+use crate::store::format::edit::{LEVELS, TableMeta};
+use crate::store::{State, Store};
+
+/// The state of the latest manual compaction of some shards. It is the response of `/compact`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct CompactionStatus {
+    pub running: bool,
+    /// `None` if no compaction has been requested since the node started.
+    pub began_ms: Option<u64>,
+    /// An estimate of the bytes that have yet to be read.
+    pub remaining_bytes: u64,
+    /// By how much tables and blob files have shrunk, not counting what flushes have added.
+    pub freed_bytes: u64,
+    /// Why a shard has given up.
+    pub failure: Option<String>,
+}
+
+impl CompactionStatus {
+    /// Adds the status of further shards.
+    pub(crate) fn add(&mut self, other: CompactionStatus) {
+        self.running |= other.running;
+        self.began_ms = self.began_ms.into_iter().chain(other.began_ms).min();
+        self.remaining_bytes += other.remaining_bytes;
+        self.freed_bytes += other.freed_bytes;
+        self.failure = self.failure.take().or(other.failure);
+    }
+}
+
+/// The manual compaction of one shard.
+#[derive(Default)]
+pub(crate) struct ManualCompaction {
+    run: RefCell<Option<Run>>,
+    /// The result of the last run.
+    result: RefCell<CompactionStatus>,
+}
+
+struct Run {
+    began_ms: u64,
+    /// The length of the tables and blob files at the start, and of those that flushes have written since.
+    input_bytes: u64,
+    /// Files with this id or a higher one were created after the flush.
+    first_new_id: u64,
+    phase: Phase,
+}
+
+enum Phase {
+    /// The WAL groups up to this one are being flushed.
+    Flush(Option<u64>),
+    Level0,
+    /// The tables of a deeper level that have keys above `after` and up to `last` are compacted in key order.
+    Level {
+        level: usize,
+        after: Option<Vec<u8>>,
+        last: Vec<u8>,
+    },
+    /// The blob files below this id are collected.
+    Blobs(u64),
+}
+
+impl ManualCompaction {
+    /// Starts a compaction. One that is running returns to its first phase, so that it covers the latest writes.
+    pub(crate) fn start(&self, store: &Store) {
+        store.freeze();
+        let last_seq = store
+            .state
+            .borrow()
+            .frozen
+            .back()
+            .map(|it| it.borrow().last_seq());
+        let earlier = self.run.take();
+        self.run.replace(Some(Run {
+            began_ms: earlier
+                .as_ref()
+                .map_or(store.rt.wall_ms(), |it| it.began_ms),
+            input_bytes: earlier.map_or(store.stats().table_bytes, |it| it.input_bytes),
+            first_new_id: u64::MAX,
+            phase: Phase::Flush(last_seq),
+        }));
+        if !store.is_writable.get() {
+            self.end(store, Some("its disk rejects writes"));
+        }
+    }
+
+    pub(crate) fn status(&self, store: &Store) -> CompactionStatus {
+        match &*self.run.borrow() {
+            None => self.result.borrow().clone(),
+            Some(run) => CompactionStatus {
+                running: true,
+                began_ms: Some(run.began_ms),
+                remaining_bytes: run.remaining_bytes(&store.state.borrow()),
+                freed_bytes: run.input_bytes.saturating_sub(store.stats().table_bytes),
+                failure: None,
+            },
+        }
+    }
+
+    /// Ends the running compaction, if there is one.
+    pub(in crate::store) fn end(&self, store: &Store, failure: Option<&str>) {
+        let status = self.status(store);
+        if self.run.take().is_some() {
+            self.result.replace(CompactionStatus {
+                running: false,
+                remaining_bytes: 0,
+                failure: failure.map(|why| format!("shard {}: {why}", store.options.shard)),
+                ..status
+            });
+        }
+    }
+
+    /// Records that a flush has added files of this length.
+    pub(super) fn on_flushed(&self, bytes: u64) {
+        if let Some(run) = &mut *self.run.borrow_mut() {
+            run.input_bytes += bytes;
+        }
+    }
+
+    /// Records that the job of a [`Work::Manual`] has compacted its level up to `key`.
+    pub(super) fn on_compacted(&self, key: &[u8]) {
+        if let Some(run) = &mut *self.run.borrow_mut()
+            && let Phase::Level { after, .. } = &mut run.phase
+        {
+            *after = Some(key.to_vec());
+        }
+    }
+
+    /// Returns the next job, and ends the compaction if none is left. It may be called only while no compaction of this
+    /// shard runs.
+    pub(super) fn next_work(
+        &self,
+        store: &Store,
+        state: &State,
+        policy: &PickerPolicy,
+    ) -> Option<Work> {
+        let mut slot = self.run.borrow_mut();
+        let run = slot.as_mut()?;
+        if let Phase::Flush(last_seq) = run.phase {
+            let oldest = state.frozen.front().map(|it| it.borrow().last_seq());
+            if oldest.is_some() && oldest <= last_seq {
+                return None;
+            }
+            (run.first_new_id, run.phase) = (store.next_table_id.get(), Phase::Level0);
+        }
+        let work = run.next_work(store, state, policy);
+        drop(slot);
+        if work.is_none() {
+            self.end(store, None);
+        }
+        work
+    }
+}
+
+impl Run {
+    fn next_work(&mut self, store: &Store, state: &State, policy: &PickerPolicy) -> Option<Work> {
+        let levels = state.levels.metas();
+        loop {
+            let (level, work) = match self.phase {
+                Phase::Flush(_) | Phase::Level0 => {
+                    let is_due = levels[0].iter().any(|it| it.id < self.first_new_id);
+                    let plan = picker::oldest_of_level_0(&levels, policy).filter(|_| is_due);
+                    (0, plan.map(Work::Compact))
+                }
+                Phase::Level { level, .. } => {
+                    let mut ahead = levels[level].iter().filter(|it| self.is_ahead(level, it));
+                    let work = ahead.find_map(|table| {
+                        Some(Work::Manual {
+                            plan: self.compaction_of(&levels, level, table, policy)?,
+                            upto: table.largest.clone(),
+                        })
+                    });
+                    (level, work)
+                }
+                Phase::Blobs(below) => {
+                    return full_collection(store, state, below).map(Work::Collect);
+                }
+            };
+            if work.is_some() {
+                return work;
+            }
+            let next = (level + 1..LEVELS).find_map(|level| {
+                Some(Phase::Level {
+                    level,
+                    after: None,
+                    last: levels[level].last()?.largest.clone(),
+                })
+            });
+            self.phase = next.unwrap_or(Phase::Blobs(store.next_table_id.get()));
+        }
+    }
+
+    /// Returns the compaction of a table below level 0, unless it could drop nothing.
+    fn compaction_of(
+        &self,
+        levels: &[Vec<&TableMeta>],
+        level: usize,
+        table: &TableMeta,
+        policy: &PickerPolicy,
+    ) -> Option<Compaction> {
+        if levels[level + 1..].iter().any(|below| !below.is_empty()) {
+            return Some(picker::into_next_level(levels, level, table));
+        }
+        let may_purge = table.tombstones > 0 && table.min_version < policy.purge_before;
+        let may_expire = table.thins_ms.is_some() && table.id < self.first_new_id;
+        (may_purge || may_expire).then(|| picker::in_place(level, table))
+    }
+
+    /// Returns true if the compaction has yet to reach a table of level `at`.
+    fn is_ahead(&self, at: usize, table: &TableMeta) -> bool {
+        match &self.phase {
+            Phase::Flush(_) | Phase::Level0 => true,
+            Phase::Level { level, after, last } if *level == at => {
+                after
+                    .as_ref()
+                    .is_none_or(|key| *key < table.largest && key < last)
+                    && table.smallest <= *last
+            }
+            Phase::Level { level, .. } => *level < at,
+            Phase::Blobs(_) => false,
+        }
+    }
+
+    fn remaining_bytes(&self, state: &State) -> u64 {
+        let tables = state.levels.with_levels();
+        let tables = tables.filter(|(level, it)| self.is_ahead((*level).into(), it.meta()));
+        let files = state.blobs.usage().filter(|file| file.garbage_bytes() > 0);
+        tables
+            .map(|(_, it)| it.meta().bytes)
+            .chain(files.map(|it| it.live_bytes))
+            .sum()
+    }
+}

@@ -1,0 +1,67 @@
+//! Finds out whether a row has been superseded by a newer row in another table.
+
+use std::rc::Rc;
+
+use super::Table;
+use crate::base::version::Version;
+use crate::store::error::FileError;
+use crate::store::format::blob::BlobRef;
+use crate::store::format::block::Block;
+use crate::store::format::table::BlockHandle;
+
+/// The number of tables whose last block is kept.
+const BLOCKS_MAX: usize = 8;
+
+/// Looks up keys without the block cache, and reads no blob. If the keys ascend, it reads each block once.
+#[derive(Default)]
+pub(crate) struct NewerRows {
+    blocks: Vec<LastBlock>,
+}
+
+struct LastBlock {
+    table: u64,
+    handle: BlockHandle,
+    block: Rc<Block>,
+}
+
+impl NewerRows {
+    /// If `table` has a row of `key` above `version`, returns the length of its value, which is 0 for a tombstone.
+    pub(crate) async fn find(
+        &mut self,
+        table: &Table,
+        key: &[u8],
+        version: Version,
+    ) -> Result<Option<usize>, FileError> {
+        if table.meta.max_version <= version {
+            return Ok(None);
+        }
+        let block = self.block_of(table, key).await?;
+        let found = block
+            .lookup(key)
+            .map_err(|why| table.damaged_at(key, why))?;
+        let newer = found.filter(|(stored, _)| stored.entry.version > version);
+        Ok(newer.map(|(stored, is_reference)| match is_reference {
+            true => BlobRef::of(&stored.entry).value_bytes as usize,
+            false => stored.entry.value().map_or(0, <[u8]>::len),
+        }))
+    }
+
+    async fn block_of(&mut self, table: &Table, key: &[u8]) -> Result<Rc<Block>, FileError> {
+        let handle = table.index.handle(table.index.find(key));
+        let (id, handle) = (table.meta.id, handle.expect("every key has a block"));
+        let mut kept = self.blocks.iter();
+        if let Some(last) = kept.find(|it| it.table == id && it.handle == handle) {
+            return Ok(Rc::clone(&last.block));
+        }
+        self.blocks.retain(|it| it.table != id);
+        self.blocks.truncate(BLOCKS_MAX - 1);
+        let block = table.read_block(handle).await?;
+        let last = LastBlock {
+            table: id,
+            handle,
+            block: Rc::clone(&block),
+        };
+        self.blocks.insert(0, last);
+        Ok(block)
+    }
+}
