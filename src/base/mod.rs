@@ -15,6 +15,7 @@ pub mod limits;
 pub mod member;
 pub(crate) mod notify;
 pub(crate) mod prefetch;
+pub(crate) mod quote;
 pub mod record;
 pub mod row_meta;
 pub mod rows;

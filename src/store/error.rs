@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
 use super::{OpenError, ReadError};
+use crate::base::quote::quoted;
 
 /// An error in reading a WAL segment, a manifest or a table.
 #[derive(Debug)]
@@ -113,6 +114,15 @@ impl From<FileError> for LoadError {
 impl From<LoadError> for FileError {
     fn from(failed: LoadError) -> FileError {
         failed.error
+    }
+}
+
+impl ReadError {
+    /// Names the key that could not be read.
+    #[cold]
+    pub(super) fn for_key(self, key: &[u8]) -> ReadError {
+        let why = format!("{} (key {})", self.why, quoted(key));
+        ReadError { why, ..self }
     }
 }
 

@@ -74,7 +74,8 @@ impl Store {
         loaded: &mut Loaded,
         bytes_max: usize,
     ) -> Result<Lookup<Option<OwnedEntry>>, ReadError> {
-        let (cache, failed) = (self.shared.cache(), |error| self.on_read_error(error));
+        let cache = self.shared.cache();
+        let failed = |error| self.on_read_error(error).for_key(key);
         loop {
             match self.search(key, hash, loaded, |entry| {
                 entry.map(|entry| entry.to_owned())
@@ -117,7 +118,7 @@ impl Store {
                 .may_hide_newest(key, entry.map(|entry| entry.version))
         {
             true => Ok(Lookup::Answer(read(entry))),
-            false => Err(gaps::gap_error(self.options.shard, None)),
+            false => Err(gaps::gap_error(self.options.shard, None).for_key(key)),
         };
         let mut best: Option<OwnedEntry> = None;
         for memtable in state.memtables() {
@@ -173,7 +174,8 @@ impl Store {
                 },
             };
             let found = block.lookup(key);
-            let found = found.map_err(|why| self.on_read_error(table.damaged_at(key, why)))?;
+            let found =
+                found.map_err(|why| self.on_read_error(table.damaged_at(key, why)).for_key(key))?;
             let Some((StoredEntry { entry, late }, is_reference)) = found else {
                 continue;
             };

@@ -1,30 +1,13 @@
 //! Formats corruption for `kvstore check` and `kvstore salvage`: one line for its location, and one for the data that
 //! is lost.
-//!
-//! Keys are arbitrary bytes, so they are quoted, and control characters and invalid UTF-8 are escaped.
 
 use std::ops::Bound;
 
 use serde_json::{Value, json};
 
+use crate::base::quote::quoted;
 use crate::cli::server::log::{escape, format_time};
 use crate::store::offline::{Damage, KeyRange, Lost, LostWrites};
-
-/// Formats a key as quoted, escaped text.
-pub(super) fn quoted(key: &[u8]) -> String {
-    let mut text = String::from("\"");
-    for chunk in key.utf8_chunks() {
-        let valid = format!("{:?}", chunk.valid());
-        text.push_str(
-            valid
-                .trim_start_matches('"')
-                .strip_suffix('"')
-                .unwrap_or(""),
-        );
-        text.extend(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")));
-    }
-    text + "\""
-}
 
 /// Formats the file, the offset and the kind of corruption.
 pub(in crate::cli) fn describe_location(damage: &Damage) -> String {
@@ -131,23 +114,4 @@ pub(super) fn as_json(damage: &Damage) -> Value {
         "why": damage.why,
         "lost": lost,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn keys_are_quoted_and_escaped() {
-        for (key, text) in [
-            (&b"user:1"[..], "\"user:1\""),
-            (b"it's \"x\"\\", "\"it's \\\"x\\\"\\\\\""),
-            ("gr\u{fc}n \u{202e}".as_bytes(), "\"gr\u{fc}n \\u{202e}\""),
-            (b"a\nb\x1b[2J\xff\x00", "\"a\\nb\\u{1b}[2J\\xff\\0\""),
-            (b"\"", "\"\\\"\""),
-            (b"", "\"\""),
-        ] {
-            assert_eq!(quoted(key), text);
-        }
-    }
 }

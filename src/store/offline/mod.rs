@@ -11,8 +11,10 @@
 //! These tools use the store's own parsers, but keep reading after corrupt data. They never write to the source files,
 //! which may be on a read-only disk. Only one log segment or one window of a table is in memory at a time.
 //!
-//! Invariant: every entry that is not delivered is covered by the [`Lost`] of some reported [`Damage`].
+//! Invariant: every entry that is neither delivered nor superseded is covered by the [`Lost`] of a reported
+//! [`Damage`].
 
+mod bad_blobs;
 mod block_search;
 mod export;
 mod listing;
@@ -64,7 +66,7 @@ pub struct Damage {
 /// The data that is lost, or made uncertain, by a [`Damage`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lost {
-    /// Nothing is lost, because the information is also stored elsewhere.
+    /// Nothing is lost, because the information is also stored elsewhere or has been superseded.
     Nothing,
     /// At most `count` entries in this key range are lost. Reads may find older values instead, or none.
     Entries { keys: KeyRange, count: Option<u64> },

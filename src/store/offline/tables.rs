@@ -9,6 +9,7 @@ use std::ops::Bound;
 use std::path::Path;
 use std::rc::Rc;
 
+use super::bad_blobs::{self, BadBlob};
 use super::block_search::FoundBlock;
 use super::listing::ListedTable;
 use super::{Damage, KeyRange, Lost, ShardFiles, block_search, is_access_error, read_or_zero};
@@ -66,7 +67,7 @@ pub(super) async fn read(
     let mut sink = EntrySink {
         writer,
         blob_dir,
-        lost_blobs: Vec::new(),
+        bad_blobs: Vec::new(),
         count: 0,
         first: None,
         last: Vec::new(),
@@ -95,12 +96,8 @@ pub(super) async fn read(
         let lost = Lost::Entries { keys, count };
         damages.push(tree.damage(&tree.table(listed.id), gap.offset, gap.why, lost));
     }
-    let entries = sink.count - sink.lost_blobs.len() as u64;
-    damages.extend(
-        sink.lost_blobs
-            .into_iter()
-            .map(|(key, error)| lost_blob(tree, &key, error)),
-    );
+    let entries = sink.count - sink.bad_blobs.len() as u64;
+    damages.extend(bad_blobs::describe(rt, tree, sink.bad_blobs).await?);
     let seen = sink.first.map(|from| KeyRange {
         from,
         to: Bound::Included(sink.last),
@@ -109,18 +106,6 @@ pub(super) async fn read(
         entries,
         keys: meta.as_ref().map(KeyRange::of).or(seen),
     })
-}
-
-fn lost_blob(tree: &ShardFiles, key: &[u8], error: FileError) -> Damage {
-    Damage {
-        file: tree.below.join(error.file),
-        offset: error.offset,
-        why: error.why,
-        lost: Lost::Entries {
-            keys: KeyRange::one(key),
-            count: Some(1),
-        },
-    }
 }
 
 /// Reads a table's metadata from its own footer and properties block.
@@ -185,8 +170,8 @@ struct EntrySink<'a> {
     writer: Option<&'a mut TableWriter>,
     blob_dir: Rc<BlobDir>,
     /// The keys whose values cannot be read from their blob files.
-    lost_blobs: Vec<(Vec<u8>, FileError)>,
-    /// The number of entries received, including those in `lost_blobs`.
+    bad_blobs: Vec<BadBlob>,
+    /// The number of entries received, including those in `bad_blobs`.
     count: u64,
     first: Option<Vec<u8>>,
     /// The last key that was received. It is empty before the first entry.
@@ -222,7 +207,7 @@ impl EntrySink<'_> {
                 Ok(value) => value,
                 Err(error) if is_access_error(&error) => return Err(error),
                 Err(error) => {
-                    self.lost_blobs.push((key.to_vec(), error));
+                    self.bad_blobs.push(BadBlob::new(key, entry.version, error));
                     return Ok(());
                 }
             };

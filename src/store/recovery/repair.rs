@@ -2,6 +2,7 @@
 
 use super::gaps;
 use crate::base::hash::KeyHash;
+use crate::base::quote::quoted;
 use crate::store::compaction::job::JobError;
 use crate::store::format::edit::{Edit, GAPS, TableMeta};
 use crate::store::{ReadError, Store};
@@ -37,8 +38,13 @@ impl Store {
         for gap in gaps.filter(|gap| gap.smallest == gap.largest && self.is_writable.get()) {
             let key = &gap.smallest;
             let found = self.version_from_disk(key, KeyHash::of(key)).await;
-            if found.is_ok_and(|version| version > Some(gap.max_version)) {
-                self.close_gap(gap.id).await.ok();
+            if found.is_ok_and(|version| version > Some(gap.max_version))
+                && self.close_gap(gap.id).await.is_ok()
+            {
+                let (shard, key) = (self.options.shard, quoted(key));
+                self.shared.log()(&format!(
+                    "shard {shard}: the damaged value of {key} is harmless: the key has been overwritten or deleted"
+                ));
             }
         }
     }

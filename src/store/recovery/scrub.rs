@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
+use crate::base::quote::quoted;
 use crate::base::version::Version;
 use crate::store::Store;
 use crate::store::compaction::job::{Job, JobError};
@@ -43,6 +44,8 @@ const CONFIRMING_READS: usize = 3;
 const CONFIRMING_READ_DELAY: Duration = Duration::from_millis(100);
 /// How long a block that fails with an I/O error may take to become readable before it is given up.
 const IO_ERROR_TIMEOUT: Duration = Duration::from_secs(60);
+/// The log names the keys of at most this many gaps of one table.
+const LOGGED_GAPS_MAX: usize = 10;
 
 /// A block or a blob that cannot be read.
 struct BadPart {
@@ -285,6 +288,7 @@ impl<'a> Scrub<'a> {
         };
         self.store.commit_edit(edit).await?;
         let lost = meta.entries - rows;
+        let keys = describe_keys(&gaps);
         let added = copy.into_iter().map(|copy| (self.level, copy)).collect();
         self.store.install_tables(&[meta.id], added, |state| {
             state.obsolete.retain(|other| other.meta().id != meta.id);
@@ -303,7 +307,7 @@ impl<'a> Scrub<'a> {
         }
         self.store.shared.log()(&format!(
             "shard {}: {} of {} rows of a table are lost here until other replicas have sent theirs: {}; the damaged \
-             file is kept as {}{DAMAGED_SUFFIX}",
+             file is kept as {}{DAMAGED_SUFFIX}; affected keys: {keys}",
             self.store.options.shard,
             lost,
             meta.entries,
@@ -354,6 +358,19 @@ impl BadPart {
             ..*meta
         })
     }
+}
+
+/// Names the keys of the first gaps for the log. The end of a range is left out, because it is not a real key.
+fn describe_keys(gaps: &[TableMeta]) -> String {
+    let name = |gap: &TableMeta| match gap.smallest == gap.largest {
+        true => quoted(&gap.smallest),
+        false => format!("a block from {}", quoted(&gap.smallest)),
+    };
+    let mut names: Vec<String> = gaps.iter().take(LOGGED_GAPS_MAX).map(name).collect();
+    if gaps.len() > names.len() {
+        names.push(format!("and {} more", gaps.len() - names.len()));
+    }
+    names.join(", ")
 }
 
 /// Parses the result of a read, or describes what is wrong with it.

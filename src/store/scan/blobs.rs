@@ -104,7 +104,7 @@ impl Store {
                 Err(error) => {
                     return Err(ReadError {
                         upto: is_background.then(|| row.key.into()),
-                        ..self.on_read_error(error)
+                        ..self.on_read_error(error).for_key(row.key)
                     });
                 }
             }

@@ -45,6 +45,14 @@ fn assert_a_flipped_bit_costs_one_key(extension: &str, keys: usize, value_bytes:
     let ready = node.client(async |client| client.request(&get("/ready")).await);
     assert!(ready.starts_with("200 "), "{ready}");
     assert!(read(lost[0]).starts_with("500 "));
+    for part in ["(key \"k0\")", "affected keys: "] {
+        let log = node.log.borrow();
+        assert!(
+            log.iter()
+                .any(|it| it.contains(part) && it.contains("\"k0\"")),
+            "{log:?}"
+        );
+    }
     // A lost key becomes readable when it is written again.
     node.client(async |client| client.request(&put(&format!("k{}", lost[0]), "new")).await);
     assert!(read(lost[0]).ends_with("new"));

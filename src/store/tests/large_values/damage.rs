@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::{Model, THRESHOLD, blob_files, key, large_options, open_with, with_shard};
 use crate::base::row_meta::RowMeta;
 use crate::base::scan::ScanRange;
+use crate::base::version::Version;
 use crate::rt::sim::World;
 use crate::store::Store;
 use crate::store::format::Owner;
@@ -206,4 +207,37 @@ fn a_shard_with_a_missing_blob_file_does_not_open_and_check_names_its_keys() {
             .unwrap();
         assert_eq!(lost, 10);
     });
+}
+
+#[test]
+fn check_calls_a_corrupt_value_harmless_only_if_it_has_been_superseded() {
+    for (value, flushes) in [(Some("new"), false), (Some("new"), true), (None, true)] {
+        with_shard(async |rt, world, mut shard| {
+            shard.store.close().await;
+            let options = Options {
+                l0_files_max: 4,
+                ..large_options()
+            };
+            shard = open_with(rt, options, Some(THRESHOLD)).await;
+            shard.hlc = Version::at_ms(rt.wall_ms()).hlc;
+            shard.fill_with_values(10).await;
+            shard.write(&[("key0000", value)]).await;
+            let (store, ballot) = (&shard.store, Version::at_ms(rt.wall_ms()));
+            store.acceptor.promise(store, &key(1), ballot, 0).unwrap();
+            if flushes {
+                store.flush().await;
+            }
+            store.close().await;
+            let (disk, mut damages) = (world.disk(1), Vec::new());
+            for offset in [0, 9000] {
+                assert!(disk.flip(&blob_files(&disk)[0].0, offset, 1));
+            }
+            offline::check(rt, &files_in("/data"), &mut |it| damages.push(it))
+                .await
+                .unwrap();
+            assert_eq!((damages.len(), &damages[0].lost), (2, &Lost::Nothing));
+            assert!(damages[0].why.contains("harmless, because \"key0000\""));
+            assert!(matches!(&damages[1].lost, Lost::Entries { keys, .. } if keys.holds(&key(1))));
+        });
+    }
 }
