@@ -21,6 +21,7 @@ mod backends;
 mod bench;
 mod certificates;
 mod commands;
+mod compact;
 mod containers;
 mod cores;
 mod crash;

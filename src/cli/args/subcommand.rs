@@ -27,7 +27,7 @@ const fn command(
 }
 
 /// All subcommands, in the order of the help text.
-pub(in crate::cli) const COMMANDS: [Subcommand; 24] = [
+pub(in crate::cli) const COMMANDS: [Subcommand; 25] = [
     command(
         "get",
         "kvstore get KEY",
@@ -105,6 +105,12 @@ pub(in crate::cli) const COMMANDS: [Subcommand; 24] = [
         "kvstore restore DIR DATA_DIR",
         "restore one member from a backup",
         &["recover"],
+    ),
+    command(
+        "compact",
+        "kvstore compact [URL..]",
+        "free the disk space of deleted values",
+        &["vacuum", "defrag", "gc", "reclaim"],
     ),
     command(
         "cluster",

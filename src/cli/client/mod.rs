@@ -1,7 +1,7 @@
 //! The client commands, which talk to a running node and serve both people and scripts. `kvstore get`, `put`, `del`,
 //! `scan` and `ls` read and write keys. `export`, `import` and `backup` work on all of the data, `watch` prints
 //! changes, and `cluster` changes the membership. `incr` and `expire` update a key, and `lock` runs a command under a
-//! lock.
+//! lock. `compact` frees disk space.
 //!
 //! A command line is parsed into an action and the common options. The action sends its requests to the nodes, one
 //! after the other, and each response is mapped to success or to an exit code.
@@ -14,6 +14,7 @@
 //! - 4: unknown outcome. The write may or may not have been applied.
 
 mod backup;
+mod compact;
 mod credentials;
 mod delete;
 mod export;
@@ -66,11 +67,12 @@ pub(super) enum Command {
     Export,
     Import,
     Backup,
+    Compact,
     Cluster,
 }
 
 impl Command {
-    const ALL: [Command; 13] = [
+    const ALL: [Command; 14] = [
         Command::Cluster,
         Command::Get,
         Command::Put,
@@ -84,6 +86,7 @@ impl Command {
         Command::Export,
         Command::Import,
         Command::Backup,
+        Command::Compact,
     ];
 
     fn name(self) -> &'static str {
@@ -100,6 +103,7 @@ impl Command {
             Command::Export => "export",
             Command::Import => "import",
             Command::Backup => "backup",
+            Command::Compact => "compact",
             Command::Cluster => "cluster",
         }
     }
@@ -191,6 +195,7 @@ fn perform(action: Action, options: CommonOptions) -> Result<u8, StartError> {
         Action::Export(export) => export::export(export, options)?,
         Action::Import(import) => import::import(&import, &options)?,
         Action::Members(action) => members::members(action, options)?,
+        Action::Compact => compact::compact(options)?,
         Action::Backup(backup) => backup::backup(&backup, options)?,
     }
     Ok(DONE)

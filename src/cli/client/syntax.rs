@@ -18,6 +18,7 @@ pub(in crate::cli) fn syntax(command: Command) -> Syntax {
         Command::Export => bulk_command(export()),
         Command::Import => bulk_command(import()),
         Command::Backup => bulk_command(backup()),
+        Command::Compact => compact(),
         Command::Cluster => cluster(),
     };
     // Every command accepts these flags, but lists only those that matter to it.
@@ -44,6 +45,13 @@ const NO_PROGRESS: Flag = switch(
     "q",
     "print no progress, errors or hints; check the exit code",
 );
+const URLS: Flag = flag(
+    "url",
+    "url,..",
+    "",
+    "the same as URL.. [KVSTORE_URL, or the node that is configured here]",
+);
+const ADMIN_TOKEN_NOTE: &str = "The token is taken from ADMIN_TOKEN or CLIENT_TOKEN, or from ADMIN_TOKEN_FILE or CLIENT_TOKEN_FILE.";
 const TOKEN_NOTE: &str = "The token is taken from CLIENT_TOKEN or CLIENT_TOKEN_FILE.";
 
 /// Adds what `get`, `put`, `del`, `scan` and `ls` share.
@@ -70,12 +78,7 @@ fn key_command(mut syntax: Syntax) -> Syntax {
 /// Adds what `export`, `import` and `backup` share.
 fn bulk_command(mut syntax: Syntax) -> Syntax {
     syntax.flags.extend([
-        flag(
-            "url",
-            "url,..",
-            "",
-            "the same as URL.. [KVSTORE_URL, or the node that is configured here]",
-        ),
+        URLS,
         // The default is long because a node may have to flush or compact first.
         flag(
             "timeout",
@@ -400,6 +403,30 @@ fn backup() -> Syntax {
     }
 }
 
+fn compact() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore compact [flags] [URL..]", "")],
+        about: "Frees the disk space of deleted, overwritten and expired values on each named node, one node at a time.",
+        flags: vec![
+            URLS,
+            flag(
+                "timeout",
+                "duration",
+                "60s",
+                "how long to wait for each answer; the compaction may take longer",
+            ),
+            NO_PROGRESS,
+        ],
+        notes: vec![
+            "A node keeps serving, and may rewrite all its data. It continues if this command is interrupted.",
+            "Files that a backup on the node shares keep their space until that backup is removed.",
+            ADMIN_TOKEN_NOTE,
+            "Exit codes: 0 done, 2 usage, 3 not done or only partly done",
+        ],
+        ..Syntax::default()
+    }
+}
+
 fn cluster() -> Syntax {
     Syntax {
         usage: vec![
@@ -458,7 +485,7 @@ fn cluster() -> Syntax {
             NO_PROGRESS,
         ],
         notes: vec![
-            "The token is taken from ADMIN_TOKEN or CLIENT_TOKEN, or from ADMIN_TOKEN_FILE or CLIENT_TOKEN_FILE.",
+            ADMIN_TOKEN_NOTE,
             "Exit codes: 0 done, 1 refused or not done, 2 usage, 3 no node reached",
         ],
         subcommands: &["add", "remove", "replace", "set", "cancel"],

@@ -216,6 +216,7 @@ impl Coordinator {
                 found.map_or_else(Outcome::Failed, Outcome::Found)
             }
             Reply::Json(json) => Outcome::Json(json),
+            Reply::Compaction(status) => Outcome::Json(format!("{}\n", serde_json::json!(status))),
             Reply::Backup(report) => Outcome::Backup(report),
             Reply::Changed(changed) => Outcome::Changed(changed),
             _ => return on_mismatched_reply(ReplyTo::Client(request_id)),

@@ -324,6 +324,7 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
         | Reply::Changed(_)
         | Reply::Snapshot(_)
         | Reply::Backup(_)
+        | Reply::Compaction(_)
         | Reply::Memory(_) => send(&Message::Refused {
             why: RefusalReason::Unknown,
         }),

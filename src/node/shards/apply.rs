@@ -130,6 +130,7 @@ impl Shards {
                 combined.bootstrapping |= bootstrapping;
             }
             (combined @ Reply::VersionBound(Ok(_)), failed) => *combined = failed,
+            (Reply::Compaction(combined), Reply::Compaction(part)) => combined.add(*part),
             _ => {}
         }
         gather.parts_left -= 1;

@@ -119,6 +119,7 @@ impl Shards {
                 rows_max,
             } => self.scan(shard, range, rows_max, reply_to),
             LocalRequest::Changes(follow) => self.read_changes(follow, reply_to),
+            LocalRequest::Compaction { starts } => self.serve_compaction(starts, reply_to),
             LocalRequest::Compare(compare) => self.compare(*compare, reply_to),
         }
     }

@@ -15,6 +15,7 @@ mod acceptor;
 mod anti_entropy;
 mod apply;
 mod barrier;
+mod compaction;
 mod cross_core;
 mod disk_read;
 pub(super) mod owners;

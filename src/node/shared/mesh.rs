@@ -30,6 +30,7 @@ use crate::rt::Rt;
 use crate::rt::memory_pool::Grant;
 use crate::rt::mesh::Port;
 use crate::rt::net::Detached;
+use crate::store::compaction::manual::CompactionStatus;
 use crate::store::completions::WriteFailure;
 use crate::store::{Store, WriteRejected};
 use crate::wire::anti_entropy::{KeyVersion, RangeDigest, RepairFilter};
@@ -138,6 +139,8 @@ pub(crate) enum LocalRequest {
     Compare(Box<CompareRequest>),
     /// Read a shard's change feed.
     Changes(Box<FeedRequest>),
+    /// Report on the manual compaction of the core's shards, after starting one if `starts` is true.
+    Compaction { starts: bool },
 }
 
 /// A compare-and-set request on its way to the proposer's queue for its key.
@@ -233,6 +236,7 @@ pub(crate) enum Reply {
     EpochRpc(Option<Vec<u8>>),
     Changed(Box<ChangeResult>),
     Backup(Box<BackupResult>),
+    Compaction(Box<CompactionStatus>),
     /// The memory for a large request, or `None` if none became free in time.
     Memory(Option<Grant>),
 }

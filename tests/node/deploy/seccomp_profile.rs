@@ -28,6 +28,7 @@ const ONLINE: &[&str] = &[
     "export",
     "import URL rows.csv",
     "backup -into backups -keep 1",
+    "compact",
     "cluster",
     "status URL",
     "bench -n 2 -c 1 URL/kv/k",

@@ -83,6 +83,7 @@ pub(super) enum Action {
     Export(Export),
     Import(Import),
     Backup(Backup),
+    Compact,
     Members(ClusterAction),
 }
 
@@ -96,7 +97,11 @@ pub(super) fn parse(
     is_input_file: fn(&Path) -> bool,
 ) -> Result<Invocation, StartError> {
     let dash = match command {
-        Command::Export | Command::Import | Command::Backup | Command::Cluster => "",
+        Command::Export
+        | Command::Import
+        | Command::Backup
+        | Command::Compact
+        | Command::Cluster => "",
         Command::Lock => "; the COMMAND follows --",
         _ => "; a KEY or VALUE that begins with a dash follows --",
     };
@@ -239,6 +244,7 @@ fn parse_action(command: Command, raw: &RawFlags) -> Result<Action, StartError> 
         (Command::Watch, words) => watch(words, raw).map(Action::Watch),
         (Command::Export, _) => bulk_args::export(raw).map(Action::Export),
         (Command::Import, _) => bulk_args::import(raw).map(Action::Import),
+        (Command::Compact, _) => Ok(Action::Compact),
         (Command::Cluster, _) => cluster_args::members(raw).map(Action::Members),
         (Command::Backup, words) => bulk_args::backup(words.first(), raw).map(Action::Backup),
     }
@@ -347,6 +353,7 @@ fn parse_common_options(action: &Action, raw: &RawFlags) -> Result<CommonOptions
     let first = match action {
         Action::Export(_)
         | Action::Import(_)
+        | Action::Compact
         | Action::Backup(Backup::List | Backup::Download(_)) => 0,
         Action::Backup(_) => 1,
         _ => usize::MAX,

@@ -256,7 +256,7 @@ fn write_batch(
     ))
 }
 
-/// Starts a request for the status of the node or the cluster, or for a membership change.
+/// Starts a request for the status of the node or the cluster, for a membership change, or for a compaction.
 fn start_admin(
     coordinator: &mut Coordinator,
     request_id: RequestId,
@@ -273,6 +273,9 @@ fn start_admin(
             coordinator.shards.check_capacity(0)?;
             coordinator.with_admin(|_, core| change_membership(core, client, request));
             return Ok(());
+        }
+        Op::Compaction { starts } => {
+            return Ok(coordinator.shards.request_compaction(starts, client)?);
         }
         Op::Health => StatusPurpose::Health,
         Op::Root { endpoints } => StatusPurpose::FrontPage { endpoints },

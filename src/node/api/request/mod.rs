@@ -320,6 +320,10 @@ fn decode_admin_route<'a>(
         (Target::Cluster, Method::Delete) => {
             parameters(request, &[]).map(|[]| Op::Reconfigure(None))?
         }
+        (Target::Compact, Method::Get | Method::Head | Method::Post) => {
+            let starts = request.method == Method::Post;
+            parameters(request, &[]).map(|[]| Op::Compaction { starts })?
+        }
         (Target::Health, Method::Get | Method::Head) => Op::Health,
         (Target::Ready, Method::Get | Method::Head) => Op::Ready,
         (Target::Backup, Method::Get | Method::Head | Method::Post | Method::Delete) => {

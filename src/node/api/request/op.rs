@@ -52,6 +52,10 @@ pub(crate) enum Op<'a> {
     /// A watch stream or a long poll.
     Watch(Box<WatchRequest>),
     Backup(Box<BackupRequest>),
+    /// The status of this node's manual compaction, after starting one if `starts` is true.
+    Compaction {
+        starts: bool,
+    },
     /// The OpenAPI description of the API.
     OpenApi,
     /// A file of the status page.
@@ -170,6 +174,7 @@ impl<'a> Op<'a> {
             Op::MultiGet { keys, level, row_format } => Op::MultiGet { keys, level, row_format },
             Op::Watch(watch) => Op::Watch(watch),
             Op::Backup(request) => Op::Backup(request),
+            Op::Compaction { starts } => Op::Compaction { starts },
             Op::OpenApi => Op::OpenApi,
             Op::Page(file) => Op::Page(file),
             Op::Peer => Op::Peer,
@@ -187,13 +192,17 @@ impl<'a> Op<'a> {
 
     /// Returns true if the operation reads or writes keys.
     pub(crate) fn accesses_keys(&self) -> bool {
-        self.access() != Access::None && !matches!(self, Op::Metrics { .. } | Op::Backup(_))
+        self.access() != Access::None
+            && !matches!(
+                self,
+                Op::Metrics { .. } | Op::Backup(_) | Op::Compaction { .. }
+            )
     }
 
     /// Returns how the operation accesses stored data.
     pub(crate) fn access(&self) -> Access {
         match self {
-            Op::Get { .. } | Op::Metrics { .. } => Access::Read,
+            Op::Get { .. } | Op::Compaction { .. } | Op::Metrics { .. } => Access::Read,
             Op::Scan { .. } | Op::MultiGet { .. } | Op::Watch(_) | Op::Backup(_) => Access::Scan,
             // Like a scan, the deletion of a prefix waits for all earlier requests.
             Op::DeletePrefix(_) => Access::Scan,

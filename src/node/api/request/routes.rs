@@ -35,6 +35,7 @@ pub(in crate::node::api) enum Target {
     Expire,
     Bytes,
     Backup,
+    Compact,
     Metrics,
     Cluster,
     Health,
@@ -57,7 +58,7 @@ pub(in crate::node::api) const ROUTES: &[Route] = &[
     route(b"/batch", Target::Batch, "POST, OPTIONS", WRITER),
     route(b"/delete", Target::Delete, "POST, DELETE, OPTIONS", WRITER),
     route(b"/scan", Target::Scan, READS, READER),
-    // Writes to this route, `/cluster` and `/backup` need a higher right; see the function `required_right`.
+    // Writes to this route, `/cluster`, `/backup` and `/compact` need a higher right; see the function `required_right`.
     route(BYTES_PATH, Target::Bytes, "GET, HEAD, PUT, DELETE, OPTIONS", READER),
     route(b"/incr", Target::Increment, "POST, OPTIONS", WRITER),
     route(b"/expire", Target::Expire, "POST, OPTIONS", WRITER),
@@ -74,6 +75,7 @@ pub(in crate::node::api) const ROUTES: &[Route] = &[
     // Load balancers probe `/` by default. A client without a token sees only the node's state.
     route(b"/", Target::Root, READS, None),
     route(b"/backup", Target::Backup, "GET, HEAD, POST, DELETE, OPTIONS", READER),
+    route(b"/compact", Target::Compact, "GET, HEAD, POST, OPTIONS", READER),
     route(b"/openapi.json", Target::OpenApi, READS, READER),
     // A browser has no token until the status page has prompted for one.
     route(b"/ui", Target::Page, READS, None),
@@ -145,6 +147,7 @@ pub(in crate::node::api) const ENDPOINTS: &str =
   POST /expire?key=k&ttl=30m
   GET, PUT, DELETE /kv/k   (bytes)
   GET, POST, DELETE /backup?name=n
+  GET, POST /compact
   GET  /openapi.json
   GET  /ui              (status page)
   GET  /metrics
@@ -190,7 +193,8 @@ impl Route {
             (Target::Backup, _) => &BACKUP_PARAMS,
             (Target::Metrics, _) => &["format"],
             (
-                Target::Cluster
+                Target::Compact
+                | Target::Cluster
                 | Target::Health
                 | Target::Ready
                 | Target::OpenApi
@@ -210,7 +214,8 @@ pub(in crate::node::api) fn required_right(route: Option<&Route>, method: Method
         (_, Method::Options) => None,
         (Some(Target::Bytes), Method::Put | Method::Delete)
         | (Some(Target::Backup), Method::Post | Method::Delete) => WRITER,
-        (Some(Target::Cluster), Method::Post | Method::Delete) => Some(Right::Admin),
+        (Some(Target::Cluster), Method::Post | Method::Delete)
+        | (Some(Target::Compact), Method::Post) => Some(Right::Admin),
         _ => route.map_or(READER, |route| route.required_right),
     }
 }

@@ -20,7 +20,9 @@ pub(super) fn check(scope: &Scope, op: &Op<'_>) -> Result<(), ApiError> {
         Op::Scan { from, to, .. } => scope.check_range(from.as_deref(), to.as_deref()),
         Op::DeletePrefix(request) => scope.check(&request.prefix),
         Op::Watch(watch) => scope.check(&watch.keys.prefix),
-        Op::Backup(_) | Op::Reconfigure(_) => return Err(BadToken::Scoped.into()),
+        Op::Backup(_) | Op::Compaction { .. } | Op::Reconfigure(_) => {
+            return Err(BadToken::Scoped.into());
+        }
         // These responses contain neither keys nor values. A peer authenticates in its handshake.
         Op::Metrics { .. }
         | Op::Cluster

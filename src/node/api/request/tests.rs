@@ -294,6 +294,7 @@ const RIGHTS: &[(&str, &str, Option<Right>)] = &[
     ("GET", "/watch", Some(Right::Read)),
     ("GET", "/kv/", Some(Right::Read)),
     ("GET", "/backup", Some(Right::Read)),
+    ("GET", "/compact", Some(Right::Read)),
     ("GET", "/metrics", Some(Right::Read)),
     ("GET", "/cluster", Some(Right::Read)),
     ("GET", "/openapi.json", Some(Right::Read)),
@@ -305,6 +306,7 @@ const RIGHTS: &[(&str, &str, Option<Right>)] = &[
     ("PUT DELETE", "/kv/", Some(Right::Write)),
     ("POST DELETE", "/backup", Some(Right::Write)),
     ("POST DELETE", "/cluster", Some(Right::Admin)),
+    ("POST", "/compact", Some(Right::Admin)),
 ];
 
 #[test]

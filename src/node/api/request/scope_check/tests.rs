@@ -42,6 +42,7 @@ const REQUESTS: &[(&str, &str, &str, Rule)] = &[
     ("GET HEAD", "/watch?prefix=KEY", "", Rule::Keys),
     ("GET HEAD", "/watch?key=KEY&after=1", "", Rule::Keys),
     ("GET HEAD", "/watch", "", Rule::Never),
+    ("GET HEAD POST", "/compact", "", Rule::Never),
     ("GET HEAD", "/backup", "", Rule::Never),
     ("GET HEAD POST DELETE", "/backup?name=n", "", Rule::Never),
     ("POST DELETE", "/cluster", "{}", Rule::Never),

@@ -1,0 +1,44 @@
+//! Starts the manual compaction of all shards of the node, and collects its status.
+
+use super::Shards;
+use crate::node::shared::mailbox::ReplyTo;
+use crate::node::shared::mesh::{CoreRequest, Failure, LocalRequest, Reply};
+use crate::store::compaction::manual::CompactionStatus;
+
+impl Shards {
+    /// Asks every core for the status of its manual compaction, after starting one if `starts` is true. The sum is
+    /// delivered later as a reply.
+    pub(crate) fn request_compaction(
+        &mut self,
+        starts: bool,
+        reply_to: ReplyTo,
+    ) -> Result<(), Failure> {
+        let cores = self.owners.cores();
+        (0..cores).try_for_each(|core| self.check_capacity(core))?;
+        let reply_to = self.gather(reply_to, cores, Reply::Compaction(Box::default()));
+        for core in 0..cores {
+            let request = LocalRequest::Compaction { starts };
+            match core == self.rt.core() {
+                true => self.serve(reply_to, request),
+                false => self.send_request(core, reply_to, CoreRequest::Local(request)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Does this core's part of [`Shards::request_compaction`].
+    pub(super) fn serve_compaction(&self, starts: bool, reply_to: ReplyTo) {
+        let damaged = self.closed().next();
+        let mut status = CompactionStatus {
+            failure: damaged.map(|(_, it)| format!("a shard is damaged: {}", it.why)),
+            ..CompactionStatus::default()
+        };
+        for (_, store) in self.open() {
+            if starts {
+                store.manual_compaction.start(store);
+            }
+            status.add(store.manual_compaction.status(store));
+        }
+        self.reply_soon(reply_to, Reply::Compaction(Box::new(status)));
+    }
+}

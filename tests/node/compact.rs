@@ -1,0 +1,31 @@
+//! Tests `kvstore compact` on a real node.
+
+use crate::commands::{printed, run_with, url};
+use crate::process::{Node, scratch};
+
+#[test]
+fn compact_frees_overwritten_values_and_says_how_much() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-shards", "2"]);
+    let run = |line: &str, input: &[u8]| {
+        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        run_with(dir.path(), &url(&node), &words, input)
+    };
+    let mut value = vec![0; 1 << 18];
+    fastrand::Rng::with_seed(1).fill(&mut value);
+    for key in 0..8 {
+        printed(&run(&format!("put k{key}"), &value), 0);
+    }
+    assert!(printed(&run("compact -q", b""), 0).ends_with(": freed 0.0 MB\n"));
+    for key in 0..2 {
+        printed(&run(&format!("put k{key} short"), b""), 0);
+    }
+    let done = run(&format!("compact {}", url(&node)), b"");
+    assert!(
+        done.status.success() && done.stdout.ends_with(b": freed 0.5 MB\n"),
+        "{done:?}"
+    );
+    assert!(String::from_utf8_lossy(&done.stderr).contains("compacting"));
+    assert_eq!(printed(&run("get k0", b""), 0), "short");
+    assert!(run("get k7", b"").stdout == value);
+}
