@@ -298,8 +298,8 @@ impl Store {
                 let rows = state
                     .levels
                     .expected_rows(rows_max, state.levels.entries(level));
-                let reading = (rows, cache.clone());
-                let cursor = LevelCursor::for_scan(&state.levels, level, bounds, reading);
+                let cursor =
+                    LevelCursor::for_scan(&state.levels, level, bounds, rows, cache.clone());
                 sources.push(Source::Level(cursor));
             }
         }

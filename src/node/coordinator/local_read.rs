@@ -57,8 +57,10 @@ impl Coordinator {
         let (key, hash) = (read.key.clone(), read.hash);
         let ticket = self.pending.insert(Pending::LocalRead(Box::new(read)));
         self.shards.read_later(
-            (store, bytes),
-            (key, hash),
+            store,
+            bytes,
+            key,
+            hash,
             PromiseCheck::Ignore,
             ReplyTo::Request(ticket),
         );

@@ -395,7 +395,7 @@ fn query_local_replica(
         }) if !is_bootstrapping(key) => {
             let made = core
                 .shards
-                .promise(Box::from(*key), (*ballot, *only_adds_data), reply_to);
+                .promise(Box::from(*key), *ballot, *only_adds_data, reply_to);
             made.err().map(|failure| Reply::Got(Err(failure)))
         }
         _ => Some(Reply::Got(Err(Failure::Closed))),

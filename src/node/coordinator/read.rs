@@ -313,7 +313,7 @@ impl Coordinator {
             && !members.is_incomplete(slice, me)
             && self.shards.has_rows(shard)
             // With N = 1, the only replica is a majority, so the read must respect promises.
-            && (members.replication_factor() > 1 || !self.shards.local(shard).is_some_and(|it| it.has_promised()))
+            && (members.replication_factor() > 1 || !self.shards.local(shard).is_some_and(|it| it.acceptor.has_promised()))
             && cluster.rng.u32(..CHECK_ONE_IN) > 0
     }
 

@@ -96,8 +96,10 @@ impl LinkContext<'_> {
         });
         if let Lookup::Disk(miss) = got.map_err(|error| self.shards.logger.unreadable(&error))? {
             self.shards.read_later(
-                (store, miss.bytes()),
-                (key.into(), hash),
+                store,
+                miss.bytes(),
+                key.into(),
+                hash,
                 promise_check,
                 reply_to,
             );
@@ -145,7 +147,7 @@ impl LinkContext<'_> {
                 only_adds_data,
             } => Ok(self
                 .shards
-                .promise(key.into(), (ballot, only_adds_data), reply_to)?),
+                .promise(key.into(), ballot, only_adds_data, reply_to)?),
             PaxosMessage::Cas { .. } if !self.members.may_propose() => Err(RefusalReason::Closed),
             PaxosMessage::Cas { key, mut proposal } => {
                 let least = majority(self.members.replication_factor());

@@ -155,7 +155,8 @@ impl Shards {
     pub(crate) fn promise(
         &mut self,
         key: Box<[u8]>,
-        (ballot, only_adds_data): (Version, bool),
+        ballot: Version,
+        only_adds_data: bool,
         reply_to: ReplyTo,
     ) -> Result<(), Failure> {
         let shard = KeyHash::of(&key).shard(self.owners.shards());

@@ -99,7 +99,7 @@ impl Shards {
                 ballot,
                 only_adds_data,
             } => {
-                if let Err(failure) = self.promise(key, (ballot, only_adds_data), reply_to) {
+                if let Err(failure) = self.promise(key, ballot, only_adds_data, reply_to) {
                     self.mailbox.push((reply_to, Reply::Got(Err(failure))));
                 }
             }
@@ -144,8 +144,10 @@ impl Shards {
             }
             Ok(Lookup::Disk(miss)) => {
                 self.read_later(
-                    (store, miss.bytes()),
-                    (key.into(), hash),
+                    store,
+                    miss.bytes(),
+                    key.into(),
+                    hash,
                     promise_check,
                     reply_to,
                 );

@@ -47,8 +47,10 @@ impl Shards {
     /// read.
     pub(crate) fn read_later(
         &self,
-        (store, bytes): (Rc<Store>, usize),
-        (key, hash): (Box<[u8]>, KeyHash),
+        store: Rc<Store>,
+        bytes: usize,
+        key: Box<[u8]>,
+        hash: KeyHash,
         promise_check: PromiseCheck,
         reply_to: ReplyTo,
     ) {

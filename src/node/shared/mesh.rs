@@ -200,7 +200,7 @@ impl PromiseCheck {
             PromiseCheck::OwnBallot(ballot) => Some(ballot),
         };
         let newest = newest.unwrap_or_default();
-        match store.promised_above(key, newest) {
+        match store.acceptor.promised_above(key, newest) {
             promised if promised == own => Ok(()),
             promised => Err(Failure::Preempted(promised.unwrap_or(newest))),
         }

@@ -148,7 +148,8 @@ impl LevelCursor {
         levels: &Rc<Levels>,
         level: usize,
         filter: &Rc<TableFilter>,
-        (rows, cache): (usize, Option<Rc<Cache>>),
+        rows: usize,
+        cache: Option<Rc<Cache>>,
     ) -> LevelCursor {
         let next = RemainingTables::Snapshot {
             levels: Rc::clone(levels),

@@ -58,7 +58,7 @@ pub(in crate::node::api) const ROUTES: &[Route] = &[
     route(b"/batch", Target::Batch, "POST, OPTIONS", WRITER),
     route(b"/delete", Target::Delete, "POST, DELETE, OPTIONS", WRITER),
     route(b"/scan", Target::Scan, READS, READER),
-    // Writes to this route, `/cluster`, `/backup` and `/compact` need a higher right; see the function `required_right`.
+    // Writes to this route, `/cluster`, `/backup` and `/compact` need a higher right; see `required_right`.
     route(BYTES_PATH, Target::Bytes, "GET, HEAD, PUT, DELETE, OPTIONS", READER),
     route(b"/incr", Target::Increment, "POST, OPTIONS", WRITER),
     route(b"/expire", Target::Expire, "POST, OPTIONS", WRITER),

@@ -272,7 +272,9 @@ impl Cas {
             return Vec::new();
         }
         self.last_sweep = now;
-        let keys = shards.open().flat_map(|(_, store)| store.sweep_promises());
+        let keys = shards
+            .open()
+            .flat_map(|(_, store)| store.acceptor.sweep_promises());
         let slice_of = |key: &[u8]| Slice::of(KeyHash::of(key).token());
         keys.filter(|key| members.placement.is_replica(slice_of(key), me))
             .map(|key| CasRequest {
