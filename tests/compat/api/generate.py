@@ -7,6 +7,7 @@ In an exported tree of the release, make the rustdoc JSON (target/doc/kvstore.js
 
 Then pass the commit and its JSON, followed by the JSON of later releases, whose lines need not be repeated:
 
+    generate.py 5689e8a9 5689e8a9.json > v5689e8a9.rs
     generate.py 83fb99f 83fb99f.json > v83fb99f.rs
     generate.py 7357970 7357970.json 83fb99f.json > v7357970.rs
 
@@ -112,6 +113,9 @@ class Api:
                 number, name = use["id"], use["name"]
                 if use["is_glob"]:
                     self.walk(number, prefix)
+                    continue
+                # With a re-exported function, rustdoc also lists a private module of the same name.
+                if str(number) in self.crate["index"] and self.item(number)["visibility"] not in ("public", "default"):
                     continue
             self.paths.setdefault(number, []).append(f"{prefix}::{name}")
             if str(number) in self.crate["index"] and "module" in self.item(number)["inner"]:

@@ -1,7 +1,9 @@
 //! The whole public API of each release, as code that is compiled and never run.
 //!
-//! `generate.py` writes these modules and says what they pin. The older one holds only what the newer one lacks.
+//! `generate.py` writes these modules and says what they pin. The first release has only what the second lacks.
 
+#[rustfmt::skip]
+mod v5689e8a9;
 #[rustfmt::skip]
 mod v7357970;
 #[rustfmt::skip]
