@@ -6,7 +6,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use kvstore::checker::live;
@@ -15,14 +15,16 @@ use kvstore::rt::stop::Stop;
 use kvstore::rt::threaded::Clock;
 use tempfile::TempDir;
 
-use crate::process::{Node, command, has_io_uring, scratch};
+use crate::process::{Node, command, command_of, has_io_uring, scratch};
 use crate::test_ca::{Authority, settings};
 use crate::three_nodes::{
     get, peer_list, plan, ports, put, start_member, wait_for_health, wait_until,
 };
 
 /// Commits whose programs may still be members of a cluster, oldest first.
-const RELEASED: [&str; 2] = ["7357970", "83fb99f"];
+const RELEASED: [&str; 3] = ["7357970", "83fb99f", "5689e8a9"];
+/// The releases that have no blob files, and that purge tombstones by their age alone.
+const BEFORE_0_9: [&str; 2] = [RELEASED[0], RELEASED[1]];
 /// Requests that each node answers between two replacements, so that all pairs of versions have talked.
 const REQUESTS_PER_STEP: u64 = 200;
 /// The number of keys that are written at the start and never changed.
@@ -86,11 +88,7 @@ impl MixedCluster {
         std::fs::create_dir_all(&cwd).expect("scratch is writable");
         let mut run = match program {
             None => command(&cwd),
-            Some(program) => {
-                let mut run = Command::new(program);
-                run.current_dir(&cwd).env_clear().stdin(Stdio::null());
-                run
-            }
+            Some(program) => command_of(program, &cwd),
         };
         run.envs([
             ("KVSTORE_PEERS", peer_list(&self.ports).as_str()),
@@ -266,7 +264,7 @@ fn scan_during_upgrade(program: &Path) {
 
 #[test]
 fn tombstones_are_purged_by_age_with_a_warning_until_the_last_member_is_upgraded() {
-    for commit in RELEASED {
+    for commit in BEFORE_0_9 {
         let program = match released(commit) {
             Ok(program) => program,
             Err(why) => {
@@ -447,7 +445,7 @@ fn members_count_together_with_0_9_but_refunds_need_all_nodes_upgraded() {
 
 #[test]
 fn blob_files_prevent_a_downgrade_until_they_are_turned_off() {
-    for commit in RELEASED {
+    for commit in BEFORE_0_9 {
         let program = match released(commit) {
             Ok(program) => program,
             Err(why) => {
@@ -457,8 +455,7 @@ fn blob_files_prevent_a_downgrade_until_they_are_turned_off() {
         };
         let (dir, [port]) = (scratch(), ports());
         let start_released = || {
-            let mut old = Command::new(&program);
-            old.current_dir(dir.path()).env_clear();
+            let old = command_of(&program, dir.path());
             Node::try_run(old, dir.path(), port, &["-cores", "1"])
         };
         let run_until = |threshold, blob_files| {
@@ -551,8 +548,8 @@ fn members_that_offer_tls_work_beside_a_released_one() {
     let (dir, authority, ports) = (scratch(), Authority::new(), ports::<3>());
     let flags = ["-peers", &peer_list(&ports), "-cores", "1"];
     let secret = ("CLUSTER_SECRET", "the secret of these members");
-    let mut old = Command::new(program);
-    old.current_dir(dir.path()).env_clear().envs([secret]);
+    let mut old = command_of(program, dir.path());
+    old.envs([secret]);
     let mut nodes = vec![Node::try_run(old, dir.path(), ports[0], &flags).expect("it starts")];
     let mut offering = settings("offer");
     offering.push(secret);

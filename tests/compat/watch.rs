@@ -2,22 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
-use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::process::{Node, WAIT_TIMEOUT, command, scratch};
+use crate::process::{Node, command, command_of, scratch};
 use crate::rolling::released;
 use crate::three_nodes::{peer_list, ports, put, wait_for_health};
 
 /// The lines of a stream, once its first line has arrived.
 fn watch(node: &Node, query: &str) -> impl Iterator<Item = Value> + use<> {
-    let mut socket = TcpStream::connect(("127.0.0.1", node.port)).expect("it runs");
-    socket
-        .set_read_timeout(Some(WAIT_TIMEOUT))
-        .expect("it is open");
+    let mut socket = node.connect().socket;
     write!(socket, "GET /watch?{query} HTTP/1.0\r\n\r\n").expect("it is open");
     let lines = BufReader::new(socket).lines();
     let mut lines = lines.filter_map(|line| serde_json::from_str(&line.expect("a line")).ok());
@@ -31,8 +26,7 @@ fn expiries_reach_watchers_from_replicas_of_both_versions() {
         Err(why) => return eprintln!("skipped: {why}"),
     };
     let (dir, ports) = (scratch(), ports::<2>());
-    let mut old = Command::new(program);
-    old.env_clear().stdin(Stdio::null());
+    let old = command_of(program, dir.path());
     let [new, old] = [(command(dir.path()), ports[0]), (old, ports[1])].map(|(mut run, port)| {
         let cwd = dir.path().join(port.to_string());
         std::fs::create_dir(&cwd).unwrap();

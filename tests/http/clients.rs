@@ -1,9 +1,10 @@
 //! Requests as real programs and people send them, and the responses that they get.
 
-use crate::server::{ConnectionEnd, GET, Reply, Server, get_request, put_request};
+use crate::client::Answer;
+use crate::server::{ConnectionEnd, GET, Server, get_request, put_request};
 
 /// Sends one request whose response must leave the connection open.
-fn expect_exchange(server: &Server, what: &str, head: &str, body: &[u8], status: u16) -> Reply {
+fn expect_exchange(server: &Server, what: &str, head: &str, body: &[u8], status: u16) -> Answer {
     let length = body.len();
     let head = format!("{head}\r\nContent-Length: {length}\r\n\r\n");
     let request = [head.as_bytes(), body].concat();
@@ -13,7 +14,7 @@ fn expect_exchange(server: &Server, what: &str, head: &str, body: &[u8], status:
         .remove(0)
 }
 
-fn text(reply: &Reply) -> String {
+fn text(reply: &Answer) -> String {
     String::from_utf8_lossy(&reply.body).into_owned()
 }
 
@@ -253,8 +254,7 @@ fn the_root_path_is_served() {
 
 #[test]
 fn a_client_without_a_token_sees_only_the_health_state() {
-    let shell = "CLIENT_TOKEN=0123456789abcdef exec \"$0\" \"$@\"";
-    let server = Server::start_with(shell);
+    let server = Server::start_under("export CLIENT_TOKEN=0123456789abcdef", &[]);
     let bare = text(&server.request(&get_request("/")));
     assert!(bare.contains(": ok\n") && !bare.contains("/scan"), "{bare}");
     let head = "GET /kv/a HTTP/1.1\r\nHost: kvstore\r\nAuthorization: Bearer ";
@@ -300,12 +300,12 @@ fn a_link_on_another_site_may_be_followed_but_not_fetched() {
 
 #[test]
 fn a_page_of_an_allowed_origin_can_read_every_response() {
-    let server = Server::start_with("exec \"$0\" \"$@\" -cors-origins https://app.example");
+    let server = Server::start_with(&["-cors-origins", "https://app.example"]);
     let from = |origin: &str, request: &str| {
         server.request(&request.replace("Host: h", &format!("Host: h\r\nOrigin: {origin}")))
     };
     let listed = "https://app.example";
-    let allowed = |reply: &Reply| {
+    let allowed = |reply: &Answer| {
         reply
             .field("Access-Control-Allow-Origin")
             .map(str::to_owned)

@@ -5,8 +5,9 @@ use std::io::{Read, Write};
 
 use kvstore::http::request::Method;
 
+use crate::client::{Answer, Connection};
 use crate::server::{
-    ConnectionEnd, GET, Received, Reply, Server, TestConnection, get_request, put_request,
+    ConnectionEnd, GET, Received, Server, get_request, put_request, sent_or_closed,
 };
 
 #[test]
@@ -43,7 +44,7 @@ pub(crate) fn answers_come_in_order_and_reads_see_the_writes_before_them() {
 #[test]
 fn a_pipeline_of_scans_does_not_block_other_connections() {
     const SCANS: usize = 1500;
-    let server = Server::start_with("exec \"$0\" \"$@\" -cores 1");
+    let server = Server::start_with(&["-cores", "1"]);
     let item = |n| format!("{{\"key\":\"k{n:03}\",\"value\":\"v\"}}");
     let items: Vec<String> = (0..250).map(item).collect();
     let body = format!("{{\"items\":[{}]}}", items.join(","));
@@ -54,10 +55,12 @@ fn a_pipeline_of_scans_does_not_block_other_connections() {
 
     let (mut greedy, mut other) = (server.connect(), server.connect());
     assert!(greedy.is_kept_alive() && other.is_kept_alive());
-    greedy.send(
-        "HEAD /scan HTTP/1.1\r\nHost: h\r\n\r\n"
-            .repeat(SCANS)
-            .as_bytes(),
+    sent_or_closed(
+        greedy.send(
+            "HEAD /scan HTTP/1.1\r\nHost: h\r\n\r\n"
+                .repeat(SCANS)
+                .as_bytes(),
+        ),
     );
     assert!(other.is_kept_alive());
     greedy.socket.set_nonblocking(true).unwrap();
@@ -174,12 +177,12 @@ pub(crate) fn http_versions_head_requests_and_half_closes() {
 
     let mut connection = server.connect();
     for byte in put_request("slow", "1").as_bytes() {
-        connection.send(&[*byte]);
+        sent_or_closed(connection.send(&[*byte]));
     }
     assert!(
         matches!(
-            connection.receive(GET),
-            Received::Answer(Reply { status: 200, .. })
+            connection.answer_to(GET),
+            Received::Answer(Answer { status: 200, .. })
         ),
         "60"
     );
@@ -217,7 +220,7 @@ pub(crate) fn large_responses_early_errors_and_client_disconnects() {
     let leave = [get.repeat(2), format!("{}{half}", get_request("/health"))];
     for request in leave.iter().cycle().take(40) {
         let mut connection = server.connect();
-        connection.send(request.as_bytes());
+        sent_or_closed(connection.send(request.as_bytes()));
         assert!(
             connection.socket.read(&mut [0; 10]).unwrap() > 0,
             "115, 116"
@@ -234,10 +237,10 @@ fn a_client_may_send_all_of_a_body_that_is_refused() {
         let mut connection = server.connect();
         let head = format!("POST {path} HTTP/1.1\r\nHost: h\r\nContent-Length: {bytes}\r\n\r\n");
         let head = head.replace("POST /kv", "PUT /kv");
-        connection.send(head.as_bytes());
+        sent_or_closed(connection.send(head.as_bytes()));
         let sent = connection.socket.write_all(&vec![b'x'; bytes]);
         sent.expect("the server reads on");
-        let Received::Answer(reply) = connection.receive(GET) else {
+        let Received::Answer(reply) = connection.answer_to(GET) else {
             panic!("{path}: no answer");
         };
         assert_eq!(reply.status, 413, "{path}");
@@ -246,17 +249,17 @@ fn a_client_may_send_all_of_a_body_that_is_refused() {
 
 #[test]
 fn clients_wait_when_descriptors_run_out() {
-    let server = Server::start_with("ulimit -n 100; KVSTORE_CORES=1 exec \"$0\" \"$@\"");
+    let server = Server::start_under("ulimit -n 100", &["-cores", "1"]);
     server.request(&put_request("a", "1"));
-    let mut talks: Vec<TestConnection> = (0..300).map(|_| server.connect()).collect();
+    let mut talks: Vec<Connection> = (0..300).map(|_| server.connect()).collect();
     for connection in &mut talks {
-        connection.send(put_request("b", "1").as_bytes());
+        sent_or_closed(connection.send(put_request("b", "1").as_bytes()));
     }
     // There is one core, so connections are accepted in order: each one that closes makes room for one that waits.
     for (n, mut connection) in talks.into_iter().enumerate() {
-        let received = connection.receive(GET);
+        let received = connection.answer_to(GET);
         assert!(
-            matches!(received, Received::Answer(Reply { status: 200, .. })),
+            matches!(received, Received::Answer(Answer { status: 200, .. })),
             "122: {n}: {received:?}"
         );
     }

@@ -1,18 +1,19 @@
 //! `If-Match` and `If-None-Match` with lists, foreign tags, and tags that a proxy has changed.
 
+use crate::client::Answer;
 use crate::conditions::request;
 use crate::routes::expect_response;
-use crate::server::{ConnectionEnd, GET, Reply, Server};
+use crate::server::{ConnectionEnd, GET, Server};
 
 /// Well-formed versions below and above every real one.
 const LOW: &str = "\"0000000000000001.00000001\"";
 const HIGH: &str = "\"7fffffffffffffff.00000001\"";
 
-fn expect_exchange(server: &Server, head: &str, status: u16) -> Reply {
+fn expect_exchange(server: &Server, head: &str, status: u16) -> Answer {
     expect_response(server, head, &request(head, "v"), status)
 }
 
-fn tag(reply: &Reply) -> String {
+fn tag(reply: &Answer) -> String {
     reply.field("ETag").expect("a tag").to_owned()
 }
 

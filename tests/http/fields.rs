@@ -5,11 +5,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
+use crate::client::Answer;
 use crate::conditions::request;
 use crate::routes::expect_response;
-use crate::server::{Reply, Server};
+use crate::server::Server;
 
-fn expect_exchange(server: &Server, head: &str, body: &str, status: u16) -> Reply {
+fn expect_exchange(server: &Server, head: &str, body: &str, status: u16) -> Answer {
     expect_response(
         server,
         &format!("{head} {body}"),

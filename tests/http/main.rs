@@ -7,6 +7,15 @@
 )]
 #![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
+#[path = "../support/client.rs"]
+#[expect(dead_code, reason = "these tests write their own requests")]
+mod client;
+#[path = "../support/process.rs"]
+#[expect(
+    dead_code,
+    reason = "only tests/node checks failed starts and shutdowns"
+)]
+mod process;
 #[path = "../support/test_ca.rs"]
 #[expect(dead_code, reason = "only tests/node uses certificate chains")]
 mod test_ca;

@@ -2,22 +2,23 @@
 
 use serde_json::json;
 
+use crate::client::Answer;
 use crate::conditions::request;
 use crate::routes::expect_response;
-use crate::server::{Reply, Server};
+use crate::server::Server;
 
 /// In byte order.
 const KEYS: [&str; 8] = ["p", "q é/1", "q é/2", "q%20", "q&a=b", "q+", "q+\0", "r"];
 
 fn filled() -> Server {
-    let server = Server::start_with("exec \"$0\" \"$@\" -cors-origins https://app.example");
+    let server = Server::start_with(&["-cors-origins", "https://app.example"]);
     let items = KEYS.map(|key| json!({"key": key, "value": "v"}));
     let batch = request("POST /batch", &json!({"items": items}).to_string());
     expect_response(&server, "fill", &batch, 200);
     server
 }
 
-fn scan(server: &Server, query: &str, status: u16) -> Reply {
+fn scan(server: &Server, query: &str, status: u16) -> Answer {
     let head = format!("GET /scan?keys=true&{query}");
     expect_response(server, &head, &request(&head, ""), status)
 }

@@ -1,9 +1,10 @@
 //! The responses of the real binary to well-framed but invalid requests. The case numbers are those of
 //! `golden/http/line.txt`.
 
-use crate::server::{ConnectionEnd, GET, Reply, Server, get_request, put_request};
+use crate::client::Answer;
+use crate::server::{ConnectionEnd, GET, Server, get_request, put_request};
 
-pub(crate) fn expect_response(server: &Server, name: &str, request: &str, status: u16) -> Reply {
+pub(crate) fn expect_response(server: &Server, name: &str, request: &str, status: u16) -> Answer {
     let want = [(GET, status)];
     server
         .exchange(name, request.as_bytes(), &want, ConnectionEnd::Kept)

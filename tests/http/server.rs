@@ -1,97 +1,65 @@
-//! The real binary as a child process, and a client that reads its responses one by one.
+//! A real node, with or without TLS, and assertions about whole exchanges with it.
 
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::io::{self, ErrorKind};
 
-use kvstore::http::client::{ParsedResponse, ResponseParser};
 use kvstore::http::request::Method;
-use rustls::ClientConnection;
 
+use crate::client::{Answer, Connection};
+use crate::process::{Node, scratch};
 use crate::test_ca::{self, Authority};
 use crate::tls;
 
-/// A timeout that guards against hangs. No assertion depends on it while the server works.
-const IO_TIMEOUT: Duration = Duration::from_secs(30);
-
 pub(crate) struct Server {
-    child: Child,
-    port: u16,
-    /// True if the server requires TLS.
+    node: Node,
+    /// Set if the server requires TLS.
     authority: Option<Authority>,
     _dir: tempfile::TempDir,
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
-    }
-}
-
 impl Server {
     pub(crate) fn start() -> Server {
-        Server::start_with("exec \"$0\" \"$@\"")
+        Server::start_with(&[])
     }
 
-    /// `shell`: the script that starts the program, so that limits can be set first.
-    pub(crate) fn start_with(shell: &str) -> Server {
-        // Another process may take the free port before the node does.
-        (0..5)
-            .find_map(|_| Server::try_start(shell))
-            .expect("the node ended instead of starting")
+    pub(crate) fn start_with(flags: &[&str]) -> Server {
+        Server::start_under("true", flags)
     }
 
-    fn try_start(shell: &str) -> Option<Server> {
-        let dir = tempfile::tempdir().unwrap();
-        let free = TcpListener::bind("127.0.0.1:0").unwrap();
-        let port = free.local_addr().unwrap().port();
-        drop(free);
+    /// Starts the node by a shell that first runs `before`.
+    pub(crate) fn start_under(before: &str, flags: &[&str]) -> Server {
+        let (dir, mut before) = (scratch(), before.to_owned());
         let authority = tls::USE_TLS.get().then(Authority::new);
-        let authority = authority.inspect(|it| it.issue(dir.path(), "localhost", 4000));
-        let child = Command::new("sh")
-            .args(["-c", shell, env!("CARGO_BIN_EXE_kvstore"), "-dir", "data"])
-            .args(["-port", &port.to_string(), "-listen", "127.0.0.1"])
-            .args(["-host-names", "h,other,a-b_c.example.org"])
-            .envs(authority.iter().flat_map(|_| test_ca::settings("require")))
-            .current_dir(dir.path())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut server = Server {
-            child,
-            port,
+        if let Some(authority) = &authority {
+            authority.issue(dir.path(), "localhost", 4000);
+            for (name, value) in test_ca::settings("require") {
+                before += &format!(" && export {name}='{value}'");
+            }
+        }
+        let shared = [
+            "-listen",
+            "127.0.0.1",
+            "-host-names",
+            "h,other,a-b_c.example.org",
+        ];
+        Server {
+            node: Node::start_under(&before, dir.path(), &[&shared, flags].concat()),
             authority,
             _dir: dir,
-        };
-        let mut lines = BufReader::new(server.child.stdout.take().unwrap()).lines();
-        lines
-            .any(|line| line.unwrap().contains("Node running on port"))
-            .then_some(server)
+        }
     }
 
-    pub(crate) fn connect(&self) -> TestConnection {
-        let (session, socket) = match self.authority.as_ref().map(|it| it.connect(self.port)) {
-            Some(stream) => (Some(stream.conn), stream.sock),
-            None => (None, TcpStream::connect(("127.0.0.1", self.port)).unwrap()),
-        };
-        socket.set_read_timeout(Some(IO_TIMEOUT)).unwrap();
-        socket.set_write_timeout(Some(IO_TIMEOUT)).unwrap();
-        socket.set_nodelay(true).unwrap();
-        TestConnection {
-            socket,
-            session,
-            answers: ResponseParser::new(32 << 20),
-            input: Vec::new(),
+    pub(crate) fn connect(&self) -> Connection {
+        match &self.authority {
+            Some(authority) => Connection::over_tls(authority.connect(self.node.port)).unwrap(),
+            None => self.node.connect(),
         }
     }
 
     /// Sends one request on a new connection.
-    pub(crate) fn request(&self, request: &str) -> Reply {
+    pub(crate) fn request(&self, request: &str) -> Answer {
         let mut connection = self.connect();
-        connection.send(request.as_bytes());
-        match connection.receive(Method::Get) {
+        sent_or_closed(connection.send(request.as_bytes()));
+        match connection.answer_to(Method::Get) {
             Received::Answer(reply) => reply,
             other => panic!("{request:?}: {other:?}"),
         }
@@ -107,17 +75,9 @@ impl Server {
     }
 }
 
-/// The client's side of one connection.
-pub(crate) struct TestConnection {
-    pub(crate) socket: TcpStream,
-    session: Option<ClientConnection>,
-    answers: ResponseParser,
-    input: Vec<u8>,
-}
-
 #[derive(Debug)]
 pub(crate) enum Received {
-    Answer(Reply),
+    Answer(Answer),
     Interim,
     /// The server sent FIN (or, with `true`, a reset).
     Closed {
@@ -125,92 +85,38 @@ pub(crate) enum Received {
     },
 }
 
-#[derive(Debug)]
-pub(crate) struct Reply {
-    pub(crate) status: u16,
-    pub(crate) keep_alive: bool,
-    pub(crate) head: Vec<u8>,
-    pub(crate) body: Vec<u8>,
-}
-
-impl Reply {
-    pub(crate) fn field(&self, name: &str) -> Option<&str> {
-        let head = std::str::from_utf8(&self.head).unwrap();
-        head.lines()
-            .filter_map(|line| line.split_once(':'))
-            .find(|(found, _)| found.eq_ignore_ascii_case(name))
-            .map(|(_, value)| value.trim())
+/// Asserts that sending has worked, or that the server had closed the connection after an early answer.
+pub(crate) fn sent_or_closed(sent: io::Result<()>) {
+    use ErrorKind::{BrokenPipe, ConnectionReset, NotConnected};
+    if let Err(error) = sent {
+        assert!(
+            matches!(error.kind(), BrokenPipe | ConnectionReset | NotConnected),
+            "{error}"
+        );
     }
 }
 
-impl TestConnection {
-    /// Sends as much as the server takes: it may answer and close before it has everything.
-    pub(crate) fn send(&mut self, bytes: &[u8]) {
-        let sent = match &mut self.session {
-            Some(session) => tls::send(session, &mut self.socket, bytes),
-            None => self.socket.write_all(bytes),
+impl Connection {
+    pub(crate) fn answer_to(&mut self, method: Method) -> Received {
+        let answer = match method {
+            Method::Head => self.answer_head(),
+            _ => self.answer(),
         };
-        if let Err(error) = sent {
-            let gone = matches!(
-                error.kind(),
-                ErrorKind::BrokenPipe | ErrorKind::ConnectionReset
-            );
-            assert!(gone, "{error}");
-        }
-    }
-
-    pub(crate) fn finish_sending(&mut self) {
-        if let Some(session) = &mut self.session {
-            // Without FIN: that must be enough.
-            session.send_close_notify();
-            return self.send(b"");
-        }
-        // The server may be gone already.
-        drop(self.socket.shutdown(Shutdown::Write));
-    }
-
-    pub(crate) fn receive(&mut self, to: Method) -> Received {
-        loop {
-            match self.answers.next(&self.input, to) {
-                ParsedResponse::Answer { answer, consumed } => {
-                    let reply = Reply {
-                        status: answer.status,
-                        keep_alive: answer.keep_alive,
-                        head: answer.fields().to_vec(),
-                        body: answer.body.to_vec(),
-                    };
-                    self.input.drain(..consumed);
-                    return Received::Answer(reply);
-                }
-                ParsedResponse::Interim { consumed } => {
-                    self.input.drain(..consumed);
-                    return Received::Interim;
-                }
-                ParsedResponse::NeedMore { consumed } => {
-                    self.input.drain(..consumed);
-                }
-                ParsedResponse::Bad { text } => panic!("{text}: {}", self.input.escape_ascii()),
-            }
-            let mut piece = [0; 4096];
-            let read = match &mut self.session {
-                Some(session) => tls::read(session, &mut self.socket, &mut piece),
-                None => self.socket.read(&mut piece),
-            };
-            match read {
-                Ok(0) => return Received::Closed { reset: false },
-                Ok(read) => self.input.extend_from_slice(&piece[..read]),
-                Err(error) if error.kind() == ErrorKind::ConnectionReset => {
-                    return Received::Closed { reset: true };
-                }
-                Err(error) => panic!("{error}"),
-            }
+        match answer {
+            Ok(answer) if answer.status < 200 => Received::Interim,
+            Ok(answer) => Received::Answer(answer),
+            Err(error) => match error.kind() {
+                ErrorKind::UnexpectedEof => Received::Closed { reset: false },
+                ErrorKind::ConnectionReset => Received::Closed { reset: true },
+                _ => panic!("{error}"),
+            },
         }
     }
 
     /// Sends one more request to find out whether the connection is still served.
     pub(crate) fn is_kept_alive(&mut self) -> bool {
-        self.send(b"OPTIONS /health HTTP/1.1\r\nHost: h\r\n\r\n");
-        match self.receive(Method::Options) {
+        sent_or_closed(self.send(b"OPTIONS /health HTTP/1.1\r\nHost: h\r\n\r\n"));
+        match self.answer_to(Method::Options) {
             Received::Answer(reply) => {
                 assert_eq!(reply.status, 204, "an answer too many: {reply:?}");
                 true
@@ -238,15 +144,15 @@ impl Server {
         bytes: &[u8],
         want: &[(Method, u16)],
         end: ConnectionEnd,
-    ) -> Vec<Reply> {
+    ) -> Vec<Answer> {
         let mut connection = self.connect();
-        connection.send(bytes);
+        sent_or_closed(connection.send(bytes));
         if end == ConnectionEnd::HalfClosed {
-            connection.finish_sending();
+            sent_or_closed(connection.finish_sending());
         }
         let mut replies = Vec::new();
         for (n, &(method, status)) in want.iter().enumerate() {
-            match connection.receive(method) {
+            match connection.answer_to(method) {
                 Received::Answer(reply) => {
                     assert_eq!(reply.status, status, "{name}: answer {n}: {reply:?}");
                     replies.push(reply);
@@ -254,7 +160,7 @@ impl Server {
                 other => panic!("{name}: answer {n} of {}: {other:?}", want.len()),
             }
         }
-        let says_keep = replies.last().is_none_or(|reply| reply.keep_alive);
+        let says_keep = replies.last().is_none_or(|reply| reply.keeps_alive());
         match end {
             ConnectionEnd::Kept => {
                 assert!(says_keep && connection.is_kept_alive(), "{name}: closed")

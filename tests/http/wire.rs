@@ -4,15 +4,12 @@ use std::slice::Iter;
 
 use kvstore::http::request::Method;
 
+use crate::client::Connection;
 use crate::scenarios::{Scenario, load};
-use crate::server::{Received, Server, TestConnection};
+use crate::server::{Received, Server, sent_or_closed};
 
 /// Sends the pieces of a scenario. If the first event is `100 Continue`, consumes it and waits for it before the body.
-fn send_pieces(
-    connection: &mut TestConnection,
-    scenario: &Scenario,
-    events: &mut Iter<'_, String>,
-) {
+fn send_pieces(connection: &mut Connection, scenario: &Scenario, events: &mut Iter<'_, String>) {
     let name = &scenario.name;
     for (n, piece) in scenario.pieces.iter().enumerate() {
         if n > 0
@@ -23,12 +20,12 @@ fn send_pieces(
             && n == 1
         {
             assert!(
-                matches!(connection.receive(Method::Post), Received::Interim),
+                matches!(connection.answer_to(Method::Post), Received::Interim),
                 "{name}"
             );
             events.next();
         }
-        connection.send(piece);
+        sent_or_closed(connection.send(piece));
     }
 }
 
@@ -49,7 +46,7 @@ fn replay(server: &Server, scenario: &Scenario) {
         .last()
         .is_some_and(|last| last.starts_with("reject"));
     if unfinished && !rejected {
-        connection.finish_sending();
+        sent_or_closed(connection.finish_sending());
     }
     let mut closes = rejected;
     for event in events.filter(|event| *event != "idle" && !event.starts_with("in ")) {
@@ -58,7 +55,7 @@ fn replay(server: &Server, scenario: &Scenario) {
         } else {
             Method::Get
         };
-        let reply = match connection.receive(method) {
+        let reply = match connection.answer_to(method) {
             Received::Answer(reply) => reply,
             // More unread bytes than the server drains before it closes: the reset may overtake the answer.
             Received::Closed { reset: true } if bytes > 200_000 => return,
@@ -72,7 +69,7 @@ fn replay(server: &Server, scenario: &Scenario) {
             Some((status, text)) => {
                 assert_eq!(reply.status.to_string(), status, "{name}");
                 assert_eq!(reply.body, format!("{text}\n").as_bytes(), "{name}");
-                assert!(!reply.keep_alive, "{name}");
+                assert!(!reply.keeps_alive(), "{name}");
             }
             None => assert!(
                 (200..500).contains(&reply.status),
@@ -82,7 +79,7 @@ fn replay(server: &Server, scenario: &Scenario) {
     }
     if unfinished && !rejected {
         assert!(
-            matches!(connection.receive(Method::Get), Received::Closed { .. }),
+            matches!(connection.answer_to(Method::Get), Received::Closed { .. }),
             "{name}: an answer to half a request"
         );
     } else {

@@ -9,6 +9,10 @@
 )]
 
 #[path = "../support/client.rs"]
+#[expect(
+    dead_code,
+    reason = "only tests/http splits TLS records and half-closes"
+)]
 mod client;
 #[path = "../support/process.rs"]
 mod process;

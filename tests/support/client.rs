@@ -1,11 +1,16 @@
 //! A minimal blocking HTTP/1.1 client for tests. It sends raw bytes and reads one response at a time.
 
-use std::io::{self, Read, Write};
-use std::net::TcpStream;
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
+
+use rustls::{ClientConnection, StreamOwned};
 
 /// The default socket timeout. It only serves to end tests that would otherwise hang.
 const SOCKET_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The number of bytes at each end of a TLS message that are sent one at a time.
+const BYTEWISE_BYTES: usize = 300;
 
 /// An HTTP response, with the transfer framing removed from its body.
 #[derive(Debug)]
@@ -21,16 +26,21 @@ impl Answer {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
+    pub(crate) fn keeps_alive(&self) -> bool {
+        self.field("connection") != Some("close")
+    }
+
     pub(crate) fn field(&self, name: &str) -> Option<&str> {
         self.fields
             .iter()
-            .find(|(field, _)| field == name)
+            .find(|(field, _)| field.eq_ignore_ascii_case(name))
             .map(|(_, value)| value.as_str())
     }
 }
 
 pub(crate) struct Connection {
-    stream: TcpStream,
+    pub(crate) socket: TcpStream,
+    session: Option<ClientConnection>,
     received: Vec<u8>,
 }
 
@@ -41,18 +51,44 @@ impl Connection {
 
     /// Opens a connection that gives up on an answer after `timeout`.
     pub(crate) fn with_timeout(port: u16, timeout: Duration) -> io::Result<Connection> {
-        let stream = TcpStream::connect(("127.0.0.1", port))?;
-        stream.set_read_timeout(Some(timeout))?;
-        stream.set_write_timeout(Some(timeout))?;
-        stream.set_nodelay(true)?;
+        Connection::new(TcpStream::connect(("127.0.0.1", port))?, None, timeout)
+    }
+
+    pub(crate) fn over_tls(
+        stream: StreamOwned<ClientConnection, TcpStream>,
+    ) -> io::Result<Connection> {
+        Connection::new(stream.sock, Some(stream.conn), SOCKET_TIMEOUT)
+    }
+
+    fn new(
+        socket: TcpStream,
+        session: Option<ClientConnection>,
+        timeout: Duration,
+    ) -> io::Result<Connection> {
+        socket.set_read_timeout(Some(timeout))?;
+        socket.set_write_timeout(Some(timeout))?;
+        socket.set_nodelay(true)?;
         Ok(Connection {
-            stream,
+            socket,
+            session,
             received: Vec::new(),
         })
     }
 
     pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.stream.write_all(bytes)
+        match &mut self.session {
+            Some(session) => send_encrypted(session, &mut self.socket, bytes),
+            None => self.socket.write_all(bytes),
+        }
+    }
+
+    /// Tells the node that nothing more will be sent. Over TLS, `close_notify` must be enough, so no FIN is sent.
+    pub(crate) fn finish_sending(&mut self) -> io::Result<()> {
+        let Some(session) = &mut self.session else {
+            return self.socket.shutdown(Shutdown::Write);
+        };
+        session.send_close_notify();
+        self.send(b"")
     }
 
     pub(crate) fn get(&mut self, target: &str) -> io::Result<Answer> {
@@ -119,9 +155,8 @@ impl Connection {
 
     /// Reads everything until the other side closes.
     pub(crate) fn rest(&mut self) -> io::Result<Vec<u8>> {
-        let mut bytes = std::mem::take(&mut self.received);
-        self.stream.read_to_end(&mut bytes)?;
-        Ok(bytes)
+        while self.read_more()? > 0 {}
+        Ok(std::mem::take(&mut self.received))
     }
 
     /// True when the other side has closed and sent nothing more.
@@ -159,27 +194,74 @@ impl Connection {
         while self.received.len() < length {
             self.receive()?;
         }
-        Ok(self.received.drain(..length).collect())
+        let rest = self.received.split_off(length);
+        Ok(std::mem::replace(&mut self.received, rest))
     }
 
     fn receive(&mut self) -> io::Result<()> {
-        let mut buffer = [0; 16 << 10];
-        match self.stream.read(&mut buffer) {
-            Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
-            Ok(count) => {
-                self.received.extend(&buffer[..count]);
-                Ok(())
-            }
-            // The kernel does not restart a read that has a time limit.
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => self.receive(),
-            Err(error) => Err(error),
+        match self.read_more()? {
+            0 => Err(ErrorKind::UnexpectedEof.into()),
+            _ => Ok(()),
         }
+    }
+
+    /// Returns the number of bytes that were read, which is 0 after an orderly close.
+    fn read_more(&mut self) -> io::Result<usize> {
+        let mut buffer = [0; 16 << 10];
+        let read = match &mut self.session {
+            Some(session) => read_decrypted(session, &mut self.socket, &mut buffer),
+            None => self.socket.read(&mut buffer),
+        };
+        match read {
+            // The kernel does not restart a read that has a time limit.
+            Err(error) if error.kind() == ErrorKind::Interrupted => self.read_more(),
+            read => read.inspect(|count| self.received.extend(&buffer[..*count])),
+        }
+    }
+}
+
+/// Sends bytes, preceded by any pending TLS messages. The records are split, so that the node must reassemble them.
+fn send_encrypted(
+    session: &mut ClientConnection,
+    socket: &mut TcpStream,
+    bytes: &[u8],
+) -> io::Result<()> {
+    session.set_buffer_limit(None);
+    session.writer().write_all(bytes)?;
+    loop {
+        let mut records = Vec::new();
+        while session.write_tls(&mut records)? > 0 {}
+        let (first, rest) = records.split_at(BYTEWISE_BYTES.min(records.len()));
+        let (middle, last) = rest.split_at(rest.len().saturating_sub(BYTEWISE_BYTES));
+        for piece in first.chunks(1).chain([middle]).chain(last.chunks(1)) {
+            socket.write_all(piece)?;
+        }
+        if !session.is_handshaking() {
+            return Ok(());
+        }
+        assert!(session.read_tls(socket)? > 0, "closed in the handshake");
+        session.process_new_packets().map_err(io::Error::other)?;
+    }
+}
+
+/// An end without `close_notify` is an error.
+fn read_decrypted(
+    session: &mut ClientConnection,
+    socket: &mut TcpStream,
+    buf: &mut [u8],
+) -> io::Result<usize> {
+    loop {
+        match session.reader().read(buf) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => session.read_tls(socket)?,
+            read => return read.map_err(io::Error::other),
+        };
+        session.process_new_packets().map_err(io::Error::other)?;
     }
 }
 
 fn malformed(what: &str) -> io::Error {
     io::Error::new(
-        io::ErrorKind::InvalidData,
+        ErrorKind::InvalidData,
         format!("broken {what} in an answer"),
     )
 }

@@ -1,6 +1,6 @@
 //! Starts, signals and stops nodes as child processes.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -28,9 +28,15 @@ fn program() -> OsString {
 /// The program, in `cwd` (where it looks for `.env`), without this process' settings in its environment. The exception
 /// is `IO_BACKEND`, with which any suite runs on a chosen backend.
 pub(crate) fn command(cwd: &Path) -> Command {
-    let mut command = Command::new(program());
-    command.current_dir(cwd).env_clear().stdin(Stdio::null());
+    let mut command = command_of(program(), cwd);
     command.envs(backend());
+    command
+}
+
+/// Any program, such as a released kvstore, in `cwd` and with an empty environment.
+pub(crate) fn command_of(program: impl AsRef<OsStr>, cwd: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(cwd).env_clear().stdin(Stdio::null());
     command
 }
 
@@ -85,34 +91,29 @@ impl Node {
     /// Starts a node on `<cwd>/data`, unless `settings` have a KVSTORE_DIR, and waits until it serves. `settings` are
     /// environment variables, `flags` go last on the command line.
     pub(crate) fn start(cwd: &Path, settings: &[(&str, &str)], flags: &[&str]) -> Node {
+        Node::on_free_port(|port| Node::try_start(cwd, port, settings, flags))
+    }
+
+    /// As [`Node::start`], but by a shell that first runs `before` (`ulimit`, say).
+    pub(crate) fn start_under(before: &str, cwd: &Path, flags: &[&str]) -> Node {
+        let script = format!("{before} && exec \"$0\" \"$@\"");
+        Node::on_free_port(|port| {
+            let mut shell = command_of("bash", cwd);
+            shell.envs(backend()).args(["-c", &script]).arg(program());
+            Node::try_run(shell, cwd, port, flags)
+        })
+    }
+
+    fn on_free_port(start: impl Fn(u16) -> Result<Node, String>) -> Node {
         // Another process may take the port between the check and the start: then another port is tried.
         for _ in 0..10 {
-            let port = free_port();
-            match Node::try_start(cwd, port, settings, flags) {
+            match start(free_port()) {
                 Ok(node) => return node,
                 Err(text) if text.contains("is in use") => {}
                 Err(text) => panic!("the node does not start:\n{text}"),
             }
         }
         panic!("no free port stays free");
-    }
-
-    /// As [`Node::start`], but by a shell that first runs `before` (`ulimit`, say).
-    pub(crate) fn start_under(before: &str, cwd: &Path, flags: &[&str]) -> Node {
-        let port = free_port();
-        let mut shell = Command::new("bash");
-        let script = format!("{before} && exec \"$0\" \"$@\"");
-        shell
-            .current_dir(cwd)
-            .env_clear()
-            .envs(backend())
-            .stdin(Stdio::null())
-            .args(["-c", &script])
-            .arg(program());
-        match Node::try_run(shell, cwd, port, flags) {
-            Ok(node) => node,
-            Err(text) => panic!("the node does not start:\n{text}"),
-        }
     }
 
     /// As [`Node::start`], but on a given port. The error is everything the node printed.
