@@ -30,8 +30,12 @@ if [ ! -x "$program" ]; then
     sed -i -e '/^default-run/d' -e "/^\[package\]/,/^\$/s/^name = .*/name = \"$name\"/" \
         -e "/^\[\[bin\]\]/,/^\$/s/^name = .*/name = \"$name\"/" "$source/Cargo.toml"
     sed -i "s/^name = \"kvstore\"\$/name = \"$name\"/" "$source/Cargo.lock"
-    # It only has to answer: what is quickest to build is fast enough.
-    CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_PROFILE_DEV_DEBUG=0 CARGO_TARGET_DIR=$PWD/target \
+    # It gets today's profiles, with which those dependencies were built.
+    paragraphs() { awk -v RS= -v ORS='\n\n' "$@"; }
+    profiles='/(^|\n)\[profile\./'
+    manifest=$(paragraphs "!$profiles" "$source/Cargo.toml" && paragraphs "$profiles" Cargo.toml)
+    printf '%s\n' "$manifest" >"$source/Cargo.toml"
+    CARGO_INCREMENTAL=0 CARGO_TARGET_DIR=$PWD/target \
         cargo build --locked --manifest-path "$source/Cargo.toml" --bin "$name" >&2
     mv "target/debug/$name" "$program"
 fi

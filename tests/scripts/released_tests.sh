@@ -2,7 +2,7 @@
 # Programs written against a released library must compile and work with today's. The tests and benches of that release
 # are such programs: this checks that they compile against the library of this folder, uncommitted changes included.
 #
-#   tests/scripts/released_tests.sh [-run] [COMMIT]      7357970 if none is named; -run: builds and runs the tests, too
+#   tests/scripts/released_tests.sh [-run] [COMMIT..]    7357970 if none is named; -run: builds and runs the tests, too
 #
 # Build nothing else here while they run: they start target/debug/kvstore, whoever built it last.
 #
@@ -16,7 +16,12 @@ if [ "${1:-}" = -run ]; then
     run=yes
     shift
 fi
-commit=${1:-7357970}
+[ $# -gt 0 ] || set -- 7357970
+if [ -n "$run" ] && [ $# -gt 1 ]; then
+    echo "error: -run takes one commit, because the tests find their files in the folder tests" >&2
+    exit 2
+fi
+commit=$1
 name=kvstore-tests-$commit
 place=$PWD/target/released/$commit/tests
 
@@ -26,7 +31,9 @@ skip() {
 }
 
 command -v git >/dev/null || skip "git is not installed"
-git cat-file -e "$commit^{commit}" 2>/dev/null || skip "commit $commit is not in this clone: git fetch --unshallow"
+for each in "$@"; do
+    git cat-file -e "$each^{commit}" 2>/dev/null || skip "commit $each is not in this clone: git fetch --unshallow"
+done
 
 # Files get the time of now (-m): older ones would be taken for those that were compiled last.
 rm -rf "$place"
@@ -34,13 +41,29 @@ mkdir -p "$place"
 today=$(git -c user.name=- -c user.email=- stash create)
 git archive "${today:-HEAD}" | tar -xm -C "$place"
 rm -rf "$place/tests" "$place/benches"
-git archive "$commit" tests benches | tar -xm -C "$place"
-rm -rf "$place/tests/tidy" # the house rules of that time
 
-for patch in tests/compat/corrected/"$commit"/*.patch; do
-    printf 'corrected: %s\n' "$patch"
-    GIT_CEILING_DIRECTORIES=$(dirname "$place") git -C "$place" apply "$PWD/$patch"
+unpack() {
+    git archive "$1" tests benches | tar -xm -C "$place"
+    rm -rf "$place/tests/tidy" # the house rules of that time
+    for patch in tests/compat/corrected/"$1"/*.patch; do
+        printf 'corrected: %s\n' "$patch"
+        GIT_CEILING_DIRECTORIES=$(dirname "$place") git -C "$place" apply "$PWD/$patch"
+    done
+}
+
+# Further releases become targets of the same package, so that the library is checked only once.
+targets=
+for other in "${@:2}"; do
+    unpack "$other"
+    mv "$place/tests" "$place/tests-$other"
+    mv "$place/benches" "$place/benches-$other"
+    for file in "$place"/{tests,benches}-"$other"/{*.rs,*/main.rs}; do
+        path=${file#"$place"/} harness=true
+        [[ $path != benches-* ]] || harness=false
+        targets+=$(printf '\n[[test]]\nname = "%s"\npath = "%s"\nharness = %s' "${path//[\/.]/-}" "$path" "$harness")
+    done
 done
+unpack "$commit"
 
 # The list of benches is that of the release. Under a name of its own the package shares the dependencies in target/debug.
 benches='/^\[\[bench\]\]/'
@@ -48,6 +71,7 @@ paragraphs() { awk -v RS= -v ORS='\n\n' "$1"; }
 {
     paragraphs "!$benches" <Cargo.toml | sed "/^\[package\]/,/^\$/s/^name = .*/name = \"$name\"/"
     git show "$commit:Cargo.toml" | paragraphs "$benches"
+    printf '%s\n' "$targets"
 } >"$place/Cargo.toml"
 sed -i "s/^name = \"kvstore\"\$/name = \"$name\"/" "$place/Cargo.lock"
 
