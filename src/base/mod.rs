@@ -22,6 +22,8 @@ pub mod rows;
 pub(crate) mod scan;
 pub(crate) mod slab;
 pub mod slices;
+#[cfg(test)]
+pub(crate) mod test_size;
 pub mod text;
 pub mod time;
 pub mod units;

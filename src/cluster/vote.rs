@@ -101,6 +101,7 @@ impl<V> PhaseResult<V> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::test_size::sized;
 
     /// Runs three proposers, each with its own value, while messages are reordered and lost. Returns the chosen values.
     fn chosen_values(seed: u64, forgets: bool) -> Vec<u64> {
@@ -148,9 +149,17 @@ mod tests {
 
     #[test]
     fn one_value_is_chosen_unless_acceptors_lose_state() {
-        let counts = |forgets| (0..20_000).map(move |seed| chosen_values(seed, forgets).len());
+        let runs = |forgets| {
+            if forgets {
+                20_000
+            } else {
+                sized(1_000, 20_000)
+            }
+        };
+        let counts =
+            |forgets| (0..runs(forgets)).map(move |seed| chosen_values(seed, forgets).len());
         assert_eq!(counts(false).max(), Some(1));
-        assert!(counts(false).sum::<usize>() > 10_000);
+        assert!(counts(false).sum::<usize>() as u64 > runs(false) / 2);
         assert!(counts(true).any(|count| count > 1));
     }
 }

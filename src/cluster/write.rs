@@ -353,6 +353,7 @@ mod tests {
     use super::super::tests::{field, node, targets, transcript_line};
     use super::*;
     use crate::base::golden;
+    use crate::base::test_size::seeds;
     use std::collections::{BTreeMap, BTreeSet};
 
     const REFUSALS: [Refusal; 3] = [Refusal::Busy, Refusal::Full, Refusal::Closed];
@@ -554,7 +555,7 @@ mod tests {
     /// allowed, and every action that is due must be emitted at once.
     #[test]
     fn invariants_hold_for_any_order_of_events() {
-        for seed in 0..50_000 {
+        for seed in seeds(50_000) {
             let mut rng = fastrand::Rng::with_seed(seed);
             let replicas = rng.u16(1..=REPLICAS_MAX as u16);
             let list: Vec<Target> = (0..replicas)

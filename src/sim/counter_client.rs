@@ -146,6 +146,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long run"]
     fn injected_bugs_in_counters_are_caught() {
         let counter_key = format!("key {}", FIRST_KEY / 100);
         for bug in [

@@ -214,6 +214,7 @@ mod tests {
     use crate::base::bugs::Bug;
 
     #[test]
+    #[ignore = "long run"]
     fn purging_by_age_alone_is_caught() {
         let plans = (0..2_000).map(|seed| Plan::draw(seed, NODES_MAX));
         let mut plans = plans.filter(|plan| plan.short_grace().is_some());

@@ -103,6 +103,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long run"]
     fn the_operator_moves_a_member_to_the_other_zone() {
         let plans = (0..2_000).map(|seed| Plan::draw(seed, NODES_MAX));
         let mut plans = plans.filter(|plan| plan.moves_between_zones() && has_local_clients(plan));
@@ -110,6 +111,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long run"]
     fn a_local_quorum_of_one_replica_is_caught() {
         let plans = (0..2_000).map(|seed| Plan::draw(seed, NODES_MAX));
         let mut plans = plans.filter(|plan| has_zone_cuts(plan) && plan.copies >= 3);

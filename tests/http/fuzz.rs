@@ -5,6 +5,7 @@ use fastrand::Rng;
 use kvstore::http::parser::{Next, Parser};
 
 use crate::scenarios::{body_limit, load, replay};
+use crate::test_size::sized;
 
 const FRAGMENTS: [&[u8]; 22] = [
     b"\r\n",
@@ -69,7 +70,7 @@ fn seeds() -> Vec<Vec<u8>> {
 #[test]
 fn mutated_input_never_panics_and_parses_alike_however_it_is_split() {
     let seeds = seeds();
-    for seed in 0..16_000 {
+    for seed in 0..sized(500, 16_000) {
         let rng = &mut Rng::with_seed(seed);
         let bytes = mutated_input(rng, &seeds);
         let strip = |mut events: Vec<String>| {

@@ -19,6 +19,9 @@ mod process;
 #[path = "../support/test_ca.rs"]
 #[expect(dead_code, reason = "only tests/node uses certificate chains")]
 mod test_ca;
+#[path = "../../src/base/test_size.rs"]
+#[expect(dead_code, reason = "only unit tests use all of it")]
+mod test_size;
 
 mod clients;
 mod conditions;

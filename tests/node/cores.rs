@@ -1,6 +1,7 @@
 //! Tests that the core count can change while the shard count is fixed: one directory is served by 2, 1 and 2 cores.
 
 use crate::process::{Node, scratch};
+use crate::test_size::sized;
 
 #[test]
 fn changing_the_core_count_loses_and_duplicates_no_row() {
@@ -21,7 +22,7 @@ fn changing_the_core_count_loses_and_duplicates_no_row() {
         );
         let mut client = node.connect();
         assert_scan_equals(&mut client, &expected);
-        for n in 0..600 {
+        for n in 0..sized(100, 600) {
             let key = format!("r{round}:{n:04}");
             let value = format!("{round}-{}", "x".repeat(n % 300));
             assert_eq!(client.put(&key, &value).expect("an answer").text(), "OK");

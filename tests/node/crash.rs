@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::client::Connection;
 use crate::process::{Node, scratch};
+use crate::test_size::sized;
 
 const WRITERS: u64 = 20;
-const ROUNDS: u64 = 4;
 /// Answered requests of all writers before the kill: enough for several flushes of 64 KiB.
 const ACKS_PER_ROUND: u64 = 4000;
 const KEYS_PER_WRITER: u64 = 400;
@@ -120,7 +120,7 @@ fn every_acknowledged_write_survives_kill_9() {
     let dir = scratch();
     let settings = [("MEMTABLE_SIZE", "64KB"), ("MAX_L0_FILES", "2")];
     let mut keys: Vec<Keys> = (0..WRITERS).map(|_| Keys::new()).collect();
-    for round in 0..ROUNDS {
+    for round in 0..sized(1, 4) {
         let node = Node::start(dir.path(), &settings, &[]);
         let answers = Arc::new(AtomicU64::new(0));
         let port = node.port;

@@ -29,6 +29,7 @@ fn assert_alive_and_stop(node: Node) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn pipelined_reads_of_the_largest_values_whether_read_or_not() {
     let dir = scratch();
     let node = with_large_values(dir.path());
@@ -61,6 +62,7 @@ fn pipelined_reads_of_the_largest_values_whether_read_or_not() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn many_clients_read_the_largest_values_at_once() {
     let dir = scratch();
     let node = with_large_values(dir.path());
@@ -86,6 +88,7 @@ fn many_clients_read_the_largest_values_at_once() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_batch_of_as_many_items_as_fit_is_refused_or_done() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);

@@ -20,6 +20,9 @@ mod process;
 mod seccomp;
 #[path = "../support/test_ca.rs"]
 mod test_ca;
+#[path = "../../src/base/test_size.rs"]
+#[expect(dead_code, reason = "only unit tests use all of it")]
+mod test_size;
 
 mod backends;
 mod bench;

@@ -67,6 +67,7 @@ fn put(connection: &mut Connection, key: usize, value: &[u8]) -> Answer {
 }
 
 #[test]
+#[ignore = "long run"]
 fn values_of_a_megabyte_are_stored_and_read_in_little_memory() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[LIMIT], &[]);
@@ -83,6 +84,7 @@ fn values_of_a_megabyte_are_stored_and_read_in_little_memory() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn large_batches_queue_for_the_memory_budget() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[LIMIT], &[]);
@@ -171,6 +173,7 @@ fn member(dir: &Path, port: u16, peers: &str) -> Node {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_hung_member_costs_its_peers_bounded_memory() {
     let dir = scratch();
     let ports = [free_port(), free_port(), free_port()];

@@ -8,6 +8,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use crate::process::{Node, command, free_port, output, scratch};
+use crate::test_size::sized;
 
 /// Returns error and hint of a refused start, which must print these two lines and nothing else (banner, panic text).
 pub(crate) fn refused(output: &Output, exit: i32) -> (String, String) {
@@ -553,13 +554,16 @@ fn subcommands_print_their_usage() {
 #[test]
 fn sim_is_deterministic_for_a_seed() {
     let dir = scratch();
-    let reported = || output(command(dir.path()).args(["sim", "--seed", "72"]));
+    let (seed, range, count) = sized(("3", "3..5", 2), ("72", "70..73", 3));
+    let reported = || output(command(dir.path()).args(["sim", "--seed", seed]));
     let (first, again) = (reported(), reported());
-    let many = output(command(dir.path()).args(["sim", "-seeds", "70..73", "-jobs=2"]));
+    let many = output(command(dir.path()).args(["sim", "-seeds", range, "-jobs=2"]));
     let text = String::from_utf8(many.stdout).expect("UTF-8");
     assert!(many.status.success(), "{text}");
     assert!(
-        text.starts_with("3 seeds, all kept their promises\nReport { acked: "),
+        text.starts_with(&format!(
+            "{count} seeds, all kept their promises\nReport {{ acked: "
+        )),
         "{text}"
     );
     assert!(
@@ -568,6 +572,9 @@ fn sim_is_deterministic_for_a_seed() {
     );
     assert_eq!(first.stdout, again.stdout);
     let text = String::from_utf8(first.stdout).expect("UTF-8");
-    assert!(text.starts_with("Plan { seed: 72, nodes: "), "{text}");
+    assert!(
+        text.starts_with(&format!("Plan {{ seed: {seed}, nodes: ")),
+        "{text}"
+    );
     assert!(text.contains("\nReport { acked: "), "{text}");
 }

@@ -3,6 +3,7 @@
 use kvstore::rt::sim::disk::{Fault, Op};
 
 use crate::plan::Plan;
+use crate::test_size::sized;
 use crate::{at_each_disk_op, run_seeds, scenario};
 
 const STEPS: usize = 60;
@@ -24,7 +25,7 @@ fn power_loss_at_every_disk_operation_with_blob_files() {
             })
         },
     );
-    assert!(sum.crashes > 100, "{sum:?}");
+    assert!(sum.crashes > sized(4, 100), "{sum:?}");
 }
 
 #[test]
@@ -45,10 +46,11 @@ fn an_error_at_every_disk_operation_with_blob_files() {
             )
         },
     );
-    assert!(sum.failures > 10, "{sum:?}");
+    assert!(sum.failures > sized(0, 10), "{sum:?}");
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_blob_file_that_is_not_synced_is_caught() {
     let plan = Plan {
         lie: Some((Op::Sync, ".blob")),

@@ -19,6 +19,10 @@
     reason = "seeds and sums are told on the terminal, whatever else a panic says"
 )]
 
+#[path = "../../src/base/test_size.rs"]
+#[expect(dead_code, reason = "only unit tests use all of it")]
+mod test_size;
+
 mod large_values;
 mod model;
 mod plan;
@@ -37,6 +41,7 @@ use kvstore::sim::{self, Violation};
 
 use crate::plan::Plan;
 use crate::scenario::Report;
+use crate::test_size::sized;
 
 /// A report that others can be added to.
 trait Summable: Default + Debug {
@@ -68,12 +73,12 @@ fn run_seeds<R: Summable>(
             Ok(Ok(report)) => report,
             Ok(Err(violation)) => {
                 panic!(
-                    "SEED={seed} cargo test --test sim -- --include-ignored {name}\n  {}",
+                    "SEED={seed} cargo long --test sim -- --include-ignored {name}\n  {}",
                     violation.0
                 )
             }
             Err(panic) => {
-                eprintln!("SEED={seed} cargo test --test sim -- --include-ignored {name}");
+                eprintln!("SEED={seed} cargo long --test sim -- --include-ignored {name}");
                 std::panic::resume_unwind(panic);
             }
         };
@@ -90,19 +95,20 @@ fn seeds(default_count: u64) -> Range<u64> {
     };
     match number("SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("SIM_SEEDS").unwrap_or(default_count),
+        None => 0..number("SIM_SEEDS").unwrap_or(sized(default_count.div_ceil(20), default_count)),
     }
 }
 
-/// True if the default set of seeds is run. Only then must every kind of event have occurred.
+/// True if the seeds of the long run are run. Only then must every kind of event have occurred.
 fn runs_default_seeds() -> bool {
-    std::env::var_os("SEED").is_none() && std::env::var_os("SIM_SEEDS").is_none()
+    sized(false, true)
+        && std::env::var_os("SEED").is_none()
+        && std::env::var_os("SIM_SEEDS").is_none()
 }
 
 #[test]
-#[ignore = "long run"]
 fn model() {
-    let sum = run_seeds("model", 2_000, run_model);
+    let sum = run_seeds("model", sized(200, 2_000), run_model);
     if runs_default_seeds() {
         assert!(sum.flushes > 10_000 && sum.compactions > 5_000, "{sum:?}");
         assert!(sum.crashes > 500 && sum.acked > 100_000, "{sum:?}");
@@ -115,12 +121,12 @@ fn run_model(seed: u64) -> Result<Report, Violation> {
 
 #[test]
 fn same_seed_same_history() {
-    for seed in 0..50 {
+    for seed in 0..sized(3, 50) {
         let first = run_model(seed).expect("the model test tells more");
         let again = run_model(seed).expect("the model test tells more");
         assert_eq!(first, again, "seed {seed}");
     }
-    for seed in 0..20 {
+    for seed in sized(3..4, 0..20) {
         let first = run_cluster(seed).expect("the cluster test tells more");
         let again = run_cluster(seed).expect("the cluster test tells more");
         assert_eq!(first, again, "seed {seed}");
@@ -145,7 +151,10 @@ fn power_loss_at_every_disk_operation() {
             },
         )
     });
-    assert!(sum.flushes > 1_000 && sum.compactions > 500, "{sum:?}");
+    assert!(
+        sum.flushes > sized(10, 1_000) && sum.compactions > sized(5, 500),
+        "{sum:?}"
+    );
 }
 
 #[test]
@@ -166,13 +175,13 @@ fn an_error_at_every_disk_operation() {
             |op| scenario::fail_at(&plan, 40, op, fault, lasting),
         )
     });
-    assert!(sum.failures > 100, "{sum:?}");
+    assert!(sum.failures > sized(1, 100), "{sum:?}");
 }
 
 #[test]
 fn a_wrong_bit_in_every_table_read() {
     let sum = run_seeds("a_wrong_bit_in_every_table_read", 8, wrong_bits);
-    assert!(sum.runs > 100, "{sum:?}");
+    assert!(sum.runs > sized(0, 100), "{sum:?}");
 }
 
 fn wrong_bits(seed: u64) -> Result<Report, Violation> {
@@ -190,13 +199,13 @@ fn an_error_at_every_operation_of_a_recovery() {
     let sum = run_seeds("an_error_at_every_operation_of_a_recovery", 3, |seed| {
         let plan = Plan::compact(seed);
         let mut sum = Report::default();
-        for op in 0..150 {
+        for op in (0..150).step_by(sized(7, 1)) {
             let report = scenario::fail_recovery_at(&plan, 30, op);
             sum.add(&report.map_err(|violation| violation_at_op(op, &violation))?);
         }
         Ok(sum)
     });
-    assert!(sum.failures > 20, "{sum:?}");
+    assert!(sum.failures > sized(0, 20), "{sum:?}");
 }
 
 #[test]
@@ -230,7 +239,8 @@ fn bit_rot_never_causes_a_wrong_read() {
     }
 }
 
-/// Runs a scenario once for each disk operation of the plan that `selects` selects.
+/// Runs a scenario once for each disk operation of the plan that `selects` selects. Outside the long run, it takes a
+/// sample of them.
 fn at_each_disk_op(
     plan: &Plan,
     steps: usize,
@@ -239,11 +249,9 @@ fn at_each_disk_op(
 ) -> Result<Report, Violation> {
     let mut sum = Report::default();
     let operations = scenario::operations(plan, steps)?;
-    for (index, kind) in operations.into_iter().enumerate() {
-        if selects(kind) {
-            let op = index as u64;
-            sum.add(&run_scenario(op).map_err(|violation| violation_at_op(op, &violation))?);
-        }
+    let selected = (0..).zip(operations).filter(|(_, kind)| selects(*kind));
+    for (op, _) in selected.step_by(sized(23, 1)) {
+        sum.add(&run_scenario(op).map_err(|violation| violation_at_op(op, &violation))?);
     }
     Ok(sum)
 }
@@ -302,6 +310,7 @@ fn run_cluster(seed: u64) -> Result<sim::Report, Violation> {
 
 /// In these seeds, an increment arrives before its coordinator has had a handshake with a member that has just joined.
 #[test]
+#[ignore = "long run"]
 fn a_joining_member_is_not_taken_for_an_older_version() {
     for seed in [10878, 11006] {
         run_cluster(seed).unwrap_or_else(|violation| panic!("{}", violation.0));
@@ -310,6 +319,7 @@ fn a_joining_member_is_not_taken_for_an_older_version() {
 
 /// In this seed, a client's connection is idle while its node is removed, emptied and added again.
 #[test]
+#[ignore = "long run"]
 fn a_client_reconnects_to_a_member_that_was_added_again() {
     run_cluster(15406).unwrap_or_else(|violation| panic!("{}", violation.0));
 }
@@ -498,6 +508,7 @@ fn plan_to_provoke(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
 
 /// Each injected bug must be caught by one of the store scenarios within a few hundred seeds.
 #[test]
+#[ignore = "long run"]
 fn injected_bugs_are_caught() {
     for bug in BUGS.into_iter().chain(DISK_SPACE_BUGS) {
         let run_scenario = match bug {
@@ -515,6 +526,7 @@ fn injected_bugs_are_caught() {
 
 /// The store needs every sync that it makes: if one is skipped, data is lost and a scenario notices.
 #[test]
+#[ignore = "long run"]
 fn forgotten_syncs_are_caught() {
     let syncs = [
         (Op::Write, "/wal/"),

@@ -119,6 +119,7 @@ fn install_seed_panic_hook() {
 mod tests {
     use super::*;
     use crate::base::bugs::{Bug, inject};
+    use crate::base::test_size::sized;
 
     fn capture(command: impl FnOnce(&mut dyn Write) -> ExitCode) -> (ExitCode, String) {
         let mut out = Vec::new();
@@ -127,6 +128,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long run"]
     fn a_run_is_reported_and_a_violation_is_a_failure() {
         let (code, text) = capture(|out| replay(0, out));
         assert_eq!(code, ExitCode::SUCCESS, "{text}");
@@ -174,10 +176,11 @@ mod tests {
 
     #[test]
     fn seeds_are_counted() {
-        let (code, text) = capture(|out| replay_all(3..9, 2, out));
+        let count = sized(2, 6);
+        let (code, text) = capture(|out| replay_all(3..3 + count, 2, out));
         assert_eq!(code, ExitCode::SUCCESS, "{text}");
         let (first, rest) = text.split_once('\n').expect("lines");
-        assert_eq!(first, "6 seeds, all kept their promises");
+        assert_eq!(first, format!("{count} seeds, all kept their promises"));
         assert!(rest.starts_with("Report { acked: "), "{text}");
     }
 }

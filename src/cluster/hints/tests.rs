@@ -3,6 +3,7 @@
 use super::*;
 use crate::base::bugs::Bug;
 use crate::base::golden;
+use crate::base::test_size::sized;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write;
 
@@ -359,10 +360,11 @@ impl Model {
 /// write is forgotten, and all work completes in the end.
 #[test]
 fn no_missed_write_is_forgotten_and_all_work_completes() {
-    let counts = run_model(0..2000);
+    let runs = sized(60, 2000);
+    let counts = run_model(0..runs as u64);
     let (overflows, passes, resumed) = counts;
     assert!(
-        overflows > 1000 && passes > 1000 && resumed > 100,
+        overflows > runs / 2 && passes > runs / 2 && resumed > runs / 20,
         "{counts:?}"
     );
 }

@@ -4,6 +4,7 @@
 use super::super::read::tests::entry;
 use super::*;
 use crate::base::record::{OwnedEntry, OwnedRow};
+use crate::base::test_size::seeds;
 use std::collections::BTreeMap;
 
 type StreamRows = BTreeMap<Vec<u8>, OwnedEntry>;
@@ -251,7 +252,7 @@ fn new_streams_continue_where_a_failed_stream_stopped() {
 /// every stream has examined its key.
 #[test]
 fn merges_to_the_model_in_any_order_of_arrival() {
-    for seed in 0..2000 {
+    for seed in seeds(2000) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let streams = random_streams(&mut rng);
         let mut merge = Merge::new(streams.len());

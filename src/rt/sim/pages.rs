@@ -120,11 +120,12 @@ impl Pages {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::test_size::seeds;
 
     /// Random puts and resizes against a plain vector.
     #[test]
     fn pages_are_a_vector_of_bytes() {
-        for seed in 0..300 {
+        for seed in seeds(300) {
             let mut rng = fastrand::Rng::with_seed(seed);
             let (mut pages, mut plain) = (Pages::default(), Vec::new());
             for _ in 0..30 {

@@ -284,6 +284,7 @@ mod tests {
     use fastrand::Rng;
 
     use super::*;
+    use crate::base::test_size::seeds;
     use crate::store::table::writer::fixture::random_rows;
 
     const BLOCK_BYTES: u64 = 100;
@@ -309,7 +310,7 @@ mod tests {
 
     #[test]
     fn every_key_maps_to_its_block() {
-        for seed in 0..300 {
+        for seed in seeds(300) {
             let mut rng = Rng::with_seed(seed);
             let count = rng.usize(1..200);
             let keys: Vec<Vec<u8>> = random_rows(&mut rng, count).into_keys().collect();
@@ -358,7 +359,7 @@ mod tests {
 
     #[test]
     fn a_corrupt_index_is_rejected_or_stays_in_bounds() {
-        for seed in 0..20_000 {
+        for seed in seeds(20_000) {
             let mut rng = Rng::with_seed(seed);
             let keys = random_rows(&mut rng, 10).into_keys();
             let blocks: Vec<Vec<Vec<u8>>> = keys.map(|key| vec![key]).collect();

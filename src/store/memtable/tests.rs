@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::base::record::OwnedEntry;
+use crate::base::test_size::seeds;
 
 fn live(hlc: u64, value: &[u8]) -> Entry<'_> {
     Entry {
@@ -111,7 +112,7 @@ fn a_cursor_outlives_writes_and_the_table_itself() {
 
 #[test]
 fn agrees_with_a_map_of_owned_bytes() {
-    for seed in 0..40 {
+    for seed in seeds(40) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut table = Memtable::default();
         let mut model: BTreeMap<Vec<u8>, OwnedEntry> = BTreeMap::new();

@@ -166,10 +166,11 @@ impl Promises {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::test_size::seeds;
 
     #[test]
     fn no_row_below_a_promise_ever_counts() {
-        for seed in 0..300 {
+        for seed in seeds(300) {
             let mut rng = fastrand::Rng::with_seed(seed);
             let mut promises = Promises::default();
             let (mut promised, mut rows) = ([Version::ZERO; 3], [Version::ZERO; 3]);

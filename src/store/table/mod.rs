@@ -408,6 +408,7 @@ mod tests {
     use super::writer::fixture::{Rows, SMALL_BLOCKS, random_rows, write};
     use super::*;
     use crate::base::record::OwnedEntry;
+    use crate::base::test_size::seeds;
     use crate::rt::sim::World;
     use crate::store::format::compress::Compression;
 
@@ -480,7 +481,7 @@ mod tests {
 
     #[test]
     fn a_table_answers_like_the_map_it_was_made_from() {
-        for seed in 0..60 {
+        for seed in seeds(60) {
             let mut rng = Rng::with_seed(seed);
             let world = World::new(seed);
             let rt = world.boot(0, 1).remove(0);

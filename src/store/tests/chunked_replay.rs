@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::{TestShard, options, world};
 use crate::base::hash::KeyHash;
+use crate::base::test_size::seeds;
 use crate::rt::sim::World;
 use crate::store::Store;
 use crate::store::options::Options;
@@ -37,7 +38,7 @@ fn with_long_log(seed: u64) -> World {
 
 #[test]
 fn a_long_log_is_replayed_in_chunks_even_if_replay_is_interrupted() {
-    for seed in 0..12 {
+    for seed in seeds(12) {
         let world = with_long_log(seed);
         let mut rng = fastrand::Rng::with_seed(seed);
         for _ in 0..seed % 4 {

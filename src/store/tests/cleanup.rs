@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::{LONG_WAIT, TestShard, options, world};
 use crate::base::hash::KeyHash;
 use crate::base::slices::{Slice, Slices};
+use crate::base::test_size::seeds;
 use crate::store::format::table_name;
 
 #[test]
@@ -17,7 +18,7 @@ fn cleanup_removes_exactly_the_rows_of_dropped_slices() {
     let is_kept =
         |key: &str| !dropped_slices.contains(Slice::of(KeyHash::of(key.as_bytes()).token()));
     let keys = || (0..600).map(|n| format!("{:04}", n * 7 % 600));
-    for seed in 0..6 {
+    for seed in seeds(6) {
         let world = world(seed);
         let rt = world.boot(1, 1).remove(0);
         world.run(&rt, async {

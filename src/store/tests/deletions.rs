@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::{LONG_WAIT, TestShard, options, world};
 use crate::base::scan::ScanRange;
+use crate::base::test_size::seeds;
 use crate::base::version::Version;
 use crate::rt::Rt;
 use crate::store::Store;
@@ -95,7 +96,7 @@ fn assert_deleted_space_is_reclaimed(seed: u64, deleted: u64, disorder: u64) {
 
 #[test]
 fn deleted_space_is_reclaimed_and_compaction_stops() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         for deleted in [1, 5, 10] {
             assert_deleted_space_is_reclaimed(seed, deleted, seed * 200);
         }

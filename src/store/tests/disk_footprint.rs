@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::{LONG_WAIT, TestShard, options, world};
 use crate::base::limits::DISK_PAGE_BYTES;
 use crate::base::scan::ScanRange;
+use crate::base::test_size::seeds;
 use crate::base::version::Version;
 use crate::rt::Rt;
 use crate::rt::file::Mode;
@@ -330,7 +331,7 @@ fn an_error_at_any_step_of_a_shrink_loses_no_row_and_no_promise() {
 
 #[test]
 fn writes_that_arrive_during_a_shrink_survive_a_crash() {
-    for seed in 0..30 {
+    for seed in seeds(30) {
         let (world, disk) = large_disk(seed);
         boot(&world, async |rt, shard| {
             shard.put_many(8, 200 << 10).await;

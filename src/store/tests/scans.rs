@@ -9,6 +9,7 @@ use super::{LONG_WAIT, TestShard, options, world};
 use crate::base::record::{OwnedEntry, Row, State};
 use crate::base::row_meta::RowMeta;
 use crate::base::scan::{Direction, ScanRange};
+use crate::base::test_size::seeds;
 use crate::base::version::Version;
 use crate::rt::Rt;
 use crate::store::ReadError;
@@ -147,7 +148,7 @@ async fn check_random_scan(shard: &TestShard, model: &Model, rng: &mut Rng, seed
 
 #[test]
 fn scans_in_both_directions_match_a_model() {
-    for seed in 0..16 {
+    for seed in seeds(16) {
         let (world, mut rng) = (world(seed), Rng::with_seed(seed));
         let rt = world.boot(1, 1).remove(0);
         let options = Options {

@@ -4,13 +4,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::{TestShard, options, world};
+use crate::base::test_size::seeds;
 use crate::store::compaction::job::Lane;
 use crate::store::options::Options;
 
 #[test]
 fn fast_writers_are_throttled_but_never_stall() {
     const WRITES: usize = 6000;
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let world = world(seed);
         let rt = world.boot(1, 1).remove(0);
         let options = Options {

@@ -5,6 +5,7 @@ use super::replay::{Replayed, replay};
 use super::*;
 use crate::base::limits::{DISK_PAGE_BYTES, VALUE_BYTES_MAX};
 use crate::base::record::{Entry, State};
+use crate::base::test_size::seeds;
 use crate::base::version::Version;
 use crate::rt::sim::World;
 use crate::rt::sim::disk::Fault;
@@ -232,7 +233,7 @@ fn an_idle_log_is_sealed_once() {
 
 #[test]
 fn a_write_error_fails_everything_that_waits_and_is_never_retried() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let world = World::new(seed);
         let rt = world.boot(NODE, 1).remove(0);
         let disk = world.disk(NODE);
@@ -421,7 +422,7 @@ fn check(tickets: &[u64], observed: &Observed, flushed_seq: u64, what: &str) {
 
 #[test]
 fn a_crash_at_any_operation_loses_nothing_that_was_acknowledged() {
-    for seed in 0..6 {
+    for seed in seeds(6) {
         let world = World::new(seed);
         let rt = world.boot(NODE, 1).remove(0);
         world.run(&rt, process_run(&rt, &Rc::default(), seed, 0));

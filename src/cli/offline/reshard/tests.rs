@@ -17,6 +17,7 @@ use crate::base::record::{OwnedEntry, Row, State};
 use crate::base::row_meta::RowMeta;
 use crate::base::scan::ScanRange;
 use crate::base::slices::{Slice, Slices};
+use crate::base::test_size::sized;
 use crate::base::version::Version;
 use crate::cli::offline::incomplete::INCOMPLETE;
 use crate::cli::server::identity::Identity;
@@ -290,7 +291,11 @@ fn rows_promises_hints_and_dirty_slices_survive_any_shard_count() {
         (40, 1),
         (1, 40),
     ];
-    for (seed, (from, to)) in (0..).zip(counts) {
+    for (seed, (from, to)) in (0..)
+        .zip(counts)
+        .skip(sized(2, 0))
+        .take(sized(2, counts.len()))
+    {
         let world = filled(seed, from, 20 + 300 / u64::from(from));
         let mut before = files(&world, "/dir");
         let copied = reshard_intact(&world, from, to);
@@ -320,7 +325,7 @@ fn after_a_crash_or_a_failure_out_is_complete_or_has_no_identity() {
     let mut complete = 0;
     // Test each of the last operations, which commit the result, and a sample of the others.
     let sample: Vec<u64> = (0..30).map(|_| rng.u64(..ops)).collect();
-    for op in sample.into_iter().chain(ops - 20..ops) {
+    for op in sample.into_iter().chain(ops - 20..ops).step_by(sized(7, 1)) {
         let world = world_with(&before, op);
         let fault = rng
             .choice([None, None, Some(Fault::Io), Some(Fault::Full)])

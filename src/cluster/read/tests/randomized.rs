@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{digest, entry, format_row, parse_row};
 use crate::base::member::NodeId;
 use crate::base::record::OwnedEntry;
+use crate::base::test_size::seeds;
 use crate::base::version::Version;
 use crate::cluster::read::{Action, Digest, Event, Outcome, Read, ReadPlan};
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
@@ -463,7 +464,7 @@ impl Session {
 /// must be allowed and come as soon as it is certain, and majority reads must never go back.
 #[test]
 fn invariants_hold_for_any_order_of_events() {
-    for seed in 0..20_000 {
+    for seed in seeds(20_000) {
         let mut model = Model::new(seed);
         for _ in 0..4 {
             model.write();

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use super::*;
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::base::record::{OwnedEntry, OwnedState};
+use crate::base::test_size::sized;
 use crate::rt::sim::World;
 
 const NODE: u16 = 1;
@@ -469,7 +470,8 @@ fn durable_hints_survive_a_crash_at_every_disk_operation() {
     let ops = uninterrupted.disk(NODE).ops();
     assert!(ops > 100, "{ops}");
     let mut kept = 0;
-    for op in 0..ops {
+    let step = sized(11, 1);
+    for op in (0..ops).step_by(step) {
         let world = World::new(9);
         let disk = world.disk(NODE);
         let model = RefCell::new(Model::default());
@@ -494,5 +496,5 @@ fn durable_hints_survive_a_crash_at_every_disk_operation() {
         check(&model.borrow(), &found, &got, &context);
         kept += got.len();
     }
-    assert!(kept as u64 > ops, "{kept}");
+    assert!((kept * step) as u64 > ops, "{kept}");
 }

@@ -1,13 +1,14 @@
 //! Tests of wall clocks that are skewed, that jump, or that were wrong before a restart.
 
 use super::*;
+use crate::base::test_size::seeds;
 use crate::rt::sim::disk::Fault;
 
 /// With N=1, a coordinator stores few of the writes to which it assigns versions, so only `CLOCK` bounds the versions
 /// that it has assigned.
 #[test]
 fn versions_keep_increasing_when_the_wall_clock_is_set_back() {
-    for seed in 0..24 {
+    for seed in seeds(24) {
         let mut cluster = TestCluster::new(seed);
         cluster.replication_factor = 1;
         let cluster = cluster.started();
@@ -67,7 +68,7 @@ fn without_a_clock_bound(seed: u64, back: Duration) -> TestCluster {
 /// Otherwise the next start would begin at the same clock bound, and assign the same versions to other writes.
 #[test]
 fn a_clock_that_starts_ahead_assigns_no_version_without_a_persisted_bound() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let cluster = without_a_clock_bound(seed, Duration::from_secs(3600));
         // Repeat the request, because any core may respond.
         for response in [A; 6].map(|node| cluster.request(node, &put("k", "1"))) {
@@ -85,7 +86,7 @@ fn a_clock_that_starts_ahead_assigns_no_version_without_a_persisted_bound() {
 
 #[test]
 fn no_clock_bound_is_needed_once_the_wall_clock_has_caught_up() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let cluster = without_a_clock_bound(seed, 2 * SETTLE_TIME);
         cluster.wait_for_health(A, "\"status\":\"clock_skew\"");
         let before = cluster.file(A, "CLOCK");
@@ -104,7 +105,7 @@ fn no_clock_bound_is_needed_once_the_wall_clock_has_caught_up() {
 /// members would lose. After a crash, the node waits for the wall clock instead.
 #[test]
 fn after_a_stop_or_a_crash_writes_of_other_members_win_at_once() {
-    for seed in 0..16 {
+    for seed in seeds(16) {
         let cluster = TestCluster::running(seed);
         cluster
             .world
@@ -134,7 +135,7 @@ fn after_a_stop_or_a_crash_writes_of_other_members_win_at_once() {
 /// node does not.
 #[test]
 fn a_restarted_node_does_not_follow_versions_from_the_far_future() {
-    for seed in 0..8 {
+    for seed in seeds(8) {
         let cluster = TestCluster::running(seed);
         let all = |key, value| put_with("consistency=all", key, value);
         cluster.kill_until_clock_forgotten(B);
@@ -161,7 +162,7 @@ fn a_restarted_node_does_not_follow_versions_from_the_far_future() {
 /// A clock is wrong for a while, and the node then restarts. No write through another member may lose because of that.
 #[test]
 fn a_temporary_clock_jump_has_no_lasting_effect() {
-    for seed in 0..8 {
+    for seed in seeds(8) {
         let cluster = TestCluster::running(seed);
         let all = |value| put_with("consistency=all", "k", value);
         cluster.world.set_skew_ms(ip_of(A), 3_600_000);
@@ -256,7 +257,7 @@ fn a_corrupt_clock_file_is_refused() {
 /// The hardware clock was in local time, and NTP corrects it a minute later.
 #[test]
 fn a_node_that_boots_an_hour_ahead_leaves_no_key_that_cannot_be_overwritten() {
-    for seed in 0..6 {
+    for seed in seeds(6) {
         let cluster = TestCluster::running(seed);
         cluster.world.kill(ip_of(B));
         cluster.world.set_skew_ms(ip_of(B), 3_600_000);

@@ -9,6 +9,7 @@ use super::{A, B, C, SETTLE_TIME, TestCluster, address, handshake_request};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::record::{Entry, Row, State};
+use crate::base::test_size::seeds;
 use crate::base::version::Version;
 use crate::cluster::epoch_rpc::{EpochOp, EpochRequest, Report};
 use crate::cluster::vote::Ballot;
@@ -101,7 +102,7 @@ impl<'t> Link<'t> {
 
 /// Asserts that `guarantee` holds normally, and fails when `bug` is injected.
 fn assert_broken_only_by(bug: Bug, guarantee: impl Fn(u64) -> bool) {
-    for seed in 0..2 {
+    for seed in seeds(2) {
         bugs::inject(None);
         assert!(guarantee(seed), "seed {seed}");
         bugs::inject(Some(bug));

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::{A, B, C, SETTLE_TIME, TestCluster, address, fill, ip_of};
+use crate::base::test_size::{seeds, sized};
 use crate::http::request::Method;
 use crate::node::tests::client::{Client, get, post, put};
 use crate::rt::sim::disk::Fault;
@@ -103,7 +104,7 @@ impl TestCluster {
 
 #[test]
 fn rows_move_when_members_join_or_leave_and_old_replicas_are_cleaned_up() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let mut cluster = two_members(seed, 1);
         cluster.assert_refuses(C, "waits to be taken in");
         fill(&cluster, A, "w=1", KEYS);
@@ -149,7 +150,7 @@ fn batches_in_flight_during_an_epoch_change_are_written_completely() {
         post("/batch", &format!(r#"{{"items":[{items}]}}"#))
     };
     // With these seeds A has two cores.
-    for seed in [1, 3, 5, 7] {
+    for seed in (1..=sized(1, 7)).step_by(2) {
         let cluster = two_members(seed, 1);
         let rt = &cluster.client;
         cluster.world.run(rt, async {
@@ -208,7 +209,7 @@ fn a_member_with_a_new_disk_is_replaced_without_a_restart() {
 
 #[test]
 fn a_directory_from_before_a_membership_change_serves_nothing() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let cluster = TestCluster::running(seed);
         fill(&cluster, A, "w=3", KEYS);
         let (old_b, old_c) = (cluster.stop_and_snapshot(B), cluster.stop_and_snapshot(C));
@@ -254,7 +255,7 @@ fn a_change_dropped_after_disk_errors_does_not_reappear_after_a_restart() {
 
 #[test]
 fn a_node_with_a_different_member_list_serves_nothing() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let mut cluster = two_members(seed, 1);
         fill(&cluster, A, "w=1", KEYS);
         cluster.world.kill(ip_of(C));

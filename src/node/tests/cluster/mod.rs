@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::boot::PORT;
 use super::client::{Client, get, post, put};
 use crate::base::limits::OUTPUT_BYTES_HIGH;
+use crate::base::test_size::{seeds, sized};
 use crate::node::run_core;
 use crate::rt::mesh::mesh;
 use crate::rt::sim::World;
@@ -80,7 +81,7 @@ fn assert_remedy_is_logged(cluster: &TestCluster, seed: u64) {
 
 #[test]
 fn a_member_with_a_new_disk_is_refused_until_accepted_and_then_bootstrapped() {
-    for seed in 0..6 {
+    for seed in seeds(6) {
         let cluster = TestCluster::running(seed);
         for n in 0..40 {
             let request = put(&format!("k{n}"), "v");
@@ -151,7 +152,7 @@ fn a_member_with_a_new_disk_is_refused_until_accepted_and_then_bootstrapped() {
 /// rows that B lacks. Until C accepts B, A must not trust B's response that a key does not exist.
 #[test]
 fn a_new_disk_that_any_member_refuses_causes_no_false_not_found() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let mut cluster = TestCluster::new(seed);
         cluster.replication_factor = 1;
         let cluster = cluster.started();
@@ -202,7 +203,7 @@ fn bootstrapping_resumes_after_a_crash_of_either_side() {
     // Each shard needs more than one page, so that the member dies in the middle of the transfer.
     const KEYS: usize = 2400;
     let mut midway = 0;
-    for seed in 0..10 {
+    for seed in seeds(10) {
         let cluster = TestCluster::running(seed);
         fill(&cluster, A, "consistency=all", KEYS);
         let value = "v".repeat(300);
@@ -246,7 +247,7 @@ fn bootstrapping_resumes_after_a_crash_of_either_side() {
 /// A node learns only from its peers that it has lost its disk. Until it has reached them, it must not serve data.
 #[test]
 fn a_new_data_directory_serves_nothing_before_peers_are_probed() {
-    for seed in 0..6 {
+    for seed in seeds(6) {
         let cluster = TestCluster::running(seed);
         let all = put_with("consistency=all", "k", "v");
         assert_eq!(cluster.request(A, &all), "200 OK", "SEED={seed}");
@@ -290,7 +291,7 @@ fn a_new_data_directory_serves_nothing_before_peers_are_probed() {
 #[test]
 fn dirty_slices_are_stored_before_an_accepted_identity() {
     let mut missing = 0;
-    for seed in 0..6 {
+    for seed in seeds(6) {
         let cluster = TestCluster::running(seed);
         let request = put_with("consistency=all", "k", "v");
         assert_eq!(cluster.request(A, &request), "200 OK", "SEED={seed}");
@@ -323,7 +324,7 @@ fn dirty_slices_are_stored_before_an_accepted_identity() {
 
 #[test]
 fn two_names_with_one_data_directory_are_refused() {
-    for seed in 0..6 {
+    for seed in seeds(6) {
         let cluster = TestCluster::new(seed);
         cluster.boot(A);
         cluster.boot(B);
@@ -345,7 +346,7 @@ fn two_names_with_one_data_directory_are_refused() {
 
 #[test]
 fn a_failed_write_of_the_members_file_is_retried() {
-    for seed in 0..6 {
+    for seed in seeds(6) {
         let cluster = TestCluster::new(seed);
         cluster.boot(A);
         let disk = cluster.world.disk(ip_of(A));
@@ -373,7 +374,7 @@ fn a_failed_write_of_the_members_file_is_retried() {
 /// The peers must report the lost disk, and not only the mismatched setting, because the node would otherwise serve.
 #[test]
 fn a_member_with_a_new_disk_and_a_wrong_setting_serves_nothing() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let mut cluster = TestCluster::running(seed);
         cluster.wipe(B, 201);
         cluster.replication_factor = 2;
@@ -387,7 +388,7 @@ fn a_member_with_a_new_disk_and_a_wrong_setting_serves_nothing() {
 /// read repair.
 #[test]
 fn anti_entropy_repairs_writes_whose_hints_are_lost() {
-    for seed in 0..6 {
+    for seed in seeds(6) {
         let mut cluster = TestCluster::new(seed);
         cluster.repair_every = Some(Duration::from_secs(5));
         cluster.on_disk = seed % 2 == 0;
@@ -438,7 +439,7 @@ fn anti_entropy_repairs_writes_whose_hints_are_lost() {
 /// A corrupt block on the coordinator must not determine the response when other replicas have the row.
 #[test]
 fn locally_unreadable_rows_are_read_from_another_replica() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let mut cluster = TestCluster::new(seed);
         cluster.on_disk = true;
         let cluster = cluster.started();
@@ -546,7 +547,7 @@ fn an_unauthenticated_peer_is_rejected_for_a_long_frame() {
 #[test]
 fn a_handshake_pipelined_after_a_large_response_is_handled() {
     let mut accepted = 0;
-    for seed in 0..8 {
+    for seed in seeds(8) {
         let cluster = TestCluster::running(seed);
         cluster.world.widen_sockets();
         let value = "v".repeat(OUTPUT_BYTES_HIGH + 1);
@@ -572,7 +573,7 @@ fn a_handshake_pipelined_after_a_large_response_is_handled() {
 /// Each event is logged once, however many cores detect it.
 #[test]
 fn a_peer_going_down_and_coming_back_is_logged_once_each() {
-    for seed in [1, 3, 5] {
+    for seed in (1..=sized(1, 5)).step_by(2) {
         let cluster = TestCluster::running(seed);
         let down = "{\"name\":\"b:1\",\"state\":\"down\"}";
         // The members start one after another, which is logged too.
@@ -609,7 +610,7 @@ fn a_peer_going_down_and_coming_back_is_logged_once_each() {
 
 #[test]
 fn a_member_is_found_when_its_address_becomes_known_and_when_it_moves() {
-    for seed in 0..6 {
+    for seed in seeds(6) {
         let mut cluster = TestCluster::new(seed);
         let nowhere = SocketAddr::new(World::ip(77), PORT);
         cluster.nodes[usize::from(A)].address_cache =

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::*;
+use crate::base::test_size::seeds;
 use crate::http::request::Method;
 use crate::node::tests::client::{put_all, with_client};
 
@@ -22,7 +23,7 @@ fn assert_ok(cluster: &TestCluster, node: u16, request: &str) -> String {
 
 #[test]
 fn a_replica_that_missed_writes_lists_and_deletes_what_a_majority_has() {
-    for seed in 0..2 {
+    for seed in seeds(2) {
         let mut cluster = TestCluster::new(seed);
         cluster.on_disk = seed == 1;
         let cluster = cluster.started();

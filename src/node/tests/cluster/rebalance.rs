@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::{A, B, C, NAMES, SETTLE_TIME, TestCluster, fill, ip_of, uuid};
+use crate::base::test_size::seeds;
 use crate::node::tests::client::get;
 
 const KEYS: usize = 1200;
@@ -38,7 +39,7 @@ fn a_bootstrapping_member_lets_other_replicas_serve_its_reads() {
     let (mut filling, mut alone) = (0, 0);
     let is_bootstrapping =
         |cluster: &TestCluster| cluster.file(B, "MEMBERS").contains("\"lacks\":");
-    for seed in 0..8 {
+    for seed in seeds(8) {
         let cluster = TestCluster::running(seed);
         fill(&cluster, A, "w=3", KEYS);
         cluster.wipe(B, 201);
@@ -86,7 +87,7 @@ fn a_bootstrapping_member_lets_other_replicas_serve_its_reads() {
 /// the new ones, even if no old replica remains a replica. Anti-entropy is not involved.
 #[test]
 fn restarting_with_another_member_list_rebalances_the_rows() {
-    for seed in 0..8 {
+    for seed in seeds(8) {
         let mut cluster = TestCluster::new(seed);
         let replication_factor = 1 + seed as usize % 2;
         (cluster.members, cluster.replication_factor) = (2, replication_factor);

@@ -4,6 +4,7 @@ use super::replication::{read_local, wait_for_peer_state, write};
 use super::*;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
+use crate::base::test_size::seeds;
 
 const KEYS: usize = 300;
 
@@ -43,7 +44,7 @@ fn damage_table_of(cluster: &TestCluster, node: u16, key: &str) {
 /// that B is accepted with its new disk, the tombstone has been purged everywhere.
 #[test]
 fn an_old_hint_resurrects_no_deleted_key() {
-    for seed in 0..3 {
+    for seed in seeds(3) {
         let mut cluster = TestCluster::new(seed);
         cluster.on_disk = true;
         let cluster = cluster.started();
@@ -125,7 +126,7 @@ fn a_non_replica_keeps_hints_however_long_a_member_is_down() {
 /// The rows after a corrupt block are still sent, and the receiving replica does not count as complete.
 #[test]
 fn handoff_continues_past_a_corrupt_block() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let mut cluster = TestCluster::new(seed);
         (cluster.members, cluster.replication_factor, cluster.on_disk) = (2, 2, true);
         cluster.setup(A).shards.set(1);
@@ -165,7 +166,7 @@ fn handoff_continues_past_a_corrupt_block() {
 fn corrupt_hints_are_replaced_by_sending_entire_slices() {
     const KEYS: usize = 60;
     let value = "v".repeat(100_000);
-    for seed in 0..8 {
+    for seed in seeds(8) {
         let cluster = TestCluster::new(seed);
         cluster.setup(A).shards.set(1);
         cluster.wipe(A, 100);
@@ -246,7 +247,7 @@ fn an_anti_entropy_pass_without_a_member_counts_as_incomplete() {
 /// A flipped bit in a table loses nothing permanently. The other replicas send the block's rows, including tombstones.
 #[test]
 fn rows_of_a_corrupt_block_are_restored_from_other_replicas() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let cluster = corrupted_and_repaired(seed);
         assert_eq!(cluster.metric(A, "gaps"), 0, "SEED={seed}");
         assert!(cluster.metric(A, "rows_refilled") > 0, "SEED={seed}");
@@ -257,7 +258,7 @@ fn rows_of_a_corrupt_block_are_restored_from_other_replicas() {
 /// With R = 2, the other replicas take over from the corrupt one, and no row is missing.
 #[test]
 fn a_scan_reads_corrupt_ranges_from_other_replicas() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let mut cluster = TestCluster::new(seed);
         cluster.on_disk = true;
         let cluster = cluster.started();

@@ -8,6 +8,7 @@ use super::*;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::limits::VALUE_BYTES_MAX;
+use crate::base::test_size::seeds;
 use crate::http::client::put_query_value;
 
 const ALL: [u16; NODES as usize] = [A, B, C];
@@ -67,7 +68,7 @@ pub(super) fn wait_for_peer_state(cluster: &TestCluster, node: u16, other: u16, 
 /// back too, and delivers the outdated hints.
 #[test]
 fn late_hints_do_not_overwrite_newer_values() {
-    for seed in 0..3 {
+    for seed in seeds(3) {
         assert_broken_only_by(Bug::HintGetsNewVersion, || {
             let cluster = TestCluster::running(seed);
             for key in ["put", "deleted"] {
@@ -104,7 +105,7 @@ fn late_hints_do_not_overwrite_newer_values() {
 /// All replicas store a write with the same version, so a read of all of them finds nothing to repair.
 #[test]
 fn all_replicas_store_a_write_with_the_same_version() {
-    for seed in 0..3 {
+    for seed in seeds(3) {
         assert_broken_only_by(Bug::ReplicaAssignsVersion, || {
             let cluster = TestCluster::running(seed);
             write(&cluster, A, ("put", Some("v")), 3);
@@ -127,7 +128,7 @@ fn all_replicas_store_a_write_with_the_same_version() {
 /// the newer value must win although its bytes sort lower. A replica that is down must not count as an empty one.
 #[test]
 fn scans_return_the_newest_row_of_their_replicas_or_fail() {
-    for seed in 0..3 {
+    for seed in seeds(3) {
         assert_broken_only_by(Bug::TombstonesOmitted, || {
             let cluster = TestCluster::running(seed);
             for key in ["changed", "deleted"] {
@@ -159,7 +160,7 @@ fn scans_return_the_newest_row_of_their_replicas_or_fail() {
 /// If a batch has the same key several times, the last item wins on every replica, although its value sorts lowest.
 #[test]
 fn the_last_duplicate_key_of_a_batch_wins_on_all_replicas() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let cluster = TestCluster::running(seed);
         let items: Vec<String> = (1..=3)
             .rev()
@@ -265,7 +266,7 @@ fn requests_between_nodes_open_no_connections() {
 /// nor for the failure detector to mark them as down.
 #[test]
 fn unresponsive_replicas_delay_no_request_that_does_not_need_them() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let cluster = TestCluster::running(seed);
         write(&cluster, A, ("k", Some("v")), 3);
         let silence = |node| {
@@ -301,7 +302,7 @@ fn unresponsive_replicas_delay_no_request_that_does_not_need_them() {
 /// other replica.
 #[test]
 fn a_coordinator_whose_own_disk_refuses_a_write_gets_it_later() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let cluster = TestCluster::running(seed);
         // These writes allocate space for A's hint log before the disk is full.
         cluster.world.kill(ip_of(B));
@@ -347,7 +348,7 @@ fn a_coordinator_whose_own_disk_refuses_a_write_gets_it_later() {
 /// win.
 #[test]
 fn a_write_wins_over_rows_that_its_coordinator_has_stored_or_returned() {
-    for seed in 0..8 {
+    for seed in seeds(8) {
         let cluster = TestCluster::running(seed);
         // This skew is small enough for A's clock to follow. The rows arrive over the few links that are open at first,
         // so some must be forwarded to another core.
@@ -388,7 +389,7 @@ fn a_write_wins_over_rows_that_its_coordinator_has_stored_or_returned() {
 #[test]
 fn most_reads_with_r_1_contact_one_replica() {
     const KEYS: usize = 200;
-    for seed in 0..2 {
+    for seed in seeds(2) {
         let mut cluster = TestCluster::new(seed);
         (cluster.replication_factor, cluster.on_disk) = (2, true);
         let cluster = cluster.started();
@@ -416,7 +417,7 @@ fn most_reads_with_r_1_contact_one_replica() {
 /// With N=1, the keys of a dead member cannot be written. The response must list the items that failed.
 #[test]
 fn a_partially_failed_batch_lists_the_failed_items() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let mut cluster = TestCluster::new(seed);
         cluster.replication_factor = 1;
         let cluster = cluster.started();
@@ -457,7 +458,7 @@ fn a_partially_failed_batch_lists_the_failed_items() {
 #[test]
 fn anti_entropy_continues_past_a_corrupt_block() {
     const KEYS: usize = 300;
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let mut cluster = TestCluster::new(seed);
         (cluster.members, cluster.replication_factor, cluster.on_disk) = (2, 2, true);
         cluster.repair_every = Some(Duration::from_secs(5));
@@ -529,7 +530,7 @@ fn concurrent_scans_that_wait_for_the_disk_do_not_starve() {
     let cluster = cluster.started();
     fill(&cluster, A, "w=3", 400);
     let results = Rc::new(RefCell::new(Vec::new()));
-    for seed in 0..60 {
+    for seed in seeds(60) {
         let (rt, results) = (cluster.client.clone(), Rc::clone(&results));
         cluster.client.spawn(async move {
             let mut client = Client::connect(&rt, address(A), seed);

@@ -8,6 +8,7 @@ use super::membership::{Files, KEYS};
 use super::{A, B, C, SETTLE_TIME, TestCluster, fill, ip_of, put_with};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
+use crate::base::test_size::seeds;
 use crate::node::tests::client::{get, post};
 use crate::rt::sim::disk::Fault;
 
@@ -44,7 +45,7 @@ fn first_responses(cluster: &TestCluster, old: &Files) -> [String; 6] {
 
 #[test]
 fn a_rolled_back_directory_serves_nothing_until_it_is_replaced() {
-    for seed in 0..12 {
+    for seed in seeds(12) {
         let cluster = TestCluster::running(seed);
         if seed % 3 == 0 {
             cluster.apply_change(A, r#"{"set":{"virtual_nodes":3}}"#);
@@ -86,7 +87,7 @@ fn injected_bug_of_serving_a_rolled_back_directory_is_detected() {
 
 #[test]
 fn one_peer_that_remembers_is_enough_to_detect_a_rollback() {
-    for seed in 0..8 {
+    for seed in seeds(8) {
         let cluster = TestCluster::running(seed);
         let old = take_stale_snapshot(&cluster, true);
         cluster.boot([A, B][seed as usize / 4]);
@@ -100,7 +101,7 @@ fn one_peer_that_remembers_is_enough_to_detect_a_rollback() {
 
 #[test]
 fn a_rolled_back_generation_does_not_catch_up_during_a_partition() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let cluster = TestCluster::running(seed);
         let old = take_stale_snapshot(&cluster, true);
         cluster.boot(B);
@@ -174,7 +175,7 @@ fn snapshots_from_different_times_can_be_restored_together() {
 /// If a generation were sent to peers before it was durable, the member's own directory could appear rolled back.
 #[test]
 fn failed_disk_writes_are_not_mistaken_for_a_rollback() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let cluster = TestCluster::running(seed);
         cluster.world.run_for(SETTLE_TIME);
         let disk = cluster.world.disk(ip_of(C));
@@ -190,7 +191,7 @@ fn failed_disk_writes_are_not_mistaken_for_a_rollback() {
 /// A process may exit between the rename of `CLOCK` and the sync of its directory.
 #[test]
 fn an_unsynced_clock_file_is_not_mistaken_for_a_rollback() {
-    for seed in 0..8 {
+    for seed in seeds(8) {
         let cluster = TestCluster::running(seed);
         cluster.world.run_for(DETECTED_AFTER);
         let (disk, path) = (cluster.world.disk(ip_of(C)), Path::new("/data/CLOCK"));

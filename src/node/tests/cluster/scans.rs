@@ -6,6 +6,7 @@ use super::*;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::limits::SCANS_PER_CORE_MAX;
+use crate::base::test_size::seeds;
 use crate::http::request::Method;
 use crate::node::tests::client::Client;
 
@@ -49,7 +50,7 @@ fn scans_return(cluster: &TestCluster, node: u16, live: &[usize]) -> bool {
 /// C has missed two thirds of the deletions, so it returns rows for which B returns nothing.
 #[test]
 fn a_queue_shows_no_deleted_key_in_either_direction_although_a_replica_missed_deletions() {
-    for seed in 0..2 {
+    for seed in seeds(2) {
         let mut cluster = TestCluster::new(seed);
         cluster.on_disk = seed == 1;
         let cluster = cluster.started();
@@ -127,7 +128,7 @@ fn diverge(cluster: &TestCluster, rng: &mut fastrand::Rng) -> Vec<(String, Strin
 /// The stale replica coordinates the scan. Its partner changes several times, between and during disputes.
 #[test]
 fn a_slow_scan_of_replicas_that_disagree_returns_the_newest_rows_while_they_restart() {
-    for seed in 0..2 {
+    for seed in seeds(2) {
         let cluster = with_majorities(seed);
         cluster.setup(B).shards.set(3);
         cluster.wipe(B, cluster.setup(B).uuid.get());

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::{A, B, C, SETTLE_TIME, TestCluster, address, ip_of, put_with, with_majorities};
 use crate::base::hash::KeyHash;
+use crate::base::test_size::{seeds, sized};
 use crate::http::request::Method;
 use crate::node::tests::client::{Client, get, post, put};
 use crate::rt::Rt;
@@ -20,7 +21,7 @@ use crate::store::offline::{Layout, ShardFiles};
 /// During shutdown, a core without clients must still forward to peers the last request of another core's client.
 #[test]
 fn the_last_request_before_shutdown_reaches_all_replicas_from_every_core() {
-    for seed in [1, 3, 5, 7, 9, 11] {
+    for seed in (1..=sized(1, 11)).step_by(2) {
         let cluster = TestCluster::running(seed);
         assert_eq!(cluster.setup(A).cores, 2);
         let items: Vec<String> = (0..20)
@@ -66,7 +67,7 @@ fn the_last_request_before_shutdown_reaches_all_replicas_from_every_core() {
 /// Dirty slices are persisted periodically, and once more at shutdown.
 #[test]
 fn slices_marked_dirty_just_before_shutdown_are_persisted() {
-    for seed in 0..6 {
+    for seed in seeds(6) {
         let cluster = TestCluster::running(seed);
         assert_eq!(cluster.request(A, &put("k", "1")), "200 OK", "SEED={seed}");
         cluster.wipe(B, 201);
@@ -134,7 +135,7 @@ async fn refuse_all(rt: Rt, mut net: Net, refused: Rc<Cell<usize>>) {
 /// reports no mismatch of settings.
 #[test]
 fn an_overloaded_member_counts_as_down_and_not_as_mismatched() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let cluster = TestCluster::new(seed);
         let full = cluster.world.boot(ip_of(C), 1).remove(0);
         let net = full.net(&[address(C)]).expect("listen");
@@ -156,7 +157,7 @@ fn an_overloaded_member_counts_as_down_and_not_as_mismatched() {
 /// nodes are needed, so a node must be usable once it reports that it is ready.
 #[test]
 fn a_rolling_restart_gated_on_ready_fails_no_request_to_running_nodes() {
-    for seed in 0..8 {
+    for seed in seeds(8) {
         let cluster = with_majorities(seed).started();
         let mut requests_sent = 0;
         let mut serve = |cluster: &TestCluster, down: u16| {
@@ -190,7 +191,7 @@ fn a_rolling_restart_gated_on_ready_fails_no_request_to_running_nodes() {
 /// The failure detectors of the other nodes take longer to trust a member that fails repeatedly.
 #[test]
 fn a_node_that_was_restarted_several_times_is_used_once_it_is_ready() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let cluster = with_majorities(seed).started();
         for _ in 0..3 {
             cluster.world.kill(ip_of(A));
@@ -209,7 +210,7 @@ fn a_node_that_was_restarted_several_times_is_used_once_it_is_ready() {
 /// B forwards the conditional writes to the proposer of each key. A shuts down while some of them are in flight.
 #[test]
 fn conditional_writes_through_other_nodes_succeed_during_a_shutdown() {
-    for seed in 0..60 {
+    for seed in seeds(60) {
         let cluster = with_majorities(seed).started();
         let responses = Rc::new(RefCell::new(Vec::new()));
         for writer in 0..8 {
@@ -289,7 +290,7 @@ fn end_scan(cluster: &TestCluster, mut client: Client, rows: usize) {
 #[test]
 fn a_scan_outlives_the_restart_of_every_replica_that_it_reads() {
     const ROWS: usize = 3_000;
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let cluster = with_majorities(seed).started();
         fill(&cluster, ROWS);
         let mut client = cluster.world.run(&cluster.client, begin_scan(&cluster));
@@ -380,7 +381,7 @@ fn a_scan_misses_no_row_of_members_that_return_with_more_shards() {
 /// A hung replica keeps its links open. The scan continues without it after `NETWORK_TIMEOUT`.
 #[test]
 fn a_scan_goes_on_without_a_replica_that_hangs() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let cluster = with_majorities(seed).started();
         fill(&cluster, 200);
         cluster.world.pause(ip_of(B));

@@ -5,12 +5,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::fixture::*;
+use crate::base::test_size::seeds;
 use crate::node::tests::client::{Client, get, post, put};
 
 /// An operator starts all nodes with one command, and writes immediately.
 #[test]
 fn requests_to_a_starting_cluster_wait_and_then_succeed() {
-    for seed in 0..60 {
+    for seed in seeds(60) {
         let mut cluster = TestCluster::new(seed);
         cluster.quorum = 2;
         let mut rng = fastrand::Rng::with_seed(seed);
@@ -35,7 +36,7 @@ fn requests_to_a_starting_cluster_wait_and_then_succeed() {
 /// W and R can be met before the last member is back. A request that needs that member too waits for it.
 #[test]
 fn a_request_for_more_replicas_than_usual_waits_for_the_last_member() {
-    for seed in 0..12 {
+    for seed in seeds(12) {
         let cluster = TestCluster::running(seed);
         let all = put_with("w=3", "k", "v");
         assert_eq!(cluster.request(A, &all), "200 OK", "SEED={seed}");

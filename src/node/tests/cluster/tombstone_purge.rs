@@ -14,6 +14,7 @@ use crate::base::bugs::Bug;
 use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::slices::Slice;
+use crate::base::test_size::seeds;
 use crate::cluster::ring::Ring;
 use crate::node::peer::purge_file;
 use crate::node::tests::client::{get, post};
@@ -92,7 +93,7 @@ fn delete_while_c_is_down(cluster: &TestCluster) {
 
 #[test]
 fn a_member_down_for_longer_than_gc_grace_resurrects_no_key() {
-    for seed in 0..2 {
+    for seed in seeds(2) {
         let cluster = start_purging_cluster(seed);
         delete_while_c_is_down(&cluster);
         (A..=C).for_each(|node| assert_eq!(keys_found(&cluster, node), 0, "SEED={seed}"));
@@ -227,7 +228,7 @@ fn outdated_snapshot(cluster: &TestCluster) -> Files {
 
 #[test]
 fn a_snapshot_from_before_a_purge_neither_serves_nor_sends_until_replaced() {
-    for seed in 0..2 {
+    for seed in seeds(2) {
         let cluster = start_purging_cluster(seed);
         let mut snapshot = outdated_snapshot(&cluster);
         if seed == 1 {

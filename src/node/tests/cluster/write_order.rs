@@ -1,10 +1,11 @@
 //! Tests of the order of writes to one key, of conditional writes, and of expiry.
 
 use super::*;
+use crate::base::test_size::seeds;
 
 #[test]
 fn a_later_write_wins_over_a_future_version_without_affecting_other_keys() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let cluster = with_majorities(seed);
         cluster.setup(C).shards.set(SHARDS + 2);
         cluster.wipe(C, 102);
@@ -32,7 +33,7 @@ fn a_later_write_wins_over_a_future_version_without_affecting_other_keys() {
 
 #[test]
 fn an_expired_value_is_hidden_on_all_replicas_and_resurrects_nothing() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let mut cluster = with_majorities(seed);
         (cluster.on_disk, cluster.repair_every) = (true, Some(Duration::from_secs(2)));
         let cluster = cluster.started();

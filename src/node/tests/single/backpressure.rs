@@ -3,11 +3,12 @@
 use super::*;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
+use crate::base::test_size::seeds;
 use crate::node::tests::client::POLL_PAUSE_MIN;
 
 #[test]
 fn a_client_that_does_not_read_is_paused_and_later_gets_all_responses() {
-    for seed in 0..8 {
+    for seed in seeds(8) {
         let node = TestNode::new(seed, 2, 2);
         let value = "v".repeat(100_000);
         node.client(async |client: &mut Client| {
@@ -38,7 +39,7 @@ fn a_client_that_does_not_read_is_paused_and_later_gets_all_responses() {
 #[test]
 fn pipelined_reads_of_large_values_use_bounded_memory() {
     let value = "v".repeat(OUTPUT_BYTES_HIGH);
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let node = TestNode::new(seed, 2, 2);
         let server = node.server();
         let held = node.client(async |client: &mut Client| {
@@ -86,7 +87,7 @@ fn a_client_that_never_reads_is_disconnected_at_the_write_timeout() {
 
 #[test]
 fn large_scans_stream_and_survive_slow_readers() {
-    for seed in 0..6 {
+    for seed in seeds(6) {
         let node = TestNode::new(seed, 2, 3);
         let value = "v".repeat(10_000);
         node.client(async |client: &mut Client| {
@@ -208,7 +209,7 @@ fn a_value_in_a_blob_file_is_read_only_once_there_is_memory_for_it() {
 
 #[test]
 fn large_requests_wait_for_memory_instead_of_being_refused() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         assert_eq!(rejected_concurrent_puts(seed), 0, "SEED={seed}");
     }
     bugs::inject(Some(Bug::BodyUncounted));

@@ -1,10 +1,11 @@
 //! Tests of how client connections end: closes, timeouts, resets and graceful shutdown.
 
 use super::*;
+use crate::base::test_size::seeds;
 
 #[test]
 fn connections_close_on_request_and_half_closed_ones_get_their_responses() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let node = TestNode::new(seed, 2, 2);
         node.client(async |client: &mut Client| {
             let close = "GET /get?key=a HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
@@ -50,7 +51,7 @@ fn connections_close_on_request_and_half_closed_ones_get_their_responses() {
 
 #[test]
 fn the_last_response_says_close_if_the_client_has_half_closed_before() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let node = TestNode::new(seed, 2, 2);
         node.world.widen_sockets();
         node.client(async |client: &mut Client| {
@@ -72,7 +73,7 @@ fn the_last_response_says_close_if_the_client_has_half_closed_before() {
 
 #[test]
 fn expect_100_continue_gets_an_interim_response_or_an_early_error() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let node = TestNode::new(seed, 2, 2);
         node.client(async |client: &mut Client| {
             let body = "{\"key\":\"a\",\"value\":\"1\"}";
@@ -155,7 +156,7 @@ fn slow_bodies_time_out_only_without_enough_progress() {
 
 #[test]
 fn graceful_shutdown_finishes_requests_in_flight() {
-    for seed in 0..40 {
+    for seed in seeds(40) {
         let node = TestNode::new(seed, 2, 3);
         let idle = Client::connect(&node.client, node.server(), seed);
         let mut client = Client::connect(&node.client, node.server(), seed);
@@ -198,7 +199,7 @@ fn graceful_shutdown_finishes_requests_in_flight() {
 /// The last response says `Connection: close`, so no client sends a request on a closed connection.
 #[test]
 fn keep_alive_clients_lose_no_request_during_shutdown() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let node = TestNode::new(seed, 2, 3);
         let mut rng = fastrand::Rng::with_seed(seed);
         let connect = |_| Client::connect(&node.client, node.server(), seed);
@@ -236,7 +237,7 @@ fn keep_alive_clients_lose_no_request_during_shutdown() {
 
 #[test]
 fn reset_connections_are_cleaned_up() {
-    for seed in 0..40 {
+    for seed in seeds(40) {
         let node = TestNode::new(seed, 2, 3);
         let mut rng = fastrand::Rng::with_seed(seed);
         for _ in 0..10 {

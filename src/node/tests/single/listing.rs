@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::base::limits::SCAN_BUFFER_BYTES;
+use crate::base::test_size::seeds;
 
 #[test]
 fn one_level_of_keys_is_listed_in_every_format() {
@@ -49,7 +50,7 @@ fn one_level_of_keys_is_listed_in_every_format() {
         (get("/scan?delimiter=&keys&start=b"), r#"200 ["b"]"#),
         (get("/scan?delimiter=%ff"), "400 delimiter must be UTF-8"),
     ];
-    for seed in 0..6 {
+    for seed in seeds(6) {
         TestNode::new(seed, 1 + seed as usize % 3, 1 + seed as u16 % 4).assert_pipelined(&cases);
     }
 }

@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::*;
 use crate::base::limits::{KEY_BYTES_MAX, MGET_BODY_KEYS_MAX};
+use crate::base::test_size::seeds;
 
 fn keys(count: usize) -> Vec<String> {
     (0..count).map(|n| format!("k{n:04}")).collect()
@@ -41,7 +42,7 @@ fn keys_in_a_body_are_read_as_those_in_a_query() {
         ),
         (mget(&[]), "200 {}\n"),
     ];
-    for seed in 0..3 {
+    for seed in seeds(3) {
         TestNode::new(seed, 1 + seed as usize, 4).assert_pipelined(&cases);
     }
 }

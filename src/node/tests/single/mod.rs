@@ -11,6 +11,7 @@ use super::client::{Client, get, post, put, put_all, with_client};
 use crate::base::limits::{
     HEAD_TIMEOUT, IDLE_TIMEOUT, OUTPUT_BYTES_HIGH, READ_BYTES_GUESS, SHUTDOWN_GRACE, WRITE_TIMEOUT,
 };
+use crate::base::test_size::seeds;
 use crate::http::request::Method;
 use crate::node::NodeError;
 use crate::rt::Rt;
@@ -101,7 +102,7 @@ impl TestNode {
 
 #[test]
 fn the_readme_examples_work() {
-    for seed in 0..30 {
+    for seed in seeds(30) {
         let node = TestNode::new(seed, 1 + seed as usize % 3, 1 + seed as u16 % 5);
         node.client(async |client: &mut Client| {
             let batch = "{\"items\":[{\"key\":\"product:101\",\"value\":\"Laptop\"},\
@@ -168,7 +169,7 @@ fn a_read_that_requires_a_newer_version_fails() {
 /// read must see the writes that precede it.
 #[test]
 fn pipelined_requests_are_answered_in_order_and_reads_see_earlier_writes() {
-    for seed in 0..60 {
+    for seed in seeds(60) {
         let node = TestNode::new(seed, 2, 3);
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut model = std::collections::BTreeMap::new();
@@ -242,7 +243,7 @@ fn requests_split_at_any_byte_get_the_same_responses() {
 
 #[test]
 fn bad_framing_gets_one_error_and_later_requests_are_ignored() {
-    for seed in 0..20 {
+    for seed in seeds(20) {
         let node = TestNode::new(seed, 2, 2);
         node.client(async |client: &mut Client| {
             let bytes = [
@@ -266,7 +267,7 @@ fn bad_framing_gets_one_error_and_later_requests_are_ignored() {
 
 #[test]
 fn data_survives_a_restart_with_another_number_of_cores() {
-    for seed in 0..5 {
+    for seed in seeds(5) {
         let node = TestNode::new(seed, 2, 3);
         for (round, cores) in [1, 4, 2].into_iter().enumerate() {
             node.client(async |client: &mut Client| {
@@ -294,7 +295,7 @@ fn data_survives_a_restart_with_another_number_of_cores() {
 /// A WAL write fails. The client gets the outcome `unknown`, the failure is logged, and the node exits.
 #[test]
 fn a_wal_failure_stops_the_node_and_reports_an_unknown_outcome() {
-    for seed in 0..40 {
+    for seed in seeds(40) {
         let node = TestNode::new(seed, 2, 2);
         let response = node.client(async |client: &mut Client| {
             assert_eq!(

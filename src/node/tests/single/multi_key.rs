@@ -1,6 +1,7 @@
 //! Tests of requests for many keys: batches, multi-gets and scans.
 
 use super::*;
+use crate::base::test_size::seeds;
 
 const ITEMS: &str = r#"{"items":[{"key":"a","value":"1"},{"key":"b","base64":"/wA="},{"key":"c","base64":"Mw=="},
     {"key":"d","value":"4"},{"key":"d","delete":true},{"key":"old","delete":true}]}"#;
@@ -59,7 +60,7 @@ fn batches_can_delete_and_reads_return_rows_in_every_format() {
             "400 delete is not a field",
         ),
     ];
-    for seed in 0..12 {
+    for seed in seeds(12) {
         let node = TestNode::new(seed, 1 + seed as usize % 3, 1 + seed as u16 % 4);
         node.client(async |client: &mut Client| {
             let all: String = cases.iter().map(|(request, _)| &**request).collect();

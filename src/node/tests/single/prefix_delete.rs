@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::base::limits::PREFIX_DELETE_TIME_MAX;
+use crate::base::test_size::seeds;
 
 /// Returns a node that has this many keys below `p/`, and the neighbours `p` and `p0`.
 fn filled(seed: u64, cores: usize, keys: usize) -> TestNode {
@@ -57,7 +58,7 @@ fn a_prefix_is_deleted_up_to_the_limit_and_in_the_order_of_the_pipeline() {
             "200 {\"deleted\":0,\"more\":false}\n",
         ),
     ];
-    for seed in 0..3 {
+    for seed in seeds(3) {
         filled(seed, 1 + seed as usize, 2500).assert_pipelined(&cases);
     }
 }

@@ -4,6 +4,7 @@ use super::*;
 use crate::base::limits::{
     BULK_BYTES_MIN, BULK_STEPS_MAX, SCANS_PER_CORE_MAX, SHUTDOWN_DRAIN_PERIOD,
 };
+use crate::base::test_size::seeds;
 
 const BULK_CLIENTS: usize = 4 * BULK_STEPS_MAX;
 /// Long enough for the simulated network to deliver everything that has been sent.
@@ -30,7 +31,7 @@ async fn connect_and_pause(node: &TestNode, count: usize) -> Vec<Client> {
 
 #[test]
 fn a_small_request_overtakes_the_batches_that_arrived_before_it() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let node = TestNode::new(seed, 1, 1);
         node.client(async |small: &mut Client| {
             let mut bulk = connect_and_pause(&node, BULK_CLIENTS).await;
@@ -54,7 +55,7 @@ fn a_small_request_overtakes_the_batches_that_arrived_before_it() {
 /// core accepts only some connections per iteration, so new clients sample that metric over several iterations.
 #[test]
 fn new_clients_are_served_between_the_scans_that_arrived_before_them() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let node = TestNode::new(seed, 1, 1);
         node.client(async |_: &mut Client| {
             let mut bulk = connect_and_pause(&node, BULK_CLIENTS).await;
@@ -96,7 +97,7 @@ fn new_clients_are_served_between_the_scans_that_arrived_before_them() {
 /// Behind its scan, each client overwrites one key. The value that remains belongs to the scan that ended last.
 #[test]
 fn scans_with_a_small_limit_overtake_long_scans() {
-    for seed in 0..12 {
+    for seed in seeds(12) {
         let node = TestNode::new(seed, 1, 1);
         node.client(async |reader: &mut Client| {
             let mut clients = connect_and_pause(&node, BULK_CLIENTS).await;
@@ -121,7 +122,7 @@ fn scans_with_a_small_limit_overtake_long_scans() {
 
 #[test]
 fn a_batch_that_waits_for_its_turn_keeps_its_place_in_the_pipeline() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         let node = TestNode::new(seed, 2, 2);
         node.client(async |_: &mut Client| {
             let mut client = connect_and_pause(&node, 1).await.remove(0);

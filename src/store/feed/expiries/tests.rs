@@ -3,6 +3,7 @@
 use super::*;
 use crate::base::record::State;
 use crate::base::row_meta::RowMeta;
+use crate::base::test_size::seeds;
 
 fn keys(prefix: &str, exact: bool) -> WatchedKeys {
     WatchedKeys {
@@ -54,7 +55,7 @@ impl Shard {
 /// time.
 #[test]
 fn every_expiry_in_a_subscribed_range_is_reported_even_with_little_memory() {
-    for seed in 0..40 {
+    for seed in seeds(40) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let bytes_max = [6000, 20_000, 1 << 20][seed as usize % 3];
         let mut shard = Shard {

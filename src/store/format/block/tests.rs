@@ -3,6 +3,7 @@
 use fastrand::Rng;
 
 use super::*;
+use crate::base::test_size::seeds;
 use crate::store::format::golden;
 use crate::store::table::writer::fixture::{Rows, random_rows};
 
@@ -52,7 +53,7 @@ fn golden_bytes() {
 
 #[test]
 fn lookups_seeks_and_steps_agree_with_a_map() {
-    for seed in 0..200 {
+    for seed in seeds(200) {
         let mut rng = Rng::with_seed(seed);
         let count = rng.usize(1..80);
         let rows = random_rows(&mut rng, count);
@@ -95,7 +96,7 @@ fn read_all(payload: &[u8], key: &[u8]) -> bool {
 #[test]
 fn random_and_corrupt_payloads_do_not_panic() {
     let mut survived = 0;
-    for seed in 0..20_000 {
+    for seed in seeds(20_000) {
         let mut rng = Rng::with_seed(seed);
         let mut payload = match rng.u8(..3) {
             0 => (0..rng.usize(..200)).map(|_| rng.u8(..)).collect(),
