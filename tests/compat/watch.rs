@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::process::{Node, command, command_of, scratch};
+use crate::process::{Node, WAIT_TIMEOUT, command, command_of, scratch};
 use crate::rolling::released;
 use crate::three_nodes::{peer_list, ports, put, wait_for_health};
 

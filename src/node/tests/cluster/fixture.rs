@@ -1,7 +1,8 @@
-//! The fixture of the cluster tests: three nodes and a client host in a simulated world.
+//! The fixture of the cluster tests: nodes, usually three, and a client host in a simulated world.
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
@@ -29,7 +30,7 @@ pub(super) const SHARDS: u16 = 3;
 /// A wait that is long enough for handshakes, failure detection and hinted handoff to finish.
 pub(super) const SETTLE_TIME: Duration = Duration::from_secs(20);
 
-/// A simulated cluster of three nodes, and a host for their clients.
+/// A simulated cluster, and a host for its clients.
 pub(super) struct TestCluster {
     pub(super) world: World,
     pub(super) client: Rt,
@@ -49,8 +50,10 @@ pub(super) struct TestCluster {
     /// Overrides the default `GC_GRACE` of one hour.
     pub(super) gc_grace: Option<Duration>,
     pub(super) secret: Option<Secret>,
-    /// The zone of each node.
-    pub(super) zones: [&'static str; NODES as usize],
+    /// The name and the zone of each node.
+    pub(super) identities: Vec<Member>,
+    /// Makes further changes to the configuration of each node that starts.
+    pub(super) adjust: Box<dyn Fn(&mut NodeConfig)>,
     pub(super) nodes: Vec<NodeSetup>,
 }
 
@@ -66,23 +69,33 @@ pub(super) struct NodeSetup {
 }
 
 impl TestCluster {
-    /// Creates the cluster and initializes its disks, without starting any node.
+    /// Creates a cluster of three nodes and initializes its disks, without starting any node.
     pub(super) fn new(seed: u64) -> TestCluster {
+        let member = |name: &str| Member {
+            name: name.to_owned(),
+            zone: String::new(),
+        };
+        TestCluster::of(seed, NAMES.map(member).into(), SHARDS)
+    }
+
+    /// Like [`TestCluster::new`], with any nodes.
+    pub(super) fn of(seed: u64, identities: Vec<Member>, shards: u16) -> TestCluster {
+        let count = identities.len() as u16;
         let world = World::new(seed);
         let client = world.boot(CLIENTS, 1).remove(0);
         let setup = |node: u16| NodeSetup {
             uuid: Cell::new(100 + u128::from(node)),
-            shards: Cell::new(SHARDS),
+            shards: Cell::new(shards),
             cores: 1 + (seed as usize + usize::from(node)) % 2,
             accept: RefCell::default(),
-            address_cache: (0..NODES).map(|node| vec![address(node)]).collect(),
+            address_cache: (0..count).map(|node| vec![address(node)]).collect(),
             log: Rc::default(),
             core_results: Rc::default(),
         };
         let cluster = TestCluster {
             world,
             client,
-            members: NODES,
+            members: count,
             reforms: false,
             replication_factor: 3,
             quorum: 1,
@@ -90,10 +103,11 @@ impl TestCluster {
             repair_every: None,
             gc_grace: None,
             secret: None,
-            zones: [""; NODES as usize],
-            nodes: (0..NODES).map(setup).collect(),
+            identities,
+            adjust: Box::new(|_| ()),
+            nodes: (0..count).map(setup).collect(),
         };
-        for node in 0..NODES {
+        for node in cluster.nodes() {
             cluster.wipe(node, cluster.setup(node).uuid.get());
         }
         cluster
@@ -107,13 +121,17 @@ impl TestCluster {
     /// Starts all nodes, and waits until each reports that it is healthy.
     pub(super) fn started(self) -> TestCluster {
         let cluster = self;
-        for node in 0..NODES {
+        for node in cluster.nodes() {
             cluster.boot(node);
         }
-        for node in 0..NODES {
+        for node in cluster.nodes() {
             cluster.wait_for_health(node, "\"status\":\"ok\"");
         }
         cluster
+    }
+
+    pub(super) fn nodes(&self) -> Range<u16> {
+        0..self.nodes.len() as u16
     }
 
     pub(super) fn setup(&self, node: u16) -> &NodeSetup {
@@ -128,10 +146,7 @@ impl TestCluster {
     }
 
     pub(super) fn config(&self, node: u16) -> NodeConfig {
-        let member = |node: u16| Member {
-            name: NAMES[usize::from(node)].to_owned(),
-            zone: self.zones[usize::from(node)].to_owned(),
-        };
+        let member = |node: u16| self.identities[usize::from(node)].clone();
         let setup = self.setup(node);
         let waits = node >= self.members;
         let listed = if waits {
@@ -139,7 +154,7 @@ impl TestCluster {
         } else {
             0..self.members
         };
-        for (other, name) in (0..).zip(NAMES) {
+        for (other, Member { name, .. }) in (0..).zip(&self.identities) {
             setup
                 .address_cache
                 .set(setup.address_cache.enter(name), vec![address(other)]);
@@ -154,7 +169,7 @@ impl TestCluster {
             config.cache_bytes = 0;
         }
         config.cluster = Some(ClusterConfig {
-            topology: topology.expect("three members"),
+            topology: topology.expect("valid members"),
             me: NodeId(if waits { 0 } else { node }),
             addresses: setup.address_cache.clone(),
             write_quorum: self.quorum,
@@ -176,6 +191,7 @@ impl TestCluster {
                 ..ReconfigOptions::default()
             },
         });
+        (self.adjust)(&mut config);
         config
     }
 

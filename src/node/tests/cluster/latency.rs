@@ -411,7 +411,9 @@ fn all_nodes_converge_on_one_proposer_for_each_key_while_a_member_is_distant_and
 #[test]
 fn reads_stay_in_their_zone_and_bytes_to_other_zones_are_counted() {
     let mut cluster = with_majorities(1);
-    cluster.zones = ["east", "west", "east"];
+    for (member, zone) in cluster.identities.iter_mut().zip(["east", "west", "east"]) {
+        member.zone = zone.to_owned();
+    }
     cluster.world.end_stalls();
     let cluster = cluster.started();
     let value = "v".repeat(50_000);

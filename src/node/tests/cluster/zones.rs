@@ -5,58 +5,54 @@ mod purging;
 use std::path::Path;
 use std::time::Duration;
 
-use super::fixture::{CLIENTS, SETTLE_TIME, address, ip_of, put_with};
+use super::fixture::{SETTLE_TIME, TestCluster, ip_of, put_with};
 use crate::base::checksummed;
 use crate::base::consistency::ConsistencyLevel;
-use crate::base::member::NodeId;
+use crate::cluster::ring::Member;
 use crate::cluster::ring::zone_replicas::ZoneReplicas;
-use crate::cluster::ring::{Member, Topology};
-use crate::node::peer::config::{AntiEntropyConfig, ClusterConfig, ReconfigOptions};
-use crate::node::tests::boot::{config, init_disk, start, until_announced};
-use crate::node::tests::client::{Client, get, post, put, with_client};
-use crate::rt::Rt;
-use crate::rt::sim::World;
+use crate::node::tests::client::{get, post, put};
 
 const LOCAL: &str = "consistency=local_quorum";
 const TWO_SITES: &[&str] = &["east", "east", "east", "west", "west", "west"];
 
-/// A cluster whose node i has the zone `zones[i]`. Unless `replicas` is given, N is 3.
-struct Sites {
-    world: World,
-    client: Rt,
-    zones: &'static [&'static str],
-    replicas: Option<ZoneReplicas>,
-    default_level: ConsistencyLevel,
-    /// A short `GC_GRACE`, which comes with frequent anti-entropy and compactions.
-    gc_grace: Option<Duration>,
-}
-
-impl Sites {
-    fn start(
+impl TestCluster {
+    /// Starts a cluster whose node i has the zone `zones[i]`. Unless `replicas` is given, N is 3.
+    fn in_zones(
         zones: &'static [&'static str],
         replicas: Option<&str>,
         default_level: ConsistencyLevel,
-    ) -> Sites {
-        Sites::start_with_grace(zones, replicas, default_level, None)
+    ) -> TestCluster {
+        TestCluster::in_zones_with_grace(zones, replicas, default_level, None)
     }
 
-    fn start_with_grace(
+    /// A short `gc_grace` comes with frequent anti-entropy and compactions.
+    fn in_zones_with_grace(
         zones: &'static [&'static str],
         replicas: Option<&str>,
         default_level: ConsistencyLevel,
         gc_grace: Option<Duration>,
-    ) -> Sites {
-        let world = World::new(1);
-        let sites = Sites {
-            client: world.boot(CLIENTS, 1).remove(0),
-            world,
-            zones,
-            replicas: replicas.map(|text| ZoneReplicas::parse(text).unwrap()),
-            default_level,
-            gc_grace,
-        };
+    ) -> TestCluster {
+        let members = zones.iter().enumerate().map(|(at, zone)| Member {
+            name: format!("n{at}:1"),
+            zone: (*zone).to_owned(),
+        });
+        let replicas = replicas.map(|text| ZoneReplicas::parse(text).unwrap());
+        let mut sites = TestCluster::of(1, members.collect(), 2);
+        sites.gc_grace = gc_grace;
+        sites.adjust = Box::new(move |config| {
+            config.default_level = default_level;
+            let cluster = config.cluster.as_mut().unwrap();
+            let topology = cluster.topology.clone();
+            cluster.topology = topology.with_zone_replicas(replicas.clone()).unwrap();
+            (cluster.comparing, cluster.changes) = Default::default();
+            if let Some(grace) = gc_grace {
+                config.store.memtable_bytes = 2 << 10;
+                cluster.comparing.every = Some(grace / 5);
+                cluster.comparing.age_min = grace / 10;
+            }
+        });
         for node in sites.nodes() {
-            init_disk(&sites.world, ip_of(node), 2);
+            sites.nodes[usize::from(node)].cores = 1 + usize::from(node == 1);
             sites.boot(node);
         }
         sites.world.run_for(Duration::from_secs(5));
@@ -64,57 +60,12 @@ impl Sites {
     }
 
     /// Starts two zones with three replicas each, in which `local_quorum` is the default.
-    fn two_of_three() -> Sites {
-        Sites::start(
+    fn two_of_three() -> TestCluster {
+        TestCluster::in_zones(
             TWO_SITES,
             Some("east:3,west:3"),
             ConsistencyLevel::LocalQuorum,
         )
-    }
-
-    fn nodes(&self) -> std::ops::Range<u16> {
-        0..self.zones.len() as u16
-    }
-
-    fn boot(&self, node: u16) {
-        let members = self.zones.iter().enumerate().map(|(at, zone)| Member {
-            name: format!("n{at}:1"),
-            zone: (*zone).to_owned(),
-        });
-        let topology = Topology::new(members.collect(), 3, 10).unwrap();
-        let mut config = config(2);
-        config.store.node_uuid = 100 + u128::from(node);
-        config.listen = vec![address(node)];
-        let mut comparing = AntiEntropyConfig::default();
-        if let Some(grace) = self.gc_grace {
-            (config.store.gc_grace, config.store.memtable_bytes) = (grace, 2 << 10);
-            (comparing.every, comparing.age_min) = (Some(grace / 5), grace / 10);
-        }
-        config.cluster = Some(ClusterConfig {
-            topology: topology.with_zone_replicas(self.replicas.clone()).unwrap(),
-            me: NodeId(node),
-            addresses: self.nodes().map(|node| vec![address(node)]).collect(),
-            write_quorum: 1,
-            read_quorum: 1,
-            timeout: Duration::from_secs(2),
-            comparing,
-            gc_grace: config.store.gc_grace,
-            secret: None,
-            accept: Vec::new(),
-            changes: ReconfigOptions::default(),
-        });
-        let addresses = &config.cluster.as_ref().unwrap().addresses;
-        for other in self.nodes() {
-            addresses.set(
-                addresses.enter(&format!("n{other}:1")),
-                vec![address(other)],
-            );
-        }
-        config.default_level = self.default_level;
-        let cores = self.world.boot(ip_of(node), 1 + usize::from(node == 1));
-        let (log, results) = Default::default();
-        let announced = start(cores, || config.clone(), &log, &results);
-        until_announced(&self.world, &announced);
     }
 
     /// Drops all packets between the nodes that `is_inside` selects and the others.
@@ -126,24 +77,11 @@ impl Sites {
         }
     }
 
-    fn request(&self, node: u16, request: &str) -> String {
-        let send = async |client: &mut Client| client.request(request).await;
-        with_client(&self.world, &self.client, address(node), send)
-    }
-
     #[track_caller]
-    fn expect(&self, node: u16, request: &str, status: u16, part: &str) {
+    fn assert_answers(&self, node: u16, request: &str, status: u16, part: &str) {
         let response = self.request(node, request);
         let is_expected = response.starts_with(&format!("{status} ")) && response.contains(part);
         assert!(is_expected, "node {node}: {request:?}: {response}");
-    }
-
-    fn epoch_file(&self) -> String {
-        let bytes = self
-            .world
-            .disk(ip_of(0))
-            .read_durable(Path::new("/data/EPOCH"));
-        String::from_utf8(bytes.unwrap()).unwrap()
     }
 
     /// Requests a membership change, and waits until it has completed.
@@ -152,43 +90,43 @@ impl Sites {
             self.world.run_for(Duration::from_secs(2));
         }
         self.world.run_for(SETTLE_TIME);
-        self.expect(0, &get("/cluster"), 200, r#""change":null"#);
+        self.assert_answers(0, &get("/cluster"), 200, r#""change":null"#);
     }
 }
 
 #[test]
 fn a_zone_serves_every_route_while_the_other_is_cut_off_and_all_replicas_converge() {
-    let sites = Sites::two_of_three();
-    sites.expect(0, &put_with("w=6", "gone", "v"), 200, "OK");
+    let sites = TestCluster::two_of_three();
+    sites.assert_answers(0, &put_with("w=6", "gone", "v"), 200, "OK");
     sites.cut(|node| node < 3);
     let cut_at = sites.world.now();
-    sites.expect(0, &put("k", "east"), 200, "OK");
-    sites.expect(1, &get("/get?key=k"), 200, "east");
-    sites.expect(
+    sites.assert_answers(0, &put("k", "east"), 200, "OK");
+    sites.assert_answers(1, &get("/get?key=k"), 200, "east");
+    sites.assert_answers(
         1,
         &post("/batch", r#"{"items":[{"key":"b","value":"1","ttl":900}]}"#),
         200,
         "Batch",
     );
-    sites.expect(
+    sites.assert_answers(
         2,
         &post(&format!("/delete?key=gone&{LOCAL}"), ""),
         200,
         "Deleted",
     );
-    sites.expect(2, &get("/mget?key=b&key=k"), 200, r#"{"b":"1","k":"east"}"#);
-    sites.expect(0, &get("/scan"), 200, r#"{"b":"1","k":"east"}"#);
-    sites.expect(0, &get(&format!("/kv/k?wait=5s&{LOCAL}")), 200, "east");
-    sites.expect(0, &put("tmp:1", "v"), 200, "OK");
-    sites.expect(
+    sites.assert_answers(2, &get("/mget?key=b&key=k"), 200, r#"{"b":"1","k":"east"}"#);
+    sites.assert_answers(0, &get("/scan"), 200, r#"{"b":"1","k":"east"}"#);
+    sites.assert_answers(0, &get(&format!("/kv/k?wait=5s&{LOCAL}")), 200, "east");
+    sites.assert_answers(0, &put("tmp:1", "v"), 200, "OK");
+    sites.assert_answers(
         1,
         &post("/mget", r#"{"keys":["tmp:1"]}"#),
         200,
         r#"{"tmp:1":"v"}"#,
     );
-    sites.expect(2, &post("/delete?prefix=tmp:", ""), 200, r#""deleted":1"#);
-    sites.expect(3, &get("/get?key=k"), 404, "");
-    sites.expect(3, &put("k", "west"), 200, "OK");
+    sites.assert_answers(2, &post("/delete?prefix=tmp:", ""), 200, r#""deleted":1"#);
+    sites.assert_answers(3, &get("/get?key=k"), 404, "");
+    sites.assert_answers(3, &put("k", "west"), 200, "OK");
     let took = sites.world.now().since(cut_at);
     assert!(
         took < Duration::from_secs(1),
@@ -199,16 +137,16 @@ fn a_zone_serves_every_route_while_the_other_is_cut_off_and_all_replicas_converg
     sites.boot(1);
     sites.world.run_for(Duration::from_secs(3));
     sites.world.kill(ip_of(2));
-    sites.expect(1, &get("/ready"), 200, "");
-    sites.expect(1, &put("after", "restart"), 200, "OK");
-    sites.expect(
+    sites.assert_answers(1, &get("/ready"), 200, "");
+    sites.assert_answers(1, &put("after", "restart"), 200, "OK");
+    sites.assert_answers(
         1,
         &get("/scan"),
         200,
         r#"{"after":"restart","b":"1","k":"east"}"#,
     );
-    sites.expect(1, &get("/cluster"), 200, r#""available":true"#);
-    sites.expect(
+    sites.assert_answers(1, &get("/cluster"), 200, r#""available":true"#);
+    sites.assert_answers(
         1,
         &put_with("consistency=quorum", "k", "v"),
         503,
@@ -219,7 +157,7 @@ fn a_zone_serves_every_route_while_the_other_is_cut_off_and_all_replicas_converg
     sites.world.heal();
     sites.world.run_for(SETTLE_TIME);
     for node in sites.nodes() {
-        sites.expect(
+        sites.assert_answers(
             node,
             &get("/scan?r=1"),
             200,
@@ -230,35 +168,35 @@ fn a_zone_serves_every_route_while_the_other_is_cut_off_and_all_replicas_converg
 
 #[test]
 fn replicas_of_other_zones_do_not_stand_in_for_a_zone_without_its_majority() {
-    let sites = Sites::two_of_three();
-    sites.expect(0, &put_with("w=6", "k", "v"), 200, "OK");
+    let sites = TestCluster::two_of_three();
+    sites.assert_answers(0, &put_with("w=6", "k", "v"), 200, "OK");
     (1..3).for_each(|node| sites.world.kill(ip_of(node)));
     sites.world.run_for(Duration::from_secs(4));
-    sites.expect(0, &put("k", "new"), 503, "1 of the 2 replicas needed");
-    sites.expect(0, &get("/get?key=k"), 503, "1 of the 2 needed");
-    sites.expect(0, &get("/scan"), 503, "1 of the 2 needed");
-    sites.expect(0, &get("/cluster"), 200, r#""available":false"#);
+    sites.assert_answers(0, &put("k", "new"), 503, "1 of the 2 replicas needed");
+    sites.assert_answers(0, &get("/get?key=k"), 503, "1 of the 2 needed");
+    sites.assert_answers(0, &get("/scan"), 503, "1 of the 2 needed");
+    sites.assert_answers(0, &get("/cluster"), 200, r#""available":false"#);
     // The setting does not apply to conditional writes, for which four of six replicas are enough.
-    sites.expect(0, &put_with("if=present", "k", "new"), 200, "OK");
-    sites.expect(0, &post("/incr?key=n", ""), 200, "1");
+    sites.assert_answers(0, &put_with("if=present", "k", "new"), 200, "OK");
+    sites.assert_answers(0, &post("/incr?key=n", ""), 200, "1");
 }
 
 #[test]
 fn a_later_write_of_a_zone_wins_although_its_node_is_behind_and_missed_the_earlier() {
-    let sites = Sites::two_of_three();
+    let sites = TestCluster::two_of_three();
     sites.world.set_skew_ms(ip_of(0), 400);
     sites.world.partition(ip_of(0), ip_of(2));
-    sites.expect(0, &put("k", "first"), 200, "OK");
-    sites.expect(2, &put("k", "second"), 200, "OK");
-    sites.expect(1, &get("/get?key=k"), 200, "second");
+    sites.assert_answers(0, &put("k", "first"), 200, "OK");
+    sites.assert_answers(2, &put("k", "second"), 200, "OK");
+    sites.assert_answers(1, &get("/get?key=k"), 200, "second");
 }
 
 #[test]
 fn a_version_from_a_zone_that_is_cut_off_is_not_reported_as_absent() {
-    let sites = Sites::two_of_three();
+    let sites = TestCluster::two_of_three();
     sites.cut(|node| node < 3);
     sites.world.run_for(Duration::from_secs(4));
-    sites.expect(3, &put("k", "v"), 200, "OK");
+    sites.assert_answers(3, &put("k", "v"), 200, "OK");
     let row = sites.request(3, &get("/scan?format=ndjson"));
     let version = row
         .split("\"version\":\"")
@@ -268,57 +206,57 @@ fn a_version_from_a_zone_that_is_cut_off_is_not_reported_as_absent() {
         .next()
         .unwrap();
     let after = get("/get?key=k").replacen("\r\n", &format!("\r\nX-KV-After: {version}\r\n"), 1);
-    sites.expect(0, &after, 504, "X-KV-After");
+    sites.assert_answers(0, &after, 504, "X-KV-After");
     sites.world.heal();
     sites.world.run_for(Duration::from_secs(5));
-    sites.expect(0, &after, 200, "v");
+    sites.assert_answers(0, &after, 200, "v");
 }
 
 #[test]
 fn a_wrong_clock_is_found_within_a_zone_that_is_cut_off() {
-    let sites = Sites::two_of_three();
+    let sites = TestCluster::two_of_three();
     sites.cut(|node| node < 3);
     sites.world.kill(ip_of(0));
     sites.world.set_skew_ms(ip_of(0), 3_600_000);
     sites.boot(0);
-    sites.expect(0, &put("k", "v"), 503, "clock");
-    sites.expect(0, &get("/ready"), 503, "clock_skew");
-    sites.expect(1, &put("k", "v"), 200, "OK");
+    sites.assert_answers(0, &put("k", "v"), 503, "clock");
+    sites.assert_answers(0, &get("/ready"), 503, "clock_skew");
+    sites.assert_answers(1, &put("k", "v"), 200, "OK");
     sites.world.set_skew_ms(ip_of(0), 0);
     sites.world.run_for(Duration::from_secs(1));
-    sites.expect(0, &put("k", "v"), 200, "OK");
+    sites.assert_answers(0, &put("k", "v"), 200, "OK");
 }
 
 #[test]
 fn a_zone_with_wrong_clocks_does_not_resume_writes_when_it_is_cut_off() {
-    let sites = Sites::start(&TWO_SITES[..5], None, ConsistencyLevel::LocalQuorum);
+    let sites = TestCluster::in_zones(&TWO_SITES[..5], None, ConsistencyLevel::LocalQuorum);
     (3..5).for_each(|node| sites.world.set_skew_ms(ip_of(node), 60_000));
     sites.world.run_for(Duration::from_secs(7));
     sites.cut(|node| node < 3);
     sites.world.run_for(Duration::from_secs(65));
-    sites.expect(3, &put("k", "v"), 503, "clock");
+    sites.assert_answers(3, &put("k", "v"), 503, "clock");
 }
 
 #[test]
 fn local_quorum_is_refused_where_it_has_no_meaning() {
-    let sites = Sites::start(
+    let sites = TestCluster::in_zones(
         &["east", "east", "west"],
         Some("east:2"),
         ConsistencyLevel::Default,
     );
-    sites.expect(
+    sites.assert_answers(
         0,
         &put_with(&format!("{LOCAL}&if=absent"), "k", "v"),
         400,
         "a conditional write",
     );
-    sites.expect(
+    sites.assert_answers(
         0,
         &get(&format!("/watch?{LOCAL}")),
         400,
         "unknown parameter consistency",
     );
-    sites.expect(
+    sites.assert_answers(
         0,
         &post(&format!("/incr?key=n&{LOCAL}"), ""),
         400,
@@ -341,27 +279,27 @@ fn local_quorum_is_refused_where_it_has_no_meaning() {
         post(&format!("/delete?prefix=k&{LOCAL}"), ""),
         get(&format!("/kv/k?wait=5s&{LOCAL}")),
     ];
-    let without_zone = Sites::start(&["", "east"], None, ConsistencyLevel::Default);
+    let without_zone = TestCluster::in_zones(&["", "east"], None, ConsistencyLevel::Default);
     for request in &requests {
-        sites.expect(2, request, 400, "has none there");
+        sites.assert_answers(2, request, 400, "has none there");
     }
-    sites.expect(2, &get("/get?key=k&consistency=all"), 404, "");
+    sites.assert_answers(2, &get("/get?key=k&consistency=all"), 404, "");
     for metric in [r#""writes_failed":0"#, r#""reads_failed":0"#] {
-        sites.expect(2, &get("/metrics"), 200, metric);
+        sites.assert_answers(2, &get("/metrics"), 200, metric);
     }
     for request in &requests {
-        without_zone.expect(0, request, 400, "needs a node with a zone");
+        without_zone.assert_answers(0, request, 400, "needs a node with a zone");
     }
 }
 
 #[test]
 fn a_global_default_level_takes_the_place_of_w_and_r() {
-    let sites = Sites::start(&["", "", ""], None, ConsistencyLevel::All);
+    let sites = TestCluster::in_zones(&["", "", ""], None, ConsistencyLevel::All);
     sites.world.kill(ip_of(2));
     sites.world.run_for(Duration::from_secs(4));
-    sites.expect(0, &put("k", "v"), 503, "2 of the 3 replicas needed");
-    sites.expect(0, &put_with("w=2", "k", "v"), 200, "OK");
-    sites.expect(0, &get("/get?key=k"), 503, "2 of the 3 needed");
+    sites.assert_answers(0, &put("k", "v"), 503, "2 of the 3 replicas needed");
+    sites.assert_answers(0, &put_with("w=2", "k", "v"), 200, "OK");
+    sites.assert_answers(0, &get("/get?key=k"), 503, "2 of the 3 needed");
 }
 
 #[test]
@@ -371,7 +309,7 @@ fn a_backup_records_quorums_that_guarantee_as_much_as_the_default_level() {
         (ConsistencyLevel::LocalQuorum, 2),
         (ConsistencyLevel::All, 3),
     ] {
-        let sites = Sites::start(&["east", "east", "west"], None, level);
+        let sites = TestCluster::in_zones(&["east", "east", "west"], None, level);
         let disk = sites.world.disk(ip_of(0));
         let identity = checksummed::encode(&serde_json::json!({"format": 1}));
         disk.write(Path::new("/data/NODE"), &identity);
@@ -385,14 +323,15 @@ fn a_backup_records_quorums_that_guarantee_as_much_as_the_default_level() {
 
 #[test]
 fn replicas_per_zone_are_set_kept_and_given_up_while_the_cluster_serves() {
-    let sites = Sites::start(TWO_SITES, None, ConsistencyLevel::LocalQuorum);
-    (0..40).for_each(|key| sites.expect(key % 6, &put(&format!("k{key}"), "v"), 200, "OK"));
+    let sites = TestCluster::in_zones(TWO_SITES, None, ConsistencyLevel::LocalQuorum);
+    (0..40).for_each(|key| sites.assert_answers(key % 6, &put(&format!("k{key}"), "v"), 200, "OK"));
     let has_all_keys = |node, level: &str| {
         let scan = sites.request(node, &get(&format!("/scan?{level}")));
         assert_eq!(scan.matches("\"v\"").count(), 40, "node {node}: {scan}");
     };
-    let refuses =
-        |json: &str, status, why: &str| sites.expect(0, &post("/cluster", json), status, why);
+    let refuses = |json: &str, status, why: &str| {
+        sites.assert_answers(0, &post("/cluster", json), status, why)
+    };
     refuses(
         r#"{"set":{"replicas":"east:4,west:3"}}"#,
         409,
@@ -410,8 +349,8 @@ fn replicas_per_zone_are_set_kept_and_given_up_while_the_cluster_serves() {
     );
 
     sites.change(r#"{"set":{"replicas":"east:3,west:3"}}"#);
-    sites.expect(4, &get("/cluster"), 200, r#""replicas":"east:3,west:3""#);
-    assert!(sites.epoch_file().starts_with(r#"{"format":2"#));
+    sites.assert_answers(4, &get("/cluster"), 200, r#""replicas":"east:3,west:3""#);
+    assert!(sites.file(0, "EPOCH").starts_with(r#"{"format":2"#));
     refuses(
         r#"{"set":{"replicas":"west:3,east:3"}}"#,
         409,
@@ -434,32 +373,32 @@ fn replicas_per_zone_are_set_kept_and_given_up_while_the_cluster_serves() {
 
     sites.change(r#"{"remove":["n5:1"],"lost":["n5:1"],"set":{"replicas":"east:2,west:2"}}"#);
     sites.change(r#"{"set":{"zone:n2:1":"west"}}"#);
-    sites.expect(2, &get("/cluster"), 200, r#""replicas":"east:2,west:2""#);
+    sites.assert_answers(2, &get("/cluster"), 200, r#""replicas":"east:2,west:2""#);
     (0..5).for_each(|node| has_all_keys(node, LOCAL));
 
     sites.change(r#"{"set":{"replicas":3}}"#);
-    sites.expect(4, &get("/cluster"), 200, r#""replicas":null"#);
-    assert!(sites.epoch_file().starts_with(r#"{"format":1"#));
+    sites.assert_answers(4, &get("/cluster"), 200, r#""replicas":null"#);
+    assert!(sites.file(0, "EPOCH").starts_with(r#"{"format":1"#));
     (0..5).for_each(|node| has_all_keys(node, LOCAL));
 }
 
 #[test]
 fn wrong_clocks_do_not_outvote_the_correct_one_of_their_zone_when_it_is_cut_off() {
-    let sites = Sites::two_of_three();
+    let sites = TestCluster::two_of_three();
     (1..3).for_each(|node| sites.world.set_skew_ms(ip_of(node), 60_000));
     sites.world.run_for(Duration::from_secs(7));
     sites.cut(|node| node < 3);
     sites.world.run_for(Duration::from_secs(65));
-    sites.expect(0, &put_with("w=1", "k", "v"), 200, "OK");
-    sites.expect(1, &put_with("w=1", "k", "v"), 503, "clock");
+    sites.assert_answers(0, &put_with("w=1", "k", "v"), 200, "OK");
+    sites.assert_answers(1, &put_with("w=1", "k", "v"), 503, "clock");
 }
 
 #[test]
 fn a_node_is_not_ready_until_its_zone_has_received_its_first_replicas() {
     let zones = &["east", "east", "west"];
-    let sites = Sites::start(zones, Some("east:2"), ConsistencyLevel::LocalQuorum);
-    sites.expect(2, &get("/ready"), 503, r#"["no_local_replicas"]"#);
-    sites.expect(0, &get("/ready"), 200, "");
+    let sites = TestCluster::in_zones(zones, Some("east:2"), ConsistencyLevel::LocalQuorum);
+    sites.assert_answers(2, &get("/ready"), 503, r#"["no_local_replicas"]"#);
+    sites.assert_answers(0, &get("/ready"), 200, "");
     let change = post("/cluster", r#"{"set":{"replicas":"east:2,west:1"}}"#);
     while sites.request(0, &change).contains("clean") {
         sites.world.run_for(Duration::from_secs(2));
@@ -477,30 +416,30 @@ fn a_node_is_not_ready_until_its_zone_has_received_its_first_replicas() {
         get("/scan"),
         put("k", "v"),
     ] {
-        sites.expect(2, &request, 503, "still receiving its first");
+        sites.assert_answers(2, &request, 503, "still receiving its first");
     }
     sites.world.heal();
     sites.world.run_for(SETTLE_TIME);
-    sites.expect(2, &get("/ready"), 200, "");
-    sites.expect(2, &put("k", "v"), 200, "OK");
+    sites.assert_answers(2, &get("/ready"), 200, "");
+    sites.assert_answers(2, &put("k", "v"), 200, "OK");
 }
 
 #[test]
 fn a_zone_that_gives_up_its_replicas_acknowledges_no_write_that_only_they_have() {
     let zones = &["east", "east", "west"];
-    let sites = Sites::start(zones, Some("east:2"), ConsistencyLevel::LocalQuorum);
-    sites.expect(0, &put("before", "v"), 200, "OK");
+    let sites = TestCluster::in_zones(zones, Some("east:2"), ConsistencyLevel::LocalQuorum);
+    sites.assert_answers(0, &put("before", "v"), 200, "OK");
     let change = post("/cluster", r#"{"set":{"replicas":"west:1"}}"#);
     while sites.request(0, &change).contains("clean") {
         sites.world.run_for(Duration::from_secs(2));
     }
     sites.cut(|node| node == 2);
     sites.world.run_for(Duration::from_secs(1));
-    sites.expect(0, &put("during", "v"), 503, "outcome: ");
-    sites.expect(0, &get("/get?key=before"), 200, "v");
+    sites.assert_answers(0, &put("during", "v"), 503, "outcome: ");
+    sites.assert_answers(0, &get("/get?key=before"), 200, "v");
     sites.world.run_for(SETTLE_TIME);
-    sites.expect(0, &get("/cluster"), 200, r#""available":false"#);
+    sites.assert_answers(0, &get("/cluster"), 200, r#""available":false"#);
     sites.world.heal();
     sites.world.run_for(SETTLE_TIME);
-    sites.expect(2, &get("/get?key=before"), 200, "v");
+    sites.assert_answers(2, &get("/get?key=before"), 200, "v");
 }

@@ -16,14 +16,14 @@ const UNEQUAL_SITES: &[&str] = &["east", "east", "east", "west", "west"];
 const EAST: u16 = 0;
 const WEST: u16 = 3;
 
-impl Sites {
+impl TestCluster {
     /// Starts a cluster with a short `GC_GRACE`, in which all replicas hold the keys `gone0`, `gone1` and so on.
-    fn purging(zones: &'static [&'static str], replicas: &str) -> Sites {
+    fn purging(zones: &'static [&'static str], replicas: &str) -> TestCluster {
         let level = ConsistencyLevel::LocalQuorum;
-        let sites = Sites::start_with_grace(zones, Some(replicas), level, Some(GRACE));
+        let sites = TestCluster::in_zones_with_grace(zones, Some(replicas), level, Some(GRACE));
         for at in 0..KEYS {
             let request = put_with("consistency=all", &format!("gone{at}"), "old");
-            sites.expect(EAST, &request, 200, "OK");
+            sites.assert_answers(EAST, &request, 200, "OK");
         }
         sites
     }
@@ -35,7 +35,7 @@ impl Sites {
                 0 => post(&format!("/delete?key=gone{at}&{level}"), ""),
                 _ => put_with(&format!("ttl=1s&{level}"), &format!("gone{at}"), "new"),
             };
-            self.expect(node, &request, 200, "");
+            self.assert_answers(node, &request, 200, "");
         }
     }
 
@@ -45,7 +45,7 @@ impl Sites {
         let item = |at: usize| json!({"key": format!("{}{at}", ["a", "z"][at % 2]), "value": "v".repeat(300)});
         let batch = json!({"items": (0..40).map(item).collect::<Value>()}).to_string();
         for node in through.repeat(2) {
-            self.expect(node, &post("/batch", &batch), 200, "Batch");
+            self.assert_answers(node, &post("/batch", &batch), 200, "Batch");
         }
     }
 
@@ -100,7 +100,7 @@ fn keys_deleted_during_a_long_cut_stay_deleted_and_are_purged_after_it() {
         (TWO_SITES, "east:3,west:3"),
         (UNEQUAL_SITES, "east:2,west:1"),
     ] {
-        let sites = Sites::purging(zones, replicas);
+        let sites = TestCluster::purging(zones, replicas);
         sites.delete_during_cut(0..KEYS);
         for node in [EAST, WEST] {
             let warning = &sites.json(node, "/health")["purge_warning"];
@@ -119,7 +119,7 @@ fn keys_deleted_during_a_long_cut_stay_deleted_and_are_purged_after_it() {
 #[test]
 fn purging_by_age_alone_resurrects_keys_after_a_cut() {
     bugs::inject(Some(Bug::PurgedByAgeAlone));
-    let sites = Sites::purging(UNEQUAL_SITES, "east:2,west:1");
+    let sites = TestCluster::purging(UNEQUAL_SITES, "east:2,west:1");
     sites.delete_during_cut(0..KEYS);
     bugs::inject(None);
     sites.world.heal();
@@ -128,7 +128,7 @@ fn purging_by_age_alone_resurrects_keys_after_a_cut() {
 
 #[test]
 fn keys_deleted_around_changes_of_the_replicas_per_zone_stay_deleted_and_are_purged() {
-    let sites = Sites::purging(UNEQUAL_SITES, "east:2,west:1");
+    let sites = TestCluster::purging(UNEQUAL_SITES, "east:2,west:1");
     // The first change begins as soon as the cut has ended, and more keys are deleted while it runs.
     sites.delete_during_cut(0..12);
     sites.world.heal();
