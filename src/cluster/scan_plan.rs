@@ -239,7 +239,7 @@ enum Rank {
 mod tests {
     use super::*;
     use crate::base::slices::SLICES;
-    use crate::base::test_size::{seeds, sized};
+    use crate::base::test_size::sized;
     use crate::cluster::ring::{Member, Topology};
 
     const ME: NodeId = NodeId(0);
@@ -350,7 +350,7 @@ mod tests {
         let mut members = vec![(PeerState::Up, None::<Slices>); 5];
         let mut rng = fastrand::Rng::with_seed(1);
         let (mut changed, mut failed) = (0, 0);
-        for round in 0..sized(20, 200) {
+        for round in 0..200 {
             let mut now = members.clone();
             let one = &mut now[rng.usize(..5)];
             match rng.u8(..4) {
@@ -453,7 +453,7 @@ mod tests {
     #[test]
     fn every_slice_is_read_exactly_as_often_as_needed() {
         let (mut plans, mut failures) = (0, 0);
-        for seed in seeds(150) {
+        for seed in 0..sized(30, 150) {
             let mut rng = fastrand::Rng::with_seed(seed);
             let members = rng.u16(1..9);
             let replication_factor = rng.usize(1..=usize::from(members).min(5));
@@ -517,6 +517,6 @@ mod tests {
                 assert_eq!(up_in(&readers), up_in(replicas).min(needed - local));
             }
         }
-        assert!(plans > 20 && failures > 20, "{plans} {failures}");
+        assert!(plans.min(failures) > sized(0, 20), "{plans} {failures}");
     }
 }

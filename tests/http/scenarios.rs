@@ -1,6 +1,7 @@
 //! Golden parser scenarios (`tests/golden/http/*.txt`; the format is described in `line.txt`), each replayed with its
 //! input split in every way.
 
+use crate::test_size::sized;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
@@ -242,7 +243,9 @@ fn splitting_the_input_never_changes_the_outcome() {
             check(vec![&bytes], "nowhere".to_owned());
             check(bytes.chunks(1).collect(), "everywhere".to_owned());
             check(bytes.chunks(1000).collect(), "every 1000 bytes".to_owned());
-            for at in (1..bytes.len()).step_by(1 + (bytes.len() / 5000).pow(3)) {
+            for at in (1..bytes.len())
+                .step_by(sized(1 + bytes.len() / 40, 1 + (bytes.len() / 5000).pow(3)))
+            {
                 check(vec![&bytes[..at], &bytes[at..]], format!("at {at}"));
             }
         }

@@ -217,7 +217,7 @@ fn a_full_disk() {
     if runs_default_seeds() {
         assert!(sum.acked > 2_000, "{sum:?}");
     }
-    run_seeds("a_full_disk", 8, run_fill_and_empty);
+    run_seeds("a_full_disk", sized(0, 8), run_fill_and_empty);
 }
 
 fn run_fill_and_empty(seed: u64) -> Result<Report, Violation> {

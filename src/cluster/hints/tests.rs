@@ -441,6 +441,7 @@ fn a_pass_examines_each_row_once_however_many_slices_are_dirty() {
 
 /// A pass resumes where it was interrupted, and slices that become dirty meanwhile wait for the next pass.
 #[test]
+#[ignore = "long run"]
 fn a_pass_resumes_after_an_outage_of_the_target() {
     let mut model = Model::new(2);
     model.rows = (0..1000).map(|key| (key, 1)).collect();

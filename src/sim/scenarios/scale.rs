@@ -147,6 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "long run"]
     fn links_grow_with_the_cores_and_the_sends_of_a_request_do_not() {
         let [one, many] = [1, 8].map(|cores| {
             let cluster = ScaleCluster::start(3, cores);

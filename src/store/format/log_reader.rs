@@ -213,6 +213,7 @@ impl<'a> Iterator for LogReader<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::test_size::sized;
     use crate::store::format::Owner;
     use crate::store::format::frame::{Chain, Log};
 
@@ -371,7 +372,7 @@ mod tests {
     fn every_bit_flip_is_detected_or_harmless() {
         for marks in [&[][..], &[Kind::Seal]] {
             let bytes = file(marks);
-            for bit in PAGE * 8..bytes.len() * 8 {
+            for bit in (PAGE * 8..bytes.len() * 8).step_by(sized(61, 1)) {
                 let mut flipped = bytes.clone();
                 flipped[bit / 8] ^= 1 << (bit % 8);
                 // Flipping every bit of 5,000 identical body bytes would add no coverage.
@@ -385,7 +386,7 @@ mod tests {
     #[test]
     fn every_truncation_yields_a_prefix() {
         let bytes = file(&[Kind::Seal]);
-        for cut in 0..bytes.len() {
+        for cut in (0..bytes.len()).step_by(sized(31, 1)) {
             let intact = file(&[]);
             let expected = LogReader::new(&intact, header(), 0, u64::MAX);
             let reader = LogReader::new(&bytes[..cut], header(), 0, u64::MAX);

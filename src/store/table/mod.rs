@@ -408,7 +408,7 @@ mod tests {
     use super::writer::fixture::{Rows, SMALL_BLOCKS, random_rows, write};
     use super::*;
     use crate::base::record::OwnedEntry;
-    use crate::base::test_size::seeds;
+    use crate::base::test_size::{seeds, sized};
     use crate::rt::sim::World;
     use crate::store::format::compress::Compression;
 
@@ -590,7 +590,10 @@ mod tests {
         let footer = Footer::decode(&bytes[footer_at..], 77, meta.bytes).unwrap();
         assert_eq!(footer.compressed, compression == Compression::Lz4);
         let body = footer.props.end().unwrap() as usize;
-        for pos in (0..body).chain(footer_at..bytes.len()) {
+        for pos in (0..body)
+            .chain(footer_at..bytes.len())
+            .step_by(sized(31, 1))
+        {
             // One checksum covers the whole footer, so it is enough to sample its zero padding.
             if pos > footer_at + 100 && !pos.is_multiple_of(97) {
                 continue;

@@ -6,7 +6,6 @@ use fastrand::Rng;
 
 use super::{TestShard, options, world};
 use crate::base::scan::ScanRange;
-use crate::base::test_size::seeds;
 use crate::rt::sim::World;
 use crate::store::format::compress::Compression;
 use crate::store::format::table::{FOOTER_BYTES, Footer};
@@ -27,7 +26,7 @@ fn compressed_tables(world: &World) -> usize {
 #[test]
 fn rows_stay_the_same_while_restarts_change_the_setting() {
     let (mut with, mut without) = (0, 0);
-    for seed in seeds(10) {
+    for seed in 0..10 {
         let mut rng = Rng::with_seed(seed);
         let world = world(seed);
         let (mut expected, mut hlc) = (BTreeMap::new(), 0);

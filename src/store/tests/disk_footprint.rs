@@ -201,6 +201,7 @@ fn a_large_log_and_reserve_of_an_earlier_start_shrink() {
 
 /// The disk fills up right after the last put, before any periodic check, or when the shard has shrunk.
 #[test]
+#[ignore = "long run"]
 fn deletions_work_when_others_fill_the_disk_of_a_small_or_shrunk_shard() {
     let shapes = [(0, 0), (1, 10), (1500, 100), (600, 3000), (300, 100 << 10)];
     for (seed, (count, value_bytes)) in (44..).zip(shapes) {

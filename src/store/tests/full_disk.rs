@@ -73,6 +73,7 @@ async fn open(rt: &Rt, options: &Options, hlc: u64) -> TestShard {
 }
 
 #[test]
+#[ignore = "long run"]
 fn deletions_repeatedly_free_a_disk_filled_by_puts() {
     let world = world(30);
     let rt = world.boot(1, 1).remove(0);
@@ -260,6 +261,7 @@ fn a_shard_without_space_opens_read_only_and_later_accepts_writes() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn overwriting_the_same_keys_never_fills_the_disk() {
     let world = world(34);
     let rt = world.boot(1, 1).remove(0);
@@ -290,6 +292,7 @@ fn overwriting_the_same_keys_never_fills_the_disk() {
 /// A compaction installs its output in steps, while its upper input table stays visible to readers. An old value in
 /// that table must stay hidden, although the lower table that held its tombstone has been removed.
 #[test]
+#[ignore = "long run"]
 fn a_crash_during_incremental_compaction_resurrects_no_key() {
     const KEYS: usize = 80;
     let is_deleted = |n: usize| n % 7 == 3;

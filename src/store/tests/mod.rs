@@ -417,6 +417,7 @@ fn a_flush_does_not_wait_for_a_compaction() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn writers_wait_for_compaction_before_level_0_grows_without_bound() {
     let world = world(5);
     let rt = world.boot(1, 1).remove(0);

@@ -13,6 +13,7 @@ use crate::base::bugs::{Bug, inject};
 use crate::base::limits::DISK_PAGE_BYTES;
 use crate::base::record::{OwnedEntry, OwnedState};
 use crate::base::scan::ScanRange;
+use crate::base::test_size::sized;
 use crate::rt::Rt;
 use crate::rt::sim::World;
 use crate::store::format::Owner;
@@ -274,12 +275,18 @@ fn first_unreported_loss(corruption: Corruption, shards: u64, damages_each: u32)
 
 #[test]
 fn after_one_wrong_byte_every_row_is_salvaged_or_reported_lost() {
-    assert_eq!(first_unreported_loss(Corruption::Byte, 20, 50), None);
+    assert_eq!(
+        first_unreported_loss(Corruption::Byte, sized(2, 20), sized(10, 50)),
+        None
+    );
 }
 
 #[test]
 fn after_a_lost_page_every_row_is_salvaged_or_reported_lost() {
-    assert_eq!(first_unreported_loss(Corruption::Page, 10, 30), None);
+    assert_eq!(
+        first_unreported_loss(Corruption::Page, sized(2, 10), sized(5, 30)),
+        None
+    );
 }
 
 #[test]

@@ -42,6 +42,7 @@ fn assert_has_all(cluster: &TestCluster, node: u16) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn anti_entropy_sends_whole_large_values_and_reads_none_once_replicas_agree() {
     let cluster = start();
     cluster.world.kill(ip_of(C));

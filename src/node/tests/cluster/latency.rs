@@ -217,12 +217,14 @@ fn assert_others_are_not_slowed(
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_distant_member_does_not_slow_requests_through_the_others() {
     let scene = Scene::new(0, false);
     assert_others_are_not_slowed(scene, Cause::Distance, any_request, &[read, write, create]);
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_member_with_a_slow_disk_does_not_slow_requests_through_the_others() {
     assert_others_are_not_slowed(Scene::new(0, true), Cause::Disk, read, &[read]);
     assert_others_are_not_slowed(
@@ -234,6 +236,7 @@ fn a_member_with_a_slow_disk_does_not_slow_requests_through_the_others() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_member_with_a_throttled_cpu_does_not_slow_requests_through_the_others() {
     let scene = Scene::new(1, false);
     assert_others_are_not_slowed(scene, Cause::Cpu, any_request, &[read, write, create]);
@@ -251,6 +254,7 @@ fn scans_avoid_a_distant_member() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn reads_stay_with_one_peer_and_return_to_it_within_seconds_of_its_recovery() {
     let mut scene = Scene::new(1, true);
     for (slow, expected) in [
@@ -281,6 +285,7 @@ fn reads_avoid_a_member_whose_disk_hangs() {
 
 /// The simulated network and disks stall at random, for up to 30 ms. With the distance, every reply takes longer.
 #[test]
+#[ignore = "long run"]
 fn a_healthy_cluster_hedges_at_most_one_request_in_twenty() {
     for (seed, round_trip) in [(1, Duration::ZERO), (2, DELAY)] {
         let cluster = with_majorities(seed).started();
@@ -391,6 +396,7 @@ fn read_repair_reaches_a_distant_member() {
 /// Clients at all nodes write a few keys, whose replicas are in different orders. The origin of a version shows which
 /// core has proposed it.
 #[test]
+#[ignore = "long run"]
 fn all_nodes_converge_on_one_proposer_for_each_key_while_a_member_is_distant_and_afterwards() {
     const HOT_KEYS: u64 = 10;
     let update: Request = |n| put_with("if=present", &format!("k{}", n % HOT_KEYS), "v");

@@ -141,6 +141,7 @@ fn rows_move_when_members_join_or_leave_and_old_replicas_are_cleaned_up() {
 /// One core splits a batch by replica set, and another writes the parts. The two cores learn of a new epoch at
 /// different times.
 #[test]
+#[ignore = "long run"]
 fn batches_in_flight_during_an_epoch_change_are_written_completely() {
     const BATCHES: usize = 200;
     const ITEMS: usize = 24;
@@ -229,6 +230,7 @@ fn a_directory_from_before_a_membership_change_serves_nothing() {
 /// If the write of the epoch file fails after the rename, the new file is on the disk although the node does not know
 /// that.
 #[test]
+#[ignore = "long run"]
 fn a_change_dropped_after_disk_errors_does_not_reappear_after_a_restart() {
     let mut dropped = 0;
     for op in 0..30 {

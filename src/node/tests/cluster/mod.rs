@@ -199,11 +199,12 @@ fn fill(cluster: &TestCluster, node: u16, level: &str, keys: usize) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn bootstrapping_resumes_after_a_crash_of_either_side() {
     // Each shard needs more than one page, so that the member dies in the middle of the transfer.
     const KEYS: usize = 2400;
     let mut midway = 0;
-    for seed in seeds(10) {
+    for seed in 0..10 {
         let cluster = TestCluster::running(seed);
         fill(&cluster, A, "consistency=all", KEYS);
         let value = "v".repeat(300);
@@ -545,9 +546,10 @@ fn an_unauthenticated_peer_is_rejected_for_a_long_frame() {
 /// A member sends its handshake on a connection that still has a large response pending. The handshake waits until the
 /// output has drained, and is then validated like any other.
 #[test]
+#[ignore = "long run"]
 fn a_handshake_pipelined_after_a_large_response_is_handled() {
     let mut accepted = 0;
-    for seed in seeds(8) {
+    for seed in 0..8 {
         let cluster = TestCluster::running(seed);
         cluster.world.widen_sockets();
         let value = "v".repeat(OUTPUT_BYTES_HIGH + 1);

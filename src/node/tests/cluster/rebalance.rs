@@ -35,11 +35,12 @@ fn assert_no_false_not_found(cluster: &TestCluster, node: u16, round: usize) -> 
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_bootstrapping_member_lets_other_replicas_serve_its_reads() {
     let (mut filling, mut alone) = (0, 0);
     let is_bootstrapping =
         |cluster: &TestCluster| cluster.file(B, "MEMBERS").contains("\"lacks\":");
-    for seed in seeds(8) {
+    for seed in 0..8 {
         let cluster = TestCluster::running(seed);
         fill(&cluster, A, "w=3", KEYS);
         cluster.wipe(B, 201);

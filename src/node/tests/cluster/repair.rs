@@ -92,6 +92,7 @@ fn an_old_hint_resurrects_no_deleted_key() {
 /// If N is less than the number of members, a node may coordinate writes of which it is not a replica. Its hints are
 /// then its only record of them.
 #[test]
+#[ignore = "long run"]
 fn a_non_replica_keeps_hints_however_long_a_member_is_down() {
     let mut cluster = TestCluster::new(1);
     cluster.replication_factor = 2;

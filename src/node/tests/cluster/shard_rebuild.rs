@@ -144,6 +144,7 @@ fn a_shard_whose_table_reads_differently_each_time_is_not_reset() {
 /// One of the replicas that must rebuild the shard has a corrupt block itself, which is detected before or during the
 /// rebuild.
 #[test]
+#[ignore = "long run"]
 fn corruption_of_a_second_replica_does_not_block_the_rebuild() {
     for late in [false, true] {
         let cluster = filled(5);

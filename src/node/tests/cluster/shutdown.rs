@@ -156,6 +156,7 @@ fn an_overloaded_member_counts_as_down_and_not_as_mismatched() {
 /// Kubernetes restarts the next node as soon as the previous one is ready. With W = R = 2 of three nodes, both running
 /// nodes are needed, so a node must be usable once it reports that it is ready.
 #[test]
+#[ignore = "long run"]
 fn a_rolling_restart_gated_on_ready_fails_no_request_to_running_nodes() {
     for seed in seeds(8) {
         let cluster = with_majorities(seed).started();
@@ -288,6 +289,7 @@ fn end_scan(cluster: &TestCluster, mut client: Client, rows: usize) {
 /// A slow client keeps a scan open while the two other nodes are restarted in turn. With R = 2, the scan fails over
 /// from one to the other.
 #[test]
+#[ignore = "long run"]
 fn a_scan_outlives_the_restart_of_every_replica_that_it_reads() {
     const ROWS: usize = 3_000;
     for seed in seeds(4) {

@@ -92,6 +92,7 @@ fn delete_while_c_is_down(cluster: &TestCluster) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_member_down_for_longer_than_gc_grace_resurrects_no_key() {
     for seed in seeds(2) {
         let cluster = start_purging_cluster(seed);
@@ -107,6 +108,7 @@ fn a_member_down_for_longer_than_gc_grace_resurrects_no_key() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn purging_by_age_alone_resurrects_keys() {
     bugs::inject(Some(Bug::PurgedByAgeAlone));
     let cluster = start_purging_cluster(0);
@@ -132,6 +134,7 @@ fn fully_replicated_tombstones_are_purged_after_a_restart_with_a_member_down() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn the_purge_warning_names_a_down_member_until_it_is_removed() {
     let cluster = start_purging_cluster(0);
     cluster.world.run_for(SETTLE_TIME);
@@ -200,6 +203,7 @@ fn advances_without_readable_tables() -> bool {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_pass_that_skips_unreadable_rows_does_not_count() {
     assert!(!advances_without_readable_tables());
     bugs::inject(Some(Bug::PartialPassCounts));
@@ -227,6 +231,7 @@ fn outdated_snapshot(cluster: &TestCluster) -> Files {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_snapshot_from_before_a_purge_neither_serves_nor_sends_until_replaced() {
     for seed in seeds(2) {
         let cluster = start_purging_cluster(seed);
@@ -256,6 +261,7 @@ fn a_snapshot_from_before_a_purge_neither_serves_nor_sends_until_replaced() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn serving_a_snapshot_from_before_a_purge_resurrects_keys() {
     let cluster = start_purging_cluster(0);
     let snapshot = outdated_snapshot(&cluster);
@@ -266,6 +272,7 @@ fn serving_a_snapshot_from_before_a_purge_resurrects_keys() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn an_outdated_snapshot_serves_once_its_purge_file_is_removed() {
     let cluster = start_purging_cluster(0);
     restore_c(&cluster, &outdated_snapshot(&cluster));
@@ -282,6 +289,7 @@ fn an_outdated_snapshot_serves_once_its_purge_file_is_removed() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_snapshot_younger_than_gc_grace_serves_and_is_repaired() {
     let mut cluster = start_purging_cluster(0);
     cluster.gc_grace = Some(10 * GRACE);
@@ -323,6 +331,7 @@ fn a_new_directory_whose_clock_is_behind_is_not_taken_for_an_old_copy() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_member_without_anti_entropy_makes_all_purge_by_age_and_warn() {
     let mut cluster = start_purging_cluster(0);
     cluster.repair_every = None;
@@ -338,6 +347,7 @@ fn a_member_without_anti_entropy_makes_all_purge_by_age_and_warn() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn deleting_frees_a_full_disk_while_a_member_is_down() {
     let mut cluster = TestCluster::new(0);
     (cluster.gc_grace, cluster.repair_every) = (Some(GRACE), Some(Duration::from_secs(2)));
@@ -366,6 +376,7 @@ fn deleting_frees_a_full_disk_while_a_member_is_down() {
 /// After a change of `-peers`, A holds rows of slices that it no longer replicates, and no comparison covers them. They
 /// could bring deleted keys back when they arrive, so A's passes must not count until it has sent them.
 #[test]
+#[ignore = "long run"]
 fn a_pass_does_not_count_while_rows_remain_to_be_sent_after_a_change_of_peers() {
     let mut cluster = TestCluster::new(0);
     (cluster.gc_grace, cluster.repair_every) = (Some(GRACE), Some(Duration::from_secs(2)));

@@ -370,6 +370,7 @@ fn a_slow_watcher_uses_little_memory_and_gets_the_state_if_it_lags_too_far() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn watches_are_limited_exempt_from_the_idle_timeout_and_cleaned_up() {
     let cluster = standalone();
     let mut all: Vec<_> = (0..WATCHES_PER_CORE_MAX)

@@ -106,6 +106,7 @@ fn a_down_member_does_not_block_conditional_writes() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_conditional_write_is_readable_through_the_same_node() {
     let cluster = TestCluster::running(3);
     for n in 0..300 {

@@ -383,6 +383,7 @@ fn replicas_per_zone_are_set_kept_and_given_up_while_the_cluster_serves() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn wrong_clocks_do_not_outvote_the_correct_one_of_their_zone_when_it_is_cut_off() {
     let sites = TestCluster::two_of_three();
     (1..3).for_each(|node| sites.world.set_skew_ms(ip_of(node), 60_000));

@@ -108,6 +108,7 @@ fn verify_after_power_loss(node: &TestNode, rows: &str, case: &str) -> bool {
 
 /// Each operation uses a different seed, so that the backup interleaves with compactions in many ways.
 #[test]
+#[ignore = "long run"]
 fn power_loss_leaves_the_node_intact_and_the_backup_complete_or_unstartable() {
     let (mut op, mut made) = (0, 0);
     while made < 20 {
@@ -131,6 +132,7 @@ fn power_loss_leaves_the_node_intact_and_the_backup_complete_or_unstartable() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn power_loss_during_removal_leaves_no_partial_backup_that_starts() {
     for op in 0.. {
         let (node, rows) = filled(op);
@@ -190,6 +192,7 @@ fn exported(node: &TestNode) -> String {
 }
 
 #[test]
+#[ignore = "long run"]
 fn offline_export_matches_the_node_after_power_loss_during_an_import() {
     let item = |n| format!(r#"{{"key":"k{n}","base64":"{}"}}"#, "////".repeat(500));
     let items: Vec<String> = (4..16).map(item).collect();

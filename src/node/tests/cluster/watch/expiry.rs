@@ -82,6 +82,7 @@ fn a_resume_sends_only_what_has_changed_or_expired() {
 /// The node has the smallest `MEMORY_LIMIT`, in which only a sixth of the expiries fit. Each key is renewed every 4 s,
 /// except for one in a hundred. The client reconnects halfway through.
 #[test]
+#[ignore = "long run"]
 fn expiries_among_100_000_watched_keys_are_at_most_a_second_late() {
     const BATCH: usize = 2500;
     const TTL: Duration = Duration::from_secs(6);
@@ -146,6 +147,7 @@ fn expiries_among_100_000_watched_keys_are_at_most_a_second_late() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn more_keys_than_a_feed_holds_expire_together_without_the_state() {
     let (cluster, count) = (standalone(), FEED_KEYS_MAX + 5000);
     cluster.set_all(0..count / 2, 60 * SECOND);

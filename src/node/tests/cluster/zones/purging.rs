@@ -95,6 +95,7 @@ impl TestCluster {
 }
 
 #[test]
+#[ignore = "long run"]
 fn keys_deleted_during_a_long_cut_stay_deleted_and_are_purged_after_it() {
     for (zones, replicas) in [
         (TWO_SITES, "east:3,west:3"),
@@ -117,6 +118,7 @@ fn keys_deleted_during_a_long_cut_stay_deleted_and_are_purged_after_it() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn purging_by_age_alone_resurrects_keys_after_a_cut() {
     bugs::inject(Some(Bug::PurgedByAgeAlone));
     let sites = TestCluster::purging(UNEQUAL_SITES, "east:2,west:1");
@@ -127,6 +129,7 @@ fn purging_by_age_alone_resurrects_keys_after_a_cut() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn keys_deleted_around_changes_of_the_replicas_per_zone_stay_deleted_and_are_purged() {
     let sites = TestCluster::purging(UNEQUAL_SITES, "east:2,west:1");
     // The first change begins as soon as the cut has ended, and more keys are deleted while it runs.
