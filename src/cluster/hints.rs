@@ -20,7 +20,7 @@
 //! never end. A pass does not survive a restart of this process, because only the dirty flags are persisted.
 //!
 //! Unreadable rows are skipped, and the slices of that pass stay dirty. They are retried after at least
-//! [`DAMAGE_RETRY_MIN`]. Slices that are marked in the meantime do not wait for that retry.
+//! `DAMAGE_RETRY_MIN`. Slices that are marked in the meantime do not wait for that retry.
 //!
 //! At most one batch or page is in flight. Its size grows by a tenth with each acknowledgement and halves with each
 //! failure, and a failure is followed by a backoff. A fixed rate would either take hours or keep a weak target down.

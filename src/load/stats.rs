@@ -97,7 +97,7 @@ impl std::fmt::Display for Failure {
     }
 }
 
-/// A latency histogram up to [`LATENCY_HIGH`], in nanoseconds.
+/// A latency histogram up to `LATENCY_HIGH`, in nanoseconds.
 #[must_use]
 pub fn histogram() -> Histogram<u64> {
     Histogram::new_with_max(nanos(LATENCY_HIGH), DIGITS)

@@ -8,7 +8,7 @@
 //! JWT_KEY="-----BEGIN                 a quoted value may span several lines
 //! ```
 //!
-//! Any other line is reported as malformed, and [`crate::cli::config::load`] decides whether that is an error.
+//! Any other line is reported as malformed, and `crate::cli::config::load` decides whether that is an error.
 //! Variables are not expanded, and the environment of the process is never modified.
 
 /// One `KEY=VALUE` assignment.

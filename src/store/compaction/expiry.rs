@@ -40,7 +40,7 @@ impl ExpiryStats {
         }
     }
 
-    /// Returns the value for [`TableMeta::thins_ms`](super::format::edit::TableMeta::thins_ms).
+    /// Returns the value for [`TableMeta::thins_ms`](crate::store::format::edit::TableMeta::thins_ms).
     pub(crate) fn rewrite_due_ms(&mut self) -> Option<u64> {
         self.buckets.sort_unstable();
         let mut expired = 0;

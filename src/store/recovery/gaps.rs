@@ -5,7 +5,8 @@
 //! found", and in a cluster another replica answers.
 //!
 //! Gaps are created by scrubbing a table and by resetting a shard. The manifest lists them beside the tables
-//! ([`GAPS`](super::format::edit::GAPS)). The node closes a gap when it has fetched the range from all other replicas.
+//! ([`GAPS`](crate::store::format::edit::GAPS)). The node closes a gap when it has fetched the range
+//! from all other replicas.
 //! A gap of one key also closes when that key has been written again.
 
 use crate::base::bugs;

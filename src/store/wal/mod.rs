@@ -320,7 +320,7 @@ impl Wal {
     ///
     /// `durable` receives every group in order. `failed` receives the tickets of records whose outcome is unknown. With
     /// `ErrorKind::StorageFull`, it instead receives those of records that were certainly not written, because no
-    /// segment could be prepared or the write stall is [`WriteStall::RejectAll`]; the WAL then continues.
+    /// segment could be prepared or the write stall is `WriteStall::RejectAll`; the WAL then continues.
     ///
     /// After a write error, all waiting records fail and the error is returned. After [`Wal::close`], it returns `Ok`
     /// when the queue is empty and the WAL is sealed.

@@ -63,7 +63,7 @@ pub(crate) struct Conn {
     /// True if parsing is stopped although `leftover` may hold a complete request.
     stalled: bool,
     /// True if the client connects from a loopback address, so that `Host` must name this node (see
-    /// [`auth::access_policy::is_own_host`]).
+    /// `auth::access_policy::is_own_host`).
     checks_host: bool,
     pub(super) responder: Responder,
     /// The CORS response fields for the request whose body is still arriving.

@@ -1,4 +1,4 @@
-//! Pure. Decodes an HTTP request into an operation ([`Op`]), using the route table in `request::routes`.
+//! Pure. Decodes an HTTP request into an operation (`Op`), using the route table in `request::routes`.
 //!
 //! A request is validated completely before any part of it is executed. The checks run in this order: access (Host,
 //! Origin, token), path, method, parameters, body, and the prefixes of the token. The `Content-Type` of a request is
@@ -88,7 +88,7 @@ pub(crate) fn body_limit(
 }
 
 /// Validates a complete request and returns its operation. If `checks_host` is true, `Host` must name this node (see
-/// [`auth::access_policy::is_own_host`]).
+/// `auth::access_policy::is_own_host`).
 pub(crate) fn decode<'a>(
     request: &Request<'a>,
     hints: FieldHints,

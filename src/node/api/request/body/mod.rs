@@ -11,7 +11,7 @@
 //! A string without escapes is borrowed from the body. The write options of the query may also appear next to `key` or
 //! `items`, and are honoured there. Some misspelt field names are refused (`field_names`). Other fields are ignored,
 //! but must still be valid JSON that is nested at most 128 deep. That is serde_json's recursion limit, which its
-//! `IgnoredAny` does not enforce, so [`Skip`] is used instead. Validation errors are recorded during parsing and
+//! `IgnoredAny` does not enforce, so `Skip` is used instead. Validation errors are recorded during parsing and
 //! reported afterwards, because a serde error would append a line and a column to the message.
 
 use std::borrow::Cow;
