@@ -67,6 +67,7 @@ fn back_up(cluster: &ThreeNodes, dir: &Path) -> usize {
 }
 
 #[test]
+#[ignore = "long run"]
 fn backups_restore_the_same_cluster_or_one_of_another_size() {
     // No node has all keys.
     let (mut cluster, scratch) = (

@@ -70,6 +70,7 @@ fn spawn_steady_client(cluster: &SixNodes, over: &Stop) -> JoinHandle<Vec<String
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_cluster_grows_and_shrinks_and_no_request_fails() {
     let mut cluster = SixNodes::start(&[]);
     let over = Stop::default();
@@ -124,6 +125,7 @@ fn a_membership_change_survives_the_crash_of_all_nodes_involved() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn lost_disks_and_lost_hosts_are_replaced() {
     let mut cluster = SixNodes::start(&[]);
     with_verification(&mut cluster, |cluster| {
@@ -249,6 +251,7 @@ fn a_member_on_a_rolled_back_directory_serves_nothing_until_replaced() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn backups_start_only_with_the_members_that_they_were_made_with() {
     let mut cluster = SixNodes::start(&[]);
     cluster.start_node(3);

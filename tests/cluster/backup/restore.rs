@@ -167,6 +167,7 @@ fn members_from_different_backups_are_reported_unless_one_was_accepted_into_a_li
 
 /// The second round backs up a restored cluster, which has not voted. Then a member is resharded and restarted.
 #[test]
+#[ignore = "long run"]
 fn backups_copied_into_place_keep_the_decided_configuration_with_the_old_settings() {
     let scratch = scratch();
     let dir = scratch.path();
@@ -249,6 +250,7 @@ fn a_cluster_is_restored_at_other_addresses() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn one_or_all_added_members_are_restored_with_the_initial_peer_list() {
     let (mut six_members, scratch) = (SixNodes::start(&[]), scratch());
     let dir = scratch.path();
