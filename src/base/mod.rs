@@ -23,6 +23,7 @@ pub(crate) mod scan;
 pub(crate) mod slab;
 pub mod slices;
 #[cfg(test)]
+#[path = "../../tests/support/test_size.rs"]
 pub(crate) mod test_size;
 pub mod text;
 pub mod time;

@@ -19,7 +19,7 @@ mod process;
 #[path = "../support/test_ca.rs"]
 #[expect(dead_code, reason = "only tests/node uses certificate chains")]
 mod test_ca;
-#[path = "../../src/base/test_size.rs"]
+#[path = "../support/test_size.rs"]
 #[expect(dead_code, reason = "only unit tests use all of it")]
 mod test_size;
 

@@ -20,7 +20,7 @@ mod process;
 mod seccomp;
 #[path = "../support/test_ca.rs"]
 mod test_ca;
-#[path = "../../src/base/test_size.rs"]
+#[path = "../support/test_size.rs"]
 #[expect(dead_code, reason = "only unit tests use all of it")]
 mod test_size;
 

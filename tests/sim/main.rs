@@ -19,7 +19,7 @@
     reason = "seeds and sums are told on the terminal, whatever else a panic says"
 )]
 
-#[path = "../../src/base/test_size.rs"]
+#[path = "../support/test_size.rs"]
 #[expect(dead_code, reason = "only unit tests use all of it")]
 mod test_size;
 
