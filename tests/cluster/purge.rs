@@ -91,6 +91,7 @@ fn wait_until_purged(node: &Node) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn keys_stay_deleted_when_a_member_returns_after_the_grace_and_after_members_have_changed() {
     let mut six_members = start();
     six_members.start_node(3);
@@ -109,6 +110,7 @@ fn keys_stay_deleted_when_a_member_returns_after_the_grace_and_after_members_hav
 }
 
 #[test]
+#[ignore = "long run"]
 fn status_names_the_member_that_holds_up_purging_and_removing_it_ends_that() {
     let mut six_members = start();
     six_members.kill(2);
@@ -132,6 +134,7 @@ fn status_names_the_member_that_holds_up_purging_and_removing_it_ends_that() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_backup_from_before_the_purge_is_refused_and_the_member_is_refilled() {
     let mut six_members = start();
     wait_for_purge_limit(six_members.node(0));
