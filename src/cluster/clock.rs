@@ -203,12 +203,18 @@ impl SkewDetector {
             .iter()
             .filter(|offset| offset.unsigned_abs() <= limit);
         self.confirmed = 2 * close.count() > self.members;
-        let knows_cluster = 2 * offsets.len() > self.members;
+        let median_ms = median(&mut offsets, self.refuses_writes);
+        // After a cut, samples expire one by one, so a minority with wrong clocks can outnumber those that are left.
+        let resumes_by_minority = self.refuses_writes
+            && !self.confirmed
+            && offsets.len() < self.members
+            && median_ms.unsigned_abs() <= limit;
+        let knows_cluster = 2 * offsets.len() > self.members && !resumes_by_minority;
         if knows_cluster || !self.refuses_writes {
             self.follows_zone = !knows_cluster;
         }
         self.offset_ms = match (knows_cluster, self.zone_offset_ms(&zone_peers)) {
-            (true, _) => median(&mut offsets, self.refuses_writes),
+            (true, _) => median_ms,
             (false, Some(offset_ms)) if self.follows_zone => offset_ms,
             (false, _) if self.refuses_writes => self.majority_ms.saturating_sub(ours),
             (false, _) => 0,
@@ -437,5 +443,21 @@ mod tests {
         pong(&mut clocks, 1, 62_000, 0, 0);
         let events = check(&mut clocks, 62_000, 0);
         assert!(events.contains(&SkewEvent::Freed), "{events:?}");
+    }
+
+    #[test]
+    fn writes_stay_refused_while_the_samples_of_the_majority_expire_one_by_one() {
+        let mut detector = SkewDetector::new(5);
+        for second in 0..70 {
+            let now = Instant(0) + Duration::from_secs(second);
+            let right_ms = 1_000_000 + second * 1000;
+            let wrong_ms = right_ms + 60_000;
+            for node in (0..3).filter(|node| second <= u64::from(*node)) {
+                detector.record_pong(NodeId(node), now, now, right_ms);
+            }
+            detector.record_pong(NodeId(4), now, now, wrong_ms);
+            detector.check(now, wrong_ms);
+            assert!(detector.refuses_writes, "after {second} s");
+        }
     }
 }
