@@ -449,6 +449,8 @@ fn options_in_the_body_count_when_the_url_names_the_deleted_key() {
             ("\0{\0}", "400 body is UTF-16"),
             (r#"{"key":"b"}"#, "key: [97]"),
             ("null", "level: Default"),
+            ("你好{name}", "level: Default"),
+            ("\x08{", "level: Default"),
         ] {
             let decoded = delete(line, body);
             assert!(decoded.contains(want), "{line} {body}: {decoded}");

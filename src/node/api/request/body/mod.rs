@@ -95,7 +95,8 @@ pub(super) fn parse_delete_options(
     may_be_value: bool,
 ) -> Result<WriteOptions, BadBody> {
     // White space, a byte-order mark and the zero bytes of UTF-16 may precede the brace.
-    if body.iter().find(|byte| byte.is_ascii_graphic()) != Some(&b'{') {
+    let is_padding = |byte: &u8| b" \t\r\n\0\xef\xbb\xbf\xfe\xff".contains(byte);
+    if body.iter().find(|byte| !is_padding(byte)) != Some(&b'{') {
         return Ok(WriteOptions::default());
     }
     let RawItem { raw_options, .. } = object(body, r#"{"if":...}"#)?;
