@@ -388,8 +388,7 @@ async fn run_jobs(rt: Rt, shared: Rc<Shared>, lane: Lane) {
     loop {
         let Candidate { store, work, .. } = shared.wait_for_job(lane).await;
         let result = pace.drive(run_job(&store, &work, &pace)).await;
-        // A survey writes nothing, so its success does not show that compactions work again.
-        if !matches!((&work, &result), (Work::Survey, Ok(()))) {
+        if lane == Lane::Flush || store.reclaimer.counts_for_backoff(&work, result.is_ok()) {
             shared.record_job_result(&rt, &store, lane, result);
         }
         store.update_admission();

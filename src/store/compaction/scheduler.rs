@@ -94,6 +94,10 @@ impl Scheduler {
                     None => Some((score, Work::Collect(job))),
                 }
             }
+            // On a full disk every deletion makes another survey due, so all collections alternate with surveys.
+            (Some((_, Work::Survey)), Some(job)) if !self.is_turn_of_compaction.get() => {
+                Some((0.0, Work::Collect(job)))
+            }
             (Some(compaction), _) => Some(compaction),
             (None, Some(job)) => Some((0.0, Work::Collect(job))),
             (None, None) => {

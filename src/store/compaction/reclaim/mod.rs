@@ -43,6 +43,8 @@ pub(crate) struct Reclaimer {
     is_idle: Cell<bool>,
     /// True if a survey may start although the disk is not full.
     may_survey: Cell<bool>,
+    /// True if the last job of the compaction lane was a survey that failed.
+    has_failed: Cell<bool>,
     /// The pressure at the start of the last survey, or `None` if the shard has changed since.
     surveyed_under: Cell<Option<Pressure>>,
     /// The ids of the tables that the running survey has yet to visit.
@@ -85,6 +87,13 @@ impl Reclaimer {
             self.tables.borrow_mut().remove(&id);
             self.planned.borrow_mut().remove(&id);
         }
+    }
+
+    /// Takes note of a finished job of the compaction lane, and returns true if its result counts for the backoff. A
+    /// survey writes nothing, so its success makes up only for a failed survey.
+    pub(in crate::store) fn counts_for_backoff(&self, work: &Work, is_ok: bool) -> bool {
+        let is_survey = matches!(work, Work::Survey);
+        self.has_failed.replace(is_survey && !is_ok) || !is_survey || !is_ok
     }
 
     /// Returns the space that the planned rewrites are expected to free.
@@ -236,4 +245,18 @@ fn may_be_superseded(state: &State, table: &TableMeta) -> bool {
     let mut tables = (0..LEVELS).flat_map(|level| state.levels.overlapping_range(level, table));
     let mut memtables = state.memtables().filter_map(|it| it.borrow().as_table());
     tables.any(|it| is_newer(it.meta())) || memtables.any(|it| is_newer(&it) && it.overlaps(table))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_successful_survey_ends_only_the_backoff_of_a_survey() {
+        let reclaimer = Reclaimer::default();
+        assert!(reclaimer.counts_for_backoff(&Work::Survey, false));
+        assert!(reclaimer.counts_for_backoff(&Work::Survey, true));
+        assert!(reclaimer.counts_for_backoff(&Work::Scrub(1), false));
+        assert!(!reclaimer.counts_for_backoff(&Work::Survey, true));
+    }
 }
