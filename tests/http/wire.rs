@@ -68,7 +68,11 @@ fn replay(server: &Server, scenario: &Scenario) {
         {
             Some((status, text)) => {
                 assert_eq!(reply.status.to_string(), status, "{name}");
-                assert_eq!(reply.body, format!("{text}\n").as_bytes(), "{name}");
+                // The node adds the limit of the endpoint to the parser's text.
+                let body = String::from_utf8_lossy(&reply.body);
+                let names_limit = body.starts_with(&format!("{text}: this endpoint takes up to "));
+                let is_plain = body == format!("{text}\n");
+                assert!(is_plain || status == "413" && names_limit, "{name}: {body}");
                 assert!(!reply.keeps_alive(), "{name}");
             }
             None => assert!(
