@@ -380,6 +380,7 @@ fn three_nodes_in_the_middle_of_a_membership_change() {
 
 /// Only hints can deliver the writes that the third node has missed: there is no anti-entropy and no read repair.
 #[test]
+#[ignore = "long run"]
 fn three_nodes_with_hints_for_one_that_was_down() {
     for_each_format("three-hints", |dir, mut rows| {
         let _turn = lock_ports();

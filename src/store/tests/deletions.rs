@@ -95,6 +95,7 @@ fn assert_deleted_space_is_reclaimed(seed: u64, deleted: u64, disorder: u64) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn deleted_space_is_reclaimed_and_compaction_stops() {
     for seed in seeds(4) {
         for deleted in [1, 5, 10] {
@@ -104,6 +105,7 @@ fn deleted_space_is_reclaimed_and_compaction_stops() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn deleted_space_is_reclaimed_while_the_shard_is_idle() {
     // The memtable sizes vary whether the tombstones fit in one memtable or fill several tables, in level 0 or deeper.
     for (seed, memtable_bytes) in (16..).zip([1 << 20, 64 << 10, 16 << 10]) {

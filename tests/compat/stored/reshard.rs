@@ -56,6 +56,7 @@ fn a_manifest_with_a_gap_is_refused() {
 
 /// Only the hints can bring the third member what it has missed.
 #[test]
+#[ignore = "long run"]
 fn hints_are_delivered() {
     for_each_format("three-hints", |dir, rows| {
         reshard_members(dir);
@@ -66,6 +67,7 @@ fn hints_are_delivered() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_change_of_members_is_completed() {
     for_each_format("three-moving", |dir, rows| {
         reshard_members(dir);

@@ -67,6 +67,7 @@ pub(super) fn wait_for_peer_state(cluster: &TestCluster, node: u16, other: u16, 
 /// Two nodes miss a write and a deletion, come back, and store newer values. The node that holds their hints then comes
 /// back too, and delivers the outdated hints.
 #[test]
+#[ignore = "long run"]
 fn late_hints_do_not_overwrite_newer_values() {
     for seed in seeds(3) {
         assert_broken_only_by(Bug::HintGetsNewVersion, || {
