@@ -94,7 +94,8 @@ def claim(results: Results) -> str:
     reads, writes = (results.median("kvstore", f"{row} rate") for row in ("get64", "put64"))
     if reads is None or writes is None:
         sys.exit("error: nothing was published, because GET or PUT has no figure")
-    return f"**One core serves about {rounded(reads, 2)} reads or {rounded(writes, 2)} durable writes per second.**"
+    rates = f"{rounded(reads, 2)} reads from memory or {rounded(writes, 2)} durable writes"
+    return f"**One core serves about {rates} per second.**"
 
 
 def replace_marked(page: Path, text: str) -> None:
