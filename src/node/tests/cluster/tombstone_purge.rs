@@ -392,7 +392,7 @@ fn a_pass_does_not_count_while_rows_remain_to_be_sent_after_a_change_of_peers() 
         .expect("endless");
     cluster.members = 1;
     cluster.boot(A);
-    write(&cluster, A, (&key, Some(&"v".repeat(1 << 20))), 1);
+    write(&cluster, A, (&key, Some("v")), 1);
     cluster.stop(A);
     cluster.members = 3;
     // The new replicas are up and complete their passes, but their disks have no space for the row.
@@ -401,6 +401,7 @@ fn a_pass_does_not_count_while_rows_remain_to_be_sent_after_a_change_of_peers() 
         let disk = cluster.world.disk(ip_of(node));
         disk.set_capacity(disk.files().iter().map(|(_, bytes)| bytes).sum());
     }
+    cluster.world.run_for(SETTLE_TIME);
     cluster.boot(A);
     let received_ms = || {
         cluster.world.run_for(2 * SETTLE_TIME);
