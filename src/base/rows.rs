@@ -74,6 +74,13 @@ impl Rows {
         self.bytes.extend_from_slice(value);
     }
 
+    /// Appends bytes to the value of the last row.
+    pub(super) fn extend_last_value(&mut self, bytes: &[u8]) {
+        let span = self.spans.last_mut().expect("a row has been pushed");
+        span.value_len += bytes.len() as u32;
+        self.bytes.extend_from_slice(bytes);
+    }
+
     /// Removes the last row, and returns its version.
     pub(crate) fn pop(&mut self) -> Option<Version> {
         let span = self.spans.pop()?;

@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use super::record::{Entry, Row, State};
 use super::rows::Rows;
 use super::slices::Slices;
 
@@ -39,8 +40,69 @@ pub(crate) struct ScanRange {
     /// If set, only the rows that are live at this time are returned, whatever `with_tombstones` says, and blocks
     /// without such a row are not read.
     pub live_at_ms: Option<u64>,
-    /// If true, rows are returned with their metadata, but with an empty value.
-    pub keys_only: bool,
+    pub projection: Projection,
+}
+
+/// What the rows of a page hold after their metadata.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Projection {
+    /// The client's value.
+    #[default]
+    Values,
+    /// Nothing.
+    Keys,
+    /// The length of the client's value, as a little-endian `u32`. Tombstones are unchanged.
+    Sizes,
+}
+
+impl<'a> Entry<'a> {
+    /// Returns the entry with its metadata, but with an empty value in place of the client's.
+    pub(crate) fn without_value(self) -> Entry<'a> {
+        let (
+            State::Live {
+                value: stored,
+                text,
+            },
+            State::Live { value, .. },
+        ) = (self.state, self.split_meta().1)
+        else {
+            return self;
+        };
+        let value = &stored[..stored.len() - value.len()];
+        let state = State::Live { value, text };
+        Entry { state, ..self }
+    }
+
+    /// Reads the size from an entry of [`Projection::Sizes`]. A tombstone and a malformed entry have none.
+    pub(crate) fn projected_size(&self) -> Option<u32> {
+        match self.split_meta().1 {
+            State::Live { value, .. } => value.try_into().ok().map(u32::from_le_bytes),
+            State::Deleted => None,
+        }
+    }
+}
+
+impl Rows {
+    /// Appends a row in the form of [`Projection::Sizes`]. If it only refers to a blob, `blob_len` is the length of the
+    /// stored value there, which includes the metadata.
+    pub(crate) fn push_size(&mut self, row: Row<'_>, blob_len: Option<usize>) {
+        let stored_len = |entry: Entry<'_>| entry.value().map_or(0, <[u8]>::len);
+        let entry = row.entry.without_value();
+        self.push(Row { entry, ..row });
+        if !entry.is_deletion() {
+            let size = blob_len
+                .unwrap_or(stored_len(row.entry))
+                .saturating_sub(stored_len(entry));
+            self.extend_last_value(&(size as u32).to_le_bytes());
+        }
+    }
+
+    /// Converts rows with values to the form of [`Projection::Sizes`].
+    pub(crate) fn to_sizes(&self) -> Rows {
+        let mut sizes = Rows::default();
+        self.iter().for_each(|row| sizes.push_size(row, None));
+        sizes
+    }
 }
 
 /// The order of the rows of a scan.

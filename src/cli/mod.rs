@@ -6,7 +6,7 @@
 //! | Subcommand | Module | Purpose |
 //! |---|---|---|
 //! | none | `server` | runs a node |
-//! | `get`, `put`, `del`, `scan`, `ls`, `watch` | `client` | read and write through a running node |
+//! | `get`, `put`, `del`, `scan`, `ls`, `du`, `watch` | `client` | read and write through a running node |
 //! | `incr`, `expire`, `lock` | `client` | update counters and expiries, and run a command under a lock |
 //! | `export`, `import`, `backup` | `client` | transfer all data |
 //! | `cluster` | `client` | shows and changes the members |

@@ -26,8 +26,8 @@ use super::table::blobs::Blob;
 use super::table::{CorruptRange, Table, predecessor_key, successor_key};
 use super::{ReadError, Store};
 use crate::base::hash::KeyHash;
-use crate::base::record::{Entry, Row, State};
-use crate::base::scan::{Direction, Page, ScanRange};
+use crate::base::record::Row;
+use crate::base::scan::{Direction, Page, Projection, ScanRange};
 use crate::base::slices::Slice;
 
 /// The maximum number of entries examined for one page, including tombstones. A page that covers mostly tombstones ends
@@ -50,7 +50,7 @@ const SKIPPED_PER_EXAMINED: usize = 8;
 /// What one page reads.
 struct PageRequest<'a> {
     range: &'a ScanRange,
-    /// If true, the rows whose values are in blob files are returned as with `keys_only`.
+    /// If true, the rows whose values are in blob files are returned as with [`Projection::Keys`].
     omits_blobs: bool,
     /// The boundary at which the page starts.
     start: Cow<'a, [u8]>,
@@ -330,10 +330,17 @@ impl<'a> PageRequest<'a> {
         if !self.range.in_slices(row.key) {
             return;
         }
-        if self.range.keys_only || self.omits_blobs && blob.is_some() {
-            row.entry = without_value(row.entry);
-        } else if let Some(blob) = blob {
-            blobs.push(page.rows.len(), blob);
+        match (self.range.projection, blob) {
+            (Projection::Values, None) => {}
+            (Projection::Values, Some(blob)) if !self.omits_blobs => {
+                blobs.push(page.rows.len(), blob)
+            }
+            (Projection::Values | Projection::Keys, _) => row.entry = row.entry.without_value(),
+            (Projection::Sizes, blob) => {
+                return page
+                    .rows
+                    .push_size(row, blob.map(|blob| blob.value_bytes()));
+            }
         }
         if page.rows.is_empty() {
             // The rows of a range are mostly similar, so the first one predicts the size of the page.
@@ -343,23 +350,6 @@ impl<'a> PageRequest<'a> {
         }
         page.rows.push(row);
     }
-}
-
-/// Returns the entry with its metadata, but with an empty value in place of the client's.
-fn without_value(entry: Entry<'_>) -> Entry<'_> {
-    let (
-        State::Live {
-            value: stored,
-            text,
-        },
-        State::Live { value, .. },
-    ) = (entry.state, entry.split_meta().1)
-    else {
-        return entry;
-    };
-    let value = &stored[..stored.len() - value.len()];
-    let state = State::Live { value, text };
-    Entry { state, ..entry }
 }
 
 impl ScanRange {

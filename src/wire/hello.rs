@@ -15,7 +15,7 @@
 //! X-KV-Secret: yes     whether it has one          X-KV-Cores: 8
 //! X-KV-Fields: members=a:8081,..;n=3;vnodes=10     X-KV-Shards: 8
 //! X-KV-Dialler: 0      the initiator's core        X-KV-Replaced: yes   the initiator had another data directory
-//! X-KV-Speaks: 7       protocol version, in both   X-KV-Proof: 64 hex digits, only with a secret
+//! X-KV-Speaks: 8       protocol version, in both   X-KV-Proof: 64 hex digits, only with a secret
 //! ```
 //!
 //! The topology digest decides whether two nodes agree on the placement of replicas. The fields that it covers are sent
@@ -59,8 +59,10 @@ pub(crate) const PROTOCOL_VERSION_UPDATES: u16 = 6;
 pub(crate) const PROTOCOL_VERSION_ZONE_REPLICAS: u16 = 6;
 /// The first protocol version whose members report a counter's expiry, and decide increments with `if=present`.
 pub(crate) const PROTOCOL_VERSION_COUNTER_EXPIRY: u16 = 7;
+/// The first protocol version whose members answer a scan with the sizes of values.
+pub(crate) const PROTOCOL_VERSION_SCAN_SIZES: u16 = 8;
 /// The protocol version of this release.
-pub const PROTOCOL_VERSION_CURRENT: u16 = PROTOCOL_VERSION_COUNTER_EXPIRY;
+pub const PROTOCOL_VERSION_CURRENT: u16 = PROTOCOL_VERSION_SCAN_SIZES;
 
 /// The beginning of the text of a topology [`Mismatch`].
 pub const TOPOLOGY_MISMATCH_PREFIX: &str = "topology differs in";

@@ -245,6 +245,11 @@ fn scan_during_upgrade(program: &Path) {
                 &descending[live.len() - 100..],
             ),
         ];
+        for reverse in [false, true] {
+            let target = format!("/scan?r=3&sizes&format=ndjson&reverse={reverse}");
+            let (_, lines) = get(&mixed.nodes[0], &target);
+            assert_eq!(lines.matches("\"bytes\":1,").count(), live.len());
+        }
         for (at, node) in mixed.nodes.iter().enumerate() {
             // Not every released coordinator scans in reverse.
             for (query, keys) in &queries[..if at < upgraded { 4 } else { 1 }] {

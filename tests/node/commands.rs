@@ -1,6 +1,7 @@
 //! `kvstore get`, `put`, `del` and `scan`, as scripts and people use them: with pipes, binary values, nodes that are
 //! down, and exit codes that can be relied on.
 
+mod du;
 mod prefixes;
 mod rotation;
 

@@ -27,7 +27,7 @@ const fn command(
 }
 
 /// All subcommands, in the order of the help text.
-pub(in crate::cli) const COMMANDS: [Subcommand; 25] = [
+pub(in crate::cli) const COMMANDS: [Subcommand; 26] = [
     command(
         "get",
         "kvstore get KEY",
@@ -57,6 +57,12 @@ pub(in crate::cli) const COMMANDS: [Subcommand; 25] = [
         "kvstore ls [PREFIX]",
         "list one level of keys",
         &["dir"],
+    ),
+    command(
+        "du",
+        "kvstore du [PREFIX]",
+        "show which keys take the space",
+        &["size", "bigkeys"],
     ),
     command(
         "watch",

@@ -9,16 +9,26 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::nodes::{Nodes, put_parameter};
-use super::options::{Range, WriteOptions};
+use super::options::{CommonOptions, Range, WriteOptions};
 use super::pages::Pages;
 use super::response::{RequestKind, UNKNOWN_OUTCOME_HINT, check_response};
 use super::{UNKNOWN, confirm, not_done, print, warn};
 use crate::base::limits::IMPORT_BATCH_ROWS;
 use crate::cli::StartError;
+use crate::cli::server::log::escape;
 use crate::http::request::Method;
 
 /// The number of keys that the node deletes for one request, which must take less than `-timeout`.
 const KEYS_PER_REQUEST: u64 = 5000;
+
+/// Whether `kvstore del -prefix` deletes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DeleteMode {
+    AskOnTerminal,
+    Confirmed,
+    /// The keys are only printed.
+    DryRun,
+}
 
 /// The response to `POST /delete?prefix=`.
 #[derive(Deserialize)]
@@ -80,9 +90,14 @@ fn count_text(keys: u64) -> String {
     }
 }
 
-/// Deletes the keys with a prefix, and prints their number. On a terminal it asks first, unless `yes` is true.
-pub(super) fn prefix(nodes: &mut Nodes, prefix: Vec<u8>, yes: bool) -> Result<(), StartError> {
-    let must_ask = !yes && std::io::stdin().is_terminal();
+/// Deletes the keys with a prefix, and prints their number.
+pub(super) fn prefix(
+    options: CommonOptions,
+    prefix: Vec<u8>,
+    mode: DeleteMode,
+) -> Result<(), StartError> {
+    let nodes = &mut Nodes::new(options)?;
+    let must_ask = mode == DeleteMode::AskOnTerminal && std::io::stdin().is_terminal();
     // This read also finds a member that answers, because a write does not fail over from a silent node.
     let status = match nodes.options().r {
         Some(_) => None,
@@ -92,16 +107,20 @@ pub(super) fn prefix(nodes: &mut Nodes, prefix: Vec<u8>, yes: bool) -> Result<()
             status => status.unwrap_or_default(),
         }),
     };
+    let range = Range {
+        prefix,
+        ..Range::default()
+    };
+    if mode == DeleteMode::DryRun {
+        let keys = keys_to_delete(nodes, &range, status.as_ref())?;
+        return print_dry_run(&keys, nodes.options().quiet);
+    }
     let mut deleted = 0;
     let is_done = status.is_some()
         && !must_ask
-        && delete_on_node(nodes, &prefix, &mut deleted)
+        && delete_on_node(nodes, &range.prefix, &mut deleted)
             .map_err(with_prefix_progress(deleted, None))?;
     if !is_done {
-        let range = Range {
-            prefix,
-            ..Range::default()
-        };
         // All keys are listed before the first is deleted, so that the user's confirmation does not extend to keys that
         // are written later.
         let keys = keys_to_delete(nodes, &range, status.as_ref())
@@ -119,6 +138,14 @@ pub(super) fn prefix(nodes: &mut Nodes, prefix: Vec<u8>, yes: bool) -> Result<()
         true => Ok(()),
         false => print(format!("{} deleted\n", count_text(deleted)).as_bytes()).map(drop),
     }
+}
+
+fn print_dry_run(keys: &[String], quiet: bool) -> Result<(), StartError> {
+    let mut text: String = keys.iter().map(|key| escape(key) + "\n").collect();
+    if !quiet {
+        text += &format!("{} would be deleted\n", count_text(keys.len() as u64));
+    }
+    print(text.as_bytes()).map(drop)
 }
 
 /// Has the node delete the keys, and adds their number to `deleted`. Returns false if the node cannot delete the rest.

@@ -1,7 +1,7 @@
 //! The client commands, which talk to a running node and serve both people and scripts. `kvstore get`, `put`, `del`,
 //! `scan` and `ls` read and write keys. `export`, `import` and `backup` work on all of the data, `watch` prints
 //! changes, and `cluster` changes the membership. `incr` and `expire` update a key, and `lock` runs a command under a
-//! lock. `compact` frees disk space.
+//! lock. `du` shows what takes the disk space, and `compact` frees it.
 //!
 //! A command line is parsed into an action and the common options. The action sends its requests to the nodes, one
 //! after the other, and each response is mapped to success or to an exit code.
@@ -17,6 +17,7 @@ mod backup;
 mod compact;
 mod credentials;
 mod delete;
+mod du;
 mod export;
 mod flags;
 mod import;
@@ -63,6 +64,7 @@ pub(super) enum Command {
     Lock,
     Scan,
     Ls,
+    Du,
     Watch,
     Export,
     Import,
@@ -72,7 +74,7 @@ pub(super) enum Command {
 }
 
 impl Command {
-    const ALL: [Command; 14] = [
+    const ALL: [Command; 15] = [
         Command::Cluster,
         Command::Get,
         Command::Put,
@@ -82,6 +84,7 @@ impl Command {
         Command::Lock,
         Command::Scan,
         Command::Ls,
+        Command::Du,
         Command::Watch,
         Command::Export,
         Command::Import,
@@ -99,6 +102,7 @@ impl Command {
             Command::Lock => "lock",
             Command::Scan => "scan",
             Command::Ls => "ls",
+            Command::Du => "du",
             Command::Watch => "watch",
             Command::Export => "export",
             Command::Import => "import",
@@ -164,9 +168,8 @@ fn perform(action: Action, options: CommonOptions) -> Result<u8, StartError> {
         Action::Delete(keys, write_options) => {
             delete::keys(&mut Nodes::new(options)?, &keys, write_options)?
         }
-        Action::DeletePrefix { prefix, yes } => {
-            delete::prefix(&mut Nodes::new(options)?, prefix, yes)?
-        }
+        Action::DeletePrefix(prefix, mode) => delete::prefix(options, prefix, mode)?,
+        Action::Du(du) => du::du(&mut Nodes::new(options)?, &du)?,
         Action::Scan {
             range,
             rows_max,

@@ -1,5 +1,7 @@
 //! Runs a scan as a series of requests, one for each page.
 
+use serde::Deserialize;
+
 use super::nodes::{Nodes, put_parameter};
 use super::options::Range;
 use super::{ndjson, not_done};
@@ -22,6 +24,13 @@ pub(super) struct Pages {
 pub(super) struct Page {
     pub(super) text: String,
     pub(super) rows: u64,
+}
+
+/// A key with the length of its value.
+#[derive(Deserialize)]
+pub(super) struct KeySize {
+    pub(super) key: String,
+    pub(super) bytes: u64,
 }
 
 impl Pages {
@@ -48,6 +57,12 @@ impl Pages {
     /// Reads from a majority of the replicas, whatever R the node is configured with.
     pub(super) fn with_majority(mut self) -> Pages {
         self.target = self.target.replacen('?', "?consistency=quorum&", 1);
+        self
+    }
+
+    /// Asks for the lengths of the values, which [`Page::sizes`] returns.
+    pub(super) fn with_sizes(mut self) -> Pages {
+        self.target = self.target.replacen('?', "?sizes=true&", 1);
         self
     }
 
@@ -87,6 +102,11 @@ impl Page {
             .lines()
             .map(|line| name(line.as_bytes()).ok_or_else(malformed_page))
             .collect()
+    }
+
+    pub(super) fn sizes(&self) -> Result<Vec<KeySize>, StartError> {
+        let parse = |line| serde_json::from_str(line).map_err(|_| malformed_page());
+        self.text.lines().map(parse).collect()
     }
 
     pub(super) fn without_versions(&self) -> Result<String, StartError> {

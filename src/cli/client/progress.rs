@@ -34,7 +34,7 @@ impl Progress {
         }
     }
 
-    /// Counts finished rows and the bytes of their lines. `key` is the key of the last row.
+    /// Counts finished rows and their bytes. `key` is the key of the last row.
     pub(in crate::cli) fn add(&mut self, rows: u64, bytes: usize, key: &str) {
         self.rows += rows;
         self.bytes += bytes as u64;

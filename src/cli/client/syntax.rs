@@ -11,6 +11,7 @@ pub(in crate::cli) fn syntax(command: Command) -> Syntax {
         Command::Del => key_command(del()),
         Command::Scan => key_command(scan()),
         Command::Ls => key_command(ls()),
+        Command::Du => du(),
         Command::Incr => incr(),
         Command::Expire => key_command(expire()),
         Command::Lock => lock(),
@@ -34,6 +35,12 @@ pub(in crate::cli) fn syntax(command: Command) -> Syntax {
 
 const START: Flag = flag("start", "key", "", "start at this key").single_valued();
 const END: Flag = flag("end", "key", "", "end at this key, inclusive").single_valued();
+const DELIMITER: Flag = flag(
+    "delimiter",
+    "text",
+    "/",
+    "the text that separates the levels of a key",
+);
 const CONSISTENCY: Flag = flag(
     "consistency",
     "level",
@@ -136,6 +143,7 @@ fn del() -> Syntax {
         flags: vec![
             flag("prefix", "prefix", "", "delete all keys with this prefix, as a majority of replicas lists them (in the zone, with local_quorum); asks on a terminal").single_valued(),
             flag("if", "condition", "", "delete one KEY, and only if it is \"present\", has this version, or both (\"present,VERSION\")").single_valued(),
+            switch("dry-run", "with -prefix: print the keys and their number, and delete nothing"),
             YES,
         ],
         ..Syntax::default()
@@ -165,16 +173,57 @@ fn ls() -> Syntax {
                 PREFIX are printed once, up to and including the delimiter: kvstore ls a/ prints a/b/ for a/b/1 and \
                 a/b/2.",
         flags: vec![
-            flag(
-                "delimiter",
-                "text",
-                "/",
-                "the text that separates the levels of a key",
-            ),
+            DELIMITER,
             flag("limit", "number", "", "print at most this many lines"),
             START,
             END,
             switch("reverse", "print the same range in descending order"),
+        ],
+        ..Syntax::default()
+    }
+}
+
+fn du() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore du [flags] [PREFIX]", "")],
+        about: "Prints the number of keys and the size of their values for each common prefix one level below PREFIX, \
+                largest first. Each value counts once, uncompressed.",
+        flags: vec![
+            DELIMITER,
+            flag(
+                "largest",
+                "number",
+                "",
+                "instead, print this many keys with the largest values, from all levels",
+            ),
+            switch(
+                "json",
+                "print one line of JSON for each prefix or key, with the exact bytes",
+            ),
+            flag(
+                "url",
+                "url,..",
+                "",
+                "nodes to connect to; if one is silent or answers 503, the next is tried [KVSTORE_URL, or the node that is configured here]",
+            ),
+            flag(
+                "r",
+                "number",
+                "",
+                "number of replicas to read [the node's setting]",
+            ),
+            CONSISTENCY,
+            flag(
+                "timeout",
+                "duration",
+                "60s",
+                "how long to wait for each answer",
+            ),
+            NO_PROGRESS,
+        ],
+        notes: vec![
+            TOKEN_NOTE,
+            "Exit codes: 0 done, 2 usage, 3 refused, or no answer",
         ],
         ..Syntax::default()
     }

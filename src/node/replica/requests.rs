@@ -199,7 +199,7 @@ impl LinkContext<'_> {
             skips_gaps,
             direction: options.direction,
             live_at_ms: options.live_at_ms.filter(|_| !strips_tombstones),
-            keys_only: options.keys_only,
+            projection: options.projection,
         };
         let rows_max = (scan.rows_max as usize).min(SCAN_PAGE_ROWS);
         self.shards

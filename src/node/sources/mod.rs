@@ -73,7 +73,7 @@ pub(super) fn page_request(
         options: with_options.then_some(ScanOptions {
             direction: range.direction,
             live_at_ms: range.live_at_ms,
-            keys_only: range.keys_only,
+            projection: range.projection,
         }),
     })
 }

@@ -8,7 +8,7 @@ use fastrand::Rng;
 use super::{LONG_WAIT, TestShard, options, world};
 use crate::base::record::{OwnedEntry, Row, State};
 use crate::base::row_meta::RowMeta;
-use crate::base::scan::{Direction, ScanRange};
+use crate::base::scan::{Direction, Projection, ScanRange};
 use crate::base::test_size::seeds;
 use crate::base::version::Version;
 use crate::rt::Rt;
@@ -110,7 +110,10 @@ async fn check_random_scan(shard: &TestShard, model: &Model, rng: &mut Rng, seed
         with_tombstones: true,
         direction: DIRECTIONS[rng.usize(..2)],
         live_at_ms: (rng.u8(..4) > 0).then(|| EXPIRY_MS + rng.u64(..4)),
-        keys_only: rng.u8(..4) == 0,
+        projection: match rng.u8(..4) {
+            0 => Projection::Keys,
+            _ => Projection::Values,
+        },
         ..ScanRange::default()
     };
     let mut within = model.clone();
@@ -122,7 +125,7 @@ async fn check_random_scan(shard: &TestShard, model: &Model, rng: &mut Rng, seed
     for (key, entry) in &within {
         let entry = entry.as_entry();
         let (meta, mut state) = entry.split_meta();
-        if range.keys_only && state != State::Deleted {
+        if range.projection == Projection::Keys && state != State::Deleted {
             state = State::text("");
         }
         if range.live_at_ms.is_none_or(|now| entry.is_live(now)) {

@@ -6,11 +6,12 @@
 //!
 //! range   = flags u8, shard u16, rows_max u32, [from], [after], [to], [slices 512]
 //! options = flags u8, [live_at_ms u64]
-//! flags   = range: 1 FROM, 2 AFTER, 4 TO, 8 SLICES    options: 1 REVERSE, 2 KEYS_ONLY, 4 LIVE_ONLY (the time follows)
+//! flags   = range: 1 FROM, 2 AFTER, 4 TO, 8 SLICES
+//!           options: 1 REVERSE, 2 KEYS_ONLY, 4 LIVE_ONLY (the time follows), 8 WITH_SIZES (only with KEYS_ONLY)
 //! ```
 
 use crate::base::codec::{Cursor, put_prefixed};
-use crate::base::scan::Direction;
+use crate::base::scan::{Direction, Projection};
 use crate::base::slices::Slices;
 use crate::wire::codec::{Malformed, read_bound, read_flags, read_slices};
 
@@ -37,7 +38,8 @@ pub(crate) struct Scan<'a> {
 pub(crate) struct ScanOptions {
     pub direction: Direction,
     pub live_at_ms: Option<u64>,
-    pub keys_only: bool,
+    /// [`Projection::Sizes`] needs protocol version 8.
+    pub projection: Projection,
 }
 
 pub(super) const SCAN: u8 = 0x04;
@@ -51,6 +53,7 @@ const SLICES: u8 = 8;
 const REVERSE: u8 = 1;
 const KEYS_ONLY: u8 = 2;
 const LIVE_ONLY: u8 = 4;
+const WITH_SIZES: u8 = 8;
 
 impl<'a> Scan<'a> {
     /// A value of `rows_max` that requests no rows. The scan only checks that the entire shard is readable.
@@ -68,7 +71,8 @@ impl<'a> Scan<'a> {
         if let Some(options) = self.options {
             out.push(
                 flag(REVERSE, options.direction == Direction::Reverse)
-                    | flag(KEYS_ONLY, options.keys_only)
+                    | flag(KEYS_ONLY, options.projection != Projection::Values)
+                    | flag(WITH_SIZES, options.projection == Projection::Sizes)
                     | flag(LIVE_ONLY, options.live_at_ms.is_some()),
             );
             out.extend(options.live_at_ms.into_iter().flat_map(u64::to_le_bytes));
@@ -107,14 +111,19 @@ impl<'a> Scan<'a> {
 }
 
 fn read_options(cursor: &mut Cursor<'_>) -> Result<ScanOptions, Malformed> {
-    let flags = read_flags(cursor, REVERSE | KEYS_ONLY | LIVE_ONLY)?;
+    let flags = read_flags(cursor, REVERSE | KEYS_ONLY | LIVE_ONLY | WITH_SIZES)?;
     Ok(ScanOptions {
         direction: match flags & REVERSE {
             0 => Direction::Forward,
             _ => Direction::Reverse,
         },
         live_at_ms: (flags & LIVE_ONLY != 0).then(|| cursor.u64()).transpose()?,
-        keys_only: flags & KEYS_ONLY != 0,
+        projection: match flags & (KEYS_ONLY | WITH_SIZES) {
+            0 => Projection::Values,
+            KEYS_ONLY => Projection::Keys,
+            WITH_SIZES => return Err(Malformed),
+            _ => Projection::Sizes,
+        },
     })
 }
 
@@ -146,7 +155,11 @@ mod tests {
         let all = scan(ScanOptions {
             direction: Direction::Reverse,
             live_at_ms: Some(0x0102),
-            keys_only: true,
+            projection: Projection::Keys,
+        });
+        let sizes = scan(ScanOptions {
+            projection: Projection::Sizes,
+            ..ScanOptions::default()
         });
         let none = scan(ScanOptions::default());
         for (message, kind, body) in [
@@ -156,6 +169,7 @@ mod tests {
                 &b"\x07\x02\x01\0\0\0\0\0\0\x01\x02\0\x03\0\0\0\x01a"[..],
             ),
             (none, 0x07, b"\0\x01\x02\0\x03\0\0\0\x01a"),
+            (sizes, 0x07, b"\x0a\x01\x02\0\x03\0\0\0\x01a"),
             (page, 0x89, b"\x01\x01k\0"),
         ] {
             assert_encoding(&message, kind, body);

@@ -32,6 +32,10 @@ fn ls_prints_one_level_and_del_has_the_node_delete_a_prefix() {
     assert_eq!(run_cli("ls -reverse -limit 1 a/"), "a/é 10000/\n");
     let all: String = (0..10_001).map(|n| format!("a/é {n:05}/\n")).collect();
     assert!(run_cli("ls a/") == format!("a/x\n{all}"));
+    assert_eq!(
+        run_cli("du -json a"),
+        "{\"prefix\":\"a/\",\"keys\":10002,\"bytes\":0}\n"
+    );
     let batches = || {
         let metrics = node.connect().get("/metrics").expect("an answer");
         serde_json::from_slice::<serde_json::Value>(&metrics.body).expect("JSON")["batches"].clone()
@@ -124,6 +128,7 @@ fn a_token_file_limits_the_commands_to_its_prefixes_and_is_reloaded() {
     for line in [
         "put app1/k 1",
         "put shared/k 2",
+        "du app1/",
         "export -q -prefix app1/",
         "del -yes -prefix shared/",
     ] {
@@ -133,6 +138,8 @@ fn a_token_file_limits_the_commands_to_its_prefixes_and_is_reloaded() {
     for line in [
         "put app2/k 1",
         "ls",
+        "du",
+        "del -dry-run -prefix app",
         "scan app",
         "watch",
         "export",

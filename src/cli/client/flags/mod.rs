@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use super::Command;
 use super::backup::Backup;
+use super::delete::DeleteMode;
+use super::du::Du;
 use super::export::Export;
 use super::import::Import;
 use super::lock::Lock;
@@ -55,11 +57,8 @@ pub(super) enum Action {
         version: bool,
     },
     Delete(Vec<Vec<u8>>, WriteOptions),
-    DeletePrefix {
-        prefix: Vec<u8>,
-        /// Do not ask for confirmation.
-        yes: bool,
-    },
+    DeletePrefix(Vec<u8>, DeleteMode),
+    Du(Du),
     Scan {
         range: Range,
         rows_max: Option<u64>,
@@ -238,6 +237,7 @@ fn parse_action(command: Command, raw: &RawFlags) -> Result<Action, StartError> 
         }),
         (Command::Scan, _) => Err(raw.usage_error("scan takes one PREFIX")),
         (Command::Ls, words) => list(words, raw),
+        (Command::Du, words) => du(words, raw).map(Action::Du),
         (Command::Incr, words) => update_args::incr(words, raw),
         (Command::Expire, words) => update_args::expire(words, raw),
         (Command::Lock, words) => update_args::lock(words, raw),
@@ -252,6 +252,11 @@ fn parse_action(command: Command, raw: &RawFlags) -> Result<Action, StartError> 
 
 fn delete(keys: &[Vec<u8>], raw: &RawFlags) -> Result<Action, StartError> {
     let write_options = raw.condition()?;
+    let mode = match (raw.is_on("dry-run")?, !keys.is_empty() || raw.is_on("yes")?) {
+        (true, _) => DeleteMode::DryRun,
+        (false, true) => DeleteMode::Confirmed,
+        (false, false) => DeleteMode::AskOnTerminal,
+    };
     match (keys, raw.bytes("prefix")) {
         _ if write_options.condition.is_some() && keys.len() != 1 => {
             Err(raw.usage_error("del -if takes one KEY"))
@@ -261,11 +266,11 @@ fn delete(keys: &[Vec<u8>], raw: &RawFlags) -> Result<Action, StartError> {
         ([], Some(prefix)) if prefix.is_empty() => {
             Err(raw.usage_error("-prefix is empty: that would be every key"))
         }
-        ([], Some(prefix)) => Ok(Action::DeletePrefix {
-            prefix,
-            yes: raw.is_on("yes")?,
-        }),
+        ([], Some(prefix)) => Ok(Action::DeletePrefix(prefix, mode)),
         (_, Some(_)) => Err(raw.usage_error("del takes keys or -prefix, not both")),
+        (_, None) if mode == DeleteMode::DryRun => {
+            Err(raw.usage_error("-dry-run goes with -prefix"))
+        }
         (keys, None) => {
             let keys = keys.iter().map(|key| raw.key(key));
             Ok(Action::Delete(
@@ -286,6 +291,22 @@ fn list(words: &[Vec<u8>], raw: &RawFlags) -> Result<Action, StartError> {
             range: raw.ordered_range(words)?,
             delimiter,
             entries_max: raw.value("limit", |text| integer(text, 1..=u64::MAX))?,
+        }),
+    }
+}
+
+fn du(words: &[Vec<u8>], raw: &RawFlags) -> Result<Du, StartError> {
+    let text = |bytes| {
+        String::from_utf8(bytes).map_err(|_| raw.usage_error("PREFIX and -delimiter must be UTF-8"))
+    };
+    match (words, raw.bytes("delimiter").unwrap_or_default()) {
+        ([_, _, ..], _) => Err(raw.usage_error("du takes one PREFIX")),
+        (_, delimiter) if delimiter.is_empty() => Err(raw.usage_error("-delimiter is empty")),
+        (_, delimiter) => Ok(Du {
+            prefix: text(words.concat())?,
+            delimiter: text(delimiter)?,
+            largest: raw.value("largest", |text| integer(text, 1..=u64::MAX))?,
+            json: raw.is_on("json")?,
         }),
     }
 }
@@ -490,6 +511,10 @@ mod tests {
             ("lock -wait soon job -- true", "-wait \"soon\""),
             ("import -if any", "-if \"any\""),
             ("scan a b", "one PREFIX"),
+            ("du a b", "one PREFIX"),
+            ("du -delimiter= a", "-delimiter is empty"),
+            ("du -largest 0", "-largest \"0\""),
+            ("del -dry-run a", "-dry-run goes with -prefix"),
             ("ls a b", "one PREFIX"),
             ("ls -delimiter= a", "-delimiter is empty"),
             ("scan -limit 0", "-limit \"0\""),

@@ -13,7 +13,7 @@ use std::borrow::Cow;
 use super::scan::{StreamProgress, put_unchunked};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::{BULK_BYTES_MIN, PREFIX_DELETE_ROUND_KEYS, PREFIX_DELETE_TIME_MAX};
-use crate::base::scan::Direction;
+use crate::base::scan::{Direction, Projection};
 use crate::base::time::Instant;
 use crate::cluster::quorum::Required;
 use crate::http::response::ContentType;
@@ -38,7 +38,7 @@ const KEY_WRITER: RowWriter = RowWriter {
     },
     end: |_, _, _| {},
     growth: 3,
-    needs_values: false,
+    projection: Projection::Keys,
 };
 
 /// The state of the deletion of a prefix.

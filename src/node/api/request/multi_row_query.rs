@@ -34,6 +34,7 @@ pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
         reverse,
         cursor,
         delimiter,
+        sizes,
     ] = parameters(request, &SCAN_PARAMS)?;
     let delimiter = parse_delimiter(delimiter.as_deref(), prefix.as_deref())?;
     let present = |end: Option<Cow<'a, [u8]>>| end.filter(|end| !end.is_empty());
@@ -57,7 +58,7 @@ pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
             true => to = Some(to.into_iter().fold(next, Ord::min)),
         }
     }
-    let row_format = match row_format(format, keys)? {
+    let row_format = match with_sizes(row_format(format, keys)?, sizes)? {
         RowFormat::Object if count && !reverse => RowFormat::Count,
         _ if count => {
             return Err(ApiError::BadParameter(
@@ -153,6 +154,16 @@ fn row_format(format: Option<Cow<'_, [u8]>>, keys: bool) -> Result<RowFormat, Ap
         (Some(b"ndjson"), false) => Ok(RowFormat::Lines),
         (Some(b"ndjson"), true) => Ok(RowFormat::KeyLines),
         _ => Err(ApiError::BadFormat("format is json or ndjson")),
+    }
+}
+
+/// Applies the parameter `sizes` to a row format.
+fn with_sizes(format: RowFormat, sizes: Option<Cow<'_, [u8]>>) -> Result<RowFormat, ApiError> {
+    match (parse_switch(sizes), format) {
+        (Ok(false), _) => Ok(format),
+        (Ok(true), RowFormat::Lines | RowFormat::KeyLines) => Ok(RowFormat::SizeLines),
+        (Ok(true), _) => Err(ApiError::BadParameter("sizes needs format=ndjson")),
+        (Err(_), _) => Err(ApiError::BadParameter("sizes is true or false")),
     }
 }
 

@@ -113,7 +113,7 @@ pub(super) const DELETE_PARAMS: [&str; 8] = [
 ];
 pub(super) const MGET_PARAMS: [&str; 4] = ["key", "format", "consistency", "r"];
 pub(super) const MGET_POST_PARAMS: [&str; 3] = ["format", "consistency", "r"];
-pub(super) const SCAN_PARAMS: [&str; 12] = [
+pub(super) const SCAN_PARAMS: [&str; 13] = [
     "start",
     "end",
     "prefix",
@@ -126,6 +126,7 @@ pub(super) const SCAN_PARAMS: [&str; 12] = [
     "reverse",
     "cursor",
     "delimiter",
+    "sizes",
 ];
 pub(super) const WATCH_PARAMS: [&str; 4] = ["prefix", "key", "after", "state"];
 pub(super) const BACKUP_PARAMS: [&str; 1] = ["name"];

@@ -1,11 +1,14 @@
 //! Pure. The formats of responses that contain many rows.
 
+use std::io::Write;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::encode::format_version;
 use super::json;
 use crate::base::record::{Row, State};
+use crate::base::scan::Projection;
 use crate::base::version::Version;
 use crate::http::response::ContentType;
 use crate::node::coordinator::scan::merge::RowWriter;
@@ -23,6 +26,8 @@ pub(crate) enum RowFormat {
     Lines,
     /// NDJSON like `Lines`, but without the values.
     KeyLines,
+    /// NDJSON like `KeyLines`, with the length of each value as `bytes`.
+    SizeLines,
     /// `{"count":2}`
     Count,
 }
@@ -37,31 +42,37 @@ impl RowFormat {
                 row: put_member,
                 end: |out, rows, _| out.extend_from_slice(if rows == 0 { b"{}\n" } else { b"}\n" }),
                 growth: GROWTH,
-                needs_values: true,
+                projection: Projection::Values,
             },
             RowFormat::Keys => &RowWriter {
                 row: put_key,
                 end: |out, rows, _| out.extend_from_slice(if rows == 0 { b"[]\n" } else { b"]\n" }),
                 growth: GROWTH,
-                needs_values: false,
+                projection: Projection::Keys,
             },
             RowFormat::Lines => &RowWriter {
                 row: |out, row, _| put_line(out, row, true),
                 end: put_last_line,
                 growth: GROWTH,
-                needs_values: true,
+                projection: Projection::Values,
             },
             RowFormat::KeyLines => &RowWriter {
                 row: |out, row, _| put_line(out, row, false),
                 end: put_last_line,
                 growth: GROWTH,
-                needs_values: false,
+                projection: Projection::Keys,
+            },
+            RowFormat::SizeLines => &RowWriter {
+                row: put_size_line,
+                end: put_last_line,
+                growth: GROWTH,
+                projection: Projection::Sizes,
             },
             RowFormat::Count => &RowWriter {
                 row: |_, _, _| {},
                 end: |out, rows, _| out.extend(format!("{{\"count\":{rows}}}\n").bytes()),
                 growth: 0,
-                needs_values: false,
+                projection: Projection::Keys,
             },
         }
     }
@@ -77,7 +88,7 @@ impl RowFormat {
                         out.extend(if rows == 0 { "{}}\n" } else { "}}\n" }.bytes())
                     },
                     growth: GROWTH,
-                    needs_values: true,
+                    projection: Projection::Values,
                 },
                 &PrefixWriter {
                     prefix: put_prefix,
@@ -91,14 +102,14 @@ impl RowFormat {
                         out.extend(if rows == 0 { "[]}\n" } else { "]}\n" }.bytes())
                     },
                     growth: GROWTH,
-                    needs_values: false,
+                    projection: Projection::Keys,
                 },
                 &PrefixWriter {
                     prefix: put_prefix,
                     end: Some(|out, prefixes| end_prefixes(out, prefixes, "keys")),
                 },
             ),
-            RowFormat::Lines | RowFormat::KeyLines => (
+            RowFormat::Lines | RowFormat::KeyLines | RowFormat::SizeLines => (
                 self.writer(),
                 &PrefixWriter {
                     prefix: put_prefix_line,
@@ -118,7 +129,7 @@ impl RowFormat {
     pub(in crate::node::api) fn kind(self) -> ContentType {
         match self {
             RowFormat::Object | RowFormat::Keys | RowFormat::Count => ContentType::Json,
-            RowFormat::Lines | RowFormat::KeyLines => ContentType::JsonLines,
+            RowFormat::Lines | RowFormat::KeyLines | RowFormat::SizeLines => ContentType::JsonLines,
         }
     }
 }
@@ -162,7 +173,7 @@ fn put_member(out: &mut Vec<u8>, row: Row<'_>, first: bool) {
     }
 }
 
-/// Appends a row as one NDJSON line. The version must be the last field, because `kvstore scan` cuts it off.
+/// Appends a row as one NDJSON line.
 pub(crate) fn put_line(out: &mut Vec<u8>, row: Row<'_>, with_value: bool) {
     out.extend_from_slice(b"{\"key\":");
     json::put_line_string(out, row.key);
@@ -179,11 +190,28 @@ pub(crate) fn put_line(out: &mut Vec<u8>, row: Row<'_>, with_value: bool) {
         }
         _ => {}
     }
+    end_line(out, entry.version, expires_at_ms);
+}
+
+/// Appends a row of [`Projection::Sizes`] as one NDJSON line.
+fn put_size_line(out: &mut Vec<u8>, row: Row<'_>, _first: bool) {
+    out.extend_from_slice(b"{\"key\":");
+    json::put_line_string(out, row.key);
+    if let Some(bytes) = row.entry.projected_size() {
+        write!(out, ",\"bytes\":{bytes}").expect("writing to a Vec cannot fail");
+    }
+    let (entry, expires_at_ms) = row.entry.client_view(0);
+    end_line(out, entry.version, expires_at_ms);
+}
+
+/// Ends the NDJSON line of a row. The version must be the last field, because `kvstore scan` cuts it off.
+#[inline]
+fn end_line(out: &mut Vec<u8>, version: Version, expires_at_ms: Option<u64>) {
     if let Some(expires_at_ms) = expires_at_ms {
         out.extend(format!(",\"ends\":{expires_at_ms}").bytes());
     }
     out.extend_from_slice(b",\"version\":\"");
-    out.extend_from_slice(&format_version(entry.version));
+    out.extend_from_slice(&format_version(version));
     out.extend_from_slice(b"\"}\n");
 }
 

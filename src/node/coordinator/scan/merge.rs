@@ -16,12 +16,13 @@ use crate::base::hash::KeyHash;
 use crate::base::limits::{LISTING_ROWS_PER_ENTRY, PUT_BODY_BYTES_MAX, SCAN_PAGE_ROWS};
 use crate::base::member::NodeId;
 use crate::base::record::Row;
-use crate::base::scan::{Direction, Page, ScanRange};
+use crate::base::scan::{Direction, Page, Projection, ScanRange};
 use crate::base::slices::{Slice, Slices};
 use crate::cluster::live_merge::{LiveMerge, Step};
 use crate::cluster::merge::InvalidPage;
 use crate::cluster::reverse_search::{PROBE_ROWS_MIN, ReverseSearch};
 use crate::node::sources::{ScanSource, standalone_sources};
+use crate::wire::hello::{PROTOCOL_VERSION_SCAN_OPTIONS, PROTOCOL_VERSION_SCAN_SIZES};
 
 /// The encoder for the rows of a response.
 pub(crate) struct RowWriter {
@@ -31,8 +32,8 @@ pub(crate) struct RowWriter {
     pub end: fn(out: &mut Vec<u8>, rows: u64, cut: bool),
     /// The maximum number of output bytes for one byte of a row.
     pub growth: usize,
-    /// False if the response shows no values, so that they need not be read.
-    pub needs_values: bool,
+    /// What the response shows of the values. No more than that is read.
+    pub projection: Projection,
 }
 
 /// What a client wants to scan.
@@ -82,6 +83,8 @@ struct Stream {
     rows_max: usize,
     /// Present if the source is an older member that is read in reverse.
     search: Option<Box<ReverseSearch>>,
+    /// What the latest page was asked for. An older member is asked for values instead of sizes.
+    projection: Projection,
 }
 
 /// The merge of one scan.
@@ -172,10 +175,10 @@ impl ScanMerge {
         self.query.rows_max.is_some()
     }
 
-    /// Returns the next page to request. `supports_options` says whether a peer understands scan options.
+    /// Returns the next page to request. `has_version` says whether a peer has at least the given protocol version.
     pub(crate) fn next_page_request(
         &mut self,
-        supports_options: impl Fn(NodeId) -> bool,
+        has_version: impl Fn(NodeId, u16) -> bool,
     ) -> Option<PageRequest> {
         if self.is_done {
             return None;
@@ -194,7 +197,8 @@ impl ScanMerge {
             (after, stream.search) = (Some(target), None);
         }
         let ignores_rows = query.listing.as_deref().is_some_and(Listing::ignores_rows);
-        let is_older = !source.node.is_none_or(supports_options);
+        let predates = |first| source.node.is_some_and(|node| !has_version(node, first));
+        let is_older = predates(PROTOCOL_VERSION_SCAN_OPTIONS);
         if is_older && query.direction == Direction::Reverse && stream.search.is_none() {
             let bounds = [query.from.as_deref(), query.to.as_deref()];
             stream.search = Some(Box::new(ReverseSearch::new(bounds, after.as_deref())));
@@ -220,8 +224,13 @@ impl ScanMerge {
         if with_options {
             range.direction = query.direction;
             range.live_at_ms = (!with_tombstones).then_some(self.now_ms);
-            range.keys_only = !query.writer.needs_values || ignores_rows;
+            range.projection = match query.writer.projection {
+                Projection::Values if ignores_rows => Projection::Keys,
+                Projection::Sizes if predates(PROTOCOL_VERSION_SCAN_SIZES) => Projection::Values,
+                projection => projection,
+            };
         }
+        stream.projection = range.projection;
         Some(PageRequest {
             id: self.first_id + at,
             range,
@@ -305,6 +314,7 @@ impl ScanMerge {
                 is_abandoned: false,
                 rows_max,
                 search: None,
+                projection: Projection::Values,
             }));
     }
 
@@ -349,6 +359,13 @@ impl ScanMerge {
         if let Some(listing) = &self.query.listing {
             self.streams[at].rows_max = listing.next_page_rows(&rows, self.now_ms);
         }
+        let lacks_size =
+            |row: Row<'_>| row.entry.projected_size().is_none() && !row.entry.is_deletion();
+        let rows = match (self.query.writer.projection, self.streams[at].projection) {
+            (Projection::Sizes, Projection::Values) => rows.to_sizes(),
+            (Projection::Sizes, _) if rows.iter().any(lacks_size) => return Err(InvalidPage),
+            _ => rows,
+        };
         self.merge.add(at, rows, resume, page.omits_dead_rows)
     }
 

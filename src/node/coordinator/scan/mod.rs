@@ -45,9 +45,9 @@ impl ScanContext<'_> {
         cluster.map_or(0, |cluster| cluster.members.placement.number)
     }
 
-    fn supports_options(&self, node: NodeId) -> bool {
+    fn has_protocol_version(&self, node: NodeId, first: u16) -> bool {
         let cluster = self.cluster.as_ref();
-        cluster.is_some_and(|cluster| cluster.members.peers.supports_scan_options(node))
+        cluster.is_some_and(|cluster| cluster.members.peers.has_protocol_version(node, first))
     }
 }
 

@@ -99,7 +99,7 @@ impl PendingScan {
         while self.failure.is_none()
             && let Some(request) = self
                 .merge
-                .next_page_request(|node| core.supports_options(node))
+                .next_page_request(|node, first| core.has_protocol_version(node, first))
         {
             self.request_page(core, request);
         }

@@ -11,8 +11,8 @@ use crate::cluster::PeerState;
 use crate::node::shared::counters::{Metric, Snapshot};
 use crate::wire::epochs::Generation;
 use crate::wire::hello::{
-    PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_PAXOS, PROTOCOL_VERSION_SCAN_OPTIONS,
-    PROTOCOL_VERSION_SUCCESSORS, PROTOCOL_VERSION_WATCH, PROTOCOL_VERSION_ZONE_REPLICAS,
+    PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_PAXOS, PROTOCOL_VERSION_SUCCESSORS,
+    PROTOCOL_VERSION_WATCH, PROTOCOL_VERSION_ZONE_REPLICAS,
 };
 
 /// How long scans prefer other replicas to one with corrupt data. After that, a scan finds out whether the corruption
@@ -74,9 +74,9 @@ impl Peers {
         self.peers[node.index()].protocol_version >= Some(PROTOCOL_VERSION_ZONE_REPLICAS)
     }
 
-    /// True if the protocol version that the member last reported supports scans with options.
-    pub(crate) fn supports_scan_options(&self, node: NodeId) -> bool {
-        self.peers[node.index()].protocol_version >= Some(PROTOCOL_VERSION_SCAN_OPTIONS)
+    /// True if the protocol version that the member last reported is at least `first`.
+    pub(crate) fn has_protocol_version(&self, node: NodeId, first: u16) -> bool {
+        self.peers[node.index()].protocol_version >= Some(first)
     }
 
     /// True if the member is known to have a protocol version below `first`.

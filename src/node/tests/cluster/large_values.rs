@@ -106,3 +106,45 @@ fn a_large_value_with_a_flipped_bit_is_restored_from_other_replicas() {
     assert_eq!(cluster.metric(B, "gaps"), 0);
     assert_has_all(&cluster, B);
 }
+
+#[test]
+fn sizes_exclude_metadata_and_dead_rows_and_come_from_no_blob_file() {
+    let cluster = start();
+    let long = value(0);
+    for (key, options, value) in [
+        ("a", "", &*long),
+        ("b", "&ttl=1h&if=absent", &long),
+        ("c", "&ttl=1h", "four"),
+        ("d", "", ""),
+        ("deleted", "", &long),
+        ("expired", "&ttl=100ms", &long),
+    ] {
+        let body = format!(r#"{{"key":"{key}","value":"{value}"}}"#);
+        assert_eq!(
+            cluster.request(A, &post(&format!("/put?w=3{options}"), &body)),
+            "200 OK"
+        );
+    }
+    let deletion = cluster.request(A, &post("/delete?key=deleted&if=present", ""));
+    assert_eq!(deletion, "200 Deleted");
+    cluster.world.run_for(Duration::from_secs(1));
+    let disks = [A, B, C].map(|node| {
+        assert!(cluster.metric(node, "blob_bytes") >= 2 * 4800);
+        let disk = cluster.world.disk(ip_of(node));
+        disk.rot_reads(".blob", 1);
+        disk
+    });
+    for options in ["r=1", "r=3", "r=3&reverse=true&limit=100"] {
+        let lines = cluster.request(A, &get(&format!("/scan?sizes&format=ndjson&{options}")));
+        for part in [
+            r#"{"key":"a","bytes":4800,"version":"#,
+            r#"{"key":"b","bytes":4800,"ends":"#,
+            r#"{"key":"c","bytes":4,"ends":"#,
+            r#"{"key":"d","bytes":0,"version":"#,
+            r#"{"end":true,"rows":4}"#,
+        ] {
+            assert!(lines.contains(part), "{options}: {lines}");
+        }
+    }
+    assert!(disks.iter().all(|disk| disk.rotten_reads() == 0));
+}

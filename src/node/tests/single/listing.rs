@@ -34,6 +34,12 @@ fn one_level_of_keys_is_listed_in_every_format() {
             list("&keys&reverse&limit=3"),
             r#"200 {"prefixes":["a/b/"],"keys":["a/y::1","a/x"]}"#,
         ),
+        (
+            list("&sizes&format=ndjson&start=a/b"),
+            "200 {\"prefix\":\"a/b/\"}\n{\"key\":\"a/x\",\"bytes\":1,\"version\":",
+        ),
+        (list("&sizes"), "400 sizes needs format=ndjson"),
+        (list("&sizes=9&format=ndjson"), "400 sizes is true or false"),
         (list("&count"), r#"200 {"count":4}"#),
         (
             list("&format=ndjson&start=a/a&end=a/c"),

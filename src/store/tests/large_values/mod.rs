@@ -16,7 +16,7 @@ use super::{TestShard, options, world};
 use crate::base::hash::KeyHash;
 use crate::base::record::{Entry, OwnedEntry, Row, State};
 use crate::base::row_meta::RowMeta;
-use crate::base::scan::ScanRange;
+use crate::base::scan::{Projection, ScanRange};
 use crate::base::slices::{Slice, Slices};
 use crate::base::version::Version;
 use crate::rt::Rt;
@@ -300,7 +300,7 @@ fn keys_versions_and_metadata_are_read_without_blobs() {
         world.disk(1).rot_reads(".blob", 1);
         let (store, range) = (&shard.store, ScanRange::default());
         let keys_only = ScanRange {
-            keys_only: true,
+            projection: Projection::Keys,
             ..ScanRange::default()
         };
         let keys = store.scan_page(&keys_only, 100, 4096).await.unwrap();

@@ -58,7 +58,7 @@ fn add(scan: &mut ScanMerge, at: usize, keys: &[&str], more: bool) {
 }
 
 fn requested_shards(scan: &mut ScanMerge) -> Vec<usize> {
-    let mut shards: Vec<usize> = std::iter::from_fn(|| scan.next_page_request(|_| true))
+    let mut shards: Vec<usize> = std::iter::from_fn(|| scan.next_page_request(|_, _| true))
         .map(|request| request.id)
         .collect();
     shards.sort_unstable();
@@ -79,7 +79,7 @@ fn a_row_is_written_only_after_every_shard_has_sent_a_page() {
     let PageRequest {
         id: shard, range, ..
     } = scan
-        .next_page_request(|_| true)
+        .next_page_request(|_, _| true)
         .expect("shard 1 needs another page");
     assert_eq!((shard, range.after.as_deref()), (1, Some(&b"d"[..])));
     add(&mut scan, 1, &[], false);
@@ -119,7 +119,7 @@ fn a_page_is_no_longer_than_the_limit_needs() {
     for (shards, limit, want) in [(1, Some(100), 101), (4, Some(100), 39), (1, None, 256)] {
         let mut scan = forward([None, None], limit, shards);
         let PageRequest { rows_max, .. } =
-            scan.next_page_request(|_| true).expect("all are wanted");
+            scan.next_page_request(|_, _| true).expect("all are wanted");
         assert_eq!(rows_max, want, "{shards} {limit:?}");
     }
 }
@@ -182,8 +182,11 @@ fn a_scan_of_keys_or_a_count_asks_for_no_values() {
     ] {
         let mut scan = forward([None, None], None, 1);
         scan.query.writer = format.writer();
-        let range = scan.next_page_request(|_| true).unwrap().range;
-        assert_eq!(range.keys_only, format != RowFormat::Lines);
+        let range = scan.next_page_request(|_, _| true).unwrap().range;
+        assert_eq!(
+            range.projection == Projection::Keys,
+            format != RowFormat::Lines
+        );
     }
 }
 
@@ -197,5 +200,27 @@ fn a_failed_node_is_replaced_from_its_slowest_shard_in_either_direction() {
         add(&mut scan, 2, &[], false);
         let remainder = scan.abandon_node(None).expect("two shards have more rows");
         assert_eq!(remainder.after.as_deref(), Some(&slowest[..]));
+    }
+}
+
+#[test]
+fn members_of_every_version_give_the_same_sizes() {
+    for (version, projection, sent) in [
+        (4, Projection::Values, "hello"),
+        (7, Projection::Values, "hello"),
+        (8, Projection::Sizes, "\x05\0\0\0"),
+    ] {
+        let mut scan = forward([None, None], None, 1);
+        scan.query.writer = RowFormat::SizeLines.writer();
+        scan.streams[0].source.node = Some(NodeId(1));
+        let request = scan.next_page_request(|_, first| version >= first);
+        assert_eq!(request.unwrap().range.projection, projection);
+        if projection == Projection::Sizes {
+            assert!(scan.add(0, page(&[row("a", "hello")], None)).is_err());
+        }
+        scan.add(0, page(&[row("a", sent)], None)).expect("valid");
+        let mut out = Vec::new();
+        assert_eq!(scan.write(&mut out, 999), ScanProgress::Done);
+        assert!(out.starts_with(br#"{"key":"a","bytes":5,"#), "{version}");
     }
 }

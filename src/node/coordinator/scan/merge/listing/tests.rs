@@ -10,6 +10,7 @@ use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::record::{Entry, State};
 use crate::base::scan::Page;
+use crate::base::scan::Projection;
 use crate::base::version::Version;
 use crate::node::api::response::row_format::RowFormat;
 use crate::node::sources::ScanSource;
@@ -90,7 +91,11 @@ impl Replicas {
                 page.omits_dead_rows = true;
                 continue;
             }
-            let value = State::text(if range.keys_only { "" } else { "v" });
+            let value = State::text(if range.projection == Projection::Keys {
+                ""
+            } else {
+                "v"
+            });
             let state = if is_live { value } else { State::Deleted };
             let version = Version {
                 hlc: hlc << 20,
@@ -139,7 +144,7 @@ impl Replicas {
                 ScanProgress::Blocked => {
                     self.waits += usize::from(requests.is_empty());
                     requests.extend(std::iter::from_fn(|| {
-                        scan.next_page_request(|_| !self.are_older)
+                        scan.next_page_request(|_, _| !self.are_older)
                     }));
                     let request = requests.swap_remove(self.rng.usize(..requests.len()));
                     scan.add(request.id, self.page(&request))

@@ -1,0 +1,151 @@
+//! `kvstore du`: sums the sizes of values for each common prefix, or finds the largest values.
+//!
+//! Memory grows with the lines of the result, not with the keys. Nothing is printed unless the whole range was read.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::io::IsTerminal;
+
+use serde_json::json;
+
+use super::ndjson::escape_separators;
+use super::nodes::Nodes;
+use super::options::Range;
+use super::pages::{KeySize, Pages};
+use super::print;
+use super::progress::Progress;
+use crate::base::units::show_bytes;
+use crate::cli::StartError;
+use crate::cli::server::log::escape;
+
+/// The arguments of `kvstore du`.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Du {
+    pub(super) prefix: String,
+    pub(super) delimiter: String,
+    /// If set, this many keys are listed instead of the prefixes.
+    pub(super) largest: Option<u64>,
+    pub(super) json: bool,
+}
+
+/// The keys with one common prefix.
+#[derive(Default)]
+struct Group {
+    /// `None` for the keys that have no further delimiter.
+    prefix: Option<String>,
+    keys: u64,
+    bytes: u64,
+}
+
+pub(super) fn du(nodes: &mut Nodes, du: &Du) -> Result<(), StartError> {
+    let text = match (du.largest, du.json) {
+        (None, false) => group_table(&groups(nodes, du)?),
+        (None, true) => group_lines(&groups(nodes, du)?, &du.prefix),
+        (Some(count), false) => key_table(&largest_keys(nodes, &du.prefix, count)?),
+        (Some(count), true) => key_lines(&largest_keys(nodes, &du.prefix, count)?),
+    };
+    print(&escape_separators(text.as_bytes())).map(drop)
+}
+
+/// Visits the keys with a prefix in ascending order.
+fn scan(nodes: &mut Nodes, prefix: &str, mut visit: impl FnMut(KeySize)) -> Result<(), StartError> {
+    let range = Range {
+        prefix: prefix.into(),
+        ..Range::default()
+    };
+    let mut pages = Pages::new(&range, None, true).with_sizes();
+    let mut progress = Progress::start(nodes.options().quiet || !std::io::stderr().is_terminal());
+    while let Some(page) = pages.next(nodes)? {
+        let rows = page.sizes()?;
+        if let Some(last) = rows.last() {
+            let bytes = rows.iter().map(|row| row.bytes as usize).sum();
+            progress.add(page.rows, bytes, &last.key);
+        }
+        rows.into_iter().for_each(&mut visit);
+    }
+    Ok(())
+}
+
+/// Returns the groups one level down, largest first.
+fn groups(nodes: &mut Nodes, du: &Du) -> Result<Vec<Group>, StartError> {
+    // The first group has the keys without a common prefix. The keys of each other group are adjacent.
+    let mut groups = vec![Group::default()];
+    scan(nodes, &du.prefix, |row| {
+        let prefix = common_prefix(&row.key, du);
+        if prefix.is_some()
+            && groups
+                .last()
+                .is_none_or(|last| last.prefix.as_deref() != prefix)
+        {
+            groups.push(Group {
+                prefix: prefix.map(str::to_owned),
+                ..Group::default()
+            });
+        }
+        let at = prefix.map_or(0, |_| groups.len() - 1);
+        groups[at].keys += 1;
+        groups[at].bytes += row.bytes;
+    })?;
+    groups.retain(|group| group.keys > 0);
+    groups.sort_by_key(|group| Reverse(group.bytes));
+    Ok(groups)
+}
+
+fn common_prefix<'a>(key: &'a str, du: &Du) -> Option<&'a str> {
+    let (_, rest) = key.strip_prefix(&du.prefix)?.split_once(&du.delimiter)?;
+    key.strip_suffix(rest)
+}
+
+/// Returns the `count` keys with the largest values, largest first.
+fn largest_keys(nodes: &mut Nodes, prefix: &str, count: u64) -> Result<Vec<KeySize>, StartError> {
+    let mut kept = BinaryHeap::new();
+    scan(nodes, prefix, |row| {
+        kept.push((Reverse(row.bytes), row.key));
+        if kept.len() as u64 > count {
+            kept.pop();
+        }
+    })?;
+    let sorted = kept.into_sorted_vec().into_iter();
+    Ok(sorted
+        .map(|(Reverse(bytes), key)| KeySize { key, bytes })
+        .collect())
+}
+
+fn group_table(groups: &[Group]) -> String {
+    let line = |bytes, keys: u64, name: &str| {
+        format!("{:>9}  {keys:>10}  {}\n", show_bytes(bytes), escape(name))
+    };
+    let mut text = format!("{:>9}  {:>10}  PREFIX\n", "SIZE", "KEYS");
+    for group in groups {
+        let name = group.prefix.as_deref().unwrap_or("(keys at this level)");
+        text += &line(group.bytes, group.keys, name);
+    }
+    let bytes = groups.iter().map(|group| group.bytes).sum();
+    text + &line(
+        bytes,
+        groups.iter().map(|group| group.keys).sum(),
+        "(total)",
+    )
+}
+
+fn group_lines(groups: &[Group], parent: &str) -> String {
+    let line = |group: &Group| {
+        let (prefix, direct) = match &group.prefix {
+            Some(prefix) => (json!(prefix), ""),
+            None => (json!(parent), ",\"direct\":true"),
+        };
+        let Group { keys, bytes, .. } = group;
+        format!("{{\"prefix\":{prefix},\"keys\":{keys},\"bytes\":{bytes}{direct}}}\n")
+    };
+    groups.iter().map(line).collect()
+}
+
+fn key_table(rows: &[KeySize]) -> String {
+    let line = |row: &KeySize| format!("{:>9}  {}\n", show_bytes(row.bytes), escape(&row.key));
+    format!("{:>9}  KEY\n", "SIZE") + &rows.iter().map(line).collect::<String>()
+}
+
+fn key_lines(rows: &[KeySize]) -> String {
+    let line = |row: &KeySize| format!("{{\"key\":{},\"bytes\":{}}}\n", json!(row.key), row.bytes);
+    rows.iter().map(line).collect()
+}
