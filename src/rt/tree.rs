@@ -75,6 +75,15 @@ pub(crate) fn copy(from: &Path, to: &Path) -> io::Result<u64> {
     to.finish().map(|()| bytes)
 }
 
+/// Makes a hard link to a regular file, with a name that [`create`] accepts.
+pub(crate) fn link(from: &Path, to: &Path) -> io::Result<()> {
+    if !fs::symlink_metadata(from)?.is_file() {
+        return Err(io::Error::other("not a regular file"));
+    }
+    to.parent().map_or(Ok(()), fs::create_dir_all)?;
+    fs::hard_link(from, to)
+}
+
 /// Creates a directory and its missing parents durably.
 pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
     let dir = std::path::absolute(dir)?;

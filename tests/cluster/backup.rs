@@ -1,6 +1,7 @@
 //! Follows the steps of docs/backup.md with a backup that three nodes made under load.
 
 mod failover;
+mod member_down;
 mod restore;
 
 use std::fs::{self, File};

@@ -2,6 +2,7 @@
 
 mod downloads;
 mod formats;
+mod incremental;
 mod rotation;
 mod system_calls;
 

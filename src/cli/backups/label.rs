@@ -1,7 +1,9 @@
-//! Reads the file `BACKUP`, which marks a directory as the backup of one member and lists its files.
+//! Reads and amends the file `BACKUP`, which marks a directory as the backup of one member and lists its files.
 
+use std::io;
 use std::path::Path;
 
+use crate::base::checksummed;
 use crate::base::limits::BACKUP_LABEL_BYTES_MAX;
 use crate::node::shared::backup_files::{BackupLabel, LABEL};
 use crate::rt::blocking_fs;
@@ -18,6 +20,14 @@ pub(in crate::cli) fn read_label(dir: &Path) -> Result<Option<BackupLabel>, Stri
         Some((path, _)) => Err(format!("it lists the path {path:?}, which no backup has")),
         None => Ok(Some(label)),
     }
+}
+
+/// Records in the backup `dir` which members its set has left out, so that the restored node sends them their rows.
+pub(super) fn record_missing(dir: &Path, missing: &[String]) -> io::Result<()> {
+    let label = read_label(dir).map_err(io::Error::other)?;
+    let mut label = label.ok_or(io::ErrorKind::NotFound)?;
+    label.missing = missing.to_vec();
+    blocking_fs::replace_small(&dir.join(LABEL), &checksummed::encode(&label))
 }
 
 /// True if `path` is relative, cannot escape its directory, and has only the characters that backups use.

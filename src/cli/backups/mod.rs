@@ -7,6 +7,7 @@ pub(super) mod coverage;
 pub(super) mod label;
 mod member_list;
 pub(super) mod restore;
+pub(super) mod reuse;
 pub(super) mod rotation;
 pub(super) mod set;
 pub(super) mod staging;

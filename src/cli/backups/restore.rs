@@ -16,6 +16,7 @@ use super::{
     check_listed_files, describe_nested, first_damage, has_served, io_failure, start_command,
 };
 use crate::base::checksummed;
+use crate::base::slices::Slices;
 use crate::cli::args::flag::{Syntax, flag, switch};
 use crate::cli::client::progress::Progress;
 use crate::cli::offline::damage_report;
@@ -27,6 +28,8 @@ use crate::cli::server::identity;
 use crate::cli::server::log::{escape, format_time};
 use crate::cli::{StartError, help_if_requested, print_to, write_output};
 use crate::cluster::ring::ring_name;
+use crate::node::peer::membership::members_file;
+use crate::node::peer::membership::members_file::MembersFile;
 use crate::node::shared::backup_files::{BackupLabel, IDENTITY, LABEL, RESTORED, Restored};
 use crate::remote::split_scheme;
 use crate::rt::{blocking_fs, linux, tree};
@@ -50,6 +53,8 @@ struct Source {
     label: BackupLabel,
     /// Its entry in `BACKUPSET`, if it is part of a set.
     entry: Option<MemberBackup>,
+    /// The requested member, if the set has left it out. The backup is then another's, and supplies the configuration.
+    missing_member: Option<String>,
 }
 
 /// DATA_DIR, while it is marked as incomplete and locked against other restores.
@@ -76,16 +81,31 @@ pub(in crate::cli) fn restore(
     linux::prepare_process();
     check_disjoint(&options.dir, data_dir, HELP_HINT)?;
     check_target(data_dir)?;
-    let Source { dir, label, entry } = choose(&options)?;
+    let Source {
+        dir,
+        label,
+        entry,
+        missing_member,
+    } = choose(&options)?;
     let target = Target::mark(data_dir)?;
+    let list = match &missing_member {
+        Some(name) => list_for(name, &dir).map(Some),
+        None => verify(&dir),
+    };
     // If the markers cannot be removed, the next restore accepts them.
-    let list = verify(&dir).inspect_err(|_| target.undo().unwrap_or_default())?;
+    let list = list.inspect_err(|_| target.undo().unwrap_or_default())?;
     let replication = label
         .replication
         .or(entry.as_ref().and_then(|it| it.replication));
     let decided = list.as_ref().filter(|list| list.is_decided);
     let restored = decided.map(|list| Restored::new(list.as_settings(), replication));
-    install(&dir, &label, restored.as_ref(), &options)?;
+    match list.as_ref().filter(|_| missing_member.is_some()) {
+        Some(list) => {
+            install_empty(list, restored.as_ref(), data_dir).map_err(io_failure(data_dir))?
+        }
+        None => install(&dir, &label, restored.as_ref(), &options)?,
+    }
+    options.report_result(&label, missing_member.as_deref());
 
     let program = std::env::args_os()
         .next()
@@ -103,12 +123,6 @@ pub(in crate::cli) fn restore(
         true => "N, W and R as they were set, ",
         false => "",
     };
-    options.report(&format!(
-        "restored {} as of {} to {}",
-        label.member.as_deref().unwrap_or("the node"),
-        format_time(label.began_ms),
-        data_dir.display()
-    ));
     options.report(&format!(
         "start it with the command below, and with the settings that are not in the backup, such as {quorums}\
          CLUSTER_CONSISTENCY, NET_LISTEN, tokens, CLUSTER_SECRET and TLS"
@@ -176,6 +190,27 @@ impl RestoreOptions {
         }
     }
 
+    fn report_result(&self, label: &BackupLabel, missing_member: Option<&str>) {
+        let data_dir = self.data_dir.display();
+        self.report(&match missing_member {
+            Some(name) => format!(
+                "{name} was down and is missing from the backup, so {data_dir} is empty except for the configuration; \
+                 the other restored members will send it their rows"
+            ),
+            None => format!(
+                "restored {} as of {} to {data_dir}",
+                label.member.as_deref().unwrap_or("the node"),
+                format_time(label.began_ms)
+            ),
+        });
+        for name in label.missing.iter().filter(|_| missing_member.is_none()) {
+            self.report(&format!(
+                "{name} was down and is missing from the backup; to bring it back, run kvstore restore -member {name} \
+                 too, which prepares an empty directory that the others fill"
+            ));
+        }
+    }
+
     /// True if `-member` is absent or names `member`, either as `host:port` or as a URL.
     fn accepts(&self, member: Option<&str>) -> bool {
         self.member.as_ref().is_none_or(|requested| {
@@ -194,8 +229,14 @@ fn damaged(dir: &Path, location: &str) -> StartError {
 
 /// Finds the member's backup that the arguments select, and checks that it is an unmodified backup.
 fn choose(options: &RestoreOptions) -> Result<Source, StartError> {
-    let entry = match BackupSet::read(&options.dir)? {
-        Some(set) => Some(choose_in_set(options, &set)?),
+    let set = BackupSet::read(&options.dir)?;
+    let mut missing = set.iter().flat_map(|set| &set.missing);
+    let missing_member = missing
+        .find(|name| options.member.is_some() && options.accepts(Some(name)))
+        .cloned();
+    let entry = match &set {
+        Some(set) if missing_member.is_some() => Some(any_in_set(&options.dir, set)?),
+        Some(set) => Some(choose_in_set(options, set)?),
         None => None,
     };
     let mut dir = options.dir.clone();
@@ -235,7 +276,12 @@ fn choose(options: &RestoreOptions) -> Result<Source, StartError> {
             "leave out -member",
         ));
     }
-    Ok(Source { dir, label, entry })
+    Ok(Source {
+        dir,
+        label,
+        entry,
+        missing_member,
+    })
 }
 
 /// Refuses a path that holds neither a node's data nor backups. [`OfflineDir::open`] would also refuse it, but with
@@ -266,7 +312,8 @@ fn choose_in_set(options: &RestoreOptions, set: &BackupSet) -> Result<MemberBack
             || options.member.as_ref() == Some(&entry.folder)
     });
     let [chosen] = chosen[..] else {
-        let names: Vec<&str> = set.members.iter().map(MemberBackup::name).collect();
+        let mut names: Vec<&str> = set.members.iter().map(MemberBackup::name).collect();
+        names.extend(set.missing.iter().map(String::as_str));
         let error = match &options.member {
             Some(requested) => format!("{} has no member {requested}", dir.display()),
             None => format!("{} has {} members", dir.display(), names.len()),
@@ -294,6 +341,24 @@ fn choose_in_set(options: &RestoreOptions, set: &BackupSet) -> Result<MemberBack
         }
     }
     Ok(chosen.clone())
+}
+
+/// Selects any member whose backup is in the set `dir`.
+fn any_in_set(dir: &Path, set: &BackupSet) -> Result<MemberBackup, StartError> {
+    let found = set.members.iter().find(|it| it.mismatch(dir).is_none());
+    found
+        .cloned()
+        .ok_or_else(|| damaged(dir, "it has the backup of no member"))
+}
+
+/// Returns the member list of the backup `dir`, for the other member `name`.
+fn list_for(name: &str, dir: &Path) -> Result<MemberList, StartError> {
+    let list = MemberList::read(dir).map_err(|why| damaged(dir, &why))?;
+    let list = list.ok_or_else(|| damaged(dir, "it has no list of members"))?;
+    Ok(MemberList {
+        me: name.to_owned(),
+        ..list
+    })
 }
 
 /// Reads every file of a member's backup, and returns its member list.
@@ -402,6 +467,29 @@ fn install(
     })
 }
 
+/// Prepares DATA_DIR for a member that the backup has left out. It gets the configuration, and a record that it lacks
+/// all rows, so that it answers no read before the others have filled it.
+fn install_empty(list: &MemberList, restored: Option<&Restored>, dir: &Path) -> io::Result<()> {
+    let members = MembersFile {
+        last_start: Some((list.topology.clone(), list.me.clone())),
+        decided: list.is_decided,
+        missing_slices: Slices::ALL,
+        ..MembersFile::default()
+    };
+    let restored = restored.map(|it| (RESTORED, checksummed::encode(it)));
+    remove_earlier_attempt(dir)?;
+    for (name, content) in restored
+        .into_iter()
+        .chain([(members_file::FILE, members.encode())])
+    {
+        let path = dir.join(name);
+        blocking_fs::replace_small(&path, &content)?;
+        tree::chown_like(&path, dir)?;
+        tree::sync(&path)?;
+    }
+    Ok(())
+}
+
 /// Removes the files of an interrupted restore, except for its markers. Files with other names are kept, because they
 /// may belong to the operator.
 fn remove_earlier_attempt(dir: &Path) -> io::Result<()> {
@@ -424,10 +512,11 @@ fn remove_earlier_attempt(dir: &Path) -> io::Result<()> {
         .flatten()
         .map(|it| it.files)
         .unwrap_or_default();
-    let mut paths = listed
-        .iter()
-        .map(|(path, _)| &**path)
-        .chain([RESTORED, LABEL]);
+    let mut paths =
+        listed
+            .iter()
+            .map(|(path, _)| &**path)
+            .chain([members_file::FILE, RESTORED, LABEL]);
     paths.try_for_each(|path| tree::remove(&dir.join(path)))
 }
 

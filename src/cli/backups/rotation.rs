@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use super::member_list::read_checksummed;
+use super::set::BackupSet;
 use super::{io_failure, is_unused, set, staging};
 use crate::cli::StartError;
 use crate::cli::server::log::format_time;
@@ -43,6 +44,12 @@ impl Rotation {
         self.parent.join(&self.own)
     }
 
+    /// Returns the paths of the complete sets, newest first.
+    pub(in crate::cli) fn existing(&self) -> Vec<PathBuf> {
+        let names = dated_sets(&self.parent).unwrap_or_default();
+        names.iter().rev().map(|it| self.parent.join(it)).collect()
+    }
+
     /// Points `latest` at the set that was started last, which may be that of a run that has overtaken this one.
     pub(in crate::cli) fn mark_latest(&self, warn: impl Fn(&str)) -> Result<(), StartError> {
         let parent = &self.parent;
@@ -60,12 +67,22 @@ impl Rotation {
 
     /// Removes the oldest sets of this run's store until `keep` remain, this run's included, and returns their paths.
     /// Sets with a later date do not count. Sets of other stores, and those on which a node has run, get a warning.
+    /// So does the newest set with all members, if it stays only for that reason.
     pub(in crate::cli) fn remove_old(
         &self,
         keep: usize,
         warn: impl Fn(&str),
     ) -> Result<Vec<PathBuf>, StartError> {
         let mut names = self.earlier_sets_of_store(&warn)?;
+        let has_all_members = |name: &&String| {
+            let set = BackupSet::read(&self.parent.join(name));
+            set.ok().flatten().is_some_and(|set| set.missing.is_empty())
+        };
+        let with_all_members = names
+            .iter()
+            .chain([&self.own])
+            .rfind(has_all_members)
+            .cloned();
         names.truncate((names.len() + 1).saturating_sub(keep));
         let mut removed = Vec::new();
         for name in names {
@@ -74,6 +91,11 @@ impl Rotation {
                 let path = path.display();
                 warn(&format!(
                     "{path} is not removed, because a node has run on it"
+                ));
+            } else if with_all_members.as_ref() == Some(&name) {
+                let path = path.display();
+                warn(&format!(
+                    "{path} is not removed, because it is the newest backup with all members"
                 ));
             } else {
                 staging::remove_set(&self.parent, &name).map_err(io_failure(&path))?;

@@ -6,7 +6,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::io_failure;
-use super::label::{is_plain_path, read_label};
+use super::label::{is_plain_path, read_label, record_missing};
 use crate::base::checksummed;
 use crate::cli::StartError;
 use crate::node::shared::backup_files::Replication;
@@ -21,6 +21,9 @@ const FORMAT: u32 = 1;
 pub(in crate::cli) struct BackupSet {
     format: u32,
     pub members: Vec<MemberBackup>,
+    /// The members that were down, and that `-allow-down` has left out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<String>,
 }
 
 /// The backup of one member within a set.
@@ -39,10 +42,11 @@ pub(in crate::cli) struct MemberBackup {
 }
 
 impl BackupSet {
-    pub(in crate::cli) fn new(members: Vec<MemberBackup>) -> BackupSet {
+    pub(in crate::cli) fn new(members: Vec<MemberBackup>, missing: Vec<String>) -> BackupSet {
         BackupSet {
             format: FORMAT,
             members,
+            missing,
         }
     }
 
@@ -68,7 +72,12 @@ impl BackupSet {
         }
     }
 
+    /// Completes the set in `dir`, which already has the backups of its members.
     pub(in crate::cli) fn write(&self, dir: &Path) -> Result<(), StartError> {
+        for member in self.members.iter().filter(|_| !self.missing.is_empty()) {
+            let folder = dir.join(&member.folder);
+            record_missing(&folder, &self.missing).map_err(io_failure(&folder))?;
+        }
         let path = dir.join(FILE);
         blocking_fs::replace_small(&path, &checksummed::encode(self)).map_err(io_failure(&path))
     }

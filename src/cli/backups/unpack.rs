@@ -81,11 +81,22 @@ impl<'a> Unpacker<'a> {
         Ok(())
     }
 
-    /// Checks that the archive is complete and held exactly the files of a backup, and then makes these durable.
-    pub(in crate::cli) fn finish(mut self) -> io::Result<()> {
-        if self.zero_blocks < END_BLOCKS {
-            return Err(invalid("the archive is cut off"));
+    /// Checks that the archive is complete. Another may follow.
+    pub(in crate::cli) fn end_archive(&mut self) -> io::Result<()> {
+        self.header.clear();
+        match std::mem::take(&mut self.zero_blocks) {
+            END_BLOCKS.. => Ok(()),
+            _ => Err(invalid("the archive is cut off")),
         }
+    }
+
+    /// Records a file that has been linked into the directory instead of being unpacked.
+    pub(in crate::cli) fn add_linked(&mut self, path: String) {
+        self.paths.push(path);
+    }
+
+    /// Checks that the directory has got exactly the files of a backup, and then makes these durable.
+    pub(in crate::cli) fn finish(mut self) -> io::Result<()> {
         let label = read_label(self.dir).map_err(|why| invalid(&format!("{LABEL}: {why}")))?;
         let listed = label
             .iter()

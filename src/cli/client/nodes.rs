@@ -134,6 +134,7 @@ impl Nodes {
         target: String,
         take: &mut dyn FnMut(&[u8]) -> Result<(), StartError>,
     ) -> Result<(), StartError> {
+        self.connection.close();
         self.connection.stream_download();
         take(
             &self

@@ -433,7 +433,7 @@ fn backup() -> Syntax {
                 "into",
                 "dir",
                 "",
-                "store it in a subdirectory that is named after the time; <dir>/latest links to it",
+                "store it in a dated subdirectory, sharing files with earlier ones; <dir>/latest links to it",
             )
             .single_valued(),
             flag(
@@ -442,6 +442,7 @@ fn backup() -> Syntax {
                 "",
                 "with -into: afterwards, remove the oldest backups of this store until this many are left",
             ),
+switch("allow-down", "leave out members that are down, if a majority of the replicas of every key remains"),
             switch(
                 "rm",
                 "remove the backup NAME from the nodes; exit code 1 if it does not exist",

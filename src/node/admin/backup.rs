@@ -112,9 +112,9 @@ impl Backups {
             BackupRequest::List => spawn_task(core, reply_to, async |rt, data_dir| {
                 Ok(BackupReply::Listed(backup_files::list(rt, data_dir).await?))
             }),
-            BackupRequest::Download(name) => {
+            BackupRequest::Download(name, part) => {
                 spawn_task(core, reply_to, async move |rt, data_dir| {
-                    Archive::open(rt, name.path_in(data_dir))
+                    Archive::open(rt, name.path_in(data_dir), part)
                         .await?
                         .next(rt)
                         .await

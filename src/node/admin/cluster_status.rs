@@ -182,6 +182,7 @@ impl ClusterStatusQuery {
             "replicas": epoch.list.zone_replicas().ok().flatten().map(|it| it.to_string()),
             "local_quorum": members.has_zone().then(|| local_quorum_status(members, &view)),
             "virtual_nodes": epoch.list.virtual_nodes,
+            "topology": epoch.list.topology().ok().map(|it| it.fields()),
             "restore_warning": restore_warning(member_table, |node| Some(report_of(node)?.1)),
             "last_change": epoch.what,
             "change": epoch.next.as_ref().map(|_| change_progress(member_table, &placement, |node| Some(report_of(node)?.1))),

@@ -49,7 +49,14 @@ mod tests {
     fn reports(names: [&str; 3], minutes: u64) -> [(&'static str, RestoreReport); 3] {
         [0, 1, 2].map(|at| {
             let (name, began_ms) = (names[at].to_owned(), at as u64 * minutes * 60_000);
-            let (backup, accepted) = (Origin { name, began_ms }, BTreeSet::new());
+            let (backup, accepted) = (
+                Origin {
+                    name,
+                    began_ms,
+                    missing: Vec::new(),
+                },
+                BTreeSet::new(),
+            );
             (["a", "b", "c"][at], RestoreReport { backup, accepted })
         })
     }

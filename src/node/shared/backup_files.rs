@@ -10,6 +10,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::Xxh3;
 
 use super::tar;
 use crate::base::checksummed;
@@ -43,12 +44,24 @@ pub(crate) enum BackupRequest {
     Remove(BackupName),
     List,
     /// Read the first chunk of a backup's archive.
-    Download(BackupName),
+    Download(BackupName, BackupPart),
     /// Read the next chunk of an archive.
     DownloadMore(Archive),
     /// From core 0, which is creating a backup: add checkpoints of this core's shards to this directory, which has this
     /// `node_uuid`.
     Checkpoint(PathBuf, u128),
+}
+
+/// What a download sends of a backup.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum BackupPart {
+    All,
+    /// All files except the [data files](is_data_file).
+    Metadata,
+    /// The data file with this path.
+    File(String),
+    /// Instead of an archive, a line for each data file: its XXH3-128 in hex, two spaces, and its path.
+    Checksums,
 }
 
 /// The result of a successful backup operation.
@@ -68,6 +81,8 @@ pub(crate) enum BackupReply {
 pub(crate) enum BackupError {
     Exists,
     NotFound,
+    /// The backup has no data file with the requested path.
+    NoSuchFile,
     TooMany,
     /// A node has been started directly in the backup's directory.
     InUse,
@@ -93,6 +108,9 @@ pub(crate) struct BackupLabel {
     /// `None` for a single node, and in backups made before 0.9.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<Replication>,
+    /// The members that `kvstore backup -allow-down` has left out. The command adds them after the download.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<String>,
 }
 
 /// The backup from which a data directory was restored.
@@ -100,6 +118,9 @@ pub(crate) struct BackupLabel {
 pub(crate) struct Origin {
     pub name: String,
     pub began_ms: u64,
+    /// The members that the backup has left out.
+    #[serde(default, skip_serializing)]
+    pub missing: Vec<String>,
 }
 
 /// The replication factor of a cluster, which may exceed its number of members, and a member's quorums for it.
@@ -149,6 +170,7 @@ pub(crate) struct BackupPlan {
 pub(crate) struct Archive {
     dir: PathBuf,
     label: BackupLabel,
+    part: BackupPart,
     files: VecDeque<String>,
     /// The number of bytes of the first file that have been sent.
     sent: u64,
@@ -172,6 +194,32 @@ impl BackupName {
     pub(crate) fn path_in(&self, data_dir: &Path) -> PathBuf {
         data_dir.join(FOLDER).join(&self.0)
     }
+}
+
+impl BackupPart {
+    pub(crate) const RULE: &str = "part is checksums, metadata, or a path that checksums lists";
+
+    pub(crate) fn new(part: &[u8]) -> Option<BackupPart> {
+        match str::from_utf8(part).ok()? {
+            "checksums" => Some(BackupPart::Checksums),
+            "metadata" => Some(BackupPart::Metadata),
+            path => is_data_file(path).then(|| BackupPart::File(path.to_owned())),
+        }
+    }
+
+    fn includes(&self, path: &str) -> bool {
+        match self {
+            BackupPart::All => true,
+            BackupPart::Metadata => !is_data_file(path),
+            BackupPart::File(only) => path == only,
+            BackupPart::Checksums => is_data_file(path),
+        }
+    }
+}
+
+/// True for the path of a table or a blob file. These files never change, so backups can share them.
+pub(crate) fn is_data_file(path: &str) -> bool {
+    path.contains("/sst/")
 }
 
 impl From<io::Error> for BackupError {
@@ -317,6 +365,7 @@ pub(crate) async fn complete(rt: &Rt, data_dir: &Path, plan: &BackupPlan) -> Bac
         member: plan.member.clone(),
         replication: plan.replication,
         began_ms: plan.began_ms,
+        missing: Vec::new(),
         files,
     };
     rt.replace(&dir.join(LABEL), &checksummed::encode(&label))
@@ -422,24 +471,51 @@ async fn remove_all(rt: &Rt, path: &Path) -> io::Result<()> {
 }
 
 impl Archive {
-    pub(crate) async fn open(rt: &Rt, dir: PathBuf) -> Result<Archive, BackupError> {
+    pub(crate) async fn open(
+        rt: &Rt,
+        dir: PathBuf,
+        part: BackupPart,
+    ) -> Result<Archive, BackupError> {
         let label = BackupLabel::read(rt, &dir).await?;
         check_not_in_use(rt, &dir).await?;
         let listed = label.files.iter().map(|(path, _)| &**path);
         let mut files: VecDeque<_> = listed.chain([LABEL]).map(str::to_owned).collect();
         let names = rt.list(&dir).await?.into_iter();
         files.extend(names.filter(|name| IDENTITY.contains(&&**name)));
+        files.retain(|path| part.includes(path));
+        if files.is_empty() && matches!(part, BackupPart::File(_)) {
+            return Err(BackupError::NoSuchFile);
+        }
         Ok(Archive {
             dir,
             label,
+            part,
             files,
             sent: 0,
             withheld: Vec::new(),
         })
     }
 
+    /// Returns the line with the checksum of the next file.
+    async fn next_checksum(mut self, rt: &Rt) -> BackupResult {
+        let Some(path) = self.files.pop_front() else {
+            return Ok(BackupReply::Chunk(Vec::new(), None));
+        };
+        let file = rt.open(&self.dir.join(&path), Mode::Read).await?;
+        let mut hasher = Xxh3::new();
+        for offset in (0..file.len()).step_by(BACKUP_PIECE_BYTES as usize) {
+            let bytes = (file.len() - offset).min(BACKUP_PIECE_BYTES);
+            hasher.update(&file.read_at(offset, bytes as usize).await?);
+        }
+        let line = format!("{:032x}  {path}\n", hasher.digest128());
+        Ok(BackupReply::Chunk(line.into_bytes(), Some(self)))
+    }
+
     /// Reads the next chunk of the archive.
     pub(crate) async fn next(mut self, rt: &Rt) -> BackupResult {
+        if self.part == BackupPart::Checksums {
+            return self.next_checksum(rt).await;
+        }
         let mut chunk = std::mem::take(&mut self.withheld);
         let Some(path) = self.files.front() else {
             chunk.extend(tar::END);

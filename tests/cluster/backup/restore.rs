@@ -17,7 +17,7 @@ use crate::three_nodes::{
 
 const ONE_REPLICA: [(&str, &str); 1] = [("CLUSTER_REPLICATION_FACTOR", "1")];
 
-fn run_with_status(dir: &Path, line: &str) -> (i32, String, String) {
+pub(super) fn run_with_status(dir: &Path, line: &str) -> (i32, String, String) {
     let Output {
         status,
         stdout,
@@ -35,7 +35,7 @@ fn run_with_status(dir: &Path, line: &str) -> (i32, String, String) {
 }
 
 /// Stores 200 keys with this value on a majority of their replicas, and returns them as `scan` prints them.
-fn fill(dir: &Path, port: u16, value: &str) -> String {
+pub(super) fn fill(dir: &Path, port: u16, value: &str) -> String {
     let row = |n| format!("{{\"key\":\"k{n:03}\",\"value\":\"{value}\"}}\n");
     let rows: String = (0..200).map(row).collect();
     fs::write(dir.join("all"), &rows).expect("a scratch file");
@@ -44,7 +44,7 @@ fn fill(dir: &Path, port: u16, value: &str) -> String {
 }
 
 /// Restores a member into a directory whose name needs quotes, and returns the printed command.
-fn restore(dir: &Path, backup: &str, port: u16) -> String {
+pub(super) fn restore(dir: &Path, backup: &str, port: u16) -> String {
     let (name, data) = (peer_list(&[port]), format!("it's $(new) {port}"));
     let run = output(command(dir).args(["restore", backup, &data, "-member", &name]));
     assert!(run.status.success(), "{run:?}");
@@ -52,7 +52,7 @@ fn restore(dir: &Path, backup: &str, port: u16) -> String {
 }
 
 /// Runs a printed command in a shell, in its own working directory.
-fn start_printed(dir: &Path, line: &str, port: u16) -> Node {
+pub(super) fn start_printed(dir: &Path, line: &str, port: u16) -> Node {
     let cwd = dir.join(format!("cwd{port}"));
     fs::create_dir_all(&cwd).expect("scratch is writable");
     let mut shell = Command::new("sh");
@@ -62,7 +62,7 @@ fn start_printed(dir: &Path, line: &str, port: u16) -> Node {
 }
 
 /// Returns N, W, R, the number of virtual nodes and the zone of each member.
-fn configuration(node: &Node) -> Value {
+pub(super) fn configuration(node: &Node) -> Value {
     wait_for_health(node, 200, "ok");
     let all: Value = serde_json::from_str(&get(node, "/cluster").1).expect("JSON");
     let members = all["members"].as_array().expect("members");
@@ -71,7 +71,7 @@ fn configuration(node: &Node) -> Value {
 }
 
 /// Returns a cluster that was started with N = 1 and has since changed its configuration.
-fn reconfigured_cluster(dir: &Path) -> (ThreeNodes, Value) {
+pub(super) fn reconfigured_cluster(dir: &Path) -> (ThreeNodes, Value) {
     let cluster = ThreeNodes::start(&ONE_REPLICA);
     let first = peer_list(&[cluster.port(0)]);
     run(

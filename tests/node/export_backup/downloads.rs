@@ -16,7 +16,7 @@ use crate::start::refused;
 
 /// Passes requests without a body on to a node while `client` runs with the relay's port. `alter` gets the complete
 /// answer to each download, and returns what the client is sent instead.
-fn relayed<T>(
+pub(super) fn relayed<T>(
     node: &Node,
     alter: impl Fn(Vec<u8>) -> Vec<u8> + Send,
     client: impl FnOnce(u16) -> T,

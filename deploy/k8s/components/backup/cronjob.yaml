@@ -25,7 +25,7 @@ spec:
           containers:
             - name: backup
               image: kvstore:0.9.0
-              args: ["backup", "-into", "/backups", "-keep", "7"]
+              args: ["backup", "-into", "/backups", "-keep", "7", "-allow-down"]
               env:
                 - { name: KVSTORE_URL, value: "http://kvstore:8081" }
                 # During a rotation the secret has several tokens, which only a file may hold.
@@ -53,5 +53,5 @@ kind: PersistentVolumeClaim
 metadata: { name: kvstore-backups }
 spec:
   accessModes: [ReadWriteOnce]
-  # Use storage that does not fail together with the members. It must hold eight times the data of all members.
+  # Use storage that does not fail together with the members. It needs up to eight times the data of all members.
   resources: { requests: { storage: 200Gi } }

@@ -1,14 +1,23 @@
 //! Finds every member of a cluster through the given URLs, and an address at which this host can reach it.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use serde_json::Value;
 
+use crate::base::slices::Slice;
 use crate::cli::StartError;
-use crate::cli::backups::set::MemberBackup;
+use crate::cli::backups::set::{BackupSet, MemberBackup};
 use crate::cli::client::nodes::Nodes;
 use crate::cli::client::not_done;
-use crate::cluster::ring::ring_name;
+use crate::cli::client::options::CommonOptions;
+use crate::cluster::majority;
+use crate::cluster::ring::{Ring, Topology, ring_name};
 use crate::node::shared::backup_files::Replication;
 use crate::remote::{HTTPS, split_scheme};
+
+/// How long `-allow-down` waits for a member that the cluster does not see either.
+const DOWN_MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The epoch and member list. They must be the same on all members from before the first backup until after the last.
 #[derive(PartialEq, Eq)]
@@ -34,10 +43,66 @@ impl Membership {
 pub(super) fn discover(
     nodes: &mut Nodes,
     backup: &str,
-) -> Result<(Membership, Vec<MemberBackup>), StartError> {
+    allow_down: bool,
+) -> Result<(Membership, BackupSet), StartError> {
     let status = nodes.cluster_status()?;
     let (first, membership) = (nodes.current().to_owned(), Membership::of(&status));
-    let refused = |error: String, hint| Err(not_done(StartError::new(error, hint)));
+    check_stable(&status, &first)?;
+    if membership.names.is_empty() {
+        let error = format!("{first} does not list the members of its cluster");
+        return refused(error, "-url or KVSTORE_URL names a node");
+    }
+    let down = membership
+        .names
+        .iter()
+        .filter(|name| allow_down && is_down(&status, name));
+    let mut probes = Probes {
+        options: nodes.options().clone(),
+        of_down_members: down.flat_map(|name| urls_of(name, &first)).collect(),
+        answers: BTreeMap::new(),
+    };
+    let (mut parts, mut missing) = (Vec::new(), Vec::new());
+    for name in &membership.names {
+        let (url, status) = match name.is_empty() {
+            true => (first.clone(), Value::Null),
+            false => match locate(&mut probes, name, &first, &membership) {
+                Ok(found) => found,
+                // The member may have failed since the first status.
+                Err(_) if allow_down && is_down(&nodes.cluster_status()?, name) => {
+                    missing.push(name.clone());
+                    continue;
+                }
+                Err(failure) => return Err(failure),
+            },
+        };
+        let member = Some(name.clone()).filter(|name| !name.is_empty());
+        parts.push(MemberBackup {
+            folder: MemberBackup::folder_for(member.as_deref(), &parts),
+            backup: backup.to_owned(),
+            replication: serde_json::from_value::<Replication>(status).ok(),
+            member,
+            url,
+        });
+    }
+    if !leaves_majorities(&status, &missing) {
+        let error = format!(
+            "without {}, the backup would lack a majority of the replicas of some keys",
+            missing.join(", ")
+        );
+        return refused(
+            error,
+            "no backup was made; start more members, or save what is left with kvstore backup NAME",
+        );
+    }
+    Ok((membership, BackupSet::new(parts, missing)))
+}
+
+fn refused<T>(error: String, hint: &str) -> Result<T, StartError> {
+    Err(not_done(StartError::new(error, hint)))
+}
+
+/// Fails unless the `status` from the URL `first` shows members that accept each other and are not changing.
+fn check_stable(status: &Value, first: &str) -> Result<(), StartError> {
     if let Some(why) = status["not_member"].as_str() {
         return refused(why.to_owned(), "name a member of the cluster");
     }
@@ -53,31 +118,54 @@ pub(super) fn discover(
         let error = format!("{first} and {name} do not accept each other: {why}");
         return refused(error, "kvstore status shows the state of the nodes");
     }
-    if membership.names.is_empty() {
-        let error = format!("{first} does not list the members of its cluster");
-        return refused(error, "-url or KVSTORE_URL names a node");
+    Ok(())
+}
+
+/// True if the node that has sent `status` gets no answers from the member `name`.
+fn is_down(status: &Value, name: &str) -> bool {
+    let mut members = status["members"].as_array().into_iter().flatten();
+    members.any(|it| it["name"] == name && (it["state"] == "down" || it["state"] == "suspect"))
+}
+
+/// True if every key has a majority of its replicas without the `missing` members.
+fn leaves_majorities(status: &Value, missing: &[String]) -> bool {
+    let n = status["n"].as_u64().unwrap_or(1) as u16;
+    let dispensable = usize::from(n.saturating_sub(majority(n)));
+    // An older node does not report the placement, so any key may have all missing members as replicas.
+    let Some(topology) = status["topology"].as_str().and_then(Topology::of_fields) else {
+        return missing.len() <= dispensable;
+    };
+    let ring = Ring::new(&topology);
+    let missing: Vec<_> = missing.iter().filter_map(|it| topology.find(it)).collect();
+    Slice::all().all(|slice| {
+        let replicas = ring.replicas(slice).iter();
+        replicas.filter(|node| missing.contains(node)).count() <= dispensable
+    })
+}
+
+/// Sends `GET /cluster` to each URL at most once, so that one that hangs costs only one timeout.
+struct Probes {
+    options: CommonOptions,
+    /// The URLs that get [`DOWN_MEMBER_TIMEOUT`].
+    of_down_members: Vec<String>,
+    answers: BTreeMap<String, Result<Value, StartError>>,
+}
+
+impl Probes {
+    fn status(&mut self, url: &str) -> &Result<Value, StartError> {
+        self.answers.entry(url.to_owned()).or_insert_with(|| {
+            let mut options = self.options.clone();
+            if self.of_down_members.iter().any(|down| down == url) {
+                options.timeout = options.timeout.min(DOWN_MEMBER_TIMEOUT);
+            }
+            Nodes::for_node(&options, url)?.cluster_status()
+        })
     }
-    let mut parts: Vec<MemberBackup> = Vec::new();
-    for name in &membership.names {
-        let (url, status) = match name.is_empty() {
-            true => (first.clone(), Value::Null),
-            false => locate(nodes, name, &first, &membership)?,
-        };
-        let member = Some(name.clone()).filter(|name| !name.is_empty());
-        parts.push(MemberBackup {
-            folder: MemberBackup::folder_for(member.as_deref(), &parts),
-            backup: backup.to_owned(),
-            replication: serde_json::from_value::<Replication>(status).ok(),
-            member,
-            url,
-        });
-    }
-    Ok((membership, parts))
 }
 
 /// Returns the first URL that answers as the member `name`, with its response to `GET /cluster`.
 fn locate(
-    nodes: &Nodes,
+    probes: &mut Probes,
     name: &str,
     first: &str,
     membership: &Membership,
@@ -85,22 +173,22 @@ fn locate(
     let derived = urls_of(name, first);
     // A single URL may be a load balancer, so it is tried last. Several URLs are how the operator reaches members under
     // other names, so they are tried first.
-    let candidates = match &nodes.options().nodes[..] {
+    let candidates = match &probes.options.nodes[..] {
         given @ [_] => [&derived[..], given].concat(),
         given => [given, &derived[..]].concat(),
     };
     let mut failure = None;
     for url in candidates {
-        let found = match Nodes::for_node(nodes.options(), &url)?.cluster_status() {
+        let found = match probes.status(&url) {
             Ok(status) if status["me"] != name => {
                 StartError::new(format!("{url} is another node"), "check its name")
             }
-            Ok(status) if Membership::of(&status) != *membership => StartError::new(
+            Ok(status) if Membership::of(status) != *membership => StartError::new(
                 format!("{url} has another list of members"),
                 "kvstore status shows the state of the nodes",
             ),
-            Ok(status) => return Ok((url, status)),
-            Err(failure) => failure,
+            Ok(status) => return Ok((url, status.clone())),
+            Err(failure) => StartError::new(failure.error.clone(), failure.hint.clone()),
         };
         if derived.contains(&url) {
             failure.get_or_insert(found);
@@ -110,7 +198,8 @@ fn locate(
     Err(not_done(StartError::new(
         format!("the member {name} cannot be backed up: {}", failure.error),
         format!(
-            "a backup needs every member; if this machine reaches them by other names, give the URLs of all; {}",
+            "a backup needs every member, or with -allow-down those that the cluster sees; if this machine reaches \
+             them by other names, give the URLs of all; {}",
             failure.hint
         ),
     )))
@@ -131,5 +220,34 @@ fn urls_of(name: &str, first: &str) -> Vec<String> {
     match ring_name(authority).starts_with("localhost:") && by_host != by_name {
         true => vec![by_name, by_host],
         false => vec![by_host],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn members_may_be_missing_while_each_key_has_a_majority() {
+        // Each zone has one replica of every key.
+        let topology = "members=a:1,b:1,c:1,d:1;zones=x,x,y,z;n=3;vnodes=10";
+        let zoned = json!({"n": 3, "topology": topology});
+        for (status, missing, is_enough) in [
+            (&zoned, "a:1 b:1", true),
+            (&zoned, "a:1 c:1", false),
+            (&json!({"n": 3}), "a:1", true),
+            (&json!({"n": 3}), "a:1 b:1", false),
+            (&json!({"n": 2}), "a:1", false),
+            (&json!({"n": 1}), "", true),
+        ] {
+            let missing: Vec<_> = missing.split_whitespace().map(str::to_owned).collect();
+            assert_eq!(
+                leaves_majorities(status, &missing),
+                is_enough,
+                "{status} {missing:?}"
+            );
+        }
     }
 }

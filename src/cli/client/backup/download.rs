@@ -6,16 +6,15 @@
 //! 4. Rename the directory to its final name.
 //! 5. Remove the backups from the nodes. After a failure in step 3 or 4 they stay there.
 
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use super::discovery::{Membership, discover};
+use super::fetch::{Event, Fetch, check_not_stopped};
 use super::{list, make, remove};
 use crate::cli::StartError;
 use crate::cli::backups::rotation::{Rotation, dated_name};
-use crate::cli::backups::set::{BackupSet, MemberBackup};
+use crate::cli::backups::set::BackupSet;
 use crate::cli::backups::staging::Staging;
-use crate::cli::backups::unpack::Unpacker;
 use crate::cli::backups::{first_damage, io_failure};
 use crate::cli::client::nodes::Nodes;
 use crate::cli::client::options::CommonOptions;
@@ -42,22 +41,20 @@ pub(in crate::cli::client) enum Target {
     },
 }
 
-/// A message from a download thread to the thread that shows the progress.
-enum Event {
-    Received(u64),
-    Failed(StartError),
-}
-
 /// One backup of a cluster, from its creation on the nodes until its removal from them.
 struct BackupRun {
     options: CommonOptions,
     /// The name of the backup on the nodes.
     name: String,
-    members: Vec<MemberBackup>,
+    set: BackupSet,
     stop: Stop,
 }
 
-pub(super) fn download(target: &Target, options: CommonOptions) -> Result<(), StartError> {
+pub(super) fn download(
+    target: &Target,
+    allow_down: bool,
+    options: CommonOptions,
+) -> Result<(), StartError> {
     linux::prepare_process();
     let (quiet, dated) = (options.quiet, dated_name(wall_ms()));
     let (dir, rotation) = match target {
@@ -75,28 +72,30 @@ pub(super) fn download(target: &Target, options: CommonOptions) -> Result<(), St
         "{DOWNLOAD_PREFIX}{dated}-{:04x}",
         linux::random_u64() as u16
     );
-    let (membership, members) = discover(&mut nodes, &name)?;
+    let (membership, set) = discover(&mut nodes, &name, allow_down)?;
     let run = BackupRun {
         options: nodes.options().clone(),
         name,
-        members,
+        set,
         stop,
     };
     let bytes = run
         .make_all(&membership)
         .inspect_err(|_| run.remove_all(false))?;
-    run.store(staging, &dir, bytes)
+    let earlier = rotation.as_ref().map(|(rotation, _)| rotation.existing());
+    let reused = run
+        .store(staging, &dir, &earlier.unwrap_or_default(), bytes)
         .map_err(|failure| run.with_leftovers(failure))?;
     run.remove_all(true);
-    let member_count = match run.members.len() {
-        1 => "1 member".to_owned(),
-        count => format!("{count} members"),
-    };
-    let mut lines = vec![format!(
-        "{}  {member_count}, {}, verified",
-        dir.display(),
-        megabytes(bytes)
-    )];
+    for name in &run.set.missing {
+        warn(
+            quiet,
+            &format!(
+                "{name} is down and missing from the backup, as are any writes that only it has"
+            ),
+        );
+    }
+    let mut lines = vec![format!("{}  {}", dir.display(), run.summary(bytes, reused))];
     if let Some((rotation, keep)) = rotation {
         let warn = |text: &str| warn(quiet, text);
         if let Err(failure) = rotation.mark_latest(warn) {
@@ -129,6 +128,7 @@ impl BackupRun {
         work: impl Fn(&mut Nodes) -> Result<T, StartError> + Sync,
     ) -> Vec<Result<T, StartError>> {
         let nodes = self
+            .set
             .members
             .iter()
             .map(|member| Nodes::for_node(&self.options, &member.url));
@@ -163,13 +163,27 @@ impl BackupRun {
         Ok(bytes)
     }
 
-    /// Downloads and verifies the backups of all members, and publishes them as `dir`.
-    fn store(&self, staging: Staging, dir: &Path, bytes: u64) -> Result<(), StartError> {
+    /// Downloads and verifies the backups of all members, and publishes them as `dir`. Returns the number of bytes
+    /// that it shares with the `earlier` sets.
+    fn store(
+        &self,
+        staging: Staging,
+        dir: &Path,
+        earlier: &[PathBuf],
+        bytes: u64,
+    ) -> Result<u64, StartError> {
         let root = staging.path();
         let mut progress = Progress::start(self.options.quiet);
-        self.fetch_all(&root, bytes, &mut progress)?;
-        for (done, member) in self.members.iter().enumerate() {
-            progress.step(&format!("verifying {} of {}", done + 1, self.members.len()));
+        if !earlier.is_empty() {
+            progress.step("comparing with earlier backups");
+        }
+        let reused = self.fetch_all(&root, earlier, bytes, &mut progress)?;
+        for (done, member) in self.set.members.iter().enumerate() {
+            progress.step(&format!(
+                "verifying {} of {}",
+                done + 1,
+                self.set.members.len()
+            ));
             let damage = match member.mismatch(&root) {
                 None => first_damage(&root.join(&member.folder))?,
                 mismatch => mismatch,
@@ -182,34 +196,62 @@ impl BackupRun {
             }
             check_not_stopped(&self.stop)?;
         }
-        BackupSet::new(self.members.clone()).write(&root)?;
-        staging.publish().map_err(io_failure(dir))
+        self.set.write(&root)?;
+        staging.publish().map_err(io_failure(dir))?;
+        Ok(reused)
     }
 
     fn fetch_all(
         &self,
         root: &Path,
+        earlier: &[PathBuf],
         total: u64,
         progress: &mut Progress,
-    ) -> Result<(), StartError> {
-        let (options, members, stop) = (&self.options, &self.members, &self.stop);
-        let mut first_failure = None;
+    ) -> Result<u64, StartError> {
+        let (options, members, stop) = (&self.options, &self.set.members, &self.stop);
+        let (mut first_failure, mut reused) = (None, 0);
         let fetch_one = |at: usize, notify: &dyn Fn(Event)| {
-            let node = Nodes::for_node(options, &members[at].url);
-            let fetched =
-                node.and_then(|mut node| fetch(&mut node, &members[at], root, stop, notify));
+            let member = &members[at];
+            let dir = &root.join(&member.folder);
+            let node = Nodes::for_node(options, &member.url);
+            let fetched = node.and_then(|node| {
+                Fetch {
+                    node,
+                    member,
+                    dir,
+                    stop,
+                    notify,
+                }
+                .run(earlier)
+            });
             if let Err(failure) = fetched {
                 notify(Event::Failed(failure));
             }
         };
         threads::run(members.len(), fetch_one, |event| match event {
-            Event::Received(bytes) => progress.transfer("downloaded", bytes, total),
+            Event::Received(bytes) => {
+                progress.transfer("downloaded", bytes, total.saturating_sub(reused))
+            }
+            Event::Reused(bytes) => reused += bytes,
             Event::Failed(failure) => {
                 first_failure.get_or_insert(not_done(failure));
                 stop.raise();
             }
         });
-        first_failure.map_or(Ok(()), Err)
+        first_failure.map_or(Ok(reused), Err)
+    }
+
+    fn summary(&self, bytes: u64, reused: u64) -> String {
+        let members = match (self.set.members.len(), self.set.missing.len()) {
+            (1, 0) => "1 member".to_owned(),
+            (count, 0) => format!("{count} members"),
+            (count, missing) => format!("{count} of {} members", count + missing),
+        };
+        let new = match reused {
+            0 => String::new(),
+            _ => format!(" ({} new)", megabytes(bytes.saturating_sub(reused))),
+        };
+        format!("{members}, {}{new}, verified", megabytes(bytes))
     }
 
     /// Removes this run's backup from the nodes. If `is_stored` is true, the download has succeeded, and a warning is
@@ -220,7 +262,7 @@ impl BackupRun {
             let removed = remove(node, name);
             list(node).or_else(|failure| removed.map(|()| Vec::new()).map_err(|_| failure))
         });
-        for (member, left) in self.members.iter().zip(left).filter(|_| is_stored) {
+        for (member, left) in self.set.members.iter().zip(left).filter(|_| is_stored) {
             let names = match left {
                 Ok(listed) => listed.into_iter().map(|it| it.name).collect(),
                 Err(_) => vec![name.clone()],
@@ -242,7 +284,7 @@ impl BackupRun {
 
     /// Adds to a failure's hint how to remove the backups that remain on the nodes.
     fn with_leftovers(&self, failure: StartError) -> StartError {
-        let urls: Vec<&str> = self.members.iter().map(|member| &*member.url).collect();
+        let urls: Vec<&str> = self.set.members.iter().map(|member| &*member.url).collect();
         let hint = format!(
             "{}; nothing was stored, and the nodes keep the backup until: kvstore backup -rm {} {}",
             failure.hint,
@@ -250,40 +292,5 @@ impl BackupRun {
             urls.join(" ")
         );
         StartError { hint, ..failure }
-    }
-}
-
-/// Downloads the backup of one member into its folder below `root`.
-fn fetch(
-    node: &mut Nodes,
-    member: &MemberBackup,
-    root: &Path,
-    stop: &Stop,
-    notify: &dyn Fn(Event),
-) -> Result<(), StartError> {
-    let dir = root.join(&member.folder);
-    let unpack_failure = |error: std::io::Error| match error.kind() {
-        ErrorKind::InvalidData | ErrorKind::AlreadyExists => StartError::new(
-            format!("{}: {error}", member.url),
-            "a proxy must pass on the body as it is",
-        ),
-        _ => io_failure(&dir)(error),
-    };
-    let mut unpacker = Unpacker::new(&dir);
-    node.download(format!("/backup?name={}", member.backup), &mut |piece| {
-        check_not_stopped(stop)?;
-        notify(Event::Received(piece.len() as u64));
-        unpacker.feed(piece).map_err(unpack_failure)
-    })?;
-    unpacker.finish().map_err(unpack_failure)
-}
-
-fn check_not_stopped(stop: &Stop) -> Result<(), StartError> {
-    match stop.is_raised() {
-        true => Err(not_done(StartError::new(
-            "the backup was interrupted",
-            "run it again",
-        ))),
-        false => Ok(()),
     }
 }

@@ -3,6 +3,7 @@
 
 mod discovery;
 mod download;
+mod fetch;
 
 use std::collections::BTreeSet;
 
@@ -27,12 +28,12 @@ pub(super) enum Backup {
     Make(String),
     Remove(String),
     List,
-    Download(Target),
+    Download { target: Target, allow_down: bool },
 }
 
 pub(super) fn backup(backup: &Backup, options: CommonOptions) -> Result<(), StartError> {
     match backup {
-        Backup::Download(target) => download::download(target, options),
+        Backup::Download { target, allow_down } => download::download(target, *allow_down, options),
         Backup::Make(name) => on_named_nodes(options, |node| Ok(vec![make(node, name)?])),
         Backup::Remove(name) => {
             on_named_nodes(options, |node| remove(node, name).map(|()| Vec::new()))

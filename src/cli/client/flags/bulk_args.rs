@@ -106,10 +106,12 @@ pub(super) fn backup(name: Option<&Vec<u8>>, raw: &RawFlags) -> Result<Backup, S
         &after_first,
         "kvstore backup -to DIR URL stores a backup in a directory",
     )?;
+    let allow_down = raw.is_on("allow-down")?;
     match (raw.is_on("list")?, raw.is_on("rm")?, target(raw)?) {
         (true, true, _) => Err(raw.usage_error("backup takes -list or -rm, not both")),
-        (false, false, Some(target)) => Ok(Backup::Download(target)),
+        (false, false, Some(target)) => Ok(Backup::Download { target, allow_down }),
         (_, _, Some(_)) => Err(raw.usage_error("-list and -rm go with neither -to nor -into")),
+        (_, _, None) if allow_down => Err(raw.usage_error("-allow-down goes with -to or -into")),
         (true, false, None) => Ok(Backup::List),
         (false, true, None) => name.map(Backup::Remove),
         (false, false, None) => name.map(Backup::Make),

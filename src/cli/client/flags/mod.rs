@@ -375,7 +375,7 @@ fn parse_common_options(action: &Action, raw: &RawFlags) -> Result<CommonOptions
         Action::Export(_)
         | Action::Import(_)
         | Action::Compact
-        | Action::Backup(Backup::List | Backup::Download(_)) => 0,
+        | Action::Backup(Backup::List | Backup::Download { .. }) => 0,
         Action::Backup(_) => 1,
         _ => usize::MAX,
     };
@@ -493,6 +493,7 @@ mod tests {
             ("backup", "needs a NAME"),
             ("backup localhost:8081", "the name of a backup"),
             ("backup -rm -list", "not both"),
+            ("backup -allow-down b", "goes with -to or -into"),
             ("del -if present a b", "one KEY"),
             ("del -if present -prefix a", "one KEY"),
             ("put -if= a b", "-if \"\""),

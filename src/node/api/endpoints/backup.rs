@@ -7,7 +7,7 @@ use crate::http::status::Status;
 use crate::node::api::conn::context::Context;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
-use crate::node::shared::backup_files::{BackupReply, BackupRequest, BackupResult};
+use crate::node::shared::backup_files::{BackupPart, BackupReply, BackupRequest, BackupResult};
 use crate::node::shared::counters::Metric;
 use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::mesh::Failure;
@@ -19,6 +19,8 @@ pub(crate) struct BackupResponse {
     pub report: Option<Box<BackupResult>>,
     /// Set once the response head and the first piece have been written.
     stream: Option<Stream>,
+    /// True if the client has the whole backup after this response. An incremental download gets the metadata last.
+    completes_download: bool,
 }
 
 impl BackupResponse {
@@ -32,6 +34,10 @@ impl BackupResponse {
             request_id,
             report: None,
             stream: None,
+            completes_download: matches!(
+                request,
+                BackupRequest::Download(_, BackupPart::All | BackupPart::Metadata)
+            ),
         };
         response.request(context, request)?;
         Ok(response)
@@ -60,7 +66,7 @@ impl BackupResponse {
                 stream.piece(out, &piece);
                 let Some(rest) = rest.filter(|_| !frame.head_only) else {
                     stream.end(out);
-                    if !frame.head_only {
+                    if self.completes_download && !frame.head_only {
                         let encoder = &context.encoder;
                         encoder
                             .counters

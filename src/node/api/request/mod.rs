@@ -32,8 +32,8 @@ use crate::http::query;
 use crate::http::query::BadQuery;
 use crate::http::request::{Method, Request};
 use crate::node::coordinator::batch::{BatchItem, Content};
-use crate::node::shared::backup_files::{BackupName, BackupRequest};
 
+mod backup_query;
 pub(super) mod bad_body;
 pub mod body;
 mod delete_query;
@@ -327,7 +327,7 @@ fn decode_admin_route<'a>(
         (Target::Health, Method::Get | Method::Head) => Op::Health,
         (Target::Ready, Method::Get | Method::Head) => Op::Ready,
         (Target::Backup, Method::Get | Method::Head | Method::Post | Method::Delete) => {
-            backup(request)?
+            backup_query::backup(request)?
         }
         (Target::OpenApi, Method::Get | Method::Head) => Op::OpenApi,
         (Target::Page, Method::Get | Method::Head) => {
@@ -486,18 +486,6 @@ fn get<'a>(
         }),
         Some(wait) => watch_query::poll(request, &key, (level, after), &wait),
     }
-}
-
-fn backup(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
-    let [given] = parameters(request, &routes::BACKUP_PARAMS)?;
-    let name = given.as_deref().and_then(BackupName::new);
-    let name = name.ok_or(ApiError::BadParameter(BackupName::RULE));
-    Ok(Op::Backup(Box::new(match request.method {
-        Method::Post => BackupRequest::Create(name?),
-        Method::Delete => BackupRequest::Remove(name?),
-        _ if given.is_none() => BackupRequest::List,
-        _ => BackupRequest::Download(name?),
-    })))
 }
 
 #[cfg(test)]

@@ -130,6 +130,7 @@ pub(super) const SCAN_PARAMS: [&str; 13] = [
 ];
 pub(super) const WATCH_PARAMS: [&str; 4] = ["prefix", "key", "after", "state"];
 pub(super) const BACKUP_PARAMS: [&str; 1] = ["name"];
+pub(super) const BACKUP_GET_PARAMS: [&str; 2] = ["name", "part"];
 
 /// Every method that some route allows, for the response to `OPTIONS *`.
 pub(super) const ALLOW_ANY: &str = "GET, HEAD, POST, PUT, DELETE, OPTIONS";
@@ -191,6 +192,7 @@ impl Route {
             (Target::MultiGet, _) => &MGET_PARAMS,
             (Target::Scan, _) => &SCAN_PARAMS,
             (Target::Watch, _) => &WATCH_PARAMS,
+            (Target::Backup, Method::Get) => &BACKUP_GET_PARAMS,
             (Target::Backup, _) => &BACKUP_PARAMS,
             (Target::Metrics, _) => &["format"],
             (

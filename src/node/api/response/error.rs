@@ -438,13 +438,16 @@ fn describe_backup_error(error: &BackupError) -> (Status, &'static str, Cow<'_, 
             "a backup of this name exists; remove it, or take another name".into()
         }
         BackupError::NotFound => "there is no complete backup of this name".into(),
+        BackupError::NoSuchFile => "the backup has no table or blob file with this path".into(),
         BackupError::TooMany => format!("a node keeps {BACKUPS_MAX} backups; remove one").into(),
         BackupError::InUse => "a node has been started on this backup, so it is left alone".into(),
         BackupError::Busy => "a backup is being made or removed; try again after that".into(),
         BackupError::Full(why) | BackupError::Failed(why) => why.into(),
     };
     match error {
-        BackupError::NotFound => (Status::NotFound, "no_such_backup", text),
+        BackupError::NotFound | BackupError::NoSuchFile => {
+            (Status::NotFound, "no_such_backup", text)
+        }
         BackupError::Full(_) => (Status::InsufficientStorage, "disk_full", text),
         BackupError::Failed(_) => (Status::ServiceUnavailable, "backup_failed", text),
         _ => (Status::Conflict, "backup_conflict", text),

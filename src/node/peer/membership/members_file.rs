@@ -110,7 +110,7 @@ impl MembersFile {
         }
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let members = self.identities.iter();
 
         let (topology, me) = match &self.last_start {

@@ -73,9 +73,36 @@ impl Membership {
             true => Some(now.clone()),
             false => alone(),
         });
-        match before {
-            Some(before) if before != now && !is_decided => self.rebalance(&before, ring),
-            _ => vec![Slices::NONE; now.0.members().len()],
+        let mut to_send = vec![Slices::NONE; now.0.members().len()];
+        if let Some(before) = before.filter(|_| !is_decided) {
+            if before != now {
+                to_send = self.rebalance(&before, ring);
+            }
+            self.refill_members_without_backup(&before, ring, &mut to_send);
+        }
+        to_send
+    }
+
+    /// Adds to `to_send` all that this node has for the members that its backup has left out, unless it has met them
+    /// since the restore. They start with empty directories.
+    fn refill_members_without_backup(
+        &mut self,
+        (before, old_name): &(Topology, String),
+        ring: &Ring,
+        to_send: &mut [Slices],
+    ) {
+        for name in self.origin.iter().flat_map(|origin| &origin.missing) {
+            if let (Some(node), Some(old_me)) =
+                (self.config.topology.find(name), before.find(old_name))
+                && node != self.config.me
+                && !self.known_members.identities.has_met(name)
+            {
+                let old_ring = Ring::new(before);
+                let stored = Slice::all().filter(|slice| old_ring.is_replica(*slice, old_me));
+                let needed = stored.filter(|slice| ring.is_replica(*slice, node));
+                to_send[node.index()].union(&needed.collect());
+                self.known_members.replaced.insert(name.clone());
+            }
         }
     }
 

@@ -1,0 +1,120 @@
+//! `kvstore backup -allow-down`, and the restore of a member that it has left out.
+
+use std::fs;
+use std::path::Path;
+
+use super::restore::{
+    configuration, fill, reconfigured_cluster, restore, run_with_status, start_printed,
+};
+use super::{replace_data_dir, run};
+use crate::process::{Node, scratch};
+use crate::three_nodes::{
+    ThreeNodes, get, peer_list, ports, put, start_member, wait_for_health, wait_until,
+};
+
+fn wait_for_status(dir: &Path, ports: &[u16]) {
+    let line = format!("status {}", peer_list(ports).replace(',', " "));
+    wait_until("filled", || match run_with_status(dir, &line) {
+        (0, ..) => Ok(()),
+        (_, text, _) => Err(text),
+    });
+}
+
+#[test]
+fn five_members_are_restored_from_a_backup_of_four() {
+    let (scratch, ports) = (scratch(), ports::<5>());
+    let (dir, peers) = (scratch.path(), peer_list(&ports));
+    let (first, last) = (ports[0], peer_list(&ports[4..]));
+    let flags = ["-cores", "1", "-peers", &peers];
+    let start = |port: u16| start_member(&dir.join("old"), &port.to_string(), port, &[], &flags);
+    let mut nodes: Vec<Node> = ports.into_iter().map(start).collect();
+    wait_for_status(dir, &ports);
+    fill(dir, first, "old");
+    nodes.pop().expect("the fifth").kill();
+    wait_for_health(&nodes[0], 200, "degraded");
+    run(dir, &format!("del -prefix k1 -url {first}"));
+    for n in 0..10 {
+        put(&nodes[0], "/put?w=2", &format!("k00{n}"), "new");
+    }
+    let rows = run(dir, &format!("scan -r 2 -url {first}"));
+    assert_eq!(rows.lines().count(), 100);
+
+    assert_eq!(run_with_status(dir, &format!("backup -to b {first}")).0, 3);
+    let (code, summary, warning) =
+        run_with_status(dir, &format!("backup -allow-down -to b {last} {first}"));
+    assert!(
+        code == 0 && warning.contains(&format!("warning: {last} is down")),
+        "{warning}"
+    );
+    assert!(summary.contains("4 of 5 members"), "{summary}");
+    run(dir, "check b");
+    drop(nodes);
+    fs::remove_dir_all(dir.join("old")).expect("it is ours");
+
+    let advice = run_with_status(dir, &format!("restore b spare -member localhost:{first}")).2;
+    assert!(
+        advice.contains(&format!("kvstore restore -member {last}")),
+        "{advice}"
+    );
+    let start = |port: &u16| start_printed(dir, &restore(dir, "b", *port), *port);
+    let empty = start(&ports[4]);
+    for n in 0..10 {
+        assert_eq!(get(&empty, &format!("/get?key=k00{n}&r=1")).0, 503);
+    }
+    let _others: Vec<Node> = ports[..4].iter().map(start).collect();
+    wait_for_status(dir, &ports);
+    for (r, port) in [(1, ports[4]), (3, first)] {
+        assert_eq!(run(dir, &format!("scan -r {r} -url {port}")), rows);
+    }
+}
+
+#[test]
+fn a_member_that_was_left_out_gets_the_decided_configuration_despite_its_old_settings() {
+    let scratch = scratch();
+    let dir = scratch.path();
+    let (mut cluster, decided) = reconfigured_cluster(dir);
+    let ports = [0, 1, 2].map(|at| cluster.port(at));
+    cluster.kill(2);
+    cluster.wait_until_failure_detected();
+    let rows = fill(dir, ports[0], "v");
+    run(dir, &format!("backup -allow-down -to b {}", ports[0]));
+    cluster.start_node(2);
+    for (at, port) in ports.iter().enumerate() {
+        run(dir, &format!("restore b copy -member localhost:{port}"));
+        replace_data_dir(&mut cluster, at, &dir.join("copy"));
+    }
+    (0..3).for_each(|at| cluster.start_node(at));
+    wait_for_status(dir, &ports);
+    assert_eq!(configuration(cluster.node(2)), decided);
+    assert_eq!(run(dir, &format!("scan -r 1 -url {}", ports[2])), rows);
+}
+
+#[test]
+fn keep_spares_the_newest_backup_with_all_members_and_a_minority_makes_none() {
+    let (mut cluster, scratch) = (ThreeNodes::start(&[]), scratch());
+    let dir = scratch.path();
+    let nightly = format!("backup -into all -keep 1 -allow-down {}", cluster.port(0));
+    let latest = || fs::canonicalize(dir.join("all/latest")).expect("a link");
+    let back_up = || {
+        run(dir, &nightly);
+        latest()
+    };
+    let full = back_up();
+    cluster.kill(2);
+    cluster.wait_until_failure_detected();
+    let (older, newer) = (back_up(), back_up());
+    assert!(full.exists() && !older.exists());
+
+    cluster.kill(1);
+    wait_until("a minority", || {
+        let (code, _, error) = run_with_status(dir, &nightly);
+        assert_eq!(code, 3, "{error}");
+        error.contains("lack a majority").then_some(()).ok_or(error)
+    });
+    assert_eq!(latest(), newer);
+
+    (1..3).for_each(|at| cluster.start_node(at));
+    cluster.wait_until_healthy();
+    back_up();
+    assert!(!full.exists() && !newer.exists());
+}

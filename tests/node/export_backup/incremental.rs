@@ -1,0 +1,116 @@
+//! `kvstore backup -into` shares unchanged files with earlier backups.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::downloads::relayed;
+use super::{TestNode, rows};
+use crate::commands::printed;
+
+/// Stores values that cannot be compressed.
+fn append(test_node: &TestNode, prefix: &str, count: usize, bytes: usize) {
+    let mut rng = fastrand::Rng::with_seed(1);
+    for n in 0..count {
+        let value: String = (0..bytes).map(|_| rng.alphanumeric()).collect();
+        let body = format!(r#"{{"key":"{prefix}{n}","value":"{value}"}}"#);
+        let answer = test_node.0.connect().post("/put", body.as_bytes());
+        assert_eq!(answer.expect("an answer").status, 200);
+    }
+}
+
+/// Makes a backup, and returns its directory and the number of bytes that were downloaded.
+fn back_up(test_node: &TestNode) -> (PathBuf, usize) {
+    let sent = AtomicUsize::new(0);
+    let count = |answer: Vec<u8>| {
+        sent.fetch_add(answer.len(), Ordering::SeqCst);
+        answer
+    };
+    (back_up_through(test_node, count), sent.into_inner())
+}
+
+fn back_up_through(test_node: &TestNode, alter: impl Fn(Vec<u8>) -> Vec<u8> + Send) -> PathBuf {
+    let run = relayed(&test_node.0, alter, |port| {
+        test_node.run_with_input(&format!("backup -q -into all {port}"), "")
+    });
+    printed(&run, 0);
+    fs::canonicalize(test_node.1.path().join("all/latest")).expect("a link")
+}
+
+fn files(path: &Path) -> Vec<PathBuf> {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().flat_map(|it| files(&it.path())).collect(),
+        Err(_) => vec![path.to_owned()],
+    }
+}
+
+/// Returns the sizes of the files that a backup has alone, and of those that it shares.
+fn own_and_shared_bytes(backup: &Path) -> [u64; 2] {
+    let mut bytes = [0, 0];
+    for file in files(backup) {
+        let metadata = file.metadata().expect("it is there");
+        bytes[usize::from(metadata.nlink() > 1)] += metadata.len();
+    }
+    bytes
+}
+
+fn assert_latest_is_complete(test_node: &TestNode) {
+    test_node.run_ok("check all/latest");
+    assert!(test_node.run_ok("export -q -dir all/latest") == test_node.run_ok("export -q"));
+}
+
+#[test]
+fn a_second_backup_transfers_and_occupies_little_and_outlives_the_first() {
+    let test_node = TestNode::with(&rows(100));
+    append(&test_node, "old", 10, 100_000);
+    let (first, first_sent) = back_up(&test_node);
+    let [first_bytes, _] = own_and_shared_bytes(&first);
+    append(&test_node, "recent", 10, 1000);
+    let (second, sent) = back_up(&test_node);
+    let [bytes, _] = own_and_shared_bytes(&second);
+    assert!(sent * 10 <= first_sent, "{sent} after {first_sent}");
+    assert!(bytes * 10 <= first_bytes, "{bytes} after {first_bytes}");
+    fs::remove_dir_all(first).expect("it is ours");
+    assert_latest_is_complete(&test_node);
+}
+
+#[test]
+fn a_damaged_file_of_the_previous_backup_is_downloaded_again() {
+    let test_node = TestNode::with(&rows(20));
+    let mut all = files(&back_up(&test_node).0).into_iter();
+    let table = all.find(|it| it.extension() == Some("sst".as_ref()));
+    let table = table.expect("there is a table");
+    let mut content = fs::read(&table).expect("it is there");
+    content[9] ^= 1;
+    fs::write(&table, content).expect("it is ours");
+    let [_, shared] = own_and_shared_bytes(&back_up(&test_node).0);
+    assert!(shared > 0, "the table of the other shard is intact");
+    assert_latest_is_complete(&test_node);
+}
+
+#[test]
+fn intact_files_with_the_same_name_and_length_but_other_rows_are_not_reused() {
+    let [old, new] = ["1", "2"].map(|value| {
+        let test_node = TestNode::new();
+        test_node.run_ok(&format!("put k {value}"));
+        test_node
+    });
+    back_up(&old);
+    fs::rename(old.1.path().join("all"), new.1.path().join("all")).expect("one file system");
+    assert_eq!(own_and_shared_bytes(&back_up(&new).0)[1], 0);
+    assert_latest_is_complete(&new);
+}
+
+#[test]
+fn everything_is_copied_from_a_node_that_reports_no_checksums() {
+    let test_node = TestNode::with(&rows(20));
+    back_up(&test_node);
+    let as_older_node = |answer: Vec<u8>| match answer.windows(9).any(|it| it == b"  shards/") {
+        true => b"HTTP/1.1 400 Bad Request\r\n\r\n{\"error\":\"unknown_parameter\"}".to_vec(),
+        false => answer,
+    };
+    let second = back_up_through(&test_node, as_older_node);
+    assert_eq!(own_and_shared_bytes(&second)[1], 0);
+    assert_latest_is_complete(&test_node);
+}
