@@ -13,9 +13,11 @@ pub const KEY_BYTES_MAX: usize = 4096;
 pub const STORED_KEY_BYTES_MAX: usize = KEY_BYTES_MAX + 64;
 /// The maximum length of a value. A longer value gets 413.
 pub const VALUE_BYTES_MAX: usize = 8 << 20;
-/// The maximum length of a value in a store: a client's value and its row metadata (`base::row_meta`). A longer value
-/// means that the file is corrupt.
+/// The maximum length of a client's value together with its row metadata (`base::row_meta`).
 pub const STORED_VALUE_BYTES_MAX: usize = VALUE_BYTES_MAX + 64;
+/// The maximum length of the value of any row, which is that of a transaction record with its row metadata. A longer
+/// value means that the file is corrupt, or the message malformed.
+pub(crate) const ROW_VALUE_BYTES_MAX: usize = TRANSACTION_RECORD_BYTES_MAX + 64;
 /// The minimum time to live of a value. A shorter one gets 400.
 pub const TTL_MIN: Duration = Duration::from_millis(100);
 /// The maximum time to live of a value. A longer one gets 400.
@@ -51,6 +53,23 @@ pub const BATCH_ITEMS_MAX: usize = 65_536;
 /// The maximum length of the body of `POST /put`. It allows for the value, the key and the surrounding JSON, in which
 /// an escape (`\u00xx`) turns one byte into six.
 pub const PUT_BODY_BYTES_MAX: usize = 6 * (VALUE_BYTES_MAX + KEY_BYTES_MAX) + 4096;
+
+/// The maximum number of items in a transaction. A request with more is refused.
+pub(crate) const TRANSACTION_ITEMS_MAX: usize = 256;
+/// The maximum total length of a transaction's new values, which must fit its record. A request with more is refused.
+pub(crate) const TRANSACTION_WRITE_BYTES_MAX: usize = 8 << 20;
+/// The maximum total length of the values that a transaction reads. One that reads more is aborted.
+pub(crate) const TRANSACTION_READ_BYTES_MAX: usize = 16 << 20;
+/// The maximum length of a transaction record: the new values, and each key with its version and expiry.
+pub(crate) const TRANSACTION_RECORD_BYTES_MAX: usize =
+    TRANSACTION_WRITE_BYTES_MAX + TRANSACTION_ITEMS_MAX * (KEY_BYTES_MAX + 80) + 64;
+/// The longest time from a transaction's first read to its validation. A slower attempt is aborted, because a key that
+/// it found absent twice may have been written, deleted and purged in between.
+pub(crate) const TRANSACTION_ATTEMPT_MAX: Duration = Duration::from_secs(4);
+/// The minimum age at which a node purges a tombstone, whatever `GC_GRACE` says. It outlasts a transaction's attempt,
+/// even if the clocks of the writer and the replica differ.
+pub(crate) const TOMBSTONE_AGE_MIN: Duration =
+    TRANSACTION_ATTEMPT_MAX.saturating_add(CLOCK_SKEW_MAX.saturating_mul(2));
 
 /// The maximum length of the request line and the header fields together. A longer head gets 431.
 pub const HEAD_BYTES_MAX: usize = 32 << 10;
@@ -352,6 +371,7 @@ const _: () =
 // A handshake fits a request head: the topology, three ring names, and about 500 bytes for the rest.
 const _: () = assert!(TOPOLOGY_BYTES_MAX + 3 * RING_NAME_BYTES_MAX + 2048 < HEAD_BYTES_MAX);
 // A row of the maximum length fits a frame.
-const _: () = assert!(VALUE_BYTES_MAX + KEY_BYTES_MAX + 4096 <= FRAME_BODY_BYTES_MAX);
+const _: () = assert!(STORED_VALUE_BYTES_MAX <= ROW_VALUE_BYTES_MAX);
+const _: () = assert!(ROW_VALUE_BYTES_MAX + KEY_BYTES_MAX + 4096 <= FRAME_BODY_BYTES_MAX);
 // The body of the largest put stays below 64 MiB.
 const _: () = assert!(PUT_BODY_BYTES_MAX < 64 << 20);

@@ -4,6 +4,15 @@ use std::cmp::Ordering;
 
 use super::version::Version;
 
+/// The first byte of the keys of transaction records. Clients' keys are UTF-8, in which it never occurs.
+pub(crate) const RESERVED_KEY_BYTE: u8 = 0xff;
+
+/// Returns true for the key of a row that clients can neither see nor reach.
+#[inline]
+pub(crate) fn is_reserved_key(key: &[u8]) -> bool {
+    key.first() == Some(&RESERVED_KEY_BYTE)
+}
+
 /// A version with its value or tombstone. The value is borrowed from an arena, a block or a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry<'a> {

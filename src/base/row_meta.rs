@@ -1,9 +1,10 @@
 //! Pure. Row metadata, which some rows store in front of their value: an expiry time, the hash of an idempotency key,
-//! and the lineage of a Paxos round.
+//! the lineage of a Paxos round, and the intent of a transaction.
 //!
 //! ```text
-//! stored value = flags u8, [expiry ms u64], [idempotency hash u64], [first version, base version], the client's value
-//! flags        = 1 expiry, 2 idempotency hash, 4 lineage, 8 text, 64 promise, 128 deleted
+//! stored value = flags u8, [expiry ms u64], [idempotency hash u64], [first version, base version], [intent], value
+//! intent       = start in µs u64, record u64, attempt u32
+//! flags        = 1 expiry, 2 idempotency hash, 4 lineage, 8 text, 16 intent, 64 promise, 128 deleted
 //! ```
 //!
 //! A bit of the version indicates that the value begins with metadata ([`Version::has_meta`]). The WAL, tables,
@@ -20,25 +21,56 @@ use super::limits::{STORED_VALUE_BYTES_MAX, VALUE_BYTES_MAX};
 use super::record::{Entry, OwnedEntry, OwnedState, State};
 use super::version::Version;
 
+pub use crate::compat::row_meta::RowMeta;
+
 const EXPIRY: u8 = 1;
 const IDEMPOTENCY_HASH: u8 = 2;
 const LINEAGE: u8 = 4;
 const TEXT: u8 = 8;
+const INTENT: u8 = 16;
 const PROMISE: u8 = 64;
 const DELETED: u8 = 128;
 
-const META_BYTES_MAX: usize = 1 + 8 + 8 + 2 * 12;
+const META_BYTES_MAX: usize = 1 + 8 + 8 + 2 * 12 + 20;
 const _: () = assert!(VALUE_BYTES_MAX + META_BYTES_MAX <= STORED_VALUE_BYTES_MAX);
 
 /// The metadata of one row. The default value means that the row has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RowMeta {
+pub(crate) struct Metadata {
     /// The expiry time in milliseconds since 1970. From then on, the row counts as deleted.
     pub ends_ms: Option<u64>,
     /// A hash of the request's `Idempotency-Key` and content, by which a retry is recognised.
     pub mark: Option<u64>,
     /// Present if a Paxos round wrote the row.
     pub lineage: Option<Lineage>,
+    /// The transaction that has locked the key. Its record says whether this row's value is still the current one.
+    pub intent: Option<TransactionId>,
+}
+
+/// Identifies one attempt of a transaction. An older transaction has a lower id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct TransactionId {
+    /// The start of the first attempt, in microseconds since 1970.
+    pub started_us: u64,
+    /// The number in the key of the transaction's record.
+    pub record: u64,
+    pub attempt: u32,
+}
+
+impl TransactionId {
+    pub(crate) fn put(self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.started_us.to_le_bytes());
+        out.extend_from_slice(&self.record.to_le_bytes());
+        out.extend_from_slice(&self.attempt.to_le_bytes());
+    }
+
+    pub(crate) fn read(cursor: &mut Cursor<'_>) -> Result<TransactionId, Short> {
+        Ok(TransactionId {
+            started_us: cursor.u64()?,
+            record: cursor.u64()?,
+            attempt: cursor.u32()?,
+        })
+    }
 }
 
 /// The two versions by which a row of a Paxos round (`cluster::cas`) shows which earlier writes took effect.
@@ -50,22 +82,22 @@ pub struct Lineage {
     pub base: Version,
 }
 
-impl RowMeta {
+impl Metadata {
     /// Returns the metadata of a row that is written at `now_ms` with the time to live `ttl`. A tombstone never
     /// expires.
     #[must_use]
-    pub fn with_ttl(ttl: Option<Duration>, state: State<'_>, now_ms: u64) -> RowMeta {
+    pub(crate) fn with_ttl(ttl: Option<Duration>, state: State<'_>, now_ms: u64) -> Metadata {
         let ttl = ttl.filter(|_| state != State::Deleted);
-        RowMeta {
+        Metadata {
             ends_ms: ttl.map(|ttl| now_ms + ttl.as_millis() as u64),
-            ..RowMeta::default()
+            ..Metadata::default()
         }
     }
 
     /// Returns the entry that stores `state` with this metadata in front of it.
     #[must_use]
-    pub fn wrap(&self, version: Version, state: State<'_>) -> OwnedEntry {
-        let version = version.with_meta(*self != RowMeta::default());
+    pub(crate) fn wrap(&self, version: Version, state: State<'_>) -> OwnedEntry {
+        let version = version.with_meta(*self != Metadata::default());
         if !version.has_meta() {
             return Entry { version, state }.to_owned();
         }
@@ -86,6 +118,10 @@ impl RowMeta {
             put_version(&mut bytes, first);
             put_version(&mut bytes, base);
         }
+        if let Some(intent) = self.intent {
+            bytes[0] |= INTENT;
+            intent.put(&mut bytes);
+        }
         bytes.extend_from_slice(value);
         let (value, text) = (bytes.into(), false);
         let state = OwnedState::Live { value, text };
@@ -93,7 +129,7 @@ impl RowMeta {
     }
 
     /// Splits a stored value into its metadata and the client's value or tombstone.
-    fn read(stored: &[u8]) -> Result<(RowMeta, State<'_>), Short> {
+    fn read(stored: &[u8]) -> Result<(Metadata, State<'_>), Short> {
         let mut cursor = Cursor::new(stored);
         let flags = cursor.u8()?;
         let mut number = |flag: u8| (flags & flag != 0).then(|| cursor.u64()).transpose();
@@ -105,6 +141,10 @@ impl RowMeta {
                 base: cursor.version()?,
             }),
         };
+        let intent = match flags & INTENT {
+            0 => None,
+            _ => Some(TransactionId::read(&mut cursor)?),
+        };
         let state = match flags & DELETED {
             0 => State::Live {
                 value: cursor.rest(),
@@ -113,10 +153,11 @@ impl RowMeta {
             _ => State::Deleted,
         };
         Ok((
-            RowMeta {
+            Metadata {
                 ends_ms,
                 mark,
                 lineage,
+                intent,
             },
             state,
         ))
@@ -150,17 +191,31 @@ impl<'a> Entry<'a> {
     /// Returns the entry's metadata, and the value or tombstone that the client wrote.
     #[must_use]
     #[inline]
-    pub fn split_meta(&self) -> (RowMeta, State<'a>) {
+    pub(crate) fn metadata(&self) -> (Metadata, State<'a>) {
         let stored = self.value().filter(|_| self.version.has_meta());
-        let read = stored.and_then(|stored| RowMeta::read(stored).ok());
-        read.unwrap_or((RowMeta::default(), self.state))
+        let read = stored.and_then(|stored| Metadata::read(stored).ok());
+        read.unwrap_or((Metadata::default(), self.state))
+    }
+
+    /// Returns the transaction that has locked the key.
+    #[inline]
+    pub(crate) fn intent(&self) -> Option<TransactionId> {
+        let flags = self.version.has_meta().then(|| self.value()?.first())??;
+        (flags & INTENT != 0).then(|| self.metadata().0.intent)?
+    }
+
+    /// Returns true if the entry is a tombstone that may be purged once it is old enough. One with an intent must stay,
+    /// because a committed transaction writes only the keys that still have its intent.
+    #[inline]
+    pub(crate) fn is_purgeable(&self) -> bool {
+        self.is_deletion() && self.intent().is_none()
     }
 
     /// Returns true if the entry is a tombstone, with or without metadata.
     #[must_use]
     #[inline]
     pub fn is_deletion(&self) -> bool {
-        matches!(self.split_meta().1, State::Deleted)
+        matches!(self.metadata().1, State::Deleted)
     }
 
     /// Returns the entry as clients see it at `now_ms`, and its expiry time. The result has no metadata, so it must not
@@ -171,7 +226,7 @@ impl<'a> Entry<'a> {
         if !self.version.has_meta() {
             return (*self, None);
         }
-        let (meta, state) = self.split_meta();
+        let (meta, state) = self.metadata();
         let version = meta.lineage.map_or(self.version, |lineage| lineage.first);
         match meta.is_expired(now_ms) {
             true => (
@@ -197,10 +252,10 @@ impl<'a> Entry<'a> {
     #[must_use]
     #[inline]
     pub fn expiry_tombstone(&self, now_ms: u64) -> Option<OwnedEntry> {
-        let (meta, _) = self.split_meta();
+        let (meta, _) = self.metadata();
         meta.is_expired(now_ms).then(|| OwnedEntry {
             version: self.version,
-            ..RowMeta {
+            ..Metadata {
                 ends_ms: None,
                 ..meta
             }
@@ -209,10 +264,10 @@ impl<'a> Entry<'a> {
     }
 
     /// Returns true if the entry may be stored on a full disk. That is the case for a tombstone, which frees space, and
-    /// for a value that a Paxos round writes again, which is already stored.
+    /// for a value that is already stored: in the row that a Paxos round rewrites, or in a transaction's record.
     #[must_use]
     pub fn adds_no_data(&self) -> bool {
-        let lineage = self.split_meta().0.lineage;
+        let lineage = self.metadata().0.lineage;
         self.is_deletion() || lineage.is_some_and(|lineage| lineage.first != self.version)
     }
 }
@@ -227,11 +282,16 @@ mod tests {
         base: Version { hlc: 5, origin: 3 },
     };
 
-    fn all() -> impl Iterator<Item = RowMeta> {
-        (0..8).map(|bits| RowMeta {
+    fn all() -> impl Iterator<Item = Metadata> {
+        (0..16).map(|bits| Metadata {
             ends_ms: (bits & 1 != 0).then_some(1000),
             mark: (bits & 2 != 0).then_some(0xabcd),
             lineage: (bits & 4 != 0).then_some(SAMPLE_LINEAGE),
+            intent: (bits & 8 != 0).then_some(TransactionId {
+                started_us: 4,
+                record: 0x0102,
+                attempt: 6,
+            }),
         })
     }
 
@@ -247,7 +307,8 @@ mod tests {
             for state in [State::text("xy"), bytes, State::Deleted] {
                 let entry = meta.wrap(VERSION, state);
                 let entry = entry.as_entry();
-                assert_eq!(entry.split_meta(), (meta, state));
+                assert_eq!(entry.metadata(), (meta, state));
+                assert_eq!(entry.intent(), meta.intent);
                 assert!(!entry.is_promise());
                 let hex = entry
                     .value()
@@ -267,7 +328,7 @@ mod tests {
             version: VERSION,
             state,
         };
-        assert_eq!(RowMeta::default().wrap(VERSION, state).as_entry(), entry);
+        assert_eq!(Metadata::default().wrap(VERSION, state).as_entry(), entry);
         assert_eq!(entry.client_view(u64::MAX), (entry, None));
         assert!(!entry.is_promise() && !entry.is_deletion());
     }
@@ -282,6 +343,7 @@ mod tests {
             let tombstone = row.expiry_tombstone(1000).unwrap();
             let tombstone = tombstone.as_entry();
             assert_eq!(tombstone.client_view(0), row.client_view(1000));
+            assert_eq!(tombstone.intent(), meta.intent);
             assert!(tombstone.is_deletion() && tombstone.order(&row).is_gt());
             assert_eq!(
                 (tombstone.version, tombstone.expiry_tombstone(u64::MAX)),

@@ -64,7 +64,7 @@ impl<'a> Entry<'a> {
                 text,
             },
             State::Live { value, .. },
-        ) = (self.state, self.split_meta().1)
+        ) = (self.state, self.metadata().1)
         else {
             return self;
         };
@@ -75,7 +75,7 @@ impl<'a> Entry<'a> {
 
     /// Reads the size from an entry of [`Projection::Sizes`]. A tombstone and a malformed entry have none.
     pub(crate) fn projected_size(&self) -> Option<u32> {
-        match self.split_meta().1 {
+        match self.metadata().1 {
             State::Live { value, .. } => value.try_into().ok().map(u32::from_le_bytes),
             State::Deleted => None,
         }

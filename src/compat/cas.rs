@@ -121,13 +121,13 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
 mod tests {
     use super::*;
     use crate::base::record::State;
-    use crate::base::row_meta::RowMeta;
+    use crate::base::row_meta::Metadata;
 
     #[test]
     fn the_released_queue_reports_the_released_results() {
         let mut queue = CasQueue::<(), ()>::default();
         for condition in [Condition::Absent, Condition::Absent, Condition::Never] {
-            let change = RowMeta::default().wrap(Version::ZERO, State::text("a"));
+            let change = Metadata::default().wrap(Version::ZERO, State::text("a"));
             queue.push(
                 (),
                 Proposal {

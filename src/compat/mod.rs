@@ -16,6 +16,7 @@ pub(crate) mod live;
 pub(crate) mod load;
 pub(crate) mod node;
 pub(crate) mod private_file;
+pub(crate) mod row_meta;
 pub(crate) mod scans;
 pub(crate) mod settings;
 mod store;

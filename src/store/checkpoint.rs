@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use super::Store;
 use super::format::edit::Edit;
+use super::format::row_format::RowFormat;
 use super::format::{Owner, blob_name, initial_current, shard_dir, table_name};
 use super::manifest::{AppendError, RecoveredManifest};
 
@@ -65,8 +66,14 @@ impl Store {
         }
         drop(levels);
         rt.sync_dir(&sst).await?;
+        // The descriptions of the tables show row metadata, but not intents.
+        let format = match self.has_transactions() {
+            true => RowFormat::Transactions,
+            false => RowFormat::Plain,
+        };
         // The manifest needs no space for further edits, because opening the checkpoint starts a new one.
-        let written = found.into_manifest(rt, 0).append(&edit).await;
+        let manifest = found.into_manifest(rt, 0);
+        let written = manifest.append_with_format(&edit, format).await;
         written.map_err(|(AppendError::Unwritten(error) | AppendError::Unknown(error))| error)
     }
 

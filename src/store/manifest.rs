@@ -30,10 +30,11 @@ use std::task::{Poll, Waker};
 use super::error::{FileError, LoadError};
 use super::format::edit::{Edit, GAPS, OpenPromises, TableMeta, state_term};
 use super::format::frame::{
-    BadHeader, Chain, FORMAT, FORMAT_WITH_GAPS, FORMAT_WITH_ROW_META, Header, Kind, Log,
-    group_bytes,
+    BadHeader, Chain, FORMAT, FORMAT_WITH_GAPS, FORMAT_WITH_ROW_META, FORMAT_WITH_TRANSACTIONS,
+    Header, Kind, Log, group_bytes,
 };
 use super::format::log_reader::{End, LogReader};
+use super::format::row_format::RowFormat;
 use super::format::{
     CURRENT, Corrupt, NO_MANIFEST, Owner, RESERVE, TMP_SUFFIX, current_line, manifest_id,
     manifest_name, segment_id, table_id,
@@ -175,8 +176,13 @@ impl Manifest {
                 discard(&self.rt, &self.dir.join(name)).await;
             }
         }
-        self.roll(&mut guard.inner, &Edit::default(), spare_pages)
-            .await
+        self.roll(
+            &mut guard.inner,
+            &Edit::default(),
+            RowFormat::Plain,
+            spare_pages,
+        )
+        .await
     }
 
     /// Makes `edit` durable. Calls may overlap, and take effect one after the other.
@@ -188,6 +194,15 @@ impl Manifest {
     /// later append succeeds, after which it is not. Until then the caller must keep both the files that the edit adds
     /// and those that it removes.
     pub(crate) async fn append(&self, edit: &Edit) -> Result<(), AppendError> {
+        self.append_with_format(edit, RowFormat::Plain).await
+    }
+
+    /// Like [`Manifest::append`], but in the same step raises the shard's row format to at least `format`.
+    pub(crate) async fn append_with_format(
+        &self,
+        edit: &Edit,
+        format: RowFormat,
+    ) -> Result<(), AppendError> {
         let mut guard = self.lock().await;
         let sum = guard.inner.contents.sum_after(edit).map_err(|why| {
             AppendError::Unknown(io::Error::new(io::ErrorKind::InvalidInput, why))
@@ -196,7 +211,8 @@ impl Manifest {
         edit.encode(sum, &mut body);
         match guard.inner.log.take() {
             Some(mut log)
-                if log.fits(body.len()) && !guard.inner.contents.needs_format_upgrade(edit) =>
+                if log.fits(body.len())
+                    && !guard.inner.contents.needs_format_upgrade(edit, format) =>
             {
                 let written = async {
                     log.write(&body).await?;
@@ -206,7 +222,7 @@ impl Manifest {
                 guard.inner.log = written.await.is_ok().then_some(log);
             }
             Some(full) => {
-                if let Err(error) = self.roll(&mut guard.inner, edit, None).await {
+                if let Err(error) = self.roll(&mut guard.inner, edit, format, None).await {
                     if guard.inner.current.is_none() {
                         return Err(AppendError::Unknown(error));
                     }
@@ -219,11 +235,12 @@ impl Manifest {
         }
         if guard.inner.log.is_none() {
             // A write has failed, so start a new file. If the disk still fails, writing that file reports the error.
-            self.roll(&mut guard.inner, edit, None)
+            self.roll(&mut guard.inner, edit, format, None)
                 .await
                 .map_err(AppendError::Unknown)?;
         }
         guard.inner.contents.apply(edit);
+        guard.inner.contents.allow(format);
         Ok(())
     }
 
@@ -253,9 +270,10 @@ impl Manifest {
         &self,
         inner: &mut Inner,
         edit: &Edit,
+        format: RowFormat,
         spare_pages: Option<usize>,
     ) -> io::Result<()> {
-        let log = self.create(inner, edit, spare_pages).await?;
+        let log = self.create(inner, edit, format, spare_pages).await?;
         let old = inner.current.take();
         let current = self.dir.join(CURRENT);
         let name = manifest_name(log.id);
@@ -286,10 +304,12 @@ impl Manifest {
         &self,
         inner: &mut Inner,
         edit: &Edit,
+        format: RowFormat,
         spare_pages: Option<usize>,
     ) -> io::Result<LogWriter> {
         let mut contents = inner.contents.clone();
         contents.apply(edit);
+        contents.allow(format);
         let id = inner.next_id;
         inner.next_id += 1;
         let name = manifest_name(id);
@@ -392,6 +412,8 @@ pub(crate) struct Contents {
     /// The Paxos promises that no stored row had fulfilled at the last flush. `None` while the shard has the older
     /// manifest format, which it keeps until a row has metadata.
     pub(crate) promises: Option<OpenPromises>,
+    /// True if the shard may hold intents and transaction records. The header of the manifest stores this.
+    has_transactions: bool,
 }
 
 impl Contents {
@@ -420,9 +442,26 @@ impl Contents {
     }
 
     /// Returns true if the edit needs a newer manifest format than this state has.
-    fn needs_format_upgrade(&self, edit: &Edit) -> bool {
+    fn needs_format_upgrade(&self, edit: &Edit, format: RowFormat) -> bool {
         self.format() == FORMAT && edit.added.iter().any(|(level, _)| *level == GAPS)
             || self.promises.is_none() && edit.has_row_meta()
+            || format > self.row_format()
+    }
+
+    pub(crate) fn row_format(&self) -> RowFormat {
+        match self.promises {
+            _ if self.has_transactions => RowFormat::Transactions,
+            Some(_) => RowFormat::Metadata,
+            None => RowFormat::Plain,
+        }
+    }
+
+    /// Raises the row format to at least `format`.
+    fn allow(&mut self, format: RowFormat) {
+        if format >= RowFormat::Metadata {
+            self.promises.get_or_insert_default();
+        }
+        self.has_transactions |= format == RowFormat::Transactions;
     }
 
     /// Applies an edit that `sum_after` has accepted.
@@ -453,10 +492,11 @@ impl Contents {
         (gaps, tables)
     }
 
-    /// Returns the manifest format that this state needs. It prevents a version of the program that does not know gaps
-    /// or row metadata from opening the shard.
+    /// Returns the manifest format that this state needs. It prevents a version of the program that does not know gaps,
+    /// row metadata or transactions from opening the shard.
     fn format(&self) -> u16 {
         match self.tables.values().any(|(level, _)| *level == GAPS) {
+            _ if self.has_transactions => FORMAT_WITH_TRANSACTIONS,
             _ if self.promises.is_some() => FORMAT_WITH_ROW_META,
             true => FORMAT_WITH_GAPS,
             false => FORMAT,
@@ -561,10 +601,10 @@ pub(super) async fn read(
 /// Validates the header of a manifest, and replays its edits.
 fn parse(path: &Path, file: &[u8], owner: Owner, id: u64) -> Result<Contents, FileError> {
     let corrupt = |offset: u64, why: &str| FileError::corrupt(path, offset, why);
-    let header = match Header::decode(Log::Manifest, owner, file) {
-        Ok(header) => header,
+    let (header, format) = match Header::decode_with_format(Log::Manifest, owner, file) {
+        Ok(decoded) => decoded,
         Err(BadHeader::UnknownFormat(format)) => {
-            let why = format!("format {format} is unknown; this program reads formats 1 to 3");
+            let why = format!("format {format} is unknown; this program reads formats 1 to 4");
             return Err(FileError::from_newer_version(path, &why));
         }
         Err(BadHeader::Foreign(owner)) => {
@@ -582,7 +622,10 @@ fn parse(path: &Path, file: &[u8], owner: Owner, id: u64) -> Result<Contents, Fi
             "the file's name or length does not match its header",
         ));
     }
-    replay(path, file, header)
+    Ok(Contents {
+        has_transactions: format == FORMAT_WITH_TRANSACTIONS,
+        ..replay(path, file, header)?
+    })
 }
 
 /// Replays the edits of one manifest.

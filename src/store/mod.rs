@@ -64,6 +64,7 @@ use self::compaction::manual::ManualCompaction;
 use self::compaction::reclaim::Reclaimer;
 use self::compaction::scheduler::Scheduler;
 use self::feed::ChangeFeed;
+use self::format::row_format::RowFormat;
 use self::format::table::BlockHandle;
 use self::levels::Levels;
 use self::manifest::Manifest;
@@ -97,7 +98,7 @@ pub struct Store {
     blob_dir: Rc<BlobDir>,
     wal: Rc<Wal>,
     /// The log of changes to the set of tables. Background jobs append to it, as do the closing of a gap and the
-    /// upgrade to the format with row metadata.
+    /// upgrade of the row format.
     manifest: Manifest,
     admission: Admission,
     scheduler: Scheduler,
@@ -114,8 +115,10 @@ pub struct Store {
     has_unlink_task: Cell<bool>,
     /// True once the WAL and the manifest can be written. Until then neither the commit loop nor a background job runs.
     is_writable: Cell<bool>,
-    /// True if the manifest has the format that allows rows with metadata.
-    has_row_meta: Cell<bool>,
+    /// The rows that the manifest allows.
+    row_format: Cell<RowFormat>,
+    /// The format that the queued writes need, if it is above `row_format`.
+    queued_row_format: Cell<RowFormat>,
     /// The commit loop has ended.
     wal_ended: Cell<bool>,
     closing: Cell<bool>,
@@ -263,6 +266,11 @@ impl Store {
             .borrow()
             .max_version()
             .max(self.acceptor.highest_ballot())
+    }
+
+    /// Returns true if the shard may hold intents or transaction records. Once true, it stays so.
+    pub(crate) fn has_transactions(&self) -> bool {
+        self.row_format.get() == RowFormat::Transactions
     }
 
     /// Handles a fatal error. The shard refuses further writes and notifies the core, which ends the process.

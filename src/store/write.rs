@@ -4,11 +4,11 @@
 use std::io;
 use std::rc::Rc;
 
-use super::compaction::job::JobError;
 use super::compaction::scheduler;
 use super::completions::{Completion, WriteFailure};
-use super::format::edit::Edit;
 use super::format::record::Ops;
+use super::format::row_format::RowFormat;
+use super::manifest::AppendError;
 use super::space::disk_space::DiskSpace;
 use super::wal::queue::{PendingGroup, WriteStall};
 use super::{Store, WriteRejected};
@@ -30,23 +30,23 @@ impl Store {
     /// The outcome arrives exactly once in `Shared::completions` under `ticket`, and a successful write is visible from
     /// then on. A row that is older than the stored row of its key has no effect.
     pub fn write(&self, rows: &[Row<'_>], ticket: u64) -> Result<(), WriteRejected> {
-        let has_row_meta = rows.iter().any(|row| row.entry.version.has_meta());
-        self.write_with_format(rows, ticket, has_row_meta)
+        let format = rows.iter().map(RowFormat::of).max();
+        self.write_with_format(rows, ticket, format.unwrap_or_default())
     }
 
-    /// Like [`Store::write`], but the caller says whether the rows need the format with row metadata. If `has_row_meta`
-    /// is true, versions of the program that do not know that format must not read these rows.
+    /// Like [`Store::write`], but the caller says which format the rows need.
     pub(crate) fn write_with_format(
         &self,
         rows: &[Row<'_>],
         ticket: u64,
-        has_row_meta: bool,
+        format: RowFormat,
     ) -> Result<(), WriteRejected> {
         if self.closing.get() {
             return Err(WriteRejected::Closed);
         }
         let appended = self.wal.append(rows, ticket);
-        if appended.is_ok() && has_row_meta && !self.has_row_meta.get() {
+        if appended.is_ok() && format > self.row_format.get() {
+            self.queued_row_format.update(|queued| queued.max(format));
             self.wal.require_hook_for_last();
         }
         if appended == Err(WriteRejected::Full) && self.admission.is_last_check_old() {
@@ -55,22 +55,19 @@ impl Store {
         appended
     }
 
-    /// Upgrades the manifest to the format that allows row metadata. This must happen before the first such row enters
-    /// the WAL, because an older version of the program would return the metadata as part of the value. Returns true if
-    /// the manifest has that format now.
-    pub(super) async fn enable_row_meta(&self) -> bool {
-        if !self.has_row_meta.get() {
-            let edit = Edit {
-                promises: Some(Vec::new()),
-                ..self.empty_edit()
-            };
-            match self.commit_edit(edit).await {
-                Ok(()) => self.has_row_meta.set(true),
-                Err(JobError::Manifest(why)) => self.fail(&why),
-                Err(_) => {}
+    /// Upgrades the manifest to the format that the queued writes need, before they enter the WAL. Returns true if it
+    /// has that format now.
+    pub(super) async fn upgrade_row_format(&self) -> bool {
+        let format = self.queued_row_format.get();
+        if format > self.row_format.get() {
+            let edit = self.empty_edit();
+            match self.manifest.append_with_format(&edit, format).await {
+                Ok(()) => self.row_format.set(format),
+                Err(AppendError::Unknown(error)) => self.fail(&format!("manifest: {error}")),
+                Err(AppendError::Unwritten(_)) => {}
             }
         }
-        self.has_row_meta.get()
+        format <= self.row_format.get()
     }
 
     /// Whether puts are refused now.

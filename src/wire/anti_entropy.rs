@@ -97,7 +97,9 @@ impl RepairFilter {
             hlc: self.young_to,
             origin: 0,
         };
-        let is_retained = entry.is_live(now.wall_ms()) || entry.version.hlc >= self.graves_from;
+        let is_retained = entry.is_live(now.wall_ms())
+            || entry.version.hlc >= self.graves_from
+            || entry.intent().is_some();
         !recent && is_retained
     }
 }

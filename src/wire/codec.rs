@@ -5,7 +5,7 @@
 
 use crate::base::codec::{Cursor, Short, prefixed_len, put_prefixed, put_varint, put_version};
 use crate::base::limits::{
-    KEY_BYTES_MAX, MESSAGE_ROWS_MAX, SCAN_BOUND_BYTES_MAX, STORED_VALUE_BYTES_MAX, VALUE_BYTES_MAX,
+    KEY_BYTES_MAX, MESSAGE_ROWS_MAX, ROW_VALUE_BYTES_MAX, SCAN_BOUND_BYTES_MAX, VALUE_BYTES_MAX,
 };
 use crate::base::record::{Entry, Row, State};
 use crate::base::slices::{SLICES_BYTES, Slices};
@@ -101,7 +101,7 @@ pub(super) fn read_entry<'a>(cursor: &mut Cursor<'a>) -> Result<Option<Entry<'a>
     }
     let version = read_version(cursor)?;
     let bytes_max = match version.has_meta() {
-        true => STORED_VALUE_BYTES_MAX,
+        true => ROW_VALUE_BYTES_MAX,
         false => VALUE_BYTES_MAX,
     };
     let state = match state {

@@ -10,7 +10,7 @@ use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::proposal::{Output, Verdict};
 use crate::base::record::{OwnedEntry, State};
-use crate::base::row_meta::{Lineage, RowMeta};
+use crate::base::row_meta::{Lineage, Metadata};
 use crate::base::version::Version;
 
 /// The increments that share one row.
@@ -85,10 +85,10 @@ impl SharedIncrements {
             false => self.results.last(),
         };
         let stored = stored.map_or(0, |it| it.count);
-        let meta = RowMeta {
+        let meta = Metadata {
             ends_ms: self.results.last().and_then(|it| it.ends_ms),
-            mark: None,
             lineage,
+            ..Metadata::default()
         };
         let row = meta.wrap(ballot, State::text(&stored.to_string()));
         let ballot = row.version;

@@ -10,7 +10,7 @@ use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Effect, Proposal, Verdict};
 use crate::base::limits::{INCREMENTS_PER_KEY_MAX, WAITING_PER_KEY_MAX};
 use crate::base::record::OwnedEntry;
-use crate::base::row_meta::{Lineage, RowMeta};
+use crate::base::row_meta::{Lineage, Metadata};
 use crate::base::time::Instant;
 use crate::base::version::Version;
 
@@ -200,7 +200,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
             Some(at) => {
                 let (meta, content) = self.active[at].new_content(&current);
                 let lineage = lineage_from(ballot);
-                let row = RowMeta { lineage, ..meta }.wrap(ballot, content);
+                let row = Metadata { lineage, ..meta }.wrap(ballot, content);
                 self.active[at].attempts.push(Attempt {
                     ballot: row.version,
                     applied: Some(Verdict::written(row.version)),
@@ -210,8 +210,8 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
             None => {
                 let is_lost = bugs::is_active(Bug::RewriteChangesVersion);
                 let lineage = lineage_from(if is_lost { ballot } else { first });
-                let (meta, content) = newest.split_meta();
-                RowMeta { lineage, ..meta }.wrap(ballot, content)
+                let (meta, content) = newest.metadata();
+                Metadata { lineage, ..meta }.wrap(ballot, content)
             }
         };
         let writers = self.active.iter().filter(|request| request.is_proposed());

@@ -5,7 +5,7 @@ use crate::base::bugs::Bug;
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Effect, Proposal, Rejection, Verdict, parse_integer};
 use crate::base::record::{Entry, OwnedEntry, State};
-use crate::base::row_meta::{Lineage, RowMeta};
+use crate::base::row_meta::{Lineage, Metadata};
 use crate::base::time::Instant;
 use crate::base::version::Version;
 
@@ -63,7 +63,7 @@ pub(super) enum Evaluation {
 impl<'a> CurrentRow<'a> {
     pub(super) fn of(row: Option<&'a OwnedEntry>, now_ms: u64) -> CurrentRow<'a> {
         let entry = row.map_or(NEVER_WRITTEN, OwnedEntry::as_entry);
-        let (meta, _) = entry.split_meta();
+        let (meta, _) = entry.metadata();
         let (first, base) = (entry.version, entry.version);
         let (visible, ends_ms) = entry.client_view(now_ms);
         CurrentRow {
@@ -132,9 +132,9 @@ impl<A> Request<A> {
 
     /// Returns the metadata and the value or tombstone that this request writes over `current`. Increments are handled
     /// by [`super::increments`] instead.
-    pub(super) fn new_content<'a>(&'a self, current: &CurrentRow<'a>) -> (RowMeta, State<'a>) {
-        let (meta, state) = self.proposal.change.as_entry().split_meta();
-        let with_current_expiry = RowMeta {
+    pub(super) fn new_content<'a>(&'a self, current: &CurrentRow<'a>) -> (Metadata, State<'a>) {
+        let (meta, state) = self.proposal.change.as_entry().metadata();
+        let with_current_expiry = Metadata {
             ends_ms: current.ends_ms,
             ..meta
         };
@@ -150,8 +150,8 @@ impl<A> Request<A> {
         }
     }
 
-    pub(super) fn proposed_meta(&self) -> RowMeta {
-        self.proposal.change.as_entry().split_meta().0
+    pub(super) fn proposed_meta(&self) -> Metadata {
+        self.proposal.change.as_entry().metadata().0
     }
 
     /// True if a row was proposed for this request and its outcome is still unknown.

@@ -6,7 +6,7 @@ use fastrand::Rng;
 
 use super::*;
 use crate::base::record::{OwnedEntry, State};
-use crate::base::row_meta::RowMeta;
+use crate::base::row_meta::Metadata;
 use crate::base::version::Version;
 
 const NOW_MS: u64 = 10;
@@ -30,9 +30,9 @@ fn entry(hlc: u64) -> OwnedEntry {
         3 => (Some(NOW_MS + 1), State::text("expiring")),
         _ => (None, State::text("plain")),
     };
-    let meta = RowMeta {
+    let meta = Metadata {
         ends_ms,
-        ..RowMeta::default()
+        ..Metadata::default()
     };
     meta.wrap(Version { hlc, origin: 0 }, state)
 }

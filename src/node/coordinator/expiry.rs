@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::base::record::State;
-use crate::base::row_meta::RowMeta;
+use crate::base::row_meta::Metadata;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Expiry {
@@ -16,14 +16,14 @@ pub(crate) enum Expiry {
 impl Expiry {
     /// The metadata and the state to store for a write at `now_ms`. A value that has already expired becomes a
     /// deletion.
-    pub(crate) fn apply(self, state: State<'_>, now_ms: u64) -> (RowMeta, State<'_>) {
+    pub(crate) fn apply(self, state: State<'_>, now_ms: u64) -> (Metadata, State<'_>) {
         let ttl = match self {
             Expiry::After(ttl) => ttl,
             Expiry::At(expires_at_ms) if expires_at_ms > now_ms => {
                 Duration::from_millis(expires_at_ms - now_ms)
             }
-            Expiry::At(_) => return (RowMeta::default(), State::Deleted),
+            Expiry::At(_) => return (Metadata::default(), State::Deleted),
         };
-        (RowMeta::with_ttl(Some(ttl), state, now_ms), state)
+        (Metadata::with_ttl(Some(ttl), state, now_ms), state)
     }
 }

@@ -30,7 +30,7 @@ use crate::base::bugs::Bug;
 use crate::base::hash::KeyHash;
 use crate::base::limits::{
     ANTI_ENTROPY_PAGE_BYTES_MAX, ANTI_ENTROPY_PAGE_ROWS, CLOCK_SKEW_MAX, FRAME_BODY_BYTES_MAX,
-    KEY_BYTES_MAX, VALUE_BYTES_MAX,
+    KEY_BYTES_MAX, ROW_VALUE_BYTES_MAX,
 };
 use crate::base::member::NodeId;
 use crate::base::record::Row;
@@ -55,7 +55,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 // Any page fits into a frame, because a page ends with the row that reaches its byte limit.
 const _: () = assert!(
-    ANTI_ENTROPY_PAGE_BYTES_MAX + VALUE_BYTES_MAX + KEY_BYTES_MAX + 64 * ANTI_ENTROPY_PAGE_ROWS
+    ANTI_ENTROPY_PAGE_BYTES_MAX + ROW_VALUE_BYTES_MAX + KEY_BYTES_MAX + 64 * ANTI_ENTROPY_PAGE_ROWS
         <= FRAME_BODY_BYTES_MAX
 );
 

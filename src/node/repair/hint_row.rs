@@ -19,6 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::base::limits::{KEY_BYTES_MAX, STORED_KEY_BYTES_MAX};
 use crate::base::record::{Entry, OwnedEntry, OwnedState, Row, State};
 use crate::base::version::Version;
+use crate::store::format::row_format::RowFormat;
 
 /// The number of bytes that precede the client's key in the key of a hint row.
 const HEAD_BYTES: usize = 8 + 1 + 8 + 4 + 1;
@@ -102,9 +103,13 @@ pub(crate) fn hint_row(tag: u64, key: &[u8], entry: &Entry<'_>) -> Vec<u8> {
     row
 }
 
-/// True if the row with this key is a hint for a value with row metadata.
-pub(crate) fn has_row_meta(row: &[u8]) -> bool {
-    split_version(row).is_some_and(|(version, _)| version.has_meta())
+/// Returns the format that a row of the hint store needs, which is that of the hinted write.
+pub(crate) fn hint_format(row: &Row<'_>) -> RowFormat {
+    split_version(row.key).map_or(RowFormat::Plain, |(version, _)| {
+        let (key, state) = (client_key(row.key), row.entry.state);
+        let entry = Entry { version, state };
+        RowFormat::of(&Row { key, entry })
+    })
 }
 
 /// Splits the key of a hint row into the version and the bytes that follow it.

@@ -9,7 +9,7 @@ use crate::base::bugs::Bug;
 use crate::base::changefeed::FeedRequest;
 use crate::base::hash::KeyHash;
 use crate::base::limits::{
-    FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS, VALUE_BYTES_MAX,
+    FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, ROW_VALUE_BYTES_MAX, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS,
 };
 use crate::base::record::{OwnedEntry, Row};
 use crate::base::scan::ScanRange;
@@ -368,5 +368,6 @@ impl From<Failure> for RefusalReason {
 
 /// A page always fits into a frame, because it ends with the row that fills it.
 const _: () = assert!(
-    SCAN_PAGE_BYTES + VALUE_BYTES_MAX + KEY_BYTES_MAX + 64 * SCAN_PAGE_ROWS <= FRAME_BODY_BYTES_MAX
+    SCAN_PAGE_BYTES + ROW_VALUE_BYTES_MAX + KEY_BYTES_MAX + 64 * SCAN_PAGE_ROWS
+        <= FRAME_BODY_BYTES_MAX
 );

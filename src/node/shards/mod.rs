@@ -20,6 +20,7 @@ mod cross_core;
 mod disk_read;
 pub(super) mod owners;
 mod pages;
+mod records;
 mod subscribers;
 
 use std::cell::Cell;

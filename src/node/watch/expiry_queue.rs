@@ -92,7 +92,7 @@ impl ExpiryQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::row_meta::RowMeta;
+    use crate::base::row_meta::Metadata;
 
     #[test]
     fn the_latest_expiry_wins_and_untracked_keys_schedule_a_state_resend() {
@@ -104,9 +104,9 @@ mod tests {
             (b"b", None, true),
             (b"c", Some(10), false),
         ] {
-            let entry = RowMeta {
+            let entry = Metadata {
                 ends_ms: expires_at_ms,
-                ..RowMeta::default()
+                ..Metadata::default()
             }
             .wrap(Version::ZERO, State::text("v"));
             expiries.track(

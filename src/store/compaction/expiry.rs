@@ -32,7 +32,7 @@ impl ExpiryStats {
             (key.len() + entry.value().map_or(0, <[u8]>::len)) as u64 + u64::from(blob_bytes);
         self.bytes += bytes;
         self.has_row_meta |= entry.version.has_meta();
-        if let Some(expires_at_ms) = entry.split_meta().0.ends_ms {
+        if let Some(expires_at_ms) = entry.metadata().0.ends_ms {
             let ttl_ms = expires_at_ms.saturating_sub(entry.version.wall_ms());
             let (last_ms, sum) = &mut self.buckets[ttl_ms.max(1).ilog2() as usize];
             *last_ms = expires_at_ms.max(*last_ms);

@@ -240,7 +240,7 @@ impl<'a> Compactor<'a> {
 
     /// Returns true if `entry` is a tombstone that may be purged, by the rules in the module header.
     fn may_purge(&self, key: &[u8], entry: &Entry<'_>, purge_before: Version) -> bool {
-        if !entry.is_deletion() || entry.version >= purge_before {
+        if !entry.is_purgeable() || entry.version >= purge_before {
             return false;
         }
         let state = self.store.state.borrow();

@@ -56,7 +56,7 @@ async fn read_expiries(store: &Store, request: &PageRequest) -> Result<FoundPage
     let mut merge = Merge::seek(sources, from).await?;
     let (mut page, mut examined, mut bytes) = (FoundPage::default(), 0, 0);
     while let Some((key, stored)) = merge.head().filter(|(key, _)| **key <= *to) {
-        let expires_at_ms = stored.entry.split_meta().0.ends_ms;
+        let expires_at_ms = stored.entry.metadata().0.ends_ms;
         if let Some(expires_at_ms) = expires_at_ms.filter(|it| *it >= request.from_ms) {
             bytes += key.len();
             page.rows

@@ -99,7 +99,7 @@ pub(crate) fn fingerprint(value: &[u8]) -> (usize, u32) {
 /// Returns the length of the value without its row metadata, or 0 for a tombstone.
 #[inline]
 pub(crate) fn client_value_len(entry: &Entry<'_>) -> usize {
-    match entry.split_meta().1 {
+    match entry.metadata().1 {
         State::Live { value, .. } => value.len(),
         State::Deleted => 0,
     }

@@ -10,7 +10,7 @@
 //!   4 NEXT_FILE_ID id varint
 //!   5 SEALED_MAX   hlc u64, origin u32
 //!   7 STATE_SUM    u64
-//!   8 PROMISES     (version, key_len varint, key)*          only in manifests of format 3
+//!   8 PROMISES     (version, key_len varint, key)*          only in manifests of formats 3 and 4
 //! table = id varint, bytes varint, props
 //! props = entries varint, tombstones varint, min hlc u64, min origin u32, max hlc u64, max origin u32,
 //!         smallest_len varint, smallest, largest_len varint, largest, [thins_ms varint: only with row metadata]

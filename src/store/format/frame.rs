@@ -51,6 +51,8 @@ pub(crate) const FORMAT: u16 = 1;
 pub(crate) const FORMAT_WITH_GAPS: u16 = 2;
 /// The format version of manifests, with or without gaps, of shards whose rows may have row metadata.
 pub(crate) const FORMAT_WITH_ROW_META: u16 = 3;
+/// The format version of manifests of shards that may also hold intents and transaction records.
+pub(crate) const FORMAT_WITH_TRANSACTIONS: u16 = 4;
 
 /// Which log a file belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,6 +127,15 @@ impl Header {
 
     /// Decodes the first page of a log file, and checks that it belongs to `owner`.
     pub fn decode(log: Log, owner: Owner, page: &[u8]) -> Result<Header, BadHeader> {
+        Header::decode_with_format(log, owner, page).map(|(header, _)| header)
+    }
+
+    /// Like [`Header::decode`], but also returns the format version.
+    pub(crate) fn decode_with_format(
+        log: Log,
+        owner: Owner,
+        page: &[u8],
+    ) -> Result<(Header, u16), BadHeader> {
         let bytes = page.get(..HEADER_BYTES).ok_or(BadHeader::Damaged)?;
         if bytes.iter().all(|&byte| byte == 0) {
             return Err(BadHeader::Blank);
@@ -137,7 +148,7 @@ impl Header {
             Header::read(log, covered).map_err(|Short| BadHeader::Damaged)?;
         if !matches!(
             (log, format),
-            (_, FORMAT) | (Log::Manifest, FORMAT_WITH_GAPS | FORMAT_WITH_ROW_META)
+            (_, FORMAT) | (Log::Manifest, FORMAT_WITH_GAPS..=FORMAT_WITH_TRANSACTIONS)
         ) {
             return Err(BadHeader::UnknownFormat(format));
         }
@@ -147,7 +158,7 @@ impl Header {
         if found != owner {
             return Err(BadHeader::Foreign(found));
         }
-        Ok(header)
+        Ok((header, format))
     }
 
     fn read(log: Log, covered: &[u8]) -> Result<(u16, Owner, Header), Short> {

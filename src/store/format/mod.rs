@@ -25,6 +25,7 @@ pub mod header_recovery;
 pub mod index;
 pub mod log_reader;
 pub mod record;
+pub(crate) mod row_format;
 pub mod table;
 
 use std::path::{Path, PathBuf};

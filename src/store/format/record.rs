@@ -6,7 +6,7 @@
 //!                     bit 2 MORE (the next op belongs to the same record), others zero
 //!        hlc u64, origin u32                     version
 //!        key_len varint, key                     1..=STORED_KEY_BYTES_MAX bytes
-//!        [value_len varint, value]               only with LIVE, at most STORED_VALUE_BYTES_MAX
+//!        [value_len varint, value]               only with LIVE, at most ROW_VALUE_BYTES_MAX
 //!
 //! put "a" = "xy" (text), version 5.7, and delete "b", version 6.7, as one record:
 //!   07  05 00 00 00 00 00 00 00  07 00 00 00  01 61  02 78 79
@@ -19,7 +19,7 @@
 
 use super::Corrupt;
 use crate::base::codec::{Cursor, prefixed_len, put_prefixed, put_version};
-use crate::base::limits::{STORED_KEY_BYTES_MAX, STORED_VALUE_BYTES_MAX};
+use crate::base::limits::{ROW_VALUE_BYTES_MAX, STORED_KEY_BYTES_MAX};
 use crate::base::record::{Entry, Row, State};
 
 const LIVE: u8 = 1;
@@ -98,7 +98,7 @@ impl<'a> Ops<'a> {
 
     fn live(&mut self, text: bool) -> Result<State<'a>, Corrupt> {
         let value = self.cursor.prefixed()?;
-        if value.len() > STORED_VALUE_BYTES_MAX {
+        if value.len() > ROW_VALUE_BYTES_MAX {
             return Err(Corrupt("a record has a value of impossible length"));
         }
         Ok(State::Live { value, text })

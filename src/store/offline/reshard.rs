@@ -8,9 +8,9 @@
 //! writes up to [`WRITERS_MAX`] new shards. Only one log segment, or the open tables of one pass, is in memory at a
 //! time.
 //!
-//! Besides rows, a new shard inherits three things: the outstanding Paxos promises of its keys, the manifest format for
-//! rows with row metadata, and the highest version of its source shards. That version may belong to a purged tombstone.
-//! At the next start, the clock and the bound on forgotten promises begin above that version.
+//! Besides rows, a new shard inherits three things: the outstanding Paxos promises of its keys, the row format of its
+//! source shards, and their highest version. That version may belong to a purged tombstone. At the next start, the
+//! clock and the bound on forgotten promises begin above that version.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -27,6 +27,7 @@ use crate::rt::Rt;
 use crate::store::error::FileError;
 use crate::store::format::compress::Compression;
 use crate::store::format::edit::{Edit, OpenPromises};
+use crate::store::format::row_format::RowFormat;
 use crate::store::format::{CURRENT, NO_MANIFEST, current_line};
 use crate::store::manifest::{AppendError, RecoveredManifest};
 use crate::store::paxos::promises::Promises;
@@ -53,6 +54,7 @@ struct OldShard {
     folder: PathBuf,
     inputs: Vec<MergeInput>,
     max_version: Version,
+    row_format: RowFormat,
     /// The outstanding Paxos promises, or `None` if no row has ever had row metadata.
     promises: Option<OpenPromises>,
 }
@@ -135,6 +137,7 @@ impl OldShards {
         self.shards[usize::from(tree.owner.shard)] = OldShard {
             folder,
             max_version: in_tables.fold(contents.sealed_max, Version::max),
+            row_format: contents.row_format(),
             promises: contents.promises.map(|_| promises.list_open()),
             inputs: inputs.inputs,
         };
@@ -174,7 +177,9 @@ impl OldShards {
         }
         for writer in written {
             let edit = self.inherited_state(writer.shard, new_shards.len() as u16);
-            writer.commit(edit).await?;
+            let sources = self.sources(&writer.shard.sources);
+            let format = sources.iter().map(|old| old.row_format).max();
+            writer.commit(edit, format.unwrap_or_default()).await?;
         }
         for old in &self.shards {
             runs::remove_temporary(&rt, &old.inputs, TEMPORARY_IDS_FROM).await?;
@@ -326,7 +331,7 @@ impl<'a> ShardWriter<'a> {
     }
 
     /// Writes the manifest, with the `inherited` state and the new tables.
-    async fn commit(self, inherited: Edit) -> Result<(), FileError> {
+    async fn commit(self, inherited: Edit, format: RowFormat) -> Result<(), FileError> {
         let (
             Some(manifest),
             TableFactory {
@@ -348,7 +353,8 @@ impl<'a> ShardWriter<'a> {
             ..inherited
         };
         // The manifest needs no space for further edits, because the first start begins a new manifest.
-        match manifest.into_manifest(&rt, 0).append(&edit).await {
+        let manifest = manifest.into_manifest(&rt, 0);
+        match manifest.append_with_format(&edit, format).await {
             Ok(()) => Ok(()),
             Err(AppendError::Unwritten(error) | AppendError::Unknown(error)) => {
                 Err(FileError::io(&self.shard.tree.path(""))(error))

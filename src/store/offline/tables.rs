@@ -16,7 +16,7 @@ use super::{Damage, KeyRange, Lost, ShardFiles, block_search, is_access_error, r
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::codec::Cursor;
-use crate::base::limits::{STORED_KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::base::limits::{ROW_VALUE_BYTES_MAX, STORED_KEY_BYTES_MAX};
 use crate::rt::Rt;
 use crate::rt::file::{File, Mode};
 use crate::store::blob::BlobDir;
@@ -34,7 +34,7 @@ use crate::store::table::{Table, damaged_file, successor_key};
 /// The initial size of the window in which a block is searched for when there is no index. The window doubles until it
 /// is twice as large as the largest block.
 const WINDOW_BYTES: usize = 256 << 10;
-const WINDOW_BYTES_MAX: usize = 2 * (VALUE_BYTES_MAX + STORED_KEY_BYTES_MAX + WINDOW_BYTES);
+const WINDOW_BYTES_MAX: usize = 2 * (ROW_VALUE_BYTES_MAX + STORED_KEY_BYTES_MAX + WINDOW_BYTES);
 
 /// The result of reading a table.
 pub(super) struct TableSummary {

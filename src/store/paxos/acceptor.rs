@@ -6,6 +6,7 @@ use super::promises::Promises;
 use crate::base::record::{Entry, Row};
 use crate::base::version::Version;
 use crate::store::format::edit::OpenPromises;
+use crate::store::format::row_format::RowFormat;
 use crate::store::{Store, WriteRejected};
 
 /// The Paxos acceptor of one shard. It borrows the store to make a promise durable.
@@ -79,6 +80,6 @@ impl Acceptor {
     /// Returns the open promises, which the manifest must list before WAL segments are released. Returns `None` if the
     /// manifest does not have the format with row metadata.
     pub(in crate::store) fn promises_for_manifest(&self, store: &Store) -> Option<OpenPromises> {
-        store.has_row_meta.get().then(|| self.open_promises())
+        (store.row_format.get() > RowFormat::Plain).then(|| self.open_promises())
     }
 }

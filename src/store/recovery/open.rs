@@ -23,6 +23,7 @@ use crate::store::compaction::scheduler::Scheduler;
 use crate::store::error::{FileError, LoadError};
 use crate::store::feed::ChangeFeed;
 use crate::store::format::edit::TableMeta;
+use crate::store::format::row_format::RowFormat;
 use crate::store::format::{CURRENT, Owner, TMP_SUFFIX, blob_id, shard_dir, table_id, table_name};
 use crate::store::levels::Levels;
 use crate::store::manifest::{Contents, RecoveredManifest};
@@ -83,8 +84,8 @@ impl Store {
             torn_tail: replayed.torn_tail,
             max_version: unapplied.fold(state.max_version(), Version::max),
         };
-        let has_row_meta = found.contents.promises.is_some();
-        if has_row_meta {
+        let row_format = found.contents.row_format();
+        if row_format > RowFormat::Plain {
             promises.resume(opened.max_version);
         }
         let (resume, policy, log) = (replayed.resume, options.wal_policy(), shared.log());
@@ -108,7 +109,8 @@ impl Store {
             next_table_id: Cell::new(next_table_id),
             counters: Counters::default(),
             has_unlink_task: Cell::new(false),
-            has_row_meta: Cell::new(has_row_meta),
+            row_format: Cell::new(row_format),
+            queued_row_format: Cell::default(),
             is_writable: Cell::new(false),
             wal_ended: Cell::new(false),
             closing: Cell::new(false),

@@ -119,7 +119,7 @@ impl Store {
         let store = Rc::downgrade(self);
         self.wal.set_pre_write_hook(Box::new(move || {
             let store = store.upgrade().expect("the commit loop holds its store");
-            Box::pin(async move { store.enable_row_meta().await })
+            Box::pin(async move { store.upgrade_row_format().await })
         }));
         self.rt.spawn(Rc::clone(self).run_commit_loop());
     }

@@ -34,7 +34,7 @@ impl PageBlobs {
 
 /// Returns true if the value of an entry from [`Store::scan_without_blobs`] may have been left out.
 pub(crate) fn may_lack_value(entry: &Entry<'_>) -> bool {
-    matches!(entry.split_meta().1, State::Live { value: [], .. })
+    matches!(entry.metadata().1, State::Live { value: [], .. })
 }
 
 impl Store {

@@ -85,7 +85,7 @@ fn last_expiry_ms(block: &Rc<Block>) -> Result<u64, Corrupt> {
         && let Some((_, stored)) = cursor.head()
     {
         if !stored.entry.is_deletion() {
-            let expiry_ms = stored.entry.split_meta().0.ends_ms;
+            let expiry_ms = stored.entry.metadata().0.ends_ms;
             last_ms = last_ms.max(expiry_ms.unwrap_or(NEVER));
         }
     }

@@ -133,7 +133,8 @@ impl TableWriter {
             meta.min_version = entry.version;
         }
         meta.entries += 1;
-        meta.tombstones += u64::from(entry.is_deletion());
+        // A tombstone with an intent does not count, or compactions would try to purge it again and again.
+        meta.tombstones += u64::from(entry.is_purgeable());
         meta.min_version = meta.min_version.min(entry.version);
         meta.max_version = meta.max_version.max(entry.version);
     }

@@ -8,7 +8,7 @@ use crate::base::bugs::Bug;
 use crate::base::changefeed::{FeedPosition, FeedRequest, WatchedKeys};
 use crate::base::hash::KeyHash;
 use crate::base::record::{Row, State};
-use crate::base::row_meta::RowMeta;
+use crate::base::row_meta::Metadata;
 use crate::base::scan::ScanRange;
 use crate::base::version::Version;
 use crate::rt::Rt;
@@ -21,7 +21,7 @@ impl TestShard {
     async fn write_expiring(&mut self, rt: &Rt, key: &str, ttl: Duration) {
         let value = "x".repeat(2000);
         let state = State::text(&value);
-        let entry = RowMeta::with_ttl(Some(ttl), state, rt.wall_ms())
+        let entry = Metadata::with_ttl(Some(ttl), state, rt.wall_ms())
             .wrap(Version::at_ms(rt.wall_ms()), state);
         let (key, entry) = (key.as_bytes(), entry.as_entry());
         self.store.write(&[Row { key, entry }], 0).unwrap();

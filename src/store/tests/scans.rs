@@ -7,7 +7,7 @@ use fastrand::Rng;
 
 use super::{LONG_WAIT, TestShard, options, world};
 use crate::base::record::{OwnedEntry, Row, State};
-use crate::base::row_meta::RowMeta;
+use crate::base::row_meta::Metadata;
 use crate::base::scan::{Direction, Projection, ScanRange};
 use crate::base::test_size::seeds;
 use crate::base::version::Version;
@@ -30,9 +30,9 @@ fn entry(rt: &Rt, sequence: u64, value: Option<&str>, ends_ms: Option<u64>) -> O
         hlc: Version::at_ms(rt.wall_ms() / (1 << 30) * (1 << 30)).hlc + sequence,
         origin: 0,
     };
-    let meta = RowMeta {
+    let meta = Metadata {
         ends_ms: ends_ms.filter(|_| value.is_some()),
-        ..RowMeta::default()
+        ..Metadata::default()
     };
     meta.wrap(version, value.map_or(State::Deleted, State::text))
 }
@@ -124,7 +124,7 @@ async fn check_random_scan(shard: &TestShard, model: &Model, rng: &mut Rng, seed
     let mut want = Vec::new();
     for (key, entry) in &within {
         let entry = entry.as_entry();
-        let (meta, mut state) = entry.split_meta();
+        let (meta, mut state) = entry.metadata();
         if range.projection == Projection::Keys && state != State::Deleted {
             state = State::text("");
         }

@@ -42,8 +42,8 @@ use self::scan::{SCAN, SCAN_WITH_OPTIONS, Scan};
 use self::watch::WatchMessage;
 use crate::base::codec::{Cursor, put_prefixed, put_version};
 use crate::base::limits::{
-    FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_ROWS_MAX, SCAN_BOUND_BYTES_MAX,
-    STORED_VALUE_BYTES_MAX,
+    FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_ROWS_MAX, ROW_VALUE_BYTES_MAX,
+    SCAN_BOUND_BYTES_MAX,
 };
 use crate::base::record::{Entry, Row};
 use crate::base::slices::Slices;
@@ -190,7 +190,7 @@ const INCOMPLETE: u8 = 4;
 const ROWS_OVERHEAD_BYTES: usize = 1 + (3 + SCAN_BOUND_BYTES_MAX) + 3;
 // A single row always fits into a frame. Its two lengths take at most four bytes each.
 const _: () = assert!(
-    ROWS_OVERHEAD_BYTES + ROW_BYTES_MIN + 8 + KEY_BYTES_MAX + STORED_VALUE_BYTES_MAX
+    ROWS_OVERHEAD_BYTES + ROW_BYTES_MIN + 8 + KEY_BYTES_MAX + ROW_VALUE_BYTES_MAX
         <= FRAME_BODY_BYTES_MAX
 );
 const _: () = assert!(MESSAGE_ROWS_MAX < 1 << 21 && SCAN_BOUND_BYTES_MAX < 1 << 21);

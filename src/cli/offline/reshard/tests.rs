@@ -14,7 +14,7 @@ use crate::base::checksummed;
 use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::record::{OwnedEntry, Row, State};
-use crate::base::row_meta::RowMeta;
+use crate::base::row_meta::Metadata;
 use crate::base::scan::ScanRange;
 use crate::base::slices::{Slice, Slices};
 use crate::base::test_size::sized;
@@ -83,7 +83,7 @@ fn any_entry(rng: &mut Rng) -> OwnedEntry {
             text: kind == 1 && value.is_ascii(),
         },
     };
-    let fields = RowMeta {
+    let fields = Metadata {
         ends_ms: (rng.u8(..4) == 0 && state != State::Deleted).then_some(u64::MAX / 2),
         mark: (rng.u8(..4) == 0).then(|| rng.u64(..)),
         lineage: None,
@@ -476,7 +476,7 @@ fn new_tables_are_compressed_if_old_ones_are() {
             shared.compress_tables(compression);
             for ticket in 0..40 {
                 let (key, value) = (format!("long{ticket}"), "x".repeat(3000));
-                let entry = RowMeta::default().wrap(Version::at_ms(1), State::text(&value));
+                let entry = Metadata::default().wrap(Version::at_ms(1), State::text(&value));
                 let (key, entry) = (key.as_bytes(), entry.as_entry());
                 store
                     .write(&[Row { key, entry }], ticket)

@@ -6,7 +6,7 @@ use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Effect, Increment, Rejection, Verdict};
 use crate::base::limits::WAITING_PER_KEY_MAX;
 use crate::base::record::State;
-use crate::base::row_meta::RowMeta;
+use crate::base::row_meta::Metadata;
 
 const DEADLINE: Instant = Instant(100);
 
@@ -26,7 +26,7 @@ fn ballot(hlc: u64) -> Version {
 }
 
 fn row(hlc: u64) -> OwnedEntry {
-    RowMeta::default().wrap(plain(hlc), State::text("1"))
+    Metadata::default().wrap(plain(hlc), State::text("1"))
 }
 
 fn put_if(condition: Condition) -> Proposal {

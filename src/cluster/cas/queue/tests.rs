@@ -15,9 +15,9 @@ fn version(hlc: u64) -> Version {
 /// Returns a row that a round has first written with the timestamp `first`.
 fn row(value: &str, first: u64) -> OwnedEntry {
     let (first, base) = (version(first), Version::ZERO);
-    let meta = RowMeta {
+    let meta = Metadata {
         lineage: Some(Lineage { first, base }),
-        ..RowMeta::default()
+        ..Metadata::default()
     };
     meta.wrap(first, State::text(value))
 }
@@ -28,7 +28,7 @@ fn add(queue: &mut Queue, bounds: &[i64]) {
         let proposal = Proposal {
             condition: Condition::Any,
             needed: 2,
-            change: RowMeta::default().wrap(Version::ZERO, State::text("")),
+            change: Metadata::default().wrap(Version::ZERO, State::text("")),
             effect: Effect::Increment(Increment {
                 by: 1,
                 min: 0,
@@ -146,9 +146,9 @@ fn increments_that_have_waited_longer_than_their_ttl_keep_the_limit() {
     add(&mut queue, &[2, 2, 2]);
     for request in &mut queue.active {
         // The increments have arrived at time 0 with a ttl of 100 ms, and the round begins at 500 ms.
-        let meta = RowMeta {
+        let meta = Metadata {
             ends_ms: Some(100),
-            ..RowMeta::default()
+            ..Metadata::default()
         };
         request.proposal.change = meta.wrap(Version::ZERO, State::text(""));
         request.proposal.effect = Effect::Increment(Increment {
@@ -182,9 +182,9 @@ fn an_increment_that_waits_for_all_replicas_gets_a_round_of_its_own() {
 fn an_increment_that_needs_a_value_does_not_create_the_counter_of_a_shared_row() {
     let mut queue = Queue::default();
     add(&mut queue, &[9, 9, 9]);
-    let meta = RowMeta {
+    let meta = Metadata {
         ends_ms: Some(100),
-        ..RowMeta::default()
+        ..Metadata::default()
     };
     queue.active[0].proposal.if_present = true;
     queue.active[1].proposal.change = meta.wrap(Version::ZERO, State::text(""));

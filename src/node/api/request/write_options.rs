@@ -14,7 +14,7 @@ use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::KeyHash;
 use crate::base::limits::{EXPIRY_AHEAD_MAX, IDEMPOTENCY_KEY_BYTES_MAX, TTL_MAX, TTL_MIN};
 use crate::base::record::{OwnedEntry, State};
-use crate::base::row_meta::RowMeta;
+use crate::base::row_meta::Metadata;
 use crate::base::units::parse_seconds;
 use crate::base::version::Version;
 use crate::http::fields;
@@ -206,17 +206,17 @@ impl WriteOptions {
             Some(Expiry::At(ends_ms)) if effect.increment().is_some() => {
                 let ends_ms = Some(ends_ms);
                 (
-                    RowMeta {
+                    Metadata {
                         ends_ms,
-                        ..RowMeta::default()
+                        ..Metadata::default()
                     },
                     state,
                 )
             }
             Some(expiry) => expiry.apply(state, now_ms),
-            None => (RowMeta::default(), state),
+            None => (Metadata::default(), state),
         };
-        RowMeta { mark, ..meta }.wrap(Version::ZERO, state)
+        Metadata { mark, ..meta }.wrap(Version::ZERO, state)
     }
 }
 

@@ -165,7 +165,7 @@ fn put_member(out: &mut Vec<u8>, row: Row<'_>, first: bool) {
     out.push(if first { b'{' } else { b',' });
     json::put_string(out, row.key);
     out.push(b':');
-    match row.entry.split_meta().1 {
+    match row.entry.metadata().1 {
         State::Live { value, text: true } => json::put_text(out, value),
         State::Live { value, text: false } => json::put_string(out, value),
         // The merge returns live rows only. A tombstone would be a bug there, and null makes it visible.

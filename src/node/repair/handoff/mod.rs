@@ -28,7 +28,7 @@ use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::KeyHash;
 use crate::base::limits::{
-    FRAME_BODY_BYTES_MAX, HINT_BYTES_PER_MEMBER_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX,
+    FRAME_BODY_BYTES_MAX, HINT_BYTES_PER_MEMBER_MAX, KEY_BYTES_MAX, ROW_VALUE_BYTES_MAX,
 };
 use crate::base::member::NodeId;
 use crate::base::record::{OwnedRow, Row};
@@ -61,7 +61,7 @@ const PAGE_ROWS_MAX: usize = 1024;
 
 // Any page fits into a frame, because a page ends with the row that reaches its byte limit.
 const _: () = assert!(
-    WINDOW_BYTES_MAX as usize + VALUE_BYTES_MAX + KEY_BYTES_MAX + 64 * PAGE_ROWS_MAX
+    WINDOW_BYTES_MAX as usize + ROW_VALUE_BYTES_MAX + KEY_BYTES_MAX + 64 * PAGE_ROWS_MAX
         <= FRAME_BODY_BYTES_MAX
 );
 

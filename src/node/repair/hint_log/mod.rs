@@ -27,7 +27,7 @@ use std::time::Duration;
 use self::open::folder_of;
 pub use self::open::{Damaged, Pending, folder_in_use};
 use super::hint_row::{
-    DIRTY, END, HINTS, Hint, client_key, has_row_meta, hint_row, row_state, section, tag_of,
+    DIRTY, END, HINTS, Hint, client_key, hint_format, hint_row, row_state, section, tag_of,
 };
 use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
@@ -480,8 +480,8 @@ impl Inner {
                 state: op.entry.state,
             },
         });
-        let has_row_meta = ops.iter().any(|op| has_row_meta(op.key));
-        store.write_with_format(&versioned.collect::<Vec<_>>(), ticket, has_row_meta)
+        let format = ops.iter().map(hint_format).max().unwrap_or_default();
+        store.write_with_format(&versioned.collect::<Vec<_>>(), ticket, format)
     }
 
     /// Keeps a write in memory until the store is open. The waiting writes may total at most `bytes_max`, which is what

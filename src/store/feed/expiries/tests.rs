@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::base::record::State;
-use crate::base::row_meta::RowMeta;
+use crate::base::row_meta::Metadata;
 use crate::base::test_size::seeds;
 
 fn keys(prefix: &str, exact: bool) -> WatchedKeys {
@@ -20,9 +20,9 @@ struct Shard {
 
 impl Shard {
     fn write(&mut self, key: &[u8], version_ms: u64, expires_at_ms: Option<u64>) {
-        let meta = RowMeta {
+        let meta = Metadata {
             ends_ms: expires_at_ms,
-            ..RowMeta::default()
+            ..Metadata::default()
         };
         let entry = meta.wrap(Version::at_ms(version_ms), State::text("v"));
         let stored = self.rows.entry(key.to_vec()).or_default();

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::{Model, THRESHOLD, blob_files, key, large_options, open_with, with_shard};
-use crate::base::row_meta::RowMeta;
+use crate::base::row_meta::Metadata;
 use crate::base::scan::ScanRange;
 use crate::base::version::Version;
 use crate::rt::sim::World;
@@ -19,11 +19,13 @@ use crate::store::tests::TestShard;
 async fn fill_and_flip(world: &World, shard: &mut TestShard) -> Model {
     let mut model = shard.fill_with_values(100).await;
     if shard.store.stats().l0_files > 0 {
-        shard.put_values(&mut model, 0..1, RowMeta::default()).await;
+        shard
+            .put_values(&mut model, 0..1, Metadata::default())
+            .await;
         shard.settle().await;
     }
     shard
-        .put_values(&mut model, 0..10, RowMeta::default())
+        .put_values(&mut model, 0..10, Metadata::default())
         .await;
     shard.settle().await;
     let (newest, _) = blob_files(&world.disk(1)).pop().unwrap();

@@ -15,7 +15,7 @@ use fastrand::Rng;
 use super::{TestShard, options, world};
 use crate::base::hash::KeyHash;
 use crate::base::record::{Entry, OwnedEntry, Row, State};
-use crate::base::row_meta::RowMeta;
+use crate::base::row_meta::Metadata;
 use crate::base::scan::{Projection, ScanRange};
 use crate::base::slices::{Slice, Slices};
 use crate::base::version::Version;
@@ -83,7 +83,7 @@ fn blob_bytes(disk: &Disk) -> usize {
 
 impl TestShard {
     /// Returns an entry with the next version, and a value that cannot be compressed.
-    fn next_entry(&mut self, bytes: usize, meta: RowMeta) -> OwnedEntry {
+    fn next_entry(&mut self, bytes: usize, meta: Metadata) -> OwnedEntry {
         self.hlc += 1;
         let value = &mut vec![0; bytes];
         Rng::with_seed(self.hlc).fill(value);
@@ -108,7 +108,7 @@ impl TestShard {
         &mut self,
         model: &mut Model,
         keys: impl Iterator<Item = usize>,
-        meta: RowMeta,
+        meta: Metadata,
     ) {
         for n in keys {
             let entry = self.next_entry(VALUE_BYTES, meta);
@@ -120,7 +120,7 @@ impl TestShard {
     /// Writes `count` keys, in an order that spreads each memtable over all of them, and waits for the background work.
     async fn fill_with_values(&mut self, count: usize) -> Model {
         let (mut model, keys) = (Model::new(), (0..count).map(|n| n * 37 % count));
-        self.put_values(&mut model, keys, RowMeta::default()).await;
+        self.put_values(&mut model, keys, Metadata::default()).await;
         self.settle().await;
         model
     }
@@ -172,16 +172,19 @@ fn golden_bytes_of_a_table_with_its_blob_file() {
     world.run(&rt, async {
         let mut shard = open_with(&rt, options(), Some(4)).await;
         let version = |hlc| Version { hlc, origin: 7 };
-        let meta = RowMeta {
+        let meta = Metadata {
             mark: Some(5),
-            ..RowMeta::default()
+            ..Metadata::default()
         };
         let rows = [
             (
                 "a",
-                RowMeta::default().wrap(version(258), State::text("large")),
+                Metadata::default().wrap(version(258), State::text("large")),
             ),
-            ("b", RowMeta::default().wrap(version(259), State::text("1"))),
+            (
+                "b",
+                Metadata::default().wrap(version(259), State::text("1")),
+            ),
             ("c", meta.wrap(version(260), State::text("marked"))),
         ];
         for (key, entry) in rows {
@@ -217,7 +220,7 @@ fn compactions_do_not_rewrite_large_values() {
         for n in 0..100 {
             let (key, entry) = (
                 [key(n), b"+".to_vec()].concat(),
-                shard.next_entry(VALUE_BYTES, RowMeta::default()),
+                shard.next_entry(VALUE_BYTES, Metadata::default()),
             );
             assert!(shard.try_store(&key, entry.as_entry()).await);
             model.insert(key, entry);
@@ -273,8 +276,8 @@ fn a_lookup_does_not_read_the_older_copy_of_the_same_write() {
 #[test]
 fn a_lookup_does_not_read_the_blob_of_a_late_write_that_is_superseded() {
     with_shard(async |_, world, mut shard| {
-        let (key, late) = (key(0), shard.next_entry(VALUE_BYTES, RowMeta::default()));
-        let newest = shard.next_entry(THRESHOLD / 2, RowMeta::default());
+        let (key, late) = (key(0), shard.next_entry(VALUE_BYTES, Metadata::default()));
+        let newest = shard.next_entry(THRESHOLD / 2, Metadata::default());
         for entry in [&newest, &late] {
             assert!(shard.try_store(&key, entry.as_entry()).await);
             shard.store.flush().await;
@@ -290,9 +293,9 @@ fn keys_versions_and_metadata_are_read_without_blobs() {
     with_shard(async |_, world, mut shard| {
         let (mut model, meta) = (
             Model::new(),
-            RowMeta {
+            Metadata {
                 ends_ms: Some(u64::MAX / 2),
-                ..RowMeta::default()
+                ..Metadata::default()
             },
         );
         shard.put_values(&mut model, 0..40, meta).await;
@@ -311,7 +314,7 @@ fn keys_versions_and_metadata_are_read_without_blobs() {
             assert_eq!(page.rows.len(), 40);
             for row in page.rows.iter() {
                 assert_eq!(
-                    row.entry.split_meta(),
+                    row.entry.metadata(),
                     (
                         meta,
                         State::Live {
@@ -363,7 +366,7 @@ fn overwriting_large_values_on_a_small_disk_goes_on() {
         let (mut model, mut rng) = (shard.fill_with_values(keys).await, Rng::with_seed(1));
         let overwritten = (0..6 * keys).map(|_| rng.usize(..keys));
         shard
-            .put_values(&mut model, overwritten, RowMeta::default())
+            .put_values(&mut model, overwritten, Metadata::default())
             .await;
         shard.settle().await;
         let stats = shard.store.blob_stats();
@@ -391,7 +394,7 @@ fn deleting_some_values_of_every_blob_file_frees_a_full_disk() {
         while !shard.store.refuses_puts() {
             let (key, entry) = (
                 key(model.len()),
-                shard.next_entry(VALUE_BYTES, RowMeta::default()),
+                shard.next_entry(VALUE_BYTES, Metadata::default()),
             );
             assert!(shard.try_store(&key, entry.as_entry()).await);
             model.insert(key, entry);
@@ -401,7 +404,7 @@ fn deleting_some_values_of_every_blob_file_frees_a_full_disk() {
         shard.delete_values(&mut model, (0..count).step_by(4)).await;
         rt.sleep(Duration::from_secs(60)).await;
         shard
-            .put_values(&mut model, count..count + 10, RowMeta::default())
+            .put_values(&mut model, count..count + 10, Metadata::default())
             .await;
         assert!(shard.store.blob_stats().collections > 0);
         shard.assert_holds(&model).await;
@@ -412,13 +415,13 @@ fn deleting_some_values_of_every_blob_file_frees_a_full_disk() {
 fn expiry_and_cleanup_free_blob_files() {
     with_shard(async |rt, world, mut shard| {
         let (mut model, disk) = (Model::new(), world.disk(1));
-        let meta = RowMeta {
+        let meta = Metadata {
             ends_ms: Some(rt.wall_ms() + 30_000),
-            ..RowMeta::default()
+            ..Metadata::default()
         };
         for n in 0..100 {
             shard
-                .put_values(&mut model, [2 * n].into_iter(), RowMeta::default())
+                .put_values(&mut model, [2 * n].into_iter(), Metadata::default())
                 .await;
             shard
                 .put_values(&mut Model::new(), [2 * n + 1].into_iter(), meta)
@@ -458,7 +461,7 @@ fn small_blob_files_are_merged() {
         let mut model = Model::new();
         for n in 0..70 {
             shard
-                .put_values(&mut model, n..n + 1, RowMeta::default())
+                .put_values(&mut model, n..n + 1, Metadata::default())
                 .await;
             shard.settle().await;
         }
@@ -508,7 +511,7 @@ fn compactions_separate_old_values_only_once_a_new_large_value_is_stored() {
             for n in [0, 19, 0, 19] {
                 let (key, entry) = (
                     [key(n), b"+".to_vec()].concat(),
-                    shard.next_entry(bytes, RowMeta::default()),
+                    shard.next_entry(bytes, Metadata::default()),
                 );
                 assert!(shard.try_store(&key, entry.as_entry()).await);
                 model.insert(key, entry);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use super::{Model, THRESHOLD, VALUE_BYTES, blob_bytes, key, large_options, open_with, with_shard};
-use crate::base::row_meta::RowMeta;
+use crate::base::row_meta::Metadata;
 use crate::base::version::Version;
 use crate::rt::Rt;
 use crate::rt::sim::World;
@@ -61,7 +61,7 @@ impl TestShard {
     /// Writes large values until the disk is full, and returns their number.
     async fn fill_disk(&mut self, first: usize) -> usize {
         for count in 0.. {
-            let entry = self.next_entry(4 * VALUE_BYTES, RowMeta::default());
+            let entry = self.next_entry(4 * VALUE_BYTES, Metadata::default());
             if !self.try_store(&key(first + count), entry.as_entry()).await {
                 return count;
             }
@@ -84,9 +84,9 @@ impl TestShard {
                 let ends_ms = (rng.u8(..8) == 0).then(|| self.store.rt.wall_ms() + 1000);
                 let entry = self.next_entry(
                     bytes,
-                    RowMeta {
+                    Metadata {
                         ends_ms,
-                        ..RowMeta::default()
+                        ..Metadata::default()
                     },
                 );
                 model.remove(&key);
@@ -254,7 +254,7 @@ fn a_manual_compaction_ends_while_writes_continue() {
         while shard.compaction_status().running {
             let n = keys.next().expect("the compaction ends");
             shard
-                .put_values(&mut model, n..=n, RowMeta::default())
+                .put_values(&mut model, n..=n, Metadata::default())
                 .await;
             rt.sleep(SECOND / 200).await;
         }
