@@ -522,7 +522,7 @@ impl BlockBuilder {
         self.payload.extend_from_slice(suffix);
         self.payload.extend_from_slice(value);
         self.entries += 1;
-        self.tombstones += usize::from(entry.is_deletion());
+        self.tombstones += usize::from(entry.is_purgeable());
     }
 
     /// Finishes the current block, which must not be empty, and returns its payload. The next `add` starts a new block.
