@@ -7,7 +7,7 @@
 //! with `lost` and no rows.
 
 use super::hash::KeyHash;
-use super::record::{Entry, Row, State};
+use super::record::{Entry, RESERVED_KEY_BYTE, Row, State};
 use super::rows::Rows;
 use super::slices::{Slice, Slices};
 use super::version::Version;
@@ -60,11 +60,12 @@ impl WatchedKeys {
         key.starts_with(&self.prefix) && (!self.exact || key.len() == self.prefix.len())
     }
 
-    /// The inclusive upper bound of these keys.
+    /// The inclusive upper bound of these keys, which is below all transaction records.
     pub(crate) fn last(&self) -> Box<[u8]> {
         // Keys are UTF-8, in which the byte 0xff never occurs.
         let suffix: &[u8] = if self.exact { b"" } else { b"\xff" };
-        [&self.prefix, suffix].concat().into()
+        let last = [&self.prefix, suffix].concat();
+        last.min(vec![RESERVED_KEY_BYTE]).into()
     }
 }
 

@@ -4,13 +4,14 @@ use std::cmp::Ordering;
 
 use super::version::Version;
 
-/// The first byte of the keys of transaction records. Clients' keys are UTF-8, in which it never occurs.
+/// The first byte of the keys of transaction records. Clients store values only under UTF-8 keys, in which it
+/// never occurs, so it is also an upper bound on those keys.
 pub(crate) const RESERVED_KEY_BYTE: u8 = 0xff;
 
-/// Returns true for the key of a row that clients can neither see nor reach.
+/// Returns true for the key of a transaction record, which is [`RESERVED_KEY_BYTE`] and a 64-bit number.
 #[inline]
 pub(crate) fn is_reserved_key(key: &[u8]) -> bool {
-    key.first() == Some(&RESERVED_KEY_BYTE)
+    key.len() == 1 + size_of::<u64>() && key[0] == RESERVED_KEY_BYTE
 }
 
 /// A version with its value or tombstone. The value is borrowed from an arena, a block or a request.

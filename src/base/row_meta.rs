@@ -240,6 +240,12 @@ impl<'a> Entry<'a> {
         }
     }
 
+    /// Returns the version that clients see, which is below the stored one if a Paxos round has rewritten the row.
+    #[inline]
+    pub(crate) fn visible_version(&self) -> Version {
+        self.client_view(0).0.version
+    }
+
     /// Returns true if clients see a value at `now_ms`.
     #[must_use]
     #[inline]
@@ -269,6 +275,31 @@ impl<'a> Entry<'a> {
     pub fn adds_no_data(&self) -> bool {
         let lineage = self.metadata().0.lineage;
         self.is_deletion() || lineage.is_some_and(|lineage| lineage.first != self.version)
+    }
+}
+
+#[cfg(test)]
+impl Metadata {
+    /// Returns the metadata of a row that a Paxos round has written, and whose visible version is `first`.
+    pub(crate) fn rewritten(first: Version) -> Metadata {
+        let lineage = Some(Lineage { first, base: first });
+        Metadata {
+            lineage,
+            ..Metadata::default()
+        }
+    }
+
+    /// Like [`Metadata::rewritten`], with an intent.
+    pub(crate) fn locked(first: Version) -> Metadata {
+        let intent = Some(TransactionId {
+            started_us: 1,
+            record: 2,
+            attempt: 3,
+        });
+        Metadata {
+            intent,
+            ..Metadata::rewritten(first)
+        }
     }
 }
 

@@ -374,7 +374,7 @@ impl Read {
         if !gathered {
             let has_local_row = self.local_is_bootstrapping && self.newest.is_some();
             let alone = self.quorum.is_one() && !self.quorum.is_joint() && has_local_row;
-            return Some(match alone && self.digest.version >= self.after {
+            return Some(match alone && self.reached_version() >= self.after {
                 true => Outcome::Found,
                 false => self.unavailable(),
             });
@@ -382,12 +382,12 @@ impl Read {
         if !self.quorum.is_met(self.counted_replies()) || self.fetch(out) {
             return None;
         }
-        if self.digest.version < self.after {
+        if self.after > Version::ZERO && self.reached_version() < self.after {
             while self.request(RequestKind::Full, out) {}
             // If no replica has a row, the version that the client saw was a tombstone, which all replicas have since
             // purged. The replicas of other zones must have replied too, although they may be outside the quorum.
             let (all, replied) = (self.quorum.with(|n| n), self.counted_replies());
-            let is_purged = self.digest.version == Version::ZERO
+            let is_purged = self.reached_version() == Version::ZERO
                 && all.is_met(replied)
                 && replied == self.mask_where(|_| true);
             return match (self.any(Replica::is_reading), is_purged) {
@@ -403,6 +403,14 @@ impl Read {
             return Some(Outcome::Found);
         }
         self.write_back(out)
+    }
+
+    /// Returns the version that is compared with `after`. A locked row still has the old value, although its stored
+    /// version may reach that of the transaction's write. Any other row supersedes all writes up to its stored version.
+    fn reached_version(&self) -> Version {
+        let newest = self.newest.as_ref().map(OwnedEntry::as_entry);
+        let locked = newest.filter(|entry| entry.intent().is_some());
+        locked.map_or(self.digest.version, |entry| entry.visible_version())
     }
 
     /// True if a key that one peer lacks may still be returned by another. An absence on a complete local replica is

@@ -19,6 +19,6 @@ pub(crate) mod private_file;
 pub(crate) mod row_meta;
 pub(crate) mod scans;
 pub(crate) mod settings;
-mod store;
+pub(crate) mod store;
 pub mod uring;
 pub(crate) mod wire;

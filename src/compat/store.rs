@@ -1,8 +1,23 @@
-//! The released methods of `Store` that now belong to its acceptor and its cleanup.
+//! The released methods of `Store` that now belong to its acceptor and its cleanup, and the released `salvage`.
 
 use crate::base::record::Row;
 use crate::base::version::Version;
+use crate::rt::Rt;
+use crate::store::error::FileError;
+use crate::store::format::row_format::RowFormat;
+use crate::store::offline::{Damage, Layout, ShardFiles, salvage_shard};
 use crate::store::{Store, WriteRejected};
+
+/// Copies the readable rows of the shard `tree` to `to`, and returns their number.
+pub async fn salvage(
+    rt: &Rt,
+    tree: &ShardFiles,
+    to: &ShardFiles,
+    layout: Layout,
+    on_damage: &mut dyn FnMut(Damage),
+) -> Result<u64, FileError> {
+    salvage_shard(rt, tree, to, layout, RowFormat::of, on_damage).await
+}
 
 impl Store {
     /// Makes a durable Paxos promise. `ticket` is completed as for a write.

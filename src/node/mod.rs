@@ -97,6 +97,7 @@ use self::shards::owners::ShardMap;
 use self::shared::logging::Logger;
 use self::shared::mesh::{Msg, MsgKind, broadcast};
 use crate::base::consistency::ConsistencyLevel;
+use crate::base::limits::TOMBSTONE_AGE_MIN;
 use crate::base::version::ORIGIN_CORE_BITS;
 use crate::rt::Rt;
 use crate::rt::mesh::Port;
@@ -186,6 +187,7 @@ pub(crate) async fn run_core(
     shared.compress_tables(config.compression);
     shared.separate_values(config.blob_threshold);
     shared.use_request_memory_for_wal_queues(&rt);
+    shared.keep_tombstones_for(TOMBSTONE_AGE_MIN);
     shared.divide_disk(config.shards);
     let owners = ShardMap::new(config.shards, port.cores());
     let dir = config.store.dir.clone();

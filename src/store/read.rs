@@ -53,6 +53,20 @@ impl Store {
         Ok(entry.map(|entry| entry.version))
     }
 
+    /// Like [`Store::get`], but needs no blob. Only the version and the metadata of the entry are meaningful.
+    pub(super) fn get_without_blob<R>(
+        &self,
+        key: &[u8],
+        read: impl FnOnce(Option<Entry<'_>>) -> R,
+    ) -> Result<Lookup<R>, ReadError> {
+        self.search(
+            key,
+            KeyHash::of(key),
+            &Loaded::new(BlobSource::Nowhere),
+            read,
+        )
+    }
+
     async fn get_whole(
         &self,
         key: &[u8],

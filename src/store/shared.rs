@@ -51,6 +51,7 @@ pub struct Shared {
     clock_is_trusted: Cell<bool>,
     /// Only tombstones older than this time may be purged.
     purge_limit_ms: Cell<u64>,
+    tombstone_age_min: Cell<Duration>,
     /// The number of shards on the disk, including those of other cores. It is 0 until `divide_disk` is called.
     shards_on_disk: Cell<u16>,
     log: Rc<dyn Fn(&str)>,
@@ -87,6 +88,7 @@ impl Shared {
             job_failures: Cell::new(0),
             clock_is_trusted: Cell::new(true),
             purge_limit_ms: Cell::new(u64::MAX),
+            tombstone_age_min: Cell::default(),
             shards_on_disk: Cell::new(0),
             log,
         });
@@ -217,6 +219,15 @@ impl Shared {
 
     pub(crate) fn purge_limit_ms(&self) -> u64 {
         self.purge_limit_ms.get()
+    }
+
+    /// Keeps tombstones up to this age even if `GC_GRACE` is shorter.
+    pub(crate) fn keep_tombstones_for(&self, age: Duration) {
+        self.tombstone_age_min.set(age);
+    }
+
+    pub(crate) fn tombstone_age_min(&self) -> Duration {
+        self.tombstone_age_min.get()
     }
 
     /// Starts cleanup in all open shards: the removal of the rows of these slices, which are no longer read or written

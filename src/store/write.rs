@@ -121,16 +121,18 @@ impl Store {
         if group.bytes_left == 0 {
             return true;
         }
-        let (mut state, mut feed) = (self.state.borrow_mut(), self.feed.current());
+        let mut feed = self.feed.current();
         let mut promises = self.acceptor.promises();
         let mut ops = Ops::new(&group.body[group.body.len() - group.bytes_left..]);
         let mut rows = 0;
         while let Some(row) = ops.next() {
             let row = row.expect("the body was encoded by this process");
-            state.insert(row, group.seq, &mut promises);
             if let Some(feed) = &mut *feed {
-                feed.push(row);
+                feed.before_insert(self, row);
             }
+            self.state
+                .borrow_mut()
+                .insert(row, group.seq, &mut promises);
             rows += 1;
             if rows >= rows_min
                 && let Some(bytes_left) = ops.bytes_after_record()

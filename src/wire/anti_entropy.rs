@@ -222,6 +222,7 @@ fn read_optional<'a>(cursor: &mut Cursor<'a>) -> Result<Option<&'a [u8]>, Malfor
 mod tests {
     use super::*;
     use crate::base::record::State;
+    use crate::base::row_meta::Metadata;
 
     fn key_version(key: u64, hlc: u64) -> KeyVersion {
         let version = Version { hlc, origin: 1 };
@@ -280,5 +281,8 @@ mod tests {
             let entry = Entry { version, state };
             assert_eq!(filter.includes(&entry), includes, "{entry:?}");
         }
+        let locked =
+            Metadata::locked(Version::ZERO).wrap(Version { hlc: 1, origin: 9 }, State::Deleted);
+        assert!(filter.includes(&locked.as_entry()));
     }
 }

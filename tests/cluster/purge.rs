@@ -9,7 +9,8 @@ use crate::process::{Node, command, output};
 use crate::six_nodes::SixNodes;
 use crate::three_nodes::{get, put, wait_for_health, wait_for_log, wait_until};
 
-const GRACE: Duration = Duration::from_secs(1);
+/// A node keeps tombstones this long, although `GC_GRACE` is shorter.
+const GRACE: Duration = Duration::from_secs(5);
 const SETTINGS: [(&str, &str); 5] = [
     ("GC_GRACE", "1s"),
     ("REPAIR_INTERVAL", "200ms"),
@@ -48,7 +49,7 @@ fn compact(node: &Node) {
 
 /// Compacts until the tombstones have been old enough for purging for a while.
 fn compact_past_grace(node: &Node) {
-    let end = SystemTime::now() + 4 * GRACE;
+    let end = SystemTime::now() + GRACE + Duration::from_secs(3);
     wait_until("past the grace", || {
         compact(node);
         let left = end.duration_since(SystemTime::now());

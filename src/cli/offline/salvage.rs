@@ -25,10 +25,12 @@ use crate::cli::server::identity::Identity;
 use crate::cli::server::log::{escape, format_time};
 use crate::cli::{StartError, help_if_requested, print_to};
 use crate::node::peer::purge_file;
+use crate::node::repair::hint_row::hint_format;
 use crate::rt::threaded::wall_ms;
 use crate::rt::{Rt, blocking_fs, linux};
 use crate::store::error::FileError;
 use crate::store::format::Owner;
+use crate::store::format::row_format::RowFormat;
 use crate::store::offline;
 use crate::store::offline::{Damage, ShardFiles};
 
@@ -108,7 +110,11 @@ async fn copy(
                 shard: tree.owner.shard,
             },
         };
-        entries += offline::salvage(rt, tree, &to, layout, &mut on_damage).await?;
+        let format_of = match tree.below.as_os_str().is_empty() {
+            true => RowFormat::of,
+            false => hint_format,
+        };
+        entries += offline::salvage_shard(rt, tree, &to, layout, format_of, &mut on_damage).await?;
     }
     Ok(Copied {
         identity,

@@ -7,7 +7,8 @@ use std::fmt;
 use super::super::tests::{field, node, targets, transcript_line};
 use super::*;
 use crate::base::golden;
-use crate::base::record::OwnedState;
+use crate::base::record::{OwnedState, State};
+use crate::base::row_meta::Metadata;
 
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -119,4 +120,35 @@ fn golden() {
         }
         answer
     });
+}
+
+#[test]
+fn a_locked_row_does_not_satisfy_a_client_that_has_seen_the_transaction() {
+    let [old, new, applied] = [1, 2, 3].map(Version::at_ms);
+    let locked = Metadata::locked(old).wrap(new, State::text("old"));
+    let applied = Metadata::rewritten(new).wrap(applied, State::text("new"));
+    let list = [0, 1].map(|at| Target {
+        node: NodeId(at),
+        state: PeerState::Up,
+    });
+    for (second, outcome) in [(&applied, Outcome::Found), (&locked, Outcome::Stale)] {
+        let plan = ReadPlan {
+            targets: &list,
+            needed: 1,
+            copies: 2,
+            after: new,
+            own: Some(NodeId(0)),
+            partial: false,
+            check_all: false,
+        };
+        let mut out = Vec::new();
+        let mut read = Read::start(&plan, &mut out);
+        read.on(Event::Full(NodeId(0), Some(locked.clone())), &mut out);
+        assert_eq!(out, [0, 1].map(|at| Action::Full(NodeId(at))));
+        read.on(Event::Full(NodeId(1), Some(second.clone())), &mut out);
+        assert_eq!(
+            (out[2], read.newest()),
+            (Action::Answer(outcome), Some(second))
+        );
+    }
 }

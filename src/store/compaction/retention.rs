@@ -10,9 +10,10 @@ impl Store {
     /// Returns the version below which tombstones may be purged.
     pub(crate) fn purge_before(&self) -> Version {
         let grace = self.options.gc_grace;
+        let age = grace.max(self.shared.tombstone_age_min());
         let replicated = Version::at_ms(self.shared.purge_limit_ms());
         match self.shared.clock_is_trusted() || grace.is_zero() {
-            true => self.version_at_age(grace).min(replicated),
+            true => self.version_at_age(age).min(replicated),
             false => Version::ZERO,
         }
     }

@@ -5,6 +5,7 @@
 //! makes a watcher see an older value.
 
 mod expiries;
+mod rewrites;
 mod scan;
 
 use std::cell::{RefCell, RefMut};
@@ -19,7 +20,7 @@ use crate::base::hash::{KeyHash, Map};
 use crate::base::limits::{
     CLOCK_SKEW_MAX, FEED_KEYS_MAX, FEED_WAIT_RESPONSE_BYTES, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS,
 };
-use crate::base::record::{Entry, OwnedEntry, Row, State};
+use crate::base::record::{Entry, OwnedEntry, Row, State, is_reserved_key};
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::rt::Rt;
@@ -51,10 +52,21 @@ pub(crate) struct Feed {
 }
 
 impl Feed {
-    pub(super) fn push(&mut self, row: Row<'_>) {
-        if row.entry.is_promise() {
+    /// Records a row that `store` is about to insert, if it may change what clients see.
+    pub(super) fn before_insert(&mut self, store: &Store, row: Row<'_>) {
+        if row.entry.is_promise() || is_reserved_key(row.key) {
             return;
         }
+        let clock_ms = self.expiries.clock_ms;
+        if !rewrites::is_invisible(store, row, clock_ms) {
+            self.push(row);
+        } else if row.entry.is_live(clock_ms) {
+            // The index needs the new version. An expiry that is already due must stay in it until it is reported.
+            self.expiries.on_write(row);
+        }
+    }
+
+    fn push(&mut self, row: Row<'_>) {
         if bugs::is_active(Bug::LateRowShown) {
             self.last_written
                 .insert(row.key.into(), row.entry.to_owned());

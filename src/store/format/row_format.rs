@@ -19,7 +19,8 @@ impl RowFormat {
     /// Returns the oldest format that allows `row`.
     #[inline]
     pub(crate) fn of(row: &Row<'_>) -> RowFormat {
-        if is_reserved_key(row.key) || row.entry.intent().is_some() {
+        // Released programs can store a tombstone under any key.
+        if is_reserved_key(row.key) && !row.entry.is_deletion() || row.entry.intent().is_some() {
             RowFormat::Transactions
         } else if row.entry.version.has_meta() {
             RowFormat::Metadata

@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use super::listing::ListedTable;
 use super::{Damage, KeyRange, ShardFiles, is_access_error, tables};
-use crate::base::record::Entry;
+use crate::base::record::{Entry, Row};
 use crate::rt::Rt;
 use crate::store::error::FileError;
 use crate::store::format::edit::TableMeta;
@@ -212,10 +212,11 @@ impl<'a> MergeInputs<'a> {
         })
     }
 
-    /// Writes the newest entry of each key, in order.
+    /// Writes the newest entry of each key, in order, and passes it to `on_row`.
     pub(super) async fn merge(
         &mut self,
         output: &mut MergeOutput,
+        on_row: &mut dyn FnMut(Row<'_>),
         on_damage: &mut dyn FnMut(Damage),
     ) -> Result<(), FileError> {
         loop {
@@ -223,7 +224,7 @@ impl<'a> MergeInputs<'a> {
             let merged = match open_window(&self.factory.rt, &mut self.inputs, &output.next).await {
                 Ok(sources) => {
                     output
-                        .merge_window(&mut self.factory, sources, end.as_deref())
+                        .merge_window(&mut self.factory, sources, end.as_deref(), on_row)
                         .await?
                 }
                 Err(error) => Err(error),
@@ -280,6 +281,7 @@ impl MergeOutput {
         factory: &mut TableFactory,
         sources: Vec<Source>,
         end: Option<&[u8]>,
+        on_row: &mut dyn FnMut(Row<'_>),
     ) -> Result<Result<(), FileError>, FileError> {
         let mut merge = match Merge::seek(sources, &self.next).await {
             Ok(merge) => merge,
@@ -293,8 +295,9 @@ impl MergeOutput {
                 Ok(value) => value,
                 Err(error) => return Ok(Err(error)),
             };
-            self.add(factory, key, resolved(stored.entry, value.as_ref()))
-                .await?;
+            let entry = resolved(stored.entry, value.as_ref());
+            on_row(Row { key, entry });
+            self.add(factory, key, entry).await?;
             let stepped = match merge.step() {
                 Ok(false) => merge.advance().await,
                 stepped => stepped.map(|_| ()),

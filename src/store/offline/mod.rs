@@ -30,13 +30,15 @@ use std::ops::{AddAssign, Bound};
 use std::path::{Path, PathBuf};
 
 pub use self::export::rows;
-pub use self::salvage::{Layout, salvage};
+pub use self::salvage::Layout;
+pub(crate) use self::salvage::salvage_shard;
 use super::error::FileError;
 use super::format::edit::TableMeta;
 use super::format::frame::{BadHeader, Header, Log};
 use super::format::{Owner, manifest_id, segment_id, shard_dir, table_name};
 use crate::base::limits::DISK_PAGE_BYTES;
 use crate::base::record::Row;
+pub use crate::compat::store::salvage;
 use crate::rt::Rt;
 use crate::rt::file::{File, Mode};
 

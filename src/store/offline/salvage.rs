@@ -25,6 +25,7 @@ use crate::store::error::FileError;
 use crate::store::format::bloom::BloomSize;
 use crate::store::format::compress::Compression;
 use crate::store::format::edit::{Edit, LEVELS};
+use crate::store::format::row_format::RowFormat;
 use crate::store::format::{CURRENT, NO_MANIFEST, TMP_SUFFIX, current_line};
 use crate::store::manifest::{AppendError, RecoveredManifest};
 use crate::store::memtable::Memtable;
@@ -56,14 +57,16 @@ impl Layout {
 }
 
 /// Copies the shard `tree` to `to`, which must not exist, and passes each instance of corruption to `on_damage`.
-/// Returns the number of entries that were written.
+/// Returns the number of entries that were written. `format_of` determines the new shard's format from its rows,
+/// because the old manifest may be lost.
 ///
 /// An error means that this process cannot read a file that may be intact, or cannot write a new file.
-pub async fn salvage(
+pub(crate) async fn salvage_shard(
     rt: &Rt,
     tree: &ShardFiles,
     to: &ShardFiles,
     layout: Layout,
+    format_of: fn(&Row<'_>) -> RowFormat,
     on_damage: &mut dyn FnMut(Damage),
 ) -> Result<u64, FileError> {
     let (dir, sst, current) = (to.path(""), to.path("sst"), to.path(CURRENT));
@@ -94,7 +97,9 @@ pub async fn salvage(
     }
     damages.into_iter().for_each(&mut *on_damage);
     let mut output = MergeOutput::default();
-    inputs.merge(&mut output, on_damage).await?;
+    let mut format = RowFormat::Plain;
+    let mut on_row = |row: Row<'_>| format = format.max(format_of(&row));
+    inputs.merge(&mut output, &mut on_row, on_damage).await?;
     let next_file_id = inputs.factory.next_id;
     inputs.remove_temporary().await;
     rt.sync_dir(&sst).await.map_err(FileError::io(&sst))?;
@@ -109,7 +114,7 @@ pub async fn salvage(
         sealed_max: newest.unwrap_or(Version::ZERO),
         ..Edit::default()
     };
-    match manifest.append(&edit).await {
+    match manifest.append_with_format(&edit, format).await {
         Ok(()) => Ok(output.entries),
         Err(AppendError::Unwritten(error) | AppendError::Unknown(error)) => {
             Err(FileError::io(&dir)(error))

@@ -32,6 +32,7 @@ mod reopening;
 mod row_meta;
 mod scans;
 mod table_boundaries;
+mod transactions;
 mod write_throttling;
 
 fn options() -> Options {

@@ -19,8 +19,9 @@ use crate::rt::sim::World;
 use crate::store::format::Owner;
 use crate::store::format::compress::Compression;
 use crate::store::format::frame::{Header, Log};
+use crate::store::format::row_format::RowFormat;
 use crate::store::format::table::FOOTER_BYTES;
-use crate::store::offline::{Damage, Layout, Lost, ShardFiles, check, salvage};
+use crate::store::offline::{Damage, Layout, Lost, ShardFiles, check, salvage_shard};
 use crate::store::options::Options;
 use crate::store::shared::Shared;
 use crate::store::{ReadError, Store};
@@ -173,7 +174,10 @@ async fn run_salvage(rt: &Rt) -> Vec<Damage> {
         keys_per_block_max: 4,
         bloom: 10,
     };
-    let kept = salvage(rt, &tree(), &to, layout, &mut |damage| found.push(damage)).await;
+    let kept = salvage_shard(rt, &tree(), &to, layout, RowFormat::of, &mut |damage| {
+        found.push(damage)
+    })
+    .await;
     kept.expect("there is room");
     found
 }

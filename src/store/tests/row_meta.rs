@@ -40,7 +40,7 @@ impl TestShard {
     }
 }
 
-fn manifest_format(world: &World) -> u8 {
+pub(super) fn manifest_format(world: &World) -> u8 {
     let (disk, dir) = (world.disk(1), options().dir.join("shards/0000"));
     let current = String::from_utf8(disk.read(&dir.join("CURRENT")).unwrap()).unwrap();
     disk.read(&dir.join(current.split(' ').next().unwrap()))

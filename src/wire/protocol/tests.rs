@@ -160,6 +160,13 @@ fn keys_values_and_bounds_keep_their_limits() {
         Message::read(GOT, &bytes).is_ok()
     };
     assert!(got(VALUE_BYTES_MAX) && !got(VALUE_BYTES_MAX + 1));
+    let got_with_metadata = |value_bytes: usize| {
+        let mut bytes = vec![LIVE; 13];
+        bytes[12] |= 0x80;
+        put_prefixed(&mut bytes, &vec![0; value_bytes]);
+        Message::read(GOT, &bytes).is_ok()
+    };
+    assert!(got_with_metadata(ROW_VALUE_BYTES_MAX) && !got_with_metadata(ROW_VALUE_BYTES_MAX + 1));
     let page = |resume_bytes: usize| {
         let mut bytes = vec![SET];
         put_prefixed(&mut bytes, &vec![b'r'; resume_bytes]);

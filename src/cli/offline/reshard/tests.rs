@@ -87,6 +87,9 @@ fn any_entry(rng: &mut Rng) -> OwnedEntry {
         ends_ms: (rng.u8(..4) == 0 && state != State::Deleted).then_some(u64::MAX / 2),
         mark: (rng.u8(..4) == 0).then(|| rng.u64(..)),
         lineage: None,
+        intent: Metadata::locked(Version::ZERO)
+            .intent
+            .filter(|_| value.len() == 40),
     };
     fields.wrap(Version::at_ms(rng.u64(1..1_000_000)), state)
 }
@@ -182,6 +185,7 @@ fn contents(world: &World, dir: &str, shards: u16) -> Contents {
                 let by_key = store.get_from_disk(row.key, KeyHash::of(row.key)).await;
                 assert_eq!(by_key.expect("intact tables"), Some(row.entry.to_owned()));
                 check_shard(row.key);
+                assert!(row.entry.intent().is_none() || store.has_transactions());
                 found.rows.insert(row.key.to_vec(), row.entry.to_owned());
             }
             for (key, ballot) in store.acceptor.open_promises() {

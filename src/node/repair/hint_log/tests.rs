@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use super::*;
-use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::base::limits::{KEY_BYTES_MAX, ROW_VALUE_BYTES_MAX};
 use crate::base::record::{OwnedEntry, OwnedState};
+use crate::base::row_meta::Metadata;
 use crate::base::test_size::sized;
 use crate::rt::sim::World;
 
@@ -253,7 +254,7 @@ fn hints_queued_during_store_creation_are_limited_to_its_queue_size() {
 fn the_longest_keys_and_values_fit() {
     let world = World::new(6);
     let rt = world.boot(NODE, 1).remove(0);
-    let value = vec![0xfe; VALUE_BYTES_MAX];
+    let value = vec![0xfe; ROW_VALUE_BYTES_MAX];
     let expected = [1, 2, 3].map(|n| {
         let mut key = "k".repeat(KEY_BYTES_MAX - 1);
         key.push((b'0' + n) as char);
@@ -497,4 +498,25 @@ fn durable_hints_survive_a_crash_at_every_disk_operation() {
         kept += got.len();
     }
     assert!((kept * step) as u64 > ops, "{kept}");
+}
+
+#[test]
+fn the_hint_of_an_intent_or_a_record_upgrades_the_format() {
+    let cases = [
+        (&b"k"[..], Metadata::rewritten(Version::ZERO), false),
+        (b"k", Metadata::locked(Version::ZERO), true),
+        (b"\xff12345678", Metadata::default(), true),
+    ];
+    for (key, meta, upgrades) in cases {
+        let world = World::new(1);
+        let rt = world.boot(NODE, 1).remove(0);
+        world.run(&rt, async {
+            let (log, _) = open(&rt).await;
+            let (key, entry) = (key.into(), meta.wrap(Version::at_ms(1), State::text("v")));
+            let hint = Hint { key, entry };
+            add(&log, A, &hint).unwrap();
+            assert_eq!(all_hints(&log, A).await, [hint]);
+            assert_eq!(log.store().unwrap().has_transactions(), upgrades);
+        });
+    }
 }

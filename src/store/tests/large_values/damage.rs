@@ -11,6 +11,7 @@ use crate::base::version::Version;
 use crate::rt::sim::World;
 use crate::store::Store;
 use crate::store::format::Owner;
+use crate::store::format::row_format::RowFormat;
 use crate::store::offline::{self, Layout, Lost, ShardFiles};
 use crate::store::options::Options;
 use crate::store::tests::TestShard;
@@ -162,9 +163,11 @@ fn check_and_salvage_report_a_corrupt_blob_and_export_stops_at_it() {
             keys_per_block_max: 16,
             bloom: 10,
         };
-        offline::salvage(rt, &from, &to, layout, &mut |damage| damages.push(damage))
-            .await
-            .unwrap();
+        offline::salvage_shard(rt, &from, &to, layout, RowFormat::of, &mut |damage| {
+            damages.push(damage)
+        })
+        .await
+        .unwrap();
         assert!(
             damages.len() == 2 && damages[0] == damages[1],
             "{damages:?}"
