@@ -22,7 +22,7 @@ mod log;
 mod merge_inputs;
 pub(crate) mod reshard;
 mod runs;
-pub(crate) mod salvage;
+mod shard_salvage;
 mod tables;
 
 use std::io;
@@ -30,8 +30,8 @@ use std::ops::{AddAssign, Bound};
 use std::path::{Path, PathBuf};
 
 pub use self::export::rows;
-pub use self::salvage::Layout;
-pub(crate) use self::salvage::salvage_shard;
+pub use self::shard_salvage::Layout;
+pub(crate) use self::shard_salvage::salvage_shard;
 use super::error::FileError;
 use super::format::edit::TableMeta;
 use super::format::frame::{BadHeader, Header, Log};

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use super::listing::Listing;
 use super::merge_inputs::{MergeInput, MergeInputs, MergeOutput, TableFactory};
 use super::runs::{self, FAN_IN_MAX};
-use super::salvage::{OUTPUT_LEVEL, add_log};
+use super::shard_salvage::{OUTPUT_LEVEL, add_log};
 use super::{Damage, Layout, ShardFiles, tables};
 use crate::base::hash::KeyHash;
 use crate::base::record::{OwnedRow, Row};

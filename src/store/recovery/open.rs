@@ -59,14 +59,12 @@ impl Store {
         let dir = options.dir.join(shard_dir(options.shard));
         let (disk, shards) = (rt.space(&dir), shared.shards_on_disk());
         let (options, started_at) = (disk_space::fit_to_disk(options, disk, shards), rt.now());
-        let owner = Owner {
-            node: options.node_uuid,
-            shard: options.shard,
-        };
+        let (node, shard) = (options.node_uuid, options.shard);
+        let owner = Owner { node, shard };
         let reserve = Rc::new(Reserve::find(rt, &dir, shared.reserve_bytes(&options, disk)).await);
         let found = RecoveredManifest::read(rt, &dir, owner).await?;
         let (gaps, listed) = found.contents.split_gaps_and_tables();
-        let blob_dir = BlobDir::new(rt, &dir.join("sst"), options.shard);
+        let blob_dir = BlobDir::new(rt, &dir.join("sst"), shard);
         let tables = open_tables(rt, &dir, &blob_dir, &listed).await?;
         let tables_done = rt.now();
         let next_table_id = (largest_file_id(rt, &dir).await? + 1).max(found.contents.next_file_id);
