@@ -1,6 +1,8 @@
 //! The status page in Chromium, tested against real members, and against mocked responses for states that are hard to
 //! produce.
 
+mod keys;
+
 use serde_json::{Value, json};
 
 use crate::browser::Browser;

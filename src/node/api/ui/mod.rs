@@ -1,5 +1,5 @@
 //! Pure. The static files of the status page, which are compiled into the program. They contain no data, so they need
-//! no token. The script gets everything that it shows from `GET /cluster`.
+//! no token. The scripts get everything that they show from the public API.
 //!
 //! All URLs in the files are relative, so the page also works behind a proxy that strips a path prefix.
 
@@ -31,6 +31,7 @@ pub(crate) struct File {
 
 const ICON: &str = include_str!("icon.svg");
 
+/// The files that are needed to show the state of the cluster.
 const FILES: &[File] = &[
     file("/ui", ContentType::Html, include_str!("page.html")),
     file("/ui/page.js", ContentType::Script, include_str!("page.js")),
@@ -44,6 +45,27 @@ const FILES: &[File] = &[
     },
 ];
 
+/// The files that the page loads only for the sections that show keys.
+const DEFERRED_FILES: &[File] = &[
+    file("/ui/keys.js", ContentType::Script, include_str!("keys.js")),
+    file("/ui/keys.css", ContentType::Style, include_str!("keys.css")),
+    file(
+        "/ui/editor.js",
+        ContentType::Script,
+        include_str!("editor.js"),
+    ),
+    file(
+        "/ui/requests.js",
+        ContentType::Script,
+        include_str!("requests.js"),
+    ),
+    file(
+        "/ui/notation.js",
+        ContentType::Script,
+        include_str!("notation.js"),
+    ),
+];
+
 const fn file(path: &'static str, kind: ContentType, body: &'static str) -> File {
     File {
         path,
@@ -55,7 +77,10 @@ const fn file(path: &'static str, kind: ContentType, body: &'static str) -> File
 
 impl File {
     pub(super) fn at(path: &[u8]) -> Option<&'static File> {
-        FILES.iter().find(|file| file.path.as_bytes() == path)
+        FILES
+            .iter()
+            .chain(DEFERRED_FILES)
+            .find(|file| file.path.as_bytes() == path)
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>, frame: Frame, date: &Date) {
@@ -70,10 +95,12 @@ mod tests {
 
     #[test]
     fn the_page_is_small_and_never_parses_text_as_html() {
-        let all: String = FILES.iter().map(|file| file.body).collect();
-        assert!(all.len() <= 40 << 10, "{} bytes", all.len());
-        for word in ["innerHTML", "outerHTML", "insertAdjacentHTML", "DOMParser"] {
-            assert!(!all.contains(word), "{word}");
+        for (files, bytes_max) in [(FILES, 40 << 10), (DEFERRED_FILES, 28 << 10)] {
+            let all: String = files.iter().map(|file| file.body).collect();
+            assert!(all.len() <= bytes_max, "{} bytes", all.len());
+            for word in ["innerHTML", "outerHTML", "insertAdjacentHTML", "DOMParser"] {
+                assert!(!all.contains(word), "{word}");
+            }
         }
     }
 }

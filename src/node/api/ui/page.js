@@ -460,6 +460,7 @@ function draw(cluster) {
   const quorums = cluster.local_quorum?.default ? fact("consistency", "local_quorum") : [fact("W", w), fact("R", r)];
   show("facts", me && fact("seen from", me), fact("N", replicas ? `${n} (${replicas})` : n), quorums, epoch > 0 && fact("epoch", epoch));
   tell(findings(cluster));
+  byId("keys").hidden = false;
   show("cluster", el("div", change ? {} : { hidden: "" }, change && moving(change)), tiles(), table(cluster), ring(cluster));
 }
 
@@ -470,11 +471,15 @@ let timer;
 /** Counts the requests, so that the response to a superseded request can be dropped. */
 let asked = 0;
 
+const send = (url, options) => fetch(url, {
+  cache: "no-store", signal: AbortSignal.timeout(PATIENCE_MS), ...options,
+  headers: { ...options?.headers, ...(token && { Authorization: `Bearer ${token}` }) },
+});
+
 /** Fetches the status. Resolves to `{cluster}`, to `{isLocked}` after a 401, or to `{failure}` with a message. */
 async function ask() {
-  const headers = token ? { Authorization: `Bearer ${token}` } : {};
   try {
-    const answer = await fetch("cluster", { headers, cache: "no-store", signal: AbortSignal.timeout(PATIENCE_MS) });
+    const answer = await send("cluster");
     if (answer.ok) return { cluster: await answer.json() };
     const words = (await answer.text()).trim().split("\n")[0].slice(0, 200);
     if (answer.status === 401) return { isLocked: true };
@@ -487,8 +492,8 @@ async function ask() {
 /** Shows the login form. Polling stops until a token is entered. */
 function lock(isWrong) {
   [token, tracks, history] = ["", new Map(), []];
-  show("facts");
-  show("cluster");
+  for (const id of ["facts", "browser", "cluster"]) show(id);
+  Object.assign(byId("keys"), { hidden: true, open: false });
   const words = isWrong ? "The node does not know this token" : "This node needs a token";
   tell([[isWrong ? "bad" : "note", `${words}: enter its `, code("CLIENT_READ_TOKEN"), " or ", code("CLIENT_TOKEN"), "."]], "Token needed");
   byId("login").hidden = false;
@@ -517,6 +522,9 @@ byId("login").addEventListener("submit", (event) => {
   if (/^[ -~]+$/.test(token)) refresh();
   else lock(true);
 });
+byId("keys").addEventListener("toggle", () => import("./keys.js").then((it) => it.onToggle(), () => show("browser", "Reload the page.")));
 // Browsers slow down the timers of a tab that is hidden.
 document.addEventListener("visibilitychange", () => document.hidden || !byId("login").hidden || refresh());
 refresh();
+
+export { byId, digits, el, send, size, small, span };

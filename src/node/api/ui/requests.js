@@ -1,0 +1,64 @@
+// The requests of the key browser. Keys travel only in the query or in JSON, because a browser resolves ".." in a path.
+
+import { send } from "./page.js";
+
+const PAGE_ENTRIES = 50;
+/** The longest value must arrive within this time. */
+const TIMEOUT_MS = 30_000;
+
+/** Resolves to a successful response, or throws an error with the node's `code` and the `status`. A body makes it a POST. */
+async function request(path, parameters, body) {
+  const query = Object.entries(parameters).filter(([, it]) => it).map(([name, it]) => `${name}=${encodeURIComponent(it)}`);
+  const options = { headers: { Accept: "application/json" }, signal: AbortSignal.timeout(TIMEOUT_MS) };
+  if (body) Object.assign(options, { method: "POST", body: JSON.stringify(body) });
+  const response = await send(`${path}?${query.join("&")}`, options).catch(() => undefined);
+  if (response?.ok) return response;
+  const { error: code, message, outcome } = (await response?.json().catch(() => undefined)) ?? {};
+  const status = response?.status;
+  const cause = status ? `The node answers ${status}${message ? `: ${message}` : ""}.` : "The node does not answer.";
+  const isUnknown = body && outcome !== "not_applied" && !(status < 500);
+  throw Object.assign(new Error(isUnknown ? `${cause} The change may have been applied: read the key again.` : cause), { code, status });
+}
+
+/** Reads from a majority, so that the page sees its own writes, or else from one replica with a `warning`. */
+async function read(path, parameters) {
+  try {
+    return { response: await request(path, { ...parameters, consistency: "quorum" }) };
+  } catch (error) {
+    if (!(error.status >= 500)) throw error;
+    const warning = "No majority of the replicas answers, so this may be out of date.";
+    return { response: await request(path, { ...parameters, consistency: "one" }), warning };
+  }
+}
+
+/** Lists one page of a level. Each entry has a `prefix`, or a `key` with its `bytes`. `next` is a cursor or null. */
+export async function listLevel(prefix, delimiter, cursor) {
+  const { response, warning } = await read("scan", { prefix, delimiter, cursor, limit: PAGE_ENTRIES, format: "ndjson", sizes: true });
+  const lines = (await response.text()).split("\n").filter(Boolean).map((it) => JSON.parse(it));
+  const next = response.headers.get("X-KV-Cursor");
+  if (!next && !lines.at(-1)?.end) throw new Error("The list is incomplete: a proxy must pass on X-KV-Cursor.");
+  return { entries: lines.filter((it) => !it.end), next, warning };
+}
+
+/** Returns the prefixes of the token that an `outside_prefix` error names, except those whose escapes are not JSON. */
+export function allowedPrefixes(error) {
+  const list = error.code === "outside_prefix" && error.message.match(/\[("([^"\\]|\\.)*"(, )?)+\]/)?.[0];
+  const quoted = (list || "").match(/"([^"\\]|\\.)*"/g) ?? [];
+  return quoted.filter((it) => !/\\[u0]/.test(it)).map((it) => JSON.parse(it));
+}
+
+export async function readKey(key) {
+  const { response, warning } = await read("get", { key });
+  const [version, ttl] = ["X-KV-Version", "X-KV-TTL"].map((name) => response.headers.get(name));
+  return { key, bytes: new Uint8Array(await response.arrayBuffer()), version, ttl, warning };
+}
+
+/** Learns the right of the token from an empty batch, which writes nothing. */
+export const mayWrite = () => request("batch", {}, { items: [] }).then(() => true, (error) => error.code !== "read_only_token");
+
+const base64 = (bytes) => btoa(Array.from(bytes, (it) => String.fromCharCode(it)).join(""));
+
+export const createKey = (key, bytes, ttl) => request("put", { if: "absent", ttl }, { key, base64: base64(bytes) });
+// An expired value keeps its version, so without `present` an edit would bring it back for ever.
+export const updateKey = ({ key, version }, bytes) => request("put", { if: `present,${version}`, ttl: "keep" }, { key, base64: base64(bytes) });
+export const deleteKey = ({ key, version }) => request("delete", { if: `present,${version}` }, { key });

@@ -1,0 +1,268 @@
+//! The key browser in Chromium, against a real node.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+
+use super::{POLL_NOW, READ_TOKEN, TOKEN, assert_no_overflow, wait_for_element_text};
+use crate::browser::Browser;
+use crate::client::Answer;
+use crate::process::{Node, scratch};
+use crate::test_ca::replace;
+
+const PREFIX_TOKEN: &str = "a-token-for-two-prefixes";
+const MARKUP: &str = "<img src=x onerror=alert(1)>";
+
+/// A user of the page, who can also reach the node directly.
+struct User {
+    browser: Browser,
+    node: Node,
+}
+
+impl User {
+    fn post(&self, target: &str, body: &str) -> Answer {
+        let head =
+            format!("POST {target} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {TOKEN}");
+        let request = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        let mut connection = self.node.connect();
+        connection.send(request.as_bytes()).expect("it is open");
+        let answer = connection.answer().expect("an answer");
+        assert_eq!(answer.status, 200, "{}", answer.text());
+        answer
+    }
+
+    fn store(&self, key: &str, value: &[u8]) {
+        let body = json!({"key": key, "base64": STANDARD.encode(value)});
+        self.post("/put?ttl=1d", &body.to_string());
+    }
+
+    /// Returns the NDJSON line of a key, or the end line if it has no value.
+    fn row(&self, key: &str) -> Value {
+        let text = self
+            .post("/mget?format=ndjson", &json!({"keys": [key]}).to_string())
+            .text();
+        serde_json::from_str(text.lines().next().expect("a line")).expect("JSON")
+    }
+
+    fn sees(&mut self, selector: &str, words: &str) {
+        wait_for_element_text(&mut self.browser, selector, words);
+    }
+
+    fn is_at(&mut self, words: &str) {
+        self.browser
+            .wait_for_text("document.querySelector('button:focus')?.innerText", words);
+    }
+
+    fn on(&mut self, selector: &str, script: &str) -> Value {
+        self.browser
+            .run(&format!("document.querySelector('{selector}').{script}"))
+    }
+
+    fn press(&mut self, keys: &str) {
+        for key in keys.split(' ') {
+            let (code, text) = match key {
+                "Tab" => (9, ""),
+                "Enter" => (13, "\r"),
+                _ => (0, ""),
+            };
+            let event =
+                json!({"type": "keyDown", "key": key, "windowsVirtualKeyCode": code, "text": text});
+            self.browser.call("Input.dispatchKeyEvent", event);
+        }
+    }
+
+    fn types(&mut self, text: &str) {
+        self.browser.call("Input.insertText", json!({"text": text}));
+    }
+
+    fn fill(&mut self, selector: &str, text: &str) {
+        self.on(selector, &format!("value = {}", json!(text)));
+    }
+
+    fn click(&mut self, selector: &str, outcome: &str) {
+        self.on(selector, "click()");
+        self.sees("#outcome", outcome);
+    }
+
+    fn log_in(&mut self, token: &str) {
+        self.sees("#sentence", "enter its");
+        self.types(token);
+        self.press("Enter");
+        self.sees("#members", "localhost");
+        self.browser.run("confirm = () => true");
+        self.on("summary", "focus()");
+        self.press("Enter");
+        self.sees("#path", "All keys");
+    }
+
+    /// Makes the page's next poll fail as it does after its token has been revoked.
+    fn lose_token(&mut self) {
+        self.browser.run(&format!(
+            "{{ const real = fetch; fetch = url => real(url); {POLL_NOW}; fetch = real }}"
+        ));
+        self.sees("#sentence", "does not know this token");
+        assert_eq!(self.on("#browser", "textContent"), "");
+    }
+
+    fn list(&mut self, prefix: &str) {
+        self.fill("#prefix", prefix);
+        self.on("#prefix", "focus()");
+        self.press("Enter");
+    }
+
+    /// Opens a key, given as the page shows it.
+    fn open(&mut self, key: &str) {
+        self.list(key);
+        self.is_at("B");
+        self.press("Enter");
+        self.sees("#editor h3", key);
+    }
+}
+
+fn levels_and_pages_are_reached_by_keyboard(user: &mut User) {
+    user.is_at("app/");
+    user.press("ArrowDown Enter");
+    user.is_at("00 1 B");
+    assert_eq!(user.on("#entries", "children.length"), 50);
+    user.press("Tab Enter");
+    user.is_at("50 1 B");
+    assert_eq!(user.on("#entries", "children.length"), 10);
+    user.press("End Enter");
+    user.sees("#editor", "Size 1 B Expires never");
+    let row = user.row("many/59");
+    user.sees("#editor", row["version"].as_str().expect("a version"));
+    user.press("Escape");
+    user.is_at("59 1 B");
+    user.press("Tab Enter");
+    user.is_at("00 1 B");
+    user.press("ArrowLeft");
+    user.is_at("app/");
+}
+
+fn unusual_keys_stay_text_and_reach_no_other_key(user: &mut User) {
+    let long = "é".repeat(2048);
+    for (key, shown) in [
+        ("x/../app/k", "x/../app/k"),
+        ("app/k\r\n\u{202e}&a=%41+#", r#""app/k\r\n\u202e&a=%41+#""#),
+        (MARKUP, MARKUP),
+        (&long, &long),
+    ] {
+        user.on("#create", "click()");
+        user.fill("#name", shown);
+        user.fill("#value", MARKUP);
+        user.click("#save", "Created.");
+        assert_eq!(user.row(key)["value"], MARKUP);
+        user.open(shown);
+        assert_eq!(user.on("#value", "value"), MARKUP);
+        assert_eq!(user.on("main", "querySelectorAll('img').length"), 0);
+        assert_no_overflow(&mut user.browser);
+        user.click("#delete", "Deleted");
+        assert_eq!(user.row(key)["rows"], 0);
+    }
+    assert_eq!(user.row("app/k")["value"], "v");
+}
+
+/// A stored value, how it is shown, what is typed after its second character, and the resulting field of its row.
+#[rustfmt::skip]
+const EDITS: &[(&[u8], &str, &str, [&str; 2])] = &[
+    (b"\xef\xbb\xbfa\n", "\u{feff}a\n", "\né", ["value", "\u{feff}a\né\n"]),
+    (b"ab\r\nc\r\n", "ab\nc\n", "\nx", ["value", "ab\r\nx\r\nc\r\n"]),
+    (b"a\r\nb\n\r\0", r#""a\r\nb\n\r\u0000""#, "x", ["value", "ax\r\nb\n\r\0"]),
+    (b"\xff\x00", "ff 00", " 0d", ["base64", "/w0A"]),
+];
+
+fn an_edit_keeps_the_other_bytes_and_the_expiry(user: &mut User) {
+    for &(stored, shown, typed, [field, want]) in EDITS {
+        user.store("edited", stored);
+        let before = user.row("edited");
+        user.open("edited");
+        assert_eq!(user.on("#value", "value"), shown);
+        user.click("#save", "Nothing has changed.");
+        user.press("Tab");
+        user.on("#value", "setSelectionRange(2, 2)");
+        user.types(typed);
+        user.press("Tab Tab Enter");
+        user.sees("#outcome", "Saved.");
+        let after = user.row("edited");
+        assert_eq!(
+            (&after[field], &after["ends"]),
+            (&json!(want), &before["ends"])
+        );
+    }
+    user.fill("#value", "f f");
+    user.click("#save", "two hexadecimal digits");
+    user.store("large", &vec![0xff; 129 << 10]);
+    user.open("large");
+    user.sees("#editor", "kvstore put. Delete Reload");
+}
+
+fn a_conflict_writes_nothing_and_keeps_the_draft(user: &mut User) {
+    user.open("many/00");
+    user.store("many/00", b"theirs");
+    user.fill("#value", "mine");
+    user.click("#save", "Conflict");
+    user.click("#delete", "Conflict");
+    user.browser.run("confirm = () => false");
+    user.press("Escape");
+    assert_eq!(user.on("#value", "value"), "mine");
+    user.browser.run("confirm = () => true");
+    user.on("#create", "click()");
+    user.click("#save", "exists already");
+    assert_eq!(user.row("many/00")["value"], "theirs");
+}
+
+fn tokens_get_only_their_rights(user: &mut User) {
+    user.lose_token();
+    user.log_in(READ_TOKEN);
+    user.open("app/k");
+    user.sees("#keys form", "This token may only read.");
+    assert_eq!(
+        user.on(
+            "#keys",
+            "querySelectorAll('#create, #save, #delete, #value:read-write').length"
+        ),
+        0
+    );
+    user.lose_token();
+    user.log_in(PREFIX_TOKEN);
+    user.sees("#entries", "app/ prefix b\"]/ prefix");
+    user.open("app/k");
+    user.click("#delete", "Deleted app/k.");
+    user.on("#create", "click()");
+    user.fill("#name", "other");
+    user.click("#save", "limited to prefixes");
+}
+
+#[test]
+fn keys_are_listed_shown_created_edited_and_deleted() {
+    let Some(browser) = Browser::start() else {
+        return;
+    };
+    let dir = scratch();
+    let tokens = format!("{TOKEN}\n{PREFIX_TOKEN} prefix=app/ prefix=b%22%5D/\n");
+    replace(&dir.path().join("tokens"), &tokens);
+    let settings = [
+        ("CLIENT_TOKEN_FILE", "tokens"),
+        ("CLIENT_READ_TOKEN", READ_TOKEN),
+    ];
+    let node = Node::start(dir.path(), &settings, &["-cores", "1"]);
+    let user = &mut User { browser, node };
+    let keys = (0..60)
+        .map(|n| format!("many/{n:02}"))
+        .chain(["app/k".into()]);
+    let items: Vec<_> = keys.map(|key| json!({"key": key, "value": "v"})).collect();
+    user.post("/batch", &json!({"items": items}).to_string());
+    user.browser.open(user.node.port, "/ui");
+    user.log_in(TOKEN);
+    user.press("Tab Enter");
+    levels_and_pages_are_reached_by_keyboard(user);
+    unusual_keys_stay_text_and_reach_no_other_key(user);
+    an_edit_keeps_the_other_bytes_and_the_expiry(user);
+    a_conflict_writes_nothing_and_keeps_the_draft(user);
+    tokens_get_only_their_rights(user);
+    for status in [401, 403, 412] {
+        let refusal = format!("status of {status}");
+        user.browser.complaints.retain(|it| !it.contains(&refusal));
+    }
+    assert_eq!(user.browser.complaints, [""; 0]);
+}
