@@ -15,7 +15,7 @@ use self::listing::Listing;
 use crate::base::hash::KeyHash;
 use crate::base::limits::{LISTING_ROWS_PER_ENTRY, PUT_BODY_BYTES_MAX, SCAN_PAGE_ROWS};
 use crate::base::member::NodeId;
-use crate::base::record::Row;
+use crate::base::record::{RESERVED_KEY_BYTE, Row};
 use crate::base::scan::{Direction, Page, Projection, ScanRange};
 use crate::base::slices::{Slice, Slices};
 use crate::cluster::live_merge::{LiveMerge, Step};
@@ -148,7 +148,12 @@ impl ScanSources {
 }
 
 impl ScanMerge {
-    pub(crate) fn new(query: ScanQuery, mut sources: ScanSources, now_ms: u64) -> ScanMerge {
+    pub(crate) fn new(mut query: ScanQuery, mut sources: ScanSources, now_ms: u64) -> ScanMerge {
+        // Every scan ends below the transaction records.
+        let end = [RESERVED_KEY_BYTE];
+        if query.to.as_deref().is_none_or(|to| to > &end[..]) {
+            query.to = Some(end.into());
+        }
         if matches!((&query.from, &query.to), (Some(from), Some(to)) if from > to) {
             sources.sources.clear();
         }
