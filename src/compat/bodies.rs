@@ -1,7 +1,31 @@
 //! The released parsers of request bodies, which return only keys and text values.
 
-use crate::node::api::request::body::{BadBody, Content, Item, parse_batch, parse_put};
+use super::http::Status;
+use crate::node::api::request::bad_body::BodyError;
+use crate::node::api::request::body::{Content, Item, parse_batch, parse_put};
 use crate::node::api::request::write_options::{BAD_TTL, WriteOptions};
+
+/// The error for an invalid body: the status and the message of the response.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BadBody {
+    pub status: Status,
+    pub text: String,
+}
+
+impl BadBody {
+    fn new(text: impl Into<String>) -> BadBody {
+        BodyError::new(text).into()
+    }
+}
+
+impl From<BodyError> for BadBody {
+    fn from(error: BodyError) -> BadBody {
+        BadBody {
+            status: error.status.into(),
+            text: error.text,
+        }
+    }
+}
 
 /// Parses the body of a `POST /put` that writes text. `"ttl":"keep"` and `"if":"present,VERSION"` are errors.
 pub fn put(body: &[u8]) -> Result<Item<'_>, BadBody> {

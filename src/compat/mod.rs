@@ -11,6 +11,7 @@ pub(crate) mod bodies;
 pub(crate) mod cas;
 pub(crate) mod checker;
 pub(crate) mod consistency;
+pub(crate) mod http;
 pub mod injected_bugs;
 pub(crate) mod live;
 pub(crate) mod load;

@@ -9,8 +9,8 @@
 //! are checked, counted against `CHUNK_OVERHEAD_BYTES_MAX` and dropped: a trailer never becomes a field (RFC 9110
 //! 6.5.1).
 
-use super::head::is_token;
-use super::status::{Reject, Status};
+use super::server::head::is_token;
+use super::server::status::{Reject, Status};
 use crate::base::limits::CHUNK_OVERHEAD_BYTES_MAX;
 
 const SIZE_DIGITS_MAX: u8 = 16;

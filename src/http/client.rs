@@ -6,7 +6,7 @@
 
 use super::chunked::Chunked;
 use super::request::Method;
-use super::response::put_decimal;
+use super::server::response::put_decimal;
 use crate::base::limits::HEAD_BYTES_MAX;
 
 #[doc(hidden)]
@@ -358,10 +358,11 @@ impl Pending {
 mod tests {
     use super::*;
     use crate::http::date::Date;
-    use crate::http::parser::{Next, Parser};
     use crate::http::query;
-    use crate::http::response::{CONTINUE, ContentType, Frame};
-    use crate::http::status::Status;
+    use crate::http::server::parser::{Next, Parser};
+    use crate::http::server::request::Method as ParsedMethod;
+    use crate::http::server::response::{CONTINUE, ContentType, Frame};
+    use crate::http::server::status::Status;
 
     const KEEP: Frame = Frame {
         keep_alive: true,
@@ -534,9 +535,11 @@ mod tests {
         );
         assert_eq!(
             (request.method, request.body, request.accept.json),
-            (Method::Post, &b"hi"[..], true)
+            (ParsedMethod::Post, &b"hi"[..], true)
         );
         let next = parser.next(&out[consumed..], &|_| Some(0));
-        assert!(matches!(next, Next::Request { request, .. } if request.method == Method::Delete));
+        assert!(
+            matches!(next, Next::Request { request, .. } if request.method == ParsedMethod::Delete)
+        );
     }
 }

@@ -123,9 +123,9 @@ impl Template {
         for part in &self.parts {
             match part {
                 Part::Text(text) => out.extend_from_slice(text),
-                Part::Number => crate::http::response::put_decimal(out, values.number),
+                Part::Number => crate::http::server::response::put_decimal(out, values.number),
                 Part::Below(below) => {
-                    crate::http::response::put_decimal(out, values.rng.u64(..*below));
+                    crate::http::server::response::put_decimal(out, values.rng.u64(..*below));
                 }
                 Part::Key => values.keys.put(out, values.key),
                 Part::Uuid => out.extend_from_slice(uuid(values.rng).as_bytes()),

@@ -31,6 +31,7 @@ mod fields;
 mod fuzz;
 mod lines;
 mod paging;
+mod ranges;
 mod routes;
 mod scenarios;
 mod server;

@@ -2,6 +2,7 @@
 //! `golden/http/line.txt`.
 
 use crate::client::Answer;
+use crate::conditions::request;
 use crate::server::{ConnectionEnd, GET, Server, get_request, put_request};
 
 pub(crate) fn expect_response(server: &Server, name: &str, request: &str, status: u16) -> Answer {
@@ -205,4 +206,45 @@ pub(crate) fn bodies_too_large_and_keys_with_line_ends() {
     let reply = expect_response(&server, "130: line ends stay out of the head", &scan, 200);
     assert_eq!(reply.field("Set-Cookie"), None);
     assert_eq!(reply.body, b"{\"k\\r\\nSet-Cookie: a\":\"1\"}\n");
+}
+
+#[test]
+fn a_post_of_bytes_is_a_put_that_no_other_site_can_cause() {
+    let server = Server::start();
+    for (head, status) in [
+        ("POST /kv/k | Origin: http://other.example", 403),
+        ("POST /kv/k | Origin: null", 403),
+        (
+            "POST /kv/k | Sec-Fetch-Site: cross-site | Sec-Fetch-Mode: navigate | Sec-Fetch-Dest: document",
+            403,
+        ),
+        ("POST /kv/k | Content-Encoding: gzip", 415),
+        ("POST /kv/k | If-None-Match: *", 200),
+        ("POST /kv/k?if=absent", 412),
+    ] {
+        expect_response(&server, head, &request(head, "a=b"), status);
+    }
+    assert_eq!(server.request(&get_request("/kv/k")).text(), "a=b");
+}
+
+#[test]
+fn propfind_only_says_that_a_directory_exists() {
+    let server = Server::start();
+    for (head, status, part) in [
+        ("PROPFIND /kv/ | Depth: 0", 207, "<D:collection/>"),
+        (
+            "PROPFIND /kv/a/<&%20é/ | Depth: 0",
+            207,
+            "<D:href>/kv/a/%3C%26%20%C3%A9/</D:href>",
+        ),
+        ("PROPFIND /kv/a/ | Depth: 1", 501, "Depth: 0"),
+        ("PROPFIND /kv/a/", 501, "Depth: 0"),
+        ("PROPFIND /kv/a | Depth: 0", 501, "ends in /"),
+        ("PROPFIND / | Depth: 0", 405, "allowed"),
+        ("LOCK /kv/a", 405, "allowed"),
+        ("UNLOCK /kv/a", 405, "allowed"),
+    ] {
+        let text = expect_response(&server, head, &request(head, "<propfind/>"), status).text();
+        assert!(text.contains(part), "{head}: {text}");
+    }
 }

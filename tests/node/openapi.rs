@@ -24,6 +24,7 @@ const REQUESTS: &[(&str, &str, u16)] = &[
     ("POST /expire?key=n&ttl=none", "", 200),
     ("POST /expire?key=d&ttl=1h", "", 404),
     ("PUT /kv/e", "bytes", 200),
+    ("POST /kv/e", "bytes", 200),
     ("GET /kv/c", "", 200),
     ("GET /get?key=a", "", 200),
     ("GET /get?key=d", "", 404),

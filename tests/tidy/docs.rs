@@ -320,7 +320,9 @@ fn every_setting_has_a_row() {
 #[test]
 fn every_error_code_has_a_row() {
     let (_, sources) = crate::repository();
-    let numbers = sources.iter().find(|it| it.path == "src/http/status.rs");
+    let numbers = sources
+        .iter()
+        .find(|it| it.path == "src/http/server/status.rs");
     let codes = codes_in(&sources, &numbers.expect("the statuses").text);
     let complaints = check_codes(named(&pages(), ERRORS), &codes);
     assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));

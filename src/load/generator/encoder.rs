@@ -4,7 +4,7 @@
 //! per target, keys and values are copied in. There is no formatting and no allocation per request.
 
 use super::{RequestInfo, Thread};
-use crate::http::response::put_decimal;
+use crate::http::server::response::put_decimal;
 use crate::load::keys::Keys;
 use crate::load::plan::{KeySpace, LoadPlan, Workload, WorkloadOp};
 use crate::load::queue::Step;

@@ -14,7 +14,7 @@ use crate::cluster::change::{EARLIER_VERSION, NO_ZONE_REPLICAS};
 use crate::http::client::{ParsedResponse, ResponseParser};
 use crate::http::fields;
 use crate::http::request::Method;
-use crate::http::status::Status;
+use crate::http::server::status::Status;
 use crate::node::peer::link::peers::Peers;
 use crate::node::peer::link::state::describe_refusal;
 use crate::node::shared::send_buffer::SendBuffer;

@@ -52,6 +52,8 @@ pub(super) const CASES: &[Case] = &[
     get("GET /kv/fixed", "constant"),
     get("GET /kv/fixed?wait=30s", "constant"),
     case("PUT /kv/written?ttl=1h", "1", &[200], "OK"),
+    case("POST /kv/written", "1", &[200], "OK"),
+    case("PROPFIND /kv/folder/", "", &[207], "<D:collection/>"),
     case("DELETE /kv/written", "", &[200], "Deleted"),
     get("GET /mget?key=fixed&key=absent", r#"{"fixed":"constant"}"#),
     case("POST /mget", r#"{"keys":["fixed"]}"#, &[200], r#"{"fixed":"constant"}"#),
@@ -106,6 +108,7 @@ impl Case {
         let is_stream = self.route() == "/watch";
         let headers = match is_stream {
             true => "Accept: text/event-stream\r\n",
+            false if method == "PROPFIND" => "Depth: 0\r\n",
             false => "",
         };
         let sent = send(proxy.port, &request, headers, self.body.as_bytes());
@@ -201,5 +204,25 @@ fn a_client_uses_conditions_and_versions_through_each_proxy() {
         ];
         let wanted = [200, 412, 304, 200, 200, 412, 404];
         assert_eq!(statuses, wanted, "{:?}", proxy.program);
+    }
+}
+
+#[test]
+fn a_range_passes_through_each_proxy() {
+    let (_dir, node) = single_node();
+    let put = send_expecting_response(node.port, "PUT /kv/k", "", b"0123456789");
+    let headers = format!(
+        "Range: bytes=2-4\r\nIf-Range: {}\r\n",
+        put.field("etag").expect("a tag")
+    );
+    for proxy in Proxy::all([node.port; 3]) {
+        let part = send_expecting_response(proxy.port, "GET /kv/k", &headers, b"");
+        let got = (part.status, part.field("content-range"), &part.body[..]);
+        assert_eq!(
+            got,
+            (206, Some("bytes 2-4/10"), &b"234"[..]),
+            "{:?}",
+            proxy.program
+        );
     }
 }

@@ -35,7 +35,8 @@ impl Origin {
     pub fn new(name: &str) -> Origin {
         let fields = format!(
             "Access-Control-Allow-Origin: {name}\r\nVary: Origin\r\n\
-             Access-Control-Expose-Headers: X-KV-Version, X-Kv-Next, ETag, X-KV-TTL, X-KV-Cursor\r\n"
+             Access-Control-Expose-Headers: X-KV-Version, X-Kv-Next, ETag, X-KV-TTL, X-KV-Cursor, \
+             Accept-Ranges, Content-Range\r\n"
         );
         Origin {
             name: name.to_owned().leak(),

@@ -13,9 +13,10 @@ use std::borrow::Cow;
 use hmac::digest::CtOutput;
 use sha2::{Digest, Sha256};
 
+use super::schemes::presented_token;
 use super::scope::Scope;
 use crate::base::hash::KeyHash;
-use crate::http::status::Status;
+use crate::http::server::status::Status;
 use crate::node::shared::quota::Tenant;
 
 /// What a token permits. Each right includes the lower ones.
@@ -81,7 +82,7 @@ impl BadToken {
 
 /// Returns the tenant against whose quota a request with this `Authorization` field counts.
 pub(in crate::node::api) fn tenant_of(authorization: Option<&[u8]>) -> Tenant {
-    let token = authorization.and_then(bearer);
+    let token = authorization.and_then(presented_token);
     token.map_or(Tenant::default(), |token| {
         Tenant(KeyHash::of(&Sha256::digest(token)).token())
     })
@@ -131,7 +132,9 @@ impl Tokens {
         if self.0.is_empty() {
             return Ok(None);
         }
-        let presented = authorization.and_then(bearer).ok_or(BadToken::Missing)?;
+        let presented = authorization
+            .and_then(presented_token)
+            .ok_or(BadToken::Missing)?;
         let digest = CtOutput::new(Sha256::digest(presented));
         let (mut found, mut scope) = (None, None);
         for grant in &self.0 {
@@ -156,13 +159,6 @@ impl std::fmt::Debug for Tokens {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Tokens({})", self.0.len())
     }
-}
-
-/// Returns the token in `Bearer <token>`. The scheme is case-insensitive (RFC 9110 11.1).
-fn bearer(field: &[u8]) -> Option<&[u8]> {
-    let (scheme, token) = field.split_at_checked(7)?;
-    let token = token.trim_ascii();
-    (scheme.eq_ignore_ascii_case(b"bearer ") && !token.is_empty()).then_some(token)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use super::context::Context;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::limits::{BODY_COPIES, SMALL_REQUEST_BYTES_MAX};
-use crate::http::status::{Reject, Status};
+use crate::http::server::status::{Reject, Status};
 use crate::rt::memory_pool::Grant;
 
 /// The state of a connection's memory reservation for a large request.

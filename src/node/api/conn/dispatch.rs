@@ -11,11 +11,12 @@ use crate::base::version::Version;
 use crate::node::admin::change_membership;
 use crate::node::admin::status::{StatusPurpose, not_ready_reasons};
 use crate::node::api::endpoints::backup::BackupResponse;
+use crate::node::api::endpoints::collection;
 use crate::node::api::endpoints::mget::MultiGet;
 use crate::node::api::endpoints::prefix_delete::PrefixDeletion;
 use crate::node::api::endpoints::scan::{ScanResponse, scan_query};
 use crate::node::api::endpoints::watch::WatchResponse;
-use crate::node::api::request::body::BadBody;
+use crate::node::api::request::bad_body::BodyError;
 use crate::node::api::request::etags::TagLists;
 use crate::node::api::request::op::{KeyWrite, Op};
 use crate::node::api::request::write_options::check_expiry;
@@ -39,7 +40,6 @@ impl Responder {
         op: Op<'_>,
     ) {
         let request_id = self.next_request_id();
-        let encoder = context.encoder;
         let waiting = match op {
             op if context.connectivity == Connectivity::Pending && op.accesses_keys() => {
                 Err(Failure::Closed.into())
@@ -73,27 +73,8 @@ impl Responder {
             }
             Op::Watch(watch) => WatchResponse::start(context, request_id, *watch)
                 .map(|it| State::Watch(Box::new(it))),
-            Op::OpenApi => {
-                return self.push_response(context, options, |out| encoder.openapi(out, options));
-            }
-            Op::Page(file) => {
-                let write = |out: &mut Vec<u8>| file.encode(out, options.frame, &encoder.date);
-                return self.push_response(context, options, write);
-            }
-            Op::Ready => {
-                let view = context.coordinator.with_admin(|_, core| core.view());
-                let reasons = not_ready_reasons(view.as_ref(), context.stopping);
-                return self.push_response(context, options, |out| {
-                    encoder.ready(out, options, &reasons)
-                });
-            }
-            Op::Options {
-                allow,
-                requested_headers,
-            } => {
-                let write =
-                    |out: &mut Vec<u8>| encoder.options(out, options, allow, &requested_headers);
-                return self.push_response(context, options, write);
+            Op::OpenApi | Op::Collection(_) | Op::Page(_) | Op::Ready | Op::Options { .. } => {
+                return self.answer_at_once(context, options, &op);
             }
             other => start(context, request_id, other),
         };
@@ -101,6 +82,28 @@ impl Responder {
             Ok(state) => self.pipeline.push(Slot { options, state }),
             Err(error) => self.refuse(context, options, &error),
         }
+    }
+
+    /// Answers a request that needs neither stored data nor another core.
+    fn answer_at_once(&mut self, context: &mut Context<'_>, options: ResponseOptions, op: &Op<'_>) {
+        let (encoder, frame) = (context.encoder, options.frame);
+        if matches!(op, Op::Ready) {
+            let view = context.coordinator.with_admin(|_, core| core.view());
+            let reasons = not_ready_reasons(view.as_ref(), context.stopping);
+            return self.push_response(context, options, |out| {
+                encoder.ready(out, options, &reasons)
+            });
+        }
+        self.push_response(context, options, |out| match op {
+            Op::OpenApi => encoder.openapi(out, options),
+            Op::Collection(prefix) => collection::encode(out, frame, &encoder.date, prefix),
+            Op::Page(file) => file.encode(out, frame, &encoder.date),
+            Op::Options {
+                allow,
+                requested_headers,
+            } => encoder.options(out, options, allow, requested_headers),
+            _ => unreachable!("`execute` passes no other operation"),
+        });
     }
 
     /// Starts the next wave of reads of a multi-get. A read that has to wait gets its own slot, in front of the slot of
@@ -235,7 +238,7 @@ fn write_batch(
     let needed = coordinator.admission().write_quorum(level)?;
     for (at, item) in items.iter().enumerate() {
         check_expiry(item.expiry, context.encoder.now_ms)
-            .map_err(|rule| BadBody::new(format!("items[{at}]: {rule}")))?;
+            .map_err(|rule| BodyError::new(format!("items[{at}]: {rule}")))?;
     }
     for item in items {
         coordinator

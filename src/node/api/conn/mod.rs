@@ -42,9 +42,9 @@ use crate::base::limits::{
     LINGER_TIMEOUT, WRITE_TIMEOUT,
 };
 use crate::base::time::Instant;
-use crate::http::parser::{FieldHints, Next, Parser, Phase};
-use crate::http::request::Request;
-use crate::http::status::{Reject, Status};
+use crate::http::server::parser::{FieldHints, Next, Parser, Phase};
+use crate::http::server::request::Request;
+use crate::http::server::status::{Reject, Status};
 use crate::node::coordinator::outcome::Outcome;
 use crate::node::peer::link::accept::HandshakeRejection;
 use crate::node::shared::mesh::InboundPeer;
@@ -213,7 +213,7 @@ impl Conn {
             self.responder.needs_continue = false;
             context
                 .out
-                .extend_from_slice(crate::http::response::CONTINUE);
+                .extend_from_slice(crate::http::server::response::CONTINUE);
         }
         if context.closing && self.is_idle() {
             self.responder.close_after_responses();

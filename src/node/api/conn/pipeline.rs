@@ -70,7 +70,7 @@ pub(crate) enum State {
     Write(Instant, Option<KeyBarrier>),
     /// A read in progress, with its start time if its latency is sampled.
     Read(Option<Instant>),
-    /// A read in progress whose conditional headers list several versions.
+    /// A read in progress whose conditional headers list several versions, or include `If-Range`.
     ReadWithTagLists(Box<TagLists>),
     /// A request for the status of the node or the cluster, or for a membership change. It counts as a read, so that a
     /// later write does not show in its response.

@@ -13,7 +13,7 @@ use crate::base::limits::{
     BATCH_BODY_BYTES_MAX, LINGER_BYTES_MAX, OUTPUT_BYTES_HIGH, PIPELINE_REQUESTS_MAX,
     READ_BYTES_GUESS,
 };
-use crate::http::status::{Reject, Status};
+use crate::http::server::status::{Reject, Status};
 use crate::node::api::endpoints::scan::StreamProgress;
 use crate::node::api::request::op::Op;
 use crate::node::api::response::encode::ResponseOptions;

@@ -2,8 +2,8 @@
 //! read, the connection is closed without the final chunk, so that the archive does not look complete.
 
 use super::scan::StreamProgress;
-use crate::http::response::{ContentType, Stream};
-use crate::http::status::Status;
+use crate::http::server::response::{ContentType, Stream};
+use crate::http::server::status::Status;
 use crate::node::api::conn::context::Context;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;

@@ -4,7 +4,7 @@
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::MGET_BYTES_MAX;
 use crate::base::record::{OwnedEntry, Row};
-use crate::http::status::Status;
+use crate::http::server::status::Status;
 use crate::node::api::response::encode::{Encoder, ResponseOptions};
 use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::RowFormat;

@@ -2,6 +2,7 @@
 //! backups, metrics and OpenAPI.
 
 pub(super) mod backup;
+pub(super) mod collection;
 pub(super) mod metrics;
 pub(super) mod mget;
 pub(super) mod openapi;

@@ -16,7 +16,7 @@ use crate::base::limits::{BULK_BYTES_MIN, PREFIX_DELETE_ROUND_KEYS, PREFIX_DELET
 use crate::base::scan::{Direction, Projection};
 use crate::base::time::Instant;
 use crate::cluster::quorum::Required;
-use crate::http::response::ContentType;
+use crate::http::server::response::ContentType;
 use crate::node::api::conn::context::Context;
 use crate::node::api::request::op::PrefixDeleteRequest;
 use crate::node::api::response::encode::ResponseOptions;

@@ -2,7 +2,7 @@
 
 use super::op::Op;
 use super::{parameters, routes};
-use crate::http::request::{Method, Request};
+use crate::http::server::request::{Method, Request};
 use crate::node::api::response::error::ApiError;
 use crate::node::shared::backup_files::{BackupName, BackupPart, BackupRequest};
 

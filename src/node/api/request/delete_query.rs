@@ -6,7 +6,7 @@ use super::level;
 use super::multi_row_query::parse_limit;
 use super::op::{Op, PrefixDeleteRequest};
 use crate::base::limits::{KEY_BYTES_MAX, PREFIX_DELETE_KEYS_DEFAULT};
-use crate::http::request::Request;
+use crate::http::server::request::Request;
 use crate::http::{fields, query};
 use crate::node::api::auth::tokens::tenant_of;
 use crate::node::api::endpoints::scan_cursor;

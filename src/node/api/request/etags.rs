@@ -1,15 +1,19 @@
-//! Pure. Parses the entity tags in `If-Match` and `If-None-Match` (RFC 9110 13.1). The tags of kvstore are versions in
-//! double quotes.
+//! Pure. Parses the entity tags in `If-Match`, `If-None-Match` and `If-Range` (RFC 9110 13.1). The tags of kvstore are
+//! versions in double quotes.
 
+use super::routes::BYTES_PATH;
 use crate::base::condition::Condition;
 use crate::base::record::Entry;
 use crate::base::version::Version;
 use crate::http::fields;
+use crate::http::server::range::ByteRange;
+use crate::http::server::request::{Method, Request};
 use crate::node::api::response::encode::{ResponseOptions, Tag};
 use crate::node::api::response::error::ApiError;
 
 pub(in crate::node::api) const IF_MATCH: &str = "If-Match";
 pub(in crate::node::api) const IF_NONE_MATCH: &str = "If-None-Match";
+const IF_RANGE: &str = "If-Range";
 
 /// No clock reaches this version, so a condition on it is always false. Zero would match a key that was never written.
 const NO_VERSION: Version = Version {
@@ -95,28 +99,56 @@ pub(in crate::node::api) fn highest(fields: &[u8], name: &str) -> Option<Tag> {
     tags.max()
 }
 
+/// Returns the range of a `GET` below `/kv/`. Other requests ignore `Range`.
+fn requested_range(request: &Request<'_>) -> Option<ByteRange> {
+    let applies =
+        request.has_range && request.method == Method::Get && request.path.starts_with(BYTES_PATH);
+    applies.then(|| ByteRange::of(request.fields))?
+}
+
+/// Returns the range of a read, unless it depends on `If-Range`. [`TagLists`] has it in that case.
+pub(in crate::node::api) fn unconditional_range(request: &Request<'_>) -> Option<ByteRange> {
+    requested_range(request).filter(|_| elements(request.fields, IF_RANGE).next().is_none())
+}
+
+/// Returns the range of a read with the version in its `If-Range`. A date or a weak tag never matches.
+fn conditional_range(request: &Request<'_>) -> Option<(ByteRange, Version)> {
+    let (range, mut tags) = (
+        requested_range(request)?,
+        elements(request.fields, IF_RANGE),
+    );
+    match (tags.next(), tags.next()) {
+        (Some(Element::Ours(version)), None) => Some((range, version)),
+        _ => None,
+    }
+}
+
 /// The versions in the conditional headers of a read. They are kept separately because [`ResponseOptions`] holds only
-/// one version from each header.
+/// one version each from `If-Match` and `If-None-Match`.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TagLists {
     if_match: Vec<Version>,
     if_none_match: Vec<Version>,
+    if_range: Option<(ByteRange, Version)>,
 }
 
 impl TagLists {
-    /// Returns `None` unless a header names several versions.
-    pub(super) fn of(fields: &[u8]) -> Option<Box<TagLists>> {
+    /// Returns `None` unless a header names several versions, or `If-Range` names one.
+    pub(super) fn of(request: &Request<'_>) -> Option<Box<TagLists>> {
+        let (fields, if_range) = (request.fields, conditional_range(request));
         let versions = |name| elements(fields, name).filter_map(move |it| it.version(name));
         let has_several = |name| versions(name).nth(1).is_some();
-        (has_several(IF_MATCH) || has_several(IF_NONE_MATCH)).then(|| {
+        (has_several(IF_MATCH) || has_several(IF_NONE_MATCH) || if_range.is_some()).then(|| {
             Box::new(TagLists {
                 if_match: versions(IF_MATCH).collect(),
                 if_none_match: versions(IF_NONE_MATCH).collect(),
+                if_range,
             })
         })
     }
 
-    /// Makes each condition of `options` name the version that was found, if its list has that version.
+    /// Makes each condition of `options` name the version that was found, if its list has that version. Adds the range
+    /// if `If-Range` names that version.
     pub(in crate::node::api) fn select(
         &self,
         options: ResponseOptions,
@@ -124,7 +156,9 @@ impl TagLists {
     ) -> ResponseOptions {
         let found = found.map(|entry| entry.client_view(0).0.version);
         let listed = |list: &[Version]| found.filter(|it| list.contains(it)).map(Tag::Version);
+        let if_range = self.if_range.filter(|(_, version)| found == Some(*version));
         ResponseOptions {
+            range: if_range.map(|(range, _)| range).or(options.range),
             if_match: listed(&self.if_match).or(options.if_match),
             if_none_match: listed(&self.if_none_match).or(options.if_none_match),
             ..options

@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 use std::str::FromStr;
 
-use self::body::BadBody;
+use self::bad_body::BodyError;
 use self::etags::TagLists;
 use self::op::{Op, PrefixDeleteRequest};
 use self::routes::{ALLOW_ANY, BYTES_PATH, ROUTES, Route, Target, required_right};
@@ -27,14 +27,14 @@ use crate::base::limits::{
 use crate::base::text;
 use crate::base::version::Version;
 use crate::cluster::change::ChangeError;
-use crate::http::parser::{FieldHints, UNWANTED_BODY_BYTES_MAX};
-use crate::http::query;
 use crate::http::query::BadQuery;
-use crate::http::request::{Method, Request};
+use crate::http::server::parser::{FieldHints, UNWANTED_BODY_BYTES_MAX};
+use crate::http::server::request::{Method, Request};
+use crate::http::{fields, query};
 use crate::node::coordinator::batch::{BatchItem, Content};
 
 mod backup_query;
-pub(super) mod bad_body;
+pub(crate) mod bad_body;
 pub mod body;
 mod delete_query;
 pub(super) mod etags;
@@ -271,7 +271,7 @@ fn decode_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<
             return WriteOptions::from_head(request, level(consistency, replicas)?, options)
                 .map(DecodedHead::Batch);
         }
-        (Target::Bytes, Method::Put) => {
+        (Target::Bytes, Method::Post | Method::Put) => {
             let key = key_from_path(request.path)?;
             check_new_key(&key)?;
             return Ok(DecodedHead::PutBytes(key, put_options(request)?));
@@ -324,6 +324,7 @@ fn decode_admin_route<'a>(
             let starts = request.method == Method::Post;
             parameters(request, &[]).map(|[]| Op::Compaction { starts })?
         }
+        (Target::Bytes, Method::Propfind) => collection(request)?,
         (Target::Health, Method::Get | Method::Head) => Op::Health,
         (Target::Ready, Method::Get | Method::Head) => Op::Ready,
         (Target::Backup, Method::Get | Method::Head | Method::Post | Method::Delete) => {
@@ -368,11 +369,20 @@ fn key_from_path(path: &[u8]) -> Result<Cow<'_, [u8]>, ApiError> {
     validate_key(key, "missing key: it must follow /kv/")
 }
 
+/// Decodes a `PROPFIND`, which may only ask whether a directory exists.
+fn collection(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
+    if !request.path.ends_with(b"/") || !fields::values(request.fields, "Depth").eq([b"0"]) {
+        return Err(ApiError::NoWebDav);
+    }
+    let prefix = query::decode_path(&request.path[BYTES_PATH.len()..])?;
+    parameters(request, &[]).map(|[]| Op::Collection(prefix.into()))
+}
+
 /// Refuses to create a key that is not UTF-8. A scan could not return it, because its response is JSON.
-fn check_new_key(key: &[u8]) -> Result<(), BadBody> {
+fn check_new_key(key: &[u8]) -> Result<(), BodyError> {
     match str::from_utf8(key) {
         Ok(_) => Ok(()),
-        Err(_) => Err(BadBody::new("a key must be UTF-8")),
+        Err(_) => Err(BodyError::new("a key must be UTF-8")),
     }
 }
 
@@ -479,9 +489,8 @@ fn get<'a>(
             key,
             level,
             after,
-            tags: request
-                .is_conditional
-                .then(|| TagLists::of(request.fields))
+            tags: (request.is_conditional || request.has_range)
+                .then(|| TagLists::of(request))
                 .flatten(),
         }),
         Some(wait) => watch_query::poll(request, &key, (level, after), &wait),

@@ -10,7 +10,7 @@ use super::{NO_KEY, bad_query, level, number, parameters, validate_key};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::MGET_KEYS_MAX;
 use crate::http::query;
-use crate::http::request::Request;
+use crate::http::server::request::Request;
 use crate::node::api::auth::tokens::tenant_of;
 use crate::node::api::endpoints::scan_cursor;
 use crate::node::api::response::error::ApiError;

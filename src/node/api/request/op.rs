@@ -26,7 +26,7 @@ pub(crate) enum Op<'a> {
         level: ConsistencyLevel,
         /// The minimum version that the read must return (`X-KV-After`).
         after: Version,
-        /// The versions in the conditional headers, if a header lists several.
+        /// The versions in the conditional headers, if a header lists several or is `If-Range`.
         tags: Option<Box<TagLists>>,
     },
     Write(KeyWrite<'a>),
@@ -58,6 +58,8 @@ pub(crate) enum Op<'a> {
     },
     /// The OpenAPI description of the API.
     OpenApi,
+    /// `PROPFIND`: the description of a prefix as a WebDAV collection.
+    Collection(Box<[u8]>),
     /// A file of the status page.
     Page(&'static ui::File),
     /// A peer's request to upgrade the connection to a link.
@@ -176,6 +178,7 @@ impl<'a> Op<'a> {
             Op::Backup(request) => Op::Backup(request),
             Op::Compaction { starts } => Op::Compaction { starts },
             Op::OpenApi => Op::OpenApi,
+            Op::Collection(prefix) => Op::Collection(prefix),
             Op::Page(file) => Op::Page(file),
             Op::Peer => Op::Peer,
             Op::Metrics { prometheus } => Op::Metrics { prometheus },
@@ -212,6 +215,7 @@ impl<'a> Op<'a> {
             | Op::Reconfigure(_)
             | Op::Ready
             | Op::OpenApi
+            | Op::Collection(_)
             | Op::Page(_)
             | Op::Peer
             | Op::Root { .. }

@@ -1,7 +1,7 @@
 //! Pure. The route table: paths, methods, query parameters and required rights. Request decoding and the OpenAPI
 //! description are both derived from it.
 
-use crate::http::request::Method;
+use crate::http::server::request::Method;
 use crate::node::api::auth::tokens::Right;
 use crate::wire::hello;
 
@@ -59,7 +59,7 @@ pub(in crate::node::api) const ROUTES: &[Route] = &[
     route(b"/delete", Target::Delete, "POST, DELETE, OPTIONS", WRITER),
     route(b"/scan", Target::Scan, READS, READER),
     // Writes to this route, `/cluster`, `/backup` and `/compact` need a higher right; see `required_right`.
-    route(BYTES_PATH, Target::Bytes, "GET, HEAD, PUT, DELETE, OPTIONS", READER),
+    route(BYTES_PATH, Target::Bytes, "GET, HEAD, POST, PUT, DELETE, PROPFIND, OPTIONS", READER),
     route(b"/incr", Target::Increment, "POST, OPTIONS", WRITER),
     route(b"/expire", Target::Expire, "POST, OPTIONS", WRITER),
     // `POST /mget` only reads.
@@ -133,7 +133,7 @@ pub(super) const BACKUP_PARAMS: [&str; 1] = ["name"];
 pub(super) const BACKUP_GET_PARAMS: [&str; 2] = ["name", "part"];
 
 /// Every method that some route allows, for the response to `OPTIONS *`.
-pub(super) const ALLOW_ANY: &str = "GET, HEAD, POST, PUT, DELETE, OPTIONS";
+pub(super) const ALLOW_ANY: &str = "GET, HEAD, POST, PUT, DELETE, PROPFIND, OPTIONS";
 
 /// The list of endpoints that is shown for `/` and for an unknown path.
 pub(in crate::node::api) const ENDPOINTS: &str =
@@ -215,7 +215,7 @@ impl Route {
 pub(in crate::node::api) fn required_right(route: Option<&Route>, method: Method) -> Option<Right> {
     match (route.map(|route| route.target), method) {
         (_, Method::Options) => None,
-        (Some(Target::Bytes), Method::Put | Method::Delete)
+        (Some(Target::Bytes), Method::Post | Method::Put | Method::Delete)
         | (Some(Target::Backup), Method::Post | Method::Delete) => WRITER,
         (Some(Target::Cluster), Method::Post | Method::Delete)
         | (Some(Target::Compact), Method::Post) => Some(Right::Admin),

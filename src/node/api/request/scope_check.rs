@@ -19,6 +19,7 @@ pub(super) fn check(scope: &Scope, op: &Op<'_>) -> Result<(), ApiError> {
         Op::MultiGet { keys, .. } => keys.iter().try_for_each(|key| scope.check(key)),
         Op::Scan { from, to, .. } => scope.check_range(from.as_deref(), to.as_deref()),
         Op::DeletePrefix(request) => scope.check(&request.prefix),
+        Op::Collection(prefix) => scope.check(prefix),
         Op::Watch(watch) => scope.check(&watch.keys.prefix),
         Op::Backup(_) | Op::Compaction { .. } | Op::Reconfigure(_) => {
             return Err(BadToken::Scoped.into());

@@ -1,7 +1,7 @@
 //! Tests of request decoding and of the access checks.
 
 use super::*;
-use crate::http::parser::{Next, Parser};
+use crate::http::server::parser::{Next, Parser};
 use crate::node::api::auth::access_policy::Origin;
 use crate::node::api::auth::tokens::Tokens;
 
@@ -254,9 +254,9 @@ fn below_kv_the_path_is_the_key_and_the_body_the_value() {
         ("PUT", "/kv/", "400 missing key: it must follow /kv/"),
         ("PUT", "/kv/%ff", "400 a key must be UTF-8"),
         (
-            "POST",
+            "PATCH",
             "/kv/a",
-            "405 method not allowed; allowed: GET, HEAD, PUT, DELETE, OPTIONS",
+            "405 method not allowed; allowed: GET, HEAD, POST, PUT, DELETE, PROPFIND, OPTIONS",
         ),
     ] {
         assert_eq!(with(method, target, ""), answer);
@@ -292,7 +292,7 @@ const RIGHTS: &[(&str, &str, Option<Right>)] = &[
     ("GET POST", "/mget", Some(Right::Read)),
     ("GET", "/scan", Some(Right::Read)),
     ("GET", "/watch", Some(Right::Read)),
-    ("GET", "/kv/", Some(Right::Read)),
+    ("GET PROPFIND", "/kv/", Some(Right::Read)),
     ("GET", "/backup", Some(Right::Read)),
     ("GET", "/compact", Some(Right::Read)),
     ("GET", "/metrics", Some(Right::Read)),
@@ -303,7 +303,7 @@ const RIGHTS: &[(&str, &str, Option<Right>)] = &[
     ("POST", "/incr", Some(Right::Write)),
     ("POST", "/expire", Some(Right::Write)),
     ("POST DELETE", "/delete", Some(Right::Write)),
-    ("PUT DELETE", "/kv/", Some(Right::Write)),
+    ("POST PUT DELETE", "/kv/", Some(Right::Write)),
     ("POST DELETE", "/backup", Some(Right::Write)),
     ("POST DELETE", "/cluster", Some(Right::Admin)),
     ("POST", "/compact", Some(Right::Admin)),
@@ -373,7 +373,8 @@ fn every_route_requires_its_right() {
         .map(|route| std::str::from_utf8(route.path).expect("ASCII"));
     for path in paths.chain(["/nope"]) {
         for method in [
-            "GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "TRACE", "OPTIONS",
+            "GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "TRACE", "OPTIONS", "PROPFIND",
+            "LOCK", "UNLOCK",
         ] {
             let needed = listed_right(method, path);
             let is_open = needed.is_none();

@@ -4,11 +4,11 @@ use std::num::NonZeroU64;
 
 use super::op::{KeyWrite, Op};
 use super::write_options::WriteOptions;
-use super::{BadBody, check_new_key, key_from_query, level, parameters, routes};
+use super::{BodyError, check_new_key, key_from_query, level, parameters, routes};
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Effect, Increment, parse_integer};
 use crate::http::fields;
-use crate::http::request::Request;
+use crate::http::server::request::Request;
 use crate::node::api::response::error::ApiError;
 use crate::node::coordinator::batch::Content;
 use crate::node::coordinator::expiry::Expiry;
@@ -104,10 +104,10 @@ pub(super) fn expire<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
 }
 
 /// Refuses a body, because ignoring an amount or an option in it would write something else than the client meant.
-pub(super) fn check_no_body(request: &Request<'_>) -> Result<(), BadBody> {
+pub(super) fn check_no_body(request: &Request<'_>) -> Result<(), BodyError> {
     match request.body.is_empty() {
         true => Ok(()),
-        false => Err(BadBody::new(
+        false => Err(BodyError::new(
             "/incr and /expire take no body; give the key and the options in the query",
         )),
     }

@@ -9,7 +9,7 @@ use crate::base::limits::{KEY_BYTES_MAX, POLL_WAIT_MAX};
 use crate::base::units::parse_seconds;
 use crate::base::version::Version;
 use crate::http::fields;
-use crate::http::request::{Accept, Request};
+use crate::http::server::request::{Accept, Request};
 use crate::node::api::response::error::ApiError;
 use crate::node::watch::resume_token::ResumeToken;
 

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::bad_body::BadBody;
+use super::bad_body::BodyError;
 use super::etags::{self, IF_MATCH, IF_NONE_MATCH};
 use super::routes::BYTES_PATH;
 use crate::base::condition::Condition;
@@ -18,7 +18,7 @@ use crate::base::row_meta::Metadata;
 use crate::base::units::parse_seconds;
 use crate::base::version::Version;
 use crate::http::fields;
-use crate::http::request::Request;
+use crate::http::server::request::Request;
 use crate::node::api::response::error::ApiError;
 use crate::node::coordinator::expiry::Expiry;
 
@@ -150,14 +150,14 @@ impl WriteOptions {
         let condition = merge_option(condition_of(&self), condition_of(body), "conditions")?;
         let keeps_expiry = self.keeps_expiry || body.keeps_expiry;
         if keeps_expiry && self.expiry.or(body.expiry).is_some() {
-            return Err(BadBody::new("ttl=keep excludes ends and any other ttl").into());
+            return Err(BodyError::new("ttl=keep excludes ends and any other ttl").into());
         }
         let condition = condition.map(|(condition, _)| condition);
         let condition = condition.or(keeps_expiry.then_some(Condition::Any));
         if let (Some(Expiry::After(_)), Some(Expiry::At(_)))
         | (Some(Expiry::At(_)), Some(Expiry::After(_))) = (self.expiry, body.expiry)
         {
-            return Err(BadBody::new(TTL_AND_EXPIRY_TIME).into());
+            return Err(BodyError::new(TTL_AND_EXPIRY_TIME).into());
         }
         Ok(WriteOptions {
             level: merge_levels(self.level, body.level)?,
@@ -225,7 +225,7 @@ impl WriteOptions {
 pub(super) fn merge_levels(
     query: ConsistencyLevel,
     body: ConsistencyLevel,
-) -> Result<ConsistencyLevel, BadBody> {
+) -> Result<ConsistencyLevel, BodyError> {
     let explicit = |level| (level != ConsistencyLevel::Default).then_some(level);
     merge_option(explicit(query), explicit(body), "consistencies").map(Option::unwrap_or_default)
 }
@@ -235,9 +235,9 @@ fn merge_option<T: PartialEq>(
     query: Option<T>,
     body: Option<T>,
     what: &str,
-) -> Result<Option<T>, BadBody> {
+) -> Result<Option<T>, BodyError> {
     match (query, body) {
-        (Some(query), Some(body)) if query != body => Err(BadBody::new(format!(
+        (Some(query), Some(body)) if query != body => Err(BodyError::new(format!(
             "the query and the body ask for different {what}"
         ))),
         (query, body) => Ok(query.or(body)),

@@ -8,9 +8,10 @@ use crate::base::condition::proposal::{Output, Verdict};
 use crate::base::record::{Entry, OwnedEntry, State};
 use crate::base::version::Version;
 use crate::http::date::Date;
-use crate::http::request::{Method, Request};
-use crate::http::response::{ContentType, Frame};
-use crate::http::status::Status;
+use crate::http::server::range::ByteRange;
+use crate::http::server::request::{Method, Request};
+use crate::http::server::response::{ContentType, Frame};
+use crate::http::server::status::Status;
 use crate::node::admin::status::{NodeStatus, StatusPurpose};
 use crate::node::api::auth::access_policy;
 use crate::node::api::endpoints::{metrics, openapi};
@@ -34,12 +35,14 @@ pub(crate) struct ResponseOptions {
     /// True if errors are sent as JSON objects.
     pub json: bool,
     pub is_read: bool,
-    /// True if the response carries an `ETag`, which is the case below `/kv/`.
+    /// True if the response carries an `ETag`, and a value `Accept-Ranges`, which is the case below `/kv/`.
     pub has_etag: bool,
     /// The `If-Match` condition of a read (RFC 9110 13.1).
     pub if_match: Option<Tag>,
     /// The `If-None-Match` condition of a read.
     pub if_none_match: Option<Tag>,
+    /// The part of the value that a read returns.
+    pub range: Option<ByteRange>,
 }
 
 /// The entity tag that a condition of a read matches.
@@ -60,6 +63,7 @@ impl ResponseOptions {
         has_etag: false,
         if_match: None,
         if_none_match: None,
+        range: None,
     };
 
     pub(crate) fn of(request: &Request<'_>) -> ResponseOptions {
@@ -78,6 +82,10 @@ impl ResponseOptions {
             has_etag: request.path.starts_with(routes::BYTES_PATH),
             if_match: condition(etags::IF_MATCH),
             if_none_match: condition(etags::IF_NONE_MATCH),
+            range: request
+                .has_range
+                .then(|| etags::unconditional_range(request))
+                .flatten(),
         }
     }
 }
@@ -219,26 +227,7 @@ impl Encoder {
             return self.error(out, options, &ApiError::Unmatched);
         }
         let Some((version, value, text)) = live else {
-            let (kind, body): (_, &[u8]) = if options.json {
-                (
-                    ContentType::Json,
-                    b"{\"error\":\"not_found\",\"message\":\"key not found\"}\n",
-                )
-            } else {
-                (ContentType::Text, b"Not Found\n")
-            };
-            // A tombstone's version is returned too, so that the client can ask another node for that version or a
-            // later one.
-            let tombstone_version = entry
-                .map(|entry| entry.version)
-                .filter(|it| *it > Version::ZERO)
-                .map(format_version);
-            let extra = tombstone_version
-                .as_ref()
-                .map(|text| (VERSION_FIELD, &text[..]));
-            let (frame, extra) = (options.frame, extra.as_slice());
-            frame.answer(out, &self.date, Status::NotFound, kind, extra, body);
-            return;
+            return self.not_found(out, options, entry);
         };
         let kind = if text {
             ContentType::Text
@@ -252,6 +241,7 @@ impl Encoder {
             (TTL_FIELD, ttl_seconds.as_deref().unwrap_or("").as_bytes()),
             version_field,
             quoted,
+            ("Accept-Ranges", b"bytes"),
         ];
         let status = match options
             .if_none_match
@@ -260,10 +250,70 @@ impl Encoder {
             true => Status::NotModified,
             false => Status::Ok,
         };
-        let extra = &extra[usize::from(ttl_seconds.is_none())..2 + usize::from(options.has_etag)];
+        let extra =
+            &extra[usize::from(ttl_seconds.is_none())..2 + 2 * usize::from(options.has_etag)];
+        if let (Some(range), Status::Ok) = (options.range, status) {
+            return self.partial(out, options, range, kind, extra, value);
+        }
         options
             .frame
             .answer(out, &self.date, status, kind, extra, value);
+    }
+
+    fn not_found(&self, out: &mut Vec<u8>, options: ResponseOptions, entry: Option<Entry<'_>>) {
+        let (kind, body): (_, &[u8]) = if options.json {
+            (
+                ContentType::Json,
+                b"{\"error\":\"not_found\",\"message\":\"key not found\"}\n",
+            )
+        } else {
+            (ContentType::Text, b"Not Found\n")
+        };
+        // A tombstone's version is returned too, so that the client can ask another node for that version or a
+        // later one.
+        let tombstone_version = entry
+            .map(|entry| entry.version)
+            .filter(|it| *it > Version::ZERO)
+            .map(format_version);
+        let extra = tombstone_version
+            .as_ref()
+            .map(|text| (VERSION_FIELD, &text[..]));
+        let (frame, extra) = (options.frame, extra.as_slice());
+        frame.answer(out, &self.date, Status::NotFound, kind, extra, body);
+    }
+
+    /// Writes the response to a read of a range. `fields` are those that the whole value would have.
+    #[cold]
+    fn partial(
+        &self,
+        out: &mut Vec<u8>,
+        options: ResponseOptions,
+        range: ByteRange,
+        kind: ContentType,
+        fields: &[(&str, &[u8])],
+        value: &[u8],
+    ) {
+        let (frame, date, length) = (options.frame, &self.date, value.len());
+        match range.within(length) {
+            None => self.error(out, options, &ApiError::BeyondValue { length }),
+            // `Content-Range` cannot describe an empty range.
+            Some(part) if part.is_empty() => {
+                frame.answer(out, date, Status::Ok, kind, fields, value)
+            }
+            Some(part) => {
+                let positions = format!("bytes {}-{}/{length}", part.start, part.end - 1);
+                let mut fields = fields.to_vec();
+                fields.push(("Content-Range", positions.as_bytes()));
+                frame.answer(
+                    out,
+                    date,
+                    Status::PartialContent,
+                    kind,
+                    &fields,
+                    &value[part],
+                );
+            }
+        }
     }
 
     fn seconds_until(&self, ends_ms: u64) -> String {
@@ -334,6 +384,8 @@ impl Encoder {
             _ => None,
         };
         extra.extend(ttl.as_ref().map(|ttl| (TTL_FIELD, ttl.as_bytes())));
+        let range = error.content_range();
+        extra.extend(range.as_ref().map(|it| ("Content-Range", it.as_bytes())));
         if let Some(allow) = error.allow() {
             extra.push(("Allow", allow.as_bytes()));
         }
@@ -555,6 +607,7 @@ mod tests {
         has_etag: false,
         if_match: None,
         if_none_match: None,
+        range: None,
     };
 
     fn text(outcome: &Outcome, options: ResponseOptions) -> String {

@@ -9,10 +9,10 @@ use crate::base::limits::{
 use crate::base::version::Version;
 use crate::cluster::change::ChangeError;
 use crate::http::query::BadPercent;
-use crate::http::status::{Reject, Status};
+use crate::http::server::status::{Reject, Status};
 use crate::node::api::auth::scope::OutsideScope;
 use crate::node::api::auth::tokens::BadToken;
-use crate::node::api::request::bad_body::BadBody;
+use crate::node::api::request::bad_body::BodyError;
 use crate::node::api::request::routes::ENDPOINTS;
 use crate::node::coordinator::outcome::{Denied, PartialBatch};
 use crate::node::peer::link::accept::{HandshakeRejection, WRONG_IDENTITY_STATUS};
@@ -38,6 +38,8 @@ const AFTER: &str = "X-KV-After must be a version in the form of X-KV-Version";
 
 const UNMATCHED: &str = "the key has no value of the version that If-Match names";
 
+const NO_WEBDAV: &str = "PROPFIND needs Depth: 0 and a path that ends in /; list keys with /scan";
+
 const ENCODED: &str = "compressed bodies are not supported, because the value would come back without its \
                        Content-Encoding; nothing was stored; send it as it is";
 
@@ -61,6 +63,12 @@ pub(crate) enum ApiError {
     BadCondition(&'static str),
     /// The value does not meet the `If-Match` condition of a read.
     Unmatched,
+    /// The range of a read has no byte of the value, which has this length.
+    BeyondValue {
+        length: usize,
+    },
+    /// A `PROPFIND` asks for more than whether a directory exists.
+    NoWebDav,
     /// The body is compressed or has another content encoding.
     Encoded,
     BadLimit,
@@ -101,7 +109,7 @@ pub(crate) enum ApiError {
     BodyTooLarge {
         bytes_max: usize,
     },
-    Body(BadBody),
+    Body(BodyError),
     /// The request comes from a web page of another site.
     CrossSite,
     /// The same, but the browser does not name the site, as for an `<img>`.
@@ -136,8 +144,8 @@ impl From<BadPercent> for ApiError {
     }
 }
 
-impl From<BadBody> for ApiError {
-    fn from(bad: BadBody) -> ApiError {
+impl From<BodyError> for ApiError {
+    fn from(bad: BodyError) -> ApiError {
         ApiError::Body(bad)
     }
 }
@@ -462,6 +470,16 @@ fn too_many_keys(error: &ApiError) -> Cow<'static, str> {
     format!("one request reads up to {limit}; ask for fewer keys").into()
 }
 
+fn describe_wrong_method(allow: &str) -> (Status, &'static str, Cow<'static, str>) {
+    let text = format!("method not allowed; allowed: {allow}");
+    (Status::MethodNotAllowed, "method_not_allowed", text.into())
+}
+
+fn describe_beyond_value(length: usize) -> (Status, &'static str, Cow<'static, str>) {
+    let text = format!("the range selects nothing of the value, whose length is {length}");
+    (Status::RangeNotSatisfiable, "bad_range", text.into())
+}
+
 fn describe_too_large(bytes_max: usize) -> (Status, &'static str, Cow<'static, str>) {
     let text = format!("body too large: this endpoint takes up to {bytes_max} bytes");
     (Status::ContentTooLarge, "bad_body", text.into())
@@ -492,11 +510,7 @@ impl ApiError {
                 let text = format!("no such endpoint; there are:\n{ENDPOINTS}");
                 (Status::NotFound, "no_such_endpoint", text.into())
             }
-            ApiError::Method { allow } => (
-                Status::MethodNotAllowed,
-                "method_not_allowed",
-                format!("method not allowed; allowed: {allow}").into(),
-            ),
+            ApiError::Method { allow } => describe_wrong_method(allow),
             ApiError::MissingKey(text) => (bad, "missing_key", (*text).into()),
             ApiError::KeyTooLong { bytes } => (
                 bad,
@@ -516,6 +530,8 @@ impl ApiError {
             ApiError::Conditional => describe_unsupported_condition(),
             ApiError::BadCondition(rule) => (bad, "bad_condition", (*rule).into()),
             ApiError::Unmatched => (Status::PreconditionFailed, "unmatched", UNMATCHED.into()),
+            ApiError::BeyondValue { length } => describe_beyond_value(*length),
+            ApiError::NoWebDav => (Status::NotImplemented, "no_webdav", NO_WEBDAV.into()),
             ApiError::Encoded => (Status::UnsupportedMediaType, "encoded_body", ENCODED.into()),
             ApiError::BodyBeyondMemory { bytes_max } => describe_beyond_memory(*bytes_max),
             ApiError::BodyTooLarge { bytes_max } => describe_too_large(*bytes_max),
@@ -562,6 +578,14 @@ impl ApiError {
     pub(crate) fn current_version(&self) -> Option<Version> {
         match self {
             ApiError::Rejected { version, .. } if *version > Version::ZERO => Some(*version),
+            _ => None,
+        }
+    }
+
+    /// Returns the value of the `Content-Range` field of a 416 response.
+    pub(crate) fn content_range(&self) -> Option<String> {
+        match self {
+            ApiError::BeyondValue { length } => Some(format!("bytes */{length}")),
             _ => None,
         }
     }

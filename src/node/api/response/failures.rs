@@ -2,7 +2,7 @@
 
 use super::encode::Encoder;
 use super::error::{ApiError, Problem};
-use crate::http::status::Status;
+use crate::http::server::status::Status;
 use crate::node::shared::counters::Metric;
 
 impl Encoder {

@@ -10,7 +10,7 @@ use super::json;
 use crate::base::record::{Row, State};
 use crate::base::scan::Projection;
 use crate::base::version::Version;
-use crate::http::response::ContentType;
+use crate::http::server::response::ContentType;
 use crate::node::coordinator::scan::merge::RowWriter;
 use crate::node::coordinator::scan::merge::listing::PrefixWriter;
 

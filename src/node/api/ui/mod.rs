@@ -4,8 +4,8 @@
 //! All URLs in the files are relative, so the page also works behind a proxy that strips a path prefix.
 
 use crate::http::date::Date;
-use crate::http::response::{ContentType, Frame};
-use crate::http::status::Status;
+use crate::http::server::response::{ContentType, Frame};
+use crate::http::server::status::Status;
 
 /// The Content Security Policy. The page may load and run only these files, may connect only to this node, and may not
 /// be framed.

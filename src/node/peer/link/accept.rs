@@ -1,7 +1,7 @@
 //! Pure. What this node reports about itself when it accepts a handshake, and the reasons for which it rejects one.
 //! `membership::handshake` makes the decision.
 
-use crate::http::status::Status;
+use crate::http::server::status::Status;
 
 /// The HTTP status with which a node is rejected because its identity is not that of a member, usually because it has
 /// another data directory than the known one. The status is used for nothing else, so the connecting node can recognise

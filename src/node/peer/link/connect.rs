@@ -19,7 +19,7 @@ use crate::cluster::failure_detector;
 use crate::http::client::{ParsedResponse, ResponseParser};
 use crate::http::fields;
 use crate::http::request::Method;
-use crate::http::status::Status;
+use crate::http::server::status::Status;
 use crate::node::peer::log_messages::LogLine;
 use crate::node::shared::send_buffer::SendBuffer;
 use crate::rt::net::Net;

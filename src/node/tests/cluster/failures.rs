@@ -15,7 +15,8 @@ fn the_mistakes_of_clients_are_no_failures() {
     let cluster = TestCluster::running(0);
     write(&cluster, A, ("a", Some("1")), 3);
     for (head, status) in [
-        ("PROPFIND / HTTP/1.1", "501 "),
+        ("MKCOL / HTTP/1.1", "501 "),
+        ("PROPFIND /kv/a HTTP/1.1", "501 "),
         ("GET / HTTP/3.0", "505 "),
         (
             "PUT /kv/a HTTP/1.1\r\nContent-Range: bytes 0-1/2\r\nContent-Length: 0",

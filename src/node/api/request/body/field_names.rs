@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, Visitor};
 
-use super::BadBody;
+use super::BodyError;
 
 // The optional fields of each kind of body. A misspelling of any other field is ignored there, as the field itself
 // would be. Misspellings of required fields are checked last, because the error for a missing field already names it.
@@ -123,7 +123,7 @@ impl Misspellings {
     }
 
     /// Refuses a misspelling of one of the `known` fields, and names the right field.
-    pub(super) fn check(self, known: &[&str]) -> Result<(), BadBody> {
+    pub(super) fn check(self, known: &[&str]) -> Result<(), BodyError> {
         if self.found == 0 {
             return Ok(());
         }
@@ -131,9 +131,9 @@ impl Misspellings {
         match found.find(|(at, (_, meant))| self.found & 1 << at != 0 && known.contains(meant)) {
             None => Ok(()),
             Some((_, (spelling, meant))) if spelling == meant => {
-                Err(BadBody::new(format!("{LOWER_CASE}; use {meant}")))
+                Err(BodyError::new(format!("{LOWER_CASE}; use {meant}")))
             }
-            Some((_, (spelling, _))) => Err(BadBody::new(format!(
+            Some((_, (spelling, _))) => Err(BodyError::new(format!(
                 "{spelling} is not a field; use ttl (seconds from now) or ends (milliseconds since 1970)"
             ))),
         }

@@ -6,34 +6,34 @@ use base64::engine::general_purpose::STANDARD;
 use serde::de::{MapAccess, SeqAccess};
 
 use super::{
-    BadBody, FieldError, FieldName, FromJson, Item, RawItem, RawOptions, Skip, Value, field_names,
-    object, skip_array, validate_key, validate_length,
+    BodyError, FieldError, FieldName, FromJson, Item, RawItem, RawOptions, Skip, Value,
+    field_names, object, skip_array, validate_key, validate_length,
 };
 use crate::base::limits::BATCH_ITEMS_MAX;
-use crate::http::status::Status;
+use crate::http::server::status::Status;
 use crate::node::api::request::write_options::{IF_IN_BATCH, KEEP_IN_BATCH, WriteOptions};
 use crate::node::coordinator::batch::{BatchItem, Content};
 
 /// Parses a batch, and returns its items and write options. If an item is invalid, the error names the first such
 /// item.
-pub(crate) fn parse_batch(body: &[u8]) -> Result<(Vec<BatchItem<'_>>, WriteOptions), BadBody> {
+pub(crate) fn parse_batch(body: &[u8]) -> Result<(Vec<BatchItem<'_>>, WriteOptions), BodyError> {
     let batch: Batch<'_> = object(body, r#"{"items":[{"key":...,"value":...}]}"#)?;
     if batch.has_duplicate {
-        return Err(BadBody::new("duplicate field: items"));
+        return Err(BodyError::new("duplicate field: items"));
     }
     let options = batch.raw_options.options(field_names::BATCH_FIELDS)?;
     if options.condition.is_some() {
-        return Err(BadBody::new(IF_IN_BATCH));
+        return Err(BodyError::new(IF_IN_BATCH));
     }
     match batch.items {
         Value::Parsed(items) => {
             batch.raw_options.misspellings.check(&["items"])?;
             Ok((items.0?, options))
         }
-        Value::Absent | Value::Null => Err(BadBody::new(
+        Value::Absent | Value::Null => Err(BodyError::new(
             batch.raw_options.misspellings.absent("items is required"),
         )),
-        other => Err(BadBody::new(format!(
+        other => Err(BodyError::new(format!(
             "items must be a JSON array (got {})",
             other.kind()
         ))),
@@ -162,7 +162,7 @@ impl<'de> FromJson<'de> for Batch<'de> {
 
 /// The validated items, or the first error. Each item is validated as it is parsed, so that only the data to be written
 /// is kept from a body of up to 64 MiB.
-struct Items<'a>(Result<Vec<BatchItem<'a>>, BadBody>);
+struct Items<'a>(Result<Vec<BatchItem<'a>>, BodyError>);
 
 impl<'de> FromJson<'de> for Items<'de> {
     fn array<A: SeqAccess<'de>>(mut seq: A) -> Result<Value<'de, Self>, A::Error> {
@@ -170,7 +170,7 @@ impl<'de> FromJson<'de> for Items<'de> {
         while let Some(value) = seq.next_element::<Value<'de, RawItem<'de>>>()? {
             let index = items.len();
             let item = match value {
-                _ if index >= BATCH_ITEMS_MAX => Err(BadBody {
+                _ if index >= BATCH_ITEMS_MAX => Err(BodyError {
                     status: Status::ContentTooLarge,
                     text: format!("more than {BATCH_ITEMS_MAX} items; send several batches"),
                 }),
@@ -179,10 +179,10 @@ impl<'de> FromJson<'de> for Items<'de> {
                     validated.map_err(|FieldError { field, bad }| {
                         let dot = if field.is_empty() { "" } else { "." };
                         let text = format!("items[{index}]{dot}{field}: {}", bad.text);
-                        BadBody { text, ..bad }
+                        BodyError { text, ..bad }
                     })
                 }
-                other => Err(BadBody::new(format!(
+                other => Err(BodyError::new(format!(
                     "items[{index}] must be a JSON object (got {})",
                     other.kind()
                 ))),

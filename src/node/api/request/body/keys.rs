@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde::de::{MapAccess, SeqAccess};
 
 use super::{
-    BadBody, FromJson, Misspellings, Skip, Value, object, parse_level, skip_array, validate_key,
+    BodyError, FromJson, Misspellings, Skip, Value, object, parse_level, skip_array, validate_key,
 };
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::MGET_BODY_KEYS_MAX;
@@ -20,7 +20,7 @@ pub(in crate::node::api) fn parse_keys(
 ) -> Result<(Vec<Vec<u8>>, ConsistencyLevel), ApiError> {
     let fields: Fields<'_> = object(body, EXPECTED)?;
     if let Some(text) = fields.error {
-        return Err(BadBody::new(text).into());
+        return Err(BodyError::new(text).into());
     }
     let level = parse_level(&fields.consistency, &fields.r).ok_or(ApiError::BadLevel)?;
     match fields.keys {
@@ -30,7 +30,7 @@ pub(in crate::node::api) fn parse_keys(
                 "keys must be a JSON array (got {}); expected {EXPECTED}",
                 other.kind()
             );
-            Err(BadBody::new(text).into())
+            Err(BodyError::new(text).into())
         }
     }
 }
@@ -83,7 +83,7 @@ impl<'de> FromJson<'de> for Keys {
             match validate_key(value, Misspellings::default()) {
                 Ok(key) => keys.insert(key.into_owned().into_bytes()),
                 Err(error) => {
-                    break BadBody::new(format!("keys[{index}]: {}", error.bad.text)).into();
+                    break BodyError::new(format!("keys[{index}]: {}", error.bad.text)).into();
                 }
             };
             if keys.len() > MGET_BODY_KEYS_MAX {

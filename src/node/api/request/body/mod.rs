@@ -20,13 +20,14 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
 use self::field_names::{FieldName, Misspellings};
+use super::bad_body::BodyError;
 use super::write_options::{
     BAD_EXPIRY_TIME, BAD_IF, BAD_TTL, KEEP, WriteOptions, expiry_of, parse_condition,
     parse_expiry_time, parse_ttl,
 };
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::http::status::Status;
+use crate::http::server::status::Status;
 use crate::node::coordinator::expiry::Expiry;
 
 mod field_names;
@@ -35,8 +36,7 @@ mod keys;
 
 pub(crate) use self::items::parse_batch;
 pub(super) use self::keys::parse_keys;
-pub use super::bad_body::BadBody;
-pub use crate::compat::bodies::{batch, put};
+pub use crate::compat::bodies::{BadBody, batch, put};
 pub(crate) use crate::node::coordinator::batch::Content;
 
 /// One requested write. The key has 1..=`KEY_BYTES_MAX` bytes, the value at most `VALUE_BYTES_MAX`.
@@ -48,7 +48,9 @@ pub struct Item<'a> {
 
 /// Parses the body of `POST /put`. Returns the key, the value from `value` or else from `base64`, and the write
 /// options.
-pub(crate) fn parse_put(body: &[u8]) -> Result<(Cow<'_, str>, Content<'_>, WriteOptions), BadBody> {
+pub(crate) fn parse_put(
+    body: &[u8],
+) -> Result<(Cow<'_, str>, Content<'_>, WriteOptions), BodyError> {
     let fields: RawItem<'_> = object(body, r#"{"key":...,"value":...}"#)?;
     let options = fields.raw_options.options(field_names::VALUE_FIELDS)?;
     let misspellings = fields.raw_options.misspellings;
@@ -65,7 +67,7 @@ pub(crate) fn parse_put(body: &[u8]) -> Result<(Cow<'_, str>, Content<'_>, Write
 }
 
 /// Parses the body of `POST /delete`. Returns the key and the write options.
-pub(super) fn parse_delete(body: &[u8]) -> Result<(Cow<'_, str>, WriteOptions), BadBody> {
+pub(super) fn parse_delete(body: &[u8]) -> Result<(Cow<'_, str>, WriteOptions), BodyError> {
     const PREFIX_FIELD: &[u8] = br#""prefix":"#;
     let fields: RawItem<'_> = object(body, r#"{"key":...}"#)?;
     let misspellings = fields.raw_options.misspellings;
@@ -93,7 +95,7 @@ pub(super) fn parse_delete(body: &[u8]) -> Result<(Cow<'_, str>, WriteOptions), 
 pub(super) fn parse_delete_options(
     body: &[u8],
     may_be_value: bool,
-) -> Result<WriteOptions, BadBody> {
+) -> Result<WriteOptions, BodyError> {
     // White space, a byte-order mark and the zero bytes of UTF-16 may precede the brace.
     let is_padding = |byte: &u8| b" \t\r\n\0\xef\xbb\xbf\xfe\xff".contains(byte);
     if body.iter().find(|byte| !is_padding(byte)) != Some(&b'{') {
@@ -115,10 +117,10 @@ pub(super) fn parse_delete_options(
 }
 
 /// Parses a body that must be a single JSON object. `expected` is the example that error messages show.
-fn object<'a, T: FromJson<'a>>(body: &'a [u8], expected: &str) -> Result<T, BadBody> {
+fn object<'a, T: FromJson<'a>>(body: &'a [u8], expected: &str) -> Result<T, BodyError> {
     match document(body, expected)? {
         Value::Parsed(object) => Ok(object),
-        other => Err(BadBody::new(format!(
+        other => Err(BodyError::new(format!(
             "body must be a JSON object (got {}); expected {expected}",
             other.kind()
         ))),
@@ -126,14 +128,14 @@ fn object<'a, T: FromJson<'a>>(body: &'a [u8], expected: &str) -> Result<T, BadB
 }
 
 /// Parses a body that must be a single JSON value.
-fn document<'a, T: Deserialize<'a>>(body: &'a [u8], expected: &str) -> Result<T, BadBody> {
+fn document<'a, T: Deserialize<'a>>(body: &'a [u8], expected: &str) -> Result<T, BodyError> {
     if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, _, ..] | [_, 0, ..] = body {
-        return Err(BadBody::new("body is UTF-16; save it as UTF-8"));
+        return Err(BodyError::new("body is UTF-16; save it as UTF-8"));
     }
     // Editors on Windows begin a file with a UTF-8 byte-order mark.
     let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
     let text = std::str::from_utf8(body).map_err(|error| {
-        BadBody::new(format!(
+        BodyError::new(format!(
             "body is not valid UTF-8 at byte {}",
             error.valid_up_to()
         ))
@@ -143,22 +145,22 @@ fn document<'a, T: Deserialize<'a>>(body: &'a [u8], expected: &str) -> Result<T,
         Some(Ok(value)) => value,
         Some(Err(_)) if is_form(text) => {
             let text = format!("expected JSON, got a form; send it like this: -d '{expected}'");
-            return Err(BadBody::new(text));
+            return Err(BodyError::new(text));
         }
         Some(Err(error)) if error.is_eof() => {
-            return Err(BadBody::new(format!("bad JSON: {error}")));
+            return Err(BodyError::new(format!("bad JSON: {error}")));
         }
         Some(Err(error)) => {
             let found = text_at(text, error.line(), error.column());
-            return Err(BadBody::new(format!("bad JSON: {error}, at {found:?}")));
+            return Err(BodyError::new(format!("bad JSON: {error}, at {found:?}")));
         }
-        None => return Err(BadBody::new(format!("empty body; expected {expected}"))),
+        None => return Err(BodyError::new(format!("empty body; expected {expected}"))),
     };
     let end = values.byte_offset();
     let space = |byte: &u8| matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
     match body[end..].iter().position(|byte| !space(byte)) {
         None => Ok(value),
-        Some(more) => Err(BadBody::new(format!(
+        Some(more) => Err(BodyError::new(format!(
             "trailing data at byte {}",
             end + more
         ))),
@@ -338,9 +340,9 @@ impl<'a> RawOptions<'a> {
     }
 
     /// Validates the fields and returns the write options. `known` lists the optional fields of this kind of body.
-    fn options(&self, known: &[&str]) -> Result<WriteOptions, BadBody> {
+    fn options(&self, known: &[&str]) -> Result<WriteOptions, BodyError> {
         self.misspellings.check(known)?;
-        let bad = || BadBody::new(BAD_IF);
+        let bad = || BodyError::new(BAD_IF);
         let condition = match &self.condition {
             Value::Absent | Value::Null => None,
             Value::Text(word) => Some(parse_condition(word.as_bytes()).ok_or_else(bad)?),
@@ -370,13 +372,13 @@ impl<'a> RawOptions<'a> {
             .map_err(|rule| FieldError::new("", rule.to_owned()))
     }
 
-    fn level(&self) -> Result<ConsistencyLevel, BadBody> {
+    fn level(&self) -> Result<ConsistencyLevel, BodyError> {
         const LEVELS: &str = "consistency is one, quorum or all, or local_quorum; instead of it, w may be a number of replicas";
         const DELETE: &str = "delete is not a field of a write; send the key to /delete";
         if let Some(misplaced) = self.misplaced.or(self.deletes.then_some(DELETE)) {
-            return Err(BadBody::new(misplaced));
+            return Err(BodyError::new(misplaced));
         }
-        parse_level(&self.consistency, &self.w).ok_or_else(|| BadBody::new(LEVELS))
+        parse_level(&self.consistency, &self.w).ok_or_else(|| BodyError::new(LEVELS))
     }
 }
 
@@ -455,14 +457,14 @@ impl<'de> FromJson<'de> for RawItem<'de> {
 /// A validation error of one item, with the field that caused it.
 struct FieldError {
     field: &'static str,
-    bad: BadBody,
+    bad: BodyError,
 }
 
 impl FieldError {
     fn new(field: &'static str, text: String) -> FieldError {
         FieldError {
             field,
-            bad: BadBody::new(text),
+            bad: BodyError::new(text),
         }
     }
 }
@@ -490,7 +492,7 @@ fn validate_length(field: &'static str, bytes: usize) -> Result<(), FieldError> 
     if bytes <= VALUE_BYTES_MAX {
         return Ok(());
     }
-    let bad = BadBody {
+    let bad = BodyError {
         status: Status::ContentTooLarge,
         text: format!("value is too long: {bytes} bytes, at most {VALUE_BYTES_MAX}"),
     };

@@ -3,7 +3,7 @@
 use super::super::routes::ROUTES;
 use super::super::{body_limit, decode};
 use super::*;
-use crate::http::parser::{FieldHints, Next, Parser};
+use crate::http::server::parser::{FieldHints, Next, Parser};
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::auth::tokens::Right;
 
@@ -35,7 +35,9 @@ const REQUESTS: &[(&str, &str, &str, Rule)] = &[
     ("GET HEAD", "/scan?prefix=KEY", "", Rule::Keys),
     ("GET HEAD", "/scan?prefix=KEY&delimiter=/&reverse", "", Rule::Keys),
     ("GET HEAD", "/scan?start=KEY&end=KEYz&count", "", Rule::Keys),
-    ("GET HEAD PUT DELETE", "/kv/KEY", "", Rule::Keys),
+    ("GET HEAD POST PUT DELETE", "/kv/KEY", "", Rule::Keys),
+    ("PROPFIND", "/kv/KEYdirectory/", "", Rule::Keys),
+    ("PROPFIND", "/kv/", "", Rule::Never),
     ("GET HEAD", "/kv/KEY?wait=1s", "", Rule::Keys),
     ("GET HEAD", "/mget?key=app1/a&key=KEY", "", Rule::Keys),
     ("POST", "/mget", r#"{"keys":["app1/a","KEY"]}"#, Rule::Keys),
@@ -68,7 +70,7 @@ fn outcome(line: &str, body: &str, token: &str, right: Right) -> &'static str {
     policy.tokens.add(UNSCOPED, Right::Write);
     let length = body.len();
     let bytes = format!(
-        "{line} HTTP/1.1\r\nHost: h\r\nAuthorization: Bearer {token}\r\nContent-Length: {length}\r\n\r\n{body}"
+        "{line} HTTP/1.1\r\nHost: h\r\nDepth: 0\r\nAuthorization: Bearer {token}\r\nContent-Length: {length}\r\n\r\n{body}"
     );
     let mut parser = Parser::default();
     let Next::Request { request, .. } =
@@ -149,6 +151,7 @@ fn a_range_must_lie_wholly_inside_one_prefix() {
 fn a_read_only_token_with_prefixes_does_not_write_inside_them() {
     let outcome = |line, body| outcome(line, body, SCOPED, Right::Read);
     assert_eq!(outcome("POST /mget", r#"{"keys":["b"]}"#), "ok");
+    assert_eq!(outcome("POST /kv/b", ""), "read_only_token");
     assert_eq!(outcome("PUT /kv/b", ""), "read_only_token");
     assert_eq!(outcome("POST /delete?prefix=b", ""), "read_only_token");
 }

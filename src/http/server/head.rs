@@ -15,6 +15,11 @@ use crate::base::limits::{HEADER_FIELDS_MAX, TARGET_BYTES_MAX};
 /// error for a longer line is chosen from its start alone.
 pub(crate) const LINE_BYTES_MAX: usize = TARGET_BYTES_MAX + 32;
 
+pub(super) const UNKNOWN_METHOD: Reject = Reject::new(
+    Status::NotImplemented,
+    "unknown method (methods are upper case)",
+);
+
 /// How the end of the body is found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Framing {
@@ -42,7 +47,7 @@ pub(crate) struct Head<'a> {
 /// A request line.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestLine<'a> {
-    method: Method,
+    pub(super) method: Method,
     path: &'a [u8],
     query: Option<&'a [u8]>,
     authority: Option<&'a [u8]>,
@@ -131,12 +136,10 @@ fn parse_method(name: &[u8]) -> Result<Method, Reject> {
         b"OPTIONS" => Method::Options,
         b"PATCH" => Method::Patch,
         b"TRACE" => Method::Trace,
-        _ => {
-            return Err(Reject::new(
-                Status::NotImplemented,
-                "unknown method (methods are upper case)",
-            ));
-        }
+        b"PROPFIND" => Method::Propfind,
+        b"LOCK" => Method::Lock,
+        b"UNLOCK" => Method::Unlock,
+        _ => return Err(UNKNOWN_METHOD),
     })
 }
 
@@ -262,6 +265,7 @@ struct KnownHeaders<'a> {
     accept: Accept,
     is_conditional: bool,
     is_encoded: bool,
+    has_range: bool,
     has_idempotency_key: bool,
     close: bool,
     keep_alive: bool,
@@ -275,6 +279,10 @@ impl<'a> KnownHeaders<'a> {
         let is = |known: &[u8]| name.eq_ignore_ascii_case(known);
         let single = match name.len() {
             4 if is(b"host") => &mut self.host,
+            5 if is(b"range") => {
+                self.has_range = true;
+                return Ok(());
+            }
             6 if is(b"origin") => &mut self.origin,
             6 if is(b"accept") => {
                 self.accept.add(value);
@@ -376,6 +384,7 @@ impl<'a> KnownHeaders<'a> {
                 after: self.after,
                 is_conditional: self.is_conditional,
                 is_encoded: self.is_encoded,
+                has_range: self.has_range,
                 fields: b"",
                 body: b"",
             },
