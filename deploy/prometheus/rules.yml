@@ -133,7 +133,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} cannot use a file of tokens or certificates; see its node.log"
+          summary: "{{ $labels.instance }} cannot use a file of tokens, certificates or prefix rules; see its node.log"
 
       # This suits daily backups, and is silent until the first one. A node forgets its downloads when it restarts.
       - alert: KvstoreBackupOld

@@ -97,6 +97,10 @@ pub const CLIENT_TOKENS_MAX: usize = 64;
 /// the token file is refused.
 pub(crate) const TOKEN_PREFIXES_MAX: usize = 64;
 
+/// The maximum number of rules in `PREFIX_RULES_FILE`, because a scan may look at all of them. With more, the file is
+/// refused.
+pub(crate) const PREFIX_RULES_MAX: usize = 1024;
+
 /// The maximum number of requests in progress on one connection. At the limit, parsing stops until responses have been
 /// sent.
 pub const PIPELINE_REQUESTS_MAX: usize = 128;

@@ -45,6 +45,7 @@ pub async fn run(
         listen: config.listen,
         access_policy: config.door,
         credentials: config.credentials,
+        prefix_rules: None,
         cluster: config.cluster,
         blob_threshold: Some(BLOB_THRESHOLD_DEFAULT),
         default_level: ConsistencyLevel::Default,

@@ -82,6 +82,7 @@ use std::rc::Rc;
 
 use self::admin::backup::update_backup_gauges;
 use self::api::auth::access_policy::AccessPolicy;
+use self::api::prefix_rules::PrefixRules;
 use self::coordinator::{ClusterState, Coordinator};
 use self::event_loop::EventLoop;
 use self::event_loop::start::{
@@ -138,6 +139,8 @@ pub(crate) struct NodeConfig {
     pub access_policy: AccessPolicy,
     /// The TLS settings, and the tokens that replace those of the access policy. They can be reloaded.
     pub credentials: Option<Latest<Credentials>>,
+    /// The rules of `PREFIX_RULES_FILE`, which can be reloaded.
+    pub prefix_rules: Option<Latest<PrefixRules>>,
     /// The cluster of which this node is a member, or `None` for a standalone node.
     pub cluster: Option<ClusterConfig>,
 }
@@ -272,6 +275,7 @@ async fn serve(
         announce,
     );
     core.credentials = config.credentials;
+    core.prefix_rules = config.prefix_rules;
     core.serve().await.map_err(NodeError::Net)?;
     match core.fault.take() {
         Some(why) => Err(NodeError::Log(why)),

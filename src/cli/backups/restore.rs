@@ -125,7 +125,7 @@ pub(in crate::cli) fn restore(
     };
     options.report(&format!(
         "start it with the command below, and with the settings that are not in the backup, such as {quorums}\
-         CLUSTER_CONSISTENCY, NET_LISTEN, tokens, CLUSTER_SECRET and TLS"
+         PREFIX_RULES_FILE, CLUSTER_CONSISTENCY, NET_LISTEN, tokens, CLUSTER_SECRET and TLS"
     ));
     write_output(out, &format!("{command}\n")).map_err(with_failure_exit)?;
     RESTORE.unmark(data_dir).map_err(io_failure(data_dir))?;

@@ -128,7 +128,7 @@ fn put() -> Syntax {
         usage: vec![("kvstore put [flags] KEY [VALUE]", "")],
         about: "Stores a value, which may contain any bytes. Without VALUE, it is read from standard input.",
         flags: vec![
-            flag("ttl", "duration", "", "the value expires after this time, such as 30s; \"keep\" keeps the current expiry"),
+            flag("ttl", "duration", "", "the value expires after this time, such as 30s; \"keep\" keeps the current expiry, and \"none\" overrides a prefix rule"),
             flag("if", "condition", "", "write only if the key is \"absent\", is \"present\", has this version, or is both (\"present,VERSION\"); \"any\" always holds").single_valued(),
             switch("version", "print the version that was written"),
         ],

@@ -284,7 +284,8 @@ impl NodeReport {
         }
         if self.count("reload_failed") == Some(1) {
             problems.push(
-                "a file of tokens or certificates cannot be used: its log says why".to_owned(),
+                "a file of tokens, certificates or prefix rules cannot be used: its log says why"
+                    .to_owned(),
             );
         }
         problems.extend(

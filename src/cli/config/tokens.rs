@@ -253,7 +253,7 @@ fn parse_line(line: &str, place: String) -> Result<Option<ListedToken>, StartErr
 }
 
 /// Parses `prefix=` and its percent-encoded value. The error completes a sentence about the line.
-fn parse_prefix(word: &str) -> Result<String, &'static str> {
+pub(super) fn parse_prefix(word: &str) -> Result<String, &'static str> {
     const NOT_TEXT: &str = "has a prefix that is not UTF-8";
     let written = word.strip_prefix("prefix=");
     let written =

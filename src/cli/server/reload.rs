@@ -1,28 +1,37 @@
-//! Loads tokens and certificates at startup, and reloads them when their files change.
+//! Loads tokens, certificates and prefix rules at startup, and reloads them when their files change.
 //!
 //! Files are reloaded only after they have been unchanged for two consecutive polls, because a partly written token can
 //! be valid, and because a certificate and its key are not replaced at the same instant. If the files are unusable, the
-//! old credentials stay in use and every poll retries, because a certificate may become valid later. Tokens and
-//! certificates are reloaded independently.
+//! old credentials stay in use and every poll retries, because a certificate may become valid later. The three kinds
+//! of files are reloaded independently.
 
 use super::log::Log;
 use crate::base::limits::RELOAD_INTERVAL;
 use crate::cli::StartError;
 use crate::cli::config::Settings;
-use crate::cli::config::{tls, tokens};
+use crate::cli::config::{prefix_rules, tls, tokens};
 use crate::node::Credentials;
+use crate::node::api::prefix_rules::PrefixRules;
 use crate::rt::reload;
 use crate::rt::reload::{FileFingerprint, Latest};
 use crate::rt::threaded::wall_ms;
 
-/// Polls the token and TLS files, and publishes the current credentials to the cores.
+/// The handles through which the cores read the current content of the files.
+#[derive(Clone)]
+pub(super) struct Reloaded {
+    pub credentials: Latest<Credentials>,
+    pub prefix_rules: Option<Latest<PrefixRules>>,
+}
+
+/// Polls the files, and publishes their content to the cores.
 pub(in crate::cli) struct Reloader {
     settings: Settings,
     /// The name of this node in its cluster, or `None` for a standalone node.
     member: Option<String>,
     tokens: FileGroup,
     certificates: FileGroup,
-    latest: Latest<Credentials>,
+    rules: FileGroup,
+    latest: Reloaded,
     /// The warnings about the tokens in use that have not been logged yet.
     token_warnings: Vec<String>,
     /// The last warning about the certificate's expiry, kept so that it is not repeated.
@@ -51,6 +60,7 @@ impl Reloader {
         } = settings;
         let tokens = FileGroup::new(&[&token.file, &read_token.file, &admin_token.file]);
         let certificates = FileGroup::new(&[&tls.certificate, &tls.key, &tls.authorities]);
+        let rules = FileGroup::new(&[&settings.prefix_rules_file]);
         let (first_tokens, token_warnings) = tokens::load_for_node(settings)?;
         let first = Credentials {
             tokens: first_tokens,
@@ -66,28 +76,36 @@ impl Reloader {
             } else {
                 FileGroup::new(&[])
             },
-            latest: Latest::new(first),
+            rules,
+            latest: Reloaded {
+                credentials: Latest::new(first),
+                prefix_rules: prefix_rules::load(settings)?.map(Latest::new),
+            },
             token_warnings,
             expiry_warning: None,
         })
     }
 
-    /// Starts polling the files, if there are any. Returns the handle through which the cores read the credentials.
-    pub(super) fn start(mut self, log: &Log) -> Result<Latest<Credentials>, StartError> {
+    /// Starts polling the files, if there are any.
+    pub(super) fn start(mut self, log: &Log) -> Result<Reloaded, StartError> {
         if let Some(warning) = tls::unused_certificate_warning(&self.settings) {
             log.warn(warning);
         }
         self.log_token_warnings(log);
         let (latest, log) = (self.latest.clone(), log.clone());
-        if !(self.tokens.paths.is_empty() && self.certificates.paths.is_empty()) {
+        if self.groups().iter().any(|it| !it.paths.is_empty()) {
             reload::start(RELOAD_INTERVAL, move || self.poll(&log)).map_err(|error| {
                 StartError::new(
-                    format!("cannot start to watch tokens and certificates: {error}"),
+                    format!("cannot start to watch tokens, certificates and rules: {error}"),
                     "check the limit of threads (ulimit -u)",
                 )
             })?;
         }
         Ok(latest)
+    }
+
+    fn groups(&self) -> [&FileGroup; 3] {
+        [&self.tokens, &self.certificates, &self.rules]
     }
 
     fn log_token_warnings(&mut self, log: &Log) {
@@ -98,21 +116,26 @@ impl Reloader {
 
     /// Reloads the files that have changed, and warns if the certificate expires soon.
     fn poll(&mut self, log: &Log) {
-        let mut next = self.latest.get();
+        let mut next = self.latest.credentials.get();
         let tokens = self.tokens.poll(|| tokens::load_for_node(&self.settings));
         let tls = self
             .certificates
             .poll(|| tls::load_for_node(&self.settings.tls, self.member.as_deref()));
         let tokens = tokens.map(|read| read.map(|it| (next.tokens, self.token_warnings) = it));
+        let rules = self.rules.poll(|| prefix_rules::load(&self.settings));
+        if let (Some(Ok(Some(new))), Some(latest)) = (&rules, &self.latest.prefix_rules) {
+            latest.set(new.clone());
+        }
         let outcomes = [
+            ("prefix rules", rules.map(|read| read.map(drop))),
             ("tokens", tokens),
             ("certificates", tls.map(|read| read.map(|it| next.tls = it))),
         ];
-        next.is_stale = self.tokens.last_error.is_some() || self.certificates.last_error.is_some();
+        next.is_stale = self.groups().iter().any(|it| it.last_error.is_some());
         for (what, outcome) in outcomes {
             let Some(outcome) = outcome else { continue };
             // Publish before logging, so that the change is in effect by the time the log line appears.
-            self.latest.set(next.clone());
+            self.latest.credentials.set(next.clone());
             match outcome {
                 Ok(()) => log.notice(&format!("{what} were read again")),
                 Err(why) => log.warn(&format!("the {what} stay as they were: {why}")),

@@ -17,7 +17,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::log::Log;
-use super::reload::Reloader;
+use super::reload::{Reloaded, Reloader};
 use super::{banner, identity};
 use crate::base::budget::Budget;
 use crate::base::limits::SHUTDOWN_GRACE;
@@ -29,10 +29,9 @@ use crate::node;
 use crate::node::api::auth::access_policy::{AccessPolicy, Origin};
 use crate::node::peer::config::ClusterConfig;
 use crate::node::peer::membership::{epoch_file, members_file};
-use crate::node::{Credentials, NodeConfig, NodeError};
+use crate::node::{NodeConfig, NodeError};
 use crate::rt::linux::{Backend, Cores, RunError};
 use crate::rt::notify::{ServiceState, notify};
-use crate::rt::reload::Latest;
 use crate::rt::stop::Stop;
 use crate::rt::threaded::wall_ms;
 use crate::rt::{Rt, blocking_fs, linux, log, mesh, resolve};
@@ -372,7 +371,7 @@ fn config(
     identity: identity::Identity,
     budget: Budget,
     listen: &[SocketAddr],
-    credentials: Latest<Credentials>,
+    reloaded: Reloaded,
     cluster: Option<ClusterConfig>,
 ) -> NodeConfig {
     NodeConfig {
@@ -399,9 +398,10 @@ fn config(
         access_policy: AccessPolicy {
             host_names: host_names(settings),
             origins: settings.origins.iter().map(|it| Origin::new(it)).collect(),
-            tokens: credentials.get().tokens,
+            tokens: reloaded.credentials.get().tokens,
         },
-        credentials: Some(credentials),
+        credentials: Some(reloaded.credentials),
+        prefix_rules: reloaded.prefix_rules,
         cluster,
     }
 }

@@ -155,6 +155,7 @@ pub(super) fn status_report(status: &NodeStatus) -> Value {
         "shards_closed": sum(&[Metric::ShardsClosed]),
         "data_bytes": sum(&[Metric::SstableBytes, Metric::MemtableBytes]),
         "certificate_seconds": expiry.map(|expiry| expiry as i64 - (status.wall_ms / 1000) as i64),
+        "prefix_rules_hash": sum(&[Metric::PrefixRulesHash]),
         "reload_failed": sum(&[Metric::ReloadFailed]) > 0,
         "disk_bytes": disk.total_bytes,
         "disk_free_bytes": disk.free_bytes,

@@ -15,7 +15,33 @@ pub(crate) struct Admission<'a> {
     pub(super) replicas: Replicas<'a>,
 }
 
+/// The strictest named levels that reads and plain writes meet if they ask for none.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DefaultLevels {
+    pub read: ConsistencyLevel,
+    pub write: ConsistencyLevel,
+    /// True if the node can serve `local_quorum`.
+    pub has_zone: bool,
+}
+
 impl Admission<'_> {
+    pub(crate) fn default_levels(self) -> DefaultLevels {
+        let named = |configured| match self.required_replicas(ConsistencyLevel::Default, configured)
+        {
+            Ok(Required::LocalQuorum) => ConsistencyLevel::LocalQuorum,
+            Ok(Required::Global(acks)) if acks.count == acks.of => ConsistencyLevel::All,
+            Ok(needed) if needed.is_majority() => ConsistencyLevel::Quorum,
+            _ => ConsistencyLevel::One,
+        };
+        let members = self.replicas.members;
+        let (write, read) = members.map_or((1, 1), |members| members.quorums);
+        DefaultLevels {
+            read: named(read),
+            write: named(write),
+            has_zone: members.is_some_and(Membership::has_zone),
+        }
+    }
+
     /// Returns R for a read that asks for `level`.
     pub(crate) fn read_quorum(self, level: ConsistencyLevel) -> Result<Required, Denied> {
         self.required_replicas(level, self.default_quorum(false)?)

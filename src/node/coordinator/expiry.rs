@@ -11,6 +11,10 @@ pub(crate) enum Expiry {
     After(Duration),
     /// `ends`: at this time, in milliseconds since 1970.
     At(u64),
+    /// `ttl=none`, which overrides the default of a batch or a prefix rule.
+    Never,
+    /// Like `After`, but from a prefix rule.
+    ByRule(Duration),
 }
 
 impl Expiry {
@@ -18,7 +22,8 @@ impl Expiry {
     /// deletion.
     pub(crate) fn apply(self, state: State<'_>, now_ms: u64) -> (Metadata, State<'_>) {
         let ttl = match self {
-            Expiry::After(ttl) => ttl,
+            Expiry::Never => return (Default::default(), state),
+            Expiry::After(ttl) | Expiry::ByRule(ttl) => ttl,
             Expiry::At(expires_at_ms) if expires_at_ms > now_ms => {
                 Duration::from_millis(expires_at_ms - now_ms)
             }

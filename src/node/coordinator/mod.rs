@@ -24,7 +24,7 @@
 //! Sockets and HTTP are in `node::api`, links and failure detection in `node::peer`, and hinted handoff and repair in
 //! `node::repair`.
 
-mod admission;
+pub(super) mod admission;
 pub(super) mod batch;
 mod cas;
 mod context;

@@ -13,6 +13,7 @@ use crate::node::api::conn::Conn;
 use crate::node::api::conn::context::{ConnAction, Context};
 use crate::node::api::conn::pipeline::Slot;
 use crate::node::api::conn::scan_queue::ScanQueue;
+use crate::node::api::prefix_rules::PrefixRules;
 use crate::node::api::response::encode::Encoder;
 use crate::node::coordinator::outcome::Outcome;
 use crate::node::shared::counters::{Counters, Metric};
@@ -28,6 +29,8 @@ const OUT_BYTES_KEPT: usize = 1 << 20;
 pub(super) struct Clients {
     pub conns: Map<Token, Box<Conn>>,
     pub access_policy: AccessPolicy,
+    /// `None` if no rule has an effect.
+    pub prefix_rules: Option<PrefixRules>,
     pub encoder: Encoder,
     scan_queue: ScanQueue,
     /// When the connections are next checked for timeouts.
@@ -54,6 +57,7 @@ impl Clients {
         Clients {
             conns: Map::default(),
             access_policy,
+            prefix_rules: None,
             encoder: Encoder {
                 date: Date::new(wall_ms),
                 now_ms: wall_ms,
@@ -168,6 +172,7 @@ impl EventLoop<'_> {
             out: &mut self.clients.out,
             encoder: &self.clients.encoder,
             policy: &self.clients.access_policy,
+            prefix_rules: self.clients.prefix_rules.as_ref(),
             scan_queue: &mut self.clients.scan_queue,
             now: self.now,
             is_bulk_step: false,

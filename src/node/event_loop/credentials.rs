@@ -1,4 +1,4 @@
-//! The part of the event loop that applies reloaded tokens and certificates.
+//! The part of the event loop that applies reloaded tokens, certificates and prefix rules.
 
 use super::EventLoop;
 use crate::node::api::auth::tokens::Tokens;
@@ -16,6 +16,18 @@ pub struct Credentials {
 }
 
 impl EventLoop<'_> {
+    /// Applies new prefix rules, if there are any.
+    pub(super) fn reload_prefix_rules(&mut self) {
+        let Some(new) = self.prefix_rules.as_mut().and_then(Latest::changed) else {
+            return;
+        };
+        if self.rt.core() == 0 {
+            self.counters
+                .set(Metric::PrefixRulesHash, new.fingerprint().into());
+        }
+        self.clients.prefix_rules = (!new.is_empty()).then_some(new);
+    }
+
     /// Applies new credentials, if there are any. Called in each iteration before requests are read.
     pub(super) fn reload_credentials(&mut self) {
         let Some(new) = self.credentials.as_mut().and_then(Latest::changed) else {

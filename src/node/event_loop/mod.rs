@@ -40,6 +40,7 @@ use self::credentials::Credentials;
 use self::shutdown::Shutdown;
 use super::Announce;
 use super::api::auth::access_policy::AccessPolicy;
+use super::api::prefix_rules::PrefixRules;
 use super::coordinator::Coordinator;
 use super::replica::link::InboundLink;
 use super::shared::cluster_view::Connectivity;
@@ -69,6 +70,7 @@ pub(crate) struct EventLoop<'r> {
     /// The links that other members have opened to this core.
     inbound_links: Map<Token, InboundLink>,
     pub(super) credentials: Option<Latest<Credentials>>,
+    pub(super) prefix_rules: Option<Latest<PrefixRules>>,
     /// The read buffer, shared by all connections and links.
     input: Box<[u8]>,
     /// Messages from other cores. Those that do not fit into one iteration wait for the next.
@@ -109,6 +111,7 @@ impl<'r> EventLoop<'r> {
             counters,
             inbound_links: Map::default(),
             credentials: None,
+            prefix_rules: None,
             input: vec![0; READ_BUFFER_BYTES].into_boxed_slice(),
             messages: early.into(),
             completions: Vec::new(),
@@ -192,6 +195,7 @@ impl<'r> EventLoop<'r> {
         self.now = self.rt.now();
         self.coordinator.tick(self.now);
         self.reload_credentials();
+        self.reload_prefix_rules();
         self.clients
             .encoder
             .date

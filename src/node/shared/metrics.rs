@@ -53,6 +53,10 @@ metrics! {
         BadRequests = 31, "bad_requests", class = "4xx";
         Errors = 5, "errors", class = "5xx";
     }
+    "kvstore_get_results_total": "Reads of one key, by whether they found a value." {
+        GetHits = 63, "get_hits", result = "hit";
+        GetMisses = 64, "get_misses", result = "miss";
+    }
     "kvstore_failures_total": "Valid requests that the node failed to serve. Each kind of failure is in its log." {
         Failures = 60, "failures";
     }
@@ -89,7 +93,10 @@ metrics! {
     "kvstore_certificate_end_timestamp_seconds": "When the certificate in use expires; 0 without TLS." {
         CertificateExpiry = 40, "certificate_end";
     }
-    "kvstore_reload_failed": "1 while a file of tokens or certificates cannot be used." {
+    "kvstore_prefix_rules_hash": "A hash of the prefix rules in force, or 0 without rules." {
+        PrefixRulesHash = 65, "prefix_rules_hash";
+    }
+    "kvstore_reload_failed": "1 while a file of tokens, certificates or prefix rules cannot be used." {
         ReloadFailed = 41, "reload_failed";
     }
     "kvstore_watches": "Open /watch streams and long polls." {

@@ -62,6 +62,7 @@ pub(in crate::node) fn config(shards: u16) -> NodeConfig {
         default_level: ConsistencyLevel::Default,
         listen: vec![SocketAddr::new(World::ip(SERVER), PORT)],
         credentials: None,
+        prefix_rules: None,
         access_policy: AccessPolicy::default(),
         cluster: None,
     }

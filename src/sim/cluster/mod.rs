@@ -292,6 +292,7 @@ impl SimCluster {
             default_level: ConsistencyLevel::Default,
             listen: vec![address(node)],
             credentials: None,
+            prefix_rules: None,
             access_policy: AccessPolicy::default(),
             cluster: (plan.nodes > 1).then(|| self.cluster_config(node)),
         }

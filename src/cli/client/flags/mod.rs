@@ -218,9 +218,10 @@ fn parse_action(command: Command, raw: &RawFlags) -> Result<Action, StartError> 
             write_options: WriteOptions {
                 ttl: raw.value("ttl", |text| match text {
                     "keep" => Ok(Ttl::Keep),
+                    "none" => Ok(Ttl::Remove),
                     _ => ttl(text)
                         .map(Ttl::After)
-                        .map_err(|allowed| allowed + "; or keep"),
+                        .map_err(|allowed| allowed + "; or keep, or none"),
                 })?,
                 ..raw.condition()?
             },

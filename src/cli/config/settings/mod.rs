@@ -192,6 +192,13 @@ pub const SETTINGS: &[Setting] = &[
         set: |s, v| store_valid(&mut s.admin_token.file, path(v).map(Some)),
     },
     Setting {
+        env: "PREFIX_RULES_FILE",
+        flag: None,
+        default: "",
+        help: "file of defaults for the keys with a prefix, in lines such as: prefix=cache/ ttl=30d consistency=one",
+        set: |s, v| store_valid(&mut s.prefix_rules_file, path(v).map(Some)),
+    },
+    Setting {
         env: "TLS_MODE",
         flag: None,
         default: "off",

@@ -32,6 +32,7 @@ pub(crate) struct Settings {
     pub read_token: TokenSource,
     /// The tokens that also allow membership changes.
     pub admin_token: TokenSource,
+    pub prefix_rules_file: Option<String>,
     pub tls: TlsSettings,
     /// The data directory as the user wrote it, because the banner prints it.
     pub dir: String,

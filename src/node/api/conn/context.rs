@@ -7,6 +7,7 @@ use super::scan_queue::ScanQueue;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::time::Instant;
 use crate::node::api::auth::access_policy::AccessPolicy;
+use crate::node::api::prefix_rules::PrefixRules;
 use crate::node::api::request::op::Op;
 use crate::node::api::response::encode::Encoder;
 use crate::node::coordinator::Coordinator;
@@ -23,6 +24,7 @@ pub(crate) struct Context<'a> {
     /// is served.
     pub out: &'a mut Vec<u8>,
     pub policy: &'a AccessPolicy,
+    pub prefix_rules: Option<&'a PrefixRules>,
     pub scan_queue: &'a mut ScanQueue,
     pub now: Instant,
     /// True if the connection is being served as bulk work. Only then may it start a large batch.

@@ -157,8 +157,11 @@ impl Responder {
         &mut self,
         context: &mut Context<'_>,
         mut options: ResponseOptions,
-        op: Op<'_>,
+        mut op: Op<'_>,
     ) {
+        if let Some(rules) = context.prefix_rules {
+            rules.apply(&mut op, context.coordinator.admission().default_levels());
+        }
         if options.frame.http10 && matches!(op, Op::Scan { .. } | Op::Backup(_) | Op::Watch(_)) {
             // HTTP/1.0 has no chunks, so only closing the connection can mark the end of a streamed response.
             options.frame.keep_alive = false;

@@ -8,7 +8,7 @@ use crate::http::server::response::{ContentType, Frame};
 use crate::http::server::status::Status;
 
 const BEFORE_PREFIX: &str = r#"<?xml version="1.0" encoding="utf-8"?>
-<D:multistatus xmlns:D="DAV:"><D:response><D:href>/kv"#;
+<D:multistatus xmlns:D="DAV:"><D:response><D:href>/kv/"#;
 
 /// A prefix has no time of modification, but sccache requires one.
 const AFTER_PREFIX: &str = "</D:href><D:propstat><D:prop>\
@@ -18,11 +18,8 @@ const AFTER_PREFIX: &str = "</D:href><D:propstat><D:prop>\
 
 pub(in crate::node::api) fn encode(out: &mut Vec<u8>, frame: Frame, date: &Date, prefix: &[u8]) {
     let mut body = String::from(BEFORE_PREFIX);
-    for segment in prefix.split(|byte| *byte == b'/') {
-        body.push('/');
-        // Percent-encoding leaves no character that has a meaning in XML.
-        put_query_value(&mut body, segment);
-    }
+    // Percent-encoding leaves no character that has a meaning in XML.
+    put_query_value(&mut body, prefix);
     body.push_str(AFTER_PREFIX);
     frame.answer(
         out,

@@ -63,6 +63,14 @@ pub(crate) fn parse_ttl(text: &[u8]) -> Option<Duration> {
     (TTL_MIN..=TTL_MAX).contains(&ttl).then_some(ttl)
 }
 
+/// Parses a value of `ttl` that may also be `none`.
+pub(super) fn parse_ttl_or_none(text: &[u8]) -> Option<Expiry> {
+    match text {
+        b"none" => Some(Expiry::Never),
+        _ => parse_ttl(text).map(Expiry::After),
+    }
+}
+
 /// Parses a value of `if`. Returns the condition, and the value for [`WriteOptions::if_present`].
 pub(crate) fn parse_condition(text: &[u8]) -> Option<(Condition, bool)> {
     match text.strip_prefix(b"present,") {
@@ -80,13 +88,13 @@ pub(super) fn parse_expiry_time(text: &[u8]) -> Option<u64> {
 /// Returns the expiry that `ttl` or `ends` requests. An `ends` of 0 means no expiry, because many languages send 0 for
 /// an unset field.
 pub(super) fn expiry_of(
-    ttl: Option<Duration>,
+    ttl: Option<Expiry>,
     expires_at_ms: Option<u64>,
 ) -> Result<Option<Expiry>, &'static str> {
     let expires_at_ms = expires_at_ms.filter(|expires_at_ms| *expires_at_ms != 0);
     match (ttl, expires_at_ms) {
         (Some(_), Some(_)) => Err(TTL_AND_EXPIRY_TIME),
-        _ => Ok(ttl.map(Expiry::After).or(expires_at_ms.map(Expiry::At))),
+        _ => Ok(ttl.or(expires_at_ms.map(Expiry::At))),
     }
 }
 
@@ -124,7 +132,7 @@ impl WriteOptions {
         };
         let keeps_expiry = ttl == Some(KEEP);
         let ttl = ttl.filter(|_| !keeps_expiry);
-        let ttl = ttl.map(|text| parse_ttl(text).ok_or(ApiError::BadParameter(BAD_TTL)));
+        let ttl = ttl.map(|text| parse_ttl_or_none(text).ok_or(ApiError::BadParameter(BAD_TTL)));
         let ends =
             ends.map(|text| parse_expiry_time(text).ok_or(ApiError::BadParameter(BAD_EXPIRY_TIME)));
         Ok(WriteOptions {
@@ -191,7 +199,8 @@ impl WriteOptions {
                     State::Deleted => 0,
                 };
                 let expiry = match self.expiry {
-                    None => "0".to_owned(),
+                    // A retry may meet other rules.
+                    None | Some(Expiry::Never | Expiry::ByRule(_)) => "0".to_owned(),
                     Some(Expiry::After(ttl)) => ttl.as_millis().to_string(),
                     Some(Expiry::At(expires_at_ms)) => format!("at {expires_at_ms}"),
                 };

@@ -220,6 +220,8 @@ impl Encoder {
             State::Deleted => None,
         });
         let found = live.map(|(version, ..)| version);
+        self.counters
+            .count(found.map_or(Metric::GetMisses, |_| Metric::GetHits));
         if options
             .if_match
             .is_some_and(|tag| !found.is_some_and(|version| tag.matches(version)))

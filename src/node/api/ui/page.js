@@ -230,7 +230,7 @@ function* ofMember(member, cluster) {
       ? ["warn", `The certificate of ${name} ends in ${span(seconds)}: replace its files, which needs no restart.`]
       : ["bad", `The certificate of ${name} has ended: replace its files, which needs no restart.`];
   }
-  if (member.reload_failed) yield ["warn", `${name} cannot use a file of tokens or certificates and keeps the old ones: its `, log(), " says why."];
+  if (member.reload_failed) yield ["warn", `${name} cannot use a file of tokens or certificates, or its prefix rules, and keeps the old ones: its `, log(), " says why."];
   if (isBehind(member)) yield ["warn", `${name} writes faster than it compacts, so reads get slower: lower the write rate, or raise `, code("MAX_L0_FILES"), "."];
   if (status === "joining") yield ["note", `${name} is waiting for its peers, or for the first replicas of its zone.`];
   if (status === "stopping") yield ["note", `${name} is stopping.`];
@@ -263,6 +263,8 @@ function findings(cluster) {
   if (change) all.push(["note", `The members are changing (${change.what}): keep all of them running until that is done.`]);
   all.push(...fresh.flatMap((it) => [...ofMember(it, cluster)]));
   if (cluster.restore_warning) all.push(["warn", `The ${cluster.restore_warning}.`]);
+  const otherRules = fresh.filter((it) => (it.prefix_rules_hash ?? 0) !== (fresh[0].prefix_rules_hash ?? 0)).map(nameOf);
+  if (otherRules.length) all.push(["warn", `The prefix rules of ${listed(otherRules)} differ from those of ${nameOf(fresh[0])}: give all members the same PREFIX_RULES_FILE.`]);
   const mute = members.filter((it) => it.state === "up" && !isFresh(it)).map(nameOf);
   if (mute.length) all.push(["note", `No figures come from ${listed(mute)}: versions before 0.6.0 report none, so upgrade if this lasts.`]);
   const versions = [...new Set(fresh.map((it) => it.version))].sort();

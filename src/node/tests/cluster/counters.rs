@@ -33,7 +33,7 @@ impl TestCluster {
 
     /// Sends a request, asserts that its response begins with `expected`, and returns its version.
     #[track_caller]
-    fn expect(&self, node: u16, line: &str, body: &str, expected: &str) -> String {
+    pub(super) fn expect(&self, node: u16, line: &str, body: &str, expected: &str) -> String {
         let (response, version) = self.send_line(node, line, body);
         let is_exact = !expected.starts_with("200 ") || response == expected;
         assert!(
@@ -44,7 +44,7 @@ impl TestCluster {
     }
 
     /// Returns the expiry time of the key `k`.
-    fn ends_ms(&self, node: u16) -> Option<u64> {
+    pub(super) fn ends_ms(&self, node: u16) -> Option<u64> {
         let response = self.request(node, &get("/mget?key=k&format=ndjson"));
         let line = response
             .strip_prefix("200 ")

@@ -23,7 +23,7 @@ use self::field_names::{FieldName, Misspellings};
 use super::bad_body::BodyError;
 use super::write_options::{
     BAD_EXPIRY_TIME, BAD_IF, BAD_TTL, KEEP, WriteOptions, expiry_of, parse_condition,
-    parse_expiry_time, parse_ttl,
+    parse_expiry_time, parse_ttl_or_none,
 };
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -363,7 +363,7 @@ impl<'a> RawOptions<'a> {
     }
 
     fn expiry(&self) -> Result<Option<Expiry>, FieldError> {
-        let ttl = number(&self.ttl, parse_ttl)
+        let ttl = number(&self.ttl, parse_ttl_or_none)
             .filter(|_| !self.keeps_expiry())
             .map(|ttl| ttl.ok_or_else(|| FieldError::new("ttl", BAD_TTL.to_owned())));
         let ends = number(&self.ends, parse_expiry_time)

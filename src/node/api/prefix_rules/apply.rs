@@ -1,0 +1,150 @@
+//! Pure. Fills in the time to live and the consistency level that a request has left out.
+
+use std::num::NonZeroU64;
+
+use super::{PrefixRules, Rule};
+use crate::base::condition::proposal::Effect;
+use crate::base::consistency::ConsistencyLevel;
+use crate::node::api::request::op::{KeyWrite, Op, WatchMode};
+use crate::node::coordinator::admission::DefaultLevels;
+use crate::node::coordinator::batch::Content;
+use crate::node::coordinator::expiry::Expiry;
+
+impl PrefixRules {
+    /// Applies the rules to an operation, on a node with these defaults.
+    #[inline(never)]
+    pub(in crate::node::api) fn apply(&self, op: &mut Op<'_>, node: DefaultLevels) {
+        let choice = |default| LevelChoice {
+            default,
+            may_lower: true,
+            has_zone: node.has_zone,
+        };
+        let (read, write) = (choice(node.read), choice(node.write));
+        match op {
+            Op::Get { key, level, .. } => read.fill(level, [self.of_key(key)]),
+            Op::MultiGet { keys, level, .. } => {
+                read.fill(level, keys.iter().map(|key| self.of_key(key)))
+            }
+            Op::Scan {
+                from, to, level, ..
+            } => read.fill(level, self.of_range(from.as_deref(), to.as_deref())),
+            Op::Watch(watch) => {
+                if let WatchMode::LongPoll(poll) = &mut watch.mode {
+                    read.fill(&mut poll.level, [self.of_key(&watch.keys.prefix)]);
+                }
+            }
+            Op::Write(KeyWrite {
+                key,
+                content,
+                effect,
+                options,
+            }) => {
+                let rule = self.of_key(key);
+                rule.fill_expiry(&mut options.expiry, content, effect);
+                // An idempotency key takes effect only with a majority.
+                let is_deduplicated = options.idempotency_key.is_some()
+                    && rank(node.write) >= rank(ConsistencyLevel::Quorum);
+                let choice = match options.condition.is_some() || is_deduplicated {
+                    true => write.at_least(ConsistencyLevel::Quorum),
+                    false => write,
+                };
+                choice.fill(&mut options.level, [rule]);
+            }
+            Op::Batch(items, level) => {
+                write.fill(
+                    level,
+                    items.iter().map(|item| self.of_key(item.key.as_bytes())),
+                );
+                for item in items {
+                    self.of_key(item.key.as_bytes()).fill_expiry(
+                        &mut item.expiry,
+                        &item.content,
+                        &mut Effect::Replace,
+                    );
+                }
+            }
+            Op::DeletePrefix(request) => {
+                let least = match node.write {
+                    ConsistencyLevel::LocalQuorum => node.write,
+                    _ => ConsistencyLevel::Quorum,
+                };
+                let to = [&request.prefix[..], b"\xff"].concat();
+                write.at_least(least).fill(
+                    &mut request.level,
+                    self.of_range(Some(&request.from), Some(&to)),
+                );
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Rule {
+    /// Gives the rule's time to live to a put or an increment that says nothing about expiry.
+    fn fill_expiry(self, expiry: &mut Option<Expiry>, content: &Content<'_>, effect: &mut Effect) {
+        let Some(ttl) = self.ttl.filter(|_| expiry.is_none()) else {
+            return;
+        };
+        match (content, effect) {
+            (Content::Deleted, _) | (_, Effect::KeepExpiry | Effect::KeepValue) => return,
+            (_, Effect::Increment(increment)) => {
+                increment.ttl_ms = NonZeroU64::new(ttl.as_millis() as u64)
+            }
+            (_, Effect::Replace) => {}
+        }
+        *expiry = Some(Expiry::ByRule(ttl));
+    }
+}
+
+/// Chooses the level for one kind of request.
+#[derive(Clone, Copy)]
+struct LevelChoice {
+    /// The strictest named level that such a request meets without rules.
+    default: ConsistencyLevel,
+    may_lower: bool,
+    has_zone: bool,
+}
+
+impl LevelChoice {
+    /// Returns the choice for a request that needs `least` anyway, and that a rule can only make stricter.
+    fn at_least(self, least: ConsistencyLevel) -> LevelChoice {
+        LevelChoice {
+            default: stricter(self.default, least),
+            may_lower: false,
+            ..self
+        }
+    }
+
+    /// Sets `level` to the strictest one of the request's keys, unless the client has chosen it.
+    fn fill(self, level: &mut ConsistencyLevel, rules: impl IntoIterator<Item = Rule>) {
+        if *level != ConsistencyLevel::Default {
+            return;
+        }
+        let (mut strictest, mut may_lower) = (ConsistencyLevel::Default, self.may_lower);
+        for rule in rules {
+            may_lower &= rule.level != ConsistencyLevel::Default;
+            strictest = stricter(strictest, rule.level);
+        }
+        if strictest == ConsistencyLevel::LocalQuorum && !self.has_zone {
+            strictest = ConsistencyLevel::Quorum;
+        }
+        if may_lower || rank(strictest) > rank(self.default) {
+            *level = strictest;
+        }
+    }
+}
+
+fn stricter(a: ConsistencyLevel, b: ConsistencyLevel) -> ConsistencyLevel {
+    std::cmp::max_by_key(a, b, |level| rank(*level))
+}
+
+/// Orders the named levels by strictness.
+fn rank(level: ConsistencyLevel) -> u8 {
+    match level {
+        ConsistencyLevel::Default | ConsistencyLevel::Exactly(_) => 0,
+        ConsistencyLevel::One => 1,
+        ConsistencyLevel::LocalQuorum => 2,
+        ConsistencyLevel::Quorum => 3,
+        ConsistencyLevel::All => 4,
+    }
+}
