@@ -244,6 +244,12 @@ pub const CLOCK_SKEW_MAX: Duration = Duration::from_millis(500);
 pub const CLOCK_SKEW_LOGGED: Duration = Duration::from_millis(100);
 /// The maximum length of the status that a member reports for `GET /cluster`. A longer message is malformed.
 pub const MEMBER_STATUS_BYTES_MAX: usize = 16 << 10;
+/// The most keys, and the most clients, that `/top` lists. No more than these can each have 2 % of the accesses.
+pub(crate) const TOP_ENTRIES_MAX: usize = 50;
+/// The maximum length of a member's part of `/top`. JSON can make a key six times as long.
+pub(crate) const TOP_BYTES_MAX: usize = TOP_ENTRIES_MAX * 7 * KEY_BYTES_MAX;
+/// The maximum length of a token's name.
+pub(crate) const TOKEN_NAME_BYTES_MAX: usize = 64;
 /// The maximum length of the body of `POST /cluster`, which may name the maximum number of members several times. A
 /// longer body gets 413.
 pub const CHANGE_REQUEST_BYTES_MAX: usize = 256 << 10;

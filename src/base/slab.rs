@@ -72,6 +72,10 @@ impl<T> Slab<T> {
             .flatten()
     }
 
+    pub(crate) fn values(&self) -> impl Iterator<Item = &T> {
+        self.entries.iter().filter_map(|entry| entry.value.as_ref())
+    }
+
     /// Returns the tickets of the entries for which `predicate` returns true.
     pub(crate) fn tickets(&self, predicate: impl Fn(&T) -> bool) -> Vec<u64> {
         let entries = (0..)

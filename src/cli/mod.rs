@@ -10,6 +10,7 @@
 //! | `incr`, `expire`, `lock` | `client` | update counters and expiries, and run a command under a lock |
 //! | `export`, `import`, `backup` | `client` | transfer all data |
 //! | `cluster` | `client` | shows and changes the members |
+//! | `top` | `client` | shows the busiest keys and clients |
 //! | `bench` | `bench` | generates load |
 //! | `status` | `commands` | shows the state of running nodes |
 //! | `verify` | `commands` | checks the consistency guarantees of a live cluster |

@@ -307,6 +307,10 @@ impl Write {
         self.quorum.progress(applied).1
     }
 
+    pub(crate) fn is_answered(&self) -> bool {
+        self.answered
+    }
+
     fn mask_of_state(&self, state: WriteState) -> ReplicaMask {
         mask_of(self.replicas.iter().flatten(), |r| r.state == state)
     }

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::BLOB_THRESHOLD_DEFAULT;
 use crate::node::api::auth::access_policy::AccessPolicy;
+use crate::node::api::monitor::MonitorConfig;
 use crate::node::peer::config::ClusterConfig;
 use crate::node::shared::mesh::Msg;
 use crate::node::{Announce, Credentials, LogHandler, NodeConfig, NodeError, run_core};
@@ -49,6 +50,7 @@ pub async fn run(
         cluster: config.cluster,
         blob_threshold: Some(BLOB_THRESHOLD_DEFAULT),
         default_level: ConsistencyLevel::Default,
+        monitor: MonitorConfig::default(),
     };
     run_core(rt, port, config, announce, log_handler).await
 }

@@ -82,6 +82,7 @@ use std::rc::Rc;
 
 use self::admin::backup::update_backup_gauges;
 use self::api::auth::access_policy::AccessPolicy;
+use self::api::monitor::MonitorConfig;
 use self::api::prefix_rules::PrefixRules;
 use self::coordinator::{ClusterState, Coordinator};
 use self::event_loop::EventLoop;
@@ -137,6 +138,8 @@ pub(crate) struct NodeConfig {
     pub listen: Vec<SocketAddr>,
     /// The access policy of the client API.
     pub access_policy: AccessPolicy,
+    /// What is logged about requests.
+    pub monitor: MonitorConfig,
     /// The TLS settings, and the tokens that replace those of the access policy. They can be reloaded.
     pub credentials: Option<Latest<Credentials>>,
     /// The rules of `PREFIX_RULES_FILE`, which can be reloaded.
@@ -271,6 +274,7 @@ async fn serve(
         net,
         coordinator,
         config.access_policy,
+        config.monitor,
         gathered.early,
         announce,
     );

@@ -15,6 +15,9 @@
     reason = "the writer thread and its file live here"
 )]
 
+pub(crate) mod rotating;
+pub(crate) mod throttle;
+
 use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::path::Path;

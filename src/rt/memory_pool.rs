@@ -86,6 +86,14 @@ impl MemoryPool {
         self.0.held.load(Ordering::Relaxed)
     }
 
+    /// True if a request is queued for memory.
+    pub(crate) fn has_waiters(&self) -> bool {
+        self.0
+            .state
+            .lock()
+            .is_ok_and(|state| !state.waiting.is_empty())
+    }
+
     /// Adjusts the count of bytes that requests hold without a reservation.
     pub fn count(&self, more: i64) {
         self.change(|queue| queue.add_unreserved(more));

@@ -41,6 +41,7 @@ mod generated;
 mod install;
 mod large;
 mod memory;
+mod monitoring;
 mod openapi;
 mod ops;
 mod proxy;

@@ -61,6 +61,8 @@ const REQUESTS: &[(&str, &str, u16)] = &[
     ("DELETE /backup", "", 400),
     ("DELETE /backup?name=n", "", 200),
     ("DELETE /backup?name=n", "", 404),
+    ("GET /top?cluster=true", "", 200),
+    ("GET /top?cluster=all", "", 400),
     ("GET /compact", "", 200),
     ("POST /compact", "", 200),
     ("POST /compact?shard=1", "", 400),

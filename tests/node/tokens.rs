@@ -16,7 +16,7 @@ const OLD: &str = "the-old-token-of-all-clients";
 const NEW: &str = "the-new-token-of-all-clients";
 const READER: &str = "the-token-of-those-who-read";
 
-fn write(path: &Path, text: &str, mode: u32) {
+pub(crate) fn write(path: &Path, text: &str, mode: u32) {
     std::fs::write(path, text).expect("scratch is writable");
     std::fs::set_permissions(path, Permissions::from_mode(mode)).expect("it is ours");
 }
@@ -31,7 +31,7 @@ fn start_with_tokens(cwd: &Path, flags: &[&str]) -> Node {
     Node::start(cwd, &settings, flags)
 }
 
-fn request(line: &str, token: &str, body: &str) -> String {
+pub(crate) fn request(line: &str, token: &str, body: &str) -> String {
     let length = body.len();
     format!(
         "{line} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\nContent-Length: {length}\r\n\r\n{body}"

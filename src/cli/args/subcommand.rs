@@ -27,7 +27,7 @@ const fn command(
 }
 
 /// All subcommands, in the order of the help text.
-pub(in crate::cli) const COMMANDS: [Subcommand; 26] = [
+pub(in crate::cli) const COMMANDS: [Subcommand; 27] = [
     command(
         "get",
         "kvstore get KEY",
@@ -129,6 +129,12 @@ pub(in crate::cli) const COMMANDS: [Subcommand; 26] = [
         "kvstore status [URL..]",
         "show the state of nodes",
         &["state", "health", "ping"],
+    ),
+    command(
+        "top",
+        "kvstore top [URL..]",
+        "show the busiest keys and clients",
+        &["hot", "hotkeys", "monitor"],
     ),
     command(
         "bench",

@@ -132,7 +132,7 @@ pub(super) fn prefix(
                 "answer y to delete them, or use -yes to skip the question",
             )));
         }
-        delete_in_batches(nodes, &keys, &mut deleted)?;
+        delete_in_batches(nodes, &range.prefix, &keys, &mut deleted)?;
     }
     match nodes.options().quiet {
         true => Ok(()),
@@ -186,13 +186,14 @@ fn delete_on_node(nodes: &mut Nodes, prefix: &[u8], deleted: &mut u64) -> Result
 
 fn delete_in_batches(
     nodes: &mut Nodes,
+    prefix: &[u8],
     keys: &[String],
     deleted: &mut u64,
 ) -> Result<(), StartError> {
     let all = *deleted + keys.len() as u64;
     for chunk in keys.chunks(IMPORT_BATCH_ROWS) {
         let item = |key| serde_json::json!({"key": key, "delete": true});
-        let sent = nodes.batch(&chunk.iter().map(item).collect::<Vec<_>>());
+        let sent = nodes.batch(&chunk.iter().map(item).collect::<Vec<_>>(), Some(prefix));
         sent.map_err(with_prefix_progress(*deleted, Some(all)))?;
         *deleted += chunk.len() as u64;
     }

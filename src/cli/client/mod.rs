@@ -30,6 +30,7 @@ mod pages;
 pub(super) mod progress;
 mod response;
 pub(super) mod syntax;
+mod top;
 mod update;
 mod watch;
 
@@ -70,11 +71,12 @@ pub(super) enum Command {
     Import,
     Backup,
     Compact,
+    Top,
     Cluster,
 }
 
 impl Command {
-    const ALL: [Command; 15] = [
+    const ALL: [Command; 16] = [
         Command::Cluster,
         Command::Get,
         Command::Put,
@@ -90,6 +92,7 @@ impl Command {
         Command::Import,
         Command::Backup,
         Command::Compact,
+        Command::Top,
     ];
 
     fn name(self) -> &'static str {
@@ -108,6 +111,7 @@ impl Command {
             Command::Import => "import",
             Command::Backup => "backup",
             Command::Compact => "compact",
+            Command::Top => "top",
             Command::Cluster => "cluster",
         }
     }
@@ -199,6 +203,7 @@ fn perform(action: Action, options: CommonOptions) -> Result<u8, StartError> {
         Action::Import(import) => import::import(&import, &options)?,
         Action::Members(action) => members::members(action, options)?,
         Action::Compact => compact::compact(options)?,
+        Action::Top(top) => top::top(&mut Nodes::new(options)?, top)?,
         Action::Backup(backup) => backup::backup(&backup, options)?,
     }
     Ok(DONE)

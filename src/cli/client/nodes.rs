@@ -20,6 +20,7 @@ use crate::cli::StartError;
 use crate::cli::config::local_node;
 use crate::http::client::put_query_value;
 use crate::http::request::Method;
+use crate::node::api::monitor::subject::PREFIX_LENGTH_FIELD;
 use crate::remote::connection::{ClientError, Connection, Response};
 use crate::remote::{Request, Server, resolve};
 use crate::rt::linux::random_u64;
@@ -289,20 +290,23 @@ impl Nodes {
         self.send_with_failover(&mut accepting_json(request), RequestKind::Write, &mut false)
     }
 
-    /// Sends the items of a batch, if there are any.
-    pub(super) fn batch(&mut self, items: &[impl serde::Serialize]) -> Result<(), StartError> {
+    /// Sends the items of a batch, if there are any. If they delete the keys of a prefix, the node logs that.
+    pub(super) fn batch(
+        &mut self,
+        items: &[impl serde::Serialize],
+        deleted_prefix: Option<&[u8]>,
+    ) -> Result<(), StartError> {
         if items.is_empty() {
             return Ok(());
         }
         let body = serde_json::to_vec(&BTreeMap::from([("items", items)]));
         let body = body.expect("batch items always serialize");
-        self.write(
-            Method::Post,
-            "/batch".to_owned(),
-            Some(body),
-            WriteOptions::default(),
-        )
-        .map(drop)
+        let target = self.with_consistency("/batch".to_owned(), "w", self.options.w);
+        let length = deleted_prefix.map(|prefix| prefix.len().to_string());
+        let mut request =
+            Request::new(Method::Post, target).with(PREFIX_LENGTH_FIELD, length.as_deref());
+        request.body = Some(body);
+        self.call(request, RequestKind::Write).map(drop)
     }
 
     /// Adds the consistency level to `target`: the given replica count or level or, in a bulk operation, a quorum.

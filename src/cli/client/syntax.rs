@@ -20,6 +20,7 @@ pub(in crate::cli) fn syntax(command: Command) -> Syntax {
         Command::Import => bulk_command(import()),
         Command::Backup => bulk_command(backup()),
         Command::Compact => compact(),
+        Command::Top => top(),
         Command::Cluster => cluster(),
     };
     // Every command accepts these flags, but lists only those that matter to it.
@@ -472,6 +473,37 @@ fn compact() -> Syntax {
             "Files that a backup on the node shares keep their space until that backup is removed.",
             ADMIN_TOKEN_NOTE,
             "Exit codes: 0 done, 2 usage, 3 not done or only partly done",
+        ],
+        ..Syntax::default()
+    }
+}
+
+fn top() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore top [flags] [URL..]", "")],
+        about: "Shows the busiest keys and clients of the whole cluster in the last minute, every 2 s.",
+        flags: vec![
+            switch("once", "print the figures once and exit"),
+            switch("json", "print them as one line of JSON"),
+            flag(
+                "limit",
+                "number",
+                "10",
+                "most keys, and most clients, to show",
+            ),
+            URLS,
+            flag(
+                "timeout",
+                "duration",
+                "5s",
+                "how long to wait for an answer",
+            ),
+            switch("q", "print no errors or hints; check the exit code"),
+        ],
+        notes: vec![
+            "The figures are estimated from samples. A token with prefixes may not read them.",
+            TOKEN_NOTE,
+            "Exit codes: 0 done, 2 usage, 3 refused, or no answer",
         ],
         ..Syntax::default()
     }

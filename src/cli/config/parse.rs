@@ -10,6 +10,7 @@ use crate::base::limits::{
     BLOB_THRESHOLD_MIN, CLIENT_TOKEN_BYTES_MAX, CLIENT_TOKEN_BYTES_MIN, VALUE_BYTES_MAX,
 };
 use crate::base::units::{parse_duration, parse_size, show_duration, show_size};
+use crate::node::api::monitor::LoggedRequests;
 use crate::rt::linux::Backend;
 use crate::store::format::compress::Compression;
 
@@ -98,6 +99,26 @@ pub(super) fn blob_threshold(value: &str) -> Result<Option<usize>, String> {
         format!("off, or a size from {min} to {max}, such as 4096 or 4KB")
     })?;
     Ok(Some(bytes as usize))
+}
+
+/// Parses the duration from which a request is logged as slow. `off` gives `None`.
+pub(super) fn slow_request(value: &str) -> Result<Option<Duration>, String> {
+    if value.eq_ignore_ascii_case("off") {
+        return Ok(None);
+    }
+    let parsed = duration(value, 1, 3_600_000, "200ms");
+    parsed
+        .map(Some)
+        .map_err(|allowed| format!("off, or {allowed}"))
+}
+
+pub(super) fn logged_requests(value: &str) -> Result<LoggedRequests, String> {
+    match value.to_ascii_lowercase().as_str() {
+        "off" => Ok(LoggedRequests::Off),
+        "writes" => Ok(LoggedRequests::Writes),
+        "all" => Ok(LoggedRequests::All),
+        _ => Err("off, writes or all".to_string()),
+    }
 }
 
 /// Parses the I/O backend. `auto` gives `None`.

@@ -8,8 +8,8 @@
 //!
 //! Each has a `_FILE` variant that names a file with one token per line. All tokens in the file are valid, so that a
 //! new token can be added before the old one is removed. `prefix=` after a token limits the token to the keys with that
-//! prefix. A word that looks like a prefix or a comment is still a valid token, as in the releases, but causes a
-//! warning.
+//! prefix, and `name=` names it in the logs. A word that looks like a prefix, a name or a comment is still a valid
+//! token, as in the releases, but causes a warning.
 //!
 //! Tokens are never passed as arguments, which `ps` shows to every user. They never appear in messages either: an error
 //! names the setting and the line instead.
@@ -23,7 +23,9 @@ use super::load::env_var;
 use super::parse::{GENERATE_TOKEN_HINT, token};
 use super::paths::{SHELL_EXPANSION_HINT, shell_expand};
 use super::settings::TokenSource;
-use crate::base::limits::{CLIENT_TOKENS_MAX, KEY_BYTES_MAX, TOKEN_PREFIXES_MAX};
+use crate::base::limits::{
+    CLIENT_TOKENS_MAX, KEY_BYTES_MAX, TOKEN_NAME_BYTES_MAX, TOKEN_PREFIXES_MAX,
+};
 use crate::base::text;
 use crate::cli::{StartError, invalid_setting};
 use crate::http::query::decode_path;
@@ -31,12 +33,16 @@ use crate::node::api::auth::scope::Scope;
 use crate::node::api::auth::tokens::{Right, Tokens};
 use crate::rt::blocking_fs;
 
+/// The characters of a name besides letters and digits. Without `=`, a name cannot swallow a `prefix=`.
+const NAME_PUNCTUATION: &str = "-_.:/@+";
+
 /// One token of a setting or a file.
 #[derive(Debug)]
 struct ListedToken {
     /// The accepted forms of the token, the preferred one first.
     forms: Vec<String>,
     scope: Option<Scope>,
+    name: Option<String>,
     /// The setting, and the file and line if there is one, for messages.
     place: String,
 }
@@ -49,6 +55,17 @@ impl ListedToken {
             return Some(format!(
                 "{place} looks like a prefix, but the whole word is accepted as a token for ALL keys, and it limits no \
                  other token; to limit a token, write TOKEN prefix=app1/ on one line of a token file"
+            ));
+        }
+        if mentions_name(token) {
+            let keys = if self.scope.is_some() {
+                "its prefixes"
+            } else {
+                "ALL keys"
+            };
+            return Some(format!(
+                "{place} looks like a name, but the whole word is accepted as a token for {keys}, and it names no \
+                 other token; to name a token, write TOKEN name=billing on one line of a token file"
             ));
         }
         token.starts_with('#').then(|| {
@@ -65,6 +82,11 @@ fn mentions_prefix(word: &str) -> bool {
     let word = word.to_ascii_lowercase();
     let spellings = ["prefix=", "prefix:", "prefixes=", "prefixes:"];
     spellings.iter().any(|spelling| word.contains(spelling))
+}
+
+fn mentions_name(word: &str) -> bool {
+    let word = word.to_ascii_lowercase();
+    word.contains("name=") || word.contains("name:")
 }
 
 /// Loads the tokens that a node accepts from its clients. Also returns the warnings about them.
@@ -97,8 +119,27 @@ pub(in crate::cli) fn load_for_node(
             earlier.push(listed);
         }
     }
+    name_tokens(&mut tokens, &earlier)?;
     let warnings = earlier.iter().filter_map(ListedToken::warning).collect();
     Ok((tokens, warnings))
+}
+
+/// Gives the tokens their names. A name must not reveal a token, because the logs show it.
+fn name_tokens(tokens: &mut Tokens, all: &[ListedToken]) -> Result<(), StartError> {
+    for listed in all {
+        let Some(name) = &listed.name else { continue };
+        if all.iter().any(|other| name.contains(&other.forms[0])) {
+            let error = format!("{} has a name that contains a token", listed.place);
+            return Err(StartError::new(
+                error,
+                "choose another name: the logs show it",
+            ));
+        }
+        for form in &listed.forms {
+            tokens.set_name(form, name);
+        }
+    }
+    Ok(())
 }
 
 /// Refuses prefixes that would not limit their token: on an admin token, or on a token that is listed twice.
@@ -181,6 +222,7 @@ fn load_tokens(
             return Ok(vec![ListedToken {
                 forms: accepted_forms(value),
                 scope: None,
+                name: None,
                 place: name.to_owned(),
             }]);
         }
@@ -222,10 +264,10 @@ fn load_tokens(
     }
 }
 
-/// Parses one line of a token file: nothing, or a token with any number of `prefix=`. An error quotes no part of the
+/// Parses one line of a token file: nothing, or a token with any `prefix=` and `name=`. An error quotes no part of the
 /// line, because any word of a malformed line may be a token.
 fn parse_line(line: &str, place: String) -> Result<Option<ListedToken>, StartError> {
-    const LINE_HINT: &str = "a line is TOKEN, or TOKEN prefix=app1/ with prefix= repeated for several; \
+    const LINE_HINT: &str = "a line is TOKEN, or TOKEN name=billing prefix=app1/ with prefix= repeated for several; \
         write a space in a prefix as %20, a percent sign as %25 and a quotation mark as %22 or %27";
     let bad = |why: &str, hint: String| StartError::new(format!("{place} {why}"), hint);
     let mut words = line.split_whitespace().peekable();
@@ -238,8 +280,18 @@ fn parse_line(line: &str, place: String) -> Result<Option<ListedToken>, StartErr
         let why = "has no token and space before its first prefix";
         return Err(bad(why, LINE_HINT.to_owned()));
     }
+    if mentions_name(first) && token.is_err() {
+        return Err(bad(
+            "has no token and space before its name",
+            LINE_HINT.to_owned(),
+        ));
+    }
     let token = token.map_err(|allowed| bad("is not a token", format!("allowed: {allowed}")))?;
-    let prefixes: Result<Vec<_>, _> = words.map(parse_prefix).collect();
+    let (names, words): (Vec<_>, Vec<_>) = words.partition(|word| word.starts_with("name="));
+    let name = parse_name(&names).map_err(|why| {
+        bad(why, format!("a name has 1 to {TOKEN_NAME_BYTES_MAX} bytes: letters, digits and any of {NAME_PUNCTUATION}"))
+    })?;
+    let prefixes: Result<Vec<_>, _> = words.into_iter().map(parse_prefix).collect();
     let prefixes = prefixes.map_err(|why| bad(why, LINE_HINT.to_owned()))?;
     if prefixes.len() > TOKEN_PREFIXES_MAX {
         let hint = format!("each key is compared with all of them: at most {TOKEN_PREFIXES_MAX}");
@@ -248,16 +300,31 @@ fn parse_line(line: &str, place: String) -> Result<Option<ListedToken>, StartErr
     Ok(Some(ListedToken {
         forms: accepted_forms(&token),
         scope: (!prefixes.is_empty()).then_some(Scope { prefixes }),
+        name,
         place,
     }))
+}
+
+/// Parses the words of a line that begin with `name=`. The error completes a sentence about the line.
+fn parse_name(words: &[&str]) -> Result<Option<String>, &'static str> {
+    let name = match words {
+        [] => return Ok(None),
+        [word] => &word["name=".len()..],
+        _ => return Err("has several names"),
+    };
+    let is_allowed = |c: char| c.is_alphanumeric() || NAME_PUNCTUATION.contains(c);
+    match (1..=TOKEN_NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_allowed) {
+        true => Ok(Some(name.to_owned())),
+        false => Err("has a name that is not allowed"),
+    }
 }
 
 /// Parses `prefix=` and its percent-encoded value. The error completes a sentence about the line.
 pub(super) fn parse_prefix(word: &str) -> Result<String, &'static str> {
     const NOT_TEXT: &str = "has a prefix that is not UTF-8";
     let written = word.strip_prefix("prefix=");
-    let written =
-        written.ok_or("is not a token, or has another word than prefix= after its token")?;
+    let written = written
+        .ok_or("is not a token, or has another word than prefix= or name= after its token")?;
     if written.starts_with(['"', '\'']) {
         return Err("has a prefix in quotes");
     }
@@ -344,6 +411,10 @@ mod tests {
             (b"prefix =hush/", "another word"),
             (b"prefix = hush/", "another word"),
             (b"prefix:hush/", "another word"),
+            (b"name=", "a name that"),
+            (b"name=hush,prefix=a/", "a name that"),
+            (b"name=hush\x1b", "a name that"),
+            (b"name=hush name=b", "several names"),
             (b"hush/", "another word"),
             (b"prefix=a/ # hush", "another word"),
             (GOOD.as_bytes(), "another word"),
@@ -409,6 +480,8 @@ mod tests {
             ("\"prefix=hush/hush/\"", "a prefix"),
             ("prefixes:hush/,hush/", "a prefix"),
             ("hush-hush-hush-hush,prefix=a/", "a prefix"),
+            ("name=hush-hush-hush", "a name"),
+            ("name=hush-hush-hush prefix=a/", "a name"),
             ("#hush-hush-hush-hush", "a comment"),
             ("#hush-hush-hush-hush prefix=a/", "a comment"),
         ] {
@@ -429,6 +502,7 @@ mod tests {
     #[test]
     fn a_prefix_in_place_of_the_token_is_an_error_where_no_release_accepted_the_line() {
         for line in [
+            "name=hush",
             "prefix=hush/",
             "prefix=hush/ hush-hush-hush-hush",
             "prefix=hush/hush/ hush-hush-hush-hush",
@@ -439,6 +513,18 @@ mod tests {
             assert!(found.error.contains(":1 has no token"), "{found:?}");
             assert!(!format!("{found:?}").contains("hush"), "{found:?}");
         }
+    }
+
+    #[test]
+    fn a_name_may_stand_among_the_prefixes_but_not_reveal_a_token() {
+        let line = format!("{GOOD} prefix=a/ name=zürich-1 prefix=b/");
+        let listed = parse_line(&line, String::new()).unwrap().unwrap();
+        assert_eq!(listed.name.as_deref(), Some("zürich-1"));
+        assert_eq!(listed.scope.unwrap().prefixes, ["a/", "b/"]);
+        let error = warnings_for(&format!("{GOOD} name={GOOD}"))
+            .unwrap_err()
+            .error;
+        assert!(error.ends_with(":1 has a name that contains a token"));
     }
 
     #[test]

@@ -3,5 +3,6 @@
 pub mod banner;
 pub mod identity;
 pub mod log;
+mod monitoring;
 mod reload;
 pub mod serve;

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use super::log::Log;
 use super::reload::{Reloaded, Reloader};
-use super::{banner, identity};
+use super::{banner, identity, monitoring};
 use crate::base::budget::Budget;
 use crate::base::limits::SHUTDOWN_GRACE;
 use crate::cli::config::Settings;
@@ -27,6 +27,7 @@ use crate::cli::config::{cluster, cpus, memory};
 use crate::cli::{StartError, VERSION};
 use crate::node;
 use crate::node::api::auth::access_policy::{AccessPolicy, Origin};
+use crate::node::api::monitor::MonitorConfig;
 use crate::node::peer::config::ClusterConfig;
 use crate::node::peer::membership::{epoch_file, members_file};
 use crate::node::{NodeConfig, NodeError};
@@ -107,7 +108,14 @@ pub(crate) fn run_node(settings: &Settings, warnings: &[String]) -> Result<ExitC
     if let Some(taken) = waited_for {
         log.info(&format!("{taken}: waited until it was free"));
     }
-    let result = run(settings, setup, reloader, &cpus, port.addrs(), &log);
+    let result = monitoring::start(settings, &log).and_then(|(monitor, thread)| {
+        let listen = port.addrs();
+        let result = run(settings, setup, reloader, monitor, &cpus, listen, &log);
+        if let Some(thread) = thread {
+            thread.finish();
+        }
+        result
+    });
     match &result {
         Ok(()) => log.info("stopped as asked"),
         Err(failure) => log.failure(failure),
@@ -196,6 +204,7 @@ fn run(
     settings: &Settings,
     setup: ClusterSetup,
     reloader: Reloader,
+    monitor: MonitorConfig,
     cpus: &[usize],
     listen: &[SocketAddr],
     log: &Log,
@@ -233,6 +242,7 @@ fn run(
         listen,
         reloader.start(log)?,
         setup.cluster,
+        monitor,
     );
     let listen_text: Vec<String> = listen.iter().map(SocketAddr::to_string).collect();
     log.plain(banner::starting_on(
@@ -373,6 +383,7 @@ fn config(
     listen: &[SocketAddr],
     reloaded: Reloaded,
     cluster: Option<ClusterConfig>,
+    monitor: MonitorConfig,
 ) -> NodeConfig {
     NodeConfig {
         store: Options {
@@ -402,6 +413,7 @@ fn config(
         },
         credentials: Some(reloaded.credentials),
         prefix_rules: reloaded.prefix_rules,
+        monitor,
         cluster,
     }
 }

@@ -220,7 +220,7 @@ impl<'a> Message<'a> {
                 why: RefusalReason::from_current(why).unwrap_or(RefusalReason::Unknown),
             },
             Current::Paxos(paxos) => Self::Order(PaxosMessage::from_current(paxos)?),
-            Current::Watch(watch) => Self::Observe(WatchMessage::from_current(watch)),
+            Current::Watch(watch) => Self::Observe(WatchMessage::from_current(watch)?),
             Current::Epoch(epoch) => Self::Epochs(EpochMessage::from_current(epoch)),
             _ => return None,
         })

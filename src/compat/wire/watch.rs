@@ -24,12 +24,13 @@ impl<'a> WatchMessage<'a> {
         }
     }
 
-    pub(super) fn from_current(message: Current<'a>) -> Self {
-        match message {
+    pub(super) fn from_current(message: Current<'a>) -> Option<Self> {
+        Some(match message {
             Current::StatusRequest => Self::Tell,
             Current::Status { json: vitals } => Self::Told { vitals },
             Current::FeedRequest(request) => Self::Follow(request),
             Current::FeedResponse(response) => Self::Followed(response),
-        }
+            Current::TopRequest | Current::Top { .. } => return None,
+        })
     }
 }

@@ -18,6 +18,22 @@ pub(crate) enum Method {
 }
 
 impl Method {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Method::Get => "GET",
+            Method::Head => "HEAD",
+            Method::Post => "POST",
+            Method::Put => "PUT",
+            Method::Delete => "DELETE",
+            Method::Options => "OPTIONS",
+            Method::Patch => "PATCH",
+            Method::Trace => "TRACE",
+            Method::Propfind => "PROPFIND",
+            Method::Lock => "LOCK",
+            Method::Unlock => "UNLOCK",
+        }
+    }
+
     pub(super) fn is_webdav(self) -> bool {
         matches!(self, Method::Propfind | Method::Lock | Method::Unlock)
     }

@@ -9,12 +9,14 @@ pub(super) mod context;
 mod mixed_restore;
 mod node_status;
 pub(super) mod status;
+pub(super) mod top;
 
 use self::backup::Backups;
 use self::cluster_status::ClusterStatusQuery;
 use self::context::{AdminContext, Answer};
 use self::node_status::{Collected, StatusCollector, StatusRecipient, check_other_cores};
 use self::status::{StatusPurpose, status_report};
+use self::top::TopQueries;
 use super::shared::counters::Snapshot;
 use super::shared::mailbox::{PeerRequestId, ReplyTo, RequestId};
 use super::shared::mesh::{CoreRequest, Failure, Reply};
@@ -26,6 +28,7 @@ pub(crate) struct Admin {
     pub backups: Backups,
     node_status: StatusCollector,
     pub cluster_status: ClusterStatusQuery,
+    pub top: TopQueries,
 }
 
 impl Admin {
@@ -34,6 +37,7 @@ impl Admin {
             backups: Backups::default(),
             node_status: StatusCollector::new(started),
             cluster_status: ClusterStatusQuery::default(),
+            top: TopQueries::new(started),
         }
     }
 

@@ -174,7 +174,7 @@ impl StatusCollector {
     }
 }
 
-fn other_cores(shards: &Shards) -> impl Iterator<Item = usize> + use<> {
+pub(super) fn other_cores(shards: &Shards) -> impl Iterator<Item = usize> + use<> {
     let this_core = shards.rt.core();
     (0..shards.owners.cores()).filter(move |core| *core != this_core)
 }

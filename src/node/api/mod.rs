@@ -16,6 +16,7 @@
 pub mod auth;
 pub(super) mod conn;
 mod endpoints;
+pub(crate) mod monitor;
 pub(crate) mod prefix_rules;
 pub mod request;
 pub(crate) mod response;

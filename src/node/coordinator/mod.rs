@@ -13,6 +13,7 @@
 //! - `scan` merges the rows of shards and replicas in key order.
 //! - `timers` handles deadlines and hedged requests.
 //! - `replies` passes each reply to the request that waits for it.
+//! - `waits` finds out what the pending requests wait for.
 //! - `outcome` defines the results that clients get.
 //!
 //! The coordinator also holds the core's [`Scans`], [`Watches`] and [`Admin`], because all replies pass through it. It
@@ -39,6 +40,7 @@ mod replies;
 pub(super) mod scan;
 mod split;
 pub(super) mod timers;
+mod waits;
 mod write;
 
 use std::collections::VecDeque;
@@ -58,6 +60,7 @@ use self::split::SplitWrite;
 use self::write::PendingWrite;
 use super::admin::Admin;
 use super::admin::context::{AdminContext, Answer, ClusterParts};
+use super::admin::top::sampler::Sampler;
 use super::peer::membership::Membership;
 use super::reconfig::Reconfig;
 use super::repair::ReplicaRepair;
@@ -206,6 +209,12 @@ impl Coordinator {
             writable: &mut self.writable,
         };
         (&mut self.watches, core)
+    }
+
+    /// The sampler that counts this core's requests for `/top`.
+    #[inline]
+    pub(crate) fn sampler(&mut self) -> &mut Sampler {
+        &mut self.admin.top.sampler
     }
 
     /// Runs `work` on the operator's requests, and delivers the answers that it leaves.

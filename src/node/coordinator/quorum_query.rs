@@ -57,6 +57,7 @@ enum QueryPurpose {
 
 /// The combined replies to a quorum query so far.
 struct QueryReplies {
+    hash: KeyHash,
     /// The placement in effect when the query began.
     placement: Rc<Placement>,
     /// The replicas in the order in which they are queried. Only the first `count` are used.
@@ -94,6 +95,7 @@ impl QueryReplies {
             quorum = placement.quorum_through(me, slice, &targets[..count], needed)?;
         }
         Some(QueryReplies {
+            hash,
             placement,
             nodes: targets.map(|it| it.node),
             count,
@@ -211,6 +213,10 @@ impl QuorumQueries {
 
     pub(super) fn is_pending(&self, ticket: u64) -> bool {
         self.pending.get(ticket).is_some()
+    }
+
+    pub(super) fn key_of(&self, ticket: u64) -> Option<KeyHash> {
+        Some(self.pending.get(ticket)?.replies.hash)
     }
 
     /// Keeps a query that has been sent under a reserved ticket, unless it is decided already.

@@ -46,7 +46,7 @@ pub(super) struct PendingRead {
     _placement: Rc<Placement>,
     client: ReplyTo,
     key: Box<[u8]>,
-    hash: KeyHash,
+    pub hash: KeyHash,
     options: ReadOptions,
     /// True if the local shard is open and has not been wiped.
     has_rows: bool,
@@ -63,7 +63,7 @@ pub(super) struct PendingRead {
     saw_bootstrapping: bool,
     /// The number of times that the read has been restarted.
     repeats: usize,
-    is_answered: bool,
+    pub is_answered: bool,
 }
 
 /// What a client requires of a read.

@@ -51,6 +51,9 @@ impl Coordinator {
             CoreRequest::Change(change) => {
                 self.with_admin(|_, core| change_membership(core, reply_to, change))
             }
+            CoreRequest::Top => {
+                self.with_admin(|admin, core| admin.top.answer_core(core, reply_to))
+            }
             CoreRequest::Snapshot => {
                 let snapshot = Box::new(self.with_admin(|_, core| core.snapshot()));
                 self.reply(reply_to, Reply::Snapshot(snapshot));
@@ -190,6 +193,9 @@ impl Coordinator {
             (ReplyTo::NodeStatus(ticket), Reply::Snapshot(snapshot), _) => {
                 self.with_admin(|admin, core| admin.on_snapshot(core, ticket, &snapshot));
             }
+            (ReplyTo::Top(ticket), reply, _) => {
+                self.with_admin(|admin, core| admin.top.on_reply(core, ticket, reply))
+            }
             (ReplyTo::ClusterStatus, ..) => {
                 self.with_admin(|admin, core| admin.cluster_status.finish(core))
             }
@@ -216,6 +222,7 @@ impl Coordinator {
                 found.map_or_else(Outcome::Failed, Outcome::Found)
             }
             Reply::Json(json) => Outcome::Json(json),
+            Reply::Top(top) => Outcome::Json(top.to_json()),
             Reply::Compaction(status) => Outcome::Json(format!("{}\n", serde_json::json!(status))),
             Reply::Backup(report) => Outcome::Backup(report),
             Reply::Changed(changed) => Outcome::Changed(changed),
@@ -273,6 +280,9 @@ impl Coordinator {
             RequestKind::Ping => {}
             RequestKind::NodeStatus => self.with_admin(|admin, core| {
                 admin.cluster_status.on_member_status(core, node, response)
+            }),
+            RequestKind::Top => self.with_admin(|admin, core| {
+                admin.top.on_member_response(core, ticket, node, &response)
             }),
             RequestKind::QuorumQuery => self.with_queries(|queries, core| {
                 queries.on_reply(core, ticket, Some(node), quorum_query::reply_of(response))

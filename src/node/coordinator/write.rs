@@ -149,6 +149,11 @@ impl PendingWrite {
         }
     }
 
+    /// The first key, unless the client has been answered.
+    pub(super) fn unanswered_key(&self) -> Option<KeyHash> {
+        (!self.state_machine.is_answered()).then_some(self.request.hash)
+    }
+
     pub(super) fn note_preempted(&mut self, node: NodeId, by: Version) {
         self.preempted.push(node);
         self.promised = self.promised.max(by);

@@ -1,6 +1,6 @@
 //! The part of the event loop that serves client connections: their outcomes, their memory and their timeouts.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use super::EventLoop;
@@ -13,6 +13,7 @@ use crate::node::api::conn::Conn;
 use crate::node::api::conn::context::{ConnAction, Context};
 use crate::node::api::conn::pipeline::Slot;
 use crate::node::api::conn::scan_queue::ScanQueue;
+use crate::node::api::monitor::{Monitor, MonitorConfig};
 use crate::node::api::prefix_rules::PrefixRules;
 use crate::node::api::response::encode::Encoder;
 use crate::node::coordinator::outcome::Outcome;
@@ -32,6 +33,9 @@ pub(super) struct Clients {
     /// `None` if no rule has an effect.
     pub prefix_rules: Option<PrefixRules>,
     pub encoder: Encoder,
+    pub monitor: Monitor,
+    /// The cores that have yet to report their waits. A stalled core is not asked again.
+    pub cores_asked_for_waits: BTreeSet<usize>,
     scan_queue: ScanQueue,
     /// When the connections are next checked for timeouts.
     pub sweep_at: Option<Instant>,
@@ -50,6 +54,7 @@ pub(super) struct Clients {
 impl Clients {
     pub(super) fn new(
         access_policy: AccessPolicy,
+        monitor: MonitorConfig,
         counters: &Rc<Counters>,
         logger: Logger,
         wall_ms: u64,
@@ -58,6 +63,8 @@ impl Clients {
             conns: Map::default(),
             access_policy,
             prefix_rules: None,
+            monitor: Monitor::new(monitor, logger.clone()),
+            cores_asked_for_waits: BTreeSet::new(),
             encoder: Encoder {
                 date: Date::new(wall_ms),
                 now_ms: wall_ms,
@@ -87,7 +94,7 @@ impl EventLoop<'_> {
     pub(super) fn deliver_outcomes(&mut self) {
         for (token, grant) in self.coordinator.admitted.drain(..) {
             if let Some(conn) = self.clients.conns.get_mut(&token) {
-                conn.on_memory_result(grant);
+                conn.on_memory_result(grant, self.now);
                 self.coordinator.writable.push(token);
             }
         }
@@ -171,6 +178,7 @@ impl EventLoop<'_> {
             coordinator: self.coordinator,
             out: &mut self.clients.out,
             encoder: &self.clients.encoder,
+            monitor: &mut self.clients.monitor,
             policy: &self.clients.access_policy,
             prefix_rules: self.clients.prefix_rules.as_ref(),
             scan_queue: &mut self.clients.scan_queue,

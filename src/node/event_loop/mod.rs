@@ -23,6 +23,7 @@ mod bulk;
 mod clients;
 mod connectivity;
 pub(super) mod credentials;
+mod monitoring;
 mod peers;
 mod scheduler;
 mod shutdown;
@@ -40,6 +41,7 @@ use self::credentials::Credentials;
 use self::shutdown::Shutdown;
 use super::Announce;
 use super::api::auth::access_policy::AccessPolicy;
+use super::api::monitor::MonitorConfig;
 use super::api::prefix_rules::PrefixRules;
 use super::coordinator::Coordinator;
 use super::replica::link::InboundLink;
@@ -96,6 +98,7 @@ impl<'r> EventLoop<'r> {
         net: Net,
         coordinator: &'r mut Coordinator,
         access_policy: AccessPolicy,
+        monitor: MonitorConfig,
         early: Vec<(usize, Msg)>,
         announce: (Announce, Started),
     ) -> EventLoop<'r> {
@@ -107,7 +110,7 @@ impl<'r> EventLoop<'r> {
             net,
             startup: Startup::new(coordinator.shards.owners.cores(), announce),
             coordinator,
-            clients: Clients::new(access_policy, &counters, logger, rt.wall_ms()),
+            clients: Clients::new(access_policy, monitor, &counters, logger, rt.wall_ms()),
             counters,
             inbound_links: Map::default(),
             credentials: None,
@@ -141,6 +144,7 @@ impl<'r> EventLoop<'r> {
             let worked = self.run_iteration()?;
             if self.is_finished() {
                 self.close_links();
+                self.clients.monitor.close(self.now);
                 return Ok(());
             }
             if worked {
@@ -156,6 +160,7 @@ impl<'r> EventLoop<'r> {
     async fn park(&mut self) -> io::Result<()> {
         let until = [
             self.clients.sweep_at,
+            self.clients.monitor.wake_at,
             self.accepting.paused_until,
             self.shutdown.wake_at(self.now),
             self.coordinator.wake_at(),
@@ -196,6 +201,7 @@ impl<'r> EventLoop<'r> {
         self.coordinator.tick(self.now);
         self.reload_credentials();
         self.reload_prefix_rules();
+        self.poll_monitor();
         self.clients
             .encoder
             .date
@@ -287,6 +293,9 @@ impl<'r> EventLoop<'r> {
                 | MsgKind::Purge(_)
                 | MsgKind::ViewChanged(_)
                 | MsgKind::Epoch(_)) => self.on_membership_message(from, kind),
+                kind @ (MsgKind::WaitsRequest | MsgKind::Waits(_)) => {
+                    self.on_waits_message(from, kind)
+                }
                 // Both belong to startup, which is over.
                 MsgKind::Opened(..) | MsgKind::Listen => {}
             }

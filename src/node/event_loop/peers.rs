@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::EventLoop;
 use crate::node::coordinator::ClusterState;
 use crate::node::reconfig::{CoreParts, Reconfig};
-use crate::node::replica::link::{InboundLink, LinkClosed, LinkContext};
+use crate::node::replica::link::{InboundLink, LinkClosed, LinkContext, StatusKind};
 use crate::node::shared::cluster_view::Connectivity;
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{ConnectionTransfer, InboundPeer, Msg, MsgKind};
@@ -97,9 +97,11 @@ impl EventLoop<'_> {
         if let Err(reason) = result {
             self.close_inbound_link(token, &reason);
         }
-        for request_id in status_requests {
-            self.coordinator
-                .with_admin(|admin, core| admin.send_status_to_peer(core, request_id));
+        for (request_id, kind) in status_requests {
+            self.coordinator.with_admin(|admin, core| match kind {
+                StatusKind::Node => admin.send_status_to_peer(core, request_id),
+                StatusKind::Top => admin.top.answer_member(core, request_id),
+            });
         }
         for (request_id, cas) in cas_requests {
             self.coordinator.start_cas(ReplyTo::Peer(request_id), cas);

@@ -33,13 +33,37 @@ pub(crate) struct LinkContext<'a> {
     /// Compare-and-set requests that members have forwarded. The event loop passes them to the coordinator.
     pub cas_requests: &'a mut Vec<(PeerRequestId, CasRequest)>,
     /// Requests for this node's status, which the event loop also passes on.
-    pub status_requests: &'a mut Vec<PeerRequestId>,
+    pub status_requests: &'a mut Vec<(PeerRequestId, StatusKind)>,
     /// Membership RPCs, which the event loop also passes on.
     pub epoch_rpcs: &'a mut Vec<(PeerRequestId, Box<[u8]>)>,
     /// The epoch fence: requests that were routed by an older epoch are refused.
     pub min_epoch: u64,
     /// True if the node is shutting down. This core then refuses new requests from peers, which store hints instead.
     pub is_stopping: bool,
+}
+
+/// What a member wants to know about this node.
+pub(crate) enum StatusKind {
+    Node,
+    Top,
+}
+
+impl LinkContext<'_> {
+    /// Serves a request for changes, or queues one for the status.
+    fn serve_watch(
+        &mut self,
+        request_id: PeerRequestId,
+        message: WatchMessage<'_>,
+    ) -> Result<(), RefusalReason> {
+        let kind = match message {
+            WatchMessage::FeedRequest(request) => return self.read_changes(request_id, request),
+            WatchMessage::StatusRequest => StatusKind::Node,
+            WatchMessage::TopRequest => StatusKind::Top,
+            _ => return Err(RefusalReason::Unsupported),
+        };
+        self.status_requests.push((request_id, kind));
+        Ok(())
+    }
 }
 
 /// An inbound link, owned by the core that serves it.
@@ -353,7 +377,7 @@ impl InboundLink {
             _ if self.peer.is_rpc => return Err(RefusalReason::Unsupported),
             // These pass the epoch fence. In particular, this node routes a forwarded compare-and-set by its own epoch.
             Message::Ping
-            | Message::Watch(WatchMessage::StatusRequest)
+            | Message::Watch(WatchMessage::StatusRequest | WatchMessage::TopRequest)
             | Message::Paxos(PaxosMessage::Cas { .. }) => {}
             _ if self.watermark.oldest < context.min_epoch => return Err(RefusalReason::Outdated),
             _ => {}
@@ -387,13 +411,7 @@ impl InboundLink {
             }
             Message::Scan(scan) => context.scan(writer.request_id, scan),
             Message::Compare(compare) => context.compare(writer.request_id, compare),
-            Message::Watch(WatchMessage::FeedRequest(request)) => {
-                context.read_changes(writer.request_id, request)
-            }
-            Message::Watch(WatchMessage::StatusRequest) => {
-                context.status_requests.push(writer.request_id);
-                Ok(())
-            }
+            Message::Watch(message) => context.serve_watch(writer.request_id, message),
             Message::Paxos(paxos) => context.serve_paxos(writer, paxos, peer_has_reported),
             _ => Err(RefusalReason::Unsupported),
         }

@@ -297,6 +297,9 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
         Reply::Json(json) => send(&Message::Watch(WatchMessage::Status {
             json: json.as_bytes(),
         })),
+        Reply::Top(top) => send(&Message::Watch(WatchMessage::Top {
+            json: top.to_json().as_bytes(),
+        })),
         Reply::EpochRpc(Some(json)) => send(&Message::Epoch(EpochMessage::RpcResponse(json))),
         Reply::Compared(Ok(CompareResult::Same)) => send(&Message::Same),
         Reply::Compared(Ok(CompareResult::Differs { versions, resume })) => {

@@ -185,6 +185,7 @@ impl Shards {
                 reply_to,
                 key,
                 ballot,
+                since_ms: self.wall_ms,
             },
         );
         taken.map_err(|refused| self.on_log_refused(shard, ticket, refused))

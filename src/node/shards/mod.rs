@@ -114,12 +114,14 @@ enum PendingOp {
     Logged {
         reply_to: ReplyTo,
         on_commit: OnCommit,
+        since_ms: u64,
     },
     /// A Paxos promise that is being written to a local log.
     Promised {
         reply_to: ReplyTo,
         key: Box<[u8]>,
         ballot: Version,
+        since_ms: u64,
     },
     Gather(Gather),
 }
@@ -250,6 +252,19 @@ impl Shards {
         self.tickets.len() > 0
     }
 
+    /// How long the oldest write to a log of this core has been waiting to become durable.
+    pub(crate) fn oldest_log_write(&self) -> Option<Duration> {
+        let starts = self.tickets.values().filter_map(|op| match op {
+            PendingOp::Logged { since_ms, .. } | PendingOp::Promised { since_ms, .. } => {
+                Some(*since_ms)
+            }
+            _ => None,
+        });
+        Some(Duration::from_millis(
+            self.wall_ms.saturating_sub(starts.min()?),
+        ))
+    }
+
     /// True if this core owns the shard, whether or not it is open.
     pub(crate) fn owns(&self, shard: u16) -> bool {
         self.owners.core_of(shard) == self.rt.core()
@@ -313,6 +328,7 @@ impl Shards {
         let ticket = self.tickets.insert(PendingOp::Logged {
             reply_to,
             on_commit,
+            since_ms: self.wall_ms,
         });
         let taken = store.write(rows, ticket);
         taken.map_err(|refused| self.on_log_refused(shard, ticket, refused))?;
@@ -367,6 +383,7 @@ impl Shards {
             PendingOp::Logged {
                 reply_to,
                 on_commit,
+                ..
             } => {
                 let reply = match on_commit {
                     OnCommit::Applied => Reply::Applied(outcome),
@@ -381,6 +398,7 @@ impl Shards {
                 reply_to,
                 key,
                 ballot,
+                ..
             } => {
                 let got = match outcome {
                     Ok(()) => self.fetch(

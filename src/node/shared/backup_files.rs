@@ -222,6 +222,12 @@ pub(crate) fn is_data_file(path: &str) -> bool {
     path.contains("/sst/")
 }
 
+impl std::fmt::Display for BackupName {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
 impl From<io::Error> for BackupError {
     fn from(error: io::Error) -> BackupError {
         match error.kind() {

@@ -56,6 +56,8 @@ pub(crate) enum ReplyTo {
     NodeStatus(u64),
     /// The cluster status query, for its timeout.
     ClusterStatus,
+    /// A query of the busiest keys, for the samples of another core or for its timeout.
+    Top(u64),
     /// A request from a peer.
     Peer(PeerRequestId),
     /// A connection with a large request that waits for memory.

@@ -14,6 +14,8 @@ use super::counters::Snapshot;
 use super::epoch_msg::EpochMsg;
 use super::purge_status::PurgeMessage;
 use super::send_buffer::SendBuffer;
+use super::top::Top;
+use super::waits::Waits;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::changefeed::{FeedRequest, FeedResponse};
@@ -68,6 +70,9 @@ pub(crate) enum MsgKind {
     Epoch(Box<EpochMsg>),
     /// The sender has no pending requests and will send no more. Its clock has reached this version.
     Drained(Version),
+    /// Asks what the receiver's requests wait for. The reply is `Waits`.
+    WaitsRequest,
+    Waits(Box<Waits>),
 }
 
 /// A request to another core, usually because that core owns the shard.
@@ -94,6 +99,8 @@ pub(crate) enum CoreRequest {
     Local(LocalRequest),
     /// Return the counters of the receiving core and its shards.
     Snapshot,
+    /// Return the busiest keys and clients of the receiving core.
+    Top,
     /// To core 0: describe the cluster.
     ClusterStatus,
     /// To core 0: start a membership change or, with `None`, cancel the one in progress.
@@ -230,6 +237,7 @@ pub(crate) enum Reply {
     Changes(Result<Box<FeedResponse>, Failure>),
     Compared(Result<CompareResult, Failure>),
     Snapshot(Box<Snapshot>),
+    Top(Box<Top>),
     /// The status of this node for a peer, or of the cluster for a client.
     Json(String),
     /// The response to a membership RPC, or `None` if the request is to be refused.

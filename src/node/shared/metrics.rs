@@ -169,6 +169,9 @@ metrics! {
         BackupKeptAt = 61, "backup_kept_at", state = "kept";
         BackupDownloadedAt = 62, "backup_downloaded_at", state = "downloaded";
     }
+    "kvstore_request_log_dropped_total": "Lines that requests.log lacks, because its disk was too slow or too full." {
+        RequestLogDropped = 66, "request_log_dropped";
+    }
     "kvstore_index_bytes": "Indexes and filters of tables, in memory." {
         IndexBytes = 17, "index_bytes";
     }

@@ -14,3 +14,5 @@ pub(super) mod purge_status;
 pub(super) mod quota;
 pub(super) mod send_buffer;
 mod tar;
+pub(crate) mod top;
+pub(super) mod waits;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::BLOB_THRESHOLD_DEFAULT;
 use crate::node::api::auth::access_policy::AccessPolicy;
+use crate::node::api::monitor::MonitorConfig;
 use crate::node::{NodeConfig, NodeError, Started, run_core};
 use crate::rt::Rt;
 use crate::rt::mesh::mesh;
@@ -60,6 +61,7 @@ pub(in crate::node) fn config(shards: u16) -> NodeConfig {
         compression: Compression::Off,
         blob_threshold: Some(BLOB_THRESHOLD_DEFAULT),
         default_level: ConsistencyLevel::Default,
+        monitor: MonitorConfig::default(),
         listen: vec![SocketAddr::new(World::ip(SERVER), PORT)],
         credentials: None,
         prefix_rules: None,

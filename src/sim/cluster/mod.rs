@@ -20,6 +20,7 @@ use crate::base::limits::SHUTDOWN_GRACE;
 use crate::base::time::Instant;
 
 use crate::node::api::auth::access_policy::AccessPolicy;
+use crate::node::api::monitor::MonitorConfig;
 
 use crate::base::consistency::ConsistencyLevel;
 use crate::node;
@@ -290,6 +291,7 @@ impl SimCluster {
             },
             blob_threshold: plan.blob_threshold(cores),
             default_level: ConsistencyLevel::Default,
+            monitor: MonitorConfig::default(),
             listen: vec![address(node)],
             credentials: None,
             prefix_rules: None,

@@ -312,6 +312,8 @@ pub(crate) fn since_version_5() -> Vec<Message<'static>> {
                 ..Proposal::replace(Condition::Any, 2, rows()[0].entry)
             },
         }),
+        Message::Watch(WatchMessage::TopRequest),
+        Message::Watch(WatchMessage::Top { json: b"{}" }),
         result(Ok(Output::Integer(-1))),
         result(Err(Rejection::Overflow)),
         Message::Paxos(PaxosMessage::CasResult(Verdict {

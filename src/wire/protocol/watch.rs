@@ -3,6 +3,7 @@
 //! ```text
 //! 18 StatusRequest                                                       98 Status        varint length, a JSON object
 //! 19 FeedRequest  flags u8, shard u16, position, prefix, [slices 512]    99 FeedResponse  flags u8, position, rows
+//! 1e TopRequest                                                          9e Top           varint length, a JSON object
 //!
 //! position = feed u64, number u64      flags = FeedRequest: 1 EXACT, 2 WAITS, 4 SLICES    FeedResponse: 1 MORE, 2 LOST
 //! ```
@@ -13,7 +14,7 @@ use std::borrow::Cow;
 
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
 use crate::base::codec::{Cursor, put_prefixed};
-use crate::base::limits::{KEY_BYTES_MAX, MEMBER_STATUS_BYTES_MAX};
+use crate::base::limits::{KEY_BYTES_MAX, MEMBER_STATUS_BYTES_MAX, TOP_BYTES_MAX};
 use crate::wire::codec::{Malformed, put_rows, read_bytes, read_flags, read_rows, read_slices};
 
 /// A status or change feed message.
@@ -28,12 +29,18 @@ pub(crate) enum WatchMessage<'a> {
     FeedRequest(Box<FeedRequest>),
     /// The reply to a change feed request.
     FeedResponse(Cow<'a, FeedResponse>),
+    /// Requests the responder's busiest keys and clients. Releases up to 0.9.0 refuse it as unknown.
+    TopRequest,
+    /// The reply to `TopRequest`: the responder's `GET /top`.
+    Top { json: &'a [u8] },
 }
 
 const STATUS_REQUEST: u8 = 0x18;
 const STATUS: u8 = 0x98;
 const FEED_REQUEST: u8 = 0x19;
 const FEED_RESPONSE: u8 = 0x99;
+const TOP_REQUEST: u8 = 0x1e;
+const TOP: u8 = 0x9e;
 
 impl<'a> WatchMessage<'a> {
     pub(super) fn kind(&self) -> u8 {
@@ -42,13 +49,15 @@ impl<'a> WatchMessage<'a> {
             WatchMessage::Status { .. } => STATUS,
             WatchMessage::FeedRequest(_) => FEED_REQUEST,
             WatchMessage::FeedResponse(_) => FEED_RESPONSE,
+            WatchMessage::TopRequest => TOP_REQUEST,
+            WatchMessage::Top { .. } => TOP,
         }
     }
 
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         match self {
-            WatchMessage::StatusRequest => {}
-            WatchMessage::Status { json } => put_prefixed(out, json),
+            WatchMessage::StatusRequest | WatchMessage::TopRequest => {}
+            WatchMessage::Status { json } | WatchMessage::Top { json } => put_prefixed(out, json),
             WatchMessage::FeedRequest(it) => {
                 out.push(
                     u8::from(it.keys.exact)
@@ -79,6 +88,10 @@ impl<'a> WatchMessage<'a> {
             STATUS_REQUEST => WatchMessage::StatusRequest,
             STATUS => WatchMessage::Status {
                 json: read_bytes(cursor, MEMBER_STATUS_BYTES_MAX)?,
+            },
+            TOP_REQUEST => WatchMessage::TopRequest,
+            TOP => WatchMessage::Top {
+                json: read_bytes(cursor, TOP_BYTES_MAX)?,
             },
             FEED_REQUEST => {
                 let flags = read_flags(cursor, 7)?;

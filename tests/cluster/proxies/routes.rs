@@ -71,6 +71,7 @@ pub(super) const CASES: &[Case] = &[
     get("GET /backup?name=everywhere", "NODE"),
     case("POST /backup?name=somewhere", "", &[200, 409], ""),
     case("DELETE /backup?name=somewhere", "", &[200, 404, 409], ""),
+    get("GET /top?cluster=true", r#""clients""#),
     get("GET /compact", r#""freed_bytes""#),
     case("POST /compact", "", &[200], r#""running":true"#),
     get("GET /openapi.json", r#""openapi""#),

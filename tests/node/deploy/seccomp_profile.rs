@@ -29,6 +29,7 @@ const ONLINE: &[&str] = &[
     "import URL rows.csv",
     "backup -into backups -keep 1",
     "compact",
+    "top -once",
     "cluster",
     "status URL",
     "bench -n 2 -c 1 URL/kv/k",

@@ -19,10 +19,11 @@ use super::lock::Lock;
 use super::members::ClusterAction;
 use super::options::{CommonOptions, Range, Ttl, WriteOptions};
 use super::syntax::syntax;
+use super::top::TopOptions;
 use super::update::Increment;
 use super::watch::Watch;
 use crate::base::condition::Condition;
-use crate::base::limits::KEY_BYTES_MAX;
+use crate::base::limits::{KEY_BYTES_MAX, TOP_ENTRIES_MAX};
 use crate::base::version::Version;
 use crate::cli::StartError;
 use crate::cli::args::parser::CommandLine;
@@ -83,6 +84,7 @@ pub(super) enum Action {
     Import(Import),
     Backup(Backup),
     Compact,
+    Top(TopOptions),
     Members(ClusterAction),
 }
 
@@ -100,6 +102,7 @@ pub(super) fn parse(
         | Command::Import
         | Command::Backup
         | Command::Compact
+        | Command::Top
         | Command::Cluster => "",
         Command::Lock => "; the COMMAND follows --",
         _ => "; a KEY or VALUE that begins with a dash follows --",
@@ -246,6 +249,7 @@ fn parse_action(command: Command, raw: &RawFlags) -> Result<Action, StartError> 
         (Command::Export, _) => bulk_args::export(raw).map(Action::Export),
         (Command::Import, _) => bulk_args::import(raw).map(Action::Import),
         (Command::Compact, _) => Ok(Action::Compact),
+        (Command::Top, _) => top(raw).map(Action::Top),
         (Command::Cluster, _) => cluster_args::members(raw).map(Action::Members),
         (Command::Backup, words) => bulk_args::backup(words.first(), raw).map(Action::Backup),
     }
@@ -339,6 +343,15 @@ fn watch(words: &[Vec<u8>], raw: &RawFlags) -> Result<Watch, StartError> {
     })
 }
 
+fn top(raw: &RawFlags) -> Result<TopOptions, StartError> {
+    let limit = raw.value("limit", |text| integer(text, 1..=TOP_ENTRIES_MAX as u64))?;
+    Ok(TopOptions {
+        once: raw.is_on("once")?,
+        json: raw.is_on("json")?,
+        limit: limit.expect("the flag has a default"),
+    })
+}
+
 fn condition(text: &str) -> Result<(Condition, bool), String> {
     let allowed = "absent, present, any, a version as get -version prints it, or present,VERSION";
     parse_condition(text.as_bytes()).ok_or_else(|| allowed.to_owned())
@@ -376,6 +389,7 @@ fn parse_common_options(action: &Action, raw: &RawFlags) -> Result<CommonOptions
         Action::Export(_)
         | Action::Import(_)
         | Action::Compact
+        | Action::Top(_)
         | Action::Backup(Backup::List | Backup::Download { .. }) => 0,
         Action::Backup(_) => 1,
         _ => usize::MAX,

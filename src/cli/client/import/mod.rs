@@ -183,5 +183,5 @@ fn send(nodes: &mut Nodes, rows: &[Row], if_absent: bool) -> Result<SkippedRows,
             });
         }
     }
-    nodes.batch(&items).map(|()| skipped)
+    nodes.batch(&items, None).map(|()| skipped)
 }

@@ -12,8 +12,8 @@ use std::fmt;
 use super::addresses::{addresses, host_names, origins, peers, zones};
 use super::join::join;
 use super::parse::{
-    blob_threshold, boolean, compression, consistency, duration, integer, io_backend, path, size,
-    token,
+    blob_threshold, boolean, compression, consistency, duration, integer, io_backend,
+    logged_requests, path, size, slow_request, token,
 };
 use super::tls_settings;
 use crate::base::limits::SHARDS_MAX;
@@ -429,6 +429,27 @@ pub const SETTINGS: &[Setting] = &[
                 duration(v, 0, 7 * 24 * 3_600_000, "1h"),
             )
         },
+    },
+    Setting {
+        env: "SLOW_REQUEST",
+        flag: None,
+        default: "1s",
+        help: "duration from which a request is logged as slow, or off",
+        set: |s, v| store_valid(&mut s.slow_request, slow_request(v)),
+    },
+    Setting {
+        env: "REQUEST_LOG",
+        flag: None,
+        default: "off",
+        help: "requests that get a line in requests.log: off, writes or all",
+        set: |s, v| store_valid(&mut s.logged_requests, logged_requests(v)),
+    },
+    Setting {
+        env: "REQUEST_LOG_SIZE",
+        flag: None,
+        default: "128MB",
+        help: "maximum size of requests.log and requests.log.1 together",
+        set: |s, v| store_valid(&mut s.request_log_bytes, size(v, 1 << 20, 1 << 40)),
     },
     Setting {
         env: "BATCH_CONCURRENCY",

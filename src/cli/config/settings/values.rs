@@ -8,6 +8,7 @@ use super::{BadValue, Join, SETTINGS, Setting, Source, TokenSource};
 use crate::base::consistency::ConsistencyLevel;
 use crate::cli::config::tls_settings::TlsSettings;
 use crate::cluster::ring::zone_replicas::ZoneReplicas;
+use crate::node::api::monitor::LoggedRequests;
 use crate::rt::linux::Backend;
 use crate::store::format::compress::Compression;
 
@@ -76,6 +77,10 @@ pub(crate) struct Settings {
     pub io_backend: Option<Backend>,
     /// The length from which values are stored in blob files. `None` keeps all values in tables.
     pub blob_threshold: Option<usize>,
+    /// The duration from which a request is logged as slow, or `None` to log none.
+    pub slow_request: Option<Duration>,
+    pub logged_requests: LoggedRequests,
+    pub request_log_bytes: u64,
     /// The consistency level of requests that name none. `ConsistencyLevel::Default` leaves that to W and R.
     pub default_level: ConsistencyLevel,
     /// The replicas of each zone, if they were chosen.

@@ -64,7 +64,7 @@ impl BadToken {
             BadToken::Scoped => (
                 Status::Forbidden,
                 "outside_prefix",
-                "this token is limited to prefixes, so it may neither use backups nor change the cluster",
+                "this token is limited to prefixes, so it may neither use backups nor change the cluster, nor read /top",
             ),
         };
         (status, code, text.into())
@@ -99,6 +99,8 @@ struct Grant {
     right: Right,
     /// The keys to which the right is limited, or `None` for all keys.
     scope: Option<Scope>,
+    /// The name that the logs show, or nothing.
+    name: String,
 }
 
 impl Tokens {
@@ -114,7 +116,16 @@ impl Tokens {
             digest,
             right,
             scope,
+            name: String::new(),
         });
+    }
+
+    /// Names a token that has been added.
+    pub(crate) fn set_name(&mut self, token: &str, name: &str) {
+        let digest = CtOutput::new(Sha256::digest(token));
+        for grant in self.0.iter_mut().filter(|grant| grant.digest == digest) {
+            name.clone_into(&mut grant.name);
+        }
     }
 
     /// Returns true if the client has presented a configured token.
@@ -129,6 +140,16 @@ impl Tokens {
         authorization: Option<&[u8]>,
         needed: Right,
     ) -> Result<Option<&Scope>, BadToken> {
+        self.identify(authorization, needed, &mut "")
+    }
+
+    /// Like [`Tokens::authorize`], and sets `name` to that of a known token, even if it lacks the right.
+    pub(in crate::node::api) fn identify<'t>(
+        &'t self,
+        authorization: Option<&[u8]>,
+        needed: Right,
+        name: &mut &'t str,
+    ) -> Result<Option<&'t Scope>, BadToken> {
         if self.0.is_empty() {
             return Ok(None);
         }
@@ -141,6 +162,7 @@ impl Tokens {
             if grant.digest == digest {
                 found = found.max(Some(grant.right));
                 scope = scope.or(grant.scope.as_ref());
+                *name = &grant.name;
             }
         }
         match found {

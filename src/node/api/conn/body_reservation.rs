@@ -13,6 +13,7 @@ use super::context::Context;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::limits::{BODY_COPIES, SMALL_REQUEST_BYTES_MAX};
+use crate::base::time::{Instant, millis};
 use crate::http::server::status::{Reject, Status};
 use crate::rt::memory_pool::Grant;
 
@@ -21,8 +22,8 @@ use crate::rt::memory_pool::Grant;
 pub(in crate::node::api) enum BodyReservation {
     #[default]
     None,
-    /// The connection is queued for memory.
-    Queued,
+    /// The connection has been queued for memory since this time.
+    Queued(Instant),
     /// The wait for memory has timed out.
     TimedOut,
     Granted {
@@ -51,7 +52,10 @@ impl BodyReservation {
 
 impl Conn {
     /// Records the result of waiting for memory: the grant, or `None` if the wait has timed out.
-    pub(crate) fn on_memory_result(&mut self, grant: Option<Grant>) {
+    pub(crate) fn on_memory_result(&mut self, grant: Option<Grant>, now: Instant) {
+        if let BodyReservation::Queued(since) = self.reservation {
+            self.responder.memory_wait_ms = millis(now.since(since)) as u32;
+        }
         self.reservation = match grant {
             Some(grant) => BodyReservation::Granted {
                 grant,
@@ -95,7 +99,7 @@ impl Conn {
                 self.reservation = BodyReservation::None;
                 context.coordinator.shards.rt.trim_heap();
             }
-            BodyReservation::Queued => return false,
+            BodyReservation::Queued(_) => return false,
             BodyReservation::TimedOut => {
                 self.refuse_for_memory(context);
                 return true;
@@ -110,13 +114,13 @@ impl Conn {
         }
         let shards = &context.coordinator.shards;
         match shards.rt.memory_pool().take(cost) {
-            Some(grant) => self.on_memory_result(Some(grant)),
+            Some(grant) => self.on_memory_result(Some(grant), context.now),
             None => {
                 shards.wait_for_memory(self.responder.token, cost);
-                self.reservation = BodyReservation::Queued;
+                self.reservation = BodyReservation::Queued(context.now);
             }
         }
-        !matches!(self.reservation, BodyReservation::Queued)
+        !matches!(self.reservation, BodyReservation::Queued(_))
     }
 
     /// Refuses the arriving request with 503 for lack of memory.

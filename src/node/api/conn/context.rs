@@ -7,6 +7,7 @@ use super::scan_queue::ScanQueue;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::time::Instant;
 use crate::node::api::auth::access_policy::AccessPolicy;
+use crate::node::api::monitor::Monitor;
 use crate::node::api::prefix_rules::PrefixRules;
 use crate::node::api::request::op::Op;
 use crate::node::api::response::encode::Encoder;
@@ -23,6 +24,7 @@ pub(crate) struct Context<'a> {
     /// The response bytes of the connection that is being served. The buffer is empty again before the next connection
     /// is served.
     pub out: &'a mut Vec<u8>,
+    pub monitor: &'a mut Monitor,
     pub policy: &'a AccessPolicy,
     pub prefix_rules: Option<&'a PrefixRules>,
     pub scan_queue: &'a mut ScanQueue,

@@ -131,7 +131,10 @@ impl Responder {
             match found {
                 Some(found) => mget.record(at, found.unwrap_or_else(Outcome::Failed)),
                 None => self.pipeline.push(Slot {
-                    options,
+                    options: ResponseOptions {
+                        trace: None,
+                        ..options
+                    },
                     state: State::MultiGetKey(at),
                 }),
             }
@@ -279,6 +282,11 @@ fn start_admin(
         }
         Op::Compaction { starts } => {
             return Ok(coordinator.shards.request_compaction(starts, client)?);
+        }
+        Op::Top { of_cluster } => {
+            return Ok(
+                coordinator.with_admin(|admin, core| admin.top.start(core, client, of_cluster))?
+            );
         }
         Op::Health => StatusPurpose::Health,
         Op::Root { endpoints } => StatusPurpose::FrontPage { endpoints },

@@ -27,6 +27,7 @@ mod dispatch;
 pub(in crate::node) mod pipeline;
 mod responder;
 pub(in crate::node) mod scan_queue;
+mod tracing;
 
 use self::body_reservation::BodyReservation;
 use self::context::{ConnAction, Context};
@@ -93,7 +94,7 @@ impl Conn {
             leftover: Vec::new(),
             stalled: false,
             checks_host: access_policy::is_loopback(client),
-            responder: Responder::new(token),
+            responder: Responder::new(token, client),
             cors: None,
             body_limit: Cell::new(None),
             reservation: BodyReservation::default(),
@@ -194,7 +195,7 @@ impl Conn {
                 .pipeline
                 .take_startable(|op| context.must_hold(self.responder.token, op))
             {
-                self.responder.execute(context, options, op);
+                self.responder.execute_held(context, options, op);
                 continue;
             }
             if self.stalled && !self.must_stall(context, &self.leftover) {
@@ -249,6 +250,9 @@ impl Conn {
         }
         if !self.responder.pipeline.is_empty() {
             context.scan_queue.remove(self.responder.token);
+        }
+        for id in self.responder.pipeline.traces() {
+            context.monitor.end(id, context.now, false);
         }
         context.net.close(self.responder.token);
     }
@@ -334,15 +338,19 @@ impl Conn {
                     let is_last = context.closing || used == input.len();
                     options.frame.keep_alive &= !(context.stopping && is_last);
                     options.frame.cors = policy.cors_fields(request.origin);
-                    match request::decode(&request, hints, policy, checks_host) {
+                    let mut caller = request::Caller::default();
+                    let decoded =
+                        request::decode(&request, hints, policy, checks_host, &mut caller);
+                    let (responder, received) = (&mut self.responder, (&request, &caller));
+                    match decoded {
                         Ok(Op::Peer) => {
                             let fields = request.fields.to_vec();
                             if self.accept_peer(context, options, &fields, &input[used..]) {
                                 return input.len();
                             }
                         }
-                        Ok(op) => self.responder.start(context, options, op),
-                        Err(error) => self.responder.refuse(context, options, &error),
+                        Ok(op) => responder.start_traced(context, received, options, op),
+                        Err(why) => responder.refuse_traced(context, Some(received), options, &why),
                     }
                 }
                 Next::Reject { reject } => {

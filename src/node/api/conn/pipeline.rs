@@ -20,6 +20,7 @@ use crate::node::api::endpoints::mget::MultiGet;
 use crate::node::api::endpoints::prefix_delete::PrefixDeletion;
 use crate::node::api::endpoints::scan::ScanResponse;
 use crate::node::api::endpoints::watch::WatchResponse;
+use crate::node::api::monitor::trace::TraceId;
 use crate::node::api::request::etags::TagLists;
 use crate::node::api::request::op::{Access, Op};
 use crate::node::api::response::encode::ResponseOptions;
@@ -299,6 +300,17 @@ impl Pipeline {
                 None
             }
         }
+    }
+
+    /// Gives the last request its trace.
+    pub(crate) fn trace_last(&mut self, id: TraceId) {
+        if let Some(slot) = self.slots.back_mut() {
+            slot.options.trace = Some(id);
+        }
+    }
+
+    pub(crate) fn traces(&self) -> impl Iterator<Item = TraceId> {
+        self.slots.iter().filter_map(|slot| slot.options.trace)
     }
 
     /// Makes the last response carry `Connection: close`, unless it is already encoded.

@@ -7,6 +7,8 @@
 //! In a lingering close (RFC 9112 9.6), the server sends FIN and then reads and discards input for a while. Closing at
 //! once with unread input would send a reset, which can destroy the last response before the client has read it.
 
+use std::net::IpAddr;
+
 use super::context::{ConnAction, Context};
 use super::pipeline::{Pipeline, Slot, State};
 use crate::base::limits::{
@@ -53,13 +55,16 @@ enum ConnState {
     Closing,
     /// FIN has been sent. Up to `left` more bytes of input are read and discarded.
     Lingering {
-        left: usize,
+        left: u32,
     },
 }
 
 /// Starts the requests of one connection, and sends their responses in order.
 pub(crate) struct Responder {
     pub token: Token,
+    pub client: IpAddr,
+    /// How long the request that is arriving has waited for memory.
+    pub memory_wait_ms: u32,
     pub pipeline: Pipeline,
     /// The response bytes that the socket has not accepted yet.
     output: SendBuffer,
@@ -74,15 +79,17 @@ pub(crate) struct Responder {
     /// writability even if the socket has accepted all output so far, because nothing else would wake it.
     has_more: bool,
     /// The assumed response size of a waiting read, which is the size of the last value that had to be waited for.
-    read_estimate: usize,
+    read_estimate: u32,
     /// The (readable, writable) interest that was last registered for the socket.
     interest: (bool, bool),
 }
 
 impl Responder {
-    pub(crate) fn new(token: Token) -> Responder {
+    pub(crate) fn new(token: Token, client: IpAddr) -> Responder {
         Responder {
             token,
+            client: client.to_canonical(),
+            memory_wait_ms: 0,
             pipeline: Pipeline::default(),
             output: SendBuffer::default(),
             sent_some: false,
@@ -90,7 +97,7 @@ impl Responder {
             eof: false,
             needs_continue: false,
             has_more: false,
-            read_estimate: READ_BYTES_GUESS,
+            read_estimate: READ_BYTES_GUESS as u32,
             interest: (true, false),
         }
     }
@@ -112,7 +119,7 @@ impl Responder {
     /// Returns the number of input bytes discarded so far, if the connection is in its lingering close.
     pub(crate) fn dropped_bytes(&self) -> Option<usize> {
         match self.conn_state {
-            ConnState::Lingering { left } => Some(LINGER_BYTES_MAX - left),
+            ConnState::Lingering { left } => Some(LINGER_BYTES_MAX - left as usize),
             ConnState::Open | ConnState::Closing => None,
         }
     }
@@ -123,7 +130,7 @@ impl Responder {
             || self.pipeline.is_held()
             || self.pipeline.len() >= PIPELINE_REQUESTS_MAX
             || self.held_bytes() + context.out.len() >= OUTPUT_BYTES_HIGH
-            || self.pipeline.reads() * self.read_estimate >= OUTPUT_BYTES_HIGH
+            || self.pipeline.reads() * self.read_estimate as usize >= OUTPUT_BYTES_HIGH
     }
 
     /// Returns the bytes of responses that have not been sent.
@@ -135,7 +142,7 @@ impl Responder {
     pub(crate) fn fill(&mut self, seq: u32, outcome: Outcome) {
         if let Outcome::Found(found) = &outcome {
             let value = found.as_ref().and_then(|entry| entry.as_entry().value());
-            self.read_estimate = value.map_or(0, <[u8]>::len).max(READ_BYTES_MIN);
+            self.read_estimate = value.map_or(0, <[u8]>::len).max(READ_BYTES_MIN) as u32;
         }
         self.pipeline.fill(seq, outcome);
     }
@@ -219,7 +226,7 @@ impl Responder {
             }
             _ => ApiError::Unreadable(reject),
         };
-        self.refuse(context, options, &error);
+        self.refuse_traced(context, None, options, &error);
         self.needs_continue = false;
     }
 
@@ -270,7 +277,7 @@ impl Responder {
                 self.has_more = true;
                 return ConnAction::Keep;
             }
-            let mut progress = StreamProgress::Done;
+            let (mut progress, from) = (StreamProgress::Done, context.out.len());
             match &mut slot.state {
                 State::Finished(outcome) => {
                     context
@@ -293,6 +300,7 @@ impl Responder {
                     if let Some(State::MultiGet(mget)) = self.pipeline.pop().map(|slot| slot.state)
                     {
                         self.start_mget_wave(context, options, mget);
+                        self.end_trace_if_answered(context, options.trace, from);
                     }
                     continue;
                 }
@@ -305,6 +313,7 @@ impl Responder {
                     return ConnAction::Keep;
                 }
             }
+            context.trace_output(options.trace, from, progress == StreamProgress::Done);
             match progress {
                 StreamProgress::Done => self.pipeline.pop(),
                 StreamProgress::Aborted => return ConnAction::Close,
@@ -350,7 +359,7 @@ impl Responder {
                 ConnState::Closing if self.eof => return ConnAction::Close,
                 ConnState::Closing => {
                     context.net.shutdown_write(self.token);
-                    let left = LINGER_BYTES_MAX;
+                    let left = LINGER_BYTES_MAX as u32;
                     self.conn_state = ConnState::Lingering { left };
                 }
                 ConnState::Open | ConnState::Lingering { .. } => {}
@@ -397,8 +406,8 @@ impl Responder {
         };
         self.eof |= read == 0;
         match &mut self.conn_state {
-            ConnState::Lingering { left } if read > 0 && read <= *left => {
-                *left -= read;
+            ConnState::Lingering { left } if read > 0 && read <= *left as usize => {
+                *left -= read as u32;
                 ConnAction::Keep
             }
             ConnState::Lingering { .. } => ConnAction::Close,

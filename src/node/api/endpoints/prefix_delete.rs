@@ -107,7 +107,11 @@ impl PrefixDeletion {
         client_closed: bool,
     ) -> StreamProgress {
         let must_end = client_closed || context.stopping || context.now >= self.deadline;
-        match self.advance(context, must_end) {
+        let progress = self.advance(context, must_end);
+        if let Some(id) = options.trace {
+            context.monitor.note_deleted(id, self.deleted);
+        }
+        match progress {
             Ok(StreamProgress::Done) => {
                 let (deleted, more) = (self.deleted, self.next.is_some());
                 let body = format!("{{\"deleted\":{deleted},\"more\":{more}}}\n");

@@ -29,6 +29,7 @@ fn check(request: &str, node: DefaultLevels, want: ConsistencyLevel) {
         FieldHints::default(),
         &AccessPolicy::default(),
         false,
+        &mut Default::default(),
     )
     .expect(line);
     let levels = [

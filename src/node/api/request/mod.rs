@@ -64,6 +64,17 @@ enum DecodedHead<'a> {
     Reconfigure,
 }
 
+/// What decoding finds out about a request's token and route, even if it then refuses the request.
+#[derive(Default)]
+pub(crate) struct Caller<'p> {
+    /// The name of the token, or nothing.
+    pub name: &'p str,
+    /// The path of the route, or nothing.
+    pub route: &'static [u8],
+    /// The prefixes of the token, if it has any and the route needs a token.
+    scope: Option<&'p Scope>,
+}
+
 /// A body length that is allowed after any head. [`body_limit`] never returns less.
 pub(crate) const ANY_BODY_BYTES_MAX: u32 = UNWANTED_BODY_BYTES_MAX as u32;
 
@@ -74,7 +85,7 @@ pub(crate) fn body_limit(
     policy: &AccessPolicy,
     checks_host: bool,
 ) -> Option<usize> {
-    match decode_head(request, policy, checks_host, &mut None).ok()? {
+    match decode_head(request, policy, checks_host, &mut Caller::default()).ok()? {
         DecodedHead::Complete(_)
         | DecodedHead::WithoutBody(_)
         | DecodedHead::Delete(..)
@@ -89,16 +100,16 @@ pub(crate) fn body_limit(
 
 /// Validates a complete request and returns its operation. If `checks_host` is true, `Host` must name this node (see
 /// `auth::access_policy::is_own_host`).
-pub(crate) fn decode<'a>(
+pub(crate) fn decode<'a, 'p>(
     request: &Request<'a>,
     hints: FieldHints,
-    policy: &AccessPolicy,
+    policy: &'p AccessPolicy,
     checks_host: bool,
+    caller: &mut Caller<'p>,
 ) -> Result<Op<'a>, ApiError> {
-    let mut scope = None;
-    let head = decode_head(request, policy, checks_host, &mut scope)?;
+    let head = decode_head(request, policy, checks_host, caller)?;
     let decoded = decode_body(request, hints, head);
-    if let (Some(scope), Ok(op)) = (scope, &decoded) {
+    if let (Some(scope), Ok(op)) = (caller.scope, &decoded) {
         scope_check::check(scope, op)?;
     }
     decoded
@@ -179,13 +190,12 @@ fn key_bytes(key: Cow<'_, str>) -> Cow<'_, [u8]> {
     }
 }
 
-/// Checks access, finds the route, and decodes everything that does not depend on the body. `scope` is set if the
-/// route needs a token, and the client's token has prefixes.
+/// Checks access, finds the route, and decodes everything that does not depend on the body.
 fn decode_head<'a, 'p>(
     request: &Request<'a>,
     policy: &'p AccessPolicy,
     checks_host: bool,
-    scope: &mut Option<&'p Scope>,
+    caller: &mut Caller<'p>,
 ) -> Result<DecodedHead<'a>, ApiError> {
     // Behind a proxy on the same host, `Host` is often the proxy's name for this node. A valid token therefore
     // overrides the check, since a page that uses DNS rebinding cannot know one.
@@ -203,8 +213,11 @@ fn decode_head<'a, 'p>(
         return Ok(DecodedHead::Complete(options(request, ALLOW_ANY)));
     }
     let route = ROUTES.iter().find(|route| route.matches(request.path));
+    caller.route = route.map_or(&[], |route| route.path);
     if let Some(needed) = required_right(route, request.method) {
-        *scope = policy.tokens.authorize(request.authorization, needed)?;
+        caller.scope = policy
+            .tokens
+            .identify(request.authorization, needed, &mut caller.name)?;
     }
     query::check(request.query)?;
     let route = route.ok_or(ApiError::UnknownPath)?;
@@ -325,6 +338,12 @@ fn decode_admin_route<'a>(
             parameters(request, &[]).map(|[]| Op::Compaction { starts })?
         }
         (Target::Bytes, Method::Propfind) => collection(request)?,
+        (Target::Top, Method::Get | Method::Head) => {
+            let [cluster] = parameters(request, &routes::TOP_PARAMS)?;
+            let of_cluster = multi_row_query::parse_switch(cluster)
+                .map_err(|_| ApiError::BadParameter("cluster is true or false"))?;
+            Op::Top { of_cluster }
+        }
         (Target::Health, Method::Get | Method::Head) => Op::Health,
         (Target::Ready, Method::Get | Method::Head) => Op::Ready,
         (Target::Backup, Method::Get | Method::Head | Method::Post | Method::Delete) => {

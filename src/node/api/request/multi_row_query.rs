@@ -169,7 +169,7 @@ fn with_sizes(format: RowFormat, sizes: Option<Cow<'_, [u8]>>) -> Result<RowForm
 
 /// Parses a boolean parameter. A name without a value means true. `True` and `False` are accepted because Python sends
 /// them.
-fn parse_switch(switch: Option<Cow<'_, [u8]>>) -> Result<bool, ApiError> {
+pub(super) fn parse_switch(switch: Option<Cow<'_, [u8]>>) -> Result<bool, ApiError> {
     match switch.as_deref() {
         Some(b"" | b"1" | b"true" | b"True") => Ok(true),
         None | Some(b"0" | b"false" | b"False") => Ok(false),

@@ -70,6 +70,10 @@ pub(crate) enum Op<'a> {
     },
     /// The list of members, with the status of each.
     Cluster,
+    /// The busiest keys and clients of this node, or of all members.
+    Top {
+        of_cluster: bool,
+    },
     /// A membership change. `None` cancels the change in progress.
     Reconfigure(Option<Box<change::ChangeRequest>>),
     Health,
@@ -183,6 +187,7 @@ impl<'a> Op<'a> {
             Op::Peer => Op::Peer,
             Op::Metrics { prometheus } => Op::Metrics { prometheus },
             Op::Cluster => Op::Cluster,
+            Op::Top { of_cluster } => Op::Top { of_cluster },
             Op::Reconfigure(request) => Op::Reconfigure(request),
             Op::Health => Op::Health,
             Op::Ready => Op::Ready,
@@ -212,6 +217,7 @@ impl<'a> Op<'a> {
             Op::Write(_) | Op::Batch(..) => Access::Write,
             Op::Health
             | Op::Cluster
+            | Op::Top { .. }
             | Op::Reconfigure(_)
             | Op::Ready
             | Op::OpenApi

@@ -38,6 +38,7 @@ pub(in crate::node::api) enum Target {
     Compact,
     Metrics,
     Cluster,
+    Top,
     Health,
     Ready,
     OpenApi,
@@ -76,6 +77,7 @@ pub(in crate::node::api) const ROUTES: &[Route] = &[
     route(b"/", Target::Root, READS, None),
     route(b"/backup", Target::Backup, "GET, HEAD, POST, DELETE, OPTIONS", READER),
     route(b"/compact", Target::Compact, "GET, HEAD, POST, OPTIONS", READER),
+    route(b"/top", Target::Top, READS, READER),
     route(b"/openapi.json", Target::OpenApi, READS, READER),
     // A browser has no token until the status page has prompted for one.
     route(b"/ui", Target::Page, READS, None),
@@ -128,6 +130,7 @@ pub(super) const SCAN_PARAMS: [&str; 13] = [
     "delimiter",
     "sizes",
 ];
+pub(super) const TOP_PARAMS: [&str; 1] = ["cluster"];
 pub(super) const WATCH_PARAMS: [&str; 4] = ["prefix", "key", "after", "state"];
 pub(super) const BACKUP_PARAMS: [&str; 1] = ["name"];
 pub(super) const BACKUP_GET_PARAMS: [&str; 2] = ["name", "part"];
@@ -153,6 +156,7 @@ pub(in crate::node::api) const ENDPOINTS: &str =
   GET  /openapi.json
   GET  /ui              (status page)
   GET  /metrics
+  GET  /top[?cluster=true]
   GET, POST, DELETE /cluster
   GET  /health
   GET  /ready";
@@ -195,6 +199,7 @@ impl Route {
             (Target::Backup, Method::Get) => &BACKUP_GET_PARAMS,
             (Target::Backup, _) => &BACKUP_PARAMS,
             (Target::Metrics, _) => &["format"],
+            (Target::Top, _) => &TOP_PARAMS,
             (
                 Target::Compact
                 | Target::Cluster

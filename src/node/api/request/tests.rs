@@ -20,7 +20,7 @@ fn decode_to_text(text: &str) -> String {
         &|head| body_limit(head, &policy, false),
         &mut hints,
     ) {
-        Next::Request { request, .. } => match decode(&request, hints, &policy, true) {
+        Next::Request { request, .. } => match decode(&request, hints, &policy, true, &mut Caller::default()) {
             Ok(op) => format!("{op:?}")
                 .replace(
                     ", expiry: None, condition: None, if_present: false, keeps_expiry: false, any_of: [], idempotency_key: None",
@@ -294,6 +294,7 @@ const RIGHTS: &[(&str, &str, Option<Right>)] = &[
     ("GET", "/watch", Some(Right::Read)),
     ("GET PROPFIND", "/kv/", Some(Right::Read)),
     ("GET", "/backup", Some(Right::Read)),
+    ("GET", "/top", Some(Right::Read)),
     ("GET", "/compact", Some(Right::Read)),
     ("GET", "/metrics", Some(Right::Read)),
     ("GET", "/cluster", Some(Right::Read)),
@@ -356,7 +357,7 @@ fn every_route_requires_its_right() {
         let limit = std::cell::Cell::new(None);
         let next = parser.next(head.as_bytes(), &|request| {
             limit.set(
-                decode_head(request, &policy, false, &mut None)
+                decode_head(request, &policy, false, &mut Caller::default())
                     .err()
                     .map(|it| it.problem().status.code()),
             );

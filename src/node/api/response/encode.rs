@@ -15,6 +15,7 @@ use crate::http::server::status::Status;
 use crate::node::admin::status::{NodeStatus, StatusPurpose};
 use crate::node::api::auth::access_policy;
 use crate::node::api::endpoints::{metrics, openapi};
+use crate::node::api::monitor::trace::TraceId;
 use crate::node::api::request::{etags, routes};
 use crate::node::api::ui;
 use crate::node::coordinator::outcome::Outcome;
@@ -43,6 +44,8 @@ pub(crate) struct ResponseOptions {
     pub if_none_match: Option<Tag>,
     /// The part of the value that a read returns.
     pub range: Option<ByteRange>,
+    /// The request's trace, which ends with the response.
+    pub trace: Option<TraceId>,
 }
 
 /// The entity tag that a condition of a read matches.
@@ -64,6 +67,7 @@ impl ResponseOptions {
         if_match: None,
         if_none_match: None,
         range: None,
+        trace: None,
     };
 
     pub(crate) fn of(request: &Request<'_>) -> ResponseOptions {
@@ -86,6 +90,7 @@ impl ResponseOptions {
                 .has_range
                 .then(|| etags::unconditional_range(request))
                 .flatten(),
+            trace: None,
         }
     }
 }
@@ -610,6 +615,7 @@ mod tests {
         if_match: None,
         if_none_match: None,
         range: None,
+        trace: None,
     };
 
     fn text(outcome: &Outcome, options: ResponseOptions) -> String {

@@ -25,7 +25,7 @@ use crate::wire::protocol::RefusalReason;
 /// A compare-and-set request that was forwarded to another member.
 pub(super) struct ForwardedCas {
     reply_to: ReplyTo,
-    cas: CasRequest,
+    pub cas: CasRequest,
     proposer: RemoteProposer,
 }
 

@@ -12,6 +12,7 @@ mod choice;
 mod forward;
 mod preempted;
 mod rounds;
+mod waits;
 
 use std::collections::{BTreeMap, VecDeque};
 

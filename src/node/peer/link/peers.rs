@@ -253,6 +253,17 @@ impl Peers {
         self.peers.iter().map(|peer| peer.in_flight_bytes).sum()
     }
 
+    /// Returns the requests that have no response yet, each with its peer and the time at which it was queued.
+    pub(crate) fn outstanding(&self) -> impl Iterator<Item = (NodeId, RequestTag, Instant)> {
+        self.requests.values().filter_map(|it| {
+            Some((
+                self.by_token.get(&it.token)?.node,
+                it.kind.tag(it.ticket),
+                it.sent,
+            ))
+        })
+    }
+
     /// Removes and returns one of the responses that have arrived.
     pub(crate) fn next_response(&mut self) -> Option<ReceivedResponse> {
         self.responses.pop()

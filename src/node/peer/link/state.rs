@@ -157,6 +157,8 @@ pub(crate) enum RequestKind {
     IntegrityCheck,
     /// The peer's status.
     NodeStatus,
+    /// The peer's busiest keys and clients.
+    Top,
     /// The peer's status, for the purge report that it contains. The ticket is the time at which the request was sent.
     PurgeReport,
     /// A page or changes for a watch. Such requests may wait for a long time, and count towards no limit of the link.
@@ -191,7 +193,7 @@ pub(crate) enum PeerResponse {
         version: Version,
         is_incomplete: bool,
     },
-    /// The peer's status, as JSON.
+    /// The peer's status, or its busiest keys and clients, as JSON.
     NodeStatus(Box<[u8]>),
     /// Changes from the peer's change feed.
     Changes(Box<FeedResponse>),
@@ -320,7 +322,9 @@ impl PeerResponse {
             Message::Watch(WatchMessage::FeedResponse(it)) => {
                 PeerResponse::Changes(Box::new(it.into_owned()))
             }
-            Message::Watch(WatchMessage::Status { json }) => PeerResponse::NodeStatus(json.into()),
+            Message::Watch(WatchMessage::Status { json } | WatchMessage::Top { json }) => {
+                PeerResponse::NodeStatus(json.into())
+            }
             Message::KeyVersions {
                 key_versions,
                 resume,

@@ -26,6 +26,7 @@ mod fixture;
 mod large_values;
 mod latency;
 mod membership;
+mod monitoring;
 mod prefix_rules;
 mod ranges;
 mod rebalance;

@@ -1,7 +1,7 @@
 //! Tests that a token with prefixes reaches only those keys, on every route.
 
 use super::super::routes::ROUTES;
-use super::super::{body_limit, decode};
+use super::super::{Caller, body_limit, decode};
 use super::*;
 use crate::http::server::parser::{FieldHints, Next, Parser};
 use crate::node::api::auth::access_policy::AccessPolicy;
@@ -44,6 +44,8 @@ const REQUESTS: &[(&str, &str, &str, Rule)] = &[
     ("GET HEAD", "/watch?prefix=KEY", "", Rule::Keys),
     ("GET HEAD", "/watch?key=KEY&after=1", "", Rule::Keys),
     ("GET HEAD", "/watch", "", Rule::Never),
+    ("GET HEAD", "/top", "", Rule::Never),
+    ("GET HEAD", "/top?cluster=true", "", Rule::Never),
     ("GET HEAD POST", "/compact", "", Rule::Never),
     ("GET HEAD", "/backup", "", Rule::Never),
     ("GET HEAD POST DELETE", "/backup?name=n", "", Rule::Never),
@@ -78,8 +80,14 @@ fn outcome(line: &str, body: &str, token: &str, right: Right) -> &'static str {
     else {
         panic!("{line} is not a request");
     };
-    decode(&request, FieldHints::default(), &policy, false)
-        .map_or_else(|error| error.problem().code, |_| "ok")
+    decode(
+        &request,
+        FieldHints::default(),
+        &policy,
+        false,
+        &mut Caller::default(),
+    )
+    .map_or_else(|error| error.problem().code, |_| "ok")
 }
 
 #[test]

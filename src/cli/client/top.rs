@@ -1,0 +1,131 @@
+//! `kvstore top`: shows the busiest keys and clients of the cluster.
+
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use super::nodes::Nodes;
+use super::response::RequestKind;
+use super::{not_done, print};
+use crate::cli::server::log::escape;
+use crate::cli::{StartError, text_table};
+use crate::http::request::Method;
+use crate::node::shared::top::{Accesses, Top};
+use crate::remote::Request;
+
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
+
+/// The options of `kvstore top`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct TopOptions {
+    pub(super) once: bool,
+    pub(super) json: bool,
+    /// The most keys, and the most clients, to print.
+    pub(super) limit: usize,
+}
+
+/// Prints the figures until the command is interrupted. Only a failure of the first request ends it, so that it keeps
+/// running while a node restarts.
+pub(super) fn top(nodes: &mut Nodes, options: TopOptions) -> Result<(), StartError> {
+    let (before, after) = match std::io::stdout().is_terminal() {
+        _ if options.once || options.json => ("", ""),
+        true => (CLEAR_SCREEN, ""),
+        false => ("", "\n"),
+    };
+    let mut text = fetch(nodes, options).map_err(not_done)?;
+    while print(format!("{before}{text}{after}").as_bytes())? && !options.once {
+        text = loop {
+            nodes.sleep(REFRESH_INTERVAL);
+            match fetch(nodes, options) {
+                Ok(text) => break text,
+                Err(failure) => super::warn(nodes.options().quiet, &failure.error),
+            }
+        };
+    }
+    Ok(())
+}
+
+fn fetch(nodes: &mut Nodes, options: TopOptions) -> Result<String, StartError> {
+    let response = nodes.call(
+        Request::new(Method::Get, "/top?cluster=true"),
+        RequestKind::Read,
+    )?;
+    let mut top: Top = serde_json::from_slice(&response.body).map_err(|error| {
+        let node = nodes.current();
+        StartError::new(
+            format!("the response of {node} lists no keys and clients: {error}"),
+            "kvstore status shows its version",
+        )
+    })?;
+    top.keys.truncate(options.limit);
+    top.clients.truncate(options.limit);
+    Ok(if options.json {
+        top.to_json()
+    } else {
+        format_tables(&top)
+    })
+}
+
+fn format_tables(top: &Top) -> String {
+    let row = |accesses: Accesses, label: &str| {
+        let share = 100.0 * accesses.sum() as f64 / top.total.sum().max(1) as f64;
+        [
+            accesses.reads.to_string(),
+            accesses.writes.to_string(),
+            format!("{share:.1}%"),
+            label.to_owned(),
+        ]
+    };
+    let heading =
+        |last| [[""; 4], ["READS", "WRITES", "SHARE", last]].map(|row| row.map(str::to_owned));
+    let mut rows = heading("KEY").to_vec();
+    rows.extend(
+        top.keys
+            .iter()
+            .map(|it| row(it.accesses, &escape(&it.item.key))),
+    );
+    rows.extend(heading("CLIENT"));
+    rows.extend(top.clients.iter().map(|it| {
+        let name = it.item.name.as_ref().map(|name| format!(" ({name})"));
+        row(
+            it.accesses,
+            &format!("{}{}", it.item.client, name.unwrap_or_default()),
+        )
+    }));
+    let Accesses { reads, writes } = top.total;
+    let mut lines = vec![format!(
+        "About {reads} reads and {writes} writes in the last {} s",
+        top.seconds
+    )];
+    lines.extend(
+        top.missing
+            .iter()
+            .map(|name| format!("Not counted: {name} did not answer, or runs an older version")),
+    );
+    lines.extend(text_table::align(&rows, [0; 4]));
+    lines.iter().map(|line| escape(line) + "\n").collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tables_name_missing_members_and_escape_keys() {
+        let json = r#"{"keys":[{"key":"a\n\u001b[2J","reads":1,"writes":1}],"reads":7,"writes":1,"seconds":9,
+            "clients":[{"client":"::1","name":"billing","reads":7,"writes":1}],"missing":["c:1"]}"#;
+        let expected = r"About 7 reads and 1 writes in the last 9 s
+Not counted: c:1 did not answer, or runs an older version
+
+READS  WRITES  SHARE   KEY
+1      1       25.0%   a\n\u{1b}[2J
+
+READS  WRITES  SHARE   CLIENT
+7      1       100.0%  ::1 (billing)
+";
+        assert_eq!(
+            format_tables(&serde_json::from_str(json).unwrap()),
+            expected
+        );
+    }
+}

@@ -1,0 +1,190 @@
+//! Shows each request of a connection to the sampler of `/top`, and begins and ends its trace for the logs.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use super::context::Context;
+use super::responder::Responder;
+use crate::http::server::request::{Method, Request};
+use crate::node::api::monitor::subject::{Subject, access_at};
+use crate::node::api::monitor::trace::{Arrival, TraceId};
+use crate::node::api::request::Caller;
+use crate::node::api::request::op::Op;
+use crate::node::api::response::encode::ResponseOptions;
+use crate::node::api::response::error::ApiError;
+
+/// A parsed request, with what decoding has found out about its client.
+type Received<'a> = (&'a Request<'a>, &'a Caller<'a>);
+
+impl Responder {
+    /// Counts, traces and starts a decoded request.
+    #[inline(always)] // Saves a copy of the operation.
+    pub(super) fn start_traced(
+        &mut self,
+        context: &mut Context<'_>,
+        received: Received<'_>,
+        mut options: ResponseOptions,
+        op: Op<'_>,
+    ) {
+        // Most reads are answered at once, so a read gets its trace only if it turns out to wait.
+        let untraced_key = match op {
+            Op::Get {
+                key: Cow::Borrowed(key),
+                ..
+            } if !context.monitor.logs(false) => {
+                self.count(context, received.1, &op, 1);
+                Some(key)
+            }
+            _ => {
+                options.trace = Some(self.trace_op(context, received, options.is_read, &op));
+                None
+            }
+        };
+        let (trace, from) = (options.trace, context.out.len());
+        self.start(context, options, op);
+        match untraced_key {
+            Some(_) if self.pipeline.is_empty() => {}
+            Some(key) => {
+                let arrival = Arrival {
+                    is_pipelined: self.pipeline.len() > 1,
+                    ..self.arrival(received, true)
+                };
+                let id = self.begin_trace(context, arrival, received.1.name, key);
+                self.pipeline.trace_last(id);
+            }
+            None => self.end_trace_if_answered(context, trace, from),
+        }
+    }
+
+    /// Executes a request that has been held in the pipeline.
+    pub(super) fn execute_held(
+        &mut self,
+        context: &mut Context<'_>,
+        options: ResponseOptions,
+        op: Op<'_>,
+    ) {
+        if let Some(id) = options.trace {
+            context.monitor.note_hold(id, context.now);
+        }
+        let from = context.out.len();
+        self.execute(context, options, op);
+        self.end_trace_if_answered(context, options.trace, from);
+    }
+
+    /// Traces and refuses a request that could not be decoded or, if `received` is `None`, not even read.
+    pub(super) fn refuse_traced(
+        &mut self,
+        context: &mut Context<'_>,
+        received: Option<Received<'_>>,
+        mut options: ResponseOptions,
+        error: &ApiError,
+    ) {
+        let (arrival, name) = match received {
+            Some(received) => (self.arrival(received, options.is_read), received.1.name),
+            None => (
+                Arrival {
+                    client: self.client,
+                    ..Arrival::default()
+                },
+                "",
+            ),
+        };
+        let (id, from) = (
+            self.begin_trace(context, arrival, name, b""),
+            context.out.len(),
+        );
+        context.monitor.note_refusal(id, context.now, error);
+        options.trace = Some(id);
+        self.refuse(context, options, error);
+        self.end_trace_if_answered(context, options.trace, from);
+    }
+
+    /// Ends the trace of the request that was just executed if it got no slot. Its response is then in the out buffer,
+    /// at `from`.
+    #[inline]
+    pub(super) fn end_trace_if_answered(
+        &self,
+        context: &mut Context<'_>,
+        trace: Option<TraceId>,
+        from: usize,
+    ) {
+        if self.pipeline.is_empty() {
+            context.trace_output(trace, from, true);
+        }
+    }
+
+    #[inline]
+    fn trace_op(
+        &mut self,
+        context: &mut Context<'_>,
+        received: Received<'_>,
+        is_read: bool,
+        op: &Op<'_>,
+    ) -> TraceId {
+        let (subject, arrival) = (Subject::of(op), self.arrival(received, is_read));
+        if subject.accesses() > 0 {
+            self.count(context, received.1, op, subject.accesses());
+        }
+        let key = if let Subject::Key(key) = subject {
+            key
+        } else {
+            b""
+        };
+        let id = self.begin_trace(context, arrival, received.1.name, key);
+        if !matches!(op, Op::Get { .. } | Op::Write(_)) || context.monitor.logs(arrival.writes) {
+            context.monitor.note_op(id, op, received.0.fields);
+        }
+        id
+    }
+
+    #[inline]
+    fn count(&self, context: &mut Context<'_>, caller: &Caller<'_>, op: &Op<'_>, accesses: usize) {
+        let sampler = context.coordinator.sampler();
+        if !sampler.skip(context.now, accesses) {
+            sampler.sample(context.now, (self.client, caller.name), accesses, |at| {
+                access_at(op, at)
+            });
+        }
+    }
+
+    #[inline(always)] // Lets the arrival be built in its trace.
+    fn begin_trace(
+        &mut self,
+        context: &mut Context<'_>,
+        arrival: Arrival,
+        name: &str,
+        key: &[u8],
+    ) -> TraceId {
+        let id = context.monitor.begin(context.now, arrival, name, key);
+        if self.memory_wait_ms > 0 {
+            let waited = Duration::from_millis(std::mem::take(&mut self.memory_wait_ms).into());
+            context.monitor.note_memory_wait(id, waited);
+        }
+        id
+    }
+
+    #[inline]
+    fn arrival(&self, (request, caller): Received<'_>, is_read: bool) -> Arrival {
+        Arrival {
+            client: self.client,
+            method: request.method.name(),
+            route: caller.route,
+            body_bytes: request.body.len(),
+            writes: !is_read && !matches!(request.method, Method::Options | Method::Propfind),
+            is_pipelined: !self.pipeline.is_empty(),
+        }
+    }
+}
+
+impl Context<'_> {
+    /// Shows a trace the part of its response that is in the out buffer at `from`, and ends it after the last.
+    #[inline]
+    pub(super) fn trace_output(&mut self, trace: Option<TraceId>, from: usize, is_last: bool) {
+        if let Some(id) = trace {
+            self.monitor.on_output(id, self.now, &self.out[from..]);
+            if is_last {
+                self.monitor.end(id, self.now, true);
+            }
+        }
+    }
+}

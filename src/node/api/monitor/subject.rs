@@ -1,0 +1,117 @@
+//! Pure. What an operation acts on, as the logs and `/top` show it.
+
+use crate::base::quote::quoted;
+use crate::http::fields;
+use crate::node::api::request::op::{Access, KeyWrite, Op};
+use crate::node::coordinator::batch::{BatchItem, Content};
+use crate::node::shared::backup_files::{BackupPart, BackupRequest};
+
+/// The header field that marks a batch as a part of the deletion of a prefix, whose length in bytes it holds.
+pub(crate) const PREFIX_LENGTH_FIELD: &str = "X-KV-Prefix-Length";
+
+/// The keys of an operation.
+#[derive(Clone, Copy)]
+pub(in crate::node::api) enum Subject<'o> {
+    None,
+    Key(&'o [u8]),
+    /// This many keys, which [`access_at`] returns.
+    Keys(usize),
+    Prefix(&'o [u8]),
+    /// The first and the last key, each of which is empty if there is no bound.
+    Range(&'o [u8], &'o [u8]),
+}
+
+impl<'o> Subject<'o> {
+    /// The match has no wildcard, so a new operation does not compile until it is logged and counted.
+    #[inline]
+    pub(in crate::node::api) fn of(op: &'o Op<'_>) -> Subject<'o> {
+        match op {
+            Op::Get { key, .. } | Op::Write(KeyWrite { key, .. }) => Subject::Key(key),
+            Op::Batch(items, _) => Subject::Keys(items.len()),
+            Op::MultiGet { keys, .. } => Subject::Keys(keys.len()),
+            Op::DeletePrefix(request) => Subject::Prefix(&request.prefix),
+            Op::Collection(prefix) => Subject::Prefix(prefix),
+            Op::Watch(watch) if watch.keys.exact => Subject::Key(&watch.keys.prefix),
+            Op::Watch(watch) => Subject::Prefix(&watch.keys.prefix),
+            Op::Scan { from, to, .. } => match to.as_deref().unwrap_or_default() {
+                [prefix @ .., 0xff] => Subject::Prefix(prefix),
+                to => Subject::Range(from.as_deref().unwrap_or_default(), to),
+            },
+            Op::Backup(_)
+            | Op::Compaction { .. }
+            | Op::Reconfigure(_)
+            | Op::Metrics { .. }
+            | Op::Top { .. }
+            | Op::Cluster
+            | Op::Health
+            | Op::Ready
+            | Op::OpenApi
+            | Op::Page(_)
+            | Op::Root { .. }
+            | Op::Options { .. }
+            | Op::Peer => Subject::None,
+        }
+    }
+
+    /// The number of accesses that `/top` counts.
+    #[inline]
+    pub(in crate::node::api) fn accesses(self) -> usize {
+        match self {
+            Subject::None => 0,
+            Subject::Keys(count) => count,
+            Subject::Key(_) | Subject::Prefix(_) | Subject::Range(..) => 1,
+        }
+    }
+}
+
+/// Returns the key of one access of an operation, unless that is a range, and whether the access writes.
+pub(in crate::node::api) fn access_at<'o>(op: &'o Op<'_>, at: usize) -> (Option<&'o [u8]>, bool) {
+    match (op, Subject::of(op)) {
+        (Op::Batch(items, _), _) => (Some(items[at].key.as_bytes()), true),
+        (Op::MultiGet { keys, .. }, _) => (Some(&keys[at]), false),
+        (_, Subject::Key(key)) => (Some(key), op.access() == Access::Write),
+        _ => (None, matches!(op, Op::DeletePrefix(_))),
+    }
+}
+
+/// Describes an operation that always gets a line in `node.log`.
+pub(super) fn audited_action(op: &Op<'_>, header_fields: &[u8]) -> Option<String> {
+    Some(match op {
+        Op::DeletePrefix(request) => format!("delete prefix {}", quoted(&request.prefix)),
+        Op::Batch(items, _) => {
+            let prefix = quoted(deleted_prefix(items, header_fields)?);
+            format!("delete prefix {prefix} by a batch of {} keys", items.len())
+        }
+        Op::Compaction { starts: true } => "start compaction".to_owned(),
+        Op::Reconfigure(None) => "cancel membership change".to_owned(),
+        Op::Reconfigure(Some(change)) if !change.dry_run => {
+            let mut fields = serde_json::json!(change);
+            let is_default = |value: &str| ["[]", "{}", "false"].contains(&value);
+            fields
+                .as_object_mut()?
+                .retain(|_, value| !is_default(&value.to_string()));
+            format!("change membership {fields}")
+        }
+        Op::Backup(request) => match &**request {
+            BackupRequest::Create(name) => format!("create backup {name}"),
+            BackupRequest::Remove(name) => format!("remove backup {name}"),
+            BackupRequest::Download(name, BackupPart::All | BackupPart::Metadata) => {
+                format!("download backup {name}")
+            }
+            _ => return None,
+        },
+        _ => return None,
+    })
+}
+
+/// Returns the prefix that a batch claims to delete, if it indeed only deletes keys with that prefix.
+fn deleted_prefix<'i>(items: &'i [BatchItem<'_>], header_fields: &[u8]) -> Option<&'i [u8]> {
+    let first = items.first().filter(|it| it.content == Content::Deleted)?;
+    let length = fields::values(header_fields, PREFIX_LENGTH_FIELD).next()?;
+    let length: usize = str::from_utf8(length).ok()?.parse().ok()?;
+    let prefix = first.key.as_bytes().get(..length)?;
+    let is_inside = |it: &BatchItem<'_>| {
+        it.content == Content::Deleted && it.key.as_bytes().starts_with(prefix)
+    };
+    items.iter().all(is_inside).then_some(prefix)
+}

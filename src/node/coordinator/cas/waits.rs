@@ -1,0 +1,15 @@
+//! The keys of the pending compare-and-set requests, for the log of slow requests.
+
+use super::Cas;
+use crate::base::hash::KeyHash;
+
+impl Cas {
+    /// The keys whose requests this core is deciding.
+    pub(in crate::node::coordinator) fn proposed_keys(&self) -> impl Iterator<Item = KeyHash> {
+        self.rounds.values().map(|round| round.hash)
+    }
+
+    pub(in crate::node::coordinator) fn forwarded_key(&self, ticket: u64) -> Option<KeyHash> {
+        Some(KeyHash::of(&self.forwarded.get(ticket)?.cas.key))
+    }
+}

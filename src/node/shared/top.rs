@@ -1,0 +1,90 @@
+//! Pure. The busiest keys and clients of a core, a node or a cluster: the response of `/top`.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::ops::AddAssign;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::limits::TOP_ENTRIES_MAX;
+
+/// Estimated numbers of accesses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Accesses {
+    pub reads: u64,
+    pub writes: u64,
+}
+
+impl Accesses {
+    pub(crate) fn sum(self) -> u64 {
+        self.reads.saturating_add(self.writes)
+    }
+}
+
+impl AddAssign for Accesses {
+    fn add_assign(&mut self, other: Accesses) {
+        self.reads = self.reads.saturating_add(other.reads);
+        self.writes = self.writes.saturating_add(other.writes);
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Key {
+    pub key: String,
+}
+
+/// An address, with the name of the token that it has sent.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Client {
+    pub client: IpAddr,
+    pub name: Option<String>,
+}
+
+/// A key or a client with its accesses.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Counted<T> {
+    #[serde(flatten)]
+    pub item: T,
+    #[serde(flatten)]
+    pub accesses: Accesses,
+}
+
+/// The accesses of the last `seconds`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Top {
+    pub keys: Vec<Counted<Key>>,
+    pub clients: Vec<Counted<Client>>,
+    #[serde(flatten)]
+    pub total: Accesses,
+    pub seconds: u64,
+    /// The members whose accesses are not included.
+    pub missing: Vec<String>,
+}
+
+impl Top {
+    /// Adds the accesses of `other`, and keeps the busiest entries in descending order.
+    pub(crate) fn add(&mut self, other: Top) {
+        add_entries(&mut self.keys, other.keys);
+        add_entries(&mut self.clients, other.clients);
+        self.total += other.total;
+        self.seconds = self.seconds.max(other.seconds);
+    }
+
+    pub(crate) fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("it has only texts and numbers") + "\n"
+    }
+}
+
+fn add_entries<T: Ord>(entries: &mut Vec<Counted<T>>, others: Vec<Counted<T>>) {
+    let mut sums = BTreeMap::<T, Accesses>::new();
+    for Counted { item, accesses } in entries.drain(..).chain(others) {
+        *sums.entry(item).or_default() += accesses;
+    }
+    entries.extend(
+        sums.into_iter()
+            .map(|(item, accesses)| Counted { item, accesses }),
+    );
+    entries.sort_by_key(|it| Reverse(it.accesses.sum()));
+    entries.truncate(TOP_ENTRIES_MAX);
+}

@@ -1,0 +1,152 @@
+//! Tests what `node.log`, `requests.log` and `kvstore top` say about the requests of a real node.
+
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use crate::commands::{printed, url};
+use crate::process::{Node, command, output, scratch};
+use crate::tokens::{request, write};
+
+const BILLING: &str = "hush-the-token-of-billing";
+const SHOP: &str = "hush-the-token-of-the-shop";
+
+/// Requests as line, token and body, each with some fields of its line in `requests.log`.
+#[rustfmt::skip]
+fn requests() -> Vec<(&'static str, &'static str, &'static str, Value)> {
+    vec![
+        ("PUT /kv/hot", BILLING, "hush", json!({"route": "/kv/", "key": "hot", "name": "billing", "body_bytes": 4})),
+        ("GET /get?key=hot", BILLING, "", json!({"route": "/get", "key": "hot", "client": "127.0.0.1"})),
+        ("GET /kv/%0A%22%FF%E2%80%A8", BILLING, "", json!({"key": "\n\"\u{fffd}\u{2028}", "status": 404})),
+        ("POST /batch", SHOP, r#"{"items":[{"key":"s/\n1","value":"hush"},{"key":"s/\n2","value":"hush"}]}"#,
+            json!({"keys": ["s/\n1", "s/\n2"], "count": 2, "name": "shop"})),
+        ("GET /mget?key=a&key=b&key=hot", BILLING, "", json!({"keys": ["a", "b", "hot"]})),
+        ("GET /scan?prefix=s/", SHOP, "", json!({"prefix": "s/"})),
+        ("GET /scan?start=a", BILLING, "", json!({"start": "a", "end": ""})),
+        ("GET /top", SHOP, "", json!({"name": "shop", "status": 403})),
+        ("PUT /hush", "hush-unknown", "", json!({"name": null, "route": "", "status": 401})),
+        ("POST /delete?prefix=s/%0A", SHOP, "", json!({"prefix": "s/\n", "deleted": 2})),
+        ("POST /backup?name=b1", BILLING, "", json!({"status": 200})),
+        ("POST /compact", BILLING, "", json!({"status": 200})),
+        ("POST /cluster", BILLING, r#"{"remove":["c:1"]}"#, json!({"route": "/cluster"})),
+    ]
+}
+
+/// Starts a node and pipelines all requests. Also returns the statuses of their responses.
+fn serve_requests(cwd: &Path, level: &str) -> (Node, Vec<Value>) {
+    write(
+        &cwd.join("tokens"),
+        &format!("{BILLING} name=billing\n{SHOP} prefix=s/ name=shop\n"),
+        0o600,
+    );
+    let node = Node::start(
+        cwd,
+        &[("CLIENT_TOKEN_FILE", "tokens"), ("REQUEST_LOG", level)],
+        &["-shards", "2"],
+    );
+    let all: String = requests()
+        .iter()
+        .map(|(line, token, body, _)| request(line, token, body))
+        .collect();
+    let mut client = node.connect();
+    client.send(all.as_bytes()).expect("the node reads");
+    let statuses = requests()
+        .iter()
+        .map(|_| json!(client.answer().expect("an answer").status))
+        .collect();
+    (node, statuses)
+}
+
+/// Reads a log, which must show no token and no value.
+fn read_log(cwd: &Path, name: &str) -> String {
+    let text = std::fs::read_to_string(cwd.join("data").join(name)).expect("the log exists");
+    assert!(
+        !text.contains("hush") && !text.contains('\u{2028}'),
+        "{text}"
+    );
+    text
+}
+
+#[test]
+fn the_request_log_has_one_line_for_each_chosen_request() {
+    for level in ["all", "writes"] {
+        let dir = scratch();
+        let (node, statuses) = serve_requests(dir.path(), level);
+        assert!(node.stop().success());
+        let log = read_log(dir.path(), "requests.log");
+        let mut lines = log.lines();
+        for ((request, _, _, fields), status) in requests().into_iter().zip(statuses) {
+            if level == "writes" && request.starts_with("GET") {
+                continue;
+            }
+            let line: Value = serde_json::from_str(lines.next().expect(request)).unwrap();
+            for (name, value) in fields.as_object().unwrap() {
+                assert_eq!(&line[name], value, "{request}: {line}");
+            }
+            assert_eq!(
+                (line["method"].as_str(), &line["status"]),
+                (request.split(' ').next(), &status)
+            );
+            assert!(
+                line["time"].is_string()
+                    && line["duration_us"].is_u64()
+                    && line["bytes"].as_u64() > Some(100)
+            );
+        }
+        assert_eq!(lines.next(), None);
+    }
+}
+
+#[test]
+fn top_and_the_node_log_name_the_clients_and_the_status_does_not() {
+    let dir = scratch();
+    let (node, _) = serve_requests(dir.path(), "off");
+    let top = |token| {
+        output(command(dir.path()).env("CLIENT_TOKEN", token).args([
+            "top",
+            "-once",
+            "-limit",
+            "1",
+            &url(&node),
+        ]))
+    };
+    let tables = printed(&top(BILLING), 0);
+    assert!(
+        tables.contains("%  hot\n\n") && tables.ends_with("%  127.0.0.1 (billing)\n"),
+        "{tables}"
+    );
+    assert_eq!(top(SHOP).status.code(), Some(3));
+    let listing = ["del", "-prefix", "ho", "-r", "1", "-url", &url(&node)];
+    printed(
+        &output(
+            command(dir.path())
+                .env("CLIENT_TOKEN", BILLING)
+                .args(listing),
+        ),
+        0,
+    );
+    for line in ["GET /cluster", "GET /metrics?format=prometheus"] {
+        let mut client = node.connect();
+        client.send(request(line, SHOP, "").as_bytes()).unwrap();
+        let answer = client.answer().unwrap();
+        assert_eq!(answer.status, 200);
+        assert!(
+            ["\"hot", "billing", "127.0.0.1"]
+                .iter()
+                .all(|it| !answer.text().contains(it))
+        );
+    }
+    assert!(node.stop().success());
+    assert!(!dir.path().join("data/requests.log").exists());
+    let log = read_log(dir.path(), "node.log");
+    for line in [
+        "WARN refused token: GET /top from 127.0.0.1 (shop): status 403 outside_prefix\n",
+        "INFO 127.0.0.1 (shop) asked to delete prefix \"s/\\n\": status 200, 2 keys deleted\n",
+        "INFO 127.0.0.1 (billing) asked to delete prefix \"ho\" by a batch of 1 keys: status 200\n",
+        "INFO 127.0.0.1 (billing) asked to create backup b1: status 200\n",
+        "INFO 127.0.0.1 (billing) asked to start compaction: status 200\n",
+        "INFO 127.0.0.1 (billing) asked to change membership {\"remove\":[\"c:1\"]}: status 4",
+    ] {
+        assert!(log.contains(line), "{line} is not in {log}");
+    }
+}
