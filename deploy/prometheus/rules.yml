@@ -101,7 +101,7 @@ groups:
       - alert: KvstoreErrors
         expr: >
           sum by (instance) (rate(kvstore_failed_writes_total[5m]))
-          / (sum by (instance) (rate(kvstore_requests_total{op=~"put|delete|batch"}[5m])) > 0) > 0.01
+          / (sum by (instance) (rate(kvstore_requests_total{op=~"put|delete|batch|txn"}[5m])) > 0) > 0.01
         for: 5m
         labels: { severity: warning }
         annotations:

@@ -53,6 +53,10 @@ pub const BATCH_ITEMS_MAX: usize = 65_536;
 /// The maximum length of the body of `POST /put`. It allows for the value, the key and the surrounding JSON, in which
 /// an escape (`\u00xx`) turns one byte into six.
 pub const PUT_BODY_BYTES_MAX: usize = 6 * (VALUE_BYTES_MAX + KEY_BYTES_MAX) + 4096;
+/// The maximum length of the body of `POST /txn`. It allows for all keys and new values with every byte escaped, and
+/// for the other fields of each item. A longer body gets 413.
+pub(crate) const TRANSACTION_BODY_BYTES_MAX: usize =
+    6 * TRANSACTION_WRITE_BYTES_MAX + TRANSACTION_ITEMS_MAX * (6 * KEY_BYTES_MAX + 1024);
 
 /// The maximum number of items in a transaction. A request with more is refused.
 pub(crate) const TRANSACTION_ITEMS_MAX: usize = 256;
@@ -375,6 +379,8 @@ const _: () = assert!(ANTI_ENTROPY_VERSIONS_MAX + ANTI_ENTROPY_PAGE_ROWS <= MESS
 // The largest WAL record fits its queue. That includes a batch, because values only shrink when they are decoded from
 // JSON.
 const _: () = assert!(WAL_QUEUE_BYTES_MAX > BATCH_BODY_BYTES_MAX + (16 << 20));
+// The shipped proxy configurations take no body that is longer than a batch.
+const _: () = assert!(TRANSACTION_BODY_BYTES_MAX <= BATCH_BODY_BYTES_MAX);
 // A key percent-encoded byte by byte fits the target.
 const _: () =
     assert!(3 * KEY_BYTES_MAX + 64 <= TARGET_BYTES_MAX && TARGET_BYTES_MAX < HEAD_BYTES_MAX);

@@ -228,6 +228,8 @@ impl NodeReport {
         });
         let ops = ["reads", "writes", "deletes", "batches", "scans"];
         let ops: Option<u64> = ops.iter().map(|name| self.count(name)).sum();
+        // Older nodes have no count of transactions.
+        let ops = ops.map(|ops| ops + self.count("transactions").unwrap_or(0));
         let uptime = self.count("uptime_seconds").map(Duration::from_secs);
         let cells = [
             peers,

@@ -133,7 +133,7 @@ pub(super) fn status_report(status: &NodeStatus) -> Value {
         "cores": status.cores,
         "shards": status.shards,
         "clock_offset_ms": status.members.as_ref().map_or(0, |it| it.view.ahead_tenths * 100),
-        "requests": sum(&[Metric::Reads, Metric::Writes, Metric::Deletes, Metric::Batches, Metric::Scans]),
+        "requests": sum(&[Metric::Reads, Metric::Writes, Metric::Deletes, Metric::Batches, Metric::Scans, Metric::Transactions]),
         "errors": sum(&[Metric::Errors]),
         "failures": sum(&[Metric::Failures]),
         "reads_failed": sum(&[Metric::ReadsFailed]),

@@ -52,13 +52,22 @@ impl Admission<'_> {
         self.required_replicas(level, self.default_quorum(true)?)
     }
 
-    /// Returns W for a conditional write, which needs at least a majority of all replicas even if the node's default is
-    /// `local_quorum`.
+    /// Returns W for a conditional write.
     pub(crate) fn cas_quorum(self, level: ConsistencyLevel) -> Result<u16, Denied> {
+        self.majority_quorum(level, true)
+    }
+
+    /// Returns W or R for a conditional write or a transaction, which need at least a majority of all replicas even if
+    /// the node's default is `local_quorum`.
+    pub(crate) fn majority_quorum(
+        self,
+        level: ConsistencyLevel,
+        write: bool,
+    ) -> Result<u16, Denied> {
         if level == ConsistencyLevel::LocalQuorum {
             return Err(Denied::LocalCondition);
         }
-        let needed = self.required_acks(level, self.default_quorum(true)?)?;
+        let needed = self.required_acks(level, self.default_quorum(write)?)?;
         let least = majority(needed.of);
         if needed.count < least && level != ConsistencyLevel::Default {
             return Err(Denied::Minority { least });

@@ -2,6 +2,7 @@
 //! as HTTP responses.
 
 use crate::base::condition::proposal::Verdict;
+use crate::base::condition::transaction::TransactionResult;
 use crate::base::record::OwnedEntry;
 use crate::base::version::Version;
 use crate::node::admin::status::{NodeStatus, StatusPurpose};
@@ -18,6 +19,7 @@ pub(crate) enum Outcome {
     Written(WriteKind, Option<Version>),
     /// The proposer has applied or rejected a conditional write.
     Verdict(WriteKind, Verdict),
+    Transaction(TransactionResult),
     Failed(Failure),
     /// Some parts of a batch are durable, others are not.
     PartialBatch(Box<PartialBatch>),
@@ -53,11 +55,16 @@ pub(crate) enum Denied {
 }
 
 impl Outcome {
-    /// The length of the value in this outcome, or 0 if there is none.
+    /// The length of the values in this outcome.
     pub(crate) fn value_bytes(&self) -> usize {
         match self {
             Outcome::Found(Some(entry)) => entry.as_entry().value().map_or(0, <[u8]>::len),
+            Outcome::Transaction(Ok(results)) => {
+                let values = results.iter().filter_map(|result| result.value.as_deref());
+                values.map(<[u8]>::len).sum()
+            }
             Outcome::Found(None)
+            | Outcome::Transaction(Err(_))
             | Outcome::Written(..)
             | Outcome::Verdict(..)
             | Outcome::Failed(_)

@@ -17,7 +17,7 @@ use crate::node::api::monitor::{Monitor, MonitorConfig};
 use crate::node::api::prefix_rules::PrefixRules;
 use crate::node::api::response::encode::Encoder;
 use crate::node::coordinator::outcome::Outcome;
-use crate::node::shared::counters::{Counters, Metric};
+use crate::node::shared::counters::{Counters, Metric, WriteKind};
 use crate::node::shared::logging::Logger;
 use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::mesh::Failure;
@@ -105,6 +105,7 @@ impl EventLoop<'_> {
             std::mem::swap(&mut self.clients.outcomes, &mut self.coordinator.outcomes);
             for (request_id, mut outcome) in self.clients.outcomes.drain(..) {
                 if let Some(conn) = self.clients.conns.get_mut(&request_id.token) {
+                    let mut has_written = false;
                     match (&outcome, conn.since(request_id.seq)) {
                         (Outcome::Written(written, _), Some(since)) => {
                             self.counters.add_write(*written, self.now.since(since));
@@ -112,13 +113,19 @@ impl EventLoop<'_> {
                         (Outcome::Verdict(written, it), Some(since)) if it.result.is_ok() => {
                             self.counters.add_write(*written, self.now.since(since));
                         }
+                        (Outcome::Transaction(Ok(_)), Some(since)) => {
+                            has_written = true;
+                            self.counters
+                                .add_write(WriteKind::Transaction, self.now.since(since));
+                        }
                         (Outcome::Found(_), Some(since)) => {
                             self.counters.add_read(self.rt.now().since(since));
                         }
                         _ => {}
                     }
                     let is_large = outcome.value_bytes() > SMALL_REQUEST_BYTES_MAX;
-                    if is_large && self.coordinator.shards.memory.is_over_budget() {
+                    // `Busy` tells the client that nothing was done.
+                    if is_large && !has_written && self.coordinator.shards.memory.is_over_budget() {
                         outcome = Outcome::Failed(Failure::Busy);
                     }
                     conn.fill(request_id.seq, outcome);

@@ -18,13 +18,16 @@ use crate::store::space::disk_space::DiskSpace;
 /// One in this many reads of a core is timed, from the first.
 pub(crate) const READS_PER_TIMED: u64 = 16;
 
-/// The kind of a write request. Each kind has its own success message and its own latency histogram.
+/// The kind of a write request. Each kind has a success message and its own latency histogram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteKind {
     Put,
     Delete,
     Batch,
+    Transaction,
 }
+
+const WRITE_KINDS: usize = WriteKind::Transaction as usize + 1;
 
 /// The classes of work between which a core divides its time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +49,7 @@ pub(crate) const WORK_CLASSES: usize = WorkClass::Background as usize + 1;
 pub(crate) struct Counters {
     values: [Cell<u64>; METRICS],
     /// By [`WriteKind`].
-    writes: RefCell<[LatencyHistogram; 3]>,
+    writes: RefCell<[LatencyHistogram; WRITE_KINDS]>,
     reads: Cell<LatencyHistogram>,
     /// By [`WorkClass`].
     busy: [Cell<Duration>; WORK_CLASSES],
@@ -121,7 +124,7 @@ impl Counters {
 pub(crate) struct Snapshot {
     values: [u64; METRICS],
     /// The time from request to response, for each [`WriteKind`].
-    pub writes: [LatencyHistogram; 3],
+    pub writes: [LatencyHistogram; WRITE_KINDS],
     /// The latencies of one in [`READS_PER_TIMED`] reads.
     pub reads: LatencyHistogram,
     /// The latencies of durable writes to the write-ahead logs.

@@ -48,6 +48,7 @@ metrics! {
         Deletes = 4, "deletes", op = "delete";
         Batches = 2, "batches", op = "batch";
         Scans = 3, "scans", op = "scan";
+        Transactions = 63, "transactions", op = "txn";
     }
     "kvstore_error_answers_total": "Responses with an error status, except Not Found for a missing key." {
         BadRequests = 31, "bad_requests", class = "4xx";
@@ -67,7 +68,7 @@ metrics! {
         ReadsFailed = 33, "reads_failed";
     }
     "kvstore_failed_writes_total":
-    "Accepted puts, deletions and batches that failed; a false condition (412) is not a failure." {
+    "Accepted puts, deletions, batches and transactions that failed; a false condition (412) is not a failure." {
         WritesFailed = 34, "writes_failed";
     }
     "kvstore_hedged_requests_total":

@@ -42,6 +42,7 @@ pub(super) const CASES: &[Case] = &[
     case("POST /put", ITEM, &[200], "OK"),
     case("PUT /put", ITEM, &[200], "OK"),
     case("POST /batch", ITEMS, &[200], "Batch Processed"),
+    case("POST /txn", r#"{"items":[{"key":"moved","by":1},{"key":"fixed"}]}"#, &[200], "constant"),
     case("POST /incr?key=counted", "", &[200], ""),
     case("POST /expire?key=absent&ttl=1h", "", &[404], "no value"),
     case("POST /delete?key=written", "", &[200], "Deleted"),

@@ -72,7 +72,8 @@ impl Context<'_> {
             | Op::MultiGet { level, .. }
             | Op::Batch(_, level) => *level,
             Op::DeletePrefix(request) if request.level == ConsistencyLevel::All => request.level,
-            Op::DeletePrefix(_) => ConsistencyLevel::Quorum,
+            Op::Transaction(request) if request.level != ConsistencyLevel::Default => request.level,
+            Op::DeletePrefix(_) | Op::Transaction(_) => ConsistencyLevel::Quorum,
             Op::Write(write) => match write.options.level {
                 ConsistencyLevel::Default if write.options.condition.is_some() => {
                     ConsistencyLevel::Quorum

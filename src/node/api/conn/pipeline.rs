@@ -19,6 +19,7 @@ use crate::node::api::endpoints::backup::BackupResponse;
 use crate::node::api::endpoints::mget::MultiGet;
 use crate::node::api::endpoints::prefix_delete::PrefixDeletion;
 use crate::node::api::endpoints::scan::ScanResponse;
+use crate::node::api::endpoints::transaction::PendingTransaction;
 use crate::node::api::endpoints::watch::WatchResponse;
 use crate::node::api::monitor::trace::TraceId;
 use crate::node::api::request::etags::TagLists;
@@ -83,6 +84,8 @@ pub(crate) enum State {
     Scan(ScanResponse),
     /// The deletion of a prefix. It runs once it is the first slot, and counts as both a read and a write.
     PrefixDeletion(Box<PrefixDeletion>),
+    /// A transaction. It counts as both a read and a write until its slot is removed, so nothing else runs beside it.
+    Transaction(Box<PendingTransaction>),
     /// A backup request. It sends its response in pieces once it is the first slot.
     Backup(Box<BackupResponse>),
     /// A watch or a long poll. It sends its response in pieces once it is the first slot.
@@ -106,6 +109,7 @@ impl State {
             State::Encoded(bytes) => bytes.len(),
             State::Finished(response) => response.value_bytes(),
             State::MultiGet(mget) => mget.bytes,
+            State::Transaction(it) => it.outcome.as_ref().map_or(0, Outcome::value_bytes),
             State::Write(..)
             | State::Read(_)
             | State::ReadWithTagLists(_)
@@ -119,16 +123,32 @@ impl State {
         }
     }
 
+    /// Returns true if the request has its response, or writes it on its own once it is the first slot.
+    pub(super) fn may_have_output(&self) -> bool {
+        matches!(
+            self,
+            State::Finished(_)
+                | State::Encoded(_)
+                | State::Scan(_)
+                | State::PrefixDeletion(_)
+                | State::MultiGet(_)
+                | State::Backup(_)
+                | State::Watch(_)
+                | State::Transaction(_)
+        )
+    }
+
     /// Returns true if the request counts as an unanswered read until its slot is removed.
     fn is_read_until_removed(&self) -> bool {
         matches!(
             self,
-            State::Scan(_)
-                | State::Backup(_)
-                | State::MultiGet(_)
-                | State::Watch(_)
-                | State::PrefixDeletion(_)
-        )
+            State::Scan(_) | State::Backup(_) | State::MultiGet(_) | State::Watch(_)
+        ) || self.is_exclusive()
+    }
+
+    /// Returns true if the request counts as both a read and a write until its slot is removed.
+    fn is_exclusive(&self) -> bool {
+        matches!(self, State::PrefixDeletion(_) | State::Transaction(_))
     }
 }
 
@@ -189,10 +209,8 @@ impl Pipeline {
     pub(crate) fn push(&mut self, slot: Slot) {
         self.has_barrier =
             self.has_barrier && self.writes > 0 || matches!(slot.state, State::Write(_, Some(_)));
-        self.writes += u32::from(matches!(
-            slot.state,
-            State::Write(..) | State::PrefixDeletion(_)
-        ));
+        self.writes +=
+            u32::from(matches!(slot.state, State::Write(..)) || slot.state.is_exclusive());
         self.reads += u32::from(
             matches!(
                 slot.state,
@@ -209,6 +227,7 @@ impl Pipeline {
         match self.slots.get(index)?.state {
             State::Write(since, _) => Some(since),
             State::Read(since) => since,
+            State::Transaction(ref it) => it.writes_since,
             _ => None,
         }
     }
@@ -242,6 +261,10 @@ impl Pipeline {
             (State::Backup(response), Outcome::Backup(report)) => response.report = Some(report),
             (State::Watch(response), outcome) => response.outcome = Some(outcome),
             (State::PrefixDeletion(deletion), outcome) => deletion.outcome = Some(outcome),
+            (State::Transaction(transaction), outcome) => {
+                self.buffered_bytes += outcome.value_bytes();
+                transaction.outcome = Some(outcome);
+            }
             (&mut State::MultiGetKey(at), outcome) => {
                 self.slots[index].state = State::Encoded(Vec::new());
                 for slot in self.slots.range_mut(index..) {
@@ -266,7 +289,7 @@ impl Pipeline {
         let slot = self.slots.pop_front()?;
         if slot.state.is_read_until_removed() {
             self.reads -= 1;
-            self.writes -= u32::from(matches!(slot.state, State::PrefixDeletion(_)));
+            self.writes -= u32::from(slot.state.is_exclusive());
         }
         self.buffered_bytes -= slot.state.bytes();
         self.first = self.first.wrapping_add(1);

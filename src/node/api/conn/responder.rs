@@ -263,17 +263,7 @@ impl Responder {
         while let Some(slot) = self.pipeline.front() {
             let options = slot.options;
             let bytes_max = OUTPUT_BYTES_HIGH.saturating_sub(self.output.len());
-            let ready = matches!(
-                slot.state,
-                State::Finished(_)
-                    | State::Encoded(_)
-                    | State::Scan(_)
-                    | State::PrefixDeletion(_)
-                    | State::MultiGet(_)
-                    | State::Backup(_)
-                    | State::Watch(_)
-            );
-            if ready && context.out.len() >= bytes_max {
+            if slot.state.may_have_output() && context.out.len() >= bytes_max {
                 self.has_more = true;
                 return ConnAction::Keep;
             }
@@ -286,6 +276,7 @@ impl Responder {
                 }
                 State::Encoded(bytes) => context.out.extend_from_slice(bytes),
                 State::Scan(scan) => progress = scan.write_ready(context, options, bytes_max),
+                State::Transaction(it) => progress = it.write_ready(context, options),
                 State::Backup(response) => progress = response.write_ready(context, options),
                 State::Watch(response) => {
                     progress = response.write_ready(context, options, bytes_max, self.eof)

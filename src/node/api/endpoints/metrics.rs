@@ -91,7 +91,7 @@ fn put_histograms(out: &mut Vec<u8>, sum: &Snapshot) {
     let help =
         "Latency of successful writes; the resolution is one event loop iteration, up to 1 ms.";
     head(out, name, help, "histogram");
-    for (op, times) in ["put", "delete", "batch"].iter().zip(&sum.writes) {
+    for (op, times) in ["put", "delete", "batch", "txn"].iter().zip(&sum.writes) {
         histogram(out, name, &format!("op=\"{op}\""), times);
     }
     let name = "kvstore_read_duration_seconds";

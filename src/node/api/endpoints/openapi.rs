@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::base::limits::{
     BACKUP_NAME_BYTES_MAX, BATCH_ITEMS_MAX, IDEMPOTENCY_KEY_BYTES_MAX, KEY_BYTES_MAX,
-    MGET_BODY_KEYS_MAX, MGET_KEYS_MAX,
+    MGET_BODY_KEYS_MAX, MGET_KEYS_MAX, TRANSACTION_ITEMS_MAX,
 };
 use crate::http::server::request::Method;
 use crate::node::api::request::routes::{ROUTES, Route, Target, required_right};
@@ -36,6 +36,7 @@ fn template() -> Value {
         ("IDEMPOTENCY_KEY_BYTES_MAX", IDEMPOTENCY_KEY_BYTES_MAX),
         ("MGET_BODY_KEYS_MAX", MGET_BODY_KEYS_MAX),
         ("MGET_KEYS_MAX", MGET_KEYS_MAX),
+        ("TRANSACTION_ITEMS_MAX", TRANSACTION_ITEMS_MAX),
         ("BACKUP_NAME_BYTES_MAX", BACKUP_NAME_BYTES_MAX),
     ] {
         text = text.replace(&format!("\"{name}\""), &limit.to_string());

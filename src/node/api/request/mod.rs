@@ -22,7 +22,7 @@ use super::ui;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::{
     BATCH_BODY_BYTES_MAX, CHANGE_REQUEST_BYTES_MAX, KEY_BYTES_MAX, MGET_BODY_BYTES_MAX,
-    PUT_BODY_BYTES_MAX, VALUE_BYTES_MAX,
+    PUT_BODY_BYTES_MAX, TRANSACTION_BODY_BYTES_MAX, VALUE_BYTES_MAX,
 };
 use crate::base::text;
 use crate::base::version::Version;
@@ -42,6 +42,7 @@ mod multi_row_query;
 pub(super) mod op;
 pub(super) mod routes;
 mod scope_check;
+mod transaction;
 mod update_query;
 mod watch_query;
 pub(crate) mod write_options;
@@ -57,6 +58,7 @@ enum DecodedHead<'a> {
     Put(WriteOptions),
     PutBytes(Cow<'a, [u8]>, WriteOptions),
     Batch(WriteOptions),
+    Transaction(ConsistencyLevel),
     /// A deletion. If the key is `None`, it is in the body.
     Delete(Option<Cow<'a, [u8]>>, WriteOptions),
     DeletePrefix(Box<PrefixDeleteRequest>),
@@ -95,6 +97,7 @@ pub(crate) fn body_limit(
         DecodedHead::Put(_) => Some(PUT_BODY_BYTES_MAX),
         DecodedHead::PutBytes(..) => Some(VALUE_BYTES_MAX),
         DecodedHead::Batch(_) => Some(BATCH_BODY_BYTES_MAX),
+        DecodedHead::Transaction(_) => Some(TRANSACTION_BODY_BYTES_MAX),
     }
 }
 
@@ -109,6 +112,11 @@ pub(crate) fn decode<'a, 'p>(
 ) -> Result<Op<'a>, ApiError> {
     let head = decode_head(request, policy, checks_host, caller)?;
     let decoded = decode_body(request, hints, head);
+    if matches!(&decoded, Ok(Op::Transaction(it)) if it.writes()) {
+        policy
+            .tokens
+            .authorize(request.authorization, Right::Write)?;
+    }
     if let (Some(scope), Ok(op)) = (caller.scope, &decoded) {
         scope_check::check(scope, op)?;
     }
@@ -130,6 +138,7 @@ fn decode_body<'a>(
         DecodedHead::MultiGet(level, format) => {
             multi_row_query::mget_body(request.body, (level, format))
         }
+        DecodedHead::Transaction(level) => transaction::decode_body(request.body, level),
         DecodedHead::Reconfigure => {
             let request = serde_json::from_str(&text::decode(request.body).text);
             let bad = |error| {
@@ -304,7 +313,9 @@ fn decode_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<
         (Target::Expire, Method::Post) => {
             return update_query::expire(request).map(DecodedHead::WithoutBody);
         }
-        (Target::Peer, Method::Get) => Op::Peer,
+        (Target::Transaction, Method::Post) => {
+            return transaction::decode_head(request).map(DecodedHead::Transaction);
+        }
         (Target::Scan, Method::Get | Method::Head) => multi_row_query::scan(request)?,
         (Target::Watch, Method::Get | Method::Head) => watch_query::stream(request)?,
         (Target::MultiGet, Method::Get | Method::Head) => multi_row_query::mget(request)?,
@@ -344,6 +355,7 @@ fn decode_admin_route<'a>(
                 .map_err(|_| ApiError::BadParameter("cluster is true or false"))?;
             Op::Top { of_cluster }
         }
+        (Target::Peer, Method::Get) => Op::Peer,
         (Target::Health, Method::Get | Method::Head) => Op::Health,
         (Target::Ready, Method::Get | Method::Head) => Op::Ready,
         (Target::Backup, Method::Get | Method::Head | Method::Post | Method::Delete) => {

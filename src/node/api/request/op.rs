@@ -32,6 +32,7 @@ pub(crate) enum Op<'a> {
     Write(KeyWrite<'a>),
     DeletePrefix(Box<PrefixDeleteRequest>),
     Batch(Vec<BatchItem<'a>>, ConsistencyLevel),
+    Transaction(TransactionRequest<'a>),
     Scan {
         from: Option<Cow<'a, [u8]>>,
         to: Option<Cow<'a, [u8]>>,
@@ -100,6 +101,43 @@ pub(crate) struct KeyWrite<'a> {
     pub options: WriteOptions,
 }
 
+/// A decoded transaction. It has at least one item, and no key twice.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct TransactionRequest<'a> {
+    pub items: Vec<TransactionItem<'a>>,
+    pub level: ConsistencyLevel,
+}
+
+/// One decoded item of a transaction.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct TransactionItem<'a> {
+    pub key: Cow<'a, str>,
+    /// The content and the effect, as in a [`KeyWrite`]. `None` if the item only reads.
+    pub write: Option<(Content<'a>, Effect)>,
+    /// The condition and the expiry.
+    pub options: WriteOptions,
+}
+
+impl TransactionRequest<'_> {
+    pub(crate) fn writes(&self) -> bool {
+        self.items.iter().any(|item| item.write.is_some())
+    }
+
+    fn into_owned(self) -> TransactionRequest<'static> {
+        let items = self.items.into_iter().map(|item| TransactionItem {
+            key: item.key.into_owned().into(),
+            write: item
+                .write
+                .map(|(content, effect)| (content.into_owned(), effect)),
+            options: item.options,
+        });
+        TransactionRequest {
+            items: items.collect(),
+            level: self.level,
+        }
+    }
+}
+
 /// A decoded request to delete the keys with a prefix.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct PrefixDeleteRequest {
@@ -148,10 +186,7 @@ impl<'a> Op<'a> {
     /// Returns a put or a deletion.
     #[inline]
     pub(crate) fn write(key: Cow<'a, [u8]>, content: Content<'a>, options: WriteOptions) -> Op<'a> {
-        let effect = match options.keeps_expiry {
-            true => Effect::KeepExpiry,
-            false => Effect::Replace,
-        };
+        let effect = options.put_effect();
         Op::Write(KeyWrite {
             key,
             content,
@@ -176,6 +211,7 @@ impl<'a> Op<'a> {
             Op::Scan { from, to, rows_max, level, row_format, reverse, delimiter, tenant } => {
                 Op::Scan { from: from.map(own), to: to.map(own), rows_max, level, row_format, reverse, delimiter, tenant }
             }
+            Op::Transaction(request) => Op::Transaction(request.into_owned()),
             Op::DeletePrefix(request) => Op::DeletePrefix(request),
             Op::MultiGet { keys, level, row_format } => Op::MultiGet { keys, level, row_format },
             Op::Watch(watch) => Op::Watch(watch),
@@ -212,8 +248,8 @@ impl<'a> Op<'a> {
         match self {
             Op::Get { .. } | Op::Compaction { .. } | Op::Metrics { .. } => Access::Read,
             Op::Scan { .. } | Op::MultiGet { .. } | Op::Watch(_) | Op::Backup(_) => Access::Scan,
-            // Like a scan, the deletion of a prefix waits for all earlier requests.
-            Op::DeletePrefix(_) => Access::Scan,
+            // Like a scan, these wait for all earlier requests.
+            Op::DeletePrefix(_) | Op::Transaction(_) => Access::Scan,
             Op::Write(_) | Op::Batch(..) => Access::Write,
             Op::Health
             | Op::Cluster

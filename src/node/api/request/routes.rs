@@ -28,6 +28,7 @@ pub(in crate::node::api) enum Target {
     Get,
     MultiGet,
     Batch,
+    Transaction,
     Scan,
     Watch,
     Delete,
@@ -63,6 +64,8 @@ pub(in crate::node::api) const ROUTES: &[Route] = &[
     route(BYTES_PATH, Target::Bytes, "GET, HEAD, POST, PUT, DELETE, PROPFIND, OPTIONS", READER),
     route(b"/incr", Target::Increment, "POST, OPTIONS", WRITER),
     route(b"/expire", Target::Expire, "POST, OPTIONS", WRITER),
+    // Only its body tells whether a transaction needs the right to write; see `request::decode`.
+    route(b"/txn", Target::Transaction, "POST, OPTIONS", READER),
     // `POST /mget` only reads.
     route(MGET_PATH, Target::MultiGet, "GET, HEAD, POST, OPTIONS", READER),
     route(b"/watch", Target::Watch, READS, READER),
@@ -102,6 +105,7 @@ pub(super) const INCR_PARAMS: [&str; 9] = [
 ];
 pub(super) const EXPIRE_PARAMS: [&str; 6] = ["key", "ttl", "ends", "if", "consistency", "w"];
 pub(super) const BATCH_PARAMS: [&str; 4] = ["consistency", "w", "ttl", "ends"];
+pub(super) const TXN_PARAMS: [&str; 2] = ["consistency", "w"];
 pub(super) const KV_DELETE_PARAMS: [&str; 3] = ["consistency", "w", "if"];
 pub(super) const DELETE_PARAMS: [&str; 8] = [
     "key",
@@ -145,6 +149,7 @@ pub(in crate::node::api) const ENDPOINTS: &str =
   GET  /mget?key=a&key=b
   POST /mget            {\"keys\":[\"a\",\"b\"]}
   POST /batch           {\"items\":[{\"key\":\"k\",\"value\":\"v\"}]}
+  POST /txn             {\"items\":[{\"key\":\"a\",\"by\":-5,\"min\":0},{\"key\":\"b\",\"by\":5}]}
   GET  /scan?start=a&end=z[&limit=n], /scan?prefix=a[&delimiter=/]
   GET  /watch?prefix=a
   POST /delete?key=k, /delete?prefix=p
@@ -191,6 +196,7 @@ impl Route {
             (Target::Increment, _) => &INCR_PARAMS,
             (Target::Expire, _) => &EXPIRE_PARAMS,
             (Target::Batch, _) => &BATCH_PARAMS,
+            (Target::Transaction, _) => &TXN_PARAMS,
             (Target::Delete, _) => &DELETE_PARAMS,
             (Target::MultiGet, Method::Post) => &MGET_POST_PARAMS,
             (Target::MultiGet, _) => &MGET_PARAMS,

@@ -16,6 +16,10 @@ pub(super) fn check(scope: &Scope, op: &Op<'_>) -> Result<(), ApiError> {
         Op::Batch(items, _) => items
             .iter()
             .try_for_each(|item| scope.check(item.key.as_bytes())),
+        Op::Transaction(request) => request
+            .items
+            .iter()
+            .try_for_each(|item| scope.check(item.key.as_bytes())),
         Op::MultiGet { keys, .. } => keys.iter().try_for_each(|key| scope.check(key)),
         Op::Scan { from, to, .. } => scope.check_range(from.as_deref(), to.as_deref()),
         Op::DeletePrefix(request) => scope.check(&request.prefix),

@@ -1,24 +1,18 @@
 //! Pure. Decodes `POST /incr` and `POST /expire`, which change a key's row without sending a value.
 
-use std::num::NonZeroU64;
-
 use super::op::{KeyWrite, Op};
 use super::write_options::WriteOptions;
 use super::{BodyError, check_new_key, key_from_query, level, parameters, routes};
 use crate::base::condition::Condition;
-use crate::base::condition::proposal::{Effect, Increment, parse_integer};
+use crate::base::condition::proposal::{Effect, parse_integer};
 use crate::http::fields;
 use crate::http::server::request::Request;
 use crate::node::api::response::error::ApiError;
 use crate::node::coordinator::batch::Content;
-use crate::node::coordinator::expiry::Expiry;
 
-const BAD_NUMBER: &str = "by, min and max are whole numbers of 64 bits, such as 5 or -5, without a plus sign or leading zeros";
-const EMPTY_RANGE: &str = "min is above max, so no result could be within the bounds";
 const NO_IDEMPOTENCY: &str = "an increment takes no Idempotency-Key: a key remembers only its last writer, so a retry \
                               would be counted again";
 const ONLY_IF_PRESENT: &str = "an increment takes only if=present; min and max bound its result";
-const NOTHING_TO_KEEP: &str = "ttl=keep is for puts; an increment always keeps an existing expiry";
 const NO_EXPIRY: &str = "/expire needs one of these in the query: a ttl such as 30m, ttl=none to remove the expiry, or an ends above 0";
 
 /// Decodes `POST /incr`.
@@ -36,19 +30,6 @@ pub(super) fn increment<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
     ] = parameters(request, &routes::INCR_PARAMS)?;
     let key = key_from_query(key)?;
     check_new_key(&key)?;
-    let integer = |text: Option<&[u8]>, default| {
-        let number = text.map_or(Some(default), parse_integer);
-        number.ok_or(ApiError::BadParameter(BAD_NUMBER))
-    };
-    let mut increment = Increment {
-        by: integer(by.as_deref(), 1)?,
-        min: integer(min.as_deref(), i64::MIN)?,
-        max: integer(max.as_deref(), i64::MAX)?,
-        ttl_ms: None,
-    };
-    if increment.min > increment.max {
-        return Err(ApiError::BadParameter(EMPTY_RANGE));
-    }
     if fields::values(request.fields, "Idempotency-Key")
         .next()
         .is_some()
@@ -58,12 +39,10 @@ pub(super) fn increment<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
     let options = [ttl.as_deref(), ends.as_deref(), None];
     let mut write_options =
         WriteOptions::from_head(request, level(consistency, replicas)?, options)?;
-    if write_options.keeps_expiry {
-        return Err(ApiError::BadParameter(NOTHING_TO_KEEP));
-    }
-    if let Some(Expiry::After(ttl)) = write_options.expiry {
-        increment.ttl_ms = NonZeroU64::new(ttl.as_millis() as u64);
-    }
+    let numbers = [by, min, max].map(|text| text.as_deref().map(parse_integer));
+    let effect = write_options
+        .increment(numbers)
+        .map_err(ApiError::BadParameter)?;
     write_options.condition = Some(Condition::Any);
     write_options.if_present = match condition.as_deref() {
         None => false,
@@ -73,7 +52,7 @@ pub(super) fn increment<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
     Ok(Op::Write(KeyWrite {
         key,
         content: Content::of(b""),
-        effect: Effect::Increment(increment),
+        effect,
         options: write_options,
     }))
 }

@@ -3,13 +3,14 @@
 //! The first three can be given in the query or in a JSON body, and below `/kv/` a condition can also be a header
 //! field. An option that is given in both the query and the body must have the same value in both.
 
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use super::bad_body::BodyError;
 use super::etags::{self, IF_MATCH, IF_NONE_MATCH};
 use super::routes::BYTES_PATH;
 use crate::base::condition::Condition;
-use crate::base::condition::proposal::Effect;
+use crate::base::condition::proposal::{Effect, Increment};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::KeyHash;
 use crate::base::limits::{EXPIRY_AHEAD_MAX, IDEMPOTENCY_KEY_BYTES_MAX, TTL_MAX, TTL_MIN};
@@ -30,6 +31,10 @@ const EXPIRY_IN_SECONDS: &str =
 const TTL_AND_EXPIRY_TIME: &str = "ttl and ends both set the expiry; send only one of them";
 pub(super) const BAD_IF: &str =
     "if is absent, present, any, a version in the form of X-KV-Version, or present,VERSION";
+const BAD_NUMBER: &str = "by, min and max are whole numbers of 64 bits, such as 5 or -5, without a plus sign or leading zeros";
+const EMPTY_RANGE: &str = "min is above max, so no result could be within the bounds";
+const NOTHING_TO_KEEP: &str = "ttl=keep is for puts; an increment always keeps an existing expiry";
+pub(super) const KEEP_AND_EXPIRY: &str = "ttl=keep excludes ends and any other ttl";
 pub(super) const IF_IN_BATCH: &str =
     "a batch takes no condition; send each conditional write to /put or /delete";
 pub(super) const KEEP_IN_BATCH: &str =
@@ -158,7 +163,7 @@ impl WriteOptions {
         let condition = merge_option(condition_of(&self), condition_of(body), "conditions")?;
         let keeps_expiry = self.keeps_expiry || body.keeps_expiry;
         if keeps_expiry && self.expiry.or(body.expiry).is_some() {
-            return Err(BodyError::new("ttl=keep excludes ends and any other ttl").into());
+            return Err(BodyError::new(KEEP_AND_EXPIRY).into());
         }
         let condition = condition.map(|(condition, _)| condition);
         let condition = condition.or(keeps_expiry.then_some(Condition::Any));
@@ -179,6 +184,38 @@ impl WriteOptions {
                 None => None,
             },
         })
+    }
+
+    /// Returns the effect of a put or a deletion with these options.
+    #[inline]
+    pub(super) fn put_effect(&self) -> Effect {
+        match self.keeps_expiry {
+            true => Effect::KeepExpiry,
+            false => Effect::Replace,
+        }
+    }
+
+    /// Returns the effect of an increment with these options. A number is `None` if it is absent, and `Some(None)` if
+    /// it is malformed.
+    pub(super) fn increment(
+        &self,
+        [by, min, max]: [Option<Option<i64>>; 3],
+    ) -> Result<Effect, &'static str> {
+        let by = by.unwrap_or(Some(1)).ok_or(BAD_NUMBER)?;
+        let min = min.unwrap_or(Some(i64::MIN)).ok_or(BAD_NUMBER)?;
+        let max = max.unwrap_or(Some(i64::MAX)).ok_or(BAD_NUMBER)?;
+        let ttl_ms = match self.expiry {
+            _ if min > max => return Err(EMPTY_RANGE),
+            _ if self.keeps_expiry => return Err(NOTHING_TO_KEEP),
+            Some(Expiry::After(ttl)) => NonZeroU64::new(ttl.as_millis() as u64),
+            _ => None,
+        };
+        Ok(Effect::Increment(Increment {
+            by,
+            min,
+            max,
+            ttl_ms,
+        }))
     }
 
     /// Returns the entry to write, with its row metadata but without a version. The idempotency hash covers the

@@ -179,6 +179,10 @@ impl Encoder {
                 }
                 Err(declined) => self.error(out, options, &ApiError::Change(declined.clone())),
             },
+            Outcome::Transaction(Err(declined)) => {
+                self.error(out, options, &ApiError::Declined(declined.clone()))
+            }
+            Outcome::Transaction(Ok(_)) => unreachable!("the slot of a transaction adds the keys"),
             Outcome::Backup(_) => unreachable!("a backup slot encodes its own response"),
             Outcome::Status(StatusPurpose::Health, status) => self.health(out, options, status),
             Outcome::Status(StatusPurpose::FrontPage { endpoints }, status) => {
@@ -560,7 +564,7 @@ impl Encoder {
 /// Returns the body of the response to a successful write.
 fn confirmation(written: WriteKind) -> &'static [u8] {
     match written {
-        WriteKind::Put => b"OK",
+        WriteKind::Put | WriteKind::Transaction => b"OK",
         WriteKind::Delete => b"Deleted",
         WriteKind::Batch => b"Batch Processed",
     }

@@ -3,8 +3,10 @@
 use std::borrow::Cow;
 
 use crate::base::condition::proposal::Rejection;
+use crate::base::condition::transaction::Declined;
 use crate::base::limits::{
     BACKUPS_MAX, KEY_BYTES_MAX, MGET_BODY_KEYS_MAX, MGET_BYTES_MAX, MGET_KEYS_MAX,
+    TRANSACTION_READ_BYTES_MAX,
 };
 use crate::base::version::Version;
 use crate::cluster::change::ChangeError;
@@ -129,6 +131,8 @@ pub(crate) enum ApiError {
         /// The expiry time to report.
         ends_ms: Option<u64>,
     },
+    /// The current rows do not allow a transaction.
+    Declined(Declined),
     /// Only some items of a batch were written.
     PartialBatch(PartialBatch),
     /// The deletion of a prefix has failed, after it had certainly deleted this many keys.
@@ -343,6 +347,20 @@ fn describe_rejection(why: Rejection) -> (Status, &'static str, Cow<'static, str
     (status, code, text.into())
 }
 
+fn describe_declined(declined: &Declined) -> (Status, &'static str, Cow<'static, str>) {
+    match declined {
+        Declined::Rejected { item, why } => {
+            let (status, code, text) = describe_rejection(*why);
+            (status, code, format!("items[{item}]: {text}").into())
+        }
+        Declined::ReadsTooLarge => {
+            let limit = TRANSACTION_READ_BYTES_MAX >> 20;
+            let text = format!("a transaction reads up to {limit} MiB of values; nothing was done");
+            (Status::BadRequest, "too_many_keys", text.into())
+        }
+    }
+}
+
 /// Returns the `outcome` of a failed write: `unknown` if it may have been applied, and otherwise `not_applied`.
 fn outcome_of(failure: Failure) -> &'static str {
     match failure {
@@ -364,7 +382,7 @@ const NO_ZONE: &str = "local_quorum needs a node with a zone, and this node has 
     the zones with CLUSTER_ZONES or kvstore cluster set zone:HOST:PORT=..";
 
 const LOCAL_CONDITION: &str = "a conditional write needs a majority of the replicas in all zones, so it cannot use \
-    local_quorum; leave consistency out, or use quorum or all";
+    local_quorum, nor can a transaction; leave consistency out, or use quorum or all";
 
 /// Returns the status, code and message for a partly written batch. They are based on the failure of the first item
 /// that failed.
@@ -394,7 +412,9 @@ fn describe_denied(denied: &Denied) -> (Status, &'static str, Cow<'_, str>) {
             (Status::BadRequest, "bad_consistency", text.into())
         }
         Denied::Minority { least } => {
-            let text = format!("a conditional write needs a majority: w is at least {least} here");
+            let text = format!(
+                "a conditional write needs a majority, as does a transaction: w is at least {least} here"
+            );
             (Status::BadRequest, "bad_consistency", text.into())
         }
         Denied::LocalCondition => (
@@ -546,6 +566,7 @@ impl ApiError {
             ApiError::Token(bad) => bad.describe(),
             ApiError::Store(failure) => describe_failure(*failure),
             ApiError::Rejected { why, .. } => describe_rejection(*why),
+            ApiError::Declined(declined) => describe_declined(declined),
             ApiError::BadLevel => (bad, "bad_consistency", LEVELS.into()),
             ApiError::Denied(denied) => describe_denied(denied),
             ApiError::Parameter { name, known } => {
@@ -609,15 +630,17 @@ impl ApiError {
             ApiError::Change(ChangeError::Unknown) => Some("unknown"),
             ApiError::Change(ChangeError::NotApplied(_))
             | ApiError::Rejected { .. }
+            | ApiError::Declined(_)
             | ApiError::Denied(Denied::NotServing { write: true, .. }) => Some("not_applied"),
             _ => None,
         }
     }
 
-    /// The array positions of the failed items, if only part of a batch was written.
-    pub(crate) fn failed_items(&self) -> Option<&[u32]> {
+    /// The array positions of the failed items of a batch or a transaction.
+    pub(crate) fn failed_items(&self) -> Option<Vec<u32>> {
         match self {
-            ApiError::PartialBatch(partly) => Some(&partly.failed),
+            ApiError::PartialBatch(partly) => Some(partly.failed.clone()),
+            ApiError::Declined(Declined::Rejected { item, .. }) => Some(vec![*item as u32]),
             _ => None,
         }
     }

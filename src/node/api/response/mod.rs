@@ -5,3 +5,4 @@ pub(super) mod error;
 mod failures;
 pub(crate) mod json;
 pub(crate) mod row_format;
+mod transaction;

@@ -179,16 +179,8 @@ pub(crate) fn put_line(out: &mut Vec<u8>, row: Row<'_>, with_value: bool) {
     json::put_line_string(out, row.key);
     // The code that selected the row has already checked its expiry.
     let (entry, expires_at_ms) = row.entry.client_view(0);
-    match entry.state {
-        State::Live { value, text: true } if with_value => {
-            out.extend_from_slice(b",\"value\":");
-            json::put_line_text(out, value);
-        }
-        State::Live { value, text: false } if with_value => {
-            out.extend_from_slice(b",\"base64\":");
-            json::put_text(out, STANDARD.encode(value).as_bytes());
-        }
-        _ => {}
+    if with_value {
+        put_value(out, entry.state);
     }
     end_line(out, entry.version, expires_at_ms);
 }
@@ -213,6 +205,22 @@ fn end_line(out: &mut Vec<u8>, version: Version, expires_at_ms: Option<u64>) {
     out.extend_from_slice(b",\"version\":\"");
     out.extend_from_slice(&format_version(version));
     out.extend_from_slice(b"\"}\n");
+}
+
+/// Appends the field `value` for text, `base64` for other bytes, and nothing for a deletion.
+#[inline]
+pub(super) fn put_value(out: &mut Vec<u8>, state: State<'_>) {
+    match state {
+        State::Live { value, text: true } => {
+            out.extend_from_slice(b",\"value\":");
+            json::put_line_text(out, value);
+        }
+        State::Live { value, text: false } => {
+            out.extend_from_slice(b",\"base64\":");
+            json::put_text(out, STANDARD.encode(value).as_bytes());
+        }
+        State::Deleted => {}
+    }
 }
 
 /// Appends the NDJSON line of a deleted or expired key. A purged tombstone has no version.

@@ -176,16 +176,9 @@ impl<'de> FromJson<'de> for Items<'de> {
                 }),
                 Value::Parsed(fields) => {
                     let validated = fields.validate_batch_item();
-                    validated.map_err(|FieldError { field, bad }| {
-                        let dot = if field.is_empty() { "" } else { "." };
-                        let text = format!("items[{index}]{dot}{field}: {}", bad.text);
-                        BodyError { text, ..bad }
-                    })
+                    validated.map_err(|error| error.in_item(index))
                 }
-                other => Err(BodyError::new(format!(
-                    "items[{index}] must be a JSON object (got {})",
-                    other.kind()
-                ))),
+                other => Err(other.not_an_item(index)),
             };
             match item {
                 Ok(item) => items.push(item),

@@ -1,11 +1,11 @@
-//! Pure. Parses the JSON bodies of `POST /put`, `POST /batch`, `POST /delete` and `POST /mget`, and produces the error
-//! messages for invalid ones.
+//! Pure. Parses the JSON bodies of requests, and produces the error messages for invalid ones.
 //!
 //! ```text
 //! put:    {"key":"a","value":"x"}                     -> Item
 //! batch:  {"items":[{"key":"a","value":"x"}, ...]}    -> [Change], in the order sent (`items`)
 //! delete: {"key":"a"}                                 -> its key
 //! mget:   {"keys":["a","b"]}                          -> its keys, in byte order (`keys`)
+//! txn:    {"items":[{"key":"a","by":1}, ...]}         -> its items, in the order sent (`transaction`)
 //! ```
 //!
 //! A string without escapes is borrowed from the body. The write options of the query may also appear next to `key` or
@@ -33,10 +33,12 @@ use crate::node::coordinator::expiry::Expiry;
 mod field_names;
 mod items;
 mod keys;
+mod transaction;
 
 pub(crate) use self::items::parse_batch;
 pub(super) use self::keys::parse_keys;
 pub use crate::compat::bodies::{BadBody, batch, put};
+pub(super) use self::transaction::parse_transaction;
 pub(crate) use crate::node::coordinator::batch::Content;
 
 /// One requested write. The key has 1..=`KEY_BYTES_MAX` bytes, the value at most `VALUE_BYTES_MAX`.
@@ -203,6 +205,7 @@ enum Value<'a, T> {
     Text(Cow<'a, str>),
     Flag(bool),
     Count(u64),
+    Negative(i64),
     Other(&'static str),
 }
 
@@ -214,9 +217,15 @@ impl<T> Value<'_, T> {
             Value::Parsed(_) => "the right type",
             Value::Text(_) => "string",
             Value::Flag(_) => "boolean",
-            Value::Count(_) => "number",
+            Value::Count(_) | Value::Negative(_) => "number",
             Value::Other(kind) => kind,
         }
+    }
+
+    /// Returns the error for this value as an element of `items`.
+    fn not_an_item(&self, index: usize) -> BodyError {
+        let kind = self.kind();
+        BodyError::new(format!("items[{index}] must be a JSON object (got {kind})"))
     }
 }
 
@@ -254,8 +263,8 @@ impl<'de, T: FromJson<'de>> Visitor<'de> for ValueVisitor<T> {
     fn visit_bool<E>(self, flag: bool) -> Result<Self::Value, E> {
         Ok(Value::Flag(flag))
     }
-    fn visit_i64<E>(self, _: i64) -> Result<Self::Value, E> {
-        Ok(Value::Other("number"))
+    fn visit_i64<E>(self, number: i64) -> Result<Self::Value, E> {
+        Ok(Value::Negative(number))
     }
     fn visit_u64<E>(self, count: u64) -> Result<Self::Value, E> {
         Ok(Value::Count(count))
@@ -411,6 +420,7 @@ fn number<T>(value: &Value<'_, Skip>, parse: fn(&[u8]) -> Option<T>) -> Option<O
         Value::Absent | Value::Null => None,
         Value::Text(text) => Some(parse(text.as_bytes())),
         Value::Count(count) => Some(parse(count.to_string().as_bytes())),
+        Value::Negative(number) => Some(parse(number.to_string().as_bytes())),
         _ => Some(None),
     }
 }
@@ -466,6 +476,14 @@ impl FieldError {
             field,
             bad: BodyError::new(text),
         }
+    }
+
+    /// Returns the error with the position of the field in `items`.
+    fn in_item(self, index: usize) -> BodyError {
+        let FieldError { field, bad } = self;
+        let dot = if field.is_empty() { "" } else { "." };
+        let text = format!("items[{index}]{dot}{field}: {}", bad.text);
+        BodyError { text, ..bad }
     }
 }
 

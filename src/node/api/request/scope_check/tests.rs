@@ -30,6 +30,8 @@ const REQUESTS: &[(&str, &str, &str, Rule)] = &[
     ("POST DELETE", "/delete?key=KEY", r#"{"key":"app1/a"}"#, Rule::Keys),
     ("POST DELETE", "/delete", r#"{"key":"KEY"}"#, Rule::Keys),
     ("POST DELETE", "/delete?prefix=KEY&start=app1/a", "", Rule::Keys),
+    ("POST", "/txn", r#"{"items":[{"key":"app1/a"},{"key":"KEY","by":1}]}"#, Rule::Keys),
+    ("POST", "/txn", r#"{"items":[{"key":"app1/a","by":1},{"key":"KEY","if":"absent"}]}"#, Rule::Keys),
     ("POST", "/incr?key=KEY", "", Rule::Keys),
     ("POST", "/expire?key=KEY&ttl=1", "", Rule::Keys),
     ("GET HEAD", "/scan?prefix=KEY", "", Rule::Keys),
@@ -162,4 +164,18 @@ fn a_read_only_token_with_prefixes_does_not_write_inside_them() {
     assert_eq!(outcome("POST /kv/b", ""), "read_only_token");
     assert_eq!(outcome("PUT /kv/b", ""), "read_only_token");
     assert_eq!(outcome("POST /delete?prefix=b", ""), "read_only_token");
+}
+
+#[test]
+fn a_read_only_token_runs_only_transactions_that_do_not_write() {
+    for (field, want) in [
+        (r#""if":"present""#, "ok"),
+        (r#""value":"""#, "read_only_token"),
+        (r#""base64":"""#, "read_only_token"),
+        (r#""delete":true"#, "read_only_token"),
+        (r#""by":0"#, "read_only_token"),
+    ] {
+        let body = format!(r#"{{"items":[{{"key":"b1"}},{{"key":"b2",{field}}}]}}"#);
+        assert_eq!(outcome("POST /txn", &body, SCOPED, Right::Read), want);
+    }
 }

@@ -1,0 +1,88 @@
+//! `POST /txn`: admits a transaction, passes it to the coordinator, and answers it.
+
+use super::scan::StreamProgress;
+use crate::base::condition::Condition;
+use crate::base::condition::transaction::{Item, ItemWrite};
+use crate::base::time::Instant;
+use crate::node::api::conn::context::Context;
+use crate::node::api::request::bad_body::BodyError;
+use crate::node::api::request::op::{TransactionItem, TransactionRequest};
+use crate::node::api::request::write_options::check_expiry;
+use crate::node::api::response::encode::ResponseOptions;
+use crate::node::api::response::error::ApiError;
+use crate::node::coordinator::outcome::Outcome;
+use crate::node::shared::counters::Metric;
+use crate::node::shared::mailbox::RequestId;
+use crate::node::shared::mesh::Failure;
+
+/// What a connection keeps of a transaction in progress.
+pub(crate) struct PendingTransaction {
+    /// The keys of the items, which the response repeats.
+    keys: Vec<Box<str>>,
+    /// The start time, or `None` if the transaction only reads.
+    pub writes_since: Option<Instant>,
+    pub outcome: Option<Outcome>,
+}
+
+impl PendingTransaction {
+    pub(in crate::node::api) fn start(
+        context: &mut Context<'_>,
+        request_id: RequestId,
+        request: TransactionRequest<'_>,
+    ) -> Result<PendingTransaction, ApiError> {
+        let (coordinator, now_ms) = (&mut *context.coordinator, context.encoder.now_ms);
+        for (at, item) in request.items.iter().enumerate() {
+            check_expiry(item.options.expiry, now_ms)
+                .map_err(|rule| BodyError::new(format!("items[{at}]: {rule}")))?;
+        }
+        let writes = request.writes();
+        let needed = coordinator
+            .admission()
+            .majority_quorum(request.level, writes)?;
+        // The size of the values to be read is not known, and after a commit it is too late to refuse them.
+        if context.is_memory_full && request.items.iter().any(|item| item.write.is_none()) {
+            return Err(Failure::Busy.into());
+        }
+        context.encoder.counters.count(Metric::Transactions);
+        let split =
+            |item: TransactionItem<'_>| (to_item(&item, now_ms), Box::<str>::from(item.key));
+        let (items, keys) = request.items.into_iter().map(split).unzip();
+        coordinator.start_transaction(request_id, items, needed);
+        let writes_since = writes.then_some(context.now);
+        Ok(PendingTransaction {
+            keys,
+            writes_since,
+            outcome: None,
+        })
+    }
+
+    /// Writes the response if the outcome has arrived.
+    pub(in crate::node::api) fn write_ready(
+        &self,
+        context: &mut Context<'_>,
+        options: ResponseOptions,
+    ) -> StreamProgress {
+        let (encoder, out) = (context.encoder, &mut *context.out);
+        match &self.outcome {
+            None => return StreamProgress::Waiting,
+            Some(Outcome::Transaction(Ok(results))) => {
+                encoder.transaction(out, options, &self.keys, results)
+            }
+            Some(outcome) => encoder.encode_outcome(out, options, outcome),
+        }
+        StreamProgress::Done
+    }
+}
+
+/// Returns the item for the coordinator, in which a time to live has become an expiry time.
+fn to_item(item: &TransactionItem<'_>, now_ms: u64) -> Item {
+    Item {
+        key: item.key.as_bytes().into(),
+        condition: item.options.condition.unwrap_or(Condition::Any),
+        if_present: item.options.if_present,
+        write: item.write.as_ref().map(|(content, effect)| ItemWrite {
+            effect: *effect,
+            change: item.options.entry(content.state(), *effect, now_ms),
+        }),
+    }
+}
