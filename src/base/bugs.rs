@@ -139,6 +139,22 @@ pub(crate) enum Bug {
     OneLocalReplicaSuffices,
     /// A membership change keeps each row on enough replicas of the cluster, but not of each zone.
     StreamsIgnoreZones,
+    /// A reader returns the value under an intent whose transaction is pending.
+    PendingIntentIgnored,
+    /// A reader returns the value that it has found under an intent whose record has since been released.
+    ReleasedIntentIgnored,
+    /// A transaction commits although a plain write has replaced one of its intents.
+    LocksNotValidated,
+    /// A transaction commits although another has an intent on a key that it has read.
+    OtherIntentsNotValidated,
+    /// A transaction's intents exist before its record does.
+    RecordBesideLocks,
+    /// A committed record is released before its intents are applied.
+    RecordReleasedEarly,
+    /// A coordinator that finds its record released after a commit runs the transaction again.
+    ReleaseTakenForAbort,
+    /// A committed value is stored although a later write has replaced its intent.
+    ApplyIgnoresIntent,
 }
 
 thread_local! {

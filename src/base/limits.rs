@@ -70,6 +70,14 @@ pub(crate) const TRANSACTION_RECORD_BYTES_MAX: usize =
 /// The longest time from a transaction's first read to its validation. A slower attempt is aborted, because a key that
 /// it found absent twice may have been written, deleted and purged in between.
 pub(crate) const TRANSACTION_ATTEMPT_MAX: Duration = Duration::from_secs(4);
+/// The maximum number of transactions in progress on one core. Further ones get 503.
+pub(crate) const TRANSACTIONS_PER_CORE_MAX: usize = 2048;
+/// The maximum number of keys that one transaction reads, locks or applies at a time.
+pub(crate) const TRANSACTION_KEYS_IN_FLIGHT_MAX: usize = 32;
+/// The longest time that a transaction waits for a backup. It then gets 503.
+pub(crate) const TRANSACTION_HOLD_WAIT_MAX: Duration = Duration::from_secs(10);
+/// The time for which a standalone node retries a transaction. A member uses `NETWORK_TIMEOUT`.
+pub(crate) const STANDALONE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum age at which a node purges a tombstone, whatever `GC_GRACE` says. It outlasts a transaction's attempt,
 /// even if the clocks of the writer and the replica differ.
 pub(crate) const TOMBSTONE_AGE_MIN: Duration =

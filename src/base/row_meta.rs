@@ -50,8 +50,8 @@ pub(crate) struct Metadata {
 /// Identifies one attempt of a transaction. An older transaction has a lower id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct TransactionId {
-    /// The start of the first attempt, in microseconds since 1970.
-    pub started_us: u64,
+    /// The start in milliseconds since 1970: of the attempt or, after repeated conflicts, of the first one.
+    pub started_ms: u64,
     /// The number in the key of the transaction's record.
     pub record: u64,
     pub attempt: u32,
@@ -59,14 +59,14 @@ pub(crate) struct TransactionId {
 
 impl TransactionId {
     pub(crate) fn put(self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.started_us.to_le_bytes());
+        out.extend_from_slice(&self.started_ms.to_le_bytes());
         out.extend_from_slice(&self.record.to_le_bytes());
         out.extend_from_slice(&self.attempt.to_le_bytes());
     }
 
     pub(crate) fn read(cursor: &mut Cursor<'_>) -> Result<TransactionId, Short> {
         Ok(TransactionId {
-            started_us: cursor.u64()?,
+            started_ms: cursor.u64()?,
             record: cursor.u64()?,
             attempt: cursor.u32()?,
         })
@@ -292,7 +292,7 @@ impl Metadata {
     /// Like [`Metadata::rewritten`], with an intent.
     pub(crate) fn locked(first: Version) -> Metadata {
         let intent = Some(TransactionId {
-            started_us: 1,
+            started_ms: 1,
             record: 2,
             attempt: 3,
         });
@@ -319,7 +319,7 @@ mod tests {
             mark: (bits & 2 != 0).then_some(0xabcd),
             lineage: (bits & 4 != 0).then_some(SAMPLE_LINEAGE),
             intent: (bits & 8 != 0).then_some(TransactionId {
-                started_us: 4,
+                started_ms: 4,
                 record: 0x0102,
                 attempt: 6,
             }),

@@ -10,7 +10,8 @@
 //!             has stored it without having promised a higher ballot.
 //! ```
 //!
-//! A new row is the change of one request (`request`), or of all increments that wait (`increments`).
+//! A new row is the change of one request (`request`), or of all increments that wait (`increments`). While the row
+//! has a transaction's intent, most requests wait for its removal (`blocked`).
 //!
 //! This is Paxos on a single key, with versions as ballots (docs/internals/cas.md). Any node may propose at any time.
 //! Queueing all requests of a key on one node only keeps proposers from preempting each other.
@@ -26,6 +27,8 @@
 //! Replies are counted in [`crate::cluster::quorum_tracker`], [`crate::cluster::read`] and [`crate::cluster::write`].
 //! The acceptor's promises are in `store::paxos::promises`.
 
+pub(crate) mod blocked;
+pub(crate) mod current_row;
 mod increments;
 pub(crate) mod proposer;
 pub(crate) mod queue;

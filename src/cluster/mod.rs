@@ -60,6 +60,7 @@ pub mod rebalance;
 pub(crate) mod reverse_search;
 pub mod ring;
 pub mod scan_plan;
+pub(crate) mod transaction;
 pub mod vote;
 pub mod write;
 

@@ -61,8 +61,10 @@ pub(crate) const PROTOCOL_VERSION_ZONE_REPLICAS: u16 = 6;
 pub(crate) const PROTOCOL_VERSION_COUNTER_EXPIRY: u16 = 7;
 /// The first protocol version whose members answer a scan with the sizes of values.
 pub(crate) const PROTOCOL_VERSION_SCAN_SIZES: u16 = 8;
+/// The first protocol version with intents, records and the steps of transactions.
+pub(crate) const PROTOCOL_VERSION_TRANSACTIONS: u16 = 8;
 /// The protocol version of this release.
-pub const PROTOCOL_VERSION_CURRENT: u16 = PROTOCOL_VERSION_SCAN_SIZES;
+pub const PROTOCOL_VERSION_CURRENT: u16 = PROTOCOL_VERSION_TRANSACTIONS;
 
 /// The beginning of the text of a topology [`Mismatch`].
 pub const TOPOLOGY_MISMATCH_PREFIX: &str = "topology differs in";

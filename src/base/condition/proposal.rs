@@ -5,6 +5,7 @@ use std::num::NonZeroU64;
 
 use super::Condition;
 use crate::base::record::{Entry, OwnedEntry};
+use crate::base::row_meta::TransactionId;
 use crate::base::version::Version;
 
 /// A conditional write of one key. In a message between members, `E` is a borrowed [`Entry`].
@@ -35,6 +36,27 @@ pub(crate) enum Effect {
     KeepValue,
     /// The current value is incremented. The proposed expiry applies only if the key has no value.
     Increment(Increment),
+    /// Nothing is written. Unlike other reads, this one does not wait for an intent to be resolved.
+    Peek,
+    /// A step of this transaction.
+    Step(TransactionStep, TransactionId),
+}
+
+/// What a transaction does to one of its keys, or to its record. The numbers are those in messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TransactionStep {
+    /// Puts the intent on the key.
+    Lock = 0,
+    /// Replaces the intent by the proposed entry.
+    Apply = 1,
+    /// Removes the intent.
+    Unlock = 2,
+    /// Replaces the pending record by the proposed entry.
+    Commit = 3,
+    /// Marks the pending record as aborted.
+    Abort = 4,
+    /// Deletes the record.
+    Release = 5,
 }
 
 /// An addition to a counter, whose result must lie between `min` and `max`, both included.
@@ -132,12 +154,19 @@ impl Effect {
         }
     }
 
+    pub(crate) fn step(self) -> Option<TransactionStep> {
+        match self {
+            Effect::Step(step, _) => Some(step),
+            _ => None,
+        }
+    }
+
     /// The text that tells this effect from others in an idempotency hash. It must be the same in all releases.
     pub(crate) fn idempotency_suffix(self) -> &'static str {
         match self {
             Effect::KeepExpiry => " keep expiry",
             Effect::KeepValue => " keep value",
-            Effect::Replace | Effect::Increment(_) => "",
+            Effect::Replace | Effect::Increment(_) | Effect::Peek | Effect::Step(..) => "",
         }
     }
 }
@@ -163,6 +192,12 @@ impl Verdict {
 }
 
 impl Increment {
+    /// The expiry time of a counter that this increment creates at `now_ms`, if it has a time to live.
+    pub(crate) fn expiry_from(self, now_ms: u64) -> Option<u64> {
+        self.ttl_ms
+            .map(|ttl_ms| now_ms.saturating_add(ttl_ms.get()))
+    }
+
     /// Returns the new value of a counter. `current` is `None` if the key's value is not an integer.
     pub(crate) fn add_to(self, current: Option<i64>) -> Result<i64, Rejection> {
         let sum = current.ok_or(Rejection::NotAnInteger)?.checked_add(self.by);

@@ -5,7 +5,8 @@
 //! increment remembers its result under the ballot, so that a later round that finds the row answers with that result
 //! instead of applying the increment again.
 
-use super::request::{Attempt, CurrentRow, Request};
+use super::current_row::CurrentRow;
+use super::request::{Attempt, Request};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::proposal::{Output, Verdict};
@@ -53,10 +54,9 @@ impl SharedIncrements {
                 continue;
             };
             if !is_present || bugs::is_active(Bug::ExpiryReplaced) {
-                ends_ms = match increment.and_then(|it| it.ttl_ms) {
-                    Some(ttl_ms) => Some(now_ms.saturating_add(ttl_ms.get())),
-                    None => request.proposed_meta().ends_ms,
-                };
+                ends_ms = increment
+                    .and_then(|it| it.expiry_from(now_ms))
+                    .or(request.proposed_meta().ends_ms);
             }
             // An `ends` in the past creates an expired value. The next increment then starts from 0 again.
             is_present = ends_ms.is_none_or(|ends_ms| ends_ms > now_ms);

@@ -18,6 +18,7 @@ use std::time::Duration;
 use super::queue::{CasQueue, CasResult, ProposedRow};
 use crate::base::condition::proposal::Proposal;
 use crate::base::record::OwnedEntry;
+use crate::base::row_meta::TransactionId;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 
@@ -103,7 +104,7 @@ pub(crate) enum Action<'a> {
     },
     /// Store the row, whose version is the ballot, on a majority and on at least `needed` replicas.
     Accept { row: &'a OwnedEntry, needed: u16 },
-    /// Every request has its result.
+    /// Every request has its result, or waits for an intent to be resolved.
     Finished,
 }
 
@@ -142,6 +143,25 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
 
     pub(crate) fn is_idle(&self) -> bool {
         self.phase == Phase::Idle
+    }
+
+    /// True if requests wait for an intent, so that [`Proposer::check_blocked`] must be called periodically.
+    pub(crate) fn has_blocked(&self) -> bool {
+        self.queue.has_blocked()
+    }
+
+    /// Returns the intent that blocks requests, if it is time to resolve it. An idle proposer must then be started, to
+    /// read the key again.
+    pub(crate) fn check_blocked(
+        &mut self,
+        now: Instant,
+        timeout: Duration,
+    ) -> Option<TransactionId> {
+        let overdue = self.queue.check_blocked(now, timeout);
+        if self.is_idle() {
+            self.queue.retry_blocked();
+        }
+        overdue
     }
 
     /// True while a standalone node must hold plain writes of the key back, because the read could miss them.
@@ -210,7 +230,7 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
             self.enter(Phase::Idle, Action::Finished)
         } else if !self.uses_paxos {
             self.enter(Phase::DrainLog, Action::DrainLog)
-        } else if skips_read {
+        } else if skips_read || self.queue.expects_write() {
             self.reserve_versions()
         } else {
             self.enter(Phase::Read, Action::Read)

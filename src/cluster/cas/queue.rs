@@ -1,16 +1,19 @@
 //! Pure. The conditional writes that wait for one key, and the rules that give each its result.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
+use super::blocked::Blocked;
+use super::current_row::CurrentRow;
 use super::increments::SharedIncrements;
-use super::request::{Attempt, CurrentRow, Evaluation, NEVER_WRITTEN, Request};
+use super::request::{Attempt, Evaluation, Request};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::Condition;
-use crate::base::condition::proposal::{Effect, Proposal, Verdict};
+use crate::base::condition::proposal::{Effect, Proposal, TransactionStep, Verdict};
 use crate::base::limits::{INCREMENTS_PER_KEY_MAX, WAITING_PER_KEY_MAX};
 use crate::base::record::OwnedEntry;
-use crate::base::row_meta::{Lineage, Metadata};
+use crate::base::row_meta::{Lineage, Metadata, TransactionId};
 use crate::base::time::Instant;
 use crate::base::version::Version;
 
@@ -23,6 +26,8 @@ pub(crate) struct CasQueue<A, F> {
     active: Vec<Request<A>>,
     /// The requests that have arrived since the current step began.
     waiting: Vec<Request<A>>,
+    /// The requests that an earlier step has found blocked. Any later chosen row may answer them.
+    blocked: Blocked<A>,
     /// The results that the caller has not yet collected.
     results: VecDeque<(A, CasResult<F>)>,
 }
@@ -31,7 +36,8 @@ pub(crate) struct CasQueue<A, F> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CasResult<F> {
     Decided(Verdict),
-    /// The key's current row, if any. This answers a read, which is queued with [`Condition::Never`].
+    /// The key's current row, if any. This answers a read, which is queued with [`Condition::Never`], and the commit or
+    /// abort of a transaction.
     Read(Option<OwnedEntry>),
     /// Nothing was written: either the queue was full, or other proposers kept preempting this one until the deadline.
     Contended,
@@ -53,6 +59,7 @@ impl<A, F> Default for CasQueue<A, F> {
         CasQueue {
             active: Vec::new(),
             waiting: Vec::new(),
+            blocked: Blocked::new(None),
             results: VecDeque::new(),
         }
     }
@@ -60,14 +67,21 @@ impl<A, F> Default for CasQueue<A, F> {
 
 impl<A: Copy, F: Clone> CasQueue<A, F> {
     /// True if the queue can take such a request. Reads and plain writes that have met a promise are always taken,
-    /// because they are limited elsewhere.
+    /// because they are limited elsewhere. So are the steps that finish a transaction, for which others wait.
     pub(crate) fn has_capacity_for(&self, condition: Condition, effect: Effect) -> bool {
-        let queued = self.active.len() + self.waiting.len();
+        let queued = self.active.len() + self.waiting.len() + self.blocked.requests.len();
         if effect.increment().is_some() {
             return queued < INCREMENTS_PER_KEY_MAX;
         }
-        let others = self.active.iter().chain(&self.waiting);
+        let others = self
+            .active
+            .iter()
+            .chain(&self.waiting)
+            .chain(&self.blocked.requests);
         matches!(condition, Condition::Never | Condition::Missed(_))
+            || effect
+                .step()
+                .is_some_and(|step| step != TransactionStep::Lock)
             || queued < WAITING_PER_KEY_MAX
             || others.filter(|it| !it.is_increment()).count() < WAITING_PER_KEY_MAX
     }
@@ -79,6 +93,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
             proposal,
             deadline,
             attempts: Vec::new(),
+            blocked_since: None,
         });
     }
 
@@ -101,6 +116,36 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     /// True if a client request that the current attempt has taken from the queue is still unanswered.
     pub(crate) fn has_active(&self) -> bool {
         !self.active.is_empty()
+    }
+
+    /// True if requests wait for an intent to be resolved.
+    pub(crate) fn has_blocked(&self) -> bool {
+        !self.blocked.requests.is_empty()
+    }
+
+    /// Ends the blocked requests that have waited too long. Returns the intent if it is time to resolve it.
+    pub(crate) fn check_blocked(
+        &mut self,
+        now: Instant,
+        timeout: Duration,
+    ) -> Option<TransactionId> {
+        let expired = self.blocked.take_expired(now, timeout);
+        self.results
+            .extend(expired.map(|it| (it.waiter, CasResult::Contended)));
+        self.blocked.take_overdue(now, timeout)
+    }
+
+    /// Queues the blocked requests again, because a plain write or another proposer may have removed the intent.
+    pub(crate) fn retry_blocked(&mut self) {
+        self.waiting.splice(..0, self.blocked.requests.drain(..));
+    }
+
+    /// True if a request of this step will almost certainly write, so that a read before its round would only delay it.
+    pub(crate) fn expects_write(&self) -> bool {
+        use TransactionStep::{Apply, Commit, Unlock};
+        self.active
+            .iter()
+            .any(|it| matches!(it.proposal.effect.step(), Some(Apply | Commit | Unlock)))
     }
 
     /// True if a proposal was sent and its outcome is unknown. A quorum read cannot settle that; a full Paxos round is
@@ -141,23 +186,29 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     /// successful accept phase. Requests whose condition holds stay queued for the next round.
     pub(crate) fn on_chosen(&mut self, state: Option<&OwnedEntry>, now_ms: u64) {
         let current = CurrentRow::of(state, now_ms);
-        self.active.retain_mut(|request| {
+        let earlier = self.blocked.on_chosen(current.intent);
+        for mut request in earlier.into_iter().chain(std::mem::take(&mut self.active)) {
             let evaluation = request.evaluate(&current);
             request.attempts.clear();
-            let first = current.lineage.first;
-            let result = match (evaluation, request.proposal.condition) {
-                (Evaluation::Write, _) => return true,
-                (Evaluation::Done(verdict), _) => CasResult::Decided(verdict),
-                (Evaluation::Rejected(_), Condition::Never) => CasResult::Read(state.cloned()),
-                (Evaluation::Rejected(why), _) => CasResult::Decided(Verdict {
+            let result = match evaluation {
+                Evaluation::Write => {
+                    self.active.push(request);
+                    continue;
+                }
+                Evaluation::Blocked => {
+                    self.blocked.requests.push(request);
+                    continue;
+                }
+                _ if request.returns_row() => CasResult::Read(state.cloned()),
+                Evaluation::Done(verdict) => CasResult::Decided(verdict),
+                Evaluation::Rejected(why) => CasResult::Decided(Verdict {
                     ends_ms: current.ends_ms.filter(|_| request.proposal.wants_expiry),
-                    ..Verdict::rejected(why, first)
+                    ..Verdict::rejected(why, current.lineage.first)
                 }),
-                (Evaluation::Superseded, _) => CasResult::Unknown,
+                Evaluation::Superseded => CasResult::Unknown,
             };
             self.results.push_back((request.waiter, result));
-            false
-        });
+        }
     }
 
     /// Builds the row to propose under `ballot`, given the newest row `state` from the prepare phase. The row is the
@@ -176,19 +227,9 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         }
         let current = CurrentRow::of(state, now_ms);
         let Lineage { first, base } = current.lineage;
-        // If a request has already taken effect, `state` must be chosen first: a new row of another request would hide
-        // that outcome.
-        let is_done =
-            |request: &Request<A>| matches!(request.evaluate(&current), Evaluation::Done(_));
-        let (any_done, any_proposed) = (self.active.iter().any(is_done), self.is_in_doubt());
-        let writer = self.active.iter().position(|request| {
-            !any_done
-                && request.is_proposed() == any_proposed
-                && request.evaluate(&current) == Evaluation::Write
-        });
         let lineage_from = |first| uses_paxos.then_some(Lineage { first, base });
-        let newest = state.map_or(NEVER_WRITTEN, OwnedEntry::as_entry);
-        let row = match writer {
+        let newest = current.stored;
+        let row = match self.next_writer(&current) {
             Some(at) if self.active[at].is_increment() => {
                 // Only the reserved timestamps above the current row can be versions of its successors.
                 let count_max = ballot.hlc.saturating_sub(newest.version.hlc).max(1);
@@ -198,9 +239,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
                 increments.propose(&mut self.active, ballot, lineage_from(ballot))
             }
             Some(at) => {
-                let (meta, content) = self.active[at].new_content(&current);
-                let lineage = lineage_from(ballot);
-                let row = Metadata { lineage, ..meta }.wrap(ballot, content);
+                let row = self.active[at].new_row(&current, ballot, lineage_from(ballot));
                 self.active[at].attempts.push(Attempt {
                     ballot: row.version,
                     applied: Some(Verdict::written(row.version)),
@@ -217,6 +256,31 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         let writers = self.active.iter().filter(|request| request.is_proposed());
         let needed = writers.map(|it| it.proposal.needed).max().unwrap_or(0);
         ProposedRow { row, needed }
+    }
+
+    /// Returns the position of the first request that may write over `current`. If that is a lock, the oldest
+    /// transaction goes first.
+    fn next_writer(&self, current: &CurrentRow<'_>) -> Option<usize> {
+        // If a request has already taken effect, the current row must be chosen first: a new row of another request
+        // would hide that outcome.
+        if self
+            .active
+            .iter()
+            .any(|it| matches!(it.evaluate(current), Evaluation::Done(_)))
+        {
+            return None;
+        }
+        let is_in_doubt = self.is_in_doubt();
+        let writers = self.active.iter().enumerate().filter(|(_, request)| {
+            request.is_proposed() == is_in_doubt && request.evaluate(current) == Evaluation::Write
+        });
+        match writers.clone().next()? {
+            (at, first) if first.locks_for().is_none() => Some(at),
+            _ => writers
+                .filter_map(|(at, it)| Some((it.locks_for()?, at)))
+                .min()
+                .map(|(_, at)| at),
+        }
     }
 
     /// Handles an accept phase in which no replica stored the row of `ballot`. Each writing request fails with `why`,

@@ -1,13 +1,15 @@
 //! Pure. One queued compare-and-set request, and its evaluation against a row of its key.
 
+use super::current_row::CurrentRow;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::Condition;
-use crate::base::condition::proposal::{Effect, Proposal, Rejection, Verdict, parse_integer};
-use crate::base::record::{Entry, OwnedEntry, State};
-use crate::base::row_meta::{Lineage, Metadata};
+use crate::base::condition::proposal::{Effect, Proposal, Rejection, TransactionStep, Verdict};
+use crate::base::record::OwnedEntry;
+use crate::base::row_meta::{Lineage, Metadata, TransactionId};
 use crate::base::time::Instant;
 use crate::base::version::Version;
+use crate::cluster::transaction::step;
 
 /// One queued compare-and-set request.
 #[derive(Debug)]
@@ -18,6 +20,8 @@ pub(super) struct Request<A> {
     /// The rows that were proposed since this request first took part in one, and that may still take effect. Their
     /// ballots ascend.
     pub attempts: Vec<Attempt>,
+    /// The first check at which the request waited for an intent.
+    pub blocked_since: Option<Instant>,
 }
 
 /// A proposed row, from the point of view of one request.
@@ -27,25 +31,6 @@ pub(super) struct Attempt {
     /// The request's result if this row takes effect. `None` means that the row holds neither the request nor an
     /// earlier attempt of it.
     pub applied: Option<Verdict>,
-}
-
-/// The row that stands in for a key that was never written: a tombstone with version zero.
-pub(super) const NEVER_WRITTEN: Entry<'static> = Entry {
-    version: Version::ZERO,
-    state: State::Deleted,
-};
-
-/// The parts of a key's current row that requests are evaluated against.
-pub(super) struct CurrentRow<'a> {
-    pub lineage: Lineage,
-    /// The hash of the idempotency key of the request that wrote the row.
-    idempotency_hash: Option<u64>,
-    /// The value that clients see. It is `Deleted` if the value has expired.
-    state: State<'a>,
-    /// The expiry time of that value.
-    pub ends_ms: Option<u64>,
-    /// The value as a counter: 0 if there is no value, and `None` if the value is not an integer.
-    pub count: Option<i64>,
 }
 
 /// The result of evaluating one request against a row.
@@ -58,55 +43,44 @@ pub(super) enum Evaluation {
     Rejected(Rejection),
     /// The request's row was proposed, but later writes hide whether it took effect.
     Superseded,
-}
-
-impl<'a> CurrentRow<'a> {
-    pub(super) fn of(row: Option<&'a OwnedEntry>, now_ms: u64) -> CurrentRow<'a> {
-        let entry = row.map_or(NEVER_WRITTEN, OwnedEntry::as_entry);
-        let (meta, _) = entry.metadata();
-        let (first, base) = (entry.version, entry.version);
-        let (visible, ends_ms) = entry.client_view(now_ms);
-        CurrentRow {
-            lineage: meta.lineage.unwrap_or(Lineage { first, base }),
-            idempotency_hash: meta.mark,
-            state: visible.state,
-            ends_ms,
-            count: visible.value().map_or(Some(0), parse_integer),
-        }
-    }
-
-    pub(super) fn is_present(&self) -> bool {
-        matches!(self.state, State::Live { .. })
-    }
+    /// The request must wait until the row's intent is resolved.
+    Blocked,
 }
 
 impl<A> Request<A> {
     /// Evaluates this request against the key's current row.
     pub(super) fn evaluate(&self, current: &CurrentRow<'_>) -> Evaluation {
+        let Proposal {
+            condition,
+            if_present,
+            effect,
+            ..
+        } = self.proposal;
+        if let Effect::Step(step, id) = effect {
+            return match step::is_done(step, id, self.proposal.change.as_entry(), current) {
+                true => Evaluation::Done(Verdict::written(current.stored.version)),
+                false if step == TransactionStep::Lock && current.intent.is_some() => {
+                    Evaluation::Blocked
+                }
+                false => Evaluation::Write,
+            };
+        }
         if let Some(evaluation) = self.find_earlier_effect(current) {
             return evaluation;
         }
-        let Lineage { first, base } = current.lineage;
-        let holds = match self.proposal.condition {
+        match condition {
             // The preempted plain write is done: a round has built on it, or a concurrent plain write has replaced it.
-            Condition::Missed(version) if base >= version && !bugs::is_active(Bug::BaseIgnored) => {
-                return Evaluation::Done(Verdict::written(version));
+            Condition::Missed(version)
+                if current.lineage.base >= version && !bugs::is_active(Bug::BaseIgnored) =>
+            {
+                Evaluation::Done(Verdict::written(version))
             }
-            Condition::Any | Condition::Missed(_) => true,
-            Condition::Absent => !current.is_present(),
-            Condition::Present => current.is_present(),
-            Condition::Is(version) => first == version,
-            Condition::Never => false,
-        };
-        match self.proposal.effect {
-            Effect::KeepValue if !current.is_present() => Evaluation::Rejected(Rejection::NoValue),
-            _ if !holds || self.proposal.if_present && !current.is_present() => {
-                Evaluation::Rejected(Rejection::ConditionFalse)
-            }
-            Effect::Increment(increment) => increment
-                .add_to(current.count)
-                .map_or_else(Evaluation::Rejected, |_| Evaluation::Write),
-            Effect::Replace | Effect::KeepExpiry | Effect::KeepValue => Evaluation::Write,
+            // Like any plain write, it replaces an intent.
+            Condition::Missed(_) => Evaluation::Write,
+            _ if current.intent.is_some() && effect != Effect::Peek => Evaluation::Blocked,
+            _ => current
+                .check(condition, if_present, effect)
+                .map_or_else(Evaluation::Rejected, |()| Evaluation::Write),
         }
     }
 
@@ -130,24 +104,37 @@ impl<A> Request<A> {
             .then_some(Evaluation::Superseded)
     }
 
-    /// Returns the metadata and the value or tombstone that this request writes over `current`. Increments are handled
-    /// by [`super::increments`] instead.
-    pub(super) fn new_content<'a>(&'a self, current: &CurrentRow<'a>) -> (Metadata, State<'a>) {
-        let (meta, state) = self.proposal.change.as_entry().metadata();
-        let with_current_expiry = Metadata {
-            ends_ms: current.ends_ms,
-            ..meta
-        };
-        match self.proposal.effect {
-            // An expiry time in the past has turned the request into a deletion.
-            _ if state == State::Deleted => (meta, state),
-            Effect::KeepExpiry => (with_current_expiry, state),
-            Effect::KeepValue if bugs::is_active(Bug::ExpiryUnchanged) => {
-                (with_current_expiry, current.state)
-            }
-            Effect::KeepValue => (meta, current.state),
-            Effect::Replace | Effect::Increment(_) => (meta, state),
+    /// Returns the row that this request writes over `current`. Increments are handled by [`super::increments`]
+    /// instead.
+    pub(super) fn new_row(
+        &self,
+        current: &CurrentRow<'_>,
+        ballot: Version,
+        lineage: Option<Lineage>,
+    ) -> OwnedEntry {
+        let change = self.proposal.change.as_entry();
+        if let Effect::Step(step, id) = self.proposal.effect {
+            return step::new_row(step, id, change, current, ballot);
         }
+        let (meta, content) = current.new_content(self.proposal.effect, change);
+        Metadata { lineage, ..meta }.wrap(ballot, content)
+    }
+
+    /// The transaction whose intent this request is to put on the key, if any.
+    pub(super) fn locks_for(&self) -> Option<TransactionId> {
+        match self.proposal.effect {
+            Effect::Step(TransactionStep::Lock, id) => Some(id),
+            _ => None,
+        }
+    }
+
+    /// True if the request is answered with the chosen row instead of a verdict.
+    pub(super) fn returns_row(&self) -> bool {
+        self.proposal.condition == Condition::Never
+            || matches!(
+                self.proposal.effect.step(),
+                Some(TransactionStep::Commit | TransactionStep::Abort)
+            )
     }
 
     pub(super) fn proposed_meta(&self) -> Metadata {
@@ -163,8 +150,10 @@ impl<A> Request<A> {
         self.proposal.effect.increment().is_some()
     }
 
-    /// True if the request writes a value rather than a tombstone.
+    /// True if the request writes a value rather than a tombstone. A committed value does not count, because a full
+    /// disk must not refuse it.
     pub(super) fn adds_data(&self) -> bool {
         !self.proposal.change.as_entry().is_deletion()
+            && self.proposal.effect.step() != Some(TransactionStep::Apply)
     }
 }

@@ -91,6 +91,11 @@ impl Admission<'_> {
         self.may_write(|members| members.may_request(proposal))
     }
 
+    /// Fails if a member is too old for transactions.
+    pub(crate) fn may_transact(self) -> Result<(), Denied> {
+        self.may_write(Membership::may_transact)
+    }
+
     /// True if `level` requires more replicas than the configured W and R, or replicas in this node's zone that it has
     /// not reached.
     pub(crate) fn exceeds_default_quorum(self, level: ConsistencyLevel) -> bool {

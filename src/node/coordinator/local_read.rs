@@ -35,7 +35,7 @@ impl Coordinator {
         };
         let got = store.get(&key, hash, |entry| entry.map(|entry| entry.to_owned()));
         match got {
-            Ok(Lookup::Answer(entry)) => self.finish_local_read(client, entry, after),
+            Ok(Lookup::Answer(entry)) => self.finish_local_read(client, &key, entry, after),
             Ok(Lookup::Disk(miss)) => {
                 let read = LocalRead {
                     client,
@@ -79,18 +79,28 @@ impl Coordinator {
         } = *read;
         match got {
             Err(failure) => self.read_from_other_replicas(client, &key, hash, failure),
-            Ok(entry) => self.finish_local_read(client, entry, after),
+            Ok(entry) => self.finish_local_read(client, &key, entry, after),
         }
     }
 
-    fn finish_local_read(&mut self, client: ReplyTo, entry: Option<OwnedEntry>, after: Version) {
+    fn finish_local_read(
+        &mut self,
+        client: ReplyTo,
+        key: &[u8],
+        entry: Option<OwnedEntry>,
+        after: Version,
+    ) {
         let version = entry.as_ref().map(|entry| entry.version);
         self.shards.observe(version.unwrap_or(Version::ZERO));
         let found = match is_stale(version, after) {
             true => Err(Failure::Stale),
             false => Ok(entry),
         };
-        self.reply(client, Reply::Got(found));
+        match found {
+            // The only replica is a majority.
+            Ok(row) if !self.has_other_replicas() => self.answer_majority_read(client, key, row),
+            found => self.reply(client, Reply::Got(found)),
+        }
     }
 }
 

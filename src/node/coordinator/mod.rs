@@ -7,7 +7,7 @@
 //! - `write` assigns a version and waits for W replicas. `batch` writes many keys, and `split` divides a write whose
 //!   rows no longer share their replicas.
 //! - `quorum_query` asks a majority for its newest version, or for Paxos promises.
-//! - `cas` runs compare-and-set.
+//! - `cas` runs compare-and-set, and `transaction` builds transactions on it.
 //! - `read` consults R replicas and does read repair. `local_read` handles reads that the local replica answers alone.
 //! - `multi_read` orders and paces the reads of a multi-get.
 //! - `scan` merges the rows of shards and replicas in key order.
@@ -40,6 +40,7 @@ mod replies;
 pub(super) mod scan;
 mod split;
 pub(super) mod timers;
+pub(super) mod transaction;
 mod waits;
 mod write;
 
@@ -57,6 +58,7 @@ use self::read::PendingRead;
 use self::replicas::Replicas;
 use self::scan::{ScanContext, Scans};
 use self::split::SplitWrite;
+use self::transaction::Transactions;
 use self::write::PendingWrite;
 use super::admin::Admin;
 use super::admin::context::{AdminContext, Answer, ClusterParts};
@@ -83,6 +85,7 @@ pub(crate) struct Coordinator {
     pending: Slab<Pending>,
     queries: QuorumQueries,
     cas: Cas,
+    transactions: Transactions,
     /// The number of client reads that wait for the disk, another core or other replicas.
     pending_reads: usize,
     scans: Scans,
@@ -145,6 +148,7 @@ impl Coordinator {
         data_dir: PathBuf,
     ) -> Coordinator {
         Coordinator {
+            transactions: Transactions::new(&shards, cluster.as_deref()),
             admin: Admin::new(shards.rt.now()),
             shards,
             cluster,
@@ -182,6 +186,7 @@ impl Coordinator {
         self.pending.len() > 0
             || self.queries.is_busy()
             || self.cas.is_busy()
+            || self.transactions.is_busy()
             || self.scans.is_busy()
             || self.shards.is_busy()
             || self.admin.is_busy()

@@ -216,6 +216,7 @@ impl Coordinator {
                 shards.observe(version.unwrap_or(Version::ZERO));
                 let value = entry.and_then(|entry| entry.value()).unwrap_or_default();
                 match is_stale(version, options.after) {
+                    _ if entry.is_some_and(|it| it.intent().is_some()) => Err(value.len()),
                     true => Ok(Err(Failure::Stale)),
                     false if value.len() > SMALL_REQUEST_BYTES_MAX && shards.memory.is_full() => {
                         Err(value.len())
@@ -226,7 +227,7 @@ impl Coordinator {
         });
         let got = match got {
             Some(Ok(Lookup::Answer(Ok(answer)))) => return Some(answer),
-            // The value is in memory, but the response must wait for the memory budget.
+            // The value is in memory, but the response must wait for the memory budget, or perhaps for an intent.
             Some(Ok(Lookup::Answer(Err(bytes)))) => Some(Ok(bytes)),
             Some(Ok(Lookup::Disk(miss))) => Some(Ok(miss.bytes())),
             Some(Err(error)) => Some(Err(error)),
@@ -535,8 +536,12 @@ impl Coordinator {
             self.shards.observe(entry.version);
         }
         let shard = pending.hash.shard(self.shards.owners.shards());
-        let found = found.map_err(|why| self.add_failure_detail(why, shard));
-        self.reply(pending.client, Reply::Got(found));
+        match found.map_err(|why| self.add_failure_detail(why, shard)) {
+            Ok(row) if pending.promise_check == PromiseCheck::Enforce => {
+                self.answer_majority_read(pending.client, &pending.key, row)
+            }
+            found => self.reply(pending.client, Reply::Got(found)),
+        }
     }
 
     /// Handles a read that was preempted by a promise: repeats it, or passes it to the key's proposer.

@@ -1,8 +1,10 @@
 //! What a request needs to know about the replicas of its keys. A standalone node is the only replica of every key.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use crate::base::hash::KeyHash;
+use crate::base::limits::STANDALONE_TIMEOUT;
 use crate::base::member::NodeId;
 use crate::base::record::Row;
 use crate::base::slices::Slice;
@@ -26,6 +28,17 @@ impl Replicas<'_> {
     /// The replication factor N.
     pub(super) fn replication_factor(self) -> u16 {
         self.members.map_or(1, Membership::replication_factor)
+    }
+
+    /// `NETWORK_TIMEOUT`, or its counterpart on a standalone node.
+    pub(super) fn timeout(self) -> Duration {
+        self.members
+            .map_or(STANDALONE_TIMEOUT, |it| it.config.timeout)
+    }
+
+    /// True if this node may write rows of its own accord.
+    pub(super) fn may_propose(self) -> bool {
+        self.members.is_none_or(Membership::may_propose)
     }
 
     pub(super) fn me(self) -> Option<NodeId> {

@@ -82,7 +82,12 @@ impl Coordinator {
         let cluster = self.cluster.as_ref();
         let repair = cluster.map_or(Poll::Pending, |cluster| cluster.repair.poll_any(cx));
         let reconfig = cluster.map_or(Poll::Pending, |cluster| cluster.reconfig.poll_any(cx));
-        match shards.is_ready() || repair.is_ready() || reconfig.is_ready() {
+        let transactions = self.transactions.poll_any(cx);
+        match shards.is_ready()
+            || transactions.is_ready()
+            || repair.is_ready()
+            || reconfig.is_ready()
+        {
             true => Poll::Ready(()),
             false => Poll::Pending,
         }
@@ -91,12 +96,13 @@ impl Coordinator {
     /// Delivers the results of finished tasks, and returns their number. Each may be a page with a row of 8 MiB, so
     /// after `LOOP_ITERATION_BUDGET` the rest is left for the next loop iteration.
     pub(crate) fn deliver_task_results(&mut self) -> usize {
+        let calls = self.run_transaction_calls();
         // Results that arrive during this call wait too, so that the call always ends.
         let replies = self.shards.task_reply_count();
         let cluster = self.cluster.as_ref();
         let repair_results = cluster.map_or(0, |cluster| cluster.repair.finished_tasks());
         if replies + repair_results == 0 {
-            return 0;
+            return calls;
         }
         let deadline = self.now() + LOOP_ITERATION_BUDGET;
         let mut taken = 0;
@@ -116,7 +122,7 @@ impl Coordinator {
                 break;
             }
         }
-        taken
+        calls + taken
     }
 
     /// Delivers a reply to the request that waits for it.
@@ -180,6 +186,10 @@ impl Coordinator {
             (ReplyTo::Cas(ticket), reply, _) => {
                 self.with_cas(|cas, core| cas.on_step(core, ticket, reply))
             }
+            (ReplyTo::BlockedCas(ticket), ..) => {
+                self.with_cas(|cas, core| cas.check_blocked(core, ticket))
+            }
+            (ReplyTo::Transaction(ticket), reply, _) => self.transactions.on_reply(ticket, reply),
             (ReplyTo::PreemptedWrite(ticket), reply, _) => {
                 self.with_cas(|cas, core| cas.on_row_resolved(core, ticket, &reply))
             }

@@ -32,6 +32,7 @@ impl Coordinator {
         let local = [
             self.admin.wake_at(),
             self.watches.tick_at,
+            self.transactions.wake_at(&self.shards),
             self.shards.subscribers_due_at(),
         ];
         let local = local.into_iter().flatten().min();
@@ -72,6 +73,7 @@ impl Coordinator {
         let (watches, mut core) = self.watches();
         watches.poll(&mut core, now);
         self.shards.poll_subscribers(now);
+        self.poll_transactions(now);
         while let Some(timer) = self
             .cluster
             .as_mut()

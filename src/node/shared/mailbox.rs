@@ -34,6 +34,10 @@ pub(crate) enum ReplyTo {
     ReadRepair(u64),
     /// The compare-and-set queue of a key, for its current step.
     Cas(u64),
+    /// The same queue, for the next check of its requests that wait for an intent.
+    BlockedCas(u64),
+    /// The task of a transaction, for one of its operations.
+    Transaction(u64),
     /// A plain write that was preempted by a Paxos promise, for one of its rows.
     PreemptedWrite(u64),
     /// A conditional write that accepts several versions, for its current attempt.

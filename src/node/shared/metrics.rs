@@ -48,7 +48,7 @@ metrics! {
         Deletes = 4, "deletes", op = "delete";
         Batches = 2, "batches", op = "batch";
         Scans = 3, "scans", op = "scan";
-        Transactions = 63, "transactions", op = "txn";
+        Transactions = 70, "transactions", op = "txn";
     }
     "kvstore_error_answers_total": "Responses with an error status, except Not Found for a missing key." {
         BadRequests = 31, "bad_requests", class = "4xx";
@@ -70,6 +70,15 @@ metrics! {
     "kvstore_failed_writes_total":
     "Accepted puts, deletions, batches and transactions that failed; a false condition (412) is not a failure." {
         WritesFailed = 34, "writes_failed";
+    }
+    "kvstore_transaction_retries_total": "Attempts of transactions that were repeated, mostly after a conflict." {
+        TransactionRetries = 67, "transaction_retries";
+    }
+    "kvstore_resolved_intents_total": "Intents resolved for a coordinator that was slow or dead, or in a deadlock." {
+        IntentsResolved = 68, "resolved_intents";
+    }
+    "kvstore_transaction_records": "Records of running and recent transactions that this node stores." {
+        TransactionRecords = 69, "transaction_records";
     }
     "kvstore_hedged_requests_total":
     "Reads and version queries that were also sent to a further replica, because a reply was late." {

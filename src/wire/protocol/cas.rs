@@ -10,6 +10,8 @@
 //! condition = 0 ANY | 1 ABSENT | 2 PRESENT | 3 IS version | 4 MISSED version | 5 NEVER
 //! update    = flags u8, effect       flags = 1 IF_PRESENT, 2 WANTS_EXPIRY (since protocol version 7; allows kind ae)
 //! effect    = 0 REPLACE | 1 KEEP_EXPIRY | 2 KEEP_VALUE | 3 INCREMENT by i64, min i64, max i64, ttl_ms u64 (0 = none)
+//!           | 4 PEEK | 5 STEP step, transaction id                                     (both since protocol version 8)
+//! step      = 0 LOCK | 1 APPLY | 2 UNLOCK | 3 COMMIT | 4 ABORT | 5 RELEASE
 //! rejection = 0 NO_VALUE | 1 NOT_AN_INTEGER | 2 OVERFLOW | 3 OUT_OF_BOUNDS
 //! ```
 
@@ -17,10 +19,15 @@ use std::num::NonZeroU64;
 
 use crate::base::codec::{Cursor, put_version};
 use crate::base::condition::Condition;
-use crate::base::condition::proposal::{Effect, Increment, Output, Proposal, Rejection, Verdict};
+use crate::base::condition::proposal::{
+    Effect, Increment, Output, Proposal, Rejection, TransactionStep, Verdict,
+};
 use crate::base::record::Entry;
+use crate::base::row_meta::TransactionId;
 use crate::wire::codec::{Malformed, put_entry, read_entry, read_flags, read_version};
-use crate::wire::hello::{PROTOCOL_VERSION_COUNTER_EXPIRY, PROTOCOL_VERSION_UPDATES};
+use crate::wire::hello::{
+    PROTOCOL_VERSION_COUNTER_EXPIRY, PROTOCOL_VERSION_TRANSACTIONS, PROTOCOL_VERSION_UPDATES,
+};
 
 pub(super) const REPLACE: u8 = 0x14;
 pub(super) const UPDATE: u8 = 0x2c;
@@ -40,10 +47,16 @@ pub(crate) struct Upgrade {
 }
 
 impl Upgrade {
+    pub(crate) const TRANSACTIONS: Upgrade = Upgrade {
+        protocol_version: PROTOCOL_VERSION_TRANSACTIONS,
+        requirement: "transactions need a kvstore later than 0.9.0",
+    };
+
     /// Returns `None` if every member that knows compare-and-set can decide `proposal`.
     pub(crate) fn needed_for<E>(proposal: &Proposal<E>) -> Option<Upgrade> {
         match proposal.effect {
             Effect::Replace if !proposal.if_present => None,
+            Effect::Peek | Effect::Step(..) => Some(Upgrade::TRANSACTIONS),
             // 0.9.0 would ignore the condition if the increment shared a row with others.
             Effect::Increment(_) if proposal.if_present => Some(Upgrade {
                 protocol_version: PROTOCOL_VERSION_COUNTER_EXPIRY,
@@ -194,6 +207,11 @@ fn put_effect(out: &mut Vec<u8>, effect: Effect) {
             out.extend([by, min, max].into_iter().flat_map(i64::to_le_bytes));
             out.extend(ttl_ms.map_or(0, NonZeroU64::get).to_le_bytes());
         }
+        Effect::Peek => out.push(4),
+        Effect::Step(step, id) => {
+            out.extend([5, step as u8]);
+            id.put(out);
+        }
     }
 }
 
@@ -208,6 +226,20 @@ fn read_effect(cursor: &mut Cursor<'_>) -> Result<Effect, Malformed> {
             max: cursor.u64()?.cast_signed(),
             ttl_ms: NonZeroU64::new(cursor.u64()?),
         }),
+        4 => Effect::Peek,
+        5 => Effect::Step(read_step(cursor)?, TransactionId::read(cursor)?),
+        _ => return Err(Malformed),
+    })
+}
+
+fn read_step(cursor: &mut Cursor<'_>) -> Result<TransactionStep, Malformed> {
+    Ok(match cursor.u8()? {
+        0 => TransactionStep::Lock,
+        1 => TransactionStep::Apply,
+        2 => TransactionStep::Unlock,
+        3 => TransactionStep::Commit,
+        4 => TransactionStep::Abort,
+        5 => TransactionStep::Release,
         _ => return Err(Malformed),
     })
 }
@@ -286,6 +318,30 @@ mod tests {
             let mut body = fields.to_vec();
             base.put_body(&mut body);
             assert_encoding(&message, kind, &body);
+        }
+    }
+
+    #[test]
+    fn the_steps_of_transactions_have_fixed_bytes() {
+        use TransactionStep::{Abort, Apply, Commit, Lock, Release, Unlock};
+        let id = TransactionId {
+            started_ms: 1,
+            record: 2,
+            attempt: 3,
+        };
+        let id_bytes = b"\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0";
+        let steps = (0..).zip([Lock, Apply, Unlock, Commit, Abort, Release]);
+        let steps = steps.map(|(number, step)| {
+            (
+                Effect::Step(step, id),
+                [&[5, number], &id_bytes[..]].concat(),
+            )
+        });
+        for (effect, expected) in steps.chain([(Effect::Peek, vec![4])]) {
+            let mut bytes = Vec::new();
+            put_effect(&mut bytes, effect);
+            assert_eq!(bytes, expected);
+            assert_eq!(read_effect(&mut Cursor::new(&bytes)), Ok(effect));
         }
     }
 

@@ -28,6 +28,7 @@ impl<'o> Subject<'o> {
         match op {
             Op::Get { key, .. } | Op::Write(KeyWrite { key, .. }) => Subject::Key(key),
             Op::Batch(items, _) => Subject::Keys(items.len()),
+            Op::Transaction(request) => Subject::Keys(request.items.len()),
             Op::MultiGet { keys, .. } => Subject::Keys(keys.len()),
             Op::DeletePrefix(request) => Subject::Prefix(&request.prefix),
             Op::Collection(prefix) => Subject::Prefix(prefix),
@@ -68,6 +69,10 @@ impl<'o> Subject<'o> {
 pub(in crate::node::api) fn access_at<'o>(op: &'o Op<'_>, at: usize) -> (Option<&'o [u8]>, bool) {
     match (op, Subject::of(op)) {
         (Op::Batch(items, _), _) => (Some(items[at].key.as_bytes()), true),
+        (Op::Transaction(request), _) => {
+            let item = &request.items[at];
+            (Some(item.key.as_bytes()), item.write.is_some())
+        }
         (Op::MultiGet { keys, .. }, _) => (Some(&keys[at]), false),
         (_, Subject::Key(key)) => (Some(key), op.access() == Access::Write),
         _ => (None, matches!(op, Op::DeletePrefix(_))),

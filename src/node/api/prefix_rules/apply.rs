@@ -90,7 +90,7 @@ impl Rule {
             (_, Effect::Increment(increment)) => {
                 increment.ttl_ms = NonZeroU64::new(ttl.as_millis() as u64)
             }
-            (_, Effect::Replace) => {}
+            (_, Effect::Replace | Effect::Peek | Effect::Step(..)) => {}
         }
         *expiry = Some(Expiry::ByRule(ttl));
     }

@@ -1,10 +1,11 @@
 //! Forwards compare-and-set requests to the proposer of their key.
 //!
-//! Three kinds of request take this path:
+//! Four kinds of request take this path:
 //!
 //! - A client's conditional write.
 //! - A plain write that was preempted by a promise, with `Condition::Missed`.
-//! - A read that was preempted by a promise, with `Condition::Never`.
+//! - A read that was preempted by a promise or has met an intent, with `Condition::Never`.
+//! - A read or a step of a transaction.
 //!
 //! A request goes to the core that owns its key, and from there to the proposer that `choice` finds. If that
 //! replica refuses, the next one is tried, and finally this node proposes itself. A forwarded write is sent again only

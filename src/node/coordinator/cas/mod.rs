@@ -24,6 +24,7 @@ use super::Coordinator;
 use super::context::RequestContext;
 use super::write::WriteRequest;
 use crate::base::condition::Condition;
+use crate::base::row_meta::TransactionId;
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::base::version::Version;
@@ -46,6 +47,8 @@ pub(super) struct Cas {
     last_sweep: Instant,
     /// The replies that the coordinator has yet to deliver.
     replies: VecDeque<(ReplyTo, Reply)>,
+    /// A key with an intent that the coordinator has yet to resolve.
+    overdue_intent: Option<(Box<[u8]>, TransactionId)>,
 }
 
 impl Cas {
@@ -60,6 +63,7 @@ impl Cas {
             successors: Successors::default(),
             last_sweep: Instant::default(),
             replies: VecDeque::new(),
+            overdue_intent: None,
         }
     }
 
@@ -89,6 +93,9 @@ impl Coordinator {
         let mut core = RequestContext::new(&mut self.shards, &mut self.cluster);
         if let Some(step) = work(&mut self.cas, &mut core) {
             self.start_cas_step(step);
+        }
+        if let Some((key, id)) = self.cas.overdue_intent.take() {
+            self.transactions.resolve_intent(key, id);
         }
         while let Some((reply_to, reply)) = self.cas.replies.pop_front() {
             self.reply(reply_to, reply);

@@ -15,6 +15,7 @@ use crate::base::record::{OwnedRow, Row};
 use crate::base::slices::Slice;
 use crate::base::time::Instant;
 use crate::base::version::Version;
+use crate::cluster::cas::blocked::BLOCKED_CHECK_INTERVAL;
 use crate::cluster::cas::proposer::{Action, Event, Now, Proposer};
 use crate::cluster::cas::queue::CasResult;
 use crate::cluster::quorum::Required;
@@ -35,6 +36,8 @@ pub(super) struct Round {
     pub key: Box<[u8]>,
     pub hash: KeyHash,
     proposer: Proposer<Waiter, Failure>,
+    /// True while a check of the blocked requests is scheduled.
+    has_timer: bool,
 }
 
 /// A request that waits in a key's queue.
@@ -99,7 +102,12 @@ impl Cas {
         };
         let ticket = self.by_key.get(&cas.key);
         if let Some(round) = ticket.and_then(|it| self.rounds.get_mut(*it)) {
+            let ticket = round.ticket;
             return match round.proposer.enqueue(waiter, cas.proposal, deadline) {
+                true if round.proposer.is_idle() => {
+                    let round = self.rounds.take(ticket)?;
+                    self.resume(core, round, Event::Done)
+                }
                 true => None,
                 false => self.answer(reply_to, failure_reply(condition, Failure::Contended)),
             };
@@ -109,6 +117,7 @@ impl Cas {
             hash: KeyHash::of(&cas.key),
             key: cas.key,
             proposer: Proposer::new(core.cluster.is_some()),
+            has_timer: false,
         });
         self.by_key.insert(round.key.clone(), round.ticket);
         round.proposer.enqueue(waiter, cas.proposal, deadline);
@@ -128,6 +137,25 @@ impl Cas {
             return None;
         };
         self.resume(core, round, event_of(reply))
+    }
+
+    /// Checks the requests of a round that wait for an intent.
+    pub(in crate::node::coordinator) fn check_blocked(
+        &mut self,
+        core: &mut RequestContext<'_>,
+        ticket: u64,
+    ) -> Option<Step> {
+        let mut round = self.rounds.take(ticket)?;
+        round.has_timer = false;
+        let overdue = round
+            .proposer
+            .check_blocked(core.now(), core.replicas().timeout());
+        self.overdue_intent = overdue.map(|id| (round.key.clone(), id));
+        if round.proposer.is_idle() {
+            return self.resume(core, round, Event::Done);
+        }
+        self.suspend(core.shards, round);
+        None
     }
 
     fn resume(
@@ -211,7 +239,7 @@ impl Cas {
         }
     }
 
-    /// Replies to the requests that are decided, and then returns the round to its slot, or frees it if it is idle.
+    /// Replies to the requests that are decided, and then returns the round to its slot, or frees it if none is left.
     pub(super) fn suspend(&mut self, shards: &mut Shards, mut round: Box<Round>) {
         while let Some((waiter, result)) = round.proposer.next_result() {
             let (reply_to, reply) = (waiter.reply_to, reply_of(result, waiter.condition));
@@ -223,7 +251,10 @@ impl Cas {
                 _ => self.replies.push_back((reply_to, reply)),
             }
         }
-        if round.proposer.is_idle() {
+        if round.proposer.has_blocked() && !std::mem::replace(&mut round.has_timer, true) {
+            shards.wake_after(BLOCKED_CHECK_INTERVAL, ReplyTo::BlockedCas(round.ticket));
+        }
+        if round.proposer.is_idle() && !round.proposer.has_blocked() {
             self.by_key.remove(&round.key);
             self.rounds.free(round.ticket);
         } else {

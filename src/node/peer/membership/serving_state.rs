@@ -196,6 +196,15 @@ impl Membership {
         })
     }
 
+    /// Fails if a member is too old for transactions.
+    pub(crate) fn may_transact(&self) -> Result<(), NotServing> {
+        let Upgrade {
+            protocol_version,
+            requirement,
+        } = Upgrade::TRANSACTIONS;
+        self.check_upgraded(protocol_version, requirement)
+    }
+
     /// Fails if any other member has a protocol version below `first`. `requirement` begins the message.
     fn check_upgraded(&self, first: u16, requirement: &str) -> Result<(), NotServing> {
         let old = self

@@ -6,7 +6,7 @@ use crate::http::request::Method;
 use crate::node::tests::client::with_client;
 
 /// Runs a test on a standalone node, and through each node of a cluster. Two of those forward to the proposer.
-fn on_every_kind_of_node(test: impl Fn(&TestCluster, u16)) {
+pub(super) fn on_every_kind_of_node(test: impl Fn(&TestCluster, u16)) {
     test(&standalone(), A);
     for node in [A, B, C] {
         test(&with_majorities(u64::from(node)).started(), node);

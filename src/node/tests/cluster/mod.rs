@@ -38,6 +38,7 @@ mod shard_rebuild;
 mod shutdown;
 mod startup;
 mod tombstone_purge;
+mod transactions;
 mod watch;
 mod write_order;
 mod zones;

@@ -325,6 +325,12 @@ fn standalone_with_memory(request_bytes: u64) -> TestCluster {
     let cluster = TestCluster::new(0);
     cluster.setup(A).shards.set(1);
     cluster.wipe(A, 100);
+    boot_standalone(&cluster, request_bytes);
+    cluster
+}
+
+/// Starts or restarts the node A without a cluster.
+pub(super) fn boot_standalone(cluster: &TestCluster, request_bytes: u64) {
     let standalone_config = || crate::node::NodeConfig {
         cluster: None,
         ..cluster.config(A)
@@ -338,7 +344,6 @@ fn standalone_with_memory(request_bytes: u64) -> TestCluster {
         &cluster.setup(A).core_results,
     );
     crate::node::tests::boot::until_announced(&cluster.world, &started);
-    cluster
 }
 
 #[test]

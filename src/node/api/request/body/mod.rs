@@ -37,8 +37,8 @@ mod transaction;
 
 pub(crate) use self::items::parse_batch;
 pub(super) use self::keys::parse_keys;
-pub use crate::compat::bodies::{BadBody, batch, put};
 pub(super) use self::transaction::parse_transaction;
+pub use crate::compat::bodies::{BadBody, batch, put};
 pub(crate) use crate::node::coordinator::batch::Content;
 
 /// One requested write. The key has 1..=`KEY_BYTES_MAX` bytes, the value at most `VALUE_BYTES_MAX`.

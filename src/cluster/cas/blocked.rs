@@ -1,0 +1,75 @@
+//! Pure. The requests that wait for a transaction to remove its intent from their key, and how long they wait.
+//!
+//! The owner normally removes the intent through the same proposer, which then serves them at once. Waiting affects
+//! only speed, because an intent may be resolved at any time.
+
+use std::time::Duration;
+
+use super::request::Request;
+use crate::base::row_meta::TransactionId;
+use crate::base::time::Instant;
+
+/// The interval between the checks of blocked requests. An older transaction aborts a younger one that it has met at
+/// two checks, which breaks deadlocks (wound-wait).
+pub(crate) const BLOCKED_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Debug)]
+pub(super) struct Blocked<A> {
+    /// In order of arrival.
+    pub requests: Vec<Request<A>>,
+    intent: Option<TransactionId>,
+    /// The first check that met this intent, or the last one that found it overdue.
+    since: Option<Instant>,
+    was_overdue: bool,
+}
+
+impl<A> Blocked<A> {
+    pub(super) fn new(intent: Option<TransactionId>) -> Blocked<A> {
+        Blocked {
+            requests: Vec::new(),
+            intent,
+            since: None,
+            was_overdue: false,
+        }
+    }
+
+    /// Takes note of the intent of a newly chosen row, and returns the requests to be evaluated on that row.
+    pub(super) fn on_chosen(&mut self, intent: Option<TransactionId>) -> Vec<Request<A>> {
+        let requests = std::mem::take(&mut self.requests);
+        if intent != self.intent {
+            *self = Blocked::new(intent);
+        }
+        requests
+    }
+
+    /// Removes the requests that have waited too long. They end before `timeout`, because a member that has forwarded
+    /// one would otherwise not learn that it had no effect.
+    pub(super) fn take_expired(
+        &mut self,
+        now: Instant,
+        timeout: Duration,
+    ) -> impl Iterator<Item = Request<A>> {
+        self.requests.extract_if(.., move |request| {
+            now.since(*request.blocked_since.get_or_insert(now)) >= timeout / 4 * 3
+        })
+    }
+
+    /// Returns the intent if it is time to resolve it without its owner.
+    pub(super) fn take_overdue(
+        &mut self,
+        now: Instant,
+        timeout: Duration,
+    ) -> Option<TransactionId> {
+        let intent = self.intent.filter(|_| !self.requests.is_empty())?;
+        let mut lockers = self.requests.iter().filter_map(Request::locks_for);
+        let wait = match !self.was_overdue && lockers.any(|id| id < intent) {
+            true => BLOCKED_CHECK_INTERVAL / 2,
+            false => timeout / 4,
+        };
+        if now.since(*self.since.get_or_insert(now)) < wait {
+            return None;
+        }
+        (self.since, self.was_overdue) = (Some(now), true);
+        Some(intent)
+    }
+}

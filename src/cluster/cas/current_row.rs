@@ -1,0 +1,103 @@
+//! Pure. The row of a key, as conditional writes and transactions see it.
+
+use crate::base::bugs;
+use crate::base::bugs::Bug;
+use crate::base::condition::Condition;
+use crate::base::condition::proposal::{Effect, Rejection, parse_integer};
+use crate::base::record::{Entry, OwnedEntry, State};
+use crate::base::row_meta::{Lineage, Metadata, TransactionId};
+use crate::base::version::Version;
+
+/// The row that stands in for a key that was never written: a tombstone with version zero.
+const NEVER_WRITTEN: Entry<'static> = Entry {
+    version: Version::ZERO,
+    state: State::Deleted,
+};
+
+/// The parts of a key's current row that requests are evaluated against.
+pub(crate) struct CurrentRow<'a> {
+    pub stored: Entry<'a>,
+    pub lineage: Lineage,
+    pub intent: Option<TransactionId>,
+    /// The hash of the idempotency key of the request that wrote the row.
+    pub idempotency_hash: Option<u64>,
+    /// What clients see. It is a tombstone if the value has expired.
+    visible: Entry<'a>,
+    /// The expiry time of that value.
+    pub ends_ms: Option<u64>,
+    /// The value as a counter: 0 if there is no value, and `None` if the value is not an integer.
+    pub count: Option<i64>,
+}
+
+impl<'a> CurrentRow<'a> {
+    pub(crate) fn of(row: Option<&'a OwnedEntry>, now_ms: u64) -> CurrentRow<'a> {
+        let stored = row.map_or(NEVER_WRITTEN, OwnedEntry::as_entry);
+        let (meta, _) = stored.metadata();
+        let (first, base) = (stored.version, stored.version);
+        let (visible, ends_ms) = stored.client_view(now_ms);
+        CurrentRow {
+            stored,
+            lineage: meta.lineage.unwrap_or(Lineage { first, base }),
+            intent: meta.intent,
+            idempotency_hash: meta.mark,
+            visible,
+            ends_ms,
+            count: visible.value().map_or(Some(0), parse_integer),
+        }
+    }
+
+    pub(crate) fn value(&self) -> Option<&'a [u8]> {
+        self.visible.value()
+    }
+
+    pub(crate) fn is_present(&self) -> bool {
+        self.value().is_some()
+    }
+
+    /// True if the last write of the key was a plain one, or if there was none.
+    pub(crate) fn is_plain(&self) -> bool {
+        self.stored.metadata().0.lineage.is_none()
+    }
+
+    /// Fails if a write with this condition and effect cannot be applied to the row.
+    pub(crate) fn check(
+        &self,
+        condition: Condition,
+        if_present: bool,
+        effect: Effect,
+    ) -> Result<(), Rejection> {
+        let holds = match condition {
+            Condition::Any | Condition::Missed(_) => true,
+            Condition::Absent => !self.is_present(),
+            Condition::Present => self.is_present(),
+            Condition::Is(version) => self.lineage.first == version,
+            Condition::Never => false,
+        };
+        match effect {
+            Effect::KeepValue if !self.is_present() => Err(Rejection::NoValue),
+            _ if !holds || if_present && !self.is_present() => Err(Rejection::ConditionFalse),
+            Effect::Increment(increment) => increment.add_to(self.count).map(drop),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the metadata and the value or tombstone that `change` writes over this row. The caller adds an
+    /// increment.
+    pub(crate) fn new_content(&self, effect: Effect, change: Entry<'a>) -> (Metadata, State<'a>) {
+        let (meta, state) = change.metadata();
+        let with_current_expiry = Metadata {
+            ends_ms: self.ends_ms,
+            ..meta
+        };
+        match effect {
+            // An expiry time in the past has turned the request into a deletion.
+            _ if state == State::Deleted => (meta, state),
+            Effect::KeepExpiry => (with_current_expiry, state),
+            Effect::KeepValue if bugs::is_active(Bug::ExpiryUnchanged) => {
+                (with_current_expiry, self.visible.state)
+            }
+            Effect::KeepValue => (meta, self.visible.state),
+            _ => (meta, state),
+        }
+    }
+}

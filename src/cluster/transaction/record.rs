@@ -1,0 +1,100 @@
+//! Pure. The record of a transaction: a row under a reserved key, whose state decides the outcome.
+//!
+//! ```text
+//! key     = ff, record number u64 big-endian
+//! value   = state u8, transaction id, (key, new row)*     each with its length as a varint
+//! state   = 0 pending | 1 aborted | 2 committed
+//! new row = a stored value with row metadata, whose `first` is the new version; empty if the key keeps its value
+//! ```
+
+use crate::base::codec::{Cursor, put_prefixed};
+use crate::base::record::{Entry, OwnedEntry, RESERVED_KEY_BYTE, State};
+use crate::base::row_meta::{Lineage, Metadata, TransactionId};
+use crate::base::version::Version;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RecordState {
+    Pending = 0,
+    Aborted = 1,
+    Committed = 2,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Record<'a> {
+    pub id: TransactionId,
+    pub state: RecordState,
+    pub locks: Vec<Lock<'a>>,
+}
+
+/// A key on which a transaction puts an intent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Lock<'a> {
+    pub key: &'a [u8],
+    /// The row that replaces the intent, if the transaction has committed and writes this key.
+    pub new_row: Option<Entry<'a>>,
+}
+
+/// Returns the key of the record with this number.
+pub(crate) fn record_key(number: u64) -> [u8; 9] {
+    let mut key = [RESERVED_KEY_BYTE; 9];
+    key[1..].copy_from_slice(&number.to_be_bytes());
+    key
+}
+
+impl<'a> Record<'a> {
+    /// Decodes the row of a record key. Returns `None` if it holds no record.
+    pub(crate) fn of_row(row: Entry<'a>) -> Option<Record<'a>> {
+        let State::Live { value, .. } = row.metadata().1 else {
+            return None;
+        };
+        let mut cursor = Cursor::new(value);
+        let state = match cursor.u8().ok()? {
+            0 => RecordState::Pending,
+            1 => RecordState::Aborted,
+            2 => RecordState::Committed,
+            _ => return None,
+        };
+        let (id, mut locks) = (TransactionId::read(&mut cursor).ok()?, Vec::new());
+        while !cursor.is_empty() {
+            let (key, value) = (cursor.prefixed().ok()?, cursor.prefixed().ok()?);
+            let new_row = (!value.is_empty()).then_some(Entry {
+                version: Version::ZERO.with_meta(true),
+                state: State::Live { value, text: false },
+            });
+            locks.push(Lock { key, new_row });
+        }
+        Some(Record { id, state, locks })
+    }
+
+    /// Like [`Record::of_row`], but also returns `None` if another transaction has reused the key. Either way, the
+    /// record of `id` has been released.
+    pub(crate) fn of(id: TransactionId, row: Option<&'a OwnedEntry>) -> Option<Record<'a>> {
+        Record::of_row(row?.as_entry()).filter(|record| record.id == id)
+    }
+
+    /// Encodes the record as a row that has no version yet.
+    pub(crate) fn to_row(&self) -> OwnedEntry {
+        let mut bytes = vec![self.state as u8];
+        self.id.put(&mut bytes);
+        for Lock { key, new_row } in &self.locks {
+            put_prefixed(&mut bytes, key);
+            put_prefixed(
+                &mut bytes,
+                new_row.and_then(|it| it.value()).unwrap_or_default(),
+            );
+        }
+        // A committed record may be longer than a client's value, which messages allow only for rows with metadata.
+        let lineage = (self.state == RecordState::Committed).then(Lineage::default);
+        let (value, text) = (&bytes[..], false);
+        Metadata {
+            lineage,
+            ..Metadata::default()
+        }
+        .wrap(Version::ZERO, State::Live { value, text })
+    }
+
+    /// Returns the row that replaces this transaction's intent on `key`, or `None` if the key keeps its value.
+    pub(crate) fn new_row(&self, key: &[u8]) -> Option<Entry<'a>> {
+        self.locks.iter().find(|lock| lock.key == key)?.new_row
+    }
+}

@@ -1,0 +1,220 @@
+//! Transactions over any keys (docs/internals/transactions.md).
+//!
+//! - `attempts` takes a client's transaction through the protocol, and retries it after conflicts.
+//! - `recovery` resolves intents without their owner, and finishes and releases the records that nobody uses.
+//! - `registers` gives both access to keys and records.
+//! - `record_pool` has the record keys that this core reuses.
+//!
+//! Unlike other requests, a transaction is a task. It takes several Paxos rounds, beside which a task costs little, and
+//! its code can thus follow the protocol step by step.
+
+mod attempts;
+mod record_pool;
+mod recovery;
+mod registers;
+
+use std::rc::Rc;
+use std::task::{Context, Poll};
+
+use self::attempts::Transaction;
+use self::recovery::{Finisher, SWEEP_INTERVAL};
+use self::registers::Registers;
+use super::outcome::Outcome;
+use super::replicas::Replicas;
+use super::{ClusterState, Coordinator};
+use crate::base::bugs;
+use crate::base::bugs::Bug;
+use crate::base::condition::transaction::Item;
+use crate::base::hash::KeyHash;
+use crate::base::limits::TRANSACTIONS_PER_CORE_MAX;
+use crate::base::record::OwnedEntry;
+use crate::base::row_meta::TransactionId;
+use crate::base::slices::Slice;
+use crate::base::time::Instant;
+use crate::cluster::transaction::record::record_key;
+use crate::node::shards::Shards;
+use crate::node::shared::mailbox::{ReplyTo, RequestId};
+use crate::node::shared::mesh::{CasRequest, Failure, Reply};
+
+/// The number of random record keys among which a core looks for one that it proposes itself.
+const RECORD_CANDIDATES_MAX: usize = 1024;
+
+/// What the coordinator does with the result of work on transactions.
+pub(crate) type Done = Box<dyn FnOnce(&mut Coordinator, Result<(), Failure>)>;
+
+/// The transactions of one core.
+pub(super) struct Transactions {
+    registers: Rc<Registers>,
+    finisher: Finisher,
+    /// The number of running tasks, of clients and of recovery.
+    tasks: usize,
+    sweep_at: Instant,
+}
+
+impl Transactions {
+    pub(super) fn new(shards: &Shards, cluster: Option<&ClusterState>) -> Transactions {
+        let members = cluster.map(|it| &it.members);
+        let timeout = Replicas { members }.timeout();
+        Transactions {
+            registers: Rc::new(Registers::new(shards, timeout)),
+            finisher: Finisher::default(),
+            tasks: 0,
+            sweep_at: Instant::default(),
+        }
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.tasks > 0
+    }
+
+    /// Ready when a task has work for the coordinator.
+    pub(super) fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
+        match self.is_busy() {
+            true => self.registers.calls.poll_any(cx),
+            false => Poll::Pending,
+        }
+    }
+
+    pub(super) fn wake_at(&self, shards: &Shards) -> Option<Instant> {
+        let mut stores = shards.open();
+        stores
+            .any(|(_, it)| it.has_transactions())
+            .then_some(self.sweep_at)
+    }
+
+    pub(super) fn on_reply(&self, ticket: u64, reply: Reply) {
+        self.registers.on_reply(ticket, reply);
+    }
+
+    /// Runs `work` in a task, and then `done` in the event loop.
+    fn spawn<T: 'static>(
+        &mut self,
+        work: impl AsyncFnOnce(&Registers) -> T + 'static,
+        done: impl FnOnce(&mut Coordinator, T) + 'static,
+    ) {
+        self.tasks += 1;
+        let registers = Rc::clone(&self.registers);
+        self.registers.rt.spawn(async move {
+            let result = work(&registers).await;
+            registers.call(move |coordinator| {
+                coordinator.transactions.tasks -= 1;
+                done(coordinator, result);
+            });
+        });
+    }
+
+    /// Resolves an intent that has blocked requests for too long. They ask again if this fails.
+    pub(super) fn resolve_intent(&mut self, key: Box<[u8]>, id: TransactionId) {
+        self.spawn(
+            async move |it| recovery::resolve_intent(it, &key, id).await,
+            |_, _| {},
+        );
+    }
+}
+
+impl Coordinator {
+    /// Starts a client's transaction, whose rows must reach `needed` replicas. The outcome is delivered later.
+    pub(crate) fn start_transaction(
+        &mut self,
+        request_id: RequestId,
+        items: Vec<Item>,
+        needed: u16,
+    ) {
+        if self.transactions.tasks >= TRANSACTIONS_PER_CORE_MAX {
+            return self
+                .outcomes
+                .push((request_id, Outcome::Failed(Failure::Busy)));
+        }
+        let record = self
+            .transactions
+            .registers
+            .records
+            .take(|| self.local_record_number());
+        let transaction = Transaction::new(self, request_id, items, needed, record);
+        self.transactions
+            .spawn(async move |it| transaction.run(it).await, |_, ()| {});
+    }
+
+    /// Returns a random record number, if possible one whose commits need not be forwarded to another core or member.
+    fn local_record_number(&self) -> u64 {
+        let is_local = |number: &u64| {
+            let hash = KeyHash::of(&record_key(*number));
+            self.shards.owns(hash.shard(self.shards.owners.shards()))
+                && self.replicas().members.is_none_or(|it| {
+                    it.placement.replicas(Slice::of(hash.token())).first() == Some(&it.config.me)
+                })
+        };
+        let mut rng = fastrand::Rng::with_seed(self.shards.rt.entropy());
+        let local = (0..RECORD_CANDIDATES_MAX)
+            .map(|_| rng.u64(..))
+            .find(is_local);
+        local.unwrap_or_else(|| rng.u64(..))
+    }
+
+    /// Does the work that the tasks of transactions have queued, and returns the number of items.
+    #[inline]
+    pub(super) fn run_transaction_calls(&mut self) -> usize {
+        let mut count = 0;
+        while self.transactions.is_busy()
+            && let Some(call) = self.transactions.registers.calls.pop()
+        {
+            call(self);
+            count += 1;
+        }
+        count
+    }
+
+    /// Looks for idle records, if that is due.
+    #[inline]
+    pub(super) fn poll_transactions(&mut self, now: Instant) {
+        if now >= self.transactions.sweep_at {
+            self.transactions.sweep_at = now + SWEEP_INTERVAL;
+            self.sweep_records();
+        }
+    }
+
+    /// Holds this core's commits and releases of records until the given time, for a backup. `None` ends the hold.
+    pub(crate) fn hold_transactions(&mut self, until: Option<Instant>) {
+        self.transactions.registers.held_until.set(until);
+    }
+
+    /// Answers a majority read with `row`. If that has an intent, the key's proposer answers instead, once the intent
+    /// is resolved.
+    #[inline]
+    pub(super) fn answer_majority_read(
+        &mut self,
+        client: ReplyTo,
+        key: &[u8],
+        row: Option<OwnedEntry>,
+    ) {
+        match row.as_ref().and_then(|it| it.as_entry().intent()) {
+            Some(id) if !matches!(client, ReplyTo::Cas(_)) => {
+                self.read_after_intent(client, key, id, row)
+            }
+            _ => self.reply(client, Reply::Got(Ok(row))),
+        }
+    }
+
+    #[cold]
+    fn read_after_intent(
+        &mut self,
+        client: ReplyTo,
+        key: &[u8],
+        id: TransactionId,
+        row: Option<OwnedEntry>,
+    ) {
+        let read = CasRequest::read(key.into(), self.replicas().replication_factor());
+        if !bugs::is_active(Bug::PendingIntentIgnored)
+            && !bugs::is_active(Bug::ReleasedIntentIgnored)
+        {
+            return self.start_cas(client, read);
+        }
+        self.transactions.spawn(
+            async move |it| recovery::injected_bug_ignores(it, id).await,
+            move |coordinator, is_ignored| match is_ignored {
+                true => coordinator.reply(client, Reply::Got(Ok(row))),
+                false => coordinator.start_cas(client, read),
+            },
+        );
+    }
+}

@@ -1,0 +1,210 @@
+//! Does the work of a transaction's coordinator that is slow or dead.
+//!
+//! Every replica of a record is also its finisher. If its row stops changing, the replica aborts the transaction unless
+//! it is decided, resolves the intents that are left, and releases the record. The last record under a reused key ends
+//! in the same way. The local row only tells that there is a record; all decisions rest on what a majority has.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::Done;
+use super::registers::{MAJORITY, Registers, waves};
+use crate::base::bugs;
+use crate::base::bugs::Bug;
+use crate::base::row_meta::TransactionId;
+use crate::base::time::Instant;
+use crate::base::version::Version;
+use crate::cluster::cas::blocked::BLOCKED_CHECK_INTERVAL;
+use crate::cluster::transaction::record::{Lock, Record, RecordState, record_key};
+use crate::node::coordinator::Coordinator;
+use crate::node::shared::counters::Metric;
+use crate::node::shared::mesh::Failure;
+
+/// The interval at which a core lists the records in its shards.
+pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// The maximum number of records that one core finishes at a time. The others wait for the next sweep.
+const FINISHING_MAX: usize = 256;
+
+/// The key and the stored version of each record in the shards of a core.
+type LocalRecords = Vec<(Box<[u8]>, Version)>;
+
+/// Finds the records that have stopped changing.
+#[derive(Default)]
+pub(super) struct Finisher {
+    /// The time at which each record of the last sweep was first seen.
+    seen: BTreeMap<(Box<[u8]>, Version), Instant>,
+    finishing: BTreeSet<Box<[u8]>>,
+    is_sweeping: bool,
+}
+
+impl Finisher {
+    /// Returns the keys of the records that have not changed for longer than `idle_max`, and are not being finished.
+    fn take_idle(
+        &mut self,
+        records: LocalRecords,
+        now: Instant,
+        idle_max: Duration,
+    ) -> Vec<Box<[u8]>> {
+        let (earlier, mut idle) = (std::mem::take(&mut self.seen), Vec::new());
+        for record in records {
+            let since = earlier.get(&record).copied().unwrap_or(now);
+            if now.since(since) > idle_max
+                && self.finishing.len() < FINISHING_MAX
+                && self.finishing.insert(record.0.clone())
+            {
+                idle.push(record.0.clone());
+            }
+            self.seen.insert(record, since);
+        }
+        idle
+    }
+}
+
+impl Coordinator {
+    /// Lists the local records, and finishes the idle ones.
+    pub(super) fn sweep_records(&mut self) {
+        if self.transactions.wake_at(&self.shards).is_none()
+            || self.transactions.finisher.is_sweeping
+            || self.shards.rt.stop().is_raised()
+            || !self.replicas().may_propose()
+        {
+            return;
+        }
+        self.transactions.finisher.is_sweeping = true;
+        let listing = self.local_records();
+        // The other replicas finish the records of a shard that cannot be read.
+        self.transactions.spawn(
+            async move |_| listing.await.0,
+            Coordinator::finish_idle_records,
+        );
+    }
+
+    fn finish_idle_records(&mut self, records: LocalRecords) {
+        let (now, transactions) = (self.now(), &mut self.transactions);
+        self.shards
+            .counters
+            .set(Metric::TransactionRecords, records.len() as u64);
+        transactions.finisher.is_sweeping = false;
+        let idle_max = transactions.registers.timeout + SWEEP_INTERVAL / 2;
+        for key in transactions.finisher.take_idle(records, now, idle_max) {
+            let work = async move |registers: &Registers| {
+                // After a failure, the next sweep finds the record again.
+                finish(registers, &key).await.ok();
+                key
+            };
+            transactions.spawn(work, |it, key| {
+                it.transactions.finisher.finishing.remove(&key);
+            });
+        }
+    }
+
+    /// Aborts every pending transaction of whose record this core has a row, so that a commit which is under way
+    /// cannot take effect during a backup.
+    pub(crate) fn abort_pending_transactions(&mut self, done: Done) {
+        let listing = self.local_records();
+        let work = async move |registers: &Registers| {
+            let (records, is_complete) = listing.await;
+            is_complete?;
+            registers
+                .retry(async || abort_pending(registers, &records).await)
+                .await
+        };
+        self.transactions.spawn(work, done);
+    }
+
+    /// Returns the records of the shards that can be read, and the failure of any other.
+    fn local_records(&self) -> impl Future<Output = (LocalRecords, Result<(), Failure>)> + use<> {
+        let shards = self.shards.owners.shards_of(self.shards.rt.core());
+        let listings: Vec<_> = shards
+            .filter_map(|it| self.shards.record_keys(it))
+            .collect();
+        async move {
+            let (mut records, mut result) = (Vec::new(), Ok(()));
+            for listing in listings {
+                result = result.and(listing.await.map(|found| records.extend(found)));
+            }
+            (records, result)
+        }
+    }
+}
+
+async fn abort_pending(registers: &Registers, records: &LocalRecords) -> Result<(), Failure> {
+    for wave in waves(records, |(key, _)| registers.peek(key)) {
+        let mut aborts = Vec::new();
+        for (_, read) in wave {
+            let row = read.await?;
+            let record = row.as_ref().and_then(|it| Record::of_row(it.as_entry()));
+            let pending = record.filter(|it| it.state == RecordState::Pending);
+            aborts.extend(pending.map(|it| registers.abort(it.id)));
+        }
+        for abort in aborts {
+            abort.await?;
+        }
+    }
+    Ok(())
+}
+
+/// Aborts the owner of an intent unless it is decided, and then applies or removes the intent.
+pub(super) async fn resolve_intent(
+    registers: &Registers,
+    key: &[u8],
+    id: TransactionId,
+) -> Result<(), Failure> {
+    let row = registers.abort(id).await?;
+    let new_row = Record::of(id, row.as_ref()).and_then(|record| record.new_row(key));
+    resolve_remaining(registers, id, &[Lock { key, new_row }]).await
+}
+
+/// Finishes and releases the record under `key`.
+async fn finish(registers: &Registers, key: &[u8]) -> Result<(), Failure> {
+    let mut row = registers.peek(key).await?;
+    let record = row.as_ref().and_then(|it| Record::of_row(it.as_entry()));
+    let Some((id, state)) = record.map(|it| (it.id, it.state)) else {
+        return Ok(());
+    };
+    if state == RecordState::Pending {
+        row = registers.abort(id).await?;
+    }
+    if let Some(record) = Record::of(id, row.as_ref()) {
+        resolve_remaining(registers, id, &record.locks).await?;
+        if !registers.is_held() {
+            registers.release(id).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Resolves those locks whose keys still have the intent. A Paxos round on any other key could undo a write below a
+/// majority, long after the transaction.
+async fn resolve_remaining(
+    registers: &Registers,
+    id: TransactionId,
+    locks: &[Lock<'_>],
+) -> Result<(), Failure> {
+    let (mut remaining, mut result) = (Vec::new(), Ok(()));
+    for wave in waves(locks, |lock| registers.peek(lock.key)) {
+        for (lock, read) in wave {
+            match read.await {
+                Ok(Some(row)) if row.as_entry().intent() == Some(id) => remaining.push(*lock),
+                other => result = result.and(other.map(drop)),
+            }
+        }
+    }
+    registers
+        .counters
+        .add(Metric::IntentsResolved, remaining.len() as u64);
+    registers
+        .resolve(id, &mut remaining, MAJORITY)
+        .await
+        .and(result)
+}
+
+/// True if an injected bug lets a reader return the value that it has found under an intent.
+pub(super) async fn injected_bug_ignores(registers: &Registers, id: TransactionId) -> bool {
+    let ignored = bugs::is_active(Bug::PendingIntentIgnored).then_some(RecordState::Pending);
+    if ignored.is_none() {
+        registers.rt.sleep(BLOCKED_CHECK_INTERVAL).await;
+    }
+    let row = registers.peek(&record_key(id.record)).await;
+    row.is_ok_and(|row| Record::of(id, row.as_ref()).map(|it| it.state) == ignored)
+}

@@ -1,0 +1,302 @@
+//! Keys and records as linearizable registers, for the tasks of transactions.
+//!
+//! Only the event loop may use the coordinator, so a task queues a call for it. An operation starts when it is created,
+//! not when it is awaited, so several can run at once.
+
+use std::cell::{Cell, RefCell};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use super::record_pool::RecordPool;
+use crate::base::condition::Condition;
+use crate::base::condition::proposal::{Effect, Proposal, TransactionStep};
+use crate::base::hash::KeyHash;
+use crate::base::limits::TRANSACTION_KEYS_IN_FLIGHT_MAX;
+use crate::base::notify::Notify;
+use crate::base::record::{Entry, OwnedEntry, Row, State};
+use crate::base::row_meta::TransactionId;
+use crate::base::slab::Slab;
+use crate::base::time::Instant;
+use crate::base::version::Version;
+use crate::cluster::quorum::Required;
+use crate::cluster::transaction::record::{Lock, Record, record_key};
+use crate::node::coordinator::Coordinator;
+use crate::node::shards::Shards;
+use crate::node::shared::counters::Counters;
+use crate::node::shared::mailbox::{Mailbox, ReplyTo};
+use crate::node::shared::mesh::{CasRequest, Failure, Reply};
+use crate::rt::Rt;
+
+/// The number of replicas for a step that needs only a majority, to which the proposer raises any smaller number.
+pub(super) const MAJORITY: u16 = 0;
+
+/// The pause before a failed operation is repeated, and between two checks of a backup's hold.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+/// The proposed entry of a step that brings no data.
+const NO_CHANGE: Entry<'static> = Entry {
+    version: Version::ZERO,
+    state: State::Deleted,
+};
+
+type Call = Box<dyn FnOnce(&mut Coordinator)>;
+
+/// The row that an operation returns, if any.
+type OperationResult = Result<Option<OwnedEntry>, Failure>;
+
+/// What the tasks of one core's transactions share.
+pub(super) struct Registers {
+    pub rt: Rt,
+    pub counters: Rc<Counters>,
+    /// `NETWORK_TIMEOUT`, or its counterpart on a standalone node.
+    pub timeout: Duration,
+    pub records: RecordPool,
+    /// The end of a backup's hold.
+    pub held_until: Cell<Option<Instant>>,
+    pub calls: Mailbox<Call>,
+    operations: RefCell<Slab<(Option<OperationResult>, Notify)>>,
+}
+
+/// An operation in flight. If it is dropped, it goes on and its result is ignored.
+#[must_use]
+pub(super) struct Operation<'a> {
+    registers: &'a Registers,
+    ticket: u64,
+}
+
+impl Registers {
+    pub(super) fn new(shards: &Shards, timeout: Duration) -> Registers {
+        Registers {
+            rt: shards.rt.clone(),
+            counters: Rc::clone(&shards.counters),
+            timeout,
+            records: RecordPool::default(),
+            held_until: Cell::new(None),
+            calls: Mailbox::default(),
+            operations: RefCell::new(Slab::new()),
+        }
+    }
+
+    /// True while no commit may be sent and no record may be released.
+    pub(super) fn is_held(&self) -> bool {
+        self.held_until
+            .get()
+            .is_some_and(|until| self.rt.now() < until)
+    }
+
+    /// Has the event loop run `call`.
+    pub(super) fn call(&self, call: impl FnOnce(&mut Coordinator) + 'static) {
+        self.calls.push(Box::new(call));
+    }
+
+    /// Reads a key once it has no intent.
+    pub(super) fn read(&self, key: &[u8]) -> Operation<'_> {
+        self.propose(
+            key,
+            Condition::Never,
+            Effect::Replace,
+            NO_CHANGE.to_owned(),
+            MAJORITY,
+        )
+    }
+
+    /// Reads a key with any intent that it has.
+    pub(super) fn peek(&self, key: &[u8]) -> Operation<'_> {
+        self.propose(
+            key,
+            Condition::Never,
+            Effect::Peek,
+            NO_CHANGE.to_owned(),
+            MAJORITY,
+        )
+    }
+
+    /// Writes a pending record to a majority.
+    pub(super) fn begin(&self, record: &Record<'_>) -> Operation<'_> {
+        let (key, row) = (record_key(record.id.record), record.to_row());
+        self.start(move |coordinator, reply_to| {
+            let shard = KeyHash::of(&key).shard(coordinator.shards.owners.shards());
+            let needed = Required::majority(coordinator.replicas().replication_factor());
+            let rows = &mut [Row {
+                key: &key,
+                entry: row.as_entry(),
+            }];
+            if let Err(failure) = coordinator.route_write(shard, needed, rows, reply_to) {
+                coordinator.reply(reply_to, Reply::Written(Err(failure)));
+            }
+        })
+    }
+
+    /// Puts an intent on a key once it has no other. Replicas with a full disk refuse if the transaction `adds_data`
+    /// to the key, because they cannot refuse after the commit.
+    pub(super) fn lock(
+        &self,
+        key: &[u8],
+        id: TransactionId,
+        adds_data: bool,
+        needed: u16,
+    ) -> Operation<'_> {
+        let state = if adds_data {
+            State::text("")
+        } else {
+            State::Deleted
+        };
+        let change = Entry { state, ..NO_CHANGE }.to_owned();
+        self.propose(
+            key,
+            Condition::Any,
+            Effect::Step(TransactionStep::Lock, id),
+            change,
+            needed,
+        )
+    }
+
+    /// Replaces the pending record by this committed one. Returns the row of the record key, also if it was not
+    /// pending.
+    pub(super) fn commit(&self, record: &Record<'_>) -> Operation<'_> {
+        self.change_record(TransactionStep::Commit, record.id, record.to_row())
+    }
+
+    /// Aborts a transaction unless it is decided, and returns the row of its record key.
+    pub(super) fn abort(&self, id: TransactionId) -> Operation<'_> {
+        self.change_record(TransactionStep::Abort, id, NO_CHANGE.to_owned())
+    }
+
+    /// Deletes the record of a transaction that has no intent left.
+    pub(super) fn release(&self, id: TransactionId) -> Operation<'_> {
+        self.change_record(TransactionStep::Release, id, NO_CHANGE.to_owned())
+    }
+
+    /// Applies or removes a transaction's intents. The locks for which that fails stay in the list.
+    pub(super) async fn resolve(
+        &self,
+        id: TransactionId,
+        locks: &mut Vec<Lock<'_>>,
+        needed: u16,
+    ) -> Result<(), Failure> {
+        let start = |lock: &Lock<'_>| {
+            let (step, change, needed) = match lock.new_row {
+                Some(row) => (TransactionStep::Apply, row, needed),
+                None => (TransactionStep::Unlock, NO_CHANGE, MAJORITY),
+            };
+            self.propose(
+                lock.key,
+                Condition::Any,
+                Effect::Step(step, id),
+                change.to_owned(),
+                needed,
+            )
+        };
+        let mut result = Ok(());
+        for wave in waves(&std::mem::take(locks), start) {
+            for (lock, operation) in wave {
+                if let Err(failure) = operation.await {
+                    locks.push(*lock);
+                    result = Err(failure);
+                }
+            }
+        }
+        result
+    }
+
+    /// Repeats `work` until it succeeds, the timeout has passed or the node stops.
+    pub(super) async fn retry<T>(
+        &self,
+        mut work: impl AsyncFnMut() -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let deadline = self.rt.now() + self.timeout;
+        let mut pause = RETRY_PAUSE;
+        loop {
+            let result = work().await;
+            if result.is_ok() || self.rt.now() + pause >= deadline || self.rt.stop().is_raised() {
+                return result;
+            }
+            self.rt.sleep(pause).await;
+            pause *= 2;
+        }
+    }
+
+    pub(super) fn on_reply(&self, ticket: u64, reply: Reply) {
+        if let Some((result, notify)) = self.operations.borrow_mut().get_mut(ticket) {
+            *result = Some(match reply {
+                Reply::Got(row) => row,
+                Reply::Written(written) => written.map(|_| None),
+                Reply::Verdict(verdict) if verdict.result.is_ok() => Ok(None),
+                _ => Err(Failure::Undecided),
+            });
+            notify.notify();
+        }
+    }
+
+    fn change_record(
+        &self,
+        step: TransactionStep,
+        id: TransactionId,
+        change: OwnedEntry,
+    ) -> Operation<'_> {
+        self.propose(
+            &record_key(id.record),
+            Condition::Any,
+            Effect::Step(step, id),
+            change,
+            MAJORITY,
+        )
+    }
+
+    fn propose(
+        &self,
+        key: &[u8],
+        condition: Condition,
+        effect: Effect,
+        change: OwnedEntry,
+        needed: u16,
+    ) -> Operation<'_> {
+        let proposal = Proposal {
+            effect,
+            ..Proposal::replace(condition, needed, change)
+        };
+        let request = CasRequest::new(key.into(), proposal);
+        self.start(|coordinator, reply_to| coordinator.start_cas(reply_to, request))
+    }
+
+    fn start(&self, start: impl FnOnce(&mut Coordinator, ReplyTo) + 'static) -> Operation<'_> {
+        let ticket = self.operations.borrow_mut().insert(Default::default());
+        self.call(move |coordinator| start(coordinator, ReplyTo::Transaction(ticket)));
+        Operation {
+            registers: self,
+            ticket,
+        }
+    }
+}
+
+/// Starts an operation for each item, one wave whenever the iterator advances.
+pub(super) fn waves<'a, 'r, T>(
+    items: &'a [T],
+    start: impl Fn(&'a T) -> Operation<'r>,
+) -> impl Iterator<Item = Vec<(&'a T, Operation<'r>)>> {
+    let waves = items.chunks(TRANSACTION_KEYS_IN_FLIGHT_MAX);
+    waves.map(move |wave| wave.iter().map(|item| (item, start(item))).collect())
+}
+
+impl Future for Operation<'_> {
+    type Output = OperationResult;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<OperationResult> {
+        let mut operations = self.registers.operations.borrow_mut();
+        let (result, notify) = operations
+            .get_mut(self.ticket)
+            .expect("kept until the drop");
+        if result.is_none() {
+            notify.register(cx);
+        }
+        result.take().map_or(Poll::Pending, Poll::Ready)
+    }
+}
+
+impl Drop for Operation<'_> {
+    fn drop(&mut self) {
+        self.registers.operations.borrow_mut().remove(self.ticket);
+    }
+}

@@ -1,0 +1,168 @@
+//! Tests of the transaction protocol: contention, dead coordinators and the reuse of records.
+
+use std::cell::RefCell;
+
+use serde_json::{Value, json};
+
+use super::counters::on_every_kind_of_node;
+use super::watch::{boot_standalone, standalone};
+use super::*;
+use crate::base::test_size::sized;
+use crate::node::tests::client::{Client, post};
+use crate::rt::memory_pool::MemoryPool;
+
+const ACCOUNTS: usize = 10;
+
+fn txn(items: impl IntoIterator<Item = Value>) -> String {
+    post("/txn", &json!({"items": Vec::from_iter(items)}).to_string())
+}
+
+fn transfer(from: usize, to: usize) -> String {
+    txn([(from, -1), (to, 1)].map(|(key, by)| json!({"key": format!("k{key}"), "by": by})))
+}
+
+fn snapshot() -> String {
+    txn((0..ACCOUNTS).map(|key| json!({"key": format!("k{key}")})))
+}
+
+#[track_caller]
+fn balances(response: &str) -> Vec<i64> {
+    let body: Value = serde_json::from_str(response.strip_prefix("200 ").expect(response)).unwrap();
+    let items = body["items"].as_array().unwrap().iter();
+    items
+        .map(|it| it["value"].as_str().map_or(0, |it| it.parse().unwrap()))
+        .collect()
+}
+
+/// Starts a client that sends these requests one after the other. Returns the list to which it adds the responses.
+fn start_client(
+    cluster: &TestCluster,
+    node: u16,
+    requests: Vec<String>,
+) -> Rc<RefCell<Vec<String>>> {
+    let (rt, responses) = (cluster.client.clone(), Rc::new(RefCell::new(Vec::new())));
+    let (list, seed) = (Rc::clone(&responses), cluster.world.seed());
+    cluster.client.spawn(async move {
+        let mut client = Client::connect(&rt, address(node), seed);
+        for request in requests {
+            let response = client.request(&request).await;
+            list.borrow_mut().push(response);
+        }
+    });
+    responses
+}
+
+#[test]
+fn a_false_bound_changes_no_value_and_no_version() {
+    on_every_kind_of_node(|it, node| {
+        assert_eq!(balances(&it.request(node, &transfer(0, 1))), [-1, 1]);
+        let before = it.request(node, &snapshot());
+        let items = [
+            json!({"key": "k0", "delete": true}),
+            json!({"key": "k1", "by": -2, "min": 0}),
+            json!({"key": "k2", "value": "7"}),
+        ];
+        assert!(it.request(node, &txn(items)).starts_with("412"));
+        assert_eq!(it.request(node, &snapshot()), before);
+        assert_eq!(it.metric(node, "resolved_intents"), 0);
+    });
+}
+
+#[test]
+fn contending_transfers_and_snapshots_all_succeed_and_leave_no_records() {
+    const CLIENTS: u16 = 16;
+    let (mut rng, each) = (fastrand::Rng::with_seed(1), sized(6, 60));
+    for (cluster, nodes) in [(standalone(), 1), (with_majorities(1).started(), 3)] {
+        let mut expected = [0; ACCOUNTS];
+        let mut next_transfer = || {
+            let from = rng.usize(..ACCOUNTS);
+            let to = (from + rng.usize(1..ACCOUNTS)) % ACCOUNTS;
+            expected[from] -= 1;
+            expected[to] += 1;
+            transfer(from, to)
+        };
+        let start = |n| {
+            start_client(
+                &cluster,
+                n % nodes,
+                (0..each).map(|_| next_transfer()).collect(),
+            )
+        };
+        let clients: Vec<_> = (0..CLIENTS).map(start).collect();
+        while clients.iter().any(|it| it.borrow().len() < each) {
+            assert_eq!(
+                balances(&cluster.request(A, &snapshot()))
+                    .iter()
+                    .sum::<i64>(),
+                0
+            );
+        }
+        assert_eq!(balances(&cluster.request(A, &snapshot())), expected);
+        cluster.world.run_for(Duration::from_secs(1));
+        let records = cluster.metric(A, "transaction_records");
+        assert!((1..=u64::from(CLIENTS) + 4).contains(&records), "{records}");
+        cluster.world.run_for(Duration::from_secs(6));
+        assert_eq!(cluster.metric(A, "transaction_records"), 0);
+    }
+}
+
+/// Kills the coordinator of a transaction ever later, until it has answered. `check` gets the cluster, and returns how
+/// many of the four new values it shows.
+fn kill_coordinator_at_each_step(
+    start: impl Fn() -> TestCluster,
+    check: impl Fn(&TestCluster) -> usize,
+) {
+    let request = txn((0..4).map(|key| json!({"key": format!("k{key}"), "value": "new"})));
+    let warm_up = txn((0..4).map(|key| json!({"key": format!("k{key}"), "value": "old"})));
+    let (mut outcomes, steps) = (Vec::new(), sized(6, 60));
+    for step in 0..=steps {
+        let cluster = start();
+        cluster.request(A, &warm_up);
+        let began = cluster.client.now();
+        assert!(cluster.request(A, &warm_up).starts_with("200"));
+        let duration = cluster.client.now().since(began);
+        let responses = start_client(&cluster, A, vec![request.clone()]);
+        cluster.world.run_for(duration * step / steps);
+        while step == steps && responses.borrow().is_empty() {
+            cluster.world.run_for(duration / steps);
+        }
+        cluster.world.kill(ip_of(A));
+        outcomes.push(check(&cluster));
+    }
+    outcomes.dedup();
+    assert!(
+        outcomes.iter().all(|it| [0, 4].contains(it)),
+        "{outcomes:?}"
+    );
+    assert!(
+        outcomes.starts_with(&[0]) && outcomes.ends_with(&[4]),
+        "{outcomes:?}"
+    );
+}
+
+fn new_values_after_ten_seconds(cluster: &TestCluster, node: u16) -> usize {
+    cluster.world.run_for(Duration::from_secs(10));
+    assert_eq!(cluster.metric(node, "transaction_records"), 0);
+    let rows = cluster.request(node, &get("/scan?prefix=k"));
+    assert!(rows.starts_with("200"), "{rows}");
+    rows.matches("new").count()
+}
+
+#[test]
+fn the_other_replicas_finish_the_transaction_of_a_dead_coordinator() {
+    kill_coordinator_at_each_step(
+        || with_majorities(1).started(),
+        |it| new_values_after_ten_seconds(it, B),
+    );
+}
+
+#[test]
+fn a_restarted_node_finishes_its_transactions_and_reads_see_them_whole_at_once() {
+    kill_coordinator_at_each_step(standalone, |it| {
+        boot_standalone(it, MemoryPool::default().size());
+        let is_new = it.request(A, &get("/kv/k0")) == "200 new";
+        let count = new_values_after_ten_seconds(it, A);
+        assert_eq!(is_new, count > 0);
+        count
+    });
+}
