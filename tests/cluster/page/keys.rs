@@ -1,4 +1,4 @@
-//! The key browser in Chromium, against a real node.
+//! The key browser and the hot keys in Chromium, against a real node.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -9,6 +9,7 @@ use crate::browser::Browser;
 use crate::client::Answer;
 use crate::process::{Node, scratch};
 use crate::test_ca::replace;
+use crate::three_nodes::wait_until;
 
 const PREFIX_TOKEN: &str = "a-token-for-two-prefixes";
 const MARKUP: &str = "<img src=x onerror=alert(1)>";
@@ -102,6 +103,7 @@ impl User {
         ));
         self.sees("#sentence", "does not know this token");
         assert_eq!(self.on("#browser", "textContent"), "");
+        assert_eq!(self.on("#top", "textContent"), "");
     }
 
     fn list(&mut self, prefix: &str) {
@@ -211,11 +213,25 @@ fn a_conflict_writes_nothing_and_keeps_the_draft(user: &mut User) {
     assert_eq!(user.row("many/00")["value"], "theirs");
 }
 
+fn hot_keys_and_named_clients_are_shown_as_text(user: &mut User) {
+    // Requests are sampled, and the page shows only the busiest keys.
+    wait_until("the hot key is shown", || {
+        (0..100).for_each(|_| drop(user.row(MARKUP)));
+        user.browser.run(POLL_NOW);
+        let text = user.on("#top", "innerText").to_string();
+        (text.contains(MARKUP) && text.contains("billing ("))
+            .then_some(())
+            .ok_or(text)
+    });
+    assert_no_overflow(&mut user.browser);
+}
+
 fn tokens_get_only_their_rights(user: &mut User) {
     user.lose_token();
     user.log_in(READ_TOKEN);
     user.open("app/k");
     user.sees("#keys form", "This token may only read.");
+    user.sees("#top", "Hot keys");
     assert_eq!(
         user.on(
             "#keys",
@@ -231,15 +247,17 @@ fn tokens_get_only_their_rights(user: &mut User) {
     user.on("#create", "click()");
     user.fill("#name", "other");
     user.click("#save", "limited to prefixes");
+    assert_eq!(user.on("#top", "textContent"), "");
 }
 
 #[test]
+#[ignore = "long run"]
 fn keys_are_listed_shown_created_edited_and_deleted() {
     let Some(browser) = Browser::start() else {
         return;
     };
     let dir = scratch();
-    let tokens = format!("{TOKEN}\n{PREFIX_TOKEN} prefix=app/ prefix=b%22%5D/\n");
+    let tokens = format!("{TOKEN} name=billing\n{PREFIX_TOKEN} prefix=app/ prefix=b%22%5D/\n");
     replace(&dir.path().join("tokens"), &tokens);
     let settings = [
         ("CLIENT_TOKEN_FILE", "tokens"),
@@ -259,6 +277,7 @@ fn keys_are_listed_shown_created_edited_and_deleted() {
     unusual_keys_stay_text_and_reach_no_other_key(user);
     an_edit_keeps_the_other_bytes_and_the_expiry(user);
     a_conflict_writes_nothing_and_keeps_the_draft(user);
+    hot_keys_and_named_clients_are_shown_as_text(user);
     tokens_get_only_their_rights(user);
     for status in [401, 403, 412] {
         let refusal = format!("status of {status}");

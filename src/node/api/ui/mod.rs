@@ -47,6 +47,7 @@ const FILES: &[File] = &[
 
 /// The files that the page loads only for the sections that show keys.
 const DEFERRED_FILES: &[File] = &[
+    file("/ui/top.js", ContentType::Script, include_str!("top.js")),
     file("/ui/keys.js", ContentType::Script, include_str!("keys.js")),
     file("/ui/keys.css", ContentType::Style, include_str!("keys.css")),
     file(

@@ -494,7 +494,7 @@ async function ask() {
 /** Shows the login form. Polling stops until a token is entered. */
 function lock(isWrong) {
   [token, tracks, history] = ["", new Map(), []];
-  for (const id of ["facts", "browser", "cluster"]) show(id);
+  for (const id of ["facts", "browser", "cluster", "top"]) show(id);
   Object.assign(byId("keys"), { hidden: true, open: false });
   const words = isWrong ? "The node does not know this token" : "This node needs a token";
   tell([[isWrong ? "bad" : "note", `${words}: enter its `, code("CLIENT_READ_TOKEN"), " or ", code("CLIENT_TOKEN"), "."]], "Token needed");
@@ -514,6 +514,7 @@ async function refresh() {
   record(cluster ?? { members: [] });
   if (cluster) draw(cluster);
   else tell([["bad", `${location.host} ${failure}, or open this page at another member.`]], "No answer");
+  (await import("./top.js")).refresh(token);
 }
 
 byId("login").addEventListener("submit", (event) => {
@@ -529,4 +530,4 @@ byId("keys").addEventListener("toggle", () => import("./keys.js").then((it) => i
 document.addEventListener("visibilitychange", () => document.hidden || !byId("login").hidden || refresh());
 refresh();
 
-export { byId, digits, el, send, size, small, span };
+export { byId, digits, el, listed, send, show, size, small, span };

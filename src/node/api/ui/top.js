@@ -1,0 +1,39 @@
+// The section of hot keys and busy clients, from GET /top. It is hidden while the token may not read that.
+
+import { showKey } from "./notation.js";
+import { byId, digits, el, listed, send, show, small } from "./page.js";
+
+const ENTRIES_SHOWN = 10;
+const NAME_CHARACTERS_SHOWN = 120;
+
+/** The token that was refused. It is not sent again, because the node would log each refusal. */
+let refusedToken;
+let isWaiting = false;
+
+const shorten = (name) => ([...name].length > NAME_CHARACTERS_SHOWN ? `${[...name].slice(0, NAME_CHARACTERS_SHOWN).join("")}…` : name);
+
+function ranking(title, entries, nameOf, seconds) {
+  const item = (entry) => el("li", {}, el("div", { title: nameOf(entry) }, shorten(nameOf(entry))),
+    el("div", {}, `${digits(entry.reads / seconds)} · ${digits(entry.writes / seconds)}`));
+  return el("ul", { class: "legend" }, el("li", {}, small(title), small("Reads/s · writes/s")),
+    entries.length ? entries.slice(0, ENTRIES_SHOWN).map(item) : el("li", {}, "none"));
+}
+
+function section({ seconds, keys, clients, missing }) {
+  const lacks = missing.length > 0 && ` They lack the requests to ${listed(missing)}.`;
+  return el("section", {}, el("h2", {}, "Hot keys and busy clients"),
+    small(`These are estimates for the last ${seconds}\u00a0s.`, lacks),
+    el("div", { class: "shares" }, ranking("Key", keys, (it) => showKey(it.key), seconds),
+      ranking("Client", clients, (it) => (it.name ? `${it.name} (${it.client})` : it.client), seconds)));
+}
+
+export async function refresh(token) {
+  if (isWaiting || token === refusedToken) return;
+  isWaiting = true;
+  const response = await send("top?cluster=true").catch(() => undefined);
+  const top = response?.ok && (await response.json().catch(() => undefined));
+  isWaiting = false;
+  if (response?.status === 403) refusedToken = token;
+  // The token may have been revoked meanwhile.
+  show("top", byId("login").hidden && top?.keys && section(top));
+}
