@@ -6,7 +6,8 @@
 //! that one register per key explains all entries.
 //!
 //! Keys with conditional writes have their own workload, [`cas_workload`], and a linearizability check,
-//! [`linearizability`]. So have keys with increments and changes of expiry, in `counters`.
+//! [`linearizability`]. So have keys with increments and changes of expiry, in `counters`, and keys with
+//! transactions, in `transactions`.
 //!
 //! Everything is pure except [`live`], which sends the requests of `kvstore verify`. The simulator sends its own.
 
@@ -24,3 +25,4 @@ mod order_graph;
 pub mod record;
 pub mod request;
 pub mod response;
+pub(crate) mod transactions;

@@ -78,7 +78,7 @@ impl Settled {
 /// Runs the clients until the plan's duration has passed or `stop` is raised.
 #[must_use]
 pub fn work(plan: &Plan, nodes: &[Node], clock: Clock, stop: &Stop) -> Observations {
-    run_clients(plan, nodes, clock, stop, Workloads::Plain, None).into()
+    run_clients(plan, nodes, clock, stop, Workloads::default(), None).into()
 }
 
 /// Like [`work`], but the clients also write a few additional keys with conditions and TTLs. Afterwards, versions
@@ -90,7 +90,11 @@ pub fn work_with_conditions(
     clock: Clock,
     stop: &Stop,
 ) -> Observations {
-    run_clients(plan, nodes, clock, stop, Workloads::Conditions, None).into()
+    let workloads = Workloads {
+        conditions: true,
+        ..Workloads::default()
+    };
+    run_clients(plan, nodes, clock, stop, workloads, None).into()
 }
 
 /// Reads every written key from each member, until all replicas are equal or `timeout` has passed.

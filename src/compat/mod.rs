@@ -20,6 +20,7 @@ pub(crate) mod private_file;
 pub(crate) mod row_meta;
 pub(crate) mod scans;
 pub(crate) mod settings;
+pub(crate) mod sim;
 pub(crate) mod store;
 pub mod uring;
 pub(crate) mod wire;

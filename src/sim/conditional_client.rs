@@ -1,5 +1,5 @@
-//! What the simulated compare-and-set clients and counter clients have in common: a host, a connection, and the check
-//! that a request is refused only while something is wrong.
+//! What the simulated compare-and-set, counter and transaction clients have in common: a host, a connection, and the
+//! check that a request is refused only while something is wrong.
 
 use std::fmt::Debug;
 use std::rc::Rc;

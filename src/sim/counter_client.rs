@@ -117,7 +117,7 @@ impl CounterClient {
 #[cfg(test)]
 mod tests {
     use super::super::plan::{Faults, NODES_MAX, Plan};
-    use super::super::run;
+    use super::super::run_plan;
     use super::{FIRST_KEY, count};
     use crate::base::bugs;
     use crate::base::bugs::Bug;
@@ -158,13 +158,15 @@ mod tests {
         ] {
             bugs::inject(Some(bug));
             let caught = contended_plans().find_map(|plan| {
-                let violation = run(&plan).err().filter(|it| it.0.contains(&counter_key))?;
+                let violation = run_plan(&plan)
+                    .err()
+                    .filter(|it| it.0.contains(&counter_key))?;
                 Some((plan, violation))
             });
             bugs::inject(None);
             let (plan, violation) = caught.unwrap_or_else(|| panic!("no client sees {bug:?}"));
             eprintln!("{bug:?} is caught: {:.120}", violation.0);
-            assert_eq!(run(&plan).err(), None, "without {bug:?}");
+            assert_eq!(run_plan(&plan).err(), None, "without {bug:?}");
         }
     }
 }

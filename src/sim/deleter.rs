@@ -209,7 +209,7 @@ impl Deleter {
 #[cfg(test)]
 mod tests {
     use super::super::plan::{NODES_MAX, Plan};
-    use super::super::run;
+    use super::super::run_plan;
     use crate::base::bugs;
     use crate::base::bugs::Bug;
 
@@ -219,9 +219,10 @@ mod tests {
         let plans = (0..2_000).map(|seed| Plan::draw(seed, NODES_MAX));
         let mut plans = plans.filter(|plan| plan.short_grace().is_some());
         bugs::inject(Some(Bug::PurgedByAgeAlone));
-        let caught = plans.find(|plan| run(plan).is_err_and(|it| it.0.contains("has come back")));
+        let caught =
+            plans.find(|plan| run_plan(plan).is_err_and(|it| it.0.contains("has come back")));
         bugs::inject(None);
         let plan = caught.expect("some deleted key comes back");
-        assert_eq!(run(&plan).err(), None);
+        assert_eq!(run_plan(&plan).err(), None);
     }
 }

@@ -86,7 +86,7 @@ impl ZoneCuts {
 #[cfg(test)]
 mod tests {
     use super::super::plan::NODES_MAX;
-    use super::super::{run, run_recorded};
+    use super::super::{run_plan, run_recorded};
     use super::*;
     use crate::base::bugs;
     use crate::base::bugs::Bug;
@@ -94,7 +94,7 @@ mod tests {
     /// Runs a plan, and returns true if an initial member has ended in another zone.
     fn moves_a_member(plan: &Plan) -> bool {
         let recorder = Rc::default();
-        run_recorded(plan, &recorder).unwrap_or_else(|violation| panic!("{}", violation.0));
+        run_recorded(plan, 0, &recorder).unwrap_or_else(|violation| panic!("{}", violation.0));
         let zones = recorder.zones.borrow();
         (1..=plan.nodes).any(|node| {
             let membership = zones.membership(node);
@@ -117,9 +117,9 @@ mod tests {
         let mut plans = plans.filter(|plan| has_zone_cuts(plan) && plan.copies >= 3);
         bugs::inject(Some(Bug::OneLocalReplicaSuffices));
         let caught =
-            plans.find(|plan| run(plan).is_err_and(|it| it.0.contains("no order explains")));
+            plans.find(|plan| run_plan(plan).is_err_and(|it| it.0.contains("no order explains")));
         bugs::inject(None);
         let plan = caught.expect("some read misses a write of its zone");
-        assert_eq!(run(&plan).err(), None);
+        assert_eq!(run_plan(&plan).err(), None);
     }
 }

@@ -28,8 +28,10 @@ mod nemesis;
 mod operator;
 pub mod plan;
 mod recorder;
+pub mod report;
 pub mod scenarios;
 mod slowness;
+mod transaction_client;
 mod watcher;
 mod zones;
 
@@ -43,7 +45,6 @@ use self::nemesis::Nemesis;
 use self::operator::Operator;
 use self::plan::Plan;
 use self::recorder::Recorder;
-pub use self::recorder::Report;
 use self::slowness::Slowness;
 use crate::base::consistency::ConsistencyLevel;
 use crate::checker::client_request::ClientRequest;
@@ -54,6 +55,7 @@ use crate::rt::sim::wall_ms_at;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::sim::*;
+pub use crate::compat::sim::{Report, run};
 
 /// A violated guarantee, described so that it can be understood without repeating the run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,23 +78,44 @@ const READ_REPAIR_WAIT: Duration = Duration::from_secs(2);
 /// The time that a node is given to scrub a corrupt table and to fetch the lost rows from other replicas.
 const SCRUB_WAIT: Duration = Duration::from_secs(60);
 
-/// Runs one plan and checks the history of its clients.
-pub fn run(plan: &Plan) -> Result<Report, Violation> {
-    run_recorded(plan, &Rc::default())
+/// Runs the plan of a seed, with transactions in half of the seeds, and checks the history of its clients.
+pub fn run_seed(seed: u64) -> Result<report::Report, Violation> {
+    let plan = Plan::draw(seed, plan::NODES_MAX);
+    run_recorded(&plan, transaction_client::count(seed), &Rc::default())
 }
 
-/// Like [`run`], and leaves the record of the run in `recorder`, which must be new.
-fn run_recorded(plan: &Plan, recorder: &Rc<Recorder>) -> Result<Report, Violation> {
+/// Runs one plan without transactions, and checks the history of its clients.
+pub(crate) fn run_plan(plan: &Plan) -> Result<report::Report, Violation> {
+    run_recorded(plan, 0, &Rc::default())
+}
+
+/// Runs and checks one plan, and leaves the record of the run in `recorder`, which must be new.
+fn run_recorded(
+    plan: &Plan,
+    transaction_clients: u16,
+    recorder: &Rc<Recorder>,
+) -> Result<report::Report, Violation> {
     let plan = Rc::new(plan.clone());
     let mut cluster = SimCluster::new(&plan, HostResources::of(&plan), recorder);
-    let simulated = run_phases(&mut cluster, &plan, recorder);
+    let simulated = run_phases(&mut cluster, &plan, transaction_clients, recorder);
+    check_run(&cluster, &plan, recorder, simulated)
+}
+
+/// Checks the histories of a run that has ended with the result `simulated`, and describes any violation in full.
+fn check_run(
+    cluster: &SimCluster,
+    plan: &Plan,
+    recorder: &Recorder,
+    simulated: Result<(), Violation>,
+) -> Result<report::Report, Violation> {
     let mut report = recorder.counts();
     report.rotten = cluster.rotten_reads();
     report.trace = cluster.world.trace();
     let zone_of = |record: &history::Record| recorder.zones.borrow().zone_of(record);
     let checked = history::check_with_zones(&recorder.records(), &plan.rules(), &zone_of)
         .and_then(|()| linearizability::check(&recorder.calls.borrow(), plan.tolerance()))
-        .and_then(|()| counters::check(&recorder.counter_calls.borrow(), plan.tolerance()));
+        .and_then(|()| counters::check(&recorder.counter_calls.borrow(), plan.tolerance()))
+        .and_then(|()| transaction_client::check(recorder));
     let (key, what) = match (simulated, checked) {
         (Ok(()), Ok(())) => return Ok(report),
         (Err(violation), _) => (None, violation.0),
@@ -110,6 +133,7 @@ fn run_recorded(plan: &Plan, recorder: &Rc<Recorder>) -> Result<Report, Violatio
 fn run_phases(
     cluster: &mut SimCluster,
     plan: &Rc<Plan>,
+    transaction_clients: u16,
     recorder: &Rc<Recorder>,
 ) -> Result<(), Violation> {
     until_all_serve(cluster)?;
@@ -124,6 +148,7 @@ fn run_phases(
     recorder.busy.set(usize::from(plan.clients));
     cas_client::start(cluster, plan, recorder);
     counter_client::start(cluster, plan, recorder);
+    transaction_client::start(cluster, plan, recorder, transaction_clients);
     let watcher = watcher::start(cluster, plan, recorder);
     let deleted = deleter::start(cluster, plan, recorder);
     local_quorum::start_clients(cluster, plan, recorder);
@@ -148,16 +173,7 @@ fn run_phases(
     recorder.stable_members.take();
     advance(cluster, CONVERGENCE_WAIT)?;
     until_all_serve(cluster)?;
-    let rt = cluster.world.boot(client_host(plan.clients), 1).remove(0);
-    recorder.busy.set(1);
-    let auditor = Client::new(&rt, plan.clients, plan, recorder);
-    rt.spawn(audit(auditor, Rc::clone(plan), Rc::clone(recorder)));
-    until_idle(cluster, recorder, |_| {})?;
-    if plan.contenders > 0 {
-        cas_client::audit(cluster, plan, recorder);
-        counter_client::audit(cluster, plan, recorder);
-        until_idle(cluster, recorder, |_| {})?;
-    }
+    audit_keys(cluster, plan, transaction_clients, recorder)?;
     if let Some(deleted) = deleted {
         deleter::until_purgeable(cluster, plan, healed_ms)?;
         deleter::audit(cluster, plan, recorder, deleted);
@@ -173,6 +189,30 @@ fn run_phases(
     }
     if plan.has_shortage() {
         scenarios::exhaustion::run(plan, recorder)?;
+    }
+    Ok(())
+}
+
+/// Reads the keys of each workload, after all faults are healed.
+fn audit_keys(
+    cluster: &mut SimCluster,
+    plan: &Rc<Plan>,
+    transaction_clients: u16,
+    recorder: &Rc<Recorder>,
+) -> Result<(), Violation> {
+    let rt = cluster.world.boot(client_host(plan.clients), 1).remove(0);
+    recorder.busy.set(1);
+    let auditor = Client::new(&rt, plan.clients, plan, recorder);
+    rt.spawn(audit(auditor, Rc::clone(plan), Rc::clone(recorder)));
+    until_idle(cluster, recorder, |_| {})?;
+    if plan.contenders > 0 {
+        cas_client::audit(cluster, plan, recorder);
+        counter_client::audit(cluster, plan, recorder);
+        until_idle(cluster, recorder, |_| {})?;
+    }
+    if transaction_clients > 0 {
+        transaction_client::audit(cluster, plan, recorder);
+        until_idle(cluster, recorder, |_| {})?;
     }
     Ok(())
 }

@@ -5,101 +5,17 @@ use std::collections::BTreeMap;
 
 use super::Violation;
 use super::plan::Plan;
+use super::report::Report;
 use super::zones::ZoneView;
 use crate::base::time::Instant;
 use crate::checker::counters::call::CounterCall;
 use crate::checker::history::{Outcome, Record};
 use crate::checker::linearizability::{Call, CallResult};
 use crate::checker::response::Reply;
+use crate::checker::transactions::call as transaction;
 
 /// The number of steps in a failure report.
 const STEPS_REPORTED: usize = 80;
-
-/// The counts of what happened in a simulation. Tests use them to show that they exercised something.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Report {
-    /// Writes that were acknowledged. In this and the other counts of writes, each key of a batch counts.
-    pub acked: u64,
-    /// Writes that were certainly not applied.
-    pub not_applied: u64,
-    /// Writes with an unknown outcome.
-    pub unknown: u64,
-    /// Conditional writes that were applied.
-    pub decided: u64,
-    /// Conditional writes whose condition was false.
-    pub unmet: u64,
-    /// Conditional writes with an unknown outcome.
-    pub undecided: u64,
-    pub gets: u64,
-    pub scans: u64,
-    /// Reads that got an error or no response.
-    pub unread: u64,
-    /// Reads of a single replica that must have received all its hints.
-    pub healed: u64,
-    /// Network partitions between two hosts.
-    pub cuts: u64,
-    /// Connections that were reset.
-    pub resets: u64,
-    /// Processes that were killed.
-    pub kills: u64,
-    /// Power losses.
-    pub crashes: u64,
-    /// Graceful shutdowns.
-    pub stops: u64,
-    /// Processes that were paused.
-    pub pauses: u64,
-    /// Wall clocks that were set to a wrong time.
-    pub skews: u64,
-    /// Nodes that came back with a new disk.
-    pub new_disks: u64,
-    /// Bits that were permanently flipped on a disk.
-    pub flips: u64,
-    /// Membership changes that were completed.
-    pub changes: u64,
-    /// Membership changes that were cancelled.
-    pub cancelled: u64,
-    /// Nodes that were restarted in a rolling restart.
-    pub rolled: u64,
-    /// Responses with status 507, which means that the disk was full.
-    pub full: u64,
-    /// Nodes that exited by themselves because their disk failed.
-    pub failures: u64,
-    /// Reads of tables that returned a flipped bit.
-    pub rotten: u64,
-    /// A hash of the whole run, which is the same in every replay of a seed.
-    pub trace: u64,
-}
-
-impl Report {
-    /// Adds the counts of `other`. The trace hash is not changed.
-    pub fn add(&mut self, other: &Report) {
-        self.acked += other.acked;
-        self.not_applied += other.not_applied;
-        self.unknown += other.unknown;
-        self.decided += other.decided;
-        self.unmet += other.unmet;
-        self.undecided += other.undecided;
-        self.gets += other.gets;
-        self.scans += other.scans;
-        self.unread += other.unread;
-        self.healed += other.healed;
-        self.cuts += other.cuts;
-        self.resets += other.resets;
-        self.kills += other.kills;
-        self.crashes += other.crashes;
-        self.stops += other.stops;
-        self.pauses += other.pauses;
-        self.skews += other.skews;
-        self.new_disks += other.new_disks;
-        self.flips += other.flips;
-        self.changes += other.changes;
-        self.cancelled += other.cancelled;
-        self.rolled += other.rolled;
-        self.full += other.full;
-        self.failures += other.failures;
-        self.rotten += other.rotten;
-    }
-}
 
 struct Step {
     now: Instant,
@@ -114,6 +30,8 @@ pub(super) struct Recorder {
     records: RefCell<Vec<Record>>,
     pub(super) calls: RefCell<Vec<Call>>,
     pub(super) counter_calls: RefCell<Vec<CounterCall>>,
+    /// The history of each group of keys with transactions, by its first key.
+    pub(super) transaction_calls: RefCell<BTreeMap<u16, Vec<transaction::Call>>>,
     steps: RefCell<Vec<Step>>,
     counts: RefCell<Report>,
     violation: RefCell<Option<Violation>>,
@@ -158,6 +76,22 @@ impl Recorder {
         self.counter_calls.borrow_mut().push(call);
     }
 
+    pub(super) fn transaction_call(&self, group: u16, call: transaction::Call) {
+        self.add_step(call.complete, Some(group), call.to_string());
+        if let transaction::Operation::Transaction(_) = call.operation {
+            self.count(|counts| match call.result {
+                transaction::CallResult::Done(_) if call.operation.is_write() => {
+                    counts.committed += 1
+                }
+                transaction::CallResult::Done(_) => counts.snapshots += 1,
+                transaction::CallResult::Rejected { .. } => counts.rejected += 1,
+                transaction::CallResult::Unknown => counts.in_doubt += 1,
+            });
+        }
+        let mut histories = self.transaction_calls.borrow_mut();
+        histories.entry(group).or_default().push(call);
+    }
+
     /// True if a conditional write that began at `invoke` may fail in this way even without faults. When its replicas
     /// change, a key gets another proposer, and for a moment it has two.
     pub(super) fn is_excused(&self, invoke: Instant, reply: &Reply) -> bool {
@@ -180,7 +114,7 @@ impl Recorder {
         self.add_step(now, None, text.to_owned());
     }
 
-    fn add_step(&self, now: Instant, key: Option<u16>, text: String) {
+    pub(super) fn add_step(&self, now: Instant, key: Option<u16>, text: String) {
         let step = Step { now, key, text };
         self.steps.borrow_mut().push(step);
     }

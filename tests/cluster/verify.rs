@@ -4,7 +4,9 @@ use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
 
 use crate::process::{Node, command, output, scratch};
-use crate::three_nodes::{ThreeNodes, get, peer_list, ports, start_member, wait_for_health};
+use crate::three_nodes::{
+    ThreeNodes, get, peer_list, ports, start_member, wait_for_health, wait_until,
+};
 
 /// `verify` prints its first line when its clients are about to start, so the node dies while they are at work.
 #[test]
@@ -39,6 +41,43 @@ fn verify_runs_through_the_crash_and_restart_of_a_node() {
     for node in cluster.running() {
         assert_eq!(get(node, "/scan?r=3"), (200, "{}\n".to_owned()));
     }
+}
+
+/// A node is killed once the accounts have changed again, so that it dies amid transactions.
+#[test]
+fn the_total_of_a_bank_holds_in_every_snapshot_while_nodes_are_killed() {
+    let mut cluster = ThreeNodes::start(&[]);
+    let dir = scratch();
+    let mut child = command(dir.path())
+        .args(["verify", "-duration", "6s", "-c", "4", "-transactions"])
+        .args([0, 1, 2].map(|at| format!("localhost:{}", cluster.port(at))))
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("the program starts");
+    let accounts = |cluster: &ThreeNodes| {
+        let (_, rows) = get(cluster.node(2), "/scan?format=ndjson");
+        rows.lines()
+            .filter(|row| row.contains(":6552"))
+            .collect::<String>()
+    };
+    for at in [0, 1] {
+        let before = accounts(&cluster);
+        wait_until("a transfer", || {
+            let is_over = child.try_wait().expect("a child").is_some();
+            (is_over || accounts(&cluster) != before)
+                .then_some(())
+                .ok_or_else(|| before.clone())
+        });
+        cluster.kill(at);
+        cluster.start_node(at);
+        cluster.wait_until_healthy();
+    }
+    let ended = child.wait_with_output().expect("it ends");
+    let text = String::from_utf8_lossy(&ended.stdout);
+    println!("{text}");
+    assert_eq!(ended.status.code(), Some(0));
+    assert!(text.contains(" snapshots of their accounts checked\n"));
+    assert_eq!(get(cluster.node(2), "/scan?r=3"), (200, "{}\n".to_owned()));
 }
 
 #[test]

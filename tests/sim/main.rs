@@ -54,7 +54,7 @@ impl Summable for Report {
     }
 }
 
-impl Summable for sim::Report {
+impl Summable for sim::report::Report {
     fn add_report(&mut self, other: &Self) {
         self.add(other);
     }
@@ -127,8 +127,8 @@ fn same_seed_same_history() {
         assert_eq!(first, again, "seed {seed}");
     }
     for seed in sized(3..4, 0..20) {
-        let first = run_cluster(seed).expect("the cluster test tells more");
-        let again = run_cluster(seed).expect("the cluster test tells more");
+        let first = sim::run_seed(seed).expect("the cluster test tells more");
+        let again = sim::run_seed(seed).expect("the cluster test tells more");
         assert_eq!(first, again, "seed {seed}");
     }
 }
@@ -264,9 +264,9 @@ fn violation_at_op(op: u64, violation: &Violation) -> Violation {
 #[ignore = "long run"]
 fn cluster_script_passes() {
     // `.ci/run` runs thousands more, with a release build.
-    let sum = run_seeds("cluster", 200, run_cluster);
+    let sum = run_seeds("cluster", 200, sim::run_seed);
     if runs_default_seeds() {
-        let sim::Report {
+        let sim::report::Report {
             acked,
             not_applied,
             unknown,
@@ -301,9 +301,12 @@ fn cluster_script_passes() {
         assert!(cuts > 50 && healed > 400 && rotten > 100, "{sum:?}");
         assert!(full > 0 && new_disks > 5, "{sum:?}");
         assert!(sum.changes > 100 && sum.cancelled > 10, "{sum:?}");
+        assert!(sum.committed > 1_000 && sum.snapshots > 200, "{sum:?}");
+        assert!(sum.rejected > 100 && sum.in_doubt > 10, "{sum:?}");
     }
 }
 
+/// Runs a seed without transactions, which would change the timing that it was chosen for.
 fn run_cluster(seed: u64) -> Result<sim::Report, Violation> {
     sim::run(&sim::plan::Plan::draw(seed, NODES_MAX))
 }

@@ -29,9 +29,12 @@ use super::cas_workload::CasWorkload;
 use super::client::Client;
 use super::counters::call::CounterCall;
 use super::counters::workload::{CounterWorkload, needs_upgrade};
+use super::encoding::Keys;
 use super::history::Record;
 use super::linearizability::Call;
 use super::response::Reply;
+use super::transactions::bank;
+use super::transactions::call::{CallResult, Operation};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::VERIFY_RECORDS_MAX;
 pub use crate::remote::Server as Node;
@@ -47,12 +50,12 @@ const REQUEST_PAUSE: Duration = Duration::from_millis(3);
 /// The pause after a request that got no response.
 const FAILURE_PAUSE: Duration = Duration::from_millis(50);
 
-/// The requests that the clients send. Each choice includes the ones before it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Workloads {
-    Plain,
-    Conditions,
-    Counters,
+/// The requests that the clients send beside the plain ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Workloads {
+    pub conditions: bool,
+    pub counters: bool,
+    pub transactions: bool,
 }
 
 /// A message from a client thread to the thread that collects the history.
@@ -61,6 +64,7 @@ enum ClientEvent {
     Unanswered,
     Called(Call),
     Counted(CounterCall),
+    Transacted(Operation, CallResult),
     /// A member runs a version without increments.
     NeedsUpgrade,
     /// See [`timed_client::TimedReply::refusal`].
@@ -78,7 +82,10 @@ pub(crate) fn run_clients(
     workloads: Workloads,
     zones: Option<&Zones>,
 ) -> observations::Observations {
-    let mut observations = observations::Observations::default();
+    let mut observations = observations::Observations {
+        bank: workloads.transactions.then(Default::default),
+        ..Default::default()
+    };
     // This flag is separate from the caller's, because reaching the limit must stop only these clients.
     let enough = Stop::default();
     let body = |id: usize, notify: &dyn Fn(ClientEvent)| {
@@ -108,6 +115,12 @@ pub(crate) fn run_clients(
         }
         ClientEvent::Called(call) => observations.calls.push(call),
         ClientEvent::Counted(call) => observations.counter_calls.push(call),
+        ClientEvent::Transacted(operation, result) => {
+            observations
+                .bank
+                .get_or_insert_default()
+                .add(&operation, &result);
+        }
         ClientEvent::NeedsUpgrade => observations.needs_upgrade = true,
         ClientEvent::Unanswered => observations.unanswered += 1,
         ClientEvent::Refused(why) => {
@@ -138,7 +151,7 @@ fn client(
     let mut new_value = || values.next().expect("numbers do not end");
     let encoding = plan.client_config().wording;
     let mut counter_workload = CounterWorkload::new(number, plan.seed, encoding.keys.clone());
-    let mut cas_workload = CasWorkload::new(number, plan.seed, encoding);
+    let mut cas_workload = CasWorkload::new(number, plan.seed, encoding.clone());
     let nodes = zones.map_or(nodes, |zones| zones.nodes_of(number));
     let mut node = id % nodes.len();
     let start = clock.now();
@@ -171,10 +184,13 @@ fn client(
         if matches!(timed.reply, Reply::Lost | Reply::Unasked) {
             node = client.rng.usize(..nodes.len());
             http.sleep(FAILURE_PAUSE)?;
-        } else if workloads >= Workloads::Conditions && client.rng.bool() {
+        } else if workloads.transactions && client.rng.u8(..3) == 0 {
+            let op = bank::draw(&mut client.rng);
+            notify(run_bank_op(op, &mut http, &nodes[node], &encoding.keys));
+        } else if workloads.conditions && client.rng.bool() {
             let key = (plan.contended_at(elapsed), new_value());
             notify(run_cas_op(&mut cas_workload, &mut http, &nodes[node], key));
-        } else if workloads >= Workloads::Counters {
+        } else if workloads.counters {
             let key = (plan.counter_at(elapsed), new_value());
             notify(run_counter_op(
                 &mut counter_workload,
@@ -223,6 +239,21 @@ fn run_counter_op(
     match workload.record_reply(&request, (timed.invoke, timed.complete), &timed.reply) {
         Ok(call) => call.map_or(ClientEvent::Unanswered, ClientEvent::Counted),
         Err(what) => invalid_response(node, &request, &what, &timed.reply),
+    }
+}
+
+/// Sends one transfer or snapshot of the bank.
+fn run_bank_op(op: Operation, http: &mut TimedClient<'_>, node: &Node, keys: &Keys) -> ClientEvent {
+    let timed = http.send(node, op.request(keys, "quorum"));
+    let upgrade = bank::needs_upgrade(&timed.reply)
+        .then_some("-transactions needs a version with /txn on every member");
+    if let Some(needed) = upgrade.or(timed.refusal()) {
+        return ClientEvent::Refused(format!("{needed}: {}: {}", node.host, timed.reply.show()));
+    }
+    match op.result(keys, &timed.reply) {
+        Ok(Some(result)) => ClientEvent::Transacted(op, result),
+        Ok(None) => ClientEvent::Unanswered,
+        Err(what) => invalid_response(node, &op, &what, &timed.reply),
     }
 }
 

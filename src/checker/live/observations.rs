@@ -6,6 +6,7 @@ use super::summary::written;
 use crate::checker::counters::call::CounterCall;
 use crate::checker::history::Record;
 use crate::checker::linearizability::Call;
+use crate::checker::transactions::bank::{ACCOUNTS, BankResults};
 
 /// The maximum number of invalid responses that are kept.
 const INVALID_RESPONSES_MAX: usize = 5;
@@ -18,6 +19,8 @@ pub(crate) struct Observations {
     pub calls: Vec<Call>,
     /// The operations on the keys with increments.
     pub counter_calls: Vec<CounterCall>,
+    /// The results of the transactions, if the run has any.
+    pub bank: Option<BankResults>,
     /// True if a member runs a version without increments.
     pub needs_upgrade: bool,
     /// The number of reads that failed or were not answered, and of requests that could not be sent.
@@ -43,6 +46,7 @@ impl Observations {
         let mut keys = written(&self.history);
         keys.extend(self.calls.iter().map(|call| call.key));
         keys.extend(self.counter_calls.iter().map(|call| call.key));
+        keys.extend(self.bank.iter().flat_map(|_| ACCOUNTS));
         keys
     }
 }

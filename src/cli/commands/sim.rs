@@ -19,7 +19,8 @@ use crate::cli::args::Sim;
 use crate::cli::print_to;
 use crate::rt::jobs::{jobs_at_once, run_parallel};
 use crate::sim;
-use crate::sim::{Report, plan};
+use crate::sim::plan;
+use crate::sim::report::Report;
 
 /// A progress line is printed after every this many seeds.
 const SEEDS_PER_LINE: u64 = 500;
@@ -88,7 +89,7 @@ fn replay_all(seeds: Range<u64>, jobs: usize, out: &mut dyn Write) -> ExitCode {
 /// Runs one seed. The error describes the violated guarantee.
 fn run_seed(seed: u64) -> Result<Report, String> {
     SEED.set(Some(seed));
-    let result = sim::run(&plan::Plan::draw(seed, plan::NODES_MAX));
+    let result = sim::run_seed(seed);
     SEED.set(None);
     result.map_err(|violation| format!("{}\n", violation.0.trim_end()))
 }

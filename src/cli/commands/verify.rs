@@ -38,7 +38,7 @@ use crate::rt::threaded::Clock;
 
 /// The hint of a usage error.
 const USAGE: &str = "kvstore verify [-duration 60s] [-c 8] [-keys 24] [-w 2 -r 2] [-consistency LEVEL] [-seed 1] \
-    [-settle 60s] [-conditions] URL..";
+    [-settle 60s] [-conditions] [-transactions] URL..";
 const SECOND_SIGNAL_MESSAGE: &str =
     "error: a second signal ends the run at once\nhint: the keys of the run were not deleted\n";
 
@@ -62,9 +62,8 @@ struct VerifyOptions {
     /// The level of the plain requests, which is given instead of W and R.
     level: ConsistencyLevel,
     seed: Option<u64>,
-    /// Whether to test compare-and-set and counters. It is off by default, because conditional writes prevent a
-    /// downgrade to versions before 0.5.0.
-    conditions: bool,
+    /// The additional workloads. They are off by default, because the rows that they write limit downgrades.
+    workloads: Workloads,
     authorities: Vec<String>,
 }
 
@@ -97,10 +96,7 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
     linux::raise_on_signals(&stop, || {}, SECOND_SIGNAL_MESSAGE).map_err(local_error)?;
     print_plan(&plan, &nodes, zones.as_ref(), out);
     let (epoch, _) = live::present(&nodes, plan.authorization.as_deref());
-    let workloads = match options.conditions {
-        true => Workloads::Counters,
-        false => Workloads::Plain,
-    };
+    let workloads = options.workloads;
     let mut observations =
         live::run_clients(&plan, &nodes, clock, &stop, workloads, zones.as_ref());
     let settled = live::await_convergence(
@@ -252,6 +248,10 @@ pub(in crate::cli) fn syntax() -> Syntax {
                 "conditions",
                 "also check compare-and-set; this prevents a downgrade to versions before 0.5.0",
             ),
+            switch(
+                "transactions",
+                "also check transfers between accounts; this prevents a downgrade to 0.9.0 or earlier",
+            ),
         ],
         notes: vec!["Exit codes: 0 no guarantee was violated, 1 one was, 2 usage, 3 inconclusive"],
         ..Syntax::default()
@@ -286,6 +286,7 @@ fn parse(argv: &[String]) -> Result<VerifyOptions, StartError> {
     };
     let level =
         level(given("consistency"), given("w").or(given("r")).is_some()).map_err(refused)?;
+    let conditions = line.is_on("conditions")?;
     let urls = line.text_operands().into_iter();
     let options = VerifyOptions {
         duration: time("duration")?,
@@ -296,7 +297,11 @@ fn parse(argv: &[String]) -> Result<VerifyOptions, StartError> {
         read_quorum: number("r", NODES_MAX)?,
         level,
         seed,
-        conditions: line.is_on("conditions")?,
+        workloads: Workloads {
+            conditions,
+            counters: conditions,
+            transactions: line.is_on("transactions")?,
+        },
         authorities: urls
             .map(|url| authority(url, USAGE))
             .collect::<Result<_, _>>()?,
@@ -460,12 +465,13 @@ fn report_results(
         );
     }
     let are_zones_checked = report_unchecked_zones(plan, members, observations, out);
+    let is_bank_checked = observations.bank.iter().all(|it| it.is_conclusive());
     let complete = settled.is_complete();
     // Replicas that differ are not a violation while a node is unreachable, because that node may hold the missing
     // writes.
     match (
         is_consistent && (settled.unequal == 0 || !complete),
-        is_conclusive && complete && are_zones_checked,
+        is_conclusive && complete && are_zones_checked && is_bank_checked,
     ) {
         (false, _) => ExitCode::FAILURE,
         (true, false) => ExitCode::from(EXIT_INCONCLUSIVE),
@@ -533,6 +539,10 @@ fn report_violations(
                 plan.prefix
             ),
         );
+    }
+    if let Some(bank) = &observations.bank {
+        is_consistent &= bank.violation.is_none();
+        print_to(out, &bank.to_string());
     }
     is_consistent
 }

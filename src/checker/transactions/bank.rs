@@ -1,0 +1,140 @@
+//! Pure. The bank of `kvstore verify -transactions`: clients transfer amounts between accounts, and take snapshots of
+//! all of them.
+//!
+//! An account without a value has a balance of 0, and may be overdrawn to a limit. So the bank needs no setup, and its
+//! total is always 0. The check keeps no history, and does not depend on which transfers have taken effect.
+
+use std::fmt;
+use std::ops::Range;
+
+use super::call::{Action, CallResult, Operation};
+use crate::checker::response::Reply;
+
+/// The keys of the accounts, which follow those of the counters.
+pub(crate) const ACCOUNTS: Range<u16> = 65_520..65_530;
+const BALANCE_MIN: i64 = -100;
+const AMOUNT_MAX: i64 = 50;
+
+/// Draws a transfer or a snapshot.
+pub(crate) fn draw(rng: &mut fastrand::Rng) -> Operation {
+    if rng.u8(..4) == 0 {
+        return Operation::snapshot(ACCOUNTS);
+    }
+    let mut accounts: Vec<u16> = ACCOUNTS.collect();
+    rng.shuffle(&mut accounts);
+    let amount = rng.i64(1..=AMOUNT_MAX);
+    let add = |by, min| Action::Increment { by, min };
+    Operation::Transaction(vec![
+        add(-amount, Some(BALANCE_MIN)).on(accounts[0]),
+        add(amount, None).on(accounts[1]),
+    ])
+}
+
+/// True if the reply says that the node, or another member, runs a version without transactions.
+pub(crate) fn needs_upgrade(reply: &Reply) -> bool {
+    match reply {
+        Reply::Answer {
+            status: 503, body, ..
+        } => serde_json::from_slice::<serde_json::Value>(body)
+            .is_ok_and(|it| it["error"] == "upgrading"),
+        _ => matches!(reply, Reply::Answer { status: 404, .. }),
+    }
+}
+
+/// The results of all clients of the bank.
+#[derive(Debug, Default)]
+pub(crate) struct BankResults {
+    committed: u64,
+    rejected: u64,
+    unknown: u64,
+    snapshots: u64,
+    /// The description of the first wrong snapshot.
+    pub violation: Option<String>,
+}
+
+impl BankResults {
+    pub(crate) fn add(&mut self, operation: &Operation, result: &CallResult) {
+        match result {
+            CallResult::Unknown => self.unknown += 1,
+            CallResult::Rejected { .. } => self.rejected += 1,
+            CallResult::Done(_) if operation.is_write() => self.committed += 1,
+            CallResult::Done(states) => {
+                self.snapshots += 1;
+                let balances: Vec<i64> = states.iter().map(|it| it.value.unwrap_or(0)).collect();
+                self.violation = self.violation.take().or_else(|| check(&balances).err());
+            }
+        }
+    }
+
+    /// True if both a transfer and a snapshot have succeeded.
+    pub(crate) fn is_conclusive(&self) -> bool {
+        self.committed > 0 && self.snapshots > 0
+    }
+}
+
+fn check(balances: &[i64]) -> Result<(), String> {
+    let total: i128 = balances.iter().copied().map(i128::from).sum();
+    if total != 0 {
+        return Err(format!(
+            "the balances {balances:?} add up to {total} instead of 0"
+        ));
+    }
+    match balances.iter().any(|it| *it < BALANCE_MIN) {
+        true => Err(format!(
+            "one of the balances {balances:?} is below {BALANCE_MIN}"
+        )),
+        false => Ok(()),
+    }
+}
+
+impl fmt::Display for BankResults {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(
+            f,
+            "{} transfers committed, {} rejected, {} of unknown outcome; {} snapshots of their accounts checked",
+            self.committed, self.rejected, self.unknown, self.snapshots
+        )?;
+        match &self.violation {
+            Some(what) => writeln!(f, "a guarantee was violated in a snapshot: {what}"),
+            None if self.is_conclusive() => Ok(()),
+            None => writeln!(
+                f,
+                "no transfer or no snapshot succeeded: transactions are not verified"
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::call::KeyState;
+    use super::*;
+
+    #[test]
+    fn a_wrong_total_or_an_overdrawn_account_is_a_violation() {
+        for (balances, expected) in [
+            (
+                [Some(-100), None, Some(100)],
+                "transactions are not verified",
+            ),
+            (
+                [Some(-5), None, None],
+                "[-5, 0, 0] add up to -5 instead of 0",
+            ),
+            ([Some(-101), Some(1), Some(100)], "is below -100"),
+        ] {
+            let mut results = BankResults::default();
+            for snapshot in [balances, [None; 3]] {
+                let states = snapshot.map(|value| KeyState {
+                    value,
+                    version: None,
+                });
+                results.add(
+                    &Operation::snapshot(0..3),
+                    &CallResult::Done(states.to_vec()),
+                );
+            }
+            assert!(results.to_string().contains(expected), "{results}");
+        }
+    }
+}

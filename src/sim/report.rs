@@ -1,0 +1,100 @@
+//! Pure. The totals that a simulation reports.
+
+/// The counts of what happened in a simulation. Tests use them to show that they exercised something.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Report {
+    /// Writes that were acknowledged. In this and the other counts of writes, each key of a batch counts.
+    pub acked: u64,
+    /// Writes that were certainly not applied.
+    pub not_applied: u64,
+    /// Writes with an unknown outcome.
+    pub unknown: u64,
+    /// Conditional writes that were applied.
+    pub decided: u64,
+    /// Conditional writes whose condition was false.
+    pub unmet: u64,
+    /// Conditional writes with an unknown outcome.
+    pub undecided: u64,
+    /// Transactions that wrote, and were acknowledged.
+    pub committed: u64,
+    /// Transactions that only read, and were answered.
+    pub snapshots: u64,
+    /// Transactions with a false condition or bound.
+    pub rejected: u64,
+    /// Transactions with an unknown outcome.
+    pub in_doubt: u64,
+    pub gets: u64,
+    pub scans: u64,
+    /// Reads that got an error or no response.
+    pub unread: u64,
+    /// Reads of a single replica that must have received all its hints.
+    pub healed: u64,
+    /// Network partitions between two hosts.
+    pub cuts: u64,
+    /// Connections that were reset.
+    pub resets: u64,
+    /// Processes that were killed.
+    pub kills: u64,
+    /// Power losses.
+    pub crashes: u64,
+    /// Graceful shutdowns.
+    pub stops: u64,
+    /// Processes that were paused.
+    pub pauses: u64,
+    /// Wall clocks that were set to a wrong time.
+    pub skews: u64,
+    /// Nodes that came back with a new disk.
+    pub new_disks: u64,
+    /// Bits that were permanently flipped on a disk.
+    pub flips: u64,
+    /// Membership changes that were completed.
+    pub changes: u64,
+    /// Membership changes that were cancelled.
+    pub cancelled: u64,
+    /// Nodes that were restarted in a rolling restart.
+    pub rolled: u64,
+    /// Responses with status 507, which means that the disk was full.
+    pub full: u64,
+    /// Nodes that exited by themselves because their disk failed.
+    pub failures: u64,
+    /// Reads of tables that returned a flipped bit.
+    pub rotten: u64,
+    /// A hash of the whole run, which is the same in every replay of a seed.
+    pub trace: u64,
+}
+
+impl Report {
+    /// Adds the counts of `other`. The trace hash is not changed.
+    pub fn add(&mut self, other: &Report) {
+        self.acked += other.acked;
+        self.not_applied += other.not_applied;
+        self.unknown += other.unknown;
+        self.decided += other.decided;
+        self.unmet += other.unmet;
+        self.undecided += other.undecided;
+        self.committed += other.committed;
+        self.snapshots += other.snapshots;
+        self.rejected += other.rejected;
+        self.in_doubt += other.in_doubt;
+        self.gets += other.gets;
+        self.scans += other.scans;
+        self.unread += other.unread;
+        self.healed += other.healed;
+        self.cuts += other.cuts;
+        self.resets += other.resets;
+        self.kills += other.kills;
+        self.crashes += other.crashes;
+        self.stops += other.stops;
+        self.pauses += other.pauses;
+        self.skews += other.skews;
+        self.new_disks += other.new_disks;
+        self.flips += other.flips;
+        self.changes += other.changes;
+        self.cancelled += other.cancelled;
+        self.rolled += other.rolled;
+        self.full += other.full;
+        self.failures += other.failures;
+        self.rotten += other.rotten;
+    }
+}

@@ -1,0 +1,231 @@
+//! Simulated clients that mix transactions with other requests (`checker::transactions`), on keys of their own.
+//!
+//! All of them work on one group of keys until its history is full, and then on the next. No client returns to a group
+//! before the audit, so the nodes must finish its interrupted transactions by themselves.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::SCRUB_WAIT;
+use super::cluster::SimCluster;
+use super::conditional_client::ConditionalClient;
+use super::plan::Plan;
+use super::recorder::Recorder;
+use crate::checker::encoding::Keys;
+use crate::checker::record::Anomaly;
+use crate::checker::response::Reply;
+use crate::checker::transactions;
+use crate::checker::transactions::call::{Action, Call, CallResult, Operation};
+use crate::checker::transactions::workload::Workload;
+
+/// The id of the client that audits. The other clients have the following ids.
+const AUDITOR_ID: u16 = 900;
+/// The number of the first key, which no other workload of the simulator comes near.
+const FIRST_KEY: u16 = 1_000;
+const KEYS_PER_GROUP: u16 = 3;
+const KEY_PREFIX: &str = "t";
+
+struct TransactionClient {
+    client: ConditionalClient,
+    workload: Workload,
+    keys: Keys,
+}
+
+/// Returns the number of these clients for a seed. Half of the seeds have any.
+pub(super) fn count(seed: u64) -> u16 {
+    [0, 0, 3, 5][fastrand::Rng::with_seed(seed ^ 0x7478_6e73).usize(..4)]
+}
+
+pub(super) fn start(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>, count: u16) {
+    for id in 1..=count {
+        let it = TransactionClient::new(cluster, AUDITOR_ID + id, plan, recorder);
+        it.client.rt.clone().spawn(it.work(Workload::next));
+    }
+}
+
+/// Starts a client that checks that no transaction is left half applied, and that all keys can be written. All faults
+/// are healed, so every request must succeed.
+pub(super) fn audit(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>) {
+    let it = TransactionClient::new(cluster, AUDITOR_ID, plan, recorder);
+    it.client.rt.clone().spawn(it.audit());
+}
+
+/// Checks the history of each group of keys.
+pub(super) fn check(recorder: &Recorder) -> Result<(), Anomaly> {
+    let histories = recorder.transaction_calls.borrow();
+    histories.iter().try_for_each(|(&key, calls)| {
+        transactions::check(calls).map_err(|text| Anomaly { key, text })
+    })
+}
+
+/// Returns the group that a key belongs to.
+fn group_of(key: u16) -> Range<u16> {
+    let first = key - (key - FIRST_KEY) % KEYS_PER_GROUP;
+    first..first + KEYS_PER_GROUP
+}
+
+impl TransactionClient {
+    fn new(
+        cluster: &SimCluster,
+        id: u16,
+        plan: &Rc<Plan>,
+        recorder: &Rc<Recorder>,
+    ) -> TransactionClient {
+        TransactionClient {
+            client: ConditionalClient::new(cluster, id, plan, recorder),
+            workload: Workload::new(id, plan.seed),
+            keys: Keys::Prefixed(KEY_PREFIX.to_owned()),
+        }
+    }
+
+    /// Returns the group of keys for the next request.
+    fn current_group(&self) -> Range<u16> {
+        let histories = self.client.recorder.transaction_calls.borrow();
+        group_of(match histories.last_key_value() {
+            Some((first, calls)) if transactions::is_full(calls) => first + KEYS_PER_GROUP,
+            Some((first, _)) => *first,
+            None => FIRST_KEY,
+        })
+    }
+
+    /// Sends one request for each burst of the plan. `draw` has the parameters of [`Workload::next`].
+    async fn work(mut self, mut draw: impl FnMut(&mut Workload, Range<u16>, u64) -> Operation) {
+        let (plan, recorder) = (
+            Rc::clone(&self.client.plan),
+            Rc::clone(&self.client.recorder),
+        );
+        // Conflicts can outlast a short timeout even without faults.
+        let must_succeed = plan.faults.are_none() && plan.timeout > Duration::from_secs(1);
+        for _ in 0..plan.bursts {
+            let node = recorder.target_node(&plan, self.workload.rng.u16(1..=plan.nodes));
+            let keys = self.current_group();
+            let operation = draw(&mut self.workload, keys, recorder.next_value());
+            if let None | Some(CallResult::Unknown) =
+                self.execute(node, operation, "quorum", must_succeed).await
+            {
+                let pause = Duration::from_millis(self.workload.rng.u64(1..400));
+                self.client.rt.sleep(pause).await;
+            }
+            self.client.await_next_burst().await;
+        }
+        self.client.finish();
+    }
+
+    /// Compares a scan, which ignores intents, with reads, which resolve them. They differ if a write of a committed
+    /// transaction was still unapplied.
+    async fn audit(mut self) {
+        let scanned = self.scan().await;
+        self.audit_records().await;
+        for first in (FIRST_KEY..self.current_group().end).step_by(KEYS_PER_GROUP.into()) {
+            let node = self.workload.rng.u16(1..=self.client.plan.nodes);
+            for key in group_of(first) {
+                let read = Operation::Single(Action::Read.on(key));
+                let shown = scanned.get(&self.keys.name(key));
+                if let Some(CallResult::Done(states)) = self.execute(node, read, "all", true).await
+                    && states[0].value.map(|it| it.to_string()).as_ref() != shown
+                {
+                    self.client.recorder.report_violation(format!(
+                        "a transaction was left unfinished: key {key} is {shown:?} in a scan, and then {}",
+                        states[0]
+                    ));
+                }
+            }
+            let items = group_of(first).map(|key| Action::Increment { by: 1, min: None }.on(key));
+            self.execute(
+                node,
+                Operation::Transaction(items.collect()),
+                "quorum",
+                true,
+            )
+            .await;
+        }
+        self.client.finish();
+    }
+
+    /// Checks that every node has released all of its records.
+    async fn audit_records(&mut self) {
+        for node in 1..=self.client.plan.nodes {
+            let metrics = self
+                .get(node, "/metrics?format=prometheus", true)
+                .await
+                .unwrap_or_default();
+            let records = metrics
+                .lines()
+                .find(|it| it.starts_with("kvstore_transaction_records"));
+            if !records.is_some_and(|it| it.ends_with(" 0")) {
+                let text = format!("node {node} has records left: {records:?}");
+                self.client.recorder.report_violation(text);
+            }
+        }
+    }
+
+    /// Returns the newest value of each key. A scan that meets a flipped bit fails, and is repeated after the repair.
+    async fn scan(&mut self) -> BTreeMap<String, String> {
+        let target = format!("/scan?prefix={KEY_PREFIX}&consistency=all");
+        for must_succeed in [!self.client.plan.faults.flip, true] {
+            if let Some(body) = self.get(1, &target, must_succeed).await {
+                return serde_json::from_str(&body).expect("a node sends JSON");
+            }
+            self.client.rt.sleep(SCRUB_WAIT).await;
+        }
+        BTreeMap::new()
+    }
+
+    /// Returns the body of a successful response.
+    async fn get(&mut self, node: u16, target: &str, must_succeed: bool) -> Option<String> {
+        let request = format!("GET {target} HTTP/1.1\r\nHost: node\r\n\r\n").into_bytes();
+        let body = |_, reply: &Reply| match reply {
+            Reply::Answer {
+                status: 200, body, ..
+            } => Ok(String::from_utf8(body.clone()).ok()),
+            _ => Ok(None),
+        };
+        self.client
+            .execute(node, (&target, request), must_succeed, body)
+            .await
+            .1
+    }
+
+    /// Sends and records one request; see [`ConditionalClient::execute`].
+    async fn execute(
+        &mut self,
+        node: u16,
+        operation: Operation,
+        consistency: &str,
+        must_succeed: bool,
+    ) -> Option<CallResult> {
+        let (keys, recorder) = (&self.keys, Rc::clone(&self.client.recorder));
+        let group = group_of(operation.items()[0].key).start;
+        let interpret = |(invoke, complete), reply: &Reply| {
+            let result = operation.result(keys, reply)?;
+            if let None | Some(CallResult::Unknown) = result {
+                let text = format!("node {node}, {operation}: {}", reply.show());
+                recorder.add_step(complete, Some(group), text);
+            }
+            let operation = operation.clone();
+            Ok(result.map(|result| Call {
+                invoke,
+                complete,
+                operation,
+                result,
+            }))
+        };
+        let request = (
+            &operation,
+            operation.request(keys, consistency).bytes("node"),
+        );
+        let call = self
+            .client
+            .execute(node, request, must_succeed, interpret)
+            .await
+            .1?;
+        self.workload.observe(&call);
+        recorder.transaction_call(group, call.clone());
+        Some(call.result)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,167 @@
+//! Short runs with only the transaction clients, and with the timing that exposes each wrong shortcut of the protocol.
+
+use super::*;
+use crate::base::test_size::sized;
+use crate::base::time::Instant;
+use crate::sim::cluster::HostResources;
+use crate::sim::plan::Faults;
+use crate::sim::report::Report;
+use crate::sim::{Violation, advance, check_run, until_all_serve, until_idle};
+
+/// The time within which the nodes must finish every interrupted transaction.
+const FINISH_WAIT: Duration = Duration::from_secs(10);
+
+/// What happens again and again to one of the nodes.
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    /// Its messages are delayed, so that other requests fit between two steps of its transactions.
+    Delay,
+    /// It loses its connections to its peers, and is paused until they have finished its transactions.
+    Pause,
+    /// It loses power.
+    Crash,
+}
+
+impl Fault {
+    /// Injects the fault, and returns how long it lasts.
+    fn inject(self, cluster: &mut SimCluster, node: u16, rng: &mut fastrand::Rng) -> Duration {
+        cluster.step(&format!("{self:?} node {node}"));
+        let peers = cluster.node_ids().filter(|it| *it != node);
+        match self {
+            Fault::Delay => {
+                for peer in peers {
+                    let delay = Duration::from_millis([0, 0, 0, 40][rng.usize(..4)]);
+                    cluster.world.delay_link(node, peer, delay);
+                }
+                Duration::ZERO
+            }
+            Fault::Pause => {
+                for peer in peers {
+                    cluster.world.sever(node, peer);
+                }
+                let span = Duration::from_secs(4);
+                cluster.pause(node, span);
+                span
+            }
+            Fault::Crash => {
+                cluster.terminate(node, true);
+                Duration::ZERO
+            }
+        }
+    }
+}
+
+/// Returns a source of operations that repeats a script, whose requests are separated by `;`.
+///
+/// `a` reads the first key, `+a` increments it and `=a` puts a value. Several of these make a transaction. `?` is a
+/// random request.
+fn follow(script: &'static str) -> impl FnMut(&mut Workload, Range<u16>, u64) -> Operation {
+    let mut requests = script.split("; ").cycle();
+    move |workload, keys, unique| {
+        let (first, by) = (keys.start, unique.cast_signed());
+        let item = |word: &str| {
+            let (action, name) = match *word.as_bytes() {
+                [name] => (Action::Read, name),
+                [b'+', name] => (Action::Increment { by, min: None }, name),
+                [b'=', name] => (Action::Put(by << 20), name),
+                _ => panic!("{word:?} is not an item"),
+            };
+            action.on(first + u16::from(name - b'a'))
+        };
+        match requests.next().expect("a cycle does not end") {
+            "?" => workload.next(keys, unique),
+            words if words.contains(' ') => {
+                Operation::Transaction(words.split(' ').map(item).collect())
+            }
+            word => Operation::Single(item(word)),
+        }
+    }
+}
+
+fn plan(seed: u64, nodes: u16) -> Plan {
+    let mut plan = Plan {
+        seed,
+        nodes,
+        copies: nodes,
+        cores_max: 1,
+        shards: 2,
+        virtual_nodes: 16,
+        zones: false,
+        secret: false,
+        timeout: Duration::from_millis(300),
+        repair_every: None,
+        bursts: 40,
+        think_ms_max: 1,
+        faults: Faults {
+            pauses: true,
+            crashes: true,
+            ..Faults::default()
+        },
+        ..Plan::draw(seed, 1)
+    };
+    plan.options.memtable_bytes = 1 << 20;
+    plan
+}
+
+fn run(plan: &Plan, fault: Fault, scripts: &[&'static str]) -> Result<Report, Violation> {
+    let recorder = Rc::default();
+    let mut cluster = SimCluster::new(&Rc::new(plan.clone()), HostResources::of(plan), &recorder);
+    // The clients wait for a paused node, because its late answers are of interest.
+    let plan = Rc::new(Plan {
+        timeout: FINISH_WAIT,
+        ..plan.clone()
+    });
+    let simulated = run_phases(&mut cluster, &plan, &recorder, fault, scripts);
+    check_run(&cluster, &plan, &recorder, simulated)
+}
+
+fn run_phases(
+    cluster: &mut SimCluster,
+    plan: &Rc<Plan>,
+    recorder: &Rc<Recorder>,
+    fault: Fault,
+    scripts: &[&'static str],
+) -> Result<(), Violation> {
+    until_all_serve(cluster)?;
+    for (id, script) in (AUDITOR_ID + 1..).zip(scripts) {
+        let it = TransactionClient::new(cluster, id, plan, recorder);
+        it.client.rt.clone().spawn(it.work(follow(script)));
+    }
+    let mut rng = fastrand::Rng::with_seed(plan.seed);
+    let (mut next_at, mut committed) = (Instant::default(), 0);
+    until_idle(cluster, recorder, |cluster| {
+        let now = cluster.world.now();
+        // A fault waits for a commit, so that it meets working clients.
+        let has_committed =
+            std::mem::replace(&mut committed, recorder.counts().committed) < committed;
+        if has_committed && now >= next_at && cluster.all_serve() {
+            let node = rng.u16(cluster.node_ids());
+            next_at = now + fault.inject(cluster, node, &mut rng);
+        }
+    })?;
+    cluster.heal();
+    until_all_serve(cluster)?;
+    advance(cluster, FINISH_WAIT)?;
+    audit(cluster, plan, recorder);
+    until_idle(cluster, recorder, |_| {})
+}
+
+#[test]
+fn transactions_are_serializable_and_are_finished_without_their_coordinators() {
+    for seed in 0..sized(1, 5) {
+        for (nodes, fault) in [
+            (1, Fault::Crash),
+            (3, Fault::Crash),
+            (3, Fault::Pause),
+            (3, Fault::Delay),
+        ] {
+            let plan = Plan {
+                bursts: sized(6, 40),
+                ..plan(seed, nodes)
+            };
+            let report =
+                run(&plan, fault, &["?"; 4]).unwrap_or_else(|it| panic!("{fault:?}: {}", it.0));
+            assert!(report.committed > 1, "{fault:?}: {report:?}");
+        }
+    }
+}
