@@ -32,8 +32,9 @@ groups:
   large      large4k, large32k, large64k, large1m
   mixed      mixscan, mixbatch
   counter    counter1, counter3
+  txn        txn3, txn3one, transfer3
   hot        get64, put64, get16x
-  workloads  all of these but counter
+  workloads  all of these but counter and txn
 USAGE
     exit 2
 }
@@ -64,7 +65,7 @@ if [ -n "$publish" ]; then
     [ -z "$only$old_kvstore" ] || { echo "error: -publish excludes -only and -old" >&2; exit 2; }
     [ -w "$publish/docs/performance.md" ] || { echo "error: cannot write $publish/docs/performance.md" >&2; exit 2; }
     hash python3 valkey-server valkey-cli valkey-benchmark etcd db_bench
-    only=,hot,put512,put1,if1,counter1,batch,scan,get3,put3,if3,large32k,queue1,newest1,mixed,
+    only=,hot,put512,put1,if1,counter1,batch,scan,get3,put3,if3,txn,large32k,queue1,newest1,mixed,
 fi
 only=${only/,workloads,/,queue,newest,large,mixed,hot,}
 only=${only/,queue,/,queue1,queue3,}
@@ -72,6 +73,7 @@ only=${only/,newest,/,newest1,newest3,}
 only=${only/,large,/,large4k,large32k,large64k,large1m,}
 only=${only/,mixed,/,mixscan,mixbatch,}
 only=${only/,counter,/,counter1,counter3,}
+only=${only/,txn,/,txn3,txn3one,transfer3,}
 only=${only/,hot,/,get64,put64,get16x,}
 [ "$(nproc)" -ge 2 ] || { echo "error: needs a core for the server and one for the client" >&2; exit 1; }
 
@@ -424,6 +426,33 @@ conditional() { # row "pids" port w
     done
 }
 
+# Transactions that write two keys on three nodes, and in turn conditional writes of one key and etcd's transactions.
+transactions() { # row connections
+    wanted "$1" || return 0
+    local flags=(-c "$2" -keys 100000 -key-format '{seq:08}') url=http://127.0.0.1:28181 encoded ours theirs
+    encoded=$(base64_of "$value")
+    printf -v ours '{"key":"%s{{key}}","value":"%s"},' from "$value" into "$value"
+    printf -v theirs '{"requestPut":{"key":"%s{{key}}","value":"%s"}},' from "$encoded" into "$encoded"
+    for round in $(seq "$rounds"); do
+        rest "${trio[@]}"
+        http "$1" kvstore "${trio[*]}" "${flags[@]}" -m POST -d "{\"items\":[${ours%,}]}" "$url/txn"
+        rest "${trio[@]}"
+        http "$1" conditional "${trio[*]}" "${flags[@]}" -m PUT -d "$value" "$url/kv/{{key}}?if=any"
+        rest "${trio[@]}"
+        [ -z "${leader-}" ] || http "$1" etcd "${etcds[*]}" "${flags[@]}" -m POST -d "{\"success\":[${theirs%,}]}" \
+            "http://127.0.0.1:$leader/v3/kv/txn"
+    done
+}
+
+# Transfers between a few accounts through all three nodes. Up to 1 % of them may end as contended.
+transfers() {
+    wanted transfer3 || return 0
+    for round in $(seq "$rounds"); do
+        rest "${trio[@]}"
+        http transfer3 kvstore "${trio[*]}" -workload transfer -keys 10 -c 16 -max-errors 1 127.0.0.1:2818{1,2,3}
+    done
+}
+
 # Increments of one key, and in turn plain writes of many keys and the INCR of a single Redis.
 counter() { # row "pids" port w
     wanted "$1" || return 0
@@ -576,7 +605,7 @@ if wanted any1 || wanted any2; then
     for round in $(seq "$rounds"); do hops; done
     stop "${spread[@]}"
 fi
-if wanted put3 get3 if3 counter3; then
+if wanted put3 get3 if3 counter3 txn3 txn3one transfer3; then
     # The three nodes of kvstore share one core. The members of etcd and the client may use all cores.
     kvstore_trio trio 2818 "$kvstore"
     [ -z "$old_kvstore" ] || kvstore_trio old_trio 2817 "$old_kvstore"
@@ -594,6 +623,9 @@ if wanted put3 get3 if3 counter3; then
     done
     conditional if3 "${trio[*]}" 28181 2
     counter counter3 "${trio[*]}" 28181 2
+    transactions txn3 64
+    transactions txn3one 1
+    transfers
 fi
 
 awk -F'\t' -v redis="${redis_name:-redis}" -f benches/compare/table.awk "$results" || status=1

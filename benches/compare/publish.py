@@ -35,6 +35,9 @@ REQUESTS = {
     "get3": "three nodes: quorum GET",
     "put3": "three nodes: quorum PUT",
     "if3": "three nodes: conditional PUT",
+    "txn3": "three nodes: transaction",
+    "txn3one": "three nodes: transaction, 1 connection",
+    "transfer3": "three nodes: transfers between 10 accounts, 16 connections",
 }
 # The columns of results.tsv, which table.awk describes.
 COLUMNS = {"rate": 3, "p50": 4, "p99": 5, "cpu": 7}
@@ -70,7 +73,7 @@ def table(results: Results, title: str, figures: Mapping[str, str]) -> str:
 def tables(results: Results) -> list[str]:
     latencies = {
         f"{REQUESTS[row]}: {percentile}": f"{row} {percentile}"
-        for row in ("get64", "put64", "put1", "get3", "put3")
+        for row in ("get64", "put64", "put1", "get3", "put3", "txn3one")
         for percentile in ("p50", "p99")
     }
     queue = [scans.BEFORE, scans.AT_ONCE, scans.LATER, scans.FORWARD, scans.REVERSE]

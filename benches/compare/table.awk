@@ -46,12 +46,15 @@ BEGIN {
           "any1 GET_of_any_key,_64_connections,_one_core|any2 the_same,_two_cores:_half_of_the_requests_hop|" \
           "put3 three_nodes,_PUT_w=2,_64_connections|get3 three_nodes,_GET_r=2,_64_connections|" \
           "if1 conditional_PUT,_64_connections|if3 three_nodes,_conditional_PUT,_64_connections|" \
+          "txn3 three_nodes,_transaction_of_two_keys,_64_connections|txn3one the_same,_1_connection|" \
+          "transfer3 three_nodes,_transfers_between_10_accounts,_16_connections|" \
           "counter1 increments_of_one_key,_64_connections|counter3 three_nodes,_increments_of_one_key,_64_connections", rows, "|")
     # Each target has a row, a kind of figure, the server to compare with, and a bound.
     count = split("get64 cpu bare 1.2|get512 cpu bare 1.2|get16x cpu redis 1.2|get16x us - 1.0|hey50 rate nginx 1|hey500 rate nginx 1|" \
           "put64 cpu bare 1.55|put64 rate redis 1.2|put512 cpu bare 1.55|put512 rate redis 1|put1a p50 fio 1.3|batch us - 100|" \
           "scan1 us - 25|put64e rate etcd 15|any2 hop any1 2.5|put3 us - 40|get3 us - 30|if1 cpu plain 1.3|if3 cpu plain 4|" \
           "counter1 rate plain 0.5|counter1 figure redis|counter3 rate plain 0.5|counter3 figure redis|" \
+          "txn3 rate conditional 0.143|txn3 figure etcd|txn3one p50 conditional 4.5|txn3one figure etcd|" \
           "epollget cpu io_uring 1.15|epollput cpu io_uring 1.5", targets, "|")
     print "| Work | requests/s | p50 µs | p99 µs | p99.9 µs | CPU µs | CPU / bare | / nginx | / " redis " | / etcd | / old | Target |"
     print "|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|---:|---|"

@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | none | `server` | runs a node |
 //! | `get`, `put`, `del`, `scan`, `ls`, `du`, `watch` | `client` | read and write through a running node |
+//! | `txn` | `client` | sends a transaction |
 //! | `incr`, `expire`, `lock` | `client` | update counters and expiries, and run a command under a lock |
 //! | `export`, `import`, `backup` | `client` | transfer all data |
 //! | `cluster` | `client` | shows and changes the members |

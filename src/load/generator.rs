@@ -81,6 +81,7 @@ impl<'a> RequestGenerator<'a> {
         let plan = &*self.plan;
         match &plan.work {
             Workload::Custom { .. } => self.encoder.custom_request(plan, target, out),
+            Workload::Transfer { space } => self.encoder.transfer(target, space, out),
             Workload::Queue { .. } => unreachable!("the state of the queue chooses its requests"),
             Workload::Mix { ops, space } => {
                 self.encoder.mixed_request(target, ops, space, follow, out)
@@ -107,6 +108,7 @@ impl<'a> RequestGenerator<'a> {
                 method.as_str(),
                 "GET" | "HEAD" | "OPTIONS" | "TRACE" | "PUT" | "DELETE"
             ),
+            Workload::Transfer { .. } => false,
             Workload::Mix { .. } | Workload::Queue { .. } => {
                 matches!(request.op, Op::Get | Op::Scan)
             }

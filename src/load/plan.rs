@@ -86,6 +86,8 @@ pub(crate) enum Workload {
     },
     /// Each connection appends a job, scans for the oldest, and deletes it.
     Queue { space: KeySpace },
+    /// Each request is a transaction that moves 1 between two counters.
+    Transfer { space: KeySpace },
 }
 
 /// One operation of a workload.
@@ -116,12 +118,14 @@ pub struct KeySpace {
 
 /// The name of [`Workload::Queue`].
 pub(crate) const QUEUE_WORKLOAD: &str = "queue";
+/// The name of [`Workload::Transfer`].
+pub(crate) const TRANSFER_WORKLOAD: &str = "transfer";
 
 impl Workload {
     /// Returns the operation type under which a request is counted if it could not even be generated.
     pub(crate) fn main_op(&self) -> Op {
         match self {
-            Workload::Custom { .. } => Op::Request,
+            Workload::Custom { .. } | Workload::Transfer { .. } => Op::Request,
             Workload::Queue { .. } => Op::Delete,
             Workload::Mix { ops, .. } => {
                 let most = ops.iter().max_by_key(|(_, weight)| *weight);
@@ -140,7 +144,8 @@ impl Workload {
         match self {
             Workload::Custom { space, .. }
             | Workload::Mix { space, .. }
-            | Workload::Queue { space } => space,
+            | Workload::Queue { space }
+            | Workload::Transfer { space } => space,
         }
     }
 }

@@ -32,7 +32,7 @@ pub enum Op {
     Delete,
     Scan,
     Batch,
-    /// A custom request from the command line.
+    /// A custom request from the command line, or a transfer.
     Request,
 }
 

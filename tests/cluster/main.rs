@@ -51,6 +51,7 @@ mod retries;
 mod six_nodes;
 mod startup;
 mod tls;
+mod txn_commands;
 mod updates;
 mod verify;
 mod watch;

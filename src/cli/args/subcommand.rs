@@ -27,7 +27,7 @@ const fn command(
 }
 
 /// All subcommands, in the order of the help text.
-pub(in crate::cli) const COMMANDS: [Subcommand; 27] = [
+pub(in crate::cli) const COMMANDS: [Subcommand; 28] = [
     command(
         "get",
         "kvstore get KEY",
@@ -81,6 +81,12 @@ pub(in crate::cli) const COMMANDS: [Subcommand; 27] = [
         "kvstore expire KEY TTL",
         "set or remove the expiry of a key",
         &["ttl", "touch", "persist"],
+    ),
+    command(
+        "txn",
+        "kvstore txn < FILE",
+        "read and write several keys atomically",
+        &["transaction", "transact", "tx", "multi"],
     ),
     command(
         "lock",

@@ -94,7 +94,7 @@ pub(super) const FLAGS: &[Flag] = &[
         "workload",
         "name",
         "",
-        "get, put, delete, scan, batch, mixed, queue or ycsb-a to ycsb-f, instead of the request of the URL",
+        "get, put, delete, scan, batch, mixed, queue, transfer or ycsb-a to ycsb-f, instead of the request of the URL",
     ),
     flag(
         "read-ratio",

@@ -243,7 +243,9 @@ fn describe_run(options: &BenchOptions, argv: &[String]) -> Run {
     let words = ["kvstore", "bench"].map(str::to_string);
     let workload = match &plan.work {
         Workload::Custom { method, .. } => method.as_str(),
-        Workload::Mix { .. } | Workload::Queue { .. } => options.workload.unwrap_or_default(),
+        Workload::Mix { .. } | Workload::Queue { .. } | Workload::Transfer { .. } => {
+            options.workload.unwrap_or_default()
+        }
     };
     Run {
         command: words.into_iter().chain(flags::redacted(argv)).collect(),

@@ -156,7 +156,7 @@ fn check_urls(raw: &RawFlags<'_>, urls: &[Url], workload: Option<&str>) -> Resul
 /// Rejects a flag that would have no effect, because the user expects one.
 fn check_flags_have_effect(raw: &RawFlags<'_>, options: &BenchOptions) -> Result<(), StartError> {
     let keyed = match &options.plan.work {
-        Workload::Mix { .. } | Workload::Queue { .. } => true,
+        Workload::Mix { .. } | Workload::Queue { .. } | Workload::Transfer { .. } => true,
         Workload::Custom { fields, body, .. } => {
             let in_url = options.urls.iter().any(|url| url.path.has_keys());
             in_url || fields.has_keys() || body.as_ref().is_some_and(Template::has_keys)

@@ -8,7 +8,7 @@ use super::flags::{HELP_HINT, RawFlags, invalid_value, template};
 use crate::base::text;
 use crate::cli::StartError;
 use crate::load::keys::{Distribution, Keys};
-use crate::load::plan::{KeySpace, QUEUE_WORKLOAD, WORKLOADS, Workload, acts};
+use crate::load::plan::{KeySpace, QUEUE_WORKLOAD, TRANSFER_WORKLOAD, WORKLOADS, Workload, acts};
 use crate::load::template::Template;
 use crate::load::values::{Sizes, Values};
 use crate::rt::blocking_fs;
@@ -20,7 +20,7 @@ pub(super) fn workload(raw: &RawFlags<'_>) -> Result<Option<&'static str>, Start
     let Some(name) = raw.text("workload") else {
         return Ok(None);
     };
-    let names = [&WORKLOADS[..], &[QUEUE_WORKLOAD]].concat();
+    let names = [&WORKLOADS[..], &[QUEUE_WORKLOAD, TRANSFER_WORKLOAD]].concat();
     let known = names.iter().copied().find(|known| *known == name);
     let needs = || format!("one of {}", names.join(", "));
     known
@@ -60,6 +60,9 @@ pub(super) fn work(
     if name == QUEUE_WORKLOAD {
         return queue(raw, space(raw, workload)?);
     }
+    if name == TRANSFER_WORKLOAD {
+        return transfer(raw, space(raw, workload)?);
+    }
     let reads = raw.number("read-ratio", 0, 100)?;
     Ok(Workload::Mix {
         ops: acts(name, reads as u32).expect("every name in the table has acts"),
@@ -82,6 +85,32 @@ fn queue(raw: &RawFlags<'_>, space: KeySpace) -> Result<Workload, StartError> {
         return Err(invalid_value("key-format", raw.value("key-format"), &needs));
     }
     Ok(Workload::Queue { space })
+}
+
+/// The default key format of accounts. The keys of the other workloads may have values that are not counters.
+const ACCOUNT_FORMAT: &str = "bench-account:{seq:08}";
+
+fn transfer(raw: &RawFlags<'_>, mut space: KeySpace) -> Result<Workload, StartError> {
+    for flag in ["load", "verify", "value-size", "batch-size", "scan-len"] {
+        if raw.text(flag).is_some() {
+            let error = format!("-{flag} does not go with -workload transfer");
+            return Err(StartError::usage(
+                error,
+                "its keys are counters that begin at 0",
+            ));
+        }
+    }
+    if space.keys.count() < 2 {
+        return Err(invalid_value(
+            "keys",
+            raw.value("keys"),
+            "at least 2 accounts",
+        ));
+    }
+    if raw.text("key-format").is_none() {
+        space.format = ACCOUNT_FORMAT.parse().expect("a constant");
+    }
+    Ok(Workload::Transfer { space })
 }
 
 fn body(raw: &RawFlags<'_>, method: &str) -> Result<Option<Template>, StartError> {

@@ -1,7 +1,7 @@
 //! The client commands, which talk to a running node and serve both people and scripts. `kvstore get`, `put`, `del`,
 //! `scan` and `ls` read and write keys. `export`, `import` and `backup` work on all of the data, `watch` prints
 //! changes, and `cluster` changes the membership. `incr` and `expire` update a key, and `lock` runs a command under a
-//! lock. `du` shows what takes the disk space, and `compact` frees it.
+//! lock. `txn` sends a transaction. `du` shows what takes the disk space, and `compact` frees it.
 //!
 //! A command line is parsed into an action and the common options. The action sends its requests to the nodes, one
 //! after the other, and each response is mapped to success or to an exit code.
@@ -31,6 +31,7 @@ pub(super) mod progress;
 mod response;
 pub(super) mod syntax;
 mod top;
+mod txn;
 mod update;
 mod watch;
 
@@ -62,6 +63,7 @@ pub(super) enum Command {
     Del,
     Incr,
     Expire,
+    Txn,
     Lock,
     Scan,
     Ls,
@@ -76,13 +78,14 @@ pub(super) enum Command {
 }
 
 impl Command {
-    const ALL: [Command; 16] = [
+    const ALL: [Command; 17] = [
         Command::Cluster,
         Command::Get,
         Command::Put,
         Command::Del,
         Command::Incr,
         Command::Expire,
+        Command::Txn,
         Command::Lock,
         Command::Scan,
         Command::Ls,
@@ -102,6 +105,7 @@ impl Command {
             Command::Del => "del",
             Command::Incr => "incr",
             Command::Expire => "expire",
+            Command::Txn => "txn",
             Command::Lock => "lock",
             Command::Scan => "scan",
             Command::Ls => "ls",
@@ -163,7 +167,8 @@ fn perform(action: Action, options: CommonOptions) -> Result<u8, StartError> {
             version,
         } => {
             let mut nodes = Nodes::new(options)?;
-            let value = value.map_or_else(|| read_value_from_stdin(quiet), Ok)?;
+            let read = || read_standard_input("value", VALUE_BYTES_MAX, quiet);
+            let value = value.map_or_else(read, Ok)?;
             let response = nodes.put(&key, value, write_options)?;
             if version {
                 print(version_line(response.version).as_bytes())?;
@@ -197,6 +202,7 @@ fn perform(action: Action, options: CommonOptions) -> Result<u8, StartError> {
             write_options,
             version,
         } => update::expire(&mut Nodes::new(options)?, &key, write_options, version)?,
+        Action::Txn => txn::txn(&mut Nodes::new(options)?, quiet)?,
         Action::Lock(lock) => return lock::lock(&lock, options),
         Action::Watch(watch) => watch::watch(watch, &mut Nodes::new(options)?, quiet)?,
         Action::Export(export) => export::export(export, options)?,
@@ -264,23 +270,21 @@ fn version_line(version: Option<Version>) -> String {
     version.map_or_else(String::new, |version| format!("{version}\n"))
 }
 
-/// Reads the value from standard input. Reading stops at the size limit, because the input may be endless.
-fn read_value_from_stdin(quiet: bool) -> Result<Vec<u8>, StartError> {
+/// Reads standard input, which messages call `what`. Reading stops at `bytes_max`, because the input may be endless.
+fn read_standard_input(what: &str, bytes_max: usize, quiet: bool) -> Result<Vec<u8>, StartError> {
     let mut value = Vec::new();
     let input = std::io::stdin().lock();
     if !quiet && input.is_terminal() {
-        let hint = "hint: type the value; Ctrl-D at the beginning of a line ends it\n";
-        print_to(&mut std::io::stderr(), hint);
+        let hint = format!("hint: type the {what}; Ctrl-D at the beginning of a line ends it\n");
+        print_to(&mut std::io::stderr(), &hint);
     }
-    let read = input
-        .take(VALUE_BYTES_MAX as u64 + 1)
-        .read_to_end(&mut value);
+    let read = input.take(bytes_max as u64 + 1).read_to_end(&mut value);
     let refused = |error: String| not_done(StartError::new(error, "nothing was stored"));
     match read {
         Err(error) => Err(refused(format!("cannot read standard input: {error}"))),
-        Ok(length) if length > VALUE_BYTES_MAX => Err(refused(format!(
-            "the value on standard input is longer than {} MiB",
-            VALUE_BYTES_MAX >> 20
+        Ok(length) if length > bytes_max => Err(refused(format!(
+            "the {what} on standard input is longer than {} MiB",
+            bytes_max >> 20
         ))),
         Ok(_) => Ok(value),
     }

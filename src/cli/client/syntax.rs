@@ -14,6 +14,7 @@ pub(in crate::cli) fn syntax(command: Command) -> Syntax {
         Command::Du => du(),
         Command::Incr => incr(),
         Command::Expire => key_command(expire()),
+        Command::Txn => txn(),
         Command::Lock => lock(),
         Command::Watch => watch(),
         Command::Export => bulk_command(export()),
@@ -284,6 +285,44 @@ fn expire() -> Syntax {
             )
             .single_valued(),
             switch("version", "print the version that was written"),
+        ],
+        ..Syntax::default()
+    }
+}
+
+fn txn() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore txn [flags] < FILE", "")],
+        about: "Applies all items of a transaction or none, and prints their results as JSON. The input is the body of \
+                POST /txn: {\"items\":[{\"key\":\"a\",\"by\":-5,\"min\":0},{\"key\":\"b\",\"by\":5}]}. An item has \
+                value, base64, delete or by, or else reads its key; any item may have an if.",
+        flags: vec![
+            flag(
+                "url",
+                "url,..",
+                "",
+                "nodes to connect to, one at a time [KVSTORE_URL, or the node that is configured here]",
+            ),
+            flag(
+                "w",
+                "number",
+                "",
+                "number of replicas needed for each key [at least a majority]",
+            ),
+            flag("consistency", "level", "", "instead of -w: quorum or all"),
+            // The default leaves the node time to retry conflicts.
+            flag(
+                "timeout",
+                "duration",
+                "30s",
+                "how long to wait for an answer",
+            ),
+            switch("q", "print no errors or hints; check the exit code"),
+        ],
+        notes: vec![
+            TOKEN_NOTE,
+            "Exit codes: 0 done, 1 a condition or a bound is false, 2 usage, 3 not done (refused, or no answer),\n\
+             4 unknown: the transaction may have been applied, and was not sent again",
         ],
         ..Syntax::default()
     }

@@ -247,6 +247,32 @@ impl Encoder {
         }
     }
 
+    pub(super) fn transfer(
+        &mut self,
+        target: usize,
+        space: &KeySpace,
+        out: &mut Vec<u8>,
+    ) -> RequestInfo {
+        let (from, mut to, count) = (self.draw(), self.draw(), space.keys.count());
+        if to == from {
+            to = (from + self.rng.u64(1..count)) % count;
+        }
+        self.body.clear();
+        self.body.extend_from_slice(br#"{"items":[{"key":""#);
+        space.format.put(&mut self.body, from);
+        self.body.extend_from_slice(br#"","by":-1},{"key":""#);
+        space.format.put(&mut self.body, to);
+        self.body.extend_from_slice(br#"","by":1}]}"#);
+        out.extend_from_slice(b"POST /txn");
+        self.end_query(b'?', out);
+        self.finish_request(target, true, out);
+        RequestInfo {
+            op: Op::Request,
+            key: from,
+            items: 1,
+        }
+    }
+
     fn item(&mut self, space: &KeySpace, key: u64) {
         self.body.extend_from_slice(b"{\"key\":\"");
         space.format.put(&mut self.body, key);

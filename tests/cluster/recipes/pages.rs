@@ -77,6 +77,7 @@ pub(super) const PAGES: &[Page] = &[
         Recipe { prepare: "kvstore put user:1001 Alice", ..recipe("ycsb-b", Procedure) },
         Recipe { edits: &[("rand 1000", "rand 2")], ..recipe("# 1. Writes", Procedure) },
         Recipe { edits: &[("-z 10s", "-z 1s")], ..recipe("-workload queue", Procedure) },
+        Recipe { edits: &[("-z 10s", "-n 20"), ("-c 16", "-c 2")], ..recipe("-workload transfer", Procedure) },
         // Short runs on a busy machine differ by chance.
         Recipe { edits: &[("p99>+10%", "p99>+1000000%")], ..recipe("bench compare", Procedure) },
     ]),
@@ -175,6 +176,10 @@ pub(super) const PAGES: &[Page] = &[
     page("docs/watch.md", 1, &[
         Recipe { prepare: "kvstore put config/a 1", ..recipe("/watch?prefix=", Serves("\"state\":\"end\"")) },
         recipe("?wait=", Procedure),
+    ]),
+    page("docs/transactions.md", 3, &[
+        recipe("8081/txn", Procedure).prints(&["account/a", "account/b"]),
+        recipe("kvstore txn", Procedure).prints(&["account/a", "value", "account/b"]),
     ]),
 ];
 

@@ -99,6 +99,11 @@ fn run_all_commands(dir: &Path) {
     };
     std::fs::write(dir.join("rows.csv"), "key,value\na,b\n").expect("it is writable");
     ONLINE.iter().for_each(run);
+    let input = dir.join("txn.json");
+    std::fs::write(&input, r#"{"items":[{"key":"n","by":1}]}"#).expect("it is writable");
+    let input = std::fs::File::open(input).expect("it exists");
+    let result = program("txn").stdin(input).output().expect("it starts");
+    assert!(result.status.success(), "txn: {result:?}");
     let mut watch = program("watch")
         .stdout(Stdio::piped())
         .spawn()
@@ -140,6 +145,6 @@ fn no_command_is_left_out() {
         .lines()
         .filter_map(|line| line.strip_prefix("       kvstore "));
     let listed: BTreeSet<_> = usages.map(|line| line.split(' ').next()).collect();
-    let tried = ONLINE.iter().chain(OFFLINE).chain(&["watch"]);
+    let tried = ONLINE.iter().chain(OFFLINE).chain(&["txn", "watch"]);
     assert_eq!(listed, tried.map(|line| line.split(' ').next()).collect());
 }

@@ -78,6 +78,7 @@ pub(super) enum Action {
         /// Print the version that was written.
         version: bool,
     },
+    Txn,
     Lock(Lock),
     Watch(Watch),
     Export(Export),
@@ -103,6 +104,7 @@ pub(super) fn parse(
         | Command::Backup
         | Command::Compact
         | Command::Top
+        | Command::Txn
         | Command::Cluster => "",
         Command::Lock => "; the COMMAND follows --",
         _ => "; a KEY or VALUE that begins with a dash follows --",
@@ -244,6 +246,9 @@ fn parse_action(command: Command, raw: &RawFlags) -> Result<Action, StartError> 
         (Command::Du, words) => du(words, raw).map(Action::Du),
         (Command::Incr, words) => update_args::incr(words, raw),
         (Command::Expire, words) => update_args::expire(words, raw),
+        (Command::Txn, []) if raw.bytes("r").is_none() => Ok(Action::Txn),
+        (Command::Txn, []) => Err(raw.usage_error("txn takes -w or -consistency, but not -r")),
+        (Command::Txn, _) => Err(raw.usage_error("txn reads standard input: kvstore txn < FILE")),
         (Command::Lock, words) => update_args::lock(words, raw),
         (Command::Watch, words) => watch(words, raw).map(Action::Watch),
         (Command::Export, _) => bulk_args::export(raw).map(Action::Export),
@@ -520,6 +525,7 @@ mod tests {
             ("incr -ttl keep n", "-ttl \"keep\""),
             ("expire a", "a KEY and a TTL"),
             ("expire a keep", "the TTL \"keep\""),
+            ("txn -r 3", "but not -r"),
             ("lock job echo -q", "then --"),
             ("lock job --", "then a COMMAND"),
             ("lock -- job true", "one NAME"),
