@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use super::{PrefixRules, Rule};
 use crate::base::condition::proposal::Effect;
 use crate::base::consistency::ConsistencyLevel;
-use crate::node::api::request::op::{KeyWrite, Op, WatchMode};
+use crate::node::api::request::op::{KeyWrite, Op, TransactionRequest, WatchMode};
 use crate::node::coordinator::admission::DefaultLevels;
 use crate::node::coordinator::batch::Content;
 use crate::node::coordinator::expiry::Expiry;
@@ -63,6 +63,10 @@ impl PrefixRules {
                     );
                 }
             }
+            Op::Transaction(request) => {
+                let choice = if request.writes() { write } else { read };
+                self.apply_to_transaction(request, choice.at_least(ConsistencyLevel::Quorum));
+            }
             Op::DeletePrefix(request) => {
                 let least = match node.write {
                     ConsistencyLevel::LocalQuorum => node.write,
@@ -75,6 +79,17 @@ impl PrefixRules {
                 );
             }
             _ => {}
+        }
+    }
+
+    fn apply_to_transaction(&self, request: &mut TransactionRequest<'_>, choice: LevelChoice) {
+        let keys = request.items.iter().map(|item| item.key.as_bytes());
+        choice.fill(&mut request.level, keys.map(|key| self.of_key(key)));
+        for item in &mut request.items {
+            if let Some((content, effect)) = &mut item.write {
+                let rule = self.of_key(item.key.as_bytes());
+                rule.fill_expiry(&mut item.options.expiry, content, effect);
+            }
         }
     }
 }

@@ -5,6 +5,7 @@ use crate::base::consistency::ConsistencyLevel::{All, Default as Unset, LocalQuo
 use crate::http::server::parser::{FieldHints, Next, Parser};
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::request::decode;
+use crate::node::api::request::op::Op;
 use crate::node::coordinator::admission::DefaultLevels;
 
 fn rules(levels: &[(&str, ConsistencyLevel)]) -> PrefixRules {
@@ -41,7 +42,11 @@ fn check(request: &str, node: DefaultLevels, want: ConsistencyLevel) {
         ("q/", Quorum),
     ];
     rules(&levels).apply(&mut op, node);
-    let text = format!("{op:?}");
+    let text = match &op {
+        // The options of its items have a level too, which is not used.
+        Op::Transaction(request) => format!("level: {:?}", request.level),
+        op => format!("{op:?}"),
+    };
     let is_wanted =
         text.contains(&format!("level: {want:?}")) || text.ends_with(&format!("], {want:?})"));
     assert!(
@@ -81,6 +86,8 @@ const LEVELS: &[(&str, [ConsistencyLevel; 3])] = &[
     ("POST /delete?prefix=l/", [Unset; 3]),
     ("POST /delete?prefix=q/", [Unset, Quorum, Unset]),
     ("POST /delete?prefix=a", [All; 3]),
+    (r#"POST /txn|{"items":[{"key":"o/k","by":1},{"key":"l/k"}]}"#, [Unset; 3]),
+    (r#"POST /txn|{"items":[{"key":"o/k","by":1},{"key":"a/k"}]}"#, [All; 3]),
     (r#"POST /batch|{"items":[{"key":"o/k","value":""},{"key":"q/k","delete":true}]}"#, [Quorum; 3]),
 ];
 

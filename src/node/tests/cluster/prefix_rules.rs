@@ -32,6 +32,9 @@ const WRITES: &[(&str, &str, bool)] = &[
     ("POST /batch", r#"{"items":[{"key":"a","value":"1"},{"key":"k","value":"1"}]}"#, true),
     ("POST /batch?ttl=none", r#"{"items":[{"key":"k","value":"1"}]}"#, false),
     ("POST /batch?ttl=9", r#"{"items":[{"key":"k","value":"1","ttl":"none"}]}"#, false),
+    ("POST /txn", r#"{"items":[{"key":"k","value":"1"}]}"#, true),
+    ("POST /txn", r#"{"items":[{"key":"k","by":1}]}"#, true),
+    ("POST /txn", r#"{"items":[{"key":"k","value":"1","ttl":"none"}]}"#, false),
     ("POST /incr?key=k", "", true),
     ("POST /incr?key=k&ttl=none", "", false),
 ];
