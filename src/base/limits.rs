@@ -341,6 +341,11 @@ pub const FEED_WAIT_RESPONSE_BYTES: usize = 4096;
 /// retried shortly.
 pub const FEED_WAITERS_BYTES_MAX: usize = 16 << 20;
 
+/// The maximum length of the description of a Terraform lock. A longer one gets 413.
+pub(crate) const TFSTATE_LOCK_BYTES_MAX: usize = 64 << 10;
+/// How often a request to `/tfstate` may find that the lock has changed since it was read. Then it gets 503.
+pub(crate) const TFSTATE_ATTEMPTS_MAX: u32 = 8;
+
 /// The maximum length of a backup's name. A longer name gets 400.
 pub const BACKUP_NAME_BYTES_MAX: usize = 64;
 /// The maximum number of backups in one data directory, because all are examined at startup. A request for another gets

@@ -38,6 +38,7 @@ mod lock;
 mod members;
 mod namespaces;
 mod networks;
+mod opentofu;
 mod page;
 mod peer_auth;
 mod proxies;

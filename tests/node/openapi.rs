@@ -67,6 +67,11 @@ const REQUESTS: &[(&str, &str, u16)] = &[
     ("DELETE /backup?name=n", "", 404),
     ("GET /top?cluster=true", "", 200),
     ("GET /top?cluster=all", "", 400),
+    ("POST /tfstate/s", "{}", 200),
+    ("POST /tfstate/s?ID=1", "{}", 409),
+    ("GET /tfstate/s", "", 200),
+    ("PUT /kv/s.lock", "[]", 200),
+    ("DELETE /tfstate/s", "", 423),
     ("GET /compact", "", 200),
     ("POST /compact", "", 200),
     ("POST /compact?shard=1", "", 400),
@@ -192,6 +197,8 @@ fn every_operation_answers_as_it_is_described() {
         let words: Vec<&str> = request.split([' ', '?']).collect();
         let path = if words[1].starts_with("/kv/") {
             "/kv/{key}"
+        } else if words[1].starts_with("/tfstate/") {
+            "/tfstate/{key}"
         } else {
             words[1]
         };

@@ -59,6 +59,9 @@ fn a_read_is_repeated_when_a_node_dies_and_a_write_is_not() {
             ("DELETE /kv/a", "", 502, 1),
             ("POST /delete?key=a", "", 502, 1),
             ("POST /txn", r#"{"items":[{"key":"a","by":1}]}"#, 502, 1),
+            ("POST /tfstate/a", "{}", 502, 1),
+            ("LOCK /tfstate/a", r#"{"ID":"1"}"#, 502, 1),
+            ("UNLOCK /tfstate/a", "", 502, 1),
             ("GET /kv/b", "", 200, 2),
         ] {
             let answer = send_expecting_response(proxy.port, request, "", body.as_bytes());

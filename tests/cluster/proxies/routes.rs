@@ -59,6 +59,11 @@ pub(super) const CASES: &[Case] = &[
     get("GET /mget?key=fixed&key=absent", r#"{"fixed":"constant"}"#),
     case("POST /mget", r#"{"keys":["fixed"]}"#, &[200], r#"{"fixed":"constant"}"#),
     get("GET /watch?key=fixed", ""),
+    get("GET /tfstate/fixed", "constant"),
+    case("POST /tfstate/state", "{}", &[200], "OK"),
+    case("DELETE /tfstate/state", "", &[200], "OK"),
+    case("LOCK /tfstate/locked", r#"{"ID":"1"}"#, &[200], "OK"),
+    case("UNLOCK /tfstate/locked", "", &[200], "OK"),
     get("GET /metrics", r#"{"writes":"#),
     get("GET /cluster", r#""members""#),
     // A change is refused while a member is down, and there is none to cancel.
@@ -93,7 +98,9 @@ impl Case {
     /// The path as the route table spells it.
     fn route(&self) -> &'static str {
         let path = self.target().split('?').next().expect("a path");
-        let folder = ["/kv/", "/ui/"].into_iter().find(|it| path.starts_with(it));
+        let folder = ["/kv/", "/ui/", "/tfstate/"]
+            .into_iter()
+            .find(|it| path.starts_with(it));
         folder.unwrap_or(path)
     }
 

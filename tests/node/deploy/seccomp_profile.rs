@@ -21,6 +21,7 @@ const ONLINE: &[&str] = &[
     "get k",
     "scan",
     "ls",
+    "du",
     "incr n",
     "expire n 1h",
     "del n",

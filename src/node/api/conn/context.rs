@@ -73,7 +73,9 @@ impl Context<'_> {
             | Op::Batch(_, level) => *level,
             Op::DeletePrefix(request) if request.level == ConsistencyLevel::All => request.level,
             Op::Transaction(request) if request.level != ConsistencyLevel::Default => request.level,
-            Op::DeletePrefix(_) | Op::Transaction(_) => ConsistencyLevel::Quorum,
+            Op::DeletePrefix(_) | Op::Transaction(_) | Op::TerraformState(_) => {
+                ConsistencyLevel::Quorum
+            }
             Op::Write(write) => match write.options.level {
                 ConsistencyLevel::Default if write.options.condition.is_some() => {
                     ConsistencyLevel::Quorum

@@ -15,6 +15,7 @@ use crate::node::api::endpoints::collection;
 use crate::node::api::endpoints::mget::MultiGet;
 use crate::node::api::endpoints::prefix_delete::PrefixDeletion;
 use crate::node::api::endpoints::scan::{ScanResponse, scan_query};
+use crate::node::api::endpoints::tfstate::StateChange;
 use crate::node::api::endpoints::transaction::PendingTransaction;
 use crate::node::api::endpoints::watch::WatchResponse;
 use crate::node::api::request::bad_body::BodyError;
@@ -206,6 +207,8 @@ fn start(context: &mut Context<'_>, request_id: RequestId, op: Op<'_>) -> Result
             .map(|it| State::PrefixDeletion(Box::new(it))),
         Op::Transaction(request) => PendingTransaction::start(context, request_id, request)
             .map(|it| State::Transaction(Box::new(it))),
+        Op::TerraformState(request) => StateChange::start(context, request_id, *request)
+            .map(|it| State::Terraform(Box::new(it))),
         Op::Backup(request) => BackupResponse::start(context, request_id, *request)
             .map(|it| State::Backup(Box::new(it))),
         Op::Batch(items, level) => write_batch(context, request_id, &items, level),

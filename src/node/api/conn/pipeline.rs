@@ -19,6 +19,7 @@ use crate::node::api::endpoints::backup::BackupResponse;
 use crate::node::api::endpoints::mget::MultiGet;
 use crate::node::api::endpoints::prefix_delete::PrefixDeletion;
 use crate::node::api::endpoints::scan::ScanResponse;
+use crate::node::api::endpoints::tfstate::StateChange;
 use crate::node::api::endpoints::transaction::PendingTransaction;
 use crate::node::api::endpoints::watch::WatchResponse;
 use crate::node::api::monitor::trace::TraceId;
@@ -86,6 +87,8 @@ pub(crate) enum State {
     PrefixDeletion(Box<PrefixDeletion>),
     /// A transaction. It counts as both a read and a write until its slot is removed, so nothing else runs beside it.
     Transaction(Box<PendingTransaction>),
+    /// A change of a Terraform state or its lock, which is a series of transactions.
+    Terraform(Box<StateChange>),
     /// A backup request. It sends its response in pieces once it is the first slot.
     Backup(Box<BackupResponse>),
     /// A watch or a long poll. It sends its response in pieces once it is the first slot.
@@ -119,6 +122,7 @@ impl State {
             | State::PrefixDeletion(_)
             | State::Backup(_)
             | State::Watch(_)
+            | State::Terraform(_)
             | State::MultiGetKey(_) => 0,
         }
     }
@@ -135,6 +139,7 @@ impl State {
                 | State::Backup(_)
                 | State::Watch(_)
                 | State::Transaction(_)
+                | State::Terraform(_)
         )
     }
 
@@ -148,7 +153,10 @@ impl State {
 
     /// Returns true if the request counts as both a read and a write until its slot is removed.
     fn is_exclusive(&self) -> bool {
-        matches!(self, State::PrefixDeletion(_) | State::Transaction(_))
+        matches!(
+            self,
+            State::PrefixDeletion(_) | State::Transaction(_) | State::Terraform(_)
+        )
     }
 }
 
@@ -228,6 +236,7 @@ impl Pipeline {
             State::Write(since, _) => Some(since),
             State::Read(since) => since,
             State::Transaction(ref it) => it.writes_since,
+            State::Terraform(ref it) => it.transaction.writes_since,
             _ => None,
         }
     }
@@ -261,6 +270,7 @@ impl Pipeline {
             (State::Backup(response), Outcome::Backup(report)) => response.report = Some(report),
             (State::Watch(response), outcome) => response.outcome = Some(outcome),
             (State::PrefixDeletion(deletion), outcome) => deletion.outcome = Some(outcome),
+            (State::Terraform(change), outcome) => change.transaction.outcome = Some(outcome),
             (State::Transaction(transaction), outcome) => {
                 self.buffered_bytes += outcome.value_bytes();
                 transaction.outcome = Some(outcome);

@@ -277,6 +277,7 @@ impl Responder {
                 State::Encoded(bytes) => context.out.extend_from_slice(bytes),
                 State::Scan(scan) => progress = scan.write_ready(context, options, bytes_max),
                 State::Transaction(it) => progress = it.write_ready(context, options),
+                State::Terraform(it) => progress = it.write_ready(context, options),
                 State::Backup(response) => progress = response.write_ready(context, options),
                 State::Watch(response) => {
                     progress = response.write_ready(context, options, bytes_max, self.eof)

@@ -1,5 +1,5 @@
 //! The endpoints that have their own state or output format: scans, multi-get, the deletion of a prefix, watches,
-//! transactions, backups, metrics and OpenAPI.
+//! transactions, Terraform state, backups, metrics and OpenAPI.
 
 pub(super) mod backup;
 pub(super) mod collection;
@@ -9,5 +9,6 @@ pub(super) mod openapi;
 pub(super) mod prefix_delete;
 pub(super) mod scan;
 pub(super) mod scan_cursor;
+pub(super) mod tfstate;
 pub(super) mod transaction;
 pub(super) mod watch;

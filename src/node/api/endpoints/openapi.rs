@@ -51,7 +51,7 @@ fn describe() -> Value {
     let is_for_programs = |route: &&Route| !matches!(route.target, Target::Peer | Target::Page);
     for route in ROUTES.iter().filter(is_for_programs) {
         let mut path = String::from_utf8_lossy(route.path).into_owned();
-        if route.target == Target::Bytes {
+        if matches!(route.target, Target::Bytes | Target::TerraformState) {
             path.push_str("{key}");
         }
         for method in METHODS

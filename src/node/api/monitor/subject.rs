@@ -29,6 +29,7 @@ impl<'o> Subject<'o> {
             Op::Get { key, .. } | Op::Write(KeyWrite { key, .. }) => Subject::Key(key),
             Op::Batch(items, _) => Subject::Keys(items.len()),
             Op::Transaction(request) => Subject::Keys(request.items.len()),
+            Op::TerraformState(request) => Subject::Key(request.key.as_bytes()),
             Op::MultiGet { keys, .. } => Subject::Keys(keys.len()),
             Op::DeletePrefix(request) => Subject::Prefix(&request.prefix),
             Op::Collection(prefix) => Subject::Prefix(prefix),
@@ -73,6 +74,7 @@ pub(in crate::node::api) fn access_at<'o>(op: &'o Op<'_>, at: usize) -> (Option<
             let item = &request.items[at];
             (Some(item.key.as_bytes()), item.write.is_some())
         }
+        (Op::TerraformState(_), Subject::Key(key)) => (Some(key), true),
         (Op::MultiGet { keys, .. }, _) => (Some(&keys[at]), false),
         (_, Subject::Key(key)) => (Some(key), op.access() == Access::Write),
         _ => (None, matches!(op, Op::DeletePrefix(_))),

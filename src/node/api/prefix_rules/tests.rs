@@ -69,6 +69,8 @@ const LEVELS: &[(&str, [ConsistencyLevel; 3])] = &[
     ("GET /mget?key=o/k&key=l/k", [LocalQuorum; 3]),
     ("GET /mget?key=l/k&key=q/k", [Quorum; 3]),
     ("GET /mget?key=l/k&key=x", [LocalQuorum, Unset, Unset]),
+    ("GET /tfstate/o/k", [Quorum; 3]),
+    ("GET /tfstate/a/k", [Quorum; 3]),
     ("GET /scan", [All; 3]),
     ("GET /scan?prefix=a/one/", [One; 3]),
     ("GET /scan?prefix=a/one", [All; 3]),

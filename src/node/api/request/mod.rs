@@ -42,6 +42,7 @@ mod multi_row_query;
 pub(super) mod op;
 pub(super) mod routes;
 mod scope_check;
+pub(super) mod tfstate;
 mod transaction;
 mod update_query;
 mod watch_query;
@@ -59,6 +60,7 @@ enum DecodedHead<'a> {
     PutBytes(Cow<'a, [u8]>, WriteOptions),
     Batch(WriteOptions),
     Transaction(ConsistencyLevel),
+    TerraformState(Box<tfstate::StateHead>),
     /// A deletion. If the key is `None`, it is in the body.
     Delete(Option<Cow<'a, [u8]>>, WriteOptions),
     DeletePrefix(Box<PrefixDeleteRequest>),
@@ -98,6 +100,7 @@ pub(crate) fn body_limit(
         DecodedHead::PutBytes(..) => Some(VALUE_BYTES_MAX),
         DecodedHead::Batch(_) => Some(BATCH_BODY_BYTES_MAX),
         DecodedHead::Transaction(_) => Some(TRANSACTION_BODY_BYTES_MAX),
+        DecodedHead::TerraformState(_) => Some(tfstate::body_limit(request.method)),
     }
 }
 
@@ -139,6 +142,7 @@ fn decode_body<'a>(
             multi_row_query::mget_body(request.body, (level, format))
         }
         DecodedHead::Transaction(level) => transaction::decode_body(request.body, level),
+        DecodedHead::TerraformState(head) => tfstate::decode_body(request, *head),
         DecodedHead::Reconfigure => {
             let request = serde_json::from_str(&text::decode(request.body).text);
             let bad = |error| {
@@ -323,13 +327,13 @@ fn decode_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<
             let (level, format) = multi_row_query::mget_head(request)?;
             return Ok(DecodedHead::MultiGet(level, format));
         }
-        _ => return decode_admin_route(route, request),
+        _ => return decode_other_route(route, request),
     };
     Ok(DecodedHead::Complete(op))
 }
 
-/// Decodes a request to an endpoint that does not read or write keys.
-fn decode_admin_route<'a>(
+/// Decodes a request to one of the less frequently used endpoints.
+fn decode_other_route<'a>(
     route: &Route,
     request: &Request<'a>,
 ) -> Result<DecodedHead<'a>, ApiError> {
@@ -354,6 +358,10 @@ fn decode_admin_route<'a>(
             let of_cluster = multi_row_query::parse_switch(cluster)
                 .map_err(|_| ApiError::BadParameter("cluster is true or false"))?;
             Op::Top { of_cluster }
+        }
+        (Target::TerraformState, _) => {
+            let head = tfstate::decode_head(request, route.allow)?;
+            return Ok(DecodedHead::TerraformState(Box::new(head)));
         }
         (Target::Peer, Method::Get) => Op::Peer,
         (Target::Health, Method::Get | Method::Head) => Op::Health,

@@ -33,6 +33,7 @@ pub(crate) enum Op<'a> {
     DeletePrefix(Box<PrefixDeleteRequest>),
     Batch(Vec<BatchItem<'a>>, ConsistencyLevel),
     Transaction(TransactionRequest<'a>),
+    TerraformState(Box<StateRequest>),
     Scan {
         from: Option<Cow<'a, [u8]>>,
         to: Option<Cow<'a, [u8]>>,
@@ -138,6 +139,26 @@ impl TransactionRequest<'_> {
     }
 }
 
+/// A decoded request to change a Terraform state or its lock.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct StateRequest {
+    pub key: String,
+    pub lock_key: String,
+    /// The id of the lock that the client holds or wants.
+    pub id: Option<Vec<u8>>,
+    pub action: StateAction,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum StateAction {
+    /// Stores or deletes the state.
+    Write(Content<'static>),
+    /// Takes the lock, with this description of its holder.
+    Lock(Content<'static>),
+    /// Releases the client's lock or, without an id, anybody's.
+    Unlock,
+}
+
 /// A decoded request to delete the keys with a prefix.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct PrefixDeleteRequest {
@@ -212,6 +233,7 @@ impl<'a> Op<'a> {
                 Op::Scan { from: from.map(own), to: to.map(own), rows_max, level, row_format, reverse, delimiter, tenant }
             }
             Op::Transaction(request) => Op::Transaction(request.into_owned()),
+            Op::TerraformState(request) => Op::TerraformState(request),
             Op::DeletePrefix(request) => Op::DeletePrefix(request),
             Op::MultiGet { keys, level, row_format } => Op::MultiGet { keys, level, row_format },
             Op::Watch(watch) => Op::Watch(watch),
@@ -249,7 +271,7 @@ impl<'a> Op<'a> {
             Op::Get { .. } | Op::Compaction { .. } | Op::Metrics { .. } => Access::Read,
             Op::Scan { .. } | Op::MultiGet { .. } | Op::Watch(_) | Op::Backup(_) => Access::Scan,
             // Like a scan, these wait for all earlier requests.
-            Op::DeletePrefix(_) | Op::Transaction(_) => Access::Scan,
+            Op::DeletePrefix(_) | Op::Transaction(_) | Op::TerraformState(_) => Access::Scan,
             Op::Write(_) | Op::Batch(..) => Access::Write,
             Op::Health
             | Op::Cluster

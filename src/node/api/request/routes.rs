@@ -8,6 +8,8 @@ use crate::wire::hello;
 /// The path prefix of the raw-bytes API, in which the rest of the path is the key and the body is the value.
 pub(in crate::node::api) const BYTES_PATH: &[u8] = b"/kv/";
 
+pub(super) const TFSTATE_PATH: &[u8] = b"/tfstate/";
+
 pub(in crate::node::api) const MGET_PATH: &[u8] = b"/mget";
 
 /// One entry of the route table.
@@ -29,6 +31,7 @@ pub(in crate::node::api) enum Target {
     MultiGet,
     Batch,
     Transaction,
+    TerraformState,
     Scan,
     Watch,
     Delete,
@@ -60,7 +63,7 @@ pub(in crate::node::api) const ROUTES: &[Route] = &[
     route(b"/batch", Target::Batch, "POST, OPTIONS", WRITER),
     route(b"/delete", Target::Delete, "POST, DELETE, OPTIONS", WRITER),
     route(b"/scan", Target::Scan, READS, READER),
-    // Writes to this route, `/cluster`, `/backup` and `/compact` need a higher right; see `required_right`.
+    // Writes to this route, `/tfstate`, `/cluster`, `/backup` and `/compact` need a higher right; see `required_right`.
     route(BYTES_PATH, Target::Bytes, "GET, HEAD, POST, PUT, DELETE, PROPFIND, OPTIONS", READER),
     route(b"/incr", Target::Increment, "POST, OPTIONS", WRITER),
     route(b"/expire", Target::Expire, "POST, OPTIONS", WRITER),
@@ -69,6 +72,7 @@ pub(in crate::node::api) const ROUTES: &[Route] = &[
     // `POST /mget` only reads.
     route(MGET_PATH, Target::MultiGet, "GET, HEAD, POST, OPTIONS", READER),
     route(b"/watch", Target::Watch, READS, READER),
+    route(TFSTATE_PATH, Target::TerraformState, "GET, HEAD, POST, DELETE, LOCK, UNLOCK, OPTIONS", READER),
     route(b"/metrics", Target::Metrics, READS, READER),
     route(b"/cluster", Target::Cluster, "GET, HEAD, POST, DELETE, OPTIONS", READER),
     // Monitors and load balancers have no token.
@@ -136,11 +140,12 @@ pub(super) const SCAN_PARAMS: [&str; 13] = [
 ];
 pub(super) const TOP_PARAMS: [&str; 1] = ["cluster"];
 pub(super) const WATCH_PARAMS: [&str; 4] = ["prefix", "key", "after", "state"];
+pub(super) const TFSTATE_PARAMS: [&str; 1] = ["ID"];
 pub(super) const BACKUP_PARAMS: [&str; 1] = ["name"];
 pub(super) const BACKUP_GET_PARAMS: [&str; 2] = ["name", "part"];
 
 /// Every method that some route allows, for the response to `OPTIONS *`.
-pub(super) const ALLOW_ANY: &str = "GET, HEAD, POST, PUT, DELETE, PROPFIND, OPTIONS";
+pub(super) const ALLOW_ANY: &str = "GET, HEAD, POST, PUT, DELETE, PROPFIND, LOCK, UNLOCK, OPTIONS";
 
 /// The list of endpoints that is shown for `/` and for an unknown path.
 pub(in crate::node::api) const ENDPOINTS: &str =
@@ -156,6 +161,7 @@ pub(in crate::node::api) const ENDPOINTS: &str =
   POST /incr?key=k[&by=n]
   POST /expire?key=k&ttl=30m
   GET, PUT, DELETE /kv/k   (bytes)
+  GET, POST, DELETE, LOCK, UNLOCK /tfstate/k
   GET, POST, DELETE /backup?name=n
   GET, POST /compact
   GET  /openapi.json
@@ -197,6 +203,7 @@ impl Route {
             (Target::Expire, _) => &EXPIRE_PARAMS,
             (Target::Batch, _) => &BATCH_PARAMS,
             (Target::Transaction, _) => &TXN_PARAMS,
+            (Target::TerraformState, Method::Post | Method::Delete) => &TFSTATE_PARAMS,
             (Target::Delete, _) => &DELETE_PARAMS,
             (Target::MultiGet, Method::Post) => &MGET_POST_PARAMS,
             (Target::MultiGet, _) => &MGET_PARAMS,
@@ -208,6 +215,7 @@ impl Route {
             (Target::Top, _) => &TOP_PARAMS,
             (
                 Target::Compact
+                | Target::TerraformState
                 | Target::Cluster
                 | Target::Health
                 | Target::Ready
@@ -226,6 +234,10 @@ impl Route {
 pub(in crate::node::api) fn required_right(route: Option<&Route>, method: Method) -> Option<Right> {
     match (route.map(|route| route.target), method) {
         (_, Method::Options) => None,
+        (
+            Some(Target::TerraformState),
+            Method::Post | Method::Delete | Method::Lock | Method::Unlock,
+        ) => WRITER,
         (Some(Target::Bytes), Method::Post | Method::Put | Method::Delete)
         | (Some(Target::Backup), Method::Post | Method::Delete) => WRITER,
         (Some(Target::Cluster), Method::Post | Method::Delete)

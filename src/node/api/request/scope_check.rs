@@ -20,6 +20,8 @@ pub(super) fn check(scope: &Scope, op: &Op<'_>) -> Result<(), ApiError> {
             .items
             .iter()
             .try_for_each(|item| scope.check(item.key.as_bytes())),
+        // The key of the lock begins with that of the state, so it has the same prefixes.
+        Op::TerraformState(request) => scope.check(request.key.as_bytes()),
         Op::MultiGet { keys, .. } => keys.iter().try_for_each(|key| scope.check(key)),
         Op::Scan { from, to, .. } => scope.check_range(from.as_deref(), to.as_deref()),
         Op::DeletePrefix(request) => scope.check(&request.prefix),

@@ -42,6 +42,8 @@ const UNMATCHED: &str = "the key has no value of the version that If-Match names
 
 const NO_WEBDAV: &str = "PROPFIND needs Depth: 0 and a path that ends in /; list keys with /scan";
 
+const NOT_LOCKED: &str = "the request has an ID, but the state is not locked; nothing was done";
+
 const ENCODED: &str = "compressed bodies are not supported, because the value would come back without its \
                        Content-Encoding; nothing was stored; send it as it is";
 
@@ -133,6 +135,8 @@ pub(crate) enum ApiError {
     },
     /// The current rows do not allow a transaction.
     Declined(Declined),
+    /// The write of a Terraform state names a lock, and there is none.
+    NotLocked,
     /// Only some items of a batch were written.
     PartialBatch(PartialBatch),
     /// The deletion of a prefix has failed, after it had certainly deleted this many keys.
@@ -567,6 +571,7 @@ impl ApiError {
             ApiError::Store(failure) => describe_failure(*failure),
             ApiError::Rejected { why, .. } => describe_rejection(*why),
             ApiError::Declined(declined) => describe_declined(declined),
+            ApiError::NotLocked => (Status::Conflict, "not_locked", NOT_LOCKED.into()),
             ApiError::BadLevel => (bad, "bad_consistency", LEVELS.into()),
             ApiError::Denied(denied) => describe_denied(denied),
             ApiError::Parameter { name, known } => {

@@ -35,6 +35,7 @@ const WRITES: &[(&str, &str, bool)] = &[
     ("POST /txn", r#"{"items":[{"key":"k","value":"1"}]}"#, true),
     ("POST /txn", r#"{"items":[{"key":"k","by":1}]}"#, true),
     ("POST /txn", r#"{"items":[{"key":"k","value":"1","ttl":"none"}]}"#, false),
+    ("POST /tfstate/k", "1", false),
     ("POST /incr?key=k", "", true),
     ("POST /incr?key=k&ttl=none", "", false),
 ];

@@ -28,6 +28,7 @@ mod multi_key;
 mod prefix_delete;
 mod prefix_tokens;
 mod scheduling;
+mod tfstate;
 mod txn_api;
 
 const CLIENT: u16 = 2;

@@ -32,6 +32,8 @@ const REQUESTS: &[(&str, &str, &str, Rule)] = &[
     ("POST DELETE", "/delete?prefix=KEY&start=app1/a", "", Rule::Keys),
     ("POST", "/txn", r#"{"items":[{"key":"app1/a"},{"key":"KEY","by":1}]}"#, Rule::Keys),
     ("POST", "/txn", r#"{"items":[{"key":"app1/a","by":1},{"key":"KEY","if":"absent"}]}"#, Rule::Keys),
+    ("GET HEAD DELETE UNLOCK", "/tfstate/KEY", "", Rule::Keys),
+    ("POST LOCK UNLOCK", "/tfstate/KEY", r#"{"ID":"1"}"#, Rule::Keys),
     ("POST", "/incr?key=KEY", "", Rule::Keys),
     ("POST", "/expire?key=KEY&ttl=1", "", Rule::Keys),
     ("GET HEAD", "/scan?prefix=KEY", "", Rule::Keys),
@@ -102,7 +104,7 @@ fn every_method_of_every_route_keeps_a_token_inside_its_prefixes() {
         {
             let requests = REQUESTS.iter().filter(|(methods, target, ..)| {
                 let path = target.split('?').next().expect("a path");
-                methods.contains(method) && route.matches(path.as_bytes())
+                methods.split(' ').any(|it| it == method) && route.matches(path.as_bytes())
             });
             let path = String::from_utf8_lossy(route.path);
             assert!(requests.clone().count() > 0, "{method} {path} needs a rule");
@@ -178,4 +180,14 @@ fn a_read_only_token_runs_only_transactions_that_do_not_write() {
         let body = format!(r#"{{"items":[{{"key":"b1"}},{{"key":"b2",{field}}}]}}"#);
         assert_eq!(outcome("POST /txn", &body, SCOPED, Right::Read), want);
     }
+}
+
+#[test]
+fn a_read_only_token_reads_a_terraform_state_but_cannot_lock_it() {
+    let outcome = |method| outcome(&format!("{method} /tfstate/b"), "", SCOPED, Right::Read);
+    assert_eq!(outcome("GET"), "ok");
+    assert_eq!(
+        ["POST", "DELETE", "LOCK", "UNLOCK"].map(outcome),
+        ["read_only_token"; 4]
+    );
 }
