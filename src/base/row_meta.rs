@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! stored value = flags u8, [expiry ms u64], [idempotency hash u64], [first version, base version], [intent], value
-//! intent       = start in µs u64, record u64, attempt u32
+//! intent       = start ms u64, record u64, attempt u32
 //! flags        = 1 expiry, 2 idempotency hash, 4 lineage, 8 text, 16 intent, 64 promise, 128 deleted
 //! ```
 //!

@@ -21,6 +21,8 @@ use crate::three_nodes::{
     get, peer_list, plan, ports, put, start_member, wait_for_health, wait_until,
 };
 
+mod transactions;
+
 /// Commits whose programs may still be members of a cluster, oldest first.
 const RELEASED: [&str; 3] = ["7357970", "83fb99f", "5689e8a9"];
 /// The releases that have no blob files, and that purge tombstones by their age alone.

@@ -15,6 +15,7 @@ use crate::process::{Node, command, output, scratch};
 use crate::three_nodes::{get, peer_list, wait_for_health, wait_until};
 
 mod reshard;
+mod transactions;
 
 /// The names of the members are in their data, so these ports are fixed.
 const PORTS: [u16; 3] = [7351, 7352, 7353];
@@ -27,12 +28,13 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 const SETTINGS: [(&str, &str); 2] = [("GC_GRACE", "876000h"), ("REPAIR_INTERVAL", "0s")];
 
 /// The fixtures of one node that have no damage.
-const INTACT_SINGLE_NODES: [&str; 5] = [
+const INTACT_SINGLE_NODES: [&str; 6] = [
     "one-stopped",
     "one-compressed",
     "one-fields",
     "one-blobs",
     "one-killed",
+    "one-transactions",
 ];
 
 /// What must be found under one key.
@@ -255,6 +257,17 @@ fn check_and_copy(cwd: &Path) {
     }
 }
 
+/// Returns the highest manifest format of the shards below `dir`.
+fn manifest_format(dir: &Path) -> Option<u8> {
+    let formats = std::fs::read_dir(dir.join("shards")).ok()?.map(|shard| {
+        let shard = shard.expect("a readable folder").path();
+        let current = std::fs::read_to_string(shard.join("CURRENT")).expect("a shard");
+        let (name, _) = current.split_once(' ').expect("a name and a checksum");
+        std::fs::read(shard.join(name)).expect("a manifest")[8]
+    });
+    formats.max()
+}
+
 #[test]
 fn files_are_intact_and_a_copy_of_them_has_the_same_versions() {
     for name in INTACT_SINGLE_NODES {
@@ -264,9 +277,12 @@ fn files_are_intact_and_a_copy_of_them_has_the_same_versions() {
         });
     }
     for_each_format("three-hints", |dir, _| {
-        ["1", "2", "3"]
-            .iter()
-            .for_each(|node| check_and_copy(&dir.join(node)));
+        for cwd in ["1", "2", "3"].map(|node| dir.join(node)) {
+            check_and_copy(&cwd);
+            let [old, new] =
+                ["data/hints", "new/data/hints"].map(|it| manifest_format(&cwd.join(it)));
+            assert_eq!(old, new, "older programs must refuse the same hints");
+        }
     });
 }
 

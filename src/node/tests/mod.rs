@@ -5,3 +5,4 @@ mod client;
 mod cluster;
 mod serialized;
 mod single;
+mod stored_rows;

@@ -10,7 +10,7 @@ use crate::process::{Node, command, output};
 use crate::three_nodes::{get, wait_until};
 
 /// Replaces `<cwd>/data` with a copy that has `shards` shards.
-fn reshard(cwd: &Path, shards: &str) {
+pub(super) fn reshard(cwd: &Path, shards: &str) {
     let ended = output(command(cwd).args(["reshard", "-shards", shards, "data", "new"]));
     assert!(
         ended.status.success(),

@@ -1,12 +1,14 @@
 # Has a released program write data directories, packs them, and lists what must be found in them for ever.
 #
-#     python3 make.py PROGRAM FOLDER [NAME..]       for example: make.py target/release/kvstore format9
+#     python3 make.py PROGRAM FOLDER [NAME..]       for example: make.py target/release/kvstore format10
 #
 # Needs GNU tar and gzip, and the ports below on loopback. The data differs from run to run (versions are times), so a
 # fixture that is committed is never made again: a new format gets a folder of its own.
+import contextlib
 import glob
 import hashlib
 import http.client
+import itertools
 import json
 import os
 import random
@@ -75,9 +77,9 @@ class Client:
         status, _, text = self.ask(method, path(key) + query, value, {"Idempotency-Key": "one"})
         assert status in (200, 201, 204), (key, status, text)
 
-    def batch(self, items):
+    def batch(self, items, route="/batch"):
         items = [{"key": key.decode(), "value": value.decode()} for key, value in items.items()]
-        status, _, text = self.ask("POST", "/batch", json.dumps({"items": items}))
+        status, _, text = self.ask("POST", route, json.dumps({"items": items}))
         assert status == 200, text
 
 
@@ -254,6 +256,28 @@ def one_blobs(place):
     return "one node, one shard, with plain and compressed values in blob files, ended by SIGKILL", lines
 
 
+def kill_while_writing(node, work, answers, count):
+    """Runs `work` in eight threads, and kills the node once they have released `answers` `count` times."""
+    writers = [threading.Thread(target=work, args=[writer]) for writer in range(8)]
+    for writer in writers:
+        writer.start()
+    for _ in range(count):
+        answers.acquire()
+    node.end(signal.SIGKILL)
+    for writer in writers:
+        writer.join()
+
+
+@contextlib.contextmanager
+def opened_copy(place):
+    """Runs a node on a copy, which shows what became of the writes in flight while the fixture stays unopened."""
+    with tempfile.TemporaryDirectory() as copy:
+        subprocess.run(["cp", "-a", "--sparse=always", f"{place}/1", copy], check=True)
+        opened = Node(f"{copy}/1", {})
+        yield opened
+        opened.end(signal.SIGKILL)
+
+
 def one_killed(place):
     node = Node(f"{place}/1", {"KVSTORE_SHARDS": "2"})
     wanted = certain(fill([node.port], random.Random(2), "one", 100))
@@ -274,21 +298,44 @@ def one_killed(place):
                 wanted[key] = wanted[key][-1:]
             answers.release()
 
-    writers = [threading.Thread(target=work, args=[writer]) for writer in range(8)]
-    for writer in writers:
-        writer.start()
-    for _ in range(1000):
-        answers.acquire()
-    node.end(signal.SIGKILL)
-    for writer in writers:
-        writer.join()
-    # What became of the writes in flight is asked on a copy: the fixture itself has not been opened since.
-    with tempfile.TemporaryDirectory() as copy:
-        subprocess.run(["cp", "-a", "--sparse=always", f"{place}/1", copy], check=True)
-        opened = Node(f"{copy}/1", {})
+    kill_while_writing(node, work, answers, 1000)
+    with opened_copy(place) as opened:
         lines = found(opened.port, wanted)
-        opened.end(signal.SIGKILL)
     return "one node, two shards, ended by SIGKILL while eight clients were writing", lines
+
+
+def kill_during_transactions(node, wanted):
+    answers = threading.Semaphore(0)
+
+    def work(writer):
+        rng, client = random.Random(), Client(node.port)
+        for count in itertools.count():
+            keys = [f"txn:{writer}:{name}".encode() for name in ["a", "b", "c", count]]
+            items = dict.fromkeys(keys, text(rng, rng.choice([60, 5000])))
+            for key, value in items.items():
+                wanted[key] = wanted.get(key, [DELETED]) + [value]
+            try:
+                client.batch(items, "/txn")
+            except (OSError, http.client.HTTPException):
+                return
+            wanted.update(certain(items))
+            answers.release()
+
+    kill_while_writing(node, work, answers, 40)
+
+
+def one_transactions(place):
+    while True:
+        node = Node(f"{place}/1", {"KVSTORE_SHARDS": "2"})
+        wanted = certain(fill([node.port], random.Random(16), "one", 100))
+        kill_during_transactions(node, wanted)
+        with opened_copy(place) as opened:
+            # Reads resolve intents and scans do not, so the scans differ if a committed transaction was not applied.
+            before = Client(opened.port).ask("GET", "/scan?prefix=txn:")
+            lines = found(opened.port, wanted)
+            if before != Client(opened.port).ask("GET", "/scan?prefix=txn:"):
+                return "one node, two shards, ended by SIGKILL between the commit and the end of a transaction", lines
+        shutil.rmtree(f"{place}/1")
 
 
 def members(place, settings):
@@ -322,6 +369,10 @@ def three_hints(place):
         Client(PORTS[at % 2]).write(key, value)
     wanted |= missed
     add_fields(PORTS[0], wanted)
+    for at in range(6):
+        items = {f"txn:{at + n}".encode(): f"transaction {at}".encode() for n in range(3)}
+        Client(PORTS[at % 2]).batch(items, "/txn")
+        wanted |= items
     lines = found(PORTS[0], certain(wanted))
     assert all(node.metric("hint_bytes") > 0 for node in nodes[:2])
     nodes[0].end(signal.SIGTERM)
@@ -401,7 +452,7 @@ if __name__ == "__main__":
         sys.exit("usage: make.py PROGRAM FOLDER [NAME..]")
     PROGRAM, FOLDER = map(os.path.abspath, sys.argv[1:3])
     os.makedirs(FOLDER)  # must be new: what has been released stays as it is
-    ones = [one_stopped, one_damaged, one_compressed, one_fields, one_blobs, one_killed]
+    ones = [one_stopped, one_damaged, one_compressed, one_fields, one_blobs, one_killed, one_transactions]
     for make in [*ones, three_stopped, three_hints, three_moving, three_purging, three_restored, three_zones]:
         name = make.__name__.replace("_", "-")
         if name not in (sys.argv[3:] or [name]):

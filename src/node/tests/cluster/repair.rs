@@ -1,5 +1,7 @@
 //! Tests of hinted handoff and repair when hints are outdated or unreadable, or when tables have corrupt blocks.
 
+mod records;
+
 use super::replication::{read_local, wait_for_peer_state, write};
 use super::*;
 use crate::base::bugs;

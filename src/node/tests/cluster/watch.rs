@@ -1,6 +1,7 @@
 //! Tests of watches, and of reads that wait for a change (long polls).
 
 mod expiry;
+mod transactions;
 
 use serde_json::Value;
 

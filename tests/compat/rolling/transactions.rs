@@ -1,0 +1,53 @@
+//! Transactions in a cluster that is being upgraded.
+
+use super::{MixedCluster, RELEASED, released};
+use crate::process::Node;
+use crate::three_nodes::{get, wait_until};
+
+const WRITES: &str = r#"{"items":[{"key":"a","value":"1"},{"key":"b","value":"2"}]}"#;
+const READS: &str = r#"{"items":[{"key":"a"},{"key":"b"}]}"#;
+
+fn transact(node: &Node, body: &str) -> (u16, String) {
+    let answer = node.connect().post("/txn", body.as_bytes());
+    let answer = answer.expect("an answer");
+    (answer.status, answer.text())
+}
+
+fn transact_once_upgraded(node: &Node, body: &str) {
+    wait_until("upgraded", || {
+        let (status, text) = transact(node, body);
+        (status == 200).then_some(()).ok_or(text)
+    });
+}
+
+#[test]
+fn transactions_need_all_nodes_upgraded_and_those_that_write_prevent_a_downgrade() {
+    let program = match released(RELEASED[2]) {
+        Ok(program) => program,
+        Err(why) => return println!("skipped: {why}"),
+    };
+    let mut mixed = MixedCluster::start(&program);
+    let assert_upgrading = |mixed: &MixedCluster| {
+        for body in [WRITES, READS] {
+            let (status, text) = transact(&mixed.nodes[2], body);
+            let old = format!("localhost:{}", mixed.ports[0]);
+            assert!(status == 503 && text.contains(&old), "{status} {text}");
+        }
+    };
+    (1..3).for_each(|at| mixed.restart(at, None));
+    assert_upgrading(&mixed);
+    mixed.restart(0, None);
+    transact_once_upgraded(&mixed.nodes[0], READS);
+    mixed.restart(0, Some(&program));
+    assert_upgrading(&mixed);
+
+    mixed.restart(0, None);
+    transact_once_upgraded(&mixed.nodes[0], WRITES);
+    assert_eq!(mixed.nodes.remove(0).stop().code(), Some(0));
+    let refusal = mixed.try_member(0, Some(&program)).err();
+    let refusal = refusal.expect("it does not start");
+    assert!(refusal.contains("format 4 is unknown"), "{refusal}");
+    mixed.nodes.insert(0, mixed.member(0, None));
+    mixed.wait_until_healthy();
+    assert_eq!(get(&mixed.nodes[0], "/kv/b?r=3"), (200, "2".to_owned()));
+}
