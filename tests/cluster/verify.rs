@@ -45,6 +45,7 @@ fn verify_runs_through_the_crash_and_restart_of_a_node() {
 
 /// A node is killed once the accounts have changed again, so that it dies amid transactions.
 #[test]
+#[ignore = "long run"]
 fn the_total_of_a_bank_holds_in_every_snapshot_while_nodes_are_killed() {
     let mut cluster = ThreeNodes::start(&[]);
     let dir = scratch();

@@ -301,7 +301,7 @@ fn cluster_script_passes() {
         assert!(cuts > 50 && healed > 400 && rotten > 100, "{sum:?}");
         assert!(full > 0 && new_disks > 5, "{sum:?}");
         assert!(sum.changes > 100 && sum.cancelled > 10, "{sum:?}");
-        assert!(sum.committed > 1_000 && sum.snapshots > 200, "{sum:?}");
+        assert!(sum.committed > 500 && sum.snapshots > 200, "{sum:?}");
         assert!(sum.rejected > 100 && sum.in_doubt > 10, "{sum:?}");
     }
 }

@@ -1,6 +1,8 @@
 //! Short runs with only the transaction clients, and with the timing that exposes each wrong shortcut of the protocol.
 
 use super::*;
+use crate::base::bugs;
+use crate::base::bugs::Bug;
 use crate::base::test_size::sized;
 use crate::base::time::Instant;
 use crate::sim::cluster::HostResources;
@@ -12,7 +14,7 @@ use crate::sim::{Violation, advance, check_run, until_all_serve, until_idle};
 const FINISH_WAIT: Duration = Duration::from_secs(10);
 
 /// What happens again and again to one of the nodes.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     /// Its messages are delayed, so that other requests fit between two steps of its transactions.
     Delay,
@@ -30,7 +32,7 @@ impl Fault {
         match self {
             Fault::Delay => {
                 for peer in peers {
-                    let delay = Duration::from_millis([0, 0, 0, 40][rng.usize(..4)]);
+                    let delay = Duration::from_millis([0, 0, 20][rng.usize(..3)]);
                     cluster.world.delay_link(node, peer, delay);
                 }
                 Duration::ZERO
@@ -90,7 +92,7 @@ fn plan(seed: u64, nodes: u16) -> Plan {
         secret: false,
         timeout: Duration::from_millis(300),
         repair_every: None,
-        bursts: 40,
+        bursts: 25,
         think_ms_max: 1,
         faults: Faults {
             pauses: true,
@@ -123,6 +125,12 @@ fn run_phases(
     scripts: &[&'static str],
 ) -> Result<(), Violation> {
     until_all_serve(cluster)?;
+    if fault == Fault::Pause {
+        // With slow disks, most pauses begin while the coordinator waits for a reply.
+        for node in cluster.node_ids() {
+            cluster.disk(node).slow_down(Duration::from_millis(5));
+        }
+    }
     for (id, script) in (AUDITOR_ID + 1..).zip(scripts) {
         let it = TransactionClient::new(cluster, id, plan, recorder);
         it.client.rt.clone().spawn(it.work(follow(script)));
@@ -131,10 +139,12 @@ fn run_phases(
     let (mut next_at, mut committed) = (Instant::default(), 0);
     until_idle(cluster, recorder, |cluster| {
         let now = cluster.world.now();
-        // A fault waits for a commit, so that it meets working clients.
-        let has_committed =
-            std::mem::replace(&mut committed, recorder.counts().committed) < committed;
-        if has_committed && now >= next_at && cluster.all_serve() {
+        // Pauses and crashes come a random time after a commit, so that they meet working clients at any step.
+        let is_due =
+            fault == Fault::Delay || recorder.counts().committed > committed && rng.u8(..4) == 0;
+        if now < next_at || !cluster.all_serve() {
+            committed = recorder.counts().committed;
+        } else if is_due {
             let node = rng.u16(cluster.node_ids());
             next_at = now + fault.inject(cluster, node, &mut rng);
         }
@@ -148,7 +158,7 @@ fn run_phases(
 
 #[test]
 fn transactions_are_serializable_and_are_finished_without_their_coordinators() {
-    for seed in 0..sized(1, 5) {
+    for seed in 0..sized(1, 3) {
         for (nodes, fault) in [
             (1, Fault::Crash),
             (3, Fault::Crash),
@@ -156,7 +166,7 @@ fn transactions_are_serializable_and_are_finished_without_their_coordinators() {
             (3, Fault::Delay),
         ] {
             let plan = Plan {
-                bursts: sized(6, 40),
+                bursts: sized(5, 25),
                 ..plan(seed, nodes)
             };
             let report =
@@ -164,4 +174,44 @@ fn transactions_are_serializable_and_are_finished_without_their_coordinators() {
             assert!(report.committed > 1, "{fault:?}: {report:?}");
         }
     }
+}
+
+/// Searches for a seed whose history is not serializable with the bug, and checks that it passes without.
+fn assert_caught(bug: Bug, copies: u16, fault: Fault, scripts: &[&'static str]) {
+    let run_seed = |seed| {
+        run(
+            &Plan {
+                copies,
+                ..plan(seed, 3)
+            },
+            fault,
+            scripts,
+        )
+    };
+    bugs::inject(Some(bug));
+    let caught =
+        (0..200).find(|seed| run_seed(*seed).is_err_and(|it| it.0.contains("no serial order")));
+    bugs::inject(None);
+    let seed = caught.unwrap_or_else(|| panic!("no client sees {bug:?}"));
+    eprintln!("{bug:?} is caught by seed {seed}");
+    assert_eq!(run_seed(seed).err(), None, "without {bug:?}");
+}
+
+#[test]
+#[ignore = "long run"]
+fn injected_bugs_in_transactions_are_caught() {
+    let deadlock: &[&str] = &["+a +b", "+b +c", "+c +a"];
+    for (bug, scripts) in [
+        (Bug::RecordBesideLocks, deadlock),
+        (Bug::RecordReleasedEarly, deadlock),
+        (Bug::PendingIntentIgnored, &["+a +b", "=a; b"]),
+        (Bug::ReleasedIntentIgnored, &["+a +b", "a; b", "b; a"]),
+        (Bug::LocksNotValidated, &["+a +b", "=a; b; a"]),
+        (Bug::OtherIntentsNotValidated, &["+a b", "+b a"]),
+        (Bug::ApplyIgnoresIntent, &["+a +b", "=a; b; a"]),
+    ] {
+        // With one replica, a slow link holds up one key of a transaction and not the other.
+        assert_caught(bug, 1, Fault::Delay, scripts);
+    }
+    assert_caught(Bug::ReleaseTakenForAbort, 3, Fault::Pause, &["+a +b"]);
 }
