@@ -1,5 +1,5 @@
 //! Measures the cost of a request in simulated clusters with many cores or members: sends, receives and bytes. The
-//! figures do not depend on the host. Each core has 16 connections.
+//! figures do not depend on the host. Each core has 16 connections. `Scan` reads one key group, through a replica.
 //!
 //! `held` is the most that the heap has grown during the load, for each request in flight. Clients, network and disks
 //! are in the same heap, and so are the rows that puts have stored.
@@ -64,6 +64,11 @@ fn main() -> Result<(), Violation> {
                 wide.links(),
             );
         }
+        let cost = wide.scan_groups(connections)?;
+        println!(
+            "{nodes:>5}{cores:>6}  Scan{:>7.1}{:>9.1}{:>8.0}",
+            cost.sends, cost.receives, cost.bytes_sent
+        );
     }
     Ok(())
 }

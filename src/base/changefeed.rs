@@ -6,10 +6,10 @@
 //! response with a row that carries its clock. A member before 0.9.0 takes such an id for an unknown feed, and responds
 //! with `lost` and no rows.
 
-use super::hash::KeyHash;
+use super::hash::partitioner::{Partitioner, PlacementHash};
 use super::record::{Entry, RESERVED_KEY_BYTE, Row, State};
 use super::rows::Rows;
-use super::slices::{Slice, Slices};
+use super::slices::Slices;
 use super::version::Version;
 
 /// The keys that a watch covers: all keys with a prefix, or a single key.
@@ -60,6 +60,14 @@ impl WatchedKeys {
         key.starts_with(&self.prefix) && (!self.exact || key.len() == self.prefix.len())
     }
 
+    /// Returns the hash that places all of these keys, if they are a single key or lie in one group.
+    pub(crate) fn placement(&self, partitioner: Partitioner) -> Option<PlacementHash> {
+        match self.exact {
+            true => Some(partitioner.hash(&self.prefix)),
+            false => partitioner.hash_of_range(&self.prefix, &self.prefix),
+        }
+    }
+
     /// The inclusive upper bound of these keys, which is below all transaction records.
     pub(crate) fn last(&self) -> Box<[u8]> {
         // Keys are UTF-8, in which the byte 0xff never occurs.
@@ -89,9 +97,8 @@ impl FeedPosition {
 
 impl FeedRequest {
     /// Returns true if `key` is among the requested keys and slices.
-    #[must_use]
-    pub fn wants(&self, key: &[u8]) -> bool {
-        let is_in = |slices: &Slices| slices.contains(Slice::of(KeyHash::of(key).token()));
+    pub(crate) fn selects(&self, partitioner: Partitioner, key: &[u8]) -> bool {
+        let is_in = |slices: &Slices| slices.contains(partitioner.hash(key).slice());
         self.keys.contains(key) && self.slices.as_deref().is_none_or(is_in)
     }
 }

@@ -8,13 +8,12 @@
 //! The file is human-readable, and a flipped bit or a truncation is detected. The line is a JSON object whose `format`
 //! field is the format version. The caller defines the other fields.
 
+pub(crate) mod node_format;
+
 use std::fmt;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-
-/// The newest format version of the `NODE` file. It marks a directory that must also have an `EPOCH` file.
-pub(crate) const NODE_FORMAT: u32 = 2;
 
 /// The reason why a checksummed file cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]

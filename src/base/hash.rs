@@ -1,12 +1,13 @@
-//! The key hash, which determines where data is stored, and the hasher of in-memory maps.
+//! The key hash, and the hasher of in-memory maps.
 //!
-//! `xxh3_128(key)` is computed once per request. Its halves are independent: the high half is the key's token on the
-//! ring, and the low half selects the shard. Both determine where a key is stored on disk, so the function must never
-//! change, and golden vectors pin it.
+//! The key hash is `xxh3_128`, whose halves are independent. Bloom filters and the placement of keys depend on it, so
+//! it must never change, and golden vectors pin it.
+
+pub(crate) mod partitioner;
 
 use xxhash_rust::xxh3::xxh3_128;
 
-/// The 128-bit hash of a key.
+/// The 128-bit hash of a whole key. It does not say where the key is stored, which is up to the partitioner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyHash(u128);
 
@@ -16,22 +17,14 @@ impl KeyHash {
         KeyHash(xxh3_128(key))
     }
 
-    /// Returns the key's token, which is its position on the consistent-hash ring.
-    #[must_use]
-    pub fn token(self) -> u64 {
+    /// Returns the high half, which identifies the hashed bytes.
+    #[inline]
+    pub(crate) fn fingerprint(self) -> u64 {
         (self.0 >> 64) as u64
     }
 
-    /// Returns the key's shard, out of `shards`. It uses Lemire's multiplicative range reduction instead of a modulo,
-    /// so that neighbouring hashes stay in one shard and every bit of the low half counts.
-    #[must_use]
-    pub fn shard(self, shards: u16) -> u16 {
-        let low = u128::from(self.0 as u64);
-        ((low * u128::from(shards)) >> 64) as u16
-    }
-
     /// Returns the hash for Bloom filters. Within one shard the top bits of the low half are constant, so the low half
-    /// is mixed again. The token is unsuitable too, because a node owns only some tokens.
+    /// is mixed again. The high half is unsuitable too, because a node owns only some tokens.
     #[must_use]
     pub fn bloom(self) -> u64 {
         (self.0 as u64)
@@ -62,16 +55,21 @@ pub type Map<K, V> = std::collections::HashMap<K, V, FixedState>;
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::partitioner::Partitioner;
 
     /// Stored data depends on these values, so they must never change.
     #[test]
     fn golden_vectors() {
         let rows: [(&[u8], u64, u16, u16); 4] = GOLDEN;
         for (key, token, of_two, of_48) in rows {
-            let hash = KeyHash::of(key);
+            let hash = Partitioner::UNGROUPED.hash(key);
+            assert_eq!(hash.slice().index() as u64, token >> 52);
             assert_eq!(
-                (hash.token(), hash.shard(2), hash.shard(48)),
+                (
+                    hash.whole_key().fingerprint(),
+                    hash.shard(2),
+                    hash.shard(48)
+                ),
                 (token, of_two, of_48),
                 "{key:?}"
             );
@@ -90,7 +88,7 @@ mod tests {
     fn shards_are_used_evenly() {
         let mut counts = [0u32; 7];
         for i in 0..70_000u32 {
-            counts[usize::from(KeyHash::of(&i.to_le_bytes()).shard(7))] += 1;
+            counts[usize::from(Partitioner::UNGROUPED.hash(&i.to_le_bytes()).shard(7))] += 1;
         }
         assert!(
             counts.iter().all(|&n| (9_500..10_500).contains(&n)),

@@ -375,6 +375,8 @@ pub const IMPORT_LINE_BYTES_MAX: usize = PUT_BODY_BYTES_MAX;
 
 /// The maximum number of shards in one data directory.
 pub const SHARDS_MAX: u16 = 1024;
+/// The maximum length of `KEY_GROUP_SEPARATOR`.
+pub(crate) const GROUP_SEPARATOR_BYTES_MAX: usize = 8;
 
 /// The maximum number of observations of one `kvstore verify`. Each takes about 100 bytes, and all are kept until they
 /// are checked. At the limit, the run ends early and reports that.

@@ -15,13 +15,14 @@
 //! replica that has missed many deletions therefore costs one repeated page, and not one for each key.
 
 use super::merge::{InvalidPage, Merge, Progress};
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::{Partitioner, PlacementHash};
 use crate::base::record::Row;
 use crate::base::rows::Rows;
 use crate::base::scan::Direction;
 
 /// The merge of a scan from its start, or from its last dispute, on.
 pub(crate) struct LiveMerge {
+    partitioner: Partitioner,
     merge: Merge,
     direction: Direction,
     /// Values that have expired by this time are not live.
@@ -72,8 +73,9 @@ pub(crate) enum Step<'a> {
 
 impl LiveMerge {
     /// Returns a merge without streams.
-    pub(crate) fn new(direction: Direction, now_ms: u64) -> LiveMerge {
+    pub(crate) fn new(partitioner: Partitioner, direction: Direction, now_ms: u64) -> LiveMerge {
         LiveMerge {
+            partitioner,
             merge: Merge::in_direction(direction),
             direction,
             now_ms,
@@ -87,7 +89,7 @@ impl LiveMerge {
     pub(crate) fn after_dispute(&self) -> LiveMerge {
         LiveMerge {
             resolves_dispute: true,
-            ..LiveMerge::new(self.direction, self.now_ms)
+            ..LiveMerge::new(self.partitioner, self.direction, self.now_ms)
         }
     }
 
@@ -163,7 +165,7 @@ impl LiveMerge {
 
     /// Goes to the next key that is or may be live. `covers` says whether a stream reads the keys with a given hash.
     #[inline]
-    pub(crate) fn next(&mut self, covers: impl Fn(usize, KeyHash) -> bool) -> Step<'_> {
+    pub(crate) fn next(&mut self, covers: impl Fn(usize, PlacementHash) -> bool) -> Step<'_> {
         match self.merge.advance(|entry| entry.is_live(self.now_ms)) {
             Progress::Row if !self.omitting.is_empty() && self.is_disputed(covers) => {
                 Step::Disputed(self.merge.last_row().key)
@@ -175,13 +177,16 @@ impl LiveMerge {
     }
 
     /// Returns true if a stream may have omitted a newer row of the key that the merge has just reached.
-    fn is_disputed(&self, covers: impl Fn(usize, KeyHash) -> bool) -> bool {
+    fn is_disputed(&self, covers: impl Fn(usize, PlacementHash) -> bool) -> bool {
         let (row, mut hash) = (self.merge.last_row(), None);
         let may_have_omitted = |&at: &usize| {
             let omitted = self.streams[at].omitted.as_ref();
             omitted.is_some_and(|omitted| omitted.contains(row.key, self.direction))
                 && !self.merge.has_returned(at, row.key)
-                && covers(at, *hash.get_or_insert_with(|| KeyHash::of(row.key)))
+                && covers(
+                    at,
+                    *hash.get_or_insert_with(|| self.partitioner.hash(row.key)),
+                )
         };
         self.omitting.iter().any(may_have_omitted)
     }

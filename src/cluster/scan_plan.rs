@@ -159,6 +159,28 @@ impl ScanPlanner {
     }
 }
 
+/// Chooses `needed` readers of a single slice, at a cost that does not depend on the number of members. `replicas` are
+/// in ring order, which decides among equals, so that different slices are read by different members.
+pub(crate) fn readers_of_slice(
+    slice: Slice,
+    needed: usize,
+    me: NodeId,
+    replicas: impl Iterator<Item = (NodeId, PeerState, Distance)>,
+) -> Result<impl Iterator<Item = NodeId>, NoScanPlan> {
+    let ranked = |(node, state, distance)| Some((Rank::of(state, node == me, distance)?, node));
+    let mut readers: Vec<(Rank, NodeId)> = replicas.filter_map(ranked).collect();
+    let alive = readers.len();
+    if alive < needed {
+        return Err(NoScanPlan {
+            slice,
+            alive,
+            needed,
+        });
+    }
+    readers.sort_by_key(|(rank, _)| *rank);
+    Ok(readers.into_iter().take(needed).map(|(_, node)| node))
+}
+
 /// Computes a plan by greedy set cover, ordered by node.
 ///
 /// `replicas` returns the distinct replicas of a slice. `state` returns the state of a member as a reader of a slice,
@@ -169,13 +191,9 @@ fn greedy_plan<'a>(
     (members, me, distances): (usize, NodeId, &[Distance]),
     needed: impl Fn(Slice) -> usize,
 ) -> Result<Vec<NodeSlices>, NoScanPlan> {
-    let rank_if_up = |at: usize| Rank::Up(distances.get(at).copied().unwrap_or_default());
-    let rank = |slice, node: NodeId| match state(slice, node) {
-        PeerState::Down => None,
-        PeerState::Up if node == me => Some(Rank::Local),
-        PeerState::Up => Some(rank_if_up(node.index())),
-        PeerState::Suspect => Some(Rank::Suspect),
-    };
+    let distance = |at: usize| distances.get(at).copied().unwrap_or_default();
+    let rank =
+        |slice, node: NodeId| Rank::of(state(slice, node), node == me, distance(node.index()));
     for slice in Slice::all() {
         let needed = needed(slice);
         let nodes = replicas(slice).iter();
@@ -192,7 +210,7 @@ fn greedy_plan<'a>(
     let mut missing: Vec<usize> = Slice::all().map(needed).collect();
     let mut readers = BTreeMap::new();
     let mut ranks = BTreeSet::from([Rank::Local, Rank::Suspect]);
-    ranks.extend((0..members).map(rank_if_up));
+    ranks.extend((0..members).map(distance).map(Rank::Up));
     for current_rank in ranks {
         // Repeatedly choose the node that can read the most remaining slices. On a tie, the smaller id wins.
         loop {
@@ -233,6 +251,18 @@ enum Rank {
     Local,
     Up(Distance),
     Suspect,
+}
+
+impl Rank {
+    /// Returns the rank of a replica, or `None` if it cannot read.
+    fn of(state: PeerState, is_me: bool, distance: Distance) -> Option<Rank> {
+        match state {
+            PeerState::Down => None,
+            PeerState::Up if is_me => Some(Rank::Local),
+            PeerState::Up => Some(Rank::Up(distance)),
+            PeerState::Suspect => Some(Rank::Suspect),
+        }
+    }
 }
 
 #[cfg(test)]

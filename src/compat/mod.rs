@@ -12,10 +12,13 @@ pub(crate) mod cas;
 pub(crate) mod checker;
 pub(crate) mod consistency;
 pub(crate) mod http;
+pub(crate) mod identity;
 pub mod injected_bugs;
 pub(crate) mod live;
 pub(crate) mod load;
 pub(crate) mod node;
+#[cfg(not(test))]
+mod placement;
 pub(crate) mod private_file;
 pub(crate) mod row_meta;
 pub(crate) mod scans;

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use crate::base::consistency::ConsistencyLevel;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::BLOB_THRESHOLD_DEFAULT;
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::monitor::MonitorConfig;
@@ -40,6 +41,7 @@ pub async fn run(
     let config = NodeConfig {
         store: config.store,
         shards: config.shards,
+        partitioner: Partitioner::UNGROUPED,
         cache_bytes: config.cache_bytes,
         table_bytes: config.table_bytes,
         compression: config.compression,

@@ -189,6 +189,7 @@ fn check_rows(
         true => must_exist_below,
         false => must_exist_below.min(request.key + 1),
     };
+    let end = end.min(space.format.group_end(request.key).unwrap_or(end));
     let mut met = numbers.iter().filter(|number| **number < must_exist_below);
     let absent = (request.key..end).find(|due| met.next() != Some(due));
     if let Some(absent) = absent {

@@ -264,15 +264,22 @@ impl Zipf {
 
 /// The format of keys: `bench:{seq:08}` is `bench:` and the number in eight digits. Only bytes that need no escaping in
 /// a query or in JSON are allowed, so that a key can be copied as it is.
+///
+/// In `user{seq:07}::{item:1}`, the last digit of the number stands apart, which makes key groups of ten.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyFormat {
     before: String,
     digits: usize,
+    /// The text between `{seq}` and `{item}`.
+    separator: String,
+    /// The digits of `{item}`, or 0 if there is none.
+    item_digits: usize,
     after: String,
 }
 
 /// Digits of the largest number.
 const DIGITS_MAX: usize = 20;
+const ITEM_DIGITS_MAX: usize = 9;
 
 impl std::str::FromStr for KeyFormat {
     type Err = &'static str;
@@ -287,13 +294,32 @@ impl std::str::FromStr for KeyFormat {
             None if width.is_empty() => 0,
             None => return Err(NEEDS),
         };
+        let (separator, item_digits, after) = match after.split_once("{item:") {
+            Some((separator, rest)) => {
+                let (width, after) = rest.split_once('}').ok_or(NEEDS)?;
+                let width = width
+                    .parse()
+                    .ok()
+                    .filter(|it| (1..=ITEM_DIGITS_MAX).contains(it));
+                (
+                    separator,
+                    width.ok_or("{item:N} needs 1 to 9 digits")?,
+                    after,
+                )
+            }
+            None => ("", 0, after),
+        };
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~:/".contains(&byte);
-        if digits > DIGITS_MAX || !before.bytes().chain(after.bytes()).all(plain) {
+        if digits > DIGITS_MAX - item_digits
+            || ![before, separator, after].concat().bytes().all(plain)
+        {
             return Err(NEEDS);
         }
         Ok(KeyFormat {
             before: before.to_string(),
             digits,
+            separator: separator.to_string(),
+            item_digits,
             after: after.to_string(),
         })
     }
@@ -301,7 +327,11 @@ impl std::str::FromStr for KeyFormat {
 
 impl fmt::Display for KeyFormat {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{{seq:{:02}}}{}", self.before, self.digits, self.after)
+        write!(f, "{}{{seq:{:02}}}", self.before, self.digits)?;
+        if self.item_digits > 0 {
+            write!(f, "{}{{item:{}}}", self.separator, self.item_digits)?;
+        }
+        f.write_str(&self.after)
     }
 }
 
@@ -316,7 +346,12 @@ impl KeyFormat {
             left /= 10;
         }
         out.extend_from_slice(self.before.as_bytes());
-        out.extend_from_slice(&digits[DIGITS_MAX - used.max(self.digits)..]);
+        let (group, item) = digits.split_at(DIGITS_MAX - self.item_digits);
+        out.extend_from_slice(&group[DIGITS_MAX - used.max(self.width())..]);
+        if !item.is_empty() {
+            out.extend_from_slice(self.separator.as_bytes());
+            out.extend_from_slice(item);
+        }
         out.extend_from_slice(self.after.as_bytes());
     }
 
@@ -325,10 +360,23 @@ impl KeyFormat {
     #[must_use]
     pub fn number(&self, key: &str) -> Option<u64> {
         let digits = key.strip_prefix(&self.before)?.strip_suffix(&self.after)?;
+        let (group, item) = digits.split_at_checked(digits.len().checked_sub(self.item_digits)?)?;
+        let digits = [group.strip_suffix(&self.separator)?, item].concat();
         let number: u64 = digits.parse().ok()?;
         let needed = number.checked_ilog10().unwrap_or(0) as usize + 1;
-        let is_ours = digits.len() == needed.max(self.digits) && !digits.starts_with('+');
+        let is_ours = digits.len() == needed.max(self.width()) && !digits.starts_with('+');
         is_ours.then_some(number)
+    }
+
+    /// The least number of digits in a key.
+    fn width(&self) -> usize {
+        self.digits.max(1) + self.item_digits
+    }
+
+    /// Returns the first number after the group of `number`, or `None` if the format has no groups.
+    pub(super) fn group_end(&self, number: u64) -> Option<u64> {
+        let size = 10_u64.pow(self.item_digits as u32);
+        (size > 1).then(|| (number - number % size).saturating_add(size))
     }
 
     /// Returns the text in front of the number.
@@ -339,7 +387,7 @@ impl KeyFormat {
     /// True if the keys with numbers less than `below` sort in numeric order.
     #[must_use]
     pub fn sorts(&self, below: u64) -> bool {
-        u128::from(below) <= 10_u128.pow(self.digits.max(1) as u32)
+        u128::from(below) <= 10_u128.pow(self.width() as u32)
     }
 }
 
@@ -469,6 +517,32 @@ mod tests {
             "{seq}{seq}",
             "é{seq}",
             "\"{seq}",
+        ] {
+            assert!(wrong.parse::<KeyFormat>().is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn the_last_digits_can_number_the_keys_of_a_group() {
+        let text = "u{seq:02}::o{item:2}.";
+        let format: KeyFormat = text.parse().unwrap();
+        assert_eq!(format.to_string(), text);
+        for (number, key, end) in [(7, "u00::o07.", 100), (12_300, "u123::o00.", 12_400)] {
+            let mut out = Vec::new();
+            format.put(&mut out, number);
+            assert_eq!(out, key.as_bytes());
+            assert_eq!(
+                (format.number(key), format.group_end(number)),
+                (Some(number), Some(end))
+            );
+        }
+        assert_eq!(format.number("u000::o7."), None);
+        assert!(format.sorts(10_000) && !format.sorts(10_001));
+        for wrong in [
+            "{seq}{item:0}",
+            "{seq:20}{item:1}",
+            "{item:1}{seq}",
+            "{seq} {item:1}",
         ] {
             assert!(wrong.parse::<KeyFormat>().is_err(), "{wrong}");
         }

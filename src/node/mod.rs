@@ -99,6 +99,7 @@ use self::shards::owners::ShardMap;
 use self::shared::logging::Logger;
 use self::shared::mesh::{Msg, MsgKind, broadcast};
 use crate::base::consistency::ConsistencyLevel;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::TOMBSTONE_AGE_MIN;
 use crate::base::version::ORIGIN_CORE_BITS;
 use crate::rt::Rt;
@@ -107,6 +108,7 @@ use crate::rt::reload::Latest;
 use crate::store::format::compress::Compression;
 use crate::store::options::Options;
 use crate::store::shared::Shared;
+use crate::wire::key_groups::topology_text;
 
 pub use self::event_loop::credentials::Credentials;
 pub use self::shared::logging::LogHandler;
@@ -123,6 +125,8 @@ pub(crate) struct NodeConfig {
     pub store: Options,
     /// The number of shards in the data directory, fixed when it was created.
     pub shards: u16,
+    /// How the data directory places keys.
+    pub partitioner: Partitioner,
     /// The size of each core's block cache, in bytes.
     pub cache_bytes: u64,
     /// Each core's limit, in bytes, for its block cache, table indexes and Bloom filters together. The cache shrinks to
@@ -189,6 +193,7 @@ pub(crate) async fn run_core(
 ) -> Result<(), NodeError> {
     let logger = Logger::new(&rt, log_handler.into());
     let shared = Shared::new(&rt, config.cache_bytes, logger.warnings());
+    shared.set_partitioner(config.partitioner);
     shared.limit_table_memory(config.table_bytes);
     shared.compress_tables(config.compression);
     shared.separate_values(config.blob_threshold);
@@ -202,8 +207,8 @@ pub(crate) async fn run_core(
             node_uuid: config.store.node_uuid,
             cores: port.cores() as u16,
             shards: config.shards,
-
-            fields: cluster.topology.fields(),
+            partitioner: config.partitioner,
+            fields: topology_text(config.partitioner, cluster.topology.fields()),
         };
         let cluster = Rc::new(cluster.clone());
         let settings = (&cluster, config.default_level);

@@ -23,6 +23,7 @@ mod conditional_client;
 mod connection;
 mod counter_client;
 mod deleter;
+mod key_groups;
 mod local_quorum;
 mod nemesis;
 mod operator;
@@ -47,6 +48,7 @@ use self::plan::Plan;
 use self::recorder::Recorder;
 use self::slowness::Slowness;
 use crate::base::consistency::ConsistencyLevel;
+use crate::base::hash::partitioner::Partitioner;
 use crate::checker::client_request::ClientRequest;
 use crate::checker::history::ReadKind;
 use crate::checker::request::{Operation, Rows};
@@ -78,25 +80,31 @@ const READ_REPAIR_WAIT: Duration = Duration::from_secs(2);
 /// The time that a node is given to scrub a corrupt table and to fetch the lost rows from other replicas.
 const SCRUB_WAIT: Duration = Duration::from_secs(60);
 
-/// Runs the plan of a seed, with transactions in half of the seeds, and checks the history of its clients.
+/// Runs the plan of a seed, with transactions in half of the seeds and key groups in a third, and checks it.
 pub fn run_seed(seed: u64) -> Result<report::Report, Violation> {
     let plan = Plan::draw(seed, plan::NODES_MAX);
-    run_recorded(&plan, transaction_client::count(seed), &Rc::default())
+    run_recorded(
+        &plan,
+        key_groups::partitioner(&plan),
+        transaction_client::count(seed),
+        &Rc::default(),
+    )
 }
 
-/// Runs one plan without transactions, and checks the history of its clients.
+/// Runs one plan without transactions or key groups, and checks the history of its clients.
 pub(crate) fn run_plan(plan: &Plan) -> Result<report::Report, Violation> {
-    run_recorded(plan, 0, &Rc::default())
+    run_recorded(plan, Partitioner::UNGROUPED, 0, &Rc::default())
 }
 
 /// Runs and checks one plan, and leaves the record of the run in `recorder`, which must be new.
 fn run_recorded(
     plan: &Plan,
+    partitioner: Partitioner,
     transaction_clients: u16,
     recorder: &Rc<Recorder>,
 ) -> Result<report::Report, Violation> {
     let plan = Rc::new(plan.clone());
-    let mut cluster = SimCluster::new(&plan, HostResources::of(&plan), recorder);
+    let mut cluster = SimCluster::new(&plan, partitioner, HostResources::of(&plan), recorder);
     let simulated = run_phases(&mut cluster, &plan, transaction_clients, recorder);
     check_run(&cluster, &plan, recorder, simulated)
 }
@@ -125,8 +133,9 @@ fn check_run(
         ),
     };
     let steps = recorder.steps(key);
-    let seed = plan.seed;
-    let text = format!("SEED={seed}: {what}\n{plan:?}\n{report:?}\nlast steps:\n{steps}");
+    let (seed, groups) = (plan.seed, cluster.partitioner);
+    let text =
+        format!("SEED={seed}: {what}\n{plan:?} with {groups}\n{report:?}\nlast steps:\n{steps}");
     Err(Violation(text))
 }
 

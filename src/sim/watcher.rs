@@ -40,6 +40,8 @@ struct Watcher {
     received_at: Instant,
     /// The last resume token.
     next: String,
+    /// The parameter that selects the watched keys, or nothing for all.
+    prefix: &'static str,
     lines: Lines,
 }
 
@@ -71,6 +73,7 @@ pub(super) fn start(
         node: 1,
         received_at: rt.now(),
         next: String::new(),
+        prefix: super::key_groups::watched_prefix(cluster.partitioner),
         lines: Lines::new(),
     };
     let is_healed = Rc::default();
@@ -116,8 +119,8 @@ impl Watcher {
             );
         }
         let request = format!(
-            "GET /watch?after={} HTTP/1.1\r\nHost: node\r\n\r\n",
-            self.next
+            "GET /watch?after={}{} HTTP/1.1\r\nHost: node\r\n\r\n",
+            self.next, self.prefix
         );
         let lines = self
             .connection
@@ -153,8 +156,11 @@ impl Watcher {
         }
         let put = plain_request(Method::Put, "watched?consistency=all", Vec::new);
         other.send(self.node, &[put], timeout).await;
-        let scan =
-            [b"GET /scan?format=ndjson&consistency=all HTTP/1.1\r\nHost: node\r\n\r\n".to_vec()];
+        let scan = [format!(
+            "GET /scan?format=ndjson&consistency=all{} HTTP/1.1\r\nHost: node\r\n\r\n",
+            self.prefix
+        )
+        .into_bytes()];
         let mut result = Err("no scan is answered".to_owned());
         for _ in 0..ATTEMPTS {
             self.listen().await;

@@ -79,6 +79,7 @@ use self::space::disk_space::DiskSpace;
 use self::table::Table;
 use self::table::blobs::Blob;
 use self::wal::{Wal, WalStats};
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::record::Row;
 use crate::base::version::Version;
 use crate::rt::Rt;
@@ -253,6 +254,10 @@ pub struct Stats {
 }
 
 impl Store {
+    pub(crate) fn partitioner(&self) -> Partitioner {
+        self.shared.partitioner()
+    }
+
     /// Returns the size and free space of the shard's file system, or `None` if they are unknown.
     #[must_use]
     pub fn disk_space(&self) -> Option<Space> {

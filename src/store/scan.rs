@@ -25,10 +25,9 @@ use super::recovery::gaps;
 use super::table::blobs::Blob;
 use super::table::{CorruptRange, Table, predecessor_key, successor_key};
 use super::{ReadError, Store};
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::record::Row;
 use crate::base::scan::{Direction, Page, Projection, ScanRange};
-use crate::base::slices::Slice;
 
 /// The maximum number of entries examined for one page, including tombstones. A page that covers mostly tombstones ends
 /// early, possibly without a row, so that it does not block the core.
@@ -230,7 +229,9 @@ impl Store {
             };
             if is_wanted {
                 dead_run = DeadRun::NONE;
-                request.add_row(page, blobs, Row { key, entry }, merge.blob());
+                if range.in_slices(self.partitioner(), key) {
+                    request.add_row(page, blobs, Row { key, entry }, merge.blob());
+                }
             } else {
                 page.omits_dead_rows = range.live_at_ms.is_some();
             }
@@ -327,9 +328,6 @@ impl<'a> PageRequest<'a> {
         mut row: Row<'_>,
         blob: Option<Blob>,
     ) {
-        if !self.range.in_slices(row.key) {
-            return;
-        }
         match (self.range.projection, blob) {
             (Projection::Values, None) => {}
             (Projection::Values, Some(blob)) if !self.omits_blobs => {
@@ -370,9 +368,9 @@ impl ScanRange {
     }
 
     /// Whether `key` lies in one of the requested slices.
-    fn in_slices(&self, key: &[u8]) -> bool {
+    fn in_slices(&self, partitioner: Partitioner, key: &[u8]) -> bool {
         self.slices
             .as_ref()
-            .is_none_or(|slices| slices.contains(Slice::of(KeyHash::of(key).token())))
+            .is_none_or(|slices| slices.contains(partitioner.hash(key).slice()))
     }
 }

@@ -18,6 +18,7 @@ use super::format::compress::Compression;
 use super::options::Options;
 use super::space::disk_space;
 use super::table::cache::Cache;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::{CACHE_BYTES_MIN, WAL_QUEUE_BYTES_MAX};
 use crate::base::notify::Notify;
 use crate::base::slices::Slices;
@@ -39,6 +40,7 @@ pub struct Shared {
     table_memory_limit: Cell<u64>,
     /// True once the operator has been warned that indexes and filters exceed their memory budget.
     warned_of_memory_limit: Cell<bool>,
+    partitioner: Cell<Partitioner>,
     compression: Cell<Compression>,
     blob_threshold: Cell<Option<usize>>,
     queue_bytes_max: Cell<usize>,
@@ -77,6 +79,7 @@ impl Shared {
             cache_bytes,
             table_memory_limit: Cell::new(u64::MAX),
             warned_of_memory_limit: Cell::new(false),
+            partitioner: Cell::new(Partitioner::UNGROUPED),
             compression: Cell::default(),
             blob_threshold: Cell::new(None),
             queue_bytes_max: Cell::new(
@@ -114,6 +117,16 @@ impl Shared {
     /// take what they need, and the cache gets the rest.
     pub fn limit_table_memory(&self, bytes: u64) {
         self.table_memory_limit.set(bytes);
+    }
+
+    /// Sets how keys are placed, which is initially without groups. No open shard may have rows.
+    pub(crate) fn set_partitioner(&self, partitioner: Partitioner) {
+        self.partitioner.set(partitioner);
+    }
+
+    #[inline]
+    pub(crate) fn partitioner(&self) -> Partitioner {
+        self.partitioner.get()
     }
 
     /// Sets the compression of new tables in the deeper levels, which is initially off. Existing tables stay as they

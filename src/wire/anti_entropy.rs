@@ -107,7 +107,7 @@ impl RepairFilter {
 impl KeyVersion {
     #[must_use]
     pub fn of(hash: KeyHash, version: Version) -> KeyVersion {
-        let key = hash.token();
+        let key = hash.fingerprint();
         KeyVersion { key, version }
     }
 }
@@ -117,7 +117,7 @@ impl RangeDigest {
         self.rows = self.rows.wrapping_add(1);
         self.sum = self
             .sum
-            .wrapping_add(KeyHash::of(&key_version.to_bytes()).token());
+            .wrapping_add(KeyHash::of(&key_version.to_bytes()).fingerprint());
     }
 }
 

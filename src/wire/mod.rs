@@ -33,6 +33,7 @@ pub mod anti_entropy;
 mod codec;
 pub mod epochs;
 pub mod hello;
+pub(crate) mod key_groups;
 pub mod proof;
 pub(crate) mod protocol;
 

@@ -14,6 +14,7 @@ use crate::client::{Answer, Connection};
 use crate::process::{Node, command, output, scratch};
 use crate::three_nodes::{get, peer_list, wait_for_health, wait_until};
 
+mod key_groups;
 mod reshard;
 mod transactions;
 

@@ -39,6 +39,7 @@ mod file_systems;
 mod framing;
 mod generated;
 mod install;
+mod key_groups;
 mod large;
 mod memory;
 mod monitoring;

@@ -8,7 +8,7 @@ use crate::process::{Node, command, free_port, output, scratch};
 use crate::salvage::{files, run, start_filled_node, wrong_keys};
 
 /// Runs a command, and expects this exit code and this text.
-fn expect(cwd: &Path, words: &str, code: i32, expected: &str) {
+pub(crate) fn expect(cwd: &Path, words: &str, code: i32, expected: &str) {
     let (ended, text) = run(cwd, words);
     assert!(
         ended == Some(code) && text.contains(expected),

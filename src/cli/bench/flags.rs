@@ -107,7 +107,7 @@ pub(super) const FLAGS: &[Flag] = &[
         "key-format",
         "text",
         "bench:{seq:08}",
-        "format of the keys; {seq} is the key number",
+        "format of the keys; {seq} is the key number; u{seq:07}::{item:1} makes key groups of ten",
     ),
     flag(
         "dist",

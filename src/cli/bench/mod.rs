@@ -279,7 +279,7 @@ fn settings(options: &BenchOptions) -> BTreeMap<String, String> {
     if let Workload::Custom { body, .. } = &plan.work {
         let path = |url: &Url| String::from_utf8_lossy(&url.path.source()).into_owned();
         let paths: Vec<String> = options.urls.iter().map(path).collect();
-        let hash = |body: &Template| KeyHash::of(&body.source()).token();
+        let hash = |body: &Template| KeyHash::of(&body.source()).fingerprint();
         let body = body.as_ref().map(hash);
         settings.extend([
             ("URL", paths.join(", ")),

@@ -12,10 +12,10 @@ use super::options::{CommonOptions, Range};
 use super::pages::Pages;
 use super::progress::Progress;
 use super::{ndjson, not_done, print, warn};
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::SCAN_BUFFER_BYTES;
 use crate::base::record::Row;
-use crate::base::slices::{Slice, Slices};
+use crate::base::slices::Slices;
 use crate::cli::StartError;
 use crate::cli::backups;
 use crate::cli::backups::coverage::Coverage;
@@ -100,7 +100,11 @@ fn from_dirs(export: Export, quiet: bool) -> Result<(), StartError> {
             },
         }));
     }
-    check_coverage(&dirs, &export, quiet)?;
+    let mut requested = Slices::NONE;
+    for identity in locked.iter().filter_map(|it| it.identity) {
+        requested.union(&requested_slices(identity.partitioner, &export.range));
+    }
+    check_coverage(&dirs, &requested, &export, quiet)?;
     let backup_ms = export
         .as_of_backup
         .then(|| earliest_backup_ms(&dirs))
@@ -140,7 +144,12 @@ fn member_dirs(named: &[PathBuf], quiet: bool) -> Result<Vec<PathBuf>, StartErro
 
 /// Fails if a requested key may be in none of the directories. The check comes before the first row, because
 /// `-continue` would treat the rows as the beginning of a complete export.
-fn check_coverage(dirs: &[PathBuf], export: &Export, quiet: bool) -> Result<(), StartError> {
+fn check_coverage(
+    dirs: &[PathBuf],
+    requested: &Slices,
+    export: &Export,
+    quiet: bool,
+) -> Result<(), StartError> {
     const PARTIAL_HINT: &str = "-partial prints the rows that these directories have";
     let clusters = match Coverage::of_clusters(dirs.iter().map(PathBuf::as_path)) {
         Ok(clusters) => clusters,
@@ -150,10 +159,10 @@ fn check_coverage(dirs: &[PathBuf], export: &Export, quiet: bool) -> Result<(), 
             return Err(StartError::new(error, PARTIAL_HINT));
         }
     };
-    let requested = requested_slices(&export.range);
+
     for cluster in clusters.iter().filter(|it| !it.absent().is_empty()) {
         let share = cluster.share();
-        if !export.partial && !cluster.includes(&requested) {
+        if !export.partial && !cluster.includes(requested) {
             return Err(StartError::new(
                 format!("this reads {share}, and some of the keys may be in none of them"),
                 format!(
@@ -171,19 +180,22 @@ fn check_coverage(dirs: &[PathBuf], export: &Export, quiet: bool) -> Result<(), 
 }
 
 /// Returns the slices that can contain keys of the range. Keys are placed by their hash, so only a range of a single
-/// key narrows the set.
+/// key or within one group narrows the set.
 fn requested_slices(
+    partitioner: Partitioner,
     Range {
         prefix, start, end, ..
     }: &Range,
 ) -> Slices {
     let first = start.max(prefix);
+    let group = partitioner
+        .hash_of_range(first, prefix)
+        .or(partitioner.hash_of_range(first, end));
     match first.cmp(end) {
         _ if !first.starts_with(prefix) => Slices::NONE,
-        _ if end.is_empty() => Slices::ALL,
-        Ordering::Less => Slices::ALL,
-        Ordering::Equal => [Slice::of(KeyHash::of(end).token())].into_iter().collect(),
-        Ordering::Greater => Slices::NONE,
+        Ordering::Greater if !end.is_empty() => Slices::NONE,
+        Ordering::Equal if !end.is_empty() => [partitioner.hash(end).slice()].into_iter().collect(),
+        _ => group.map_or(Slices::ALL, |group| [group.slice()].into_iter().collect()),
     }
 }
 

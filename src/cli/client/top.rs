@@ -9,7 +9,7 @@ use super::{not_done, print};
 use crate::cli::server::log::escape;
 use crate::cli::{StartError, text_table};
 use crate::http::request::Method;
-use crate::node::shared::top::{Accesses, Top};
+use crate::node::shared::top::{Accesses, Counted, Key, Top};
 use crate::remote::Request;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
@@ -20,7 +20,7 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 pub(super) struct TopOptions {
     pub(super) once: bool,
     pub(super) json: bool,
-    /// The most keys, and the most clients, to print.
+    /// The most rows in each table.
     pub(super) limit: usize,
 }
 
@@ -58,6 +58,7 @@ fn fetch(nodes: &mut Nodes, options: TopOptions) -> Result<String, StartError> {
         )
     })?;
     top.keys.truncate(options.limit);
+    top.groups.truncate(options.limit);
     top.clients.truncate(options.limit);
     Ok(if options.json {
         top.to_json()
@@ -79,11 +80,12 @@ fn format_tables(top: &Top) -> String {
     let heading =
         |last| [[""; 4], ["READS", "WRITES", "SHARE", last]].map(|row| row.map(str::to_owned));
     let mut rows = heading("KEY").to_vec();
-    rows.extend(
-        top.keys
-            .iter()
-            .map(|it| row(it.accesses, &escape(&it.item.key))),
-    );
+    let key_row = |it: &Counted<Key>| row(it.accesses, &escape(&it.item.key));
+    rows.extend(top.keys.iter().map(key_row));
+    if !top.groups.is_empty() {
+        rows.extend(heading("GROUP"));
+        rows.extend(top.groups.iter().map(key_row));
+    }
     rows.extend(heading("CLIENT"));
     rows.extend(top.clients.iter().map(|it| {
         let name = it.item.name.as_ref().map(|name| format!(" ({name})"));

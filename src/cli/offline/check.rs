@@ -106,7 +106,8 @@ impl Report {
         let resharded = identity::check_not_resharded(&dir).err().map(|it| it.error);
         let nested = backups::describe_nested(&dir).filter(|_| !is_backup);
         let nested = nested.map(|it| format!("not checked, and not used by the node: {it}"));
-        let notes = [identity::describe_origin(&dir), resharded, nested];
+        let groups = stopped.identity.and_then(|it| it.describe_groups(&dir));
+        let notes = [identity::describe_origin(&dir), groups, resharded, nested];
         for note in notes.iter().flatten().filter(|_| !self.json) {
             print_to(out, &format!("{}\n", escape(note)));
         }

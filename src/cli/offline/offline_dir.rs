@@ -7,7 +7,7 @@ use crate::base::checksummed;
 use crate::base::limits::SHARDS_MAX;
 use crate::cli::config::Settings;
 use crate::cli::server::identity;
-use crate::cli::server::identity::{Identity, NodeFiles};
+use crate::cli::server::identity::{NodeFiles, NodeIdentity};
 use crate::cli::{StartError, backups};
 use crate::node::peer::membership::members_file;
 use crate::node::peer::purge_file;
@@ -33,7 +33,7 @@ const FORMAT: u32 = members_file::FORMAT;
 pub(in crate::cli) struct OfflineDir {
     pub(in crate::cli) dir: PathBuf,
     /// The identity, or `None` if both `NODE` and `NODE.bak` are corrupt or missing.
-    pub(in crate::cli) identity: Option<Identity>,
+    pub(in crate::cli) identity: Option<NodeIdentity>,
     /// The corruption that was found in the metadata files.
     pub(in crate::cli) damages: Vec<Damage>,
     _lock: Option<DirLock>,
@@ -153,10 +153,10 @@ pub(in crate::cli) fn with_failure_exit(error: StartError) -> StartError {
 pub(in crate::cli) async fn contents(
     rt: &Rt,
     dir: &Path,
-    identity: Option<Identity>,
+    identity: Option<NodeIdentity>,
 ) -> Result<Contents, FileError> {
-    let Identity { node_uuid, shards } = match identity {
-        Some(identity) => identity,
+    let (node_uuid, shards) = match identity {
+        Some(identity) => (identity.node_uuid, identity.shards),
         None => infer_identity(rt, dir).await?,
     };
     let mut trees = Vec::new();
@@ -177,8 +177,8 @@ pub(in crate::cli) async fn contents(
     Ok(Contents { shards, trees })
 }
 
-/// Infers the identity from the files of the shards, for a directory without a usable `NODE`.
-async fn infer_identity(rt: &Rt, dir: &Path) -> Result<Identity, FileError> {
+/// Infers the UUID and the shard count from the files of the shards, for a directory without a usable `NODE`.
+async fn infer_identity(rt: &Rt, dir: &Path) -> Result<(u128, u16), FileError> {
     let below = dir.join("shards");
     let names = rt.list(&below).await.map_err(FileError::io(&below))?;
     let last = names
@@ -192,10 +192,7 @@ async fn infer_identity(rt: &Rt, dir: &Path) -> Result<Identity, FileError> {
             node_uuid = offline::writer_uuid(rt, dir, shard).await;
         }
     }
-    Ok(Identity {
-        node_uuid: node_uuid.unwrap_or_default(),
-        shards,
-    })
+    Ok((node_uuid.unwrap_or_default(), shards))
 }
 
 /// Runs `body` on an offline runtime that reads `dir` and, if given, writes to `out`. Converts its errors for the

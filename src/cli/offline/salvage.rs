@@ -18,10 +18,12 @@ use super::incomplete::SALVAGE;
 use super::offline_dir::{
     Contents, OfflineDir, check_empty_target, contents, layout, run_offline, with_failure_exit,
 };
-use crate::cli::args::flag::Syntax;
+use crate::base::hash::partitioner::Partitioner;
+use crate::base::record::Row;
+use crate::cli::args::flag::{Syntax, flag};
 use crate::cli::backups::io_failure;
 use crate::cli::server::identity;
-use crate::cli::server::identity::Identity;
+use crate::cli::server::identity::NodeIdentity;
 use crate::cli::server::log::{escape, format_time};
 use crate::cli::{StartError, help_if_requested, print_to};
 use crate::node::peer::purge_file;
@@ -42,9 +44,10 @@ pub fn salvage(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartEr
     if let Some(code) = help_if_requested(argv, &syntax(), out) {
         return Ok(code);
     }
-    let [dir, new] = parse(argv)?;
+    let ([dir, new], separator) = parse(argv)?;
     linux::prepare_process();
     let source = OfflineDir::open(&dir)?;
+    let partitioner = partitioner_of(&source, separator)?;
     SALVAGE.mark(&new).map_err(io_failure(&new))?;
     let _lock = linux::lock_dir(&new).map_err(|error| with_failure_exit(error.into()))?;
     let mut losses = Vec::new();
@@ -56,8 +59,18 @@ pub fn salvage(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartEr
         let (from, to, losses) = (from.clone(), to.clone(), losses.clone());
         async move {
             let contents = contents(&rt, &from, known).await?;
-            copy(&rt, &contents, &to, losses).await
+            let copied = copy(&rt, &contents, partitioner, &to, losses).await?;
+            let is_misplaced =
+                known.is_none() && has_misplaced_key(&rt, &to, copied.identity).await?;
+            Ok((copied, is_misplaced))
         }
+    });
+    let copied = copied.and_then(|(copied, is_misplaced)| match is_misplaced {
+        true => Err(with_failure_exit(StartError::new(
+            format!("NODE is lost, and with {partitioner} keys are in the wrong shards"),
+            "delete the copy, and give the node's separator with -group-separator",
+        ))),
+        false => Ok(copied),
     });
     let copied = copied.map_err(|error| StartError {
         error: format!("{}; {} is not complete", error.error, new.display()),
@@ -85,7 +98,7 @@ pub fn salvage(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartEr
 
 /// The result of copying the shards and hints. The new directory has no `NODE` yet.
 struct Copied {
-    identity: Identity,
+    identity: NodeIdentity,
     entries: u64,
     losses: Vec<String>,
 }
@@ -93,10 +106,11 @@ struct Copied {
 async fn copy(
     rt: &Rt,
     contents: &Contents,
+    partitioner: Partitioner,
     new: &Path,
     mut losses: Vec<String>,
 ) -> Result<Copied, FileError> {
-    let identity = Identity::random(contents.shards);
+    let identity = NodeIdentity::random(contents.shards, partitioner);
     let layout = layout();
     let mut entries = 0;
     let mut on_damage =
@@ -121,6 +135,38 @@ async fn copy(
         entries,
         losses,
     })
+}
+
+/// Returns the partitioner in the source's `NODE` or, if that is lost, the one that the user has named.
+fn partitioner_of(
+    source: &OfflineDir,
+    named: Option<Partitioner>,
+) -> Result<Partitioner, StartError> {
+    match (source.identity.map(|it| it.partitioner), named) {
+        (Some(stored), Some(named)) if stored != named => Err(StartError::usage(
+            format!("{} has {stored}", source.dir.display()),
+            "leave -group-separator out",
+        )),
+        (stored, named) => Ok(stored.or(named).unwrap_or(Partitioner::UNGROUPED)),
+    }
+}
+
+/// True if a node with this identity would not find some key of `dir`, because it is in another shard.
+async fn has_misplaced_key(rt: &Rt, dir: &Path, identity: NodeIdentity) -> Result<bool, FileError> {
+    let mut is_misplaced = false;
+    let trees = contents(rt, dir, Some(identity)).await?.trees;
+    for tree in trees
+        .into_iter()
+        .filter(|it| it.below.as_os_str().is_empty())
+    {
+        let shard = tree.owner.shard;
+        let mut check = |row: Row<'_>| {
+            is_misplaced |= identity.partitioner.hash(row.key).shard(identity.shards) != shard;
+            !is_misplaced
+        };
+        offline::rows(rt, &[tree], &[], &mut check).await?;
+    }
+    Ok(is_misplaced)
 }
 
 fn write_losses(dir: &Path, new: &Path, losses: &[String]) -> Result<(), StartError> {
@@ -164,13 +210,19 @@ pub(in crate::cli) fn syntax() -> Syntax {
                 "a new directory for the readable data; it needs as much space as DIR",
             ),
         ],
+        flags: vec![flag(
+            "group-separator",
+            "text",
+            "",
+            "the KEY_GROUP_SEPARATOR of DIR; needed only if both NODE and NODE.bak are lost",
+        )],
         notes: vec!["Exit codes: 0 nothing is lost, 1 some data is lost, 2 usage, 3 failed"],
         ..Syntax::default()
     }
 }
 
-/// Parses the arguments DIR and OUT, and checks that OUT is new.
-fn parse(argv: &[String]) -> Result<[PathBuf; 2], StartError> {
+/// Parses the arguments DIR and OUT and the separator, and checks that OUT is new.
+fn parse(argv: &[String]) -> Result<([PathBuf; 2], Option<Partitioner>), StartError> {
     let hint = "kvstore salvage -help";
     let line = syntax().parse(argv, hint)?;
     let [dir, new] = line.operands()[..] else {
@@ -179,7 +231,11 @@ fn parse(argv: &[String]) -> Result<[PathBuf; 2], StartError> {
     };
     let (dir, new) = (PathBuf::from(dir), PathBuf::from(new));
     check_empty_target(&dir, &new, hint)?;
-    Ok([dir, new])
+    let separator = line.text("group-separator").map(str::parse).transpose();
+    let separator = separator.map_err(|allowed: String| {
+        line.usage_error(format!("-group-separator is not {allowed}"))
+    })?;
+    Ok(([dir, new], separator))
 }
 
 /// Prints one finding, and adds the data that it has lost to `losses`.

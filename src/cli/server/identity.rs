@@ -5,9 +5,10 @@
 //! crc32:1a2b3c4d\n                                 see base/checksummed.rs
 //! ```
 //!
-//! The shard count determines the shard of each key, so it is fixed for the life of the directory. A later start with a
-//! different `-shards` is rejected, while the number of cores may change. `kvstore reshard` copies the identity to a
-//! new directory and writes `RESHARDED` to the old one, on which no node starts afterwards.
+//! The shard count and the optional `group_separator` determine the shard of each key, so they are fixed for the life
+//! of the directory. A later start with other values is rejected, while the number of cores may change. `kvstore
+//! reshard` copies the identity to a new directory and writes `RESHARDED` to the old one, on which no node starts
+//! afterwards.
 //!
 //! A directory that has shards but no `NODE` is rejected. It is either the wrong mount or corrupt, and serving an empty
 //! store from it would look like data loss. `NODE.bak` has the same content as `NODE`. Either file suffices, and a bad
@@ -23,7 +24,8 @@ use std::{fmt, io};
 use serde::{Deserialize, Serialize};
 
 use crate::base::checksummed;
-use crate::base::checksummed::NODE_FORMAT;
+use crate::base::checksummed::node_format::{self, NODE_FORMAT};
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::SHARDS_MAX;
 use crate::cli::StartError;
 use crate::cli::backups::label::read_label;
@@ -34,25 +36,33 @@ use crate::rt::blocking_fs;
 use crate::rt::linux::{random_u64, remedy};
 use crate::store::format::{CURRENT, TMP_SUFFIX, initial_current};
 
-/// The format number of a new data directory. It is raised to `NODE_FORMAT` at the first membership vote.
-const FORMAT: u32 = 1;
+pub use crate::compat::identity::{Found, Identity, open};
 
 /// The marker file that says that another directory has taken over this identity. Its existence alone prevents a start.
 pub(in crate::cli) const RESHARDED: &str = "RESHARDED";
 
 /// The identity of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub(crate) struct NodeIdentity {
     pub node_uuid: u128,
     pub shards: u16,
+    pub partitioner: Partitioner,
 }
 
-impl Identity {
+impl NodeIdentity {
+    /// If the directory has a group separator, returns a message that names it.
+    pub(in crate::cli) fn describe_groups(self, dir: &Path) -> Option<String> {
+        self.partitioner
+            .has_groups()
+            .then(|| format!("{} has {}", dir.display(), self.partitioner))
+    }
+
     /// Generates the identity of a new directory.
-    pub(in crate::cli) fn random(shards: u16) -> Identity {
-        Identity {
+    pub(in crate::cli) fn random(shards: u16, partitioner: Partitioner) -> NodeIdentity {
+        NodeIdentity {
             node_uuid: u128::from(random_u64()) << 64 | u128::from(random_u64()),
             shards,
+            partitioner,
         }
     }
 }
@@ -64,12 +74,14 @@ struct NodeRecord {
     node_uuid: String,
     shards: u16,
     created_ms: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    group_separator: Option<Partitioner>,
 }
 
-/// The result of [`open`].
+/// The result of [`open_or_create`].
 #[derive(Debug, PartialEq, Eq)]
-pub struct Found {
-    pub identity: Identity,
+pub(crate) struct OpenedIdentity {
+    pub identity: NodeIdentity,
     /// True if the directory is new, and the identity was just created.
     pub created: bool,
     /// If `NODE` or `NODE.bak` was corrupt or missing, a description of that and of the repair.
@@ -85,16 +97,18 @@ enum NodeFileError {
 }
 
 /// Reads the identity of `dir`, or creates one. `requested` is the value of `-shards` with its source. Without it, a
-/// new directory gets `cores` shards. The caller must hold the directory lock.
-pub fn open(
+/// new directory gets `cores` shards. `separator` is the value of `-group-separator`. The caller must hold the
+/// directory lock.
+pub(crate) fn open_or_create(
     dir: &Path,
     requested: Option<(u16, Source)>,
+    separator: Option<(Partitioner, Source)>,
     cores: usize,
     now_ms: u64,
-) -> Result<Found, StartError> {
+) -> Result<OpenedIdentity, StartError> {
     check_not_resharded(dir)?;
     let paths = [dir.join("NODE"), dir.join("NODE.bak")];
-    let [one, two] = paths.each_ref().map(|path| read(path));
+    let [one, two] = read_both(&paths);
     let (identity, warning) = match (one, two) {
         (Ok((one, _)), Ok((two, _))) if one != two => {
             return Err(identity_mismatch(&paths));
@@ -109,12 +123,14 @@ pub fn open(
         (Err(NodeFileError::Absent), Err(NodeFileError::Absent)) => {
             check_not_incomplete(dir)?;
             let shards = requested.map(|(shards, _)| shards);
-            return create(dir, &paths, shards, cores, now_ms);
+            let partitioner = separator.map_or(Partitioner::UNGROUPED, |(it, _)| it);
+            return create(dir, &paths, shards, partitioner, cores, now_ms);
         }
         (Err(one), Err(two)) => return Err(both_files_unusable(&paths, &one, &two)),
     };
     check_shard_count(dir, identity, requested)?;
-    Ok(Found {
+    check_separator(dir, identity.partitioner, separator)?;
+    Ok(OpenedIdentity {
         identity,
         created: false,
         warning,
@@ -146,7 +162,7 @@ pub(in crate::cli) fn check_not_resharded(dir: &Path) -> Result<(), StartError> 
 /// The content and condition of `NODE` and `NODE.bak`.
 pub(in crate::cli) struct NodeFiles {
     /// The identity, or `None` if neither file is usable.
-    pub(in crate::cli) identity: Option<Identity>,
+    pub(in crate::cli) identity: Option<NodeIdentity>,
     /// Each unusable file, with the reason.
     pub(in crate::cli) problems: Vec<(PathBuf, String)>,
 }
@@ -154,7 +170,7 @@ pub(in crate::cli) struct NodeFiles {
 /// Reads the identity without creating or repairing anything.
 pub(in crate::cli) fn inspect(dir: &Path) -> Result<NodeFiles, StartError> {
     let paths = [dir.join("NODE"), dir.join("NODE.bak")];
-    let [one, two] = paths.each_ref().map(|path| read(path));
+    let [one, two] = read_both(&paths);
     let identity = match (&one, &two) {
         (Ok((one, _)), Ok((two, _))) if one != two => return Err(identity_mismatch(&paths)),
         (Ok((identity, _)), _) | (_, Ok((identity, _))) => Some(*identity),
@@ -189,8 +205,8 @@ pub(super) fn has_voted(dir: &Path) -> bool {
         .ok()
         .flatten()
         .unwrap_or_default();
-    let is_marked = checksummed::decode(&node, NODE_FORMAT)
-        .is_ok_and(|record: NodeRecord| record.format == NODE_FORMAT);
+    let is_marked =
+        checksummed::decode(&node, NODE_FORMAT).is_ok_and(|fields| node_format::has_voted(&fields));
     is_marked
         || blocking_fs::list(dir)
             .unwrap_or_default()
@@ -225,9 +241,10 @@ fn create(
     dir: &Path,
     paths: &[PathBuf],
     requested: Option<u16>,
+    partitioner: Partitioner,
     cores: usize,
     now_ms: u64,
-) -> Result<Found, StartError> {
+) -> Result<OpenedIdentity, StartError> {
     let shards_dir = dir.join("shards");
     if !has_only_empty_shards(&shards_dir).map_err(|error| io_error(&shards_dir, &error))? {
         return Err(StartError::new(
@@ -237,10 +254,10 @@ fn create(
     }
     let shards =
         requested.unwrap_or_else(|| u16::try_from(cores).map_or(SHARDS_MAX, |n| n.min(SHARDS_MAX)));
-    let identity = Identity::random(shards);
+    let identity = NodeIdentity::random(shards, partitioner);
     create_shards(dir, shards).map_err(|error| io_error(&shards_dir, &error))?;
     write(paths, identity, now_ms)?;
-    Ok(Found {
+    Ok(OpenedIdentity {
         identity,
         created: true,
         warning: None,
@@ -250,14 +267,14 @@ fn create(
 /// Writes the identity of a directory whose shards are complete, after which a node can start on it.
 pub(in crate::cli) fn finalize(
     dir: &Path,
-    identity: Identity,
+    identity: NodeIdentity,
     now_ms: u64,
 ) -> Result<(), StartError> {
     write(&[dir.join("NODE"), dir.join("NODE.bak")], identity, now_ms)
 }
 
 /// Writes both files, `NODE` last. After a crash between the two writes, `NODE.bak` alone describes the directory.
-fn write(paths: &[PathBuf], identity: Identity, now_ms: u64) -> Result<(), StartError> {
+fn write(paths: &[PathBuf], identity: NodeIdentity, now_ms: u64) -> Result<(), StartError> {
     let bytes = encode(identity, now_ms);
     for path in paths.iter().rev() {
         blocking_fs::replace_small(path, &bytes).map_err(|error| io_error(path, &error))?;
@@ -265,8 +282,23 @@ fn write(paths: &[PathBuf], identity: Identity, now_ms: u64) -> Result<(), Start
     Ok(())
 }
 
+/// Reads `NODE` and `NODE.bak`. A joining node writes its cluster's separator to `NODE.bak` first, and `NODE` counts if
+/// it was interrupted.
+fn read_both(paths: &[PathBuf; 2]) -> [Result<(NodeIdentity, Vec<u8>), NodeFileError>; 2] {
+    let [one, mut two] = paths.each_ref().map(|path| read(path));
+    if let (Ok((node, _)), Ok((backup, _))) = (&one, &two)
+        && node.node_uuid == backup.node_uuid
+        && !node.partitioner.has_groups()
+        && backup.partitioner.has_groups()
+    {
+        let why = checksummed::InvalidFile::damaged("its group separator never took effect");
+        two = Err(NodeFileError::Invalid(why));
+    }
+    [one, two]
+}
+
 /// Reads one of the two files, and returns its identity and its bytes.
-fn read(path: &Path) -> Result<(Identity, Vec<u8>), NodeFileError> {
+fn read(path: &Path) -> Result<(NodeIdentity, Vec<u8>), NodeFileError> {
     match blocking_fs::read_small(path) {
         Ok(Some(bytes)) => decode(&bytes).map(|identity| (identity, bytes)),
         Ok(None) => Err(NodeFileError::Absent),
@@ -340,7 +372,7 @@ fn io_error(path: &Path, error: &io::Error) -> StartError {
 
 fn check_shard_count(
     dir: &Path,
-    identity: Identity,
+    identity: NodeIdentity,
     requested: Option<(u16, Source)>,
 ) -> Result<(), StartError> {
     let shards = identity.shards;
@@ -359,17 +391,36 @@ fn check_shard_count(
     }
 }
 
-fn encode(identity: Identity, created_ms: u64) -> Vec<u8> {
+fn check_separator(
+    dir: &Path,
+    stored: Partitioner,
+    requested: Option<(Partitioner, Source)>,
+) -> Result<(), StartError> {
+    match requested {
+        Some((requested, source)) if requested != stored => Err(StartError::new(
+            format!(
+                "KEY_GROUP_SEPARATOR ({source}): {} was created with {stored}, not with {requested}",
+                dir.display()
+            ),
+            "leave it out; it decides where keys are stored, so only export and import can change it",
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn encode(identity: NodeIdentity, created_ms: u64) -> Vec<u8> {
+    let has_groups = identity.partitioner.has_groups();
     let record = NodeRecord {
-        format: FORMAT,
+        format: node_format::format_of(has_groups, false),
         node_uuid: format!("{:032x}", identity.node_uuid),
         shards: identity.shards,
         created_ms,
+        group_separator: has_groups.then_some(identity.partitioner),
     };
     checksummed::encode(&record)
 }
 
-fn decode(bytes: &[u8]) -> Result<Identity, NodeFileError> {
+fn decode(bytes: &[u8]) -> Result<NodeIdentity, NodeFileError> {
     let record: NodeRecord =
         checksummed::decode(bytes, NODE_FORMAT).map_err(NodeFileError::Invalid)?;
     let damaged = |why: String| NodeFileError::Invalid(checksummed::InvalidFile::Damaged(why));
@@ -378,9 +429,10 @@ fn decode(bytes: &[u8]) -> Result<Identity, NodeFileError> {
     }
     let node_uuid =
         u128::from_str_radix(&record.node_uuid, 16).map_err(|error| damaged(error.to_string()))?;
-    Ok(Identity {
+    Ok(NodeIdentity {
         node_uuid,
         shards: record.shards,
+        partitioner: record.group_separator.unwrap_or(Partitioner::UNGROUPED),
     })
 }
 
@@ -407,14 +459,15 @@ mod tests {
     #[test]
     fn the_identity_is_created_once_and_independent_of_the_cores() {
         let dir = tempfile::tempdir().unwrap();
-        let made = open(dir.path(), None, 1, 7).unwrap();
+        let made = open_or_create(dir.path(), None, None, 1, 7).unwrap();
         assert_eq!((made.identity.shards, made.created), (1, true));
-        let again = open(dir.path(), Some((1, Source::Environment)), 8, 8).unwrap();
+        let again = open_or_create(dir.path(), Some((1, Source::Environment)), None, 8, 8).unwrap();
         assert_eq!(
             (again.identity, again.created, again.warning),
             (made.identity, false, None)
         );
-        let refused = open(dir.path(), Some((3, Source::Environment)), 1, 8).unwrap_err();
+        let refused =
+            open_or_create(dir.path(), Some((3, Source::Environment)), None, 1, 8).unwrap_err();
         assert!(
             refused.error.starts_with("KVSTORE_SHARDS (environment): "),
             "{refused:?}"
@@ -429,7 +482,7 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "the test damages files")]
     fn either_file_suffices_and_the_other_is_repaired() {
         let dir = tempfile::tempdir().unwrap();
-        let made = open(dir.path(), Some((5, Source::Default)), 2, 7).unwrap();
+        let made = open_or_create(dir.path(), Some((5, Source::Default)), None, 2, 7).unwrap();
         let paths = ["NODE", "NODE.bak"].map(|name| dir.path().join(name));
         let bytes = std::fs::read(&paths[0]).unwrap();
         let damages: [fn(&Path); 2] = [
@@ -439,7 +492,7 @@ mod tests {
         for file in &paths {
             for damage in damages {
                 damage(file);
-                let found = open(dir.path(), None, 2, 7).unwrap();
+                let found = open_or_create(dir.path(), None, None, 2, 7).unwrap();
                 assert_eq!(found.identity, made.identity);
                 let warning = found.warning.expect("the repair is reported");
                 assert!(
@@ -447,7 +500,12 @@ mod tests {
                     "{warning}"
                 );
                 assert_eq!(std::fs::read(file).unwrap(), bytes, "{warning}");
-                assert_eq!(open(dir.path(), None, 2, 7).unwrap().warning, None);
+                assert_eq!(
+                    open_or_create(dir.path(), None, None, 2, 7)
+                        .unwrap()
+                        .warning,
+                    None
+                );
             }
         }
     }
@@ -459,15 +517,15 @@ mod tests {
         let paths = ["NODE", "NODE.bak"].map(|name| dir.path().join(name));
         let sealed =
             |record: &str| format!("{record}crc32:{:08x}\n", crc32fast::hash(record.as_bytes()));
-        let newer = sealed("{\"format\":3,\"name\":\"x\"}\n");
+        let newer = sealed("{\"format\":5,\"name\":\"x\"}\n");
         for (one, two, error, hint) in [
             ("{}\n", "", "checksum does not match", "from a backup"),
-            (&newer, &newer, "written in format 3", "a newer kvstore"),
+            (&newer, &newer, "written in format 5", "a newer kvstore"),
         ] {
             for (path, text) in paths.iter().zip([one, two]) {
                 std::fs::write(path, text).unwrap();
             }
-            let refused = open(dir.path(), None, 2, 7).unwrap_err();
+            let refused = open_or_create(dir.path(), None, None, 2, 7).unwrap_err();
             for path in &paths {
                 let named = format!("{}: ", path.display());
                 assert!(refused.error.contains(&named), "{refused:?}");
@@ -478,9 +536,10 @@ mod tests {
         }
         let other = |node_uuid| {
             encode(
-                Identity {
+                NodeIdentity {
                     node_uuid,
                     shards: 2,
+                    partitioner: Partitioner::UNGROUPED,
                 },
                 7,
             )
@@ -488,8 +547,28 @@ mod tests {
         for (path, node_uuid) in paths.iter().zip([1, 2]) {
             std::fs::write(path, other(node_uuid)).unwrap();
         }
-        let refused = open(dir.path(), None, 2, 7).unwrap_err();
+        let refused = open_or_create(dir.path(), None, None, 2, 7).unwrap_err();
         assert!(refused.error.contains("different nodes"), "{refused:?}");
+    }
+
+    #[test]
+    fn a_separator_that_has_reached_only_the_backup_file_is_undone() {
+        let dir = tempfile::tempdir().unwrap();
+        let reopen = || open_or_create(dir.path(), None, None, 1, 7).unwrap();
+        let made = reopen().identity;
+        let partitioner = "::".parse().unwrap();
+        write(
+            &[dir.path().join("NODE.bak")],
+            NodeIdentity {
+                partitioner,
+                ..made
+            },
+            7,
+        )
+        .unwrap();
+        let found = reopen();
+        assert!(found.identity == made && found.warning.is_some());
+        assert_eq!(reopen().warning, None);
     }
 
     #[test]
@@ -500,7 +579,7 @@ mod tests {
         std::fs::create_dir_all(&folder).unwrap();
         for (name, bytes) in [("CURRENT", "MANIFEST-000001 2c0a2d8c\n"), ("wal", "")] {
             std::fs::write(folder.join(name), bytes).unwrap();
-            let refused = open(dir.path(), None, 2, 7).unwrap_err();
+            let refused = open_or_create(dir.path(), None, None, 2, 7).unwrap_err();
             assert!(refused.error.contains("no NODE file"), "{refused:?}");
             std::fs::remove_file(folder.join(name)).unwrap();
         }
@@ -510,7 +589,7 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "the test undoes half a start")]
     fn shards_are_created_first_and_an_interrupted_creation_is_redone() {
         let dir = tempfile::tempdir().unwrap();
-        open(dir.path(), Some((3, Source::Default)), 2, 7).unwrap();
+        open_or_create(dir.path(), Some((3, Source::Default)), None, 2, 7).unwrap();
         let current = |shard| dir.path().join(initial_current(shard).0);
         for shard in 0..3 {
             assert_eq!(
@@ -524,11 +603,11 @@ mod tests {
         }
         std::fs::rename(current(1), current(1).with_extension("tmp")).unwrap();
         std::fs::remove_dir_all(dir.path().join("shards/0002")).unwrap();
-        open(dir.path(), Some((3, Source::Default)), 2, 7).unwrap();
+        open_or_create(dir.path(), Some((3, Source::Default)), None, 2, 7).unwrap();
         assert!((0..3).all(|shard| current(shard).exists()));
         // Once `NODE` exists, no shard is created any more.
         std::fs::remove_file(current(1)).unwrap();
-        open(dir.path(), Some((3, Source::Default)), 2, 7).unwrap();
+        open_or_create(dir.path(), Some((3, Source::Default)), None, 2, 7).unwrap();
         assert!(!current(1).exists());
     }
 
@@ -538,15 +617,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         blocking_fs::create_dir(&dir.path().join(INCOMPLETE).join("data")).unwrap();
         assert!(!has_only_empty_shards(&dir.path().join("shards")).unwrap());
-        let refused = open(dir.path(), None, 2, 7).unwrap_err();
+        let refused = open_or_create(dir.path(), None, None, 2, 7).unwrap_err();
         assert!(refused.error.contains("reshard"), "{refused:?}");
     }
 
     #[test]
     fn every_flipped_bit_is_noticed_and_the_bytes_are_golden() {
-        let identity = Identity {
+        let identity = NodeIdentity {
             node_uuid: 0x9f86_d081_884c_7d65_9a2f_eaa0_c55a_d015,
             shards: 2,
+            partitioner: Partitioner::UNGROUPED,
         };
         let bytes = encode(identity, 1_764_000_000_000);
         assert_eq!(

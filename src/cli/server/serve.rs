@@ -210,10 +210,7 @@ fn run(
     log: &Log,
 ) -> Result<(), StartError> {
     let dir = Path::new(&settings.dir);
-    let requested_shards = settings
-        .shards
-        .map(|shards| (shards, settings.source("KVSTORE_SHARDS")));
-    let found = identity::open(dir, requested_shards, cpus.len(), wall_ms())?;
+    let found = open_identity(settings, cpus.len())?;
     let identity = found.identity;
     // If the free space is unknown, there is no warning.
     let free = linux::known_space(dir).map_or(u64::MAX, |space| space.free_bytes);
@@ -232,8 +229,14 @@ fn run(
         identity.shards,
         cpus.len()
     ));
-    if let Some(origin) = identity::describe_origin(dir) {
-        log.notice(&origin);
+    for note in [
+        identity::describe_origin(dir),
+        identity.describe_groups(dir),
+    ]
+    .iter()
+    .flatten()
+    {
+        log.notice(note);
     }
     let config = config(
         settings,
@@ -266,6 +269,23 @@ fn run(
         start_peer_resolver(cluster, log)?;
     }
     serve_on(cores, &stop, settings, (config, &memory), log)
+}
+
+fn open_identity(
+    settings: &Settings,
+    cores: usize,
+) -> Result<identity::OpenedIdentity, StartError> {
+    let shards = settings.shards.zip(Some(settings.source("KVSTORE_SHARDS")));
+    let separator = settings
+        .group_separator
+        .zip(Some(settings.source("KEY_GROUP_SEPARATOR")));
+    identity::open_or_create(
+        Path::new(&settings.dir),
+        shards,
+        separator,
+        cores,
+        wall_ms(),
+    )
 }
 
 /// Warns if io_uring or direct I/O is unavailable, and names the fallback.
@@ -378,7 +398,7 @@ fn start_peer_resolver(cluster: &ClusterConfig, log: &Log) -> Result<(), StartEr
 
 fn config(
     settings: &Settings,
-    identity: identity::Identity,
+    identity: identity::NodeIdentity,
     budget: Budget,
     listen: &[SocketAddr],
     reloaded: Reloaded,
@@ -400,6 +420,7 @@ fn config(
             gc_grace: settings.gc_grace,
         },
         shards: identity.shards,
+        partitioner: identity.partitioner,
         cache_bytes: budget.cache_bytes(settings.cache_bytes),
         table_bytes: budget.table_bytes(),
         compression: settings.compression,

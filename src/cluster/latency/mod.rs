@@ -203,6 +203,13 @@ impl Latencies {
         self.peers.iter().map(PeerLatency::distance)
     }
 
+    pub(crate) fn distance_of(&self, node: NodeId) -> Distance {
+        self.peers
+            .get(node.index())
+            .map(PeerLatency::distance)
+            .unwrap_or_default()
+    }
+
     /// True if one of these replicas is slow, and could be asked.
     pub(crate) fn has_slow(&self, targets: &[Target]) -> bool {
         let mut usable = targets.iter().filter(|it| it.state != PeerState::Down);

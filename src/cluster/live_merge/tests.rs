@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 
 use super::*;
+use crate::base::hash::partitioner::{Partitioner, PlacementHash};
 use crate::base::record::{OwnedEntry, State};
 use crate::base::row_meta::Metadata;
 use crate::base::version::Version;
@@ -79,7 +80,7 @@ impl Source<'_> {
         let mut rows: Vec<Row<'_>> = rows.collect();
         rows.retain(|row| {
             let order = |bound| direction.order(row.key, bound);
-            KeyHash::of(row.key).shard(self.shards) == self.shard
+            Partitioner::UNGROUPED.hash(row.key).shard(self.shards) == self.shard
                 && start.is_none_or(|start| order(start).is_ge())
                 && wanted.after.as_deref().is_none_or(|it| order(it).is_gt())
         });
@@ -110,12 +111,13 @@ fn scan(
     reports_omissions: bool,
 ) -> Scanned {
     let sources: Vec<Source<'_>> = replicas.iter().flat_map(|it| sources_of(rng, it)).collect();
-    let mut merge = LiveMerge::new(direction, NOW_MS);
+    let mut merge = LiveMerge::new(Partitioner::UNGROUPED, direction, NOW_MS);
     let mut streams: Vec<&Source<'_>> = sources.iter().collect();
     merge.extend(streams.len(), None);
     let (mut scanned, mut start, mut in_flight) = (Scanned::default(), None, Vec::new());
     loop {
-        let covers = |at: usize, hash: KeyHash| hash.shard(streams[at].shards) == streams[at].shard;
+        let covers =
+            |at: usize, hash: PlacementHash| hash.shard(streams[at].shards) == streams[at].shard;
         match merge.next(covers) {
             Step::Row(row) => scanned.rows.push((row.key.to_vec(), row.entry.to_owned())),
             Step::Done => return scanned,
@@ -201,7 +203,8 @@ fn tombstones_are_requested_for_as_long_as_replicas_disagree() {
         let entry = entry.as_entry();
         keys.into_iter().map(|key| Row { key, entry }).collect()
     };
-    let mut merge = LiveMerge::new(Direction::Forward, NOW_MS).after_dispute();
+    let mut merge =
+        LiveMerge::new(Partitioner::UNGROUPED, Direction::Forward, NOW_MS).after_dispute();
     merge.extend(2, None);
     let rounds: [([&[u8]; 2], _); 3] = [([b"a", b"b"], 4), ([b"c", b"d"], 4), ([b"e", b"f"], 5)];
     for (keys, second_version) in rounds {

@@ -320,6 +320,9 @@ impl Encoder {
         if let Some(prefix) = prefix {
             out.extend_from_slice(b"&prefix=");
             out.extend_from_slice(prefix.as_bytes());
+        } else if let Some(end) = space.format.group_end(key) {
+            out.extend_from_slice(b"&end=");
+            space.format.put(out, end - 1);
         }
         out.extend_from_slice(b"&limit=");
         put_decimal(out, rows as u64);

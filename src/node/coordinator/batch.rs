@@ -11,7 +11,7 @@ use super::expiry::Expiry;
 use super::outcome::{Outcome, PartialBatch};
 use super::replicas::Replicas;
 use super::{Coordinator, Pending};
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::record::{Entry, Row, State};
 use crate::base::version::Version;
 use crate::cluster::REPLICAS_MAX;
@@ -112,7 +112,12 @@ impl Coordinator {
         needed: Required,
         request_id: RequestId,
     ) {
-        let kept = group_into_parts(items, self.shards.owners.shards(), self.replicas());
+        let kept = group_into_parts(
+            items,
+            self.shards.partitioner(),
+            self.shards.owners.shards(),
+            self.replicas(),
+        );
         let batch = self.pending.insert(Pending::Batch(Batch {
             request_id,
             // This function counts as one part, so that the batch cannot finish before the last part has been sent.
@@ -203,11 +208,12 @@ impl Coordinator {
 /// replicas. If a key occurs more than once, only its last item is kept.
 fn group_into_parts(
     items: &[BatchItem<'_>],
+    partitioner: Partitioner,
     shards: u16,
     replicas: Replicas<'_>,
 ) -> Vec<(PartKey, usize)> {
     let part_of = |item: &BatchItem<'_>| {
-        let hash = KeyHash::of(item.key.as_bytes());
+        let hash = partitioner.hash(item.key.as_bytes());
         PartKey {
             shard: hash.shard(shards),
             replicas: replicas.signature(hash),

@@ -2,7 +2,7 @@
 
 use super::ClusterState;
 use super::replicas::Replicas;
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::PlacementHash;
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
 use crate::node::peer::link::peers::NotSent;
@@ -47,7 +47,7 @@ impl<'a> RequestContext<'a> {
     pub(super) fn send(
         &mut self,
         node: NodeId,
-        hash: Option<KeyHash>,
+        hash: Option<PlacementHash>,
         request: RequestTag,
         message: &Message<'_>,
     ) -> Result<(), NotSent> {

@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use super::{Coordinator, Pending};
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::PlacementHash;
 use crate::base::record::OwnedEntry;
 use crate::base::version::Version;
 use crate::node::shared::mailbox::ReplyTo;
@@ -15,7 +15,7 @@ use crate::store::{Lookup, Store};
 pub(super) struct LocalRead {
     pub client: ReplyTo,
     pub key: Box<[u8]>,
-    pub hash: KeyHash,
+    pub hash: PlacementHash,
     pub after: Version,
 }
 
@@ -25,7 +25,7 @@ impl Coordinator {
         &mut self,
         client: ReplyTo,
         key: Box<[u8]>,
-        hash: KeyHash,
+        hash: PlacementHash,
         after: Version,
     ) {
         let shard = hash.shard(self.shards.owners.shards());
@@ -33,7 +33,9 @@ impl Coordinator {
             let failure = self.shards.not_open_failure(shard);
             return self.reply(client, Reply::Got(Err(failure)));
         };
-        let got = store.get(&key, hash, |entry| entry.map(|entry| entry.to_owned()));
+        let got = store.get(&key, hash.whole_key(), |entry| {
+            entry.map(|entry| entry.to_owned())
+        });
         match got {
             Ok(Lookup::Answer(entry)) => self.finish_local_read(client, &key, entry, after),
             Ok(Lookup::Disk(miss)) => {

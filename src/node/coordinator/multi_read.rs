@@ -4,7 +4,6 @@
 //! that share a shard or a replica therefore travel together, although each key is read by itself.
 
 use super::Coordinator;
-use crate::base::hash::KeyHash;
 use crate::base::limits::READS_WAITING_MAX;
 
 impl Coordinator {
@@ -13,7 +12,7 @@ impl Coordinator {
         let shards = self.shards.owners.shards();
         let mut order: Vec<usize> = (0..keys.len()).collect();
         order.sort_by_cached_key(|at| {
-            let hash = KeyHash::of(&keys[*at]);
+            let hash = self.shards.partitioner().hash(&keys[*at]);
             (hash.shard(shards), self.replicas().signature(hash))
         });
         order

@@ -19,10 +19,10 @@ use super::context::{RequestContext, Timer};
 use super::replicas::Replicas;
 use super::write::WriteRequest;
 use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::PlacementHash;
 use crate::base::member::NodeId;
 use crate::base::record::OwnedEntry;
 use crate::base::slab::Slab;
-use crate::base::slices::Slice;
 use crate::base::version::Version;
 use crate::cluster::placement::Placement;
 use crate::cluster::quorum::{ReplicaMask, Required};
@@ -57,7 +57,7 @@ enum QueryPurpose {
 
 /// The combined replies to a quorum query so far.
 struct QueryReplies {
-    hash: KeyHash,
+    hash: PlacementHash,
     /// The placement in effect when the query began.
     placement: Rc<Placement>,
     /// The replicas in the order in which they are queried. Only the first `count` are used.
@@ -77,12 +77,12 @@ struct QueryReplies {
 impl QueryReplies {
     /// The initial state of a query among the replicas of this key that count for `needed`. Returns `None` if there are
     /// none, as on a standalone node.
-    fn new(replicas: Replicas<'_>, hash: KeyHash, needed: Required) -> Option<QueryReplies> {
+    fn new(replicas: Replicas<'_>, hash: PlacementHash, needed: Required) -> Option<QueryReplies> {
         let (placement, mut targets) = (replicas.placement()?, [NO_TARGET; REPLICAS_MAX]);
         let mut count = replicas.targets(hash, &mut targets).len();
         let peers = &replicas.members?.peers;
         peers.latencies.sort(&mut targets[..count]);
-        let (me, slice) = (peers.config.me, Slice::of(hash.token()));
+        let (me, slice) = (peers.config.me, hash.slice());
         let mut quorum = placement.quorum_through(me, slice, &targets[..count], needed)?;
         if needed == Required::LocalQuorum {
             let all = std::mem::replace(&mut targets, [NO_TARGET; REPLICAS_MAX]);
@@ -131,7 +131,7 @@ impl QueryReplies {
         &mut self,
         core: &mut RequestContext<'_>,
         ticket: u64,
-        hash: KeyHash,
+        hash: PlacementHash,
         query: PaxosMessage<'_>,
         all: bool,
     ) {
@@ -216,7 +216,7 @@ impl QuorumQueries {
     }
 
     pub(super) fn key_of(&self, ticket: u64) -> Option<KeyHash> {
-        Some(self.pending.get(ticket)?.replies.hash)
+        Some(self.pending.get(ticket)?.replies.hash.whole_key())
     }
 
     /// Keeps a query that has been sent under a reserved ticket, unless it is decided already.
@@ -326,7 +326,7 @@ impl Coordinator {
         ballot: Version,
         only_adds_data: bool,
     ) {
-        let hash = KeyHash::of(key);
+        let hash = self.shards.partitioner().hash(key);
         let needed = Required::majority(self.replicas().replication_factor());
         let Some(mut replies) = QueryReplies::new(self.replicas(), hash, needed) else {
             return self.reply(reply_to, Reply::Got(Err(Failure::Closed)));
@@ -385,8 +385,12 @@ fn query_local_replica(
     message: &Message<'_>,
 ) -> Option<Reply> {
     let (members, reply_to) = (&core.cluster.as_ref()?.members, ReplyTo::Query(ticket));
-    let is_bootstrapping =
-        |key: &&[u8]| members.is_incomplete(Slice::of(KeyHash::of(key).token()), members.config.me);
+    let is_bootstrapping = |key: &&[u8]| {
+        members.is_incomplete(
+            members.peers.partitioner().hash(key).slice(),
+            members.config.me,
+        )
+    };
     match message {
         Message::Paxos(PaxosMessage::VersionQuery { horizon, keys }) => {
             let bootstrapping = keys.iter().any(is_bootstrapping);
@@ -413,7 +417,7 @@ fn query_peer(
     core: &mut RequestContext<'_>,
     node: NodeId,
     ticket: u64,
-    hash: KeyHash,
+    hash: PlacementHash,
     message: &Message<'_>,
 ) -> Option<Reply> {
     if core.replicas().is_legacy_peer(node)

@@ -16,11 +16,10 @@ use super::context::{RequestContext, Timer};
 use super::local_read::{LocalRead, is_stale};
 use super::replicas::Replicas;
 use super::{Coordinator, Pending};
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{READS_WAITING_MAX, SMALL_REQUEST_BYTES_MAX};
 use crate::base::member::NodeId;
 use crate::base::record::{Entry, OwnedEntry, Row};
-use crate::base::slices::Slice;
 use crate::base::version::Version;
 use crate::cluster::placement::Placement;
 use crate::cluster::quorum::{Quorum, Required, RequiredAcks};
@@ -46,7 +45,7 @@ pub(super) struct PendingRead {
     _placement: Rc<Placement>,
     client: ReplyTo,
     key: Box<[u8]>,
-    pub hash: KeyHash,
+    pub hash: PlacementHash,
     options: ReadOptions,
     /// True if the local shard is open and has not been wiped.
     has_rows: bool,
@@ -201,7 +200,7 @@ impl Coordinator {
         read: impl FnOnce(Option<Entry<'_>>) -> R,
     ) -> Option<Result<R, Failure>> {
         self.shards.counters.count(Metric::Reads);
-        let hash = KeyHash::of(key);
+        let hash = self.shards.partitioner().hash(key);
         let shard = hash.shard(self.shards.owners.shards());
         let client = ReplyTo::Client(request_id);
         let Some(store) = self.shards.local(shard).map(Rc::clone) else {
@@ -211,7 +210,7 @@ impl Coordinator {
         let is_local_only = self.can_read_locally(hash, options);
         let shards = &mut self.shards;
         let got = is_local_only.then(|| {
-            store.get(key, hash, |entry| {
+            store.get(key, hash.whole_key(), |entry| {
                 let version = entry.map(|entry| entry.version);
                 shards.observe(version.unwrap_or(Version::ZERO));
                 let value = entry.and_then(|entry| entry.value()).unwrap_or_default();
@@ -261,7 +260,7 @@ impl Coordinator {
         &mut self,
         client: ReplyTo,
         key: &[u8],
-        hash: KeyHash,
+        hash: PlacementHash,
         options: ReadOptions,
     ) -> Result<(), Failure> {
         let shard = hash.shard(self.shards.owners.shards());
@@ -289,7 +288,7 @@ impl Coordinator {
         &mut self,
         reply_to: ReplyTo,
         key: Box<[u8]>,
-        hash: KeyHash,
+        hash: PlacementHash,
         options: ReadOptions,
     ) {
         if self.can_read_locally(hash, options) {
@@ -300,13 +299,13 @@ impl Coordinator {
     }
 
     /// True if the local replica answers this read alone. The answer may still be too old ([`is_stale`]).
-    fn can_read_locally(&mut self, hash: KeyHash, options: ReadOptions) -> bool {
+    fn can_read_locally(&mut self, hash: PlacementHash, options: ReadOptions) -> bool {
         let ReadOptions { needed, after } = options;
         let Some(cluster) = &mut self.cluster else {
             return true;
         };
         let members = &cluster.members;
-        let (slice, me) = (Slice::of(hash.token()), members.config.me);
+        let (slice, me) = (hash.slice(), members.config.me);
         let shard = hash.shard(self.shards.owners.shards());
         matches!(needed, Required::Global(acks) if acks.scaled(members.replication_factor()) == 1)
             && after == Version::ZERO
@@ -323,7 +322,7 @@ impl Coordinator {
         &mut self,
         client: ReplyTo,
         key: &[u8],
-        hash: KeyHash,
+        hash: PlacementHash,
         failure: Failure,
     ) {
         let others = self.replicas().replication_factor() - 1;
@@ -342,7 +341,7 @@ impl Coordinator {
     }
 
     /// Reads one of this core's keys from a majority.
-    pub(super) fn read_majority(&mut self, reply_to: ReplyTo, key: &[u8], hash: KeyHash) {
+    pub(super) fn read_majority(&mut self, reply_to: ReplyTo, key: &[u8], hash: PlacementHash) {
         let needed = Required::majority(self.replicas().replication_factor());
         let read_request = ReadRequest::of_client(ReadOptions::any_version(needed));
         self.start_read(reply_to, key, hash, read_request);
@@ -353,7 +352,7 @@ impl Coordinator {
         &mut self,
         client: ReplyTo,
         key: &[u8],
-        hash: KeyHash,
+        hash: PlacementHash,
         read_request: ReadRequest,
     ) {
         let ReadOptions { needed, after } = read_request.options;
@@ -363,7 +362,7 @@ impl Coordinator {
         };
         let (members, now) = (&mut cluster.members, self.shards.rt.now());
         let mut targets = [NO_TARGET; REPLICAS_MAX];
-        let (slice, placement) = (Slice::of(hash.token()), Rc::clone(&members.placement));
+        let (slice, placement) = (hash.slice(), Rc::clone(&members.placement));
         let (count, bootstrapping) = members.read_targets(slice, &mut targets);
         let (me, targets) = (members.config.me, &mut targets[..count]);
         let Some(quorum) = placement.quorum_through(me, slice, targets, needed) else {

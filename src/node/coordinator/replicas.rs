@@ -3,11 +3,10 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::STANDALONE_TIMEOUT;
 use crate::base::member::NodeId;
 use crate::base::record::Row;
-use crate::base::slices::Slice;
 use crate::cluster::placement::Placement;
 use crate::cluster::quorum::{Required, RequiredAcks, mask_of};
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
@@ -71,15 +70,19 @@ impl Replicas<'_> {
     }
 
     /// The replicas of a key with their current states, this node first. Empty on a standalone node.
-    pub(super) fn targets(self, hash: KeyHash, out: &mut [Target; REPLICAS_MAX]) -> &[Target] {
-        let slice = Slice::of(hash.token());
+    pub(super) fn targets(
+        self,
+        hash: PlacementHash,
+        out: &mut [Target; REPLICAS_MAX],
+    ) -> &[Target] {
+        let slice = hash.slice();
         let count = self.members.map_or(0, |it| it.targets(slice, out));
         &out[..count]
     }
 
     /// The replicas of a key as a sort key.
-    pub(super) fn signature(self, hash: KeyHash) -> [u32; REPLICAS_MAX] {
-        let slice = Slice::of(hash.token());
+    pub(super) fn signature(self, hash: PlacementHash) -> [u32; REPLICAS_MAX] {
+        let slice = hash.slice();
         let signature = self.members.map(|it| it.placement.replica_signature(slice));
         signature.unwrap_or_default()
     }
@@ -97,7 +100,10 @@ impl Replicas<'_> {
         let (Required::LocalQuorum, Some(members)) = (needed, self.members) else {
             return Ok(());
         };
-        let (slice, me) = (Slice::of(KeyHash::of(key).token()), members.config.me);
+        let (slice, me) = (
+            members.peers.partitioner().hash(key).slice(),
+            members.config.me,
+        );
         match members.placement.has_local_replica(slice, me) {
             true => Ok(()),
             false => Err(members.missing_local_replica()),
@@ -114,13 +120,17 @@ impl Replicas<'_> {
     }
 
     /// Fails with `Failure::NotApplied` if too few replicas of the key are reachable for the quorum.
-    pub(super) fn check_quorum_alive(self, hash: KeyHash, needed: Required) -> Result<(), Failure> {
+    pub(super) fn check_quorum_alive(
+        self,
+        hash: PlacementHash,
+        needed: Required,
+    ) -> Result<(), Failure> {
         let Some(members) = self.members else {
             return Ok(());
         };
         let mut targets = [NO_TARGET; REPLICAS_MAX];
         let targets = self.targets(hash, &mut targets);
-        let slice = Slice::of(hash.token());
+        let slice = hash.slice();
         let quorum = members
             .placement
             .quorum_through(members.config.me, slice, targets, needed)

@@ -39,7 +39,14 @@ impl Coordinator {
                 rows,
                 needed,
                 epoch,
-            } => self.coordinate_write(WriteRequest::new(reply_to, shard, rows, needed, epoch)),
+            } => self.coordinate_write(WriteRequest::new(
+                self.shards.partitioner(),
+                reply_to,
+                shard,
+                rows,
+                needed,
+                epoch,
+            )),
             CoreRequest::Cas(cas) => self.start_cas(reply_to, *cas),
             CoreRequest::Local(request) => self.shards.serve(reply_to, request),
             CoreRequest::Backup(backup) => {

@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 
 use super::write::WriteRequest;
 use super::{Coordinator, Pending};
-use crate::base::hash::KeyHash;
 use crate::base::record::OwnedRow;
-use crate::base::slices::Slice;
 use crate::base::version::Version;
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{Failure, Reply};
@@ -34,8 +32,9 @@ impl Coordinator {
         else {
             return Some(request);
         };
-        let replicas_of =
-            |row: &OwnedRow| placement.replica_signature(Slice::of(KeyHash::of(&row.key).token()));
+        let replicas_of = |row: &OwnedRow| {
+            placement.replica_signature(self.shards.partitioner().hash(&row.key).slice())
+        };
         let first = replicas_of(&request.rows[0]);
         if request.rows.iter().all(|row| replicas_of(row) == first) {
             return Some(request);
@@ -52,7 +51,14 @@ impl Coordinator {
         };
         let reply_to = ReplyTo::Split(self.pending.insert(Pending::Split(Box::new(split))));
         for rows in parts.into_values() {
-            let part = WriteRequest::new(reply_to, request.shard, rows, request.needed, epoch);
+            let part = WriteRequest::new(
+                self.shards.partitioner(),
+                reply_to,
+                request.shard,
+                rows,
+                request.needed,
+                epoch,
+            );
             self.coordinate_write(part);
         }
         None

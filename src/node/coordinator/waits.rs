@@ -10,14 +10,14 @@ impl Coordinator {
         let mut waits = Waits::default();
         waits.oldest_log_write = self.shards.oldest_log_write();
         waits.lacks_memory = self.shards.rt.memory_pool().has_waiters();
-        waits.proposals = self.cas.proposed_keys().map(KeyHash::token).collect();
+        waits.proposals = self.cas.proposed_keys().map(KeyHash::fingerprint).collect();
         let reads = self
             .pending
             .values()
             .filter(|it| !matches!(it, Pending::Write(_)));
         waits.reads = reads
             .filter_map(unanswered_key)
-            .map(KeyHash::token)
+            .map(KeyHash::fingerprint)
             .collect();
         let Some(cluster) = &self.cluster else {
             return waits;
@@ -34,7 +34,7 @@ impl Coordinator {
                     _ => Cause::Member(name),
                 };
                 waits.add_member(
-                    key.map(KeyHash::token),
+                    key.map(KeyHash::fingerprint),
                     &Wait {
                         cause,
                         age: now.since(sent),
@@ -62,8 +62,8 @@ impl Coordinator {
 /// Returns the key of a read or write, unless its client has been answered and only slower replicas are left.
 fn unanswered_key(pending: &Pending) -> Option<KeyHash> {
     match pending {
-        Pending::LocalRead(read) => Some(read.hash),
-        Pending::Read(read) => (!read.is_answered).then_some(read.hash),
+        Pending::LocalRead(read) => Some(read.hash.whole_key()),
+        Pending::Read(read) => (!read.is_answered).then_some(read.hash.whole_key()),
         Pending::Write(write) => write.unanswered_key(),
         _ => None,
     }

@@ -30,9 +30,9 @@ use super::{Coordinator, Pending};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::{Partitioner, PlacementHash};
 use crate::base::member::NodeId;
 use crate::base::record::{OwnedRow, Row};
-use crate::base::slices::Slice;
 use crate::base::version::Version;
 use crate::cluster::placement::Placement;
 use crate::cluster::quorum::Required;
@@ -53,7 +53,7 @@ pub(super) struct WriteRequest {
     pub client: ReplyTo,
     pub rows: Vec<OwnedRow>,
     /// The hash of the first key.
-    pub hash: KeyHash,
+    pub hash: PlacementHash,
     pub shard: u16,
     pub needed: Required,
     /// The epoch in which the rows were found to share their replicas.
@@ -77,13 +77,14 @@ pub(super) struct PendingWrite {
 
 impl WriteRequest {
     pub(super) fn new(
+        partitioner: Partitioner,
         client: ReplyTo,
         shard: u16,
         rows: Vec<OwnedRow>,
         needed: Required,
         epoch: u64,
     ) -> WriteRequest {
-        let hash = KeyHash::of(rows.first().map_or(&[], |row| &row.key));
+        let hash = partitioner.hash(rows.first().map_or(&[], |row| &row.key));
         WriteRequest {
             client,
             rows,
@@ -151,7 +152,7 @@ impl PendingWrite {
 
     /// The first key, unless the client has been answered.
     pub(super) fn unanswered_key(&self) -> Option<KeyHash> {
-        (!self.state_machine.is_answered()).then_some(self.request.hash)
+        (!self.state_machine.is_answered()).then_some(self.request.hash.whole_key())
     }
 
     pub(super) fn note_preempted(&mut self, node: NodeId, by: Version) {
@@ -170,7 +171,11 @@ impl Coordinator {
         written: WriteKind,
         request_id: RequestId,
     ) -> Result<(), Failure> {
-        let shard = KeyHash::of(row.key).shard(self.shards.owners.shards());
+        let shard = self
+            .shards
+            .partitioner()
+            .hash(row.key)
+            .shard(self.shards.owners.shards());
 
         let reply_to = ReplyTo::WritingClient {
             request_id,
@@ -201,6 +206,7 @@ impl Coordinator {
         if is_local {
             let rows = rows.iter().map(OwnedRow::of).collect();
             self.coordinate_write(WriteRequest::new(
+                self.shards.partitioner(),
                 reply_to,
                 shard,
                 rows,
@@ -270,7 +276,7 @@ impl Coordinator {
         let Some((placement, me)) = self.replicas().placement().zip(self.replicas().me()) else {
             return self.reply(request.client, Reply::Written(Err(Failure::Closed)));
         };
-        let slice = Slice::of(request.hash.token());
+        let slice = request.hash.slice();
         let Some(quorum) = placement.write_quorum_through(me, slice, targets, request.needed)
         else {
             let cluster = self.cluster.as_ref();

@@ -89,10 +89,13 @@ impl EventLoop<'_> {
             is_stopping: self.shutdown.refuses_peers,
         };
         let result = serve(link, &mut context, &mut self.input);
-        for (request_id, rpc) in epoch_rpcs {
-            cluster
-                .reconfig
-                .answer_rpc(&self.coordinator.shards, ReplyTo::Peer(request_id), rpc);
+        for (request_id, partitioner, rpc) in epoch_rpcs {
+            cluster.reconfig.answer_rpc(
+                &self.coordinator.shards,
+                ReplyTo::Peer(request_id),
+                partitioner,
+                rpc,
+            );
         }
         if let Err(reason) = result {
             self.close_inbound_link(token, &reason);

@@ -3,6 +3,8 @@
 //!
 //! A change of this state is durable before it is revealed to another node or another core ([`EpochState::update`]).
 
+mod key_groups;
+
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -12,6 +14,7 @@ use std::time::Duration;
 use super::loop_request::LoopRequest;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::MEMBERS_MAX;
 use crate::base::member::NodeId;
 use crate::base::slices::Slices;
@@ -57,9 +60,12 @@ pub(super) struct EpochState {
     node_uuid: u128,
     /// The number of shards of the node.
     shards: u16,
+    partitioner: Cell<Partitioner>,
+    /// False from the adoption of a group separator until `NODE` is known to hold it.
+    is_partitioner_durable: Cell<bool>,
     /// The content of `EPOCH`, as it is on disk.
     pub file: RefCell<EpochFile>,
-    /// The lock that serialises the writes of `EPOCH`.
+    /// The lock that serialises the writes of `EPOCH` and `NODE`.
     is_writing: Cell<bool>,
     /// True if the last write has failed, although it may have reached the disk. The file must then be written again.
     /// Otherwise the next start, however much later, could complete a vote that everybody has considered failed.
@@ -129,6 +135,8 @@ impl EpochState {
             dir: members.dir.clone(),
             node_uuid: members.peers.node_uuid(),
             shards: shards.owners.shards(),
+            partitioner: Cell::new(shards.partitioner()),
+            is_partitioner_durable: Cell::new(true),
             file: RefCell::new(file),
             is_writing: Cell::new(false),
             last_write_failed: Cell::new(false),
@@ -163,13 +171,18 @@ impl EpochState {
         })
     }
 
+    /// Acquires [`EpochState::is_writing`].
+    async fn lock_files(&self) {
+        while self.is_writing.replace(true) {
+            self.rt.sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// Modifies the content of `EPOCH` with the given function. Modifications run one at a time. A modification takes
     /// effect, and this function returns, only when it is durable. If the epoch has changed, the cores are told to
     /// adopt it.
     async fn update<R>(&self, mutate: impl FnOnce(&mut EpochFile) -> R) -> Result<R, String> {
-        while self.is_writing.replace(true) {
-            self.rt.sleep(POLL_INTERVAL).await;
-        }
+        self.lock_files().await;
         let mut file = self.file.borrow().clone();
         let result = mutate(&mut file);
         let is_same = file == *self.file.borrow() && !self.last_write_failed.get();
@@ -339,13 +352,19 @@ impl EpochState {
             )));
     }
 
-    /// Answers a membership RPC, with the request and the response as JSON. Returns `None` if the request is invalid or
-    /// `EPOCH` cannot be written.
-    pub(super) async fn answer_rpc(self: &Rc<Self>, request: &[u8]) -> Option<Vec<u8>> {
-        let report = self
-            .handle_request(serde_json::from_slice(request).ok()?)
-            .await
-            .ok()?;
+    /// Answers a membership RPC, with the request and the response as JSON. Returns `None` if the request is invalid,
+    /// the sender's partitioner `theirs` is unacceptable, or `EPOCH` cannot be written.
+    pub(super) async fn answer_rpc(
+        self: &Rc<Self>,
+        theirs: Partitioner,
+        request: &[u8],
+    ) -> Option<Vec<u8>> {
+        let request = serde_json::from_slice(request).ok()?;
+        if let Err(why) = self.agree_on_partitioner(theirs, &request).await {
+            self.logger.warn_once_a_minute(&why, &why);
+            return None;
+        }
+        let report = self.handle_request(request).await.ok()?;
         serde_json::to_vec(&report).ok()
     }
 
@@ -358,9 +377,7 @@ impl EpochState {
             wish: operation,
         }: EpochRequest,
     ) -> Result<Report, String> {
-        while self.core_progress.borrow().statuses.contains(&None) {
-            self.rt.sleep(POLL_INTERVAL).await;
-        }
+        self.wait_for_core_reports().await;
         self.learn(&epoch).await?;
         let vote = match operation {
             EpochOp::Report => None,
@@ -404,6 +421,12 @@ impl EpochState {
             vote,
             ..self.report(&epoch)
         })
+    }
+
+    async fn wait_for_core_reports(&self) {
+        while self.core_progress.borrow().statuses.contains(&None) {
+            self.rt.sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Builds this node's report. It includes this node's epoch if that is later than `theirs`.

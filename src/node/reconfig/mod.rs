@@ -44,7 +44,7 @@ use super::shared::mailbox::{Mailbox, ReplyTo};
 use super::shared::mesh::{Msg, MsgKind, Reply, broadcast};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::member::NodeId;
 use crate::base::slab::Slab;
 use crate::base::slices::Slices;
@@ -178,7 +178,8 @@ impl Reconfig {
                 Some(LoopRequest::SendRows(node, rows, response)) => {
                     let (ticket, hash) = (
                         self.pages.insert(response),
-                        rows.get(0).map(|row| KeyHash::of(row.key)),
+                        rows.get(0)
+                            .map(|row| parts.shards.partitioner().hash(row.key)),
                     );
                     let write = Message::Write {
                         rows: rows.iter().collect(),
@@ -253,6 +254,10 @@ impl Reconfig {
             (EpochMsg::CoreEpochStatus(_) | EpochMsg::EpochMismatch(_), None) => return,
             (EpochMsg::Adopt(epoch, is_rolled_back), _) => {
                 self.adopt(parts, Rc::new(epoch), is_rolled_back)
+            }
+            (EpochMsg::SetPartitioner(partitioner), _) => {
+                parts.shards.shared.set_partitioner(partitioner);
+                parts.members.peers.set_partitioner(partitioner);
             }
             (EpochMsg::Fence(number), _) => {
                 self.min_epoch = self.min_epoch.max(number);
@@ -401,11 +406,17 @@ impl Reconfig {
         }
     }
 
-    /// On core 0, answers a membership RPC from another node.
-    pub(crate) fn answer_rpc(&self, shards: &Shards, reply_to: ReplyTo, request: Box<[u8]>) {
+    /// On core 0, answers a membership RPC from another node, which has the partitioner `theirs`.
+    pub(crate) fn answer_rpc(
+        &self,
+        shards: &Shards,
+        reply_to: ReplyTo,
+        theirs: Partitioner,
+        request: Box<[u8]>,
+    ) {
         if let Some(epoch_state) = self.epoch_state.clone() {
             shards.reply_later(reply_to, async move {
-                Reply::EpochRpc(epoch_state.answer_rpc(&request).await)
+                Reply::EpochRpc(epoch_state.answer_rpc(theirs, &request).await)
             });
         }
     }

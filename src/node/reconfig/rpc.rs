@@ -17,6 +17,7 @@ use crate::http::request::Method;
 use crate::http::server::status::Status;
 use crate::node::peer::link::peers::Peers;
 use crate::node::peer::link::state::describe_refusal;
+use crate::node::peer::membership::member_table::Role;
 use crate::node::shared::send_buffer::SendBuffer;
 use crate::rt::net::{Net, Token};
 use crate::wire::epochs::put_rpc;
@@ -24,6 +25,7 @@ use crate::wire::hello::{
     HelloResponse, PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_ZONE_REPLICAS, protocol_version,
     put_protocol_version,
 };
+use crate::wire::key_groups;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::epochs::EpochMessage;
 use crate::wire::protocol::frame;
@@ -136,6 +138,7 @@ impl OpenRpc {
             .request_head(&address.to_string());
         put_protocol_version(&mut head);
         put_rpc(&mut head);
+        key_groups::put_partitioner(&mut head, peers.partitioner());
         (self.token, self.nonce, self.out) = (Some(token), Some(nonce), SendBuffer::new(head));
         net.set_interest(token, true, true)
     }
@@ -220,6 +223,14 @@ impl OpenRpc {
         }
         if version < PROTOCOL_VERSION_EPOCHS {
             return Err(EARLIER_VERSION.to_owned());
+        }
+        let (own, theirs) = (
+            peers.partitioner(),
+            key_groups::partitioner(pairs.iter().copied())?,
+        );
+        // A waiting node only asks to be added. The separators are compared when the member calls back.
+        if own != theirs && peers.member_table.role != Role::Waiting {
+            return Err(format!("it has {theirs}, and this cluster has {own}"));
         }
         let answer = HelloResponse::read(pairs)
             .map_err(|bad| format!("bad answer to the handshake: {bad}"))?;

@@ -19,7 +19,7 @@ use std::time::Duration;
 use super::loop_request::{LoopRequest, Oneshot};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::rows::Rows;
 use crate::base::scan::{Page, ScanRange};
 use crate::base::slices::{Slice, Slices};
@@ -47,6 +47,7 @@ const KEY_BYTES_KEPT: usize = 256;
 /// The streaming of one core's shards in one epoch.
 pub(super) struct Streaming {
     rt: Rt,
+    partitioner: Partitioner,
     logger: Logger,
     loop_requests: Rc<Mailbox<LoopRequest>>,
     /// The transfers that this node sends, each with the name of its receiver.
@@ -93,6 +94,7 @@ impl Streaming {
         let own = shards.owners.shards_of(shards.rt.core());
         let streaming = Rc::new(Streaming {
             rt: shards.rt.clone(),
+            partitioner: shards.partitioner(),
             logger: shards.logger.clone(),
             loop_requests: Rc::clone(loop_requests),
             paxos_slices: slices
@@ -223,13 +225,13 @@ impl Streaming {
             .into_iter()
             .filter(|_| !bugs::is_active(Bug::PromisesLeft))
         {
-            let hash = KeyHash::of(&key);
-            let is_settled = async || match store.version_from_disk(&key, hash).await {
+            let hash = self.partitioner.hash(&key);
+            let is_settled = async || match store.version_from_disk(&key, hash.whole_key()).await {
                 Ok(Some(version)) if version >= ballot => Ok(()),
                 // Waiting for some seconds is normal here, so nothing is logged.
                 _ => Err(String::new()),
             };
-            if self.paxos_slices.contains(Slice::of(hash.token())) {
+            if self.paxos_slices.contains(hash.slice()) {
                 self.retry(is_settled).await?;
             }
         }
@@ -243,7 +245,7 @@ impl Streaming {
         (!self.is_stopped.get()).then_some(())?;
         let slices: Vec<Slice> = rows
             .iter()
-            .map(|row| Slice::of(KeyHash::of(row.key).token()))
+            .map(|row| self.partitioner.hash(row.key).slice())
             .collect();
         let bytes = Cell::new(0);
         let start_send = |it: &SliceTransfer| {

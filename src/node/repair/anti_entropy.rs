@@ -27,7 +27,7 @@ use std::time::Duration;
 use super::{ReplicaRepair, TaskResult};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{
     ANTI_ENTROPY_PAGE_BYTES_MAX, ANTI_ENTROPY_PAGE_ROWS, CLOCK_SKEW_MAX, FRAME_BODY_BYTES_MAX,
     KEY_BYTES_MAX, ROW_VALUE_BYTES_MAX,
@@ -265,10 +265,10 @@ impl ReplicaRepair {
         let theirs = peer_shard_of(members, job);
         let mut sum = RangeDigest::default();
         let is_old_enough = |row: &Row<'_>| {
-            let hash = KeyHash::of(row.key);
+            let hash = shards.partitioner().hash(row.key);
             let old_enough = !filter.is_recent(row.entry.version) && theirs.contains(hash);
             if old_enough && filter.includes(&row.entry) {
-                sum.add(KeyVersion::of(hash, row.entry.version));
+                sum.add(KeyVersion::of(hash.whole_key(), row.entry.version));
             }
             old_enough
         };
@@ -289,7 +289,12 @@ impl ReplicaRepair {
             to: last.key,
             slices,
         });
-        if !driver.send_request(members, job.node, KeyHash::of(last.key), &message) {
+        if !driver.send_request(
+            members,
+            job.node,
+            shards.partitioner().hash(last.key),
+            &message,
+        ) {
             return self.drive_anti_entropy(shards, members, Event::Failed);
         }
         let page = ComparedPage {
@@ -391,7 +396,7 @@ impl AntiEntropyDriver {
         &mut self,
         members: &mut Membership,
         node: NodeId,
-        hash: KeyHash,
+        hash: PlacementHash,
         message: &Message<'_>,
     ) -> bool {
         self.request_id += 1;
@@ -474,13 +479,14 @@ pub(crate) fn overlapping_shards(ours: u16, shard_count: u16, theirs: u16) -> st
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::hash::partitioner::Partitioner;
 
     #[test]
     fn every_key_is_in_one_pair_of_overlapping_shards() {
         let mut rng = fastrand::Rng::with_seed(4);
         for _ in 0..2_000 {
             let (shard_count, theirs) = (rng.u16(1..20), rng.u16(1..20));
-            let hash = KeyHash::of(&rng.u64(..).to_le_bytes());
+            let hash = Partitioner::UNGROUPED.hash(&rng.u64(..).to_le_bytes());
             let pairs = (0..shard_count).flat_map(|ours| {
                 overlapping_shards(ours, shard_count, theirs).map(move |shard| (ours, shard))
             });

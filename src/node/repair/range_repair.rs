@@ -21,7 +21,6 @@ use super::anti_entropy::overlapping_shards;
 use super::{ReplicaRepair, TaskResult};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::record::Row;
 use crate::base::scan::Page;
@@ -236,7 +235,7 @@ impl ReplicaRepair {
             shards.first() + job.shard_index as u16,
             shards.owners.shards(),
         );
-        let ours = |row: &Row<'_>| KeyHash::of(row.key).shard(shard_count) == shard;
+        let ours = |row: &Row<'_>| shards.partitioner().hash(row.key).shard(shard_count) == shard;
         let rows: Vec<Row<'_>> = rows.iter().filter(ours).collect();
         if rows.is_empty() {
             return self.request_gap_page(shards, members);

@@ -10,6 +10,7 @@
 use std::io;
 
 use super::requests::with_message;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::PEER_UNSENT_BYTES_MAX;
 use crate::base::time::Instant;
 use crate::cluster::failure_detector::PONGS_TO_RETURN_FLAPPING;
@@ -35,7 +36,7 @@ pub(crate) struct LinkContext<'a> {
     /// Requests for this node's status, which the event loop also passes on.
     pub status_requests: &'a mut Vec<(PeerRequestId, StatusKind)>,
     /// Membership RPCs, which the event loop also passes on.
-    pub epoch_rpcs: &'a mut Vec<(PeerRequestId, Box<[u8]>)>,
+    pub epoch_rpcs: &'a mut Vec<(PeerRequestId, Partitioner, Box<[u8]>)>,
     /// The epoch fence: requests that were routed by an older epoch are refused.
     pub min_epoch: u64,
     /// True if the node is shutting down. This core then refuses new requests from peers, which store hints instead.
@@ -370,7 +371,9 @@ impl InboundLink {
             }
             Message::Epoch(EpochMessage::RpcRequest(rpc)) if self.peer.is_rpc => {
                 let request_id = self.reply_writer(id).request_id;
-                context.epoch_rpcs.push((request_id, rpc.into()));
+                context
+                    .epoch_rpcs
+                    .push((request_id, self.peer.partitioner, rpc.into()));
                 return Ok(());
             }
             Message::Proof { .. } => return Ok(()),

@@ -7,13 +7,13 @@ use super::link::{LinkContext, ReplyWriter};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::changefeed::FeedRequest;
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{
     FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, ROW_VALUE_BYTES_MAX, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS,
 };
 use crate::base::record::{OwnedEntry, Row};
 use crate::base::scan::ScanRange;
-use crate::base::slices::{Slice, Slices};
+use crate::base::slices::Slices;
 use crate::cluster::majority;
 use crate::node::shards::keep_newest_per_key;
 use crate::node::shared::mailbox::{PeerRequestId, ReplyTo};
@@ -40,7 +40,7 @@ impl LinkContext<'_> {
         let shards = self.shards.owners.shards();
         let mut rows: Vec<(u16, Row<'_>)> = rows
             .iter()
-            .map(|row| (KeyHash::of(row.key).shard(shards), *row))
+            .map(|row| (self.shards.partitioner().hash(row.key).shard(shards), *row))
             .collect();
         if bugs::is_active(Bug::ReplicaAssignsVersion) {
             for (_, row) in &mut rows {
@@ -62,7 +62,7 @@ impl LinkContext<'_> {
         digest_only: bool,
         promise_check: PromiseCheck,
     ) -> Result<(), RefusalReason> {
-        let hash = KeyHash::of(key);
+        let hash = self.shards.partitioner().hash(key);
         let shard = hash.shard(self.shards.owners.shards());
         let reply_to = if digest_only {
             ReplyTo::PeerDigest(writer.request_id)
@@ -85,7 +85,7 @@ impl LinkContext<'_> {
             );
             return Ok(());
         };
-        let got = store.get(key, hash, |entry| {
+        let got = store.get(key, hash.whole_key(), |entry| {
             writer.send(
                 &match promise_check.check(&store, key, entry.map(|entry| entry.version)) {
                     Ok(()) if digest_only => Message::digest_of(entry.as_ref()),
@@ -121,7 +121,7 @@ impl LinkContext<'_> {
                 let bootstrapping = !peer_has_reported
                     || keys
                         .iter()
-                        .any(|key| self.is_bootstrapping(KeyHash::of(key)));
+                        .any(|key| self.is_bootstrapping(self.shards.partitioner().hash(key)));
                 if let Some(bound) =
                     self.shards
                         .newest_version(&keys, horizon, bootstrapping, reply_to)
@@ -138,7 +138,9 @@ impl LinkContext<'_> {
             PaxosMessage::Read { key, digest_only } => {
                 self.read(writer, key, digest_only, PromiseCheck::Enforce)
             }
-            PaxosMessage::Prepare { key, .. } if self.is_bootstrapping(KeyHash::of(key)) => {
+            PaxosMessage::Prepare { key, .. }
+                if self.is_bootstrapping(self.shards.partitioner().hash(key)) =>
+            {
                 Err(RefusalReason::Partial)
             }
             PaxosMessage::Prepare {
@@ -166,9 +168,9 @@ impl LinkContext<'_> {
         }
     }
 
-    fn is_bootstrapping(&self, hash: KeyHash) -> bool {
+    fn is_bootstrapping(&self, hash: PlacementHash) -> bool {
         self.members
-            .is_incomplete(Slice::of(hash.token()), self.members.config.me)
+            .is_incomplete(hash.slice(), self.members.config.me)
     }
 
     /// Reads one page of a shard for a peer. The reply is sent later.

@@ -64,7 +64,8 @@ impl Shards {
         reply_to: ReplyTo,
     ) -> Option<Result<VersionBound, Failure>> {
         let shards = self.owners.shards();
-        let shard_of = |key: &[u8]| KeyHash::of(key).shard(shards);
+        let partitioner = self.partitioner();
+        let shard_of = |key: &[u8]| partitioner.hash(key).shard(shards);
         let first = keys.first().map_or(0, |key| shard_of(key));
         if keys.iter().skip(1).all(|key| shard_of(key) == first) {
             return self.newest_version_in(first, keys, horizon, bootstrapping, reply_to);
@@ -159,7 +160,7 @@ impl Shards {
         only_adds_data: bool,
         reply_to: ReplyTo,
     ) -> Result<(), Failure> {
-        let shard = KeyHash::of(&key).shard(self.owners.shards());
+        let shard = self.partitioner().hash(&key).shard(self.owners.shards());
         let Some(store) = self.local(shard).map(Rc::clone) else {
             let core = self.remote_owner(shard)?;
             self.send_request(

@@ -11,7 +11,6 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use super::Shards;
-use crate::base::hash::KeyHash;
 use crate::base::limits::{ANTI_ENTROPY_PAGE_BYTES_MAX, ANTI_ENTROPY_PAGES_MAX, TIME_QUANTUM};
 use crate::node::shared::logging::Logger;
 use crate::node::shared::mailbox::ReplyTo;
@@ -92,9 +91,9 @@ impl RangeComparer {
                 .await;
             let page = page.map_err(|error| self.logger.unreadable(&error))?;
             for row in page.rows.iter() {
-                let hash = KeyHash::of(row.key);
+                let hash = self.store.partitioner().hash(row.key);
                 if shard_filter.contains(hash) {
-                    let key_version = KeyVersion::of(hash, row.entry.version);
+                    let key_version = KeyVersion::of(hash.whole_key(), row.entry.version);
                     if row_filter.includes(&row.entry) {
                         digest.add(key_version);
                     }
@@ -126,6 +125,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::base::hash::KeyHash;
     use crate::base::record::{Entry, Row, State};
     use crate::base::scan::ScanRange;
     use crate::base::slices::Slices;

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use super::{PendingOp, Shards};
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::MESH_IN_FLIGHT_MAX;
 use crate::base::record::{OwnedEntry, OwnedRow, Row};
 use crate::node::shared::counters::Metric;
@@ -129,7 +129,7 @@ impl Shards {
     pub(crate) fn fetch(
         &mut self,
         key: &[u8],
-        hash: KeyHash,
+        hash: PlacementHash,
         promise_check: PromiseCheck,
         reply_to: ReplyTo,
     ) -> Option<Result<Option<OwnedEntry>, Failure>> {
@@ -137,7 +137,9 @@ impl Shards {
         let Some(store) = self.local(shard).map(Rc::clone) else {
             return Some(Err(self.not_open_failure(shard)));
         };
-        match store.get(key, hash, |entry| entry.map(|entry| entry.to_owned())) {
+        match store.get(key, hash.whole_key(), |entry| {
+            entry.map(|entry| entry.to_owned())
+        }) {
             Ok(Lookup::Answer(entry)) => {
                 let version = entry.as_ref().map(|entry| entry.version);
                 Some(promise_check.check(&store, key, version).map(|()| entry))

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use super::Shards;
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{BODY_COPIES, MEMORY_WAIT_TIMEOUT, SMALL_REQUEST_BYTES_MAX};
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::memory::MemoryUsage;
@@ -50,7 +50,7 @@ impl Shards {
         store: Rc<Store>,
         bytes: usize,
         key: Box<[u8]>,
-        hash: KeyHash,
+        hash: PlacementHash,
         promise_check: PromiseCheck,
         reply_to: ReplyTo,
     ) {
@@ -74,7 +74,7 @@ impl Shards {
                     break (Err(Failure::Busy), None);
                 }
                 match store
-                    .get_within(&key, hash, &mut loaded, memory.bytes)
+                    .get_within(&key, hash.whole_key(), &mut loaded, memory.bytes)
                     .await
                 {
                     Ok(Lookup::Disk(miss)) => memory = ReadMemory::new(&memory.usage, miss.bytes()),

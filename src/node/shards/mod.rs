@@ -38,7 +38,8 @@ use super::shared::logging::Logger;
 use super::shared::mailbox::{Mailbox, ReplyTo};
 use super::shared::memory::MemoryUsage;
 use super::shared::mesh::{Failure, FreeSpace, Msg, PromiseCheck, Reply};
-use crate::base::hash::{KeyHash, Map};
+use crate::base::hash::Map;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::MEMORY_WAIT_TIMEOUT;
 use crate::base::record::Row;
 use crate::base::slab::Slab;
@@ -293,6 +294,11 @@ impl Shards {
         self.local(shard).is_some_and(|store| !store.is_wiped())
     }
 
+    #[inline]
+    pub(crate) fn partitioner(&self) -> Partitioner {
+        self.shared.partitioner()
+    }
+
     /// The first shard of this core's block.
     pub(crate) fn first(&self) -> u16 {
         self.owners.shards_of(self.rt.core()).start
@@ -403,7 +409,7 @@ impl Shards {
                 let got = match outcome {
                     Ok(()) => self.fetch(
                         &key,
-                        KeyHash::of(&key),
+                        self.partitioner().hash(&key),
                         PromiseCheck::OwnBallot(ballot),
                         reply_to,
                     )?,

@@ -14,6 +14,7 @@ use std::time::Duration;
 use super::Shards;
 use crate::base::changefeed::{FeedPosition, FeedRequest};
 use crate::base::hash::Map;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::{
     FEED_BYTES_PER_CORE_MAX, FEED_LINGER, FEED_WAIT, FEED_WAITERS_BYTES_MAX,
     SCAN_BYTES_PER_CORE_MAX,
@@ -92,13 +93,18 @@ impl ShardQueue {
     }
 
     /// Removes and returns the requests that have a matching change, or all requests if `all` is set.
-    fn take(&mut self, feed: Option<&Feed>, all: bool) -> Vec<Subscriber> {
+    fn take(
+        &mut self,
+        partitioner: Partitioner,
+        feed: Option<&Feed>,
+        all: bool,
+    ) -> Vec<Subscriber> {
         let (mut taken, from) = (Vec::new(), self.seen);
         match feed.and_then(|feed| feed.since(from)).filter(|_| !all) {
             Some(keys) => {
                 for (number, key) in keys {
                     self.seen.number = number + 1;
-                    self.take_for(number, key, &mut taken);
+                    self.take_for(partitioner, number, key, &mut taken);
                 }
             }
             None => {
@@ -114,11 +120,17 @@ impl ShardQueue {
         taken
     }
 
-    fn take_for(&mut self, number: u64, key: &[u8], taken: &mut Vec<Subscriber>) {
+    fn take_for(
+        &mut self,
+        partitioner: Partitioner,
+        number: u64,
+        key: &[u8],
+        taken: &mut Vec<Subscriber>,
+    ) {
         for length in self.lengths.range(..key.len()).chain([&key.len()]) {
             if let Some(some) = self.by_prefix.get_mut(&key[..*length]) {
                 taken.extend(some.extract_if(.., |it| {
-                    it.request.from.number <= number && it.request.wants(key)
+                    it.request.from.number <= number && it.request.selects(partitioner, key)
                 }));
             }
         }
@@ -171,7 +183,7 @@ impl Shards {
             .subscribes
             .then(|| feed.subscribe(request, now))
             .flatten();
-        let page = feed.page(request);
+        let page = feed.page(self.partitioner(), request);
         drop(feed);
         if clock_ms.is_some() && page.response.lost {
             // The subscription may be new, and need a scan.
@@ -234,7 +246,7 @@ impl Shards {
             }
             if !queue.by_prefix.is_empty() {
                 let feed = store.map(|store| self.feed_of(store));
-                taken.append(&mut queue.take(feed.as_deref(), all));
+                taken.append(&mut queue.take(self.partitioner(), feed.as_deref(), all));
             } else if now.since(queue.last_request_at) >= FEED_LINGER {
                 store.into_iter().for_each(|store| store.feed.end());
                 return false;

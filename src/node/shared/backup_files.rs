@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::tar;
 use crate::base::checksummed;
-use crate::base::checksummed::NODE_FORMAT;
+use crate::base::checksummed::node_format;
 use crate::base::limits::{BACKUP_NAME_BYTES_MAX, BACKUP_PIECE_BYTES, BACKUPS_MAX};
 use crate::rt::Rt;
 use crate::rt::file::Mode;
@@ -385,9 +385,7 @@ pub(crate) async fn complete(rt: &Rt, data_dir: &Path, plan: &BackupPlan) -> Bac
         "node_uuid".to_owned(),
         format!("{:032x}", plan.node_uuid).into(),
     );
-    if identity.get("format") == Some(&NODE_FORMAT.into()) {
-        identity.insert("format".to_owned(), 1.into());
-    }
+    node_format::set_voted(&mut identity, false);
     for name in IDENTITY {
         rt.replace(&dir.join(name), &checksummed::encode(&identity))
             .await?;

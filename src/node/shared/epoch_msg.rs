@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use std::collections::BTreeMap;
 
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::slices::Slices;
 use crate::cluster::epoch::Epoch;
 
@@ -12,6 +13,8 @@ use crate::cluster::epoch::Epoch;
 pub(crate) enum EpochMsg {
     /// From core 0: this epoch has been persisted. The flag is true if the data directory is rolled back.
     Adopt(Epoch, bool),
+    /// From core 0: the node, which is empty and waits to join, has persisted the group separator of its cluster.
+    SetPartitioner(Partitioner),
     /// From core 0: refuse requests that were routed by an epoch before this one.
     Fence(u64),
     /// From core 0: no core has a request of an older epoch in flight. Stream each shard from its position in

@@ -21,7 +21,7 @@ use crate::base::bugs::Bug;
 use crate::base::changefeed::{FeedRequest, FeedResponse};
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Proposal, Verdict};
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::{Partitioner, PlacementHash};
 use crate::base::member::NodeId;
 use crate::base::record::{OwnedEntry, OwnedRow, OwnedState};
 use crate::base::scan::{Page, ScanRange};
@@ -80,7 +80,7 @@ pub(crate) enum CoreRequest {
     /// Coordinate a read of this key.
     Get {
         key: Box<[u8]>,
-        hash: KeyHash,
+        hash: PlacementHash,
         needed: Required,
         after: Version,
     },
@@ -114,7 +114,7 @@ pub(crate) enum LocalRequest {
     /// Read one key.
     Fetch {
         key: Box<[u8]>,
-        hash: KeyHash,
+        hash: PlacementHash,
         promise_check: PromiseCheck,
     },
     /// Return a version that none of these keys exceeds.
@@ -355,7 +355,7 @@ pub(crate) struct ShardFilter {
 }
 
 impl ShardFilter {
-    pub(crate) fn contains(self, hash: KeyHash) -> bool {
+    pub(crate) fn contains(self, hash: PlacementHash) -> bool {
         hash.shard(self.shard_count) == self.shard
     }
 }
@@ -386,6 +386,8 @@ pub(crate) struct InboundPeer {
     pub is_legacy: bool,
     /// True if the connection carries a single membership RPC. The caller need not be a member.
     pub is_rpc: bool,
+    /// The partitioner of the caller, if the connection carries an RPC.
+    pub partitioner: Partitioner,
     /// The nonces and ids of the handshake.
     pub handshake: HandshakeContext,
     /// The unsent output, which begins with the `101` response. Later replies are appended.

@@ -54,6 +54,9 @@ pub(crate) struct Counted<T> {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Top {
     pub keys: Vec<Counted<Key>>,
+    /// The key groups, each named by the beginning of its keys.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<Counted<Key>>,
     pub clients: Vec<Counted<Client>>,
     #[serde(flatten)]
     pub total: Accesses,
@@ -66,6 +69,7 @@ impl Top {
     /// Adds the accesses of `other`, and keeps the busiest entries in descending order.
     pub(crate) fn add(&mut self, other: Top) {
         add_entries(&mut self.keys, other.keys);
+        add_entries(&mut self.groups, other.groups);
         add_entries(&mut self.clients, other.clients);
         self.total += other.total;
         self.seconds = self.seconds.max(other.seconds);

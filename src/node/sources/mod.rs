@@ -1,6 +1,9 @@
 //! The sources from which scans and watches read pages of rows. A source is one shard of one node.
 
+use std::ops::Range;
+
 use super::peer::membership::Membership;
+use crate::base::hash::partitioner::PlacementHash;
 use crate::base::member::NodeId;
 use crate::base::scan::ScanRange;
 use crate::base::slices::Slices;
@@ -20,22 +23,29 @@ pub(crate) struct ScanSource {
     pub slices: Option<Box<Slices>>,
 }
 
-/// The sources of a standalone node: all of its shards.
-pub(super) fn standalone_sources(shards: u16) -> Vec<ScanSource> {
+/// Returns the shards to read, out of `shards`. If `only` places all wanted keys, that is a single one.
+fn shards_to_read(shards: u16, only: Option<PlacementHash>) -> Range<u16> {
+    only.map(|hash| hash.shard(shards))
+        .map_or(0..shards, |shard| shard..shard + 1)
+}
+
+/// The sources of a standalone node: all of its shards, or that of `only`.
+pub(super) fn standalone_sources(shards: u16, only: Option<PlacementHash>) -> Vec<ScanSource> {
     let source = |shard| ScanSource {
         node: None,
         shard,
         shards,
         slices: None,
     };
-    (0..shards).map(source).collect()
+    shards_to_read(shards, only).map(source).collect()
 }
 
-/// Expands a scan plan into one source for each shard of each node.
+/// Expands a scan plan into one source for each shard of each node, or for the shard of `only`.
 pub(super) fn sources_of_plan(
     members: &Membership,
     local_shards: u16,
     plan: &[scan_plan::NodeSlices],
+    only: Option<PlacementHash>,
 ) -> Vec<ScanSource> {
     let of_part = |part: &scan_plan::NodeSlices| {
         let is_local = part.node == members.config.me;
@@ -45,7 +55,7 @@ pub(super) fn sources_of_plan(
         };
         let node = (!is_local).then_some(part.node);
         let slices = (part.slices != Slices::ALL).then(|| Box::new(part.slices.clone()));
-        (0..shards).map(move |shard| ScanSource {
+        shards_to_read(shards, only).map(move |shard| ScanSource {
             node,
             shard,
             shards,

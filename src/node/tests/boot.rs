@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::base::consistency::ConsistencyLevel;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::BLOB_THRESHOLD_DEFAULT;
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::monitor::MonitorConfig;
@@ -56,6 +57,7 @@ pub(in crate::node) fn config(shards: u16) -> NodeConfig {
             gc_grace: Duration::from_secs(3600),
         },
         shards,
+        partitioner: Partitioner::UNGROUPED,
         cache_bytes: 1 << 20,
         table_bytes: 1 << 30,
         compression: Compression::Off,

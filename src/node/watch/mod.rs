@@ -28,7 +28,7 @@ use super::shared::mailbox::ReplyTo;
 use super::shared::mesh::{Failure, Reply};
 use super::sources::page_request;
 use crate::base::changefeed::WatchedKeys;
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{
     FEED_WAIT, RESERVED_WATCHES_PER_CORE, RESERVED_WATCHES_PER_TOKEN, SCAN_PAGE_ROWS,
     WATCH_HEARTBEAT, WATCHES_PER_CORE_MAX,
@@ -63,7 +63,7 @@ impl WatchContext<'_> {
     fn send(
         &mut self,
         node: NodeId,
-        hash: Option<KeyHash>,
+        hash: Option<PlacementHash>,
         ticket: u64,
         message: &Message<'_>,
     ) -> Result<(), NotSent> {
@@ -222,7 +222,7 @@ impl Watches {
                 true => sources::choose(
                     core.members.as_deref_mut(),
                     core.shards.owners.shards(),
-                    &state.keys,
+                    state.keys.placement(core.shards.partitioner()),
                     &watch.excluded,
                 ),
                 false => Err(Failure::Lost),
@@ -282,9 +282,7 @@ impl Watches {
         cursor.in_flight = Some((ticket, core.shards.rt.now()));
         let (node, shard, step) = (cursor.source.node, cursor.source.shard, cursor.step);
         let (state, reply_to) = (&watch.state, ReplyTo::Watch(ticket));
-        let hash = node
-            .filter(|_| state.keys.exact)
-            .map(|_| KeyHash::of(&state.keys.prefix));
+        let hash = node.and_then(|_| state.keys.placement(core.shards.partitioner()));
         let sent = match (node, step) {
             (None, CursorStep::Page) => {
                 return core

@@ -1,28 +1,25 @@
 //! Chooses the shards that a watch reads: one replica for each slice, preferably this node. During a membership change,
 //! the replica is one of the old configuration.
 
-use crate::base::changefeed::WatchedKeys;
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::PlacementHash;
 use crate::base::member::NodeId;
-use crate::base::slices::{Slice, Slices};
+use crate::base::slices::Slices;
 use crate::cluster::{PeerState, REPLICAS_MAX};
 use crate::node::peer::membership::Membership;
 use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::mesh::Failure;
 use crate::node::sources::{ScanSource, sources_of_plan, standalone_sources};
 
-/// Chooses the sources for `keys`. `members` is `None` on a standalone node. `excluded` lists the nodes that have
-/// failed this watch, and how.
+/// Chooses the sources of a watch. `members` is `None` on a standalone node. `only` is set if it places all watched
+/// keys. `excluded` lists the nodes that have failed this watch, and how.
 pub(super) fn choose(
     members: Option<&mut Membership>,
     local_shards: u16,
-    keys: &WatchedKeys,
+    only: Option<PlacementHash>,
     excluded: &[(Option<NodeId>, Failure)],
 ) -> Result<Vec<ScanSource>, Failure> {
-    let hash = KeyHash::of(&keys.prefix);
     let Some(members) = members else {
-        let mut all = standalone_sources(local_shards);
-        all.retain(|it| !keys.exact || it.shard == hash.shard(local_shards));
+        let all = standalone_sources(local_shards, only);
         return excluded
             .last()
             .map_or(Ok(all), |(_, failure)| Err(*failure));
@@ -37,8 +34,8 @@ pub(super) fn choose(
             && !placement.lost.contains(&node)
             && excluded.iter().all(|it| it.0.unwrap_or(me) != node)
     };
-    if keys.exact {
-        let (slice, mut replicas) = (Slice::of(hash.token()), [NO_TARGET; REPLICAS_MAX]);
+    if let Some(hash) = only {
+        let (slice, mut replicas) = (hash.slice(), [NO_TARGET; REPLICAS_MAX]);
         let (count, is_local_bootstrapping) = members.read_targets(slice, &mut replicas);
         let replicas = replicas[..count].iter().filter(|it| {
             it.state != PeerState::Down
@@ -62,5 +59,5 @@ pub(super) fn choose(
     }
     let usable: Vec<bool> = peers.member_table.nodes().map(is_usable).collect();
     let plan = members.plan_watch(&usable).map_err(|_| unavailable)?;
-    Ok(sources_of_plan(members, local_shards, &plan))
+    Ok(sources_of_plan(members, local_shards, &plan, None))
 }

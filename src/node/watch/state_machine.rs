@@ -393,7 +393,7 @@ impl WatchState {
             }
         }
         ResumeToken {
-            fingerprint: KeyHash::of(&all).token(),
+            fingerprint: KeyHash::of(&all).fingerprint(),
             passed_ms: self.expiries.passed_ms,
             numbers: self
                 .cursors

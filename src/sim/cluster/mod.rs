@@ -16,6 +16,7 @@ use std::time::Duration;
 use super::plan::Plan;
 use super::recorder::Recorder;
 use super::{TICK, Violation};
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::SHUTDOWN_GRACE;
 use crate::base::time::Instant;
 
@@ -66,6 +67,7 @@ impl HostResources {
 /// A simulated cluster. Its nodes are numbered from 1, like the hosts of the `World`.
 pub(super) struct SimCluster {
     pub(super) world: World,
+    pub(super) partitioner: Partitioner,
     plan: Rc<Plan>,
     host: HostResources,
     recorder: Rc<Recorder>,
@@ -111,7 +113,12 @@ pub(super) fn address(node: u16) -> SocketAddr {
 }
 
 impl SimCluster {
-    pub(super) fn new(plan: &Rc<Plan>, host: HostResources, recorder: &Rc<Recorder>) -> SimCluster {
+    pub(super) fn new(
+        plan: &Rc<Plan>,
+        partitioner: Partitioner,
+        host: HostResources,
+        recorder: &Rc<Recorder>,
+    ) -> SimCluster {
         let fresh = |node| Node {
             is_joining: node > plan.initial_members(),
             cores: 1,
@@ -129,6 +136,7 @@ impl SimCluster {
         };
         let mut cluster = SimCluster {
             world: World::new(plan.seed),
+            partitioner,
             plan: Rc::clone(plan),
             host,
             recorder: Rc::clone(recorder),
@@ -282,6 +290,7 @@ impl SimCluster {
                 ..plan.store_options()
             },
             shards: plan.shards,
+            partitioner: self.partitioner,
             cache_bytes: plan.cache_bytes,
             table_bytes: 1 << 30,
             // A restart with another number of cores changes the compression.

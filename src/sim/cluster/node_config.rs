@@ -48,7 +48,7 @@ impl SimCluster {
         }
     }
 
-    fn topology(&self, nodes: &[u16]) -> Topology {
+    pub(in crate::sim) fn topology(&self, nodes: &[u16]) -> Topology {
         let member = |node: &u16| Member {
             name: self.name(*node),
             zone: match self.plan.zones {

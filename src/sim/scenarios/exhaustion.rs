@@ -11,6 +11,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::SMALL_REQUEST_BYTES_MAX;
 use crate::checker::response::Reply;
 use crate::http::request::Method;
@@ -48,7 +49,7 @@ pub(in crate::sim) fn run(plan: &Plan, recorder: &Rc<Recorder>) -> Result<(), Vi
         disk_bytes: Some(DISK_BYTES_PER_SHARD * u64::from(plan.shards)),
         ..HostResources::of(&plan)
     };
-    let mut cluster = SimCluster::new(&Rc::new(plan), small, recorder);
+    let mut cluster = SimCluster::new(&Rc::new(plan), Partitioner::UNGROUPED, small, recorder);
     cluster.world.widen_sockets();
     cluster.step("a new cluster, with little memory and small disks");
     let keys = Rc::default();

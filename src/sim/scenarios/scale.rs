@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::checker::response::Reply;
+use crate::cluster::ring::Ring;
 use crate::http::request::Method;
 use crate::rt::sim::net::Traffic;
 use crate::sim::client::client_host;
@@ -22,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// counted too.
 const STEP: Duration = Duration::from_millis(1);
 
-/// A cluster with N = 3, W = R = 2, and one shard for each core.
+/// A cluster with N = 3, W = R = 2, one shard for each core, and the group separator `::`.
 pub struct ScaleCluster {
     cluster: SimCluster,
     recorder: Rc<Recorder>,
@@ -61,7 +62,12 @@ impl ScaleCluster {
             disk_bytes: None,
         };
         let recorder = Rc::default();
-        let cluster = SimCluster::new(&Rc::new(plan), large, &recorder);
+        let cluster = SimCluster::new(
+            &Rc::new(plan),
+            "::".parse().expect("a valid separator"),
+            large,
+            &recorder,
+        );
         cluster.world.run_for(CONNECT_WAIT);
         ScaleCluster { cluster, recorder }
     }
@@ -90,17 +96,52 @@ impl ScaleCluster {
 
     /// Puts values over this many concurrent connections, or gets the values that were put. Every request must succeed.
     pub fn load(&self, method: Method, connections: usize) -> Result<Cost, Violation> {
+        let clients = (0..connections).zip(self.cluster.node_ids().cycle());
+        self.measure(clients.collect(), move |id, index| {
+            plain_request(method, &format!("{id}-{index}"), || vec![b'v'; VALUE_BYTES])
+        })
+    }
+
+    /// Fills one key group for each connection, and returns the cost of scanning them. Each client connects to a
+    /// replica of its group, as it cannot help doing with three members.
+    pub fn scan_groups(&self, connections: usize) -> Result<Cost, Violation> {
+        let ring = Ring::new(
+            &self
+                .cluster
+                .topology(&Vec::from_iter(self.cluster.node_ids())),
+        );
+        let client = |id| {
+            let hash = self.cluster.partitioner.hash(format!("{id}::").as_bytes());
+            (id, ring.replicas(hash.slice())[0].0 + 1)
+        };
+        let clients: Vec<(usize, u16)> = (0..connections).map(client).collect();
+        self.measure(clients.clone(), |id, index| {
+            plain_request(Method::Put, &format!("{id}::{index}"), || {
+                vec![b'v'; VALUE_BYTES]
+            })
+        })?;
+        self.measure(clients, |id, _| {
+            format!("GET /scan?prefix={id}:: HTTP/1.1\r\nHost: node\r\n\r\n").into_bytes()
+        })
+    }
+
+    /// Runs clients, each with its id and its node. `request` makes a request from the id and a running number.
+    fn measure(
+        &self,
+        clients: Vec<(usize, u16)>,
+        request: impl Fn(usize, usize) -> Vec<u8> + Copy + 'static,
+    ) -> Result<Cost, Violation> {
+        let connections = clients.len();
         let (world, before) = (&self.cluster.world, self.traffic_totals());
         let rt = world
             .boot(client_host(*self.cluster.node_ids().end()), 1)
             .remove(0);
         self.recorder.busy.set(connections);
-        for (id, node) in (0..connections).zip(self.cluster.node_ids().cycle()) {
+        for (id, node) in clients {
             rt.spawn(run_client(
                 Connection::new(&rt),
-                id,
                 node,
-                method,
+                move |index| request(id, index),
                 Rc::clone(&self.recorder),
             ));
         }
@@ -124,18 +165,15 @@ impl ScaleCluster {
 
 async fn run_client(
     mut connection: Connection,
-    id: usize,
     node: u16,
-    method: Method,
+    request: impl Fn(usize) -> Vec<u8>,
     recorder: Rc<Recorder>,
 ) {
     for index in 0..REQUESTS_PER_CONNECTION {
-        let requests = [plain_request(method, &format!("{id}-{index}"), || {
-            vec![b'v'; VALUE_BYTES]
-        })];
+        let requests = [request(index)];
         let (reply, _) = connection.send(node, &requests, TIMEOUT).await.remove(0);
         if !matches!(reply, Reply::Answer { status: 200, .. }) {
-            recorder.report_violation(format!("node {node}, {method:?}: {}", reply.show()));
+            recorder.report_violation(format!("node {node}: {}", reply.show()));
         }
     }
     connection.close();
@@ -145,6 +183,17 @@ async fn run_client(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[ignore = "long run"]
+    fn a_scan_of_a_group_sends_as_much_in_a_large_cluster_as_in_a_small_one() {
+        let [small, large] = [(3, 1), (9, 4)]
+            .map(|(nodes, cores)| ScaleCluster::start(nodes, cores).scan_groups(48).unwrap());
+        assert!(
+            large.sends <= 1.3 * small.sends && large.bytes_sent <= 1.1 * small.bytes_sent,
+            "{small:?} {large:?}"
+        );
+    }
 
     #[test]
     #[ignore = "long run"]

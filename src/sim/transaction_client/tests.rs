@@ -3,6 +3,7 @@
 use super::*;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::test_size::sized;
 use crate::base::time::Instant;
 use crate::sim::cluster::HostResources;
@@ -107,7 +108,12 @@ fn plan(seed: u64, nodes: u16) -> Plan {
 
 fn run(plan: &Plan, fault: Fault, scripts: &[&'static str]) -> Result<Report, Violation> {
     let recorder = Rc::default();
-    let mut cluster = SimCluster::new(&Rc::new(plan.clone()), HostResources::of(plan), &recorder);
+    let mut cluster = SimCluster::new(
+        &Rc::new(plan.clone()),
+        Partitioner::UNGROUPED,
+        HostResources::of(plan),
+        &recorder,
+    );
     // The clients wait for a paused node, because its late answers are of interest.
     let plan = Rc::new(Plan {
         timeout: FINISH_WAIT,

@@ -9,8 +9,8 @@ use std::rc::{Rc, Weak};
 
 use super::picker;
 use super::picker::{Compaction, PickerPolicy};
-use crate::base::hash::KeyHash;
-use crate::base::slices::{Slice, Slices};
+use crate::base::hash::partitioner::Partitioner;
+use crate::base::slices::Slices;
 use crate::store::memtable::Memtable;
 use crate::store::{State, Store};
 
@@ -61,7 +61,10 @@ impl Cleanup {
 
     /// Returns a function that says whether the row of a key is to be removed. Every job that rewrites a table must
     /// omit those rows, because a cleanup takes new tables for clean.
-    pub(in crate::store) fn filter(&self) -> impl Fn(&[u8]) -> bool + use<> {
+    pub(in crate::store) fn filter(
+        &self,
+        partitioner: Partitioner,
+    ) -> impl Fn(&[u8]) -> bool + use<> {
         let slices = self
             .running
             .borrow()
@@ -70,7 +73,7 @@ impl Cleanup {
         move |key| {
             slices
                 .as_ref()
-                .is_some_and(|it| it.contains(Slice::of(KeyHash::of(key).token())))
+                .is_some_and(|it| it.contains(partitioner.hash(key).slice()))
         }
     }
 

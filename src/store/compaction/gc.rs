@@ -150,7 +150,7 @@ impl<'a> Collector<'a> {
         table: &Rc<Table>,
     ) -> Result<Option<TableMeta>, JobError> {
         let mut values = BlobReader::new(self.blobs_to_move(table).await?, None);
-        let is_cleaned_up = self.store.cleanup.filter();
+        let is_cleaned_up = self.store.cleanup.filter(self.store.partitioner());
         let mut cursor = table.cursor(None).with_expected_rows(usize::MAX);
         let mut writer = None;
         cursor.seek(b"").await?;

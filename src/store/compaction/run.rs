@@ -131,7 +131,7 @@ impl<'a> Compactor<'a> {
 
     async fn merge_tables(&self) -> Result<(), JobError> {
         let mut outputs = Outputs::new(self.job, self.plan.to);
-        let is_cleaned_up = self.store.cleanup.filter();
+        let is_cleaned_up = self.store.cleanup.filter(self.store.partitioner());
         let (purge_before, expired_ms) = (self.store.purge_before(), self.store.expired_ms());
         let mut lower = LowerInputs::new(&self.tables_of(&self.plan.lower));
         // Incremental steps are allowed only while no tombstone has been purged that hides a row in the upper tables.

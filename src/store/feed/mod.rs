@@ -16,6 +16,7 @@ use super::{Lookup, ReadError, Store};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse};
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::hash::{KeyHash, Map};
 use crate::base::limits::{
     CLOCK_SKEW_MAX, FEED_KEYS_MAX, FEED_WAIT_RESPONSE_BYTES, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS,
@@ -168,7 +169,7 @@ impl Feed {
     }
 
     /// Returns a page of the changed keys that match the request, without duplicates.
-    pub(crate) fn page(&self, follow: &FeedRequest) -> FeedPage {
+    pub(crate) fn page(&self, partitioner: Partitioner, follow: &FeedRequest) -> FeedPage {
         let (mut keys, mut seen, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
         let since = self.since(follow.from);
         let mut response = FeedResponse {
@@ -179,7 +180,7 @@ impl Feed {
         for (number, key) in since
             .into_iter()
             .flatten()
-            .filter(|(_, key)| follow.wants(key) && seen.insert(*key))
+            .filter(|(_, key)| follow.selects(partitioner, key) && seen.insert(*key))
         {
             if keys.len() >= SCAN_PAGE_ROWS || bytes >= SCAN_PAGE_BYTES {
                 (response.next.number, response.more) = (number, true);

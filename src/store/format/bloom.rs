@@ -168,6 +168,7 @@ mod tests {
     use fastrand::Rng;
 
     use super::*;
+    use crate::base::hash::partitioner::{Partitioner, PlacementHash};
     use crate::store::format::golden;
 
     fn filter_of(size: BloomSize, keys: impl ExactSizeIterator<Item = KeyHash>) -> Filter {
@@ -215,8 +216,9 @@ mod tests {
     /// Returns the hashes of keys that belong to one of 16 shards, and therefore share their top bits.
     fn keys_of_shard(from: u64, count: usize) -> Vec<KeyHash> {
         (from..)
-            .map(|i| KeyHash::of(format!("user:{i}").as_bytes()))
+            .map(|i| Partitioner::UNGROUPED.hash(format!("user:{i}").as_bytes()))
             .filter(|hash| hash.shard(16) == 3)
+            .map(PlacementHash::whole_key)
             .take(count)
             .collect()
     }

@@ -90,7 +90,7 @@ pub fn state_term(level: u8, id: u64) -> u64 {
     let mut bytes = [0; 9];
     bytes[0] = level;
     bytes[1..].copy_from_slice(&id.to_le_bytes());
-    KeyHash::of(&bytes).token()
+    KeyHash::of(&bytes).fingerprint()
 }
 
 impl Edit {

@@ -20,7 +20,7 @@ use super::merge_inputs::{MergeInput, MergeInputs, MergeOutput, TableFactory};
 use super::runs::{self, FAN_IN_MAX};
 use super::shard_salvage::{OUTPUT_LEVEL, add_log};
 use super::{Damage, Layout, ShardFiles, tables};
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::record::{OwnedRow, Row};
 use crate::base::version::Version;
 use crate::rt::Rt;
@@ -43,6 +43,7 @@ const REPORT_BYTES: usize = 1 << 20;
 
 /// The source shards of a resharding: either all data shards, or all hint shards.
 pub(crate) struct OldShards {
+    partitioner: Partitioner,
     /// Indexed by shard number.
     shards: Vec<OldShard>,
     layout: Layout,
@@ -70,8 +71,8 @@ pub(crate) struct NewShard {
     pub(crate) is_required: bool,
 }
 
-/// A function that returns the hash which determines a row's shard, or `None` if the row is not to be copied.
-pub(crate) type Placement = fn(Row<'_>) -> Option<KeyHash>;
+/// A function that returns the key which determines a row's shard, or `None` if the row is not to be copied.
+pub(crate) type Placement = fn(Row<'_>) -> Option<&[u8]>;
 
 /// The progress since the previous report.
 #[derive(Clone, Copy, Debug, Default)]
@@ -88,6 +89,7 @@ impl OldShards {
     pub(crate) async fn new(
         rt: &Rt,
         count: u16,
+        partitioner: Partitioner,
         layout: Layout,
         scratch: &Path,
     ) -> Result<OldShards, FileError> {
@@ -95,6 +97,7 @@ impl OldShards {
             .await
             .map_err(FileError::io(scratch))?;
         Ok(OldShards {
+            partitioner,
             shards: (0..count).map(|_| OldShard::default()).collect(),
             layout,
             scratch: TableFactory {
@@ -214,7 +217,7 @@ impl OldShards {
             .collect();
         let (old_count, new_count) = (self.shards.len() as u16, meter.shards as u16);
         let on_row = async |row: Row<'_>| {
-            let Some(hash) = placement(row) else {
+            let Some(hash) = placement(row).map(|key| self.partitioner.hash(key)) else {
                 meter.count(row, false);
                 return Ok(());
             };
@@ -249,7 +252,8 @@ impl OldShards {
         for old in self.sources(&shard.sources) {
             edit.sealed_max = edit.sealed_max.max(old.max_version);
             if let Some(promises) = &old.promises {
-                let is_own = |key: &[u8]| KeyHash::of(key).shard(count) == shard.tree.owner.shard;
+                let is_own =
+                    |key: &[u8]| self.partitioner.hash(key).shard(count) == shard.tree.owner.shard;
                 let own = promises.iter().filter(|(key, _)| is_own(key)).cloned();
                 edit.promises.get_or_insert_default().extend(own);
             }

@@ -51,7 +51,7 @@ struct OpenPromise {
 }
 
 fn key_token(key: &[u8]) -> u64 {
-    KeyHash::of(key).token()
+    KeyHash::of(key).fingerprint()
 }
 
 impl Promises {

@@ -215,7 +215,8 @@ impl<'a> Scrub<'a> {
         let lost_rows = damage.iter().filter_map(|bad| bad.blob_row.as_ref());
         let lost_keys: BTreeSet<&[u8]> = lost_rows.map(|row| &row.key[..]).collect();
         let blocks = (0..).map_while(|number| self.table.index().handle(number));
-        let (mut writer, mut rows, is_cleaned_up) = (None, 0, self.store.cleanup.filter());
+        let (mut writer, mut rows, is_cleaned_up) =
+            (None, 0, self.store.cleanup.filter(self.store.partitioner()));
         for handle in blocks.filter(|handle| !is_damaged(handle)) {
             let bytes = self
                 .table

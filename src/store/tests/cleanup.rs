@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::{LONG_WAIT, TestShard, options, world};
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::slices::{Slice, Slices};
 use crate::base::test_size::seeds;
 use crate::store::format::table_name;
@@ -16,7 +16,7 @@ fn cleanup_removes_exactly_the_rows_of_dropped_slices() {
         .filter(|slice| slice.index() % 2 == 0)
         .collect();
     let is_kept =
-        |key: &str| !dropped_slices.contains(Slice::of(KeyHash::of(key.as_bytes()).token()));
+        |key: &str| !dropped_slices.contains(Partitioner::UNGROUPED.hash(key.as_bytes()).slice());
     let keys = || (0..600).map(|n| format!("{:04}", n * 7 % 600));
     for seed in seeds(6) {
         let world = world(seed);

@@ -7,6 +7,7 @@ use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::changefeed::{FeedPosition, FeedRequest, WatchedKeys};
 use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::record::{Row, State};
 use crate::base::row_meta::Metadata;
 use crate::base::scan::ScanRange;
@@ -151,7 +152,13 @@ fn a_subscriber_gets_the_expiries_in_tables_however_late_they_are_scanned() {
             shard.store.feed.scan_for_expiries(&shard.store).await;
         }
         assert_eq!(feed().push_expired(1000), None);
-        assert_eq!(feed().page(&subscription).keys.len(), 200);
+        assert_eq!(
+            feed()
+                .page(Partitioner::UNGROUPED, &subscription)
+                .keys
+                .len(),
+            200
+        );
         let before = shard.store.stats().table_bytes;
         rt.sleep(MINUTE).await;
         let after = shard.store.stats().table_bytes;

@@ -144,6 +144,12 @@ pub(super) const PAGES: &[Page] = &[
         recipe("systemctl enable", Stubbed(ROOT)),
         recipe("deploy/arm64.sh", NotRun("installs a cross compiler, as root")),
     ]),
+    page("docs/key-groups.md", 1, &[
+        Recipe {
+            prepare: "kvstore put a::1 1; kvstore -port 9081 -dir data/other -group-separator :: >other.out 2>&1 & retry is_settled 9081",
+            ..recipe("rows.ndjson", Procedure)
+        },
+    ]),
     page("docs/members.md", 3, &[
         Recipe { undo: WITHOUT_NODE_4, repair: WITHOUT_NODE_4, ..recipe("cluster add", Procedure).prints(&["4 members"]) },
         Recipe {

@@ -1,6 +1,6 @@
 # Has a released program write data directories, packs them, and lists what must be found in them for ever.
 #
-#     python3 make.py PROGRAM FOLDER [NAME..]       for example: make.py target/release/kvstore format10
+#     python3 make.py PROGRAM FOLDER [NAME..]       for example: make.py target/release/kvstore format11
 #
 # Needs GNU tar and gzip, and the ports below on loopback. The data differs from run to run (versions are times), so a
 # fixture that is committed is never made again: a new format gets a folder of its own.
@@ -447,13 +447,28 @@ def three_zones(place):
     return "three members in two zones, changed from east:2,west:1 to east:1,west:1, stopped by SIGTERM", lines
 
 
+def three_groups(place):
+    nodes = members(place, {"KEY_GROUP_SEPARATOR": "::"})
+    status, _, text = Client(PORTS[0]).ask("POST", "/cluster", json.dumps({"set": {"n": 2}}))
+    assert status == 202, text
+    until("two copies", lambda: all(node.metric("epoch") == 2 for node in nodes))
+    wanted = {}
+    for prefix in ["ungrouped", "a:", "b::", "c::d:"]:
+        wanted |= fill(PORTS, random.Random(20), prefix, 20)
+    lines = found(PORTS[0], certain(wanted))
+    for node in nodes:
+        node.end(signal.SIGTERM)
+    return "three members with the group separator ::, changed from three copies to two, stopped by SIGTERM", lines
+
+
 if __name__ == "__main__":
     if len(sys.argv) < 3:
         sys.exit("usage: make.py PROGRAM FOLDER [NAME..]")
     PROGRAM, FOLDER = map(os.path.abspath, sys.argv[1:3])
     os.makedirs(FOLDER)  # must be new: what has been released stays as it is
     ones = [one_stopped, one_damaged, one_compressed, one_fields, one_blobs, one_killed, one_transactions]
-    for make in [*ones, three_stopped, three_hints, three_moving, three_purging, three_restored, three_zones]:
+    threes = [three_stopped, three_hints, three_moving, three_purging, three_restored, three_zones, three_groups]
+    for make in ones + threes:
         name = make.__name__.replace("_", "-")
         if name not in (sys.argv[3:] or [name]):
             continue

@@ -4,7 +4,7 @@
 //! two rows with the same key wins, and after a failure a single number says where to resume.
 
 use super::rows::Rows;
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::{IMPORT_BATCH_BYTES, IMPORT_BATCH_ROWS, IMPORT_BATCHES};
 use crate::cli::StartError;
 use crate::cli::client::ndjson::Row;
@@ -39,7 +39,11 @@ impl BatchGroup {
                     return group;
                 }
             };
-            let at = usize::from(KeyHash::of(row.key.as_bytes()).shard(IMPORT_BATCHES as u16));
+            let at = usize::from(
+                Partitioner::UNGROUPED
+                    .hash(row.key.as_bytes())
+                    .shard(IMPORT_BATCHES as u16),
+            );
             bytes[at] += length;
             group.bytes += length;
             group.last_key.clone_from(&row.key);

@@ -267,6 +267,13 @@ pub const SETTINGS: &[Setting] = &[
         },
     },
     Setting {
+        env: "KEY_GROUP_SEPARATOR",
+        flag: Some("group-separator"),
+        default: "",
+        help: "keys that are equal up to this text, such as ::, are stored together; fixed when a data directory is created",
+        set: |s, v| store_valid(&mut s.group_separator, v.parse().map(Some)),
+    },
+    Setting {
         env: "KVSTORE_CORES",
         flag: Some("cores"),
         default: "",

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::{BadValue, Join, SETTINGS, Setting, Source, TokenSource};
 use crate::base::consistency::ConsistencyLevel;
+use crate::base::hash::partitioner::Partitioner;
 use crate::cli::config::tls_settings::TlsSettings;
 use crate::cluster::ring::zone_replicas::ZoneReplicas;
 use crate::node::api::monitor::LoggedRequests;
@@ -46,6 +47,8 @@ pub(crate) struct Settings {
     pub url: Option<String>,
     /// The number of shards. If `None`, a new directory gets one for each serving core.
     pub shards: Option<u16>,
+    /// If `None`, an existing directory keeps its separator, and a new one has none.
+    pub group_separator: Option<Partitioner>,
     /// The number of serving cores. If `None`, there is one for each available CPU, within the CPU quota.
     pub cores: Option<usize>,
     /// True if there may be more cores than CPUs.

@@ -16,12 +16,10 @@ use serde_json::{Map, Value};
 
 use super::{hints, streaming};
 use crate::base::checksummed;
-use crate::base::checksummed::NODE_FORMAT;
-use crate::base::hash::KeyHash;
-use crate::base::record::Row;
+use crate::base::checksummed::node_format::NODE_FORMAT;
 use crate::cli::offline::incomplete::INCOMPLETE;
 use crate::cli::offline::offline_dir::{contents, layout};
-use crate::cli::server::identity::{Identity, RESHARDED};
+use crate::cli::server::identity::{NodeIdentity, RESHARDED};
 use crate::node::peer::membership::epoch_file;
 use crate::node::peer::membership::epoch_file::EpochFile;
 use crate::node::peer::purge_file;
@@ -31,7 +29,7 @@ use crate::rt::Rt;
 use crate::store::error::FileError;
 use crate::store::format::Owner;
 use crate::store::offline::ShardFiles;
-use crate::store::offline::reshard::{NewShard, OldShards, ProgressReport};
+use crate::store::offline::reshard::{NewShard, OldShards, Placement, ProgressReport};
 
 /// The metadata files that do not depend on the shards, and are copied unchanged. `CLOCK` holds the generation counter
 /// by which other members detect a rolled-back directory. OUT continues that counter, so the members reject DIR once
@@ -45,7 +43,7 @@ pub(super) struct Plan {
     pub(super) dir: PathBuf,
     pub(super) out: PathBuf,
     /// The identity of `dir`.
-    pub(super) identity: Identity,
+    pub(super) identity: NodeIdentity,
     /// The number of shards of `out`.
     pub(super) shards: u16,
     /// The content of `RESHARDED`, or `None` if `dir` is a backup, which may be restored any number of times.
@@ -92,8 +90,9 @@ pub(super) async fn copy(
 ) -> Result<Copied, FileError> {
     let incomplete = plan.out.join(INCOMPLETE);
     let scratch = [plan.out.join(data_scratch()), incomplete.join("hints")];
-    let mut data = OldShards::new(rt, plan.identity.shards, layout(), &scratch[0]).await?;
-    let mut hint_logs = OldShards::new(rt, plan.identity.shards, layout(), &scratch[1]).await?;
+    let (count, partitioner) = (plan.identity.shards, plan.identity.partitioner);
+    let mut data = OldShards::new(rt, count, partitioner, layout(), &scratch[0]).await?;
+    let mut hint_logs = OldShards::new(rt, count, partitioner, layout(), &scratch[1]).await?;
     let metadata_files = metadata_files(rt, plan).await?;
     let node_file = node_file(rt, plan).await?;
     let mut hint_trees = Vec::new();
@@ -121,7 +120,7 @@ pub(super) async fn copy(
         copied.rows += it.rows;
         progress(it.rows, it.bytes, &format!("{}%", it.percent));
     };
-    let by_key = |row: Row<'_>| Some(KeyHash::of(row.key));
+    let by_key: Placement = |row| Some(row.key);
     data.write(&new_shards.collect::<Vec<_>>(), by_key, &mut report)
         .await?;
 

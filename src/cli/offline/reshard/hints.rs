@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::copy::Plan;
-use crate::base::hash::KeyHash;
 use crate::base::record::{OwnedEntry, OwnedRow, OwnedState, Row};
 use crate::base::slices::Slices;
 use crate::base::version::Version;
@@ -38,11 +37,11 @@ impl OldLog<'_> {
     }
 }
 
-/// Returns the hash of the client's key, which determines the new shard of a hint. Returns `None` for rows that are not
+/// Returns the client's key, which determines the new shard of a hint. Returns `None` for rows that are not
 /// copied: dirty-slice rows, and the tombstones of delivered hints.
-pub(super) fn placement(row: Row<'_>) -> Option<KeyHash> {
+pub(super) fn placement(row: Row<'_>) -> Option<&[u8]> {
     let is_hint = row.entry.value().is_some() && !is_dirty_row(row.key);
-    is_hint.then(|| KeyHash::of(client_key(row.key)))
+    is_hint.then(|| client_key(row.key))
 }
 
 fn is_dirty_row(key: &[u8]) -> bool {

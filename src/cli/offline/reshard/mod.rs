@@ -25,7 +25,7 @@ use crate::cli::backups::io_failure;
 use crate::cli::client::progress::Progress;
 use crate::cli::config::parse::integer;
 use crate::cli::server::identity;
-use crate::cli::server::identity::{Identity, RESHARDED};
+use crate::cli::server::identity::{NodeIdentity, RESHARDED};
 use crate::cli::server::log::{escape, format_time};
 use crate::cli::{StartError, backups, help_if_requested, print_to};
 use crate::rt::threaded::wall_ms;
@@ -162,7 +162,7 @@ fn parse(argv: &[String]) -> Result<ReshardOptions, StartError> {
 }
 
 /// Returns the identity of the directory, or an error if any of its metadata files is corrupt.
-fn intact_identity(source: &OfflineDir) -> Result<Identity, StartError> {
+fn intact_identity(source: &OfflineDir) -> Result<NodeIdentity, StartError> {
     let damage = source.damages.first().map(damage_report::describe_location);
     match (source.identity, damage) {
         (Some(identity), None) => Ok(identity),

@@ -12,6 +12,7 @@ use super::copy::{Copied, Plan, copy};
 use super::{is_damage, parse};
 use crate::base::checksummed;
 use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::member::NodeId;
 use crate::base::record::{OwnedEntry, Row, State};
 use crate::base::row_meta::Metadata;
@@ -20,7 +21,7 @@ use crate::base::slices::{Slice, Slices};
 use crate::base::test_size::sized;
 use crate::base::version::Version;
 use crate::cli::offline::incomplete::INCOMPLETE;
-use crate::cli::server::identity::Identity;
+use crate::cli::server::identity::NodeIdentity;
 use crate::node::peer::membership::epoch_file::EpochFile;
 use crate::node::repair::anti_entropy::overlapping_shards;
 use crate::node::repair::hint_log::{HintLog, Pending};
@@ -69,7 +70,7 @@ async fn open_hints(rt: &Rt, dir: &str, shard: u16) -> (Rc<HintLog>, Vec<Pending
 /// Returns a random key of `shard`, from a set small enough that keys get overwritten.
 fn key_of(shard: u16, shards: u16, rng: &mut Rng) -> Vec<u8> {
     let mut keys = std::iter::repeat_with(|| format!("k{}", rng.u16(..60 * shards)).into_bytes());
-    let key = keys.find(|key| KeyHash::of(key).shard(shards) == shard);
+    let key = keys.find(|key| Partitioner::UNGROUPED.hash(key).shard(shards) == shard);
     key.expect("the keys never end")
 }
 
@@ -170,7 +171,8 @@ fn contents(world: &World, dir: &str, shards: u16) -> Contents {
     let (rt, mut found) = (world.boot(1, 1).remove(0), Contents::default());
     world.run(&rt, async {
         for shard in 0..shards {
-            let check_shard = |key: &[u8]| assert_eq!(KeyHash::of(key).shard(shards), shard);
+            let check_shard =
+                |key: &[u8]| assert_eq!(Partitioner::UNGROUPED.hash(key).shard(shards), shard);
             let (store, _) = open_store(&rt, dir, shard).await;
             let range = ScanRange {
                 with_tombstones: true,
@@ -226,7 +228,7 @@ fn assert_same(old: &Contents, new: &Contents, case: &str) {
         let rows = old.rows.iter().filter(|(key, _)| {
             sources
                 .clone()
-                .any(|source| source == usize::from(KeyHash::of(key).shard(from)))
+                .any(|source| source == usize::from(Partitioner::UNGROUPED.hash(key).shard(from)))
         });
         let newest = rows.map(|(_, entry)| entry.version).max();
         assert!(Some(new.newest[usize::from(shard)]) >= newest, "{case}");
@@ -261,9 +263,10 @@ fn reshard(world: &World, from: u16, to: u16) -> Option<Result<Copied, FileError
     let plan = Plan {
         dir: "/dir".into(),
         out: "/out".into(),
-        identity: Identity {
+        identity: NodeIdentity {
             node_uuid: NODE_UUID,
             shards: from,
+            partitioner: Partitioner::UNGROUPED,
         },
         shards: to,
         marker: Some("resharded".to_owned()),

@@ -25,6 +25,7 @@ pub(crate) struct Sampler {
     /// The number of samples in this period.
     samples: usize,
     keys: Sketch,
+    groups: Sketch,
     /// An item is the 16 bytes of an address, followed by the name of the token.
     clients: Sketch,
     /// A buffer for an item of `clients`.
@@ -44,6 +45,7 @@ impl Sampler {
             period_ends: started + PERIOD,
             samples: 0,
             keys: Sketch::new(),
+            groups: Sketch::new(),
             clients: Sketch::new(),
             client: Vec::new(),
             total: Accesses::default(),
@@ -64,13 +66,14 @@ impl Sampler {
     }
 
     /// Samples the `count` accesses of one request. `access_at` returns the key of an access, if it has one, and
-    /// whether it writes. `name` is empty for a token without a name.
+    /// whether it writes. `group_at` returns its key group. `name` is empty for a token without a name.
     pub(crate) fn sample<'k>(
         &mut self,
         now: Instant,
         (address, name): (IpAddr, &str),
         count: usize,
         access_at: impl Fn(usize) -> (Option<&'k [u8]>, bool),
+        group_at: impl Fn(usize) -> Option<&'k [u8]>,
     ) {
         self.advance(now);
         let mut sum = Accesses::default();
@@ -79,6 +82,9 @@ impl Sampler {
             let (reads, writes) = if is_write { (0, weight) } else { (weight, 0) };
             if let Some(key) = key {
                 self.keys.add(key, Accesses { reads, writes });
+            }
+            if let Some(group) = group_at(self.gap) {
+                self.groups.add(group, Accesses { reads, writes });
             }
             sum += Accesses { reads, writes };
             self.samples += 1;
@@ -124,7 +130,7 @@ impl Sampler {
         self.period_ends = self.period_ends + PERIOD * periods as u32;
         self.earlier
             .retain(|(ended, _)| self.period_ends.since(*ended) < WINDOW);
-        (self.keys, self.clients) = (Sketch::new(), Sketch::new());
+        (self.keys, self.groups, self.clients) = (Sketch::new(), Sketch::new(), Sketch::new());
         (self.gap, self.samples, self.total) = (0, 0, Accesses::default());
     }
 
@@ -143,6 +149,7 @@ impl Sampler {
         let mut sorted = Top::default();
         sorted.add(Top {
             keys,
+            groups: self.groups.entries(|group| Key { key: text(group) }),
             clients,
             total: self.total,
             ..Top::default()
@@ -172,7 +179,7 @@ mod tests {
                 } else {
                     number.to_string()
                 };
-                sampler.sample(now, CLIENT, 1, |_| (Some(key.as_bytes()), false));
+                sampler.sample(now, CLIENT, 1, |_| (Some(key.as_bytes()), false), |_| None);
             }
         }
         let top = sampler.report(second(40));
@@ -188,9 +195,9 @@ mod tests {
     #[test]
     fn few_accesses_are_exact_even_after_a_burst_and_are_forgotten_after_a_minute() {
         let mut sampler = Sampler::new(second(0));
-        sampler.sample(second(1), CLIENT, 50_000, |_| (None, false));
+        sampler.sample(second(1), CLIENT, 50_000, |_| (None, false), |_| None);
         assert!(!sampler.skip(second(35), 3));
-        sampler.sample(second(35), CLIENT, 3, |at| (Some(b"k"), at == 0));
+        sampler.sample(second(35), CLIENT, 3, |at| (Some(b"k"), at == 0), |_| None);
         assert!(sampler.report(second(59)).total.reads > 40_000);
         let (top, exact) = (
             sampler.report(second(60)),

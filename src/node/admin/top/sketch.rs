@@ -27,7 +27,7 @@ impl Sketch {
     }
 
     pub(super) fn add(&mut self, item: &[u8], accesses: Accesses) {
-        let hash = KeyHash::of(item).token();
+        let hash = KeyHash::of(item).fingerprint();
         let set = &mut self.0[hash as usize % SETS];
         let counter = match set.iter().position(|it| it.hash == hash) {
             Some(at) => &mut set[at],

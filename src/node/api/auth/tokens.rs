@@ -84,7 +84,7 @@ impl BadToken {
 pub(in crate::node::api) fn tenant_of(authorization: Option<&[u8]>) -> Tenant {
     let token = authorization.and_then(presented_token);
     token.map_or(Tenant::default(), |token| {
-        Tenant(KeyHash::of(&Sha256::digest(token)).token())
+        Tenant(KeyHash::of(&Sha256::digest(token)).fingerprint())
     })
 }
 

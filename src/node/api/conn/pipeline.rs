@@ -63,7 +63,7 @@ pub(crate) enum KeyBarrier {
 
 impl KeyBarrier {
     pub(crate) fn on(key: &[u8]) -> KeyBarrier {
-        KeyBarrier::Key(KeyHash::of(key).token())
+        KeyBarrier::Key(KeyHash::of(key).fingerprint())
     }
 }
 

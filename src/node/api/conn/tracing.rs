@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::context::Context;
 use super::responder::Responder;
 use crate::http::server::request::{Method, Request};
-use crate::node::api::monitor::subject::{Subject, access_at};
+use crate::node::api::monitor::subject::{Subject, access_at, group_at};
 use crate::node::api::monitor::trace::{Arrival, TraceId};
 use crate::node::api::request::Caller;
 use crate::node::api::request::op::Op;
@@ -139,11 +139,15 @@ impl Responder {
 
     #[inline]
     fn count(&self, context: &mut Context<'_>, caller: &Caller<'_>, op: &Op<'_>, accesses: usize) {
-        let sampler = context.coordinator.sampler();
-        if !sampler.skip(context.now, accesses) {
-            sampler.sample(context.now, (self.client, caller.name), accesses, |at| {
-                access_at(op, at)
-            });
+        if !context.coordinator.sampler().skip(context.now, accesses) {
+            let partitioner = context.coordinator.shards.partitioner();
+            context.coordinator.sampler().sample(
+                context.now,
+                (self.client, caller.name),
+                accesses,
+                |at| access_at(op, at),
+                |at| group_at(partitioner, op, at),
+            );
         }
     }
 

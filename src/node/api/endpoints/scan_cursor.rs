@@ -17,7 +17,7 @@ const FORWARD: u8 = 1;
 const REVERSE: u8 = 2;
 
 fn checksum(bytes: &[u8]) -> [u8; 4] {
-    (KeyHash::of(bytes).token() as u32).to_le_bytes()
+    (KeyHash::of(bytes).fingerprint() as u32).to_le_bytes()
 }
 
 /// The cursor of a scan whose next page begins at `key`, inclusive.

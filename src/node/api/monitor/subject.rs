@@ -1,5 +1,6 @@
 //! Pure. What an operation acts on, as the logs and `/top` show it.
 
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::quote::quoted;
 use crate::http::fields;
 use crate::node::api::request::op::{Access, KeyWrite, Op};
@@ -78,6 +79,19 @@ pub(in crate::node::api) fn access_at<'o>(op: &'o Op<'_>, at: usize) -> (Option<
         (Op::MultiGet { keys, .. }, _) => (Some(&keys[at]), false),
         (_, Subject::Key(key)) => (Some(key), op.access() == Access::Write),
         _ => (None, matches!(op, Op::DeletePrefix(_))),
+    }
+}
+
+/// Returns the key group that contains the key or the range of one access of an operation.
+pub(in crate::node::api) fn group_at<'o>(
+    partitioner: Partitioner,
+    op: &'o Op<'_>,
+    at: usize,
+) -> Option<&'o [u8]> {
+    match Subject::of(op) {
+        Subject::Prefix(prefix) => partitioner.group_of(prefix),
+        Subject::Range(first, last) => partitioner.group_of_range(first, last),
+        _ => partitioner.group_of(access_at(op, at).0?),
     }
 }
 

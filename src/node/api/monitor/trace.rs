@@ -98,7 +98,7 @@ impl Trace {
     }
 
     pub(super) fn note_waits(&mut self, now: Instant, waits: &Waits) {
-        let key = (!self.key.is_empty()).then(|| KeyHash::of(&self.key).token());
+        let key = (!self.key.is_empty()).then(|| KeyHash::of(&self.key).fingerprint());
         if let Some(wait) = waits.longest(key, self.arrival.writes, now.since(self.started)) {
             self.note_wait(wait);
         }
@@ -190,7 +190,7 @@ mod tests {
             waits.oldest_log_write = Some(Duration::from_millis(disk_ms));
             waits
                 .proposals
-                .insert(KeyHash::of(proposed.as_bytes()).token());
+                .insert(KeyHash::of(proposed.as_bytes()).fingerprint());
             let mut trace = Trace {
                 key: b"k".to_vec(),
                 ..Trace::default()

@@ -68,7 +68,7 @@ impl PrefixRules {
             bytes.extend(format!("{ttl_ms} {level} {} ", start.len()).bytes());
             bytes.extend(start);
         }
-        (KeyHash::of(&bytes).token() as u32).max(1)
+        (KeyHash::of(&bytes).fingerprint() as u32).max(1)
     }
 
     fn position(&self, key: &[u8]) -> usize {

@@ -232,7 +232,7 @@ impl WriteOptions {
             .zip(self.condition)
             .map(|(idempotency_key, condition)| {
                 let value = match state {
-                    State::Live { value, .. } => KeyHash::of(value).token(),
+                    State::Live { value, .. } => KeyHash::of(value).fingerprint(),
                     State::Deleted => 0,
                 };
                 let expiry = match self.expiry {
@@ -245,7 +245,7 @@ impl WriteOptions {
                 let suffix = effect.idempotency_suffix();
                 let text =
                     format!("{idempotency_key} {present}{condition} {expiry} {value}{suffix}");
-                KeyHash::of(text.as_bytes()).token()
+                KeyHash::of(text.as_bytes()).fingerprint()
             });
         let (meta, state) = match self.expiry {
             // A time in the past must not delete a counter that exists.
@@ -345,9 +345,9 @@ fn parse_idempotency_key(fields: &[u8], has_condition: bool) -> Result<Option<u6
         .and_then(|rest| rest.strip_suffix(b"\""))
         .unwrap_or(key);
     match has_condition {
-        false => Ok(is_valid(unquoted).then(|| KeyHash::of(unquoted).token())),
+        false => Ok(is_valid(unquoted).then(|| KeyHash::of(unquoted).fingerprint())),
         // Members before 0.9.0 include the quotes in the hash, and they must recognise a retry too.
-        true if is_valid(key) || is_valid(unquoted) => Ok(Some(KeyHash::of(key).token())),
+        true if is_valid(key) || is_valid(unquoted) => Ok(Some(KeyHash::of(key).fingerprint())),
         true => Err(ApiError::BadCondition(
             "Idempotency-Key comes once, with 1 to 64 printable ASCII characters",
         )),

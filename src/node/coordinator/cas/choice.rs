@@ -2,9 +2,7 @@
 //! peer has taken over from this node.
 
 use super::Cas;
-use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
-use crate::base::slices::Slice;
 use crate::base::time::Instant;
 use crate::cluster::latency::proposer::{
     Candidate, Proposer, ReplicaOrder, choose, choose_for_forwarded,
@@ -40,7 +38,7 @@ impl Cas {
         let (peers, me) = (&members.peers, members.config.me);
         let nodes = members
             .placement
-            .replicas(Slice::of(KeyHash::of(&cas.key).token()));
+            .replicas(core.shards.partitioner().hash(&cas.key).slice());
         let (order, successors) = (ReplicaOrder::of(nodes), &mut self.successors);
         if let Some(sender) = cas.forwarded_by {
             // A successor that forwards a request to this node no longer regards itself as the proposer.
@@ -145,7 +143,7 @@ pub(super) fn send_cas(
     });
     core.send(
         node,
-        Some(KeyHash::of(&cas.key)),
+        Some(core.shards.partitioner().hash(&cas.key)),
         kind.tag(ticket),
         &message,
     )

@@ -15,7 +15,6 @@ use super::choice::{RemoteProposer, send_cas};
 use super::rounds::Step;
 use super::{Cas, failure_reply};
 use crate::base::condition::Condition;
-use crate::base::hash::KeyHash;
 use crate::cluster::quorum::Required;
 use crate::node::coordinator::context::{RequestContext, Timer};
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
@@ -38,7 +37,7 @@ impl Cas {
         reply_to: ReplyTo,
         cas: CasRequest,
     ) -> Option<Step> {
-        let hash = KeyHash::of(&cas.key);
+        let hash = core.shards.partitioner().hash(&cas.key);
         let shard = hash.shard(core.shards.owners.shards());
         let failure = match core.shards.owns(shard) {
             true => {

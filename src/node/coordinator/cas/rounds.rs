@@ -9,10 +9,9 @@ use super::{Cas, failure_reply};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::Condition;
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::PlacementHash;
 use crate::base::member::NodeId;
 use crate::base::record::{OwnedRow, Row};
-use crate::base::slices::Slice;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::cas::blocked::BLOCKED_CHECK_INTERVAL;
@@ -34,7 +33,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) struct Round {
     ticket: u64,
     pub key: Box<[u8]>,
-    pub hash: KeyHash,
+    pub hash: PlacementHash,
     proposer: Proposer<Waiter, Failure>,
     /// True while a check of the blocked requests is scheduled.
     has_timer: bool,
@@ -114,7 +113,7 @@ impl Cas {
         }
         let mut round = Box::new(Round {
             ticket: self.rounds.reserve(),
-            hash: KeyHash::of(&cas.key),
+            hash: core.shards.partitioner().hash(&cas.key),
             key: cas.key,
             proposer: Proposer::new(core.cluster.is_some()),
             has_timer: false,
@@ -232,7 +231,9 @@ impl Cas {
                     let (ballot, entry) = (row.version, row.as_entry());
                     let rows = vec![OwnedRow::of(&Row { key, entry })];
                     let needed = Required::Global(core.replicas().at_least_majority(needed));
-                    let write = WriteRequest::new(reply_to, shard, rows, needed, now.epoch);
+                    let partitioner = core.shards.partitioner();
+                    let write =
+                        WriteRequest::new(partitioner, reply_to, shard, rows, needed, now.epoch);
                     return Some(ReplicaRequest::Accept { write, ballot });
                 }
             };
@@ -306,7 +307,7 @@ impl Cas {
         let keys = shards
             .open()
             .flat_map(|(_, store)| store.acceptor.sweep_promises());
-        let slice_of = |key: &[u8]| Slice::of(KeyHash::of(key).token());
+        let slice_of = |key: &[u8]| shards.partitioner().hash(key).slice();
         keys.filter(|key| members.placement.is_replica(slice_of(key), me))
             .map(|key| CasRequest {
                 // This node must propose, because another member's majority read might not include this replica.

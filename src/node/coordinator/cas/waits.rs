@@ -6,7 +6,7 @@ use crate::base::hash::KeyHash;
 impl Cas {
     /// The keys whose requests this core is deciding.
     pub(in crate::node::coordinator) fn proposed_keys(&self) -> impl Iterator<Item = KeyHash> {
-        self.rounds.values().map(|round| round.hash)
+        self.rounds.values().map(|round| round.hash.whole_key())
     }
 
     pub(in crate::node::coordinator) fn forwarded_key(&self, ticket: u64) -> Option<KeyHash> {

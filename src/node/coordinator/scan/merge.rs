@@ -12,12 +12,12 @@
 pub(crate) mod listing;
 
 use self::listing::Listing;
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::{Partitioner, PlacementHash};
 use crate::base::limits::{LISTING_ROWS_PER_ENTRY, PUT_BODY_BYTES_MAX, SCAN_PAGE_ROWS};
 use crate::base::member::NodeId;
 use crate::base::record::{RESERVED_KEY_BYTE, Row};
 use crate::base::scan::{Direction, Page, Projection, ScanRange};
-use crate::base::slices::{Slice, Slices};
+use crate::base::slices::Slices;
 use crate::cluster::live_merge::{LiveMerge, Step};
 use crate::cluster::merge::InvalidPage;
 use crate::cluster::reverse_search::{PROBE_ROWS_MIN, ReverseSearch};
@@ -124,6 +124,11 @@ pub(crate) enum ScanProgress {
 }
 
 impl ScanQuery {
+    /// Returns the hash of the key group that contains the whole range, if there is one.
+    pub(super) fn group(&self, partitioner: Partitioner) -> Option<PlacementHash> {
+        partitioner.hash_of_range(self.from.as_deref()?, self.to.as_deref()?)
+    }
+
     /// Makes the range start at `key`, for the sources that replace the present ones.
     fn restart_at(&mut self, key: &[u8]) -> ScanProgress {
         match self.direction {
@@ -138,17 +143,22 @@ impl ScanQuery {
 }
 
 impl ScanSources {
-    /// The sources of a standalone node: all of its shards.
-    pub(crate) fn standalone(shards: u16) -> ScanSources {
+    /// The sources of a standalone node: all of its shards, or that of `group`.
+    pub(crate) fn standalone(shards: u16, group: Option<PlacementHash>) -> ScanSources {
         ScanSources {
-            sources: standalone_sources(shards),
+            sources: standalone_sources(shards, group),
             replicas_per_key: 1,
         }
     }
 }
 
 impl ScanMerge {
-    pub(crate) fn new(mut query: ScanQuery, mut sources: ScanSources, now_ms: u64) -> ScanMerge {
+    pub(crate) fn new(
+        partitioner: Partitioner,
+        mut query: ScanQuery,
+        mut sources: ScanSources,
+        now_ms: u64,
+    ) -> ScanMerge {
         // Every scan ends below the transaction records.
         let end = [RESERVED_KEY_BYTE];
         if query.to.as_deref().is_none_or(|to| to > &end[..]) {
@@ -162,7 +172,7 @@ impl ScanMerge {
             streams: Vec::new(),
             first_id: 0,
             replicas_per_key: sources.replicas_per_key,
-            merge: LiveMerge::new(query.direction, now_ms),
+            merge: LiveMerge::new(partitioner, query.direction, now_ms),
             probes_due: Vec::new(),
             rows_left: query.rows_max.unwrap_or(u64::MAX),
             rows_written: 0,
@@ -446,9 +456,9 @@ impl ScanMerge {
 }
 
 /// True if a source reads the keys with this hash.
-fn covers(source: &ScanSource, hash: KeyHash) -> bool {
+fn covers(source: &ScanSource, hash: PlacementHash) -> bool {
     let slices = source.slices.as_deref().unwrap_or(&Slices::ALL);
-    hash.shard(source.shards) == source.shard && slices.contains(Slice::of(hash.token()))
+    hash.shard(source.shards) == source.shard && slices.contains(hash.slice())
 }
 
 #[cfg(test)]

@@ -120,9 +120,11 @@ impl Scans {
         if !self.quota.admits(tenant) {
             return Err(Failure::Busy);
         }
-        let replicas = ScanReplicas::new(needed, core.epoch(), query.direction);
+        let partitioner = core.shards.partitioner();
+        let group = query.group(partitioner);
+        let replicas = ScanReplicas::new(needed, group, core.epoch(), query.direction);
         let sources = replicas.choose(core, |_| false)?;
-        let merge = ScanMerge::new(query, sources, core.shards.now_ms());
+        let merge = ScanMerge::new(partitioner, query, sources, core.shards.now_ms());
         let ticket = self.open.reserve();
         let mut scan = Box::new(PendingScan::new(
             ticket, connection, tenant, merge, replicas,

@@ -127,7 +127,8 @@ impl PendingScan {
         }
         let deadline = core.shards.rt.now() + cluster.members.config.timeout;
         let message = page_request(source.shard, &range, rows_max, with_options);
-        let sent = peers.send(node, None, RequestKind::Page(id).tag(self.ticket), &message);
+        let tag = RequestKind::Page(id).tag(self.ticket);
+        let sent = peers.send(node, self.replicas.group, tag, &message);
         if sent.is_err() {
             return self.replace_replica(core, node, Failure::Lost);
         }

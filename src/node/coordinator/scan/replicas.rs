@@ -1,4 +1,5 @@
 //! Chooses the replicas that serve a scan: R replicas of each slice at the start, and replacements for those that fail.
+//! A scan within one key group reads only that group's slice and shard.
 //!
 //! Suppose that replica B has returned its rows up to key g, and then loses its link, refuses, or sends no page within
 //! `NETWORK_TIMEOUT`. Another replica continues with B's slices after g. B's rows up to g still count, so R replicas
@@ -12,6 +13,7 @@
 
 use super::ScanContext;
 use super::merge::{ScanMerge, ScanSources};
+use crate::base::hash::partitioner::PlacementHash;
 use crate::base::member::NodeId;
 use crate::base::scan::Direction;
 use crate::base::slices::{Slice, Slices};
@@ -24,6 +26,8 @@ use crate::node::sources::sources_of_plan;
 /// The peers that take part in one scan.
 pub(super) struct ScanReplicas {
     needed: Required,
+    /// The key group that contains the whole range, if any.
+    pub group: Option<PlacementHash>,
     /// The epoch in which the replicas were chosen.
     pub epoch: u64,
     direction: Direction,
@@ -43,9 +47,15 @@ struct PageRequest {
 }
 
 impl ScanReplicas {
-    pub(super) fn new(needed: Required, epoch: u64, direction: Direction) -> ScanReplicas {
+    pub(super) fn new(
+        needed: Required,
+        group: Option<PlacementHash>,
+        epoch: u64,
+        direction: Direction,
+    ) -> ScanReplicas {
         ScanReplicas {
             needed,
+            group,
             epoch,
             direction,
             outstanding: Vec::new(),
@@ -83,7 +93,7 @@ impl ScanReplicas {
 
     /// The failure to report if no replica can replace a failed one.
     pub(super) fn unavailable_failure(&self, members: &Membership) -> Failure {
-        let needed = replicas_per_key(members, self.needed);
+        let needed = replicas_per_key(members, self.needed, self.group);
         Failure::Unavailable {
             alive: needed - 1,
             needed,
@@ -122,10 +132,14 @@ impl ScanReplicas {
     ) -> Result<ScanSources, Failure> {
         let local_shards = core.shards.owners.shards();
         match &mut core.cluster {
-            Some(cluster) => {
-                choose_sources(&mut cluster.members, local_shards, self.needed, is_excluded)
-            }
-            None => Ok(ScanSources::standalone(local_shards)),
+            Some(cluster) => choose_sources(
+                &mut cluster.members,
+                local_shards,
+                self.needed,
+                self.group,
+                is_excluded,
+            ),
+            None => Ok(ScanSources::standalone(local_shards, self.group)),
         }
     }
 
@@ -200,22 +214,22 @@ impl ScanReplicas {
         let plan = members.scan_planners[0]
             .plan_replacements(&remainder.slices, &replicas)
             .map_err(|_| failure)?;
-        let sources = sources_of_plan(members, core.shards.owners.shards(), &plan);
+        let sources = sources_of_plan(members, core.shards.owners.shards(), &plan, self.group);
         merge.add_sources(sources, after);
         Ok(())
     }
 }
 
 /// Returns the number of replicas from which a scan reads each key. Within a zone that number may differ from slice to
-/// slice, and that of the first slice serves as an estimate.
-fn replicas_per_key(members: &Membership, needed: Required) -> u16 {
+/// slice, and that of the first slice serves as an estimate for a scan of all.
+fn replicas_per_key(members: &Membership, needed: Required, group: Option<PlacementHash>) -> u16 {
     match needed {
         Required::Global(acks) => acks.scaled(members.replication_factor()),
-        Required::LocalQuorum => {
-            members
-                .placement
-                .local_majority(0, Slice::of(0), members.config.me)
-        }
+        Required::LocalQuorum => members.placement.local_majority(
+            0,
+            group.map_or(Slice::of(0), PlacementHash::slice),
+            members.config.me,
+        ),
     }
 }
 
@@ -223,15 +237,22 @@ fn choose_sources(
     members: &mut Membership,
     local_shards: u16,
     needed: Required,
+    group: Option<PlacementHash>,
     is_excluded: impl Fn(NodeId) -> bool + Clone,
 ) -> Result<ScanSources, Failure> {
-    let plan = members.plan_scan(needed, is_excluded).map_err(|gap| {
+    let slice = group.map(PlacementHash::slice);
+    let plan = match slice {
+        Some(slice) => members.plan_slice_scan(slice, needed, is_excluded),
+        None => members.plan_scan(needed, is_excluded),
+    };
+    let plan = plan.map_err(|gap| {
         let is_in_zone = |slice| {
             members
                 .placement
                 .has_local_replica(slice, members.config.me)
         };
-        match needed == Required::LocalQuorum && !Slice::all().all(is_in_zone) {
+        let are_in_zone = || slice.map_or_else(|| Slice::all().all(is_in_zone), is_in_zone);
+        match needed == Required::LocalQuorum && !are_in_zone() {
             true => members.missing_local_replica(),
             false => Failure::Unavailable {
                 alive: gap.alive as u16,
@@ -240,8 +261,8 @@ fn choose_sources(
         }
     })?;
     Ok(ScanSources {
-        sources: sources_of_plan(members, local_shards, &plan),
-        replicas_per_key: replicas_per_key(members, needed)
+        sources: sources_of_plan(members, local_shards, &plan, group),
+        replicas_per_key: replicas_per_key(members, needed, group)
             + u16::from(members.placement.next.is_some()),
     })
 }

@@ -25,11 +25,9 @@ use super::{ClusterState, Coordinator};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::transaction::Item;
-use crate::base::hash::KeyHash;
 use crate::base::limits::TRANSACTIONS_PER_CORE_MAX;
 use crate::base::record::OwnedEntry;
 use crate::base::row_meta::TransactionId;
-use crate::base::slices::Slice;
 use crate::base::time::Instant;
 use crate::cluster::transaction::record::record_key;
 use crate::node::shards::Shards;
@@ -138,10 +136,10 @@ impl Coordinator {
     /// Returns a random record number, if possible one whose commits need not be forwarded to another core or member.
     fn local_record_number(&self) -> u64 {
         let is_local = |number: &u64| {
-            let hash = KeyHash::of(&record_key(*number));
+            let hash = self.shards.partitioner().hash(&record_key(*number));
             self.shards.owns(hash.shard(self.shards.owners.shards()))
                 && self.replicas().members.is_none_or(|it| {
-                    it.placement.replicas(Slice::of(hash.token())).first() == Some(&it.config.me)
+                    it.placement.replicas(hash.slice()).first() == Some(&it.config.me)
                 })
         };
         let mut rng = fastrand::Rng::with_seed(self.shards.rt.entropy());

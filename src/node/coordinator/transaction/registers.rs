@@ -12,7 +12,6 @@ use std::time::Duration;
 use super::record_pool::RecordPool;
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Effect, Proposal, TransactionStep};
-use crate::base::hash::KeyHash;
 use crate::base::limits::TRANSACTION_KEYS_IN_FLIGHT_MAX;
 use crate::base::notify::Notify;
 use crate::base::record::{Entry, OwnedEntry, Row, State};
@@ -117,7 +116,11 @@ impl Registers {
     pub(super) fn begin(&self, record: &Record<'_>) -> Operation<'_> {
         let (key, row) = (record_key(record.id.record), record.to_row());
         self.start(move |coordinator, reply_to| {
-            let shard = KeyHash::of(&key).shard(coordinator.shards.owners.shards());
+            let shard = coordinator
+                .shards
+                .partitioner()
+                .hash(&key)
+                .shard(coordinator.shards.owners.shards());
             let needed = Required::majority(coordinator.replicas().replication_factor());
             let rows = &mut [Row {
                 key: &key,

@@ -1,6 +1,7 @@
 //! Pure. What this node reports about itself when it accepts a handshake, and the reasons for which it rejects one.
 //! `membership::handshake` makes the decision.
 
+use crate::base::hash::partitioner::Partitioner;
 use crate::http::server::status::Status;
 
 /// The HTTP status with which a node is rejected because its identity is not that of a member, usually because it has
@@ -15,8 +16,9 @@ pub(crate) struct LocalIdentity {
     pub node_uuid: u128,
     pub cores: u16,
     pub shards: u16,
+    pub partitioner: Partitioner,
 
-    /// The topology from the settings, as text (`Topology::fields`).
+    /// The topology from the settings, as text (`Topology::fields`), with the group separator.
     pub fields: String,
 }
 

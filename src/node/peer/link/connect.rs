@@ -8,11 +8,13 @@
 //! - Anything else: the nodes disagree. The reason is logged once, and the link reconnects after a longer delay.
 
 use std::io;
+use std::rc::Rc;
 use std::time::Duration;
 
 use super::accept::WRONG_IDENTITY_STATUS;
 use super::peers::Peers;
 use super::state::{Handshake, Link, LinkEvent, LinkId, LinkState, describe_refusal};
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::HEAD_BYTES_MAX;
 use crate::base::time::Instant;
 use crate::cluster::failure_detector;
@@ -31,6 +33,7 @@ use crate::wire::hello::{
     Hello, HelloResponse, MAJORITY_LIST_SUFFIX, TOPOLOGY_MISMATCH_PREFIX, is_replaced,
     protocol_version, put_initiator_core, put_protocol_version,
 };
+use crate::wire::key_groups;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::frame;
 
@@ -48,11 +51,22 @@ impl Peers {
             to,
             node: self.node_uuid(),
             core,
-            topology: self.member_table.epoch.era,
+            topology: key_groups::topology_digest(self.partitioner(), self.member_table.epoch.era),
             fields: &self.identity.fields,
             nonce,
             secret: self.config.secret.is_some(),
         }
+    }
+
+    pub(crate) fn partitioner(&self) -> Partitioner {
+        self.identity.partitioner
+    }
+
+    /// Changes the partitioner of a node that waits to join, and thus has no links.
+    pub(crate) fn set_partitioner(&mut self, partitioner: Partitioner) {
+        let identity = Rc::make_mut(&mut self.identity);
+        identity.partitioner = partitioner;
+        identity.fields = key_groups::topology_text(partitioner, self.config.topology.fields());
     }
 
     /// Returns the identity of this node's data directory.

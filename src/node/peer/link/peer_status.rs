@@ -7,6 +7,7 @@ use super::peers::Peers;
 use super::state::Link;
 use crate::base::member::NodeId;
 use crate::base::slices::Slices;
+use crate::base::time::Instant;
 use crate::cluster::PeerState;
 use crate::node::shared::counters::{Metric, Snapshot};
 use crate::wire::epochs::Generation;
@@ -150,19 +151,26 @@ impl Peers {
         missing_locally: Option<&'a Slices>,
     ) -> impl Iterator<Item = (PeerState, Option<&'a Slices>)> + Clone + use<'a> {
         let (nodes, now) = ((0..self.peers.len() as u16).map(NodeId), self.rt.now());
-        nodes.map(move |node| {
-            let peer = &self.peers[node.index()];
-            let missing_slices = match node == self.config.me {
-                true => missing_locally,
-                false => peer.missing_slices.as_deref(),
-            };
-            match self.state(node) {
-                PeerState::Up if peer.avoid_scans_until > now => {
-                    (PeerState::Suspect, missing_slices)
-                }
-                state => (state, missing_slices),
-            }
-        })
+        nodes.map(move |node| self.scan_candidate(node, missing_locally, now))
+    }
+
+    /// Returns the item of [`Peers::scan_candidates`] for one node.
+    #[inline]
+    pub(in crate::node::peer) fn scan_candidate<'a>(
+        &'a self,
+        node: NodeId,
+        missing_locally: Option<&'a Slices>,
+        now: Instant,
+    ) -> (PeerState, Option<&'a Slices>) {
+        let peer = &self.peers[node.index()];
+        let missing_slices = match node == self.config.me {
+            true => missing_locally,
+            false => peer.missing_slices.as_deref(),
+        };
+        match self.state(node) {
+            PeerState::Up if peer.avoid_scans_until > now => (PeerState::Suspect, missing_slices),
+            state => (state, missing_slices),
+        }
     }
 
     /// Makes scans prefer other replicas to `node` for a while, because it has corrupt data somewhere. `node` may be

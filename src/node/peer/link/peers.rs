@@ -31,7 +31,8 @@ use super::accept::LocalIdentity;
 use super::state::{
     Link, LinkEvent, LinkId, LinkState, Peer, PeerResponse, RequestKind, RequestTag,
 };
-use crate::base::hash::{KeyHash, Map};
+use crate::base::hash::Map;
+use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::PEER_REQUESTS_MAX;
 use crate::base::member::NodeId;
 use crate::base::slab::Slab;
@@ -191,7 +192,7 @@ impl Peers {
     pub(crate) fn send(
         &mut self,
         node: NodeId,
-        hash: Option<KeyHash>,
+        hash: Option<PlacementHash>,
         request: RequestTag,
         message: &Message<'_>,
     ) -> Result<(), NotSent> {

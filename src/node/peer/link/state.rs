@@ -5,7 +5,7 @@
 
 use crate::base::changefeed::FeedResponse;
 use crate::base::condition::proposal::Verdict;
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::PlacementHash;
 use crate::base::member::NodeId;
 use crate::base::record::OwnedEntry;
 use crate::base::scan::Page;
@@ -259,7 +259,7 @@ impl Peer {
 
     /// Chooses the link for a key, and returns its index. This is the link to the core that owns the key or, if that
     /// link is not open, any open link. An owner's link that was not needed before is scheduled to connect.
-    pub(super) fn core_for(&mut self, hash: Option<KeyHash>) -> Option<usize> {
+    pub(super) fn core_for(&mut self, hash: Option<PlacementHash>) -> Option<usize> {
         let cores = self.links.len();
         if let Some(hash) = hash.filter(|_| self.shards > 0) {
             let shard = usize::from(hash.shard(self.shards));

@@ -23,7 +23,7 @@ use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 use crate::cluster::bootstrap::PendingRows;
 use crate::cluster::quorum::Required;
-use crate::cluster::scan_plan::{NoScanPlan, NodeSlices};
+use crate::cluster::scan_plan::{NoScanPlan, NodeSlices, readers_of_slice};
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::node::peer::log_messages::LogLine;
 use crate::node::shared::cluster_view::ClusterView;
@@ -123,6 +123,43 @@ impl Membership {
             }
         }
         Ok(all)
+    }
+
+    /// Like [`Membership::plan_scan`], for a single slice. Only its replicas need to be up.
+    pub(crate) fn plan_slice_scan(
+        &self,
+        slice: Slice,
+        required: Required,
+        is_excluded: impl Fn(NodeId) -> bool,
+    ) -> Result<Vec<NodeSlices>, NoScanPlan> {
+        let (placement, me, now) = (&self.placement, self.config.me, self.rt.now());
+        let missing_locally = self.bootstrap.incomplete_slices();
+        let mut plan = Vec::<NodeSlices>::new();
+        for (configuration, ring) in std::iter::once(&placement.ring)
+            .chain(&placement.next)
+            .enumerate()
+        {
+            let needed = match required {
+                Required::Global(acks) => acks.scaled(ring.replication_factor()),
+                Required::LocalQuorum => placement.local_majority(configuration, slice, me),
+            };
+            let candidates = ring.replicas(slice).iter().filter_map(|&node| {
+                let (state, missing) = self.peers.scan_candidate(node, missing_locally, now);
+                let is_unusable = is_excluded(node)
+                    || missing.is_some_and(|missing| missing.contains(slice))
+                    || configuration == 0 && placement.lost.contains(&node)
+                    || required == Required::LocalQuorum
+                        && !placement.is_local(configuration, node, me);
+                (!is_unusable).then(|| (node, state, self.peers.latencies.distance_of(node)))
+            });
+            for node in readers_of_slice(slice, needed.into(), me, candidates)? {
+                if plan.iter().all(|known| known.node != node) {
+                    let slices = [slice].into_iter().collect();
+                    plan.push(NodeSlices { node, slices });
+                }
+            }
+        }
+        Ok(plan)
     }
 
     /// Plans a watch: chooses one replica of the current configuration for each slice. `usable` says for each

@@ -10,10 +10,10 @@ use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 
 use crate::base::bugs::Bug;
-use crate::base::checksummed::{InvalidFile, NODE_FORMAT};
+use crate::base::checksummed::InvalidFile;
+use crate::base::checksummed::node_format::{NODE_FORMAT, NodeFields, has_voted, set_voted};
 use crate::base::slices::Slices;
 use crate::base::{bugs, checksummed};
 use crate::cluster::epoch::Epoch;
@@ -68,7 +68,7 @@ impl EpochFile {
             return Ok(content);
         }
         match read_node_file(rt, &dir.join(NODE_FILES[1])).await {
-            Ok(Some(line)) if line.get("format") == Some(&NODE_FORMAT.into()) => Err(BadFile {
+            Ok(Some(line)) if has_voted(&line) => Err(BadFile {
                 why: format!(
                     "{} is missing, and with it what this node has voted for",
                     path.display()
@@ -101,14 +101,7 @@ impl EpochFile {
         }
         rt.replace(&dir.join(FILE), &checksummed::encode(&content))
             .await?;
-        for path in NODE_FILES.map(|name| dir.join(name)) {
-            if let Some(mut line) = read_node_file(rt, &path).await?
-                && line.insert("format".to_owned(), NODE_FORMAT.into()) != Some(NODE_FORMAT.into())
-            {
-                rt.replace(&path, &checksummed::encode(&line)).await?;
-            }
-        }
-        Ok(())
+        update_node_files(rt, dir, |fields| set_voted(fields, true)).await
     }
 
     /// Returns the content after a `-reform` has discarded the cluster with the id `cluster_id`.
@@ -129,9 +122,25 @@ impl EpochFile {
     }
 }
 
+/// Changes `NODE.bak` and then `NODE`. `change` returns whether a file must be written.
+pub(crate) async fn update_node_files(
+    rt: &Rt,
+    dir: &Path,
+    change: impl Fn(&mut NodeFields) -> bool,
+) -> io::Result<()> {
+    for path in NODE_FILES.map(|name| dir.join(name)) {
+        if let Some(mut fields) = read_node_file(rt, &path).await?
+            && change(&mut fields)
+        {
+            rt.replace(&path, &checksummed::encode(&fields)).await?;
+        }
+    }
+    Ok(())
+}
+
 /// Reads the JSON object in `NODE` or its backup. Returns `None` if the file is missing or corrupt, which the next
 /// start repairs from the other file.
-async fn read_node_file(rt: &Rt, path: &Path) -> io::Result<Option<Map<String, Value>>> {
+async fn read_node_file(rt: &Rt, path: &Path) -> io::Result<Option<NodeFields>> {
     match rt.read_file(path).await {
         Ok(bytes) => Ok(checksummed::decode(&bytes, NODE_FORMAT).ok()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -2,6 +2,8 @@
 //! responses, and it checks the responses that arrive on outbound links.
 
 use super::Membership;
+use super::member_table::Role;
+use crate::base::hash::partitioner::Partitioner;
 use crate::http::fields;
 use crate::node::peer::link::accept::HandshakeRejection;
 use crate::node::peer::link::state::Handshake;
@@ -11,7 +13,7 @@ use crate::rt::net::Net;
 use crate::rt::tls::Binding;
 use crate::wire::hello::{Field, Hello};
 use crate::wire::proof::HandshakeContext;
-use crate::wire::{epochs, hello};
+use crate::wire::{epochs, hello, key_groups};
 
 impl Membership {
     /// Validates the header fields of another node's upgrade request. Returns the core that is to serve the connection,
@@ -31,6 +33,8 @@ impl Membership {
         );
         let seen_generation = epochs::seen_generation(pairs.iter().copied());
         let purged_ms = epochs::purged(pairs.iter().copied());
+        let partitioner =
+            key_groups::partitioner(pairs.iter().copied()).map_err(HandshakeRejection::Mismatch)?;
         let theirs = Hello::read_request(pairs)
             .map_err(|bad| HandshakeRejection::Mismatch(bad.to_string()))?;
         let (config, identity) = (&*self.config, &*self.peers.identity);
@@ -61,23 +65,42 @@ impl Membership {
             identity.shards,
             config.secret_for(binding).as_ref(),
         );
-        hello::put_protocol_version(&mut head);
-        epochs::put_epoch(&mut head, self.peers.member_table.epoch.number);
-        epochs::put_seen_generation(&mut head, self.peers.generation_of(theirs.from));
-        epochs::put_purged(&mut head, self.purge.stored.purged_ms);
-        if self.known_members.replaced.contains(theirs.from) {
-            hello::put_replaced(&mut head);
+        self.put_state(&mut head, theirs.from);
+        if is_rpc {
+            key_groups::put_partitioner(&mut head, self.partitioner_for(partitioner));
         }
         let inbound = InboundPeer {
             name: theirs.from.to_owned(),
             core: remote_core,
             is_legacy: predates_paxos,
             is_rpc,
+            partitioner,
             handshake: HandshakeContext::of(&theirs, &mine),
             unsent: SendBuffer::new(head),
             input: Vec::new(),
         };
         Ok((usize::from(core), inbound))
+    }
+
+    /// Adds the state of this node to its response to the node called `name`.
+    fn put_state(&self, head: &mut Vec<u8>, name: &str) {
+        hello::put_protocol_version(head);
+        epochs::put_epoch(head, self.peers.member_table.epoch.number);
+        epochs::put_seen_generation(head, self.peers.generation_of(name));
+        epochs::put_purged(head, self.purge.stored.purged_ms);
+        if self.known_members.replaced.contains(name) {
+            hello::put_replaced(head);
+        }
+    }
+
+    /// Returns the partitioner to report to the sender of an RPC. A node that waits to join without a group separator
+    /// reports the sender's, because it adopts that once the sender is authenticated.
+    fn partitioner_for(&self, theirs: Partitioner) -> Partitioner {
+        let own = self.peers.partitioner();
+        match self.peers.member_table.role == Role::Waiting && !own.has_groups() {
+            true => theirs,
+            false => own,
+        }
     }
 
     /// Checks whether the connecting node, which is in `epoch`, may open a link.

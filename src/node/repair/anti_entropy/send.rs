@@ -116,7 +116,12 @@ impl ReplicaRepair {
         let Some(driver) = &mut self.anti_entropy else {
             return;
         };
-        if driver.send_request(members, job.node, KeyHash::of(first.key), &message) {
+        if driver.send_request(
+            members,
+            job.node,
+            shards.partitioner().hash(first.key),
+            &message,
+        ) {
             let (rows, since) = (rows.len() as u64, shards.rt.now());
             driver.in_flight = InFlight::Writing { rows, upto, since };
         } else {

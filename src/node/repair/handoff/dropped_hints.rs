@@ -8,9 +8,8 @@
 //! other replicas, through read repair or anti-entropy.
 
 use super::{InFlight, ReplicaRepair};
-use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
-use crate::base::slices::{Slice, Slices};
+use crate::base::slices::Slices;
 use crate::base::time::millis;
 use crate::base::version::Version;
 use crate::node::peer::membership::Membership;
@@ -43,7 +42,7 @@ impl ReplicaRepair {
         shards.counters.add(Metric::HintsDropped, count);
         let target = self.target_mut(pair);
         for hint in &hints {
-            target.mark_dirty(Slice::of(KeyHash::of(&hint.key).token()), is_local);
+            target.mark_dirty(shards.partitioner().hash(&hint.key).slice(), is_local);
         }
         if is_local {
             return self.remove_hints(&shards.rt, pair, hints);

@@ -2,10 +2,8 @@
 //! target no longer replicates its slice is redirected to the current replicas.
 
 use super::{ReplicaRepair, ShardHints, TargetHandoff};
-use crate::base::hash::KeyHash;
 use crate::base::member::NodeId;
 use crate::base::record::OwnedRow;
-use crate::base::slices::Slice;
 use crate::cluster::PeerState;
 use crate::node::peer::membership::Membership;
 use crate::node::repair::hint_row::Hint;
@@ -70,7 +68,7 @@ impl ReplicaRepair {
         hints: &mut Vec<Hint>,
     ) -> bool {
         let (placement, slice) = (&members.placement, |hint: &Hint| {
-            Slice::of(KeyHash::of(&hint.key).token())
+            shards.partitioner().hash(&hint.key).slice()
         });
         let is_misdirected = |hint: &Hint| !placement.is_replica(slice(hint), node);
         if placement.number == 0 || !hints.iter().any(is_misdirected) {

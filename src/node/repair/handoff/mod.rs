@@ -26,7 +26,6 @@ use super::hint_row::{Hint, hint_bytes};
 use super::{ReplicaRepair, TaskResult};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::hash::KeyHash;
 use crate::base::limits::{
     FRAME_BODY_BYTES_MAX, HINT_BYTES_PER_MEMBER_MAX, KEY_BYTES_MAX, ROW_VALUE_BYTES_MAX,
 };
@@ -204,7 +203,7 @@ impl ReplicaRepair {
         let target = &mut hints.targets[node.index()];
         for row in rows {
             let entry = row.entry.as_entry();
-            let slice = Slice::of(KeyHash::of(&row.key).token());
+            let slice = shards.partitioner().hash(&row.key).slice();
             let bytes = hint_bytes(&row.key, &entry);
             // A member with a mismatch may have lost its data and may stay away for long, so its slices are marked as
             // dirty instead of keeping a hint for each row. If this node is not a replica of the slice, the hint is
@@ -256,7 +255,7 @@ impl ReplicaRepair {
     fn mark_lost_hints(&mut self, shards: &Shards, members: &Membership, shard_index: usize) {
         let mut lost: Vec<Lost> = Vec::new();
         let hints = &mut self.hints[shard_index];
-        hints.log.take_lost(&mut lost);
+        hints.log.drain_lost(shards.partitioner(), &mut lost);
         for Lost { target, slice } in &lost {
             hints.targets[target.index()].mark_dirty(*slice, *target == members.config.me);
         }
@@ -482,7 +481,7 @@ impl ReplicaRepair {
                 .apply_all(&rows, PromiseCheck::Ignore, reply_to)
                 .is_ok();
         }
-        let hash = rows.first().map(|row| KeyHash::of(row.key));
+        let hash = rows.first().map(|row| shards.partitioner().hash(row.key));
         let message = Message::Write { rows };
         let request = RequestKind::Handoff(shard_index).tag(sent);
         let sent = members.peers.send(node, hash, request, &message);

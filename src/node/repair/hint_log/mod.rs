@@ -9,7 +9,7 @@
 //!
 //! Invariants:
 //! * No request waits for a hint to become durable, because a hint does not count towards a quorum. A hint that does
-//!   not become durable is reported by [`HintLog::take_lost`], unless the process dies first.
+//!   not become durable is reported by `HintLog::drain_lost`, unless the process dies first.
 //! * A hint keeps the version of its write. The row that holds it gets a version from this log's own clock.
 //! * A batch sees every hint that was added before the batch began, so an empty batch means that no hint is left.
 //! * Nothing is on disk until the first hint creates the store. Hints that arrive during the creation wait in memory.
@@ -29,7 +29,7 @@ pub use self::open::{Damaged, Pending, folder_in_use};
 use super::hint_row::{
     DIRTY, END, HINTS, Hint, client_key, hint_format, hint_row, row_state, section, tag_of,
 };
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::member::NodeId;
 use crate::base::record::{Entry, OwnedEntry, Row, State};
 use crate::base::scan::{Page, ScanRange};
@@ -90,8 +90,8 @@ struct Inner {
     outcomes: BTreeMap<u64, Result<(), WriteRejected>>,
     /// The read position of each target, indexed by [`NodeId`].
     targets: Vec<Target>,
-    /// The hints that could not be made durable, until [`HintLog::take_lost`] collects them.
-    lost: Vec<Lost>,
+    /// The targets and row keys of the hints that could not be made durable, until they are reported.
+    lost: Vec<(NodeId, Vec<u8>)>,
 }
 
 /// The state of the store that holds the hints.
@@ -244,9 +244,12 @@ impl HintLog {
 
     /// Appends the hints that were lost since the last call to `into`. The caller must poll this, because nothing wakes
     /// it.
-    pub fn take_lost(&self, into: &mut Vec<Lost>) {
+    pub(crate) fn drain_lost(&self, partitioner: Partitioner, into: &mut Vec<Lost>) {
         self.process_completions();
-        into.append(&mut self.inner.borrow_mut().lost);
+        for (target, row) in self.inner.borrow_mut().lost.drain(..) {
+            let slice = partitioner.hash(client_key(&row)).slice();
+            into.push(Lost { target, slice });
+        }
     }
 
     /// Returns why the log has failed permanently, if it has. This must be treated like the failure of a shard.
@@ -517,8 +520,7 @@ impl Inner {
                 self.targets[target.index()].on_hint_visible(row);
             }
             (Some(WritePurpose::Hint { target, row }), Err(_)) => {
-                let slice = Slice::of(KeyHash::of(client_key(&row)).token());
-                self.lost.push(Lost { target, slice });
+                self.lost.push((target, row));
             }
             (Some(WritePurpose::Awaited), outcome) => {
                 self.outcomes.insert(ticket, outcome);

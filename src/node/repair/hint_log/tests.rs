@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use super::*;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::{KEY_BYTES_MAX, ROW_VALUE_BYTES_MAX};
 use crate::base::record::{OwnedEntry, OwnedState};
 use crate::base::row_meta::Metadata;
@@ -302,11 +303,15 @@ fn hints_refused_by_a_full_disk_are_reported_as_lost() {
                 rt.sleep(Duration::from_millis(1)).await;
             }
             wait_for_writes(&rt, &log).await;
-            log.take_lost(&mut lost);
+            log.drain_lost(Partitioner::UNGROUPED, &mut lost);
             let kept = all_hints(&log, B).await;
             assert!(accepted - lost.len() < 198, "{store_exists}");
             assert_eq!(kept.len() + lost.len(), accepted, "{store_exists}");
-            let slice = |n: u64| Slice::of(KeyHash::of(n.to_string().as_bytes()).token());
+            let slice = |n: u64| {
+                Partitioner::UNGROUPED
+                    .hash(n.to_string().as_bytes())
+                    .slice()
+            };
             let dirty: BTreeSet<Slice> = (2..200).map(slice).collect();
             assert!(
                 lost.iter()
@@ -321,7 +326,7 @@ fn hints_refused_by_a_full_disk_are_reported_as_lost() {
                 kept.len() + 1,
                 "{store_exists}"
             );
-            log.take_lost(&mut lost);
+            log.drain_lost(Partitioner::UNGROUPED, &mut lost);
             assert_eq!(kept.len() + lost.len(), accepted, "{store_exists}");
         });
     }

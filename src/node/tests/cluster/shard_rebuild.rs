@@ -5,7 +5,7 @@ use super::replication::{read_local, wait_for_peer_state, write};
 use super::*;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::Partitioner;
 
 const KEYS: usize = 60;
 /// The shard that the tests corrupt.
@@ -16,7 +16,7 @@ fn key(at: usize) -> String {
 }
 
 fn is_in_shard(key: &str) -> bool {
-    KeyHash::of(key.as_bytes()).shard(SHARDS) == SHARD
+    Partitioner::UNGROUPED.hash(key.as_bytes()).shard(SHARDS) == SHARD
 }
 
 /// Returns the paths and lengths of the shard's files whose paths contain `part`.

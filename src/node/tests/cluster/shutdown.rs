@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::{A, B, C, SETTLE_TIME, TestCluster, address, ip_of, put_with, with_majorities};
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::test_size::{seeds, sized};
 use crate::http::request::Method;
 use crate::node::tests::client::{Client, get, post, put};
@@ -335,13 +335,19 @@ fn double_shards(cluster: &TestCluster, node: u16) {
     };
     let rt = cluster.world.boot(ip_of(node), 1).remove(0);
     let written = cluster.world.run(&rt, async {
-        let mut old = OldShards::new(&rt, count, layout, Path::new("/scratch")).await?;
+        let mut old = OldShards::new(
+            &rt,
+            count,
+            Partitioner::UNGROUPED,
+            layout,
+            Path::new("/scratch"),
+        )
+        .await?;
         for shard in 0..count {
             old.load(&tree("/data", shard)).await?;
         }
         let new: Vec<NewShard> = (0..2 * count).map(new_shard).collect();
-        old.write(&new, |row| Some(KeyHash::of(row.key)), &mut |_| {})
-            .await
+        old.write(&new, |row| Some(row.key), &mut |_| {}).await
     });
     written.expect("nothing is damaged");
     cluster.world.kill(ip_of(node));

@@ -11,9 +11,8 @@ use super::replication::{read_local, wait_for_peer_state, write};
 use super::{A, B, C, SETTLE_TIME, TestCluster, fill, ip_of, put_with};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::member::NodeId;
-use crate::base::slices::Slice;
 use crate::base::test_size::seeds;
 use crate::cluster::ring::Ring;
 use crate::node::peer::purge_file;
@@ -383,7 +382,7 @@ fn a_pass_does_not_count_while_rows_remain_to_be_sent_after_a_change_of_peers() 
     cluster.replication_factor = 2;
     let ring = Ring::new(&cluster.config(A).cluster.expect("a member").topology);
     let leaves_a = |key: &String| {
-        let slice = Slice::of(KeyHash::of(key.as_bytes()).token());
+        let slice = Partitioner::UNGROUPED.hash(key.as_bytes()).slice();
         !ring.is_replica(slice, NodeId(A))
     };
     let key = (0..)

@@ -467,3 +467,21 @@ fn bad_queries_say_what_is_allowed() {
         ["begin", "end"]
     );
 }
+
+#[test]
+fn a_watch_within_a_group_needs_only_its_replica() {
+    let cluster = scans::key_groups::grouped("::", 1).started();
+    cluster.stop(C);
+    for group in scans::key_groups::readable_groups(&cluster) {
+        cluster.set(&format!("{group}a1"), "1");
+        let mut watch = cluster.open(B, &format!("/watch?prefix={group}a"), "");
+        assert_eq!(
+            watch.events(MOMENT),
+            ["begin", &format!("{group}a1=1"), "end"]
+        );
+        for name in ["b", "a2"] {
+            cluster.set(&format!("{group}{name}"), "2");
+        }
+        assert_eq!(watch.events(MOMENT), [format!("{group}a2=2")]);
+    }
+}

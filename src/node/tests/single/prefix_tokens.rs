@@ -49,7 +49,7 @@ fn by(token: &str, request: &str) -> String {
 /// Returns a valid cursor for any key, as a client could compute it.
 fn cursor(direction: u8, key: &str) -> String {
     let mut bytes = [&[direction], key.as_bytes()].concat();
-    bytes.extend((KeyHash::of(&bytes).token() as u32).to_le_bytes());
+    bytes.extend((KeyHash::of(&bytes).fingerprint() as u32).to_le_bytes());
     URL_SAFE_NO_PAD.encode(bytes)
 }
 

@@ -1,6 +1,7 @@
 //! Tests of the merge of one scan on a standalone node.
 
 use super::*;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::record::{Entry, State};
 use crate::base::version::Version;
 use crate::node::api::response::row_format::RowFormat;
@@ -32,7 +33,12 @@ fn new_scan(
         writer: RowFormat::Object.writer(),
         listing: None,
     };
-    ScanMerge::new(query, ScanSources::standalone(shards), 0)
+    ScanMerge::new(
+        Partitioner::UNGROUPED,
+        query,
+        ScanSources::standalone(shards, None),
+        0,
+    )
 }
 
 fn forward(bounds: [Option<Box<[u8]>>; 2], rows_max: Option<u64>, shards: u16) -> ScanMerge {

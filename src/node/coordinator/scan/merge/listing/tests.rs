@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::super::{PageRequest, ScanSources};
 use super::*;
-use crate::base::hash::KeyHash;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::member::NodeId;
 use crate::base::record::{Entry, State};
 use crate::base::scan::Page;
@@ -45,7 +45,8 @@ impl Replicas {
         let split = |all: &Replica| {
             let mut parts = vec![Replica::new(); shards.into()];
             for (key, row) in all {
-                parts[usize::from(KeyHash::of(key).shard(shards))].insert(key.clone(), *row);
+                parts[usize::from(Partitioner::UNGROUPED.hash(key).shard(shards))]
+                    .insert(key.clone(), *row);
             }
             parts
         };
@@ -129,7 +130,7 @@ impl Replicas {
             writer,
             listing: Some(Box::new(Listing::new(delimiter, prefix_writer))),
         };
-        let mut scan = ScanMerge::new(scan_query, self.sources(), 0);
+        let mut scan = ScanMerge::new(Partitioner::UNGROUPED, scan_query, self.sources(), 0);
         let (mut sent, mut out, mut requests) = (Vec::new(), Vec::new(), Vec::new());
         loop {
             let progress = scan.write(&mut out, query.bytes_max);

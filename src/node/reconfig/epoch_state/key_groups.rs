@@ -1,0 +1,58 @@
+//! Keeps nodes with different group separators apart, and gives a joining node the separator of its cluster.
+//!
+//! The node stores the separator before it answers the cluster's first RPC. No epoch can list it earlier, because only
+//! that answer reveals the identity of its directory.
+
+use super::EpochState;
+use crate::base::checksummed::node_format::set_separator;
+use crate::base::hash::partitioner::Partitioner;
+use crate::cluster::epoch_rpc::{EpochOp, EpochRequest};
+use crate::node::peer::membership::epoch_file::update_node_files;
+use crate::node::peer::membership::member_table::Role;
+use crate::node::reconfig::loop_request::LoopRequest;
+use crate::node::shared::epoch_msg::EpochMsg;
+
+impl EpochState {
+    /// Checks whether to answer a node with the partitioner `theirs`, and adopts that if this node waits to join.
+    pub(super) async fn agree_on_partitioner(
+        &self,
+        theirs: Partitioner,
+        request: &EpochRequest,
+    ) -> Result<(), String> {
+        let asks_to_join = matches!(request.wish, EpochOp::Join(_)) && request.epoch.number == 0;
+        if asks_to_join || theirs == self.partitioner.get() && self.is_partitioner_durable.get() {
+            return Ok(());
+        }
+        self.wait_for_core_reports().await;
+        self.lock_files().await;
+        let adopted = self.adopt_partitioner(theirs).await;
+        self.is_writing.set(false);
+        adopted
+    }
+
+    async fn adopt_partitioner(&self, theirs: Partitioner) -> Result<(), String> {
+        let own = self.partitioner.get();
+        let is_new = self.role() == Role::Waiting && self.sum(|it| it.data_bytes) == 0;
+        if own != theirs && (own.has_groups() || !is_new) {
+            return Err(format!(
+                "a node with {theirs} was turned away, because this data directory has {own}"
+            ));
+        }
+        // Even a write that fails may reach the disk, so no other separator is acceptable from now on.
+        self.partitioner.set(theirs);
+        self.is_partitioner_durable.set(false);
+        let written = update_node_files(&self.rt, &self.dir, |fields| {
+            set_separator(fields, theirs);
+            true
+        });
+        written
+            .await
+            .map_err(|error| format!("NODE cannot be written: {error}"))?;
+        self.is_partitioner_durable.set(true);
+        self.loop_requests
+            .push(LoopRequest::Broadcast(EpochMsg::SetPartitioner(theirs)));
+        self.logger
+            .info(&format!("this node takes {theirs} from the cluster"));
+        Ok(())
+    }
+}
