@@ -157,6 +157,7 @@ impl<'a> Request<'a> {
             fields: self.fields,
             body: self.body,
             has_range: false,
+            has_idempotency_key: false,
         }
     }
 }

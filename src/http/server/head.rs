@@ -41,7 +41,6 @@ pub(crate) struct Head<'a> {
     pub(crate) request: Request<'a>,
     pub(crate) framing: Framing,
     pub(crate) expects_continue: bool,
-    pub(crate) has_idempotency_key: bool,
 }
 
 /// A request line.
@@ -364,7 +363,6 @@ impl<'a> KnownHeaders<'a> {
         Ok(Head {
             framing,
             expects_continue: self.expects_continue && !line.http10,
-            has_idempotency_key: self.has_idempotency_key,
             request: Request {
                 method: line.method,
                 path: line.path,
@@ -385,6 +383,7 @@ impl<'a> KnownHeaders<'a> {
                 is_conditional: self.is_conditional,
                 is_encoded: self.is_encoded,
                 has_range: self.has_range,
+                has_idempotency_key: self.has_idempotency_key,
                 fields: b"",
                 body: b"",
             },

@@ -69,13 +69,6 @@ pub(crate) enum Next<'a> {
     Reject { reject: Reject },
 }
 
-/// What the parser knows about the header fields beyond [`Request`], so that they need not be searched again. The
-/// default value rules nothing out.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct FieldHints {
-    pub lacks_idempotency_key: bool,
-}
-
 /// What the parser is waiting for, which determines the timeout that applies to the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
@@ -139,16 +132,6 @@ impl Parser {
     /// Takes the next request off `input`: the bytes not consumed so far, with new ones behind them. Call it until it
     /// returns `NeedMore` or `Reject`; a request's slices live until the next call.
     pub(crate) fn next<'a>(&'a mut self, input: &'a [u8], body_limit: BodyLimitFn<'_>) -> Next<'a> {
-        self.next_with_hints(input, body_limit, &mut FieldHints::default())
-    }
-
-    /// Like [`Parser::next`], and also fills in `hints` if the head of the request is in `input`.
-    pub(crate) fn next_with_hints<'a>(
-        &'a mut self,
-        input: &'a [u8],
-        body_limit: BodyLimitFn<'_>,
-        hints: &mut FieldHints,
-    ) -> Next<'a> {
         if let Some(reject) = self.rejected {
             return Next::Reject { reject };
         }
@@ -181,10 +164,7 @@ impl Parser {
         (self.searched, self.line_start, self.blank_taken) = (0, 0, false);
         let (head_bytes, after) = input.split_at(found.head_bytes);
         match parse_fields(found.line, &head_bytes[found.line_bytes..]) {
-            Ok(head) => {
-                hints.lacks_idempotency_key = !head.has_idempotency_key;
-                self.after_head(head, blank_bytes, head_bytes, after, body_limit)
-            }
+            Ok(head) => self.after_head(head, blank_bytes, head_bytes, after, body_limit),
             Err(reject) => self.reject(reject),
         }
     }

@@ -67,6 +67,8 @@ pub(crate) struct Request<'a> {
     pub is_encoded: bool,
     /// Whether `fields` has a `Range`.
     pub has_range: bool,
+    /// Whether `fields` has an `Idempotency-Key`.
+    pub has_idempotency_key: bool,
     /// All header fields as they came, with the blank line; see `http::fields`.
     pub fields: &'a [u8],
     /// Whole, with chunks joined. Present for every method; GET has no use for it.
@@ -210,6 +212,7 @@ mod tests {
             is_conditional: false,
             is_encoded: false,
             has_range: false,
+            has_idempotency_key: false,
             fields: b"",
             body: b"",
         }

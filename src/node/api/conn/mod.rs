@@ -43,7 +43,7 @@ use crate::base::limits::{
     LINGER_TIMEOUT, WRITE_TIMEOUT,
 };
 use crate::base::time::Instant;
-use crate::http::server::parser::{FieldHints, Next, Parser, Phase};
+use crate::http::server::parser::{Next, Parser, Phase};
 use crate::http::server::request::Request;
 use crate::http::server::status::{Reject, Status};
 use crate::node::coordinator::outcome::Outcome;
@@ -314,8 +314,7 @@ impl Conn {
                     .set(limit.and_then(|bytes| NonZeroU32::new(bytes as u32)));
                 limit.map(|bytes| bytes.min(body_bytes_max))
             };
-            let (rest, mut hints) = (&input[used..], FieldHints::default());
-            match self.parser.next_with_hints(rest, &body_limit, &mut hints) {
+            match self.parser.next(&input[used..], &body_limit) {
                 Next::NeedMore { consumed } => {
                     self.cors = cors.get();
                     return used + consumed;
@@ -339,8 +338,7 @@ impl Conn {
                     options.frame.keep_alive &= !(context.stopping && is_last);
                     options.frame.cors = policy.cors_fields(request.origin);
                     let mut caller = request::Caller::default();
-                    let decoded =
-                        request::decode(&request, hints, policy, checks_host, &mut caller);
+                    let decoded = request::decode(&request, policy, checks_host, &mut caller);
                     let (responder, received) = (&mut self.responder, (&request, &caller));
                     match decoded {
                         Ok(Op::Peer) => {

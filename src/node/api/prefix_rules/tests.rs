@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::base::consistency::ConsistencyLevel::{All, Default as Unset, LocalQuorum, One, Quorum};
-use crate::http::server::parser::{FieldHints, Next, Parser};
+use crate::http::server::parser::{Next, Parser};
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::request::decode;
 use crate::node::api::request::op::Op;
@@ -27,7 +27,6 @@ fn check(request: &str, node: DefaultLevels, want: ConsistencyLevel) {
     };
     let mut op = decode(
         &request,
-        FieldHints::default(),
         &AccessPolicy::default(),
         false,
         &mut Default::default(),

@@ -28,7 +28,7 @@ use crate::base::text;
 use crate::base::version::Version;
 use crate::cluster::change::ChangeError;
 use crate::http::query::BadQuery;
-use crate::http::server::parser::{FieldHints, UNWANTED_BODY_BYTES_MAX};
+use crate::http::server::parser::UNWANTED_BODY_BYTES_MAX;
 use crate::http::server::request::{Method, Request};
 use crate::http::{fields, query};
 use crate::node::coordinator::batch::{BatchItem, Content};
@@ -108,13 +108,12 @@ pub(crate) fn body_limit(
 /// `auth::access_policy::is_own_host`).
 pub(crate) fn decode<'a, 'p>(
     request: &Request<'a>,
-    hints: FieldHints,
     policy: &'p AccessPolicy,
     checks_host: bool,
     caller: &mut Caller<'p>,
 ) -> Result<Op<'a>, ApiError> {
     let head = decode_head(request, policy, checks_host, caller)?;
-    let decoded = decode_body(request, hints, head);
+    let decoded = decode_body(request, head);
     if matches!(&decoded, Ok(Op::Transaction(it)) if it.writes()) {
         policy
             .tokens
@@ -128,12 +127,8 @@ pub(crate) fn decode<'a, 'p>(
 
 /// Completes the operation of a decoded head with the body of the request.
 #[inline]
-fn decode_body<'a>(
-    request: &Request<'a>,
-    hints: FieldHints,
-    head: DecodedHead<'a>,
-) -> Result<Op<'a>, ApiError> {
-    let key_fields = (!hints.lacks_idempotency_key).then_some(request.fields);
+fn decode_body<'a>(request: &Request<'a>, head: DecodedHead<'a>) -> Result<Op<'a>, ApiError> {
+    let key_fields = request.has_idempotency_key.then_some(request.fields);
     match head {
         DecodedHead::Complete(op) => Ok(op),
         DecodedHead::WithoutBody(op) => Ok(update_query::check_no_body(request).map(|()| op)?),

@@ -14,13 +14,11 @@ fn decode_to_text(text: &str) -> String {
         origins: vec![Origin::new("https://app.example")],
         tokens: Tokens::default(),
     };
-    let mut hints = FieldHints::default();
-    match parser.next_with_hints(
+    match parser.next(
         bytes.as_bytes(),
         &|head| body_limit(head, &policy, false),
-        &mut hints,
     ) {
-        Next::Request { request, .. } => match decode(&request, hints, &policy, true, &mut Caller::default()) {
+        Next::Request { request, .. } => match decode(&request, &policy, true, &mut Caller::default()) {
             Ok(op) => format!("{op:?}")
                 .replace(
                     ", expiry: None, condition: None, if_present: false, keeps_expiry: false, any_of: [], idempotency_key: None",

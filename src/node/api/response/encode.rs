@@ -246,13 +246,13 @@ impl Encoder {
             ContentType::Bytes
         };
         let tag = ETag::of(version);
-        let [version_field, quoted] = tag.fields();
+        let [version_field, (_, quoted)] = tag.fields();
         let ttl_seconds = expires_at_ms.flatten().map(|ms| self.seconds_until(ms));
         let extra = [
             (TTL_FIELD, ttl_seconds.as_deref().unwrap_or("").as_bytes()),
             version_field,
-            quoted,
-            ("Accept-Ranges", b"bytes"),
+            // As part of a name, the constant field is copied without a check of each byte.
+            ("Accept-Ranges: bytes\r\nETag", quoted),
         ];
         let status = match options
             .if_none_match
@@ -261,8 +261,7 @@ impl Encoder {
             true => Status::NotModified,
             false => Status::Ok,
         };
-        let extra =
-            &extra[usize::from(ttl_seconds.is_none())..2 + 2 * usize::from(options.has_etag)];
+        let extra = &extra[usize::from(ttl_seconds.is_none())..2 + usize::from(options.has_etag)];
         if let (Some(range), Status::Ok) = (options.range, status) {
             return self.partial(out, options, range, kind, extra, value);
         }

@@ -3,7 +3,7 @@
 use super::super::routes::ROUTES;
 use super::super::{Caller, body_limit, decode};
 use super::*;
-use crate::http::server::parser::{FieldHints, Next, Parser};
+use crate::http::server::parser::{Next, Parser};
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::auth::tokens::Right;
 
@@ -84,14 +84,8 @@ fn outcome(line: &str, body: &str, token: &str, right: Right) -> &'static str {
     else {
         panic!("{line} is not a request");
     };
-    decode(
-        &request,
-        FieldHints::default(),
-        &policy,
-        false,
-        &mut Caller::default(),
-    )
-    .map_or_else(|error| error.problem().code, |_| "ok")
+    decode(&request, &policy, false, &mut Caller::default())
+        .map_or_else(|error| error.problem().code, |_| "ok")
 }
 
 #[test]
