@@ -122,16 +122,16 @@ pub(super) struct ReplyWriter<'a> {
     /// The name of the requesting member.
     pub name: &'a str,
     out: &'a mut Vec<u8>,
-    is_legacy: bool,
+    protocol_version: u16,
 }
 
 impl ReplyWriter<'_> {
-    /// Appends the reply. A peer that would misread row metadata gets a refusal instead of a message that has any.
+    /// Appends the reply. A peer that would misread it gets a refusal instead.
     pub(super) fn send(&mut self, message: &Message<'_>) {
         let refused = Message::Refused {
             why: RefusalReason::Unreadable,
         };
-        let is_misread = self.is_legacy && message.has_row_meta();
+        let is_misread = message.is_too_new_for(self.protocol_version);
         frame::put(
             self.out,
             self.request_id.id,
@@ -253,7 +253,7 @@ impl InboundLink {
             },
             name: &self.peer.name,
             out: self.peer.unsent.tail(),
-            is_legacy: self.peer.is_legacy,
+            protocol_version: self.peer.protocol_version,
         }
     }
 

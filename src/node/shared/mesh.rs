@@ -382,8 +382,7 @@ pub(crate) struct InboundPeer {
     pub name: String,
     /// The peer's core that opened the connection, or `None` if its release does not send that.
     pub core: Option<u16>,
-    /// True if the peer runs a release that would misread rows with metadata.
-    pub is_legacy: bool,
+    pub protocol_version: u16,
     /// True if the connection carries a single membership RPC. The caller need not be a member.
     pub is_rpc: bool,
     /// The partitioner of the caller, if the connection carries an RPC.

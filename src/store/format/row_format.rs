@@ -1,7 +1,7 @@
 //! Pure. What a program must know to read the rows of a shard. The manifest's format number records it before the first
 //! such row is written, so that an older program refuses the shard instead of misreading it.
 
-use crate::base::record::{Row, is_reserved_key};
+use crate::base::record::Row;
 
 /// The kinds of rows that a shard may hold. Each format includes the earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,8 +19,7 @@ impl RowFormat {
     /// Returns the oldest format that allows `row`.
     #[inline]
     pub(crate) fn of(row: &Row<'_>) -> RowFormat {
-        // Released programs can store a tombstone under any key.
-        if is_reserved_key(row.key) && !row.entry.is_deletion() || row.entry.intent().is_some() {
+        if row.is_transactional() {
             RowFormat::Transactions
         } else if row.entry.version.has_meta() {
             RowFormat::Metadata

@@ -54,7 +54,7 @@ use crate::wire::codec::{
     ABSENT, ROW_BYTES_MIN, put_entry, put_rows, read_array, read_bound, read_entry, read_flags,
     read_key, read_rows, read_slices, read_version,
 };
-use crate::wire::hello::PROTOCOL_VERSION_PAXOS;
+use crate::wire::hello::{PROTOCOL_VERSION_PAXOS, PROTOCOL_VERSION_TRANSACTIONS};
 use crate::wire::proof::Mac;
 
 pub use crate::wire::codec::Malformed;
@@ -221,7 +221,28 @@ impl<'a> Message<'a> {
             Message::Paxos(PaxosMessage::Cas { proposal, .. }) => {
                 cas::Upgrade::needed_for(proposal).is_some_and(|it| version < it.protocol_version)
             }
-            _ => version < PROTOCOL_VERSION_PAXOS && self.has_row_meta(),
+            _ if version >= PROTOCOL_VERSION_TRANSACTIONS => false,
+            _ => {
+                self.has_transaction_rows()
+                    || version < PROTOCOL_VERSION_PAXOS && self.has_row_meta()
+            }
+        }
+    }
+
+    /// True if the message contains an intent or a record. Those can exist although a member is too old for them, if it
+    /// has been down since the others started, or has joined later.
+    fn has_transaction_rows(&self) -> bool {
+        match self {
+            Message::Write { rows }
+            | Message::Page { rows, .. }
+            | Message::Paxos(PaxosMessage::Accept { rows }) => {
+                rows.iter().any(Row::is_transactional)
+            }
+            Message::Watch(WatchMessage::FeedResponse(changes)) => {
+                changes.rows.iter().any(|row| row.is_transactional())
+            }
+            Message::Got { entry } => entry.is_some_and(|entry| entry.intent().is_some()),
+            _ => false,
         }
     }
 

@@ -4,6 +4,7 @@ use super::*;
 use crate::base::codec::put_varint;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::base::record::State;
+use crate::base::row_meta::Metadata;
 use crate::base::version::WALL_MS_MAX;
 use crate::wire::codec::{DELETED, LIVE, read_count};
 
@@ -283,4 +284,35 @@ fn the_longest_row_fits_a_frame() {
         omits_dead_rows: false,
     };
     assert!(body(&page).len() <= FRAME_BODY_BYTES_MAX);
+}
+
+#[test]
+fn an_older_member_is_sent_no_intent_and_no_record() {
+    let version = Version::at_ms(1);
+    let [plain, locked] = [Metadata::default(), Metadata::locked(version)]
+        .map(|it| it.wrap(version, State::text("v")));
+    for (key, entry, is_new) in [
+        (&b"k"[..], &plain, false),
+        (b"k", &locked, true),
+        (&[0xff; 9], &plain, true),
+    ] {
+        let rows = || {
+            vec![Row {
+                key,
+                entry: entry.as_entry(),
+            }]
+        };
+        for message in [
+            Message::Write { rows: rows() },
+            Message::Paxos(PaxosMessage::Accept { rows: rows() }),
+        ] {
+            assert_eq!([7, 8].map(|it| message.is_too_new_for(it)), [is_new, false]);
+        }
+    }
+    assert!(
+        Message::Got {
+            entry: Some(locked.as_entry())
+        }
+        .is_too_new_for(7)
+    );
 }

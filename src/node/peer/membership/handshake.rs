@@ -25,8 +25,7 @@ impl Membership {
     ) -> Result<(usize, InboundPeer), HandshakeRejection> {
         let pairs = fields::pairs(request_fields);
         let remote_core = hello::initiator_core(pairs.iter().copied());
-        let predates_paxos =
-            hello::protocol_version(pairs.iter().copied()) < hello::PROTOCOL_VERSION_PAXOS;
+        let protocol_version = hello::protocol_version(pairs.iter().copied());
         let (is_rpc, epoch) = (
             epochs::is_rpc(pairs.iter().copied()),
             epochs::epoch(pairs.iter().copied()),
@@ -72,7 +71,7 @@ impl Membership {
         let inbound = InboundPeer {
             name: theirs.from.to_owned(),
             core: remote_core,
-            is_legacy: predates_paxos,
+            protocol_version,
             is_rpc,
             partitioner,
             handshake: HandshakeContext::of(&theirs, &mine),
