@@ -31,12 +31,12 @@ use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::mesh::Failure;
 use crate::rt::memory_pool::Grant;
 
-/// After this many attempts, a transaction also locks the keys that it only reads, and has priority over those that
+/// After this many conflicts, a transaction also locks the keys that it only reads, and has priority over those that
 /// arrived later. If every retry had priority, each would abort further transactions.
 const OPTIMISTIC_ATTEMPTS: u32 = 2;
 /// The number of attempts in which a record key whose replicas fail is replaced by another.
 const RECORD_KEYS_TRIED_MAX: u32 = 4;
-/// The upper bound of the random pause before an attempt grows by this much with each.
+/// The upper bound of the random pause after a conflict grows by this much with each.
 const BACKOFF_STEP_US: u64 = 500;
 
 /// A client's transaction, across its attempts.
@@ -51,6 +51,8 @@ pub(super) struct Transaction {
     /// False if the node cannot write, so that a transaction which only reads has to do without locks.
     may_lock_reads: bool,
     failed_attempts: u32,
+    /// The number of those that have met a conflict.
+    conflicts: u32,
     arrived_ms: u64,
     skew_ms: i64,
 }
@@ -67,7 +69,6 @@ struct Attempt<'a> {
     to_unlock: Vec<usize>,
     /// False if the record must stay until the finisher has dealt with it.
     may_reuse_record: bool,
-    read_bytes: usize,
     read_memory: Vec<Grant>,
 }
 
@@ -125,6 +126,7 @@ impl Transaction {
             record: Some(record),
             may_lock_reads: coordinator.replicas().may_propose(),
             failed_attempts: 0,
+            conflicts: 0,
             arrived_ms: coordinator.shards.now_ms(),
             skew_ms: coordinator.shards.skew_ms.unwrap_or(0),
         }
@@ -135,38 +137,46 @@ impl Transaction {
         let (rt, request_id) = (&registers.rt, self.request_id);
         let hold_deadline = rt.now() + TRANSACTION_HOLD_WAIT_MAX;
         let mut deadline = rt.now() + registers.timeout;
-        loop {
+        let outcome = loop {
             let locks = self.items_to_lock();
-            let may_wait = || rt.now() < hold_deadline && !rt.stop().is_raised();
-            while !locks.is_empty() && registers.is_held() && may_wait() {
+            let may_wait = |until| rt.now() < until && !rt.stop().is_raised();
+            while !locks.is_empty() && registers.is_held() && may_wait(hold_deadline) {
                 rt.sleep(RETRY_PAUSE).await;
                 deadline = rt.now() + registers.timeout;
             }
             let mut attempt = Attempt::new(registers, &mut self, locks);
-            let outcome = match attempt.run().await {
-                Ok(results) => Some(Outcome::Transaction(Ok(results))),
-                Err(Stop::Declined(why)) => Some(Outcome::Transaction(Err(why))),
-                Err(Stop::Retry(_)) if rt.now() < deadline => None,
-                Err(Stop::Retry(why) | Stop::Failed(why)) => Some(Outcome::Failed(why)),
-                Err(Stop::Unknown) => Some(Outcome::Failed(Failure::Undecided)),
-            };
+            let result = attempt.run().await;
             // The client's next write must not race with the removal of the intents, which could undo it.
             attempt.clean_up().await;
-            if let Some(outcome) = outcome {
-                self.record
-                    .into_iter()
-                    .for_each(|it| registers.records.put_back(it));
-                return registers.call(move |it| it.outcomes.push((request_id, outcome)));
+            match result {
+                Ok(results) => break Outcome::Transaction(Ok(results)),
+                Err(Stop::Declined(why)) => break Outcome::Transaction(Err(why)),
+                Err(Stop::Retry(why)) if may_wait(deadline) => self.back_off(registers, why).await,
+                Err(Stop::Retry(why) | Stop::Failed(why)) => break Outcome::Failed(why),
+                Err(Stop::Unknown) => break Outcome::Failed(Failure::Undecided),
             }
-            self.failed_attempts += 1;
-            registers.counters.count(Metric::TransactionRetries);
-            let pause_us = rt.entropy() % (BACKOFF_STEP_US * u64::from(self.failed_attempts));
-            rt.sleep(Duration::from_micros(1 + pause_us)).await;
+        };
+        if let Some(record) = self.record {
+            registers.records.put_back(record);
         }
+        registers.call(move |it| it.outcomes.push((request_id, outcome)));
+    }
+
+    /// Counts a failed attempt, and waits before the next: briefly after a conflict, and longer after an overload.
+    async fn back_off(&mut self, registers: &Registers, why: Failure) {
+        registers.counters.count(Metric::TransactionRetries);
+        self.failed_attempts += 1;
+        let mut pause = RETRY_PAUSE * self.failed_attempts;
+        if why == Failure::Contended {
+            self.conflicts += 1;
+            let bound_us = BACKOFF_STEP_US * u64::from(self.conflicts);
+            pause = Duration::from_micros(1 + registers.rt.entropy() % bound_us);
+        }
+        registers.rt.sleep(pause).await;
     }
 
     fn items_to_lock(&self) -> Vec<usize> {
-        let locks_reads = self.may_lock_reads && self.failed_attempts >= OPTIMISTIC_ATTEMPTS;
+        let locks_reads = self.may_lock_reads && self.conflicts >= OPTIMISTIC_ATTEMPTS;
         (0..self.items.len())
             .filter(|at| {
                 self.items[*at].write.is_some() || locks_reads && self.is_worth_locking[*at]
@@ -201,7 +211,7 @@ impl<'a> Attempt<'a> {
         transaction: &'a mut Transaction,
         locks: Vec<usize>,
     ) -> Attempt<'a> {
-        let started_ms = match transaction.failed_attempts < OPTIMISTIC_ATTEMPTS {
+        let started_ms = match transaction.conflicts < OPTIMISTIC_ATTEMPTS {
             true => transaction.now_ms(registers),
             false => transaction.arrived_ms,
         };
@@ -217,7 +227,6 @@ impl<'a> Attempt<'a> {
             locks,
             to_unlock: Vec::new(),
             may_reuse_record: true,
-            read_bytes: 0,
             read_memory: Vec::new(),
         }
     }
@@ -226,8 +235,8 @@ impl<'a> Attempt<'a> {
         let (registers, is_record_late) = (self.registers, bugs::is_active(Bug::RecordBesideLocks));
         if let [item @ Item { write: None, .. }] = &self.transaction.items[..] {
             // One read is a snapshot by itself.
-            let row = registers.read(&item.key).await?;
             let now_ms = self.transaction.now_ms(registers);
+            let row = registers.read(&item.key).await?;
             let evaluated = evaluate(item, &CurrentRow::of(row.as_ref(), now_ms), now_ms);
             return Ok(vec![evaluated.map_err(rejected(0))?.result]);
         }
@@ -283,10 +292,13 @@ impl<'a> Attempt<'a> {
         let unlocked: Vec<usize> = (0..items.len())
             .filter(|at| self.locks.binary_search(at).is_err())
             .collect();
+        // A later time could find a value expired that has been renewed since its row was read.
+        let (now_ms, mut read_bytes) = (self.transaction.now_ms(registers), 0);
         for wave in waves(&unlocked, |at| registers.read(&items[*at].key)) {
             for (&at, read) in wave {
                 let (item, row) = (&items[at], read.await?);
-                let row = CurrentRow::of(row.as_ref(), self.transaction.now_ms(registers));
+                let row = CurrentRow::of(row.as_ref(), now_ms);
+                count_read(&mut read_bytes, item, &row)?;
                 row.check(item.condition, item.if_present, Effect::Replace)
                     .map_err(rejected(at))?;
                 expected[at] = Expected::unchanged(&row);
@@ -321,6 +333,8 @@ impl<'a> Attempt<'a> {
                 if failed.is_none_or(Failure::may_have_applied) {
                     self.to_unlock.push(at);
                 }
+                // A lock that is still under way leaves an intent, which only the record leads to.
+                self.may_reuse_record &= !failed.is_some_and(Failure::may_have_applied);
                 failure = failure.or(failed);
             }
             failure.map_or(Ok(()), Err)?;
@@ -332,7 +346,7 @@ impl<'a> Attempt<'a> {
     /// Reads every key again, and evaluates its item. The transaction takes effect at the beginning of this step.
     async fn validate(&mut self, expected: &[Expected]) -> Result<Vec<Evaluated>, Stop> {
         let (registers, mut evaluated) = (self.registers, Vec::with_capacity(expected.len()));
-        let now_ms = self.transaction.now_ms(registers);
+        let (now_ms, mut read_bytes) = (self.transaction.now_ms(registers), 0);
         for wave in waves(&self.transaction.items, |item| registers.peek(&item.key)) {
             for (item, read) in wave {
                 let (at, row) = (evaluated.len(), read.await?);
@@ -340,15 +354,8 @@ impl<'a> Attempt<'a> {
                 if !expected[at].is_met_by(&row) {
                     return Err(CONFLICT);
                 }
-                let bytes = row
-                    .value()
-                    .filter(|_| item.write.is_none())
-                    .map_or(0, <[u8]>::len);
-                self.read_bytes += bytes;
-                if self.read_bytes > TRANSACTION_READ_BYTES_MAX {
-                    return Err(Stop::Declined(Declined::ReadsTooLarge));
-                }
-                if bytes > 0 && self.read_bytes > SMALL_REQUEST_BYTES_MAX {
+                let bytes = count_read(&mut read_bytes, item, &row)?;
+                if bytes > 0 && read_bytes > SMALL_REQUEST_BYTES_MAX {
                     let grant = registers.rt.memory_pool().take(bytes as u64);
                     self.read_memory.push(grant.ok_or(Failure::Busy)?);
                 }
@@ -414,6 +421,19 @@ impl<'a> Attempt<'a> {
             true => Ok(()),
             false => Err(CONFLICT),
         }
+    }
+}
+
+/// Adds the length of the value that an item returns to `total`, and returns that length.
+fn count_read(total: &mut usize, item: &Item, row: &CurrentRow<'_>) -> Result<usize, Stop> {
+    let value = row
+        .value()
+        .filter(|_| item.write.is_none())
+        .unwrap_or_default();
+    *total += value.len();
+    match *total <= TRANSACTION_READ_BYTES_MAX {
+        true => Ok(value.len()),
+        false => Err(Stop::Declined(Declined::ReadsTooLarge)),
     }
 }
 

@@ -23,7 +23,7 @@ use crate::node::shared::mesh::Failure;
 /// The interval at which a core lists the records in its shards.
 pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of records that one core finishes at a time. The others wait for the next sweep.
-const FINISHING_MAX: usize = 256;
+const FINISHING_MAX: usize = 512;
 
 /// The key and the stored version of each record in the shards of a core.
 type LocalRecords = Vec<(Box<[u8]>, Version)>;
@@ -38,21 +38,23 @@ pub(super) struct Finisher {
 }
 
 impl Finisher {
-    /// Returns the keys of the records that have not changed for longer than `idle_max`, and are not being finished.
+    /// Returns the records that have not changed for longer than `idle_max`, and are not being finished.
     fn take_idle(
         &mut self,
         records: LocalRecords,
         now: Instant,
         idle_max: Duration,
-    ) -> Vec<Box<[u8]>> {
+    ) -> LocalRecords {
         let (earlier, mut idle) = (std::mem::take(&mut self.seen), Vec::new());
         for record in records {
-            let since = earlier.get(&record).copied().unwrap_or(now);
+            let mut since = earlier.get(&record).copied().unwrap_or(now);
             if now.since(since) > idle_max
                 && self.finishing.len() < FINISHING_MAX
                 && self.finishing.insert(record.0.clone())
             {
-                idle.push(record.0.clone());
+                idle.push(record.clone());
+                // If it cannot be finished, the others get their turn first.
+                since = now;
             }
             self.seen.insert(record, since);
         }
@@ -86,10 +88,10 @@ impl Coordinator {
             .set(Metric::TransactionRecords, records.len() as u64);
         transactions.finisher.is_sweeping = false;
         let idle_max = transactions.registers.timeout + SWEEP_INTERVAL / 2;
-        for key in transactions.finisher.take_idle(records, now, idle_max) {
+        for (key, version) in transactions.finisher.take_idle(records, now, idle_max) {
             let work = async move |registers: &Registers| {
-                // After a failure, the next sweep finds the record again.
-                finish(registers, &key).await.ok();
+                // After a failure, a later sweep finds the record again.
+                finish(registers, &key, version).await.ok();
                 key
             };
             transactions.spawn(work, |it, key| {
@@ -155,9 +157,10 @@ pub(super) async fn resolve_intent(
     resolve_remaining(registers, id, &[Lock { key, new_row }]).await
 }
 
-/// Finishes and releases the record under `key`.
-async fn finish(registers: &Registers, key: &[u8]) -> Result<(), Failure> {
-    let mut row = registers.peek(key).await?;
+/// Finishes and releases the record under `key`, whose local row has been idle at version `idle`.
+async fn finish(registers: &Registers, key: &[u8], idle: Version) -> Result<(), Failure> {
+    // A stale replica must not abort the transaction that uses the key now. The replicas with the newer row judge it.
+    let mut row = registers.peek(key).await?.filter(|row| row.version <= idle);
     let record = row.as_ref().and_then(|it| Record::of_row(it.as_entry()));
     let Some((id, state)) = record.map(|it| (it.id, it.state)) else {
         return Ok(());

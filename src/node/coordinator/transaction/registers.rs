@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::record_pool::RecordPool;
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Effect, Proposal, TransactionStep};
-use crate::base::limits::TRANSACTION_KEYS_IN_FLIGHT_MAX;
+use crate::base::limits::{SMALL_REQUEST_BYTES_MAX, TRANSACTION_KEYS_IN_FLIGHT_MAX};
 use crate::base::notify::Notify;
 use crate::base::record::{Entry, OwnedEntry, Row, State};
 use crate::base::row_meta::TransactionId;
@@ -27,6 +27,7 @@ use crate::node::shared::counters::Counters;
 use crate::node::shared::mailbox::{Mailbox, ReplyTo};
 use crate::node::shared::mesh::{CasRequest, Failure, Reply};
 use crate::rt::Rt;
+use crate::rt::memory_pool::Grant;
 
 /// The number of replicas for a step that needs only a majority, to which the proposer raises any smaller number.
 pub(super) const MAJORITY: u16 = 0;
@@ -55,7 +56,17 @@ pub(super) struct Registers {
     /// The end of a backup's hold.
     pub held_until: Cell<Option<Instant>>,
     pub calls: Mailbox<Call>,
-    operations: RefCell<Slab<(Option<OperationResult>, Notify)>>,
+    operations: RefCell<Slab<Slot>>,
+}
+
+/// The state of an [`Operation`].
+#[derive(Default)]
+struct Slot {
+    is_read: bool,
+    result: Option<OperationResult>,
+    /// The memory of a large row that has been read, until the task takes it.
+    memory: Option<Grant>,
+    finished: Notify,
 }
 
 /// An operation in flight. If it is dropped, it goes on and its result is ignored.
@@ -115,7 +126,7 @@ impl Registers {
     /// Writes a pending record to a majority.
     pub(super) fn begin(&self, record: &Record<'_>) -> Operation<'_> {
         let (key, row) = (record_key(record.id.record), record.to_row());
-        self.start(move |coordinator, reply_to| {
+        self.start(false, move |coordinator, reply_to| {
             let shard = coordinator
                 .shards
                 .partitioner()
@@ -222,14 +233,22 @@ impl Registers {
     }
 
     pub(super) fn on_reply(&self, ticket: u64, reply: Reply) {
-        if let Some((result, notify)) = self.operations.borrow_mut().get_mut(ticket) {
-            *result = Some(match reply {
+        if let Some(slot) = self.operations.borrow_mut().get_mut(ticket) {
+            let length = |row: &OwnedEntry| row.as_entry().value().map_or(0, <[u8]>::len);
+            slot.result = Some(match reply {
+                // Only a read may be refused here, because `Busy` says that nothing has happened.
+                Reply::Got(Ok(Some(row)))
+                    if slot.is_read && length(&row) > SMALL_REQUEST_BYTES_MAX =>
+                {
+                    slot.memory = self.rt.memory_pool().take(length(&row) as u64);
+                    slot.memory.as_ref().map(|_| Some(row)).ok_or(Failure::Busy)
+                }
                 Reply::Got(row) => row,
                 Reply::Written(written) => written.map(|_| None),
                 Reply::Verdict(verdict) if verdict.result.is_ok() => Ok(None),
                 _ => Err(Failure::Undecided),
             });
-            notify.notify();
+            slot.finished.notify();
         }
     }
 
@@ -261,11 +280,20 @@ impl Registers {
             ..Proposal::replace(condition, needed, change)
         };
         let request = CasRequest::new(key.into(), proposal);
-        self.start(|coordinator, reply_to| coordinator.start_cas(reply_to, request))
+        self.start(condition == Condition::Never, |coordinator, reply_to| {
+            coordinator.start_cas(reply_to, request)
+        })
     }
 
-    fn start(&self, start: impl FnOnce(&mut Coordinator, ReplyTo) + 'static) -> Operation<'_> {
-        let ticket = self.operations.borrow_mut().insert(Default::default());
+    fn start(
+        &self,
+        is_read: bool,
+        start: impl FnOnce(&mut Coordinator, ReplyTo) + 'static,
+    ) -> Operation<'_> {
+        let ticket = self.operations.borrow_mut().insert(Slot {
+            is_read,
+            ..Slot::default()
+        });
         self.call(move |coordinator| start(coordinator, ReplyTo::Transaction(ticket)));
         Operation {
             registers: self,
@@ -288,11 +316,13 @@ impl Future for Operation<'_> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<OperationResult> {
         let mut operations = self.registers.operations.borrow_mut();
-        let (result, notify) = operations
+        let Slot {
+            result, finished, ..
+        } = operations
             .get_mut(self.ticket)
             .expect("kept until the drop");
         if result.is_none() {
-            notify.register(cx);
+            finished.register(cx);
         }
         result.take().map_or(Poll::Pending, Poll::Ready)
     }

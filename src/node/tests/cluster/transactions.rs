@@ -160,9 +160,19 @@ fn the_other_replicas_finish_the_transaction_of_a_dead_coordinator() {
 fn a_restarted_node_finishes_its_transactions_and_reads_see_them_whole_at_once() {
     kill_coordinator_at_each_step(standalone, |it| {
         boot_standalone(it, MemoryPool::default().size());
+        // The lease is renewed in time, while the transaction that tests it waits for an intent.
+        it.request(A, &put_with("ttl=300ms", "lease", "v"));
+        let items = [
+            json!({"key": "k1"}),
+            json!({"key": "lease", "if": "present"}),
+        ];
+        let guarded = start_client(it, A, vec![txn(items)]);
+        it.world.run_for(Duration::from_millis(100));
+        it.request(A, &put("lease", "v"));
         let is_new = it.request(A, &get("/kv/k0")) == "200 new";
         let count = new_values_after_ten_seconds(it, A);
         assert_eq!(is_new, count > 0);
+        assert!(guarded.borrow()[0].starts_with("200"), "{guarded:?}");
         count
     });
 }
