@@ -357,6 +357,10 @@ pub(crate) const BACKUP_LABEL_BYTES_MAX: u64 = 256 << 20;
 /// The longest time between the backups of two members that count as one backup of their cluster. Members that are
 /// restored from backups further apart get a warning in the status.
 pub(crate) const BACKUP_SPREAD_MAX: Duration = Duration::from_secs(12 * 3600);
+/// How long a backup holds transactions after its last request, and thus how long they wait if the command is killed.
+pub(crate) const BACKUP_HOLD_LEASE: Duration = Duration::from_secs(5);
+/// The maximum number of backups that hold a node's transactions at once. A request for another gets 409.
+pub(crate) const BACKUP_HOLDS_MAX: usize = 16;
 /// The number of bytes of a backup that are read and sent at a time.
 pub const BACKUP_PIECE_BYTES: u64 = 256 << 10;
 

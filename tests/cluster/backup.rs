@@ -3,6 +3,7 @@
 mod failover;
 mod member_down;
 mod restore;
+mod transactions;
 
 use std::fs::{self, File};
 use std::path::Path;

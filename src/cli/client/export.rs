@@ -3,6 +3,7 @@
 //! The line with the row count is written last, and only after success, so a file without it is known to be truncated.
 
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
@@ -14,7 +15,8 @@ use super::progress::Progress;
 use super::{ndjson, not_done, print, warn};
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::SCAN_BUFFER_BYTES;
-use crate::base::record::Row;
+use crate::base::record::{Entry, OwnedEntry, RESERVED_KEY_BYTE, Row, is_reserved_key};
+use crate::base::row_meta::TransactionId;
 use crate::base::slices::Slices;
 use crate::cli::StartError;
 use crate::cli::backups;
@@ -22,6 +24,7 @@ use crate::cli::backups::coverage::Coverage;
 use crate::cli::backups::set::BackupSet;
 use crate::cli::offline::offline_dir;
 use crate::cli::offline::offline_dir::OfflineDir;
+use crate::cluster::transaction::record::{Record, RecordState};
 use crate::node::api::response::row_format::{put_last_line, put_line};
 use crate::rt::blocking_fs::AppendFile;
 use crate::rt::{Rt, linux};
@@ -214,6 +217,34 @@ fn earliest_backup_ms(dirs: &[PathBuf]) -> Result<u64, StartError> {
     Ok(earliest)
 }
 
+/// The records of the committed transactions, whose intents may not have been applied yet.
+#[derive(Default)]
+struct Committed(BTreeMap<TransactionId, OwnedEntry>);
+
+impl Committed {
+    async fn read(rt: &Rt, trees: &[ShardFiles]) -> Result<Committed, StartError> {
+        let mut committed = Committed::default();
+        let mut take = |row: Row<'_>| {
+            committed.add(row.entry);
+            true
+        };
+        let read = offline::rows(rt, trees, &[RESERVED_KEY_BYTE], &mut take).await;
+        read.map_err(|error| StartError::new(error.to_string(), CHECK_HINT))?;
+        Ok(committed)
+    }
+
+    fn add(&mut self, row: Entry<'_>) {
+        let record = Record::of_row(row).filter(|it| it.state == RecordState::Committed);
+        self.0.extend(record.map(|it| (it.id, row.to_owned())));
+    }
+
+    /// Returns what a committed transaction writes in place of `row`, if that still has its intent.
+    fn new_entry(&self, row: Row<'_>) -> Option<Entry<'_>> {
+        let record = self.0.get(&row.entry.intent()?)?;
+        Record::of_row(record.as_entry())?.new_row(row.key)
+    }
+}
+
 /// Exports the live rows of the given shards. Expiry times are compared with `now_ms`.
 async fn from_trees(
     rt: &Rt,
@@ -222,17 +253,29 @@ async fn from_trees(
     now_ms: u64,
     quiet: bool,
 ) -> Result<(), StartError> {
+    let committed = Committed::read(rt, trees).await?;
     let mut output = Output::open(&mut export, quiet)?;
     let Range {
         prefix, start, end, ..
     } = &export.range;
     let (mut text, mut rows, mut is_output_open) = (Vec::new(), 0, Ok(true));
     let mut take = |row: Row<'_>| {
-        if !row.key.starts_with(prefix) || !end.is_empty() && *row.key > **end {
+        if is_reserved_key(row.key)
+            || !row.key.starts_with(prefix)
+            || !end.is_empty() && *row.key > **end
+        {
             return false;
         }
-        if row.entry.is_live(now_ms) {
-            put_line(&mut text, row, true);
+        let entry = committed.new_entry(row).unwrap_or(row.entry);
+        if entry.is_live(now_ms) {
+            put_line(
+                &mut text,
+                Row {
+                    key: row.key,
+                    entry,
+                },
+                true,
+            );
             rows += 1;
         }
         if text.len() >= SCAN_BUFFER_BYTES {
@@ -322,4 +365,47 @@ fn reopen(path: &Path, start: &mut Vec<u8>) -> std::io::Result<(AppendFile, u64)
     file.truncate(bytes)?;
     *start = std::mem::take(start).max((last + "\0").into_bytes());
     Ok((file, rows))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::record::State;
+    use crate::base::row_meta::Metadata;
+    use crate::base::version::Version;
+    use crate::cluster::transaction::record::Lock;
+
+    #[test]
+    fn a_record_replaces_only_its_own_intents_and_only_if_it_is_committed() {
+        let (key, old, new) = (b"k", Version::at_ms(1), Version::at_ms(2));
+        let written = Metadata::rewritten(new).wrap(new, State::text("new"));
+        let id = Metadata::locked(old).intent.unwrap();
+        let retry = TransactionId {
+            attempt: id.attempt + 1,
+            ..id
+        };
+        for (state, intent, expected) in [
+            (RecordState::Committed, Some(id), Some(new)),
+            (RecordState::Committed, Some(retry), None),
+            (RecordState::Committed, None, None),
+            (RecordState::Pending, Some(id), None),
+            (RecordState::Aborted, Some(id), None),
+        ] {
+            let (mut committed, new_row) = (Committed::default(), Some(written.as_entry()));
+            let locks = vec![Lock { key, new_row }];
+            committed.add(Record { id, state, locks }.to_row().as_entry());
+            let metadata = Metadata {
+                intent,
+                ..Metadata::rewritten(old)
+            };
+            let stored = metadata.wrap(new, State::text("old"));
+            let entry = stored.as_entry();
+            let found = committed.new_entry(Row { key, entry });
+            assert_eq!(
+                found.map(|it| it.visible_version()),
+                expected,
+                "{state:?} {intent:?}"
+            );
+        }
+    }
 }

@@ -7,19 +7,25 @@
 //! 2. Every core adds checkpoints of its own shards.
 //! 3. Core 0 completes the backup, or removes it after a failure, and answers the client.
 //!
+//! A node without other members holds its transactions during step 2. In a cluster, the client must do that, because
+//! all members have to hold them at once.
+//!
 //! Each step is a task, whose result returns through the event loop. The file operations are in `backup_files`.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use super::context::AdminContext;
+use super::context::{AdminContext, Answer};
+use super::holds::Holds;
 use crate::base::consistency::ConsistencyLevel;
+use crate::base::slab::Slab;
 use crate::node::peer::membership::members_file;
 use crate::node::peer::purge_file;
 use crate::node::shared::backup_files;
 use crate::node::shared::backup_files::{
     Archive, BackupError, BackupName, BackupPlan, BackupReply, BackupRequest, BackupResult,
-    Replication,
+    HoldStep, Holder, Replication,
 };
 use crate::node::shared::counters::{Counters, Metric};
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
@@ -27,10 +33,19 @@ use crate::node::shared::mesh::{CoreRequest, Failure, Reply};
 use crate::rt::Rt;
 
 /// The backup requests of one core.
-#[derive(Default)]
 pub(crate) struct Backups {
     /// Only core 0 ever has a job.
     job: Option<Box<BackupJob>>,
+    pub holds: Holds,
+    hold_steps: Slab<PendingHoldStep>,
+}
+
+/// A step of a hold that has been sent to all cores.
+struct PendingHoldStep {
+    reply_to: ReplyTo,
+    cores_left: usize,
+    /// The members that the cores have heard from, or the first error.
+    heard: Result<BTreeSet<String>, BackupError>,
 }
 
 /// The creation or removal of a backup that is in progress.
@@ -41,6 +56,8 @@ struct BackupJob {
 
 enum BackupStep {
     Preparing(BackupPlan),
+    Holding(BackupPlan),
+    Aborting(BackupPlan),
     /// The cores are creating checkpoints. Holds the number of cores that have not reported, and the first error so
     /// far.
     Checkpointing(BackupPlan, usize, Option<BackupError>),
@@ -48,8 +65,16 @@ enum BackupStep {
 }
 
 impl Backups {
+    pub(super) fn new() -> Backups {
+        Backups {
+            job: None,
+            holds: Holds::default(),
+            hold_steps: Slab::new(),
+        }
+    }
+
     pub(super) fn is_busy(&self) -> bool {
-        self.job.is_some()
+        self.job.is_some() || self.hold_steps.len() > 0
     }
 
     /// Starts a client's backup request. The outcome is delivered to the request later.
@@ -126,6 +151,71 @@ impl Backups {
             BackupRequest::Checkpoint(dir, node_uuid) => {
                 checkpoint_shards(core, reply_to, dir, node_uuid)
             }
+            BackupRequest::Hold(holder, step) => self.hold(core, reply_to, &holder, step),
+            BackupRequest::HoldOnCore(holder, step) => {
+                self.hold_on_core(core, reply_to, holder, step)
+            }
+        }
+    }
+
+    /// Takes a step of a hold on all cores.
+    fn hold(
+        &mut self,
+        core: &mut AdminContext<'_>,
+        reply_to: ReplyTo,
+        holder: &Holder,
+        step: HoldStep,
+    ) {
+        let cores = core.shards.owners.cores();
+        let ticket = self.hold_steps.insert(PendingHoldStep {
+            reply_to,
+            cores_left: cores,
+            heard: Ok(BTreeSet::new()),
+        });
+        for to in 0..cores {
+            let request = BackupRequest::HoldOnCore(holder.clone(), step);
+            self.send(core, to, ReplyTo::BackupHold(ticket), request);
+        }
+    }
+
+    fn hold_on_core(
+        &mut self,
+        core: &mut AdminContext<'_>,
+        reply_to: ReplyTo,
+        holder: Holder,
+        step: HoldStep,
+    ) {
+        let heard = self.holds.step(holder, step, core.shards.rt.now());
+        core.answers
+            .push(Answer::HoldTransactions(self.holds.until()));
+        match heard.map(BackupReply::Held) {
+            Ok(reply) if step == HoldStep::Abort => core
+                .answers
+                .push(Answer::AbortTransactions(reply_to, reply)),
+            result => reply_backup(core, reply_to, result),
+        }
+    }
+
+    /// Handles one core's result for the step of a hold with this ticket.
+    pub(crate) fn on_core_held(
+        &mut self,
+        core: &mut AdminContext<'_>,
+        ticket: u64,
+        result: BackupResult,
+    ) {
+        let Some(pending) = self.hold_steps.get_mut(ticket) else {
+            return;
+        };
+        match (&mut pending.heard, result) {
+            (Ok(all), Ok(BackupReply::Held(heard))) => all.extend(heard),
+            (Ok(_), Err(error)) => pending.heard = Err(error),
+            _ => {}
+        }
+        pending.cores_left -= 1;
+        if pending.cores_left == 0
+            && let Some(done) = self.hold_steps.remove(ticket)
+        {
+            reply_backup(core, done.reply_to, done.heard.map(BackupReply::Held));
         }
     }
 
@@ -136,7 +226,19 @@ impl Backups {
         };
         let BackupJob { client, step } = *job;
         match (step, result) {
-            (BackupStep::Preparing(plan), Ok(_)) => {
+            (BackupStep::Preparing(plan), Ok(_)) if plan.is_whole_store => {
+                self.hold(core, ReplyTo::Backup, &Holder::Node, HoldStep::Begin);
+                self.set_step(client, BackupStep::Holding(plan));
+            }
+            (BackupStep::Holding(plan), Ok(_)) => {
+                self.hold(core, ReplyTo::Backup, &Holder::Node, HoldStep::Abort);
+                self.set_step(client, BackupStep::Aborting(plan));
+            }
+            (BackupStep::Holding(_) | BackupStep::Aborting(_), Err(error)) => {
+                self.hold(core, ReplyTo::Discard, &Holder::Node, HoldStep::End);
+                reply_backup(core, client, Err(error));
+            }
+            (BackupStep::Preparing(plan) | BackupStep::Aborting(plan), Ok(_)) => {
                 let cores = core.shards.owners.cores();
                 for to in 0..cores {
                     let request =
@@ -152,6 +254,9 @@ impl Backups {
                 );
             }
             (BackupStep::Checkpointing(plan, _, error), result) => {
+                if plan.is_whole_store {
+                    self.hold(core, ReplyTo::Discard, &Holder::Node, HoldStep::End);
+                }
                 self.run_last_step(core, client, async move |rt, data_dir| {
                     let made = match error.or(result.err()) {
                         None => backup_files::complete(rt, data_dir, &plan).await,
@@ -198,6 +303,7 @@ fn plan_backup(core: &AdminContext<'_>, name: BackupName) -> Result<BackupPlan, 
         shards: core.shards.owners.shards(),
         began_ms: rt.wall_ms(),
         member: None,
+        is_whole_store: true,
         replication: None,
         metadata_files: Vec::new(),
     };
@@ -211,6 +317,7 @@ fn plan_backup(core: &AdminContext<'_>, name: BackupName) -> Result<BackupPlan, 
         };
         let (w, r) = level.quorums(cluster.members.config.quorums(n), n);
         plan.member = Some(member);
+        plan.is_whole_store = cluster.members.peers.member_table.epoch.members().count() == 1;
         plan.replication = Some(Replication { n, w, r });
         plan.metadata_files.push((members_file::FILE, members));
         let watermarks = cluster.members.purge().stored.for_backup();

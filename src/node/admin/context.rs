@@ -3,10 +3,12 @@
 use std::path::Path;
 
 use super::status::{NodeStatus, StatusPurpose};
+use crate::base::time::Instant;
 use crate::node::peer::membership::Membership;
 use crate::node::reconfig::Reconfig;
 use crate::node::repair::ReplicaRepair;
 use crate::node::shards::Shards;
+use crate::node::shared::backup_files::BackupReply;
 use crate::node::shared::cluster_view::ClusterView;
 use crate::node::shared::counters::{Snapshot, WorkClass};
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
@@ -29,9 +31,13 @@ pub(crate) struct ClusterParts<'a> {
     pub reconfig: &'a Reconfig,
 }
 
-/// The result of an operator's request.
+/// The result of an operator's request, or a step of it that the coordinator must take.
 pub(crate) enum Answer {
     Reply(ReplyTo, Reply),
+    /// This core must hold its transactions until this time. `None` ends the hold.
+    HoldTransactions(Option<Instant>),
+    /// This core must abort the pending transactions, and send this reply if that succeeds.
+    AbortTransactions(ReplyTo, BackupReply),
     /// The status of this node, for a client of this core.
     Status(RequestId, StatusPurpose, Box<NodeStatus>),
 }

@@ -6,6 +6,7 @@
 pub(super) mod backup;
 mod cluster_status;
 pub(super) mod context;
+pub(super) mod holds;
 mod mixed_restore;
 mod node_status;
 pub(super) mod status;
@@ -34,7 +35,7 @@ pub(crate) struct Admin {
 impl Admin {
     pub(super) fn new(started: Instant) -> Admin {
         Admin {
-            backups: Backups::default(),
+            backups: Backups::new(),
             node_status: StatusCollector::new(started),
             cluster_status: ClusterStatusQuery::default(),
             top: TopQueries::new(started),

@@ -11,6 +11,7 @@
 //! - `read` consults R replicas and does read repair. `local_read` handles reads that the local replica answers alone.
 //! - `multi_read` orders and paces the reads of a multi-get.
 //! - `scan` merges the rows of shards and replicas in key order.
+//! - `backup` does what backups need of transactions.
 //! - `timers` handles deadlines and hedged requests.
 //! - `replies` passes each reply to the request that waits for it.
 //! - `waits` finds out what the pending requests wait for.
@@ -26,6 +27,7 @@
 //! `node::repair`.
 
 pub(super) mod admission;
+mod backup;
 pub(super) mod batch;
 mod cas;
 mod context;
@@ -241,6 +243,10 @@ impl Coordinator {
         for answer in core.answers {
             match answer {
                 Answer::Reply(reply_to, reply) => self.reply(reply_to, reply),
+                Answer::HoldTransactions(until) => self.hold_transactions(until),
+                Answer::AbortTransactions(reply_to, reply) => {
+                    self.abort_for_backup(reply_to, reply)
+                }
                 Answer::Status(request_id, purpose, status) => {
                     self.outcomes
                         .push((request_id, Outcome::Status(purpose, status)));

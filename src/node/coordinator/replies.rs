@@ -219,6 +219,9 @@ impl Coordinator {
             (ReplyTo::Backup, Reply::Backup(result), _) => {
                 self.with_admin(|admin, core| admin.backups.on_step(core, *result));
             }
+            (ReplyTo::BackupHold(ticket), Reply::Backup(result), _) => {
+                self.with_admin(|admin, core| admin.backups.on_core_held(core, ticket, *result));
+            }
             (ReplyTo::LocalHints { at, sent }, _, Some(cluster)) => {
                 let (members, repair) = (&cluster.members, &mut cluster.repair);
                 repair.on_local_hints_applied(&self.shards, members, (at, sent), is_applied);

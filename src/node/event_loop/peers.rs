@@ -97,6 +97,10 @@ impl EventLoop<'_> {
                 rpc,
             );
         }
+        if link.is_link() {
+            let holds = self.coordinator.backup_holds();
+            holds.on_request(link.name(), link.last_frame_at);
+        }
         if let Err(reason) = result {
             self.close_inbound_link(token, &reason);
         }

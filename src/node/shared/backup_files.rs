@@ -5,7 +5,7 @@
 //! a backup is therefore either complete or rejected. A backup has a new `node_uuid`, so that running members do not
 //! mistake it for the directory that they know.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
@@ -50,6 +50,31 @@ pub(crate) enum BackupRequest {
     /// From core 0, which is creating a backup: add checkpoints of this core's shards to this directory, which has this
     /// `node_uuid`.
     Checkpoint(PathBuf, u128),
+    /// Take this step on all cores.
+    Hold(Holder, HoldStep),
+    /// Take this step on the receiving core.
+    HoldOnCore(Holder, HoldStep),
+}
+
+/// The backup for which transactions are held.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Holder {
+    /// A client's backup of all members. The client may die, so its hold is a lease.
+    Client(BackupName),
+    /// The backup that a node without other members is making of itself.
+    Node,
+}
+
+/// A step in holding transactions, so that a backup has each wholly or not at all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HoldStep {
+    /// Stop committing transactions and releasing their records.
+    Begin,
+    /// Abort the pending transactions, whose commits may be under way. All members must have begun.
+    Abort,
+    Renew,
+    /// End the hold, and confirm that it had no break.
+    End,
 }
 
 /// What a download sends of a backup.
@@ -71,6 +96,8 @@ pub(crate) enum BackupReply {
     Step,
     Created(BackupInfo),
     Removed,
+    /// A step of a hold is done. These members have sent requests since it began.
+    Held(BTreeSet<String>),
     Listed(Vec<BackupInfo>),
     /// A chunk of an archive, and the rest of the archive if there is more.
     Chunk(Vec<u8>, Option<Archive>),
@@ -88,6 +115,8 @@ pub(crate) enum BackupError {
     InUse,
     /// Another backup is being created or removed.
     Busy,
+    /// The hold has lapsed, or this process has not begun it.
+    NotHeld,
     Full(String),
     Failed(String),
 }
@@ -161,6 +190,8 @@ pub(crate) struct BackupPlan {
     /// The node's name in its cluster; `None` for a single node.
     pub member: Option<String>,
     pub replication: Option<Replication>,
+    /// True if there is no other member.
+    pub is_whole_store: bool,
     /// Names and contents of the files beside `shards/`. `BACKUP` lists them, so every download and restore has them.
     pub metadata_files: Vec<(&'static str, Vec<u8>)>,
 }
@@ -196,6 +227,24 @@ impl BackupName {
     }
 }
 
+impl HoldStep {
+    pub(crate) const RULE: &str = "step is begin, abort, renew or end";
+
+    pub(crate) fn new(name: &[u8]) -> Option<HoldStep> {
+        let all = [Self::Begin, Self::Abort, Self::Renew, Self::End];
+        all.into_iter().find(|step| step.name().as_bytes() == name)
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            HoldStep::Begin => "begin",
+            HoldStep::Abort => "abort",
+            HoldStep::Renew => "renew",
+            HoldStep::End => "end",
+        }
+    }
+}
+
 impl BackupPart {
     pub(crate) const RULE: &str = "part is checksums, metadata, or a path that checksums lists";
 
@@ -226,6 +275,11 @@ impl std::fmt::Display for BackupName {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.0)
     }
+}
+
+impl BackupError {
+    /// The command recognises [`BackupError::Busy`] by this text, because lasting conflicts have the same code.
+    pub(crate) const BUSY_TEXT: &str = "a backup is being made or removed; try again after that";
 }
 
 impl From<io::Error> for BackupError {

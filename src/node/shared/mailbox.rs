@@ -56,6 +56,8 @@ pub(crate) enum ReplyTo {
     RangeRepair(u64),
     /// The backup that is being created or removed, for one of its steps.
     Backup,
+    /// A step in holding transactions for a backup, for the result of one core.
+    BackupHold(u64),
     /// A request for the status of this node, for the counters of another core.
     NodeStatus(u64),
     /// The cluster status query, for its timeout.

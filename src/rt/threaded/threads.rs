@@ -89,6 +89,32 @@ pub fn each<T: Send, R: Send>(
     })
 }
 
+/// Runs `work`, and meanwhile calls `tick` after every `interval` for each item, on a thread of its own. An item for
+/// which the system grants no thread gets no call.
+pub(crate) fn tick_during<T: Send, R>(
+    items: impl IntoIterator<Item = T>,
+    interval: Duration,
+    tick: impl Fn(&T) + Sync,
+    work: impl FnOnce() -> R,
+) -> R {
+    let with_channel = |item| {
+        let (sender, receiver) = mpsc::channel();
+        (sender, (item, receiver))
+    };
+    let (senders, items): (Vec<_>, Vec<_>) = items.into_iter().map(with_channel).unzip();
+    let repeat = |(item, end): (T, mpsc::Receiver<()>)| {
+        while end.recv_timeout(interval) == Err(mpsc::RecvTimeoutError::Timeout) {
+            tick(&item);
+        }
+    };
+    let mut result = None;
+    each(items, repeat, || {
+        result = Some(work());
+        drop(senders);
+    });
+    result.expect("each has run the work")
+}
+
 /// Lets other threads run on this CPU, if any are ready.
 pub fn yield_cpu() {
     std::thread::yield_now();
@@ -122,6 +148,17 @@ mod tests {
         run(3, body, |message| heard.push(message));
         heard.sort_unstable();
         assert_eq!(heard, [0, 1, 2, 10, 11, 12]);
+    }
+
+    #[test]
+    fn ticks_repeat_until_the_work_is_done() {
+        let (sender, ticks) = mpsc::channel();
+        let tick = |item: &u8| sender.send(*item).unwrap();
+        let work = || ticks.iter().take(3).collect::<Vec<_>>();
+        assert_eq!(
+            tick_during([7], Duration::from_millis(1), tick, work),
+            [7; 3]
+        );
     }
 
     #[test]

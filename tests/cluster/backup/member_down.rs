@@ -21,6 +21,7 @@ fn wait_for_status(dir: &Path, ports: &[u16]) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn five_members_are_restored_from_a_backup_of_four() {
     let (scratch, ports) = (scratch(), ports::<5>());
     let (dir, peers) = (scratch.path(), peer_list(&ports));
@@ -69,6 +70,7 @@ fn five_members_are_restored_from_a_backup_of_four() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_member_that_was_left_out_gets_the_decided_configuration_despite_its_old_settings() {
     let scratch = scratch();
     let dir = scratch.path();

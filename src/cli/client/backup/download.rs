@@ -1,15 +1,17 @@
 //! `kvstore backup -to` and `-into`: backs up every member of a cluster to this host.
 //!
-//! 1. Find the members, and have each make a backup.
+//! 1. Find the members, and have each make a backup while all hold their transactions.
 //! 2. Check that the membership has not changed meanwhile.
 //! 3. Download all backups into a hidden directory, make them durable, and read them back.
 //! 4. Rename the directory to its final name.
 //! 5. Remove the backups from the nodes. After a failure in step 3 or 4 they stay there.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use super::discovery::{Membership, discover};
 use super::fetch::{Event, Fetch, check_not_stopped};
+use super::hold::Hold;
 use super::{list, make, remove};
 use crate::cli::StartError;
 use crate::cli::backups::rotation::{Rotation, dated_name};
@@ -21,13 +23,19 @@ use crate::cli::client::options::CommonOptions;
 use crate::cli::client::progress::{Progress, megabytes};
 use crate::cli::client::{not_done, print, warn};
 use crate::cli::server::log::escape;
-use crate::node::shared::backup_files::DOWNLOAD_PREFIX;
+use crate::node::shared::backup_files::{BackupError, BackupInfo, DOWNLOAD_PREFIX};
 use crate::rt::linux;
 use crate::rt::stop::Stop;
-use crate::rt::threaded::{threads, wall_ms};
+use crate::rt::threaded::{Clock, threads, wall_ms};
 
 const SECOND_SIGNAL_MESSAGE: &str = "error: a second signal ends the backup at once\n\
     hint: kvstore backup -list shows what is left on the nodes\n";
+
+/// How often the members are asked for their backups, if the hold of transactions keeps breaking.
+const ATTEMPTS_MAX: u32 = 3;
+/// How long a node may be busy with another run's backup. Transactions may be held meanwhile.
+const BUSY_WAIT_MAX: Duration = Duration::from_secs(5);
+const BUSY_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Where a backup is stored.
 #[derive(Debug, PartialEq, Eq)]
@@ -68,20 +76,7 @@ pub(super) fn download(
     let stop = Stop::default();
     linux::raise_on_signals(&stop, || {}, SECOND_SIGNAL_MESSAGE).map_err(io_failure(&dir))?;
     let staging = Staging::begin(&dir)?;
-    let name = format!(
-        "{DOWNLOAD_PREFIX}{dated}-{:04x}",
-        linux::random_u64() as u16
-    );
-    let (membership, set) = discover(&mut nodes, &name, allow_down)?;
-    let run = BackupRun {
-        options: nodes.options().clone(),
-        name,
-        set,
-        stop,
-    };
-    let bytes = run
-        .make_all(&membership)
-        .inspect_err(|_| run.remove_all(false))?;
+    let (run, bytes) = BackupRun::make(&mut nodes, &dated, allow_down, &stop)?;
     let earlier = rotation.as_ref().map(|(rotation, _)| rotation.existing());
     let reused = run
         .store(staging, &dir, &earlier.unwrap_or_default(), bytes)
@@ -135,19 +130,61 @@ impl BackupRun {
         threads::each(nodes, |node| work(&mut node?), || ())
     }
 
-    /// Makes every member create its backup, and returns the total size.
-    fn make_all(&self, membership: &Membership) -> Result<u64, StartError> {
-        let name = &self.name;
+    /// Makes every member create its backup, and returns the run with the total size. It starts again if transactions
+    /// were not held throughout.
+    fn make(
+        nodes: &mut Nodes,
+        dated: &str,
+        allow_down: bool,
+        stop: &Stop,
+    ) -> Result<(BackupRun, u64), StartError> {
+        let mut attempts_left = ATTEMPTS_MAX;
+        loop {
+            attempts_left -= 1;
+            let name = format!(
+                "{DOWNLOAD_PREFIX}{dated}-{:04x}",
+                linux::random_u64() as u16
+            );
+            let (membership, set) = discover(nodes, &name, allow_down)?;
+            let run = BackupRun {
+                options: nodes.options().clone(),
+                name,
+                set,
+                stop: stop.clone(),
+            };
+            let (options, set) = (&run.options, &run.set);
+            match (Hold { options, set })
+                .during(|| run.on_each(|node| when_free(node, &run.name, make)))
+            {
+                Ok(made) => {
+                    let bytes = run
+                        .check_made(made, &membership)
+                        .inspect_err(|_| run.remove_all(false))?;
+                    return Ok((run, bytes));
+                }
+                Err(failure) => {
+                    run.remove_all(false);
+                    if attempts_left == 0 || stop.is_raised() {
+                        return Err(not_made(failure));
+                    }
+                    warn(
+                        options.quiet,
+                        &format!("the backup starts again: {}", failure.error),
+                    );
+                }
+            }
+        }
+    }
+
+    /// Checks that the members' backups together are complete, and returns their size.
+    fn check_made(
+        &self,
+        made: Vec<Result<BackupInfo, StartError>>,
+        membership: &Membership,
+    ) -> Result<u64, StartError> {
         let mut bytes = 0;
-        for made in self.on_each(|node| make(node, name)) {
-            bytes += made
-                .map_err(|failure| {
-                    not_done(StartError::new(
-                        failure.error,
-                        "no backup was made; kvstore status shows the state of the nodes",
-                    ))
-                })?
-                .bytes;
+        for backup in made {
+            bytes += backup.map_err(not_made)?.bytes;
         }
         // A concurrent membership change may have moved rows from a member that was backed up later to one that was
         // backed up earlier.
@@ -259,7 +296,7 @@ impl BackupRun {
     fn remove_all(&self, is_stored: bool) {
         let name = &self.name;
         let left = self.on_each(|node| {
-            let removed = remove(node, name);
+            let removed = when_free(node, name, remove);
             list(node).or_else(|failure| removed.map(|()| Vec::new()).map_err(|_| failure))
         });
         for (member, left) in self.set.members.iter().zip(left).filter(|_| is_stored) {
@@ -293,4 +330,29 @@ impl BackupRun {
         );
         StartError { hint, ..failure }
     }
+}
+
+/// Makes or removes the backup `name`, and waits if the node is busy with another.
+fn when_free<T>(
+    node: &mut Nodes,
+    name: &str,
+    request: fn(&mut Nodes, &str) -> Result<T, StartError>,
+) -> Result<T, StartError> {
+    let clock = Clock::start();
+    let deadline = clock.now() + BUSY_WAIT_MAX;
+    loop {
+        match request(node, name) {
+            Err(failure)
+                if failure.error.ends_with(BackupError::BUSY_TEXT) && clock.now() < deadline =>
+            {
+                node.sleep(BUSY_RETRY_PAUSE)
+            }
+            result => return result,
+        }
+    }
+}
+
+fn not_made(failure: StartError) -> StartError {
+    let hint = "no backup was made; kvstore status shows the state of the nodes";
+    not_done(StartError::new(failure.error, hint))
 }

@@ -4,6 +4,7 @@
 mod discovery;
 mod download;
 mod fetch;
+mod hold;
 
 use std::collections::BTreeSet;
 

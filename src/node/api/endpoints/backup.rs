@@ -83,6 +83,10 @@ impl BackupResponse {
             Ok(BackupReply::Listed(all)) => {
                 (ContentType::Json, format!("{}\n", serde_json::json!(all)))
             }
+            Ok(BackupReply::Held(heard)) => (
+                ContentType::Json,
+                format!("{}\n", serde_json::json!({"heard": heard})),
+            ),
             Ok(BackupReply::Removed | BackupReply::Step) => {
                 (ContentType::Text, "Deleted".to_owned())
             }

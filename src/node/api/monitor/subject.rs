@@ -5,7 +5,7 @@ use crate::base::quote::quoted;
 use crate::http::fields;
 use crate::node::api::request::op::{Access, KeyWrite, Op};
 use crate::node::coordinator::batch::{BatchItem, Content};
-use crate::node::shared::backup_files::{BackupPart, BackupRequest};
+use crate::node::shared::backup_files::{BackupPart, BackupRequest, HoldStep, Holder};
 
 /// The header field that marks a batch as a part of the deletion of a prefix, whose length in bytes it holds.
 pub(crate) const PREFIX_LENGTH_FIELD: &str = "X-KV-Prefix-Length";
@@ -115,6 +115,9 @@ pub(super) fn audited_action(op: &Op<'_>, header_fields: &[u8]) -> Option<String
         }
         Op::Backup(request) => match &**request {
             BackupRequest::Create(name) => format!("create backup {name}"),
+            BackupRequest::Hold(Holder::Client(name), HoldStep::Begin) => {
+                format!("hold transactions for backup {name}")
+            }
             BackupRequest::Remove(name) => format!("remove backup {name}"),
             BackupRequest::Download(name, BackupPart::All | BackupPart::Metadata) => {
                 format!("download backup {name}")

@@ -4,7 +4,7 @@ use super::op::Op;
 use super::{parameters, routes};
 use crate::http::server::request::{Method, Request};
 use crate::node::api::response::error::ApiError;
-use crate::node::shared::backup_files::{BackupName, BackupPart, BackupRequest};
+use crate::node::shared::backup_files::{BackupName, BackupPart, BackupRequest, HoldStep, Holder};
 
 pub(super) fn backup(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
     let only_name = || {
@@ -25,6 +25,14 @@ pub(super) fn backup(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
             }
         },
     })))
+}
+
+pub(super) fn hold(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
+    let [name, step] = parameters(request, &routes::BACKUP_HOLD_PARAMS)?;
+    let holder = Holder::Client(backup_name(name.as_deref())?);
+    let step = step.as_deref().and_then(HoldStep::new);
+    let step = step.ok_or(ApiError::BadParameter(HoldStep::RULE))?;
+    Ok(Op::Backup(Box::new(BackupRequest::Hold(holder, step))))
 }
 
 fn backup_name(given: Option<&[u8]>) -> Result<BackupName, ApiError> {

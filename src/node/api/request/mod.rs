@@ -364,6 +364,7 @@ fn decode_other_route<'a>(
         (Target::Backup, Method::Get | Method::Head | Method::Post | Method::Delete) => {
             backup_query::backup(request)?
         }
+        (Target::BackupHold, Method::Post) => backup_query::hold(request)?,
         (Target::OpenApi, Method::Get | Method::Head) => Op::OpenApi,
         (Target::Page, Method::Get | Method::Head) => {
             Op::Page(ui::File::at(request.path).ok_or(ApiError::UnknownPath)?)

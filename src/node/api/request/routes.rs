@@ -39,6 +39,7 @@ pub(in crate::node::api) enum Target {
     Expire,
     Bytes,
     Backup,
+    BackupHold,
     Compact,
     Metrics,
     Cluster,
@@ -83,6 +84,7 @@ pub(in crate::node::api) const ROUTES: &[Route] = &[
     // Load balancers probe `/` by default. A client without a token sees only the node's state.
     route(b"/", Target::Root, READS, None),
     route(b"/backup", Target::Backup, "GET, HEAD, POST, DELETE, OPTIONS", READER),
+    route(b"/backup/hold", Target::BackupHold, "POST, OPTIONS", WRITER),
     route(b"/compact", Target::Compact, "GET, HEAD, POST, OPTIONS", READER),
     route(b"/top", Target::Top, READS, READER),
     route(b"/openapi.json", Target::OpenApi, READS, READER),
@@ -143,6 +145,7 @@ pub(super) const WATCH_PARAMS: [&str; 4] = ["prefix", "key", "after", "state"];
 pub(super) const TFSTATE_PARAMS: [&str; 1] = ["ID"];
 pub(super) const BACKUP_PARAMS: [&str; 1] = ["name"];
 pub(super) const BACKUP_GET_PARAMS: [&str; 2] = ["name", "part"];
+pub(super) const BACKUP_HOLD_PARAMS: [&str; 2] = ["name", "step"];
 
 /// Every method that some route allows, for the response to `OPTIONS *`.
 pub(super) const ALLOW_ANY: &str = "GET, HEAD, POST, PUT, DELETE, PROPFIND, LOCK, UNLOCK, OPTIONS";
@@ -211,6 +214,7 @@ impl Route {
             (Target::Watch, _) => &WATCH_PARAMS,
             (Target::Backup, Method::Get) => &BACKUP_GET_PARAMS,
             (Target::Backup, _) => &BACKUP_PARAMS,
+            (Target::BackupHold, _) => &BACKUP_HOLD_PARAMS,
             (Target::Metrics, _) => &["format"],
             (Target::Top, _) => &TOP_PARAMS,
             (

@@ -308,6 +308,7 @@ const RIGHTS: &[(&str, &str, Option<Right>)] = &[
     ("POST PUT DELETE", "/kv/", Some(Right::Write)),
     ("POST DELETE LOCK UNLOCK", "/tfstate/", Some(Right::Write)),
     ("POST DELETE", "/backup", Some(Right::Write)),
+    ("POST", "/backup/hold", Some(Right::Write)),
     ("POST DELETE", "/cluster", Some(Right::Admin)),
     ("POST", "/compact", Some(Right::Admin)),
 ];

@@ -471,9 +471,10 @@ fn describe_backup_error(error: &BackupError) -> (Status, &'static str, Cow<'_, 
         }
         BackupError::NotFound => "there is no complete backup of this name".into(),
         BackupError::NoSuchFile => "the backup has no table or blob file with this path".into(),
+        BackupError::NotHeld => "transactions were not held for this backup all the time".into(),
         BackupError::TooMany => format!("a node keeps {BACKUPS_MAX} backups; remove one").into(),
         BackupError::InUse => "a node has been started on this backup, so it is left alone".into(),
-        BackupError::Busy => "a backup is being made or removed; try again after that".into(),
+        BackupError::Busy => BackupError::BUSY_TEXT.into(),
         BackupError::Full(why) | BackupError::Failed(why) => why.into(),
     };
     match error {

@@ -53,6 +53,7 @@ const REQUESTS: &[(&str, &str, &str, Rule)] = &[
     ("GET HEAD POST", "/compact", "", Rule::Never),
     ("GET HEAD", "/backup", "", Rule::Never),
     ("GET HEAD POST DELETE", "/backup?name=n", "", Rule::Never),
+    ("POST", "/backup/hold?name=n&step=begin", "", Rule::Never),
     ("POST DELETE", "/cluster", "{}", Rule::Never),
     ("GET HEAD", "/cluster", "", Rule::Always),
     ("GET HEAD", "/metrics", "", Rule::Always),
