@@ -113,7 +113,10 @@ pub(in crate::cli) fn restore(
     let absolute = std::path::absolute(data_dir).map_err(io_failure(data_dir))?;
     let (program, absolute) = (program.to_string_lossy(), absolute.to_string_lossy());
     let command = match &list {
-        Some(list) => start_command::for_member(&program, &absolute, list, replication),
+        Some(list) => {
+            let partitioner = identity::inspect(&dir)?.identity.map(|it| it.partitioner);
+            start_command::for_member(&program, &absolute, list, replication, partitioner)
+        }
         None => {
             let url = entry.as_ref().map(|entry| &*entry.url);
             start_command::for_single_node(&program, &absolute, url)

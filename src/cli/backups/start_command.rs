@@ -1,6 +1,7 @@
 //! Pure. Builds the shell command that starts a node on a restored directory.
 
 use super::member_list::MemberList;
+use crate::base::hash::partitioner::Partitioner;
 use crate::node::shared::backup_files::Replication;
 
 /// Returns the command for a standalone node. `url` is the source of the backup, if known, and supplies the port.
@@ -18,8 +19,11 @@ pub(super) fn for_member(
     dir: &str,
     list: &MemberList,
     replication: Option<Replication>,
+    partitioner: Option<Partitioner>,
 ) -> String {
-    let mut settings = Vec::new();
+    // The directory of a member that the backup has left out does not record the separator yet.
+    let separator = partitioner.filter(|it| it.has_groups()).map(String::from);
+    let mut settings = Vec::from_iter(separator.map(|it| format!("KEY_GROUP_SEPARATOR={it}")));
     match replication {
         Some(Replication { n, w, r }) => settings.extend([
             format!("CLUSTER_REPLICATION_FACTOR={n}"),
@@ -79,4 +83,26 @@ fn quoted_line<'a>(words: impl IntoIterator<Item = &'a str>) -> String {
         false => format!("'{}'", word.replace('\'', r"'\''")),
     };
     words.into_iter().map(quoted).collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::member::Member;
+    use crate::base::slices::Slices;
+    use crate::cluster::ring::Topology;
+
+    #[test]
+    fn a_member_is_started_with_the_group_separator_of_its_backup() {
+        let (name, zone) = ("a:1".to_owned(), String::new());
+        let list = MemberList {
+            me: name.clone(),
+            topology: Topology::new(vec![Member { name, zone }], 1, 10).unwrap(),
+            is_decided: false,
+            missing: Slices::ALL,
+        };
+        let command = |it| for_member("kvstore", "d", &list, None, Some(it));
+        assert!(command("|".parse().unwrap()).starts_with("env 'KEY_GROUP_SEPARATOR=|' "));
+        assert!(!command(Partitioner::UNGROUPED).contains("KEY_GROUP"));
+    }
 }
