@@ -21,6 +21,8 @@ fn requests() -> Vec<(&'static str, &'static str, &'static str, Value)> {
         ("POST /batch", SHOP, r#"{"items":[{"key":"s/\n1","value":"hush"},{"key":"s/\n2","value":"hush"}]}"#,
             json!({"keys": ["s/\n1", "s/\n2"], "count": 2, "name": "shop"})),
         ("GET /mget?key=a&key=b&key=hot", BILLING, "", json!({"keys": ["a", "b", "hot"]})),
+        ("POST /txn", BILLING, r#"{"items":[{"key":"a"},{"key":"t","value":"hush"}]}"#, json!({"keys": ["a", "t"], "status": 200})),
+        ("LOCK /tfstate/prod", BILLING, r#"{"ID":"hush"}"#, json!({"route": "/tfstate/", "status": 200})),
         ("GET /scan?prefix=s/", SHOP, "", json!({"prefix": "s/"})),
         ("GET /scan?start=a", BILLING, "", json!({"start": "a", "end": ""})),
         ("GET /top", SHOP, "", json!({"name": "shop", "status": 403})),

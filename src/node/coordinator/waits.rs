@@ -10,6 +10,8 @@ impl Coordinator {
         let mut waits = Waits::default();
         waits.oldest_log_write = self.shards.oldest_log_write();
         waits.lacks_memory = self.shards.rt.memory_pool().has_waiters();
+        waits.has_blocked = self.cas.has_blocked();
+        waits.holds_commits = self.transactions.is_held();
         waits.proposals = self.cas.proposed_keys().map(KeyHash::fingerprint).collect();
         let reads = self
             .pending

@@ -13,6 +13,7 @@ pub(crate) enum Cause {
     /// The member to which a conditional write was forwarded.
     Proposer(String),
     ContendedKey,
+    Backup,
     /// The requests ahead on the same connection, or in the queue of scans.
     EarlierRequests,
 }
@@ -23,8 +24,9 @@ impl fmt::Display for Cause {
             Cause::Disk => f.write_str("the disk"),
             Cause::Memory => f.write_str("memory"),
             Cause::Member(name) => write!(f, "member {name}"),
-            Cause::Proposer(name) => write!(f, "member {name}, the key's proposer"),
+            Cause::Proposer(name) => write!(f, "member {name} or a contended key there"),
             Cause::ContendedKey => f.write_str("a contended key"),
+            Cause::Backup => f.write_str("a backup"),
             Cause::EarlierRequests => f.write_str("earlier requests"),
         }
     }
@@ -50,6 +52,10 @@ pub(crate) struct Waits {
     pub proposals: BTreeSet<u64>,
     /// True if requests are queued for memory.
     pub lacks_memory: bool,
+    /// True if a request waits for the intent of a transaction.
+    pub has_blocked: bool,
+    /// True while a backup holds the commits of transactions back.
+    pub holds_commits: bool,
 }
 
 impl Waits {

@@ -141,6 +141,9 @@ impl Monitor {
         self.note_fields(id, Some(op));
         let trace = &mut self.traces[id.index()];
         trace.is_timed = op.accesses_keys() && !matches!(op, Op::Watch(_));
+        if matches!(op, Op::Transaction(_) | Op::TerraformState(_)) {
+            trace.details().is_transaction = true;
+        }
         if let Subject::Prefix(prefix) = Subject::of(op) {
             trace.details().prefix = Some(prefix.to_vec());
         }

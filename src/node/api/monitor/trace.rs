@@ -80,9 +80,10 @@ pub(super) struct Details {
     pub action: Option<String>,
     /// The number of keys that the deletion of a prefix has deleted so far.
     pub deleted: Option<u64>,
+    pub is_transaction: bool,
     longest_wait: Option<Wait>,
-    /// True if conditional writes of the key were seen while the request waited.
-    met_proposals: bool,
+    /// True if conditional writes of its key or, for a transaction, blocked requests were seen while it waited.
+    met_contention: bool,
 }
 
 impl Trace {
@@ -98,11 +99,22 @@ impl Trace {
     }
 
     pub(super) fn note_waits(&mut self, now: Instant, waits: &Waits) {
-        let key = (!self.key.is_empty()).then(|| KeyHash::of(&self.key).fingerprint());
-        if let Some(wait) = waits.longest(key, self.arrival.writes, now.since(self.started)) {
+        let (age, is_transaction) = (now.since(self.started), self.details().is_transaction);
+        // A transaction also waits for keys that it does not name, such as that of its record.
+        let key =
+            (!self.key.is_empty() && !is_transaction).then(|| KeyHash::of(&self.key).fingerprint());
+        if is_transaction && waits.holds_commits {
+            self.note_wait(Wait {
+                cause: Cause::Backup,
+                age,
+            });
+        } else if let Some(wait) = waits.longest(key, self.arrival.writes, age) {
             self.note_wait(wait);
         }
-        self.details().met_proposals |= key.is_some_and(|key| waits.proposals.contains(&key));
+        self.details().met_contention |= match key {
+            Some(key) => waits.proposals.contains(&key),
+            None => is_transaction && waits.has_blocked,
+        };
     }
 
     /// Describes the request and its client, as in `GET /get key "k" from 10.0.0.7 (billing)`.
@@ -128,7 +140,7 @@ impl Trace {
         let (took, details) = (now.since(self.started), self.details.as_deref());
         let cause = match details.and_then(|it| it.longest_wait.as_ref()) {
             Some(wait) if (wait.age + interval) * STEPS_MAX >= took => wait.cause.to_string(),
-            _ if details.is_some_and(|it| it.met_proposals) => Cause::ContendedKey.to_string(),
+            _ if details.is_some_and(|it| it.met_contention) => Cause::ContendedKey.to_string(),
             _ if self.arrival.is_pipelined => Cause::EarlierRequests.to_string(),
             Some(wait) => format!("many short steps, the longest for {}", wait.cause),
             None => "this node's CPU or disk".to_owned(),
@@ -178,6 +190,17 @@ impl Trace {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_transaction_waits_for_intents_and_backups() {
+        for (holds_commits, cause) in [(false, "a contended key"), (true, "a backup")] {
+            let (mut waits, mut trace, now) = (Waits::default(), Trace::default(), Instant(9));
+            (waits.has_blocked, waits.holds_commits) = (true, holds_commits);
+            trace.details().is_transaction = true;
+            trace.note_waits(now, &waits);
+            assert!(trace.slow_line(now, Duration::ZERO).ends_with(cause));
+        }
+    }
 
     #[test]
     fn a_key_is_called_contended_only_if_no_single_step_explains_the_time() {

@@ -36,7 +36,7 @@ pub(super) struct Round {
     pub hash: PlacementHash,
     proposer: Proposer<Waiter, Failure>,
     /// True while a check of the blocked requests is scheduled.
-    has_timer: bool,
+    pub has_timer: bool,
 }
 
 /// A request that waits in a key's queue.

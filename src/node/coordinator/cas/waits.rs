@@ -4,6 +4,11 @@ use super::Cas;
 use crate::base::hash::KeyHash;
 
 impl Cas {
+    /// True if a request waits for the intent of a transaction.
+    pub(in crate::node::coordinator) fn has_blocked(&self) -> bool {
+        self.rounds.values().any(|round| round.has_timer)
+    }
+
     /// The keys whose requests this core is deciding.
     pub(in crate::node::coordinator) fn proposed_keys(&self) -> impl Iterator<Item = KeyHash> {
         self.rounds.values().map(|round| round.hash.whole_key())

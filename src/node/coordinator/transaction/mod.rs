@@ -65,6 +65,11 @@ impl Transactions {
         self.tasks > 0
     }
 
+    /// True while a backup holds commits back.
+    pub(super) fn is_held(&self) -> bool {
+        self.registers.is_held()
+    }
+
     /// Ready when a task has work for the coordinator.
     pub(super) fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
         match self.is_busy() {
