@@ -13,6 +13,8 @@ use crate::sim::{Violation, advance, check_run, until_all_serve, until_idle};
 
 /// The time within which the nodes must finish every interrupted transaction.
 const FINISH_WAIT: Duration = Duration::from_secs(10);
+/// The interval between the bursts of requests in a run with pauses. It lets the nodes reconnect after each.
+const PAUSE_PERIOD_MS: u64 = 8_000;
 
 /// What happens again and again to one of the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,10 +41,11 @@ impl Fault {
                 Duration::ZERO
             }
             Fault::Pause => {
-                for peer in peers {
+                // Each call resets about half of the connections.
+                for peer in peers.flat_map(|peer| [peer; 4]) {
                     cluster.world.sever(node, peer);
                 }
-                let span = Duration::from_secs(4);
+                let span = Duration::from_secs(6);
                 cluster.pause(node, span);
                 span
             }
@@ -56,8 +59,8 @@ impl Fault {
 
 /// Returns a source of operations that repeats a script, whose requests are separated by `;`.
 ///
-/// `a` reads the first key, `+a` increments it and `=a` puts a value. Several of these make a transaction. `?` is a
-/// random request.
+/// `a` reads the first key, `+a` increments it and `=a` puts a value. A request with an increment is a transaction,
+/// and may have several items. `?` is a random request.
 fn follow(script: &'static str) -> impl FnMut(&mut Workload, Range<u16>, u64) -> Operation {
     let mut requests = script.split("; ").cycle();
     move |workload, keys, unique| {
@@ -73,7 +76,7 @@ fn follow(script: &'static str) -> impl FnMut(&mut Workload, Range<u16>, u64) ->
         };
         match requests.next().expect("a cycle does not end") {
             "?" => workload.next(keys, unique),
-            words if words.contains(' ') => {
+            words if words.contains('+') => {
                 Operation::Transaction(words.split(' ').map(item).collect())
             }
             word => Operation::Single(item(word)),
@@ -94,7 +97,6 @@ fn plan(seed: u64, nodes: u16) -> Plan {
         timeout: Duration::from_millis(300),
         repair_every: None,
         bursts: 25,
-        think_ms_max: 1,
         faults: Faults {
             pauses: true,
             crashes: true,
@@ -117,6 +119,10 @@ fn run(plan: &Plan, fault: Fault, scripts: &[&'static str]) -> Result<Report, Vi
     // The clients wait for a paused node, because its late answers are of interest.
     let plan = Rc::new(Plan {
         timeout: FINISH_WAIT,
+        think_ms_max: match fault {
+            Fault::Pause => 2 * PAUSE_PERIOD_MS,
+            Fault::Delay | Fault::Crash => 1,
+        },
         ..plan.clone()
     });
     let simulated = run_phases(&mut cluster, &plan, &recorder, fault, scripts);
@@ -145,9 +151,14 @@ fn run_phases(
     let (mut next_at, mut committed) = (Instant::default(), 0);
     until_idle(cluster, recorder, |cluster| {
         let now = cluster.world.now();
-        // Pauses and crashes come a random time after a commit, so that they meet working clients at any step.
-        let is_due =
-            fault == Fault::Delay || recorder.counts().committed > committed && rng.u8(..4) == 0;
+        // Pauses and crashes come at a random step of working clients.
+        let is_due = match fault {
+            Fault::Delay => true,
+            Fault::Pause => {
+                (20..100).contains(&(now.0 / 1_000_000 % PAUSE_PERIOD_MS)) && rng.u8(..3) == 0
+            }
+            Fault::Crash => recorder.counts().committed > committed && rng.u8(..4) == 0,
+        };
         if now < next_at || !cluster.all_serve() {
             committed = recorder.counts().committed;
         } else if is_due {
@@ -219,5 +230,10 @@ fn injected_bugs_in_transactions_are_caught() {
         // With one replica, a slow link holds up one key of a transaction and not the other.
         assert_caught(bug, 1, Fault::Delay, scripts);
     }
-    assert_caught(Bug::ReleaseTakenForAbort, 3, Fault::Pause, &["+a +b"]);
+    assert_caught(
+        Bug::ReleaseTakenForAbort,
+        3,
+        Fault::Pause,
+        &["+a", "+b", "+c"],
+    );
 }
