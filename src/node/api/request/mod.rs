@@ -24,6 +24,7 @@ use crate::base::limits::{
     BATCH_BODY_BYTES_MAX, CHANGE_REQUEST_BYTES_MAX, KEY_BYTES_MAX, MGET_BODY_BYTES_MAX,
     PUT_BODY_BYTES_MAX, TRANSACTION_BODY_BYTES_MAX, VALUE_BYTES_MAX,
 };
+use crate::base::record::is_reserved_key;
 use crate::base::text;
 use crate::base::version::Version;
 use crate::cluster::change::ChangeError;
@@ -426,6 +427,9 @@ fn validate_key<'a>(key: Cow<'a, [u8]>, missing: &'static str) -> Result<Cow<'a,
     match key.len() {
         0 => Err(ApiError::MissingKey(missing)),
         bytes if bytes > KEY_BYTES_MAX => Err(ApiError::KeyTooLong { bytes }),
+        // Clients may read and delete keys that are not UTF-8, and never find a value. That must also hold for the key
+        // of a transaction record, so the request goes to a longer key.
+        _ if is_reserved_key(&key) => Ok([&key[..], &[0]].concat().into()),
         _ => Ok(key),
     }
 }

@@ -27,6 +27,7 @@ mod mget;
 mod multi_key;
 mod prefix_delete;
 mod prefix_tokens;
+mod reserved_keys;
 mod scheduling;
 mod tfstate;
 mod txn_api;
