@@ -88,9 +88,8 @@ fn quoted_line<'a>(words: impl IntoIterator<Item = &'a str>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::member::Member;
     use crate::base::slices::Slices;
-    use crate::cluster::ring::Topology;
+    use crate::cluster::ring::{Member, Topology};
 
     #[test]
     fn a_member_is_started_with_the_group_separator_of_its_backup() {
