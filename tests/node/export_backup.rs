@@ -293,6 +293,36 @@ fn rows_keep_their_expiry_and_import_if_absent_keeps_existing_values() {
     assert_eq!(restored.run_ok("export -q"), export);
 }
 
+#[test]
+fn permanent_rows_stay_permanent_under_a_prefix_rule() {
+    let dir = scratch();
+    std::fs::write(dir.path().join("rules"), "prefix=k ttl=1h\n").unwrap();
+    let node = Node::start(
+        dir.path(),
+        &[("PREFIX_RULES_FILE", "rules")],
+        &["-shards", "1"],
+    );
+    let test_node = TestNode(node, dir);
+    test_node.run_ok("put -ttl none k v");
+    let export = test_node.run_ok("export -q");
+    for (input, expires) in [
+        (export.as_str(), false),
+        ("key,value,ttl\nk,v,none\n", false),
+        (
+            r#"{"ttl":60,"items":[{"key":"k","value":"v","ttl":"none"}]}"#,
+            false,
+        ),
+        ("key,value\nk,v\n", true),
+    ] {
+        for line in ["import -q", "import -q -if absent"] {
+            test_node.run_ok("del k");
+            printed(&test_node.run_with_input(line, input), 0);
+            let row: serde_json::Value = serde_json::from_str(&test_node.run_ok("scan")).unwrap();
+            assert_eq!(row["ends"].is_u64(), expires, "{line}: {input}");
+        }
+    }
+}
+
 /// The manifest must have the format for row metadata. Otherwise an older release would return the metadata as part of
 /// the value.
 #[test]

@@ -209,7 +209,7 @@ fn keys_to_delete(
     range: &Range,
     status: Option<&Value>,
 ) -> Result<Vec<String>, StartError> {
-    let list = |nodes: &mut Nodes, mut pages: Pages| {
+    let list = |nodes: &mut Nodes, mut pages: Pages| -> Result<Vec<String>, StartError> {
         let mut keys = Vec::new();
         while let Some(page) = pages.next(nodes)? {
             keys.extend(page.keys()?);
@@ -217,14 +217,25 @@ fn keys_to_delete(
         Ok(keys)
     };
     let pages = || Pages::new(range, None, true);
-    // With `-w`, the deletions are not local to the zone, and so the list must not be either.
-    let names_w = nodes.options().w.is_some();
-    let reads_majority = |status: &Value| match status["local_quorum"]["default"] == true {
-        true => !names_w,
-        false => status["r"].as_u64().map(|r| 2 * r) > status["n"].as_u64(),
-    };
-    if nodes.options().consistency.is_some() || status.is_none_or(reads_majority) {
+    let Some(status) = status.filter(|_| nodes.options().consistency.is_none()) else {
         return list(nodes, pages());
+    };
+    // The node's default level is named, because a prefix rule could lower it.
+    if status["local_quorum"]["default"] != true {
+        if status["r"].as_u64().map(|r| 2 * r) > status["n"].as_u64() {
+            return list(nodes, pages().with_level(&format!("r={}", status["r"])));
+        }
+    } else if nodes.options().w.is_none() {
+        // Only without `-w` are the deletions local to the zone, so that the list may be too.
+        let mut keys = list(nodes, pages().with_level("consistency=local_quorum"))?;
+        let mut members = status["members"].as_array().into_iter().flatten();
+        if members.any(|it| it["prefix_rules_hash"].as_u64() > Some(0)) {
+            // The zone may lack keys that were written with a rule's `quorum`.
+            keys.extend(list(nodes, pages())?);
+            keys.sort();
+            keys.dedup();
+        }
+        return Ok(keys);
     }
     list(nodes, pages().with_majority()).or_else(|failure: StartError| {
         let keys = list(nodes, pages())?;

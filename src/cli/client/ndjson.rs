@@ -38,6 +38,8 @@ pub(super) struct Row {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Expiry {
+    /// The default of the batch or of a prefix rule applies.
+    Unspecified,
     Never,
     /// An absolute time, in milliseconds since the Unix epoch.
     At(u64),
@@ -56,8 +58,7 @@ pub(super) struct RowFields {
     pub(super) ttl: Option<Value>,
     /// The expiry time, in milliseconds since the Unix epoch.
     pub(super) ends: Option<u64>,
-    #[serde(rename = "version")]
-    pub(super) _version: Option<serde::de::IgnoredAny>,
+    pub(super) version: Option<serde::de::IgnoredAny>,
     /// True in the end marker, whose `rows` is the row count.
     pub(super) end: Option<bool>,
     pub(super) rows: Option<u64>,
@@ -111,12 +112,16 @@ pub(super) fn parse(line: &[u8]) -> Result<ExportLine, Cow<'static, str>> {
     }
     let text = str::from_utf8(text)
         .map_err(|error| format!("not UTF-8 at byte {}", error.valid_up_to() + 1))?;
-    let fields: RowFields = serde_json::from_str(text).map_err(|error| {
+    let mut fields: RowFields = serde_json::from_str(text).map_err(|error| {
         format!(
             "{}; {EXPECTED}",
             error.to_string().replace("line 1 column", "column")
         )
     })?;
+    // A row with a version comes from a node, which names every expiry.
+    if fields.version.is_some() && fields.ends.is_none() && fields.ttl.is_none() {
+        fields.ttl = Some("none".into());
+    }
     fields.into_line()
 }
 
@@ -156,8 +161,9 @@ impl Expiry {
     /// Reads the fields `ttl` and `ends` as `/batch` does.
     pub(super) fn of(ttl: Option<&Value>, ends: Option<u64>) -> Result<Expiry, &'static str> {
         let text = match (ttl, ends) {
-            (None, ends) => return Ok(ends.map_or(Expiry::Never, Expiry::At)),
+            (None, ends) => return Ok(ends.map_or(Expiry::Unspecified, Expiry::At)),
             (Some(_), Some(_)) => return Err("a row has only one of ttl and ends"),
+            (Some(Value::String(text)), None) if text == "none" => return Ok(Expiry::Never),
             (Some(Value::String(text)), None) => text.clone(),
             (Some(other), None) => other.to_string(),
         };

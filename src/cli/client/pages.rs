@@ -55,8 +55,13 @@ impl Pages {
     }
 
     /// Reads from a majority of the replicas, whatever R the node is configured with.
-    pub(super) fn with_majority(mut self) -> Pages {
-        self.target = self.target.replacen('?', "?consistency=quorum&", 1);
+    pub(super) fn with_majority(self) -> Pages {
+        self.with_level("consistency=quorum")
+    }
+
+    /// Reads at the level that a query parameter names, such as `r=3`.
+    pub(super) fn with_level(mut self, parameter: &str) -> Pages {
+        self.target = self.target.replacen('?', &format!("?{parameter}&"), 1);
         self
     }
 

@@ -95,7 +95,10 @@ fn the_last_of_three_nightly_backups_is_restored_with_its_n_and_zones() {
         .expect("the cron line")
         .replace("/var/backups/kvstore", "nights"))
     .replace("-keep 7", "-keep 2")
-    .replace("8081", &ports[1].to_string());
+    .replace(
+        "localhost:8081,localhost:8082,localhost:8083",
+        &peer_list(&[ports[1], ports[2], ports[0]]),
+    );
     fs::create_dir_all(dir.join("nights/2020-01-01T000000.000Z")).expect("somebody's folder");
     let mut rows = String::new();
     for night in ["first", "second", "third"] {

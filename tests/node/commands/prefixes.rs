@@ -49,15 +49,19 @@ fn ls_prints_one_level_and_del_has_the_node_delete_a_prefix() {
     assert_eq!((run_cli("ls"), batches()), (String::new(), 2.into()));
 }
 
-/// Runs `del -prefix p/` against a server that expects these requests, and gives each its status and body.
 fn delete_with_responses(script: &[(&str, u16, &str)]) -> std::process::Output {
+    run_with_responses("del -timeout 60s -prefix p/", script)
+}
+
+/// Runs a command against a server that expects these requests, and gives each its status and body.
+fn run_with_responses(line: &str, script: &[(&str, u16, &str)]) -> std::process::Output {
     let (dir, listener) = (
         scratch(),
         TcpListener::bind("127.0.0.1:0").expect("a free port"),
     );
     let address = listener.local_addr().expect("it has one").to_string();
     std::thread::scope(|scope| {
-        let command = scope.spawn(|| run(dir.path(), &address, "del -timeout 60s -prefix p/"));
+        let command = scope.spawn(|| run(dir.path(), &address, line));
         for (beginning, status, body) in script {
             let (mut stream, _) = listener.accept().expect("the command connects");
             let mut request = [0; 4096];
@@ -104,6 +108,42 @@ fn del_lists_the_rest_of_a_prefix_if_the_node_cannot_delete_it_and_counts_every_
     assert!(
         hint.starts_with("at least 7 keys deleted, and some may remain"),
         "{hint}"
+    );
+}
+
+#[test]
+fn del_names_the_level_of_its_listing_so_that_no_rule_lowers_it() {
+    let page = "{\"key\":\"p/1\"}\n{\"end\":true,\"rows\":1}\n";
+    let zoned = r#"{"local_quorum":{"default":true},"members":[{"prefix_rules_hash":7}]}"#;
+    for (status, scans) in [
+        (r#"{"n":3,"r":2}"#, vec!["GET /scan?r=2&"]),
+        (r#"{"n":3,"r":3}"#, vec!["GET /scan?r=3&"]),
+        (
+            zoned,
+            vec!["GET /scan?consistency=local_quorum&", "GET /scan?format="],
+        ),
+    ] {
+        let mut script = vec![("GET /cluster", 200, status)];
+        script.extend(scans.into_iter().map(|scan| (scan, 200, page)));
+        let run = run_with_responses("del -timeout 60s -dry-run -prefix p/", &script);
+        assert_eq!(printed(&run, 0), "p/1\n1 key would be deleted\n");
+    }
+}
+
+#[test]
+fn import_overrides_no_prefix_rule_on_a_node_that_refuses_ttl_none() {
+    let dir = scratch();
+    let file = dir.path().join("rows.csv");
+    std::fs::write(&file, "key,value,ttl\nk,1,none\nk,2,none\n").unwrap();
+    let refusal = r#"{"error":"bad_parameter","message":"ttl is a whole number"}"#;
+    let plain = ("PUT /kv/k?if=absent", 200, "OK");
+    let line = format!("import -q -if absent {}", file.display());
+    printed(
+        &run_with_responses(
+            &line,
+            &[("PUT /kv/k?ttl=none&", 400, refusal), plain, plain],
+        ),
+        0,
     );
 }
 

@@ -228,7 +228,7 @@ impl<R: BufRead> JsonParser<R> {
             state: ParserState::BetweenDocuments,
             is_first: true,
             has_document: false,
-            expiry: Expiry::Never,
+            expiry: Expiry::Unspecified,
             held: VecDeque::new(),
             held_bytes: 0,
             is_holding: false,
@@ -240,7 +240,7 @@ impl<R: BufRead> JsonParser<R> {
     fn step(&mut self) -> Result<Option<Parsed>, ParseError> {
         match (self.state, self.shape) {
             (ParserState::BetweenDocuments, shape) => {
-                (self.has_document, self.expiry) = (true, Expiry::Never);
+                (self.has_document, self.expiry) = (true, Expiry::Unspecified);
                 (self.is_holding, self.held_bytes) = (shape == Shape::Batch, 0);
                 match shape {
                     Shape::Array => self.enter(b'[', ParserState::InArray)?,
@@ -315,8 +315,8 @@ impl<R: BufRead> JsonParser<R> {
             self.expiry,
             Expiry::of(ttl.as_ref(), expires_at_ms).map_err(|why| span.parse_error(why))?,
         ) {
-            (_, Expiry::Never) => {}
-            (Expiry::Never, expiry) => self.expiry = expiry,
+            (_, Expiry::Unspecified) => {}
+            (Expiry::Unspecified, expiry) => self.expiry = expiry,
             _ => return Err(span.parse_error("a batch has only one of ttl and ends")),
         }
         Ok(())
@@ -330,7 +330,7 @@ impl<R: BufRead> Parser for JsonParser<R> {
                 && let Some(mut parsed) = self.held.pop_front()
             {
                 if let Ok(ExportLine::Row(row)) = &mut parsed.content
-                    && row.expiry == Expiry::Never
+                    && row.expiry == Expiry::Unspecified
                 {
                     row.expiry = self.expiry;
                 }

@@ -24,13 +24,15 @@ use super::options::{CommonOptions, Ttl, WriteOptions};
 use super::progress::Progress;
 use super::{NOT_FOUND, not_done, warn};
 use crate::base::condition::Condition;
-use crate::base::limits::IMPORT_BATCHES;
+use crate::base::limits::{IMPORT_BATCH_ROWS, IMPORT_BATCHES};
 use crate::cli::StartError;
 use crate::rt::threaded::{threads, wall_ms};
 use crate::rt::tree;
 
 /// A row that expires sooner than this counts as expired, because nodes before 0.9.0 refuse a shorter `ttl`.
 const REMAINING_TTL_MIN: Duration = Duration::from_secs(1);
+/// A part of the message with which nodes up to 0.9.0 refuse `ttl=none`.
+const TTL_REFUSAL: &str = "ttl is ";
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Import {
@@ -89,7 +91,7 @@ fn open(import: &Import) -> Result<Box<dyn Read>, StartError> {
 
 pub(super) fn import(import: &Import, options: &CommonOptions) -> Result<(), StartError> {
     let input = open(import)?;
-    let senders = (0..IMPORT_BATCHES).map(|_| Nodes::new(options.clone()).map(Nodes::for_bulk));
+    let senders = (0..IMPORT_BATCHES).map(|_| Sender::new(options));
     let mut senders = senders.collect::<Result<Vec<_>, _>>()?;
     let mut progress = Progress::start(options.quiet);
     let quiet = options.quiet;
@@ -101,7 +103,7 @@ pub(super) fn import(import: &Import, options: &CommonOptions) -> Result<(), Sta
     while let Some(group) = next.take() {
         let sent = threads::each(
             senders.iter_mut().zip(&group.batches),
-            |(nodes, rows)| send(nodes, rows, import.if_absent),
+            |(sender, rows)| sender.send(rows, import.if_absent),
             || next = group.end.is_none().then(|| BatchGroup::read(&mut *rows)),
         );
         // An unknown outcome has a higher exit code than a refusal, and takes precedence.
@@ -136,7 +138,52 @@ pub(super) fn import(import: &Import, options: &CommonOptions) -> Result<(), Sta
     Ok(())
 }
 
-fn send(nodes: &mut Nodes, rows: &[Row], if_absent: bool) -> Result<SkippedRows, StartError> {
+/// Sends one batch at a time.
+struct Sender {
+    nodes: Nodes,
+    /// The last node that has refused `ttl=none`. It runs 0.9.0 or older, so it has no prefix rules to override.
+    old_node: Option<String>,
+}
+
+impl Sender {
+    fn new(options: &CommonOptions) -> Result<Sender, StartError> {
+        Ok(Sender {
+            nodes: Nodes::new(options.clone())?.for_bulk(),
+            old_node: None,
+        })
+    }
+
+    fn send(&mut self, rows: &[Row], if_absent: bool) -> Result<SkippedRows, StartError> {
+        let mut skipped = SkippedRows::default();
+        // Each chunk is one request, so a refusal has stored nothing of it.
+        for chunk in rows.chunks(if if_absent { 1 } else { IMPORT_BATCH_ROWS }) {
+            let sends_none = self.old_node.as_deref() != Some(self.nodes.current())
+                && chunk.iter().any(|row| row.expiry == Expiry::Never);
+            let more = match write_rows(&mut self.nodes, chunk, if_absent, sends_none) {
+                Err(failure) if sends_none && failure.error.contains(TTL_REFUSAL) => {
+                    self.old_node = Some(self.nodes.current().to_owned());
+                    let again = write_rows(&mut self.nodes, chunk, if_absent, false);
+                    again.map_err(|it| StartError {
+                        exit: it.exit.max(failure.exit),
+                        ..it
+                    })?
+                }
+                written => written?,
+            };
+            skipped.expired += more.expired;
+            skipped.present += more.present;
+        }
+        Ok(skipped)
+    }
+}
+
+/// Writes rows. If `sends_none` is true, the permanent ones get `ttl=none`.
+fn write_rows(
+    nodes: &mut Nodes,
+    rows: &[Row],
+    if_absent: bool,
+    sends_none: bool,
+) -> Result<SkippedRows, StartError> {
     let (mut items, mut skipped) = (Vec::new(), SkippedRows::default());
     for row in rows {
         let Some(bytes) = &row.value else {
@@ -152,19 +199,22 @@ fn send(nodes: &mut Nodes, rows: &[Row], if_absent: bool) -> Result<SkippedRows,
         };
         // Nodes before 0.9.0 ignore `ends`, so every expiry is sent as `ttl`.
         let ttl = match row.expiry {
-            Expiry::Never => None,
+            Expiry::Unspecified | Expiry::Never => None,
             Expiry::At(expires_at_ms) => Some(Duration::from_millis(
                 expires_at_ms.saturating_sub(wall_ms()),
             )),
             Expiry::After(ttl) => Some(ttl),
         };
+        let overrides_rule = sends_none && row.expiry == Expiry::Never;
         if matches!(row.expiry, Expiry::At(_)) && ttl < Some(REMAINING_TTL_MIN) {
             skipped.expired += 1;
         } else if if_absent {
             let write_options = WriteOptions {
                 condition: Some(Condition::Absent),
                 if_present: false,
-                ttl: ttl.map(Ttl::After),
+                ttl: ttl
+                    .map(Ttl::After)
+                    .or(overrides_rule.then_some(Ttl::Remove)),
             };
             match nodes.put(row.key.as_bytes(), bytes.clone(), write_options) {
                 Err(failure) if failure.exit == NOT_FOUND => skipped.present += 1,
@@ -178,7 +228,9 @@ fn send(nodes: &mut Nodes, rows: &[Row], if_absent: bool) -> Result<SkippedRows,
                 key: &row.key,
                 value,
                 base64: value.is_none().then(|| STANDARD.encode(bytes)),
-                ttl: ttl.map(format_ttl),
+                ttl: ttl
+                    .map(format_ttl)
+                    .or_else(|| overrides_rule.then(|| "none".to_owned())),
                 delete: false,
             });
         }
