@@ -18,6 +18,10 @@ pub(crate) enum Expiry {
 }
 
 impl Expiry {
+    pub(crate) fn needs_row_meta(self) -> bool {
+        self != Expiry::Never
+    }
+
     /// The metadata and the state to store for a write at `now_ms`. A value that has already expired becomes a
     /// deletion.
     pub(crate) fn apply(self, state: State<'_>, now_ms: u64) -> (Metadata, State<'_>) {

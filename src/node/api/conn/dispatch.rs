@@ -26,6 +26,7 @@ use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 use crate::node::coordinator::Coordinator;
 use crate::node::coordinator::batch::{BatchItem, Content};
+use crate::node::coordinator::expiry::Expiry;
 use crate::node::coordinator::outcome::Outcome;
 use crate::node::coordinator::read::ReadOptions;
 use crate::node::shared::cluster_view::Connectivity;
@@ -254,7 +255,10 @@ fn write_batch(
             .replicas()
             .check_zone_has(item.key.as_bytes(), needed)?;
     }
-    if items.iter().any(|item| item.expiry.is_some()) {
+    if items
+        .iter()
+        .any(|item| item.expiry.is_some_and(Expiry::needs_row_meta))
+    {
         coordinator.admission().may_use_row_meta()?;
     }
     context.encoder.counters.count(Metric::Batches);
@@ -323,7 +327,7 @@ fn write(
     if let Some(condition) = options.condition {
         return propose(context, request_id, request, condition);
     }
-    if options.expiry.is_some() {
+    if options.expiry.is_some_and(Expiry::needs_row_meta) {
         admission.may_use_row_meta()?;
     }
     let needed = admission.write_quorum(options.level)?;
