@@ -10,6 +10,7 @@ use crate::tokens::{request, write};
 
 const BILLING: &str = "hush-the-token-of-billing";
 const SHOP: &str = "hush-the-token-of-the-shop";
+const READING_TXN: &str = r#"{"items":[{"key":"r"}]}"#;
 
 /// Requests as line, token and body, each with some fields of its line in `requests.log`.
 #[rustfmt::skip]
@@ -25,6 +26,9 @@ fn requests() -> Vec<(&'static str, &'static str, &'static str, Value)> {
         ("LOCK /tfstate/prod", BILLING, r#"{"ID":"hush"}"#, json!({"route": "/tfstate/", "status": 200})),
         ("GET /scan?prefix=s/", SHOP, "", json!({"prefix": "s/"})),
         ("GET /scan?start=a", BILLING, "", json!({"start": "a", "end": ""})),
+        ("POST /txn", BILLING, READING_TXN, json!({"keys": ["r"], "deletes": null})),
+        ("POST /txn", BILLING, r#"{"items":[{"key":"c"},{"key":"d","delete":true}]}"#, json!({"deletes": ["d"]})),
+        ("POST /batch", BILLING, r#"{"items":[{"key":"e","value":""},{"key":"f","delete":true}]}"#, json!({"deletes": ["f"]})),
         ("GET /top", SHOP, "", json!({"name": "shop", "status": 403})),
         ("PUT /hush", "hush-unknown", "", json!({"name": null, "route": "", "status": 401})),
         ("POST /delete?prefix=s/%0A", SHOP, "", json!({"prefix": "s/\n", "deleted": 2})),
@@ -77,8 +81,8 @@ fn the_request_log_has_one_line_for_each_chosen_request() {
         assert!(node.stop().success());
         let log = read_log(dir.path(), "requests.log");
         let mut lines = log.lines();
-        for ((request, _, _, fields), status) in requests().into_iter().zip(statuses) {
-            if level == "writes" && request.starts_with("GET") {
+        for ((request, _, body, fields), status) in requests().into_iter().zip(statuses) {
+            if level == "writes" && (request.starts_with("GET") || body == READING_TXN) {
                 continue;
             }
             let line: Value = serde_json::from_str(lines.next().expect(request)).unwrap();
@@ -97,6 +101,31 @@ fn the_request_log_has_one_line_for_each_chosen_request() {
         }
         assert_eq!(lines.next(), None);
     }
+}
+
+#[test]
+fn the_parts_of_a_backup_are_audited_and_rejected_requests_are_throttled() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-shards", "1"]);
+    let mut client = node.connect();
+    let mut status_of = |line: &str| {
+        client.send(request(line, BILLING, "").as_bytes()).unwrap();
+        client.answer().unwrap().status
+    };
+    assert_eq!(status_of("POST /backup?name=b"), 200);
+    for _ in 0..100 {
+        assert_eq!(status_of("GET /backup?name=nope&part=a/sst/%0A"), 404);
+    }
+    assert_eq!(status_of("GET /backup?name=b&part=checksums"), 200);
+    drop(client);
+    assert!(node.stop().success());
+    let log = read_log(dir.path(), "node.log");
+    let rejected = log.matches(r#"download "a/sst/\n" of backup nope: status 404"#);
+    assert!((1..100).contains(&rejected.count()), "{log}");
+    assert!(
+        log.contains("download the checksums of backup b: status 200"),
+        "{log}"
+    );
 }
 
 #[test]

@@ -13,7 +13,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use self::request_log::{RequestLog, put_fields};
-use self::subject::{Subject, audited_action};
+use self::subject::{Subject, audited_action, downloads_file};
 use self::trace::{Arrival, Trace, TraceId};
 use self::warnings::Warnings;
 use super::request::op::Op;
@@ -53,6 +53,8 @@ pub(crate) struct MonitorConfig {
     pub request_log: Option<RotatingLog>,
     pub slow_lines: Throttle,
     pub refusal_lines: Throttle,
+    pub rejection_lines: Throttle,
+    pub download_lines: Throttle,
 }
 
 /// The traces of one core's requests, and the logs to which they go.
@@ -66,6 +68,8 @@ pub(crate) struct Monitor {
     logger: Logger,
     slow_requests: Warnings,
     refusals: Warnings,
+    rejections: Warnings,
+    downloads: Warnings,
     /// The interval of the timer, or `None` if nothing is logged.
     interval: Option<Duration>,
     /// When [`Monitor::on_timer`] is due. The timer runs only while there are traces or unwritten lines.
@@ -88,6 +92,9 @@ impl Monitor {
             logger,
             slow_requests: Warnings::new("slow requests", config.slow_lines),
             refusals: Warnings::new("refused tokens", config.refusal_lines),
+            rejections: Warnings::new("rejected requests", config.rejection_lines).at_info_level(),
+            downloads: Warnings::new("downloads of backup files", config.download_lines)
+                .at_info_level(),
             interval: logs
                 .then(|| (slow_request / SAMPLES_PER_THRESHOLD).clamp(INTERVAL_MIN, INTERVAL_MAX)),
             wake_at: None,
@@ -151,6 +158,7 @@ impl Monitor {
             && let Some(action) = audited_action(op, header_fields)
         {
             trace.details().action = Some(action);
+            trace.details().downloads_file = downloads_file(op);
         }
     }
 
@@ -172,7 +180,11 @@ impl Monitor {
     }
 
     fn note_fields(&mut self, id: TraceId, op: Option<&Op<'_>>) {
-        if self.logs(self.traces[id.index()].arrival.writes) {
+        let writes = match op {
+            Some(Op::Transaction(request)) => request.writes(),
+            _ => self.traces[id.index()].arrival.writes,
+        };
+        if self.logs(writes) {
             put_fields(&mut self.traces[id.index()], op);
         }
     }
@@ -244,7 +256,13 @@ impl Monitor {
         self.stop_timing(id, now);
         let trace = &mut self.traces[id.index()];
         if let Some(line) = trace.audit_line(is_complete) {
-            self.logger.info(&line);
+            if trace.is_rejected() {
+                self.rejections.warn(&self.logger, now, || line);
+            } else if trace.details().downloads_file {
+                self.downloads.warn(&self.logger, now, || line);
+            } else {
+                self.logger.info(&line);
+            }
         }
         if let Some(log) = &mut self.request_log
             && !trace.fields.is_empty()
@@ -262,16 +280,19 @@ impl Monitor {
     /// Writes the lines that are due. Returns true if a request is so old that the waits must be sampled.
     pub(crate) fn on_timer(&mut self, now: Instant) -> bool {
         self.request_log.iter_mut().for_each(RequestLog::flush);
-        self.slow_requests.on_timer(&self.logger, now);
-        self.refusals.on_timer(&self.logger, now);
+        let mut has_summaries = false;
+        for kind in [
+            &mut self.slow_requests,
+            &mut self.refusals,
+            &mut self.rejections,
+            &mut self.downloads,
+        ] {
+            kind.on_timer(&self.logger, now);
+            has_summaries |= kind.summary_at.is_some();
+        }
         if self.unused.len() == self.traces.len() && self.traces.len() > TRACES_KEPT {
             (self.traces, self.unused) = (Vec::new(), Vec::new());
         }
-        let has_summaries = self
-            .slow_requests
-            .summary_at
-            .or(self.refusals.summary_at)
-            .is_some();
         let has_work = has_summaries || self.traces.iter().any(|it| it.is_timed);
         self.wake_at = self
             .interval

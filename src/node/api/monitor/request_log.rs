@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::subject::{Subject, access_at};
+use super::subject::{Subject, access_at, deletes_at};
 use super::trace::Trace;
 use crate::base::time::{Instant, timestamp};
 use crate::http::server::response::put_decimal;
@@ -108,23 +108,32 @@ pub(super) fn put_fields(trace: &mut Trace, op: Option<&Op<'_>>) {
         }
         Some((op, Subject::Keys(count))) => {
             put_number(out, b",\"count\":", count as u64);
-            out.extend_from_slice(b",\"keys\":[");
-            for at in 0..count {
-                put_text(
-                    out,
-                    if at == 0 { b"" } else { b"," },
-                    access_at(op, at).0.unwrap_or_default(),
-                );
-                if out.len() >= KEY_LIST_BYTES_MAX {
-                    break;
-                }
+            put_keys(out, b",\"keys\":[", op, 0..count);
+            let mut deletions = (0..count).filter(|at| deletes_at(op, *at)).peekable();
+            if deletions.peek().is_some() {
+                put_keys(out, b",\"deletes\":[", op, deletions);
             }
-            out.push(b']');
         }
     }
     if arrival.body_bytes > 0 {
         put_number(out, b",\"body_bytes\":", arrival.body_bytes as u64);
     }
+}
+
+/// Encodes the keys of these items as an array, which `opening` begins.
+fn put_keys(out: &mut Vec<u8>, opening: &[u8], op: &Op<'_>, items: impl Iterator<Item = usize>) {
+    out.extend_from_slice(opening);
+    let start = out.len();
+    for at in items {
+        if out.len() > start {
+            out.push(b',');
+        }
+        put_line_string(out, access_at(op, at).0.unwrap_or_default());
+        if out.len() - start >= KEY_LIST_BYTES_MAX {
+            break;
+        }
+    }
+    out.push(b']');
 }
 
 #[inline]

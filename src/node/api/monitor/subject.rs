@@ -95,7 +95,7 @@ pub(in crate::node::api) fn group_at<'o>(
     }
 }
 
-/// Describes an operation that always gets a line in `node.log`.
+/// Describes an operation that is audited in `node.log`.
 pub(super) fn audited_action(op: &Op<'_>, header_fields: &[u8]) -> Option<String> {
     Some(match op {
         Op::DeletePrefix(request) => format!("delete prefix {}", quoted(&request.prefix)),
@@ -122,10 +122,30 @@ pub(super) fn audited_action(op: &Op<'_>, header_fields: &[u8]) -> Option<String
             BackupRequest::Download(name, BackupPart::All | BackupPart::Metadata) => {
                 format!("download backup {name}")
             }
+            BackupRequest::Download(name, BackupPart::Checksums) => {
+                format!("download the checksums of backup {name}")
+            }
+            BackupRequest::Download(name, BackupPart::File(path)) => {
+                format!("download {} of backup {name}", quoted(path.as_bytes()))
+            }
             _ => return None,
         },
         _ => return None,
     })
+}
+
+/// True if an operation downloads a single file of a backup.
+pub(super) fn downloads_file(op: &Op<'_>) -> bool {
+    matches!(op, Op::Backup(it) if matches!(**it, BackupRequest::Download(_, BackupPart::File(_))))
+}
+
+/// True if this item of a batch or a transaction is a deletion.
+pub(super) fn deletes_at(op: &Op<'_>, at: usize) -> bool {
+    match op {
+        Op::Batch(items, _) => items[at].content == Content::Deleted,
+        Op::Transaction(request) => matches!(request.items[at].write, Some((Content::Deleted, _))),
+        _ => false,
+    }
 }
 
 /// Returns the prefix that a batch claims to delete, if it indeed only deletes keys with that prefix.

@@ -76,8 +76,9 @@ pub(super) struct Trace {
 #[derive(Default)]
 pub(super) struct Details {
     pub prefix: Option<Vec<u8>>,
-    /// What the request does, if it always gets a line in `node.log`.
+    /// What the request does, if it is audited in `node.log`.
     pub action: Option<String>,
+    pub downloads_file: bool,
     /// The number of keys that the deletion of a prefix has deleted so far.
     pub deleted: Option<u64>,
     pub is_transaction: bool,
@@ -149,7 +150,13 @@ impl Trace {
         format!("slow request: {request}: {result} after {took}, waited for {cause}")
     }
 
-    /// Returns the line of a request that is always logged.
+    /// True if the request has ended with a 4xx status, and has deleted nothing.
+    pub(super) fn is_rejected(&self) -> bool {
+        let deleted = self.details.as_ref().and_then(|it| it.deleted);
+        matches!(self.status, Some([b'4', ..])) && deleted.unwrap_or(0) == 0
+    }
+
+    /// Returns the line of an audited request.
     pub(super) fn audit_line(&self, is_complete: bool) -> Option<String> {
         let details = self.details.as_ref()?;
         let mut line = format!(

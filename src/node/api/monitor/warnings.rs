@@ -1,4 +1,4 @@
-//! Warnings that clients can cause at any rate. Each kind gets one line a second, with a count of the others.
+//! Log lines that clients can cause at any rate. Each kind gets one line a second, with a count of the others.
 
 use crate::base::time::Instant;
 use crate::node::shared::logging::Logger;
@@ -9,6 +9,7 @@ pub(super) struct Warnings {
     /// The name of the kind, in the plural.
     kind: &'static str,
     throttle: Throttle,
+    log: fn(&Logger, &str),
     /// When the omitted warnings get a line of their own, because no further warning has reported them.
     pub summary_at: Option<Instant>,
 }
@@ -18,17 +19,25 @@ impl Warnings {
         Warnings {
             kind,
             throttle,
+            log: Logger::warn,
             summary_at: None,
+        }
+    }
+
+    pub(super) fn at_info_level(self) -> Warnings {
+        Warnings {
+            log: Logger::info,
+            ..self
         }
     }
 
     pub(super) fn warn(&mut self, logger: &Logger, now: Instant, line: impl FnOnce() -> String) {
         match self.throttle.admit(now) {
-            Some(0) => logger.warn(&line()),
-            Some(omitted) => logger.warn(&format!(
-                "{}; {omitted} more since the last such line",
-                line()
-            )),
+            Some(0) => (self.log)(logger, &line()),
+            Some(omitted) => (self.log)(
+                logger,
+                &format!("{}; {omitted} more since the last such line", line()),
+            ),
             // The margin covers another core that has logged with a slightly later time.
             None => self.summary_at = Some(now + THROTTLE_INTERVAL + THROTTLE_INTERVAL / 4),
         }
@@ -38,10 +47,10 @@ impl Warnings {
         if self.summary_at.take_if(|at| *at <= now).is_some()
             && let Some(omitted) = self.throttle.take_omitted(now)
         {
-            logger.warn(&format!(
-                "{}: {omitted} more since the last such line",
-                self.kind
-            ));
+            (self.log)(
+                logger,
+                &format!("{}: {omitted} more since the last such line", self.kind),
+            );
         }
     }
 }
