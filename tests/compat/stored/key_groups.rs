@@ -20,7 +20,6 @@ fn three_nodes_with_key_groups() {
 }
 
 #[test]
-#[expect(clippy::print_stdout, reason = "whoever reads the log shall know")]
 fn released_programs_refuse_a_member_and_a_directory_with_a_separator() {
     for commit in RELEASED {
         let program = match released(commit) {
