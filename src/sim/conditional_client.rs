@@ -49,7 +49,7 @@ impl ConditionalClient {
         interpret: impl FnOnce((Instant, Instant), &Reply) -> Result<Option<Call>, String>,
     ) -> (bool, Option<Call>) {
         self.connection.close_if_stale(&self.recorder);
-        let invoke = self.rt.now();
+        let (invoke, is_transaction) = (self.rt.now(), request.starts_with(b"POST /txn"));
         let timeout = self.plan.timeout * 2 + Duration::from_secs(1);
         let (reply, complete) = self
             .connection
@@ -63,7 +63,10 @@ impl ConditionalClient {
                 ..
             }
         );
+        // A transaction can outlast the whole removal of its node, which does not wait for it.
+        let has_lost_node = is_transaction && self.recorder.is_unsettled(node, invoke);
         let is_required = must_succeed
+            && !has_lost_node
             && !self.recorder.is_excused(invoke, &reply)
             && !self.recorder.is_misdirected(node, invoke, &reply);
         let what = match interpret((invoke, complete), &reply) {

@@ -102,8 +102,13 @@ impl Recorder {
     /// their node by the latest epoch on any disk, and the node may be in another when the request arrives.
     pub(super) fn is_misdirected(&self, node: u16, invoke: Instant, reply: &Reply) -> bool {
         let reasons = ["is being added to the cluster", "is no member in epoch"];
-        self.unsettled_until.borrow().get(&node) > Some(&invoke)
+        self.is_unsettled(node, invoke)
             && reasons.iter().any(|reason| reply.show().contains(reason))
+    }
+
+    /// True if `node` has been joining or leaving at some time since `invoke`.
+    pub(super) fn is_unsettled(&self, node: u16, invoke: Instant) -> bool {
+        self.unsettled_until.borrow().get(&node) > Some(&invoke)
     }
 
     pub(super) fn records(&self) -> Ref<'_, [Record]> {
