@@ -302,7 +302,7 @@ fn malformed_increments_say_what_is_allowed_and_write_nothing() {
         ),
         ("POST /incr?key=k&min=2&max=1", "", "400 min is above max"),
         ("POST /incr?key=k&ttl=99ms", "", "400 ttl is"),
-        ("POST /incr?key=k&ttl=none", "", "400 ttl is"),
+        ("POST /incr?key=k&ttl=never", "", "400 ttl is"),
         ("POST /incr?key=k&ttl=keep", "", "400 ttl=keep is for puts"),
         (
             "POST /incr?key=k&if=absent",
@@ -351,7 +351,7 @@ fn malformed_expiries_and_conditions_say_what_is_allowed_and_write_nothing() {
             "{}",
             "400 /incr and /expire take no body",
         ),
-        ("PUT /kv/k?ttl=none", "v", "400 ttl is"),
+        ("PUT /kv/k?ttl=never", "v", "400 ttl is"),
         ("PUT /kv/k?ttl=keep&ends=5", "v", "400 ttl=keep excludes"),
         ("POST /put?ttl=9", keeping, "400 ttl=keep excludes"),
         ("PUT /kv/k?if=present,", "v", "400 if is"),
