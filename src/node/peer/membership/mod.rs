@@ -82,6 +82,8 @@ pub(crate) struct Membership {
     pub(super) purge: PurgeState,
     /// The view of the cluster that each core last reported, indexed by core.
     views: Vec<ClusterView>,
+    /// The members that have been seen to use this node with all their cores, shortly after its start.
+    users: Vec<NodeId>,
     /// The slices that must be sent to each member because the member list in the settings has changed with this start,
     /// indexed by [`NodeId`].
     pub rebalanced_slices: Vec<Slices>,
@@ -116,6 +118,7 @@ impl Membership {
             peers,
             logger,
             config: Rc::clone(config),
+            users: Vec::new(),
             views: vec![ClusterView::default(); usize::from(identity.cores)],
             known_members: KnownMembers::default(),
             origin: None,

@@ -43,6 +43,7 @@ impl Membership {
         if view != self.views[core] {
             self.views[core] = view.clone();
             broadcast(&self.rt, port, || MsgKind::ViewChanged(view.clone()));
+            self.note_users();
         }
     }
 
@@ -52,6 +53,7 @@ impl Membership {
             self.clock.has_no_bound = view.no_clock_bound;
         }
         self.views[core] = view;
+        self.note_users();
         let mut others = self
             .views
             .iter()
@@ -70,24 +72,40 @@ impl Membership {
         view
     }
 
-    /// True if every core of every member that is up uses a link to this node. If an orchestrator restarted the next
-    /// node before that, those members would be left with too few replicas.
+    /// True if every member that is up has begun to use this node. If an orchestrator restarted the next node before
+    /// that, those members would be left with too few replicas.
     fn is_used_by_all(&self, view: &ClusterView) -> bool {
-        let links_from = |node: NodeId| {
-            view.linked_cores
-                .iter()
-                .filter(move |(user, _)| *user == node)
-        };
         let mut up = self
             .peers
             .others()
             .filter(|node| view.of(*node) == PeerStatus::Up);
-        up.all(|node| {
-            let mut cores: Vec<_> = links_from(node).map(|(_, core)| *core).collect();
-            cores.sort_unstable();
-            cores.dedup();
-            cores.contains(&None) || cores.len() >= self.peers.cores(node)
-        })
+        up.all(|node| self.users.contains(&node) || self.is_used_by(node))
+    }
+
+    /// True if every core of this member uses a link to this node.
+    fn is_used_by(&self, node: NodeId) -> bool {
+        let links = self.views.iter().flat_map(|view| &view.linked_cores);
+        let mut cores: Vec<_> = links
+            .filter(|(user, _)| *user == node)
+            .map(|(_, core)| *core)
+            .collect();
+        cores.sort_unstable();
+        cores.dedup();
+        cores.contains(&None) || cores.len() >= self.peers.cores(node)
+    }
+
+    /// Remembers the members that use this node. Otherwise the restart of one would make all recently started nodes
+    /// unready at once.
+    fn note_users(&mut self) {
+        if self.peers.is_past_startup() {
+            return;
+        }
+        // The number of a member's cores is known only after a handshake with it.
+        let is_new = |node: &NodeId| {
+            !self.users.contains(node) && self.peers.is_linked(*node) && self.is_used_by(*node)
+        };
+        let new: Vec<NodeId> = self.peers.others().filter(is_new).collect();
+        self.users.extend(new);
     }
 
     /// Returns this core's current view of the cluster.

@@ -189,6 +189,25 @@ fn a_rolling_restart_gated_on_ready_fails_no_request_to_running_nodes() {
     }
 }
 
+/// All three nodes have started only seconds ago. A load balancer must still have two of them.
+#[test]
+fn a_node_stays_ready_while_another_restarts() {
+    for seed in seeds(4) {
+        let cluster = with_majorities(seed).started();
+        let is_ready = |node| cluster.request(node, &get("/ready")).starts_with("200");
+        while !(is_ready(B) && is_ready(C)) {
+            cluster.world.run_for(Duration::from_millis(50));
+        }
+        cluster.world.kill(ip_of(A));
+        cluster.world.run_for(Duration::from_millis(500));
+        cluster.launch(A);
+        for _ in 0..60 {
+            assert!(is_ready(B) && is_ready(C), "SEED={seed}");
+            cluster.world.run_for(Duration::from_millis(50));
+        }
+    }
+}
+
 /// The failure detectors of the other nodes take longer to trust a member that fails repeatedly.
 #[test]
 fn a_node_that_was_restarted_several_times_is_used_once_it_is_ready() {
