@@ -11,11 +11,11 @@ use kvstore::rt::file::Mode;
 
 use crate::{data_dir, isolated, on_one_core};
 
-fn pattern(len: usize) -> Vec<u8> {
+pub(crate) fn pattern(len: usize) -> Vec<u8> {
     (0..len).map(|at| (at * 31 + at / 251) as u8).collect()
 }
 
-async fn written(rt: &Rt, path: &Path, bytes: &[u8]) {
+pub(crate) async fn written(rt: &Rt, path: &Path, bytes: &[u8]) {
     let file = rt.open(path, Mode::Create).await.expect("create");
     let mut buf = file.alloc(bytes.len());
     assert!(

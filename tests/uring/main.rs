@@ -13,6 +13,7 @@
 #[path = "../support/seccomp.rs"]
 mod seccomp;
 
+mod aio;
 mod durable;
 mod files;
 mod hangs;

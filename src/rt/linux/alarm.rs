@@ -45,9 +45,13 @@ impl Alarm {
     pub(super) fn trigger(&self) {
         self.triggered.store(true, Ordering::SeqCst);
         if self.is_asleep() {
-            // SAFETY: no pointers. The call fails only when the counter is full, and then the descriptor is readable.
-            unsafe { libc::eventfd_write(self.fd.as_raw_fd(), 1) };
+            self.make_readable();
         }
+    }
+
+    pub(super) fn make_readable(&self) {
+        // SAFETY: no pointers. The call fails only when the counter is full, and then the descriptor is readable.
+        unsafe { libc::eventfd_write(self.fd.as_raw_fd(), 1) };
     }
 
     pub(super) fn is_asleep(&self) -> bool {

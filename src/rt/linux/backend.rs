@@ -3,7 +3,8 @@
 //! | | `io_uring` | `epoll` |
 //! |---|---|---|
 //! | tasks and timers | glommio (`uring`) | `epoll_executor.rs` |
-//! | direct reads and writes | the core's own ring (`uring/ring.rs`) | `io_threads.rs` |
+//! | short direct reads | `ring/uring.rs` | `ring/aio.rs`, or else `io_threads.rs` |
+//! | other direct reads and writes | `ring/uring.rs` | `io_threads.rs` |
 //!
 //! Sockets and all other file operations are the same code on both (docs/decisions/0018-backends.md).
 

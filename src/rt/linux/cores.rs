@@ -19,7 +19,7 @@ use super::io_threads::IoThreads;
 use super::malloc_trim::HeapTrimmer;
 use super::panics::abort_on_panic;
 use super::watchdog::{Heartbeat, watch};
-use super::{Core, preflight, uring};
+use super::{Core, preflight, ring, uring};
 use crate::rt::memory_pool::MemoryPool;
 use crate::rt::stop::Stop;
 use crate::rt::threaded::Clock;
@@ -78,6 +78,8 @@ pub(crate) struct Cores {
     pub(crate) io_uring_refusal: Option<StartError>,
     /// Why files are read and written through the page cache.
     pub(crate) direct_io_refusal: Option<io::Error>,
+    /// False for offline commands, and on the epoll backend where AIO must not be tried.
+    uses_rings: bool,
     threads: Vec<CoreThread>,
 }
 
@@ -101,6 +103,7 @@ type Task = Pin<Box<dyn Future<Output = ()>>>;
 pub(super) struct Shared {
     pub(super) backend: Backend,
     pub(super) has_direct_io: bool,
+    pub(super) uses_rings: bool,
     pub(super) started: Clock,
     pub(super) stop: Stop,
     pub(super) heap_trimmer: HeapTrimmer,
@@ -123,7 +126,9 @@ impl Cores {
         cpus: &[usize],
         data_dir: &Path,
     ) -> Result<Cores, StartError> {
-        Cores::start_with(backend, cpus, &[Probe::create(data_dir)?])
+        let mut cores = Cores::start_with(backend, cpus, &[Probe::create(data_dir)?])?;
+        cores.uses_rings = cores.backend == Backend::IoUring || ring::may_try_aio();
+        Ok(cores)
     }
 
     fn start_with(
@@ -149,6 +154,7 @@ impl Cores {
             backend,
             io_uring_refusal,
             direct_io_refusal: probes.iter().find_map(Probe::refusal),
+            uses_rings: false,
             threads,
         })
     }
@@ -197,6 +203,7 @@ impl Cores {
         let shared = Shared {
             backend: self.backend,
             has_direct_io: self.direct_io_refusal.is_none(),
+            uses_rings: self.uses_rings,
             started: Clock::start(),
             stop: stop.clone(),
             heap_trimmer: HeapTrimmer::start(),

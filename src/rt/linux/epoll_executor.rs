@@ -167,14 +167,9 @@ impl Executor {
     /// Sleeps until a watched descriptor is readable, another thread wakes a task, or `timeout` has passed.
     fn poll_watches(&mut self, timeout: Option<Duration>) {
         let (alarm, polled) = (&self.inbox.alarm, &mut self.polled);
-        let entry = |fd| libc::pollfd {
-            fd,
-            events: libc::POLLIN,
-            revents: 0,
-        };
         polled.clear();
-        polled.push(entry(alarm.fd.as_raw_fd()));
-        with_state(|state| polled.extend(state.watches.values().map(|(fd, _)| entry(*fd))));
+        polled.push(poll_entry(alarm.fd.as_raw_fd()));
+        with_state(|state| polled.extend(state.watches.values().map(|(fd, _)| poll_entry(*fd))));
         if alarm
             .sleep_unless_triggered(|| ppoll(polled, timeout))
             .is_none()
@@ -196,9 +191,17 @@ impl Executor {
     }
 }
 
-/// Polls the descriptors. After a signal or a memory shortage no descriptor is marked, and the next run of the reactor
-/// retries.
-fn ppoll(entries: &mut [libc::pollfd], timeout: Option<Duration>) {
+/// The entry with which [`ppoll`] waits until `fd` is readable.
+pub(super) fn poll_entry(fd: RawFd) -> libc::pollfd {
+    libc::pollfd {
+        fd,
+        events: libc::POLLIN,
+        revents: 0,
+    }
+}
+
+/// Polls the descriptors. After a signal or a memory shortage no descriptor is marked, and the caller retries.
+pub(super) fn ppoll(entries: &mut [libc::pollfd], timeout: Option<Duration>) {
     let timeout = timeout.map(crate::rt::epoll::timespec);
     let timeout = timeout
         .as_ref()

@@ -1,7 +1,7 @@
 //! An open file of the Linux runtime.
 //!
-//! With the io_uring backend, direct reads and writes go through the core's ring. Every other operation, and every
-//! operation of the epoll backend, runs on one of the core's I/O threads. glommio's own files are not used
+//! With the io_uring backend, direct reads and writes go through the core's ring. With the epoll backend, only short
+//! direct reads do. Every other operation runs on one of the core's I/O threads. glommio's own files are not used
 //! (docs/decisions/0019-files.md).
 
 #![expect(unsafe_code, reason = "fallocate and fadvise have no safe wrapper")]
@@ -17,11 +17,11 @@ use std::sync::Arc;
 use super::direct_io::{self, Buf};
 use super::io_threads::{Pool, Queue};
 use super::paths::with_context;
-use super::uring::{Operation, Ring};
-use super::{Core, preflight, retry_if_interrupted};
+use super::ring::{Operation, Ring};
+use super::{Backend, Core, preflight, retry_if_interrupted};
 use crate::rt::file::Mode;
 
-/// A longer read belongs to a compaction or a large value, and may need a kernel worker.
+/// A longer read belongs to a compaction or a large value, and may need a kernel worker or block in `io_submit`.
 const SHORT_READ_BYTES_MAX: usize = 64 << 10;
 
 pub(in crate::rt) struct File {
@@ -31,6 +31,8 @@ pub(in crate::rt) struct File {
     /// Direct reads begin and end at multiples of this. `None`: the file uses the page cache.
     sector: Option<u64>,
     durability: Durability,
+    /// True once AIO has failed for a lasting reason, such as a file system that cannot read without blocking.
+    has_aio_failed: Cell<bool>,
 }
 
 /// What makes a write durable before it returns.
@@ -89,6 +91,7 @@ impl File {
             len: Cell::new(len),
             sector,
             durability,
+            has_aio_failed: Cell::new(false),
         })
     }
 
@@ -120,24 +123,47 @@ impl File {
         let first = pos - pos % sector;
         let head = usize::try_from(pos - first).expect("less than a page");
         let span = usize::try_from(end - first).map_err(|_| ErrorKind::UnexpectedEof)?;
-        let (buf, count) = self.read_sectors(Buf::zeroed(span), first).await?;
+        let (buf, count) = self.read_sectors(span, first).await?;
         // The range is copied out, so that a cached block does not keep the padding around it.
         let bytes = buf[..count].get(head..head + len);
         Ok(bytes.ok_or(ErrorKind::UnexpectedEof)?.to_vec())
     }
 
-    /// Returns the buffer, and how much of it was filled: less than all only at the end of the file.
-    async fn read_sectors(&self, mut buf: Buf, pos: u64) -> io::Result<(Buf, usize)> {
-        if let Some(ring) = self.ring() {
-            let is_long = buf.len() > SHORT_READ_BYTES_MAX;
+    /// Returns a buffer of `len` bytes, and how much of it was filled: less than all only at the end of the file.
+    async fn read_sectors(&self, len: usize, pos: u64) -> io::Result<(Buf, usize)> {
+        let is_long = len > SHORT_READ_BYTES_MAX;
+        if let Some(ring) = self.io_uring() {
             let _counted = is_long.then(|| self.core.in_flight().on_thread());
+            let buf = Buf::zeroed(len);
             return ring.run(Operation::Read, &self.descriptor, buf, pos).await;
         }
+        if !is_long && let Some(buf) = self.read_with_aio(len, pos).await {
+            return Ok((buf, len));
+        }
+        let mut buf = Buf::zeroed(len);
         let read = move |file: &std::fs::File| {
             let count = retry_if_interrupted(|| file.read_at(&mut buf, pos))?;
             Ok((buf, count))
         };
         self.blocking(Queue::Data, read).await
+    }
+
+    /// Returns `None` unless AIO has read all bytes. It may fail or stop early to avoid blocking, so only a blocking
+    /// read can report an error or the end of the file. It is not tried without an event loop that batches the reads.
+    async fn read_with_aio(&self, len: usize, pos: u64) -> Option<Buf> {
+        let ring = self.core.ring()?;
+        if self.has_aio_failed.get() || !ring.is_loop_active() {
+            return None;
+        }
+        let buf = Buf::zeroed(len);
+        match ring.run(Operation::Read, &self.descriptor, buf, pos).await {
+            Ok((buf, count)) => (count == len).then_some(buf),
+            Err(error) => {
+                self.has_aio_failed
+                    .set(error.kind() != ErrorKind::WouldBlock);
+                None
+            }
+        }
     }
 
     pub(in crate::rt) async fn write_at(&self, buf: Buf, pos: u64) -> io::Result<()> {
@@ -150,7 +176,7 @@ impl File {
                 (in_flight.durable_write(len), Queue::Log, operation)
             }
         };
-        let count = match self.ring() {
+        let count = match self.io_uring() {
             Some(ring) => ring.run(operation, &self.descriptor, buf, pos).await?.1,
             None => {
                 let write = move |file: &std::fs::File| {
@@ -197,8 +223,9 @@ impl File {
     }
 
     /// Buffered I/O stays off the ring: the kernel would hand it to a worker anyway, and may cut a read short.
-    fn ring(&self) -> Option<&Ring> {
-        self.core.ring().filter(|_| self.sector.is_some())
+    fn io_uring(&self) -> Option<&Ring> {
+        let is_usable = self.sector.is_some() && self.core.backend() == Backend::IoUring;
+        self.core.ring().filter(|_| is_usable)
     }
 
     async fn blocking<T: Send + 'static>(

@@ -22,8 +22,8 @@
 //!
 //! The idle wait handles every event that would wake the executor:
 //! - Sockets are in the epoll set.
-//! - Reads and writes of the io_uring backend use the core's ring, which is in the set (`uring/ring.rs`). The kernel
-//!   completes most of them on this thread, which it interrupts to do so. The rest make the ring readable.
+//! - The core's ring is in the set (`ring/mod.rs`). io_uring completes most reads and writes on this thread, which it
+//!   interrupts to do so. All others make the ring readable.
 //! - Each call on an I/O thread triggers the [`Alarm`] when it has finished (`io_threads.rs`).
 //! - Other cores wake the registered waker, which here is the [`Alarm`]. It sets a flag while this core polls, and
 //!   writes to an eventfd in the set while it sleeps.

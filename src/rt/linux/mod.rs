@@ -28,6 +28,7 @@ mod paths;
 pub(super) mod preflight;
 mod reactor_yield;
 mod ready_queue;
+mod ring;
 mod signals;
 mod tls_socket;
 mod uring;
@@ -81,7 +82,7 @@ use alarm::Alarm;
 use cores::{Resources, Shared};
 use in_flight::InFlight;
 use io_threads::{IoThreads, Queue};
-use uring::Ring;
+use ring::Ring;
 use watchdog::Heartbeat;
 
 /// How long opening a file is retried while no descriptor is free. `OPEN_PAUSE` is the interval between attempts.
@@ -97,8 +98,7 @@ struct Inner {
     shared: Shared,
     fd_limiter: FdLimiter,
     in_flight: InFlight,
-    /// `None` with the epoll backend. An error says why the kernel gives no ring beside glommio's; the I/O threads then
-    /// read and write.
+    /// An error says why the kernel gives no ring. Without one, the I/O threads read and write.
     ring: Option<io::Result<Ring>>,
     /// When the reactor last ran, as far as this core's event loop has observed.
     reactor_ran_at: Cell<Instant>,
@@ -110,7 +110,7 @@ impl Core {
     /// Called by the first task of the core's executor.
     fn start(own: Resources, shared: Shared) -> Core {
         let core = Core(Rc::new(Inner {
-            ring: (shared.backend == Backend::IoUring).then(Ring::new),
+            ring: shared.uses_rings.then(|| Ring::new(shared.backend)),
             own,
             shared,
             fd_limiter: FdLimiter::default(),
@@ -145,7 +145,8 @@ impl Core {
     pub(super) fn ring_error(&self) -> Option<String> {
         static REPORTED: AtomicBool = AtomicBool::new(false);
         let error = self.0.ring.as_ref()?.as_ref().err()?;
-        (!REPORTED.swap(true, Ordering::Relaxed)).then(|| error.to_string())
+        (self.backend() == Backend::IoUring && !REPORTED.swap(true, Ordering::Relaxed))
+            .then(|| error.to_string())
     }
 
     pub(super) fn memory_pool(&self) -> &MemoryPool {

@@ -105,7 +105,7 @@ impl Net {
         net.watch_listeners(libc::EPOLL_CTL_ADD, true)?;
         if let Some(ring) = net.core.ring() {
             net.set
-                .watch(libc::EPOLL_CTL_ADD, &ring.as_fd(), READABLE, RING)?;
+                .watch(libc::EPOLL_CTL_ADD, &ring.as_fd(), ring.interest(), RING)?;
         }
         net.core.heartbeat().mark_serving();
         Ok(net)

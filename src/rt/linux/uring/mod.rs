@@ -1,4 +1,4 @@
-//! The io_uring backend: a glommio executor for tasks and timers, and a ring of the core's own for file I/O.
+//! The executor of the io_uring backend: glommio runs its tasks and timers.
 //!
 //! Invariants (the reasons are in docs/decisions/0001-nested-epoll.md and 0002-yields.md): one task queue per executor,
 //! no `Latency::Matters`, no glommio TCP, a preemption timer of an hour, and every yield goes through the reactor. Each
@@ -6,7 +6,6 @@
 
 mod availability;
 mod reactor_yield;
-mod ring;
 mod waiting;
 
 use std::future::{Future, poll_fn};
@@ -20,7 +19,6 @@ use glommio::{LocalExecutorBuilder, Placement};
 pub(super) use self::reactor_yield::ReactorYield;
 pub(crate) use availability::check_io_uring;
 pub(super) use glommio::LocalExecutor as Executor;
-pub(super) use ring::{Operation, Ring};
 pub(super) use waiting::{ArmedPoll, wait_readable};
 
 /// The preemption timer, which is so long that it does not fire: preemption can make glommio sleep with runnable tasks.

@@ -1,13 +1,9 @@
-//! Direct reads and writes on a separate io_uring for each core, in addition to glommio's rings.
+//! The direct reads and writes that a core submits to the kernel itself, through io_uring or Linux AIO.
 //!
 //! ```text
-//! run ─▶ backlog ─ submit: one io_uring_enter ─▶ kernel: write, flush ─▶ completion queue ─ reap ─▶ waker
-//!                                                                        (no system call)
+//! run ─▶ backlog ─ submit: one system call ─▶ kernel: write, flush ─▶ completion queue ─ reap ─▶ waker
+//!                                                                     (no system call)
 //! ```
-//!
-//! glommio submits operations and collects completions only when its reactor runs, which takes four `io_uring_enter`
-//! calls. Here submitting takes one call, and collecting a completion takes none (docs/decisions/0008-durable-ring.md).
-//! A durable write is linked to an `fdatasync`, which runs on this CPU (docs/decisions/0011-flush.md).
 //!
 //! The ring's descriptor is in the epoll set of the core's sockets, so a completion ends whatever the loop sleeps in.
 //! The loop submits before it sleeps and reaps whenever it polls. While the loop is parked, a transfer is submitted as
@@ -22,6 +18,9 @@
     reason = "a pushed entry points to memory the kernel reads or fills"
 )]
 
+mod aio;
+mod uring;
+
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -31,31 +30,53 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use io_uring::{IoUring, opcode, squeue, types};
-
-use super::{sleep, wait_readable};
+pub(super) use self::aio::may_try_aio;
+use super::backend::Backend;
+use super::direct_io::Buf;
+use super::file::Descriptor;
+use super::ready_if;
 use crate::base::slab::Slab;
-use crate::rt::linux::direct_io::Buf;
-use crate::rt::linux::file::Descriptor;
-use crate::rt::linux::ready_if;
+use crate::rt::epoll::{EDGE, READABLE};
 
-/// The most durable writes in the kernel; a shard has one at a time. Further ones wait in the backlog.
-const DURABLE_WRITES_MAX: usize = 128;
-/// The most reads and non-durable writes in the kernel at once.
-const OTHER_TRANSFERS_MAX: usize = 256;
-const SUBMISSION_ENTRIES: u32 = 64;
-/// A durable write and its flush have one completion each.
-const COMPLETION_ENTRIES: u32 = (2 * DURABLE_WRITES_MAX + OTHER_TRANSFERS_MAX) as u32;
 /// A loop that has not polled for this long counts as absent.
 const LOOP_TIMEOUT: Duration = Duration::from_millis(10);
 /// A durable write of this length is submitted at once. Its writers wait for the disk rather than for the CPU, so the
 /// disk should not be idle while the loop responds to the writers of the previous group.
 const LONG_DURABLE_WRITE_BYTES: usize = 16 << 10;
-/// Marks a flush in the user data of an entry. The other bits are the transfer's ticket, which never has this one.
-const FLUSH: u64 = 1 << 31;
+
+/// A kernel interface for asynchronous I/O. Its descriptor becomes readable when a completion arrives.
+trait Driver: AsRawFd {
+    /// Whether another transfer may be pushed before the next submission.
+    fn has_room(&mut self) -> bool;
+
+    /// Queues a transfer for the next submission.
+    ///
+    /// # Safety
+    ///
+    /// The buffer and the file must be kept until all completions of the transfer have been returned.
+    unsafe fn push(&mut self, ticket: u64, transfer: &mut Transfer);
+
+    /// Submits the queued entries, and returns their number. An error is transient, and leaves them queued.
+    fn submit(&mut self) -> io::Result<usize>;
+
+    fn next_completion(&mut self) -> Option<Completion>;
+
+    /// Makes the descriptor unreadable, if collecting the completions does not.
+    fn clear_readiness(&self) {}
+
+    /// Blocks until the descriptor is readable or a signal arrives.
+    fn wait(&self);
+}
+
+/// The kernel's answer to a transfer or to its flush.
+struct Completion {
+    ticket: u64,
+    is_flush: bool,
+    result: i32,
+}
 
 #[derive(Clone, Copy)]
-pub(in crate::rt::linux) enum Operation {
+pub(super) enum Operation {
     Read,
     Write,
     /// `flush`: an `fdatasync` follows the write.
@@ -65,7 +86,7 @@ pub(in crate::rt::linux) enum Operation {
 }
 
 impl Operation {
-    pub(in crate::rt::linux) fn is_flushed(self) -> bool {
+    pub(super) fn is_flushed(self) -> bool {
         matches!(self, Operation::DurableWrite { flush: true })
     }
 
@@ -75,8 +96,9 @@ impl Operation {
     }
 }
 
-pub(in crate::rt::linux) struct Ring {
+pub(super) struct Ring {
     inner: RefCell<Inner>,
+    backend: Backend,
     fd: RawFd,
     /// The loop is awake, and will submit before it sleeps.
     is_loop_active: Cell<bool>,
@@ -87,7 +109,7 @@ pub(in crate::rt::linux) struct Ring {
 }
 
 struct Inner {
-    ring: IoUring,
+    driver: Box<dyn Driver>,
     transfers: Slab<Transfer>,
     /// Durable writes first, then all other transfers.
     lanes: [Lane; 2],
@@ -114,32 +136,27 @@ struct Transfer {
 }
 
 impl Ring {
-    /// Creates a ring that only the calling thread may use.
-    pub(in crate::rt::linux) fn new() -> io::Result<Ring> {
-        let mut plain = IoUring::builder();
-        plain.setup_cqsize(COMPLETION_ENTRIES);
-        // A completion need not interrupt a busy core. The core's next system call processes it, and system calls are
-        // never farther apart than one time quantum of background work (`base::limits::TIME_QUANTUM`). Kernels before
-        // 6.0 lack these flags.
-        let ring = plain
-            .clone()
-            .setup_coop_taskrun()
-            .setup_single_issuer()
-            .build(SUBMISSION_ENTRIES)
-            .or_else(|_| plain.build(SUBMISSION_ENTRIES))?;
-        // Kernels before 5.14 refuse this: their workers run on any CPU.
-        pin_kernel_workers(&ring).unwrap_or_default();
+    /// Creates a ring that only the calling thread may use. That of the epoll backend can only read.
+    pub(super) fn new(backend: Backend) -> io::Result<Ring> {
+        let (driver, limits): (Box<dyn Driver>, _) = match backend {
+            Backend::IoUring => (
+                Box::new(uring::new()?),
+                [uring::DURABLE_WRITES_MAX, uring::OTHER_TRANSFERS_MAX],
+            ),
+            Backend::Epoll => (Box::new(aio::Aio::new()?), [0, aio::READS_MAX]),
+        };
         let lane = |in_kernel_max| Lane {
             backlog: VecDeque::new(),
             in_kernel: 0,
             in_kernel_max,
         };
         Ok(Ring {
-            fd: ring.as_raw_fd(),
+            backend,
+            fd: driver.as_raw_fd(),
             inner: RefCell::new(Inner {
-                ring,
+                driver,
                 transfers: Slab::new(),
-                lanes: [DURABLE_WRITES_MAX, OTHER_TRANSFERS_MAX].map(lane),
+                lanes: limits.map(lane),
             }),
             is_loop_active: Cell::new(false),
             loop_has_polled: Cell::new(false),
@@ -147,15 +164,27 @@ impl Ring {
         })
     }
 
+    /// The events for which an epoll set watches the ring. AIO's eventfd is edge-triggered, which saves reading it.
+    pub(super) fn interest(&self) -> u32 {
+        match self.backend {
+            Backend::IoUring => READABLE,
+            Backend::Epoll => READABLE | EDGE,
+        }
+    }
+
+    pub(super) fn is_loop_active(&self) -> bool {
+        self.is_loop_active.get()
+    }
+
     /// Called by the loop: with true when it polls, and with false when it parks or ends.
-    pub(in crate::rt::linux) fn set_loop_active(&self, is_loop_active: bool) {
+    pub(super) fn set_loop_active(&self, is_loop_active: bool) {
         self.is_loop_active.set(is_loop_active);
         self.loop_has_polled
             .update(|before| before || is_loop_active);
     }
 
     /// Carries out a transfer, and returns its buffer and the number of bytes moved.
-    pub(in crate::rt::linux) async fn run(
+    pub(super) async fn run(
         &self,
         operation: Operation,
         file: &Arc<Descriptor>,
@@ -204,32 +233,27 @@ impl Ring {
 
     /// Submits the queued transfers, up to the limits of their lanes. Returns false after a transient error, in which
     /// case the call must be repeated.
-    pub(in crate::rt::linux) fn submit(&self) -> bool {
-        let mut inner = self.inner.borrow_mut();
-        loop {
+    pub(super) fn submit(&self) -> bool {
+        while self.is_busy() {
+            let mut inner = self.inner.borrow_mut();
             inner.fill_submission_queue();
-            let queued = inner.ring.submission().len();
-            if queued == 0 {
-                return true;
-            }
-            match inner.ring.submit() {
-                // A flush submitted separately might run before its write. A partial submission happens only if the
-                // kernel is out of memory.
-                Ok(count) => assert_eq!(count, queued, "io_uring_enter took a part"),
-                Err(error) if is_transient(&error) => return false,
-                Err(error) => panic!("io_uring_enter: {error}"),
+            match inner.driver.submit() {
+                Ok(0) => break,
+                Ok(_) => {}
+                Err(_) => return false,
             }
         }
+        true
     }
 
     /// Whether any transfer has been begun and has not ended.
-    pub(in crate::rt::linux) fn is_busy(&self) -> bool {
+    pub(super) fn is_busy(&self) -> bool {
         let is_busy = |lane: &Lane| lane.in_kernel > 0 || !lane.backlog.is_empty();
         self.inner.borrow().lanes.iter().any(is_busy)
     }
 
     /// Wakes the tasks whose transfers have ended. Returns whether any has.
-    pub(in crate::rt::linux) fn reap(&self) -> bool {
+    pub(super) fn reap(&self) -> bool {
         let mut any = false;
         loop {
             // The task is woken after the borrow: a waker may do anything, even call this ring.
@@ -241,8 +265,15 @@ impl Ring {
         }
     }
 
+    /// Submits and reaps. Returns true if nothing has ended, so that the caller may wait for the descriptor.
+    fn prepare_wait(&self) -> bool {
+        self.submit();
+        self.inner.borrow().driver.clear_readiness();
+        !self.reap()
+    }
+
     /// Submits and reaps whenever the ring is busy and no loop does it. Runs as a task for the life of the core.
-    pub(in crate::rt::linux) async fn reap_for_absent_loop(&self) {
+    pub(super) async fn reap_for_absent_loop(&self) {
         let mut armed = None;
         loop {
             if !self.is_busy() {
@@ -256,32 +287,37 @@ impl Ring {
                 .await;
             }
             if self.loop_has_polled.take() {
-                sleep(LOOP_TIMEOUT).await;
+                self.backend.sleep(LOOP_TIMEOUT).await;
                 continue;
             }
             self.set_loop_active(false);
-            self.submit();
-            wait_readable(self.as_fd(), &mut armed, Some(LOOP_TIMEOUT), &mut |_| false).await;
-            self.reap();
+            if self.prepare_wait() {
+                let (fd, timeout) = (self.as_fd(), Some(LOOP_TIMEOUT));
+                self.backend
+                    .wait_readable(fd, &mut armed, timeout, &mut |_| false)
+                    .await;
+                self.reap();
+            } else {
+                // Transfers that end at once must not keep the reactor from running.
+                self.backend.yield_to_reactor().await;
+            }
         }
     }
 
     /// Blocks until the kernel has finished with all buffers and files. Called when the core ends.
-    pub(in crate::rt::linux) fn drain(&self) {
+    pub(super) fn drain(&self) {
         while self.is_busy() {
-            self.submit();
-            // An interrupted wait is repeated.
-            drop(self.inner.borrow().ring.submit_and_wait(1));
-            self.reap();
+            if self.prepare_wait() {
+                self.inner.borrow().driver.wait();
+            }
         }
     }
 }
 
-/// The descriptor is readable while there are completions to reap.
+/// The descriptor becomes readable when there are completions to reap.
 impl AsFd for Ring {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        // SAFETY: this is the descriptor of `inner.ring`, which is open for as long as `crate::rt::linux::uring::ring`
-        // lives.
+        // SAFETY: this is the descriptor of `inner.driver`, which is open for as long as the ring lives.
         unsafe { BorrowedFd::borrow_raw(self.fd) }
     }
 }
@@ -294,19 +330,15 @@ impl Drop for Ring {
 
 impl Inner {
     fn fill_submission_queue(&mut self) {
-        let mut queue = self.ring.submission();
         for lane in &mut self.lanes {
-            // A write and its flush must be submitted together.
             while lane.in_kernel < lane.in_kernel_max
-                && queue.len() + 2 <= queue.capacity()
+                && self.driver.has_room()
                 && let Some(ticket) = lane.backlog.pop_front()
             {
                 let transfer = self.transfers.get_mut(ticket).expect("it has not ended");
-                for entry in transfer.entries(ticket) {
-                    // SAFETY: `transfers` keeps the buffer, whose bytes do not move, and the file until the kernel has
-                    // answered. Dropping the ring waits for that.
-                    unsafe { queue.push(&entry) }.expect("the queue has room");
-                }
+                // SAFETY: `transfers` keeps the buffer, whose bytes do not move, and the file until the kernel has
+                // answered. Dropping the ring waits for that.
+                unsafe { self.driver.push(ticket, transfer) };
                 lane.in_kernel += 1;
             }
         }
@@ -315,12 +347,15 @@ impl Inner {
     /// Returns the waker of the next transfer that has ended.
     fn next_completed(&mut self) -> Option<Waker> {
         loop {
-            let answer = self.ring.completion().next()?;
-            let ticket = answer.user_data() & !FLUSH;
+            let Completion {
+                ticket,
+                is_flush,
+                result,
+            } = self.driver.next_completion()?;
             let transfer = self.transfers.get_mut(ticket).expect("it is in the kernel");
-            match answer.user_data() & FLUSH {
-                0 => transfer.moved = Some(answer.result()),
-                _ => transfer.flushed = Some(answer.result()),
+            match is_flush {
+                false => transfer.moved = Some(result),
+                true => transfer.flushed = Some(result),
             }
             if transfer.result().is_some() {
                 self.lanes[transfer.operation.lane()].in_kernel -= 1;
@@ -334,27 +369,6 @@ impl Inner {
 }
 
 impl Transfer {
-    fn entries(&mut self, ticket: u64) -> impl Iterator<Item = squeue::Entry> + use<> {
-        let fd = types::Fd(self.file.as_raw_fd());
-        // A longer transfer falls short, which is an error for its caller.
-        let len = u32::try_from(self.buf.len()).unwrap_or(u32::MAX);
-        let bytes = self.buf.as_mut_ptr();
-        let mut transfer = match self.operation {
-            Operation::Read => opcode::Read::new(fd, bytes, len).offset(self.pos).build(),
-            _ => opcode::Write::new(fd, bytes, len).offset(self.pos).build(),
-        };
-        let mut flush = None;
-        if self.operation.is_flushed() {
-            // Both answers are asked for. A short write should cancel its flush, whose answer alone (SKIP_SUCCESS)
-            // would then do. But when a kernel worker has failed to write the second half, the kernel compares the
-            // first half with the second, and runs the flush as if everything had been written (seen on 6.18).
-            transfer = transfer.flags(squeue::Flags::IO_LINK);
-            let sync = opcode::Fsync::new(fd).flags(types::FsyncFlags::DATASYNC);
-            flush = Some(sync.build().user_data(ticket | FLUSH));
-        }
-        std::iter::once(transfer.user_data(ticket)).chain(flush)
-    }
-
     /// The result of transfer and flush together, once both are known.
     fn result(&self) -> Option<i32> {
         let (moved, flushed) = (self.moved?, self.flushed?);
@@ -382,26 +396,4 @@ impl Drop for Awaited<'_> {
             _ => drop(transfers.remove(self.ticket)),
         }
     }
-}
-
-/// Ties the kernel workers of this thread, those for glommio's rings included, to the CPUs the thread may run on.
-fn pin_kernel_workers(ring: &IoUring) -> io::Result<()> {
-    // SAFETY: plain bits, all zero is the empty set; the kernel writes at most as many bytes as it is told.
-    let (set, got) = unsafe {
-        let mut set: libc::cpu_set_t = std::mem::zeroed();
-        let got = libc::sched_getaffinity(0, size_of::<libc::cpu_set_t>(), &raw mut set);
-        (set, got)
-    };
-    if got != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    ring.submitter().register_iowq_aff(&set)
-}
-
-/// True if `io_uring_enter` was interrupted or temporarily lacked resources. The entries then stay in the queue.
-fn is_transient(error: &io::Error) -> bool {
-    matches!(
-        error.raw_os_error(),
-        Some(libc::EINTR | libc::EAGAIN | libc::EBUSY | libc::ENOMEM)
-    )
 }
