@@ -1,10 +1,13 @@
-//! Creates TCP sockets for use with epoll: non-blocking, close-on-exec, and with Nagle's algorithm disabled.
+//! TCP sockets for use with epoll: non-blocking, close-on-exec, and with Nagle's algorithm disabled.
 
-#![expect(unsafe_code, reason = "accept4 has no safe wrapper")]
+#![expect(
+    unsafe_code,
+    reason = "accept4 and raw system calls have no safe wrapper"
+)]
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
-use std::os::fd::{FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
@@ -60,6 +63,25 @@ pub(super) fn accept_one(listener: RawFd) -> io::Result<(TcpStream, SocketAddr)>
     Ok((TcpStream::from(socket), addr))
 }
 
+/// Reads from a socket. It bypasses glibc's `recv`, which spends two atomic operations on thread cancellation.
+#[inline]
+pub(super) fn recv(socket: &TcpStream, buf: &mut [u8]) -> io::Result<usize> {
+    let (fd, len, bytes) = (socket.as_raw_fd(), buf.len(), buf.as_mut_ptr());
+    // SAFETY: the kernel writes at most `len` bytes, and no address is asked for.
+    let count = unsafe { libc::syscall(libc::SYS_recvfrom, fd, bytes, len, 0, 0_usize, 0_usize) };
+    usize::try_from(count).map_err(|_| io::Error::last_os_error())
+}
+
+/// Writes to a socket, bypassing glibc as [`recv`] does. A vanished peer is an error, not a signal.
+#[inline]
+pub(super) fn send(socket: &TcpStream, buf: &[u8]) -> io::Result<usize> {
+    let (fd, len, bytes) = (socket.as_raw_fd(), buf.len(), buf.as_ptr());
+    let flags = libc::MSG_NOSIGNAL;
+    // SAFETY: the kernel reads at most `len` bytes, and no address is given.
+    let count = unsafe { libc::syscall(libc::SYS_sendto, fd, bytes, len, flags, 0_usize, 0_usize) };
+    usize::try_from(count).map_err(|_| io::Error::last_os_error())
+}
+
 /// True if a connecting socket is connected to itself. On loopback the kernel may choose the destination port as the
 /// source port. If nothing listens there, TCP's simultaneous open then makes the socket look connected.
 pub(super) fn is_self_connected(socket: &Socket, to: SocketAddr) -> bool {
@@ -70,7 +92,6 @@ pub(super) fn is_self_connected(socket: &Socket, to: SocketAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use std::io::Read;
-    use std::os::fd::AsRawFd;
 
     use super::*;
 

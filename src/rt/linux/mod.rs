@@ -358,11 +358,6 @@ impl Core {
     }
 }
 
-/// Remaining time until `then`, zero when it has passed.
-fn until(core: &Core, then: Instant) -> Duration {
-    then.since(core.now())
-}
-
 fn ready_if(done: bool) -> Poll<()> {
     if done { Poll::Ready(()) } else { Poll::Pending }
 }

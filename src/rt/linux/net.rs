@@ -17,7 +17,7 @@
 //! Invariants: a stale token finds nothing. A connection with no interest is taken out of the set (epoll reports errors
 //! and hang-ups regardless of interest, and a caller that is not interested would spin on them).
 
-use std::io::{self, Read, Write};
+use std::io;
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use super::idle_wait::{SPIN_FOR_DISK_MAX, SpinPolicy, WaitOutcome, idle_wait};
 use super::reactor_yield::YieldedTask;
 use super::ready_queue::{Connection, ReadyQueue};
 use super::uring::ArmedPoll;
-use super::{Core, preflight, reactor_yield, retry_if_interrupted, until};
+use super::{Core, preflight, reactor_yield, retry_if_interrupted};
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::rt::epoll::{BROKEN, EDGE, Epoll, PEER_CLOSED, READABLE, WRITABLE};
@@ -241,7 +241,7 @@ impl Net {
 
     pub(in crate::rt) fn read(&mut self, token: Token, buf: &mut [u8]) -> io::Result<usize> {
         let connection = self.connection(token)?;
-        let read = retry_if_interrupted(|| connection.socket.read(buf));
+        let read = retry_if_interrupted(|| tcp::recv(&connection.socket, buf));
         match &read {
             // The kernel reports it again if there is more.
             _ if connection.interest != READ_EDGE => connection.pending = false,
@@ -255,14 +255,13 @@ impl Net {
         read
     }
 
-    /// std sends with MSG_NOSIGNAL: a vanished peer is an error, not a signal.
     pub(in crate::rt) fn write(&mut self, token: Token, bytes: &[u8]) -> io::Result<usize> {
         let connection = self.connection(token)?;
         if connection.interest != READ_EDGE && connection.flags & READABLE == 0 {
             // The connection was pending only for writing, and the kernel reports it again when it can take more.
             connection.pending = false;
         }
-        retry_if_interrupted(|| connection.socket.write(bytes))
+        retry_if_interrupted(|| tcp::send(&connection.socket, bytes))
     }
 
     pub(in crate::rt) fn set_interest(
@@ -352,7 +351,7 @@ impl Net {
         }
         let set = self.set.as_fd();
         let waiting = &mut self.waiting;
-        let timeout = deadline.map(|deadline| until(&self.core, deadline));
+        let timeout = deadline.map(|deadline| deadline.since(self.core.now()));
         let backend = self.core.backend();
         let _parked = self.core.heartbeat().park();
         self.core.ring().inspect(|ring| ring.set_loop_active(false));
@@ -375,7 +374,8 @@ impl Net {
             return WaitOutcome::Unsupported;
         };
         let longest = reactor_yield::interval_max();
-        let pause = deadline.map_or(longest, |deadline| until(&self.core, deadline).min(longest));
+        let began = self.core.now();
+        let pause = deadline.map_or(longest, |deadline| deadline.since(began).min(longest));
         let (alarm, in_flight) = (self.core.alarm(), self.core.in_flight());
         alarm.reset();
         let outcome = if ready(&mut Context::from_waker(waker)) {
@@ -391,7 +391,6 @@ impl Net {
                 _ => Duration::ZERO,
             };
             let spin_time = spin_time.min(pause);
-            let began = self.core.now();
             let outcome = idle_wait(alarm, &mut self.set, spin_time, pause - spin_time);
             if !is_lone && self.has_few_ready {
                 let first = self.set.ready_events.first().map(|event| event.u64);

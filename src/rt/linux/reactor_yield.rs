@@ -9,6 +9,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use crate::rt::threaded::Clock;
+
 /// The longest interval between two runs of the reactor while an urgent wait exists. A run of glommio's reactor costs
 /// about 5 µs (four `io_uring_enter`, two timers), so a busy event loop runs it once per interval instead of every few
 /// requests. A time quantum of background work is equally long (`store/compaction/pace.rs`), so timers are delayed no
@@ -33,8 +35,8 @@ thread_local! {
     static YIELDED_TASKS: Cell<usize> = const { Cell::new(0) };
     /// How often tasks other than the loop have been polled.
     static POLLS: Cell<u64> = const { Cell::new(0) };
-    /// How long those polls have taken.
-    static TASK_TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    /// How long those polls have taken, in nanoseconds.
+    static TASK_TIME: Cell<u64> = const { Cell::new(0) };
 }
 
 /// How many rounds of tasks that wake each other may run before the event loop starts its idle wait anyway.
@@ -112,16 +114,15 @@ impl Future for YieldToTasks {
 
 /// Counts and times the polls of a task. The first poll is not timed, because it is part of the work that spawns the
 /// task.
-#[expect(clippy::disallowed_methods, reason = "rt owns the clock")]
 pub(super) async fn counted(task: impl Future<Output = ()>) {
     let mut task = std::pin::pin!(task);
     let mut was_polled = false;
     std::future::poll_fn(|cx| {
         POLLS.set(POLLS.get() + 1);
-        let began = std::mem::replace(&mut was_polled, true).then(std::time::Instant::now);
+        let began = std::mem::replace(&mut was_polled, true).then(Clock::start);
         let polled = task.as_mut().poll(cx);
         if let Some(began) = began {
-            TASK_TIME.set(TASK_TIME.get() + began.elapsed());
+            TASK_TIME.set(TASK_TIME.get() + began.now().0);
         }
         polled
     })
@@ -130,7 +131,7 @@ pub(super) async fn counted(task: impl Future<Output = ()>) {
 
 /// The time for which the tasks of this thread, other than the event loop, have run.
 pub(in crate::rt) fn task_time() -> Duration {
-    TASK_TIME.get()
+    Duration::from_nanos(TASK_TIME.get())
 }
 
 /// Runs all ready tasks and the tasks that they wake, which would otherwise be delayed by the entire idle wait.

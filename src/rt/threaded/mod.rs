@@ -13,22 +13,34 @@ pub mod threads;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::base::time::{Instant, nanos};
+use crate::base::time::Instant;
 
 /// A monotonic clock that counts from its creation. Copies of a clock return the same time.
 #[derive(Clone, Copy, Debug)]
-pub struct Clock(std::time::Instant);
+pub struct Clock(u64);
 
 impl Clock {
     #[must_use]
     pub fn start() -> Clock {
-        Clock(std::time::Instant::now())
+        Clock(monotonic_nanos())
     }
 
     #[must_use]
     pub fn now(self) -> Instant {
-        Instant(nanos(self.0.elapsed()))
+        Instant(monotonic_nanos().saturating_sub(self.0))
     }
+}
+
+/// Reads the clock of `std::time::Instant`, whose checked arithmetic takes more instructions than the read itself.
+#[expect(unsafe_code, reason = "clock_gettime has no safe wrapper")]
+fn monotonic_nanos() -> u64 {
+    let mut time = libc::timespec {
+        tv_sec: 0,
+        tv_nsec: 0,
+    };
+    // SAFETY: `time` lives across the call, which cannot fail for this clock.
+    unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &raw mut time) };
+    time.tv_sec.cast_unsigned() * 1_000_000_000 + time.tv_nsec.cast_unsigned()
 }
 
 /// Wall clock, milliseconds since 1970.
