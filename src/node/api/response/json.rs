@@ -83,6 +83,12 @@ fn find_byte(text: &[u8], predicate: impl Fn(u8) -> bool + Copy) -> Option<usize
     Some(at + rest)
 }
 
+/// Returns the position of the first byte that a JSON string must escape.
+#[inline]
+pub(crate) fn find_escaped(text: &[u8]) -> Option<usize> {
+    find_byte(text, is_escaped)
+}
+
 fn is_escaped(byte: u8) -> bool {
     byte < 0x20 || byte == b'"' || byte == b'\\'
 }
@@ -110,7 +116,7 @@ const LOOKUP_RUN_BYTES: usize = 16;
 
 fn put_escaped(out: &mut Vec<u8>, text: &[u8]) {
     let mut rest = text;
-    while let Some(at) = find_byte(rest, is_escaped) {
+    while let Some(at) = find_escaped(rest) {
         out.extend_from_slice(&rest[..at]);
         // Escapes tend to cluster, so the following bytes are encoded by table lookup instead of with a search for
         // each.

@@ -7,7 +7,7 @@ use serde::de::{MapAccess, SeqAccess};
 
 use super::{
     BodyError, FieldError, FieldName, FromJson, Item, RawItem, RawOptions, Skip, Value,
-    field_names, object, skip_array, validate_key, validate_length,
+    field_names, object, plain_items, skip_array, validate_key, validate_length,
 };
 use crate::base::limits::BATCH_ITEMS_MAX;
 use crate::http::server::status::Status;
@@ -17,6 +17,16 @@ use crate::node::coordinator::batch::{BatchItem, Content};
 /// Parses a batch, and returns its items and write options. If an item is invalid, the error names the first such
 /// item.
 pub(crate) fn parse_batch(body: &[u8]) -> Result<(Vec<BatchItem<'_>>, WriteOptions), BodyError> {
+    match plain_items::parse(body) {
+        Some(items) => Ok((items, WriteOptions::default())),
+        None => parse_any_batch(body),
+    }
+}
+
+/// Like [`parse_batch`], but without the fast path.
+pub(super) fn parse_any_batch(
+    body: &[u8],
+) -> Result<(Vec<BatchItem<'_>>, WriteOptions), BodyError> {
     let batch: Batch<'_> = object(body, r#"{"items":[{"key":...,"value":...}]}"#)?;
     if batch.has_duplicate {
         return Err(BodyError::new("duplicate field: items"));

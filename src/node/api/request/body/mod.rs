@@ -33,6 +33,7 @@ use crate::node::coordinator::expiry::Expiry;
 mod field_names;
 mod items;
 mod keys;
+mod plain_items;
 mod transaction;
 
 pub(crate) use self::items::parse_batch;

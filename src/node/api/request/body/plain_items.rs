@@ -1,0 +1,114 @@
+//! Pure. A fast path for the usual batch: `{"items":[{"key":"a","value":"x"}, ...]}`, with no other field and no escape.
+//!
+//! A batch is parsed in one step of the event loop, which other requests wait for. This parser reports no errors: it
+//! leaves every other body to the full parser.
+
+use crate::base::limits::{BATCH_ITEMS_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::node::api::response::json::find_escaped;
+use crate::node::coordinator::batch::{BatchItem, Content};
+
+/// Returns the items of a valid batch in the usual form, and `None` for any other body.
+pub(super) fn parse(body: &[u8]) -> Option<Vec<BatchItem<'_>>> {
+    let mut rest = Rest(str::from_utf8(body).ok()?);
+    rest.skip(["{", "\"items\"", ":", "["])?;
+    let mut items = vec![rest.item()?];
+    while items.len() < BATCH_ITEMS_MAX && rest.skip([","]).is_some() {
+        items.push(rest.item()?);
+    }
+    rest.skip(["]", "}"])?;
+    rest.skip_space();
+    rest.0.is_empty().then_some(items)
+}
+
+/// The text that has not been parsed yet.
+struct Rest<'a>(&'a str);
+
+impl<'a> Rest<'a> {
+    fn item(&mut self) -> Option<BatchItem<'a>> {
+        self.skip(["{", "\"key\"", ":"])?;
+        let key = self.string()?;
+        self.skip([",", "\"value\"", ":"])?;
+        let value = self.string()?;
+        self.skip(["}"])?;
+        let is_valid = (1..=KEY_BYTES_MAX).contains(&key.len()) && value.len() <= VALUE_BYTES_MAX;
+        is_valid.then(|| BatchItem {
+            key: key.into(),
+            content: Content::Text(value.into()),
+            expiry: None,
+        })
+    }
+
+    fn string(&mut self) -> Option<&'a str> {
+        self.skip(["\""])?;
+        let (text, rest) = self.0.split_at(find_escaped(self.0.as_bytes())?);
+        self.0 = rest.strip_prefix('"')?;
+        Some(text)
+    }
+
+    /// Skips the tokens, and the white space before each. Inlining turns the comparisons into ones with constants.
+    #[inline(always)]
+    fn skip<const N: usize>(&mut self, tokens: [&str; N]) -> Option<()> {
+        for token in tokens {
+            self.skip_space();
+            self.0 = self.0.strip_prefix(token)?;
+        }
+        Some(())
+    }
+
+    #[inline]
+    fn skip_space(&mut self) {
+        while let [b' ' | b'\t' | b'\r' | b'\n', ..] = self.0.as_bytes() {
+            self.0 = &self.0[1..];
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::items::parse_any_batch;
+    use super::*;
+    use crate::node::api::request::write_options::WriteOptions;
+
+    /// Returns true if the fast path takes the body, and checks that the full parser then agrees.
+    fn is_taken(body: &[u8]) -> bool {
+        let Some(items) = parse(body) else {
+            return false;
+        };
+        let expected = Ok((items, WriteOptions::default()));
+        assert_eq!(parse_any_batch(body), expected, "{}", body.escape_ascii());
+        true
+    }
+
+    #[test]
+    fn the_fast_path_agrees_with_the_full_parser_after_any_change_of_one_byte() {
+        for body in [
+            r#"{"items":[{"key":"a","value":""},{"key":"é","value":"0123456789n0123456789t0123456789]}"}]}"#,
+            " {\r\n\t\"items\" : [ {\"key\": \"a\", \"value\": \" \"} ] }\n",
+        ] {
+            let body = body.as_bytes();
+            assert!(is_taken(body));
+            for at in 0..body.len() {
+                let (before, after) = body.split_at(at);
+                is_taken(before);
+                is_taken(&[before, &after[1..]].concat());
+                for byte in 0..=u8::MAX {
+                    is_taken(&[before, &[byte], &after[1..]].concat());
+                    is_taken(&[before, &[after[0], byte], &after[1..]].concat());
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn the_fast_path_leaves_a_batch_above_a_limit_to_the_full_parser() {
+        let batch = |items: usize, key: usize, value: usize| {
+            let (key, value) = ("k".repeat(key), "v".repeat(value));
+            let item = format!(r#"{{"key":"{key}","value":"{value}"}}"#);
+            format!(r#"{{"items":[{}]}}"#, vec![item; items].join(",")).into_bytes()
+        };
+        assert!(is_taken(&batch(2, KEY_BYTES_MAX, 1)));
+        assert!(!is_taken(&batch(1, KEY_BYTES_MAX + 1, 1)));
+        assert!(!is_taken(&batch(1, 1, VALUE_BYTES_MAX + 1)));
+        assert!(!is_taken(&batch(BATCH_ITEMS_MAX + 1, 1, 0)));
+    }
+}
