@@ -47,8 +47,8 @@ pub const PROMISES_OPEN_MAX: usize = 4096;
 pub const COMPRESSED_PAYLOAD_BYTES_MAX: usize = 256 << 10;
 /// The maximum length of the body of `POST /batch`. A longer body gets 413.
 pub const BATCH_BODY_BYTES_MAX: usize = 64 << 20;
-/// The maximum number of items in one `POST /batch`, which one core parses, logs and applies without yielding. A larger
-/// batch gets 413.
+/// The maximum number of items in one `POST /batch`, which one core parses and logs without yielding. A larger batch
+/// gets 413.
 pub const BATCH_ITEMS_MAX: usize = 65_536;
 /// The maximum length of the body of `POST /put`. It allows for the value, the key and the surrounding JSON, in which
 /// an escape (`\u00xx`) turns one byte into six.
@@ -139,8 +139,13 @@ pub(crate) const BULK_BYTES_MIN: usize = 8 << 10;
 pub(crate) const BULK_STEPS_MAX: usize = 16;
 /// A page of a scan that asks for at most this many rows does not queue behind longer pages.
 pub(crate) const SHORT_PAGE_ROWS_MAX: usize = 32;
-/// The commit task yields after the record with which it has inserted this many rows into the memtable.
-pub(crate) const ROWS_PER_APPLY_STEP: usize = 512;
+/// The commit task yields after the record with which it has inserted this many rows into the memtable, and within a
+/// record after twice as many.
+pub(crate) const ROWS_PER_APPLY_STEP: usize = 256;
+/// While more bytes than this wait for a shard's WAL, the commit task yields less often, and never within a record.
+pub(crate) const APPLY_BACKLOG_BYTES: usize = 4 << 20;
+/// The size from which preparing a WAL group for the disk is not added to the last of several steps of insertion.
+pub(crate) const LONG_GROUP_BYTES: usize = 256 << 10;
 /// The maximum number of connections of one core. Further connections get 503 and are closed.
 pub const CONNECTIONS_PER_CORE_MAX: usize = 16_384;
 /// The size of a core's read buffer, which all its connections share.
@@ -276,7 +281,7 @@ pub const RING_NAME_BYTES_MAX: usize = 259;
 /// The maximum length of the text form of a topology, which is sent as one header field. With a longer one, the node
 /// does not start.
 pub const TOPOLOGY_BYTES_MAX: usize = HEAD_BYTES_MAX / 2;
-/// The maximum number of rows in one message, which one core applies without yielding, like a batch. A message with
+/// The maximum number of rows in one message, which one core logs without yielding, like a batch. A message with
 /// more is malformed.
 pub const MESSAGE_ROWS_MAX: usize = BATCH_ITEMS_MAX;
 /// The maximum length of a range bound in a message. It fits any bound that a client can send, which may be longer than

@@ -12,7 +12,7 @@ use super::manifest::AppendError;
 use super::space::disk_space::DiskSpace;
 use super::wal::queue::{PendingGroup, WriteStall};
 use super::{Store, WriteRejected};
-use crate::base::limits::ROWS_PER_APPLY_STEP;
+use crate::base::limits::{APPLY_BACKLOG_BYTES, LONG_GROUP_BYTES, ROWS_PER_APPLY_STEP};
 use crate::base::record::Row;
 
 /// The durable WAL group that is being inserted into the memtable. Between groups its body is empty.
@@ -20,7 +20,7 @@ use crate::base::record::Row;
 pub(super) struct ApplyingGroup {
     seq: u64,
     body: Vec<u8>,
-    /// The length of the records at the end of `body` that have not been inserted yet.
+    /// The length of the rows at the end of `body` that have not been inserted yet.
     bytes_left: usize,
 }
 
@@ -90,8 +90,8 @@ impl Store {
             bytes_left: group.body.len(),
             body: std::mem::take(&mut group.body),
         });
-        while !self.apply_records(ROWS_PER_APPLY_STEP) {
-            self.rt.yield_now().await;
+        if !self.apply_records(ROWS_PER_APPLY_STEP) {
+            self.apply_rest_in_steps().await;
         }
         group.body = self.applying.take().body;
         let state = self.state.borrow();
@@ -114,8 +114,35 @@ impl Store {
         }
     }
 
-    /// Inserts further records of the group that is being applied, until `rows_min` rows are inserted. Readers never
-    /// see a part of a record. Returns true if no record is left.
+    /// Inserts the rest of the group that is being applied, and yields before each step.
+    async fn apply_rest_in_steps(&self) {
+        self.rt.yield_now().await;
+        while !self.apply_records(ROWS_PER_APPLY_STEP) {
+            self.rt.yield_now().await;
+        }
+        // Copying and checksumming the next group may take as long as a step.
+        if self.bytes_behind(&self.applying.borrow()) >= LONG_GROUP_BYTES {
+            self.rt.yield_now().await;
+        }
+    }
+
+    /// Returns the length of the records that wait in the WAL queue while `group` is applied.
+    fn bytes_behind(&self, group: &ApplyingGroup) -> usize {
+        self.wal.queued_bytes() - group.body.len()
+    }
+
+    /// Returns true if a step ends that has inserted `rows` rows, which is at least `ROWS_PER_APPLY_STEP`. With a
+    /// backlog, steps are longer, or batches would be parsed faster than they are inserted and overflow the queue.
+    fn is_step_over(&self, group: &ApplyingGroup, rows: usize, is_between_records: bool) -> bool {
+        let is_long = rows >= 2 * ROWS_PER_APPLY_STEP;
+        match self.bytes_behind(group) > APPLY_BACKLOG_BYTES || self.is_queue_half_full() {
+            true => is_between_records && is_long,
+            false => is_between_records || is_long,
+        }
+    }
+
+    /// Inserts at least `rows_min` further rows of the group that is being applied. Readers may see a part of a record
+    /// only if it has more rows than that. Returns true if no row is left.
     fn apply_records(&self, rows_min: usize) -> bool {
         let group = &mut *self.applying.borrow_mut();
         if group.bytes_left == 0 {
@@ -134,11 +161,9 @@ impl Store {
                 .borrow_mut()
                 .insert(row, group.seq, &mut promises);
             rows += 1;
-            if rows >= rows_min
-                && let Some(bytes_left) = ops.bytes_after_record()
-            {
-                group.bytes_left = bytes_left;
-                return bytes_left == 0;
+            if rows >= rows_min && self.is_step_over(group, rows, ops.is_between_records()) {
+                group.bytes_left = ops.bytes_left();
+                return group.bytes_left == 0;
             }
         }
         group.bytes_left = 0;

@@ -71,9 +71,14 @@ impl<'a> Ops<'a> {
         }
     }
 
-    /// Returns the length of the rest of the body if a record has just ended, and `None` in the middle of a record.
-    pub(crate) fn bytes_after_record(&self) -> Option<usize> {
-        (!self.more).then(|| self.cursor.rest().len())
+    /// Returns the length of the rest of the body.
+    pub(crate) fn bytes_left(&self) -> usize {
+        self.cursor.rest().len()
+    }
+
+    /// Returns true if the last operation ended its record.
+    pub(crate) fn is_between_records(&self) -> bool {
+        !self.more
     }
 
     fn read(&mut self) -> Result<Row<'a>, Corrupt> {
