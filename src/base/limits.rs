@@ -207,6 +207,8 @@ pub(crate) const BLOB_THRESHOLD_MIN: u64 = 128;
 pub const MEMTABLE_BYTES_LARGE: u64 = 4 << 20;
 /// The unit of every disk write, and the alignment that is assumed for `O_DIRECT`.
 pub const DISK_PAGE_BYTES: usize = 4096;
+/// The length of the zeros that the process keeps for filling files, and thus of each such write.
+pub(crate) const SHARED_ZEROS_BYTES: usize = 1 << 20;
 
 /// The maximum size of a scan response that is sent with a `Content-Length`. Larger responses are chunked.
 pub const SCAN_BUFFER_BYTES: usize = 1 << 20;

@@ -9,7 +9,7 @@ use std::ops::{Deref, DerefMut};
 use std::path::Path;
 
 use super::{Inner, Rt, either, linux, sim};
-use crate::base::limits::DISK_PAGE_BYTES;
+use crate::base::limits::{DISK_PAGE_BYTES, SHARED_ZEROS_BYTES};
 
 /// How a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -154,26 +154,47 @@ impl File {
     /// A zero-filled buffer of `len` bytes, a multiple of [`DISK_PAGE_BYTES`].
     #[must_use]
     pub fn alloc(&self, len: usize) -> Buf {
-        assert!(
-            len.is_multiple_of(DISK_PAGE_BYTES) && len > 0,
-            "direct I/O writes whole pages, not {len} bytes"
-        );
+        assert_whole_pages(len);
         Buf(match &self.0 {
             FileInner::Linux(_) => BufInner::Aligned(linux::Buf::zeroed(len)),
             FileInner::Sim(_) => BufInner::Plain(vec![0; len]),
         })
     }
 
+    /// Like [`File::alloc`], for zeros that are written as they are. It neither allocates nor clears memory. `len` is
+    /// at most [`SHARED_ZEROS_BYTES`].
+    pub(crate) fn zeros(&self, len: usize) -> Buf {
+        assert!(len <= SHARED_ZEROS_BYTES, "{len} zeros are too many");
+        match &self.0 {
+            FileInner::Linux(_) => Buf(BufInner::Aligned(linux::Buf::Zeros(len))),
+            FileInner::Sim(_) => self.alloc(len),
+        }
+    }
+
     /// Writes the whole buffer at page-aligned `pos`. A short write is an error (`StorageFull` when the disk is full).
     /// The future must not be dropped half way if the outcome matters: the write may still reach the disk.
     pub async fn write_at(&self, buf: Buf, pos: u64) -> io::Result<()> {
+        let len = buf.len();
+        self.write_prefix(buf, len, pos).await.map(drop)
+    }
+
+    /// Like [`File::write_at`], but writes only the first `len` bytes, and returns the unchanged buffer for reuse.
+    pub(crate) async fn write_prefix(&self, buf: Buf, len: usize, pos: u64) -> io::Result<Buf> {
+        assert_whole_pages(len);
         assert!(
             pos.is_multiple_of(DISK_PAGE_BYTES as u64),
             "direct I/O writes at page boundaries, not at {pos}"
         );
         match (&self.0, buf.0) {
-            (FileInner::Linux(file), BufInner::Aligned(buf)) => file.write_at(buf, pos).await,
-            (FileInner::Sim(file), BufInner::Plain(bytes)) => file.write_at(bytes, pos).await,
+            (FileInner::Linux(file), BufInner::Aligned(buf)) => {
+                let whole_len = buf.len();
+                let buf = file.write_at(buf.with_len(len), pos).await?;
+                Ok(Buf(BufInner::Aligned(buf.with_len(whole_len))))
+            }
+            (FileInner::Sim(file), BufInner::Plain(bytes)) => {
+                file.write_at(bytes[..len].to_vec(), pos).await?;
+                Ok(Buf(BufInner::Plain(bytes)))
+            }
             _ => unreachable!("a buffer is written to a file of the backend that allocated it"),
         }
     }
@@ -195,6 +216,13 @@ impl File {
             FileInner::Sim(file) => file.sync().await,
         }
     }
+}
+
+fn assert_whole_pages(len: usize) {
+    assert!(
+        len.is_multiple_of(DISK_PAGE_BYTES) && len > 0,
+        "direct I/O writes whole pages, not {len} bytes"
+    );
 }
 
 impl Deref for Buf {

@@ -372,6 +372,7 @@ impl Manifest {
             offset: (at + PAGE) as u64,
             chain,
             sealed: true,
+            spare: None,
         })
     }
 }

@@ -8,44 +8,70 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
-use std::ops::{Deref, DerefMut};
+use std::ops::{Deref, DerefMut, Range};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use super::error::StartError;
 use super::paths;
-use crate::base::limits::DISK_PAGE_BYTES;
+use crate::base::limits::{DISK_PAGE_BYTES, SHARED_ZEROS_BYTES};
 
 const PAGE: u32 = DISK_PAGE_BYTES as u32;
 /// The content of `tmp/probe`.
 const PROBE: [u8; DISK_PAGE_BYTES] = [b'k'; DISK_PAGE_BYTES];
 
-/// Zero-filled bytes that begin at a multiple of [`DISK_PAGE_BYTES`] in memory, whatever the size of memory pages.
-pub(in crate::rt) struct Buf {
-    bytes: Vec<u8>,
-    start: usize,
+/// Bytes that begin at a multiple of [`DISK_PAGE_BYTES`] in memory, whatever the size of memory pages.
+pub(in crate::rt) enum Buf {
+    /// The bytes within the range.
+    Owned(Vec<u8>, Range<usize>),
+    /// This many zeros, up to [`SHARED_ZEROS_BYTES`]. All such buffers share their memory until they are changed.
+    Zeros(usize),
 }
 
 impl Buf {
     pub(in crate::rt) fn zeroed(len: usize) -> Buf {
-        let mut bytes = vec![0; len + DISK_PAGE_BYTES];
+        let bytes = vec![0; len + DISK_PAGE_BYTES];
         let start = bytes.as_ptr().align_offset(DISK_PAGE_BYTES);
-        bytes.truncate(start + len);
-        Buf { bytes, start }
+        Buf::Owned(bytes, start..start + len)
+    }
+
+    /// Sets the length, up to the original one, without changing any byte.
+    pub(in crate::rt) fn with_len(self, len: usize) -> Buf {
+        match self {
+            Buf::Owned(bytes, Range { start, .. }) => Buf::Owned(bytes, start..start + len),
+            Buf::Zeros(_) => Buf::Zeros(len),
+        }
     }
 }
 
 impl Deref for Buf {
     type Target = [u8];
+    #[inline]
     fn deref(&self) -> &[u8] {
-        &self.bytes[self.start..]
+        match self {
+            Buf::Owned(bytes, range) => &bytes[range.clone()],
+            Buf::Zeros(len) => shared_zeros(*len),
+        }
     }
+}
+
+#[cold]
+fn shared_zeros(len: usize) -> &'static [u8] {
+    static ZEROS: LazyLock<Buf> = LazyLock::new(|| Buf::zeroed(SHARED_ZEROS_BYTES));
+    &ZEROS[..len]
 }
 
 impl DerefMut for Buf {
     fn deref_mut(&mut self) -> &mut [u8] {
-        &mut self.bytes[self.start..]
+        match *self {
+            Buf::Owned(ref mut bytes, ref range) => &mut bytes[range.clone()],
+            Buf::Zeros(len) => {
+                *self = Buf::zeroed(len);
+                self
+            }
+        }
     }
 }
 
@@ -176,6 +202,23 @@ mod tests {
             assert_eq!(sector(Some(alignment)), Err(why));
         }
         assert!(sector(Some((0, 0))).is_err());
+    }
+
+    #[test]
+    fn a_shortened_buffer_keeps_its_bytes() {
+        let mut buf = Buf::zeroed(4);
+        buf.copy_from_slice(b"abcd");
+        let buf = buf.with_len(2);
+        assert_eq!(*buf, *b"ab");
+        assert_eq!(*buf.with_len(4), *b"abcd");
+    }
+
+    #[test]
+    fn zeros_are_shared_until_they_are_changed() {
+        let (mut changed, other) = (Buf::Zeros(512), Buf::Zeros(SHARED_ZEROS_BYTES));
+        assert_eq!(changed.as_ptr(), other.as_ptr());
+        changed.fill(1);
+        assert!(*changed == [1; 512] && *other == vec![0; SHARED_ZEROS_BYTES]);
     }
 
     #[test]

@@ -166,7 +166,7 @@ impl File {
         }
     }
 
-    pub(in crate::rt) async fn write_at(&self, buf: Buf, pos: u64) -> io::Result<()> {
+    pub(in crate::rt) async fn write_at(&self, buf: Buf, pos: u64) -> io::Result<Buf> {
         let (len, in_flight) = (buf.len(), self.core.in_flight());
         let (_counted, queue, operation) = match self.durability {
             Durability::None => (in_flight.on_thread(), Queue::Data, Operation::Write),
@@ -176,8 +176,8 @@ impl File {
                 (in_flight.durable_write(len), Queue::Log, operation)
             }
         };
-        let count = match self.io_uring() {
-            Some(ring) => ring.run(operation, &self.descriptor, buf, pos).await?.1,
+        let (buf, count) = match self.io_uring() {
+            Some(ring) => ring.run(operation, &self.descriptor, buf, pos).await?,
             None => {
                 let write = move |file: &std::fs::File| {
                     evict_on_error(file, || {
@@ -185,7 +185,7 @@ impl File {
                         if count == len && operation.is_flushed() {
                             file.sync_data()?;
                         }
-                        Ok(count)
+                        Ok((buf, count))
                     })
                 };
                 self.blocking(queue, write).await?
@@ -198,7 +198,7 @@ impl File {
             return Err(io::Error::new(ErrorKind::StorageFull, why));
         }
         self.len.set(self.len.get().max(pos + len as u64));
-        Ok(())
+        Ok(buf)
     }
 
     pub(in crate::rt) async fn allocate(&self, bytes: u64) -> io::Result<()> {

@@ -324,8 +324,8 @@ impl Chain {
         self.seq
     }
 
-    /// Writes the next DATA group into `page`, which must be zero-filled and [`group_bytes`] long. All earlier groups
-    /// must be durable, which holds because only one write is in flight at a time.
+    /// Writes the next DATA group into `page`, which must be [`group_bytes`] long and have its padding zeroed. All
+    /// earlier groups must be durable, which holds because only one write is in flight at a time.
     pub fn data(&mut self, body: &[u8], page: &mut [u8]) {
         let durable_seq = self.seq;
         self.seq += 1;
@@ -343,7 +343,7 @@ impl Chain {
         self.prev_body_crc = body_crc;
     }
 
-    /// Writes a SEAL or ROLL group into one zero-filled page. All earlier groups must be durable.
+    /// Writes a SEAL or ROLL group into one page with zeroed padding. All earlier groups must be durable.
     pub fn mark(&self, kind: Kind, page: &mut [u8]) {
         debug_assert!(kind != Kind::Data, "a mark has no body");
         let head = GroupHead {

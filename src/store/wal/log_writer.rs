@@ -15,11 +15,13 @@ use std::path::PathBuf;
 use super::segments::ReadySegment;
 use crate::base::limits::DISK_PAGE_BYTES;
 use crate::rt::Rt;
-use crate::rt::file::File;
+use crate::rt::file::{Buf, File};
 use crate::store::format::Owner;
-use crate::store::format::frame::{Chain, Header, Kind, Log, group_bytes};
+use crate::store::format::frame::{Chain, GROUP_HEAD_BYTES, Header, Kind, Log, group_bytes};
 
 const PAGE: u64 = DISK_PAGE_BYTES as u64;
+/// A buffer up to this length is kept for the next group.
+const SPARE_BYTES_MAX: usize = 64 << 10;
 
 /// Appends groups and markers to a WAL segment or a manifest.
 pub(crate) struct LogWriter {
@@ -33,6 +35,14 @@ pub(crate) struct LogWriter {
     pub(crate) chain: Chain,
     /// True if no DATA group has been written since the last marker, or since the start.
     pub(crate) sealed: bool,
+    pub(crate) spare: Option<SpareBuf>,
+}
+
+/// The buffer of the previous group. A small group is mostly padding, which is already zero in this buffer.
+pub(crate) struct SpareBuf {
+    buf: Buf,
+    /// All bytes from this offset on are zero.
+    used: usize,
 }
 
 impl LogWriter {
@@ -69,6 +79,7 @@ impl LogWriter {
             offset: PAGE,
             chain: Chain::new(&header),
             sealed: true,
+            spare: None,
         })
     }
 
@@ -88,22 +99,93 @@ impl LogWriter {
 
     /// Writes one DATA group, which must fit; returns its length on disk.
     pub(crate) async fn write(&mut self, body: &[u8]) -> io::Result<u64> {
-        let mut buf = self.file.alloc(group_bytes(body.len()));
-        let len = buf.len() as u64;
-        self.chain.data(body, &mut buf);
-        self.file.write_at(buf, self.offset).await?;
-        self.offset += len;
+        let len = self
+            .write_group(body.len(), |chain, buf| chain.data(body, buf))
+            .await?;
         self.sealed = false;
         Ok(len)
     }
 
     /// Writes a SEAL or a ROLL.
     pub(crate) async fn write_marker(&mut self, kind: Kind) -> io::Result<()> {
-        let mut page = self.file.alloc(DISK_PAGE_BYTES);
-        self.chain.mark(kind, &mut page);
-        self.file.write_at(page, self.offset).await?;
-        self.offset += PAGE;
+        self.write_group(0, |chain, buf| chain.mark(kind, buf))
+            .await?;
         self.sealed = true;
         Ok(())
+    }
+
+    /// Pads and writes a group, and returns its length on disk. `encode` must set every byte of the head and the body.
+    async fn write_group(
+        &mut self,
+        body_len: usize,
+        encode: impl FnOnce(&mut Chain, &mut [u8]),
+    ) -> io::Result<u64> {
+        let (used, len) = (GROUP_HEAD_BYTES + body_len, group_bytes(body_len));
+        let mut buf = match self.spare.take() {
+            Some(mut spare) if spare.buf.len() >= len => {
+                spare.buf[used..spare.used.max(used)].fill(0);
+                spare.buf
+            }
+            _ => self.file.alloc(len),
+        };
+        encode(&mut self.chain, &mut buf[..len]);
+        let buf = self.file.write_prefix(buf, len, self.offset).await?;
+        self.spare = (len <= SPARE_BYTES_MAX).then_some(SpareBuf { buf, used });
+        self.offset += len as u64;
+        Ok(len as u64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rt::file::Mode;
+    use crate::rt::sim::World;
+
+    #[test]
+    fn a_reused_buffer_gives_the_same_bytes_as_a_new_one() {
+        let world = World::new(1);
+        let rt = world.boot(1, 1).remove(0);
+        world.run(&rt, async {
+            rt.create_dir("/data".as_ref()).await.unwrap();
+            let path = PathBuf::from("/data/log");
+            let file = rt.open(&path, Mode::Create).await.unwrap();
+            let (id, bytes, owner) = (1, 1 << 20, Owner { node: 7, shard: 1 });
+            let ready = ReadySegment {
+                id,
+                bytes,
+                path,
+                file,
+            };
+            let mut writer = LogWriter::start(&rt, owner, ready, 1, 0).await.unwrap();
+            let mut chain = writer.chain.clone();
+            for len in [
+                100,
+                99,
+                4040,
+                1,
+                12_000,
+                0,
+                4041,
+                8200,
+                SPARE_BYTES_MAX,
+                5,
+                0,
+            ] {
+                let (at, body) = (writer.offset, vec![0xff; len]);
+                let mut expected = vec![0; group_bytes(len)];
+                if body.is_empty() {
+                    chain.mark(Kind::Seal, &mut expected);
+                    writer.write_marker(Kind::Seal).await.unwrap();
+                } else {
+                    chain.data(&body, &mut expected);
+                    writer.write(&body).await.unwrap();
+                }
+                assert_eq!(writer.file.len(), at + expected.len() as u64);
+                let written = writer.file.read_at(at, expected.len()).await.unwrap();
+                assert!(written == expected, "a body of {len} bytes");
+                assert_eq!(writer.spare.is_some(), len < SPARE_BYTES_MAX);
+            }
+        });
     }
 }

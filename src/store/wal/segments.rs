@@ -28,7 +28,7 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use crate::base::limits::{DISK_PAGE_BYTES, TIME_QUANTUM};
+use crate::base::limits::{DISK_PAGE_BYTES, SHARED_ZEROS_BYTES, TIME_QUANTUM};
 use crate::base::notify::Notify;
 use crate::rt::Rt;
 use crate::rt::file::{File, Mode};
@@ -37,7 +37,7 @@ use crate::store::space::footprint::{first_bytes, next_segment_bytes};
 use crate::store::space::reserve::{Reserve, is_out_of_space};
 
 /// Zeros are written in pieces of this size.
-const CHUNK_BYTES: u64 = 1 << 20;
+const CHUNK_BYTES: u64 = SHARED_ZEROS_BYTES as u64;
 /// One segment is always kept ready. A second is kept only if it can be recycled, which costs just a rename.
 const READY_MIN: usize = 1;
 const READY_MAX: usize = 2;
@@ -379,7 +379,7 @@ impl SegmentPool {
             }
             let len = CHUNK_BYTES.min(bytes - at);
             let started_at = self.rt.now();
-            let zeros = file.alloc(usize::try_from(len).expect("a chunk fits memory"));
+            let zeros = file.zeros(usize::try_from(len).expect("a chunk fits memory"));
             file.write_at(zeros, at).await?;
             at += len;
             if self.state.borrow().requested_bytes == 0 {

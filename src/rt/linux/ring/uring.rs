@@ -92,10 +92,14 @@ impl Transfer {
         let fd = types::Fd(self.file.as_raw_fd());
         // A longer transfer falls short, which is an error for its caller.
         let len = u32::try_from(self.buf.len()).unwrap_or(u32::MAX);
-        let bytes = self.buf.as_mut_ptr();
+        let (buf, pos) = (&mut self.buf, self.pos);
         let mut transfer = match self.operation {
-            Operation::Read => opcode::Read::new(fd, bytes, len).offset(self.pos).build(),
-            _ => opcode::Write::new(fd, bytes, len).offset(self.pos).build(),
+            Operation::Read => opcode::Read::new(fd, buf.as_mut_ptr(), len)
+                .offset(pos)
+                .build(),
+            _ => opcode::Write::new(fd, buf.as_ptr(), len)
+                .offset(pos)
+                .build(),
         };
         let mut flush = None;
         if self.operation.is_flushed() {
