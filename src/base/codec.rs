@@ -125,6 +125,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Reads a varint length, and then that many bytes.
+    #[inline]
     pub fn prefixed(&mut self) -> Result<&'a [u8], Short> {
         let len = usize::try_from(self.varint()?).map_err(|_| Short)?;
         self.bytes(len)
@@ -139,12 +140,16 @@ fn pack_varint_bits(word: u64) -> u64 {
 }
 
 /// Appends a version: `hlc u64, origin u32`.
+#[inline]
 pub fn put_version(out: &mut Vec<u8>, version: Version) {
-    out.extend_from_slice(&version.hlc.to_le_bytes());
-    out.extend_from_slice(&version.origin.to_le_bytes());
+    let mut bytes = [0; 12];
+    bytes[..8].copy_from_slice(&version.hlc.to_le_bytes());
+    bytes[8..].copy_from_slice(&version.origin.to_le_bytes());
+    out.extend_from_slice(&bytes);
 }
 
 /// Appends a LEB128 varint.
+#[inline]
 pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
@@ -160,6 +165,7 @@ pub fn prefixed_len(bytes: &[u8]) -> usize {
 }
 
 /// Appends a varint length and the bytes.
+#[inline]
 pub fn put_prefixed(out: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(out, bytes.len() as u64);
     out.extend_from_slice(bytes);

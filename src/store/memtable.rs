@@ -465,16 +465,23 @@ pub(super) fn compare_keys(
     other_len: usize,
     rest: impl FnOnce() -> Ordering,
 ) -> Ordering {
-    own.cmp(&other).then_with(|| {
-        // If the prefixes are equal and one key is no longer than its prefix, the other key starts with it.
-        match own_len.min(other_len) <= PREFIX_BYTES {
-            true => own_len.cmp(&other_len),
-            false => rest(),
-        }
-    })
+    // Most comparisons of a search end at the first test, which is much cheaper than a three-way comparison.
+    let wide = |[high, low]: Prefix| u128::from(high) << 64 | u128::from(low);
+    let (own, other) = (wide(own), wide(other));
+    if own > other {
+        Ordering::Greater
+    } else if own != other {
+        Ordering::Less
+    } else if own_len.min(other_len) <= PREFIX_BYTES {
+        // One key is no longer than the common prefix, so the other starts with it.
+        own_len.cmp(&other_len)
+    } else {
+        rest()
+    }
 }
 
 impl Ord for KeyRef {
+    #[inline]
     fn cmp(&self, other: &KeyRef) -> Ordering {
         let (own, others) = (self.span.get().len, other.span.get().len);
         compare_keys(self.head, own as usize, other.head, others as usize, || {
@@ -511,6 +518,7 @@ const CHUNK_BYTES_MIN: usize = 4 << 10;
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 
 impl Arena {
+    #[inline]
     fn store(&mut self, bytes: &[u8]) -> Span {
         if bytes.is_empty() {
             return Span::EMPTY;
@@ -521,13 +529,18 @@ impl Arena {
             .last()
             .is_some_and(|chunk| chunk.capacity() - chunk.len() >= bytes.len());
         if !fits {
-            let next = (CHUNK_BYTES_MIN << self.chunks.len().min(6)).min(CHUNK_BYTES_MAX);
-            self.chunks.push(Vec::with_capacity(next.max(bytes.len())));
+            self.add_chunk(bytes.len());
         }
         let chunk = self.chunks.last_mut().expect("a chunk was just allocated");
         let start = chunk.len();
         chunk.extend_from_slice(bytes);
         Span::of(&chunk[start..])
+    }
+
+    #[cold]
+    fn add_chunk(&mut self, bytes_min: usize) {
+        let next = (CHUNK_BYTES_MIN << self.chunks.len().min(6)).min(CHUNK_BYTES_MAX);
+        self.chunks.push(Vec::with_capacity(next.max(bytes_min)));
     }
 }
 

@@ -357,6 +357,7 @@ impl State {
     }
 
     /// Applies a row or a Paxos promise from the WAL group `seq`.
+    #[inline]
     fn insert(&mut self, row: Row<'_>, seq: u64, promises: &mut Promises) {
         if row.entry.is_promise() {
             return promises.record(row.key, row.entry.version);

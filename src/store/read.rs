@@ -23,13 +23,14 @@ use crate::base::version::Version;
 impl Store {
     /// Passes the newest entry of `key`, which may be a tombstone, to `read` without copying it. Returns `Disk` if a
     /// block or a blob that is not in memory must be read first.
+    #[inline]
     pub fn get<R>(
         &self,
         key: &[u8],
         hash: KeyHash,
         read: impl FnOnce(Option<Entry<'_>>) -> R,
     ) -> Result<Lookup<R>, ReadError> {
-        self.search(key, hash, &Loaded::new(BlobSource::Cache), read)
+        self.search(key, hash, const { &Loaded::new(BlobSource::Cache) }, read)
     }
 
     /// Like [`Store::get`], but reads blocks from disk where needed, and returns a copy of the entry.
@@ -118,10 +119,31 @@ impl Store {
 
     /// Searches the sources from newest to oldest. An entry that is not `late` ends the search, because no older source
     /// can hold a newer one.
+    #[inline]
     fn search<R>(
         &self,
         key: &[u8],
         hash: KeyHash,
+        loaded: &Loaded,
+        read: impl FnOnce(Option<Entry<'_>>) -> R,
+    ) -> Result<Lookup<R>, ReadError> {
+        let state = self.state.borrow();
+        let active = state.active.borrow();
+        match active.get(key) {
+            Some(StoredEntry { entry, late: false }) if state.gaps.is_empty() => {
+                Ok(Lookup::Answer(read(Some(entry))))
+            }
+            in_active => self.search_all(key, hash, in_active, loaded, read),
+        }
+    }
+
+    /// The general case of [`Store::search`], given the result from the active memtable.
+    #[inline(never)]
+    fn search_all<R>(
+        &self,
+        key: &[u8],
+        hash: KeyHash,
+        in_active: Option<StoredEntry<'_>>,
         loaded: &Loaded,
         read: impl FnOnce(Option<Entry<'_>>) -> R,
     ) -> Result<Lookup<R>, ReadError> {
@@ -135,7 +157,10 @@ impl Store {
             false => Err(gaps::gap_error(self.options.shard, None).for_key(key)),
         };
         let mut best: Option<OwnedEntry> = None;
-        for memtable in state.memtables() {
+        if let Some(stored) = in_active.filter(|stored| ends_search(stored, &mut best)) {
+            return answer(Some(stored.entry));
+        }
+        for memtable in state.frozen.iter().rev() {
             let memtable = memtable.borrow();
             match memtable.get(key) {
                 Some(stored) if ends_search(&stored, &mut best) => {
@@ -291,10 +316,11 @@ enum BlobSource {
 }
 
 impl Loaded {
-    fn new(blob_source: BlobSource) -> Loaded {
+    const fn new(blob_source: BlobSource) -> Loaded {
         Loaded {
+            blocks: Vec::new(),
+            blobs: Vec::new(),
             blob_source,
-            ..Loaded::default()
         }
     }
 

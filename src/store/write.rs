@@ -30,8 +30,8 @@ impl Store {
     /// The outcome arrives exactly once in `Shared::completions` under `ticket`, and a successful write is visible from
     /// then on. A row that is older than the stored row of its key has no effect.
     pub fn write(&self, rows: &[Row<'_>], ticket: u64) -> Result<(), WriteRejected> {
-        let format = rows.iter().map(RowFormat::of).max();
-        self.write_with_format(rows, ticket, format.unwrap_or_default())
+        let formats = rows.iter().map(RowFormat::of);
+        self.write_with_format(rows, ticket, formats.fold(RowFormat::Plain, RowFormat::max))
     }
 
     /// Like [`Store::write`], but the caller says which format the rows need.

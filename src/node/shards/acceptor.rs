@@ -9,6 +9,7 @@ use crate::base::limits::CLOCK_SKEW_MAX;
 use crate::base::version::Version;
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{CoreRequest, Failure, LocalRequest, Reply, VersionBound};
+use crate::store::Store;
 
 /// The number of keys that a task looks up between two yields.
 const LOOKUPS_PER_YIELD: usize = 128;
@@ -91,6 +92,7 @@ impl Shards {
     /// Like [`Shards::newest_version`], for keys of one shard. The newest version of the whole shard is known without a
     /// lookup. Keys are looked up only if that version is beyond the horizon, so that one row from a runaway clock does
     /// not push the versions of all other keys into the future.
+    #[inline]
     pub(super) fn newest_version_in(
         &mut self,
         shard: u16,
@@ -125,7 +127,20 @@ impl Shards {
                 bootstrapping,
             }));
         }
-        let (store, keys) = (Rc::clone(store), owned());
+        self.look_up_newest(Rc::clone(store), owned(), bootstrapping, reply_to);
+        None
+    }
+
+    /// Finds the newest version of `keys` in a task, and delivers it as a reply.
+    #[cold]
+    fn look_up_newest(
+        &self,
+        store: Rc<Store>,
+        keys: Vec<Box<[u8]>>,
+        bootstrapping: bool,
+        reply_to: ReplyTo,
+    ) {
+        let shard_newest = store.newest_version();
         let (rt, mailbox) = (self.rt.clone(), Rc::clone(&self.mailbox));
         let generation = Rc::clone(&self.generation);
         self.rt.spawn(async move {
@@ -148,7 +163,6 @@ impl Shards {
                 })),
             ));
         });
-        None
     }
 
     /// Promises a ballot on the core that owns the key. When the promise is durable, the reply carries the key's newest

@@ -25,6 +25,9 @@ impl Shards {
         promise_check: PromiseCheck,
         reply_to: ReplyTo,
     ) -> Result<(), Failure> {
+        if let [(shard, row)] = rows {
+            return self.apply(*shard, std::slice::from_ref(row), promise_check, reply_to);
+        }
         let parts = rows.chunk_by(|a, b| a.0 == b.0);
         let count = parts.clone().count();
         if count <= 1 {

@@ -134,7 +134,7 @@ impl Shards {
         reply_to: ReplyTo,
     ) -> Option<Result<Option<OwnedEntry>, Failure>> {
         let shard = hash.shard(self.owners.shards());
-        let Some(store) = self.local(shard).map(Rc::clone) else {
+        let Some(store) = self.local(shard) else {
             return Some(Err(self.not_open_failure(shard)));
         };
         match store.get(key, hash.whole_key(), |entry| {
@@ -142,11 +142,11 @@ impl Shards {
         }) {
             Ok(Lookup::Answer(entry)) => {
                 let version = entry.as_ref().map(|entry| entry.version);
-                Some(promise_check.check(&store, key, version).map(|()| entry))
+                Some(promise_check.check(store, key, version).map(|()| entry))
             }
             Ok(Lookup::Disk(miss)) => {
                 self.read_later(
-                    store,
+                    Rc::clone(store),
                     miss.bytes(),
                     key.into(),
                     hash,

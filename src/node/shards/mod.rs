@@ -62,6 +62,8 @@ pub(crate) struct Shards {
     pub shared: Rc<Shared>,
     /// The contiguous block of shards that this core owns, in order.
     slots: Vec<ShardSlot>,
+    /// The first shard of the block. It is stored because computing it takes a division.
+    first: u16,
     pub port: Port<Msg>,
     /// The hybrid logical clock of this core.
     pub clock: Clock,
@@ -153,6 +155,7 @@ impl Shards {
             owners,
             shared: Rc::clone(shared),
             slots: Vec::new(),
+            first: owners.shards_of(rt.core()).start,
             in_flight: vec![0; port.cores()],
             port,
             clock: Clock::new(origin),
@@ -271,12 +274,14 @@ impl Shards {
         self.owners.core_of(shard) == self.rt.core()
     }
 
+    #[inline]
     fn slot(&self, shard: u16) -> Option<&ShardSlot> {
         let at = shard.checked_sub(self.first())?;
         self.slots.get(usize::from(at))
     }
 
     /// The store of a shard, if this core owns it and it is open.
+    #[inline]
     pub(crate) fn local(&self, shard: u16) -> Option<&Rc<Store>> {
         match self.slot(shard) {
             Some(ShardSlot::Open(store)) => Some(store),
@@ -290,6 +295,7 @@ impl Shards {
     }
 
     /// True if a shard of this core is open and has not been wiped. Otherwise other replicas answer for it.
+    #[inline]
     pub(crate) fn has_rows(&self, shard: u16) -> bool {
         self.local(shard).is_some_and(|store| !store.is_wiped())
     }
@@ -301,7 +307,7 @@ impl Shards {
 
     /// The first shard of this core's block.
     pub(crate) fn first(&self) -> u16 {
-        self.owners.shards_of(self.rt.core()).start
+        self.first
     }
 
     /// Assigns a version to a write that this core coordinates.

@@ -30,6 +30,7 @@ const HEAD_BYTES: usize = 13;
 
 /// The number of bytes that [`encode`] appends.
 #[must_use]
+#[inline]
 pub fn encoded_len(rows: &[Row<'_>]) -> usize {
     let value = |row: &Row<'_>| row.entry.value().map_or(0, prefixed_len);
     let op = |row| HEAD_BYTES + value(row) + prefixed_len(row.key);
@@ -37,6 +38,7 @@ pub fn encoded_len(rows: &[Row<'_>]) -> usize {
 }
 
 /// Appends one record that contains all `rows`.
+#[inline]
 pub fn encode(rows: &[Row<'_>], out: &mut Vec<u8>) {
     for (at, row) in (1..).zip(rows) {
         let kind = match row.entry.state {
@@ -81,6 +83,7 @@ impl<'a> Ops<'a> {
         !self.more
     }
 
+    #[inline(always)]
     fn read(&mut self) -> Result<Row<'a>, Corrupt> {
         let flags = self.cursor.u8()?;
         self.more = flags & MORE != 0;
@@ -101,6 +104,7 @@ impl<'a> Ops<'a> {
         })
     }
 
+    #[inline(always)]
     fn live(&mut self, text: bool) -> Result<State<'a>, Corrupt> {
         let value = self.cursor.prefixed()?;
         if value.len() > ROW_VALUE_BYTES_MAX {
@@ -113,6 +117,7 @@ impl<'a> Ops<'a> {
 impl<'a> Iterator for Ops<'a> {
     type Item = Result<Row<'a>, Corrupt>;
 
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         if !self.more && self.cursor.is_empty() {
             return None;

@@ -49,6 +49,7 @@ impl Acceptor {
     }
 
     /// Returns the highest ballot that may have been promised above any of these rows, which are being written now.
+    #[inline]
     pub(crate) fn promised_against(&self, rows: &[Row<'_>]) -> Option<Version> {
         let promises = self.promises.borrow();
         rows.iter()
@@ -58,6 +59,7 @@ impl Acceptor {
 
     /// Returns the ballot that is promised above `newest`, the version of the key's newest row, which has just been
     /// read.
+    #[inline]
     pub(crate) fn promised_above(&self, key: &[u8], newest: Version) -> Option<Version> {
         self.promises().open_ballot_above(key, newest)
     }

@@ -114,7 +114,11 @@ impl Promises {
     }
 
     /// Returns the open promise for `key` whose ballot is above `newest`, the version of the key's newest row.
+    #[inline]
     pub(crate) fn open_ballot_above(&mut self, key: &[u8], newest: Version) -> Option<Version> {
+        if self.open.is_empty() {
+            return None;
+        }
         self.on_row_stored(key, newest);
         let open = self.open.get_mut(key)?;
         // The newest row has fulfilled every promise that is no longer open.
@@ -125,6 +129,12 @@ impl Promises {
     /// Records that a row is on stable storage, which fulfils an open promise with a ballot up to its version.
     #[inline]
     pub(crate) fn on_row_stored(&mut self, key: &[u8], version: Version) {
+        if !self.open.is_empty() {
+            self.fulfil(key, version);
+        }
+    }
+
+    fn fulfil(&mut self, key: &[u8], version: Version) {
         if let Some(open) = self.open.get(key).filter(|open| open.ballot <= version) {
             let max_promised = self.fulfilled[0].entry(key_token(key)).or_default();
             *max_promised = open.max_promised.max(*max_promised);

@@ -129,7 +129,7 @@ pub struct Wal {
     on_shrunk: Cell<Option<shrink::OnShrunk>>,
     /// The segments that are no longer written to and wait for their release, oldest first.
     retained: RefCell<VecDeque<OldSegment>>,
-    stats: Cell<WalStats>,
+    stats: RefCell<WalStats>,
 }
 
 /// The next action of the commit task.
@@ -181,7 +181,7 @@ impl Wal {
             pre_write_hook: RefCell::default(),
             on_shrunk: Cell::new(None),
             retained: RefCell::default(),
-            stats: Cell::default(),
+            stats: RefCell::default(),
             writer: Cell::new(None),
             rt: rt.clone(),
             owner,
@@ -219,10 +219,11 @@ impl Wal {
 
     /// Copies `rows` into the queue as one atomic record. `run` reports `ticket` exactly once. After an error nothing
     /// was queued.
+    #[inline]
     pub fn append(&self, rows: &[Row<'_>], ticket: u64) -> Result<(), WriteRejected> {
         let stall = self.stall.get();
-        let adds_data = !rows.iter().all(|row| row.entry.adds_no_data());
-        if stall == WriteStall::RejectAll || adds_data && stall.rejects_puts() {
+        let adds_data = || !rows.iter().all(|row| row.entry.adds_no_data());
+        if stall == WriteStall::RejectAll || stall.rejects_puts() && adds_data() {
             return Err(WriteRejected::Full);
         }
         let (queued, values) = (
@@ -230,7 +231,7 @@ impl Wal {
             rows.iter().map(|row| row.entry.value()),
         );
         let bytes: usize = values.flatten().map(<[u8]>::len).sum();
-        if adds_data && (queued + bytes) as u64 > self.put_bytes_max.get() {
+        if (queued + bytes) as u64 > self.put_bytes_max.get() && adds_data() {
             let may_fit = queued > 0 || stall.waits();
             return Err(if may_fit {
                 WriteRejected::Busy
@@ -363,9 +364,9 @@ impl Wal {
                 CommitAction::Group(mut group)
                     if !group.needs_hook || self.run_pre_write_hook().await =>
                 {
-                    let written = self.commit(writer, &mut group, durable, failed).await;
+                    let written = self.commit(&mut writer, &mut group, durable, failed).await;
                     self.queue.borrow_mut().done(group);
-                    writer = written?;
+                    written?;
                 }
                 CommitAction::Group(group) | CommitAction::Reject(group) => {
                     let error =
@@ -374,7 +375,7 @@ impl Wal {
                     self.queue.borrow_mut().done(group);
                 }
                 CommitAction::Shrink(on_shrunk) => {
-                    writer = self.roll_to_base(writer, on_shrunk).await?
+                    self.roll_to_base(&mut writer, on_shrunk).await?
                 }
                 CommitAction::Idle => self.write_marker(&mut writer, Kind::Seal).await?,
                 CommitAction::Closed if writer.is_sealed() => return Ok(()),
@@ -428,11 +429,11 @@ impl Wal {
     /// failed.
     async fn commit(
         &self,
-        mut writer: LogWriter,
+        writer: &mut LogWriter,
         group: &mut PendingGroup,
         durable: &mut impl AsyncFnMut(&mut PendingGroup, u64),
         failed: &mut impl FnMut(&[u64], &io::Error),
-    ) -> io::Result<LogWriter> {
+    ) -> io::Result<()> {
         if !writer.fits(group.body.len()) {
             let ready = match self.next_segment(group.body.len()).await {
                 Ok(ready) => ready,
@@ -442,16 +443,11 @@ impl Wal {
                         &group.tickets,
                         &io::Error::new(io::ErrorKind::StorageFull, why),
                     );
-                    return Ok(writer);
+                    return Ok(());
                 }
             };
-            writer = match self.roll(writer, ready).await {
-                Ok(writer) => writer,
-                Err(error) => {
-                    failed(&group.tickets, &error);
-                    return Err(error);
-                }
-            };
+            let rolled = self.roll(writer, ready).await;
+            rolled.inspect_err(|error| failed(&group.tickets, error))?;
         }
         let started_at = self.rt.now();
         let early = bugs::is_active(Bug::AckBeforeSync);
@@ -472,10 +468,10 @@ impl Wal {
                 if !early {
                     durable(group, writer.seq()).await;
                 }
-                Ok(writer)
+                Ok(())
             }
             Err(error) => {
-                let error = poison(&writer, &error);
+                let error = poison(writer, &error);
                 failed(&group.tickets, &error);
                 Err(error)
             }
@@ -502,10 +498,11 @@ impl Wal {
 
     /// Continues the WAL in the segment `ready`. The new header is durable before the old segment gets its ROLL marker.
     /// A segment that ends with ROLL therefore has a successor, and a missing one is detected.
-    async fn roll(&self, mut old: LogWriter, ready: ReadySegment) -> io::Result<LogWriter> {
-        let writer = LogWriter::start(&self.rt, self.owner, ready, old.seq() + 1, old.id)
+    async fn roll(&self, writer: &mut LogWriter, ready: ReadySegment) -> io::Result<()> {
+        let next = LogWriter::start(&self.rt, self.owner, ready, writer.seq() + 1, writer.id)
             .await
-            .map_err(|error| poison(&old, &error))?;
+            .map_err(|error| poison(writer, &error))?;
+        let mut old = std::mem::replace(writer, next);
         self.write_marker(&mut old, Kind::Roll).await?;
         self.update_stats(|stats| stats.syncs += 1);
         self.retained.borrow_mut().push_back(OldSegment {
@@ -514,7 +511,7 @@ impl Wal {
             bytes: old.bytes,
             ours: true,
         });
-        Ok(writer)
+        Ok(())
     }
 
     async fn write_marker(&self, writer: &mut LogWriter, kind: Kind) -> io::Result<()> {
@@ -595,14 +592,13 @@ impl Wal {
     }
 
     #[must_use]
+    #[inline]
     pub fn stats(&self) -> WalStats {
-        self.stats.get()
+        *self.stats.borrow()
     }
 
     fn update_stats(&self, change: impl FnOnce(&mut WalStats)) {
-        let mut stats = self.stats.get();
-        change(&mut stats);
-        self.stats.set(stats);
+        change(&mut self.stats.borrow_mut());
     }
 }
 

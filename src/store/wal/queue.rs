@@ -88,6 +88,7 @@ impl Queue {
     }
 
     /// Adds one record. After an error nothing was added.
+    #[inline]
     pub(crate) fn push(&mut self, rows: &[Row<'_>], ticket: u64) -> Result<(), WriteRejected> {
         if self.closed {
             return Err(WriteRejected::Closed);
@@ -96,18 +97,18 @@ impl Queue {
         if self.bytes > 0 && self.bytes + added > self.bytes_max {
             return Err(WriteRejected::Busy);
         }
-        let mut group = match self.groups.pop_back() {
-            Some(group) if self.fits(&group, added) => group,
-            full => {
-                self.groups.extend(full);
-                self.idle.pop().unwrap_or_default()
-            }
-        };
+        if !self
+            .groups
+            .back()
+            .is_some_and(|last| self.fits(last, added))
+        {
+            self.groups.push_back(self.idle.pop().unwrap_or_default());
+        }
+        let group = self.groups.back_mut().expect("a group has room");
         group.body.reserve(added);
         record::encode(rows, &mut group.body);
         self.bytes += added;
         group.tickets.push(ticket);
-        self.groups.push_back(group);
         Ok(())
     }
 

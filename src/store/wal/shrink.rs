@@ -29,15 +29,15 @@ impl Wal {
     /// Carries out [`Wal::shrink`]. An error is a failed write, which poisons the log.
     pub(super) async fn roll_to_base(
         &self,
-        writer: LogWriter,
+        writer: &mut LogWriter,
         on_shrunk: OnShrunk,
-    ) -> io::Result<LogWriter> {
+    ) -> io::Result<()> {
         let Ok(ready) = self.pool.shrink().await else {
             // The pool has logged the error and retries by itself.
-            return Ok(writer);
+            return Ok(());
         };
-        let writer = self.roll(writer, ready).await?;
+        self.roll(writer, ready).await?;
         on_shrunk(writer.seq());
-        Ok(writer)
+        Ok(())
     }
 }
