@@ -119,7 +119,7 @@ impl Placement {
         let same_replicas = |a: &Slice, b: &Slice| {
             rings
                 .iter()
-                .all(|ring| ring.replicas(*a) == ring.replicas(*b))
+                .all(|ring| ring.replicas(*a).iter().eq(ring.replicas(*b)))
         };
         let all: Vec<Slice> = Slice::all().collect();
         all.chunk_by(same_replicas).map(<[Slice]>::to_vec).collect()

@@ -330,23 +330,20 @@ impl Ring {
             }),
         };
         let mut replicas = Vec::with_capacity(SLICES * topology.replication_factor);
-        let (mut first, mut before) = (0, None);
-        for slice in Slice::all() {
-            while tokens
-                .get(first)
-                .is_some_and(|(token, _)| *token < slice.first_token())
-            {
-                first += 1;
-            }
+        let slices: Vec<Slice> = Slice::all().collect();
+        for first in 0..=tokens.len() {
             // Slices between the same two tokens have the same replicas.
-            if before.replace(first) == Some(first) {
-                for _ in 0..topology.replication_factor {
-                    replicas.push(replicas[replicas.len() - topology.replication_factor]);
-                }
-                continue;
+            let token = tokens.get(first).map_or(u64::MAX, |(token, _)| *token);
+            let covered = slices.partition_point(|slice| slice.first_token() <= token);
+            let (start, end) = (replicas.len(), covered * topology.replication_factor);
+            if start < end {
+                let clockwise = tokens[first..].iter().chain(&tokens[..first]);
+                chooser.choose(clockwise.map(|(_, node)| *node), &mut replicas);
             }
-            let clockwise = tokens[first..].iter().chain(&tokens[..first]);
-            chooser.choose(clockwise.map(|(_, node)| *node), &mut replicas);
+            while (start + 1..end).contains(&replicas.len()) {
+                replicas.extend_from_within(start..replicas.len());
+                replicas.truncate(end);
+            }
         }
         assert_eq!(
             replicas.len(),
