@@ -316,7 +316,12 @@ impl World {
 
     /// Enlarges the socket buffers to megabytes, like those of Linux on loopback.
     pub fn widen_sockets(&self) {
-        self.shared.net.borrow_mut().wide = true;
+        self.resize_sockets(net::WIDE_SOCKET_BYTES);
+    }
+
+    /// Sets the bytes that one direction of every connection holds.
+    pub(crate) fn resize_sockets(&self, bytes: usize) {
+        self.shared.net.borrow_mut().socket_bytes = Some(bytes);
     }
 
     /// Ends every partition.

@@ -30,7 +30,7 @@ use crate::rt::net::{Event, Token};
 
 /// Bytes one direction of a connection holds before `write` blocks.
 pub const SOCKET_BYTES: usize = 64 << 10;
-const WIDE_SOCKET_BYTES: usize = 4 << 20;
+pub(super) const WIDE_SOCKET_BYTES: usize = 4 << 20;
 
 /// What the network has done since the world began.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -68,8 +68,8 @@ pub(super) struct Network {
     partitions: BTreeSet<(u16, u16)>,
     /// The lasting delay from one node to another.
     pub(super) delays: BTreeMap<(u16, u16), Duration>,
-    /// See [`crate::rt::sim::World::widen_sockets`].
-    pub(super) wide: bool,
+    /// Replaces [`SOCKET_BYTES`].
+    pub(super) socket_bytes: Option<usize>,
     pub(super) ports_used: u16,
     pub(super) counters: Counters,
     /// By node.
@@ -84,6 +84,8 @@ pub(super) struct Host {
     pub(super) backlog: VecDeque<u64>,
     /// The endpoints that this core has accepted, connected or adopted.
     pub(super) own: BTreeSet<u64>,
+    /// The endpoints that may be ready, so that a poll need not look at the idle ones.
+    pub(super) active: BTreeSet<u64>,
     pub(super) waker: Option<Waker>,
 }
 
@@ -200,12 +202,21 @@ impl Network {
     pub(super) fn own(&mut self, host: u64, end: u64) {
         if let Some(host) = self.hosts.get_mut(&host) {
             host.own.insert(end);
+            host.active.insert(end);
+        }
+    }
+
+    /// Records that an endpoint may have become ready.
+    pub(super) fn activate(&mut self, host: u64, end: u64) {
+        if let Some(host) = self.hosts.get_mut(&host).filter(|it| it.own.contains(&end)) {
+            host.active.insert(end);
         }
     }
 
     pub(super) fn disown(&mut self, host: u64, end: u64) {
         if let Some(host) = self.hosts.get_mut(&host) {
             host.own.remove(&end);
+            host.active.remove(&end);
         }
     }
 
@@ -312,6 +323,7 @@ impl Network {
             }
         }
         let host = end.host;
+        self.activate(host, to);
         self.wake(host);
     }
 
@@ -374,17 +386,13 @@ impl Network {
             .get(&(end ^ 1))
             .map_or(0, |peer| peer.inbox.len());
         let in_flight = self.pipes.get(&(end ^ 1)).map_or(0, |pipe| pipe.bytes);
-        let size = if self.wide {
-            WIDE_SOCKET_BYTES
-        } else {
-            SOCKET_BYTES
-        };
+        let size = self.socket_bytes.unwrap_or(SOCKET_BYTES);
         size.saturating_sub(waiting + in_flight)
     }
 
     fn readiness(&self, id: u64, end: &Endpoint) -> Option<Event> {
         let over = end.error.is_some();
-        let readable = end.wants_read && (over || end.eof || !end.inbox.is_empty());
+        let readable = end.is_readable();
         let writable = end.wants_write && (over || (end.connected && self.send_capacity(id) > 0));
         (readable || writable).then_some(Event::Ready {
             token: Token(id),
@@ -394,16 +402,25 @@ impl Network {
     }
 
     /// What is ready for this host, in the order of connections.
-    pub(super) fn ready(&self, host: u64) -> impl Iterator<Item = Event> {
+    pub(super) fn ready(&mut self, host: u64) -> impl Iterator<Item = Event> {
+        if let Some(host) = self.hosts.get_mut(&host) {
+            let is_active = |end: &Endpoint| end.wants_write || end.is_readable();
+            host.active
+                .retain(|id| self.endpoints.get(id).is_some_and(is_active));
+        }
         let host = self.hosts.get(&host);
         let accepts = host.is_some_and(|host| host.accepting && !host.backlog.is_empty());
-        let own = host.into_iter().flat_map(|host| &host.own);
-        let ready = own.filter_map(|id| self.readiness(*id, self.endpoints.get(id)?));
+        let active = host.into_iter().flat_map(|host| &host.active);
+        let ready = active.filter_map(|id| self.readiness(*id, self.endpoints.get(id)?));
         accepts.then_some(Event::Accept).into_iter().chain(ready)
     }
 }
 
 impl Endpoint {
+    fn is_readable(&self) -> bool {
+        self.wants_read && (self.error.is_some() || self.eof || !self.inbox.is_empty())
+    }
+
     pub(super) fn new(host: u64, peer_addr: SocketAddr, connected: bool) -> Endpoint {
         Endpoint {
             host,

@@ -39,6 +39,7 @@ impl Process {
             accepting: true,
             backlog: VecDeque::new(),
             own: BTreeSet::new(),
+            active: BTreeSet::new(),
             waker: None,
         };
         if self.incarnation.is_alive() {
@@ -97,6 +98,7 @@ impl Net {
             let id = host.backlog.pop_front()?;
             let end = network.endpoints.get(&id)?;
             host.own.insert(id);
+            host.active.insert(id);
             Some((Token(id), end.peer_addr))
         }))
     }
@@ -213,6 +215,7 @@ impl Net {
             if let Some(end) = network.endpoints.get_mut(&token.0) {
                 end.wants_read = readable;
                 end.wants_write = writable;
+                network.activate(self.host, token.0);
             }
             Ok(())
         })
