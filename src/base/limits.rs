@@ -1,6 +1,8 @@
 //! The limits of the system. Each name ends with its unit or bound, and each comment gives the reason and what happens
 //! when the limit is reached. Relations between limits are checked at compile time at the end of the file.
 
+pub(crate) mod tunables;
+
 use std::time::Duration;
 
 #[doc(hidden)]

@@ -145,7 +145,7 @@ fn dispatch() -> Result<ExitCode, StartError> {
         Some(("sim", rest)) => {
             return match help_if_requested(rest, &args::sim_syntax(), out) {
                 Some(code) => Ok(code),
-                None => Ok(commands::sim::run(args::parse_sim(rest)?, out)),
+                None => Ok(commands::sim::simulate(args::parse_sim_args(rest)?, out)),
             };
         }
         Some(("bench", rest)) => return bench::bench(rest),

@@ -24,6 +24,7 @@ pub(crate) mod row_meta;
 pub(crate) mod scans;
 pub(crate) mod settings;
 pub(crate) mod sim;
+pub(crate) mod sim_command;
 pub(crate) mod store;
 pub mod uring;
 pub(crate) mod wire;

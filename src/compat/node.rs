@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::BLOB_THRESHOLD_DEFAULT;
+use crate::base::limits::tunables::Tunables;
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::monitor::MonitorConfig;
 use crate::node::peer::config::ClusterConfig;
@@ -49,6 +50,7 @@ pub async fn run(
         access_policy: config.door,
         credentials: config.credentials,
         prefix_rules: None,
+        tunables: Tunables::default(),
         cluster: config.cluster,
         blob_threshold: Some(BLOB_THRESHOLD_DEFAULT),
         default_level: ConsistencyLevel::Default,

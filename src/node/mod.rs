@@ -101,6 +101,7 @@ use self::shared::mesh::{Msg, MsgKind, broadcast};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::TOMBSTONE_AGE_MIN;
+use crate::base::limits::tunables::Tunables;
 use crate::base::version::ORIGIN_CORE_BITS;
 use crate::rt::Rt;
 use crate::rt::mesh::Port;
@@ -136,6 +137,7 @@ pub(crate) struct NodeConfig {
     pub compression: Compression,
     /// The length from which values are stored in blob files, or `None` to keep all values in tables.
     pub blob_threshold: Option<usize>,
+    pub tunables: Tunables,
     /// The consistency level of requests that name none.
     pub default_level: ConsistencyLevel,
     /// The addresses on which every core listens.
@@ -192,7 +194,7 @@ pub(crate) async fn run_core(
     log_handler: impl Into<LogHandler>,
 ) -> Result<(), NodeError> {
     let logger = Logger::new(&rt, log_handler.into());
-    let shared = Shared::new(&rt, config.cache_bytes, logger.warnings());
+    let shared = Shared::with_tunables(&rt, config.cache_bytes, logger.warnings(), config.tunables);
     shared.set_partitioner(config.partitioner);
     shared.limit_table_memory(config.table_bytes);
     shared.compress_tables(config.compression);
@@ -212,7 +214,8 @@ pub(crate) async fn run_core(
         };
         let cluster = Rc::new(cluster.clone());
         let settings = (&cluster, config.default_level);
-        let members = Membership::new(&rt, settings, identity, &dir, logger.clone());
+        let mut members = Membership::new(&rt, settings, identity, &dir, logger.clone());
+        members.peers.requests_max = config.tunables.peer_requests_max;
         Box::new(ClusterState::new(&rt, members))
     });
     let node = config.cluster.as_ref().map_or(0, |it| u32::from(it.me.0));

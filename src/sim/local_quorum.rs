@@ -95,8 +95,14 @@ mod tests {
     /// Runs a plan, and returns true if an initial member has ended in another zone.
     fn moves_a_member(plan: &Plan) -> bool {
         let recorder = Rc::default();
-        run_recorded(plan, Partitioner::UNGROUPED, 0, &recorder)
-            .unwrap_or_else(|violation| panic!("{}", violation.0));
+        run_recorded(
+            plan,
+            Default::default(),
+            Partitioner::UNGROUPED,
+            0,
+            &recorder,
+        )
+        .unwrap_or_else(|violation| panic!("{}", violation.0));
         let zones = recorder.zones.borrow();
         (1..=plan.nodes).any(|node| {
             let membership = zones.membership(node);

@@ -33,6 +33,7 @@ pub mod report;
 pub mod scenarios;
 mod slowness;
 mod transaction_client;
+mod variation;
 mod watcher;
 mod zones;
 
@@ -47,6 +48,7 @@ use self::operator::Operator;
 use self::plan::Plan;
 use self::recorder::Recorder;
 use self::slowness::Slowness;
+use self::variation::Variation;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::partitioner::Partitioner;
 use crate::checker::client_request::ClientRequest;
@@ -82,29 +84,47 @@ const SCRUB_WAIT: Duration = Duration::from_secs(60);
 
 /// Runs the plan of a seed, with transactions in half of the seeds and key groups in a third, and checks it.
 pub fn run_seed(seed: u64) -> Result<report::Report, Violation> {
-    let plan = Plan::draw(seed, plan::NODES_MAX);
+    let (plan, variation) = variation::draw(seed);
     run_recorded(
         &plan,
+        variation,
         key_groups::partitioner(&plan),
         transaction_client::count(seed),
         &Rc::default(),
     )
 }
 
+/// Returns the plan that [`run_seed`] runs, with the limits that it shrinks and the faults that it turns off.
+pub(crate) fn describe_seed(seed: u64) -> String {
+    let (plan, variation) = variation::draw(seed);
+    format!("{plan:?}\n{variation:?}")
+}
+
 /// Runs one plan without transactions or key groups, and checks the history of its clients.
 pub(crate) fn run_plan(plan: &Plan) -> Result<report::Report, Violation> {
-    run_recorded(plan, Partitioner::UNGROUPED, 0, &Rc::default())
+    run_recorded(
+        plan,
+        Variation::default(),
+        Partitioner::UNGROUPED,
+        0,
+        &Rc::default(),
+    )
 }
 
 /// Runs and checks one plan, and leaves the record of the run in `recorder`, which must be new.
 fn run_recorded(
     plan: &Plan,
+    variation: Variation,
     partitioner: Partitioner,
     transaction_clients: u16,
     recorder: &Rc<Recorder>,
 ) -> Result<report::Report, Violation> {
     let plan = Rc::new(plan.clone());
-    let mut cluster = SimCluster::new(&plan, partitioner, HostResources::of(&plan), recorder);
+    let host = HostResources {
+        variation,
+        ..HostResources::of(&plan)
+    };
+    let mut cluster = SimCluster::new(&plan, partitioner, host, recorder);
     let simulated = run_phases(&mut cluster, &plan, transaction_clients, recorder);
     check_run(&cluster, &plan, recorder, simulated)
 }
@@ -133,9 +153,10 @@ fn check_run(
         ),
     };
     let steps = recorder.steps(key);
-    let (seed, groups) = (plan.seed, cluster.partitioner);
-    let text =
-        format!("SEED={seed}: {what}\n{plan:?} with {groups}\n{report:?}\nlast steps:\n{steps}");
+    let (seed, groups, variation) = (plan.seed, cluster.partitioner, cluster.variation());
+    let text = format!(
+        "SEED={seed}: {what}\n{plan:?} with {groups}\n{variation:?}\n{report:?}\nlast steps:\n{steps}"
+    );
     Err(Violation(text))
 }
 
@@ -162,7 +183,7 @@ fn run_phases(
     let deleted = deleter::start(cluster, plan, recorder);
     local_quorum::start_clients(cluster, plan, recorder);
     let mut zone_cuts = ZoneCuts::new(plan);
-    let mut nemesis = Nemesis::new(plan);
+    let mut nemesis = Nemesis::new(plan, &cluster.variation().faults_off);
     let mut slowness = Slowness::of(plan);
     let mut operator = Operator::new(cluster, plan, recorder);
     until_idle(cluster, recorder, |cluster| {

@@ -9,8 +9,11 @@
 //!
 //! The simulated cluster restarts nodes by itself. The nemesis preserves no quorum: all nodes may be down at once.
 
+pub(super) mod action;
+
 use std::time::Duration;
 
+use self::action::FaultAction;
 use super::client;
 use super::cluster::SimCluster;
 use super::plan::Plan;
@@ -29,86 +32,13 @@ pub(super) struct Nemesis {
     next_at: Instant,
 }
 
-/// An action of the nemesis. The names of the variants appear in the log of steps.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum FaultAction {
-    CutOneWay,
-    CutBothWays,
-    /// Isolates one node from all others.
-    CutOff,
-    HealNet,
-    /// Resets the connections between two hosts.
-    Sever,
-    Kill,
-    LosePower,
-    /// A power loss in the middle of one of the next disk operations.
-    LosePowerSoon,
-    Stop,
-    Pause,
-    SetClock,
-    FillDisk,
-    /// Removes the capacity limits of all disks.
-    MakeRoom,
-    FailDisk,
-    /// Makes reads of tables return flipped bits.
-    Rot,
-    EndRot,
-    LoseDisk,
-    /// Permanently flips one bit on a disk.
-    Flip,
-    /// Keeps a node down for longer than `GC_GRACE`.
-    StayAway,
-    /// Heals the network and frees disk space, and injects no fault for some seconds.
-    Quiet,
-}
-
-fn allowed(plan: &Plan) -> Vec<FaultAction> {
-    let faults = plan.faults;
-    let kinds: [(bool, &[FaultAction]); 13] = [
-        (
-            faults.cuts,
-            &[
-                FaultAction::CutOneWay,
-                FaultAction::CutBothWays,
-                FaultAction::CutOff,
-                FaultAction::HealNet,
-                FaultAction::HealNet,
-            ],
-        ),
-        (faults.resets, &[FaultAction::Sever]),
-        (faults.kills, &[FaultAction::Kill]),
-        (
-            faults.crashes,
-            &[FaultAction::LosePower, FaultAction::LosePowerSoon],
-        ),
-        (faults.stops, &[FaultAction::Stop]),
-        (faults.pauses, &[FaultAction::Pause]),
-        (faults.skews, &[FaultAction::SetClock]),
-        (
-            faults.full_disks,
-            &[FaultAction::FillDisk, FaultAction::MakeRoom],
-        ),
-        (faults.failing_disks, &[FaultAction::FailDisk]),
-        (
-            faults.rot,
-            &[FaultAction::Rot, FaultAction::Rot, FaultAction::EndRot],
-        ),
-        (faults.new_disk, &[FaultAction::LoseDisk; 3]),
-        (faults.flip, &[FaultAction::Flip; 3]),
-        (
-            plan.short_grace().is_some(),
-            &[FaultAction::StayAway, FaultAction::Quiet],
-        ),
-    ];
-    let actions = kinds.iter().filter(|kind| kind.0);
-    actions.flat_map(|kind| kind.1.iter().copied()).collect()
-}
-
 impl Nemesis {
-    pub(super) fn new(plan: &Plan) -> Nemesis {
+    pub(super) fn new(plan: &Plan, faults_off: &[FaultAction]) -> Nemesis {
+        let mut allowed = action::allowed(plan);
+        allowed.retain(|action| !faults_off.contains(action));
         Nemesis {
             rng: fastrand::Rng::with_seed(plan.seed ^ 0x6e65_6d65),
-            allowed: allowed(plan),
+            allowed,
             clients: plan.clients,
             victim: plan.victim,
             pause_ms: plan.fault_ms,

@@ -1,7 +1,7 @@
 //! Pure. The totals that a simulation reports.
 
 /// The counts of what happened in a simulation. Tests use them to show that they exercised something.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
 #[non_exhaustive]
 pub struct Report {
     /// Writes that were acknowledged. In this and the other counts of writes, each key of a batch counts.
@@ -65,6 +65,16 @@ pub struct Report {
 }
 
 impl Report {
+    /// Parses a line that was printed with `{:?}`.
+    pub(crate) fn parse(line: &str) -> Option<Report> {
+        let field = |text: &str| {
+            let (name, count) = text.split_once(": ")?;
+            Some((name.to_owned(), count.parse::<u64>().ok()?))
+        };
+        let fields = line.strip_prefix("Report { ")?.strip_suffix(" }")?;
+        serde_json::from_value(fields.split(", ").map(field).collect::<Option<_>>()?).ok()
+    }
+
     /// Adds the counts of `other`. The trace hash is not changed.
     pub fn add(&mut self, other: &Report) {
         self.acked += other.acked;

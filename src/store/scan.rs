@@ -26,20 +26,15 @@ use super::table::blobs::Blob;
 use super::table::{CorruptRange, Table, predecessor_key, successor_key};
 use super::{ReadError, Store};
 use crate::base::hash::partitioner::Partitioner;
+use crate::base::limits::tunables::Tunables;
 use crate::base::record::Row;
 use crate::base::scan::{Direction, Page, Projection, ScanRange};
-
-/// The maximum number of entries examined for one page, including tombstones. A page that covers mostly tombstones ends
-/// early, possibly without a row, so that it does not block the core.
-const EXAMINED_MAX: usize = 4096;
 
 /// The bounds on the number of entries that are read ahead from a memtable at a time.
 const REFILL_MIN: usize = 16;
 const REFILL_MAX: usize = 128;
 
-/// A scan tries to skip after this many consecutive keys without a live row. The distance doubles with each attempt
-/// that fails, up to `SKIP_AFTER_MAX`.
-const SKIP_AFTER_MIN: usize = 16;
+/// The number of dead keys between two attempts to skip doubles with each attempt that fails, up to this limit.
 const SKIP_AFTER_MAX: usize = 512;
 /// An attempt to skip counts as this many examined entries.
 const SKIP_COST: usize = 32;
@@ -61,13 +56,17 @@ struct PageRequest<'a> {
 struct DeadRun {
     keys: usize,
     skip_after: usize,
+    skip_after_min: usize,
 }
 
 impl DeadRun {
-    const NONE: DeadRun = DeadRun {
-        keys: 0,
-        skip_after: SKIP_AFTER_MIN,
-    };
+    fn new(skip_after_min: usize) -> DeadRun {
+        DeadRun {
+            keys: 0,
+            skip_after: skip_after_min,
+            skip_after_min,
+        }
+    }
 
     /// Counts one key, and returns true if an attempt is due.
     fn extend(&mut self) -> bool {
@@ -79,7 +78,7 @@ impl DeadRun {
         self.keys = 0;
         self.skip_after = match has_skipped {
             true => 1,
-            false => (2 * self.skip_after).clamp(SKIP_AFTER_MIN, SKIP_AFTER_MAX),
+            false => (2 * self.skip_after).clamp(self.skip_after_min, SKIP_AFTER_MAX),
         };
     }
 }
@@ -103,7 +102,7 @@ impl Store {
         rows_max: usize,
         bytes_max: usize,
     ) -> Result<Page, ReadError> {
-        self.read_page(&PageRequest::new(range, rows_max, bytes_max))
+        self.read_page(&PageRequest::new(self, range, rows_max, bytes_max))
             .await
     }
 
@@ -117,7 +116,7 @@ impl Store {
     ) -> Result<Page, ReadError> {
         let request = PageRequest {
             omits_blobs: true,
-            ..PageRequest::new(range, rows_max, bytes_max)
+            ..PageRequest::new(self, range, rows_max, bytes_max)
         };
         self.read_page(&request).await
     }
@@ -220,7 +219,12 @@ impl Store {
         let range = request.range;
         let sources = self.scan_sources(request, bounds);
         let mut merge = Merge::seek_in_direction(sources, &request.start, range.direction).await?;
-        let (mut examined, mut dead_run) = (0, DeadRun::NONE);
+        let Tunables {
+            page_entries_max,
+            skip_after_min,
+            ..
+        } = self.shared.tunables;
+        let (mut examined, mut dead_run) = (0, DeadRun::new(skip_after_min));
         while let Some((key, stored)) = merge.head().filter(|(key, _)| !bounds.ends_before(key)) {
             let entry = stored.entry;
             let is_wanted = match range.live_at_ms {
@@ -228,7 +232,7 @@ impl Store {
                 None => entry.value().is_some() || range.with_tombstones,
             };
             if is_wanted {
-                dead_run = DeadRun::NONE;
+                dead_run = DeadRun::new(skip_after_min);
                 if range.in_slices(self.partitioner(), key) {
                     request.add_row(page, blobs, Row { key, entry }, merge.blob());
                 }
@@ -238,7 +242,7 @@ impl Store {
             examined += 1;
             let is_full = page.rows.len() >= request.rows_max
                 || page.rows.byte_len() + blobs.bytes >= request.bytes_max;
-            if is_full || examined >= EXAMINED_MAX {
+            if is_full || examined >= page_entries_max {
                 page.resume = Some(key.into());
                 return Ok(());
             }
@@ -309,12 +313,17 @@ impl Store {
 }
 
 impl<'a> PageRequest<'a> {
-    fn new(range: &'a ScanRange, rows_max: usize, bytes_max: usize) -> PageRequest<'a> {
+    fn new(
+        store: &Store,
+        range: &'a ScanRange,
+        rows_max: usize,
+        bytes_max: usize,
+    ) -> PageRequest<'a> {
         PageRequest {
             range,
             omits_blobs: false,
             start: range.start(),
-            rows_max: rows_max.min(EXAMINED_MAX),
+            rows_max: rows_max.min(store.shared.tunables.page_entries_max),
             bytes_max,
         }
     }

@@ -19,19 +19,16 @@ use super::options::Options;
 use super::space::disk_space;
 use super::table::cache::Cache;
 use crate::base::hash::partitioner::Partitioner;
+use crate::base::limits::tunables::Tunables;
 use crate::base::limits::{CACHE_BYTES_MIN, WAL_QUEUE_BYTES_MAX};
 use crate::base::notify::Notify;
 use crate::base::slices::Slices;
 use crate::rt::Rt;
 use crate::rt::usage::Space;
 
-/// The interval at which shards are checked for work that becomes due with time.
-const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
-/// The interval at which shards are checked for old memtables that never fill up.
-const STALE_MEMTABLE_INTERVAL: Duration = Duration::from_secs(3600);
-
 /// The resources that the shards of one core share. Each core creates one before it opens its shards.
 pub struct Shared {
+    pub(crate) tunables: Tunables,
     completions: Completions,
     cache: Rc<Cache>,
     /// The configured capacity of the block cache.
@@ -73,7 +70,17 @@ impl Shared {
     /// block cache. `log` receives messages about background work for the operator.
     #[must_use]
     pub fn new(rt: &Rt, cache_bytes: u64, log: Rc<dyn Fn(&str)>) -> Rc<Shared> {
+        Shared::with_tunables(rt, cache_bytes, log, Tunables::default())
+    }
+
+    pub(crate) fn with_tunables(
+        rt: &Rt,
+        cache_bytes: u64,
+        log: Rc<dyn Fn(&str)>,
+        tunables: Tunables,
+    ) -> Rc<Shared> {
         let shared = Rc::new(Shared {
+            tunables,
             completions: Completions::default(),
             cache: Rc::new(Cache::new(cache_bytes)),
             cache_bytes,
@@ -98,7 +105,11 @@ impl Shared {
         for lane in Lane::ALL {
             rt.spawn(run_jobs(rt.clone(), Rc::clone(&shared), lane));
         }
-        rt.spawn(run_maintenance(rt.clone(), Rc::downgrade(&shared)));
+        rt.spawn(run_maintenance(
+            rt.clone(),
+            Rc::downgrade(&shared),
+            tunables,
+        ));
         shared
     }
 
@@ -211,6 +222,12 @@ impl Shared {
             0 => 0,
             shards => disk_space::reserve_bytes(options, disk, shards.into()),
         }
+    }
+
+    /// Returns the minimum length of a manifest file.
+    pub(crate) fn manifest_bytes(&self, disk: Option<Space>) -> u64 {
+        let fitted = disk_space::manifest_bytes(disk, self.shards_on_disk());
+        self.tunables.manifest_bytes.unwrap_or(fitted)
     }
 
     /// Sets whether the wall clock can be trusted, which is initially the case. While it cannot, no tombstone is
@@ -374,14 +391,14 @@ impl Shared {
 }
 
 /// Periodically does the maintenance that becomes due with time instead of being triggered by writes.
-async fn run_maintenance(rt: Rt, shared: Weak<Shared>) {
+async fn run_maintenance(rt: Rt, shared: Weak<Shared>, tunables: Tunables) {
     let mut last_stale_check = rt.now();
     loop {
-        rt.sleep(MAINTENANCE_INTERVAL).await;
+        rt.sleep(tunables.maintenance_interval).await;
         let Some(shared) = shared.upgrade() else {
             return;
         };
-        let is_stale_check_due = rt.now() - last_stale_check >= STALE_MEMTABLE_INTERVAL;
+        let is_stale_check_due = rt.now() - last_stale_check >= tunables.stale_memtable_interval;
         let stores = shared.stores.borrow().clone();
         for store in stores.iter().filter_map(Weak::upgrade) {
             store.update_admission();

@@ -12,7 +12,7 @@ use super::manifest::AppendError;
 use super::space::disk_space::DiskSpace;
 use super::wal::queue::{PendingGroup, WriteStall};
 use super::{Store, WriteRejected};
-use crate::base::limits::{APPLY_BACKLOG_BYTES, LONG_GROUP_BYTES, ROWS_PER_APPLY_STEP};
+use crate::base::limits::{APPLY_BACKLOG_BYTES, LONG_GROUP_BYTES};
 use crate::base::record::Row;
 
 /// The durable WAL group that is being inserted into the memtable. Between groups its body is empty.
@@ -90,7 +90,7 @@ impl Store {
             bytes_left: group.body.len(),
             body: std::mem::take(&mut group.body),
         });
-        if !self.apply_records(ROWS_PER_APPLY_STEP) {
+        if !self.apply_records(self.shared.tunables.rows_per_apply_step) {
             self.apply_rest_in_steps().await;
         }
         group.body = self.applying.take().body;
@@ -117,7 +117,7 @@ impl Store {
     /// Inserts the rest of the group that is being applied, and yields before each step.
     async fn apply_rest_in_steps(&self) {
         self.rt.yield_now().await;
-        while !self.apply_records(ROWS_PER_APPLY_STEP) {
+        while !self.apply_records(self.shared.tunables.rows_per_apply_step) {
             self.rt.yield_now().await;
         }
         // Copying and checksumming the next group may take as long as a step.
@@ -134,7 +134,7 @@ impl Store {
     /// Returns true if a step ends that has inserted `rows` rows, which is at least `ROWS_PER_APPLY_STEP`. With a
     /// backlog, steps are longer, or batches would be parsed faster than they are inserted and overflow the queue.
     fn is_step_over(&self, group: &ApplyingGroup, rows: usize, is_between_records: bool) -> bool {
-        let is_long = rows >= 2 * ROWS_PER_APPLY_STEP;
+        let is_long = rows >= 2 * self.shared.tunables.rows_per_apply_step;
         match self.bytes_behind(group) > APPLY_BACKLOG_BYTES || self.is_queue_half_full() {
             true => is_between_records && is_long,
             false => is_between_records || is_long,

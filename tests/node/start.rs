@@ -558,6 +558,8 @@ fn sim_is_deterministic_for_a_seed() {
     let reported = || output(command(dir.path()).args(["sim", "--seed", seed]));
     let (first, again) = (reported(), reported());
     let many = output(command(dir.path()).args(["sim", "-seeds", range, "-jobs=2"]));
+    let in_children = output(command(dir.path()).args(["sim", "-seeds", range, "-keep-going"]));
+    assert_eq!(in_children, many);
     let text = String::from_utf8(many.stdout).expect("UTF-8");
     assert!(many.status.success(), "{text}");
     assert!(

@@ -19,6 +19,7 @@ use super::StartError;
 use super::config::settings::{SETTINGS, Setting};
 
 pub(super) use self::parser::{describe_error, normalize_flags};
+pub use crate::compat::sim_command::{Sim, parse_sim};
 
 /// The parsed command line of a node.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -95,13 +96,15 @@ pub fn help() -> String {
 
 /// The arguments of `kvstore sim`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Sim {
+pub(crate) enum SimArgs {
     /// Run one seed and report it in detail.
     Seed(u64),
     /// Run a range of seeds on `jobs` threads. If `jobs` is `None`, the available parallelism of the host is used.
     Seeds {
         seeds: Range<u64>,
         jobs: Option<usize>,
+        /// True if the remaining seeds run after one has failed.
+        keeps_going: bool,
     },
 }
 
@@ -113,7 +116,7 @@ pub(super) fn sim_syntax() -> Syntax {
     Syntax {
         usage: vec![
             ("kvstore sim -seed 72", ""),
-            ("kvstore sim -seeds 0..3000 [-jobs 2]", ""),
+            ("kvstore sim -seeds 0..3000 [-jobs 2] [-keep-going]", ""),
         ],
         about: "Runs simulated clusters with injected faults, and checks the guarantees. It uses no real disk or \
                 network. The same program and seed always give the same run.",
@@ -136,6 +139,10 @@ pub(super) fn sim_syntax() -> Syntax {
                 "",
                 "with -seeds: number of threads [one per CPU]",
             ),
+            switch(
+                "keep-going",
+                "with -seeds: run all seeds, and list every violation and panic",
+            ),
         ],
         notes: vec!["Exit codes: 0 no guarantee was violated, 1 one was, 2 usage"],
         operands: Operands::None,
@@ -144,7 +151,7 @@ pub(super) fn sim_syntax() -> Syntax {
 }
 
 /// Parses the arguments after `sim`.
-pub fn parse_sim(argv: &[String]) -> Result<Sim, StartError> {
+pub(crate) fn parse_sim_args(argv: &[String]) -> Result<SimArgs, StartError> {
     let line = sim_syntax().parse(argv, SIM_USAGE)?;
     let invalid = |error: String| line.usage_error(error);
     let value = |name: &str| line.text(name);
@@ -153,8 +160,9 @@ pub fn parse_sim(argv: &[String]) -> Result<Sim, StartError> {
         number.map_err(|_| invalid(format!("-{name} {text:?} is not a number")))
     };
     let jobs = value("jobs").map(|text| number("jobs", text)).transpose()?;
+    let keeps_going = line.is_on("keep-going")?;
     match (value("seed"), value("seeds")) {
-        (Some(seed), None) => Ok(Sim::Seed(number("seed", seed)?)),
+        (Some(seed), None) => Ok(SimArgs::Seed(number("seed", seed)?)),
         (None, Some(text)) => {
             let range = text.split_once("..").and_then(|(first, end)| {
                 let range = first.parse().ok()?..end.parse().ok()?;
@@ -162,7 +170,11 @@ pub fn parse_sim(argv: &[String]) -> Result<Sim, StartError> {
             });
             let seeds = range.ok_or_else(|| invalid(format!("-seeds {text:?} is not a range")))?;
             let jobs = jobs.map(|jobs| jobs.clamp(1, JOBS_MAX) as usize);
-            Ok(Sim::Seeds { seeds, jobs })
+            Ok(SimArgs::Seeds {
+                seeds,
+                jobs,
+                keeps_going,
+            })
         }
         _ => Err(invalid("sim needs a -seed or -seeds".to_string())),
     }
@@ -309,14 +321,15 @@ mod tests {
     fn sim_accepts_only_a_seed_or_a_range_of_seeds() {
         let seed = |line: &str| {
             let argv: Vec<String> = line.split_whitespace().map(str::to_string).collect();
-            parse_sim(&argv)
+            parse_sim_args(&argv)
         };
         for line in ["-seed 72", "--seed 72", "-seed=72", "-seed 1 --seed=72"] {
-            assert_eq!(seed(line), Ok(Sim::Seed(72)), "{line}");
+            assert_eq!(seed(line), Ok(SimArgs::Seed(72)), "{line}");
         }
-        let many = |jobs| Sim::Seeds {
+        let many = |jobs| SimArgs::Seeds {
             seeds: 5..3000,
             jobs,
+            keeps_going: false,
         };
         assert_eq!(seed("-seeds 5..3000"), Ok(many(None)));
         assert_eq!(seed("--jobs=2 -seeds=5..3000"), Ok(many(Some(2))));

@@ -6,6 +6,7 @@
 //!   plan and the last steps, and exits with 1.
 //! - `-seeds A..B` runs a range of seeds in parallel, and prints their count and combined totals. At the first
 //!   violation it prints the same details and the command that replays the seed, and exits with 1.
+//! - With `-keep-going`, all seeds run, and the failed ones are listed at the end.
 //!
 //! A seed from a failed nightly run can thus be replayed without the sources or a compiler. The same binary and seed
 //! give the same run on any host. A release build runs seeds several times as fast as a test build.
@@ -13,14 +14,16 @@
 use std::cell::Cell;
 use std::io::Write;
 use std::ops::Range;
-use std::process::ExitCode;
+use std::process::{ExitCode, Output};
 
-use crate::cli::args::Sim;
+use crate::cli::args::SimArgs;
 use crate::cli::print_to;
 use crate::rt::jobs::{jobs_at_once, run_parallel};
+use crate::rt::threaded::process::run_own_program;
 use crate::sim;
-use crate::sim::plan;
 use crate::sim::report::Report;
+
+pub use crate::compat::sim_command::run;
 
 /// A progress line is printed after every this many seeds.
 const SEEDS_PER_LINE: u64 = 500;
@@ -31,20 +34,33 @@ thread_local! {
 }
 
 /// Runs the requested seeds.
-pub fn run(request: Sim, out: &mut dyn Write) -> ExitCode {
+pub(crate) fn simulate(request: SimArgs, out: &mut dyn Write) -> ExitCode {
     install_seed_panic_hook();
     match request {
-        Sim::Seed(seed) => replay(seed, out),
-        Sim::Seeds { seeds, jobs } => replay_all(seeds, jobs.unwrap_or_else(jobs_at_once), out),
+        SimArgs::Seed(seed) => replay(seed, out),
+        SimArgs::Seeds {
+            seeds,
+            jobs,
+            keeps_going,
+        } => {
+            let run = if keeps_going { run_in_child } else { run_here };
+            replay_all(
+                seeds,
+                jobs.unwrap_or_else(jobs_at_once),
+                keeps_going,
+                run,
+                out,
+            )
+        }
     }
 }
 
 /// Runs one seed and prints the result.
 fn replay(seed: u64, out: &mut dyn Write) -> ExitCode {
-    match run_seed(seed) {
+    match run_here(seed) {
         Ok(report) => {
-            let plan = plan::Plan::draw(seed, plan::NODES_MAX);
-            print_to(out, &format!("{plan:?}\n{report:?}\n"));
+            let plan = sim::describe_seed(seed);
+            print_to(out, &format!("{plan}\n{report:?}\n"));
             ExitCode::SUCCESS
         }
         Err(violation_text) => {
@@ -54,21 +70,27 @@ fn replay(seed: u64, out: &mut dyn Write) -> ExitCode {
     }
 }
 
-/// Runs a range of seeds. Prints their count and totals, or the details of the first violation that is found.
-fn replay_all(seeds: Range<u64>, jobs: usize, out: &mut dyn Write) -> ExitCode {
-    let (mut sum, mut done, mut code) = (Report::default(), 0, ExitCode::SUCCESS);
+/// Runs a range of seeds with `run`. Prints the details of each failure and, if all seeds have run, their count and the
+/// totals of those that passed.
+fn replay_all(
+    seeds: Range<u64>,
+    jobs: usize,
+    keeps_going: bool,
+    run: fn(u64) -> Result<Report, String>,
+    out: &mut dyn Write,
+) -> ExitCode {
+    let (mut sum, mut done, mut failed) = (Report::default(), 0, Vec::new());
     let count = seeds.end.saturating_sub(seeds.start);
-    let work = |seed| (seed, run_seed(seed));
+    let work = |seed| (seed, run(seed));
     run_parallel(seeds, jobs, work, |(seed, result)| {
         match result {
             Ok(report) => sum.add(&report),
-            Err(violation_text) => {
-                print_to(
-                    out,
-                    &format!("{violation_text}replay: {}\n", replay_command(seed)),
-                );
-                code = ExitCode::FAILURE;
-                return false;
+            Err(details) => {
+                print_to(out, &(details + &replay_line(seed)));
+                failed.push(seed);
+                if !keeps_going {
+                    return false;
+                }
             }
         }
         done += 1;
@@ -77,25 +99,51 @@ fn replay_all(seeds: Range<u64>, jobs: usize, out: &mut dyn Write) -> ExitCode {
         }
         true
     });
-    if code == ExitCode::SUCCESS {
+    if failed.is_empty() {
         print_to(
             out,
             &format!("{count} seeds, all kept their promises\n{sum:?}\n"),
         );
+        return ExitCode::SUCCESS;
     }
-    code
+    if keeps_going {
+        failed.sort_unstable();
+        let verdict = format!("{} failed: {failed:?}", failed.len());
+        print_to(out, &format!("{count} seeds, {verdict}\n{sum:?}\n"));
+    }
+    ExitCode::FAILURE
 }
 
-/// Runs one seed. The error describes the violated guarantee.
-fn run_seed(seed: u64) -> Result<Report, String> {
+/// Runs one seed on this thread. The error describes the violated guarantee.
+fn run_here(seed: u64) -> Result<Report, String> {
     SEED.set(Some(seed));
     let result = sim::run_seed(seed);
     SEED.set(None);
     result.map_err(|violation| format!("{}\n", violation.0.trim_end()))
 }
 
-fn replay_command(seed: u64) -> String {
-    format!("kvstore sim -seed {seed}")
+/// Runs one seed in a process of its own, because a release build cannot go on after a panic.
+fn run_in_child(seed: u64) -> Result<Report, String> {
+    let output = run_own_program(&["sim", "-seed", &seed.to_string()])
+        .map_err(|error| format!("SEED={seed}: no process can be started: {error}\n"))?;
+    child_result(seed, &output)
+}
+
+/// Interprets the output of `kvstore sim -seed`.
+fn child_result(seed: u64, output: &Output) -> Result<Report, String> {
+    let text = String::from_utf8_lossy(&output.stdout);
+    if text.starts_with("SEED=") {
+        return Err(text.trim_end_matches(&replay_line(seed)).to_owned());
+    }
+    let report = text.lines().last().and_then(Report::parse);
+    report.filter(|_| output.status.success()).ok_or_else(|| {
+        let (status, errors) = (output.status, String::from_utf8_lossy(&output.stderr));
+        format!("SEED={seed}: the process ended with {status}\n{errors}")
+    })
+}
+
+fn replay_line(seed: u64) -> String {
+    format!("replay: kvstore sim -seed {seed}\n")
 }
 
 /// Makes a panic print its seed and exit with 1. In a real node a panic aborts the process, but the simulator exists to
@@ -105,11 +153,8 @@ fn install_seed_panic_hook() {
     std::panic::set_hook(Box::new(move |panic_info| {
         previous_hook(panic_info);
         if let Some(seed) = SEED.get() {
-            let plan = plan::Plan::draw(seed, plan::NODES_MAX);
-            let text = format!(
-                "SEED={seed}: {panic_info}\n{plan:?}\nreplay: {}\n",
-                replay_command(seed)
-            );
+            let plan = sim::describe_seed(seed);
+            let text = format!("SEED={seed}: {panic_info}\n{plan}\n{}", replay_line(seed));
             print_to(&mut std::io::stdout(), &text);
             std::process::exit(1);
         }
@@ -118,6 +163,8 @@ fn install_seed_panic_hook() {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::process::ExitStatusExt;
+
     use super::*;
     use crate::base::bugs::{Bug, inject};
     use crate::base::test_size::sized;
@@ -176,9 +223,42 @@ mod tests {
     }
 
     #[test]
+    fn keep_going_lists_violations_panics_and_killed_processes() {
+        let run = |seed| {
+            let report = Report {
+                acked: 7,
+                ..Report::default()
+            };
+            let (status, text) = match seed {
+                1 => (1 << 8, "SEED=1: lost\n".to_owned()),
+                2 => (1 << 8, format!("SEED=2: panicked\n{}", replay_line(2))),
+                3 => (9, String::new()),
+                _ => (0, format!("Plan\n{report:?}\n")),
+            };
+            let output = Output {
+                status: ExitStatusExt::from_raw(status),
+                stdout: text.into(),
+                stderr: Vec::new(),
+            };
+            child_result(seed, &output)
+        };
+        let first = "SEED=1: lost\nreplay: kvstore sim -seed 1\n";
+        let stopped = capture(|out| replay_all(0..5, 1, false, run, out));
+        assert_eq!(stopped, (ExitCode::FAILURE, first.to_owned()));
+        let (code, text) = capture(|out| replay_all(0..5, 1, true, run, out));
+        assert_eq!(code, ExitCode::FAILURE);
+        let expected = format!(
+            "{first}SEED=2: panicked\nreplay: kvstore sim -seed 2\n\
+             SEED=3: the process ended with signal: 9 (SIGKILL)\nreplay: kvstore sim -seed 3\n\
+             5 seeds, 3 failed: [1, 2, 3]\nReport {{ acked: 14, "
+        );
+        assert!(text.starts_with(&expected), "{text}");
+    }
+
+    #[test]
     fn seeds_are_counted() {
         let count = sized(2, 6);
-        let (code, text) = capture(|out| replay_all(3..3 + count, 2, out));
+        let (code, text) = capture(|out| replay_all(3..3 + count, 2, false, run_here, out));
         assert_eq!(code, ExitCode::SUCCESS, "{text}");
         let (first, rest) = text.split_once('\n').expect("lines");
         assert_eq!(first, format!("{count} seeds, all kept their promises"));

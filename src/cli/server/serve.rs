@@ -21,6 +21,7 @@ use super::reload::{Reloaded, Reloader};
 use super::{banner, identity, monitoring};
 use crate::base::budget::Budget;
 use crate::base::limits::SHUTDOWN_GRACE;
+use crate::base::limits::tunables::Tunables;
 use crate::cli::config::Settings;
 use crate::cli::config::cluster::ClusterSetup;
 use crate::cli::config::{cluster, cpus, memory};
@@ -434,6 +435,7 @@ fn config(
         },
         credentials: Some(reloaded.credentials),
         prefix_rules: reloaded.prefix_rules,
+        tunables: Tunables::default(),
         monitor,
         cluster,
     }

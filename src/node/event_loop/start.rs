@@ -268,7 +268,7 @@ async fn open_hints(
             kind: None,
         })?;
     }
-    let mut hints = ShardHints::new(hints, &pending, shards.owners.shards());
+    let mut hints = ShardHints::new(hints, &pending, shards);
     hints.retain_shared_slices(members);
     cluster.repair.hints.push(hints);
     Ok(())

@@ -173,7 +173,7 @@ impl ReplicaRepair {
     /// Adds the members of a new epoch as targets for hints.
     pub(crate) fn add_hint_targets(&mut self, shards: &Shards, members: &Membership) {
         for hints in &mut self.hints {
-            hints.add_targets(members.peers.member_table.names(), shards.owners.shards());
+            hints.add_targets(members.peers.member_table.names(), shards);
         }
     }
 

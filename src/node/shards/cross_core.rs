@@ -4,7 +4,6 @@ use std::rc::Rc;
 
 use super::{PendingOp, Shards};
 use crate::base::hash::partitioner::PlacementHash;
-use crate::base::limits::MESH_IN_FLIGHT_MAX;
 use crate::base::record::{OwnedEntry, OwnedRow, Row};
 use crate::node::shared::counters::Metric;
 use crate::node::shared::mailbox::ReplyTo;
@@ -16,7 +15,7 @@ use crate::store::Lookup;
 impl Shards {
     /// Fails if this core has too many unanswered requests to `core`.
     pub(crate) fn check_capacity(&self, core: usize) -> Result<(), Failure> {
-        if self.in_flight[core] < MESH_IN_FLIGHT_MAX {
+        if self.in_flight[core] < self.shared.tunables.mesh_in_flight_max {
             Ok(())
         } else {
             Err(Failure::Busy)

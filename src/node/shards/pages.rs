@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use super::Shards;
-use crate::base::limits::{SCAN_PAGE_BYTES, SHORT_PAGE_ROWS_MAX};
+use crate::base::limits::SHORT_PAGE_ROWS_MAX;
 use crate::base::scan::{Page, ScanRange};
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{CoreRequest, LocalRequest, Reply};
@@ -97,16 +97,13 @@ impl Shards {
         let (mailbox, logger) = (Rc::clone(&self.mailbox), self.logger.clone());
         let reading = Rc::clone(&self.pages.reading);
         reading.update(|count| count + 1);
+        let bytes_max = self.shared.tunables.scan_page_bytes;
         self.rt.start(async move {
             let _held = request.generation;
             let page = match request.rows_max {
                 // A request for no rows only checks that the whole shard is readable.
                 0 => store.ensure_intact().map(|()| Page::default()),
-                rows_max => {
-                    store
-                        .scan_page(&request.range, rows_max, SCAN_PAGE_BYTES)
-                        .await
-                }
+                rows_max => store.scan_page(&request.range, rows_max, bytes_max).await,
             };
             let reply = Reply::Page(page.map_err(|error| logger.unreadable(&error)));
             reading.update(|count| count - 1);

@@ -16,8 +16,7 @@ use crate::base::changefeed::{FeedPosition, FeedRequest};
 use crate::base::hash::Map;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::{
-    FEED_BYTES_PER_CORE_MAX, FEED_LINGER, FEED_WAIT, FEED_WAITERS_BYTES_MAX,
-    SCAN_BYTES_PER_CORE_MAX,
+    FEED_LINGER, FEED_WAIT, FEED_WAITERS_BYTES_MAX, SCAN_BYTES_PER_CORE_MAX,
 };
 use crate::base::slices::SLICES_BYTES;
 use crate::base::time::Instant;
@@ -216,7 +215,8 @@ impl Shards {
     fn feed_of<'s>(&self, store: &'s Store) -> RefMut<'s, Feed> {
         let per_core = self.rt.memory_pool().size() as usize / 8 / self.owners.cores();
         let memory = FeedMemory {
-            ring_bytes: per_core.min(FEED_BYTES_PER_CORE_MAX) / self.slots.len(),
+            ring_bytes: per_core.min(self.shared.tunables.feed_bytes_per_core_max)
+                / self.slots.len(),
             expiry_bytes: per_core.min(SCAN_BYTES_PER_CORE_MAX / 2) / self.slots.len(),
         };
         store.feed.get_or_start(&self.rt, memory, self.now_ms())

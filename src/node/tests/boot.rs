@@ -9,6 +9,7 @@ use std::time::Duration;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::BLOB_THRESHOLD_DEFAULT;
+use crate::base::limits::tunables::Tunables;
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::monitor::MonitorConfig;
 use crate::node::{NodeConfig, NodeError, Started, run_core};
@@ -67,6 +68,7 @@ pub(in crate::node) fn config(shards: u16) -> NodeConfig {
         listen: vec![SocketAddr::new(World::ip(SERVER), PORT)],
         credentials: None,
         prefix_rules: None,
+        tunables: Tunables::default(),
         access_policy: AccessPolicy::default(),
         cluster: None,
     }

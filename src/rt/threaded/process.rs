@@ -16,7 +16,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt, parent_id};
 use std::path::Path;
-use std::process::{Command, ExitStatus};
+use std::process::{Command, ExitStatus, Output};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -324,6 +324,11 @@ fn descendants(child: Option<u32>, spared: &[i32]) -> Vec<Process> {
         }
     }
     found
+}
+
+/// Runs this program again with these arguments, and waits for its output.
+pub(crate) fn run_own_program(arguments: &[&str]) -> io::Result<Output> {
+    Command::new("/proc/self/exe").args(arguments).output()
 }
 
 /// One end of a connection between this program and a child process that runs the same program. Each message is a line

@@ -15,9 +15,11 @@ use std::time::Duration;
 
 use super::plan::Plan;
 use super::recorder::Recorder;
+use super::variation::Variation;
 use super::{TICK, Violation};
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::SHUTDOWN_GRACE;
+use crate::base::limits::tunables::Tunables;
 use crate::base::time::Instant;
 
 use crate::node::api::auth::access_policy::AccessPolicy;
@@ -50,6 +52,7 @@ pub(super) struct HostResources {
     /// The memory budget of all requests together.
     pub(super) request_bytes: Option<u64>,
     pub(super) disk_bytes: Option<u64>,
+    pub(super) variation: Variation,
 }
 
 impl HostResources {
@@ -60,6 +63,7 @@ impl HostResources {
             cores: 1..=plan.cores_max,
             request_bytes: (plan.seed % 2 == 1).then_some(4 << 20),
             disk_bytes: None,
+            variation: Variation::default(),
         }
     }
 }
@@ -73,11 +77,15 @@ pub(super) struct SimCluster {
     recorder: Rc<Recorder>,
     rng: fastrand::Rng,
     nodes: Vec<Node>,
+    /// True once all faults have been healed.
+    is_healed: bool,
     /// The node and the UUID of the disk that the operator is to declare lost.
     pub(super) declared_lost: Option<(u16, u128)>,
 }
 
 struct Node {
+    /// How often the node has been started.
+    starts: u32,
     cores: usize,
     memory_pool: MemoryPool,
     /// When the node starts again, or `None` while it runs.
@@ -121,6 +129,7 @@ impl SimCluster {
     ) -> SimCluster {
         let fresh = |node| Node {
             is_joining: node > plan.initial_members(),
+            starts: 0,
             cores: 1,
             memory_pool: MemoryPool::default(),
             down_until: None,
@@ -142,8 +151,12 @@ impl SimCluster {
             recorder: Rc::clone(recorder),
             rng: fastrand::Rng::with_seed(plan.seed ^ 0x746f_776e),
             nodes: (1..=plan.nodes).map(fresh).collect(),
+            is_healed: false,
             declared_lost: None,
         };
+        cluster
+            .world
+            .resize_sockets(cluster.variation().socket_bytes());
         for node in cluster.node_ids() {
             cluster.init_disk(node);
             cluster.boot(node);
@@ -196,6 +209,10 @@ impl SimCluster {
         let bytes = self.disk(node).read_durable(&members).unwrap_or_default();
         let uuid = format!("{:032x}", self.uuid(accepted));
         String::from_utf8_lossy(&bytes).contains(&uuid)
+    }
+
+    pub(super) fn variation(&self) -> &Variation {
+        &self.host.variation
     }
 
     pub(super) fn node_ids(&self) -> RangeInclusive<u16> {
@@ -264,7 +281,9 @@ impl SimCluster {
                 );
                 recorder.step(clock.now(), &format!("node {node}: {text}"));
             };
-            let config = self.config(node, cores);
+            let mut config = self.config(node, cores);
+            self.variation()
+                .apply(&mut config, self.node(node).starts, self.is_healed);
             let served = node::run_core(rt.clone(), port, config, Box::new(announce), Rc::new(log));
             rt.spawn(async move {
                 let exit = served.await.map_err(|error| format!("{error:?}"));
@@ -272,6 +291,7 @@ impl SimCluster {
             });
         }
         let fresh = self.node_mut(node);
+        fresh.starts += 1;
         fresh.cores = cores;
         fresh.memory_pool = memory_pool;
         fresh.down_until = None;
@@ -304,6 +324,7 @@ impl SimCluster {
             listen: vec![address(node)],
             credentials: None,
             prefix_rules: None,
+            tunables: Tunables::default(),
             access_policy: AccessPolicy::default(),
             cluster: (plan.nodes > 1).then(|| self.cluster_config(node)),
         }
@@ -552,12 +573,15 @@ impl SimCluster {
         self.step("all is healed");
         self.world.heal();
         self.declared_lost = None;
+        self.is_healed = true;
         for node in self.node_ids() {
             self.resume(node);
             self.world.set_skew_ms(node, 0);
             self.disk(node).heal();
-            // A node with a closed shard is restarted, as its operator would do once the disk is healthy again.
-            if self.node(node).has_failed_shard.get() && self.is_running(node) {
+            // An operator would restart a node that has a closed shard or too low a limit.
+            let needs_restart =
+                self.node(node).has_failed_shard.get() || self.variation().overloads();
+            if needs_restart && self.is_running(node) {
                 self.terminate(node, false);
             }
         }

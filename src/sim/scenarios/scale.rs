@@ -59,7 +59,7 @@ impl ScaleCluster {
         let large = HostResources {
             cores: cores.into()..=cores.into(),
             request_bytes: None,
-            disk_bytes: None,
+            ..HostResources::of(&plan)
         };
         let recorder = Rc::default();
         let cluster = SimCluster::new(

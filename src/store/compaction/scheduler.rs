@@ -9,7 +9,6 @@ use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
-use std::time::Duration;
 
 use super::backoff::Backoff;
 use super::gc::next_collection;
@@ -24,12 +23,6 @@ use crate::store::memtable::Memtable;
 use crate::store::space::disk_space::DiskSpace;
 use crate::store::table::Table;
 use crate::store::{State, Store};
-
-/// The age from which data is considered cold, that is, unlikely to change soon. Even a small gain then justifies
-/// rewriting it.
-const COLD_AFTER: Duration = Duration::from_secs(24 * 3600);
-/// A shard verifies the blobs of one table at this interval. Anti-entropy reads all tables, but no blob.
-const VERIFICATION_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The scheduling state of one shard. Methods that need the shard's tree borrow its store.
 #[derive(Default)]
@@ -49,7 +42,7 @@ pub(crate) struct Scheduler {
     pub(super) is_turn_of_compaction: Cell<bool>,
     /// The id of the table whose blobs are to be verified next.
     pub(in crate::store) verification_due: Cell<Option<u64>>,
-    /// The start of the current `VERIFICATION_INTERVAL`.
+    /// The start of the current `store.shared.tunables.verification_interval`.
     verified_at: Cell<Option<Instant>>,
     /// Notified when a background job or the commit loop ends.
     task_ended: Notify,
@@ -117,7 +110,7 @@ impl Scheduler {
     pub(crate) fn schedule_verification(&self, store: &Store) {
         let now = store.rt.now();
         let since = self.verified_at.get().unwrap_or(now);
-        let is_due = now - since >= VERIFICATION_INTERVAL;
+        let is_due = now - since >= store.shared.tunables.verification_interval;
         self.verified_at.set(Some(if is_due { now } else { since }));
         let levels = store.levels();
         let tables = levels
@@ -200,10 +193,10 @@ impl Scheduler {
     }
 }
 
-/// Freezes the active memtable if its oldest row is older than `COLD_AFTER`.
+/// Freezes the active memtable if its oldest row is cold.
 pub(crate) fn freeze_if_cold(store: &Store) {
     let since = store.state.borrow().active.borrow().min_version();
-    if since.is_some_and(|since| since < store.version_at_age(COLD_AFTER)) {
+    if since.is_some_and(|since| since < store.version_at_age(store.shared.tunables.cold_after)) {
         store.freeze();
     }
 }
@@ -260,7 +253,9 @@ fn picker_policy(store: &Store, state: &State) -> PickerPolicy {
         // On a full disk, even a compaction that frees little is worthwhile.
         cold_before: match is_full {
             true => Version::at_ms(u64::MAX),
-            false => store.version_at_age(store.options.gc_grace.max(COLD_AFTER)),
+            false => {
+                store.version_at_age(store.options.gc_grace.max(store.shared.tunables.cold_after))
+            }
         },
         l0_files_max: match is_full {
             true => 1,

@@ -17,13 +17,10 @@ use std::collections::BTreeMap;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::KeyHash;
-use crate::base::limits::PROMISES_OPEN_MAX;
+use crate::base::limits::tunables::Tunables;
 use crate::base::version::Version;
 use crate::store::format::edit::OpenPromises;
 
-/// The maximum number of fulfilled promises in one generation. When it is reached, the previous generation is forgotten
-/// early.
-const FULFILLED_MAX: usize = 8192;
 /// The maximum number of abandoned promises that one sweep returns.
 const ABANDONED_MAX: usize = 64;
 
@@ -39,6 +36,7 @@ pub(crate) struct Promises {
     floor: Version,
     /// An upper bound on the ballots of all promises.
     highest: Version,
+    tunables: Tunables,
 }
 
 #[derive(Debug)]
@@ -55,6 +53,13 @@ fn key_token(key: &[u8]) -> u64 {
 }
 
 impl Promises {
+    pub(crate) fn new(tunables: Tunables) -> Promises {
+        Promises {
+            tunables,
+            ..Promises::default()
+        }
+    }
+
     /// Initialises the bounds after a restart, when only the open promises are known. All other promises were fulfilled
     /// by rows with versions up to `newest`.
     pub(crate) fn resume(&mut self, newest: Version) {
@@ -74,7 +79,7 @@ impl Promises {
     }
 
     pub(crate) fn has_capacity_for(&self, key: &[u8]) -> bool {
-        self.open.len() < PROMISES_OPEN_MAX || self.open.contains_key(key)
+        self.open.len() < self.tunables.promises_open_max || self.open.contains_key(key)
     }
 
     /// Records a promise, unless the key has an open promise with at least this ballot.
@@ -139,7 +144,7 @@ impl Promises {
             let max_promised = self.fulfilled[0].entry(key_token(key)).or_default();
             *max_promised = open.max_promised.max(*max_promised);
             self.open.remove(key);
-            if self.fulfilled[0].len() >= FULFILLED_MAX {
+            if self.fulfilled[0].len() >= self.tunables.promises_fulfilled_max {
                 self.forget();
             }
         }

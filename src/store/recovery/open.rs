@@ -69,7 +69,8 @@ impl Store {
         let tables_done = rt.now();
         let next_table_id = (largest_file_id(rt, &dir).await? + 1).max(found.contents.next_file_id);
         let mut state = State::recovered(Levels::new(tables), gaps, &found.contents);
-        let (mut promises, bytes) = (listed_promises(&found.contents), options.memtable_bytes);
+        let mut promises = listed_promises(&found.contents, shared);
+        let bytes = options.memtable_bytes;
         let (wal_dir, flushed_seq) = (dir.join("wal"), found.contents.flushed_seq);
         let replayed = state.replay(rt, &wal_dir, owner, flushed_seq, bytes, &mut promises);
         let (replayed, unapplied_wal) = replayed.await?;
@@ -93,7 +94,7 @@ impl Store {
             admission: Admission::new(rt, &options, shared, &wal, reserve),
             scheduler: Scheduler::default(),
             wal,
-            manifest: found.into_manifest(rt, disk_space::manifest_bytes(disk, shards)),
+            manifest: found.into_manifest(rt, shared.manifest_bytes(disk)),
             applying: RefCell::default(),
             acceptor: Acceptor::new(promises),
             feed: ChangeFeed::default(),
@@ -156,8 +157,8 @@ impl State {
     }
 }
 
-fn listed_promises(contents: &Contents) -> Promises {
-    let mut promises = Promises::default();
+fn listed_promises(contents: &Contents, shared: &Shared) -> Promises {
+    let mut promises = Promises::new(shared.tunables);
     for (key, ballot) in contents.promises.iter().flatten() {
         promises.record(key, *ballot);
     }

@@ -17,7 +17,6 @@ use super::reserve::Reserve;
 use super::throttle::Throttle;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::limits::L0_FILES_WAIT_MIN;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::rt::Rt;
@@ -164,7 +163,8 @@ impl Admission {
 
     /// Returns the number of tables in level 0 at which all writes stall.
     fn l0_stall_threshold(&self) -> usize {
-        L0_FILES_WAIT_MIN.max(5 * self.options.l0_files_max)
+        let files_min = self.shared.tunables.l0_files_wait_min;
+        files_min.max(5 * self.options.l0_files_max)
     }
 
     /// Records a measurement in the throttle.

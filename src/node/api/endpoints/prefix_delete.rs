@@ -12,7 +12,7 @@ use std::borrow::Cow;
 
 use super::scan::{StreamProgress, put_unchunked};
 use crate::base::consistency::ConsistencyLevel;
-use crate::base::limits::{BULK_BYTES_MIN, PREFIX_DELETE_ROUND_KEYS, PREFIX_DELETE_TIME_MAX};
+use crate::base::limits::{BULK_BYTES_MIN, PREFIX_DELETE_TIME_MAX};
 use crate::base::scan::{Direction, Projection};
 use crate::base::time::Instant;
 use crate::cluster::quorum::Required;
@@ -196,12 +196,13 @@ impl PrefixDeletion {
 
     /// Starts the scan of a round. One key beyond the limit shows whether more remain.
     fn start_listing(&self, coordinator: &mut Coordinator) -> Result<u64, ApiError> {
+        let round_keys = coordinator.shards.shared.tunables.prefix_delete_round_keys;
         let query = ScanQuery {
             from: self.next.as_deref().map(Box::from),
             // Keys are UTF-8, in which the byte 0xff never occurs.
             to: Some([&self.request.prefix, &b"\xff"[..]].concat().into()),
             direction: Direction::Forward,
-            rows_max: Some(PREFIX_DELETE_ROUND_KEYS.min(self.keys_left().saturating_add(1))),
+            rows_max: Some(round_keys.min(self.keys_left().saturating_add(1))),
             writer: &KEY_WRITER,
             listing: None,
         };

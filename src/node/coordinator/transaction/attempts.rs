@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use super::record_pool::RecordSlot;
-use super::registers::{MAJORITY, RETRY_PAUSE, Registers, waves};
+use super::registers::{MAJORITY, RETRY_PAUSE, Registers};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::proposal::{Effect, Rejection};
@@ -31,9 +31,6 @@ use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::mesh::Failure;
 use crate::rt::memory_pool::Grant;
 
-/// After this many conflicts, a transaction also locks the keys that it only reads, and has priority over those that
-/// arrived later. If every retry had priority, each would abort further transactions.
-const OPTIMISTIC_ATTEMPTS: u32 = 2;
 /// The number of attempts in which a record key whose replicas fail is replaced by another.
 const RECORD_KEYS_TRIED_MAX: u32 = 4;
 /// The upper bound of the random pause after a conflict grows by this much with each.
@@ -138,7 +135,7 @@ impl Transaction {
         let hold_deadline = rt.now() + TRANSACTION_HOLD_WAIT_MAX;
         let mut deadline = rt.now() + registers.timeout;
         let outcome = loop {
-            let locks = self.items_to_lock();
+            let locks = self.items_to_lock(registers);
             let may_wait = |until| rt.now() < until && !rt.stop().is_raised();
             while !locks.is_empty() && registers.is_held() && may_wait(hold_deadline) {
                 rt.sleep(RETRY_PAUSE).await;
@@ -175,8 +172,9 @@ impl Transaction {
         registers.rt.sleep(pause).await;
     }
 
-    fn items_to_lock(&self) -> Vec<usize> {
-        let locks_reads = self.may_lock_reads && self.conflicts >= OPTIMISTIC_ATTEMPTS;
+    fn items_to_lock(&self, registers: &Registers) -> Vec<usize> {
+        let locks_reads =
+            self.may_lock_reads && self.conflicts >= registers.tunables.optimistic_attempts;
         (0..self.items.len())
             .filter(|at| {
                 self.items[*at].write.is_some() || locks_reads && self.is_worth_locking[*at]
@@ -211,7 +209,7 @@ impl<'a> Attempt<'a> {
         transaction: &'a mut Transaction,
         locks: Vec<usize>,
     ) -> Attempt<'a> {
-        let started_ms = match transaction.conflicts < OPTIMISTIC_ATTEMPTS {
+        let started_ms = match transaction.conflicts < registers.tunables.optimistic_attempts {
             true => transaction.now_ms(registers),
             false => transaction.arrived_ms,
         };
@@ -294,7 +292,7 @@ impl<'a> Attempt<'a> {
             .collect();
         // A later time could find a value expired that has been renewed since its row was read.
         let (now_ms, mut read_bytes) = (self.transaction.now_ms(registers), 0);
-        for wave in waves(&unlocked, |at| registers.read(&items[*at].key)) {
+        for wave in registers.waves(&unlocked, |at| registers.read(&items[*at].key)) {
             for (&at, read) in wave {
                 let (item, row) = (&items[at], read.await?);
                 let row = CurrentRow::of(row.as_ref(), now_ms);
@@ -325,7 +323,7 @@ impl<'a> Attempt<'a> {
                 write.map_or(MAJORITY, |_| needed),
             )
         };
-        for wave in waves(&in_order, start) {
+        for wave in registers.waves(&in_order, start) {
             // All locks are awaited, because the removal of an intent could overtake one.
             let mut failure = None;
             for (&at, lock) in wave {
@@ -347,7 +345,7 @@ impl<'a> Attempt<'a> {
     async fn validate(&mut self, expected: &[Expected]) -> Result<Vec<Evaluated>, Stop> {
         let (registers, mut evaluated) = (self.registers, Vec::with_capacity(expected.len()));
         let (now_ms, mut read_bytes) = (self.transaction.now_ms(registers), 0);
-        for wave in waves(&self.transaction.items, |item| registers.peek(&item.key)) {
+        for wave in registers.waves(&self.transaction.items, |item| registers.peek(&item.key)) {
             for (item, read) in wave {
                 let (at, row) = (evaluated.len(), read.await?);
                 let row = CurrentRow::of(row.as_ref(), now_ms);

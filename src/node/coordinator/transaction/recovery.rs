@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Done;
-use super::registers::{MAJORITY, Registers, waves};
+use super::registers::{MAJORITY, Registers};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::row_meta::TransactionId;
@@ -131,7 +131,7 @@ impl Coordinator {
 }
 
 async fn abort_pending(registers: &Registers, records: &LocalRecords) -> Result<(), Failure> {
-    for wave in waves(records, |(key, _)| registers.peek(key)) {
+    for wave in registers.waves(records, |(key, _)| registers.peek(key)) {
         let mut aborts = Vec::new();
         for (_, read) in wave {
             let row = read.await?;
@@ -185,7 +185,7 @@ async fn resolve_remaining(
     locks: &[Lock<'_>],
 ) -> Result<(), Failure> {
     let (mut remaining, mut result) = (Vec::new(), Ok(()));
-    for wave in waves(locks, |lock| registers.peek(lock.key)) {
+    for wave in registers.waves(locks, |lock| registers.peek(lock.key)) {
         for (lock, read) in wave {
             match read.await {
                 Ok(Some(row)) if row.as_entry().intent() == Some(id) => remaining.push(*lock),

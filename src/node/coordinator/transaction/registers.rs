@@ -12,7 +12,8 @@ use std::time::Duration;
 use super::record_pool::RecordPool;
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Effect, Proposal, TransactionStep};
-use crate::base::limits::{SMALL_REQUEST_BYTES_MAX, TRANSACTION_KEYS_IN_FLIGHT_MAX};
+use crate::base::limits::SMALL_REQUEST_BYTES_MAX;
+use crate::base::limits::tunables::Tunables;
 use crate::base::notify::Notify;
 use crate::base::record::{Entry, OwnedEntry, Row, State};
 use crate::base::row_meta::TransactionId;
@@ -52,6 +53,7 @@ pub(super) struct Registers {
     pub counters: Rc<Counters>,
     /// `NETWORK_TIMEOUT`, or its counterpart on a standalone node.
     pub timeout: Duration,
+    pub tunables: Tunables,
     pub records: RecordPool,
     /// The end of a backup's hold.
     pub held_until: Cell<Option<Instant>>,
@@ -82,6 +84,7 @@ impl Registers {
             rt: shards.rt.clone(),
             counters: Rc::clone(&shards.counters),
             timeout,
+            tunables: shards.shared.tunables,
             records: RecordPool::default(),
             held_until: Cell::new(None),
             calls: Mailbox::default(),
@@ -204,7 +207,7 @@ impl Registers {
             )
         };
         let mut result = Ok(());
-        for wave in waves(&std::mem::take(locks), start) {
+        for wave in self.waves(&std::mem::take(locks), start) {
             for (lock, operation) in wave {
                 if let Err(failure) = operation.await {
                     locks.push(*lock);
@@ -300,15 +303,16 @@ impl Registers {
             ticket,
         }
     }
-}
 
-/// Starts an operation for each item, one wave whenever the iterator advances.
-pub(super) fn waves<'a, 'r, T>(
-    items: &'a [T],
-    start: impl Fn(&'a T) -> Operation<'r>,
-) -> impl Iterator<Item = Vec<(&'a T, Operation<'r>)>> {
-    let waves = items.chunks(TRANSACTION_KEYS_IN_FLIGHT_MAX);
-    waves.map(move |wave| wave.iter().map(|item| (item, start(item))).collect())
+    /// Starts an operation for each item, one wave whenever the iterator advances.
+    pub(super) fn waves<'a, 'r, T>(
+        &self,
+        items: &'a [T],
+        start: impl Fn(&'a T) -> Operation<'r>,
+    ) -> impl Iterator<Item = Vec<(&'a T, Operation<'r>)>> {
+        let waves = items.chunks(self.tunables.transaction_keys_in_flight_max);
+        waves.map(move |wave| wave.iter().map(|item| (item, start(item))).collect())
+    }
 }
 
 impl Future for Operation<'_> {

@@ -86,6 +86,8 @@ pub(crate) struct Peers {
     requests: Slab<OutstandingRequest>,
     /// The limit on the bytes of outstanding requests to one member. It can be exceeded by one request.
     in_flight_bytes_max: usize,
+    /// The maximum number of requests in flight on one link.
+    pub(crate) requests_max: usize,
     pub(in crate::node::peer) detector: FailureDetector,
     /// The measured response times of the peers.
     pub(crate) latencies: Latencies,
@@ -157,6 +159,7 @@ impl Peers {
             by_token: Map::default(),
             requests: Slab::new(),
             // All cores together may have half of the memory budget for requests outstanding to one member.
+            requests_max: PEER_REQUESTS_MAX,
             in_flight_bytes_max: rt.memory_pool().size() as usize / 2 / usize::from(identity.cores),
             detector: FailureDetector::new(members, config.me, now),
             latencies: Latencies::new(members, config.me),
@@ -217,7 +220,7 @@ impl Peers {
         let peer = &mut self.peers[link_id.node.index()];
         let link = &mut peer.links[usize::from(link_id.core)];
         let token = link.state.token().ok_or(NotSent::Down)?;
-        if link.requests >= PEER_REQUESTS_MAX || peer.in_flight_bytes >= self.in_flight_bytes_max {
+        if link.requests >= self.requests_max || peer.in_flight_bytes >= self.in_flight_bytes_max {
             return Err(NotSent::Busy);
         }
         let sent = self.rt.now();

@@ -12,7 +12,7 @@ use crate::node::shards::Shards;
 impl ShardHints {
     /// Adds the new members as targets. `names` lists all nodes in the order of [`NodeId`], beginning with the existing
     /// targets.
-    pub(crate) fn add_targets(&mut self, names: &[String], shards: u16) {
+    pub(crate) fn add_targets(&mut self, names: &[String], shards: &Shards) {
         for name in &names[self.targets.len()..] {
             self.log.add_target(name);
             self.targets.push(TargetHandoff::new(shards));

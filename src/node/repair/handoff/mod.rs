@@ -26,9 +26,7 @@ use super::hint_row::{Hint, hint_bytes};
 use super::{ReplicaRepair, TaskResult};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::limits::{
-    FRAME_BODY_BYTES_MAX, HINT_BYTES_PER_MEMBER_MAX, KEY_BYTES_MAX, ROW_VALUE_BYTES_MAX,
-};
+use crate::base::limits::{FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, ROW_VALUE_BYTES_MAX};
 use crate::base::member::NodeId;
 use crate::base::record::{OwnedRow, Row};
 use crate::base::slices::{Slice, Slices};
@@ -140,9 +138,8 @@ pub(crate) enum HandoffResult {
 }
 
 impl ShardHints {
-    /// Creates the handoff state from what the log held for each member when it was opened. `shards` is the number of
-    /// shards of the whole node, which share the space for hints.
-    pub(crate) fn new(log: Rc<HintLog>, pending: &[Pending], shards: u16) -> ShardHints {
+    /// Creates the handoff state from what the log held for each member when it was opened.
+    pub(crate) fn new(log: Rc<HintLog>, pending: &[Pending], shards: &Shards) -> ShardHints {
         let targets = pending.iter().map(|pending| {
             let mut target = TargetHandoff::new(shards);
             target.state.restore(pending.bytes, &pending.dirty);
@@ -606,11 +603,11 @@ impl ReplicaRepair {
 }
 
 impl TargetHandoff {
-    /// Creates the state for a member with nothing pending. `shards` is the number of shards of the whole node, which
-    /// share the space for hints.
-    fn new(shards: u16) -> TargetHandoff {
+    /// Creates the state for a member with nothing pending. All shards of the node share the space for its hints.
+    fn new(shards: &Shards) -> TargetHandoff {
+        let bytes_max = shards.shared.tunables.hint_bytes_per_member_max;
         TargetHandoff {
-            state: Handoff::new(HINT_BYTES_PER_MEMBER_MAX / u64::from(shards)),
+            state: Handoff::new(bytes_max / u64::from(shards.owners.shards())),
             is_up: false,
             due: None,
             in_flight: InFlight::Nothing,

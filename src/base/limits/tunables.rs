@@ -1,0 +1,71 @@
+//! The limits that the simulator shrinks, so that the code behind them runs often. A real node uses the defaults.
+
+use std::time::Duration;
+
+use super::{
+    FEED_BYTES_PER_CORE_MAX, HINT_BYTES_PER_MEMBER_MAX, L0_FILES_WAIT_MIN, MESH_IN_FLIGHT_MAX,
+    PEER_REQUESTS_MAX, PREFIX_DELETE_ROUND_KEYS, PROMISES_OPEN_MAX, ROWS_PER_APPLY_STEP,
+    SCAN_PAGE_BYTES, TRANSACTION_KEYS_IN_FLIGHT_MAX,
+};
+
+/// Limits on which no guarantee depends. A field without a comment is described at the constant of the same name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Tunables {
+    /// The maximum number of entries examined for one page of a shard, including tombstones. A page that covers mostly
+    /// tombstones ends early, possibly without a row, so that it does not block the core.
+    pub page_entries_max: usize,
+    /// A scan tries to skip after this many consecutive keys without a live row.
+    pub skip_after_min: usize,
+    /// The maximum number of fulfilled promises in one generation. When it is reached, the previous generation is
+    /// forgotten early.
+    pub promises_fulfilled_max: usize,
+    /// The length of a manifest with a small snapshot, or `None` for a length that suits the disk.
+    pub manifest_bytes: Option<u64>,
+    /// The interval at which shards are checked for work that becomes due with time.
+    pub maintenance_interval: Duration,
+    /// The interval at which shards are checked for old memtables that never fill up.
+    pub stale_memtable_interval: Duration,
+    /// A shard verifies the blobs of one table at this interval. Anti-entropy reads all tables, but no blob.
+    pub verification_interval: Duration,
+    /// The age from which data is unlikely to change soon. Even a small gain then justifies rewriting it.
+    pub cold_after: Duration,
+    /// After this many conflicts, a transaction also locks the keys that it only reads, and has priority over those
+    /// that arrived later. If every retry had priority, each would abort further transactions.
+    pub optimistic_attempts: u32,
+    pub transaction_keys_in_flight_max: usize,
+    pub scan_page_bytes: usize,
+    pub prefix_delete_round_keys: u64,
+    pub rows_per_apply_step: usize,
+    pub l0_files_wait_min: usize,
+    pub feed_bytes_per_core_max: usize,
+    pub hint_bytes_per_member_max: u64,
+    pub promises_open_max: usize,
+    pub mesh_in_flight_max: usize,
+    pub peer_requests_max: usize,
+}
+
+impl Default for Tunables {
+    fn default() -> Tunables {
+        Tunables {
+            page_entries_max: 4096,
+            skip_after_min: 16,
+            promises_fulfilled_max: 8192,
+            manifest_bytes: None,
+            maintenance_interval: Duration::from_secs(10),
+            stale_memtable_interval: Duration::from_secs(3600),
+            verification_interval: Duration::from_secs(300),
+            cold_after: Duration::from_secs(24 * 3600),
+            optimistic_attempts: 2,
+            transaction_keys_in_flight_max: TRANSACTION_KEYS_IN_FLIGHT_MAX,
+            scan_page_bytes: SCAN_PAGE_BYTES,
+            prefix_delete_round_keys: PREFIX_DELETE_ROUND_KEYS,
+            rows_per_apply_step: ROWS_PER_APPLY_STEP,
+            l0_files_wait_min: L0_FILES_WAIT_MIN,
+            feed_bytes_per_core_max: FEED_BYTES_PER_CORE_MAX,
+            hint_bytes_per_member_max: HINT_BYTES_PER_MEMBER_MAX,
+            promises_open_max: PROMISES_OPEN_MAX,
+            mesh_in_flight_max: MESH_IN_FLIGHT_MAX,
+            peer_requests_max: PEER_REQUESTS_MAX,
+        }
+    }
+}

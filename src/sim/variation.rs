@@ -1,0 +1,208 @@
+//! Pure. Makes rare paths common: each seed shrinks a random subset of the limits, and turns a random subset of its
+//! plan's faults off, so that the others occur more often.
+
+use std::time::Duration;
+
+use super::nemesis::action::{self, FaultAction};
+use super::plan::{NODES_MAX, Plan};
+use crate::node::NodeConfig;
+use crate::rt::sim::net::SOCKET_BYTES;
+
+/// How a run departs from its plan. The default changes nothing.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Variation {
+    shrunk: Vec<Limit>,
+    /// Limits that are so low that requests fail. They count as faults, and end with a restart when all is healed.
+    shrunk_until_healed: Vec<Limit>,
+    pub(super) faults_off: Vec<FaultAction>,
+}
+
+/// A limit, size or time that can be shrunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Limit {
+    PageEntries,
+    ScanPageBytes,
+    SkipDistance,
+    DeletionRound,
+    FulfilledPromises,
+    OptimisticAttempts,
+    TransactionWave,
+    Manifest,
+    WalSegment,
+    /// Only every second start has the small memtable, so that it finds a log that does not fit.
+    Memtable,
+    ApplyStep,
+    Level0Stall,
+    BlockCache,
+    MaintenanceIntervals,
+    ChangeFeed,
+    HintSpace,
+    SocketBuffers,
+    OpenPromises,
+    MeshRequests,
+    PeerRequests,
+    NetworkTimeout,
+}
+
+/// The limits that no client may notice.
+const HARMLESS: [Limit; 17] = [
+    Limit::PageEntries,
+    Limit::ScanPageBytes,
+    Limit::SkipDistance,
+    Limit::DeletionRound,
+    Limit::FulfilledPromises,
+    Limit::OptimisticAttempts,
+    Limit::TransactionWave,
+    Limit::Manifest,
+    Limit::WalSegment,
+    Limit::Memtable,
+    Limit::ApplyStep,
+    Limit::Level0Stall,
+    Limit::BlockCache,
+    Limit::MaintenanceIntervals,
+    Limit::ChangeFeed,
+    Limit::HintSpace,
+    Limit::SocketBuffers,
+];
+/// The limits that make requests fail.
+const OVERLOADING: [Limit; 4] = [
+    Limit::OpenPromises,
+    Limit::MeshRequests,
+    Limit::PeerRequests,
+    Limit::NetworkTimeout,
+];
+
+/// Draws the plan of a seed and, with a separate generator, its variation.
+pub(super) fn draw(seed: u64) -> (Plan, Variation) {
+    let mut plan = Plan::draw(seed, NODES_MAX);
+    let mut rng = fastrand::Rng::with_seed(seed ^ 0x7261_7265);
+    if plan.changes.is_some() && rng.u8(..3) == 0 {
+        // A batch is split only if the epoch changes while it is under way.
+        (plan.odds.batch, plan.odds.get, plan.keys, plan.cores_max) = (60, 15, 8, 2);
+    }
+    let mut faults = action::allowed(&plan);
+    faults.dedup();
+    faults.retain(|action| action.is_optional());
+    if !faults.is_empty() {
+        // This fault stays on.
+        faults.remove(rng.usize(..faults.len()));
+    }
+    let limits = |all: &'static [Limit]| all.iter().copied().filter(|limit| limit.suits(&plan));
+    let variation = Variation {
+        shrunk: subset(&mut rng, [10, 25, 50], limits(&HARMLESS)),
+        shrunk_until_healed: subset(&mut rng, [0, 0, 30], limits(&OVERLOADING)),
+        faults_off: subset(&mut rng, [0, 30, 70], faults),
+    };
+    (plan, variation)
+}
+
+/// Draws one of the `percents`, and keeps each item with that probability.
+fn subset<T>(
+    rng: &mut fastrand::Rng,
+    percents: [u8; 3],
+    items: impl IntoIterator<Item = T>,
+) -> Vec<T> {
+    let percent = percents[rng.usize(..percents.len())];
+    items
+        .into_iter()
+        .filter(|_| rng.u8(..100) < percent)
+        .collect()
+}
+
+impl Variation {
+    /// Shrinks the limits of a node that has been started `starts` times before.
+    pub(super) fn apply(&self, config: &mut NodeConfig, starts: u32, is_healed: bool) {
+        let overloading = self.shrunk_until_healed.iter().filter(|_| !is_healed);
+        for limit in self.shrunk.iter().chain(overloading) {
+            limit.shrink(config, starts);
+        }
+    }
+
+    /// True if requests can fail until the nodes are restarted.
+    pub(super) fn overloads(&self) -> bool {
+        !self.shrunk_until_healed.is_empty()
+    }
+
+    pub(super) fn socket_bytes(&self) -> usize {
+        match self.shrunk.contains(&Limit::SocketBuffers) {
+            true => 2 << 10,
+            false => SOCKET_BYTES,
+        }
+    }
+}
+
+impl Limit {
+    /// False if the checks of the plan need the full size.
+    fn suits(self, plan: &Plan) -> bool {
+        match self {
+            // Purging needs anti-entropy passes that complete between two faults.
+            Limit::PageEntries => plan.short_grace().is_none(),
+            // A node that drops a hint can make up for it only if it is a replica itself.
+            Limit::HintSpace => {
+                plan.nodes == plan.copies || !plan.keeps_all_hints() || plan.repair_every.is_some()
+            }
+            // The plan must allow for failed requests, and for the hints that the final restart loses.
+            _ if OVERLOADING.contains(&self) => plan.faults.end_nodes() && plan.victim.is_none(),
+            _ => true,
+        }
+    }
+
+    fn shrink(self, config: &mut NodeConfig, starts: u32) {
+        let tunables = &mut config.tunables;
+        match self {
+            Limit::PageEntries => tunables.page_entries_max = 1,
+            Limit::ScanPageBytes => tunables.scan_page_bytes = 1,
+            Limit::SkipDistance => tunables.skip_after_min = 1,
+            Limit::DeletionRound => tunables.prefix_delete_round_keys = 1,
+            Limit::FulfilledPromises => tunables.promises_fulfilled_max = 1,
+            Limit::OptimisticAttempts => tunables.optimistic_attempts = 1,
+            Limit::TransactionWave => tunables.transaction_keys_in_flight_max = 1,
+            Limit::Manifest => tunables.manifest_bytes = Some(36 << 10),
+            Limit::WalSegment => config.store.wal_segment_bytes = 32 << 10,
+            Limit::Memtable if starts % 2 == 1 => config.store.memtable_bytes = 512,
+            Limit::ApplyStep => tunables.rows_per_apply_step = 1,
+            Limit::Level0Stall => tunables.l0_files_wait_min = 0,
+            Limit::BlockCache => (config.cache_bytes, config.table_bytes) = (0, 0),
+            Limit::MaintenanceIntervals => {
+                tunables.maintenance_interval = Duration::from_secs(1);
+                tunables.cold_after = Duration::from_secs(1);
+                tunables.stale_memtable_interval = Duration::ZERO;
+                tunables.verification_interval = Duration::from_secs(2);
+            }
+            Limit::ChangeFeed => tunables.feed_bytes_per_core_max = 256,
+            Limit::HintSpace => tunables.hint_bytes_per_member_max = 256,
+            Limit::OpenPromises => tunables.promises_open_max = 1,
+            Limit::MeshRequests => tunables.mesh_in_flight_max = 1,
+            Limit::PeerRequests => tunables.peer_requests_max = 2,
+            Limit::NetworkTimeout => {
+                if let Some(cluster) = &mut config.cluster {
+                    cluster.timeout = Duration::from_millis(20);
+                }
+            }
+            Limit::Memtable | Limit::SocketBuffers => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_limit_is_shrunk_in_some_seeds_and_a_fault_remains_in_all() {
+        let drawn: Vec<_> = (0..500).map(draw).collect();
+        for limit in HARMLESS.iter().chain(&OVERLOADING) {
+            let shrinks = |it: &Variation| {
+                it.shrunk.contains(limit) || it.shrunk_until_healed.contains(limit)
+            };
+            let seeds = drawn.iter().filter(|(_, it)| shrinks(it)).count();
+            assert!((10..250).contains(&seeds), "{limit:?}: {seeds}");
+        }
+        assert!(drawn.iter().any(|(_, it)| it.faults_off.len() > 2));
+        for (plan, variation) in drawn {
+            let is_on = |it: &FaultAction| it.is_optional() && !variation.faults_off.contains(it);
+            assert!(variation.faults_off.is_empty() || action::allowed(&plan).iter().any(is_on));
+            assert!(!plan.faults.are_none() || !variation.overloads());
+        }
+    }
+}
