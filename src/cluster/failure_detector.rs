@@ -172,11 +172,12 @@ impl FailureDetector {
 
     /// Handles an event. A resulting change takes effect at once, and is reported by the next tick. Events about this
     /// node are ignored.
+    #[inline]
     pub fn on(&mut self, now: Instant, node: NodeId, event: Event) {
         if node == self.me {
             return;
         }
-        let was_paused = self.was_paused(now);
+        let was_paused = event == Event::Refused && self.was_paused(now);
         let peer = &mut self.peers[node.index()];
         match event {
             Event::Heard => peer.on_message(now),

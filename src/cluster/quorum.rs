@@ -12,6 +12,8 @@
 //!
 //! A stable epoch is represented by two equal configurations, so the same code counts in both cases.
 
+pub(super) mod targets;
+
 use super::{REPLICAS_MAX, majority};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
@@ -42,6 +44,7 @@ impl RequiredAcks {
     }
 
     #[must_use]
+    #[inline]
     pub fn is_majority(self) -> bool {
         2 * self.count > self.of
     }
@@ -49,6 +52,7 @@ impl RequiredAcks {
     /// Scales the requirement to another replication factor. A majority stays a majority, and half stays half. A
     /// requirement above a bare majority tolerates no more failed replicas than before.
     #[must_use]
+    #[inline]
     pub fn scaled(self, replication_factor: u16) -> u16 {
         let RequiredAcks { count, of } = self;
         match count {
@@ -87,6 +91,7 @@ impl Required {
     }
 
     /// True if the replicas are a majority of all zones together, so that they meet those of every Paxos round.
+    #[inline]
     pub(crate) fn is_majority(self) -> bool {
         matches!(self, Required::Global(acks) if acks.is_majority())
     }
@@ -148,6 +153,7 @@ pub struct Quorum([(QuorumGroup, u16); 2]);
 
 impl Quorum {
     #[must_use]
+    #[inline]
     pub fn new(groups: [QuorumGroup; 2], required: RequiredAcks) -> Quorum {
         if bugs::is_active(Bug::UnionQuorum) && groups[0] != groups[1] {
             let mask = groups[0].places | groups[1].places;
@@ -219,6 +225,7 @@ impl Quorum {
 
     /// Returns the other replicas that would bring the given set closer to a quorum.
     #[must_use]
+    #[inline]
     pub fn useful_replicas(self, replied: ReplicaMask) -> ReplicaMask {
         let short = self
             .0
@@ -230,6 +237,7 @@ impl Quorum {
     /// Returns how many of the given replicas count and how many are required, for the configuration with the larger
     /// shortfall.
     #[must_use]
+    #[inline]
     pub fn progress(self, replied: ReplicaMask) -> (u16, u16) {
         let [old, new] = self.0.map(|(group, needed)| (group.count(replied), needed));
         if old.0 + new.1 <= new.0 + old.1 {
@@ -241,6 +249,7 @@ impl Quorum {
 
     /// True if the quorum is a majority in both configurations.
     #[must_use]
+    #[inline]
     pub fn is_majority(self) -> bool {
         self.0
             .iter()
@@ -249,6 +258,7 @@ impl Quorum {
 
     /// True if one replica of each configuration is enough.
     #[must_use]
+    #[inline]
     pub fn is_one(self) -> bool {
         self.0.iter().all(|(_, needed)| *needed == 1)
     }

@@ -31,6 +31,7 @@ pub struct QuorumTracker {
 impl QuorumTracker {
     /// Returns a tracker for the replicas of the given quorum. It requires a majority, whatever that quorum requires.
     #[must_use]
+    #[inline]
     pub fn new(replicas: Quorum) -> QuorumTracker {
         QuorumTracker {
             majority: replicas.with(majority),
@@ -41,6 +42,7 @@ impl QuorumTracker {
     }
 
     /// Records the reply of the replica at index `index`. Must be called at most once for each replica.
+    #[inline]
     pub fn add(&mut self, index: usize, vote: Vote) {
         *match vote {
             Vote::Whole => &mut self.complete,
@@ -58,6 +60,7 @@ impl QuorumTracker {
     /// True if the replica at index `index` is still needed for a majority, assuming that all replicas in `requested`
     /// reply and are complete.
     #[must_use]
+    #[inline]
     pub fn needs(&self, index: usize, requested: ReplicaMask) -> bool {
         self.majority.useful_replicas(requested) >> index & 1 == 1
     }

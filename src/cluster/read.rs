@@ -38,9 +38,13 @@
 //! store has already seen does not end a lookup (`store::read`), so the next read would reach the corrupt block
 //! again, fail, and repeat the repair.
 
+mod digests;
+
+use self::digests::Digests;
 pub use super::digest::Digest;
-use super::quorum::{Quorum, ReplicaMask, RequiredAcks, mask_of};
-use super::{PeerState, REPLICAS_MAX, Target};
+use super::quorum::targets::Targets;
+use super::quorum::{Quorum, ReplicaMask, RequiredAcks};
+use super::{REPLICAS_MAX, Target};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::member::NodeId;
@@ -53,47 +57,34 @@ pub use crate::compat::aliases::cluster::in_read::*;
 /// The state of one read. Each request has one, owned by the core that coordinates it.
 #[derive(Debug)]
 pub struct Read {
-    replicas: [Option<Replica>; REPLICAS_MAX],
+    targets: Targets,
     quorum: Quorum,
     /// The oldest version that the client accepts.
     after: Version,
     /// This node, if it is a replica of the key.
-    is_local_reply: Option<NodeId>,
+    local: ReplicaMask,
     /// True if the local replica is bootstrapping. All other targets are complete or marked as down.
     local_is_bootstrapping: bool,
+    /// The replicas that are not down and have not been asked yet.
+    unasked: ReplicaMask,
+    /// The replicas to which a request for a row or digest is in flight.
+    reading: ReplicaMask,
+    /// The replicas that have been asked for their row.
+    asked_for_row: ReplicaMask,
+    /// The replicas that have replied, and have not failed since. One that is also `reading` has sent a digest, and
+    /// its row is being fetched.
+    replied: ReplicaMask,
+    /// The replicas that have replied with their row.
+    got_row: ReplicaMask,
+    /// The repairs in flight, each with its replica and the digest of its row.
+    repairs: Vec<(ReplicaMask, Digest)>,
+    repair_failed: ReplicaMask,
     /// The newest row that has been received in full.
     newest: Option<OwnedEntry>,
-    /// The digest of `newest`.
-    digest: Digest,
+    digests: Digests,
     hedged: bool,
     answered: bool,
     finished: bool,
-}
-
-/// The state of the read at one replica.
-#[derive(Clone, Copy, Debug)]
-struct Replica {
-    node: NodeId,
-    state: PeerState,
-    reply: ReadState,
-    /// The digest of the newest row that the replica is known to hold, from its reply or from a repair that it has
-    /// acknowledged.
-    holds: Option<Digest>,
-    repair: RepairState,
-}
-
-/// The progress of the read request to one replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ReadState {
-    NotRequested,
-    Requested(RequestKind),
-    /// The replica has replied with a digest.
-    GotDigest,
-    /// The replica has replied with a digest, and its row has been requested.
-    Fetching,
-    /// The replica has replied with its row.
-    GotRow,
-    Failed,
 }
 
 /// Whether a replica is asked for its row or only for a digest.
@@ -101,15 +92,6 @@ enum ReadState {
 enum RequestKind {
     Full,
     Digest,
-}
-
-/// The progress of read repair at one replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum RepairState {
-    Idle,
-    /// A row with this digest has been sent, and is not yet acknowledged.
-    Sent(Digest),
-    Failed,
 }
 
 /// An input of a read: the reply of a replica, or a timer.
@@ -198,27 +180,26 @@ impl Read {
 
     /// Starts a read with an arbitrary quorum of the targets, instead of the plan's R and N.
     pub fn with_quorum(plan: &ReadPlan<'_>, quorum: Quorum, out: &mut Vec<Action>) -> Read {
+        let targets = Targets::new(plan.targets);
         let mut read = Read {
-            replicas: [None; REPLICAS_MAX],
+            targets,
             quorum: quorum.unless_injected(Bug::OldQuorumReads),
             after: plan.after,
-            is_local_reply: plan.own,
+            local: plan.own.map_or(0, |node| targets.bit_of(node)),
             local_is_bootstrapping: plan.partial,
+            unasked: targets.all & !targets.down,
+            reading: 0,
+            asked_for_row: 0,
+            replied: 0,
+            got_row: 0,
+            repairs: Vec::new(),
+            repair_failed: 0,
             newest: None,
-            digest: Digest::ABSENT,
+            digests: Digests::NONE,
             hedged: false,
             answered: false,
             finished: false,
         };
-        for (slot, target) in read.replicas.iter_mut().zip(plan.targets) {
-            *slot = Some(Replica {
-                node: target.node,
-                state: target.state,
-                reply: ReadState::NotRequested,
-                holds: None,
-                repair: RepairState::Idle,
-            });
-        }
         if plan.partial {
             read.request(RequestKind::Full, out);
         }
@@ -232,6 +213,14 @@ impl Read {
     #[must_use]
     pub fn newest(&self) -> Option<&OwnedEntry> {
         self.newest.as_ref()
+    }
+
+    /// Returns the answer after [`Outcome::Found`]. It is copied only if a repair may still need it.
+    pub(crate) fn take_answer(&mut self) -> Option<OwnedEntry> {
+        match self.finished {
+            true => self.newest.take(),
+            false => self.newest.clone(),
+        }
     }
 
     /// Handles one event. Events that are late, duplicated or from nodes that are not targets are ignored.
@@ -259,59 +248,50 @@ impl Read {
     }
 
     fn on_row(&mut self, node: NodeId, entry: Option<OwnedEntry>) {
-        let Some(replica) = self.find(node).filter(|replica| replica.is_reading()) else {
+        let replica @ 1.. = self.targets.bit_of(node) & self.reading else {
             return;
         };
+        self.reading &= !replica;
+        self.replied |= replica;
+        self.got_row |= replica;
         let digest = Digest::of(entry.as_ref().map(OwnedEntry::as_entry).as_ref());
-        replica.reply = ReadState::GotRow;
-        replica.holds = Some(digest);
         let greater = match (&entry, &self.newest) {
             (Some(entry), Some(newest)) => entry.as_entry().order(&newest.as_entry()).is_gt(),
             (entry, newest) => entry.is_some() && newest.is_none(),
         };
         if greater {
             self.newest = entry;
-            self.digest = digest;
+            self.digests.set_newest(digest);
         }
+        self.digests.set(replica, digest);
     }
 
     fn on_digest(&mut self, node: NodeId, digest: Digest) {
-        if let Some(replica) = self.find(node)
-            && matches!(replica.reply, ReadState::Requested(_))
-        {
-            replica.reply = ReadState::GotDigest;
-            replica.holds = Some(digest);
+        if let replica @ 1.. = self.targets.bit_of(node) & self.reading & !self.replied {
+            self.reading &= !replica;
+            self.replied |= replica;
+            self.digests.set(replica, digest);
         }
     }
 
     fn on_failed(&mut self, node: NodeId) {
-        let Some(replica) = self.find(node).filter(|replica| replica.is_reading()) else {
-            return;
-        };
-        if replica.reply == ReadState::Fetching {
-            // The replica reported a version that it cannot return, so it no longer counts as holding that version.
-            replica.holds = None;
-        }
-        replica.reply = ReadState::Failed;
+        let replica = self.targets.bit_of(node) & self.reading;
+        // A replica that cannot return the version that it has reported no longer counts as holding it.
+        self.digests.forget(replica & self.replied);
+        self.reading &= !replica;
+        self.replied &= !replica;
     }
 
     fn on_repair_reply(&mut self, node: NodeId, done: bool) {
-        let Some(replica) = self.find(node) else {
+        let replica = self.targets.bit_of(node);
+        let Some(at) = self.repairs.iter().position(|it| it.0 == replica) else {
             return;
         };
-        let RepairState::Sent(sent) = replica.repair else {
-            return;
-        };
+        let ((_, sent), holds) = (self.repairs.swap_remove(at), self.digests.of(replica));
         if !done {
-            replica.repair = RepairState::Failed;
-            return;
-        }
-        replica.repair = RepairState::Idle;
-        if replica
-            .holds
-            .is_none_or(|holds| holds.version <= sent.version)
-        {
-            replica.holds = Some(sent);
+            self.repair_failed |= replica;
+        } else if holds.is_none_or(|holds| holds.version <= sent.version) {
+            self.digests.set(replica, sent);
         }
     }
 
@@ -321,8 +301,7 @@ impl Read {
         }
         self.hedged = true;
         // The request for the row may be the slow one, so a row counts only once it has been received.
-        let missing = !self.any(|replica| replica.reply == ReadState::GotRow)
-            || self.version_to_fetch().is_some();
+        let missing = self.got_row == 0 || self.to_fetch() != 0;
         self.request(
             if missing {
                 RequestKind::Full
@@ -337,9 +316,7 @@ impl Read {
     /// waiting in case a silent peer has the row, that absence is the answer.
     fn outcome_at_deadline(&self) -> Outcome {
         let (answered, needed) = self.quorum.progress(self.counted_replies());
-        let absent = self.newest.is_none()
-            && self.version_to_fetch().is_none()
-            && self.after == Version::ZERO;
+        let absent = self.newest.is_none() && self.to_fetch() == 0 && self.after == Version::ZERO;
         match self.quorum.is_one() && answered > 0 && absent {
             true => Outcome::Found,
             false => Outcome::TimedOut { answered, needed },
@@ -358,7 +335,7 @@ impl Read {
             if !self.fetch(out) {
                 self.repair_stale(out);
             }
-            if !self.any(Replica::is_in_flight) {
+            if self.reading == 0 && self.repairs.is_empty() {
                 self.finished = true;
                 out.push(Action::Finished);
             }
@@ -368,7 +345,7 @@ impl Read {
     /// Returns the outcome as soon as it is certain. Until then, requests what is still missing.
     fn outcome(&mut self, out: &mut Vec<Action>) -> Option<Outcome> {
         let gathered = self.gather(out);
-        if self.any(|replica| self.is_bootstrapping(replica) && replica.is_reading()) {
+        if self.bootstrapping() & self.reading != 0 {
             return None;
         }
         if !gathered {
@@ -389,8 +366,8 @@ impl Read {
             let (all, replied) = (self.quorum.with(|n| n), self.counted_replies());
             let is_purged = self.reached_version() == Version::ZERO
                 && all.is_met(replied)
-                && replied == self.mask_where(|_| true);
-            return match (self.any(Replica::is_reading), is_purged) {
+                && replied == self.targets.all;
+            return match (self.reading != 0, is_purged) {
                 (true, _) => None,
                 (false, true) => Some(Outcome::Found),
                 (false, false) => Some(Outcome::Stale),
@@ -410,61 +387,43 @@ impl Read {
     fn reached_version(&self) -> Version {
         let newest = self.newest.as_ref().map(OwnedEntry::as_entry);
         let locked = newest.filter(|entry| entry.intent().is_some());
-        locked.map_or(self.digest.version, |entry| entry.visible_version())
+        locked.map_or(self.digests.newest().version, |entry| {
+            entry.visible_version()
+        })
     }
 
     /// True if a key that one peer lacks may still be returned by another. An absence on a complete local replica is
     /// final.
     fn may_still_get_row(&self) -> bool {
-        let is_local_reply = |r: &Replica| self.is_local_reply == Some(r.node) && r.has_replied();
-        (self.local_is_bootstrapping || !self.any(is_local_reply))
-            && self.any(|r| r.reply == ReadState::Requested(RequestKind::Full))
+        (self.local_is_bootstrapping || self.local & self.replied == 0)
+            && self.rows_in_flight() & !self.replied != 0
     }
 
     /// Sends requests until a quorum of replicas has replied or has been asked. Returns false if too few replicas are
     /// available.
     fn gather(&mut self, out: &mut Vec<Action>) -> bool {
-        let is_expected = |r: &Replica| {
-            !self.is_bootstrapping(r)
-                && (r.has_replied() || matches!(r.reply, ReadState::Requested(_)))
-        };
-        let mut expected = self.mask_where(is_expected);
-        if !self
-            .quorum
-            .is_met(expected | self.mask_where(Replica::can_be_requested))
-        {
+        let complete = !self.bootstrapping();
+        let mut expected = (self.replied | self.reading) & complete;
+        if self.quorum.is_met(expected) {
+            return true;
+        }
+        if !self.quorum.is_met(expected | self.unasked) {
             return false;
         }
         while let useful @ 1.. = self.quorum.useful_replicas(expected) {
-            let full = |r: &Replica| {
-                let has_row = matches!(
-                    r.reply,
-                    ReadState::GotRow
-                        | ReadState::Fetching
-                        | ReadState::Requested(RequestKind::Full)
-                );
-                has_row && !self.is_bootstrapping(r)
-            };
-            let kind = match self.any(full) {
-                true => RequestKind::Digest,
-                false => RequestKind::Full,
+            let kind = match (self.got_row | self.rows_in_flight()) & complete {
+                0 => RequestKind::Full,
+                _ => RequestKind::Digest,
             };
             expected |= self.request_among(useful, kind, out);
         }
         true
     }
 
-    /// Returns the version of a row that must be fetched before the newest row is known: the highest version in a
-    /// digest that is newer than the row received, or that has the same version but a different checksum.
-    fn version_to_fetch(&self) -> Option<Version> {
-        let candidates = self.replicas().filter_map(|replica| {
-            let unseen = matches!(replica.reply, ReadState::GotDigest | ReadState::Fetching);
-            let holds = replica.holds.filter(|_| unseen)?;
-            let newer = holds.version > self.digest.version;
-            let differs = holds.version == self.digest.version && holds.sum != self.digest.sum;
-            (newer || differs).then_some(holds.version)
-        });
-        candidates.max()
+    /// Returns the replicas with the row that must be fetched before the newest row is known.
+    #[inline]
+    fn to_fetch(&self) -> ReplicaMask {
+        self.digests.to_fetch(self.replied & !self.got_row)
     }
 
     /// Returns true if a digest shows a row that may be newer than the one received, and requests that row from a
@@ -472,25 +431,21 @@ impl Read {
     ///
     /// Only one row is requested at a time. While no row has arrived, the initial request counts as that one, because
     /// it will probably return the same row. A hedge allows one more request in either case.
+    #[inline]
     fn fetch(&mut self, out: &mut Vec<Action>) -> bool {
-        let Some(version) = self.version_to_fetch() else {
+        let holders @ 1.. = self.to_fetch() else {
             return false;
         };
-        let has_no_row = !self.any(|r| r.reply == ReadState::GotRow);
-        let in_flight = self.mask_where(|r| {
-            r.reply == ReadState::Fetching
-                || (has_no_row && r.reply == ReadState::Requested(RequestKind::Full))
-        });
-        if in_flight.count_ones() < 1 + u32::from(self.hedged) {
-            let digest = self.digest;
-            let holder = self.replicas.iter_mut().flatten().find(|replica| {
-                let is_candidate = |holds: Digest| holds.version == version && holds != digest;
-                replica.reply == ReadState::GotDigest && replica.holds.is_some_and(is_candidate)
-            });
-            if let Some(holder) = holder {
-                holder.reply = ReadState::Fetching;
-                out.push(Action::Full(holder.node));
-            }
+        let in_flight = match self.got_row {
+            0 => self.rows_in_flight(),
+            _ => self.rows_in_flight() & self.replied,
+        };
+        if in_flight.count_ones() < 1 + u32::from(self.hedged)
+            && let Some((holder, node)) = self.targets.first(holders & !self.reading)
+        {
+            self.reading |= holder;
+            self.asked_for_row |= holder;
+            out.push(Action::Full(node));
         }
         true
     }
@@ -501,25 +456,20 @@ impl Read {
             .quorum
             .with(|n| n.div_ceil(2))
             .unless_injected(Bug::OldQuorumHolds);
-        let newest = Some(self.digest);
-        if half.is_met(self.mask_where(|r| r.holds == newest)) {
+        let current = self.digests.current();
+        if half.is_met(current) {
             return Some(Outcome::Found);
         }
         self.repair_stale(out);
-        let likely = |r: &Replica| r.holds == newest || matches!(r.repair, RepairState::Sent(_));
-        while !half.is_met(self.mask_where(likely)) {
+        while !half.is_met(current | self.repairing()) {
             // A replica that has not been asked substitutes for a failed repair, so that one faulty disk does not fail
             // the read.
-            if !self.repair(
-                |r| r.can_be_requested() && r.repair == RepairState::Idle,
-                out,
-            ) {
+            if !self.repair(self.unasked, out) {
                 break;
             }
         }
         // A replica that cannot store the repair may hold the newest version anyway: a full disk can still be read.
-        let possible = |r: &Replica| likely(r) || r.is_reading();
-        while !half.is_met(self.mask_where(possible)) {
+        while !half.is_met(current | self.repairing() | self.reading) {
             if !self.request(RequestKind::Digest, out) {
                 return Some(self.unavailable());
             }
@@ -529,12 +479,12 @@ impl Read {
 
     /// Sends the newest row to all replicas that replied with an older one or with none. If no replica has a row,
     /// nothing is sent.
+    #[inline]
     fn repair_stale(&mut self, out: &mut Vec<Action>) {
-        let newest = Some(self.digest);
-        let stale = |replica: &Replica| {
-            replica.has_replied() && replica.holds != newest && replica.repair == RepairState::Idle
-        };
-        while self.newest.is_some() && !self.skips_tombstone_repair() && self.repair(stale, out) {}
+        let stale = self.replied & !self.digests.current();
+        if stale != 0 && self.newest.is_some() && !self.skips_tombstone_repair() {
+            while self.repair(stale, out) {}
+        }
     }
 
     /// True if a tombstone is not to be repaired, which happens only if a test has injected that bug.
@@ -544,15 +494,15 @@ impl Read {
             && newest.is_some_and(|entry| entry.value().is_none())
     }
 
-    /// Sends a repair to the most preferred replica that matches the predicate. Returns false if there is none.
-    fn repair(&mut self, predicate: impl Fn(&Replica) -> bool, out: &mut Vec<Action>) -> bool {
-        let sent = RepairState::Sent(self.digest);
-        let found = self.replicas.iter_mut().flatten().filter(|r| predicate(r));
-        let Some(replica) = found.min_by_key(|replica| replica.state == PeerState::Suspect) else {
+    /// Sends a repair to the most preferred replica in `among` for which none is in flight or has failed. Returns false
+    /// if there is no such replica.
+    fn repair(&mut self, among: ReplicaMask, out: &mut Vec<Action>) -> bool {
+        let idle = among & !(self.repairing() | self.repair_failed);
+        let Some((replica, node)) = self.targets.preferred(idle) else {
             return false;
         };
-        replica.repair = sent;
-        out.push(Action::Repair(replica.node));
+        self.repairs.push((replica, self.digests.newest()));
+        out.push(Action::Repair(node));
         true
     }
 
@@ -563,86 +513,59 @@ impl Read {
 
     /// Sends a request to the most preferred replica in `among` that has not been asked. Returns the mask of that
     /// replica, or 0 if there is none.
+    #[inline]
     fn request_among(
         &mut self,
         among: ReplicaMask,
         kind: RequestKind,
         out: &mut Vec<Action>,
     ) -> ReplicaMask {
-        let all = self.replicas.iter_mut().flatten().enumerate();
-        let candidates = all.filter(|(at, r)| among >> at & 1 == 1 && r.can_be_requested());
-        // `min_by_key` returns the first of equal elements, which preserves the order of preference.
-        let Some((at, replica)) = candidates.min_by_key(|(_, r)| r.state == PeerState::Suspect)
-        else {
+        let Some((replica, node)) = self.targets.preferred(among & self.unasked) else {
             return 0;
         };
-        replica.reply = ReadState::Requested(kind);
+        self.unasked &= !replica;
+        self.reading |= replica;
         out.push(match kind {
-            RequestKind::Full => Action::Full(replica.node),
-            RequestKind::Digest => Action::Digest(replica.node),
+            RequestKind::Full => {
+                self.asked_for_row |= replica;
+                Action::Full(node)
+            }
+            RequestKind::Digest => Action::Digest(node),
         });
-        1 << at
+        replica
     }
 
     fn unavailable(&self) -> Outcome {
-        let alive = |r: &Replica| {
-            !self.is_bootstrapping(r) && (r.has_replied() || r.is_reading() || r.can_be_requested())
-        };
-        let (alive, needed) = self.quorum.progress(self.mask_where(alive));
+        let alive = (self.replied | self.reading | self.unasked) & !self.bootstrapping();
+        let (alive, needed) = self.quorum.progress(alive);
         Outcome::Unavailable { alive, needed }
     }
 
     /// Returns the replicas whose replies count towards R. With R = 1, none counts while the local replica is being
     /// read.
     fn counted_replies(&self) -> ReplicaMask {
-        let early = self.quorum.is_one()
-            && self.any(|r| self.is_local_reply == Some(r.node) && r.is_reading());
-        self.mask_where(|replica| {
-            !early && replica.has_replied() && !self.is_bootstrapping(replica)
-        })
+        match self.quorum.is_one() && self.local & self.reading != 0 {
+            true => 0,
+            false => self.replied & !self.bootstrapping(),
+        }
     }
 
-    fn is_bootstrapping(&self, replica: &Replica) -> bool {
-        self.local_is_bootstrapping && self.is_local_reply == Some(replica.node)
+    fn bootstrapping(&self) -> ReplicaMask {
+        if self.local_is_bootstrapping {
+            self.local
+        } else {
+            0
+        }
     }
 
-    fn replicas(&self) -> impl Iterator<Item = &Replica> {
-        self.replicas.iter().flatten()
+    fn rows_in_flight(&self) -> ReplicaMask {
+        self.reading & self.asked_for_row
     }
 
-    fn find(&mut self, node: NodeId) -> Option<&mut Replica> {
-        self.replicas.iter_mut().flatten().find(|r| r.node == node)
-    }
-
-    fn any(&self, predicate: impl Fn(&Replica) -> bool) -> bool {
-        self.replicas().any(predicate)
-    }
-
-    fn mask_where(&self, predicate: impl Fn(&Replica) -> bool) -> ReplicaMask {
-        mask_of(self.replicas(), predicate)
-    }
-}
-
-impl Replica {
-    /// True if the replica is not down and has not been asked yet.
-    fn can_be_requested(&self) -> bool {
-        self.reply == ReadState::NotRequested && self.state != PeerState::Down
-    }
-
-    fn is_reading(&self) -> bool {
-        matches!(self.reply, ReadState::Requested(_) | ReadState::Fetching)
-    }
-
-    fn has_replied(&self) -> bool {
-        matches!(
-            self.reply,
-            ReadState::GotDigest | ReadState::Fetching | ReadState::GotRow
-        )
-    }
-
-    /// True if a read request or a repair to this replica is in flight.
-    fn is_in_flight(&self) -> bool {
-        self.is_reading() || matches!(self.repair, RepairState::Sent(_))
+    fn repairing(&self) -> ReplicaMask {
+        self.repairs
+            .iter()
+            .fold(0, |all, (replica, _)| all | replica)
     }
 }
 

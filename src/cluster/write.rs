@@ -26,8 +26,9 @@
 
 use std::fmt;
 
-use super::quorum::{Quorum, ReplicaMask, RequiredAcks, mask_of};
-use super::{PeerState, REPLICAS_MAX, Target, majority};
+use super::quorum::targets::Targets;
+use super::quorum::{Quorum, ReplicaMask, RequiredAcks};
+use super::{REPLICAS_MAX, Target, majority};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::member::NodeId;
@@ -36,33 +37,20 @@ use crate::base::member::NodeId;
 /// owned by the core that coordinates it.
 #[derive(Debug)]
 pub struct Write {
-    replicas: [Option<Replica>; REPLICAS_MAX],
+    targets: Targets,
     quorum: Quorum,
+    /// The replicas to which the write is in flight.
+    sent: ReplicaMask,
+    applied: ReplicaMask,
+    /// The replicas whose outcome is unknown: they may have applied the write.
+    lost: ReplicaMask,
+    /// The first replica in the preference list that has refused the write, and its reason.
+    refusal: Option<(ReplicaMask, Refusal)>,
+    hinted: ReplicaMask,
+    /// The replicas to which a client of the write is connected. It must be able to read the write there.
+    has_client: ReplicaMask,
     answered: bool,
     finished: bool,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Replica {
-    node: NodeId,
-    state: WriteState,
-    hinted: bool,
-    /// True if a client of the write is connected to this node, and must be able to read the write there.
-    is_awaited: bool,
-}
-
-/// What is known about the write at one replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum WriteState {
-    /// The write was not sent, because the replica is down.
-    Down,
-    /// The write is in flight.
-    Sent,
-    Applied,
-    /// The replica has certainly not applied the write.
-    Refused(Refusal),
-    /// The outcome is unknown: the replica may have applied the write.
-    Lost,
 }
 
 /// An input of a write: the reply of a replica, or a timer.
@@ -151,24 +139,20 @@ impl Write {
         local: Option<NodeId>,
         out: &mut Vec<Action>,
     ) -> Write {
+        let targets = Targets::new(targets);
         let mut write = Write {
-            replicas: [None; REPLICAS_MAX],
+            targets,
             quorum: quorum.unless_injected(Bug::OldQuorumWrites),
+            sent: targets.all & !targets.down,
+            applied: 0,
+            lost: 0,
+            refusal: None,
+            hinted: 0,
+            has_client: local.map_or(0, |node| targets.bit_of(node)),
             answered: false,
             finished: false,
         };
-        for (slot, target) in write.replicas.iter_mut().zip(targets) {
-            *slot = Some(Replica {
-                node: target.node,
-                state: match target.state {
-                    PeerState::Up | PeerState::Suspect => WriteState::Sent,
-                    PeerState::Down => WriteState::Down,
-                },
-                hinted: false,
-                is_awaited: Some(target.node) == local,
-            });
-        }
-        let (alive, needed) = write.quorum.progress(write.mask_of_state(WriteState::Sent));
+        let (alive, needed) = write.quorum.progress(write.sent);
         if alive < needed {
             let why = NotApplied::Unavailable { alive, needed };
             write.answered = true;
@@ -176,18 +160,15 @@ impl Write {
             out.push(Action::Answer(Outcome::NotApplied { why }));
             out.push(Action::Finished);
         } else {
-            let sent = write.replicas.iter().flatten();
-            let sent = sent.filter(|replica| replica.state == WriteState::Sent);
-            out.extend(sent.map(|replica| Action::Send(replica.node)));
+            out.extend(targets.nodes(write.sent).map(Action::Send));
         }
         write
     }
 
     /// Delays the answer until this node has replied too, if it is a replica.
+    #[inline]
     pub(crate) fn await_replica(&mut self, node: NodeId) {
-        for replica in self.replicas.iter_mut().flatten() {
-            replica.is_awaited |= replica.node == node;
-        }
+        self.has_client |= self.targets.bit_of(node);
     }
 
     /// Handles one event. Events that are late, duplicated or from nodes that are not targets are ignored.
@@ -195,39 +176,36 @@ impl Write {
         if self.finished {
             return;
         }
+        // A replica's first reply is final, except that an unknown outcome can still become "applied".
         match event {
-            Event::Applied(node) => self.record_reply(node, WriteState::Applied),
-            Event::Refused(node, why) => self.record_reply(node, WriteState::Refused(why)),
-            Event::Lost(node) => self.record_reply(node, WriteState::Lost),
-            // Replicas that have not replied are now treated as if their link had broken.
-            Event::Deadline => {
-                for replica in self.replicas.iter_mut().flatten() {
-                    if replica.state == WriteState::Sent {
-                        replica.state = WriteState::Lost;
-                    }
+            Event::Applied(node) => {
+                let replica = self.targets.bit_of(node) & (self.sent | self.lost);
+                self.sent &= !replica;
+                self.lost &= !replica;
+                self.applied |= replica;
+            }
+            Event::Refused(node, why) => {
+                let replica = self.targets.bit_of(node) & self.sent;
+                self.sent &= !replica;
+                if replica != 0 && self.refusal.is_none_or(|(first, _)| replica < first) {
+                    self.refusal = Some((replica, why));
                 }
             }
+            Event::Lost(node) => self.lose(self.targets.bit_of(node)),
+            // Replicas that have not replied are now treated as if their link had broken.
+            Event::Deadline => self.lose(self.targets.all),
         }
         self.answer(out);
         self.hint(out);
-        if self.mask_of_state(WriteState::Sent) == 0 {
+        if self.sent == 0 {
             self.finished = true;
             out.push(Action::Finished);
         }
     }
 
-    /// Records a replica's reply. The first reply is final, except that an unknown outcome can still become "applied".
-    fn record_reply(&mut self, node: NodeId, reply: WriteState) {
-        let mut replicas = self.replicas.iter_mut().flatten();
-        let Some(replica) = replicas.find(|replica| replica.node == node) else {
-            return;
-        };
-        match (replica.state, reply) {
-            (WriteState::Sent, _) | (WriteState::Lost, WriteState::Applied) => {
-                replica.state = reply
-            }
-            _ => {}
-        }
+    fn lose(&mut self, replicas: ReplicaMask) {
+        self.lost |= replicas & self.sent;
+        self.sent &= !replicas;
     }
 
     fn answer(&mut self, out: &mut Vec<Action>) {
@@ -242,13 +220,13 @@ impl Write {
 
     /// Returns the outcome as soon as it is certain.
     fn outcome(&self) -> Option<Outcome> {
-        let mut acks = self.mask_of_state(WriteState::Applied);
+        let mut acks = self.applied;
         if bugs::is_active(Bug::HintAcknowledges) {
-            acks |= self.mask_of_state(WriteState::Down) | self.mask_of_state(WriteState::Lost);
+            acks |= self.targets.down | self.lost;
         }
-        let open = self.mask_of_state(WriteState::Sent);
+        let open = self.sent;
         let (acked, (acks, _)) = (acks, self.quorum.progress(acks));
-        if self.quorum.is_met(acked) && !self.waits_for_local() {
+        if self.quorum.is_met(acked) && self.has_client & open == 0 {
             return Some(Outcome::Stored { acks });
         }
         if self.quorum.is_met(acked | open) {
@@ -256,63 +234,40 @@ impl Write {
         }
         // The write cannot reach its quorum. If no replica has applied it or may have, the outstanding replies decide
         // between `Unknown` and `NotApplied`.
-        if acked | self.mask_of_state(WriteState::Lost) != 0 {
+        if acked | self.lost != 0 {
             return Some(Outcome::Unknown { acks });
         }
         if open != 0 {
             return None;
         }
-        let mut replicas = self.replicas.iter().flatten();
-        let why = replicas.find_map(|replica| match replica.state {
-            WriteState::Refused(refusal) => Some(NotApplied::Refused(refusal)),
-            _ => None,
-        })?;
+        let why = NotApplied::Refused(self.refusal?.1);
         Some(Outcome::NotApplied { why })
-    }
-
-    fn waits_for_local(&self) -> bool {
-        let mut replicas = self.replicas.iter().flatten();
-        replicas.any(|replica| replica.is_awaited && replica.state == WriteState::Sent)
     }
 
     /// Once some replica holds the write, emits a hint for every replica that has missed it or may have.
     fn hint(&mut self, out: &mut Vec<Action>) {
-        if self.mask_of_state(WriteState::Applied) == 0 {
-            return;
-        }
-        for replica in self.replicas.iter_mut().flatten() {
-            let needs_hint = match replica.state {
-                WriteState::Down | WriteState::Refused(_) | WriteState::Lost => true,
-                WriteState::Sent | WriteState::Applied => false,
-            };
-            if needs_hint && !replica.hinted {
-                replica.hinted = true;
-                out.push(Action::Hint(replica.node));
-            }
+        let missed = self.targets.all & !(self.sent | self.applied | self.hinted);
+        if missed != 0 && self.applied != 0 {
+            self.hinted |= missed;
+            out.extend(self.targets.nodes(missed).map(Action::Hint));
         }
     }
 
     /// True if a majority has applied the write, not counting the given nodes.
     #[must_use]
     pub fn has_majority_without(&self, nodes: &[NodeId]) -> bool {
-        let counts = |r: &Replica| r.state == WriteState::Applied && !nodes.contains(&r.node);
-        self.quorum
-            .with(majority)
-            .is_met(mask_of(self.replicas.iter().flatten(), counts))
+        let without = |rest, node: &NodeId| rest & !self.targets.bit_of(*node);
+        let counted = nodes.iter().fold(self.applied, without);
+        self.quorum.with(majority).is_met(counted)
     }
 
     /// Returns how many acknowledgements the write needs, in the configuration that lacks the most.
     pub(crate) fn needed(&self) -> u16 {
-        let applied = self.mask_of_state(WriteState::Applied);
-        self.quorum.progress(applied).1
+        self.quorum.progress(self.applied).1
     }
 
     pub(crate) fn is_answered(&self) -> bool {
         self.answered
-    }
-
-    fn mask_of_state(&self, state: WriteState) -> ReplicaMask {
-        mask_of(self.replicas.iter().flatten(), |r| r.state == state)
     }
 }
 
@@ -358,6 +313,7 @@ mod tests {
     use super::*;
     use crate::base::golden;
     use crate::base::test_size::seeds;
+    use crate::cluster::PeerState;
     use std::collections::{BTreeMap, BTreeSet};
 
     const REFUSALS: [Refusal; 3] = [Refusal::Busy, Refusal::Full, Refusal::Closed];

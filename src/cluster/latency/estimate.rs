@@ -32,7 +32,7 @@ pub(super) struct Estimate {
     sum_ns: u64,
     samples: u64,
     /// The shortest sample of the newest window that has any.
-    shortest: Duration,
+    shortest_ns: u64,
     /// The means of the last `windows` windows that had samples, the newest first.
     means: [Duration; WINDOWS_KEPT],
     windows: usize,
@@ -46,10 +46,10 @@ pub(super) struct Estimate {
 }
 
 impl Estimate {
-    pub(super) fn add(&mut self, took: Duration) {
-        self.sum_ns = self.sum_ns.saturating_add(nanos(took));
-        if self.samples == 0 || took < self.shortest {
-            self.shortest = took;
+    pub(super) fn add(&mut self, took_ns: u64) {
+        self.sum_ns = self.sum_ns.saturating_add(took_ns);
+        if self.samples == 0 || took_ns < self.shortest_ns {
+            self.shortest_ns = took_ns;
         }
         self.samples += 1;
     }
@@ -93,7 +93,7 @@ impl Estimate {
         if self.updated == now && !self.is_persistently_slow() {
             let limit = fastest + distance.max(EVIDENCE_EXCESS_MIN);
             self.evidence = EVIDENCE_NEEDED.min(match self.means[0] > limit {
-                true if self.shortest > limit => self.evidence + STRONG_EVIDENCE,
+                true if self.shortest_ns > nanos(limit) => self.evidence + STRONG_EVIDENCE,
                 true => self.evidence + WEAK_EVIDENCE,
                 false => self.evidence.saturating_sub(2 * STRONG_EVIDENCE),
             });

@@ -6,48 +6,51 @@
 
 use std::time::Duration;
 
+use crate::base::time::nanos;
+
 /// The shortest delay of a hedged request. A shorter one would react to the scheduling of threads.
-const DELAY_MIN: Duration = Duration::from_millis(1);
+const DELAY_MIN_NS: u64 = 1_000_000;
 /// The delay for a peer that has not been measured, and the shortest delay while the budget is overdrawn.
-const DELAY_LONG: Duration = Duration::from_millis(20);
-/// A percentile is at most this many times the peer's typical latency, or twice `DELAY_LONG` if that is more.
-const TAIL_PER_TYPICAL_MAX: u32 = 4;
+const DELAY_LONG_NS: u64 = 20_000_000;
+/// A percentile is at most this many times the peer's typical latency, or twice `DELAY_LONG_NS` if that is more.
+const TAIL_PER_TYPICAL_MAX: u64 = 4;
 /// A response above the percentile raises it by one part in `RAISE`, and any other lowers it by one part in `LOWER`.
 /// The two balance when 2.2 % of the responses are above the percentile.
-const RAISE: u32 = 4;
-const LOWER: u32 = 200;
+const RAISE: u64 = 4;
+const LOWER: u64 = 200;
 /// The number of requests that pay for one hedged request.
 const REQUESTS_PER_HEDGE: i32 = 25;
 /// The limits of the budget, in requests. Ten hedged requests can be saved up, and 256 can be owed.
 const CREDIT_MAX: i32 = 10 * REQUESTS_PER_HEDGE;
 const CREDIT_MIN: i32 = -256 * REQUESTS_PER_HEDGE;
 
-/// A running estimate of the 98th percentile of one peer's response times, or `None` before its first response.
+/// A running estimate of the 98th percentile of one peer's response times in nanoseconds, or `None` before its first
+/// response.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Tail(Option<Duration>);
+pub(super) struct Tail(Option<u64>);
 
 impl Tail {
-    pub(super) fn add(&mut self, took: Duration) {
+    pub(super) fn add(&mut self, took_ns: u64) {
         let tail = match self.0 {
-            None => 2 * took,
-            Some(tail) if took > tail => tail + tail / RAISE,
+            None => 2 * took_ns,
+            Some(tail) if took_ns > tail => tail + tail / RAISE,
             Some(tail) => tail - tail / LOWER,
         };
-        self.0 = Some(tail.max(DELAY_MIN));
+        self.0 = Some(tail.max(DELAY_MIN_NS));
     }
 
     /// Bounds the percentile by the peer's typical latency, so that a past stall does not delay hedging for long.
     pub(super) fn limit(&mut self, typical: Option<Duration>) {
         if let (Some(tail), Some(typical)) = (&mut self.0, typical) {
-            *tail = (TAIL_PER_TYPICAL_MAX * typical)
-                .max(2 * DELAY_LONG)
+            *tail = (TAIL_PER_TYPICAL_MAX * nanos(typical))
+                .max(2 * DELAY_LONG_NS)
                 .min(*tail);
         }
     }
 
     /// The time after which a request to this peer is hedged.
-    pub(super) fn delay(self) -> Duration {
-        self.0.unwrap_or(DELAY_LONG)
+    pub(super) fn delay_ns(self) -> u64 {
+        self.0.unwrap_or(DELAY_LONG_NS)
     }
 }
 
@@ -64,12 +67,12 @@ impl Default for Budget {
 }
 
 impl Budget {
-    /// Counts a request. Returns `delay` if the budget allows a hedged request, and otherwise a much longer delay.
-    pub(super) fn admit(&mut self, delay: Duration) -> Duration {
+    /// Counts a request. Returns `delay_ns` if the budget allows a hedged request, and otherwise a much longer delay.
+    pub(super) fn admit(&mut self, delay_ns: u64) -> u64 {
         self.credit = CREDIT_MAX.min(self.credit + 1);
         match self.credit >= REQUESTS_PER_HEDGE {
-            true => delay,
-            false => DELAY_LONG.max(2 * delay),
+            true => delay_ns,
+            false => DELAY_LONG_NS.max(2 * delay_ns),
         }
     }
 

@@ -19,7 +19,7 @@ use self::estimate::{Estimate, MARGIN};
 use self::hedge::{Budget, Tail};
 use super::{PeerState, Target};
 use crate::base::member::NodeId;
-use crate::base::time::Instant;
+use crate::base::time::{Instant, nanos};
 
 /// The length of the windows in which response times are averaged. The order of the peers changes at most this often.
 const WINDOW: Duration = Duration::from_millis(100);
@@ -76,6 +76,8 @@ pub(crate) struct Latencies {
     next_probe: Instant,
     /// True if the reads of some peer take so long that another peer could be much faster.
     has_long_reads: bool,
+    /// True if some peer is slow.
+    has_slow_peer: bool,
     budget: Budget,
 }
 
@@ -98,6 +100,7 @@ impl Latencies {
             window_ends: Instant::default(),
             next_probe: Instant::default(),
             has_long_reads: false,
+            has_slow_peer: false,
             budget: Budget::default(),
         }
     }
@@ -110,6 +113,7 @@ impl Latencies {
     }
 
     /// Records the time from a request to its response.
+    #[inline]
     pub(crate) fn on_response(
         &mut self,
         now: Instant,
@@ -120,26 +124,32 @@ impl Latencies {
         self.tick(now);
         self.add_sample(node, kind, took);
         if matches!(kind, Measured::Read | Measured::Query) {
-            self.peers[node.index()].tail.add(took);
+            self.peers[node.index()].tail.add(nanos(took));
         }
     }
 
     /// Adds a sample to a peer's estimate. The age of an overdue request is a sample too, because a peer whose disk
     /// hangs still answers pings, and would otherwise never be found slow.
+    #[inline]
     pub(crate) fn add_sample(&mut self, node: NodeId, kind: Measured, took: Duration) {
         let [round_trip, read, write] = &mut self.peers[node.index()].estimates;
         match kind {
-            Measured::Ping | Measured::Query => round_trip.add(took),
-            Measured::Read => read.add(took),
-            Measured::Write => write.add(took),
+            Measured::Ping | Measured::Query => round_trip.add(nanos(took)),
+            Measured::Read => read.add(nanos(took)),
+            Measured::Write => write.add(nanos(took)),
         }
     }
 
     /// Closes the current window if it has ended, and decides again which peers are slow.
+    #[inline]
     pub(crate) fn tick(&mut self, now: Instant) {
-        if now < self.window_ends {
-            return;
+        if now >= self.window_ends {
+            self.close_window(now);
         }
+    }
+
+    #[cold]
+    fn close_window(&mut self, now: Instant) {
         self.window_ends = now + WINDOW;
         for kind in 0..ESTIMATES {
             let estimates = self.peers.iter_mut().map(|peer| &mut peer.estimates[kind]);
@@ -148,13 +158,14 @@ impl Latencies {
                 peer.estimates[kind].compare_with(fastest, now);
             }
         }
-        self.has_long_reads = false;
+        (self.has_long_reads, self.has_slow_peer) = (false, false);
         for peer in &mut self.peers {
             let micros = peer.slow_latency().map(|latency| latency.as_micros());
             peer.slowness = micros.map_or(0, |micros| micros.max(2).ilog2());
             let [round_trip, read, _] = peer.estimates.each_ref().map(Estimate::typical);
             peer.tail.limit(round_trip.max(read));
             self.has_long_reads |= read > Some(MARGIN);
+            self.has_slow_peer |= peer.slowness > 0;
         }
     }
 
@@ -211,14 +222,16 @@ impl Latencies {
     }
 
     /// True if one of these replicas is slow, and could be asked.
+    #[inline]
     pub(crate) fn has_slow(&self, targets: &[Target]) -> bool {
         let mut usable = targets.iter().filter(|it| it.state != PeerState::Down);
-        usable.any(|it| self.is_slow(it.node))
+        self.has_slow_peer && usable.any(|it| self.is_slow(it.node))
     }
 
     /// Decides whether a read that needs `needed` of its replicas is a probe, which asks all of them. Probes show that
     /// a slow replica has recovered, or that another replica reads faster than the preferred one. Probes for the second
     /// purpose use the budget of hedged requests.
+    #[inline]
     pub(crate) fn take_probe(&mut self, now: Instant, targets: &[Target], needed: u16) -> bool {
         let is_probe = now >= self.next_probe
             && targets.len() > usize::from(needed)
@@ -230,12 +243,14 @@ impl Latencies {
     }
 
     /// Counts a request that has been sent to the replicas `asked`, and returns the delay of its hedged request.
+    #[inline]
     pub(crate) fn start_request(&mut self, asked: impl Iterator<Item = NodeId>) -> Duration {
         let peers = asked.filter(|node| *node != self.me);
-        let delay = peers
-            .map(|node| self.peers[node.index()].tail.delay())
+        let delay_ns = peers
+            .map(|node| self.peers[node.index()].tail.delay_ns())
             .max();
-        self.budget.admit(delay.unwrap_or(Tail::default().delay()))
+        let delay_ns = delay_ns.unwrap_or(Tail::default().delay_ns());
+        Duration::from_nanos(self.budget.admit(delay_ns))
     }
 
     /// Counts a hedged request that has been sent.

@@ -9,6 +9,7 @@ use super::*;
 use crate::base::golden;
 use crate::base::record::{OwnedState, State};
 use crate::base::row_meta::Metadata;
+use crate::cluster::PeerState;
 
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
