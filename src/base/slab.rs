@@ -108,6 +108,7 @@ impl<T> Slab<T> {
     }
 
     /// Stores a value in an entry that [`Slab::take`] or [`Slab::reserve`] has left reserved.
+    #[inline]
     pub(crate) fn put_back(&mut self, ticket: u64, value: T) {
         let (generation, index) = split(ticket);
         let entry = &mut self.entries[index];
@@ -128,6 +129,14 @@ impl<T> Slab<T> {
         );
         entry.generation = entry.generation.wrapping_add(1);
         self.free.push(index as u32);
+    }
+
+    /// Like [`Slab::remove`], but drops the value where it is, which saves moving a large one.
+    pub(crate) fn discard(&mut self, ticket: u64) {
+        if self.get(ticket).is_some() {
+            self.entries[split(ticket).1].value = None;
+            self.free(ticket);
+        }
     }
 
     /// Removes and returns the value, and frees its entry. The ticket is stale from then on.

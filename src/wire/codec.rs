@@ -3,6 +3,7 @@
 //! [`super::protocol`] describes the format. Each reader validates its field, and returns [`Malformed`] if the field is
 //! truncated or exceeds a limit.
 
+use super::small_list::SmallList;
 use crate::base::codec::{Cursor, Short, prefixed_len, put_prefixed, put_varint, put_version};
 use crate::base::limits::{
     KEY_BYTES_MAX, MESSAGE_ROWS_MAX, ROW_VALUE_BYTES_MAX, SCAN_BOUND_BYTES_MAX, VALUE_BYTES_MAX,
@@ -60,6 +61,7 @@ pub(super) fn put_rows(out: &mut Vec<u8>, rows: &[Row<'_>]) {
     }
 }
 
+#[inline]
 pub(super) fn put_entry(out: &mut Vec<u8>, entry: &Entry<'_>) {
     out.push(match entry.state {
         State::Deleted => DELETED,
@@ -72,15 +74,24 @@ pub(super) fn put_entry(out: &mut Vec<u8>, entry: &Entry<'_>) {
     }
 }
 
-pub(super) fn read_rows<'a>(cursor: &mut Cursor<'a>) -> Result<Vec<Row<'a>>, Malformed> {
+#[inline]
+pub(super) fn read_rows<'a>(cursor: &mut Cursor<'a>) -> Result<SmallList<Row<'a>>, Malformed> {
     let count = read_count(cursor)?;
+    if count == 1 {
+        return read_row(cursor).map(SmallList::One);
+    }
     let mut rows = Vec::with_capacity(count);
     for _ in 0..count {
-        let entry = read_entry(cursor)?.ok_or(Malformed)?;
-        let key = read_key(cursor)?;
-        rows.push(Row { key, entry });
+        rows.push(read_row(cursor)?);
     }
-    Ok(rows)
+    Ok(rows.into())
+}
+
+#[inline]
+fn read_row<'a>(cursor: &mut Cursor<'a>) -> Result<Row<'a>, Malformed> {
+    let entry = read_entry(cursor)?.ok_or(Malformed)?;
+    let key = read_key(cursor)?;
+    Ok(Row { key, entry })
 }
 
 /// Reads a row count, and rejects one that the remaining bytes cannot hold. That bounds the allocation, because a row
@@ -94,6 +105,7 @@ pub(super) fn read_count(cursor: &mut Cursor<'_>) -> Result<usize, Malformed> {
 }
 
 /// Reads an entry. Returns `None` for the state `ABSENT`.
+#[inline]
 pub(super) fn read_entry<'a>(cursor: &mut Cursor<'a>) -> Result<Option<Entry<'a>>, Malformed> {
     let state = cursor.u8()?;
     if state == ABSENT {
@@ -120,6 +132,7 @@ pub(super) fn read_version(cursor: &mut Cursor<'_>) -> Result<Version, Malformed
     version.is_possible().then_some(version).ok_or(Malformed)
 }
 
+#[inline]
 pub(super) fn read_key<'a>(cursor: &mut Cursor<'a>) -> Result<&'a [u8], Malformed> {
     let key = read_bytes(cursor, KEY_BYTES_MAX)?;
     if key.is_empty() {

@@ -2,8 +2,7 @@
 
 use super::message::{Message, RefusalReason};
 use crate::base::limits::FRAME_BODY_BYTES_MAX;
-use crate::wire::proof::Mac;
-use crate::wire::protocol::{Message as Current, frame};
+use crate::wire::protocol::frame;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::wire::in_frame::*;
@@ -40,25 +39,23 @@ pub fn next(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
 
 /// Like [`next`], but rejects a frame that is longer than a proof.
 pub fn next_unauthenticated(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
-    next_within(bytes, size_of::<Mac>())
+    next_within(bytes, frame::UNAUTHENTICATED_BODY_BYTES_MAX)
 }
 
 fn next_within(
     bytes: &[u8],
     body_bytes_max: usize,
 ) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
+    let Some(raw) = frame::next_raw(bytes, body_bytes_max)? else {
+        return Ok(None);
+    };
     // A later kind is unknown whatever its body is, so that body is not decoded.
-    let next = frame::next_within(bytes, body_bytes_max, |kind, body| {
-        match is_released(kind) {
-            true => Current::read(kind, body),
-            false => Ok(Current::Unknown(kind)),
-        }
-    })?;
-    Ok(next.map(|(frame::Frame { id, message }, length)| {
-        let unknown = Message::Unknown(message.kind());
-        let message = Message::from_current(message).unwrap_or(unknown);
-        (Frame { id, message }, length)
-    }))
+    let message = match is_released(raw.kind) {
+        true => Message::from_current(raw.message().map_err(|_| raw.error())?),
+        false => None,
+    };
+    let (id, message) = (raw.id, message.unwrap_or(Message::Unknown(raw.kind)));
+    Ok(Some((Frame { id, message }, raw.len())))
 }
 
 fn is_released(kind: u8) -> bool {
@@ -70,7 +67,7 @@ fn is_released(kind: u8) -> bool {
 mod tests {
     use super::*;
     use crate::wire::golden;
-    use crate::wire::protocol::samples;
+    use crate::wire::protocol::{Message as Current, samples};
 
     #[test]
     fn released_messages_decode_and_encode_the_golden_frames() {

@@ -134,7 +134,7 @@ impl<'a> Message<'a> {
     pub(super) fn to_current(&self) -> Current<'a> {
         match self.clone() {
             Self::Ping => Current::Ping,
-            Self::Write { rows } => Current::Write { rows },
+            Self::Write { rows } => Current::Write { rows: rows.into() },
             Self::Read { key, digest_only } => Current::Read { key, digest_only },
             Self::Proof { mac } => Current::Proof { mac },
             Self::Compare(compare) => Current::Compare(compare),
@@ -152,7 +152,7 @@ impl<'a> Message<'a> {
                 missing_slices: lacks,
             },
             Self::Page { rows, resume } => Current::Page {
-                rows,
+                rows: rows.into(),
                 resume,
                 omits_dead_rows: false,
             },
@@ -182,7 +182,9 @@ impl<'a> Message<'a> {
     pub(super) fn from_current(message: Current<'a>) -> Option<Self> {
         Some(match message {
             Current::Ping => Self::Ping,
-            Current::Write { rows } => Self::Write { rows },
+            Current::Write { rows } => Self::Write {
+                rows: rows.into_vec(),
+            },
             Current::Read { key, digest_only } => Self::Read { key, digest_only },
             Current::Proof { mac } => Self::Proof { mac },
             Current::Compare(compare) => Self::Compare(compare),
@@ -203,7 +205,10 @@ impl<'a> Message<'a> {
                 rows,
                 resume,
                 omits_dead_rows: false,
-            } => Self::Page { rows, resume },
+            } => Self::Page {
+                rows: rows.into_vec(),
+                resume,
+            },
             Current::KeyVersions {
                 key_versions: heads,
                 resume,

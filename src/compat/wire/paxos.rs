@@ -47,8 +47,11 @@ pub enum PaxosMessage<'a> {
 impl<'a> PaxosMessage<'a> {
     pub(super) fn to_current(&self) -> Current<'a> {
         match self.clone() {
-            Self::Newest { horizon, keys } => Current::VersionQuery { horizon, keys },
-            Self::Put { rows } => Current::Accept { rows },
+            Self::Newest { horizon, keys } => Current::VersionQuery {
+                horizon,
+                keys: keys.into(),
+            },
+            Self::Put { rows } => Current::Accept { rows: rows.into() },
             Self::Look { key, digest_only } => Current::Read { key, digest_only },
             Self::Promise { key, ballot, adds } => Current::Prepare {
                 key,
@@ -82,8 +85,13 @@ impl<'a> PaxosMessage<'a> {
 
     pub(super) fn from_current(message: Current<'a>) -> Option<Self> {
         Some(match message {
-            Current::VersionQuery { horizon, keys } => Self::Newest { horizon, keys },
-            Current::Accept { rows } => Self::Put { rows },
+            Current::VersionQuery { horizon, keys } => Self::Newest {
+                horizon,
+                keys: keys.into_vec(),
+            },
+            Current::Accept { rows } => Self::Put {
+                rows: rows.into_vec(),
+            },
             Current::Read { key, digest_only } => Self::Look { key, digest_only },
             Current::Prepare {
                 key,

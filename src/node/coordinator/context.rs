@@ -15,6 +15,8 @@ pub(super) struct RequestContext<'a> {
     pub shards: &'a mut Shards,
     /// `None` on a standalone node.
     pub cluster: Option<&'a mut ClusterState>,
+    /// The current time, if the request has just read the clock.
+    now: Option<Instant>,
 }
 
 /// The request to which a deadline or a hedge belongs, with its ticket.
@@ -31,11 +33,22 @@ impl<'a> RequestContext<'a> {
     #[inline]
     pub(super) fn new(shards: &'a mut Shards, cluster: &'a mut Option<Box<ClusterState>>) -> Self {
         let cluster = cluster.as_deref_mut();
-        RequestContext { shards, cluster }
+        RequestContext {
+            shards,
+            cluster,
+            now: None,
+        }
     }
 
+    /// Makes the deadline and the messages of one step share one reading of the clock.
+    #[inline]
+    pub(super) fn at(self, now: Option<Instant>) -> Self {
+        RequestContext { now, ..self }
+    }
+
+    #[inline]
     pub(super) fn now(&self) -> Instant {
-        self.shards.rt.now()
+        self.now.unwrap_or_else(|| self.shards.rt.now())
     }
 
     #[inline]
@@ -44,6 +57,7 @@ impl<'a> RequestContext<'a> {
         Replicas { members }
     }
 
+    #[inline]
     pub(super) fn send(
         &mut self,
         node: NodeId,
@@ -51,8 +65,9 @@ impl<'a> RequestContext<'a> {
         request: RequestTag,
         message: &Message<'_>,
     ) -> Result<(), NotSent> {
-        let cluster = self.cluster.as_mut().ok_or(NotSent::Down)?;
-        cluster.members.peers.send(node, hash, request, message)
+        let now = self.now();
+        let peers = &mut self.cluster.as_mut().ok_or(NotSent::Down)?.members.peers;
+        peers.send_at(now, node, hash, request, message)
     }
 
     /// Sets the deadline of a request to `NETWORK_TIMEOUT` from now.
@@ -80,6 +95,9 @@ impl<'a> RequestContext<'a> {
         cluster.deadlines.push_back((now + timeout, timer));
         let delay = cluster.members.peers.latencies.start_request(asked);
         let due = now + delay.min(timeout / 2);
+        if cluster.hedges.back().is_none_or(|(at, _)| *at <= due) {
+            return cluster.hedges.push_back((due, timer));
+        }
         let place = cluster.hedges.partition_point(|(at, _)| *at <= due);
         cluster.hedges.insert(place, (due, timer));
     }

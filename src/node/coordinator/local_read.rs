@@ -57,7 +57,7 @@ impl Coordinator {
     /// Like [`Coordinator::read_local`], for a key that must be read from disk or must wait for memory.
     pub(super) fn read_local_from_disk(&mut self, read: LocalRead, store: Rc<Store>, bytes: usize) {
         let (key, hash) = (read.key.clone(), read.hash);
-        let ticket = self.pending.insert(Pending::LocalRead(Box::new(read)));
+        let ticket = self.pending.insert(Pending::LocalRead(read));
         self.shards.read_later(
             store,
             bytes,
@@ -78,7 +78,7 @@ impl Coordinator {
             key,
             hash,
             after,
-        } = *read;
+        } = read;
         match got {
             Err(failure) => self.read_from_other_replicas(client, &key, hash, failure),
             Ok(entry) => self.finish_local_read(client, &key, entry, after),

@@ -40,7 +40,9 @@ pub(super) mod read;
 mod replicas;
 mod replies;
 pub(super) mod scan;
+mod small_key;
 mod split;
+mod steps;
 pub(super) mod timers;
 pub(super) mod transaction;
 mod waits;
@@ -60,6 +62,7 @@ use self::read::PendingRead;
 use self::replicas::Replicas;
 use self::scan::{ScanContext, Scans};
 use self::split::SplitWrite;
+use self::steps::SpareSteps;
 use self::transaction::Transactions;
 use self::write::PendingWrite;
 use super::admin::Admin;
@@ -74,6 +77,7 @@ use super::shared::mesh::{Failure, FreeSpace, Reply};
 use super::watch::{WatchContext, Watches};
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
+use crate::cluster;
 use crate::rt::Rt;
 use crate::rt::memory_pool::Grant;
 use crate::rt::net::Token;
@@ -85,6 +89,8 @@ pub(crate) struct Coordinator {
     pub cluster: Option<Box<ClusterState>>,
     /// The pending requests, by ticket.
     pending: Slab<Pending>,
+    read_steps: SpareSteps<cluster::read::Action, cluster::read::Event>,
+    write_steps: SpareSteps<cluster::write::Action, cluster::write::Event>,
     queries: QuorumQueries,
     cas: Cas,
     transactions: Transactions,
@@ -118,12 +124,13 @@ pub(crate) struct ClusterState {
     rng: fastrand::Rng,
 }
 
-/// The state of a pending request, stored under its ticket.
+/// The state of a pending request, stored under its ticket. Reads and writes need no allocation for it, and are
+/// updated in place.
 enum Pending {
     /// A disk read that the local replica answers alone.
-    LocalRead(Box<LocalRead>),
-    Write(Box<PendingWrite>),
-    Read(Box<PendingRead>),
+    LocalRead(LocalRead),
+    Write(PendingWrite),
+    Read(PendingRead),
     Split(Box<SplitWrite>),
     /// A request that is restarted after a short delay.
     Delayed(Box<dyn FnOnce(&mut Coordinator)>),
@@ -155,6 +162,8 @@ impl Coordinator {
             shards,
             cluster,
             pending: Slab::new(),
+            read_steps: SpareSteps::NONE,
+            write_steps: SpareSteps::NONE,
             queries: QuorumQueries::new(),
             cas: Cas::new(),
             pending_reads: 0,

@@ -16,18 +16,19 @@ use std::rc::Rc;
 
 use super::Coordinator;
 use super::context::{RequestContext, Timer};
-use super::replicas::Replicas;
+use super::replicas::{Replicas, check_alive};
 use super::write::WriteRequest;
 use crate::base::hash::KeyHash;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::member::NodeId;
 use crate::base::record::OwnedEntry;
 use crate::base::slab::Slab;
+use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::placement::Placement;
-use crate::cluster::quorum::{ReplicaMask, Required};
+use crate::cluster::quorum::{Quorum, ReplicaMask, Required};
 use crate::cluster::quorum_tracker::{QuorumTracker, Vote};
-use crate::cluster::{PeerState, REPLICAS_MAX};
+use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::node::peer::link::peers::NotSent;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::cluster_view::NO_TARGET;
@@ -35,14 +36,15 @@ use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{Failure, FreeSpace, Reply, VersionBound};
 use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::{Message, RefusalReason};
+use crate::wire::small_list::SmallList;
 
-/// The quorum queries of one core. A method that finishes a query returns it.
+/// The quorum queries of one core.
 pub(super) struct QuorumQueries {
     pending: Slab<QuorumQuery>,
 }
 
 /// A quorum query in flight.
-pub(super) struct QuorumQuery {
+struct QuorumQuery {
     replies: QueryReplies,
     purpose: QueryPurpose,
 }
@@ -61,8 +63,10 @@ struct QueryReplies {
     /// The placement in effect when the query began.
     placement: Rc<Placement>,
     /// The replicas in the order in which they are queried. Only the first `count` are used.
-    nodes: [NodeId; REPLICAS_MAX],
+    targets: [Target; REPLICAS_MAX],
     count: usize,
+    /// The quorum of the request, which may be more than the majority that the query needs.
+    quorum: Quorum,
     tracker: QuorumTracker,
     /// The replicas that have been queried, as a bit for each position.
     queried: ReplicaMask,
@@ -97,8 +101,9 @@ impl QueryReplies {
         Some(QueryReplies {
             hash,
             placement,
-            nodes: targets.map(|it| it.node),
+            targets,
             count,
+            quorum,
             tracker: QuorumTracker::new(quorum),
             queried: 0,
             version: Version::ZERO,
@@ -114,13 +119,12 @@ impl QueryReplies {
         request: &WriteRequest,
         all: bool,
     ) {
-        let keys = request.keys().collect();
+        let keys = SmallList::map_of(&request.rows, |row| &*row.key);
         let horizon = core.shards.horizon();
         self.send(
             core,
             ticket,
-            request.hash,
-            PaxosMessage::VersionQuery { horizon, keys },
+            &Message::Paxos(PaxosMessage::VersionQuery { horizon, keys }),
             all,
         );
     }
@@ -131,35 +135,37 @@ impl QueryReplies {
         &mut self,
         core: &mut RequestContext<'_>,
         ticket: u64,
-        hash: PlacementHash,
-        query: PaxosMessage<'_>,
+        message: &Message<'_>,
         all: bool,
     ) {
-        let (message, nodes, count) = (Message::Paxos(query), self.nodes, self.count);
-        let peers = core.cluster.as_ref().map(|cluster| &cluster.members.peers);
-        let mut states = [PeerState::Up; REPLICAS_MAX];
-        for (state, node) in states.iter_mut().zip(&nodes[..count]) {
-            *state = peers.map_or(PeerState::Down, |peers| peers.state(*node));
-        }
-        let all = all || states != [PeerState::Up; REPLICAS_MAX];
-        for (at, node) in nodes.into_iter().enumerate().take(count) {
+        let all = all || self.targets().iter().any(|it| it.state != PeerState::Up);
+        for at in 0..self.count {
             let is_needed =
                 all || !self.tracker.are_all_complete() || self.tracker.needs(at, self.queried);
             if self.queried >> at & 1 != 0 || !is_needed {
                 continue;
             }
             self.queried |= 1 << at;
-            let reply = match states[at] {
+            let Target { node, state } = self.targets[at];
+            let reply = match state {
                 PeerState::Down => Some(Reply::Got(Err(Failure::Closed))),
-                _ if core.replicas().is_me(node) => query_local_replica(core, ticket, &message),
-                _ => query_peer(core, node, ticket, hash, &message),
+                _ if core.replicas().is_me(node) => {
+                    query_local_replica(core, ticket, self.hash, message)
+                }
+                _ => query_peer(core, node, ticket, self.hash, message),
             };
-            reply.into_iter().for_each(|reply| self.add(node, reply));
+            if let Some(reply) = reply {
+                self.add(node, reply);
+            }
         }
     }
 
+    fn targets(&self) -> &[Target] {
+        &self.targets[..self.count]
+    }
+
     fn add(&mut self, node: NodeId, reply: Reply) {
-        let Some(position) = self.nodes[..self.count].iter().position(|it| *it == node) else {
+        let Some(position) = self.targets().iter().position(|it| it.node == node) else {
             return;
         };
         let vote = match reply {
@@ -218,104 +224,36 @@ impl QuorumQueries {
     pub(super) fn key_of(&self, ticket: u64) -> Option<KeyHash> {
         Some(self.pending.get(ticket)?.replies.hash.whole_key())
     }
-
-    /// Keeps a query that has been sent under a reserved ticket, unless it is decided already.
-    fn await_quorum(
-        &mut self,
-        core: &mut RequestContext<'_>,
-        ticket: u64,
-        query: QuorumQuery,
-    ) -> Option<QuorumQuery> {
-        if query.replies.is_decided() {
-            self.pending.free(ticket);
-            return Some(query);
-        }
-        let asked = (0..REPLICAS_MAX)
-            .filter(|at| query.replies.queried >> at & 1 == 1)
-            .map(|at| query.replies.nodes[at]);
-        core.set_hedged_deadline(Timer::Query(ticket), core.now(), asked);
-        self.pending.put_back(ticket, query);
-        None
-    }
-
-    /// Handles the reply of one replica. `node` is `None` for the local replica.
-    pub(super) fn on_reply(
-        &mut self,
-        core: &mut RequestContext<'_>,
-        ticket: u64,
-        node: Option<NodeId>,
-        reply: Reply,
-    ) -> Option<QuorumQuery> {
-        let query = self.pending.get_mut(ticket)?;
-        query.replies.add(node.or(core.replicas().me())?, reply);
-        if !query.replies.tracker.are_all_complete() && !query.replies.is_decided() {
-            query.widen(core, ticket);
-        }
-        self.finish_if_decided(ticket)
-    }
-
-    /// Asks the remaining replicas, because those that were asked are late.
-    pub(super) fn hedge(
-        &mut self,
-        core: &mut RequestContext<'_>,
-        ticket: u64,
-    ) -> Option<QuorumQuery> {
-        let query = self.pending.get_mut(ticket)?;
-        let queried_before = query.replies.queried;
-        query.widen(core, ticket);
-        if query.replies.queried != queried_before {
-            core.count_hedge();
-        }
-        self.finish_if_decided(ticket)
-    }
-
-    /// Finishes a query with the replies received so far.
-    pub(super) fn finish(&mut self, ticket: u64) -> Option<QuorumQuery> {
-        self.pending.remove(ticket)
-    }
-
-    fn finish_if_decided(&mut self, ticket: u64) -> Option<QuorumQuery> {
-        match self.pending.get(ticket)?.replies.is_decided() {
-            true => self.finish(ticket),
-            false => None,
-        }
-    }
 }
 
 impl QuorumQuery {
     /// Sends the query to the replicas that were left out. A prepare phase leaves none out.
     fn widen(&mut self, core: &mut RequestContext<'_>, ticket: u64) {
-        if let QueryPurpose::Write(request) = &self.purpose {
+        if let QueryPurpose::Write(request) = &self.purpose
+            && let Some(members) = core.replicas().members
+        {
+            for target in &mut self.replies.targets[..self.replies.count] {
+                target.state = members.peers.state(target.node);
+            }
             self.replies.send_version_query(core, ticket, request, true);
         }
     }
 }
 
 impl Coordinator {
-    /// Runs `work` on the quorum queries, and continues the request whose query it has finished.
-    #[inline]
-    pub(super) fn with_queries(
-        &mut self,
-        work: impl FnOnce(&mut QuorumQueries, &mut RequestContext<'_>) -> Option<QuorumQuery>,
-    ) {
-        let mut core = RequestContext::new(&mut self.shards, &mut self.cluster);
-        if let Some(query) = work(&mut self.queries, &mut core) {
-            self.on_query_finished(query);
-        }
-    }
-
     /// Asks a majority for the newest version of a write's keys, then assigns a higher version and sends the write.
     pub(super) fn query_newest_version(&mut self, request: WriteRequest) {
         let Some(mut replies) = QueryReplies::new(self.replicas(), request.hash, request.needed)
         else {
-            return self.reply(request.client, Reply::Written(Err(Failure::Closed)));
+            let failure = self.replicas().missing_local_replica();
+            return self.reply(request.client, Reply::Written(Err(failure)));
         };
-        let ticket = self.queries.pending.reserve();
-        replies.send_version_query(&mut self.context(), ticket, &request, false);
-        let purpose = QueryPurpose::Write(request);
-        self.with_queries(|it, core| {
-            it.await_quorum(core, ticket, QuorumQuery { replies, purpose })
-        });
+        if let Err(failure) = check_alive(replies.quorum, replies.targets()) {
+            return self.reply(request.client, Reply::Written(Err(failure)));
+        }
+        let (ticket, now) = (self.queries.pending.reserve(), self.now());
+        replies.send_version_query(&mut self.context().at(Some(now)), ticket, &request, false);
+        self.await_quorum(ticket, now, replies, QueryPurpose::Write(request));
     }
 
     /// Runs the Paxos prepare phase for `ballot`. The reply carries the newest row of the majority that promised.
@@ -337,15 +275,75 @@ impl Coordinator {
             ballot,
             only_adds_data,
         };
-        replies.send(&mut self.context(), ticket, hash, prepare, true);
-        let purpose = QueryPurpose::Prepare(reply_to);
-        self.with_queries(|it, core| {
-            it.await_quorum(core, ticket, QuorumQuery { replies, purpose })
-        });
+        replies.send(&mut self.context(), ticket, &Message::Paxos(prepare), true);
+        self.await_quorum(ticket, self.now(), replies, QueryPurpose::Prepare(reply_to));
     }
 
-    /// Passes the result of a finished query to the write or the Paxos round that waits for it.
-    fn on_query_finished(&mut self, QuorumQuery { replies, purpose }: QuorumQuery) {
+    /// Keeps a query that has been sent under a reserved ticket, or finishes it if it is decided already.
+    #[inline]
+    fn await_quorum(
+        &mut self,
+        ticket: u64,
+        now: Instant,
+        replies: QueryReplies,
+        purpose: QueryPurpose,
+    ) {
+        let is_decided = replies.is_decided();
+        if !is_decided {
+            let all = replies.targets().iter().enumerate();
+            let asked =
+                all.filter_map(|(at, it)| (replies.queried >> at & 1 == 1).then_some(it.node));
+            self.context()
+                .set_hedged_deadline(Timer::Query(ticket), now, asked);
+        }
+        self.queries
+            .pending
+            .put_back(ticket, QuorumQuery { replies, purpose });
+        if is_decided {
+            self.finish_query(ticket);
+        }
+    }
+
+    /// Handles the reply of one replica to a query. `node` is `None` for the local replica.
+    pub(super) fn on_query_reply(&mut self, ticket: u64, node: Option<NodeId>, reply: Reply) {
+        let node = node.or_else(|| self.replicas().me());
+        let Some((query, node)) = self.queries.pending.get_mut(ticket).zip(node) else {
+            return;
+        };
+        query.replies.add(node, reply);
+        if !query.replies.tracker.are_all_complete() && !query.replies.is_decided() {
+            query.widen(
+                &mut RequestContext::new(&mut self.shards, &mut self.cluster),
+                ticket,
+            );
+        }
+        if query.replies.is_decided() {
+            self.finish_query(ticket);
+        }
+    }
+
+    /// Sends a query to the remaining replicas, because those that were asked are late.
+    pub(super) fn hedge_query(&mut self, ticket: u64) {
+        let Some(query) = self.queries.pending.get_mut(ticket) else {
+            return;
+        };
+        let core = &mut RequestContext::new(&mut self.shards, &mut self.cluster);
+        let queried_before = query.replies.queried;
+        query.widen(core, ticket);
+        if query.replies.queried != queried_before {
+            core.count_hedge();
+        }
+        if query.replies.is_decided() {
+            self.finish_query(ticket);
+        }
+    }
+
+    /// Finishes a query with the replies received so far, and passes its result to the write or the Paxos round that
+    /// waits for it.
+    pub(super) fn finish_query(&mut self, ticket: u64) {
+        let Some(QuorumQuery { replies, purpose }) = self.queries.pending.remove(ticket) else {
+            return;
+        };
         let (alive, needed) = replies.tracker.complete_count();
         let failure = replies
             .refusal
@@ -378,22 +376,23 @@ impl Coordinator {
     }
 }
 
-/// Queries the local replica. Returns the reply if it is known at once.
+/// Queries the local replica. `hash` is that of the first key. Returns the reply if it is known at once.
 fn query_local_replica(
     core: &mut RequestContext<'_>,
     ticket: u64,
+    hash: PlacementHash,
     message: &Message<'_>,
 ) -> Option<Reply> {
     let (members, reply_to) = (&core.cluster.as_ref()?.members, ReplyTo::Query(ticket));
-    let is_bootstrapping = |key: &&[u8]| {
-        members.is_incomplete(
-            members.peers.partitioner().hash(key).slice(),
-            members.config.me,
-        )
-    };
+    let is_bootstrapping =
+        |hash: PlacementHash| members.is_incomplete(hash.slice(), members.config.me);
     match message {
         Message::Paxos(PaxosMessage::VersionQuery { horizon, keys }) => {
-            let bootstrapping = keys.iter().any(is_bootstrapping);
+            let mut others = keys
+                .iter()
+                .skip(1)
+                .map(|key| core.shards.partitioner().hash(key));
+            let bootstrapping = is_bootstrapping(hash) || others.any(is_bootstrapping);
             core.shards
                 .newest_version(keys, *horizon, bootstrapping, reply_to)
                 .map(Reply::VersionBound)
@@ -402,7 +401,7 @@ fn query_local_replica(
             key,
             ballot,
             only_adds_data,
-        }) if !is_bootstrapping(key) => {
+        }) if !is_bootstrapping(hash) => {
             let made = core
                 .shards
                 .promise(Box::from(*key), *ballot, *only_adds_data, reply_to);

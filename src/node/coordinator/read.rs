@@ -9,17 +9,19 @@
 //! (`Coordinator::read_from_other_replicas`). If the whole shard is closed or wiped, the local replica is treated like
 //! a bootstrapping one.
 
-use std::collections::VecDeque;
 use std::rc::Rc;
 
 use super::context::{RequestContext, Timer};
 use super::local_read::{LocalRead, is_stale};
 use super::replicas::Replicas;
+use super::small_key::SmallKey;
+use super::steps::Steps;
 use super::{Coordinator, Pending};
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{READS_WAITING_MAX, SMALL_REQUEST_BYTES_MAX};
 use crate::base::member::NodeId;
 use crate::base::record::{Entry, OwnedEntry, Row};
+use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::placement::Placement;
 use crate::cluster::quorum::{Quorum, Required, RequiredAcks};
@@ -33,6 +35,7 @@ use crate::node::shared::mesh::{CasRequest, CoreRequest, Failure, PromiseCheck, 
 use crate::store::Lookup;
 use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::{Message, RefusalReason};
+use crate::wire::small_list::SmallList;
 
 /// One in this many reads with R = 1 compares all replicas, so that stale replicas are found even if nothing else
 /// checks them. The same share of all reads does so while a replica is slow, because no other read reaches it.
@@ -44,7 +47,7 @@ pub(super) struct PendingRead {
     /// Holds the epoch watermark of the links back while the read is in flight.
     _placement: Rc<Placement>,
     client: ReplyTo,
-    key: Box<[u8]>,
+    key: SmallKey,
     pub hash: PlacementHash,
     options: ReadOptions,
     /// True if the local shard is open and has not been wiped.
@@ -129,15 +132,18 @@ impl PendingRead {
                 .apply(shard, &[row], self.promise_check, reply_to)
                 .is_ok()
         } else {
-            let message =
-                core.replicas()
-                    .write_message(node, vec![Row { key, entry }], self.promise_check);
+            let message = core.replicas().write_message(
+                node,
+                SmallList::One(Row { key, entry }),
+                self.promise_check,
+            );
             let request = RequestKind::ReadRepair.tag(ticket);
             core.send(node, Some(self.hash), request, &message).is_ok()
         };
         (!sent).then_some(read::Event::RepairFailed(node))
     }
 
+    #[inline]
     fn apply(
         &mut self,
         replicas: Replicas<'_>,
@@ -207,7 +213,7 @@ impl Coordinator {
             let started = self.get_without_local_store(client, key, hash, options);
             return started.err().map(Err);
         };
-        let is_local_only = self.can_read_locally(hash, options);
+        let is_local_only = self.cluster.is_none() || self.can_read_locally(hash, options);
         let shards = &mut self.shards;
         let got = is_local_only.then(|| {
             store.get(key, hash.whole_key(), |entry| {
@@ -348,14 +354,8 @@ impl Coordinator {
     }
 
     /// Starts the state machine that reads from the replicas. The entry is delivered to `client`.
-    fn start_read(
-        &mut self,
-        client: ReplyTo,
-        key: &[u8],
-        hash: PlacementHash,
-        read_request: ReadRequest,
-    ) {
-        let ReadOptions { needed, after } = read_request.options;
+    fn start_read(&mut self, client: ReplyTo, key: &[u8], hash: PlacementHash, read: ReadRequest) {
+        let ReadOptions { needed, after } = read.options;
         self.shards.observe(after);
         let Some(cluster) = &mut self.cluster else {
             return self.reply(client, Reply::Got(Err(Failure::Closed)));
@@ -384,7 +384,7 @@ impl Coordinator {
         let check_all = quorum.is_one() && is_sampled
             || may_check && cluster.rng.u32(..CHECK_ONE_IN) == 0
             || latencies.take_probe(now, targets, replies);
-        let mut actions = Vec::with_capacity(REPLICAS_MAX);
+        let mut steps = self.read_steps.take();
         let plan = read::ReadPlan {
             targets,
             needed: replies,
@@ -394,29 +394,31 @@ impl Coordinator {
             partial: bootstrapping,
             check_all,
         };
-        let state_machine = Read::with_quorum(&plan, quorum, &mut actions);
+        let state_machine = Read::with_quorum(&plan, quorum, &mut steps.actions);
 
         let ticket = self.pending.reserve();
-        let asked = actions.iter().filter_map(replica_read_by);
+        let asked = steps.actions.iter().filter_map(replica_read_by);
         self.context()
             .set_hedged_deadline(Timer::Request(ticket), now, asked);
-        let pending = Box::new(PendingRead {
+        let pending = Pending::Read(PendingRead {
             state_machine,
             _placement: placement,
             client,
             key: key.into(),
             hash,
-            options: read_request.options,
+            options: read.options,
             has_rows,
-            local_unreadable: read_request.local_unreadable,
+            local_unreadable: read.local_unreadable,
             promise_check: self.replicas().promise_check_for(needed),
             preempted_by: None,
             must_repeat: false,
             saw_bootstrapping: false,
-            repeats: read_request.repeats,
+            repeats: read.repeats,
             is_answered: false,
         });
-        self.run_read_actions(ticket, pending, actions);
+        self.pending.put_back(ticket, pending);
+        self.run_read_actions(ticket, &mut steps, Some(now));
+        self.read_steps.put_back(steps);
     }
 
     /// Handles a peer's response to a request of a read.
@@ -427,8 +429,8 @@ impl Coordinator {
         kind: RequestKind,
         response: PeerResponse,
     ) {
-        if let (PeerResponse::Refused(RefusalReason::Partial), Some(Pending::Read(pending))) =
-            (&response, self.pending.get_mut(ticket))
+        if let PeerResponse::Refused(RefusalReason::Partial) = response
+            && let Some(Pending::Read(pending)) = self.pending.get_mut(ticket)
         {
             pending.saw_bootstrapping = true;
         }
@@ -446,112 +448,117 @@ impl Coordinator {
 
     /// Passes an event to the state machine of a read, and executes the resulting actions.
     pub(super) fn on_read_event(&mut self, ticket: u64, event: read::Event) {
-        let is_read = matches!(self.pending.get_mut(ticket), Some(Pending::Read(_)));
-        let Some(Pending::Read(mut pending)) = is_read.then(|| self.pending.take(ticket)).flatten()
-        else {
+        let Some(Pending::Read(pending)) = self.pending.get_mut(ticket) else {
             return;
         };
-        let (mut actions, is_hedge) = (Vec::new(), matches!(event, read::Event::Hedge));
-        pending.apply(self.replicas(), event, &mut actions);
-        if is_hedge && actions.iter().any(|it| replica_read_by(it).is_some()) {
-            self.context().count_hedge();
+        let mut core = RequestContext::new(&mut self.shards, &mut self.cluster);
+        let (mut steps, is_hedge) = (self.read_steps.take(), matches!(event, read::Event::Hedge));
+        pending.apply(core.replicas(), event, &mut steps.actions);
+        if is_hedge && steps.actions.iter().any(|it| replica_read_by(it).is_some()) {
+            core.count_hedge();
         }
-        self.run_read_actions(ticket, pending, actions);
+        self.run_read_actions(ticket, &mut steps, None);
+        self.read_steps.put_back(steps);
     }
 
     /// Executes the actions of a read's state machine, and feeds back the events that they cause immediately.
     fn run_read_actions(
         &mut self,
         ticket: u64,
-        mut pending: Box<PendingRead>,
-        first: Vec<read::Action>,
+        steps: &mut Steps<read::Action, read::Event>,
+        now: Option<Instant>,
     ) {
-        let mut actions = VecDeque::from(first);
-        let mut events = Vec::new();
-        loop {
-            if let Some(by) = pending.preempted_by.filter(|_| !pending.is_answered) {
-                self.pending.free(ticket);
-                return self.on_read_preempted(*pending, by);
+        while let Some(Pending::Read(pending)) = self.pending.get_mut(ticket) {
+            let core = &mut RequestContext::new(&mut self.shards, &mut self.cluster).at(now);
+            let action = steps.next(|event, out| pending.apply(core.replicas(), event, out));
+            if let Some(by) = pending.preempted_by
+                && !pending.is_answered
+            {
+                return self.on_read_preempted(ticket, by);
             }
-            let Some(action) = actions.pop_front() else {
-                break;
-            };
-            match action {
+            let Some(action) = action else { return };
+            let event = match action {
                 read::Action::Full(node) | read::Action::Digest(node)
-                    if self.replicas().is_me(node) =>
+                    if core.replicas().is_me(node) =>
                 {
-                    let got = self.shards.fetch(
+                    let got = core.shards.fetch(
                         &pending.key,
                         pending.hash,
                         pending.promise_check,
                         ReplyTo::Request(ticket),
                     );
-                    events.extend(got.map(|got| pending.local_event(node, got)));
+                    got.map(|got| pending.local_event(node, got))
                 }
-                read::Action::Full(node) => events.extend(pending.read_from_peer(
-                    &mut self.context(),
-                    node,
-                    ticket,
-                    RequestKind::FullRow,
-                )),
-                read::Action::Digest(node) => events.extend(pending.read_from_peer(
-                    &mut self.context(),
-                    node,
-                    ticket,
-                    RequestKind::Digest,
-                )),
-                read::Action::Repair(node) => {
-                    events.extend(pending.send_repair(&mut self.context(), node, ticket))
+                read::Action::Full(node) => {
+                    pending.read_from_peer(core, node, ticket, RequestKind::FullRow)
                 }
+                read::Action::Digest(node) => {
+                    pending.read_from_peer(core, node, ticket, RequestKind::Digest)
+                }
+                read::Action::Repair(node) => pending.send_repair(core, node, ticket),
                 read::Action::Answer(read::Outcome::Unavailable { .. })
-                    if pending.saw_bootstrapping && self.replicas().has_just_started() =>
+                    if pending.saw_bootstrapping && core.replicas().has_just_started() =>
                 {
-                    self.pending.free(ticket);
-                    return self
-                        .retry_later(move |coordinator| coordinator.restart_read(&pending, 0));
+                    if let Some(Pending::Read(pending)) = self.pending.remove(ticket) {
+                        self.retry_later(move |coordinator| coordinator.restart_read(&pending, 0));
+                    }
+                    return;
                 }
-                read::Action::Answer(outcome) => self.answer_read(&mut pending, outcome),
-                read::Action::Finished => return self.pending.free(ticket),
-            }
-            if actions.is_empty() && !events.is_empty() {
-                let mut next = Vec::new();
-                for event in events.drain(..) {
-                    pending.apply(self.replicas(), event, &mut next);
+                read::Action::Answer(outcome) => {
+                    self.answer_read(ticket, outcome);
+                    None
                 }
-                actions.extend(next);
+                read::Action::Finished => return self.pending.discard(ticket),
+            };
+            if let Some(event) = event {
+                steps.events.push(event);
             }
         }
-        self.pending.put_back(ticket, Pending::Read(pending));
     }
 
     /// Passes the outcome of a read to its client. The read may continue afterwards, for read repair.
-    fn answer_read(&mut self, pending: &mut PendingRead, outcome: read::Outcome) {
+    fn answer_read(&mut self, ticket: u64, outcome: read::Outcome) {
+        let Some(Pending::Read(pending)) = self.pending.get_mut(ticket) else {
+            return;
+        };
         pending.is_answered = true;
-        let mut found = client_result(outcome, pending.state_machine.newest());
+        let mut found = client_result(outcome, &mut pending.state_machine);
         if pending.local_unreadable && !matches!(found, Ok(Some(_))) {
             found = Err(Failure::Unreadable);
         }
         if let Ok(Some(entry)) = &found {
             self.shards.observe(entry.version);
         }
-        let shard = pending.hash.shard(self.shards.owners.shards());
-        match found.map_err(|why| self.add_failure_detail(why, shard)) {
-            Ok(row) if pending.promise_check == PromiseCheck::Enforce => {
-                self.answer_majority_read(pending.client, &pending.key, row)
+        let (client, hash) = (pending.client, pending.hash);
+        match found {
+            // Only a row with metadata can have an intent.
+            Ok(Some(row))
+                if row.version.has_meta() && pending.promise_check == PromiseCheck::Enforce =>
+            {
+                let key = SmallKey::from(&*pending.key);
+                self.answer_majority_read(client, &key, Some(row))
             }
-            found => self.reply(pending.client, Reply::Got(found)),
+            Ok(row) => self.reply(client, Reply::Got(Ok(row))),
+            Err(why) => {
+                let why = self.add_failure_detail(why, hash.shard(self.shards.owners.shards()));
+                self.reply(client, Reply::Got(Err(why)))
+            }
         }
     }
 
     /// Handles a read that was preempted by a promise: repeats it, or passes it to the key's proposer.
-    fn on_read_preempted(&mut self, pending: PendingRead, by: Version) {
+    #[cold]
+    fn on_read_preempted(&mut self, ticket: u64, by: Version) {
+        let Some(Pending::Read(pending)) = self.pending.remove(ticket) else {
+            return;
+        };
         let client = pending.client;
         match client {
             _ if pending.must_repeat => self.restart_read(&pending, pending.repeats + 1),
             ReplyTo::Cas(_) => self.reply(client, Reply::Got(Err(Failure::Preempted(by)))),
             _ => self.start_cas(
                 client,
-                CasRequest::read(pending.key, self.replicas().replication_factor()),
+                CasRequest::read(pending.key[..].into(), self.replicas().replication_factor()),
             ),
         }
     }
@@ -612,12 +619,9 @@ fn event_of(node: NodeId, kind: RequestKind, response: PeerResponse) -> read::Ev
 }
 
 /// Converts the state machine's outcome into the result for the client.
-fn client_result(
-    outcome: read::Outcome,
-    newest: Option<&OwnedEntry>,
-) -> Result<Option<OwnedEntry>, Failure> {
+fn client_result(outcome: read::Outcome, read: &mut Read) -> Result<Option<OwnedEntry>, Failure> {
     match outcome {
-        read::Outcome::Found => Ok(newest.cloned()),
+        read::Outcome::Found => Ok(read.take_answer()),
         read::Outcome::Unavailable { alive, needed } => Err(Failure::Unavailable { alive, needed }),
         read::Outcome::TimedOut { answered, needed } => Err(Failure::TimedOut { answered, needed }),
         read::Outcome::Stale => Err(Failure::Stale),

@@ -8,13 +8,14 @@ use crate::base::limits::STANDALONE_TIMEOUT;
 use crate::base::member::NodeId;
 use crate::base::record::Row;
 use crate::cluster::placement::Placement;
-use crate::cluster::quorum::{Required, RequiredAcks, mask_of};
+use crate::cluster::quorum::{Quorum, Required, RequiredAcks, mask_of};
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::node::peer::membership::Membership;
 use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::mesh::{Failure, PromiseCheck};
 use crate::wire::protocol::Message;
 use crate::wire::protocol::paxos::PaxosMessage;
+use crate::wire::small_list::SmallList;
 
 /// A read-only view of the placement and the state of replicas.
 #[derive(Clone, Copy)]
@@ -110,6 +111,12 @@ impl Replicas<'_> {
         }
     }
 
+    /// The failure of a request that finds no replica in this node's zone.
+    pub(super) fn missing_local_replica(self) -> Failure {
+        self.members
+            .map_or(Failure::Closed, Membership::missing_local_replica)
+    }
+
     /// The acknowledgements that a Paxos round needs: a majority, or `count` if that is more.
     pub(super) fn at_least_majority(self, count: u16) -> RequiredAcks {
         let RequiredAcks { count: least, of } = RequiredAcks::majority(self.replication_factor());
@@ -135,10 +142,7 @@ impl Replicas<'_> {
             .placement
             .quorum_through(members.config.me, slice, targets, needed)
             .ok_or_else(|| members.missing_local_replica())?;
-        match quorum.progress(mask_of(targets, |it| it.state != PeerState::Down)) {
-            (alive, needed) if alive < needed => Err(Failure::NotApplied { alive, needed }),
-            _ => Ok(()),
-        }
+        check_alive(quorum, targets)
     }
 
     /// True if a write with this quorum gets its version only after other replicas have reported their newest one.
@@ -147,15 +151,25 @@ impl Replicas<'_> {
     }
 
     /// Builds the write message for a replica. Peers before 0.5.0 have no Paxos state, so they get a plain `Write`.
+    #[inline]
     pub(super) fn write_message(
         self,
         node: NodeId,
-        rows: Vec<Row<'_>>,
+        rows: SmallList<Row<'_>>,
         promise_check: PromiseCheck,
     ) -> Message<'_> {
         match promise_check == PromiseCheck::Ignore || self.is_legacy_peer(node) {
             true => Message::Write { rows },
             false => Message::Paxos(PaxosMessage::Accept { rows }),
         }
+    }
+}
+
+/// Fails with `Failure::NotApplied` if too few of the targets are reachable for their quorum.
+#[inline]
+pub(super) fn check_alive(quorum: Quorum, targets: &[Target]) -> Result<(), Failure> {
+    match quorum.progress(mask_of(targets, |it| it.state != PeerState::Down)) {
+        (alive, needed) if alive < needed => Err(Failure::NotApplied { alive, needed }),
+        _ => Ok(()),
     }
 }

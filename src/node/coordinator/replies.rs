@@ -168,9 +168,7 @@ impl Coordinator {
             (ReplyTo::ReadRepair(ticket), Reply::Applied(outcome)) => {
                 self.on_local_repair(ticket, outcome)
             }
-            (ReplyTo::Query(ticket), reply) => {
-                self.with_queries(|queries, core| queries.on_reply(core, ticket, None, reply))
-            }
+            (ReplyTo::Query(ticket), reply) => self.on_query_reply(ticket, None, reply),
             (ReplyTo::Split(ticket), reply) => self.on_split_reply(ticket, &reply),
             (ReplyTo::Discard, _) => {}
             (ReplyTo::Gather(ticket), reply) => {
@@ -304,9 +302,9 @@ impl Coordinator {
             RequestKind::Top => self.with_admin(|admin, core| {
                 admin.top.on_member_response(core, ticket, node, &response)
             }),
-            RequestKind::QuorumQuery => self.with_queries(|queries, core| {
-                queries.on_reply(core, ticket, Some(node), quorum_query::reply_of(response))
-            }),
+            RequestKind::QuorumQuery => {
+                self.on_query_reply(ticket, Some(node), quorum_query::reply_of(response))
+            }
             RequestKind::Cas => {
                 self.with_cas(|cas, core| cas.on_forwarded_response(core, ticket, response))
             }

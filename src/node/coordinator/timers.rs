@@ -80,9 +80,7 @@ impl Coordinator {
             .and_then(|cluster| pop_due(&mut cluster.hedges, now))
         {
             match timer {
-                Timer::Query(ticket) => {
-                    self.with_queries(|queries, core| queries.hedge(core, ticket))
-                }
+                Timer::Query(ticket) => self.hedge_query(ticket),
                 Timer::Request(ticket) => self.on_read_event(ticket, read::Event::Hedge),
                 Timer::ForwardedCas(_) | Timer::Scan(_) => {}
             }
@@ -98,7 +96,7 @@ impl Coordinator {
                     Some(Pending::Read(_)) => self.on_read_event(ticket, read::Event::Deadline),
                     _ => {}
                 },
-                Timer::Query(ticket) => self.with_queries(|queries, _| queries.finish(ticket)),
+                Timer::Query(ticket) => self.finish_query(ticket),
                 Timer::ForwardedCas(ticket) => self.with_cas(|cas, core| {
                     cas.on_forwarded_response(core, ticket, PeerResponse::Lost)
                 }),

@@ -22,10 +22,10 @@
 //! Invariants: all actions of the state machine are executed before it gets the next event, and an event for a freed
 //! ticket is ignored.
 
-use std::collections::VecDeque;
 use std::rc::Rc;
 
 use super::context::{RequestContext, Timer};
+use super::steps::Steps;
 use super::{Coordinator, Pending};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
@@ -33,6 +33,7 @@ use crate::base::hash::KeyHash;
 use crate::base::hash::partitioner::{Partitioner, PlacementHash};
 use crate::base::member::NodeId;
 use crate::base::record::{OwnedRow, Row};
+use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::placement::Placement;
 use crate::cluster::quorum::Required;
@@ -46,6 +47,7 @@ use crate::node::shared::counters::WriteKind;
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
 use crate::node::shared::mesh::{CoreRequest, Failure, FreeSpace, Reply};
 use crate::wire::protocol::RefusalReason;
+use crate::wire::small_list::SmallList;
 
 /// A write of rows that share one set of replicas and one shard of this core.
 #[derive(Clone)]
@@ -113,7 +115,7 @@ impl PendingWrite {
         node: NodeId,
         ticket: u64,
     ) -> Result<(), write::Refusal> {
-        let rows: Vec<Row<'_>> = self.request.rows.iter().map(OwnedRow::as_row).collect();
+        let rows = SmallList::map_of(&self.request.rows, OwnedRow::as_row);
         let promise_check = core.replicas().promise_check_for(self.request.needed);
         if core.replicas().is_me(node) {
             let reply_to = ReplyTo::Request(ticket);
@@ -171,17 +173,25 @@ impl Coordinator {
         written: WriteKind,
         request_id: RequestId,
     ) -> Result<(), Failure> {
-        let shard = self
-            .shards
-            .partitioner()
-            .hash(row.key)
-            .shard(self.shards.owners.shards());
-
+        let hash = self.shards.partitioner().hash(row.key);
+        let shard = hash.shard(self.shards.owners.shards());
         let reply_to = ReplyTo::WritingClient {
             request_id,
             written,
         };
-        self.route_write(shard, needed, &mut [row], reply_to)
+        if self.cluster.is_none() || !self.shards.owns(shard) {
+            return self.route_write(shard, needed, &mut [row], reply_to);
+        }
+        // `route_write` would hash the key again.
+        self.coordinate_write(WriteRequest {
+            client: reply_to,
+            rows: vec![OwnedRow::of(&row)],
+            hash,
+            shard,
+            needed,
+            epoch: self.replicas().epoch(),
+        });
+        Ok(())
     }
 
     /// Routes rows of one shard to the core that owns it, where they are written with one common version. On a
@@ -229,12 +239,7 @@ impl Coordinator {
     /// Coordinates a write on the core that owns its shard: assigns the version, if necessary after a quorum query, and
     /// starts the write. The reply to its client carries the version.
     pub(super) fn coordinate_write(&mut self, request: WriteRequest) {
-        let WriteRequest {
-            client,
-            hash,
-            needed,
-            ..
-        } = request;
+        let WriteRequest { client, needed, .. } = request;
         if self.cluster.is_none() {
             if self.cas.must_hold_write(request.keys()) {
                 self.cas.hold_write(request);
@@ -251,10 +256,7 @@ impl Coordinator {
             let version = self.shards.next_version();
             return self.start_replication(request, version, self.replicas().me());
         }
-        match self.replicas().check_quorum_alive(hash, needed) {
-            Ok(()) => self.query_newest_version(request),
-            Err(failure) => self.reply(client, Reply::Written(Err(failure))),
-        }
+        self.query_newest_version(request);
     }
 
     /// Starts to replicate a write under a version that is already chosen, and replies to its client with the outcome.
@@ -272,24 +274,23 @@ impl Coordinator {
         );
         let mut targets = [NO_TARGET; REPLICAS_MAX];
         let targets = self.replicas().targets(request.hash, &mut targets);
-        let mut actions = Vec::with_capacity(REPLICAS_MAX);
         let Some((placement, me)) = self.replicas().placement().zip(self.replicas().me()) else {
             return self.reply(request.client, Reply::Written(Err(Failure::Closed)));
         };
         let slice = request.hash.slice();
         let Some(quorum) = placement.write_quorum_through(me, slice, targets, request.needed)
         else {
-            let cluster = self.cluster.as_ref();
-            let failure = cluster.map_or(Failure::Closed, |it| it.members.missing_local_replica());
+            let failure = self.replicas().missing_local_replica();
             return self.reply(request.client, Reply::Written(Err(failure)));
         };
-        let mut state_machine = Write::with_quorum(targets, quorum, None, &mut actions);
+        let mut steps = self.write_steps.take();
+        let mut state_machine = Write::with_quorum(targets, quorum, None, &mut steps.actions);
         for node in client_nodes {
             state_machine.await_replica(node);
         }
-        let ticket = self.pending.reserve();
-        self.context().set_deadline(Timer::Request(ticket));
-        let pending = Box::new(PendingWrite {
+        let (ticket, now) = (self.pending.reserve(), Some(self.now()));
+        self.context().at(now).set_deadline(Timer::Request(ticket));
+        let pending = Pending::Write(PendingWrite {
             state_machine,
             version,
             _placement: placement,
@@ -298,20 +299,22 @@ impl Coordinator {
             deferred_hints: matches!(request.client, ReplyTo::Cas(_)).then(Vec::new),
             request,
         });
-        self.run_write_actions(ticket, pending, actions);
+        self.pending.put_back(ticket, pending);
+        self.run_write_actions(ticket, &mut steps, now);
+        self.write_steps.put_back(steps);
     }
 
     /// Passes an event to the state machine of a write, and executes the resulting actions.
     pub(super) fn on_write_event(&mut self, ticket: u64, event: write::Event) {
-        let is_write = matches!(self.pending.get_mut(ticket), Some(Pending::Write(_)));
-        let Some(Pending::Write(mut pending)) =
-            is_write.then(|| self.pending.take(ticket)).flatten()
-        else {
+        let Some(Pending::Write(pending)) = self.pending.get_mut(ticket) else {
             return;
         };
-        let mut actions = Vec::new();
-        pending.state_machine.on(event, &mut actions);
-        self.run_write_actions(ticket, pending, actions);
+        let mut steps = self.write_steps.take();
+        pending.state_machine.on(event, &mut steps.actions);
+        if !steps.actions.is_empty() {
+            self.run_write_actions(ticket, &mut steps, None);
+        }
+        self.write_steps.put_back(steps);
     }
 
     /// Handles the local replica's result for a write.
@@ -337,47 +340,41 @@ impl Coordinator {
     fn run_write_actions(
         &mut self,
         ticket: u64,
-        mut pending: Box<PendingWrite>,
-        first: Vec<write::Action>,
+        steps: &mut Steps<write::Action, write::Event>,
+        now: Option<Instant>,
     ) {
-        let mut actions = VecDeque::from(first);
-        let mut events = Vec::new();
-        while let Some(action) = actions.pop_front() {
+        while let Some(Pending::Write(pending)) = self.pending.get_mut(ticket)
+            && let Some(action) = steps.next(|event, out| pending.state_machine.on(event, out))
+        {
+            let core = &mut RequestContext::new(&mut self.shards, &mut self.cluster).at(now);
             match action {
-                write::Action::Send(node) => {
-                    match pending.send(&mut self.context(), node, ticket) {
-                        Ok(()) => {}
-                        // The local replica is sent the write first, so no replica has it yet. If the others stored it
-                        // now, reads through this node would miss a write that it has acknowledged.
-                        Err(write::Refusal::Busy) if self.replicas().is_me(node) => {
-                            self.reply(pending.request.client, Reply::Written(Err(Failure::Busy)));
-                            return self.pending.free(ticket);
-                        }
-                        // The state machine gets the event only after all its actions have been executed.
-                        Err(refusal) => events.push(write::Event::Refused(node, refusal)),
+                write::Action::Send(node) => match pending.send(core, node, ticket) {
+                    Ok(()) => {}
+                    // The local replica is sent the write first, so no replica has it yet. If the others stored it
+                    // now, reads through this node would miss a write that it has acknowledged.
+                    Err(write::Refusal::Busy) if core.replicas().is_me(node) => {
+                        let client = pending.request.client;
+                        self.reply(client, Reply::Written(Err(Failure::Busy)));
+                        return self.pending.discard(ticket);
                     }
-                }
+                    Err(refusal) => steps.events.push(write::Event::Refused(node, refusal)),
+                },
                 write::Action::Hint(node) => match &mut pending.deferred_hints {
                     Some(nodes) => nodes.push(node),
-                    None => pending.store_hint(&mut self.context(), node),
+                    None => pending.store_hint(core, node),
                 },
-                write::Action::Answer(outcome) => self.answer_write(&mut pending, outcome),
-                write::Action::Finished => return self.pending.free(ticket),
-            }
-            if actions.is_empty() && !events.is_empty() {
-                let mut next = Vec::new();
-                for event in events.drain(..) {
-                    pending.state_machine.on(event, &mut next);
-                }
-                actions.extend(next);
+                write::Action::Answer(outcome) => self.answer_write(ticket, outcome),
+                write::Action::Finished => return self.pending.discard(ticket),
             }
         }
-        self.pending.put_back(ticket, Pending::Write(pending));
     }
 
     /// Replies to the client. A plain write that has no majority without preempted replicas goes to the key's proposer
     /// instead.
-    fn answer_write(&mut self, pending: &mut PendingWrite, outcome: write::Outcome) {
+    fn answer_write(&mut self, ticket: u64, outcome: write::Outcome) {
+        let Some(Pending::Write(pending)) = self.pending.get_mut(ticket) else {
+            return;
+        };
         let WriteRequest { client, shard, .. } = pending.request;
         let outcome = match outcome {
             write::Outcome::Stored { .. }
@@ -388,19 +385,21 @@ impl Coordinator {
             {
                 match client {
                     ReplyTo::Cas(_) => Err(Failure::Preempted(pending.promised)),
-                    _ => return self.resolve_preempted_write(pending.request.clone()),
+                    _ => {
+                        let request = pending.request.clone();
+                        return self.resolve_preempted_write(request);
+                    }
                 }
             }
-            _ => client_result(outcome, pending.version, &pending.state_machine)
-                .map_err(|why| self.add_failure_detail(why, shard)),
+            _ => client_result(outcome, pending.version, &pending.state_machine),
         };
-        for node in pending
-            .deferred_hints
-            .take_if(|_| outcome.is_ok())
-            .unwrap_or_default()
-        {
-            pending.store_hint(&mut self.context(), node);
+        if let Some(nodes) = pending.deferred_hints.take_if(|_| outcome.is_ok()) {
+            let core = &mut RequestContext::new(&mut self.shards, &mut self.cluster);
+            for node in nodes {
+                pending.store_hint(core, node);
+            }
         }
+        let outcome = outcome.map_err(|why| self.add_failure_detail(why, shard));
         self.reply(client, Reply::Written(outcome));
     }
 }

@@ -145,15 +145,18 @@ impl EventLoop<'_> {
 
     /// Sends the queued replies and requests to other members, with one write per link.
     pub(super) fn send_to_peers(&mut self) {
-        let mut replies = std::mem::take(&mut self.coordinator.peer_replies);
+        let replies = &mut self.coordinator.peer_replies;
         let mut touched: Vec<Token> = Vec::new();
-        for (request_id, digest, reply) in replies.drain(..) {
-            if let Some(link) = self.inbound_links.get_mut(&request_id.token) {
-                link.deliver(request_id.id, &reply, digest);
-                touched.push(request_id.token);
+        for run in replies.chunk_by(|a, b| a.0.token == b.0.token) {
+            let token = run[0].0.token;
+            if let Some(link) = self.inbound_links.get_mut(&token) {
+                for (request_id, digest, reply) in run {
+                    link.deliver(request_id.id, reply, *digest);
+                }
+                touched.push(token);
             }
         }
-        self.coordinator.peer_replies = replies;
+        replies.clear();
         touched.sort_unstable();
         touched.dedup();
         for token in touched {
@@ -216,9 +219,9 @@ impl EventLoop<'_> {
         let ClusterState {
             members, repair, ..
         } = &mut **cluster;
-        repair.poll_anti_entropy(shards, members);
-        repair.poll_range_repair(shards, members);
-        repair.poll_shard_rebuild(shards, members);
+        repair.poll_anti_entropy(shards, members, self.now);
+        repair.poll_range_repair(shards, members, self.now);
+        repair.poll_shard_rebuild(shards, members, self.now);
         let is_due = members.peers.wake_at() <= self.now;
         if is_due {
             members.tick(&mut self.net);

@@ -96,19 +96,18 @@ impl SmallFile {
         rt: &Rt,
         bytes: impl FnOnce() -> Vec<u8>,
     ) -> Result<(), String> {
-        let now = rt.now();
         let mut write = self.write.borrow_mut();
         match &*write {
             WriteState::InFlight => return Ok(()),
             WriteState::Failed(_) => {
-                self.due = Some(now + RETRY_DELAY);
+                self.due = Some(rt.now() + RETRY_DELAY);
                 let WriteState::Failed(why) = std::mem::replace(&mut *write, WriteState::Idle)
                 else {
                     return Ok(());
                 };
                 return Err(format!("{} cannot be written: {why}", self.path.display()));
             }
-            WriteState::Idle if self.due.is_none_or(|due| due > now) => return Ok(()),
+            WriteState::Idle if self.due.is_none_or(|due| due > rt.now()) => return Ok(()),
             WriteState::Idle => {}
         }
         self.due = None;

@@ -154,8 +154,12 @@ impl AntiEntropyDriver {
 
 impl ReplicaRepair {
     /// Advances anti-entropy if a timer is due or a request has timed out.
-    pub(crate) fn poll_anti_entropy(&mut self, shards: &Shards, members: &mut Membership) {
-        let now = shards.rt.now();
+    pub(crate) fn poll_anti_entropy(
+        &mut self,
+        shards: &Shards,
+        members: &mut Membership,
+        now: Instant,
+    ) {
         let due = self
             .anti_entropy
             .as_ref()

@@ -140,8 +140,12 @@ impl RangeRepair {
 
 impl ReplicaRepair {
     /// Starts the repair of the next gap if that is due, or suspends a repair whose request has timed out.
-    pub(crate) fn poll_range_repair(&mut self, shards: &Shards, members: &mut Membership) {
-        let now = shards.rt.now();
+    pub(crate) fn poll_range_repair(
+        &mut self,
+        shards: &Shards,
+        members: &mut Membership,
+        now: Instant,
+    ) {
         if self.range_repair.due > now {
             return;
         }

@@ -100,8 +100,12 @@ impl ShardRebuild {
 
 impl ReplicaRepair {
     /// Takes the next step for the next closed shard, if one is due.
-    pub(crate) fn poll_shard_rebuild(&mut self, shards: &Shards, members: &mut Membership) {
-        let now = shards.rt.now();
+    pub(crate) fn poll_shard_rebuild(
+        &mut self,
+        shards: &Shards,
+        members: &mut Membership,
+        now: Instant,
+    ) {
         if self.shard_rebuild.due > now {
             return;
         }

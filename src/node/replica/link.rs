@@ -11,7 +11,7 @@ use std::io;
 
 use super::requests::with_message;
 use crate::base::hash::partitioner::Partitioner;
-use crate::base::limits::PEER_UNSENT_BYTES_MAX;
+use crate::base::limits::{FRAME_BODY_BYTES_MAX, PEER_UNSENT_BYTES_MAX};
 use crate::base::time::Instant;
 use crate::cluster::failure_detector::PONGS_TO_RETURN_FLAPPING;
 use crate::node::peer::membership::Membership;
@@ -54,10 +54,12 @@ impl LinkContext<'_> {
     fn serve_watch(
         &mut self,
         request_id: PeerRequestId,
-        message: WatchMessage<'_>,
+        message: &WatchMessage<'_>,
     ) -> Result<(), RefusalReason> {
         let kind = match message {
-            WatchMessage::FeedRequest(request) => return self.read_changes(request_id, request),
+            WatchMessage::FeedRequest(request) => {
+                return self.read_changes(request_id, request.clone());
+            }
             WatchMessage::StatusRequest => StatusKind::Node,
             WatchMessage::TopRequest => StatusKind::Top,
             _ => return Err(RefusalReason::Unsupported),
@@ -127,15 +129,16 @@ pub(super) struct ReplyWriter<'a> {
 
 impl ReplyWriter<'_> {
     /// Appends the reply. A peer that would misread it gets a refusal instead.
+    #[inline]
     pub(super) fn send(&mut self, message: &Message<'_>) {
-        let refused = Message::Refused {
+        const REFUSED: &Message<'_> = &Message::Refused {
             why: RefusalReason::Unreadable,
         };
         let is_misread = message.is_too_new_for(self.protocol_version);
         frame::put(
             self.out,
             self.request_id.id,
-            if is_misread { &refused } else { message },
+            if is_misread { REFUSED } else { message },
         );
     }
 }
@@ -301,18 +304,22 @@ impl InboundLink {
     ) -> Result<usize, LinkClosed> {
         let broken =
             |broken| LinkClosed::ProtocolError(format!("it sent an invalid frame: {broken:?}"));
-        let mut used = 0;
+        let (mut used, now) = (0, context.shards.rt.now());
         loop {
-            let next = match self.is_authenticated {
-                true => frame::next(&bytes[used..]),
-                false => frame::next_unauthenticated(&bytes[used..]),
+            let body_bytes_max = match self.is_authenticated {
+                true => FRAME_BODY_BYTES_MAX,
+                false => frame::UNAUTHENTICATED_BODY_BYTES_MAX,
             };
-            let Some((frame, count)) = next.map_err(broken)? else {
+            let Some(frame) = frame::next_raw(&bytes[used..], body_bytes_max).map_err(broken)?
+            else {
                 return Ok(used);
             };
-            used += count;
-            self.last_frame_at = context.shards.rt.now();
-            self.serve(context, frame.id, frame.message)?;
+            let Ok(message) = &frame.message() else {
+                return Err(broken(frame.error()));
+            };
+            used += frame.len();
+            self.last_frame_at = now;
+            self.serve(context, frame.id, message)?;
         }
     }
 
@@ -320,9 +327,9 @@ impl InboundLink {
         &mut self,
         context: &mut LinkContext<'_>,
         id: u64,
-        message: Message<'_>,
+        message: &Message<'_>,
     ) -> Result<(), LinkClosed> {
-        if let Message::Proof { mac } = &message {
+        if let Message::Proof { mac } = message {
             let secret = context
                 .members
                 .config
@@ -362,9 +369,9 @@ impl InboundLink {
         &mut self,
         context: &mut LinkContext<'_>,
         id: u64,
-        message: Message<'_>,
+        message: &Message<'_>,
     ) -> Result<(), RefusalReason> {
-        match message {
+        match *message {
             Message::Epoch(EpochMessage::Watermark { oldest, newest }) => {
                 self.watermark = Watermark { oldest, newest };
                 return Ok(());
@@ -406,14 +413,12 @@ impl InboundLink {
         match message {
             _ if reads && !peer_has_reported => Err(RefusalReason::Partial),
             _ if context.is_stopping => Err(RefusalReason::Closed),
-            Message::Write { rows } => {
-                context.write(writer.request_id, &rows, PromiseCheck::Ignore)
-            }
+            Message::Write { rows } => context.write(writer.request_id, rows, PromiseCheck::Ignore),
             Message::Read { key, digest_only } => {
-                context.read(writer, key, digest_only, PromiseCheck::Ignore)
+                context.read(writer, key, *digest_only, PromiseCheck::Ignore)
             }
-            Message::Scan(scan) => context.scan(writer.request_id, scan),
-            Message::Compare(compare) => context.compare(writer.request_id, compare),
+            Message::Scan(scan) => context.scan(writer.request_id, scan.clone()),
+            Message::Compare(compare) => context.compare(writer.request_id, compare.clone()),
             Message::Watch(message) => context.serve_watch(writer.request_id, message),
             Message::Paxos(paxos) => context.serve_paxos(writer, paxos, peer_has_reported),
             _ => Err(RefusalReason::Unsupported),

@@ -37,7 +37,13 @@ impl LinkContext<'_> {
         rows: &[Row<'_>],
         promise_check: PromiseCheck,
     ) -> Result<(), RefusalReason> {
-        let shards = self.shards.owners.shards();
+        let (shards, reply_to) = (self.shards.owners.shards(), ReplyTo::Peer(request_id));
+        if let [row] = rows
+            && !bugs::is_active(Bug::ReplicaAssignsVersion)
+        {
+            let shard = self.shards.partitioner().hash(row.key).shard(shards);
+            return Ok(self.shards.apply(shard, rows, promise_check, reply_to)?);
+        }
         let mut rows: Vec<(u16, Row<'_>)> = rows
             .iter()
             .map(|row| (self.shards.partitioner().hash(row.key).shard(shards), *row))
@@ -48,9 +54,7 @@ impl LinkContext<'_> {
             }
         }
         keep_newest_per_key(&mut rows);
-        let sent = self
-            .shards
-            .apply_all(&rows, promise_check, ReplyTo::Peer(request_id));
+        let sent = self.shards.apply_all(&rows, promise_check, reply_to);
         sent.map_err(RefusalReason::from)
     }
 
@@ -112,19 +116,19 @@ impl LinkContext<'_> {
     pub(super) fn serve_paxos(
         &mut self,
         writer: &mut ReplyWriter<'_>,
-        message: PaxosMessage<'_>,
+        message: &PaxosMessage<'_>,
         peer_has_reported: bool,
     ) -> Result<(), RefusalReason> {
         let reply_to = ReplyTo::Peer(writer.request_id);
-        match message {
-            PaxosMessage::VersionQuery { horizon, keys } => {
+        match *message {
+            PaxosMessage::VersionQuery { horizon, ref keys } => {
                 let bootstrapping = !peer_has_reported
                     || keys
                         .iter()
                         .any(|key| self.is_bootstrapping(self.shards.partitioner().hash(key)));
                 if let Some(bound) =
                     self.shards
-                        .newest_version(&keys, horizon, bootstrapping, reply_to)
+                        .newest_version(keys, horizon, bootstrapping, reply_to)
                 {
                     with_message(&Reply::VersionBound(bound), false, |message| {
                         writer.send(message)
@@ -132,8 +136,8 @@ impl LinkContext<'_> {
                 }
                 Ok(())
             }
-            PaxosMessage::Accept { rows } => {
-                self.write(writer.request_id, &rows, PromiseCheck::Enforce)
+            PaxosMessage::Accept { ref rows } => {
+                self.write(writer.request_id, rows, PromiseCheck::Enforce)
             }
             PaxosMessage::Read { key, digest_only } => {
                 self.read(writer, key, digest_only, PromiseCheck::Enforce)
@@ -151,12 +155,13 @@ impl LinkContext<'_> {
                 .shards
                 .promise(key.into(), ballot, only_adds_data, reply_to)?),
             PaxosMessage::Cas { .. } if !self.members.may_propose() => Err(RefusalReason::Closed),
-            PaxosMessage::Cas { key, mut proposal } => {
+            PaxosMessage::Cas { key, ref proposal } => {
+                let mut proposal = proposal.clone().into_owned();
                 let least = majority(self.members.replication_factor());
                 proposal.needed = proposal.needed.max(least);
                 let request = CasRequest {
                     key: key.into(),
-                    proposal: proposal.into_owned(),
+                    proposal,
                     forwarded_by: self.members.peers.member_table.find(writer.name),
                 };
                 self.cas_requests.push((writer.request_id, request));

@@ -21,7 +21,7 @@
 //! that it claims have arrived or, if they never do, by the silence of the connection. A second checksum is not
 //! worthwhile: TCP has one, and the frame's is only for the errors that TCP misses.
 
-use super::{Message, RefusalReason};
+use super::{Message, RefusalReason, new_crc};
 use crate::base::codec::{Cursor, Short};
 use crate::base::limits::FRAME_BODY_BYTES_MAX;
 use crate::wire::codec::Malformed;
@@ -43,6 +43,36 @@ pub(crate) struct Frame<'a> {
     pub id: u64,
     pub message: Message<'a>,
 }
+
+/// A frame with a correct checksum, whose body has not been decoded. A message is large, so a link decodes it where it
+/// is used.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct RawFrame<'a> {
+    pub id: u64,
+    pub kind: u8,
+    body: &'a [u8],
+}
+
+impl<'a> RawFrame<'a> {
+    /// The length including the header.
+    pub(crate) fn len(&self) -> usize {
+        FRAME_HEAD_BYTES + self.body.len()
+    }
+
+    #[inline]
+    pub(crate) fn message(&self) -> Result<Message<'a>, Malformed> {
+        Message::read(self.kind, self.body)
+    }
+
+    /// The error to report if the message is malformed.
+    pub(crate) fn error(&self) -> FrameError {
+        FrameError::Body { kind: self.kind }
+    }
+}
+
+/// The limit for the bodies of an initiator that has not authenticated yet, so that it cannot make this node buffer
+/// anything longer than a proof.
+pub(crate) const UNAUTHENTICATED_BODY_BYTES_MAX: usize = size_of::<Mac>();
 
 /// The id of a frame that is not the reply to any request. No request has this id, so an initiator that does not expect
 /// the frame ignores it.
@@ -80,41 +110,40 @@ pub enum FrameError {
 /// limit.
 pub(crate) fn put(out: &mut Vec<u8>, id: u64, message: &Message<'_>) {
     let start = out.len();
-    out.extend_from_slice(&MAGIC.to_le_bytes());
-    out.extend_from_slice(&[VERSION, message.kind()]);
-    out.extend_from_slice(&[0; 4]);
-    out.extend_from_slice(&id.to_le_bytes());
-    out.extend_from_slice(&[0; 4]);
+    out.extend_from_slice(&[0; FRAME_HEAD_BYTES]);
     message.put_body(out);
-    let (head, body) = out[start..].split_at_mut(FRAME_HEAD_BYTES);
-    assert!(
-        body.len() <= FRAME_BODY_BYTES_MAX,
-        "{} bytes in one frame",
-        body.len()
-    );
-    head[4..8].copy_from_slice(&(body.len() as u32).to_le_bytes());
-    let crc = crc(&head[..COVERED_BYTES], body);
-    head[COVERED_BYTES..].copy_from_slice(&crc.to_le_bytes());
+    let frame = &mut out[start..];
+    let len = frame[FRAME_HEAD_BYTES..].len();
+    assert!(len <= FRAME_BODY_BYTES_MAX, "{len} bytes in one frame");
+    let mut covered = [0; COVERED_BYTES];
+    covered[..2].copy_from_slice(&MAGIC.to_le_bytes());
+    covered[2..4].copy_from_slice(&[VERSION, message.kind()]);
+    covered[4..8].copy_from_slice(&(len as u32).to_le_bytes());
+    covered[8..].copy_from_slice(&id.to_le_bytes());
+    // The covered bytes are first put next to the body, because one piece is hashed faster than two.
+    let joined = &mut frame[FRAME_HEAD_BYTES - COVERED_BYTES..];
+    joined[..COVERED_BYTES].copy_from_slice(&covered);
+    let crc = crc(joined, &[]);
+    frame[..COVERED_BYTES].copy_from_slice(&covered);
+    frame[COVERED_BYTES..FRAME_HEAD_BYTES].copy_from_slice(&crc.to_le_bytes());
 }
 
 /// Decodes the frame at the start of `bytes`, and returns it with its length. Returns `None` while the frame is
 /// incomplete.
 pub(crate) fn next(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
-    next_within(bytes, FRAME_BODY_BYTES_MAX, Message::read)
+    let Some(raw) = next_raw(bytes, FRAME_BODY_BYTES_MAX)? else {
+        return Ok(None);
+    };
+    let (id, message) = (raw.id, raw.message().map_err(|Malformed| raw.error())?);
+    Ok(Some((Frame { id, message }, raw.len())))
 }
 
-/// Like [`next`], for an initiator that has not authenticated yet. A frame that is longer than a proof is rejected by
-/// its header, so that an unauthenticated peer cannot make this node buffer a long frame.
-pub(crate) fn next_unauthenticated(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
-    next_within(bytes, size_of::<Mac>(), Message::read)
-}
-
-/// Like [`next`], with a limit for the body, which `read` decodes.
-pub(crate) fn next_within<'a>(
-    bytes: &'a [u8],
+/// Like [`next`], but leaves the body undecoded, and has a limit for it.
+#[inline]
+pub(crate) fn next_raw(
+    bytes: &[u8],
     body_bytes_max: usize,
-    read: impl FnOnce(u8, &'a [u8]) -> Result<Message<'a>, Malformed>,
-) -> Result<Option<(Frame<'a>, usize)>, FrameError> {
+) -> Result<Option<RawFrame<'_>>, FrameError> {
     let mut cursor = Cursor::new(bytes);
     let Ok(head) = FrameHeader::read(&mut cursor) else {
         return Ok(None);
@@ -137,13 +166,8 @@ pub(crate) fn next_within<'a>(
     if crc(covered, body) != head.crc {
         return Err(FrameError::Checksum);
     }
-    let message =
-        read(head.kind, body).map_err(|Malformed| FrameError::Body { kind: head.kind })?;
-    let frame = Frame {
-        id: head.id,
-        message,
-    };
-    Ok(Some((frame, FRAME_HEAD_BYTES + body_bytes)))
+    let FrameHeader { id, kind, .. } = head;
+    Ok(Some(RawFrame { id, kind, body }))
 }
 
 /// Passes the received input to `take`: the bytes that earlier calls left in `buffered`, followed by `bytes`. `take`
@@ -193,10 +217,13 @@ impl FrameHeader {
     }
 }
 
-fn crc(covered: &[u8], body: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(covered);
-    hasher.update(body);
+#[inline]
+fn crc(first: &[u8], rest: &[u8]) -> u32 {
+    let mut hasher = new_crc();
+    hasher.update(first);
+    if !rest.is_empty() {
+        hasher.update(rest);
+    }
     hasher.finalize()
 }
 
@@ -294,10 +321,17 @@ mod tests {
         assert_eq!(with(16, &[0; 4]), Err(FrameError::Checksum));
     }
 
+    fn next_unauthenticated(bytes: &[u8]) -> Result<Option<RawFrame<'_>>, FrameError> {
+        next_raw(bytes, UNAUTHENTICATED_BODY_BYTES_MAX)
+    }
+
     #[test]
     fn frames_before_authentication_are_limited_to_the_proof_size() {
         let proof = framed(0, &Message::Proof { mac: [7; 32] });
-        assert_eq!(next_unauthenticated(&proof), next(&proof));
+        assert_eq!(
+            next_unauthenticated(&proof),
+            next_raw(&proof, FRAME_BODY_BYTES_MAX)
+        );
         assert!(next(&proof).is_ok_and(|frame| frame.is_some()));
         let mut head = proof[..FRAME_HEAD_BYTES].to_vec();
         assert_eq!(next_unauthenticated(&head), Ok(None));

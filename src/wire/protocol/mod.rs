@@ -56,6 +56,7 @@ use crate::wire::codec::{
 };
 use crate::wire::hello::{PROTOCOL_VERSION_PAXOS, PROTOCOL_VERSION_TRANSACTIONS};
 use crate::wire::proof::Mac;
+use crate::wire::small_list::SmallList;
 
 pub use crate::wire::codec::Malformed;
 
@@ -65,7 +66,7 @@ pub(crate) enum Message<'a> {
     /// The heartbeat, which also requests the responder's wall clock.
     Ping,
     /// Stores the rows durably. A row that is older than the stored one has no effect.
-    Write { rows: Vec<Row<'a>> },
+    Write { rows: SmallList<Row<'a>> },
     /// Requests the row of a key. The reply is `Digest` if `digest_only` is set, and `Got` otherwise.
     Read { key: &'a [u8], digest_only: bool },
     /// Requests one page of a shard's rows.
@@ -94,7 +95,7 @@ pub(crate) enum Message<'a> {
     /// Rows in key order. The next page begins strictly after `resume`, which is `None` if the shard has no more rows
     /// in the range.
     Page {
-        rows: Vec<Row<'a>>,
+        rows: SmallList<Row<'a>>,
         resume: Option<&'a [u8]>,
         /// True if the responder has left out tombstones or expired values, as the scan's options allowed.
         omits_dead_rows: bool,
@@ -205,6 +206,7 @@ impl<'a> Message<'a> {
     /// True if the message is of a kind that releases before 0.5.0 know, but contains a row with metadata, which they
     /// would misread.
     #[must_use]
+    #[cold]
     pub(crate) fn has_row_meta(&self) -> bool {
         match self {
             Message::Write { rows } | Message::Page { rows, .. } => {
@@ -216,6 +218,7 @@ impl<'a> Message<'a> {
     }
 
     /// True if the message has fields that a member with this protocol version would misread or could not decide.
+    #[inline]
     pub(crate) fn is_too_new_for(&self, version: u16) -> bool {
         match self {
             Message::Paxos(PaxosMessage::Cas { proposal, .. }) => {
@@ -231,6 +234,7 @@ impl<'a> Message<'a> {
 
     /// True if the message contains an intent or a record. Those can exist although a member is too old for them, if it
     /// has been down since the others started, or has joined later.
+    #[cold]
     fn has_transaction_rows(&self) -> bool {
         match self {
             Message::Write { rows }
@@ -255,6 +259,7 @@ impl<'a> Message<'a> {
         }
     }
 
+    #[inline]
     pub(crate) fn kind(&self) -> u8 {
         match self {
             Message::Ping => PING,
@@ -341,42 +346,46 @@ impl<'a> Message<'a> {
     }
 
     pub(crate) fn read(kind: u8, body: &'a [u8]) -> Result<Message<'a>, Malformed> {
-        let mut cursor = Cursor::new(body);
-        let cursor = &mut cursor;
-        let message = match kind {
-            PING => Message::Ping,
-            WRITE => Message::Write {
-                rows: read_rows(cursor)?,
-            },
-            READ => Message::Read {
-                digest_only: read_flags(cursor, SET)? & SET != 0,
-                key: read_key(cursor)?,
-            },
-            SCAN | SCAN_WITH_OPTIONS => Message::Scan(Scan::read(kind, cursor)?),
-            PROOF => Message::Proof {
-                mac: read_array(cursor)?,
-            },
-            PONG => read_pong(cursor)?,
-            WRITTEN => Message::Written,
-            COMPARE => Message::Compare(Compare::read(cursor)?),
-            SAME => Message::Same,
+        let cursor = &mut Cursor::new(body);
+        match kind {
+            PING => Message::Ping.ending_at(cursor),
+            WRITE => {
+                let rows = read_rows(cursor)?;
+                Message::Write { rows }.ending_at(cursor)
+            }
+            READ => {
+                let (digest_only, key) = (read_flags(cursor, SET)? != 0, read_key(cursor)?);
+                Message::Read { key, digest_only }.ending_at(cursor)
+            }
+            SCAN | SCAN_WITH_OPTIONS => Message::Scan(Scan::read(kind, cursor)?).ending_at(cursor),
+            PROOF => {
+                let mac = read_array(cursor)?;
+                Message::Proof { mac }.ending_at(cursor)
+            }
+            PONG => read_pong(cursor)?.ending_at(cursor),
+            WRITTEN => Message::Written.ending_at(cursor),
+            COMPARE => Message::Compare(Compare::read(cursor)?).ending_at(cursor),
+            SAME => Message::Same.ending_at(cursor),
             KEY_VERSIONS => {
                 let (key_versions, resume) = anti_entropy::read_key_versions(cursor)?;
                 Message::KeyVersions {
                     key_versions,
                     resume,
                 }
+                .ending_at(cursor)
             }
-            REFUSED => Message::Refused {
-                why: RefusalReason::from_code(cursor.u8()?),
-            },
-            GOT => Message::Got {
-                entry: read_entry(cursor)?,
-            },
-            DIGEST => Message::Digest {
-                version: read_version(cursor)?,
-                sum: cursor.u32()?,
-            },
+            REFUSED => {
+                let why = RefusalReason::from_code(cursor.u8()?);
+                Message::Refused { why }.ending_at(cursor)
+            }
+            GOT => {
+                let entry = read_entry(cursor)?;
+                Message::Got { entry }.ending_at(cursor)
+            }
+            DIGEST => {
+                let (version, sum) = (read_version(cursor)?, cursor.u32()?);
+                Message::Digest { version, sum }.ending_at(cursor)
+            }
             PAGE | LIVE_PAGE => {
                 let resume = read_flags(cursor, SET)? & SET != 0;
                 Message::Page {
@@ -384,21 +393,28 @@ impl<'a> Message<'a> {
                     rows: read_rows(cursor)?,
                     omits_dead_rows: kind == LIVE_PAGE,
                 }
+                .ending_at(cursor)
             }
             0x18..=0x1f | 0x98..=0x9f => match WatchMessage::read(kind, cursor)? {
-                Some(watch) => Message::Watch(watch),
-                None => return Ok(Message::Unknown(kind)),
+                Some(watch) => Message::Watch(watch).ending_at(cursor),
+                None => Ok(Message::Unknown(kind)),
             },
             0x20..=0x27 | 0xa0..=0xa7 => match EpochMessage::read(kind, cursor)? {
-                Some(epoch) => Message::Epoch(epoch),
-                None => return Ok(Message::Unknown(kind)),
+                Some(epoch) => Message::Epoch(epoch).ending_at(cursor),
+                None => Ok(Message::Unknown(kind)),
             },
-            _ => match PaxosMessage::read(kind, cursor)? {
-                Some(paxos) => Message::Paxos(paxos),
-                None => return Ok(Message::Unknown(kind)),
-            },
-        };
-        cursor.is_empty().then_some(message).ok_or(Malformed)
+            _ => PaxosMessage::read(kind, cursor),
+        }
+    }
+
+    /// Returns this message, unless bytes follow it. Each kind calls this itself, so that only its own fields are
+    /// copied.
+    #[inline(always)]
+    fn ending_at(self, cursor: &Cursor<'_>) -> Result<Message<'a>, Malformed> {
+        match cursor.is_empty() {
+            true => Ok(self),
+            false => Err(Malformed),
+        }
     }
 }
 
@@ -406,10 +422,18 @@ impl<'a> Message<'a> {
 /// flag is not covered, because it follows from the value.
 #[must_use]
 pub fn sum(entry: &Entry<'_>) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
+    let mut hasher = new_crc();
     hasher.update(&[u8::from(entry.value().is_some())]);
     hasher.update(entry.value().unwrap_or_default());
     hasher.finalize()
+}
+
+/// Returns an empty CRC-32 hasher. Creating one detects the processor's features, which costs as much as hashing a
+/// short message.
+#[inline]
+fn new_crc() -> crc32fast::Hasher {
+    thread_local!(static EMPTY: crc32fast::Hasher = crc32fast::Hasher::new());
+    EMPTY.with(Clone::clone)
 }
 
 fn read_pong(cursor: &mut Cursor<'_>) -> Result<Message<'static>, Malformed> {

@@ -12,13 +12,14 @@
 //!
 //! [`super::cas`] encodes `Cas` and `CasResult`.
 
-use super::cas;
+use super::{Message, cas};
 use crate::base::codec::{Cursor, put_prefixed, put_varint, put_version};
 use crate::base::condition::proposal::{Proposal, Verdict};
 use crate::base::limits::MESSAGE_ROWS_MAX;
 use crate::base::record::{Entry, Row};
 use crate::base::version::Version;
 use crate::wire::codec::{Malformed, put_rows, read_flags, read_key, read_rows, read_version};
+use crate::wire::small_list::SmallList;
 
 /// A request or reply of compare-and-set or of majority reads and writes. See docs/internals/cas.md.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,11 +28,11 @@ pub(crate) enum PaxosMessage<'a> {
     /// usually need not look the keys up. The reply is `VersionBound`.
     VersionQuery {
         horizon: Version,
-        keys: Vec<&'a [u8]>,
+        keys: SmallList<&'a [u8]>,
     },
     /// Paxos accept, and any write to a majority. The rows are stored as for `Write`. Once they are durable, the reply
     /// is `Preempted` if a higher ballot was promised for any of them.
-    Accept { rows: Vec<Row<'a>> },
+    Accept { rows: SmallList<Row<'a>> },
     /// A read that respects promises. It is like a plain read, but the reply is `Preempted` if a ballot above the
     /// replica's row is promised.
     Read { key: &'a [u8], digest_only: bool },
@@ -81,6 +82,7 @@ impl<'a> PaxosMessage<'a> {
         }
     }
 
+    #[inline]
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         match self {
             PaxosMessage::VersionQuery { horizon, keys } => {
@@ -118,52 +120,57 @@ impl<'a> PaxosMessage<'a> {
         }
     }
 
-    /// Decodes the body of a message. Returns `None` if `kind` is not one of these messages.
-    pub(super) fn read(
-        kind: u8,
-        cursor: &mut Cursor<'a>,
-    ) -> Result<Option<PaxosMessage<'a>>, Malformed> {
+    /// Decodes the body of a message. The result is `Unknown` if `kind` is not one of these messages.
+    #[inline]
+    pub(super) fn read(kind: u8, cursor: &mut Cursor<'a>) -> Result<Message<'a>, Malformed> {
         let flag = |cursor: &mut Cursor<'_>| read_flags(cursor, 1).map(|flags| flags != 0);
-        Ok(Some(match kind {
-            VERSION_QUERY => PaxosMessage::VersionQuery {
-                horizon: read_version(cursor)?,
-                keys: read_keys(cursor)?,
-            },
-            ACCEPT => PaxosMessage::Accept {
-                rows: read_rows(cursor)?,
-            },
-            READ => PaxosMessage::Read {
-                digest_only: flag(cursor)?,
-                key: read_key(cursor)?,
-            },
-            PREPARE => PaxosMessage::Prepare {
+        match kind {
+            VERSION_QUERY => {
+                let (horizon, keys) = (read_version(cursor)?, read_keys(cursor)?);
+                Message::Paxos(Self::VersionQuery { horizon, keys }).ending_at(cursor)
+            }
+            ACCEPT => {
+                let rows = read_rows(cursor)?;
+                Message::Paxos(Self::Accept { rows }).ending_at(cursor)
+            }
+            READ => {
+                let (digest_only, key) = (flag(cursor)?, read_key(cursor)?);
+                Message::Paxos(Self::Read { key, digest_only }).ending_at(cursor)
+            }
+            PREPARE => Message::Paxos(Self::Prepare {
                 only_adds_data: flag(cursor)?,
                 ballot: read_version(cursor)?,
                 key: read_key(cursor)?,
-            },
-            cas::REPLACE | cas::UPDATE => PaxosMessage::Cas {
-                proposal: cas::read_proposal(kind, cursor)?,
-                key: read_key(cursor)?,
-            },
-            VERSION_BOUND => PaxosMessage::VersionBound {
+            })
+            .ending_at(cursor),
+            cas::REPLACE | cas::UPDATE => {
+                let (proposal, key) = (cas::read_proposal(kind, cursor)?, read_key(cursor)?);
+                Message::Paxos(Self::Cas { key, proposal }).ending_at(cursor)
+            }
+            VERSION_BOUND => Message::Paxos(Self::VersionBound {
                 is_incomplete: flag(cursor)?,
                 version: read_version(cursor)?,
-            },
-            PREEMPTED => PaxosMessage::Preempted {
-                by: read_version(cursor)?,
-            },
-            cas::VERDICT | cas::INTEGER | cas::REJECTED | cas::EXPIRING => {
-                PaxosMessage::CasResult(cas::read_verdict(kind, cursor)?)
+            })
+            .ending_at(cursor),
+            PREEMPTED => {
+                let by = read_version(cursor)?;
+                Message::Paxos(Self::Preempted { by }).ending_at(cursor)
             }
-            _ => return Ok(None),
-        }))
+            cas::VERDICT | cas::INTEGER | cas::REJECTED | cas::EXPIRING => {
+                Message::Paxos(Self::CasResult(cas::read_verdict(kind, cursor)?)).ending_at(cursor)
+            }
+            _ => Ok(Message::Unknown(kind)),
+        }
     }
 }
 
-fn read_keys<'a>(cursor: &mut Cursor<'a>) -> Result<Vec<&'a [u8]>, Malformed> {
+fn read_keys<'a>(cursor: &mut Cursor<'a>) -> Result<SmallList<&'a [u8]>, Malformed> {
     let count = cursor.varint()?;
     if !(1..=MESSAGE_ROWS_MAX as u64).contains(&count) {
         return Err(Malformed);
     }
-    (0..count).map(|_| read_key(cursor)).collect()
+    match count {
+        1 => read_key(cursor).map(SmallList::One),
+        _ => (0..count).map(|_| read_key(cursor)).collect(),
+    }
 }

@@ -78,9 +78,11 @@ fn requests() -> Vec<Message<'static>> {
     vec![
         Message::Ping,
         Message::Write {
-            rows: rows()[..1].to_vec(),
+            rows: rows()[..1].to_vec().into(),
         },
-        Message::Write { rows: rows() },
+        Message::Write {
+            rows: rows().into(),
+        },
         Message::Read {
             key: b"user:1001",
             digest_only: false,
@@ -141,12 +143,12 @@ fn replies() -> Vec<Message<'static>> {
         },
         Message::digest_of(None),
         Message::Page {
-            rows: rows(),
+            rows: rows().into(),
             resume: Some(b"kkk"),
             omits_dead_rows: false,
         },
         Message::Page {
-            rows: Vec::new(),
+            rows: Vec::new().into(),
             resume: None,
             omits_dead_rows: false,
         },
@@ -183,9 +185,11 @@ fn paxos_messages() -> Vec<Message<'static>> {
     let messages = [
         PaxosMessage::VersionQuery {
             horizon: five,
-            keys: vec![key, b"bc"],
+            keys: vec![key, b"bc"].into(),
         },
-        PaxosMessage::Accept { rows: rows() },
+        PaxosMessage::Accept {
+            rows: rows().into(),
+        },
         PaxosMessage::Read {
             key,
             digest_only: true,
@@ -300,7 +304,7 @@ pub(crate) fn since_version_5() -> Vec<Message<'static>> {
             options: Some(ScanOptions::default()),
         }),
         Message::Page {
-            rows: rows(),
+            rows: rows().into(),
             resume: None,
             omits_dead_rows: true,
         },

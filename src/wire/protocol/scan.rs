@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn scan_options_and_live_pages_have_fixed_bytes() {
         let page = Message::Page {
-            rows: Vec::new(),
+            rows: Vec::new().into(),
             resume: Some(b"k"),
             omits_dead_rows: true,
         };

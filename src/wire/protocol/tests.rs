@@ -40,7 +40,8 @@ fn check(kind: u8, bytes: &[u8], context: &str) -> bool {
         Ok(message.clone()),
         "{context}"
     );
-    if let Message::Write { rows, .. } | Message::Page { rows, .. } = &message {
+    if let Message::Write { rows, .. } | Message::Page { rows, .. } = message {
+        let rows = rows.into_vec();
         let memory = rows.capacity() * size_of::<Row<'_>>();
         assert!(memory <= 4 * bytes.len(), "{context}: {memory}");
         for row in rows {
@@ -220,7 +221,7 @@ fn impossible_versions_are_rejected() {
         ] {
             let entry = Entry { version, state };
             let row = Row { key: b"k", entry };
-            let rows = vec![row];
+            let rows = SmallList::One(row);
             for message in [
                 Message::Write { rows: rows.clone() },
                 Message::Got { entry: Some(entry) },
@@ -279,7 +280,7 @@ fn the_longest_row_fits_a_frame() {
         },
     };
     let page = Message::Page {
-        rows: vec![longest],
+        rows: SmallList::One(longest),
         resume: Some(&[b'r'; SCAN_BOUND_BYTES_MAX]),
         omits_dead_rows: false,
     };
@@ -303,8 +304,12 @@ fn an_older_member_is_sent_no_intent_and_no_record() {
             }]
         };
         for message in [
-            Message::Write { rows: rows() },
-            Message::Paxos(PaxosMessage::Accept { rows: rows() }),
+            Message::Write {
+                rows: rows().into(),
+            },
+            Message::Paxos(PaxosMessage::Accept {
+                rows: rows().into(),
+            }),
         ] {
             assert_eq!([7, 8].map(|it| message.is_too_new_for(it)), [is_new, false]);
         }

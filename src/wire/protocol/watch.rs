@@ -110,7 +110,7 @@ impl<'a> WatchMessage<'a> {
                 let flags = read_flags(cursor, 3)?;
                 WatchMessage::FeedResponse(Cow::Owned(FeedResponse {
                     next: read_position(cursor)?,
-                    rows: read_rows(cursor)?.into_iter().collect(),
+                    rows: read_rows(cursor)?.iter().copied().collect(),
                     more: flags & 1 != 0,
                     lost: flags & 2 != 0,
                 }))

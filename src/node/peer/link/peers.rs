@@ -33,7 +33,7 @@ use super::state::{
 };
 use crate::base::hash::Map;
 use crate::base::hash::partitioner::PlacementHash;
-use crate::base::limits::PEER_REQUESTS_MAX;
+use crate::base::limits::{FRAME_BODY_BYTES_MAX, PEER_REQUESTS_MAX};
 use crate::base::member::NodeId;
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
@@ -108,6 +108,7 @@ pub(crate) struct Peers {
 }
 
 /// An outstanding request: it has been queued or sent, and has no response yet.
+#[derive(Clone, Copy)]
 struct OutstandingRequest {
     /// The caller's ticket.
     ticket: u64,
@@ -199,6 +200,18 @@ impl Peers {
         request: RequestTag,
         message: &Message<'_>,
     ) -> Result<(), NotSent> {
+        self.send_at(self.rt.now(), node, hash, request, message)
+    }
+
+    /// Like [`Peers::send`], for a caller that has just read the clock.
+    pub(crate) fn send_at(
+        &mut self,
+        now: Instant,
+        node: NodeId,
+        hash: Option<PlacementHash>,
+        request: RequestTag,
+        message: &Message<'_>,
+    ) -> Result<(), NotSent> {
         let peer = &mut self.peers[node.index()];
         if peer
             .protocol_version
@@ -207,12 +220,14 @@ impl Peers {
             return Err(NotSent::Down);
         }
         let core = peer.core_for(hash).ok_or(NotSent::Down)? as u16;
-        self.send_on(LinkId { node, core }, request, message)
+        self.send_on(now, LinkId { node, core }, request, message)
     }
 
     /// Queues a request on the given link. See [`Peers::send`].
-    pub(super) fn send_on(
+    #[inline(always)]
+    fn send_on(
         &mut self,
+        sent: Instant,
         link_id: LinkId,
         RequestTag { ticket, kind }: RequestTag,
         message: &Message<'_>,
@@ -223,21 +238,13 @@ impl Peers {
         if link.requests >= self.requests_max || peer.in_flight_bytes >= self.in_flight_bytes_max {
             return Err(NotSent::Busy);
         }
-        let sent = self.rt.now();
         if link.requests == 0
             && let LinkState::Open { last_received, .. } = &mut link.state
         {
             // An idle link has nothing to receive, so its silence is counted from this request.
             *last_received = sent;
         }
-        let id = self.requests.insert(OutstandingRequest {
-            ticket,
-            sent,
-            measures: kind.measures(message),
-            token,
-            kind,
-            bytes: 0,
-        });
+        let id = self.requests.reserve();
         link.requests += usize::from(kind != RequestKind::Watch);
         if link.out.is_empty() {
             self.to_flush.push(token);
@@ -246,9 +253,15 @@ impl Peers {
         frame::put(link.out.tail(), id, message);
         let bytes = (link.out.len() - before) * usize::from(kind != RequestKind::Watch);
         peer.in_flight_bytes += bytes;
-        if let Some(request) = self.requests.get_mut(id) {
-            request.bytes = bytes;
-        }
+        let request = OutstandingRequest {
+            ticket,
+            sent,
+            measures: kind.measures(message),
+            token,
+            kind,
+            bytes,
+        };
+        self.requests.put_back(id, request);
         Ok(())
     }
 
@@ -269,6 +282,7 @@ impl Peers {
     }
 
     /// Removes and returns one of the responses that have arrived.
+    #[inline]
     pub(crate) fn next_response(&mut self) -> Option<ReceivedResponse> {
         self.responses.pop()
     }
@@ -454,8 +468,13 @@ impl Peers {
 
     pub(super) fn ping(&mut self, link_id: LinkId) {
         // A busy link needs no ping: its outstanding requests show whether the peer responds.
-        self.send_on(link_id, RequestKind::Ping.tag(0), &Message::Ping)
-            .ok();
+        self.send_on(
+            self.rt.now(),
+            link_id,
+            RequestKind::Ping.tag(0),
+            &Message::Ping,
+        )
+        .ok();
     }
 
     pub(super) fn link(&mut self, link_id: LinkId) -> &mut Link {
@@ -514,69 +533,74 @@ impl Peers {
         bytes: &[u8],
     ) -> Result<usize, frame::FrameError> {
         let now = self.rt.now();
-        let token = self.link(link_id).state.token();
         let mut used = 0;
-        while let Some((frame, count)) = frame::next(&bytes[used..])? {
-            used += count;
-            if frame == frame::GOAWAY
-                && let LinkState::Open {
-                    received_goaway, ..
-                } = &mut self.link(link_id).state
-            {
-                *received_goaway = true;
-            }
-            if let Message::Epoch(EpochMessage::Generation(generation)) = frame.message {
-                self.record_generation(link_id.node, generation);
-            }
-            // A response is accepted only on the connection on which its request was sent.
-            let pending = self.requests.get_mut(frame.id);
-            if pending.is_none_or(|request| Some(request.token) != token) {
-                continue;
-            }
-            let Some(request) = self.requests.remove(frame.id) else {
-                continue;
-            };
-            self.link(link_id).requests -= usize::from(request.kind != RequestKind::Watch);
-            self.peers[link_id.node.index()].in_flight_bytes -= request.bytes;
-            let event = match request.kind {
-                RequestKind::Ping => failure_detector::Event::Pong,
-                _ => failure_detector::Event::Heard,
-            };
-            self.detector.on(now, link_id.node, event);
-            // A refusal comes at once, and would make an overloaded peer look fast.
-            if let Some(kind) = request.measures
-                && !matches!(frame.message, Message::Refused { .. })
-            {
-                self.latencies
-                    .on_response(now, link_id.node, kind, now.since(request.sent));
-            }
-            if request.kind != RequestKind::Ping {
-                self.responses.push(ReceivedResponse {
-                    ticket: request.ticket,
-                    node: link_id.node,
-                    kind: request.kind,
-                    response: PeerResponse::from_message(frame.message),
-                });
-            } else if let Message::Pong {
-                wall_ms,
-                has_pending,
-                missing_slices,
-            } = frame.message
-            {
-                self.clocks
-                    .record_pong(link_id.node, request.sent, now, wall_ms);
-                self.peers[link_id.node.index()].missing_slices = missing_slices;
-                if let Some(has_pending) = has_pending {
-                    let node = link_id.node;
-                    self.events
-                        .push_back(LinkEvent::PendingReport { node, has_pending });
-                }
+        while let Some(frame) = frame::next_raw(&bytes[used..], FRAME_BODY_BYTES_MAX)? {
+            used += frame.len();
+            match &mut frame.message() {
+                Ok(message) => self.on_message(link_id, now, frame.id, message),
+                Err(_) => return Err(frame.error()),
             }
         }
         if let LinkState::Open { last_received, .. } = &mut self.link(link_id).state {
             *last_received = now;
         }
         Ok(used)
+    }
+
+    /// Handles the message of the frame with this id.
+    fn on_message(&mut self, link_id: LinkId, now: Instant, id: u64, message: &mut Message<'_>) {
+        let node = link_id.node;
+        if let Message::Epoch(EpochMessage::Generation(generation)) = *message {
+            self.record_generation(node, generation);
+        }
+        let peer = &mut self.peers[node.index()];
+        let link = &mut peer.links[usize::from(link_id.core)];
+        if id == frame::GOAWAY.id
+            && *message == frame::GOAWAY.message
+            && let LinkState::Open {
+                received_goaway, ..
+            } = &mut link.state
+        {
+            *received_goaway = true;
+        }
+        // A response is accepted only on the connection on which its request was sent.
+        let token = link.state.token();
+        let Some(&request) = self.requests.get(id).filter(|it| Some(it.token) == token) else {
+            return;
+        };
+        self.requests.discard(id);
+        link.requests -= usize::from(request.kind != RequestKind::Watch);
+        peer.in_flight_bytes -= request.bytes;
+        // A refusal comes at once, and would make an overloaded peer look fast.
+        if let Some(kind) = request.measures
+            && !matches!(message, Message::Refused { .. })
+        {
+            self.latencies
+                .on_response(now, node, kind, now.since(request.sent));
+        }
+        if request.kind != RequestKind::Ping {
+            self.detector.on(now, node, failure_detector::Event::Heard);
+            return self.responses.push(ReceivedResponse {
+                ticket: request.ticket,
+                node,
+                kind: request.kind,
+                response: PeerResponse::take_from(message),
+            });
+        }
+        self.detector.on(now, node, failure_detector::Event::Pong);
+        if let Message::Pong {
+            wall_ms,
+            has_pending,
+            missing_slices,
+        } = message
+        {
+            self.clocks.record_pong(node, request.sent, now, *wall_ms);
+            peer.missing_slices = missing_slices.take();
+            if let Some(has_pending) = *has_pending {
+                self.events
+                    .push_back(LinkEvent::PendingReport { node, has_pending });
+            }
+        }
     }
 
     /// Closes a failed link and schedules a reconnection. Its outstanding requests complete with `Lost`.

@@ -303,33 +303,36 @@ impl LinkState {
 }
 
 impl PeerResponse {
-    pub(super) fn from_message(message: Message<'_>) -> PeerResponse {
-        match message {
+    /// Converts a reply, and takes the buffers that it owns.
+    #[inline]
+    pub(super) fn take_from(message: &mut Message<'_>) -> PeerResponse {
+        match *message {
             Message::Written => PeerResponse::Written,
             Message::Refused { why } => PeerResponse::Refused(why),
             Message::Got { entry } => PeerResponse::Got(entry.map(|entry| entry.to_owned())),
             Message::Digest { version, sum } => PeerResponse::Digest(Digest { version, sum }),
             Message::Page {
-                rows,
+                ref rows,
                 resume,
                 omits_dead_rows,
             } => PeerResponse::Page(Page {
-                rows: rows.into_iter().collect(),
+                rows: rows.iter().copied().collect(),
                 resume: resume.map(Box::from),
                 omits_dead_rows,
             }),
             Message::Same => PeerResponse::Same,
-            Message::Watch(WatchMessage::FeedResponse(it)) => {
-                PeerResponse::Changes(Box::new(it.into_owned()))
+            Message::Watch(WatchMessage::FeedResponse(ref mut it)) => {
+                let rows = std::mem::take(&mut it.to_mut().rows);
+                PeerResponse::Changes(Box::new(FeedResponse { rows, ..**it }))
             }
             Message::Watch(WatchMessage::Status { json } | WatchMessage::Top { json }) => {
                 PeerResponse::NodeStatus(json.into())
             }
             Message::KeyVersions {
-                key_versions,
+                ref mut key_versions,
                 resume,
             } => PeerResponse::KeyVersions {
-                key_versions,
+                key_versions: std::mem::take(key_versions),
                 resume: resume.map(Box::from),
             },
             Message::Paxos(PaxosMessage::VersionBound {

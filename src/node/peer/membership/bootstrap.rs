@@ -178,6 +178,7 @@ impl Membership {
     }
 
     /// True if the replica of `slice` on `node`, which may be this node, is incomplete.
+    #[inline]
     pub(crate) fn is_incomplete(&self, slice: Slice, node: NodeId) -> bool {
         if node == self.config.me {
             return self.bootstrap.is_incomplete(slice) || self.is_completeness_unknown();

@@ -170,14 +170,13 @@ impl KnownMembers {
 impl Membership {
     /// On core 0, sends the identities of newly met members to the other cores, and writes `MEMBERS` if it has changed.
     pub(crate) fn publish_identities(&mut self, port: &mut Port<Msg>) {
-        let (core, now) = (self.rt.core(), self.rt.now());
         let newly_met = std::mem::take(&mut self.known_members.newly_met);
-        if core != 0 {
+        if self.rt.core() != 0 {
             return;
         }
         let changed = std::mem::take(&mut self.members_file_changed);
         if changed || !newly_met.is_empty() {
-            self.members_file.schedule_write(now);
+            self.members_file.schedule_write(self.rt.now());
         }
         for (name, node) in newly_met {
             broadcast(&self.rt, port, || {

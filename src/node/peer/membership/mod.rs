@@ -406,15 +406,20 @@ impl Membership {
     /// their number.
     pub(crate) fn targets(&self, slice: Slice, out: &mut [Target; REPLICAS_MAX]) -> usize {
         let me = self.config.me;
-        let replicas = self.placement.replicas(slice).iter().copied();
-        let local = replicas.clone().filter(|node| *node == me);
-        let all = local.chain(replicas.filter(|node| *node != me));
+        let replicas = self.placement.replicas(slice);
         let mut count = 0;
-        for (target, node) in out.iter_mut().zip(all) {
-            *target = Target {
-                node,
-                state: self.peers.state(node),
-            };
+        if replicas.contains(&me) {
+            (out[0], count) = (
+                Target {
+                    node: me,
+                    state: PeerState::Up,
+                },
+                1,
+            );
+        }
+        for &node in replicas.iter().filter(|node| **node != me) {
+            let state = self.peers.state(node);
+            out[count] = Target { node, state };
             count += 1;
         }
         count

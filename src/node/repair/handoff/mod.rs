@@ -479,7 +479,7 @@ impl ReplicaRepair {
                 .is_ok();
         }
         let hash = rows.first().map(|row| shards.partitioner().hash(row.key));
-        let message = Message::Write { rows };
+        let message = Message::Write { rows: rows.into() };
         let request = RequestKind::Handoff(shard_index).tag(sent);
         let sent = members.peers.send(node, hash, request, &message);
         sent.is_ok()

@@ -85,18 +85,21 @@ impl<'t> Link<'t> {
             key: key.as_bytes(),
             entry,
         }];
-        self.request(&Message::Write { rows }, |response| match response {
-            Message::Written => true,
-            other => {
-                assert_eq!(
-                    other,
-                    Message::Refused {
-                        why: RefusalReason::Outdated
-                    }
-                );
-                false
-            }
-        })
+        self.request(
+            &Message::Write { rows: rows.into() },
+            |response| match response {
+                Message::Written => true,
+                other => {
+                    assert_eq!(
+                        other,
+                        Message::Refused {
+                            why: RefusalReason::Outdated
+                        }
+                    );
+                    false
+                }
+            },
+        )
     }
 }
 
