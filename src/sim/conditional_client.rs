@@ -1,5 +1,5 @@
-//! What the simulated compare-and-set, counter and transaction clients have in common: a host, a connection, and the
-//! check that a request is refused only while something is wrong.
+//! What the simulated compare-and-set, counter, transaction and prefix clients have in common: a host, a connection,
+//! and the check that a request is refused only while something is wrong.
 
 use std::fmt::Debug;
 use std::rc::Rc;
@@ -77,6 +77,11 @@ impl ConditionalClient {
         let text = format!("node {node}, {op:?}: {what}: {}", reply.show());
         self.recorder.report_violation(text);
         (is_done, None)
+    }
+
+    /// Returns the `X-KV-Cursor` of the last response.
+    pub(super) fn cursor(&self) -> Option<&str> {
+        self.connection.cursor.as_deref()
     }
 
     /// Waits for the next burst. All clients begin their bursts at the same instants, so that their requests conflict

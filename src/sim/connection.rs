@@ -15,13 +15,15 @@ use crate::http::request::Method;
 use crate::rt::Rt;
 use crate::rt::net::{Net, Token};
 
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const ANSWER_BYTES_MAX: usize = 8 << 20;
 
 /// A client's connection, which is opened on demand.
 pub(super) struct Connection {
     rt: Rt,
     net: Net,
     socket: Option<Socket>,
+    /// The `X-KV-Cursor` of the last response.
+    pub(super) cursor: Option<String>,
 }
 
 /// An open socket to a node, with the state of its response parser.
@@ -42,6 +44,7 @@ impl Connection {
             rt: rt.clone(),
             net: rt.net(&[]).expect("a simulated client gets its sockets"),
             socket: None,
+            cursor: None,
         }
     }
 
@@ -191,7 +194,7 @@ impl Connection {
             break;
         }
         while replies.len() < expected {
-            let Some((reply, keep_alive)) = socket.next() else {
+            let Some((reply, keep_alive)) = socket.next(&mut self.cursor) else {
                 break;
             };
             broken |= !keep_alive;
@@ -237,8 +240,8 @@ enum PollResult {
 }
 
 impl Socket {
-    /// Returns the next reply, and whether the connection stays open after it.
-    fn next(&mut self) -> Option<(Reply, bool)> {
+    /// Returns the next reply, and whether the connection stays open after it. Stores its cursor in `cursor`.
+    fn next(&mut self, cursor: &mut Option<String>) -> Option<(Reply, bool)> {
         let (next, consumed) = match self.parser.next(&self.input, Method::Get) {
             ParsedResponse::NeedMore { consumed } => (None, consumed),
             ParsedResponse::Interim { consumed } => {
@@ -246,6 +249,8 @@ impl Socket {
                 (Some((reply, false)), consumed)
             }
             ParsedResponse::Answer { answer, consumed } => {
+                let field = answer.field("X-KV-Cursor");
+                *cursor = field.map(|it| String::from_utf8_lossy(it).into_owned());
                 (Some((Reply::from(&answer), answer.keep_alive)), consumed)
             }
             ParsedResponse::Bad { text } => (Some((Reply::Nonsense(text.to_owned()), false)), 0),

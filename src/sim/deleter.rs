@@ -3,6 +3,8 @@
 //! The other clients write their keys again and again, which would hide an old value that returns. This client writes
 //! each key once, and later deletes it or overwrites it with a value that expires. From then on, every quorum read of
 //! the key must find nothing. Its values fill memtables, so that compactions have occasion to purge the tombstones.
+//!
+//! A flipped bit may destroy the last copy of a tombstone, so the deletions that began before it are no longer checked.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -36,8 +38,16 @@ const VALUE_BYTES: usize = 1_500;
 /// A value with `ttl=1s` has expired this long after its write was answered.
 const EXPIRED_AFTER: Duration = Duration::from_millis(1_100);
 
-/// The keys that must be absent, each with the time from which that holds.
-pub(super) type Absent = Rc<RefCell<Vec<(u32, Instant)>>>;
+/// The keys that must be absent.
+pub(super) type Absent = Rc<RefCell<Vec<Deleted>>>;
+
+#[derive(Clone, Copy)]
+pub(super) struct Deleted {
+    key: u32,
+    absent_from: Instant,
+    /// The number of bits that had been flipped when the deletion began.
+    flips: u64,
+}
 
 struct Deleter {
     rt: Rt,
@@ -68,11 +78,12 @@ pub(super) fn audit(
     recorder: &Rc<Recorder>,
     absent: Absent,
 ) {
+    recorder.count(|counts| counts.faulty_purges += u64::from(counts.skews + counts.flips > 0));
     let mut auditor = Deleter::new(cluster, ID + 1, (plan, recorder), absent);
     auditor.rt.clone().spawn(async move {
         let keys = auditor.absent.take();
-        for (key, _) in keys {
-            if !auditor.expect_absent(key, "all").await {
+        for deleted @ Deleted { key, .. } in keys {
+            if !auditor.expect_absent(deleted, "all").await {
                 let text = format!("{} cannot be read although all is healed", name(key));
                 auditor.recorder.report_violation(text);
             }
@@ -144,8 +155,8 @@ impl Deleter {
                 live.pop_front();
             }
             let drawn = self.rng.choice(self.absent.borrow().iter()).copied();
-            if let Some((key, _)) = drawn.filter(|(_, from)| *from <= self.rt.now()) {
-                self.expect_absent(key, "quorum").await;
+            if let Some(deleted) = drawn.filter(|it| it.absent_from <= self.rt.now()) {
+                self.expect_absent(deleted, "quorum").await;
             }
             if self.rt.now() >= until {
                 break;
@@ -158,13 +169,20 @@ impl Deleter {
 
     /// Deletes the key, or gives it a value that expires. Returns whether no further attempt is to be made.
     async fn remove(&mut self, key: u32) -> bool {
-        let expires = key.is_multiple_of(4);
+        // Nodes with wrong clocks disagree about the time of an expiry.
+        let expires = key.is_multiple_of(4) && !self.plan.faults.skews;
+        let flips = self.recorder.counts().flips;
         let (is_done, delay) = match expires {
             true => (self.write(Method::Put, key, "&ttl=1s").await, EXPIRED_AFTER),
             false => (self.write(Method::Delete, key, "").await, Duration::ZERO),
         };
         if is_done {
-            self.absent.borrow_mut().push((key, self.rt.now() + delay));
+            let absent_from = self.rt.now() + delay;
+            self.absent.borrow_mut().push(Deleted {
+                key,
+                absent_from,
+                flips,
+            });
         }
         is_done || expires
     }
@@ -177,15 +195,22 @@ impl Deleter {
     }
 
     /// Reports a violation if the key has a value. Returns whether the read was answered.
-    async fn expect_absent(&mut self, key: u32, consistency: &str) -> bool {
+    async fn expect_absent(&mut self, deleted: Deleted, consistency: &str) -> bool {
+        let Deleted { key, flips, .. } = deleted;
         let target = format!("{}?consistency={consistency}", name(key));
         match self.send(Method::Get, &target).await {
-            Reply::Answer { status: 200, .. } => {
+            Reply::Answer { status: 200, .. } if flips == self.recorder.counts().flips => {
                 let text = format!("{} has come back after it was deleted", name(key));
                 self.recorder.report_violation(text);
                 true
             }
-            reply => matches!(reply, Reply::Answer { status: 404, .. }),
+            reply => matches!(
+                reply,
+                Reply::Answer {
+                    status: 200 | 404,
+                    ..
+                }
+            ),
         }
     }
 

@@ -99,7 +99,7 @@ mod tests {
             plan,
             Default::default(),
             Partitioner::UNGROUPED,
-            0,
+            Default::default(),
             &recorder,
         )
         .unwrap_or_else(|violation| panic!("{}", violation.0));

@@ -7,7 +7,7 @@
 //! 2. Clients send HTTP requests over the simulated network, and every response is recorded. Meanwhile the nemesis
 //!    injects faults, links and disks become slow, zones are cut off, and the operator changes the membership.
 //! 3. All faults are healed. After a wait, every key is read at every node, before and after a read of all replicas.
-//! 4. Some seeds continue with a rolling restart under load, and some with exhausted memory and disks.
+//! 4. Some seeds continue with a rolling restart under load, the restore of a backup, or exhausted memory and disks.
 //! 5. The checker validates the recorded history.
 //!
 //! The nodes run the production server, `node::run_core`. A seed replays exactly. A failure reports the seed,
@@ -28,6 +28,7 @@ mod local_quorum;
 mod nemesis;
 mod operator;
 pub mod plan;
+mod prefix_client;
 mod recorder;
 pub mod report;
 pub mod scenarios;
@@ -47,6 +48,9 @@ use self::nemesis::Nemesis;
 use self::operator::Operator;
 use self::plan::Plan;
 use self::recorder::Recorder;
+use self::scenarios::selection::Scenarios;
+use self::scenarios::upgrade::Upgrade;
+use self::scenarios::{backup, restore};
 use self::slowness::Slowness;
 use self::variation::Variation;
 use crate::base::consistency::ConsistencyLevel;
@@ -82,22 +86,22 @@ const READ_REPAIR_WAIT: Duration = Duration::from_secs(2);
 /// The time that a node is given to scrub a corrupt table and to fetch the lost rows from other replicas.
 const SCRUB_WAIT: Duration = Duration::from_secs(60);
 
-/// Runs the plan of a seed, with transactions in half of the seeds and key groups in a third, and checks it.
+/// Runs the plan of a seed, with the scenarios and key groups that the seed selects, and checks it.
 pub fn run_seed(seed: u64) -> Result<report::Report, Violation> {
     let (plan, variation) = variation::draw(seed);
     run_recorded(
         &plan,
         variation,
         key_groups::partitioner(&plan),
-        transaction_client::count(seed),
+        Scenarios::draw(&plan),
         &Rc::default(),
     )
 }
 
-/// Returns the plan that [`run_seed`] runs, with the limits that it shrinks and the faults that it turns off.
+/// Returns the plan that [`run_seed`] runs, with its variation and its scenarios.
 pub(crate) fn describe_seed(seed: u64) -> String {
     let (plan, variation) = variation::draw(seed);
-    format!("{plan:?}\n{variation:?}")
+    format!("{plan:?}\n{variation:?}\n{:?}", Scenarios::draw(&plan))
 }
 
 /// Runs one plan without transactions or key groups, and checks the history of its clients.
@@ -106,7 +110,7 @@ pub(crate) fn run_plan(plan: &Plan) -> Result<report::Report, Violation> {
         plan,
         Variation::default(),
         Partitioner::UNGROUPED,
-        0,
+        Scenarios::default(),
         &Rc::default(),
     )
 }
@@ -116,7 +120,7 @@ fn run_recorded(
     plan: &Plan,
     variation: Variation,
     partitioner: Partitioner,
-    transaction_clients: u16,
+    added: Scenarios,
     recorder: &Rc<Recorder>,
 ) -> Result<report::Report, Violation> {
     let plan = Rc::new(plan.clone());
@@ -125,7 +129,7 @@ fn run_recorded(
         ..HostResources::of(&plan)
     };
     let mut cluster = SimCluster::new(&plan, partitioner, host, recorder);
-    let simulated = run_phases(&mut cluster, &plan, transaction_clients, recorder);
+    let simulated = run_phases(&mut cluster, &plan, added, recorder);
     check_run(&cluster, &plan, recorder, simulated)
 }
 
@@ -163,9 +167,10 @@ fn check_run(
 fn run_phases(
     cluster: &mut SimCluster,
     plan: &Rc<Plan>,
-    transaction_clients: u16,
+    added: Scenarios,
     recorder: &Rc<Recorder>,
 ) -> Result<(), Violation> {
+    let upgrade = added.old_version.map(|it| Upgrade::new(cluster, plan, it));
     until_all_serve(cluster)?;
     advance(cluster, CONNECT_WAIT)?;
     recorder
@@ -178,32 +183,25 @@ fn run_phases(
     recorder.busy.set(usize::from(plan.clients));
     cas_client::start(cluster, plan, recorder);
     counter_client::start(cluster, plan, recorder);
-    transaction_client::start(cluster, plan, recorder, transaction_clients);
+    transaction_client::start(cluster, plan, recorder, added.transaction_clients);
     let watcher = watcher::start(cluster, plan, recorder);
     let deleted = deleter::start(cluster, plan, recorder);
     local_quorum::start_clients(cluster, plan, recorder);
-    let mut zone_cuts = ZoneCuts::new(plan);
-    let mut nemesis = Nemesis::new(plan, &cluster.variation().faults_off);
-    let mut slowness = Slowness::of(plan);
-    let mut operator = Operator::new(cluster, plan, recorder);
-    until_idle(cluster, recorder, |cluster| {
-        nemesis.tick(cluster, recorder);
-        zone_cuts.tick(cluster, recorder);
-        slowness.iter_mut().for_each(|it| it.tick(cluster));
-        operator
-            .iter_mut()
-            .for_each(|operator| operator.tick(cluster));
-    })?;
-    slowness.iter().for_each(|it| it.end(cluster));
-    cluster.heal();
-    let healed_ms = wall_ms_at(cluster.world.now());
-    if let Some(operator) = &mut operator {
-        until_concluded(cluster, operator, recorder)?;
-    }
+    let directories = added
+        .has_prefix_client
+        .then(|| prefix_client::start(cluster, plan, recorder));
+    let made = added
+        .has_backup
+        .then(|| backup::start(cluster, plan, recorder));
+    let healed_ms = run_faults(cluster, plan, upgrade, recorder)?;
     recorder.stable_members.take();
     advance(cluster, CONVERGENCE_WAIT)?;
     until_all_serve(cluster)?;
-    audit_keys(cluster, plan, transaction_clients, recorder)?;
+    audit_keys(cluster, plan, added.transaction_clients, recorder)?;
+    if let Some(directories) = directories {
+        prefix_client::audit(cluster, plan, recorder, directories);
+        until_idle(cluster, recorder, |_| {})?;
+    }
     if let Some(deleted) = deleted {
         deleter::until_purgeable(cluster, plan, healed_ms)?;
         deleter::audit(cluster, plan, recorder, deleted);
@@ -217,10 +215,47 @@ fn run_phases(
     if plan.rolling {
         scenarios::rolling_restart::run(cluster, plan, recorder)?;
     }
+    if let Some(made) = made {
+        let set = backup::finish(cluster, plan, recorder, &made)?;
+        restore::run(cluster, plan, added.transaction_clients, recorder, &set)?;
+    }
     if plan.has_shortage() {
         scenarios::exhaustion::run(plan, recorder)?;
     }
     Ok(())
+}
+
+/// Injects faults until the clients are done, heals them, and lets the operator finish. Returns the wall time of the
+/// healing.
+fn run_faults(
+    cluster: &mut SimCluster,
+    plan: &Rc<Plan>,
+    mut upgrade: Option<Upgrade>,
+    recorder: &Rc<Recorder>,
+) -> Result<u64, Violation> {
+    let mut zone_cuts = ZoneCuts::new(plan);
+    let mut nemesis = Nemesis::new(plan, &cluster.variation().faults_off);
+    let mut slowness = Slowness::of(plan);
+    let mut operator = Operator::new(cluster, plan, recorder);
+    until_idle(cluster, recorder, |cluster| {
+        nemesis.tick(cluster, recorder);
+        zone_cuts.tick(cluster, recorder);
+        upgrade.iter_mut().for_each(|it| it.tick(cluster, recorder));
+        slowness.iter_mut().for_each(|it| it.tick(cluster));
+        operator
+            .iter_mut()
+            .for_each(|operator| operator.tick(cluster));
+    })?;
+    slowness.iter().for_each(|it| it.end(cluster));
+    upgrade
+        .iter_mut()
+        .for_each(|it| it.finish(cluster, recorder));
+    cluster.heal();
+    let healed_ms = wall_ms_at(cluster.world.now());
+    if let Some(operator) = &mut operator {
+        until_concluded(cluster, operator, recorder)?;
+    }
+    Ok(healed_ms)
 }
 
 /// Reads the keys of each workload, after all faults are healed.

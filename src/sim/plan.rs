@@ -341,14 +341,16 @@ impl Plan {
         self.seed % 100 == 99
     }
 
-    /// Returns the `GC_GRACE` of a cluster whose members stay down for longer than that, or `None` in most plans. A
-    /// clock that is off by more than `GC_GRACE`, or a corrupt tombstone, may resurrect a key, so these plans have
-    /// neither.
+    /// Returns the `GC_GRACE` of a cluster whose members stay down for longer than that, or `None` in most plans. One
+    /// with wrong clocks or a flipped bit has it only if its options say so.
     pub(super) fn short_grace(&self) -> Option<Duration> {
+        let has_passes = self.replication_factor_min() > 1 && self.repair_every.is_some();
+        if has_passes && self.options.gc_grace <= Duration::from_secs(3) {
+            return Some(self.options.gc_grace);
+        }
         let faults = self.faults;
         let is_spared = faults.are_none() || faults.skews || faults.flip || self.has_shortage();
-        let is_able =
-            self.replication_factor_min() > 1 && self.repair_every.is_some() && !is_spared;
+        let is_able = has_passes && !is_spared;
         let mut rng = fastrand::Rng::with_seed(self.seed ^ 0x7075_7267);
         let seconds = [None, Some(1), Some(3)][rng.usize(..3)];
         seconds.filter(|_| is_able).map(Duration::from_secs)

@@ -26,6 +26,11 @@ pub struct Report {
     pub in_doubt: u64,
     pub gets: u64,
     pub scans: u64,
+    /// Listings of a prefix that were read to their last page.
+    pub listings: u64,
+    pub multi_gets: u64,
+    /// Deletions of a prefix that were completed.
+    pub prefix_deletions: u64,
     /// Reads that got an error or no response.
     pub unread: u64,
     /// Reads of a single replica that must have received all its hints.
@@ -54,6 +59,14 @@ pub struct Report {
     pub cancelled: u64,
     /// Nodes that were restarted in a rolling restart.
     pub rolled: u64,
+    /// Nodes that were upgraded from an older protocol version.
+    pub upgrades: u64,
+    /// Attempts to back up a cluster that have failed.
+    pub failed_backups: u64,
+    /// Clusters that were restored from a backup.
+    pub restores: u64,
+    /// Clusters that had a short `GC_GRACE` together with wrong clocks or a flipped bit.
+    pub faulty_purges: u64,
     /// Responses with status 507, which means that the disk was full.
     pub full: u64,
     /// Nodes that exited by themselves because their disk failed.
@@ -89,6 +102,9 @@ impl Report {
         self.in_doubt += other.in_doubt;
         self.gets += other.gets;
         self.scans += other.scans;
+        self.listings += other.listings;
+        self.multi_gets += other.multi_gets;
+        self.prefix_deletions += other.prefix_deletions;
         self.unread += other.unread;
         self.healed += other.healed;
         self.cuts += other.cuts;
@@ -103,6 +119,10 @@ impl Report {
         self.changes += other.changes;
         self.cancelled += other.cancelled;
         self.rolled += other.rolled;
+        self.upgrades += other.upgrades;
+        self.failed_backups += other.failed_backups;
+        self.restores += other.restores;
+        self.faulty_purges += other.faulty_purges;
         self.full += other.full;
         self.failures += other.failures;
         self.rotten += other.rotten;

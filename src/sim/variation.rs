@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::nemesis::action::{self, FaultAction};
 use super::plan::{NODES_MAX, Plan};
+use super::scenarios::selection::with_faulty_purging;
 use crate::node::NodeConfig;
 use crate::rt::sim::net::SOCKET_BYTES;
 
@@ -74,7 +75,7 @@ const OVERLOADING: [Limit; 4] = [
 
 /// Draws the plan of a seed and, with a separate generator, its variation.
 pub(super) fn draw(seed: u64) -> (Plan, Variation) {
-    let mut plan = Plan::draw(seed, NODES_MAX);
+    let mut plan = with_faulty_purging(Plan::draw(seed, NODES_MAX));
     let mut rng = fastrand::Rng::with_seed(seed ^ 0x7261_7265);
     if plan.changes.is_some() && rng.u8(..3) == 0 {
         // A batch is split only if the epoch changes while it is under way.

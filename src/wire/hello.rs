@@ -440,7 +440,7 @@ const CORES: &str = "X-KV-Cores";
 const SHARDS: &str = "X-KV-Shards";
 const DIALLER: &str = "X-KV-Dialler";
 const REPLACED: &str = "X-KV-Replaced";
-const PROTOCOL_VERSION_FIELD: &str = "X-KV-Speaks";
+pub(crate) const PROTOCOL_VERSION_FIELD: &str = "X-KV-Speaks";
 const PROOF: &str = "X-KV-Proof";
 
 /// The fields that must not occur more than once.

@@ -303,6 +303,17 @@ fn cluster_script_passes() {
         assert!(sum.changes > 100 && sum.cancelled > 10, "{sum:?}");
         assert!(sum.committed > 500 && sum.snapshots > 200, "{sum:?}");
         assert!(sum.rejected > 100 && sum.in_doubt > 10, "{sum:?}");
+        for count in [sum.listings, sum.multi_gets, sum.prefix_deletions] {
+            assert!(count > 30, "{sum:?}");
+        }
+        for count in [
+            sum.upgrades,
+            sum.failed_backups,
+            sum.restores,
+            sum.faulty_purges,
+        ] {
+            assert!(count > 2, "{sum:?}");
+        }
     }
 }
 

@@ -308,6 +308,15 @@ impl World {
             .insert((from, to), delay);
     }
 
+    /// Sets or removes a replacement in everything that the node sends or is sent.
+    pub(crate) fn set_rewrite(&self, node: u16, rewrite: Option<net::Rewrite>) {
+        let rewrites = &mut self.shared.net.borrow_mut().rewrites;
+        match rewrite {
+            Some(rewrite) => rewrites.insert(node, rewrite),
+            None => rewrites.remove(&node),
+        };
+    }
+
     /// Ends the random stalls of the network and the disks, so that latencies can be compared.
     #[cfg(test)]
     pub(crate) fn end_stalls(&self) {

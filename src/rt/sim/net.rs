@@ -55,6 +55,12 @@ pub struct Traffic {
     pub sockets: u64,
 }
 
+/// Bytes that are replaced in transit, if one call of `write` has all of them.
+pub(crate) struct Rewrite {
+    pub from: Vec<u8>,
+    pub to: Vec<u8>,
+}
+
 /// A timer event: the next packet in the pipe to this endpoint is due.
 pub(super) struct Signal(u64);
 
@@ -68,6 +74,8 @@ pub(super) struct Network {
     partitions: BTreeSet<(u16, u16)>,
     /// The lasting delay from one node to another.
     pub(super) delays: BTreeMap<(u16, u16), Duration>,
+    /// By the node whose connections they apply to.
+    pub(super) rewrites: BTreeMap<u16, Rewrite>,
     /// Replaces [`SOCKET_BYTES`].
     pub(super) socket_bytes: Option<usize>,
     pub(super) ports_used: u16,
@@ -226,6 +234,22 @@ impl Network {
             self.counters.resets += 1;
             self.send(end ^ 1, Packet::Rst, exec);
         }
+    }
+
+    /// Applies a [`Rewrite`] to bytes for the endpoint `to`. Returns the number of bytes up to the end of the first
+    /// match, and what is sent in their place.
+    pub(super) fn rewrite(&self, to: u64, bytes: &[u8]) -> Option<(usize, Vec<u8>)> {
+        let is_end = |node| {
+            self.pipes
+                .get(&to)
+                .is_some_and(|it| it.from == node || it.to == node)
+        };
+        let (_, rewrite) = self.rewrites.iter().find(|(node, _)| is_end(**node))?;
+        let at = memchr::memmem::find(bytes, &rewrite.from)?;
+        Some((
+            at + rewrite.from.len(),
+            [&bytes[..at], &rewrite.to].concat(),
+        ))
     }
 
     /// Queues a packet in the pipe towards `to`.

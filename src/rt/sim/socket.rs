@@ -196,11 +196,12 @@ impl Net {
                 0 => rng.usize(1..=most),
                 _ => most,
             });
+            let rewritten = network.rewrite(token.0 ^ 1, &bytes[..most]);
+            let (taken, sent) = rewritten.unwrap_or_else(|| (taken, bytes[..taken].to_vec()));
             let calls = network.calls.entry(self.process.node).or_default();
             calls.sends += 1;
             calls.bytes_sent += taken as u64;
-            let packet = Packet::Bytes(bytes[..taken].to_vec());
-            network.send(token.0 ^ 1, packet, exec);
+            network.send(token.0 ^ 1, Packet::Bytes(sent), exec);
             Ok(taken)
         })
     }

@@ -104,6 +104,8 @@ struct Node {
     may_fail: bool,
     /// The number of disks that the node had before the current one.
     disks_lost: u16,
+    /// The UUID of the backup from which the node was restored.
+    restored_uuid: Option<u128>,
     /// The peer whose new disk this node is configured to accept, until it has done so.
     accepts: Option<u16>,
     /// True if a bit on the disk is to be flipped once the node has stopped gracefully.
@@ -140,6 +142,7 @@ impl SimCluster {
             exits: Rc::default(),
             may_fail: false,
             disks_lost: 0,
+            restored_uuid: None,
             accepts: None,
             has_pending_flip: false,
         };
@@ -196,7 +199,22 @@ impl SimCluster {
         }
     }
 
+    /// Kills a node, which comes back with only the files of a backup.
+    pub(super) fn restore(&mut self, node: u16, uuid: u128, files: &[(PathBuf, Vec<u8>)]) {
+        self.step(&format!("node {node} is restored"));
+        self.terminate(node, false);
+        let disk = self.disk(node);
+        disk.empty();
+        for (path, bytes) in files {
+            disk.write(&self.plan.options.dir.join(path), bytes);
+        }
+        self.node_mut(node).restored_uuid = Some(uuid);
+    }
+
     pub(super) fn uuid(&self, node: u16) -> u128 {
+        if let Some(uuid) = self.node(node).restored_uuid {
+            return uuid;
+        }
         u128::from(self.plan.seed) << 32
             | u128::from(self.node(node).disks_lost) << 16
             | u128::from(node)

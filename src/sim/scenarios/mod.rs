@@ -1,6 +1,10 @@
-//! Simulator scenarios beyond the main run: exhausted memory and disks, a rolling restart, and clusters with many cores
-//! or members.
+//! Simulator scenarios beyond the main run: a backup and its restore, an upgrade, exhausted memory and disks, a rolling
+//! restart, and clusters with many cores or members.
 
+pub(super) mod backup;
 pub(super) mod exhaustion;
+pub(super) mod restore;
 pub(super) mod rolling_restart;
 pub mod scale;
+pub(super) mod selection;
+pub(super) mod upgrade;

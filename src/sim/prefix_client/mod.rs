@@ -1,0 +1,311 @@
+//! A simulated client that deletes prefixes, pages through listings in both directions and sends multi-gets. It has
+//! directories of its own, and checks every response against a [`model`] of them.
+
+mod model;
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use self::model::{Directory, Entry, KEYS, listed_as};
+use super::cluster::SimCluster;
+use super::conditional_client::ConditionalClient;
+use super::plan::Plan;
+use super::recorder::Recorder;
+use crate::checker::encoding::{value_in, value_text};
+use crate::checker::response::Reply;
+use crate::http::request::Method;
+use crate::remote::Request;
+
+const ID: u16 = 650;
+/// The prefixes that are listed and deleted within a directory.
+const PREFIXES: [&str; 5] = ["", "a", "a/", "a/b", "c"];
+/// The number of directories is limited, because every key slows down anti-entropy.
+const DIRECTORIES_MAX: usize = 2;
+/// A listing or deletion that needs more requests makes no progress.
+const PAGES_MAX: usize = 4 * KEYS.len();
+/// A value with `ttl=100ms` has expired on every node this long after its write was answered.
+const EXPIRED_AFTER: Duration = Duration::from_millis(110);
+
+/// The directories that the client has finished with.
+pub(super) type Directories = Rc<RefCell<Vec<Directory>>>;
+
+struct PrefixClient {
+    client: ConditionalClient,
+    rng: fastrand::Rng,
+    must_succeed: bool,
+}
+
+/// A request that has failed.
+struct Failed {
+    may_have_written: bool,
+}
+
+pub(super) fn start(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>) -> Directories {
+    let it = PrefixClient::new(cluster, plan, recorder, plan.faults.are_none());
+    let directories = Directories::default();
+    it.client.rt.clone().spawn(it.work(Rc::clone(&directories)));
+    directories
+}
+
+/// Starts a client that lists each directory once more. All faults are healed, but a flipped bit may be undetected.
+pub(super) fn audit(
+    cluster: &SimCluster,
+    plan: &Rc<Plan>,
+    recorder: &Rc<Recorder>,
+    directories: Directories,
+) {
+    let mut it = PrefixClient::new(cluster, plan, recorder, !plan.faults.flip);
+    it.client.rt.clone().spawn(async move {
+        for directory in directories.take() {
+            it.list(&directory, &directory.path, "").await.ok();
+        }
+        it.client.finish();
+    });
+}
+
+impl PrefixClient {
+    fn new(
+        cluster: &SimCluster,
+        plan: &Rc<Plan>,
+        recorder: &Rc<Recorder>,
+        must_succeed: bool,
+    ) -> PrefixClient {
+        PrefixClient {
+            client: ConditionalClient::new(cluster, ID, plan, recorder),
+            rng: fastrand::Rng::with_seed(plan.seed ^ 0x7072_6566),
+            must_succeed,
+        }
+    }
+
+    async fn work(mut self, directories: Directories) {
+        let mut bursts = 0..self.client.plan.bursts;
+        for number in 1..=DIRECTORIES_MAX {
+            // With the group separator `k`, all directories are in one group.
+            let mut directory = Directory::new(format!("pk{number}/"));
+            while (number == DIRECTORIES_MAX || !directory.is_mostly_in_doubt())
+                && bursts.next().is_some()
+            {
+                let prefix = directory.path.clone() + self.pick(&PREFIXES);
+                let delimiter = self.pick(&["/", "/", "/b", ""]);
+                let result = match self.rng.u8(..10) {
+                    0..3 => self.put(&mut directory).await,
+                    3..5 => self.delete(&mut directory, &prefix).await,
+                    5..8 => self.list(&directory, &prefix, delimiter).await,
+                    _ => self.multi_get(&directory).await,
+                };
+                if result.is_err() {
+                    let pause = Duration::from_millis(self.rng.u64(1..400));
+                    self.client.rt.sleep(pause).await;
+                }
+                self.client.await_next_burst().await;
+            }
+            directories.borrow_mut().push(directory);
+        }
+        self.client.finish();
+    }
+
+    fn pick(&mut self, choices: &[&'static str]) -> &'static str {
+        choices[self.rng.usize(..choices.len())]
+    }
+
+    /// Draws some keys of the directory, possibly with duplicates.
+    fn draw_keys(&mut self, directory: &Directory) -> Vec<String> {
+        let count = self.rng.usize(1..=KEYS.len());
+        (0..count)
+            .map(|_| directory.path.clone() + self.pick(&KEYS))
+            .collect()
+    }
+
+    async fn put(&mut self, directory: &mut Directory) -> Result<(), Failed> {
+        let (keys, value) = (self.draw_keys(directory), self.client.recorder.next_value());
+        let text = value_text(value, self.client.plan.value_bytes_max);
+        let expires = self.rng.u8(..5) == 0 && !self.client.plan.faults.skews;
+        let items: Value = keys
+            .iter()
+            .map(|key| json!({ "key": key, "value": text }))
+            .collect();
+        let result = self
+            .send(
+                Method::Post,
+                "/batch?",
+                Some(json!({ "items": items, "ttl": if expires { "100ms" } else { "none" } })),
+            )
+            .await;
+        if result.as_ref().err().is_none_or(|it| it.may_have_written) {
+            for key in keys {
+                directory.put(&key, Some(value), result.is_ok());
+                if expires {
+                    directory.put(&key, None, result.is_ok());
+                }
+            }
+        }
+        if expires {
+            self.client.rt.sleep(EXPIRED_AFTER).await;
+        }
+        result.map(drop)
+    }
+
+    async fn delete(&mut self, directory: &mut Directory, prefix: &str) -> Result<(), Failed> {
+        let target = format!("/delete?prefix={prefix}");
+        let result = self.send_paged(Method::Post, &target).await;
+        if result.as_ref().is_err_and(|it| !it.may_have_written) {
+            return result.map(drop);
+        }
+        let expected = directory.delete(prefix, result.is_ok());
+        let deleted: u64 = result?.iter().filter_map(|it| it["deleted"].as_u64()).sum();
+        if !expected.contains(&(deleted as usize)) {
+            self.report(
+                &target,
+                &format!("it counts {deleted} keys instead of {expected:?}"),
+            );
+        }
+        self.client
+            .recorder
+            .count(|counts| counts.prefix_deletions += 1);
+        Ok(())
+    }
+
+    async fn list(
+        &mut self,
+        directory: &Directory,
+        prefix: &str,
+        delimiter: &str,
+    ) -> Result<(), Failed> {
+        let (reverse, projection) = (
+            self.rng.bool(),
+            self.pick(&["", "", "&keys=true", "&sizes=true"]),
+        );
+        let target = format!(
+            "/scan?format=ndjson&prefix={prefix}&delimiter={delimiter}&reverse={reverse}{projection}"
+        );
+        let mut lines = self.send_paged(Method::Get, &target).await?;
+        if reverse {
+            lines.reverse();
+        }
+        self.check(&target, directory, &lines, |key| {
+            listed_as(key, prefix, delimiter)
+        });
+        self.client.recorder.count(|counts| counts.listings += 1);
+        Ok(())
+    }
+
+    async fn multi_get(&mut self, directory: &Directory) -> Result<(), Failed> {
+        let (target, keys) = ("/mget?format=ndjson", self.draw_keys(directory));
+        let lines = self
+            .send(Method::Post, target, Some(json!({ "keys": keys })))
+            .await?;
+        self.check(target, directory, &lines, |key| {
+            keys.iter().any(|it| it == key).then_some((key, false))
+        });
+        self.client.recorder.count(|counts| counts.multi_gets += 1);
+        Ok(())
+    }
+
+    /// Checks the lines of a response with [`Directory::check`].
+    fn check(
+        &self,
+        target: &str,
+        directory: &Directory,
+        lines: &[Value],
+        entry_of: impl Fn(&str) -> Option<(&str, bool)>,
+    ) {
+        let entries = lines.iter().filter(|line| line["end"] != true).map(|line| {
+            let name = line["key"].as_str().or(line["prefix"].as_str());
+            let number = |text: &str| value_in(text.as_bytes(), self.client.plan.value_bytes_max);
+            Ok(Entry {
+                name: name.ok_or("a line has no name")?.to_owned(),
+                is_prefix: line["prefix"].is_string(),
+                value: line["value"].as_str().map(number).transpose()?,
+            })
+        });
+        let entries: Result<Vec<Entry>, String> = entries.collect();
+        if let Err(what) = entries.and_then(|entries| directory.check(&entries, entry_of)) {
+            self.report(target, &what);
+        }
+    }
+
+    fn report(&self, target: &str, what: &str) {
+        self.client
+            .recorder
+            .report_violation(format!("{target}: {what}"));
+    }
+
+    /// Sends a request with a random limit, follows its cursors, and returns the lines of all responses.
+    async fn send_paged(&mut self, method: Method, target: &str) -> Result<Vec<Value>, Failed> {
+        let limit = self.pick(&["", "", "&limit=1", "&limit=3"]);
+        let (mut lines, mut cursor) = (Vec::new(), String::new());
+        for page in 0..PAGES_MAX {
+            let result = self
+                .send(method, &format!("{target}{limit}{cursor}"), None)
+                .await;
+            lines.extend(result.map_err(|it| Failed {
+                may_have_written: it.may_have_written || page > 0,
+            })?);
+            match self.client.cursor() {
+                Some(next) => cursor = format!("&cursor={next}"),
+                None => return Ok(lines),
+            }
+        }
+        self.report(target, "the pages do not end");
+        Ok(lines)
+    }
+
+    /// Sends a `quorum` request to a random node, and returns the lines of JSON in the response.
+    async fn send(
+        &mut self,
+        method: Method,
+        target: &str,
+        body: Option<Value>,
+    ) -> Result<Vec<Value>, Failed> {
+        let (plan, recorder) = (&self.client.plan, Rc::clone(&self.client.recorder));
+        let node = recorder.target_node(plan, self.rng.u16(1..=plan.nodes));
+        let request = Request {
+            body: body.map(|it| it.to_string().into_bytes()),
+            ..Request::new(method, format!("{target}&consistency=quorum"))
+        };
+        let request = request
+            .with("Accept", Some("application/json"))
+            .bytes("node");
+        let interpret = |(_, complete), reply: &Reply| {
+            let shown = reply.show().replace('\n', " ");
+            recorder.step(complete, &format!("node {node}, {target}: {shown:.200}"));
+            lines_of(reply).map(Some)
+        };
+        let (_, result) = self
+            .client
+            .execute(node, (&target, request), self.must_succeed, interpret)
+            .await;
+        result.unwrap_or(Err(Failed {
+            may_have_written: true,
+        }))
+    }
+}
+
+/// Returns the result of a request. Fails if no correct server can give this reply.
+fn lines_of(reply: &Reply) -> Result<Result<Vec<Value>, Failed>, String> {
+    let may_have_written = match reply {
+        Reply::Answer {
+            status: 200, body, ..
+        } => {
+            let lines = serde_json::Deserializer::from_slice(body).into_iter();
+            return Ok(Ok(lines.map_while(Result::ok).collect()));
+        }
+        Reply::Answer {
+            status: 500..,
+            body,
+            ..
+        } => {
+            let error: Value = serde_json::from_slice(body).unwrap_or_default();
+            let is_partial =
+                error["deleted"].as_u64() > Some(0) || error["failed_items"].is_array();
+            is_partial || error["outcome"] != "not_applied"
+        }
+        Reply::Lost => true,
+        Reply::Unasked => false,
+        _ => return Err("the response does not fit the request".to_owned()),
+    };
+    Ok(Err(Failed { may_have_written }))
+}

@@ -1,0 +1,165 @@
+//! Pure. The values that the keys of one directory may have, if one client sends one `quorum` request at a time.
+//!
+//! The history checker does not serve here. The deletion of a prefix reports no versions, and after such a deletion it
+//! accepts any absence.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+/// The keys of a directory. Some are prefixes of others, and `.` and `0` are the neighbours of `/` in byte order.
+pub(super) const KEYS: [&str; 8] = ["a", "a.", "a/", "a/b/1", "a/b/2", "a/é", "a0", "c/1"];
+
+/// An entry of a listing: a key, or a common prefix.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Entry {
+    pub name: String,
+    pub is_prefix: bool,
+    /// The number of the value, if the response shows it.
+    pub value: Option<u64>,
+}
+
+/// The writes of one key that a read may return. `None` is a deletion.
+#[derive(Debug, Default)]
+struct Writes {
+    acked: Option<u64>,
+    /// The writes with an unknown outcome, which may take effect at any time.
+    in_doubt: Vec<Option<u64>>,
+}
+
+impl Writes {
+    fn possible(&self) -> impl Iterator<Item = Option<u64>> {
+        self.in_doubt.iter().copied().chain([self.acked])
+    }
+
+    fn is_certainly_present(&self) -> bool {
+        self.possible().all(|value| value.is_some())
+    }
+}
+
+#[derive(Debug)]
+pub(in crate::sim) struct Directory {
+    pub path: String,
+    keys: BTreeMap<String, Writes>,
+}
+
+impl Directory {
+    pub(super) fn new(path: String) -> Directory {
+        let keys = KEYS
+            .map(|key| (format!("{path}{key}"), Writes::default()))
+            .into();
+        Directory { path, keys }
+    }
+
+    /// True if most keys have a write with an unknown outcome, so that little can be checked.
+    pub(super) fn is_mostly_in_doubt(&self) -> bool {
+        2 * self
+            .keys
+            .values()
+            .filter(|it| !it.in_doubt.is_empty())
+            .count()
+            > KEYS.len()
+    }
+
+    /// Records a put that was acknowledged, or whose outcome is unknown. `None` is the expiry of its value.
+    pub(super) fn put(&mut self, key: &str, value: Option<u64>, is_acked: bool) {
+        let writes = self.keys.entry(key.to_owned()).or_default();
+        match is_acked {
+            true => writes.acked = value,
+            false => writes.in_doubt.push(value),
+        }
+    }
+
+    /// Records the deletion of a prefix, and returns how many keys it may have counted.
+    pub(super) fn delete(&mut self, prefix: &str, is_acked: bool) -> RangeInclusive<usize> {
+        let (mut least, mut most) = (0, 0);
+        for (_, writes) in self.keys.iter_mut().filter(|it| it.0.starts_with(prefix)) {
+            least += usize::from(writes.is_certainly_present());
+            most += writes.possible().flatten().count();
+            match is_acked {
+                // The tombstone of a failed deletion hides the key from this one, even if only one replica has it.
+                _ if writes.in_doubt.contains(&None) => {}
+                true => writes.acked = None,
+                false => writes.in_doubt.push(None),
+            }
+        }
+        least..=most
+    }
+
+    /// Checks the entries of a response, in ascending order. `entry_of` returns the name under which a key is listed
+    /// and whether that is a common prefix, or `None` if the key was not requested.
+    pub(super) fn check(
+        &self,
+        entries: &[Entry],
+        entry_of: impl Fn(&str) -> Option<(&str, bool)>,
+    ) -> Result<(), String> {
+        if !entries.is_sorted_by(|a, b| a.name < b.name) {
+            return Err("the entries are repeated or out of order".to_owned());
+        }
+        let lists = |entry: &Entry, key: &str| {
+            entry_of(key) == Some((entry.name.as_str(), entry.is_prefix))
+        };
+        for entry in entries {
+            let keys = self.keys.iter().filter(|(key, _)| lists(entry, key));
+            let mut values = keys.flat_map(|(_, writes)| writes.possible().flatten());
+            if !values.any(|value| entry.value.is_none_or(|shown| shown == value)) {
+                return Err(format!("no write explains {entry:?} in {self:?}"));
+            }
+        }
+        for (key, writes) in &self.keys {
+            let is_due = entry_of(key).is_some() && writes.is_certainly_present();
+            if is_due && !entries.iter().any(|entry| lists(entry, key)) {
+                return Err(format!("{key} is left out, after {writes:?}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the name under which a scan lists `key`, and whether that is a common prefix.
+pub(super) fn listed_as<'k>(
+    key: &'k str,
+    prefix: &str,
+    delimiter: &str,
+) -> Option<(&'k str, bool)> {
+    let found = key.strip_prefix(prefix)?.find(delimiter);
+    Some(match found.filter(|_| !delimiter.is_empty()) {
+        Some(at) => (&key[..prefix.len() + at + delimiter.len()], true),
+        None => (key, false),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// True if the top level may be listed as these names. A key has the value 1.
+    fn allows(directory: &Directory, names: &str) -> bool {
+        let entries = names.split_whitespace().map(|name| Entry {
+            name: name.to_owned(),
+            is_prefix: name.ends_with('/'),
+            value: (!name.ends_with('/')).then_some(1),
+        });
+        let entries: Vec<Entry> = entries.collect();
+        directory
+            .check(&entries, |key| listed_as(key, "", "/"))
+            .is_ok()
+    }
+
+    #[test]
+    fn a_listing_shows_acknowledged_writes_and_may_show_those_in_doubt() {
+        let mut directory = Directory::new(String::new());
+        for (key, is_acked) in [("a", true), ("a/b/1", true), ("c/1", false)] {
+            directory.put(key, Some(1), is_acked);
+        }
+        assert!(allows(&directory, "a a/") && allows(&directory, "a a/ c/"));
+        for wrong in ["a", "a/ a", "a a/ a/", "a a/ a0", "a a/b/1"] {
+            assert!(!allows(&directory, wrong), "{wrong}");
+        }
+        assert_eq!(directory.delete("a/", true), 1..=1);
+        assert!(allows(&directory, "a") && !allows(&directory, "a a/"));
+        assert_eq!(directory.delete("", false), 1..=2);
+        assert!(allows(&directory, "a") && allows(&directory, ""));
+        directory.put("a", Some(2), true);
+        assert!(!allows(&directory, "a"));
+    }
+}

@@ -1,0 +1,103 @@
+//! Scenario: all members are restored from a backup, and audited again.
+//!
+//! The audit continues the history as it was at the time of the backup. Earlier writes must be there, later ones must
+//! not, and those in between have an unknown outcome. Each transaction must be there wholly or not at all.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::backup::{BackupSet, Files};
+use crate::base::checksummed;
+use crate::checker::history::{self, Outcome, Record, RecordedOp};
+use crate::checker::transactions::call::{Call, CallResult};
+use crate::node::shared::backup_files::IDENTITY;
+use crate::sim::cluster::SimCluster;
+use crate::sim::plan::Plan;
+use crate::sim::recorder::Recorder;
+use crate::sim::{Violation, advance, audit_keys, transaction_client, until_all_serve};
+
+/// The time within which the restored members must connect, and finish the transactions in their backups.
+const RECOVERY_WAIT: Duration = Duration::from_secs(10);
+/// A history of transactions with more unknown outcomes is not checked, because the search takes exponential time.
+const UNKNOWN_MAX: usize = 10;
+
+pub(in crate::sim) fn run(
+    cluster: &mut SimCluster,
+    plan: &Plan,
+    transaction_clients: u16,
+    recorder: &Recorder,
+    set: &BackupSet,
+) -> Result<(), Violation> {
+    for (node, files) in (1..).zip(&set.members) {
+        let no_identity = || Violation(format!("the backup of node {node} has no identity"));
+        cluster.restore(node, uuid_in(files).ok_or_else(no_identity)?, files);
+    }
+    let (from, to) = (set.began.0 / 1_000, set.ended.0 / 1_000);
+    let restored = Rc::new(history_at(set, recorder));
+    audit(cluster, plan, transaction_clients, &restored)
+        .map_err(|it| Violation(format!("after a restore as of {from}..{to} us, {}", it.0)))?;
+    recorder.count(|counts| counts.restores += 1);
+    Ok(())
+}
+
+fn uuid_in(files: &Files) -> Option<u128> {
+    let (_, bytes) = files.iter().find(|(path, _)| path.ends_with(IDENTITY[0]))?;
+    let identity: serde_json::Value = checksummed::decode(bytes, u32::MAX).ok()?;
+    u128::from_str_radix(identity["node_uuid"].as_str()?, 16).ok()
+}
+
+fn audit(
+    cluster: &mut SimCluster,
+    plan: &Plan,
+    transaction_clients: u16,
+    restored: &Rc<Recorder>,
+) -> Result<(), Violation> {
+    until_all_serve(cluster)?;
+    advance(cluster, RECOVERY_WAIT)?;
+    // A backup has no hints, so the audit is that of a plan which loses them, and has no anti-entropy.
+    let mut audited = Plan {
+        repair_every: None,
+        victim: None,
+        contenders: 0,
+        ..plan.clone()
+    };
+    audited.faults.kills = true;
+    audit_keys(cluster, &Rc::new(audited), transaction_clients, restored)?;
+    restored.transaction_calls.borrow_mut().retain(|_, calls| {
+        calls
+            .iter()
+            .filter(|it| it.result == CallResult::Unknown)
+            .count()
+            <= UNKNOWN_MAX
+    });
+    history::check(&restored.records(), &plan.rules())
+        .and_then(|()| transaction_client::check(restored))
+        .map_err(|found| Violation(format!("key {}: {}", found.key, found.text)))
+}
+
+/// Returns the part of the history that the backup must agree with.
+fn history_at(set: &BackupSet, recorder: &Recorder) -> Recorder {
+    let restored = Recorder::default();
+    for record in recorder.records().iter().filter(|it| it.invoke < set.ended) {
+        if let RecordedOp::Write { value, outcome } = record.act {
+            let outcome = match outcome {
+                Outcome::Acked(_) if record.complete >= set.began => Outcome::Unknown,
+                outcome => outcome,
+            };
+            let act = RecordedOp::Write { value, outcome };
+            restored.record(Record { act, ..*record });
+        }
+    }
+    for (group, calls) in recorder.transaction_calls.borrow().iter() {
+        for call in calls.iter().filter(|it| it.invoke < set.ended).cloned() {
+            let is_rejected = matches!(call.result, CallResult::Rejected { .. });
+            if call.complete < set.began {
+                restored.transaction_call(*group, call);
+            } else if call.operation.is_write() && !is_rejected {
+                let result = CallResult::Unknown;
+                restored.transaction_call(*group, Call { result, ..call });
+            }
+        }
+    }
+    restored
+}

@@ -1,0 +1,64 @@
+//! Pure. Selects the workloads and scenarios that a seed adds to its plan. Each has a random generator of its own.
+
+use std::time::Duration;
+
+use crate::sim::plan::Plan;
+use crate::sim::transaction_client;
+use crate::wire::hello::{PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_ZONE_REPLICAS};
+
+/// The additions to a plan. The default has none.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::sim) struct Scenarios {
+    pub transaction_clients: u16,
+    pub has_prefix_client: bool,
+    /// True if a backup is made amid the faults, and restored at the end.
+    pub has_backup: bool,
+    /// The protocol version with which some members begin.
+    pub old_version: Option<u16>,
+}
+
+fn is_drawn(plan: &Plan, stream: u64, one_in: u8) -> bool {
+    fastrand::Rng::with_seed(plan.seed ^ stream).u8(..one_in) == 0
+}
+
+impl Scenarios {
+    pub(in crate::sim) fn draw(plan: &Plan) -> Scenarios {
+        let faults = plan.faults;
+        if faults.flip && plan.short_grace().is_some() {
+            return Scenarios::default();
+        }
+        // Only the command line verifies a backup, detects an empty member, and restores a changed membership.
+        let may_back_up =
+            !faults.are_none() && !faults.flip && !faults.new_disk && plan.changes.is_none();
+        // An upgrade ends processes, and with them their hints.
+        let may_upgrade = plan.nodes > 1 && faults.end_nodes() && plan.victim.is_none();
+        let has_upgrade = may_upgrade && is_drawn(plan, 0x6f6c_6465, 5);
+        // These are the versions of 0.9.0 and 0.7.2.
+        let old_version = match plan.zones || is_drawn(plan, 0x7665_7273, 3) {
+            true => PROTOCOL_VERSION_ZONE_REPLICAS,
+            false => PROTOCOL_VERSION_EPOCHS,
+        };
+        Scenarios {
+            transaction_clients: transaction_client::count(plan.seed),
+            has_prefix_client: is_drawn(plan, 0x6c69_7374, if has_upgrade { 2 } else { 6 }),
+            has_backup: may_back_up && is_drawn(plan, 0x7265_7374, 5),
+            old_version: has_upgrade.then_some(old_version),
+        }
+    }
+}
+
+/// Adds wrong clocks to a third of the plans with a short `GC_GRACE`, and a short `GC_GRACE` to a third of those with a
+/// flipped bit and anti-entropy.
+pub(in crate::sim) fn with_faulty_purging(mut plan: Plan) -> Plan {
+    if !is_drawn(&plan, 0x6772_6163, 3) {
+        return plan;
+    }
+    if let Some(grace) = plan.short_grace() {
+        (plan.options.gc_grace, plan.faults.skews) = (grace, true);
+    } else if plan.faults.flip && plan.repair_every.is_some() && !plan.has_shortage() {
+        plan.options.gc_grace = Duration::from_secs(1);
+        // The bit may destroy the last copy of a tombstone. Only the deleter allows for that, so nobody else deletes.
+        (plan.odds.delete, plan.contenders) = (0, 0);
+    }
+    plan
+}
