@@ -234,7 +234,8 @@ fn run_faults(
     recorder: &Rc<Recorder>,
 ) -> Result<u64, Violation> {
     let mut zone_cuts = ZoneCuts::new(plan);
-    let mut nemesis = Nemesis::new(plan, &cluster.variation().faults_off);
+    let variation = cluster.variation();
+    let mut nemesis = Nemesis::new(plan, &variation.faults_off, &variation.faults_added);
     let mut slowness = Slowness::of(plan);
     let mut operator = Operator::new(cluster, plan, recorder);
     until_idle(cluster, recorder, |cluster| {

@@ -10,15 +10,17 @@
 //! The simulated cluster restarts nodes by itself. The nemesis preserves no quorum: all nodes may be down at once.
 
 pub(super) mod action;
+mod added;
 
 use std::time::Duration;
 
-use self::action::FaultAction;
+use self::action::{AddedFault, FaultAction};
 use super::client;
 use super::cluster::SimCluster;
 use super::plan::Plan;
 use super::recorder::Recorder;
 use crate::base::time::Instant;
+use crate::rt::sim::disk::Fault;
 
 /// Draws faults and injects them.
 pub(super) struct Nemesis {
@@ -33,9 +35,10 @@ pub(super) struct Nemesis {
 }
 
 impl Nemesis {
-    pub(super) fn new(plan: &Plan, faults_off: &[FaultAction]) -> Nemesis {
+    pub(super) fn new(plan: &Plan, faults_off: &[FaultAction], added: &[AddedFault]) -> Nemesis {
         let mut allowed = action::allowed(plan);
         allowed.retain(|action| !faults_off.contains(action));
+        allowed.extend(added.iter().copied().map(FaultAction::Added));
         Nemesis {
             rng: fastrand::Rng::with_seed(plan.seed ^ 0x6e65_6d65),
             allowed,
@@ -164,7 +167,10 @@ impl Nemesis {
                 recorder.count(|counts| counts.kills += 1);
             }
             FaultAction::FillDisk => cluster.limit_disk(node, self.rng.u64(..100_000)),
-            FaultAction::FailDisk => cluster.fail_disk(node, self.rng.u64(..30), self.rng.bool()),
+            FaultAction::FailDisk => {
+                cluster.fail_disk(node, Fault::Io, self.rng.u64(..30), self.rng.bool())
+            }
+            FaultAction::Added(fault) => added::inject(fault, node, cluster, &mut self.rng),
             FaultAction::Rot => cluster.rot_disk(node, [1, 4, 20][self.rng.usize(..3)]),
             FaultAction::LoseDisk => {
                 // Losing a second disk could lose rows that only these two nodes had.
@@ -176,16 +182,7 @@ impl Nemesis {
                 }
                 recorder.count(|counts| counts.new_disks += 1);
             }
-            FaultAction::Flip => {
-                // A second flipped bit could lose rows that only these two nodes had.
-                if self.rng.bool() {
-                    cluster.stop_and_flip(node);
-                    self.allowed.retain(|action| *action != FaultAction::Flip);
-                } else if cluster.flip_bit(node, &mut self.rng) {
-                    self.allowed.retain(|action| *action != FaultAction::Flip);
-                    recorder.count(|counts| counts.flips += 1);
-                }
-            }
+            FaultAction::Flip => self.flip(node, cluster, recorder),
             FaultAction::CutOneWay
             | FaultAction::CutBothWays
             | FaultAction::CutOff
@@ -195,6 +192,17 @@ impl Nemesis {
             | FaultAction::MakeRoom
             | FaultAction::Quiet
             | FaultAction::EndRot => {}
+        }
+    }
+
+    fn flip(&mut self, node: u16, cluster: &mut SimCluster, recorder: &Recorder) {
+        // A second flipped bit could lose rows that only these two nodes had.
+        if self.rng.bool() {
+            cluster.stop_and_flip(node);
+            self.allowed.retain(|action| *action != FaultAction::Flip);
+        } else if cluster.flip_bit(node, &mut self.rng) {
+            self.allowed.retain(|action| *action != FaultAction::Flip);
+            recorder.count(|counts| counts.flips += 1);
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Pure. Makes rare paths common: each seed shrinks a random subset of the limits, and turns a random subset of its
-//! plan's faults off, so that the others occur more often.
+//! plan's faults off, so that the others occur more often. It may also add rarer ones.
 
 use std::time::Duration;
 
-use super::nemesis::action::{self, FaultAction};
+use super::nemesis::action::{self, AddedFault, FaultAction};
 use super::plan::{NODES_MAX, Plan};
 use super::scenarios::selection::with_faulty_purging;
 use crate::node::NodeConfig;
@@ -16,6 +16,7 @@ pub(super) struct Variation {
     /// Limits that are so low that requests fail. They count as faults, and end with a restart when all is healed.
     shrunk_until_healed: Vec<Limit>,
     pub(super) faults_off: Vec<FaultAction>,
+    pub(super) faults_added: Vec<AddedFault>,
 }
 
 /// A limit, size or time that can be shrunk.
@@ -39,6 +40,7 @@ enum Limit {
     ChangeFeed,
     HintSpace,
     SocketBuffers,
+    SlowRequest,
     OpenPromises,
     MeshRequests,
     PeerRequests,
@@ -46,7 +48,7 @@ enum Limit {
 }
 
 /// The limits that no client may notice.
-const HARMLESS: [Limit; 17] = [
+const HARMLESS: [Limit; 18] = [
     Limit::PageEntries,
     Limit::ScanPageBytes,
     Limit::SkipDistance,
@@ -64,6 +66,7 @@ const HARMLESS: [Limit; 17] = [
     Limit::ChangeFeed,
     Limit::HintSpace,
     Limit::SocketBuffers,
+    Limit::SlowRequest,
 ];
 /// The limits that make requests fail.
 const OVERLOADING: [Limit; 4] = [
@@ -93,6 +96,7 @@ pub(super) fn draw(seed: u64) -> (Plan, Variation) {
         shrunk: subset(&mut rng, [10, 25, 50], limits(&HARMLESS)),
         shrunk_until_healed: subset(&mut rng, [0, 0, 30], limits(&OVERLOADING)),
         faults_off: subset(&mut rng, [0, 30, 70], faults),
+        faults_added: subset(&mut rng, [0, 30, 60], AddedFault::tolerated_by(&plan)),
     };
     (plan, variation)
 }
@@ -172,6 +176,7 @@ impl Limit {
             }
             Limit::ChangeFeed => tunables.feed_bytes_per_core_max = 256,
             Limit::HintSpace => tunables.hint_bytes_per_member_max = 256,
+            Limit::SlowRequest => config.monitor.slow_request = Some(Duration::from_millis(100)),
             Limit::OpenPromises => tunables.promises_open_max = 1,
             Limit::MeshRequests => tunables.mesh_in_flight_max = 1,
             Limit::PeerRequests => tunables.peer_requests_max = 2,

@@ -425,6 +425,12 @@ impl SimCluster {
         self.schedule_restart(node);
     }
 
+    /// Terminates the process, and starts it again without any downtime.
+    pub(super) fn restart_at_once(&mut self, node: u16, power_lost: bool) {
+        self.terminate(node, power_lost);
+        self.boot(node);
+    }
+
     /// Kills the process, and keeps the node down for `span`.
     pub(super) fn keep_down(&mut self, node: u16, span: Duration) {
         self.terminate(node, false);
@@ -499,12 +505,12 @@ impl SimCluster {
     }
 
     /// Makes the disk fail after `operations` more operations: once or, if `lasting`, from then on.
-    pub(super) fn fail_disk(&mut self, node: u16, operations: u64, lasting: bool) {
+    pub(super) fn fail_disk(&mut self, node: u16, fault: Fault, operations: u64, lasting: bool) {
         let disk = self.disk(node);
         let at = disk.ops() + operations;
         match lasting {
-            true => disk.fail_from(at, Fault::Io),
-            false => disk.fail_at(at, Fault::Io),
+            true => disk.fail_from(at, fault),
+            false => disk.fail_at(at, fault),
         }
         self.node_mut(node).may_fail = true;
     }

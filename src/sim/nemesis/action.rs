@@ -33,6 +33,47 @@ pub(in crate::sim) enum FaultAction {
     StayAway,
     /// Heals the network and frees disk space, and injects no fault for some seconds.
     Quiet,
+    Added(AddedFault),
+}
+
+/// A disturbance that occurs only if the variation of a seed adds it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::sim) enum AddedFault {
+    LosePowerEverywhere,
+    /// Restarts a node, which loses power while it recovers.
+    LosePowerAtStart,
+    /// Restarts a node, whose disk fails while it recovers.
+    FailDiskAtStart,
+    /// A disk is read-only, or out of space although it reports some.
+    RefuseWrites,
+    /// Kills a node, and permanently flips a bit in a file of its hints.
+    FlipInHints,
+    /// A manual compaction.
+    Compact,
+}
+
+impl AddedFault {
+    /// Returns the faults for which the checks of this plan allow.
+    pub(in crate::sim) fn tolerated_by(plan: &Plan) -> impl Iterator<Item = AddedFault> {
+        let faults = plan.faults;
+        let has_bad_disks = faults.failing_disks || faults.full_disks;
+        let all = [
+            (
+                AddedFault::LosePowerEverywhere,
+                faults.crashes && plan.victim.is_none(),
+            ),
+            (AddedFault::LosePowerAtStart, faults.crashes),
+            (AddedFault::FailDiskAtStart, has_bad_disks),
+            (AddedFault::RefuseWrites, has_bad_disks),
+            (
+                AddedFault::FlipInHints,
+                faults.kills && plan.victim.is_none(),
+            ),
+            (AddedFault::Compact, !faults.are_none()),
+        ];
+        all.into_iter()
+            .filter_map(|(fault, is_tolerated)| is_tolerated.then_some(fault))
+    }
 }
 
 impl FaultAction {
