@@ -133,13 +133,13 @@ impl Transaction {
     pub(super) async fn run(mut self, registers: &Registers) {
         let (rt, request_id) = (&registers.rt, self.request_id);
         let hold_deadline = rt.now() + TRANSACTION_HOLD_WAIT_MAX;
-        let mut deadline = rt.now() + registers.timeout;
+        let mut began = rt.now();
         let outcome = loop {
             let locks = self.items_to_lock(registers);
-            let may_wait = |until| rt.now() < until && !rt.stop().is_raised();
-            while !locks.is_empty() && registers.is_held() && may_wait(hold_deadline) {
+            let may_wait = || rt.now() < hold_deadline && !rt.stop().is_raised();
+            while !locks.is_empty() && registers.is_held() && may_wait() {
                 rt.sleep(RETRY_PAUSE).await;
-                deadline = rt.now() + registers.timeout;
+                began = rt.now();
             }
             let mut attempt = Attempt::new(registers, &mut self, locks);
             let result = attempt.run().await;
@@ -148,7 +148,9 @@ impl Transaction {
             match result {
                 Ok(results) => break Outcome::Transaction(Ok(results)),
                 Err(Stop::Declined(why)) => break Outcome::Transaction(Err(why)),
-                Err(Stop::Retry(why)) if may_wait(deadline) => self.back_off(registers, why).await,
+                Err(Stop::Retry(why)) if registers.may_retry(why, rt.now().since(began)) => {
+                    self.back_off(registers, why).await
+                }
                 Err(Stop::Retry(why) | Stop::Failed(why)) => break Outcome::Failed(why),
                 Err(Stop::Unknown) => break Outcome::Failed(Failure::Undecided),
             }

@@ -12,8 +12,8 @@ use std::time::Duration;
 use super::record_pool::RecordPool;
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Effect, Proposal, TransactionStep};
-use crate::base::limits::SMALL_REQUEST_BYTES_MAX;
 use crate::base::limits::tunables::Tunables;
+use crate::base::limits::{SHUTDOWN_GRACE, SMALL_REQUEST_BYTES_MAX};
 use crate::base::notify::Notify;
 use crate::base::record::{Entry, OwnedEntry, Row, State};
 use crate::base::row_meta::TransactionId;
@@ -218,17 +218,23 @@ impl Registers {
         result
     }
 
-    /// Repeats `work` until it succeeds, the timeout has passed or the node stops.
+    /// True if work that has failed after `elapsed` may be repeated. A stopping node repeats it only after a conflict,
+    /// which a rolling restart must not show to clients, and only while it has time left to answer.
+    pub(super) fn may_retry(&self, why: Failure, elapsed: Duration) -> bool {
+        let fits_shutdown = why == Failure::Contended && elapsed < SHUTDOWN_GRACE / 2;
+        elapsed < self.timeout && (fits_shutdown || !self.rt.stop().is_raised())
+    }
+
+    /// Repeats `work` until it succeeds, for as long as [`Registers::may_retry`] allows.
     pub(super) async fn retry<T>(
         &self,
         mut work: impl AsyncFnMut() -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let deadline = self.rt.now() + self.timeout;
-        let mut pause = RETRY_PAUSE;
+        let (began, mut pause) = (self.rt.now(), RETRY_PAUSE);
         loop {
-            let result = work().await;
-            if result.is_ok() || self.rt.now() + pause >= deadline || self.rt.stop().is_raised() {
-                return result;
+            match work().await {
+                Err(why) if self.may_retry(why, self.rt.now().since(began) + pause) => {}
+                result => return result,
             }
             self.rt.sleep(pause).await;
             pause *= 2;

@@ -106,6 +106,23 @@ fn contending_transfers_and_snapshots_all_succeed_and_leave_no_records() {
     }
 }
 
+#[test]
+fn a_stopping_node_retries_conflicts() {
+    let cluster = with_majorities(1).started();
+    let start = |n: usize| start_client(&cluster, A, vec![transfer(n % 3, (n + 1) % 3)]);
+    let clients: Vec<_> = (0..12).map(start).collect();
+    let others: Vec<_> = [B, C]
+        .map(|node| start_client(&cluster, node, vec![transfer(0, 1); 3]))
+        .into();
+    cluster.world.run_for(Duration::from_millis(5));
+    cluster.world.stop(ip_of(A));
+    cluster.world.run_for(Duration::from_secs(3));
+    for response in clients.iter().chain(&others).flat_map(|it| it.take()) {
+        assert!(response.starts_with("200"), "{response}");
+    }
+    assert_eq!(balances(&cluster.request(B, &snapshot()))[..3], [-6, 6, 0]);
+}
+
 /// Kills the coordinator of a transaction ever later, until it has answered. `check` gets the cluster, and returns how
 /// many of the four new values it shows.
 fn kill_coordinator_at_each_step(
