@@ -8,11 +8,15 @@ use std::time::{Duration, UNIX_EPOCH};
 /// Last second of the year 9999: the format has four digits for a year.
 const SECOND_MAX: u64 = 253_402_300_799;
 
+const BEFORE_DATE: &str =
+    "Server: kvstore\r\nX-Content-Type-Options: nosniff\r\nCache-Control: no-cache\r\nDate: ";
+const LINES_BYTES: usize = BEFORE_DATE.len() + "Thu, 01 Jan 1970 00:00:00 GMT\r\n".len();
+
 /// The common response headers for the current second. Each core has one, and refreshes it in every loop iteration.
 #[derive(Debug)]
 pub struct Date {
     second: u64,
-    lines: Vec<u8>,
+    lines: [u8; LINES_BYTES],
 }
 
 impl Date {
@@ -21,7 +25,7 @@ impl Date {
     pub fn new(wall_ms: u64) -> Date {
         let mut date = Date {
             second: u64::MAX,
-            lines: Vec::new(),
+            lines: [0; LINES_BYTES],
         };
         date.refresh(wall_ms);
         date
@@ -33,16 +37,12 @@ impl Date {
         if second != self.second {
             self.second = second;
             let date = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(second));
-            self.lines.clear();
             self.lines
-                .extend_from_slice(b"Server: kvstore\r\nX-Content-Type-Options: nosniff\r\n");
-            self.lines
-                .extend_from_slice(b"Cache-Control: no-cache\r\nDate: ");
-            self.lines.extend_from_slice(date.as_bytes());
-            self.lines.extend_from_slice(b"\r\n");
+                .copy_from_slice([BEFORE_DATE, &date, "\r\n"].concat().as_bytes());
         }
     }
 
+    #[inline]
     pub(crate) fn lines(&self) -> &[u8] {
         &self.lines
     }

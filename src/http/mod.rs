@@ -3,6 +3,7 @@
 //!
 //! `server` reads requests and writes responses, and `client` does the reverse.
 
+pub(crate) mod byte_search;
 mod chunked;
 pub mod client;
 pub mod date;

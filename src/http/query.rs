@@ -5,6 +5,8 @@
 
 use std::borrow::Cow;
 
+use super::byte_search::find;
+
 /// A `%` that is not followed by two hex digits: 400 with this text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BadPercent;
@@ -15,15 +17,16 @@ impl BadPercent {
 
 /// Checks that every `%` of the query is followed by two hex digits: a client that encodes wrongly is told so,
 /// whichever parameter it happens in.
+#[inline]
 pub fn check(query: Option<&[u8]>) -> Result<(), BadPercent> {
-    let query = query.unwrap_or_default();
-    memchr::memchr_iter(b'%', query)
-        .all(|at| {
-            let digits = query.get(at + 1..at + 3);
-            digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
-        })
-        .then_some(())
-        .ok_or(BadPercent)
+    let mut rest = query.unwrap_or_default();
+    while let Some(at) = find(rest, [b'%']) {
+        rest = match &rest[at + 1..] {
+            [high, low, rest @ ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => rest,
+            _ => return Err(BadPercent),
+        };
+    }
+    Ok(())
 }
 
 /// Decoded values of `N` parameters.
@@ -49,6 +52,7 @@ impl From<BadPercent> for BadQuery<'_> {
 }
 
 /// The value of each parameter in `names`, in their order; empty when it has no `=`. There may be no others.
+#[inline(always)] // Makes the names constants.
 pub fn take<'a, const N: usize>(
     query: Option<&'a [u8]>,
     names: &[&'static str; N],
@@ -67,7 +71,7 @@ pub fn take_many<'a, const N: usize>(
     Ok((many?, take_of(others.into_iter(), names)?))
 }
 
-#[inline]
+#[inline(always)]
 fn take_of<'a, const N: usize>(
     pairs: impl Iterator<Item = (&'a [u8], &'a [u8])>,
     names: &[&'static str; N],
@@ -75,8 +79,9 @@ fn take_of<'a, const N: usize>(
     let mut values = [const { None }; N];
     for (name, value) in pairs {
         let index = index_of(name, names).ok_or(BadQuery::Unknown(name))?;
-        if values[index].replace(decode(value)?).is_some() {
-            return Err(BadQuery::Repeated(names[index]));
+        match (&mut values[index], decode(value)?) {
+            (Some(_), _) => return Err(BadQuery::Repeated(names[index])),
+            (empty, value) => *empty = Some(value),
         }
     }
     Ok(values)
@@ -91,36 +96,64 @@ pub fn get<'a>(query: Option<&'a [u8]>, name: &str) -> Result<Option<Cow<'a, [u8
 }
 
 /// Names and values as they came. Nothing between two `&`, or at an end, is no parameter.
-fn pairs(query: Option<&[u8]>) -> impl Iterator<Item = (&[u8], &[u8])> {
-    let pairs = query.unwrap_or_default().split(|&byte| byte == b'&');
-    pairs.filter(|pair| !pair.is_empty()).map(|pair| {
-        let equals = pair.iter().position(|&byte| byte == b'=');
-        equals.map_or((pair, &b""[..]), |at| (&pair[..at], &pair[at + 1..]))
-    })
+fn pairs(query: Option<&[u8]>) -> Pairs<'_> {
+    Pairs(query.unwrap_or_default())
+}
+
+/// The rest of a query.
+struct Pairs<'a>(&'a [u8]);
+
+impl<'a> Iterator for Pairs<'a> {
+    type Item = (&'a [u8], &'a [u8]);
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<Self::Item> {
+        while !self.0.is_empty() {
+            let pair;
+            (pair, self.0) = split_once(self.0, b'&');
+            if !pair.is_empty() {
+                return Some(split_once(pair, b'='));
+            }
+        }
+        None
+    }
+}
+
+/// Returns the parts before and after the first `separator`. Without one, the second part is empty.
+#[inline(always)]
+fn split_once(text: &[u8], separator: u8) -> (&[u8], &[u8]) {
+    find(text, [separator]).map_or((text, b""), |at| (&text[..at], &text[at + 1..]))
 }
 
 /// Returns the index of `found` in `names`. A name may be percent-encoded; one that does not decode matches nothing.
+#[inline(always)]
 fn index_of(found: &[u8], names: &[&str]) -> Option<usize> {
     let found = decode(found).ok()?;
     names.iter().position(|name| *found == *name.as_bytes())
 }
 
 /// Decodes a piece of a path.
+#[inline]
 pub fn decode_path(piece: &[u8]) -> Result<Cow<'_, [u8]>, BadPercent> {
     decode_with(piece, b'+')
 }
 
+#[inline(always)]
 fn decode(text: &[u8]) -> Result<Cow<'_, [u8]>, BadPercent> {
     decode_with(text, b' ')
 }
 
+#[inline(always)]
 fn decode_with(text: &[u8], plus: u8) -> Result<Cow<'_, [u8]>, BadPercent> {
-    let Some(first) = text.iter().position(|byte| matches!(byte, b'%' | b'+')) else {
-        return Ok(Cow::Borrowed(text));
-    };
+    match find(text, *b"%+") {
+        None => Ok(Cow::Borrowed(text)),
+        Some(_) => decode_to_vec(text, plus).map(Cow::Owned),
+    }
+}
+
+fn decode_to_vec(text: &[u8], plus: u8) -> Result<Vec<u8>, BadPercent> {
     let mut out = Vec::with_capacity(text.len());
-    out.extend_from_slice(&text[..first]);
-    let mut rest = text[first..].iter();
+    let mut rest = text.iter();
     while let Some(&byte) = rest.next() {
         out.push(match byte {
             b'+' => plus,
@@ -132,7 +165,7 @@ fn decode_with(text: &[u8], plus: u8) -> Result<Cow<'_, [u8]>, BadPercent> {
             byte => byte,
         });
     }
-    Ok(Cow::Owned(out))
+    Ok(out)
 }
 
 #[cfg(test)]

@@ -3,13 +3,11 @@
 //! The line is parsed here: one pass finds its parts and checks every byte. The fields go through httparse, which
 //! already refuses folded lines, spaces around names, bare CR and control bytes. It would tolerate a bare LF, but the
 //! parser has refused that before the bytes come here.
-//!
-//! Caching the fields that a client repeats, to compare instead of parse them, is not worthwhile: it concerns 1 % of a
-//! GET.
 
 use super::request::{Accept, FetchSite, Method, Request};
 use super::status::{Reject, Status};
 use crate::base::limits::{HEADER_FIELDS_MAX, TARGET_BYTES_MAX};
+use crate::http::byte_search::{find, find_below_or};
 
 /// The maximum length of a request line: the longest target, plus the method, the version, two spaces and CRLF. The
 /// error for a longer line is chosen from its start alone.
@@ -54,17 +52,20 @@ pub(crate) struct RequestLine<'a> {
 }
 
 /// Parses and validates a request line, given without its CRLF.
+#[inline(always)] // Keeps the parts of the line in registers.
 pub(crate) fn parse_line(line: &[u8]) -> Result<RequestLine<'_>, Reject> {
     const SHAPE: Reject = Reject::bad("bad request line; expected: METHOD SP target SP HTTP/1.1");
     let (rest, version) = line.split_last_chunk::<8>().ok_or(SHAPE)?;
     let rest = rest.strip_suffix(b" ").ok_or(SHAPE)?;
-    let space = rest.iter().position(|&byte| byte == b' ').ok_or(SHAPE)?;
-    let (method, target) = (&rest[..space], &rest[space + 1..]);
-    if method.is_empty() || !method.iter().copied().all(is_token) {
+    let space = find(rest, [b' ']).ok_or(SHAPE)?;
+    let (name, target) = (&rest[..space], &rest[space + 1..]);
+    let method = parse_method(name);
+    if method.is_err() && (name.is_empty() || !name.iter().copied().all(is_token)) {
         return Err(SHAPE);
     }
     let http10 = match version {
-        b"HTTP/1.1" => false,
+        // A pattern would compare byte by byte.
+        _ if version == b"HTTP/1.1" => false,
         b"HTTP/1.0" => true,
         [b'H', b'T', b'T', b'P', b'/', major, b'.', minor]
             if major.is_ascii_digit() && minor.is_ascii_digit() =>
@@ -87,7 +88,7 @@ pub(crate) fn parse_line(line: &[u8]) -> Result<RequestLine<'_>, Reject> {
         return Err(Reject::new(Status::UriTooLong, "request target too long"));
     }
     // The method first: CONNECT has a target of its own form.
-    let method = parse_method(method)?;
+    let method = method?;
     match parse_target(target)? {
         Target::Asterisk if method != Method::Options => {
             Err(Reject::bad("the target * is for OPTIONS only"))
@@ -125,6 +126,7 @@ pub(crate) fn reject_overlong(start: &[u8]) -> Reject {
     }
 }
 
+#[inline(always)]
 fn parse_method(name: &[u8]) -> Result<Method, Reject> {
     Ok(match name {
         b"GET" => Method::Get,
@@ -152,25 +154,19 @@ enum Target<'a> {
     },
 }
 
+#[inline(always)]
 fn parse_target(target: &[u8]) -> Result<Target<'_>, Reject> {
     const FORM: Reject = Reject::bad("the request target must be a path or an http:// address");
-    let mut question = None;
-    let mut percent = false;
-    for (at, &byte) in target.iter().enumerate() {
-        match byte {
-            _ if PLAIN_TARGET_BYTES[usize::from(byte)] => {}
-            b'?' if question.is_none() => question = Some(at),
-            b'%' => percent = true,
-            b'#' => return Err(Reject::bad("a request target has no fragment")),
-            // curl and hey send what was typed, and that may be a key with an umlaut.
-            0x21..=0x7e | 0x80.. => {}
-            _ => {
-                return Err(Reject::bad(
-                    "raw space or control character in the request target; percent-encode it",
-                ));
-            }
-        }
+    // Bytes above ASCII pass: curl and hey send what was typed, and that may be a key with an umlaut.
+    if let Some(at) = find_below_or(target, b'!', [b'#', 0x7f]) {
+        return Err(Reject::bad(match target[at] {
+            b'#' => "a request target has no fragment",
+            _ => "raw space or control character in the request target; percent-encode it",
+        }));
     }
+    let first = find(target, *b"?%");
+    let percent = first.is_some_and(|at| target[at] == b'%');
+    let question = if percent { find(target, [b'?']) } else { first };
     let (path, query) = match question {
         Some(at) => (&target[..at], Some(&target[at + 1..])),
         None => (target, None),
@@ -233,11 +229,10 @@ pub(crate) fn parse_fields<'a>(
         Ok(httparse::Status::Complete((len, headers))) if len == fields.len() => {
             let mut seen = KnownHeaders::default();
             for header in headers {
-                seen.take(header.name.as_bytes(), header.value)?;
+                seen.take(Field::of(header.name.as_bytes()), header.value)?;
             }
-            let mut head = seen.finish(line)?;
-            head.request.fields = fields;
-            Ok(head)
+            seen.check_host(&line)?;
+            seen.finish(line, fields)
         }
         Ok(_) => Err(Reject::bad("bad header field")),
         Err(httparse::Error::TooManyHeaders) => Err(Reject::new(
@@ -248,10 +243,79 @@ pub(crate) fn parse_fields<'a>(
     }
 }
 
+/// What the name of a header field means to the parser.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Field {
+    Accept,
+    After,
+    Authorization,
+    /// A field that describes the client and is ignored, such as `User-Agent`.
+    ClientDescription,
+    Condition,
+    Connection,
+    ContentEncoding,
+    ContentLength,
+    ContentType,
+    Expect,
+    FetchDest,
+    FetchMode,
+    FetchSite,
+    Host,
+    IdempotencyKey,
+    Origin,
+    Range,
+    TransferEncoding,
+    Other,
+}
+
+impl Field {
+    #[inline]
+    pub(super) fn of(name: &[u8]) -> Field {
+        // The length leaves a few candidates at most, so an unknown field is cheap.
+        let is = |known: &[u8]| name.eq_ignore_ascii_case(known);
+        match name.len() {
+            4 if is(b"host") => Field::Host,
+            5 if is(b"range") => Field::Range,
+            6 if is(b"accept") => Field::Accept,
+            6 if is(b"origin") => Field::Origin,
+            6 if is(b"expect") => Field::Expect,
+            8 if is(b"if-match") => Field::Condition,
+            10 if is(b"user-agent") => Field::ClientDescription,
+            10 if is(b"connection") => Field::Connection,
+            10 if is(b"x-kv-after") => Field::After,
+            12 if is(b"content-type") => Field::ContentType,
+            13 if is(b"authorization") => Field::Authorization,
+            13 if is(b"if-none-match") || is(b"content-range") => Field::Condition,
+            14 if is(b"content-length") => Field::ContentLength,
+            14 if is(b"sec-fetch-site") => Field::FetchSite,
+            14 if is(b"sec-fetch-mode") => Field::FetchMode,
+            14 if is(b"sec-fetch-dest") => Field::FetchDest,
+            15 if is(b"accept-encoding") => Field::ClientDescription,
+            15 if is(b"idempotency-key") => Field::IdempotencyKey,
+            16 if is(b"content-encoding") => Field::ContentEncoding,
+            17 if is(b"transfer-encoding") => Field::TransferEncoding,
+            19 if is(b"if-unmodified-since") => Field::Condition,
+            _ => Field::Other,
+        }
+    }
+
+    /// True if the value is no secret, and a client rarely changes it.
+    pub(super) fn is_constant(self) -> bool {
+        matches!(
+            self,
+            Field::Accept
+                | Field::ClientDescription
+                | Field::Connection
+                | Field::ContentType
+                | Field::Host
+        )
+    }
+}
+
 /// The fields we act on, while they are collected.
-#[derive(Default)]
-struct KnownHeaders<'a> {
-    host: Option<&'a [u8]>,
+#[derive(Clone, Copy, Default)]
+pub(super) struct KnownHeaders<'a> {
+    pub(super) host: Option<&'a [u8]>,
     content_length: Option<&'a [u8]>,
     transfer_encoding: Option<&'a [u8]>,
     content_type: Option<&'a [u8]>,
@@ -273,66 +337,22 @@ struct KnownHeaders<'a> {
 }
 
 impl<'a> KnownHeaders<'a> {
-    fn take(&mut self, name: &[u8], value: &'a [u8]) -> Result<(), Reject> {
-        // The length leaves a few candidates at most, so a field we do not know is cheap.
-        let is = |known: &[u8]| name.eq_ignore_ascii_case(known);
-        let single = match name.len() {
-            4 if is(b"host") => &mut self.host,
-            5 if is(b"range") => {
-                self.has_range = true;
+    pub(super) fn take(&mut self, field: Field, value: &'a [u8]) -> Result<(), Reject> {
+        let single = match field {
+            Field::After => &mut self.after,
+            Field::Authorization => &mut self.authorization,
+            Field::ContentLength => &mut self.content_length,
+            Field::ContentType => &mut self.content_type,
+            Field::FetchDest => &mut self.fetch_dest,
+            Field::FetchMode => &mut self.fetch_mode,
+            Field::FetchSite => &mut self.fetch_site,
+            Field::Host => &mut self.host,
+            Field::Origin => &mut self.origin,
+            Field::TransferEncoding => &mut self.transfer_encoding,
+            _ => {
+                self.take_flags(field, value);
                 return Ok(());
             }
-            6 if is(b"origin") => &mut self.origin,
-            6 if is(b"accept") => {
-                self.accept.add(value);
-                return Ok(());
-            }
-            6 if is(b"expect") => {
-                // An empty list expects nothing; some clients send one to get rid of their default.
-                let members = value.split(|&byte| byte == b',').map(<[u8]>::trim_ascii);
-                for member in members.filter(|member| !member.is_empty()) {
-                    let known = member.eq_ignore_ascii_case(b"100-continue");
-                    self.expects_continue |= known;
-                    self.expects_other |= !known;
-                }
-                return Ok(());
-            }
-            8 | 13 | 19
-                if is(b"if-match")
-                    || is(b"if-none-match")
-                    || is(b"if-unmodified-since")
-                    || is(b"content-range") =>
-            {
-                self.is_conditional = true;
-                return Ok(());
-            }
-            10 if is(b"connection") => {
-                for option in value.split(|&byte| byte == b',') {
-                    let option = option.trim_ascii();
-                    self.close |= option.eq_ignore_ascii_case(b"close");
-                    self.keep_alive |= option.eq_ignore_ascii_case(b"keep-alive");
-                }
-                return Ok(());
-            }
-            16 if is(b"content-encoding") => {
-                let codings = value.split(|&byte| byte == b',').map(<[u8]>::trim_ascii);
-                let mut codings = codings.filter(|coding| !coding.is_empty());
-                self.is_encoded |= codings.any(|coding| !coding.eq_ignore_ascii_case(b"identity"));
-                return Ok(());
-            }
-            15 if is(b"idempotency-key") => {
-                self.has_idempotency_key = true;
-                return Ok(());
-            }
-            10 if is(b"x-kv-after") => &mut self.after,
-            12 if is(b"content-type") => &mut self.content_type,
-            13 if is(b"authorization") => &mut self.authorization,
-            14 if is(b"content-length") => &mut self.content_length,
-            14 if is(b"sec-fetch-site") => &mut self.fetch_site,
-            14 if is(b"sec-fetch-mode") => &mut self.fetch_mode,
-            14 if is(b"sec-fetch-dest") => &mut self.fetch_dest,
-            17 if is(b"transfer-encoding") => &mut self.transfer_encoding,
-            _ => return Ok(()),
         };
         match single.replace(value) {
             None => Ok(()),
@@ -342,16 +362,53 @@ impl<'a> KnownHeaders<'a> {
         }
     }
 
-    fn finish(self, line: RequestLine<'a>) -> Result<Head<'a>, Reject> {
-        match self.host {
-            None if !line.http10 => return Err(Reject::bad("missing Host")),
-            // An empty Host is for targets without an authority (RFC 9112 3.2).
-            Some(b"") if line.authority.is_some() => return Err(Reject::bad("empty Host")),
-            Some(host) if !host.is_empty() && !is_host(host) => {
-                return Err(Reject::bad("bad Host"));
+    /// Takes a field that may be repeated, and whose value is not kept. Ignores all others.
+    pub(super) fn take_flags(&mut self, field: Field, value: &[u8]) {
+        // An empty list asks for nothing. Some clients send an empty `Expect` to get rid of their default.
+        let members = value.split(|&byte| byte == b',').map(<[u8]>::trim_ascii);
+        let mut members = members.filter(|member| !member.is_empty());
+        match field {
+            Field::Accept => self.accept.add(value),
+            Field::Condition => self.is_conditional = true,
+            Field::Connection => {
+                for option in members {
+                    self.close |= option.eq_ignore_ascii_case(b"close");
+                    self.keep_alive |= option.eq_ignore_ascii_case(b"keep-alive");
+                }
             }
+            Field::ContentEncoding => {
+                self.is_encoded |= members.any(|coding| !coding.eq_ignore_ascii_case(b"identity"));
+            }
+            Field::Expect => {
+                for member in members {
+                    let known = member.eq_ignore_ascii_case(b"100-continue");
+                    self.expects_continue |= known;
+                    self.expects_other |= !known;
+                }
+            }
+            Field::IdempotencyKey => self.has_idempotency_key = true,
+            Field::Range => self.has_range = true,
             _ => {}
         }
+    }
+
+    fn check_host(&self, line: &RequestLine<'_>) -> Result<(), Reject> {
+        match self.host {
+            None if !line.http10 => Err(Reject::bad("missing Host")),
+            // An empty Host is for targets without an authority (RFC 9112 3.2).
+            Some(b"") if line.authority.is_some() => Err(Reject::bad("empty Host")),
+            Some(host) if !host.is_empty() && !is_host(host) => Err(Reject::bad("bad Host")),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the head, whose `Host` must have been checked. `fields` is the text of all its fields.
+    #[inline(always)] // Lets the head be built where it is used.
+    pub(super) fn finish(
+        &self,
+        line: RequestLine<'a>,
+        fields: &'a [u8],
+    ) -> Result<Head<'a>, Reject> {
         let framing = self.framing(line.http10)?;
         // HTTP/1.0 knows no Expect (RFC 9110 10.1.1: ignore it).
         if self.expects_other && !line.http10 {
@@ -384,13 +441,14 @@ impl<'a> KnownHeaders<'a> {
                 is_encoded: self.is_encoded,
                 has_range: self.has_range,
                 has_idempotency_key: self.has_idempotency_key,
-                fields: b"",
+                fields,
                 body: b"",
             },
         })
     }
 
     /// Determines the body framing by RFC 9112 6.3, taking the strict choice wherever the RFC says MAY.
+    #[inline(always)]
     fn framing(&self, http10: bool) -> Result<Framing, Reject> {
         match (self.transfer_encoding, self.content_length) {
             (None, None) => Ok(Framing::Length(0)),
@@ -469,8 +527,6 @@ pub(crate) fn is_token(byte: u8) -> bool {
 
 static TOKEN_BYTES: [bool; 256] = alphanumeric_and(b"!#$%&'*+-.^_`|~");
 static HOST_NAME_BYTES: [bool; 256] = alphanumeric_and(b"-._~%");
-/// The most common bytes of a request target that need no further check.
-static PLAIN_TARGET_BYTES: [bool; 256] = alphanumeric_and(b"/=&:-._");
 
 /// Returns a table that is true for ASCII letters and digits, and for `others`. One lookup in such a table takes half
 /// as many instructions as comparing the byte with ranges.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! bytes read --> parser::Parser --> request::Request --> (node) --> response::Frame --> bytes to write
-//!                  | line + fields: head                               | date: Date + Server lines
+//!                  | line + fields: head, field_cache                  | date: Date + Server lines
 //!                  | bodies: chunked                                   | status: codes and reasons
 //! ```
 //!
@@ -19,6 +19,7 @@
 //! Absent on purpose: compressed bodies (stored as they came), upgrades (ignored here; `node` handles the one that
 //! begins a link between nodes), several ranges (ignored), trailers (checked and dropped), routing.
 
+pub(crate) mod field_cache;
 pub(super) mod head;
 pub(crate) mod parser;
 pub(crate) mod range;

@@ -14,6 +14,7 @@
 //!
 //! Each connection has one parser, owned by its core.
 
+use super::field_cache::FieldCache;
 use super::head::{
     Framing, Head, LINE_BYTES_MAX, RequestLine, UNKNOWN_METHOD, is_token, parse_fields, parse_line,
     reject_overlong,
@@ -21,6 +22,7 @@ use super::head::{
 use super::request::Request;
 use super::status::{Reject, Status};
 use crate::base::limits::HEAD_BYTES_MAX;
+use crate::http::byte_search::find;
 use crate::http::chunked::Chunked;
 
 /// A callback that returns the maximum body length for a request head, or `None` if the head alone is reason to refuse
@@ -169,7 +171,38 @@ impl Parser {
         }
     }
 
+    /// Returns the same as [`Parser::next`], but sooner if `cache` knows the header fields.
+    #[inline(always)] // Saves a copy of the request.
+    pub(crate) fn next_cached<'a>(
+        &'a mut self,
+        cache: &mut FieldCache,
+        input: &'a [u8],
+        body_limit: BodyLimitFn<'_>,
+    ) -> Next<'a> {
+        let has_begun = self.searched > 0 || self.blank_taken || self.pending.is_some();
+        if !(has_begun || self.closed || self.rejected.is_some() || self.refuses_webdav) {
+            if input.is_empty() {
+                return Next::NeedMore { consumed: 0 };
+            }
+            let limited = &input[..input.len().min(HEAD_BYTES_MAX)];
+            if let Some(line_end) = find(limited, [b'\n'])
+                && let Some(line) = limited[..line_end].strip_suffix(b"\r")
+                && let Ok(line) = parse_line(line)
+                && let Some(head) = cache.parse(line, &limited[line_end + 1..])
+            {
+                let (head_bytes, after) = input.split_at(line_end + 1 + head.request.fields.len());
+                return self.after_head(head, 0, head_bytes, after, body_limit);
+            }
+        }
+        let next = self.next(input, body_limit);
+        if let Next::Request { request, .. } = &next {
+            cache.learn(request.fields);
+        }
+        next
+    }
+
     /// Continues after a valid head: reads the body, requests it with 100 Continue, or returns the request without it.
+    #[inline(always)]
     fn after_head<'a>(
         &'a mut self,
         mut head: Head<'a>,
@@ -182,7 +215,8 @@ impl Parser {
         let short = after.len().min(self.short_body_bytes as usize) as u64;
         let limit = match head.framing {
             Framing::Length(length) if length <= short => Some(length as usize),
-            _ => body_limit(&head.request),
+            // With a reference to the original, every request would be built in memory first and then copied.
+            _ => body_limit(&head.request.clone()),
         };
         let consumed = blank_bytes + head_bytes.len();
         let hold = head.expects_continue && after.is_empty();
@@ -363,6 +397,7 @@ impl Parser {
 }
 
 impl Pending {
+    #[inline(always)]
     fn new(head: &Head<'_>, head_bytes: &[u8], limit: Option<usize>) -> Box<Pending> {
         Box::new(Pending {
             head: head_bytes.to_vec(),

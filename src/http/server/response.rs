@@ -63,8 +63,14 @@ impl Frame {
         extra: &[(&str, &[u8])],
         body: &[u8],
     ) {
-        out.reserve(256 + body.len());
-        self.head(out, date, status, kind, extra);
+        self.begin_answer(out, date, status, kind);
+        put_fields(out, extra);
+        self.end_answer(out, status, body);
+    }
+
+    /// Appends the rest of an answer after its last field.
+    #[inline(always)]
+    pub(crate) fn end_answer(self, out: &mut Vec<u8>, status: Status, body: &[u8]) {
         if !status.has_body() {
             out.extend_from_slice(b"\r\n");
             return;
@@ -105,7 +111,8 @@ impl Frame {
     ) -> Stream {
         let chunked = !self.http10;
         self.keep_alive &= chunked;
-        self.head(out, date, status, kind, extra);
+        self.begin_answer(out, date, status, kind);
+        put_fields(out, extra);
         if chunked {
             out.extend_from_slice(b"Transfer-Encoding: chunked\r\n");
         }
@@ -116,14 +123,16 @@ impl Frame {
         }
     }
 
-    fn head(
+    /// Appends the status line and the common fields. The caller adds its own, and calls [`Frame::end_answer`].
+    #[inline(always)] // Text of a constant length is copied without a call.
+    pub(crate) fn begin_answer(
         self,
         out: &mut Vec<u8>,
         date: &Date,
         status: Status,
         kind: ContentType,
-        extra: &[(&str, &[u8])],
     ) {
+        out.reserve(256);
         out.extend_from_slice(status.line().as_bytes());
         if status.has_body() {
             out.extend_from_slice(kind.line());
@@ -136,12 +145,6 @@ impl Frame {
         }
         if let Some(cors) = self.cors {
             out.extend_from_slice(cors.as_bytes());
-        }
-        for (name, value) in extra {
-            out.extend_from_slice(name.as_bytes());
-            out.extend_from_slice(b": ");
-            put_field_value(out, value);
-            out.extend_from_slice(b"\r\n");
         }
     }
 }
@@ -204,6 +207,7 @@ pub(crate) enum ContentType {
 }
 
 impl ContentType {
+    #[inline]
     fn line(self) -> &'static [u8] {
         match self {
             ContentType::Text => b"Content-Type: text/plain; charset=utf-8\r\n",
@@ -221,27 +225,36 @@ impl ContentType {
     }
 }
 
-/// Appends the value of a header field, with `?` in place of control and non-ASCII bytes.
-fn put_field_value(out: &mut Vec<u8>, value: &[u8]) {
-    let is_printable = |byte: u8| matches!(byte, 0x20..=0x7e);
-    // Two overlapping vector comparisons cover a version, which nearly every response carries.
-    let all_printable =
-        |chunk: &[u8; 16]| chunk.iter().fold(true, |all, it| all & is_printable(*it));
-    if value.len() <= 32
-        && value.first_chunk().is_some_and(all_printable)
-        && value.last_chunk().is_some_and(all_printable)
-    {
-        return out.extend_from_slice(value);
+/// Appends header fields, with `?` in place of the control and non-ASCII bytes of their values.
+pub(crate) fn put_fields(out: &mut Vec<u8>, fields: &[(&str, &[u8])]) {
+    let printable = |&byte: &u8| {
+        if matches!(byte, 0x20..=0x7e) {
+            byte
+        } else {
+            b'?'
+        }
+    };
+    for (name, value) in fields {
+        out.extend_from_slice(name.as_bytes());
+        out.extend_from_slice(b": ");
+        out.extend(value.iter().map(printable));
+        out.extend_from_slice(b"\r\n");
     }
-    out.extend(
-        value
-            .iter()
-            .map(|&byte| if is_printable(byte) { byte } else { b'?' }),
-    );
 }
 
 /// Written by hand: `write!` costs more than all the rest of a small answer.
-pub(crate) fn put_decimal(out: &mut Vec<u8>, mut value: u64) {
+#[inline]
+pub(crate) fn put_decimal(out: &mut Vec<u8>, value: u64) {
+    let digit = |place: u32| b'0' + (value as u32 / place % 10) as u8;
+    match value {
+        0..10 => out.push(digit(1)),
+        10..100 => out.extend_from_slice(&[digit(10), digit(1)]),
+        100..1000 => out.extend_from_slice(&[digit(100), digit(10), digit(1)]),
+        _ => put_long_decimal(out, value),
+    }
+}
+
+fn put_long_decimal(out: &mut Vec<u8>, mut value: u64) {
     let mut digits = [0; 20];
     let mut start = digits.len();
     for slot in digits.iter_mut().rev() {
@@ -288,8 +301,8 @@ mod tests {
             let with = |byte| [vec![b'a'; at], vec![byte], vec![b'~'; length - at - 1]].concat();
             for (byte, expected) in [(b'\n', b'?'), (0x7f, b'?'), (0x80, b'?'), (b' ', b' ')] {
                 let mut out = Vec::new();
-                put_field_value(&mut out, &with(byte));
-                assert_eq!(out, with(expected));
+                put_fields(&mut out, &[("A", &with(byte))]);
+                assert_eq!(out, [b"A: ", &with(expected)[..], b"\r\n"].concat());
             }
         }
     }

@@ -8,6 +8,7 @@ use crate::base::hash::Map;
 use crate::base::limits::{SMALL_REQUEST_BYTES_MAX, SWEEP_INTERVAL};
 use crate::base::time::Instant;
 use crate::http::date::Date;
+use crate::http::server::field_cache::FieldCache;
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::conn::Conn;
 use crate::node::api::conn::context::{ConnAction, Context};
@@ -32,6 +33,7 @@ pub(super) struct Clients {
     pub access_policy: AccessPolicy,
     /// `None` if no rule has an effect.
     pub prefix_rules: Option<PrefixRules>,
+    field_cache: FieldCache,
     pub encoder: Encoder,
     pub monitor: Monitor,
     /// The cores that have yet to report their waits. A stalled core is not asked again.
@@ -65,6 +67,7 @@ impl Clients {
             prefix_rules: None,
             monitor: Monitor::new(monitor, logger.clone()),
             cores_asked_for_waits: BTreeSet::new(),
+            field_cache: FieldCache::default(),
             encoder: Encoder {
                 date: Date::new(wall_ms),
                 now_ms: wall_ms,
@@ -184,6 +187,7 @@ impl EventLoop<'_> {
             net: &mut self.net,
             coordinator: self.coordinator,
             out: &mut self.clients.out,
+            field_cache: &mut self.clients.field_cache,
             encoder: &self.clients.encoder,
             monitor: &mut self.clients.monitor,
             policy: &self.clients.access_policy,

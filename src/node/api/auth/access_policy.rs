@@ -8,6 +8,7 @@
 use std::net::{IpAddr, Ipv6Addr};
 
 use super::tokens::Tokens;
+use crate::http::byte_search::find;
 use crate::http::fields;
 
 /// The rules for which clients may use this node: host names, CORS origins and tokens.
@@ -109,7 +110,7 @@ pub(crate) fn is_own_host(host: Option<&[u8]>, names: &[String]) -> bool {
         let end = rest.iter().position(|&byte| byte == b']');
         return end.is_some_and(|end| is_ipv6(&rest[..end]));
     }
-    let end = host.iter().position(|&byte| byte == b':');
+    let end = find(host, [b':']);
     let name = &host[..end.unwrap_or(host.len())];
     let name = name.strip_suffix(b".").unwrap_or(name);
     let is = |ours: &[u8]| name.eq_ignore_ascii_case(ours);
@@ -117,8 +118,9 @@ pub(crate) fn is_own_host(host: Option<&[u8]>, names: &[String]) -> bool {
         let end = name.len().checked_sub(suffix.len());
         end.is_some_and(|end| name[end..].eq_ignore_ascii_case(suffix))
     };
-    is(b"localhost")
+    name == b"localhost"
         || is_ipv4(name)
+        || is(b"localhost")
         || has_suffix(b".localhost")
         || names.iter().any(|ours| is(ours.as_bytes()))
 }

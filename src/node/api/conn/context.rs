@@ -6,6 +6,7 @@ use std::io;
 use super::scan_queue::ScanQueue;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::time::Instant;
+use crate::http::server::field_cache::FieldCache;
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::monitor::Monitor;
 use crate::node::api::prefix_rules::PrefixRules;
@@ -20,6 +21,7 @@ use crate::rt::net::{Net, Token};
 pub(crate) struct Context<'a> {
     pub net: &'a mut Net,
     pub coordinator: &'a mut Coordinator,
+    pub field_cache: &'a mut FieldCache,
     pub encoder: &'a Encoder,
     /// The response bytes of the connection that is being served. The buffer is empty again before the next connection
     /// is served.
@@ -45,6 +47,7 @@ pub(crate) struct Context<'a> {
 impl Context<'_> {
     /// Returns true if `op`, the next request of a connection, must be held back. The connection is woken when it is
     /// worth asking again.
+    #[inline]
     pub(super) fn must_hold(&mut self, token: Token, op: &Op<'_>) -> bool {
         self.must_wait_for_peers(op)
             || matches!(op, Op::Scan { tenant, .. } if !self.admit_scan(token, *tenant))

@@ -40,7 +40,7 @@ impl Responder {
         &mut self,
         context: &mut Context<'_>,
         options: ResponseOptions,
-        op: Op<'_>,
+        mut op: Op<'_>,
     ) {
         let request_id = self.next_request_id();
         let waiting = match op {
@@ -59,7 +59,7 @@ impl Responder {
                 }
                 Err(denied) => Err(denied.into()),
             },
-            Op::Write(mut request) => write(context, request_id, &mut request),
+            Op::Write(ref mut request) => write(context, request_id, request),
             Op::Scan { .. } | Op::MultiGet { .. } | Op::DeletePrefix(_)
                 if context.is_memory_full =>
             {

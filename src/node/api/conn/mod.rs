@@ -148,6 +148,7 @@ impl Conn {
     /// Returns true if `input` must not be parsed now. A large batch waits for a step of bulk work, with two
     /// exceptions. A shutdown closes the connections that have no request in progress, and a lack of memory closes
     /// those that keep unparsed input.
+    #[inline(always)]
     fn must_stall(&self, context: &Context<'_>, input: &[u8]) -> bool {
         self.responder.is_blocked(context)
             || self.begins_large_batch(input)
@@ -314,7 +315,10 @@ impl Conn {
                     .set(limit.and_then(|bytes| NonZeroU32::new(bytes as u32)));
                 limit.map(|bytes| bytes.min(body_bytes_max))
             };
-            match self.parser.next(&input[used..], &body_limit) {
+            match self
+                .parser
+                .next_cached(context.field_cache, &input[used..], &body_limit)
+            {
                 Next::NeedMore { consumed } => {
                     self.cors = cors.get();
                     return used + consumed;
@@ -324,7 +328,10 @@ impl Conn {
                     used += consumed;
                     self.responder.needs_continue = true;
                 }
-                Next::Request { request, consumed } => {
+                Next::Request {
+                    ref request,
+                    consumed,
+                } => {
                     used += consumed;
                     self.cors = None;
                     self.body_limit.set(None);
@@ -332,14 +339,14 @@ impl Conn {
                     self.arrived_at_since = 0;
                     self.reservation.mark_received();
                     self.responder.needs_continue = false;
-                    let mut options = ResponseOptions::of(&request);
+                    let mut options = ResponseOptions::of(request);
                     // During a shutdown, the requests that are pipelined behind this one are still answered.
                     let is_last = context.closing || used == input.len();
                     options.frame.keep_alive &= !(context.stopping && is_last);
                     options.frame.cors = policy.cors_fields(request.origin);
                     let mut caller = request::Caller::default();
-                    let decoded = request::decode(&request, policy, checks_host, &mut caller);
-                    let (responder, received) = (&mut self.responder, (&request, &caller));
+                    let decoded = request::decode(request, policy, checks_host, &mut caller);
+                    let (responder, received) = (&mut self.responder, (request, &caller));
                     match decoded {
                         Ok(Op::Peer) => {
                             let fields = request.fields.to_vec();

@@ -214,6 +214,7 @@ impl Pipeline {
         })
     }
 
+    #[inline(always)] // Most callers know the kind of the slot.
     pub(crate) fn push(&mut self, slot: Slot) {
         self.has_barrier =
             self.has_barrier && self.writes > 0 || matches!(slot.state, State::Write(_, Some(_)));
@@ -295,6 +296,7 @@ impl Pipeline {
         self.slots.front_mut()
     }
 
+    #[inline(always)] // Saves a copy of the slot.
     pub(crate) fn pop(&mut self) -> Option<Slot> {
         let slot = self.slots.pop_front()?;
         if slot.state.is_read_until_removed() {

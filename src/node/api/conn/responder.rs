@@ -160,6 +160,7 @@ impl Responder {
     }
 
     /// Starts a newly parsed request, or holds it in the pipeline if it must wait.
+    #[inline(always)] // Saves a copy of the operation.
     pub(crate) fn start(
         &mut self,
         context: &mut Context<'_>,
@@ -332,6 +333,7 @@ impl Responder {
                 false => context.net.write(self.token, context.out),
             };
             match written {
+                Ok(written) if written == context.out.len() => {}
                 Ok(written) => self
                     .output
                     .tail()

@@ -90,7 +90,8 @@ pub(crate) fn body_limit(
     policy: &AccessPolicy,
     checks_host: bool,
 ) -> Option<usize> {
-    match decode_head(request, policy, checks_host, &mut Caller::default()).ok()? {
+    let route = check_access(request, policy, checks_host, &mut Caller::default()).ok()?;
+    match decode_head(route, request, policy).ok()? {
         DecodedHead::Complete(_)
         | DecodedHead::WithoutBody(_)
         | DecodedHead::Delete(..)
@@ -113,14 +114,34 @@ pub(crate) fn decode<'a, 'p>(
     checks_host: bool,
     caller: &mut Caller<'p>,
 ) -> Result<Op<'a>, ApiError> {
-    let head = decode_head(request, policy, checks_host, caller)?;
+    let route = check_access(request, policy, checks_host, caller)?;
+    match (
+        route.map(|route| route.target),
+        request.method,
+        caller.scope,
+    ) {
+        // The general way has the same result, but copies the operation three times.
+        (Some(target @ (Target::Get | Target::Bytes)), Method::Get, None) => read(target, request),
+        (.., scope) => decode_allowed(route, request, policy, scope),
+    }
+}
+
+/// Decodes a request that has passed [`check_access`], and checks the rights that depend on its operation.
+#[inline(never)]
+fn decode_allowed<'a>(
+    route: Option<&Route>,
+    request: &Request<'a>,
+    policy: &AccessPolicy,
+    scope: Option<&Scope>,
+) -> Result<Op<'a>, ApiError> {
+    let head = decode_head(route, request, policy)?;
     let decoded = decode_body(request, head);
     if matches!(&decoded, Ok(Op::Transaction(it)) if it.writes()) {
         policy
             .tokens
             .authorize(request.authorization, Right::Write)?;
     }
-    if let (Some(scope), Ok(op)) = (caller.scope, &decoded) {
+    if let (Some(scope), Ok(op)) = (scope, &decoded) {
         scope_check::check(scope, op)?;
     }
     decoded
@@ -199,13 +220,14 @@ fn key_bytes(key: Cow<'_, str>) -> Cow<'_, [u8]> {
     }
 }
 
-/// Checks access, finds the route, and decodes everything that does not depend on the body.
-fn decode_head<'a, 'p>(
-    request: &Request<'a>,
+/// Checks access and the encoding of the query. Returns the route, or `None` for `OPTIONS *`.
+#[inline(always)]
+fn check_access<'p>(
+    request: &Request<'_>,
     policy: &'p AccessPolicy,
     checks_host: bool,
     caller: &mut Caller<'p>,
-) -> Result<DecodedHead<'a>, ApiError> {
+) -> Result<Option<&'static Route>, ApiError> {
     // Behind a proxy on the same host, `Host` is often the proxy's name for this node. A valid token therefore
     // overrides the check, since a page that uses DNS rebinding cannot know one.
     let is_own_host = |host| access_policy::is_own_host(host, &policy.host_names);
@@ -219,7 +241,7 @@ fn decode_head<'a, 'p>(
         });
     }
     if request.path == b"*" {
-        return Ok(DecodedHead::Complete(options(request, ALLOW_ANY)));
+        return Ok(None);
     }
     let route = ROUTES.iter().find(|route| route.matches(request.path));
     caller.route = route.map_or(&[], |route| route.path);
@@ -229,7 +251,21 @@ fn decode_head<'a, 'p>(
             .identify(request.authorization, needed, &mut caller.name)?;
     }
     query::check(request.query)?;
-    let route = route.ok_or(ApiError::UnknownPath)?;
+    match route {
+        Some(_) => Ok(route),
+        None => Err(ApiError::UnknownPath),
+    }
+}
+
+/// Decodes everything that does not depend on the body.
+fn decode_head<'a>(
+    route: Option<&Route>,
+    request: &Request<'a>,
+    policy: &AccessPolicy,
+) -> Result<DecodedHead<'a>, ApiError> {
+    let Some(route) = route else {
+        return Ok(DecodedHead::Complete(options(request, ALLOW_ANY)));
+    };
     if route.target == Target::Root && matches!(request.method, Method::Get | Method::Head) {
         let tokens = &policy.tokens;
         let endpoints = tokens.authorize(request.authorization, Right::Read).is_ok();
@@ -240,6 +276,7 @@ fn decode_head<'a, 'p>(
 
 /// Returns the values of the `known` query parameters. Any other parameter is refused, because a misspelt `consistency`
 /// would otherwise silently weaken the request's guarantee.
+#[inline(always)] // Makes the names constants.
 fn parameters<'a, const N: usize>(
     request: &Request<'a>,
     known: &'static [&'static str; N],
@@ -266,24 +303,7 @@ fn decode_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<
     }
     let op = match (route.target, request.method) {
         (_, Method::Options) => options(request, route.allow),
-        (Target::Get, Method::Get | Method::Head) => {
-            let [key, consistency, replicas] = parameters(request, &routes::GET_PARAMS)?;
-            get(
-                request,
-                key_from_query(key)?,
-                level(consistency, replicas)?,
-                None,
-            )?
-        }
-        (Target::Bytes, Method::Get | Method::Head) => {
-            let [consistency, replicas, wait] = parameters(request, &routes::KV_GET_PARAMS)?;
-            get(
-                request,
-                key_from_path(request.path)?,
-                level(consistency, replicas)?,
-                wait,
-            )?
-        }
+        (Target::Get | Target::Bytes, Method::Get | Method::Head) => read(route.target, request)?,
         (Target::Put, Method::Post | Method::Put) => {
             return Ok(DecodedHead::Put(put_options(request)?));
         }
@@ -388,6 +408,7 @@ fn check_write_headers(request: &Request<'_>) -> Result<(), ApiError> {
 
 const NO_KEY: &str = "missing query parameter: key";
 
+#[inline(always)]
 fn key_from_query(key: Option<Cow<'_, [u8]>>) -> Result<Cow<'_, [u8]>, ApiError> {
     validate_key(key.unwrap_or_default(), NO_KEY)
 }
@@ -423,6 +444,7 @@ fn check_new_key(key: &[u8]) -> Result<(), BodyError> {
 }
 
 /// Checks the length of a key. `missing` is the error text for an empty key.
+#[inline(always)]
 fn validate_key<'a>(key: Cow<'a, [u8]>, missing: &'static str) -> Result<Cow<'a, [u8]>, ApiError> {
     match key.len() {
         0 => Err(ApiError::MissingKey(missing)),
@@ -451,6 +473,9 @@ fn wants_prometheus(request: &Request<'_>) -> Result<bool, ApiError> {
 
 /// Returns the write options in the head of a put, whose key and value are in the path or the body.
 fn put_options(request: &Request<'_>) -> Result<WriteOptions, ApiError> {
+    if request.query.is_none() && !request.is_conditional {
+        return Ok(WriteOptions::default());
+    }
     let [consistency, replicas, ttl, ends, condition] = parameters(request, &routes::PUT_PARAMS)?;
     WriteOptions::from_head(
         request,
@@ -492,12 +517,13 @@ fn delete<'a>(
 
 /// Parses the consistency level from either its name in `?consistency=` or a number of replicas (`w` for writes, `r`
 /// for reads).
+#[inline(always)]
 fn level(
     consistency: Option<Cow<'_, [u8]>>,
     replicas: Option<Cow<'_, [u8]>>,
 ) -> Result<ConsistencyLevel, ApiError> {
     let level = match (consistency, replicas) {
-        (None, None) => Some(ConsistencyLevel::Default),
+        (None, None) => return Ok(ConsistencyLevel::Default),
         (Some(consistency), None) => ConsistencyLevel::parse(&consistency),
         (None, Some(replicas)) => number(&replicas).map(ConsistencyLevel::Exactly),
         (Some(_), Some(_)) => None,
@@ -512,7 +538,20 @@ fn number<T: FromStr>(text: &[u8]) -> Option<T> {
     is_number.then(|| text.parse().ok())?
 }
 
-/// Decodes a read of one key, which is a long poll if it has `wait`.
+/// Decodes a read from `/get` or below `/kv/`.
+fn read<'a>(target: Target, request: &Request<'a>) -> Result<Op<'a>, ApiError> {
+    if target == Target::Get {
+        let [key, consistency, replicas] = parameters(request, &routes::GET_PARAMS)?;
+        let key = key_from_query(key)?;
+        return get(request, key, level(consistency, replicas)?, None);
+    }
+    let [consistency, replicas, wait] = parameters(request, &routes::KV_GET_PARAMS)?;
+    let key = key_from_path(request.path)?;
+    get(request, key, level(consistency, replicas)?, wait)
+}
+
+/// Returns the read of one key, which is a long poll if it has `wait`.
+#[inline(always)]
 fn get<'a>(
     request: &Request<'_>,
     key: Cow<'a, [u8]>,

@@ -360,7 +360,7 @@ fn every_route_requires_its_right() {
         let limit = std::cell::Cell::new(None);
         let next = parser.next(head.as_bytes(), &|request| {
             limit.set(
-                decode_head(request, &policy, false, &mut Caller::default())
+                check_access(request, &policy, false, &mut Caller::default())
                     .err()
                     .map(|it| it.problem().status.code()),
             );

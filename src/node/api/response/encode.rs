@@ -10,7 +10,7 @@ use crate::base::version::Version;
 use crate::http::date::Date;
 use crate::http::server::range::ByteRange;
 use crate::http::server::request::{Method, Request};
-use crate::http::server::response::{ContentType, Frame};
+use crate::http::server::response::{ContentType, Frame, put_fields};
 use crate::http::server::status::Status;
 use crate::node::admin::status::{NodeStatus, StatusPurpose};
 use crate::node::api::auth::access_policy;
@@ -70,6 +70,7 @@ impl ResponseOptions {
         trace: None,
     };
 
+    #[inline(always)] // Saves a copy.
     pub(crate) fn of(request: &Request<'_>) -> ResponseOptions {
         let is_read = matches!(request.method, Method::Get | Method::Head)
             || request.path == routes::MGET_PATH;
@@ -115,6 +116,15 @@ impl ETag {
     fn fields(&self) -> [(&'static str, &[u8]); 2] {
         [(VERSION_FIELD, &self.0[1..26]), ("ETag", &self.0)]
     }
+}
+
+/// Appends a header field whose value contains no text of a client, and so needs no check.
+#[inline(always)] // Text of a constant length is copied without a call.
+fn put_own_field(out: &mut Vec<u8>, (name, value): (&str, &[u8])) {
+    out.extend_from_slice(name.as_bytes());
+    out.extend_from_slice(b": ");
+    out.extend_from_slice(value);
+    out.extend_from_slice(b"\r\n");
 }
 
 /// Encodes responses and counts them in the metrics. Each core has one.
@@ -245,29 +255,39 @@ impl Encoder {
         } else {
             ContentType::Bytes
         };
-        let tag = ETag::of(version);
-        let [version_field, (_, quoted)] = tag.fields();
-        let ttl_seconds = expires_at_ms.flatten().map(|ms| self.seconds_until(ms));
-        let extra = [
-            (TTL_FIELD, ttl_seconds.as_deref().unwrap_or("").as_bytes()),
-            version_field,
-            // As part of a name, the constant field is copied without a check of each byte.
-            ("Accept-Ranges: bytes\r\nETag", quoted),
-        ];
-        let status = match options
-            .if_none_match
-            .is_some_and(|tag| tag.matches(version))
-        {
-            true => Status::NotModified,
-            false => Status::Ok,
+        let (status, part) = match options.range.map(|range| range.within(value.len())) {
+            _ if options
+                .if_none_match
+                .is_some_and(|tag| tag.matches(version)) =>
+            {
+                (Status::NotModified, None)
+            }
+            Some(None) => {
+                let length = value.len();
+                return self.error(out, options, &ApiError::BeyondValue { length });
+            }
+            // `Content-Range` cannot describe an empty range.
+            Some(Some(part)) if !part.is_empty() => (Status::PartialContent, Some(part)),
+            _ => (Status::Ok, None),
         };
-        let extra = &extra[usize::from(ttl_seconds.is_none())..2 + usize::from(options.has_etag)];
-        if let (Some(range), Status::Ok) = (options.range, status) {
-            return self.partial(out, options, range, kind, extra, value);
+        options.frame.begin_answer(out, &self.date, status, kind);
+        if let Some(ends_ms) = expires_at_ms.flatten() {
+            put_fields(out, &[(TTL_FIELD, self.seconds_until(ends_ms).as_bytes())]);
+        }
+        let tag = ETag::of(version);
+        let [version_field, tag_field] = tag.fields();
+        put_own_field(out, version_field);
+        if options.has_etag {
+            put_own_field(out, ("Accept-Ranges", b"bytes"));
+            put_own_field(out, tag_field);
+        }
+        if let Some(part) = &part {
+            let positions = format!("bytes {}-{}/{}", part.start, part.end - 1, value.len());
+            put_fields(out, &[("Content-Range", positions.as_bytes())]);
         }
         options
             .frame
-            .answer(out, &self.date, status, kind, extra, value);
+            .end_answer(out, status, part.map_or(value, |part| &value[part]));
     }
 
     fn not_found(&self, out: &mut Vec<u8>, options: ResponseOptions, entry: Option<Entry<'_>>) {
@@ -290,40 +310,6 @@ impl Encoder {
             .map(|text| (VERSION_FIELD, &text[..]));
         let (frame, extra) = (options.frame, extra.as_slice());
         frame.answer(out, &self.date, Status::NotFound, kind, extra, body);
-    }
-
-    /// Writes the response to a read of a range. `fields` are those that the whole value would have.
-    #[cold]
-    fn partial(
-        &self,
-        out: &mut Vec<u8>,
-        options: ResponseOptions,
-        range: ByteRange,
-        kind: ContentType,
-        fields: &[(&str, &[u8])],
-        value: &[u8],
-    ) {
-        let (frame, date, length) = (options.frame, &self.date, value.len());
-        match range.within(length) {
-            None => self.error(out, options, &ApiError::BeyondValue { length }),
-            // `Content-Range` cannot describe an empty range.
-            Some(part) if part.is_empty() => {
-                frame.answer(out, date, Status::Ok, kind, fields, value)
-            }
-            Some(part) => {
-                let positions = format!("bytes {}-{}/{length}", part.start, part.end - 1);
-                let mut fields = fields.to_vec();
-                fields.push(("Content-Range", positions.as_bytes()));
-                frame.answer(
-                    out,
-                    date,
-                    Status::PartialContent,
-                    kind,
-                    &fields,
-                    &value[part],
-                );
-            }
-        }
     }
 
     fn seconds_until(&self, ends_ms: u64) -> String {
@@ -368,15 +354,17 @@ impl Encoder {
         body: &[u8],
         version: Option<Version>,
     ) {
-        let tag = version.map(ETag::of);
-        let extra = tag.as_ref().map(ETag::fields);
-        let extra = extra
-            .as_ref()
-            .map_or(&[][..], |both| &both[..1 + usize::from(options.has_etag)]);
-        let date = &self.date;
         options
             .frame
-            .answer(out, date, Status::Ok, ContentType::Text, extra, body);
+            .begin_answer(out, &self.date, Status::Ok, ContentType::Text);
+        if let Some(tag) = version.map(ETag::of) {
+            let [version_field, tag_field] = tag.fields();
+            put_own_field(out, version_field);
+            if options.has_etag {
+                put_own_field(out, tag_field);
+            }
+        }
+        options.frame.end_answer(out, Status::Ok, body);
     }
 
     /// Writes an error response, and counts it in the metrics.

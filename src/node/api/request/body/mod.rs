@@ -51,9 +51,17 @@ pub struct Item<'a> {
 
 /// Parses the body of `POST /put`. Returns the key, the value from `value` or else from `base64`, and the write
 /// options.
+#[inline(always)] // Lets the caller see that a plain put has no options.
 pub(crate) fn parse_put(
     body: &[u8],
 ) -> Result<(Cow<'_, str>, Content<'_>, WriteOptions), BodyError> {
+    match plain_items::parse_one(body) {
+        Some(item) => Ok((item.key, item.content, WriteOptions::default())),
+        None => parse_any_put(body),
+    }
+}
+
+fn parse_any_put(body: &[u8]) -> Result<(Cow<'_, str>, Content<'_>, WriteOptions), BodyError> {
     let fields: RawItem<'_> = object(body, r#"{"key":...,"value":...}"#)?;
     let options = fields.raw_options.options(field_names::VALUE_FIELDS)?;
     let misspellings = fields.raw_options.misspellings;

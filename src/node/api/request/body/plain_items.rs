@@ -1,7 +1,6 @@
-//! Pure. A fast path for the usual batch: `{"items":[{"key":"a","value":"x"}, ...]}`, with no other field and no escape.
+//! Pure. A fast path for the usual put and batch, whose items are `{"key":"a","value":"x"}` without escapes.
 //!
-//! A batch is parsed in one step of the event loop, which other requests wait for. This parser reports no errors: it
-//! leaves every other body to the full parser.
+//! This parser reports no errors: it leaves every other body to the full parser.
 
 use crate::base::limits::{BATCH_ITEMS_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::node::api::response::json::find_escaped;
@@ -20,10 +19,19 @@ pub(super) fn parse(body: &[u8]) -> Option<Vec<BatchItem<'_>>> {
     rest.0.is_empty().then_some(items)
 }
 
+/// Returns the item of a valid put in the usual form, and `None` for any other body.
+pub(super) fn parse_one(body: &[u8]) -> Option<BatchItem<'_>> {
+    let mut rest = Rest(str::from_utf8(body).ok()?);
+    let item = rest.item()?;
+    rest.skip_space();
+    rest.0.is_empty().then_some(item)
+}
+
 /// The text that has not been parsed yet.
 struct Rest<'a>(&'a str);
 
 impl<'a> Rest<'a> {
+    #[inline(always)]
     fn item(&mut self) -> Option<BatchItem<'a>> {
         self.skip(["{", "\"key\"", ":"])?;
         let key = self.string()?;
@@ -66,11 +74,17 @@ impl<'a> Rest<'a> {
 #[cfg(test)]
 mod tests {
     use super::super::items::parse_any_batch;
+    use super::super::{parse_any_put, parse_put};
     use super::*;
     use crate::node::api::request::write_options::WriteOptions;
 
     /// Returns true if the fast path takes the body, and checks that the full parser then agrees.
     fn is_taken(body: &[u8]) -> bool {
+        if parse_one(body).is_some() {
+            let text = body.escape_ascii();
+            assert_eq!(parse_put(body), parse_any_put(body), "{text}");
+            return true;
+        }
         let Some(items) = parse(body) else {
             return false;
         };
@@ -82,6 +96,7 @@ mod tests {
     #[test]
     fn the_fast_path_agrees_with_the_full_parser_after_any_change_of_one_byte() {
         for body in [
+            r#"{"key":"é", "value":"n"}"#,
             r#"{"items":[{"key":"a","value":""},{"key":"é","value":"0123456789n0123456789t0123456789]}"}]}"#,
             " {\r\n\t\"items\" : [ {\"key\": \"a\", \"value\": \" \"} ] }\n",
         ] {
