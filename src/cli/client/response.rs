@@ -143,8 +143,15 @@ pub(super) fn is_declined(response: &Response, kind: RequestKind) -> bool {
 
 /// True if the request may be sent to another node after this connection error.
 pub(super) fn may_fail_over(client_error: &ClientError, kind: RequestKind) -> bool {
-    kind != RequestKind::Write
-        || !client_error.sent && client_error.error.kind() == ErrorKind::ConnectionRefused
+    // A node that ends resets the connections that it has not yet accepted, and closes those in a TLS handshake.
+    let is_gone = matches!(
+        client_error.error.kind(),
+        ErrorKind::ConnectionRefused
+            | ErrorKind::ConnectionReset
+            | ErrorKind::BrokenPipe
+            | ErrorKind::UnexpectedEof
+    );
+    kind != RequestKind::Write || !client_error.sent && is_gone
 }
 
 /// Returns the error for a request that no node has answered. `nodes` lists the nodes that were tried.
@@ -243,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_fails_over_only_if_the_connection_was_refused() {
+    fn a_write_fails_over_only_if_the_node_was_gone_before_it_was_sent() {
         let client_error = |sent, kind: ErrorKind| ClientError {
             sent,
             error: kind.into(),
@@ -251,9 +258,14 @@ mod tests {
         let refused = client_error(false, ErrorKind::ConnectionRefused);
         let late = client_error(false, ErrorKind::TimedOut);
         let broken = client_error(true, ErrorKind::ConnectionReset);
-        for (client_error, fails_over, exit) in
-            [(refused, true, 3), (late, false, 3), (broken, false, 4)]
-        {
+        for (client_error, fails_over, exit) in [
+            (refused, true, 3),
+            (late, false, 3),
+            (broken, false, 4),
+            (client_error(false, ErrorKind::ConnectionReset), true, 3),
+            (client_error(false, ErrorKind::BrokenPipe), true, 3),
+            (client_error(false, ErrorKind::UnexpectedEof), true, 3),
+        ] {
             assert_eq!(
                 may_fail_over(&client_error, RequestKind::Write),
                 fails_over,
