@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 
 use crate::cli::StartError;
-use crate::rt::tree;
+use crate::rt::{blocking_fs, tree};
 
 /// The parent of the second marker, which also holds the temporary files of `kvstore reshard`.
 pub(in crate::cli) const INCOMPLETE: &str = "shards/incomplete";
@@ -70,11 +70,13 @@ impl Writer {
             || tree::exists(&dir.join(INCOMPLETE).join(self.inner))
     }
 
-    /// Removes the markers, and `shards` if it has held nothing else.
+    /// Durably removes the markers, and `shards` if it has held nothing else.
     pub(in crate::cli) fn unmark(self, dir: &Path) -> io::Result<()> {
         tree::remove(&dir.join(INCOMPLETE))?;
-        tree::remove_empty(&dir.join("shards")).unwrap_or_default();
-        tree::remove(&dir.join(self.outer()))
+        let shards = dir.join("shards");
+        tree::remove_empty(&shards).or_else(|_| blocking_fs::sync_dir(&shards))?;
+        tree::remove(&dir.join(self.outer()))?;
+        blocking_fs::sync_dir(dir)
     }
 }
 

@@ -136,6 +136,27 @@ fn each_copy_is_synced_through_the_descriptor_that_wrote_it() {
 }
 
 #[test]
+fn the_removal_of_the_markers_is_synced() {
+    let Some(test_node) = backed_up_node() else {
+        return;
+    };
+    for (at, line) in ["restore b", "reshard -shards 1 b/node", "salvage b/node"]
+        .iter()
+        .enumerate()
+    {
+        let run = traced(
+            &test_node,
+            "-z -y -e trace=unlinkat,fsync",
+            &format!("{line} new{at}"),
+        );
+        assert!(run.status.success(), "{run:?}");
+        let trace = fs::read_to_string(test_node.1.path().join("trace")).expect("it is written");
+        let after = trace.rsplit_once("incomplete-").expect("a removal").1;
+        assert!(after.contains(&format!("/new{at}>)")), "{line}: {trace}");
+    }
+}
+
+#[test]
 fn root_does_not_ignore_a_refused_change_of_owner() {
     let Some(test_node) = backed_up_node() else {
         return;
