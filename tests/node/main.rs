@@ -23,6 +23,9 @@ mod test_ca;
 #[path = "../support/test_size.rs"]
 #[expect(dead_code, reason = "only unit tests use all of it")]
 mod test_size;
+#[path = "../support/three_nodes.rs"]
+#[expect(dead_code, reason = "only tests/cluster uses all of it")]
+mod three_nodes;
 
 mod backends;
 mod bench;
@@ -38,6 +41,7 @@ mod export_backup;
 mod file_systems;
 mod framing;
 mod generated;
+mod held_calls;
 mod install;
 mod key_groups;
 mod large;

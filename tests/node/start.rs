@@ -7,8 +7,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
+use crate::held_calls::intercept;
 use crate::process::{Node, command, free_port, output, scratch};
 use crate::test_size::sized;
+use crate::three_nodes::ports;
 
 /// Returns error and hint of a refused start, which must print these two lines and nothing else (banner, panic text).
 pub(crate) fn refused(output: &Output, exit: i32) -> (String, String) {
@@ -333,25 +335,24 @@ fn a_port_in_use_is_reported_with_its_process() {
 /// A process that was just killed may hold its port a little longer.
 #[test]
 fn a_port_that_is_soon_free_is_waited_for() {
-    // On a busy machine, the port may be free before the node first tries it.
-    assert!((0..10).any(|_| reports_waiting_for_its_port()));
-}
-
-/// Starts a node on a port that is held for half a second. Returns whether its log says that it waited, and for whom.
-fn reports_waiting_for_its_port() -> bool {
-    let dir = scratch();
-    let former = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let port = former.local_addr().expect("it has an address").port();
-    let ending = std::thread::spawn(move || {
-        std::thread::sleep(Duration::from_millis(500));
-        drop(former);
-    });
-    let node = Node::try_start(dir.path(), port, &[], &["-cores", "1"]).expect("it starts");
-    ending.join().expect("no panic");
-    assert!(node.stop().success());
+    let (dir, [port]) = (scratch(), ports());
+    let mut former = Some(TcpListener::bind(("127.0.0.1", port)).expect("a free port"));
+    let run = || {
+        Node::try_start(dir.path(), port, &[], &["-cores", "1"])
+            .expect("it starts")
+            .stop()
+    };
+    // The node first sleeps when it has found the port in use, and has looked up its holder.
+    let Some(ended) = intercept(libc::SYS_clock_nanosleep, run, |_| drop(former.take())) else {
+        return;
+    };
+    assert!(ended.success());
     let log = std::fs::read_to_string(dir.path().join("data/node.log")).expect("node.log exists");
     let reported = format!("INFO port {port} is in use by pid {} (", std::process::id());
-    log.contains(&reported) && log.contains("): waited until it was free\n")
+    assert!(
+        log.contains(&reported) && log.contains("): waited until it was free\n"),
+        "{log}"
+    );
 }
 
 #[test]

@@ -2,79 +2,25 @@
 //!
 //! A seccomp filter hands every `fdatasync` of the node to the test, which decides when and how the call returns.
 
-#![expect(unsafe_code, reason = "seccomp notifications have no safe wrapper")]
-
-use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
-use std::os::fd::{AsRawFd, FromRawFd};
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 
+use crate::held_calls::{HeldCall, hold, next_call};
 use crate::process::{Node, WAIT_TIMEOUT, scratch};
-use crate::seccomp;
 
 /// The syncs of a log that holds this value are held up.
 const VALUE: &str = "a value that waits for its sync";
 
-/// An `fdatasync` that has not returned yet.
-struct HeldSync {
-    listener: Arc<File>,
-    id: u64,
-}
-
-impl HeldSync {
-    /// Lets the call fail with `errno`, or without one lets the kernel carry it out.
-    fn finish(self, errno: Option<i32>) {
-        let carry_out = libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32;
-        let response = libc::seccomp_notif_resp {
-            id: self.id,
-            val: 0,
-            error: -errno.unwrap_or(0),
-            flags: errno.map_or(carry_out, |_| 0),
-        };
-        let (fd, request) = (self.listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_SEND);
-        // SAFETY: the response lives across the call, which fails only if the node has ended meanwhile.
-        unsafe { libc::ioctl(fd, request, &raw const response) };
-    }
-}
-
-/// Waits for the next `fdatasync`, and returns it with the path of its descriptor. `None` once the node has ended.
-fn next_sync(listener: &Arc<File>) -> Option<(HeldSync, String)> {
-    let (fd, events) = (listener.as_raw_fd(), libc::POLLIN);
-    let mut entry = libc::pollfd {
-        fd,
-        events,
-        revents: 0,
-    };
-    // SAFETY: both structs are plain numbers that live across the calls; the kernel wants the second one zeroed.
-    let call = unsafe {
-        libc::poll(&raw mut entry, 1, -1);
-        let mut call: libc::seccomp_notif = std::mem::zeroed();
-        let receive = libc::SECCOMP_IOCTL_NOTIF_RECV;
-        (entry.revents & events != 0 && libc::ioctl(fd, receive, &raw mut call) == 0)
-            .then_some(call)?
-    };
-    let (listener, id) = (Arc::clone(listener), call.id);
-    let path = format!("/proc/{}/fd/{}", call.pid, call.data.args[0]);
-    Some((HeldSync { listener, id }, path))
-}
-
 /// Starts a node on `data`, and returns it with the syncs of the log that holds [`VALUE`]. Other syncs go through.
-fn start_held(cwd: &Path, data: &str) -> io::Result<(Node, Receiver<HeldSync>)> {
+fn start_held(cwd: &Path, data: &str) -> io::Result<(Node, Receiver<HeldCall>)> {
     let (sender, held) = mpsc::channel();
-    let (action, flag) = (
-        libc::SECCOMP_RET_USER_NOTIF,
-        libc::SECCOMP_FILTER_FLAG_NEW_LISTENER,
-    );
     let start = || {
-        let fd = seccomp::install(libc::SYS_fdatasync, None, action, flag)?;
-        // SAFETY: the descriptor is new, and nothing else owns it.
-        let listener = Arc::new(unsafe { File::from_raw_fd(fd) });
+        let listener = hold(libc::SYS_fdatasync)?;
         std::thread::spawn(move || {
-            while let Some((sync, path)) = next_sync(&listener) {
-                let bytes = std::fs::read(path).unwrap_or_default();
+            while let Some(sync) = next_call(&listener) {
+                let bytes = std::fs::read(sync.descriptor_path()).unwrap_or_default();
                 match memchr::memmem::find(&bytes, VALUE.as_bytes()) {
                     Some(_) => sender.send(sync).unwrap_or_default(),
                     None => sync.finish(None),
@@ -89,7 +35,7 @@ fn start_held(cwd: &Path, data: &str) -> io::Result<(Node, Receiver<HeldSync>)> 
 
 /// Sends a put, and calls `check` once the node waits for the sync of it.
 #[expect(clippy::print_stdout, reason = "a skipped test says why")]
-fn with_a_held_put(check: impl FnOnce(Node, TcpStream, HeldSync, Receiver<HeldSync>)) {
+fn with_a_held_put(check: impl FnOnce(Node, TcpStream, HeldCall, Receiver<HeldCall>)) {
     // On a disk that writes through its cache the node would use O_DSYNC, and make no call that could be held up.
     let (dir, Ok(memory)) = (scratch(), tempfile::tempdir_in("/dev/shm")) else {
         return println!("skipped: /dev/shm cannot be used");

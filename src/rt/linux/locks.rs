@@ -75,8 +75,10 @@ pub fn await_port(
     let since = Instant::now();
     let mut first = None;
     loop {
+        // On a busy host, the search for the holder can outlast both the holder and the timeout.
+        let may_retry = since.elapsed() < timeout;
         match claim_port(addrs) {
-            Err(taken @ StartError::PortTaken { .. }) if since.elapsed() < timeout => {
+            Err(taken @ StartError::PortTaken { .. }) if may_retry => {
                 first.get_or_insert(taken);
                 std::thread::sleep(RETRY);
             }
