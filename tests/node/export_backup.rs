@@ -14,6 +14,7 @@ use tempfile::TempDir;
 use crate::commands::{drop_one_request, printed, run, run_with, url};
 use crate::process::{Node, scratch};
 use crate::start::refused;
+use crate::three_nodes::ports;
 
 /// A node in a directory of its own.
 struct TestNode(Node, TempDir);
@@ -165,6 +166,28 @@ fn an_interrupted_export_resumes_and_other_files_are_left_alone() {
     for other in [&*complete, "my notes"] {
         assert_eq!(resume(other), (Some(3), other.to_owned()));
     }
+}
+
+#[test]
+fn no_node_starts_on_the_first_directories_of_a_backup() {
+    let test_node = TestNode::new();
+    let cwd = test_node.1.path();
+    for created in ["data/backups/b", "data/backups/b/shards/0000"] {
+        std::fs::create_dir_all(cwd.join(created)).expect("scratch is writable");
+        let started = Node::try_start(
+            cwd,
+            ports::<1>()[0],
+            &[("KVSTORE_DIR", "data/backups/b")],
+            &[],
+        );
+        let text = started.err().unwrap_or_default();
+        assert!(
+            text.contains("is not a complete backup"),
+            "{created}: {text}"
+        );
+    }
+    // A folder of that name is special only in a data directory.
+    Node::start(cwd, &[("KVSTORE_DIR", "backups/b")], &["-cores", "1"]).kill();
 }
 
 #[test]

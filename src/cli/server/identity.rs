@@ -32,8 +32,9 @@ use crate::cli::backups::label::read_label;
 use crate::cli::config::settings::Source;
 use crate::cli::offline::incomplete::check_not_incomplete;
 use crate::node::peer::membership::epoch_file;
-use crate::rt::blocking_fs;
+use crate::node::shared::backup_files;
 use crate::rt::linux::{random_u64, remedy};
+use crate::rt::{blocking_fs, tree};
 use crate::store::format::{CURRENT, TMP_SUFFIX, initial_current};
 
 pub use crate::compat::identity::{Found, Identity, open};
@@ -252,6 +253,16 @@ fn create(
             "restore its NODE file, or name an empty directory with -dir",
         ));
     }
+    // A backup looks like a new directory when its creation has just begun, or its removal is nearly done.
+    if is_in_backup_folder(dir) {
+        return Err(StartError::new(
+            format!(
+                "{} is not a complete backup: it has no NODE file",
+                dir.display()
+            ),
+            "kvstore backup -list shows which backups are complete",
+        ));
+    }
     let shards =
         requested.unwrap_or_else(|| u16::try_from(cores).map_or(SHARDS_MAX, |n| n.min(SHARDS_MAX)));
     let identity = NodeIdentity::random(shards, partitioner);
@@ -262,6 +273,13 @@ fn create(
         created: true,
         warning: None,
     })
+}
+
+/// True if `dir` is inside the folder in which another node keeps its backups.
+fn is_in_backup_folder(dir: &Path) -> bool {
+    let owner = dir.join("../..");
+    tree::exists(&owner.join("NODE"))
+        && blocking_fs::is_within(dir, &owner.join(backup_files::FOLDER))
 }
 
 /// Writes the identity of a directory whose shards are complete, after which a node can start on it.

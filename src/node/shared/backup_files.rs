@@ -29,7 +29,7 @@ pub(crate) const DOWNLOAD_PREFIX: &str = "download-";
 /// The newest format of `BACKUP` and of `RESTORED`.
 const FORMAT: u32 = 1;
 /// The folder of all backups, in the data directory.
-const FOLDER: &str = "backups";
+pub(crate) const FOLDER: &str = "backups";
 /// The files that mark a directory as complete, in the order in which they are written.
 pub(crate) const IDENTITY: [&str; 2] = ["NODE", "NODE.bak"];
 
