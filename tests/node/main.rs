@@ -49,6 +49,7 @@ mod memory;
 mod monitoring;
 mod openapi;
 mod ops;
+mod power_cuts;
 mod proxy;
 mod readme;
 mod real_clients;

@@ -1,0 +1,39 @@
+//! Power cuts on a real file system. Unlike `kill -9`, they discard whatever has not been synced.
+
+mod commands;
+mod disk;
+mod under_load;
+
+use std::collections::BTreeMap;
+
+use crate::backends::with_failing_syscall;
+use crate::process::{Node, has_io_uring};
+
+type Rows = BTreeMap<String, String>;
+
+/// Runs `test` with io_uring, and then in a thread whose programs have to use epoll.
+#[expect(clippy::print_stdout, reason = "a skipped test says why")]
+fn on_both_backends(test: impl Fn() + Sync) {
+    match has_io_uring() {
+        true => test(),
+        false => println!("skipped: io_uring is refused, so only epoll is tested"),
+    }
+    on_epoll(&test);
+}
+
+fn on_epoll(test: impl FnOnce() + Send) {
+    with_failing_syscall(libc::SYS_io_uring_setup, libc::EPERM, test);
+}
+
+/// Returns the value of a key. Every eighth is large enough for a blob file.
+fn value(key: &str) -> String {
+    let is_large = crc32fast::hash(key.as_bytes()).is_multiple_of(8);
+    format!("{key:-<0$}", if is_large { 5000 } else { 200 })
+}
+
+fn scan(node: &Node) -> Result<Rows, String> {
+    let answer = node.connect().get("/scan").map_err(|it| it.to_string())?;
+    let rows = serde_json::from_slice(&answer.body).ok();
+    rows.filter(|_| answer.status == 200)
+        .ok_or_else(|| answer.text())
+}
