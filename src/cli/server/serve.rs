@@ -293,8 +293,8 @@ fn open_identity(
 fn warn_of_fallbacks(cores: &Cores, dir: &Path, log: &Log) {
     if let Some(why) = &cores.io_uring_refusal {
         log.warn(&format!(
-            "io_uring cannot be used ({why}), so the node runs on the epoll backend, which is as durable but slower \
-             at reading from disk; IO_BACKEND=epoll turns this warning off; to allow io_uring: {}",
+            "io_uring cannot be used ({why}), so the node runs on the epoll backend, which is as durable but can be \
+             slower at reading from disk; IO_BACKEND=epoll turns this warning off; to allow io_uring: {}",
             why.hint()
         ));
     }
