@@ -105,6 +105,8 @@ pub struct Store {
     scheduler: Scheduler,
     state: RefCell<State>,
     applying: RefCell<write::ApplyingGroup>,
+    /// While only a part of a record is in the memtable, the oldest version in that part.
+    partial_record: Cell<Option<Version>>,
     pub(crate) acceptor: Acceptor,
     pub(crate) feed: ChangeFeed,
     pub(crate) cleanup: Cleanup,

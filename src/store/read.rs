@@ -30,6 +30,7 @@ impl Store {
         hash: KeyHash,
         read: impl FnOnce(Option<Entry<'_>>) -> R,
     ) -> Result<Lookup<R>, ReadError> {
+        self.complete_record_of(key);
         self.search(key, hash, const { &Loaded::new(BlobSource::Cache) }, read)
     }
 
@@ -92,6 +93,7 @@ impl Store {
         let cache = self.shared.cache();
         let failed = |error| self.on_read_error(error).for_key(key);
         loop {
+            self.complete_record_of(key);
             match self.search(key, hash, loaded, |entry| {
                 entry.map(|entry| entry.to_owned())
             })? {

@@ -123,7 +123,10 @@ impl Store {
 
     async fn read_page(&self, request: &PageRequest<'_>) -> Result<Page, ReadError> {
         let mut blobs = PageBlobs::default();
+        self.complete_record();
         let mut page = self.merge_page(request, &mut blobs).await?;
+        // Another record may have been begun while the page waited for the disk.
+        self.complete_record();
         if !blobs.is_empty() {
             Box::pin(self.read_page_blobs(&mut page, blobs, request.range.is_background)).await?;
         }

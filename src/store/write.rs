@@ -90,7 +90,7 @@ impl Store {
             bytes_left: group.body.len(),
             body: std::mem::take(&mut group.body),
         });
-        if !self.apply_records(self.shared.tunables.rows_per_apply_step) {
+        if !self.apply_step() {
             self.apply_rest_in_steps().await;
         }
         group.body = self.applying.take().body;
@@ -117,33 +117,57 @@ impl Store {
     /// Inserts the rest of the group that is being applied, and yields before each step.
     async fn apply_rest_in_steps(&self) {
         self.rt.yield_now().await;
-        while !self.apply_records(self.shared.tunables.rows_per_apply_step) {
+        while !self.apply_step() {
             self.rt.yield_now().await;
         }
         // Copying and checksumming the next group may take as long as a step.
-        if self.bytes_behind(&self.applying.borrow()) >= LONG_GROUP_BYTES {
+        if self.bytes_behind() >= LONG_GROUP_BYTES {
             self.rt.yield_now().await;
         }
     }
 
-    /// Returns the length of the records that wait in the WAL queue while `group` is applied.
-    fn bytes_behind(&self, group: &ApplyingGroup) -> usize {
-        self.wal.queued_bytes() - group.body.len()
+    /// Returns the length of the records that wait in the WAL queue behind the group that is being applied.
+    fn bytes_behind(&self) -> usize {
+        self.wal
+            .queued_bytes()
+            .saturating_sub(self.applying.borrow().body.len())
     }
 
-    /// Returns true if a step ends that has inserted `rows` rows, which is at least `ROWS_PER_APPLY_STEP`. With a
-    /// backlog, steps are longer, or batches would be parsed faster than they are inserted and overflow the queue.
-    fn is_step_over(&self, group: &ApplyingGroup, rows: usize, is_between_records: bool) -> bool {
-        let is_long = rows >= 2 * self.shared.tunables.rows_per_apply_step;
-        match self.bytes_behind(group) > APPLY_BACKLOG_BYTES || self.is_queue_half_full() {
-            true => is_between_records && is_long,
-            false => is_between_records || is_long,
+    /// Inserts the rows of one step. Returns true if no row is left.
+    fn apply_step(&self) -> bool {
+        let rows = self.shared.tunables.rows_per_apply_step;
+        // With short steps, batches would be parsed faster than they are inserted, and overflow the queue.
+        let has_backlog = self.bytes_behind() > APPLY_BACKLOG_BYTES || self.is_queue_half_full();
+        // A watcher hears of each row as it is inserted.
+        match has_backlog || self.feed.current().is_some() {
+            true => self.apply_rows(2 * rows, usize::MAX),
+            false => self.apply_rows(rows, 2 * rows),
         }
     }
 
-    /// Inserts at least `rows_min` further rows of the group that is being applied. Readers may see a part of a record
-    /// only if it has more rows than that. Returns true if no row is left.
-    fn apply_records(&self, rows_min: usize) -> bool {
+    /// Inserts the rest of a record within which a step has ended, so that no reader sees only a part of it.
+    pub(crate) fn complete_record(&self) {
+        if self.partial_record.get().is_some() {
+            self.apply_rows(1, usize::MAX);
+        }
+    }
+
+    /// Like [`Store::complete_record`], but only if a read of `key` might find a row of that record.
+    #[inline]
+    pub(super) fn complete_record_of(&self, key: &[u8]) {
+        let version = || Some(self.state.borrow().active.borrow().get(key)?.entry.version);
+        if self
+            .partial_record
+            .get()
+            .is_some_and(|oldest| version() >= Some(oldest))
+        {
+            self.complete_record();
+        }
+    }
+
+    /// Inserts further rows of the group that is being applied. It stops at the first end of a record after `rows_min`
+    /// rows, or else after `rows_max`. Returns true if no row is left.
+    fn apply_rows(&self, rows_min: usize, rows_max: usize) -> bool {
         let group = &mut *self.applying.borrow_mut();
         if group.bytes_left == 0 {
             return true;
@@ -151,7 +175,7 @@ impl Store {
         let mut feed = self.feed.current();
         let mut promises = self.acceptor.promises();
         let mut ops = Ops::new(&group.body[group.body.len() - group.bytes_left..]);
-        let mut rows = 0;
+        let (mut rows, mut oldest) = (0, self.partial_record.take());
         while let Some(row) = ops.next() {
             let row = row.expect("the body was encoded by this process");
             if let Some(feed) = &mut *feed {
@@ -161,7 +185,10 @@ impl Store {
                 .borrow_mut()
                 .insert(row, group.seq, &mut promises);
             rows += 1;
-            if rows >= rows_min && self.is_step_over(group, rows, ops.is_between_records()) {
+            let version = row.entry.version;
+            oldest = (!ops.is_between_records()).then(|| version.min(oldest.unwrap_or(version)));
+            if rows >= rows_min && (oldest.is_none() || rows >= rows_max) {
+                self.partial_record.set(oldest);
                 group.bytes_left = ops.bytes_left();
                 return group.bytes_left == 0;
             }
@@ -179,7 +206,7 @@ impl Store {
     /// Freezes the active memtable, unless it is empty, and wakes the background lanes.
     fn queue_flush(&self) {
         // Recovery skips every group that a flushed memtable has seen, so the memtable must hold the whole group.
-        self.apply_records(usize::MAX);
+        self.apply_rows(usize::MAX, usize::MAX);
         let mut state = self.state.borrow_mut();
         let wal_bytes = self.wal.stats().bytes;
         let filled = wal_bytes - std::mem::replace(&mut state.wal_bytes_before, wal_bytes);

@@ -219,6 +219,7 @@ impl Shards {
                 / self.slots.len(),
             expiry_bytes: per_core.min(SCAN_BYTES_PER_CORE_MAX / 2) / self.slots.len(),
         };
+        store.complete_record();
         store.feed.get_or_start(&self.rt, memory, self.now_ms())
     }
 

@@ -42,7 +42,7 @@ pub(crate) struct Scheduler {
     pub(super) is_turn_of_compaction: Cell<bool>,
     /// The id of the table whose blobs are to be verified next.
     pub(in crate::store) verification_due: Cell<Option<u64>>,
-    /// The start of the current `store.shared.tunables.verification_interval`.
+    /// The start of the current interval of verification.
     verified_at: Cell<Option<Instant>>,
     /// Notified when a background job or the commit loop ends.
     task_ended: Notify,

@@ -96,6 +96,7 @@ impl Store {
             wal,
             manifest: found.into_manifest(rt, shared.manifest_bytes(disk)),
             applying: RefCell::default(),
+            partial_record: Cell::default(),
             acceptor: Acceptor::new(promises),
             feed: ChangeFeed::default(),
             dir,

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::base::limits::{APPLY_BACKLOG_BYTES, LONG_GROUP_BYTES, ROWS_PER_APPLY_STEP};
+use crate::store::Lookup;
 
 const RECORDS: usize = 40;
 /// A step must not end after exactly `ROWS_PER_APPLY_STEP` rows, which would be in the middle of a record.
@@ -98,7 +99,7 @@ fn flush_after_the_first_step(rows_per_record: usize) {
 }
 
 /// Writes one long batch and, once its insertion has begun, a value of `bytes_behind` bytes. Returns the numbers of rows
-/// that a reader sees before the batch is acknowledged.
+/// that the memtable has between steps before the batch is acknowledged.
 fn rows_seen_of_a_long_batch(seed: u64, bytes_behind: usize) -> Vec<usize> {
     let world = world(seed);
     let rt = world.boot(1, 1).remove(0);
@@ -136,4 +137,33 @@ fn a_long_batch_is_inserted_in_bounded_steps_and_the_next_group_is_prepared_in_a
 fn the_rest_of_a_long_batch_is_one_step_if_writes_pile_up_behind_it() {
     let seen = rows_seen_of_a_long_batch(1, APPLY_BACKLOG_BYTES);
     assert_eq!(seen.iter().filter(|rows| **rows < ROWS).count(), 1);
+}
+
+#[test]
+fn a_reader_of_a_long_batch_sees_all_of_it_or_nothing() {
+    for reader in ["get", "get from disk", "scan"] {
+        let world = world(2);
+        let rt = world.boot(1, 1).remove(0);
+        world.run(&rt, async {
+            let mut shard = TestShard::open(&rt, large_memtable(), 0).await;
+            write_records_until_visible(&mut shard, &rt, ROWS).await;
+            let last = format!("k{:05}", ROWS - 1);
+            assert_eq!(
+                shard.get(&last).await,
+                None,
+                "only a reader of an inserted row ends the steps"
+            );
+            let sees_batch = match reader {
+                "get" => {
+                    let found = shard
+                        .store
+                        .get(b"k00000", KeyHash::of(b"k00000"), |it| it.is_some());
+                    matches!(found, Ok(Lookup::Answer(true)))
+                }
+                "get from disk" => shard.get("k00000").await.is_some(),
+                _ => shard.keys(ScanRange::default(), ROWS).await.len() == ROWS,
+            };
+            assert!(sees_batch && shard.get(&last).await.is_some(), "{reader}");
+        });
+    }
 }

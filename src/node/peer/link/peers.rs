@@ -159,8 +159,8 @@ impl Peers {
             identity: Rc::clone(identity),
             by_token: Map::default(),
             requests: Slab::new(),
-            // All cores together may have half of the memory budget for requests outstanding to one member.
             requests_max: PEER_REQUESTS_MAX,
+            // All cores together may have half of the memory budget for requests outstanding to one member.
             in_flight_bytes_max: rt.memory_pool().size() as usize / 2 / usize::from(identity.cores),
             detector: FailureDetector::new(members, config.me, now),
             latencies: Latencies::new(members, config.me),
