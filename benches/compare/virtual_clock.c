@@ -3,6 +3,9 @@
 // After SIGURG, the clocks of a core's thread advance only when they are read. Otherwise callgrind, which is
 // about fifty times slower than the processor, would end each time slice early and multiply the periodic work.
 
+#define _GNU_SOURCE
+#undef _FORTIFY_SOURCE
+#include <poll.h>
 #include <signal.h>
 #include <stdbool.h>
 #include <stdint.h>
@@ -16,6 +19,7 @@ enum {
     READING_NS = 100,
     // Each busy poll yields. With this step, a wait ends its polling after the first one.
     YIELD_NS = 200000,
+    SLEEP_NS_MIN = 100000000,
 };
 
 static volatile sig_atomic_t is_virtual;
@@ -41,6 +45,20 @@ int epoll_ctl(int set, int change, int fd, struct epoll_event *event) {
 int sched_yield(void) {
     elapsed_ns += is_virtual ? YIELD_NS : 0;
     return 0;
+}
+
+// A timer that is almost due would wake the core thousands of times. Its sleep is stretched, and then reaches it.
+int ppoll(struct pollfd *entries, nfds_t count, const struct timespec *timeout, const sigset_t *mask) {
+    struct timespec left = timeout ? *timeout : (struct timespec){0};
+    bool is_short = is_virtual && left.tv_sec == 0 && left.tv_nsec > 0 && left.tv_nsec < SLEEP_NS_MIN / 10;
+    if (is_short) {
+        left.tv_nsec = SLEEP_NS_MIN;
+    }
+    int ready = syscall(SYS_ppoll, entries, count, timeout ? &left : NULL, mask, _NSIG / 8);
+    if (is_short && ready == 0) {
+        elapsed_ns += timeout->tv_nsec;
+    }
+    return ready;
 }
 
 int clock_gettime(clockid_t clock, struct timespec *time) {
