@@ -17,7 +17,7 @@ impl BadPercent {
 
 /// Checks that every `%` of the query is followed by two hex digits: a client that encodes wrongly is told so,
 /// whichever parameter it happens in.
-#[inline]
+#[inline(always)]
 pub fn check(query: Option<&[u8]>) -> Result<(), BadPercent> {
     let mut rest = query.unwrap_or_default();
     while let Some(at) = find(rest, [b'%']) {

@@ -243,7 +243,7 @@ pub(crate) fn put_fields(out: &mut Vec<u8>, fields: &[(&str, &[u8])]) {
 }
 
 /// Written by hand: `write!` costs more than all the rest of a small answer.
-#[inline]
+#[inline(always)]
 pub(crate) fn put_decimal(out: &mut Vec<u8>, value: u64) {
     let digit = |place: u32| b'0' + (value as u32 / place % 10) as u8;
     match value {

@@ -41,7 +41,7 @@ impl Status {
     }
 
     /// The whole first line of an answer, CRLF included.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn line(self) -> &'static str {
         match self {
             Status::Ok => "HTTP/1.1 200 OK\r\n",

@@ -43,11 +43,13 @@ impl Admission<'_> {
     }
 
     /// Returns R for a read that asks for `level`.
+    #[inline(always)]
     pub(crate) fn read_quorum(self, level: ConsistencyLevel) -> Result<Required, Denied> {
         self.required_replicas(level, self.default_quorum(false)?)
     }
 
     /// Returns W for a plain write that asks for `level`.
+    #[inline(always)]
     pub(crate) fn write_quorum(self, level: ConsistencyLevel) -> Result<Required, Denied> {
         self.required_replicas(level, self.default_quorum(true)?)
     }

@@ -98,8 +98,8 @@ fn flush_after_the_first_step(rows_per_record: usize) {
     });
 }
 
-/// Writes one long batch and, once its insertion has begun, a value of `bytes_behind` bytes. Returns the numbers of rows
-/// that the memtable has between steps before the batch is acknowledged.
+/// Writes one long batch and, once its insertion has begun, a value of `bytes_behind` bytes. Returns the numbers of
+/// rows that the memtable has between steps before the batch is acknowledged.
 fn rows_seen_of_a_long_batch(seed: u64, bytes_behind: usize) -> Vec<usize> {
     let world = world(seed);
     let rt = world.boot(1, 1).remove(0);

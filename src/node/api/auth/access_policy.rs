@@ -102,7 +102,14 @@ pub(in crate::node::api) fn allows_reading(fields: &str) -> bool {
 
 /// Returns true if `host`, with or without a port, is an IP address, a loopback name or one of `names`. An absent or
 /// empty `Host` is allowed, because no browser sends one.
+#[inline(always)]
 pub(crate) fn is_own_host(host: Option<&[u8]>, names: &[String]) -> bool {
+    let is_usual = |name: &[u8; 9]| name == b"localhost" || name == b"127.0.0.1";
+    matches!(host.and_then(<[u8]>::split_first_chunk::<9>), Some((name, [] | [b':', ..])) if is_usual(name))
+        || is_any_own_host(host, names)
+}
+
+fn is_any_own_host(host: Option<&[u8]>, names: &[String]) -> bool {
     let Some(host) = host.filter(|host| !host.is_empty()) else {
         return true;
     };
@@ -118,9 +125,8 @@ pub(crate) fn is_own_host(host: Option<&[u8]>, names: &[String]) -> bool {
         let end = name.len().checked_sub(suffix.len());
         end.is_some_and(|end| name[end..].eq_ignore_ascii_case(suffix))
     };
-    name == b"localhost"
+    is(b"localhost")
         || is_ipv4(name)
-        || is(b"localhost")
         || has_suffix(b".localhost")
         || names.iter().any(|ours| is(ours.as_bytes()))
 }

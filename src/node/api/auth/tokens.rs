@@ -144,15 +144,25 @@ impl Tokens {
     }
 
     /// Like [`Tokens::authorize`], and sets `name` to that of a known token, even if it lacks the right.
+    #[inline(always)]
     pub(in crate::node::api) fn identify<'t>(
         &'t self,
         authorization: Option<&[u8]>,
         needed: Right,
         name: &mut &'t str,
     ) -> Result<Option<&'t Scope>, BadToken> {
-        if self.0.is_empty() {
-            return Ok(None);
+        match self.0.is_empty() {
+            true => Ok(None),
+            false => self.find_grant(authorization, needed, name),
         }
+    }
+
+    fn find_grant<'t>(
+        &'t self,
+        authorization: Option<&[u8]>,
+        needed: Right,
+        name: &mut &'t str,
+    ) -> Result<Option<&'t Scope>, BadToken> {
         let presented = authorization
             .and_then(presented_token)
             .ok_or(BadToken::Missing)?;

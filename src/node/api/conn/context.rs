@@ -49,7 +49,7 @@ impl Context<'_> {
     /// worth asking again.
     #[inline]
     pub(super) fn must_hold(&mut self, token: Token, op: &Op<'_>) -> bool {
-        self.must_wait_for_peers(op)
+        self.connectivity != Connectivity::All && self.must_wait_for_peers(op)
             || matches!(op, Op::Scan { tenant, .. } if !self.admit_scan(token, *tenant))
     }
 
@@ -66,7 +66,7 @@ impl Context<'_> {
     /// Returns true if `op` must be held back, because the node has just started and has not yet reached the peers that
     /// `op` needs.
     fn must_wait_for_peers(&self, op: &Op<'_>) -> bool {
-        if self.connectivity == Connectivity::All || self.stopping || !op.accesses_keys() {
+        if self.stopping || !op.accesses_keys() {
             return false;
         }
         let level = match op {

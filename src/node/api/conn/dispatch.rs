@@ -40,22 +40,22 @@ impl Responder {
         &mut self,
         context: &mut Context<'_>,
         options: ResponseOptions,
-        mut op: Op<'_>,
+        op: &mut Op<'_>,
     ) {
         let request_id = self.next_request_id();
-        let waiting = match op {
-            op if context.connectivity == Connectivity::Pending && op.accesses_keys() => {
+        let waiting = match *op {
+            _ if context.connectivity == Connectivity::Pending && op.accesses_keys() => {
                 Err(Failure::Closed.into())
             }
             Op::Get {
-                key,
+                ref key,
                 level,
                 after,
-                tags,
+                ref mut tags,
             } => match context.coordinator.admission().read_quorum(level) {
                 Ok(needed) => {
                     let required = ReadOptions { needed, after };
-                    return self.get(context, options, request_id, &key, required, tags);
+                    return self.get(context, options, request_id, key, required, tags.take());
                 }
                 Err(denied) => Err(denied.into()),
             },
@@ -66,20 +66,18 @@ impl Responder {
                 Err(Failure::Busy.into())
             }
             Op::MultiGet {
-                keys,
+                ref mut keys,
                 level,
                 row_format,
             } => {
-                let order = context.coordinator.read_order(&keys);
-                let mget = MultiGet::new(keys, order, level, row_format);
+                let order = context.coordinator.read_order(keys);
+                let mget = MultiGet::new(std::mem::take(keys), order, level, row_format);
                 return self.start_mget_wave(context, options, Box::new(mget));
             }
-            Op::Watch(watch) => WatchResponse::start(context, request_id, *watch)
-                .map(|it| State::Watch(Box::new(it))),
             Op::OpenApi | Op::Collection(_) | Op::Page(_) | Op::Ready | Op::Options { .. } => {
-                return self.answer_at_once(context, options, &op);
+                return self.answer_at_once(context, options, op);
             }
-            other => start(context, request_id, other),
+            _ => start(context, request_id, op.take()),
         };
         match waiting {
             Ok(state) => self.pipeline.push(Slot { options, state }),
@@ -178,12 +176,12 @@ impl Responder {
             .counters
             .should_time_read()
             .then(|| context.coordinator.now());
-        let found = context.coordinator.get(key, required, request_id, |entry| {
-            let options = tags
-                .as_ref()
-                .map_or(options, |tags| tags.select(options, entry));
-            encoder.found(out, options, entry);
-        });
+        let found = context
+            .coordinator
+            .get(key, required, request_id, |entry| match &tags {
+                Some(tags) => encoder.found(out, tags.select(options, entry), entry),
+                None => encoder.found(out, options, entry),
+            });
         if let (Some(since), Some(Ok(()))) = (since, &found) {
             encoder
                 .counters
@@ -210,6 +208,9 @@ fn start(context: &mut Context<'_>, request_id: RequestId, op: Op<'_>) -> Result
             .map(|it| State::Transaction(Box::new(it))),
         Op::TerraformState(request) => StateChange::start(context, request_id, *request)
             .map(|it| State::Terraform(Box::new(it))),
+        Op::Watch(watch) => {
+            WatchResponse::start(context, request_id, *watch).map(|it| State::Watch(Box::new(it)))
+        }
         Op::Backup(request) => BackupResponse::start(context, request_id, *request)
             .map(|it| State::Backup(Box::new(it))),
         Op::Batch(items, level) => write_batch(context, request_id, &items, level),

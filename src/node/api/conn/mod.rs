@@ -191,12 +191,12 @@ impl Conn {
             if self.responder.drain(context) == ConnAction::Close {
                 return ConnAction::Close;
             }
-            if let Some((options, op)) = self
+            if let Some((options, mut op)) = self
                 .responder
                 .pipeline
                 .take_startable(|op| context.must_hold(self.responder.token, op))
             {
-                self.responder.execute_held(context, options, op);
+                self.responder.execute_held(context, options, &mut op);
                 continue;
             }
             if self.stalled && !self.must_stall(context, &self.leftover) {
@@ -345,9 +345,9 @@ impl Conn {
                     options.frame.keep_alive &= !(context.stopping && is_last);
                     options.frame.cors = policy.cors_fields(request.origin);
                     let mut caller = request::Caller::default();
-                    let decoded = request::decode(request, policy, checks_host, &mut caller);
+                    let mut decoded = request::decode(request, policy, checks_host, &mut caller);
                     let (responder, received) = (&mut self.responder, (request, &caller));
-                    match decoded {
+                    match &mut decoded {
                         Ok(Op::Peer) => {
                             let fields = request.fields.to_vec();
                             if self.accept_peer(context, options, &fields, &input[used..]) {
@@ -355,7 +355,7 @@ impl Conn {
                             }
                         }
                         Ok(op) => responder.start_traced(context, received, options, op),
-                        Err(why) => responder.refuse_traced(context, Some(received), options, &why),
+                        Err(why) => responder.refuse_traced(context, Some(received), options, why),
                     }
                 }
                 Next::Reject { reject } => {

@@ -184,6 +184,7 @@ impl Pipeline {
     }
 
     /// Returns true if `op` must wait for earlier requests.
+    #[inline(always)]
     pub(crate) fn must_wait(&self, op: &Op<'_>) -> bool {
         match op.access() {
             Access::Read => self.writes > 0,
@@ -319,6 +320,7 @@ impl Pipeline {
 
     /// Removes and returns the held request if it can start now. It gets the same sequence number when it is pushed
     /// again. `waits` returns true if the request must wait for something other than earlier requests.
+    #[inline(always)]
     pub(crate) fn take_startable(
         &mut self,
         waits: impl FnOnce(&Op<'_>) -> bool,

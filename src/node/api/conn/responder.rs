@@ -160,15 +160,15 @@ impl Responder {
     }
 
     /// Starts a newly parsed request, or holds it in the pipeline if it must wait.
-    #[inline(always)] // Saves a copy of the operation.
+    #[inline(always)] // Saves a copy of the options.
     pub(crate) fn start(
         &mut self,
         context: &mut Context<'_>,
         mut options: ResponseOptions,
-        mut op: Op<'_>,
+        op: &mut Op<'_>,
     ) {
         if let Some(rules) = context.prefix_rules {
-            rules.apply(&mut op, context.coordinator.admission().default_levels());
+            rules.apply(op, context.coordinator.admission().default_levels());
         }
         if options.frame.http10 && matches!(op, Op::Scan { .. } | Op::Backup(_) | Op::Watch(_)) {
             // HTTP/1.0 has no chunks, so only closing the connection can mark the end of a streamed response.
@@ -177,8 +177,8 @@ impl Responder {
         if !options.frame.keep_alive {
             self.conn_state = ConnState::Closing;
         }
-        if self.pipeline.must_wait(&op) || context.must_hold(self.token, &op) {
-            let state = State::Held(op.into_owned());
+        if self.pipeline.must_wait(op) || context.must_hold(self.token, op) {
+            let state = State::Held(op.take().into_owned());
             self.pipeline.push(Slot { options, state });
             return;
         }

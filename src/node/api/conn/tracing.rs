@@ -18,25 +18,25 @@ type Received<'a> = (&'a Request<'a>, &'a Caller<'a>);
 
 impl Responder {
     /// Counts, traces and starts a decoded request.
-    #[inline(always)] // Saves a copy of the operation.
+    #[inline(always)] // Saves a copy of the options.
     pub(super) fn start_traced(
         &mut self,
         context: &mut Context<'_>,
         received: Received<'_>,
         mut options: ResponseOptions,
-        op: Op<'_>,
+        op: &mut Op<'_>,
     ) {
         // Most reads are answered at once, so a read gets its trace only if it turns out to wait.
-        let untraced_key = match op {
+        let untraced_key = match *op {
             Op::Get {
                 key: Cow::Borrowed(key),
                 ..
             } if !context.monitor.logs(false) => {
-                self.count(context, received.1, &op, 1);
+                self.count(context, received.1, op, 1);
                 Some(key)
             }
             _ => {
-                options.trace = Some(self.trace_op(context, received, options.is_read, &op));
+                options.trace = Some(self.trace_op(context, received, options.is_read, op));
                 None
             }
         };
@@ -61,7 +61,7 @@ impl Responder {
         &mut self,
         context: &mut Context<'_>,
         options: ResponseOptions,
-        op: Op<'_>,
+        op: &mut Op<'_>,
     ) {
         if let Some(id) = options.trace {
             context.monitor.note_hold(id, context.now);

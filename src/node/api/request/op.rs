@@ -216,6 +216,12 @@ impl<'a> Op<'a> {
         })
     }
 
+    /// Moves the operation out, and leaves a placeholder. Operations are large, so they are passed by reference until
+    /// something has to keep one.
+    pub(crate) fn take(&mut self) -> Op<'a> {
+        std::mem::replace(self, Op::Health)
+    }
+
     /// Returns a copy that does not borrow from the request's bytes, for an operation that has to wait.
     #[rustfmt::skip] // Keeps each variant on one or two lines.
     pub(crate) fn into_owned(self) -> Op<'static> {
