@@ -23,6 +23,8 @@ use crate::base::record::{Entry, State};
 
 /// The length of a reference without its row metadata.
 pub(crate) const REFERENCE_BYTES: usize = 28;
+/// The most bytes in blob files that one table may claim, so that sums over all tables do not overflow.
+const LISTED_BYTES_MAX: u64 = 1 << 44;
 
 /// The location and the checksum of one value in a blob file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,11 +127,15 @@ pub(crate) fn encode_file_list(files: &FileList) -> Vec<u8> {
 
 pub(crate) fn decode_file_list(payload: &[u8]) -> Result<FileList, Corrupt> {
     let (mut cursor, mut files) = (Cursor::new(payload), FileList::new());
+    let mut bytes_left = LISTED_BYTES_MAX;
     while !cursor.is_empty() {
         let (id, bytes) = (cursor.varint()?, cursor.varint()?);
         if files.last_key_value().is_some_and(|(last, _)| *last >= id) {
             return Err(Corrupt("the blob files of a table do not ascend"));
         }
+        bytes_left = bytes_left
+            .checked_sub(bytes)
+            .ok_or(Corrupt("a table lists impossibly large blob files"))?;
         files.insert(id, bytes);
     }
     Ok(files)

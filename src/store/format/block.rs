@@ -355,7 +355,11 @@ impl BlockCursor {
         self.key.reserve(key.len());
         self.key
             .extend_from_slice(key.get(..shared).unwrap_or_default());
-        self.step()
+        match self.step()? {
+            // The search trusts the order of the entries that it skips.
+            true if *self.key < *key => Err(Corrupt("keys of a block do not ascend")),
+            has_entry => Ok(has_entry),
+        }
     }
 
     /// Moves to the next entry. Returns false, without moving, if there is none.

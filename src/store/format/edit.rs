@@ -27,7 +27,7 @@
 //! of the set of tables *after* the edit ([`state_term`]). Replay must compute the same sum, which detects a lost or
 //! duplicated edit.
 
-use super::Corrupt;
+use super::{COUNTER_MAX, Corrupt};
 use crate::base::codec::{Cursor, put_prefixed, put_varint, put_version};
 use crate::base::hash::KeyHash;
 use crate::base::version::Version;
@@ -170,6 +170,9 @@ impl Edit {
             if !field.is_empty() {
                 return Err(Corrupt("a field of an edit is too long"));
             }
+        }
+        if edit.next_file_id > COUNTER_MAX || edit.flushed_seq > Some(COUNTER_MAX) {
+            return Err(Corrupt("an edit with an impossible number"));
         }
         Ok((edit, state_sum.ok_or(Corrupt("an edit without a sum"))?))
     }

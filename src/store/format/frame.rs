@@ -32,7 +32,7 @@
 //! Acknowledged pages are never rewritten: a short group wastes the rest of its page, because a rewrite would put
 //! acknowledged bytes at risk.
 
-use super::Owner;
+use super::{COUNTER_MAX, Owner};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::codec::{Cursor, Short};
@@ -152,7 +152,7 @@ impl Header {
         ) {
             return Err(BadHeader::UnknownFormat(format));
         }
-        if header.first_seq == 0 {
+        if !(1..=COUNTER_MAX).contains(&header.first_seq) {
             return Err(BadHeader::Damaged);
         }
         if found != owner {
@@ -283,7 +283,9 @@ impl GroupHead {
             body_len,
             body_crc,
         };
-        Some((id, head))
+        // DATA groups are numbered from 1.
+        let is_possible = seq.max(durable_seq) <= COUNTER_MAX && (seq > 0 || kind != Kind::Data);
+        is_possible.then_some((id, head))
     }
 
     /// Returns the body of the group that starts at `group[0]`, or `None` if it is truncated or its checksum is wrong.

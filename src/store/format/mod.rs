@@ -67,6 +67,9 @@ pub const TMP_SUFFIX: &str = ".tmp";
 /// The name of a shard's reserve file, which holds no data and only occupies disk space.
 pub const RESERVE: &str = "reserve.tmp";
 
+/// The greatest sequence number or next file id that a file may state. Counting on from it does not overflow.
+pub(super) const COUNTER_MAX: u64 = u64::MAX - u32::MAX as u64;
+
 /// Returns the directory of a shard, relative to the data directory.
 #[must_use]
 pub fn shard_dir(shard: u16) -> String {

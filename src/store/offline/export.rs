@@ -20,6 +20,7 @@ use crate::store::manifest::RecoveredManifest;
 use crate::store::memtable::{Memtable, MemtableCursor};
 use crate::store::merge::blobs::resolved;
 use crate::store::merge::{LevelCursor, Merge, Source};
+use crate::store::recovery::open::check_levels_disjoint;
 use crate::store::table::Table;
 use crate::store::wal::replay::replay;
 
@@ -98,6 +99,7 @@ async fn sources(rt: &Rt, tree: &ShardFiles) -> Result<Vec<Source>, FileError> {
             "rows were lost here to damage",
         ));
     }
+    check_levels_disjoint(&tree.path(""), &listed)?;
     let (mut tables, shard) = (Vec::new(), tree.owner.shard);
     let blob_dir = BlobDir::new(rt, &tree.path("sst"), shard);
     for (level, meta) in listed.into_values() {

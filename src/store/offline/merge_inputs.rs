@@ -125,7 +125,7 @@ pub(super) async fn open_window(
             Some(table) => Rc::clone(table),
             None => Table::open(rt, &input.path, input.shard, input.meta.clone()).await?,
         };
-        sources.push(Source::Table(table.cursor(None)));
+        sources.push(Source::Table(table.cursor(None).verifying()));
         input.table = Some(table);
     }
     Ok(sources)

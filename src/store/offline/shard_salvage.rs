@@ -26,7 +26,7 @@ use crate::store::format::bloom::BloomSize;
 use crate::store::format::compress::Compression;
 use crate::store::format::edit::{Edit, LEVELS};
 use crate::store::format::row_format::RowFormat;
-use crate::store::format::{CURRENT, NO_MANIFEST, TMP_SUFFIX, current_line};
+use crate::store::format::{COUNTER_MAX, CURRENT, NO_MANIFEST, TMP_SUFFIX, current_line};
 use crate::store::manifest::{AppendError, RecoveredManifest};
 use crate::store::memtable::Memtable;
 use crate::store::table::writer::TablePolicy;
@@ -80,7 +80,9 @@ pub(crate) async fn salvage_shard(
 
     let mut damages = Vec::new();
     let listing = listing::read(rt, tree, &mut damages).await?;
-    let last_id = listing.tables.iter().map(|listed| listed.id).max();
+    // A corrupt id must not use up the ids of the new shard.
+    let ids = listing.tables.iter().map(|listed| listed.id);
+    let last_id = ids.filter(|id| *id < COUNTER_MAX / 2).max();
     let factory = TableFactory {
         rt: rt.clone(),
         sst: sst.clone(),

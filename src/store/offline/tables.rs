@@ -276,7 +276,7 @@ async fn read_from(
     from: &[u8],
     sink: &mut EntrySink<'_>,
 ) -> Result<Result<(), FileError>, FileError> {
-    let mut cursor = table.cursor(None);
+    let mut cursor = table.cursor(None).verifying();
     if let Err(error) = cursor.seek(from).await {
         return Ok(Err(error));
     }

@@ -1,7 +1,7 @@
 //! Opening a shard after a restart, and recovering from corruption by scrubbing tables or resetting the shard.
 
 pub(super) mod gaps;
-mod open;
+pub(super) mod open;
 mod repair;
 pub mod reset;
 pub(super) mod scrub;

@@ -185,7 +185,7 @@ async fn open_tables(
 
 /// Rejects a manifest in which tables of one level below level 0 overlap. With valid checksums, that can result only
 /// from a bug or from tampering.
-fn check_levels_disjoint(
+pub(in crate::store) fn check_levels_disjoint(
     dir: &Path,
     listed: &BTreeMap<u64, (u8, TableMeta)>,
 ) -> Result<(), FileError> {

@@ -165,7 +165,7 @@ impl<'a> Scrub<'a> {
         for handle in blocks.take_while(|_| goes_on()) {
             let read = self.table.read(handle.offset, handle.bytes as usize).await;
             match check(handle, read, |bytes| {
-                parse_and_verify(self.table, handle, &bytes)
+                self.table.parse_and_verify(&bytes, handle)
             }) {
                 Ok(_) if self.table.blob_files().is_empty() => {}
                 Ok(block) => self.find_bad_blobs(handle, block, &mut damage).await?,
@@ -222,7 +222,7 @@ impl<'a> Scrub<'a> {
                 .table
                 .read(handle.offset, handle.bytes as usize)
                 .await?;
-            let mut entries = BlockCursor::new(parse_and_verify(self.table, handle, &bytes)?);
+            let mut entries = BlockCursor::new(self.table.parse_and_verify(&bytes, handle)?);
             while entries.step().unwrap_or(false)
                 && let Some((key, stored)) = entries.head()
             {
@@ -288,7 +288,7 @@ impl<'a> Scrub<'a> {
             ..self.store.empty_edit()
         };
         self.store.commit_edit(edit).await?;
-        let lost = meta.entries - rows;
+        let lost = meta.entries.saturating_sub(rows);
         let keys = describe_keys(&gaps);
         let added = copy.into_iter().map(|copy| (self.level, copy)).collect();
         self.store.install_tables(&[meta.id], added, |state| {
@@ -414,21 +414,4 @@ fn fingerprint(damage: &[BadPart]) -> u32 {
         hasher.update(&bad.checksum.map_or([0; 4], u32::to_le_bytes));
     }
     hasher.finalize()
-}
-
-/// Parses a block, and checks that all its entries can be decoded.
-fn parse_and_verify(
-    table: &Table,
-    handle: BlockHandle,
-    bytes: &[u8],
-) -> Result<Rc<Block>, FileError> {
-    let block = table.parse(bytes, handle)?;
-    let mut entries = BlockCursor::new(Rc::clone(&block));
-    loop {
-        match entries.step() {
-            Ok(true) => {}
-            Ok(false) => return Ok(block),
-            Err(why) => return Err(table.damaged(handle, why)),
-        }
-    }
 }

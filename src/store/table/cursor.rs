@@ -40,6 +40,7 @@ pub(crate) struct TableCursor {
     ahead: ReadAhead,
     /// The read that follows `ahead`, if it has been started.
     next: Option<PendingRead>,
+    verifies_blocks: bool,
 }
 
 struct PendingRead {
@@ -78,7 +79,15 @@ impl TableCursor {
                 has_read_max: false,
             },
             next: None,
+            verifies_blocks: false,
         }
+    }
+
+    /// Checks each block completely when it is read. A reader that resumes after an error needs this, because after a
+    /// key that is too great it would skip intact rows.
+    pub(in crate::store) fn verifying(mut self) -> TableCursor {
+        self.verifies_blocks = true;
+        self
     }
 
     /// Sets the direction, which is forward by default.
@@ -121,7 +130,15 @@ impl TableCursor {
             None => at.seek(key),
             Some(preceding) => preceding.seek_below(at, key),
         };
-        found.map_err(|why| self.damaged(why))
+        let found = found.map_err(|why| self.damaged(why))?;
+        self.check_key().map(|()| found)
+    }
+
+    /// Keys ascend within a block, so checking the current one on entering and on leaving it keeps a merge in order.
+    fn check_key(&mut self) -> Result<(), FileError> {
+        let current = self.at.as_ref().zip(self.table.index().handle(self.number));
+        let checked = current.map_or(Ok(()), |(at, block)| self.table.check_key(at, block));
+        checked.inspect_err(|_| self.at = None)
     }
 
     /// Finishes a seek that `seek_in_memory` could not. After an error, or if the future is dropped half-way, the
@@ -155,6 +172,7 @@ impl TableCursor {
     }
 
     async fn enter_next_block(&mut self) -> Result<(), FileError> {
+        self.check_key()?;
         let Some((mut at, number)) = self.at.take().zip(self.block_after(self.number)) else {
             return Ok(());
         };
@@ -174,7 +192,7 @@ impl TableCursor {
             }
             self.at = Some(at);
         }
-        Ok(())
+        self.check_key()
     }
 
     /// Goes to the next entry if it is in the current block. Returns false if the cursor has not moved, and `advance`
@@ -245,7 +263,10 @@ impl TableCursor {
             self.read_ahead(handle).await?;
         }
         let bytes = self.ahead.get(handle).unwrap_or_default();
-        let block = self.table.parse(bytes, handle)?;
+        let block = match self.verifies_blocks {
+            true => self.table.parse_and_verify(bytes, handle)?,
+            false => self.table.parse(bytes, handle)?,
+        };
         if u64::from(handle.bytes) > AHEAD_BYTES_MAX {
             // A large value was read alone. Free the buffer, because the block is a copy of it, and a merge holds one
             // block of each table.

@@ -30,7 +30,7 @@ use super::blob::{BlobDir, BlobFile};
 use super::compaction::in_flight::InFlight;
 use super::error::{FileError, LoadError};
 use super::format::blob::decode_file_list;
-use super::format::block::Block;
+use super::format::block::{Block, BlockCursor};
 use super::format::bloom::Filter;
 use super::format::edit::TableMeta;
 use super::format::index::SparseIndex;
@@ -360,6 +360,33 @@ impl Table {
             .and_then(|payload| Block::new(payload.into()))
             .map(Rc::new)
             .map_err(|why| self.damaged(handle, why))
+    }
+
+    /// Parses a data block and checks all its entries, so that none is used if one is malformed.
+    pub(super) fn parse_and_verify(
+        &self,
+        bytes: &[u8],
+        handle: BlockHandle,
+    ) -> Result<Rc<Block>, FileError> {
+        let block = self.parse(bytes, handle)?;
+        let mut entries = BlockCursor::new(Rc::clone(&block));
+        let damaged = |why| self.damaged(handle, why);
+        entries.step().map_err(damaged)?;
+        self.check_key(&entries, handle)?;
+        while entries.step().map_err(damaged)? {}
+        self.check_key(&entries, handle).map(|()| block)
+    }
+
+    /// Fails if the current key of `entries` is outside the range of its block or of the table.
+    fn check_key(&self, entries: &BlockCursor, block: BlockHandle) -> Result<(), FileError> {
+        let belongs = |key: &[u8]| {
+            (&*self.meta.smallest..=&*self.meta.largest).contains(&key)
+                && self.index.handle(self.index.find(key)) == Some(block)
+        };
+        match entries.key().is_none_or(|(key, _)| belongs(key)) {
+            true => Ok(()),
+            false => Err(self.damaged(block, Corrupt("a key is outside the range of its block"))),
+        }
     }
 
     /// Marks the table as suspect, and returns the error for its corrupt `block`.

@@ -27,6 +27,7 @@ mod disk_footprint;
 mod full_disk;
 mod large_values;
 mod long_groups;
+mod malformed_files;
 mod offline_salvage;
 mod reopening;
 mod row_meta;
