@@ -4,6 +4,11 @@ use crate::cli::config::settings::{SETTINGS, Setting, Source};
 
 /// Returns the setting whose name is closest to `name`, ignoring case, if any is similar enough.
 pub(super) fn nearest_setting(name: &str) -> Option<&'static Setting> {
+    // A distance costs the product of both lengths, in time and in memory.
+    let chars = name.chars().count();
+    if SETTINGS.iter().all(|row| chars > 2 * row.env.len()) {
+        return None;
+    }
     let name = name.to_ascii_uppercase();
     SETTINGS
         .iter()
@@ -104,5 +109,10 @@ mod tests {
             let warning = unknown_setting_warning(&Source::Environment, name);
             assert!(warning.ends_with("(ignored)"), "{warning}");
         }
+    }
+
+    #[test]
+    fn a_huge_name_is_not_compared_with_every_setting() {
+        assert!(!is_misspelt(&"A".repeat(1 << 20)));
     }
 }

@@ -1,6 +1,7 @@
 //! Pure. Applies settings from the `.env` file and the environment, with the rules for empty values, quotes and unknown
 //! names.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 
 use super::Settings;
@@ -17,6 +18,12 @@ impl Settings {
         assignments: &[Assignment],
     ) -> Result<Vec<String>, BadValue> {
         let mut warnings = Vec::new();
+        let mut last_unset = BTreeMap::new();
+        for (at, assignment) in assignments.iter().enumerate() {
+            let row = Setting::named(&assignment.key).filter(|row| is_unset(row, assignment));
+            last_unset.extend(row.map(|row| (row.env, at)));
+        }
+        let mut discarded = self.clone();
         for (at, assignment) in assignments.iter().enumerate() {
             let source = Source::File {
                 path: path.to_string(),
@@ -34,12 +41,8 @@ impl Settings {
                 }
                 Some(row) if is_unset(row, assignment) => {}
                 // A later empty assignment unsets this value. The value is still validated.
-                Some(row)
-                    if assignments[at..]
-                        .iter()
-                        .any(|it| it.key == row.env && is_unset(row, it)) =>
-                {
-                    self.clone().apply(row, &assignment.value, source)?;
+                Some(row) if last_unset.get(row.env) > Some(&at) => {
+                    discarded.apply(row, &assignment.value, source)?;
                 }
                 Some(row) => self.apply(row, &assignment.value, source)?,
                 None => warnings.push(unknown_setting_warning(&source, &assignment.key)),
@@ -322,5 +325,15 @@ mod tests {
         assert!(settings.peers.is_empty());
         let file = env_file::parse("NET_PORT=x\nNET_PORT=\n").unwrap();
         assert!(settings.apply_file(".env", &file).is_err());
+    }
+
+    #[test]
+    fn many_assignments_take_linear_time() {
+        let text = "NET_PORT=1001\nNET_PORT=\n".to_owned() + &"NET_PORT=1002\n".repeat(50_000);
+        let mut settings = Settings::defaults();
+        settings
+            .apply_file(".env", &env_file::parse(&text).unwrap())
+            .unwrap();
+        assert_eq!(settings.port, 1002);
     }
 }

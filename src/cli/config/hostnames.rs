@@ -7,6 +7,8 @@ use super::parse::integer;
 /// The first code point that is rejected in host names. Most letters from here on are compatibility forms, such as
 /// ligatures and full-width letters, which browsers map with a table that kvstore does not include.
 const COMPATIBILITY_FORMS_START: char = '\u{f900}';
+/// No name in the DNS is longer. The limit keeps the numbers of Punycode within 32 bits, and its quadratic work small.
+const INTERNATIONAL_NAME_CHARS_MAX: usize = 255;
 
 /// Normalizes an origin: lower case, ASCII, and without the default port of its scheme. Returns `None` if `text` is not
 /// an origin, or if its normal form cannot be determined without a browser's mapping tables.
@@ -36,6 +38,9 @@ pub(super) fn origin(text: &str) -> Option<String> {
 /// Normalizes a host name: lower case, with non-ASCII labels in Punycode. Returns `None` if the name is invalid.
 pub(super) fn host_name(name: &str) -> Option<String> {
     let name: String = name.chars().flat_map(char::to_lowercase).collect();
+    if !name.is_ascii() && name.chars().count() > INTERNATIONAL_NAME_CHARS_MAX {
+        return None;
+    }
     let is_allowed = |letter: char| match letter {
         '-' | '.' | '_' => true,
         _ if letter.is_ascii() => letter.is_ascii_alphanumeric(),
@@ -171,5 +176,10 @@ mod tests {
         ] {
             assert_eq!(origin(typed), None, "{typed}");
         }
+    }
+
+    #[test]
+    fn a_name_that_would_overflow_punycode_is_refused() {
+        assert_eq!(host_name(&("a".repeat(100_000) + "한")), None);
     }
 }

@@ -186,6 +186,8 @@ impl<R: Read> CsvParser<R> {
         let end = self.reader.position().byte();
         let tracker = self.reader.get_mut();
         tracker.record_start = end;
+        // The file itself may contain the bytes of `END_RECORD`.
+        let is_last = tracker.input.get_ref().1.is_empty() && end == tracker.offset;
         let passed = tracker.breaks.partition_point(|offset| *offset < end);
         self.last_line += tracker.breaks.drain(..passed).count() as u64;
         let content = self.record.as_slice();
@@ -193,7 +195,7 @@ impl<R: Read> CsvParser<R> {
         let inner = pairs
             .filter(|(before, byte)| begins_break(**before, **byte))
             .count() as u64;
-        if content.ends_with(END_RECORD) {
+        if is_last && content.ends_with(END_RECORD) {
             self.first_line = (self.last_line + 1).saturating_sub(inner);
             return Err(self.parse_error(
                 self.record.len() - 1,
@@ -201,7 +203,7 @@ impl<R: Read> CsvParser<R> {
             ));
         }
         self.first_line = self.last_line.saturating_sub(inner);
-        Ok(has_record && content != END_RECORD.trim_ascii())
+        Ok(has_record && !is_last)
     }
 
     fn read_header(&mut self) -> Result<(), ParseError> {

@@ -98,4 +98,14 @@ mod tests {
         );
         assert_eq!(Format::detect(b"id,key,value,note\n"), Format::Csv);
     }
+
+    #[test]
+    fn no_line_of_a_csv_file_passes_for_its_end() {
+        let file = &b"key,value\n\xffend\na,1\n"[..];
+        let rows = |skip| open(file, None, skip, false, Box::new(|_| {})).unwrap();
+        assert!(rows(0).next().unwrap_err().error.contains("not UTF-8"));
+        let mut rest = rows(1);
+        assert_eq!(rest.next().unwrap().unwrap().0.key, "a");
+        assert_eq!(rest.next(), Ok(None));
+    }
 }
