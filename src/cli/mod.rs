@@ -33,6 +33,9 @@ pub mod bench;
 mod client;
 pub mod commands;
 pub mod config;
+#[cfg(fuzzing)]
+#[path = "../../tests/fuzz/harness/mod.rs"]
+pub mod fuzz;
 pub mod offline;
 pub mod server;
 mod text_table;

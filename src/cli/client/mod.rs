@@ -20,7 +20,7 @@ mod delete;
 mod du;
 mod export;
 mod flags;
-mod import;
+pub(super) mod import;
 pub(super) mod lock;
 mod members;
 pub(super) mod ndjson;

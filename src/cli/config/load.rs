@@ -81,7 +81,7 @@ fn read_file(named: Option<&str>, settings: &mut Settings) -> Result<Vec<String>
 }
 
 /// Applies the content of an env file, and returns the warnings. `is_named` is true if `-env-file` named the file.
-fn apply_bytes(
+pub(in crate::cli) fn apply_bytes(
     path: &str,
     bytes: &[u8],
     is_named: bool,

@@ -13,6 +13,6 @@ pub(super) mod metrics;
 pub(super) mod purge_status;
 pub(super) mod quota;
 pub(super) mod send_buffer;
-mod tar;
+pub(crate) mod tar;
 pub(crate) mod top;
 pub(super) mod waits;

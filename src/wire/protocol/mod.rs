@@ -452,7 +452,7 @@ fn read_pong(cursor: &mut Cursor<'_>) -> Result<Message<'static>, Malformed> {
 }
 
 /// One sample of each shape of message, matching tests/golden/wire/frame.py.
-#[cfg(test)]
+#[cfg(any(test, fuzzing))]
 pub(crate) mod samples;
 
 #[cfg(test)]

@@ -4,6 +4,9 @@
 mod batches;
 mod csv;
 mod format;
+#[cfg(fuzzing)]
+#[path = "../../../../tests/fuzz/harness/import.rs"]
+pub(in crate::cli) mod fuzz;
 mod json;
 mod ndjson;
 mod rows;

@@ -1,0 +1,77 @@
+//! The tar archive of a backup, and the label that lists its files.
+
+use std::slice::Chunks;
+
+use super::{Case, assert_split_independent, scratch};
+use crate::base::checksummed;
+use crate::cli::backups::unpack::Unpacker;
+use crate::node::shared::backup_files::{BackupLabel, IDENTITY, LABEL};
+use crate::node::shared::tar;
+use crate::rt::tree;
+
+pub(super) const ARCHIVE: Case = Case::new(archive_seeds, archive);
+/// The first line of the label, without its checksum.
+pub(super) const LABEL_FILE: Case = Case::new(|| vec![LABEL_LINE.into()], label);
+
+const LABEL_LINE: &str = r#"{"format":1,"name":"b","member":"a:1","began_ms":1,"files":[["shards/0000/CURRENT",1]],"replication":{"n":3,"w":2,"r":2},"missing":["b:1"]}"#;
+
+fn with_checksum(line: &[u8]) -> Vec<u8> {
+    let line = [line, b"\n"].concat();
+    [
+        &line,
+        format!("crc32:{:08x}\n", crc32fast::hash(&line)).as_bytes(),
+    ]
+    .concat()
+}
+
+fn label(line: &[u8]) {
+    if let Ok(label) = BackupLabel::decode(&with_checksum(line)) {
+        assert_eq!(BackupLabel::decode(&checksummed::encode(&label)), Ok(label));
+    }
+}
+
+fn archive_seeds() -> Vec<Vec<u8>> {
+    let (label, mut out) = (with_checksum(LABEL_LINE.as_bytes()), vec![200]);
+    let files = [
+        (LABEL, &label[..]),
+        ("shards/0000/CURRENT", b"x"),
+        (IDENTITY[0], b""),
+        (IDENTITY[1], b""),
+    ];
+    for (path, content) in files {
+        let bytes = content.len() as u64;
+        out.extend([&tar::header(path, bytes, 1), content, tar::padding(bytes)].concat());
+    }
+    out.extend(tar::END);
+    assert_eq!(unpack(out[1..].chunks(usize::MAX)), Ok(()));
+    vec![out]
+}
+
+/// Repairs the checksum of each header that still has its magic word, and unpacks the archive.
+fn archive(input: &[u8]) {
+    let mut input = input.to_vec();
+    let (blocks, _) = input
+        .get_mut(1..)
+        .unwrap_or_default()
+        .as_chunks_mut::<{ tar::BLOCK_BYTES }>();
+    for header in blocks
+        .iter_mut()
+        .filter(|it| it[257..].starts_with(b"ustar"))
+    {
+        header[148..156].fill(b' ');
+        let sum: u32 = header.iter().copied().map(u32::from).sum();
+        header[148..154].copy_from_slice(format!("{sum:06o}").as_bytes());
+    }
+    assert_split_independent(&input, unpack);
+}
+
+fn unpack(mut pieces: Chunks<'_, u8>) -> Result<(), String> {
+    let dir = scratch("archive");
+    let mut unpacker = Unpacker::new(&dir);
+    let fed = pieces.try_for_each(|piece| unpacker.feed(piece));
+    let result = fed
+        .and_then(|()| unpacker.end_archive())
+        .and_then(|()| unpacker.finish());
+    tree::remove(&dir).expect("the scratch directory is writable");
+    result.map_err(|error| error.to_string())
+}

@@ -1,0 +1,124 @@
+//! The fuzz targets. They call private code, so `cfg(fuzzing)` compiles this folder into the library.
+//!
+//! A target is a list of cases, and the first byte of an input selects one. A case may refuse its input, but must not
+//! panic or allocate out of proportion to it. libFuzzer limits the time.
+#![expect(
+    clippy::disallowed_methods,
+    reason = "it writes the corpus and scratch files"
+)]
+
+mod allocator;
+mod archive;
+mod config;
+mod formats;
+mod http;
+mod peer;
+mod shard;
+mod shard_image;
+
+use std::path::{Path, PathBuf};
+
+pub use self::allocator::CountingAllocator;
+use super::client::import::fuzz as import;
+
+pub const HTTP: Target = Target(&[http::REQUESTS, http::BODIES, http::RESPONSES]);
+pub const PEER: Target = Target(&[peer::FRAMES, peer::MESSAGE, peer::HANDSHAKE]);
+pub const STORED: Target = Target(&[
+    formats::RECORDS,
+    formats::EDIT,
+    formats::BLOCK,
+    shard::READ,
+    shard::OPEN,
+    shard::SALVAGE,
+    archive::ARCHIVE,
+    archive::LABEL_FILE,
+]);
+pub const TEXT: Target = Target(&[
+    import::IMPORT,
+    config::SETTINGS_FILE,
+    config::TOKENS,
+    config::RULES,
+]);
+
+/// The memory that each byte of an input may cost. A tree of tiny JSON objects needs about half of it.
+const MEMORY_PER_BYTE_MAX: usize = 256;
+
+pub struct Target(&'static [Case]);
+
+/// One parser, or several that read the same input.
+pub(super) struct Case {
+    /// Generates the valid inputs from which mutation starts.
+    seeds: fn() -> Vec<Vec<u8>>,
+    run: fn(&[u8]),
+    /// The memory that even the shortest input may cost.
+    fixed_memory: usize,
+}
+
+impl Case {
+    pub(super) const fn new(seeds: fn() -> Vec<Vec<u8>>, run: fn(&[u8])) -> Case {
+        Case {
+            seeds,
+            run,
+            fixed_memory: 128 << 10,
+        }
+    }
+
+    const fn with_memory(self, fixed_memory: usize) -> Case {
+        Case {
+            fixed_memory,
+            ..self
+        }
+    }
+}
+
+impl Target {
+    /// Adds the seeds to the corpus, which is the first directory on the command line.
+    pub fn write_seeds(&self) {
+        let Some(corpus) = std::env::args().find(|it| Path::new(it).is_dir()) else {
+            return;
+        };
+        for (selector, case) in (0u8..).zip(self.0) {
+            for (number, seed) in (case.seeds)().iter().enumerate() {
+                let path = format!("{corpus}/seed-{selector}-{number}");
+                std::fs::write(path, prepend(selector, seed)).expect("the corpus is writable");
+            }
+        }
+    }
+
+    pub fn run(&self, input: &[u8]) {
+        if let [selector, input @ ..] = input
+            && let Some(case) = self.0.get(usize::from(*selector))
+        {
+            let (peak, bytes) = (allocator::peak_during(|| (case.run)(input)), input.len());
+            assert!(
+                peak <= case.fixed_memory + MEMORY_PER_BYTE_MAX * bytes,
+                "{peak} bytes of memory for {bytes} bytes of input"
+            );
+        }
+    }
+}
+
+pub(super) fn prepend(first: u8, rest: impl AsRef<[u8]>) -> Vec<u8> {
+    [&[first], rest.as_ref()].concat()
+}
+
+/// Asserts that `parse` gives the same result for a stream in one piece and in many. The first byte of `input` is the
+/// length of those pieces, and the rest is the stream.
+fn assert_split_independent<T: PartialEq + std::fmt::Debug>(
+    input: &[u8],
+    parse: impl Fn(std::slice::Chunks<'_, u8>) -> T,
+) {
+    if let [length @ 1..=255, stream @ ..] = input {
+        assert_eq!(
+            parse(stream.chunks(usize::MAX)),
+            parse(stream.chunks(usize::from(*length)))
+        );
+    }
+}
+
+/// A path of this process's own, for parsers that work on real files.
+fn scratch(name: &str) -> PathBuf {
+    let dir =
+        std::env::var_os("FUZZ_SCRATCH").expect("run.sh sets FUZZ_SCRATCH to an empty directory");
+    Path::new(&dir).join(format!("{name}-{}", std::process::id()))
+}
