@@ -12,6 +12,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use super::queue::GROUP_BYTES_MAX;
 use super::segments::ReadySegment;
 use crate::base::limits::DISK_PAGE_BYTES;
 use crate::rt::Rt;
@@ -20,8 +21,10 @@ use crate::store::format::Owner;
 use crate::store::format::frame::{Chain, GROUP_HEAD_BYTES, Header, Kind, Log, group_bytes};
 
 const PAGE: u64 = DISK_PAGE_BYTES as u64;
-/// A buffer up to this length is kept for the next group.
-const SPARE_BYTES_MAX: usize = 64 << 10;
+/// A buffer up to this length is kept for the next group. A new one costs more in page faults than filling it does.
+const SPARE_BYTES_MAX: usize = GROUP_BYTES_MAX + DISK_PAGE_BYTES;
+/// A longer buffer is kept only while the groups are longer too, so the seal of an idle log frees it.
+const IDLE_SPARE_BYTES_MAX: usize = 64 << 10;
 
 /// Appends groups and markers to a WAL segment or a manifest.
 pub(crate) struct LogWriter {
@@ -43,6 +46,14 @@ pub(crate) struct SpareBuf {
     buf: Buf,
     /// All bytes from this offset on are zero.
     used: usize,
+}
+
+impl SpareBuf {
+    /// Returns true if a group that takes `len` bytes on disk should use this buffer.
+    fn suits(&self, len: usize) -> bool {
+        let own = self.buf.len();
+        own >= len && (own <= IDLE_SPARE_BYTES_MAX || len > IDLE_SPARE_BYTES_MAX)
+    }
 }
 
 impl LogWriter {
@@ -121,12 +132,12 @@ impl LogWriter {
         encode: impl FnOnce(&mut Chain, &mut [u8]),
     ) -> io::Result<u64> {
         let (used, len) = (GROUP_HEAD_BYTES + body_len, group_bytes(body_len));
-        let mut buf = match self.spare.take() {
-            Some(mut spare) if spare.buf.len() >= len => {
+        let mut buf = match self.spare.take().filter(|spare| spare.suits(len)) {
+            Some(mut spare) => {
                 spare.buf[used..spare.used.max(used)].fill(0);
                 spare.buf
             }
-            _ => self.file.alloc(len),
+            None => self.file.alloc(len),
         };
         encode(&mut self.chain, &mut buf[..len]);
         let buf = self.file.write_prefix(buf, len, self.offset).await?;
@@ -150,7 +161,7 @@ mod tests {
             rt.create_dir("/data".as_ref()).await.unwrap();
             let path = PathBuf::from("/data/log");
             let file = rt.open(&path, Mode::Create).await.unwrap();
-            let (id, bytes, owner) = (1, 1 << 20, Owner { node: 7, shard: 1 });
+            let (id, bytes, owner) = (1, 4 << 20, Owner { node: 7, shard: 1 });
             let ready = ReadySegment {
                 id,
                 bytes,
@@ -168,6 +179,9 @@ mod tests {
                 0,
                 4041,
                 8200,
+                GROUP_BYTES_MAX,
+                IDLE_SPARE_BYTES_MAX,
+                0,
                 SPARE_BYTES_MAX,
                 5,
                 0,
@@ -185,6 +199,10 @@ mod tests {
                 let written = writer.file.read_at(at, expected.len()).await.unwrap();
                 assert!(written == expected, "a body of {len} bytes");
                 assert_eq!(writer.spare.is_some(), len < SPARE_BYTES_MAX);
+                if let Some(spare) = &writer.spare {
+                    let is_long = spare.buf.len() == SPARE_BYTES_MAX;
+                    assert_eq!(is_long, len >= IDLE_SPARE_BYTES_MAX);
+                }
             }
         });
     }

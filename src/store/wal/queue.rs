@@ -18,7 +18,7 @@ use crate::store::WriteRejected;
 use crate::store::format::record;
 
 /// A group holds at most this many bytes of records, unless one record alone is larger.
-const GROUP_BYTES_MAX: usize = 1 << 20;
+pub(super) const GROUP_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of empty groups that are kept for reuse.
 const IDLE_GROUPS_MAX: usize = 2;
 
