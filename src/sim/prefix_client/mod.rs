@@ -91,9 +91,9 @@ impl PrefixClient {
                 let prefix = directory.path.clone() + self.pick(&PREFIXES);
                 let delimiter = self.pick(&["/", "/", "/b", ""]);
                 let result = match self.rng.u8(..10) {
-                    0..3 => self.put(&mut directory).await,
-                    3..5 => self.delete(&mut directory, &prefix).await,
-                    5..8 => self.list(&directory, &prefix, delimiter).await,
+                    roll if roll < 2 || directory.is_empty() => self.put(&mut directory).await,
+                    2..4 => self.delete(&mut directory, &prefix).await,
+                    4..8 => self.list(&directory, &prefix, delimiter).await,
                     _ => self.multi_get(&directory).await,
                 };
                 if result.is_err() {
@@ -113,7 +113,7 @@ impl PrefixClient {
 
     /// Draws some keys of the directory, possibly with duplicates.
     fn draw_keys(&mut self, directory: &Directory) -> Vec<String> {
-        let count = self.rng.usize(1..=KEYS.len());
+        let count = self.rng.usize(1..=2 * KEYS.len());
         (0..count)
             .map(|_| directory.path.clone() + self.pick(&KEYS))
             .collect()

@@ -60,6 +60,11 @@ impl Directory {
             > KEYS.len()
     }
 
+    /// True if no key has an acknowledged value, so that a read could leave nothing out.
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.values().all(|it| it.acked.is_none())
+    }
+
     /// Records a put that was acknowledged, or whose outcome is unknown. `None` is the expiry of its value.
     pub(super) fn put(&mut self, key: &str, value: Option<u64>, is_acked: bool) {
         let writes = self.keys.entry(key.to_owned()).or_default();

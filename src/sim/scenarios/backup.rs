@@ -23,6 +23,8 @@ use crate::sim::{Violation, until_idle};
 const ID: u16 = 660;
 /// A backup is attempted at most this often, and again only while other clients work.
 const ATTEMPTS_MAX: usize = 4;
+/// The pause before each member's backup, in which a transaction would commit if it were not held.
+const MEMBER_PAUSE: Duration = Duration::from_millis(100);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The relative path and the content of each file in a member's backup.
@@ -30,7 +32,7 @@ pub(in crate::sim) type Files = Vec<(PathBuf, Vec<u8>)>;
 
 /// The backups of all members.
 pub(in crate::sim) struct BackupSet {
-    /// When the first member was asked for its backup.
+    /// When all members held their transactions, and none had begun its backup.
     pub began: Instant,
     /// When the last member had made its backup.
     pub ended: Instant,
@@ -130,6 +132,7 @@ impl BackupClient {
         self.hold(HoldStep::Abort).await?;
         let (began, mut members) = (self.rt.now(), Vec::new());
         for node in 1..=self.plan.nodes {
+            self.rt.sleep(MEMBER_PAUSE).await;
             self.hold(HoldStep::Renew).await?;
             self.send(node, Method::Post, "/backup?").await?;
             members.push(self.durable_files(node));
