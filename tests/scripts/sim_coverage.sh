@@ -26,9 +26,9 @@ mkdir -p "$place"
 printf '#!/bin/sh\nexec "$@" -C instrument-coverage\n' >"$place/instrument"
 chmod +x "$place/instrument"
 CARGO_INCREMENTAL=0 RUSTC_WORKSPACE_WRAPPER=$place/instrument cargo build --profile long --bin kvstore
-mv "${CARGO_TARGET_DIR:-target}/long/kvstore" "$place/built"
-cp "$place/built" "$program"
-rm -f "$place/built" "$place"/*.profraw
+rm -f "$program"
+mv "${CARGO_TARGET_DIR:-target}/long/kvstore" "$program"
+rm -f "$place"/*.profraw
 
 # With -keep-going each seed has its own process, so no two threads contend for the counters.
 code=0
@@ -50,7 +50,7 @@ llvm-cov show "$program" -instr-profile "$place/profile" -show-instantiations=fa
             print "src/" file ":" $1 + 0 ":" substr($0, length($1 $2) + 3) >unreached
         }
         END {
-            for (it in missed)
+            for (it in lines)
                 printf "%5d of %5d lines unreached, %5.1f %% reached  %s\n",
                     missed[it], lines[it], 100 - 100 * missed[it] / lines[it], it
         }' | sort -n

@@ -411,7 +411,12 @@ impl Network {
             .map_or(0, |peer| peer.inbox.len());
         let in_flight = self.pipes.get(&(end ^ 1)).map_or(0, |pipe| pipe.bytes);
         let size = self.socket_bytes.unwrap_or(SOCKET_BYTES);
-        size.saturating_sub(waiting + in_flight)
+        let free = size.saturating_sub(waiting + in_flight);
+        // Like TCP, a small buffer avoids the silly window syndrome, in which a busy link ends up sending single bytes.
+        match size < SOCKET_BYTES && free < size / 2 {
+            true => 0,
+            false => free,
+        }
     }
 
     fn readiness(&self, id: u64, end: &Endpoint) -> Option<Event> {

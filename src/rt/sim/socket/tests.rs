@@ -105,6 +105,23 @@ fn streams_arrive_intact_and_in_order_through_small_buffers() {
 }
 
 #[test]
+fn a_shrunk_buffer_does_not_break_a_stream_into_single_bytes() {
+    let (world, server, client) = pair(1);
+    world.resize_sockets(2 << 10);
+    echo(&server);
+    let sent = vec![7; SOCKET_BYTES];
+    world.run(&client, async {
+        let mut net = client.net(&[]).unwrap();
+        let token = net.connect(address(1)).unwrap();
+        write_all(&mut net, token, &sent).await;
+        net.shutdown_write(token);
+        assert!(drain(&mut net, token).await == (sent, None));
+    });
+    let counters = world.net_counters();
+    assert!(counters.bytes > 200 * counters.deliveries, "{counters:?}");
+}
+
+#[test]
 fn connect_without_a_listener_is_refused() {
     let (world, server, client) = pair(5);
     world.run(&client, async {
