@@ -375,15 +375,18 @@ impl Reconfig {
         is_switched
     }
 
-    /// Switches routing to the latest epoch once the joining nodes are connected or the deadline has passed. Returns
+    /// Switches routing to the latest epoch once the joining nodes can be used or the deadline has passed. Returns
     /// true if it has switched.
     fn switch_placement(&mut self, parts: &mut CoreParts<'_>, now: Instant) -> bool {
         let members = &mut *parts.members;
+        // A joining node refuses everything on a link whose watermark is more than one epoch behind.
+        let latest = members.peers.member_table.epoch.number;
+        let is_behind = self.old_placements.iter().any(|(old, _)| old + 1 < latest);
         let is_over = |(joiners, until): &mut (Vec<NodeId>, Instant)| {
             *until <= now
                 || joiners
                     .iter()
-                    .all(|node| members.peers.is_connected_or_rejected(*node))
+                    .all(|node| !is_behind && members.peers.is_connected_or_rejected(*node))
         };
         if self.connecting.take_if(is_over).is_none() {
             return false;
