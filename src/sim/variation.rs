@@ -92,12 +92,16 @@ pub(super) fn draw(seed: u64) -> (Plan, Variation) {
         faults.remove(rng.usize(..faults.len()));
     }
     let limits = |all: &'static [Limit]| all.iter().copied().filter(|limit| limit.suits(&plan));
-    let variation = Variation {
+    let mut variation = Variation {
         shrunk: subset(&mut rng, [10, 25, 50], limits(&HARMLESS)),
         shrunk_until_healed: subset(&mut rng, [0, 0, 30], limits(&OVERLOADING)),
         faults_off: subset(&mut rng, [0, 30, 70], faults),
         faults_added: subset(&mut rng, [0, 30, 60], AddedFault::tolerated_by(&plan)),
     };
+    if plan.timeout < Duration::from_secs(1) {
+        // Small buffers slow a link down, so requests would time out without any fault.
+        variation.shrunk.retain(|it| *it != Limit::SocketBuffers);
+    }
     (plan, variation)
 }
 
