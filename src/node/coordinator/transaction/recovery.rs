@@ -163,7 +163,8 @@ async fn finish(registers: &Registers, key: &[u8], idle: Version) -> Result<(), 
     let mut row = registers.peek(key).await?.filter(|row| row.version <= idle);
     let record = row.as_ref().and_then(|it| Record::of_row(it.as_entry()));
     let Some((id, state)) = record.map(|it| (it.id, it.state)) else {
-        return Ok(());
+        // The proposer may never ask this replica, which would then keep its row until anti-entropy runs.
+        return registers.repair(key).await.map(drop);
     };
     if state == RecordState::Pending {
         row = registers.abort(id).await?;

@@ -126,6 +126,15 @@ impl Registers {
         )
     }
 
+    /// Reads one of this core's keys from a majority that includes the local replica, for the sake of the read repair.
+    pub(super) fn repair(&self, key: &[u8]) -> Operation<'_> {
+        let key = key.to_vec();
+        self.start(true, move |coordinator, reply_to| {
+            let hash = coordinator.shards.partitioner().hash(&key);
+            coordinator.read_majority(reply_to, &key, hash);
+        })
+    }
+
     /// Writes a pending record to a majority.
     pub(super) fn begin(&self, record: &Record<'_>) -> Operation<'_> {
         let (key, row) = (record_key(record.id.record), record.to_row());

@@ -54,6 +54,47 @@ fn assert_repaired_and_refilled(record_bytes: usize) {
 }
 
 #[test]
+fn a_replica_that_has_missed_releases_drops_its_records_without_anti_entropy() {
+    let mut cluster = TestCluster::of(1, TestCluster::new(1).identities, 1);
+    cluster.repair_every = None;
+    let cluster = cluster.started();
+    let (world, released) = (&cluster.world, (2, State::Deleted));
+    for (node, (ms, state)) in [(A, released), (B, released), (C, (1, State::text("r")))] {
+        let version = Version::at_ms(ms);
+        let rows = b"12345678".map(|last| OwnedRow {
+            key: [&b"\xff1234567"[..], &[last]].concat().into(),
+            entry: Metadata::rewritten(version).wrap(version, state),
+        });
+        with_store(
+            world,
+            ip_of(node),
+            cluster.config(node).store,
+            async |store| {
+                store
+                    .write(&rows.each_ref().map(OwnedRow::as_row), 0)
+                    .unwrap();
+            },
+        );
+    }
+    for node in [A, B, C] {
+        // The others prefer each other to the slow replica.
+        world.delay_link(ip_of(C), ip_of(node), Duration::from_millis(20));
+        cluster.boot(node);
+    }
+    for (seconds, records) in [(2, 8), (8, 0)] {
+        world.run_for(Duration::from_secs(seconds));
+        let metrics = cluster.request(C, &get("/metrics?format=prometheus"));
+        let line = metrics
+            .lines()
+            .find(|it| it.starts_with("kvstore_transaction_records"));
+        assert_eq!(
+            line,
+            Some(&*format!("kvstore_transaction_records {records}"))
+        );
+    }
+}
+
+#[test]
 fn anti_entropy_and_the_rebuild_of_a_shard_copy_records_and_intents() {
     assert_repaired_and_refilled(100);
 }
