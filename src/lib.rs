@@ -28,7 +28,6 @@
 
 pub mod base;
 pub mod checker;
-#[allow(unexpected_cfgs, reason = "`cargo fuzz` sets `fuzzing`")]
 pub mod cli;
 pub mod cluster;
 mod compat;
@@ -39,7 +38,6 @@ pub mod remote;
 pub mod rt;
 pub mod sim;
 pub mod store;
-#[allow(unexpected_cfgs, reason = "`cargo fuzz` sets `fuzzing`")]
 pub mod wire;
 
 #[doc(hidden)]
