@@ -10,7 +10,7 @@ use super::cluster;
 use super::recorder::Recorder;
 use crate::base::time::Instant;
 use crate::checker::response::Reply;
-use crate::http::client::{ParsedResponse, ResponseParser};
+use crate::http::client::{self, ParsedResponse, ResponseParser};
 use crate::http::request::Method;
 use crate::rt::Rt;
 use crate::rt::net::{Net, Token};
@@ -228,6 +228,13 @@ pub(super) fn plain_request(
     let head =
         format!("{method} /kv/{suffix} HTTP/1.1\r\nHost: node\r\nContent-Length: {bytes}\r\n\r\n");
     [head.into_bytes(), body].concat()
+}
+
+/// Builds a request that asks for errors in JSON.
+pub(super) fn json_request(method: Method, target: &str, body: Option<&[u8]>) -> Vec<u8> {
+    let (mut out, fields) = (Vec::new(), [("Accept", "application/json")]);
+    client::request(&mut out, method, target, "node", &fields, body);
+    out
 }
 
 /// The result of one round of socket I/O.

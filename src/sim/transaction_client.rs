@@ -33,11 +33,6 @@ struct TransactionClient {
     keys: Keys,
 }
 
-/// Returns the number of these clients for a seed. Half of the seeds have any.
-pub(super) fn count(seed: u64) -> u16 {
-    [0, 0, 3, 5][fastrand::Rng::with_seed(seed ^ 0x7478_6e73).usize(..4)]
-}
-
 pub(super) fn start(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>, count: u16) {
     for id in 1..=count {
         let it = TransactionClient::new(cluster, AUDITOR_ID + id, plan, recorder);

@@ -12,12 +12,12 @@ use serde_json::{Value, json};
 use self::model::{Directory, Entry, KEYS, listed_as};
 use super::cluster::SimCluster;
 use super::conditional_client::ConditionalClient;
+use super::connection::json_request;
 use super::plan::Plan;
 use super::recorder::Recorder;
 use crate::checker::encoding::{value_in, value_text};
 use crate::checker::response::Reply;
 use crate::http::request::Method;
-use crate::remote::Request;
 
 const ID: u16 = 650;
 /// The prefixes that are listed and deleted within a directory.
@@ -262,13 +262,12 @@ impl PrefixClient {
     ) -> Result<Vec<Value>, Failed> {
         let (plan, recorder) = (&self.client.plan, Rc::clone(&self.client.recorder));
         let node = recorder.target_node(plan, self.rng.u16(1..=plan.nodes));
-        let request = Request {
-            body: body.map(|it| it.to_string().into_bytes()),
-            ..Request::new(method, format!("{target}&consistency=quorum"))
-        };
-        let request = request
-            .with("Accept", Some("application/json"))
-            .bytes("node");
+        let body = body.map(|it| it.to_string().into_bytes());
+        let request = json_request(
+            method,
+            &format!("{target}&consistency=quorum"),
+            body.as_deref(),
+        );
         let interpret = |(_, complete), reply: &Reply| {
             let shown = reply.show().replace('\n', " ");
             recorder.step(complete, &format!("node {node}, {target}: {shown:.200}"));

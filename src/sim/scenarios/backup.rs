@@ -10,12 +10,11 @@ use crate::base::time::Instant;
 use crate::checker::response::Reply;
 use crate::http::request::Method;
 use crate::node::shared::backup_files::{HoldStep, IDENTITY};
-use crate::remote::Request;
 use crate::rt::Rt;
 use crate::rt::sim::disk::Disk;
 use crate::sim::client::client_host;
 use crate::sim::cluster::SimCluster;
-use crate::sim::connection::Connection;
+use crate::sim::connection::{Connection, json_request};
 use crate::sim::plan::Plan;
 use crate::sim::recorder::Recorder;
 use crate::sim::{Violation, until_idle};
@@ -181,8 +180,8 @@ impl BackupClient {
 
     /// Appends the name of the backup to `target`, and returns the body of a successful response.
     async fn send(&mut self, node: u16, method: Method, target: &str) -> Option<Vec<u8>> {
-        let request = Request::new(method, format!("{target}name={}", self.name));
-        let requests = [request.bytes("node")];
+        let target = format!("{target}name={}", self.name);
+        let requests = [json_request(method, &target, None)];
         match self
             .connection
             .send(node, &requests, REQUEST_TIMEOUT)
@@ -196,11 +195,7 @@ impl BackupClient {
                 _,
             ) => Some(body),
             (reply, now) => {
-                let text = format!(
-                    "node {node}, {method:?} {}: {}",
-                    request.target,
-                    reply.show()
-                );
+                let text = format!("node {node}, {method:?} {target}: {}", reply.show());
                 self.recorder.step(now, &text);
                 None
             }

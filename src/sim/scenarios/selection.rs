@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use crate::sim::plan::Plan;
-use crate::sim::transaction_client;
 use crate::wire::hello::{PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_ZONE_REPLICAS};
 
 /// The additions to a plan. The default has none.
@@ -15,6 +14,11 @@ pub(in crate::sim) struct Scenarios {
     pub has_backup: bool,
     /// The protocol version with which some members begin.
     pub old_version: Option<u16>,
+}
+
+/// Returns the number of transaction clients for a seed. Half of the seeds have any.
+fn transaction_clients(seed: u64) -> u16 {
+    [0, 0, 3, 5][fastrand::Rng::with_seed(seed ^ 0x7478_6e73).usize(..4)]
 }
 
 fn is_drawn(plan: &Plan, stream: u64, one_in: u8) -> bool {
@@ -39,7 +43,7 @@ impl Scenarios {
             false => PROTOCOL_VERSION_EPOCHS,
         };
         Scenarios {
-            transaction_clients: transaction_client::count(plan.seed),
+            transaction_clients: transaction_clients(plan.seed),
             has_prefix_client: is_drawn(plan, 0x6c69_7374, if has_upgrade { 2 } else { 6 }),
             has_backup: may_back_up && is_drawn(plan, 0x7265_7374, 5),
             old_version: has_upgrade.then_some(old_version),
