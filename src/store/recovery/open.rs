@@ -59,7 +59,7 @@ impl Store {
         let dir = options.dir.join(shard_dir(options.shard));
         let (disk, shards) = (rt.space(&dir), shared.shards_on_disk());
         let (options, started_at) = (disk_space::fit_to_disk(options, disk, shards), rt.now());
-        let (node, shard) = (options.node_uuid, options.shard);
+        let (node, shard, bytes) = (options.node_uuid, options.shard, options.memtable_bytes);
         let owner = Owner { node, shard };
         let reserve = Rc::new(Reserve::find(rt, &dir, shared.reserve_bytes(&options, disk)).await);
         let found = RecoveredManifest::read(rt, &dir, owner).await?;
@@ -70,7 +70,6 @@ impl Store {
         let next_table_id = (largest_file_id(rt, &dir).await? + 1).max(found.contents.next_file_id);
         let mut state = State::recovered(Levels::new(tables), gaps, &found.contents);
         let mut promises = listed_promises(&found.contents, shared);
-        let bytes = options.memtable_bytes;
         let (wal_dir, flushed_seq) = (dir.join("wal"), found.contents.flushed_seq);
         let replayed = state.replay(rt, &wal_dir, owner, flushed_seq, bytes, &mut promises);
         let (replayed, unapplied_wal) = replayed.await?;
