@@ -48,7 +48,7 @@ enum Limit {
 }
 
 /// The limits that no client may notice.
-const HARMLESS: [Limit; 18] = [
+const HARMLESS: [Limit; 17] = [
     Limit::PageEntries,
     Limit::ScanPageBytes,
     Limit::SkipDistance,
@@ -65,11 +65,11 @@ const HARMLESS: [Limit; 18] = [
     Limit::MaintenanceIntervals,
     Limit::ChangeFeed,
     Limit::HintSpace,
-    Limit::SocketBuffers,
     Limit::SlowRequest,
 ];
 /// The limits that make requests fail.
-const OVERLOADING: [Limit; 4] = [
+const OVERLOADING: [Limit; 5] = [
+    Limit::SocketBuffers,
     Limit::OpenPromises,
     Limit::MeshRequests,
     Limit::PeerRequests,
@@ -92,16 +92,12 @@ pub(super) fn draw(seed: u64) -> (Plan, Variation) {
         faults.remove(rng.usize(..faults.len()));
     }
     let limits = |all: &'static [Limit]| all.iter().copied().filter(|limit| limit.suits(&plan));
-    let mut variation = Variation {
+    let variation = Variation {
         shrunk: subset(&mut rng, [10, 25, 50], limits(&HARMLESS)),
         shrunk_until_healed: subset(&mut rng, [0, 0, 30], limits(&OVERLOADING)),
         faults_off: subset(&mut rng, [0, 30, 70], faults),
         faults_added: subset(&mut rng, [0, 30, 60], AddedFault::tolerated_by(&plan)),
     };
-    if plan.timeout < Duration::from_secs(1) {
-        // Small buffers slow a link down, so requests would time out without any fault.
-        variation.shrunk.retain(|it| *it != Limit::SocketBuffers);
-    }
     (plan, variation)
 }
 
@@ -132,8 +128,8 @@ impl Variation {
         !self.shrunk_until_healed.is_empty()
     }
 
-    pub(super) fn socket_bytes(&self) -> usize {
-        match self.shrunk.contains(&Limit::SocketBuffers) {
+    pub(super) fn socket_bytes(&self, is_healed: bool) -> usize {
+        match !is_healed && self.shrunk_until_healed.contains(&Limit::SocketBuffers) {
             true => 2 << 10,
             false => SOCKET_BYTES,
         }

@@ -159,7 +159,7 @@ impl SimCluster {
         };
         cluster
             .world
-            .resize_sockets(cluster.variation().socket_bytes());
+            .resize_sockets(cluster.variation().socket_bytes(false));
         for node in cluster.node_ids() {
             cluster.init_disk(node);
             cluster.boot(node);
@@ -598,6 +598,8 @@ impl SimCluster {
         self.world.heal();
         self.declared_lost = None;
         self.is_healed = true;
+        self.world
+            .resize_sockets(self.variation().socket_bytes(true));
         for node in self.node_ids() {
             self.resume(node);
             self.world.set_skew_ms(node, 0);
