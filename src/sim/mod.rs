@@ -124,6 +124,7 @@ fn run_recorded(
     recorder: &Rc<Recorder>,
 ) -> Result<report::Report, Violation> {
     let plan = Rc::new(plan.clone());
+    recorder.forgets_promises.set(variation.forgets_promises());
     let host = HostResources {
         variation,
         ..HostResources::of(&plan)

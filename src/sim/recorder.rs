@@ -46,6 +46,8 @@ pub(super) struct Recorder {
     pub(super) emptied_at: RefCell<BTreeMap<u16, Instant>>,
     /// The time until which a membership change may be in progress, or not yet known to all members.
     pub(super) changing_until: Cell<Instant>,
+    /// True if replicas forget fulfilled promises at once, so that a promise for another key can preempt a proposer.
+    pub(super) forgets_promises: Cell<bool>,
     /// For each node that joins or leaves, the time until which it may refuse clients for that reason.
     pub(super) unsettled_until: RefCell<BTreeMap<u16, Instant>>,
     pub(super) zones: RefCell<ZoneView>,
@@ -95,7 +97,8 @@ impl Recorder {
     /// True if a conditional write that began at `invoke` may fail in this way even without faults. When its replicas
     /// change, a key gets another proposer, and for a moment it has two.
     pub(super) fn is_excused(&self, invoke: Instant, reply: &Reply) -> bool {
-        invoke < self.changing_until.get() && reply.show().contains("interrupted consensus")
+        let may_be_preempted = invoke < self.changing_until.get() || self.forgets_promises.get();
+        may_be_preempted && reply.show().contains("interrupted consensus")
     }
 
     /// True if `node` has refused a request that began at `invoke` because it was joining or leaving. Clients choose

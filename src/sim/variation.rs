@@ -47,7 +47,7 @@ enum Limit {
     NetworkTimeout,
 }
 
-/// The limits that no client may notice.
+/// The limits that no client may notice, except that `FulfilledPromises` can make a conditional write `unknown`.
 const HARMLESS: [Limit; 17] = [
     Limit::PageEntries,
     Limit::ScanPageBytes,
@@ -126,6 +126,10 @@ impl Variation {
     /// True if requests can fail until the nodes are restarted.
     pub(super) fn overloads(&self) -> bool {
         !self.shrunk_until_healed.is_empty()
+    }
+
+    pub(super) fn forgets_promises(&self) -> bool {
+        self.shrunk.contains(&Limit::FulfilledPromises)
     }
 
     pub(super) fn socket_bytes(&self, is_healed: bool) -> usize {
