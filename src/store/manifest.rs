@@ -60,8 +60,8 @@ pub(crate) struct Manifest {
     rt: Rt,
     dir: PathBuf,
     owner: Owner,
-    /// The names of the files in the shard's directory when the manifest was read.
-    names: Vec<String>,
+    /// The files that were obsolete when the manifest was read. After a failed start, it is unknown which others are.
+    obsolete: Vec<String>,
     flushed_seq: u64,
     /// Length of a manifest whose snapshot is small.
     bytes_min: usize,
@@ -143,11 +143,15 @@ impl RecoveredManifest {
             current: self.current,
             next_id: ids.max().map_or(1, |last| last + 1),
         };
+        let is_obsolete = |name: &String| {
+            manifest_id(name).is_some_and(|id| Some(id) != self.current)
+                || name.ends_with(TMP_SUFFIX) && name != RESERVE
+        };
         Manifest {
             rt: rt.clone(),
             dir: self.dir,
             owner: self.owner,
-            names: self.names,
+            obsolete: self.names.into_iter().filter(is_obsolete).collect(),
             flushed_seq: inner.contents.flushed_seq,
             bytes_min: usize::try_from(bytes_min).expect("a manifest fits memory"),
             inner: Cell::new(Some(inner)),
@@ -170,11 +174,8 @@ impl Manifest {
 
     async fn begin_with(&self, spare_pages: Option<usize>) -> io::Result<()> {
         let mut guard = self.lock().await;
-        for name in &self.names {
-            let stale = manifest_id(name).is_some_and(|id| Some(id) != guard.inner.current);
-            if stale || name.ends_with(TMP_SUFFIX) && name != RESERVE {
-                discard(&self.rt, &self.dir.join(name)).await;
-            }
+        for name in &self.obsolete {
+            discard(&self.rt, &self.dir.join(name)).await;
         }
         self.roll(
             &mut guard.inner,

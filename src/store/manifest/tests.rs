@@ -86,6 +86,35 @@ fn edits_add_up_over_restarts() {
 }
 
 #[test]
+fn a_start_that_fails_twice_keeps_the_current_manifest() {
+    for (first, second) in (0..16).flat_map(|first| (0..4).map(move |second| (first, second))) {
+        let world = world_with_new_shard(1);
+        let (rt, disk) = (world.boot(NODE, 1).remove(0), world.disk(NODE));
+        world.run(&rt, async {
+            let read = async || RecoveredManifest::read(&rt, Path::new(DIR), OWNER).await;
+            let small = 16 * PAGE as u64;
+            let manifest = read().await.unwrap().into_manifest(&rt, small);
+            manifest.append(&edit(1, 3)).await.unwrap();
+            let manifest = read().await.unwrap().into_manifest(&rt, small);
+            for op in [first, second] {
+                disk.fail_from(disk.ops() + op, Fault::ReadOnly);
+                let has_begun = manifest.begin().await.is_ok();
+                disk.heal();
+                if has_begun {
+                    break;
+                }
+            }
+            let found = read().await.ok().map(|it| it.contents);
+            assert_eq!(
+                found,
+                Some(expected(1, 3)),
+                "operations {first} and {second}"
+            );
+        });
+    }
+}
+
+#[test]
 fn a_full_manifest_rolls_over_and_the_old_one_is_removed() {
     let world = world_with_new_shard(2);
     let rt = world.boot(NODE, 1).remove(0);
