@@ -32,9 +32,11 @@
 //!   is busy, by another wait. No wait begins when the reactor is due.
 
 use std::io;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use super::alarm::Alarm;
+use crate::base::time;
 use crate::rt::epoll::Epoll;
 
 /// How long a core may busy-poll for a disk write: twice the latency of a healthy disk, and little compared with a slow
@@ -50,9 +52,6 @@ const SPIN_FOR_CLIENT_MAX: Duration = Duration::from_micros(50);
 /// The longest sleep that still suggests a client sending requests back to back. It allows for two CPUs waking up.
 const SHORT_SLEEP_MAX: Duration = Duration::from_micros(200);
 
-/// A different client that arrives sooner than this indicates many concurrent clients. A core that sleeps until more
-/// requests have gathered serves them equally fast, with fewer polls.
-const MANY_CLIENTS_GAP: Duration = Duration::from_micros(8);
 /// How many recent clients are remembered, to distinguish a returning client from a new one.
 const RECENT_CLIENTS: usize = 4;
 
@@ -71,6 +70,8 @@ pub(super) struct SpinPolicy {
     /// The tokens of the last clients that ended a wait. The entry at `next` is replaced next.
     recent_clients: [u64; RECENT_CLIENTS],
     next: usize,
+    /// When the last recorded wait ended.
+    resumed: time::Instant,
 }
 
 impl SpinPolicy {
@@ -80,6 +81,7 @@ impl SpinPolicy {
             spin_threshold: SPIN_THRESHOLD_MIN,
             recent_clients: [u64::MAX; RECENT_CLIENTS],
             next: 0,
+            resumed: time::Instant::default(),
         }
     }
 
@@ -93,9 +95,14 @@ impl SpinPolicy {
 
     /// Records the outcome of the wait for which [`SpinPolicy::spin_time`] was called. `client` is the connection that
     /// ended it, if any.
-    pub(super) fn record_wait(&mut self, waited: Duration, client: Option<u64>) {
+    pub(super) fn record_wait(&mut self, wait: Range<time::Instant>, client: Option<u64>) {
+        let (worked, waited) = (wait.start.since(self.resumed), wait.end.since(wait.start));
+        self.resumed = wait.end;
         let is_returning = client.is_none_or(|client| self.is_returning(client));
-        let is_wasted = waited > SPIN_FOR_CLIENT_MAX || waited < MANY_CLIENTS_GAP && !is_returning;
+        // If ever different clients keep the core busy for half of the time, it serves them as fast by sleeping until
+        // several requests have gathered.
+        let has_many_clients = !is_returning && waited < worked;
+        let is_wasted = waited > SPIN_FOR_CLIENT_MAX || has_many_clients;
         match (self.spin_time().is_zero(), is_wasted) {
             (true, _) if waited <= SHORT_SLEEP_MAX => self.short_sleeps += 1,
             (true, _) => self.short_sleeps = 0,
@@ -237,23 +244,25 @@ mod tests {
         ringer.join().expect("it rang");
     }
 
-    /// Simulates waits of the given lengths in µs, ended by `clients` clients in rotation. Returns how many began with
-    /// busy polling.
+    /// Simulates waits of the given lengths in µs, ended by `clients` clients in rotation, each of which takes `work`
+    /// µs to serve. Returns how many began with busy polling.
     fn spins_with_clients(
         policy: &mut SpinPolicy,
         clients: u64,
+        work: u64,
         waits: impl IntoIterator<Item = u64>,
     ) -> usize {
         let mut spin_time = 0;
         for (client, micros) in (0..clients).cycle().zip(waits) {
             spin_time += usize::from(!policy.spin_time().is_zero());
-            policy.record_wait(Duration::from_micros(micros), Some(client));
+            let began = policy.resumed + Duration::from_micros(work);
+            policy.record_wait(began..began + Duration::from_micros(micros), Some(client));
         }
         spin_time
     }
 
     fn spins_with(policy: &mut SpinPolicy, waits: impl IntoIterator<Item = u64>) -> usize {
-        spins_with_clients(policy, 1, waits)
+        spins_with_clients(policy, 1, 8, waits)
     }
 
     #[test]
@@ -275,12 +284,15 @@ mod tests {
 
     #[test]
     fn core_sleeps_when_many_clients_are_active() {
-        for (clients, micros, most) in [
-            (64, 5, false),
-            (64, 15, true),
-            (RECENT_CLIENTS as u64, 5, true),
+        for (clients, work, micros, most) in [
+            (64, 8, 5, false),
+            (64, 8, 15, true),
+            // Pipelined requests.
+            (64, 40, 25, false),
+            (RECENT_CLIENTS as u64, 8, 5, true),
         ] {
-            let spin_time = spins_with_clients(&mut SpinPolicy::new(), clients, [micros; 10_000]);
+            let spin_time =
+                spins_with_clients(&mut SpinPolicy::new(), clients, work, [micros; 10_000]);
             assert_eq!(
                 spin_time > 9_000,
                 most,

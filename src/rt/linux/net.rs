@@ -394,8 +394,7 @@ impl Net {
             let outcome = idle_wait(alarm, &mut self.set, spin_time, pause - spin_time);
             if !is_lone && self.has_few_ready {
                 let first = self.set.ready_events.first().map(|event| event.u64);
-                self.spin_policy
-                    .record_wait(self.core.now().since(began), first);
+                self.spin_policy.record_wait(began..self.core.now(), first);
             }
             outcome
         };
