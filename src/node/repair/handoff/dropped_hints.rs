@@ -47,6 +47,8 @@ impl ReplicaRepair {
         if is_local {
             return self.remove_hints(&shards.rt, pair, hints);
         }
+        // Only a save ends this step, and none is due if this node replicates none of the slices.
+        target.unsaved = true;
         let is_in_save = false;
         target.in_flight = InFlight::Expired { hints, is_in_save };
         self.save_dirty_slices(&shards.rt, pair);

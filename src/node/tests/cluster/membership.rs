@@ -5,7 +5,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::{A, B, C, SETTLE_TIME, TestCluster, address, fill, ip_of};
+use crate::base::hash::partitioner::Partitioner;
+use crate::base::member::NodeId;
 use crate::base::test_size::{seeds, sized};
+use crate::cluster::ring::{Ring, Topology};
 use crate::http::request::Method;
 use crate::node::tests::client::{Client, get, post, put};
 use crate::rt::sim::disk::Fault;
@@ -328,4 +331,30 @@ fn after_a_reform_the_survivors_continue_and_the_others_stay_out() {
     cluster.world.kill(ip_of(A));
     cluster.wait_for_health(B, "\"status\":\"degraded\"");
     cluster.assert_has_all_keys(B, "r=1");
+}
+
+#[test]
+fn an_expired_hint_for_a_key_of_other_replicas_does_not_block_the_handoff() {
+    let mut cluster = TestCluster::new(0);
+    (cluster.members, cluster.replication_factor) = (2, 2);
+    cluster.gc_grace = Some(Duration::from_secs(4));
+    cluster.repair_every = Some(Duration::from_secs(60));
+    (A..=C).for_each(|node| cluster.boot(node));
+    cluster.wait_for_health(A, "\"status\":\"ok\"");
+    cluster.apply_change(A, ADD_C);
+    cluster.world.kill(ip_of(C));
+    cluster.world.run_for(SETTLE_TIME);
+    let ring = Ring::new(&Topology::new(cluster.identities.clone(), 2, 10).unwrap());
+    let is_foreign = |key: &String| {
+        let slice = Partitioner::UNGROUPED.hash(key.as_bytes()).slice();
+        !ring.replicas(slice).contains(&NodeId(A))
+    };
+    let key = (0..).map(|n| format!("k{n}")).find(is_foreign).unwrap();
+    assert_eq!(cluster.request(A, &put(&key, "v")), "200 OK");
+    cluster.world.run_for(SETTLE_TIME);
+    assert_ne!(cluster.metric(A, "hint_bytes"), 0);
+    cluster.boot(C);
+    cluster.world.run_for(SETTLE_TIME);
+    assert_eq!(cluster.metric(A, "hints_dropped"), 1);
+    assert_eq!(cluster.metric(A, "hint_bytes"), 0);
 }
