@@ -57,11 +57,11 @@ impl Rt {
         }))
     }
 
-    /// Maps an existing file read-only.
+    /// Maps an existing file read-only. Bytes that a failed sync has left only in the page cache are discarded.
     pub async fn map(&self, path: &Path) -> io::Result<Mapped> {
         Ok(Mapped(match &self.0 {
             Inner::Linux(core) => MappedInner::Map(core.map(path).await?),
-            Inner::Sim(process) => MappedInner::Plain(process.read_file(path).await?),
+            Inner::Sim(process) => MappedInner::Plain(process.map(path).await?),
         }))
     }
 

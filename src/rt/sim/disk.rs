@@ -17,7 +17,7 @@
 //! Faults are injected by operation number. Every await on the disk is one operation (`replace` is five), and the
 //! numbers count from 0 across all incarnations. [`Disk::crash_at`] crashes the node with the operation half done.
 //! [`Disk::fail_at`] and [`Disk::fail_from`] return an error after doing part of it, or flip a bit of the data read.
-//! After a failed sync, no later sync persists the bytes that it covered, although reads still see them.
+//! After a failed sync, no later sync persists the bytes that it covered. Reads see them until the file is mapped.
 //! [`Disk::rot_reads`] keeps flipping a bit in some reads of some files. A write that would exceed
 //! [`Disk::set_capacity`] writes a part and returns `StorageFull`.
 //!

@@ -141,6 +141,13 @@ impl Process {
         Ok(self.damaged(bytes, fault))
     }
 
+    pub(in crate::rt) async fn map(&self, path: &Path) -> io::Result<Vec<u8>> {
+        if let Ok(link) = self.drive(|drive| drive.find(path)) {
+            link.borrow_mut().evict_abandoned();
+        }
+        self.read_file(path).await
+    }
+
     pub(in crate::rt) async fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let mut name = path.as_os_str().to_owned();
         name.push(".tmp");

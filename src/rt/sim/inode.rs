@@ -178,6 +178,20 @@ impl Inode {
         }
     }
 
+    /// Undoes the writes whose sync has failed, as their eviction from the page cache does.
+    pub(super) fn evict_abandoned(&mut self) {
+        self.pending.retain(|write| !write.abandoned);
+        let len = self.visible.len();
+        self.visible = match self.is_truncated {
+            true => Pages::default(),
+            false => self.durable.clone(),
+        };
+        self.visible.resize(len);
+        for write in &self.pending {
+            self.visible.put(write.pos, &write.bytes);
+        }
+    }
+
     /// Applies a power loss to the unsynced writes.
     pub(super) fn tear(&mut self, loss: Loss, rng: &mut fastrand::Rng) {
         let pending = std::mem::take(&mut self.pending);

@@ -5,7 +5,9 @@ use std::rc::Rc;
 
 use super::{TestShard, options, world};
 use crate::base::limits::DISK_PAGE_BYTES;
+use crate::rt::file::Mode;
 use crate::rt::sim::World;
+use crate::rt::sim::disk::{Fault, Op};
 use crate::store::Store;
 use crate::store::format::table::{FOOTER_BYTES, Footer};
 use crate::store::format::table_id;
@@ -86,4 +88,35 @@ fn occasional_wrong_reads_of_an_intact_table_have_different_signs() {
     let failures = (0..200).filter_map(|_| attempt(&world));
     let signs: Vec<u32> = failures.take(8).collect();
     assert_eq!(BTreeSet::from_iter(&signs).len(), 8, "{signs:?}");
+}
+
+#[test]
+fn a_group_whose_sync_has_failed_is_not_replayed_from_the_page_cache() {
+    let world = world(3);
+    let (rt, disk) = (world.boot(1, 1).remove(0), world.disk(1));
+    let path = options().dir.join("shards/0000/wal/0000000000000001.wal");
+    world.run(&rt, async {
+        let mut shard = TestShard::open(&rt, options(), 0).await;
+        shard.write(&[("a", Some("1"))]).await;
+        let synced = disk.read(&path).unwrap();
+        shard.write(&[("b", Some("2"))]).await;
+        shard.store.close().await;
+        let cached = disk.read(&path).unwrap();
+        disk.write(&path, &synced);
+        disk.lie(Op::Write, "1.wal");
+        let file = rt.open(&path, Mode::WriteDurable).await.unwrap();
+        let mut pages = file.alloc(cached.len());
+        pages.copy_from_slice(&cached);
+        file.write_at(pages, 0).await.unwrap();
+        disk.fail_from(disk.ops(), Fault::Io);
+        file.sync().await.unwrap_err();
+        disk.heal();
+    });
+    world.kill(1);
+    let rt = world.boot(1, 1).remove(0);
+    world.run(&rt, async {
+        let shard = TestShard::open(&rt, options(), 9).await;
+        assert_eq!(shard.get("a").await.as_deref(), Some("1"));
+        assert_eq!(shard.get("b").await, None);
+    });
 }
