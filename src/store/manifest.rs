@@ -174,8 +174,11 @@ impl Manifest {
 
     async fn begin_with(&self, spare_pages: Option<usize>) -> io::Result<()> {
         let mut guard = self.lock().await;
-        for name in &self.obsolete {
-            discard(&self.rt, &self.dir.join(name)).await;
+        // After a process crash, the CURRENT that was read may not be durable yet.
+        if !self.obsolete.is_empty() && self.rt.sync_dir(&self.dir).await.is_ok() {
+            for name in &self.obsolete {
+                discard(&self.rt, &self.dir.join(name)).await;
+            }
         }
         self.roll(
             &mut guard.inner,

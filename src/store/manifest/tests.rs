@@ -115,6 +115,28 @@ fn a_start_that_fails_twice_keeps_the_current_manifest() {
 }
 
 #[test]
+fn a_start_keeps_the_manifest_that_a_power_loss_would_make_current() {
+    for (first, second) in (0..16).flat_map(|first| (0..4).map(move |second| (first, second))) {
+        let world = world_with_new_shard(1);
+        let (rt, disk) = (world.boot(NODE, 1).remove(0), world.disk(NODE));
+        world.run(&rt, async {
+            open(&rt).await.unwrap();
+            for op in [first, second] {
+                let found = RecoveredManifest::read(&rt, Path::new(DIR), OWNER).await;
+                disk.fail_from(disk.ops() + op, Fault::Io);
+                found.unwrap().begin(&rt).await.ok();
+                disk.heal();
+            }
+        });
+        let durable = disk.read_durable(&Path::new(DIR).join(CURRENT)).unwrap();
+        let mut names = (1..=3).map(manifest_name);
+        let name = names.find(|name| current_line(name) == durable).unwrap();
+        let exists = disk.read(&Path::new(DIR).join(name)).is_some();
+        assert!(exists, "operations {first} and {second}");
+    }
+}
+
+#[test]
 fn a_full_manifest_rolls_over_and_the_old_one_is_removed() {
     let world = world_with_new_shard(2);
     let rt = world.boot(NODE, 1).remove(0);
