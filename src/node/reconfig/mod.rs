@@ -19,6 +19,7 @@
 //! `node::replica` enforces the fence.
 
 mod epoch_state;
+mod joiner_wait;
 mod loop_request;
 mod proposer;
 mod rpc;
@@ -29,6 +30,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use self::epoch_state::{EpochState, PeerSummary};
+use self::joiner_wait::JoinerWait;
 use self::loop_request::{LoopRequest, Oneshot};
 use self::rpc::OpenRpcs;
 use self::streaming::Streaming;
@@ -61,16 +63,13 @@ use crate::wire::protocol::Message;
 /// How often a core checks its progress while an epoch is new or a membership RPC is open. Otherwise it checks whenever
 /// it sends pings.
 const TICK: Duration = Duration::from_millis(20);
-/// The longest time for which a core keeps routing by the previous epoch while it connects to the joining nodes.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One core's state in membership changes.
 pub(crate) struct Reconfig {
     /// The epoch fence: requests that were routed by an earlier epoch than this are refused.
     min_epoch: u64,
-    /// The joining nodes that this core is still connecting to, and the deadline. Meanwhile requests are routed by the
-    /// previous epoch.
-    connecting: Option<(Vec<NodeId>, Instant)>,
+    /// Set while requests are still routed by the previous epoch.
+    connecting: Option<JoinerWait>,
     /// Earlier placements, with their epoch numbers, that requests in flight may still refer to.
     old_placements: Vec<(u64, Weak<Placement>)>,
     /// The requests that were in flight when the fence was raised. It is `None` once they have ended.
@@ -306,7 +305,7 @@ impl Reconfig {
         if let Some(streaming) = self.streaming.take() {
             streaming.stop();
         }
-        self.connecting = Some((joiners, parts.shards.rt.now() + CONNECT_TIMEOUT));
+        self.connecting = Some(JoinerWait::new(joiners, parts.shards.rt.now()));
     }
 
     /// Advances this core through the steps of the latest epoch as far as possible, and reports its progress to core 0.
@@ -379,15 +378,13 @@ impl Reconfig {
     /// true if it has switched.
     fn switch_placement(&mut self, parts: &mut CoreParts<'_>, now: Instant) -> bool {
         let members = &mut *parts.members;
-        // A joining node refuses everything on a link whose watermark is more than one epoch behind.
         let latest = members.peers.member_table.epoch.number;
-        let is_behind = self.old_placements.iter().any(|(old, _)| old + 1 < latest);
-        let is_over = |(joiners, until): &mut (Vec<NodeId>, Instant)| {
-            *until <= now
-                || joiners
-                    .iter()
-                    .all(|node| !is_behind && members.peers.is_connected_or_rejected(*node))
-        };
+        let epochs_behind = self
+            .old_placements
+            .first()
+            .map_or(0, |(oldest, _)| latest.saturating_sub(*oldest));
+        let is_connected = |node| members.peers.is_connected_or_rejected(node);
+        let is_over = |wait: &mut JoinerWait| wait.is_over(now, epochs_behind, is_connected);
         if self.connecting.take_if(is_over).is_none() {
             return false;
         }
