@@ -17,6 +17,8 @@ pub(super) struct Variation {
     shrunk_until_healed: Vec<Limit>,
     pub(super) faults_off: Vec<FaultAction>,
     pub(super) faults_added: Vec<AddedFault>,
+    /// True if a file of each shard is damaged where the plan would flip one bit on a stopped node.
+    pub(super) damages_files: bool,
 }
 
 /// A limit, size or time that can be shrunk.
@@ -97,6 +99,7 @@ pub(super) fn draw(seed: u64) -> (Plan, Variation) {
         shrunk_until_healed: subset(&mut rng, [0, 0, 30], limits(&OVERLOADING)),
         faults_off: subset(&mut rng, [0, 30, 70], faults),
         faults_added: subset(&mut rng, [0, 30, 60], AddedFault::tolerated_by(&plan)),
+        damages_files: rng.u8(..3) > 0,
     };
     (plan, variation)
 }

@@ -4,6 +4,7 @@
 //! downtime it is started again. [`SimCluster::poll_nodes`] polls every node, and reports a violation if a node exits
 //! without a reason, or does not exit when it should.
 
+mod damage;
 mod node_config;
 
 use std::cell::{Cell, RefCell};
@@ -27,14 +28,13 @@ use crate::node::api::monitor::MonitorConfig;
 
 use crate::base::consistency::ConsistencyLevel;
 use crate::node;
-use crate::node::peer::membership::epoch_file;
 use crate::node::{NodeConfig, Started};
 use crate::rt::memory_pool::MemoryPool;
 use crate::rt::mesh::mesh;
 use crate::rt::sim::World;
 use crate::rt::sim::disk::{Disk, Fault};
 use crate::store::format::compress::Compression;
-use crate::store::format::{RESERVE, initial_current};
+use crate::store::format::initial_current;
 use crate::store::options::Options;
 
 const PORT: u16 = 8081;
@@ -519,58 +519,6 @@ impl SimCluster {
     pub(super) fn rot_disk(&mut self, node: u16, one_in: u32) {
         self.disk(node).rot_reads("/sst/", one_in);
         self.node_mut(node).may_fail = true;
-    }
-
-    /// Flips a bit near the start of a random table or blob file of the node. Returns false if there is none.
-    pub(super) fn flip_bit(&self, node: u16, rng: &mut fastrand::Rng) -> bool {
-        let disk = self.disk(node);
-        let files = disk.files().into_iter().map(|(path, _)| path);
-        let data = |path: &PathBuf| {
-            path.starts_with("/data/shards")
-                && path
-                    .extension()
-                    .is_some_and(|it| it == "sst" || it == "blob")
-        };
-        let table = rng.choice(files.filter(data).collect::<Vec<_>>());
-        table.is_some_and(|table| disk.flip(&table, rng.u64(..20), 1 << rng.u8(..8)))
-    }
-
-    /// Stops a node gracefully, and then flips a bit that one of its shards needs in order to open. The stop must be
-    /// graceful, because corruption at the end of an unsealed log would look like an unfinished write.
-    pub(super) fn stop_and_flip(&mut self, node: u16) {
-        self.node_mut(node).has_pending_flip = true;
-        self.stop(node);
-    }
-
-    fn flip_at_rest(&mut self, node: u16) {
-        let disk = self.disk(node);
-        let mut files = disk.files();
-        // A node that has not joined yet is spared, because no other node would refill its shard.
-        if self.is_joining(node)
-            && !files
-                .iter()
-                .any(|(path, _)| path.ends_with(epoch_file::FILE))
-        {
-            return;
-        }
-        files.retain(|(path, bytes)| {
-            path.starts_with("/data/shards")
-                && *bytes > 0
-                && !path.ends_with(RESERVE)
-                && path.extension() != Some("blob".as_ref())
-        });
-        let Some((path, bytes)) = self.rng.choice(files) else {
-            return;
-        };
-        let at = match path.extension().and_then(|it| it.to_str()) {
-            Some("sst") => bytes - 1,
-            // The header and the first group.
-            _ => self.rng.u64(..bytes.min(4096 + 40)),
-        };
-        disk.flip(&path, at, 1 << self.rng.u8(..8));
-        let path = path.display();
-        self.step(&format!("node {node}: a bit of {path} at {at} has changed"));
-        self.recorder.count(|counts| counts.flips += 1);
     }
 
     pub(super) fn end_rot(&self) {

@@ -46,8 +46,8 @@ pub(in crate::sim) enum AddedFault {
     FailDiskAtStart,
     /// A disk is read-only, or out of space although it reports some.
     RefuseWrites,
-    /// Kills a node, and permanently flips a bit in a file of its hints.
-    FlipInHints,
+    /// Kills a node, and damages a file of its hints.
+    DamageHints,
     /// A manual compaction.
     Compact,
 }
@@ -66,7 +66,7 @@ impl AddedFault {
             (AddedFault::FailDiskAtStart, has_bad_disks),
             (AddedFault::RefuseWrites, has_bad_disks),
             (
-                AddedFault::FlipInHints,
+                AddedFault::DamageHints,
                 faults.kills && plan.victim.is_none(),
             ),
             (AddedFault::Compact, !faults.are_none()),

@@ -1,5 +1,6 @@
 //! The disturbances that a variation can add to the faults of a plan.
 
+use std::path::Path;
 use std::time::Duration;
 
 use crate::rt::sim::disk::Fault;
@@ -43,14 +44,9 @@ pub(super) fn inject(
             let fault = [Fault::Full, Fault::ReadOnly][rng.usize(..2)];
             cluster.fail_disk(node, fault, rng.u64(..30), rng.bool());
         }
-        AddedFault::FlipInHints => {
+        AddedFault::DamageHints => {
             cluster.terminate(node, false);
-            let disk = cluster.disk(node);
-            let mut files = disk.files();
-            files.retain(|(path, bytes)| path.starts_with("/data/hints") && *bytes > 0);
-            if let Some((path, bytes)) = rng.choice(files) {
-                disk.flip(&path, rng.u64(..bytes.min(40)), 1 << rng.u8(..8));
-            }
+            cluster.damage_file(node, Path::new("/data/hints"));
         }
         AddedFault::Compact => compact(node, cluster),
     }
@@ -63,6 +59,7 @@ fn compact(node: u16, cluster: &SimCluster) {
         "POST /compact",
         "GET /metrics",
         "GET /cluster",
+        "GET /top?cluster=true",
         "GET /compact",
     ]
     .map(|line| format!("{line} HTTP/1.1\r\nHost: node\r\n\r\n").into_bytes());
