@@ -47,10 +47,11 @@ use self::local_quorum::ZoneCuts;
 use self::nemesis::Nemesis;
 use self::operator::Operator;
 use self::plan::Plan;
+use self::prefix_client::Workload;
 use self::recorder::Recorder;
 use self::scenarios::selection::Scenarios;
 use self::scenarios::upgrade::Upgrade;
-use self::scenarios::{backup, restore};
+use self::scenarios::{backup, large_data, restore};
 use self::slowness::Slowness;
 use self::variation::Variation;
 use crate::base::consistency::ConsistencyLevel;
@@ -89,6 +90,9 @@ const SCRUB_WAIT: Duration = Duration::from_secs(60);
 /// Runs the plan of a seed, with the scenarios and key groups that the seed selects, and checks it.
 pub fn run_seed(seed: u64) -> Result<report::Report, Violation> {
     let (plan, variation) = variation::draw(seed);
+    if large_data::is_selected(seed) {
+        large_data::run(&plan)?;
+    }
     run_recorded(
         &plan,
         variation,
@@ -190,7 +194,7 @@ fn run_phases(
     local_quorum::start_clients(cluster, plan, recorder);
     let directories = added
         .has_prefix_client
-        .then(|| prefix_client::start(cluster, plan, recorder));
+        .then(|| prefix_client::start(cluster, plan, recorder, Workload::SMALL));
     let made = added
         .has_backup
         .then(|| backup::start(cluster, plan, recorder));
@@ -200,7 +204,7 @@ fn run_phases(
     until_all_serve(cluster)?;
     audit_keys(cluster, plan, added.transaction_clients, recorder)?;
     if let Some(directories) = directories {
-        prefix_client::audit(cluster, plan, recorder, directories);
+        prefix_client::audit(cluster, plan, recorder, Workload::SMALL, directories);
         until_idle(cluster, recorder, |_| {})?;
     }
     if let Some(deleted) = deleted {
@@ -208,11 +212,7 @@ fn run_phases(
         deleter::audit(cluster, plan, recorder, deleted);
         until_idle(cluster, recorder, |_| {})?;
     }
-    if let Some(is_healed) = watcher {
-        is_healed.set(true);
-        recorder.busy.set(1);
-        until_idle(cluster, recorder, |_| {})?;
-    }
+    watcher::audit(cluster, recorder, watcher)?;
     if plan.rolling {
         scenarios::rolling_restart::run(cluster, plan, recorder)?;
     }

@@ -40,6 +40,8 @@ enum Limit {
     BlockCache,
     MaintenanceIntervals,
     ChangeFeed,
+    /// Only large data fills even the small index.
+    ExpiryIndex,
     HintSpace,
     SocketBuffers,
     SlowRequest,
@@ -118,6 +120,14 @@ fn subset<T>(
 }
 
 impl Variation {
+    pub(super) fn for_large_data() -> Variation {
+        Variation {
+            shrunk: vec![Limit::ExpiryIndex, Limit::MaintenanceIntervals],
+            faults_added: vec![AddedFault::Compact],
+            ..Variation::default()
+        }
+    }
+
     /// Shrinks the limits of a node that has been started `starts` times before.
     pub(super) fn apply(&self, config: &mut NodeConfig, starts: u32, is_healed: bool) {
         let overloading = self.shrunk_until_healed.iter().filter(|_| !is_healed);
@@ -182,6 +192,7 @@ impl Limit {
                 tunables.verification_interval = Duration::from_secs(2);
             }
             Limit::ChangeFeed => tunables.feed_bytes_per_core_max = 256,
+            Limit::ExpiryIndex => tunables.expiry_index_bytes_per_core_max = 8 << 10,
             Limit::HintSpace => tunables.hint_bytes_per_member_max = 256,
             Limit::SlowRequest => config.monitor.slow_request = Some(Duration::from_millis(100)),
             Limit::OpenPromises => tunables.promises_open_max = 1,

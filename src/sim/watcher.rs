@@ -13,6 +13,7 @@ use super::cluster::SimCluster;
 use super::connection::{Connection, plain_request};
 use super::plan::Plan;
 use super::recorder::Recorder;
+use super::{Violation, until_idle};
 use crate::base::limits::WATCH_HEARTBEAT;
 use crate::base::time::Instant;
 use crate::checker::response::Reply;
@@ -79,6 +80,19 @@ pub(super) fn start(
     let is_healed = Rc::default();
     rt.spawn(watcher.work(Rc::clone(&is_healed)));
     Some(is_healed)
+}
+
+/// Runs the audit of the watcher that [`start`] has returned.
+pub(super) fn audit(
+    cluster: &mut SimCluster,
+    recorder: &Recorder,
+    watcher: Option<Rc<Cell<bool>>>,
+) -> Result<(), Violation> {
+    if let Some(is_healed) = watcher {
+        is_healed.set(true);
+        recorder.busy.set(1);
+    }
+    until_idle(cluster, recorder, |_| {})
 }
 
 fn parsed(lines: &[u8]) -> impl Iterator<Item = Value> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{
     FEED_BYTES_PER_CORE_MAX, HINT_BYTES_PER_MEMBER_MAX, L0_FILES_WAIT_MIN, MESH_IN_FLIGHT_MAX,
     PEER_REQUESTS_MAX, PREFIX_DELETE_ROUND_KEYS, PROMISES_OPEN_MAX, ROWS_PER_APPLY_STEP,
-    SCAN_PAGE_BYTES, TRANSACTION_KEYS_IN_FLIGHT_MAX,
+    SCAN_BYTES_PER_CORE_MAX, SCAN_PAGE_BYTES, TRANSACTION_KEYS_IN_FLIGHT_MAX,
 };
 
 /// Limits on which no guarantee depends. A field without a comment is described at the constant of the same name.
@@ -32,6 +32,8 @@ pub(crate) struct Tunables {
     /// After this many conflicts, a transaction also locks the keys that it only reads, and has priority over those
     /// that arrived later. If every retry had priority, each would abort further transactions.
     pub optimistic_attempts: u32,
+    /// The memory of the expiry indexes of watches. It counts towards that of scans, and leaves them at least half.
+    pub expiry_index_bytes_per_core_max: usize,
     pub transaction_keys_in_flight_max: usize,
     pub scan_page_bytes: usize,
     pub prefix_delete_round_keys: u64,
@@ -56,6 +58,7 @@ impl Default for Tunables {
             verification_interval: Duration::from_secs(300),
             cold_after: Duration::from_secs(24 * 3600),
             optimistic_attempts: 2,
+            expiry_index_bytes_per_core_max: SCAN_BYTES_PER_CORE_MAX / 2,
             transaction_keys_in_flight_max: TRANSACTION_KEYS_IN_FLIGHT_MAX,
             scan_page_bytes: SCAN_PAGE_BYTES,
             prefix_delete_round_keys: PREFIX_DELETE_ROUND_KEYS,

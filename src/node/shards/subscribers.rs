@@ -15,9 +15,7 @@ use super::Shards;
 use crate::base::changefeed::{FeedPosition, FeedRequest};
 use crate::base::hash::Map;
 use crate::base::hash::partitioner::Partitioner;
-use crate::base::limits::{
-    FEED_LINGER, FEED_WAIT, FEED_WAITERS_BYTES_MAX, SCAN_BYTES_PER_CORE_MAX,
-};
+use crate::base::limits::{FEED_LINGER, FEED_WAIT, FEED_WAITERS_BYTES_MAX};
 use crate::base::slices::SLICES_BYTES;
 use crate::base::time::Instant;
 use crate::node::shared::mailbox::ReplyTo;
@@ -211,13 +209,13 @@ impl Shards {
     }
 
     /// The feed of a shard. Its ring buffer and its expiry index each get an eighth of the memory budget for requests.
-    /// The index counts towards the memory of scans, and leaves them at least half of it.
     fn feed_of<'s>(&self, store: &'s Store) -> RefMut<'s, Feed> {
         let per_core = self.rt.memory_pool().size() as usize / 8 / self.owners.cores();
         let memory = FeedMemory {
             ring_bytes: per_core.min(self.shared.tunables.feed_bytes_per_core_max)
                 / self.slots.len(),
-            expiry_bytes: per_core.min(SCAN_BYTES_PER_CORE_MAX / 2) / self.slots.len(),
+            expiry_bytes: per_core.min(self.shared.tunables.expiry_index_bytes_per_core_max)
+                / self.slots.len(),
         };
         store.complete_record();
         store.feed.get_or_start(&self.rt, memory, self.now_ms())

@@ -546,8 +546,10 @@ impl SimCluster {
         self.world.heal();
         self.declared_lost = None;
         self.is_healed = true;
-        self.world
-            .resize_sockets(self.variation().socket_bytes(true));
+        if self.variation().overloads() {
+            self.world
+                .resize_sockets(self.variation().socket_bytes(true));
+        }
         for node in self.node_ids() {
             self.resume(node);
             self.world.set_skew_ms(node, 0);

@@ -19,7 +19,7 @@ use crate::checker::encoding::{value_in, value_text};
 use crate::checker::response::Reply;
 use crate::http::request::Method;
 
-const ID: u16 = 650;
+const FIRST_ID: u16 = 650;
 /// The prefixes that are listed and deleted within a directory.
 const PREFIXES: [&str; 5] = ["", "a", "a/", "a/b", "c"];
 /// The number of directories is limited, because every key slows down anti-entropy.
@@ -32,7 +32,27 @@ const EXPIRED_AFTER: Duration = Duration::from_millis(110);
 /// The directories that the client has finished with.
 pub(super) type Directories = Rc<RefCell<Vec<Directory>>>;
 
+/// The work of one client.
+#[derive(Clone, Copy)]
+pub(super) struct Workload {
+    /// Distinguishes the clients of one cluster.
+    pub number: u16,
+    /// How many numbered keys stand for each of the model's.
+    pub scale: usize,
+    /// True if the client only puts, without pauses.
+    pub only_puts: bool,
+}
+
+impl Workload {
+    pub(super) const SMALL: Workload = Workload {
+        number: 0,
+        scale: 1,
+        only_puts: false,
+    };
+}
+
 struct PrefixClient {
+    workload: Workload,
     client: ConditionalClient,
     rng: fastrand::Rng,
     must_succeed: bool,
@@ -43,8 +63,13 @@ struct Failed {
     may_have_written: bool,
 }
 
-pub(super) fn start(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>) -> Directories {
-    let it = PrefixClient::new(cluster, plan, recorder, plan.faults.are_none());
+pub(super) fn start(
+    cluster: &SimCluster,
+    plan: &Rc<Plan>,
+    recorder: &Rc<Recorder>,
+    workload: Workload,
+) -> Directories {
+    let it = PrefixClient::new(cluster, plan, recorder, workload, plan.faults.are_none());
     let directories = Directories::default();
     it.client.rt.clone().spawn(it.work(Rc::clone(&directories)));
     directories
@@ -55,9 +80,10 @@ pub(super) fn audit(
     cluster: &SimCluster,
     plan: &Rc<Plan>,
     recorder: &Rc<Recorder>,
+    workload: Workload,
     directories: Directories,
 ) {
-    let mut it = PrefixClient::new(cluster, plan, recorder, !plan.faults.flip);
+    let mut it = PrefixClient::new(cluster, plan, recorder, workload, !plan.faults.flip);
     it.client.rt.clone().spawn(async move {
         for directory in directories.take() {
             it.list(&directory, &directory.path, "").await.ok();
@@ -71,27 +97,34 @@ impl PrefixClient {
         cluster: &SimCluster,
         plan: &Rc<Plan>,
         recorder: &Rc<Recorder>,
+        workload: Workload,
         must_succeed: bool,
     ) -> PrefixClient {
         PrefixClient {
-            client: ConditionalClient::new(cluster, ID, plan, recorder),
-            rng: fastrand::Rng::with_seed(plan.seed ^ 0x7072_6566),
+            workload,
+            client: ConditionalClient::new(cluster, FIRST_ID + workload.number, plan, recorder),
+            rng: fastrand::Rng::with_seed(
+                plan.seed ^ 0x7072_6566 ^ u64::from(workload.number) << 32,
+            ),
             must_succeed,
         }
     }
 
     async fn work(mut self, directories: Directories) {
         let mut bursts = 0..self.client.plan.bursts;
+        let first = DIRECTORIES_MAX * usize::from(self.workload.number);
         for number in 1..=DIRECTORIES_MAX {
             // With the group separator `k`, all directories are in one group.
-            let mut directory = Directory::new(format!("pk{number}/"));
+            let mut directory = Directory::new(format!("pk{}/", first + number));
             while (number == DIRECTORIES_MAX || !directory.is_mostly_in_doubt())
                 && bursts.next().is_some()
             {
                 let prefix = directory.path.clone() + self.pick(&PREFIXES);
                 let delimiter = self.pick(&["/", "/", "/b", ""]);
                 let result = match self.rng.u8(..10) {
-                    roll if roll < 2 || directory.is_empty() => self.put(&mut directory).await,
+                    roll if roll < 2 || self.workload.only_puts || directory.is_empty() => {
+                        self.put(&mut directory).await
+                    }
                     2..4 => self.delete(&mut directory, &prefix).await,
                     4..8 => self.list(&directory, &prefix, delimiter).await,
                     _ => self.multi_get(&directory).await,
@@ -100,7 +133,9 @@ impl PrefixClient {
                     let pause = Duration::from_millis(self.rng.u64(1..400));
                     self.client.rt.sleep(pause).await;
                 }
-                self.client.await_next_burst().await;
+                if !self.workload.only_puts {
+                    self.client.await_next_burst().await;
+                }
             }
             directories.borrow_mut().push(directory);
         }
@@ -113,16 +148,21 @@ impl PrefixClient {
 
     /// Draws some keys of the directory, possibly with duplicates.
     fn draw_keys(&mut self, directory: &Directory) -> Vec<String> {
-        let count = self.rng.usize(1..=2 * KEYS.len());
+        let scale = self.workload.scale;
+        let count = self.rng.usize(1..=2 * KEYS.len() * scale);
         (0..count)
-            .map(|_| directory.path.clone() + self.pick(&KEYS))
+            .map(|_| match directory.path.clone() + self.pick(&KEYS) {
+                key if scale == 1 => key,
+                key => format!("{key}-{}", self.rng.usize(..scale)),
+            })
             .collect()
     }
 
     async fn put(&mut self, directory: &mut Directory) -> Result<(), Failed> {
         let (keys, value) = (self.draw_keys(directory), self.client.recorder.next_value());
         let text = value_text(value, self.client.plan.value_bytes_max);
-        let expires = self.rng.u8(..5) == 0 && !self.client.plan.faults.skews;
+        let expires =
+            self.rng.u8(..5) == 0 && !self.client.plan.faults.skews && !self.workload.only_puts;
         let items: Value = keys
             .iter()
             .map(|key| json!({ "key": key, "value": text }))
@@ -178,11 +218,15 @@ impl PrefixClient {
             self.rng.bool(),
             self.pick(&["", "", "&keys=true", "&sizes=true"]),
         );
+        let is_object = projection.is_empty() && !delimiter.is_empty() && self.rng.bool();
+        let format = if is_object { "" } else { "&format=ndjson" };
         let target = format!(
-            "/scan?format=ndjson&prefix={prefix}&delimiter={delimiter}&reverse={reverse}{projection}"
+            "/scan?prefix={prefix}&delimiter={delimiter}&reverse={reverse}{projection}{format}"
         );
         let mut lines = self.send_paged(Method::Get, &target).await?;
-        if reverse {
+        if is_object {
+            lines = lines_of_objects(&lines);
+        } else if reverse {
             lines.reverse();
         }
         self.check(&target, directory, &lines, |key| {
@@ -235,7 +279,10 @@ impl PrefixClient {
 
     /// Sends a request with a random limit, follows its cursors, and returns the lines of all responses.
     async fn send_paged(&mut self, method: Method, target: &str) -> Result<Vec<Value>, Failed> {
-        let limit = self.pick(&["", "", "&limit=1", "&limit=3"]);
+        let limit = match [0, 0, 1, 3][self.rng.usize(..4)] * self.workload.scale {
+            0 => String::new(),
+            limit => format!("&limit={limit}"),
+        };
         let (mut lines, mut cursor) = (Vec::new(), String::new());
         for page in 0..PAGES_MAX {
             let result = self
@@ -281,6 +328,23 @@ impl PrefixClient {
             may_have_written: true,
         }))
     }
+}
+
+/// Turns the pages of a listing in JSON into the lines of NDJSON, in ascending order.
+fn lines_of_objects(pages: &[Value]) -> Vec<Value> {
+    let prefixes = pages
+        .iter()
+        .filter_map(|it| it["prefixes"].as_array())
+        .flatten();
+    let prefixes = prefixes.map(|prefix| (prefix.as_str(), json!({ "prefix": prefix })));
+    let rows = pages
+        .iter()
+        .filter_map(|it| it["rows"].as_object())
+        .flatten();
+    let rows = rows.map(|(key, value)| (Some(key.as_str()), json!({ "key": key, "value": value })));
+    let mut lines: Vec<_> = prefixes.chain(rows).collect();
+    lines.sort_by_key(|(name, _)| *name);
+    lines.into_iter().map(|(_, line)| line).collect()
 }
 
 /// Returns the result of a request. Fails if no correct server can give this reply.

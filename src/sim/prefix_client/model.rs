@@ -44,9 +44,7 @@ pub(in crate::sim) struct Directory {
 
 impl Directory {
     pub(super) fn new(path: String) -> Directory {
-        let keys = KEYS
-            .map(|key| (format!("{path}{key}"), Writes::default()))
-            .into();
+        let keys = BTreeMap::new();
         Directory { path, keys }
     }
 
@@ -57,7 +55,7 @@ impl Directory {
             .values()
             .filter(|it| !it.in_doubt.is_empty())
             .count()
-            > KEYS.len()
+            > self.keys.len().max(KEYS.len())
     }
 
     /// True if no key has an acknowledged value, so that a read could leave nothing out.
@@ -100,21 +98,25 @@ impl Directory {
         if !entries.is_sorted_by(|a, b| a.name < b.name) {
             return Err("the entries are repeated or out of order".to_owned());
         }
-        let lists = |entry: &Entry, key: &str| {
-            entry_of(key) == Some((entry.name.as_str(), entry.is_prefix))
-        };
-        for entry in entries {
-            let keys = self.keys.iter().filter(|(key, _)| lists(entry, key));
-            let mut values = keys.flat_map(|(_, writes)| writes.possible().flatten());
-            if !values.any(|value| entry.value.is_none_or(|shown| shown == value)) {
-                return Err(format!("no write explains {entry:?} in {self:?}"));
+        let mut is_explained = vec![false; entries.len()];
+        for (key, writes) in &self.keys {
+            let Some(listed) = entry_of(key) else {
+                continue;
+            };
+            match entries.binary_search_by(|it| (it.name.as_str(), it.is_prefix).cmp(&listed)) {
+                Ok(at) => {
+                    let is_shown = |value| entries[at].value.is_none_or(|shown| shown == value);
+                    is_explained[at] |= writes.possible().flatten().any(is_shown);
+                }
+                Err(_) if writes.is_certainly_present() => {
+                    return Err(format!("{key} is left out, after {writes:?}"));
+                }
+                Err(_) => {}
             }
         }
-        for (key, writes) in &self.keys {
-            let is_due = entry_of(key).is_some() && writes.is_certainly_present();
-            if is_due && !entries.iter().any(|entry| lists(entry, key)) {
-                return Err(format!("{key} is left out, after {writes:?}"));
-            }
+        if let Some((entry, _)) = entries.iter().zip(is_explained).find(|it| !it.1) {
+            let writes = self.keys.get(&entry.name);
+            return Err(format!("no write explains {entry:?}, after {writes:?}"));
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 
 pub(super) mod backup;
 pub(super) mod exhaustion;
+pub(super) mod large_data;
 pub(super) mod restore;
 pub(super) mod rolling_restart;
 pub mod scale;
