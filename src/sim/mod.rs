@@ -192,6 +192,12 @@ fn run_phases(
     let watcher = watcher::start(cluster, plan, recorder);
     let deleted = deleter::start(cluster, plan, recorder);
     local_quorum::start_clients(cluster, plan, recorder);
+    if added.has_retries {
+        scenarios::retries::start(cluster, plan, recorder);
+    }
+    if added.has_mistakes {
+        scenarios::mistakes::start(cluster, plan, recorder);
+    }
     let directories = added
         .has_prefix_client
         .then(|| prefix_client::start(cluster, plan, recorder, Workload::SMALL));

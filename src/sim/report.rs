@@ -67,6 +67,8 @@ pub struct Report {
     pub restores: u64,
     /// Clusters that had a short `GC_GRACE` together with wrong clocks or a flipped bit.
     pub faulty_purges: u64,
+    /// Repeated writes that were checked to have taken effect once.
+    pub deduplicated: u64,
     /// Responses with status 507, which means that the disk was full.
     pub full: u64,
     /// Nodes that exited by themselves because their disk failed.
@@ -123,6 +125,7 @@ impl Report {
         self.failed_backups += other.failed_backups;
         self.restores += other.restores;
         self.faulty_purges += other.faulty_purges;
+        self.deduplicated += other.deduplicated;
         self.full += other.full;
         self.failures += other.failures;
         self.rotten += other.rotten;

@@ -311,6 +311,7 @@ fn cluster_script_passes() {
             sum.failed_backups,
             sum.restores,
             sum.faulty_purges,
+            sum.deduplicated,
         ] {
             assert!(count > 2, "{sum:?}");
         }

@@ -10,6 +10,8 @@ use crate::wire::hello::{PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_ZONE_REPLICAS
 pub(in crate::sim) struct Scenarios {
     pub transaction_clients: u16,
     pub has_prefix_client: bool,
+    pub has_retries: bool,
+    pub has_mistakes: bool,
     /// True if a backup is made amid the faults, and restored at the end.
     pub has_backup: bool,
     /// The protocol version with which some members begin.
@@ -45,6 +47,8 @@ impl Scenarios {
         Scenarios {
             transaction_clients: transaction_clients(plan.seed),
             has_prefix_client: is_drawn(plan, 0x6c69_7374, if has_upgrade { 2 } else { 6 }),
+            has_retries: !faults.are_none() && !has_upgrade && is_drawn(plan, 0x6964_656d, 5),
+            has_mistakes: !faults.are_none() && is_drawn(plan, 0x7772_6f6e, 8),
             has_backup: may_back_up && is_drawn(plan, 0x7265_7374, 5),
             old_version: has_upgrade.then_some(old_version),
         }
