@@ -36,6 +36,8 @@ enum Limit {
     /// Only every second start has the small memtable, so that it finds a log that does not fit.
     Memtable,
     ApplyStep,
+    /// Simulated work takes no time, so only this makes background jobs pause.
+    JobQuantum,
     Level0Stall,
     BlockCache,
     MaintenanceIntervals,
@@ -52,7 +54,7 @@ enum Limit {
 }
 
 /// The limits that no client may notice, except that `FulfilledPromises` can make a conditional write `unknown`.
-const HARMLESS: [Limit; 17] = [
+const HARMLESS: [Limit; 18] = [
     Limit::PageEntries,
     Limit::ScanPageBytes,
     Limit::SkipDistance,
@@ -64,6 +66,7 @@ const HARMLESS: [Limit; 17] = [
     Limit::WalSegment,
     Limit::Memtable,
     Limit::ApplyStep,
+    Limit::JobQuantum,
     Limit::Level0Stall,
     Limit::BlockCache,
     Limit::MaintenanceIntervals,
@@ -183,6 +186,9 @@ impl Limit {
             Limit::WalSegment => config.store.wal_segment_bytes = 32 << 10,
             Limit::Memtable if starts % 2 == 1 => config.store.memtable_bytes = 512,
             Limit::ApplyStep => tunables.rows_per_apply_step = 1,
+            Limit::JobQuantum => {
+                (tunables.job_quantum, tunables.memtable_bytes_large) = (Duration::ZERO, 0)
+            }
             Limit::Level0Stall => tunables.l0_files_wait_min = 0,
             Limit::BlockCache => (config.cache_bytes, config.table_bytes) = (0, 0),
             Limit::MaintenanceIntervals => {

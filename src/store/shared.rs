@@ -425,7 +425,7 @@ async fn run_maintenance(rt: Rt, shared: Weak<Shared>, tunables: Tunables) {
 /// Runs the jobs of one lane of a core, one after the other. Each job works in short time quanta (see `Pace`), so that
 /// a lane takes at most about half of the core unless writers are waiting for it.
 async fn run_jobs(rt: Rt, shared: Rc<Shared>, lane: Lane) {
-    let pace = Pace::new(&rt);
+    let pace = Pace::new(&rt, shared.tunables.job_quantum);
     loop {
         let Candidate { store, work, .. } = shared.wait_for_job(lane).await;
         let result = pace.drive(run_job(&store, &work, &pace)).await;

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use super::{
-    FEED_BYTES_PER_CORE_MAX, HINT_BYTES_PER_MEMBER_MAX, L0_FILES_WAIT_MIN, MESH_IN_FLIGHT_MAX,
-    PEER_REQUESTS_MAX, PREFIX_DELETE_ROUND_KEYS, PROMISES_OPEN_MAX, ROWS_PER_APPLY_STEP,
-    SCAN_BYTES_PER_CORE_MAX, SCAN_PAGE_BYTES, TRANSACTION_KEYS_IN_FLIGHT_MAX,
+    FEED_BYTES_PER_CORE_MAX, HINT_BYTES_PER_MEMBER_MAX, L0_FILES_WAIT_MIN, MEMTABLE_BYTES_LARGE,
+    MESH_IN_FLIGHT_MAX, PEER_REQUESTS_MAX, PREFIX_DELETE_ROUND_KEYS, PROMISES_OPEN_MAX,
+    ROWS_PER_APPLY_STEP, SCAN_BYTES_PER_CORE_MAX, SCAN_PAGE_BYTES, TIME_QUANTUM,
+    TRANSACTION_KEYS_IN_FLIGHT_MAX,
 };
 
 /// Limits on which no guarantee depends. A field without a comment is described at the constant of the same name.
@@ -34,6 +35,9 @@ pub(crate) struct Tunables {
     pub optimistic_attempts: u32,
     /// The memory of the expiry indexes of watches. It counts towards that of scans, and leaves them at least half.
     pub expiry_index_bytes_per_core_max: usize,
+    /// How long a background job works before it pauses.
+    pub job_quantum: Duration,
+    pub memtable_bytes_large: u64,
     pub transaction_keys_in_flight_max: usize,
     pub scan_page_bytes: usize,
     pub prefix_delete_round_keys: u64,
@@ -58,6 +62,8 @@ impl Default for Tunables {
             verification_interval: Duration::from_secs(300),
             cold_after: Duration::from_secs(24 * 3600),
             optimistic_attempts: 2,
+            job_quantum: TIME_QUANTUM,
+            memtable_bytes_large: MEMTABLE_BYTES_LARGE,
             expiry_index_bytes_per_core_max: SCAN_BYTES_PER_CORE_MAX / 2,
             transaction_keys_in_flight_max: TRANSACTION_KEYS_IN_FLIGHT_MAX,
             scan_page_bytes: SCAN_PAGE_BYTES,

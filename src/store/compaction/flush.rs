@@ -11,7 +11,6 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use super::job::{Job, JobError};
-use crate::base::limits::MEMTABLE_BYTES_LARGE;
 use crate::base::record::Row;
 use crate::rt::Rt;
 use crate::store::blob::separator::Separator;
@@ -58,7 +57,7 @@ pub(super) async fn flush_oldest(job: &Job<'_>) -> Result<(), JobError> {
     store.install_tables(&[], vec![(0, table)], |state| {
         state.frozen.drain(..count);
     });
-    match bytes >= MEMTABLE_BYTES_LARGE {
+    match bytes >= store.shared.tunables.memtable_bytes_large {
         true => store.rt.spawn(free_in_steps(store.rt.clone(), memtables)),
         false => drop(memtables),
     }

@@ -12,6 +12,7 @@
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::pin;
+use std::time::Duration;
 
 use crate::base::limits::TIME_QUANTUM;
 use crate::base::time::Instant;
@@ -20,14 +21,16 @@ use crate::rt::Rt;
 /// Tracks the time quantum of one lane of background jobs.
 pub(crate) struct Pace {
     rt: Rt,
+    quantum: Duration,
     /// The time at which the job was last polled.
     resumed: Cell<Instant>,
 }
 
 impl Pace {
-    pub(crate) fn new(rt: &Rt) -> Pace {
+    pub(crate) fn new(rt: &Rt, quantum: Duration) -> Pace {
         Pace {
             rt: rt.clone(),
+            quantum,
             resumed: Cell::new(rt.now()),
         }
     }
@@ -47,9 +50,13 @@ impl Pace {
     /// core.
     pub(crate) async fn yield_if_due(&self, is_urgent: impl FnOnce() -> bool) {
         let worked = self.rt.now() - self.resumed.get();
-        match worked >= TIME_QUANTUM {
+        match worked >= self.quantum {
             true if is_urgent() => self.rt.yield_now().await,
-            true => self.rt.sleep(worked.min(5 * TIME_QUANTUM)).await,
+            true => {
+                self.rt
+                    .sleep(worked.clamp(TIME_QUANTUM, 5 * TIME_QUANTUM))
+                    .await
+            }
             false => {}
         }
     }
@@ -57,8 +64,6 @@ impl Pace {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::rt::sim::World;
 
@@ -67,7 +72,7 @@ mod tests {
         let world = World::new(1);
         let rt = world.boot(1, 1).remove(0);
         world.run(&rt, async {
-            let pace = Pace::new(&rt);
+            let pace = Pace::new(&rt, TIME_QUANTUM);
             let job = async {
                 rt.sleep(Duration::from_millis(10)).await;
                 let idle = rt.now();

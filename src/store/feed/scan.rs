@@ -26,7 +26,7 @@ const READ_AHEAD: usize = 128;
 impl ChangeFeed {
     /// Reads some pages of the scans that the expiry index has started.
     pub(crate) async fn scan_for_expiries(&self, store: &Store) {
-        let pace = Pace::new(&store.rt);
+        let pace = Pace::new(&store.rt, store.shared.tunables.job_quantum);
         let pages = async {
             for _ in 0..PAGES_PER_CALL {
                 let request = self.with_expiries(ExpiryIndex::next_page).flatten();

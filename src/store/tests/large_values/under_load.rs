@@ -35,7 +35,7 @@ impl TestShard {
     }
 
     async fn run_job(&self, work: Work) {
-        let pace = Pace::new(&self.store.rt);
+        let pace = Pace::new(&self.store.rt, self.shared.tunables.job_quantum);
         pace.drive(run_job(&self.store, &work, &pace))
             .await
             .unwrap();
