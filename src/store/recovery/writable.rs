@@ -45,8 +45,15 @@ impl Store {
             }
         };
         self.shared.add(self);
-        if let Some(unapplied) = &unapplied {
-            self.replay_unapplied(unapplied).await?;
+        if let Some(unapplied) = &unapplied
+            && let Err(error) = self.replay_unapplied(unapplied).await
+        {
+            // The shard may be opened again, so no job may outlive this attempt.
+            self.closing.set(true);
+            self.scheduler
+                .wait_until(|| !self.scheduler.has_running_jobs())
+                .await;
+            return Err(error);
         }
         let Some(refused) = refused else {
             self.start_commit_loop();

@@ -1,12 +1,14 @@
 //! Tests of a WAL that is larger than the memtables. It is replayed in chunks, but only after all of it has been
 //! validated.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use super::{TestShard, options, world};
 use crate::base::hash::KeyHash;
 use crate::base::test_size::seeds;
 use crate::rt::sim::World;
+use crate::rt::sim::disk::{Fault, Op};
 use crate::store::Store;
 use crate::store::options::Options;
 use crate::store::shared::Shared;
@@ -93,9 +95,59 @@ fn corruption_near_the_end_of_a_long_log_leaves_all_files_unchanged() {
     let before = disk.files();
     let rt = world.boot(1, 1).remove(0);
     let refused = world.run(&rt, async {
-        let shared = Shared::new(&rt, 0, std::rc::Rc::new(|_: &str| {}));
+        let shared = Shared::new(&rt, 0, Rc::new(|_: &str| {}));
         Store::open(&rt, options(), &shared).await.is_err()
     });
     assert!(refused);
     assert_eq!(disk.files(), before);
+}
+
+/// Returns the numbers of the disk operations of one kind with which a long log is replayed.
+fn operations_of_replay(kind: Op) -> Vec<u64> {
+    let world = with_long_log(1);
+    let (rt, first) = (world.boot(1, 1).remove(0), world.disk(1).ops());
+    world.run(&rt, TestShard::open(&rt, options(), 0));
+    let operations = (0..).zip(world.disk(1).log());
+    operations
+        .filter_map(|(number, op)| (number >= first && op == kind).then_some(number))
+        .collect()
+}
+
+#[test]
+fn a_replay_ends_if_the_manifest_fails_meanwhile() {
+    let mut errors = String::new();
+    for op in operations_of_replay(Op::Write).into_iter().take(16) {
+        let world = with_long_log(1);
+        let rt = world.boot(1, 1).remove(0);
+        world.disk(1).fail_from(op, Fault::Io);
+        let shared = Shared::new(&rt, 64 << 10, Rc::new(|_: &str| {}));
+        shared.divide_disk(1);
+        let opened = world.run(&rt, Store::open(&rt, options(), &shared));
+        errors.extend(opened.err().map(|error| error.0));
+    }
+    assert!(errors.contains("manifest"), "{errors}");
+}
+
+#[test]
+fn a_failed_replay_leaves_no_job_running() {
+    for op in operations_of_replay(Op::ReadWhole) {
+        let world = with_long_log(1);
+        let (rt, disk) = (world.boot(1, 1).remove(0), world.disk(1));
+        disk.fail_at(op, Fault::Io);
+        let shared = Shared::new(&rt, 64 << 10, Rc::new(|_: &str| {}));
+        shared.divide_disk(1);
+        assert!(
+            world
+                .run(&rt, Store::open(&rt, options(), &shared))
+                .is_err()
+        );
+        let tables = || {
+            let mut files = disk.files();
+            files.retain(|(path, _)| path.starts_with("/data/shards/0000/sst"));
+            files
+        };
+        let before = tables();
+        world.run_for(Duration::from_secs(1));
+        assert_eq!(tables(), before, "operation {op}");
+    }
 }

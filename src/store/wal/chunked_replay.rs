@@ -8,6 +8,7 @@
 //!
 //! Nothing on disk changes before the whole WAL has been validated, and a WAL that fits in memory is read only once.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use super::replay::{self, Replayed};
@@ -107,6 +108,10 @@ impl Store {
             while let Some(group) = reader.next() {
                 if group.seq > unapplied.after {
                     self.wait_for_memtable_space().await;
+                    if self.closing.get() {
+                        let why = self.shared.completions().failure().unwrap_or_default();
+                        return Err(FileError::io(&self.dir)(io::Error::other(why)));
+                    }
                     let mut state = self.state.borrow_mut();
                     for op in Ops::new(group.body) {
                         let op = op.map_err(|Corrupt(_)| changed(reader.at()))?;
@@ -137,7 +142,10 @@ impl Store {
         let is_at_limit = || self.state.borrow().is_frozen_limit_reached(memtable_bytes);
         self.scheduler
             .wait_until(|| {
-                !is_at_limit() || self.scheduler.flush_is_blocked.get() || !self.is_writable.get()
+                !is_at_limit()
+                    || self.scheduler.flush_is_blocked.get()
+                    || !self.is_writable.get()
+                    || self.closing.get()
             })
             .await;
     }
