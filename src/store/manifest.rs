@@ -161,7 +161,7 @@ impl RecoveredManifest {
 }
 
 impl Manifest {
-    /// Starts a new manifest file. After an error nothing has changed, and it may be tried again.
+    /// Starts a new manifest file. An error loses nothing, and the call may be retried.
     pub(crate) async fn begin(&self) -> io::Result<()> {
         self.begin_with(None).await
     }

@@ -138,6 +138,14 @@ impl Store {
             .remove_unused_files(&self.rt, &wal)
             .await
             .map_err(FileError::io(&wal))?;
+        if !self.gaps().is_empty() {
+            // The shard may have been reset by a process that ended before it had synced the exchange.
+            let shards = self.options.dir.join("shards");
+            self.rt
+                .sync_dir(&shards)
+                .await
+                .map_err(FileError::io(&shards))?;
+        }
         let manifest = self.manifest.begin_small().await;
         manifest.map_err(FileError::io(&self.dir))?;
         let sst = self.dir.join("sst");

@@ -2,15 +2,18 @@
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::time::Duration;
 
 use super::{TestShard, options, world};
 use crate::base::limits::DISK_PAGE_BYTES;
+use crate::base::version::Version;
 use crate::rt::file::Mode;
 use crate::rt::sim::World;
 use crate::rt::sim::disk::{Fault, Op};
 use crate::store::Store;
 use crate::store::format::table::{FOOTER_BYTES, Footer};
 use crate::store::format::table_id;
+use crate::store::recovery::reset::reset_shard;
 use crate::store::shared::Shared;
 
 /// Returns a world with a closed shard that has one table, and one write that is only in the WAL.
@@ -119,4 +122,39 @@ fn a_group_whose_sync_has_failed_is_not_replayed_from_the_page_cache() {
         assert_eq!(shard.get("a").await.as_deref(), Some("1"));
         assert_eq!(shard.get("b").await, None);
     });
+}
+
+#[test]
+fn an_unused_segment_is_removed_once_the_disk_is_writable_again() {
+    let world = closed_shard();
+    let (rt, disk) = (world.boot(1, 1).remove(0), world.disk(1));
+    let unused = options().dir.join("shards/0000/wal/00000000000000ff.wal");
+    disk.write(&unused, &[0; 4 * DISK_PAGE_BYTES]);
+    disk.remove(&unused.with_file_name("segment.tmp"));
+    disk.fail_from(disk.ops(), Fault::ReadOnly);
+    let _shard = world.run(&rt, TestShard::open(&rt, options(), 9));
+    assert!(disk.read(&unused).is_some());
+    disk.heal();
+    world.run_for(Duration::from_secs(10));
+    assert!(disk.read(&unused).is_none());
+}
+
+#[test]
+fn a_reset_is_durable_before_the_shard_accepts_writes() {
+    let reset = |failing_op| {
+        let world = closed_shard();
+        let rt = world.boot(1, 1).remove(0);
+        world.disk(1).fail_at(failing_op, Fault::Io);
+        let result = world.run(&rt, reset_shard(&rt, &options(), Version::at_ms(1)));
+        (world, result)
+    };
+    let last_sync = reset(u64::MAX).0.disk(1).ops() - 1;
+    let (world, result) = reset(last_sync);
+    assert!(result.is_err());
+    assert_eq!(attempt(&world), None);
+    let moved = world.disk(1).files().into_iter().map(|(path, _)| path);
+    let moved: Vec<_> = moved
+        .filter(|path| path.extension() == Some("sst".as_ref()))
+        .collect();
+    assert!(world.disk(1).read_durable(&moved[0]).is_some());
 }

@@ -72,8 +72,9 @@ impl Resume {
         for name in names.iter().filter(|name| name.ends_with(TMP_SUFFIX)) {
             rt.remove(&dir.join(name)).await?;
         }
-        for path in std::mem::take(&mut self.unused) {
-            rt.remove(&path).await?;
+        while let Some(path) = self.unused.first() {
+            rt.remove(path).await?;
+            self.unused.remove(0);
         }
         Ok(())
     }
