@@ -99,7 +99,7 @@ impl SpinPolicy {
         let (worked, waited) = (wait.start.since(self.resumed), wait.end.since(wait.start));
         self.resumed = wait.end;
         let is_returning = client.is_none_or(|client| self.is_returning(client));
-        // If ever different clients keep the core busy for half of the time, it serves them as fast by sleeping until
+        // If many different clients keep the core busy for half of the time, it serves them as fast by sleeping until
         // several requests have gathered.
         let has_many_clients = !is_returning && waited < worked;
         let is_wasted = waited > SPIN_FOR_CLIENT_MAX || has_many_clients;
