@@ -2,7 +2,7 @@
 //! are healed, the map must equal a scan.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -188,11 +188,10 @@ impl Watcher {
                 .filter_map(|line| Some((line["key"].as_str()?.to_owned(), line)))
                 .collect();
             let watched = |key| self.lines.get(key).filter(|line| line["deleted"] != true);
-            let Some(key) = all
-                .keys()
-                .chain(self.lines.keys())
-                .find(|key| watched(*key) != all.get(*key))
-            else {
+            let keys = all.keys().chain(self.lines.keys());
+            let differing: BTreeSet<_> =
+                keys.filter(|key| watched(*key) != all.get(*key)).collect();
+            let Some(&key) = differing.first() else {
                 result = Ok(());
                 break;
             };
@@ -202,10 +201,12 @@ impl Watcher {
                 all.get(key)
             ));
             // Replicas may differ in a key that nobody has read from all of them.
-            let mut path = String::new();
-            put_query_value(&mut path, key.as_bytes());
-            let get = plain_request(Method::Get, &(path + "?consistency=all"), Vec::new);
-            other.send(self.node, &[get], timeout).await;
+            for key in differing {
+                let mut path = String::new();
+                put_query_value(&mut path, key.as_bytes());
+                let get = plain_request(Method::Get, &(path + "?consistency=all"), Vec::new);
+                other.send(self.node, &[get], timeout).await;
+            }
         }
         other.close();
         result
