@@ -5,6 +5,9 @@ use std::time::Duration;
 
 use super::{Inner, Rt, linux};
 
+/// A file system without a fixed size may report nearly 2^64 bytes. It counts as this large, so sums cannot overflow.
+const SPACE_BYTES_MAX: u64 = 1 << 56;
+
 /// The resource usage of this process. Reading it takes a few microseconds, and does not wait for a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
@@ -41,10 +44,15 @@ impl Rt {
     /// system reports no size (ramfs, some FUSE file systems), or a simulated disk has unlimited capacity.
     #[must_use]
     pub fn space(&self, dir: &Path) -> Option<Space> {
-        match &self.0 {
+        let space = match &self.0 {
             Inner::Linux(_) => linux::known_space(dir),
             Inner::Sim(process) => process.space(),
-        }
+        }?;
+        Some(Space {
+            free_bytes: space.free_bytes.min(SPACE_BYTES_MAX),
+            total_bytes: space.total_bytes.min(SPACE_BYTES_MAX),
+            ..space
+        })
     }
 
     /// The longest file that this process may write (`ulimit -f`).

@@ -114,6 +114,17 @@ fn an_empty_shard_has_one_small_segment_until_its_first_write() {
 }
 
 #[test]
+fn a_file_system_that_reports_the_largest_size_accepts_puts() {
+    let world = world(39);
+    world.disk(1).set_capacity(u64::MAX);
+    boot(&world, async |_, shard| {
+        shard.put_many(6, MIB as usize).await;
+        assert_eq!(shard.count().await, 6);
+    })
+    .unwrap();
+}
+
+#[test]
 fn a_shard_with_a_few_writes_stays_small_through_restarts() {
     let (world, disk) = large_disk(40);
     for round in 0..12 {
