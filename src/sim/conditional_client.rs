@@ -14,10 +14,6 @@ use crate::base::time::Instant;
 use crate::checker::response::Reply;
 use crate::rt::Rt;
 
-/// Without group commit, the clients can overload a log. A request that takes this long may then time out, or see
-/// another replica take over from its slow proposer.
-const OVERLOADED_AFTER: Duration = Duration::from_millis(300);
-
 /// A client that sends one request at a time. It counts as busy until [`ConditionalClient::finish`].
 pub(super) struct ConditionalClient {
     pub rt: Rt,
@@ -69,11 +65,9 @@ impl ConditionalClient {
         );
         // A transaction can outlast the whole removal of its node, which does not wait for it.
         let has_lost_node = is_transaction && self.recorder.is_unsettled(node, invoke);
-        let is_overloaded = self.plan.options.wal_records_per_group_max == 1
-            && complete - invoke >= OVERLOADED_AFTER;
         let is_required = must_succeed
             && !has_lost_node
-            && !self.recorder.is_excused(invoke, is_overloaded, &reply)
+            && !self.recorder.is_excused(invoke, &reply)
             && !self.recorder.is_misdirected(node, invoke, &reply);
         let what = match interpret((invoke, complete), &reply) {
             Ok(call) if is_done || !is_required => return (is_done, call),

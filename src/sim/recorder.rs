@@ -96,9 +96,9 @@ impl Recorder {
 
     /// True if a conditional write that began at `invoke` may fail in this way even without faults. When its replicas
     /// change, a key gets another proposer, and for a moment it has two.
-    pub(super) fn is_excused(&self, invoke: Instant, is_overloaded: bool, reply: &Reply) -> bool {
+    pub(super) fn is_excused(&self, invoke: Instant, reply: &Reply) -> bool {
         let may_be_preempted = invoke < self.changing_until.get() || self.forgets_promises.get();
-        (may_be_preempted || is_overloaded) && reply.show().contains("interrupted consensus")
+        may_be_preempted && reply.show().contains("interrupted consensus")
     }
 
     /// True if `node` has refused a request that began at `invoke` because it was joining or leaving. Clients choose

@@ -91,6 +91,10 @@ pub(super) fn draw(seed: u64) -> (Plan, Variation) {
         // A batch is split only if the epoch changes while it is under way.
         (plan.odds.batch, plan.odds.get, plan.keys, plan.cores_max) = (60, 15, 8, 2);
     }
+    if plan.faults.are_none() && plan.think_ms_max <= 20 {
+        // Every request must succeed, but such busy clients would overload a log without group commit.
+        plan.options.wal_records_per_group_max = 512;
+    }
     let mut faults = action::allowed(&plan);
     faults.dedup();
     faults.retain(|action| action.is_optional());
