@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds one fuzz target and runs it. It needs a C++ compiler and `cargo install cargo-fuzz`, but no nightly Rust.
+# Builds and runs one fuzz target. It needs a C++ compiler and `cargo install --locked cargo-fuzz`, but no nightly Rust.
 #
 #   tests/fuzz/run.sh http|peer|stored|text SECONDS    fuzzes, and keeps the corpus in target/fuzz/corpus
 #   tests/fuzz/run.sh http|peer|stored|text FILE       repeats a finding from tests/fuzz/artifacts
