@@ -16,6 +16,8 @@ use crate::rt::Rt;
 
 /// A client that sends one request at a time. It counts as busy until [`ConditionalClient::finish`].
 pub(super) struct ConditionalClient {
+    /// True if transactions use the client's keys.
+    pub meets_transactions: bool,
     pub rt: Rt,
     pub plan: Rc<Plan>,
     pub recorder: Rc<Recorder>,
@@ -32,6 +34,7 @@ impl ConditionalClient {
         let rt = cluster.world.boot(client_host(id), 1).remove(0);
         recorder.busy.update(|busy| busy + 1);
         ConditionalClient {
+            meets_transactions: false,
             plan: Rc::clone(plan),
             recorder: Rc::clone(recorder),
             connection: Connection::new(&rt),
@@ -49,7 +52,7 @@ impl ConditionalClient {
         interpret: impl FnOnce((Instant, Instant), &Reply) -> Result<Option<Call>, String>,
     ) -> (bool, Option<Call>) {
         self.connection.close_if_stale(&self.recorder);
-        let (invoke, is_transaction) = (self.rt.now(), request.starts_with(b"POST /txn"));
+        let invoke = self.rt.now();
         let timeout = self.plan.timeout * 2 + Duration::from_secs(1);
         let (reply, complete) = self
             .connection
@@ -63,8 +66,8 @@ impl ConditionalClient {
                 ..
             }
         );
-        // A transaction can outlast the whole removal of its node, which does not wait for it.
-        let has_lost_node = is_transaction && self.recorder.is_unsettled(node, invoke);
+        // A transaction, or a request that waits for one, can outlast the whole removal of its node.
+        let has_lost_node = self.meets_transactions && self.recorder.is_unsettled(node, invoke);
         let is_required = must_succeed
             && !has_lost_node
             && !self.recorder.is_excused(invoke, &reply)

@@ -68,8 +68,10 @@ impl TransactionClient {
         plan: &Rc<Plan>,
         recorder: &Rc<Recorder>,
     ) -> TransactionClient {
+        let mut client = ConditionalClient::new(cluster, id, plan, recorder);
+        client.meets_transactions = true;
         TransactionClient {
-            client: ConditionalClient::new(cluster, id, plan, recorder),
+            client,
             workload: Workload::new(id, plan.seed),
             keys: Keys::Prefixed(KEY_PREFIX.to_owned()),
         }
