@@ -68,10 +68,7 @@ fn serve(listener: &TcpListener) -> io::Result<()> {
 
 /// Adds a socket to the epoll set. Its events carry its file descriptor.
 fn register(epoll: RawFd, fd: RawFd) -> io::Result<()> {
-    let mut event = libc::epoll_event {
-        events: libc::EPOLLIN as u32,
-        u64: fd as u64,
-    };
+    let mut event = libc::epoll_event { events: libc::EPOLLIN as u32, u64: fd as u64 };
     // SAFETY: `event` is valid for the duration of the call.
     check(unsafe { libc::epoll_ctl(epoll, libc::EPOLL_CTL_ADD, fd, &raw mut event) }).map(drop)
 }

@@ -3,11 +3,7 @@
 //!
 //! `cargo bench --bench block`. Budget: a filter probe is one cache line, some 20 ns; a hot get spends about 100 ns in
 //! the index and 250 ns in the block.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::print_stdout,
-    reason = "a benchmark reads the clock and prints"
-)]
+#![expect(clippy::disallowed_methods, clippy::print_stdout, reason = "a benchmark reads the clock and prints")]
 
 use std::hint::black_box;
 use std::rc::Rc;
@@ -29,9 +25,7 @@ const SCANS_PER_SAMPLE: usize = 1000;
 fn main() {
     let mut rng = fastrand::Rng::with_seed(1);
     let keys: Vec<String> = (0..KEYS).map(|i| format!("user:{:012}", i * 2)).collect();
-    let absent: Vec<String> = (0..KEYS)
-        .map(|i| format!("user:{:012}", i * 2 + 1))
-        .collect();
+    let absent: Vec<String> = (0..KEYS).map(|i| format!("user:{:012}", i * 2 + 1)).collect();
     let mut order: Vec<usize> = (0..KEYS).collect();
     rng.shuffle(&mut order);
     println!("{KEYS} keys of 17 bytes, values of 100, {KEYS_PER_BLOCK} entries per block");
@@ -75,21 +69,9 @@ fn lookups(present: &[Lookup], absent: &[Lookup], blocks: &[Rc<Block>], index: &
         in_hot.cloned().collect()
     };
     for (what, queries, is_present) in [
-        (
-            "block: get, key is there, 0.5 MB of blocks",
-            &hot(present),
-            true,
-        ),
-        (
-            "block: get, key is absent, 0.5 MB of blocks",
-            &hot(absent),
-            false,
-        ),
-        (
-            "block: get, key is there, 50 MB of blocks",
-            &present.to_vec(),
-            true,
-        ),
+        ("block: get, key is there, 0.5 MB of blocks", &hot(present), true),
+        ("block: get, key is absent, 0.5 MB of blocks", &hot(absent), false),
+        ("block: get, key is there, 50 MB of blocks", &present.to_vec(), true),
     ] {
         measure(what, queries, |(block, key)| {
             let found = black_box(blocks[*block].get(key));
@@ -121,14 +103,8 @@ fn streams(keys: &[String], blocks: &[Rc<Block>]) {
 }
 
 fn add(builder: &mut BlockBuilder, key: &str, n: u64) {
-    let version = Version {
-        hlc: (1 << 60) + ((n * 7919 % 1000) << 16),
-        origin: 1,
-    };
-    let state = State::Live {
-        value: &[b'v'; 100],
-        text: true,
-    };
+    let version = Version { hlc: (1 << 60) + ((n * 7919 % 1000) << 16), origin: 1 };
+    let state = State::Live { value: &[b'v'; 100], text: true };
     builder.add(key.as_bytes(), Entry { version, state }, false);
 }
 
@@ -146,9 +122,7 @@ fn table(keys: &[String]) -> (Vec<Rc<Block>>, SparseIndex) {
         let block_bytes = (built.payload.len() + BLOCK_TRAILER_BYTES) as u64;
         index.close_block(&built, block_bytes);
         bytes += block_bytes;
-        blocks.push(Rc::new(
-            Block::parse(&built.payload).expect("a sound block"),
-        ));
+        blocks.push(Rc::new(Block::parse(&built.payload).expect("a sound block")));
         builder.recycle(built.payload);
     }
     let mut payload = Vec::new();

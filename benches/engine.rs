@@ -24,10 +24,7 @@
     clippy::print_stdout,
     reason = "a benchmark reads counters of the system and prints"
 )]
-#![expect(
-    clippy::disallowed_types,
-    reason = "a waker must be fit for other threads"
-)]
+#![expect(clippy::disallowed_types, reason = "a waker must be fit for other threads")]
 
 use std::future::poll_fn;
 use std::path::{Path, PathBuf};
@@ -53,9 +50,7 @@ use kvstore::store::{Lookup, ScanRange, Store};
 /// Bytes of the values of one batch.
 const BATCH_BYTES: usize = 100_000;
 const CACHE_BYTES: u64 = 32 << 20;
-const PHASES: [&str; 9] = [
-    "load", "settle", "cold", "absent", "scan10", "scan100", "hot", "hot10", "hot100",
-];
+const PHASES: [&str; 9] = ["load", "settle", "cold", "absent", "scan10", "scan100", "hot", "hot10", "hot100"];
 /// How long each phase of reads takes.
 const ROUND: Duration = Duration::from_secs(2);
 
@@ -81,8 +76,7 @@ impl BenchOptions {
                 bench_options.keys = keys.parse().map_err(|_| format!("not a number: {keys}"))?;
             } else if let Some(bytes) = arg.strip_prefix("value=") {
                 let even = bytes.parse().ok().filter(|it| *it > 0 && it % 2 == 0);
-                bench_options.value_bytes =
-                    even.ok_or(format!("not an even number above 0: {bytes}"))?;
+                bench_options.value_bytes = even.ok_or(format!("not an even number above 0: {bytes}"))?;
             } else if arg == "compression=lz4" {
                 bench_options.compression = Compression::Lz4;
             } else if PHASES.contains(&arg.as_str()) {
@@ -117,13 +111,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         std::fs::write(&initial_file, bytes)?;
     }
     let dir = bench_options.dir.clone();
-    uring::run(
-        &cpus[..1],
-        &dir,
-        &Stop::default(),
-        vec![bench_options],
-        |rt, bench_options| async move { run_in_event_loop(&rt, measure(&rt, &bench_options)).await },
-    )
+    uring::run(&cpus[..1], &dir, &Stop::default(), vec![bench_options], |rt, bench_options| async move {
+        run_in_event_loop(&rt, measure(&rt, &bench_options)).await
+    })
     .map_err(|error| error.to_string())?;
     Ok(())
 }
@@ -216,8 +206,7 @@ fn disk_bytes() -> (u64, u64) {
     let text = std::fs::read_to_string("/proc/self/io").unwrap_or_default();
     let field = |name| {
         let line = text.lines().find_map(|line| line.strip_prefix(name));
-        line.and_then(|value| value.trim().parse().ok())
-            .unwrap_or(0)
+        line.and_then(|value| value.trim().parse().ok()).unwrap_or(0)
     };
     (field("read_bytes:"), field("write_bytes:"))
 }
@@ -246,32 +235,14 @@ impl Bench<'_> {
         let work = async |meter: &mut Meter| {
             while batches < self.keys / batch {
                 batches += 1;
-                let version = Version {
-                    hlc: batches,
-                    origin: 1,
-                };
-                let entry = |value| Entry {
-                    version,
-                    state: State::Live { value, text: false },
-                };
-                let keys: Vec<[u8; 16]> = (0..batch)
-                    .map(|_| key(rng.u64(..self.keys), b'0'))
-                    .collect();
-                let values = values
-                    .chunks(self.value_bytes)
-                    .cycle()
-                    .skip(batches as usize % 997);
+                let version = Version { hlc: batches, origin: 1 };
+                let entry = |value| Entry { version, state: State::Live { value, text: false } };
+                let keys: Vec<[u8; 16]> = (0..batch).map(|_| key(rng.u64(..self.keys), b'0')).collect();
+                let values = values.chunks(self.value_bytes).cycle().skip(batches as usize % 997);
                 let rows = keys.iter().zip(values);
-                let rows: Vec<Row<'_>> = rows
-                    .map(|(key, value)| Row {
-                        key,
-                        entry: entry(value),
-                    })
-                    .collect();
+                let rows: Vec<Row<'_>> = rows.map(|(key, value)| Row { key, entry: entry(value) }).collect();
                 let started = self.rt.now();
-                self.store
-                    .write(&rows, batches)
-                    .expect("one batch waits at a time");
+                self.store.write(&rows, batches).expect("one batch waits at a time");
                 poll_fn(|cx| self.shared.completions().poll_any(cx)).await;
                 self.shared.completions().take(&mut Vec::new());
                 meter.add(self.rt.now().since(started));
@@ -346,10 +317,7 @@ impl Bench<'_> {
         let work = async |meter: &mut Meter| {
             let end = self.rt.now() + ROUND;
             while self.rt.now() < end {
-                let range = ScanRange {
-                    from: Some(key(rng.u64(..keys), b'0').into()),
-                    ..ScanRange::default()
-                };
+                let range = ScanRange { from: Some(key(rng.u64(..keys), b'0').into()), ..ScanRange::default() };
                 let started = self.rt.now();
                 let page = self.store.scan(&range, rows, 1 << 20).await;
                 page.expect("readable");
@@ -385,8 +353,7 @@ impl Bench<'_> {
 
     /// Prints a line about `work`, whose measured steps do `each` operations.
     async fn meter(&self, phase: &str, each: u64, work: impl AsyncFnOnce(&mut Meter)) {
-        let mut meter =
-            Meter(Histogram::new_with_max(3_600_000_000_000, 3).expect("an hour in three digits"));
+        let mut meter = Meter(Histogram::new_with_max(3_600_000_000_000, 3).expect("an hour in three digits"));
         let (started, cpu, io) = (self.rt.now(), self.rt.usage(self.dir).cpu, disk_bytes());
         work(&mut meter).await;
         let operations = (meter.0.len() * each).max(1) as f64;
@@ -410,11 +377,8 @@ impl Bench<'_> {
 
 /// Returns concatenated values. Each is a random byte string repeated twice, so it compresses to about half.
 fn values(rng: &mut fastrand::Rng, bytes: usize) -> Vec<u8> {
-    let half =
-        |rng: &mut fastrand::Rng| -> Vec<u8> { (0..bytes / 2).map(|_| rng.u8(..)).collect() };
-    (0..(10 * BATCH_BYTES).div_ceil(bytes))
-        .flat_map(|_| half(rng).repeat(2))
-        .collect()
+    let half = |rng: &mut fastrand::Rng| -> Vec<u8> { (0..bytes / 2).map(|_| rng.u8(..)).collect() };
+    (0..(10 * BATCH_BYTES).div_ceil(bytes)).flat_map(|_| half(rng).repeat(2)).collect()
 }
 
 /// Durations of the steps of a phase, in nanoseconds.

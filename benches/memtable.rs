@@ -2,11 +2,7 @@
 //!
 //! Run with `cargo bench --bench memtable`. The map is the obvious alternative, so the ratio shows what the arena and
 //! the key prefixes gain.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::print_stdout,
-    reason = "a benchmark reads the clock and prints"
-)]
+#![expect(clippy::disallowed_methods, clippy::print_stdout, reason = "a benchmark reads the clock and prints")]
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -22,12 +18,8 @@ const ROUNDS: usize = 5;
 
 fn main() {
     let mut rng = fastrand::Rng::with_seed(1);
-    let keys: Vec<String> = (0..ENTRIES)
-        .map(|_| format!("user:{:012}", rng.u64(..1_000_000_000)))
-        .collect();
-    println!(
-        "{ENTRIES} keys of 17 bytes, values of 100; best of {ROUNDS} rounds, ns per operation"
-    );
+    let keys: Vec<String> = (0..ENTRIES).map(|_| format!("user:{:012}", rng.u64(..1_000_000_000))).collect();
+    println!("{ENTRIES} keys of 17 bytes, values of 100; best of {ROUNDS} rounds, ns per operation");
     println!("{:<28}{:>8}{:>8}{:>8}", "", "put", "get", "scan");
     print_row("memtable", best(|| memtable(&keys)));
     print_row("BTreeMap<Vec<u8>, Vec<u8>>", best(|| plain_map(&keys)));
@@ -39,21 +31,16 @@ fn memtable(keys: &[String]) -> [f64; 3] {
     let put = timed(|| {
         for (n, key) in (1..).zip(keys) {
             let version = Version { hlc: n, origin: 0 };
-            let state = State::Live {
-                value: &value,
-                text: true,
-            };
+            let state = State::Live { value: &value, text: true };
             table.insert(key.as_bytes(), Entry { version, state }, false, 1);
         }
     });
     let get = timed(|| {
-        keys.iter()
-            .for_each(|key| assert!(black_box(table.get(key.as_bytes())).is_some()));
+        keys.iter().for_each(|key| assert!(black_box(table.get(key.as_bytes())).is_some()));
     });
     let scan = timed(|| {
         let entries = table.range(Bound::Unbounded);
-        let bytes =
-            entries.map(|(key, held)| key.len() + held.entry.value().map_or(0, <[u8]>::len));
+        let bytes = entries.map(|(key, held)| key.len() + held.entry.value().map_or(0, <[u8]>::len));
         assert!(black_box(bytes.sum::<usize>()) > 0);
     });
     [put, get, scan]
@@ -68,18 +55,9 @@ fn plain_map(keys: &[String]) -> [f64; 3] {
         }
     });
     let get = timed(|| {
-        keys.iter()
-            .for_each(|key| assert!(black_box(map.get(key.as_bytes())).is_some()));
+        keys.iter().for_each(|key| assert!(black_box(map.get(key.as_bytes())).is_some()));
     });
-    let scan = timed(|| {
-        assert!(
-            black_box(
-                map.iter()
-                    .map(|(key, value)| key.len() + value.len())
-                    .sum::<usize>()
-            ) > 0
-        )
-    });
+    let scan = timed(|| assert!(black_box(map.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>()) > 0));
     [put, get, scan]
 }
 

@@ -4,11 +4,7 @@
 //! `cargo bench --bench mesh`. Prints, for 1 and 64 requests in flight: round trips per second, and CPU time of
 //! both cores per hop (half a round trip). On a shared machine read the CPU figure, not the rate.
 
-#![expect(
-    clippy::print_stdout,
-    clippy::disallowed_methods,
-    reason = "a bench prints and reads clocks"
-)]
+#![expect(clippy::print_stdout, clippy::disallowed_methods, reason = "a bench prints and reads clocks")]
 
 use std::time::{Duration, Instant};
 
@@ -51,28 +47,19 @@ fn main() {
 fn round_trips(cpus: &[usize], in_flight: u64) -> u64 {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for the probe");
     let (count, counted) = std::sync::mpsc::sync_channel(1);
-    let seeds = mesh::<Message>(2)
-        .into_iter()
-        .map(|port| (port, count.clone()))
-        .collect();
+    let seeds = mesh::<Message>(2).into_iter().map(|port| (port, count.clone())).collect();
     let stop = Stop::default();
-    let ended = run(
-        cpus,
-        dir.path(),
-        &stop,
-        seeds,
-        move |rt, (port, count)| async move {
-            match rt.core() {
-                0 => {
-                    let trips = run_requester(&rt, port, in_flight).await?;
-                    count.send(trips).map_err(std::io::Error::other)?;
-                    rt.stop().raise();
-                    Ok(())
-                }
-                _ => run_responder(&rt, port).await,
+    let ended = run(cpus, dir.path(), &stop, seeds, move |rt, (port, count)| async move {
+        match rt.core() {
+            0 => {
+                let trips = run_requester(&rt, port, in_flight).await?;
+                count.send(trips).map_err(std::io::Error::other)?;
+                rt.stop().raise();
+                Ok(())
             }
-        },
-    );
+            _ => run_responder(&rt, port).await,
+        }
+    });
     ended.expect("both cores end well");
     counted.recv().expect("core 0 has counted")
 }
@@ -88,8 +75,7 @@ async fn run_requester(rt: &Rt, mut port: Port<Message>, in_flight: u64) -> std:
     while rt.now() < till {
         port.receive(&mut arrived);
         if arrived.is_empty() {
-            net.park(None, &mut |cx| port.poll_arrived(cx).is_ready())
-                .await?;
+            net.park(None, &mut |cx| port.poll_arrived(cx).is_ready()).await?;
             continue;
         }
         trips += arrived.len() as u64;
@@ -109,10 +95,7 @@ async fn run_responder(rt: &Rt, mut port: Port<Message>) -> std::io::Result<()> 
     while !stop.is_raised() {
         port.receive(&mut arrived);
         if arrived.is_empty() {
-            net.park(None, &mut |cx| {
-                port.poll_arrived(cx).is_ready() | stop.poll_raised(cx).is_ready()
-            })
-            .await?;
+            net.park(None, &mut |cx| port.poll_arrived(cx).is_ready() | stop.poll_raised(cx).is_ready()).await?;
             continue;
         }
         for (core, message) in arrived.drain(..) {
@@ -128,14 +111,7 @@ async fn run_responder(rt: &Rt, mut port: Port<Message>) -> std::io::Result<()> 
 fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").expect("proc is mounted");
     // Fields 14 and 15, in hundredths of a second. Counted from behind the command name, which may contain spaces.
-    let fields: Vec<&str> = stat
-        .rsplit_once(')')
-        .map_or("", |(_, rest)| rest)
-        .split_whitespace()
-        .collect();
-    let ticks: u64 = fields[11..13]
-        .iter()
-        .map(|field| field.parse::<u64>().expect("a number"))
-        .sum();
+    let fields: Vec<&str> = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();
+    let ticks: u64 = fields[11..13].iter().map(|field| field.parse::<u64>().expect("a number")).sum();
     Duration::from_millis(ticks * 10)
 }

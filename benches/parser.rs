@@ -17,7 +17,8 @@ use kvstore::http::status::Status;
 use kvstore::node::api::request::body;
 
 const WRK_GET: &[u8] = b"GET /get?key=user:1001 HTTP/1.1\r\nHost: 127.0.0.1:8081\r\n\r\n";
-const CURL_GET: &[u8] = b"GET /get?key=user%3A1001 HTTP/1.1\r\nHost: localhost:8081\r\nUser-Agent: curl/7.88.1\r\nAccept: */*\r\n\r\n";
+const CURL_GET: &[u8] =
+    b"GET /get?key=user%3A1001 HTTP/1.1\r\nHost: localhost:8081\r\nUser-Agent: curl/7.88.1\r\nAccept: */*\r\n\r\n";
 const HEY_GET: &[u8] = b"GET /get?key=read:500 HTTP/1.1\r\nHost: localhost:8081\r\nUser-Agent: hey/0.0.1\r\nContent-Type: text/html\r\nAccept-Encoding: gzip\r\n\r\n";
 
 fn main() {
@@ -28,24 +29,12 @@ fn main() {
     );
     let pipelined = WRK_GET.repeat(16);
     println!("{:<44} {:>10}", "what", "ns/request");
-    measure("parse: GET as wrk sends it", 1, |sink| {
-        parse(WRK_GET, sink, |_, _| ())
-    });
-    measure("parse: GET as curl sends it", 1, |sink| {
-        parse(CURL_GET, sink, |_, _| ())
-    });
-    measure("parse: GET as hey sends it", 1, |sink| {
-        parse(HEY_GET, sink, |_, _| ())
-    });
-    measure("parse: GET x16 in one read", 16, |sink| {
-        parse(&pipelined, sink, |_, _| ())
-    });
-    measure("parse: PUT, 140 B of JSON left alone", 1, |sink| {
-        parse(put.as_bytes(), sink, |_, _| ())
-    });
-    measure("parse, decode JSON: PUT of 140 B", 1, |sink| {
-        parse(put.as_bytes(), sink, decode)
-    });
+    measure("parse: GET as wrk sends it", 1, |sink| parse(WRK_GET, sink, |_, _| ()));
+    measure("parse: GET as curl sends it", 1, |sink| parse(CURL_GET, sink, |_, _| ()));
+    measure("parse: GET as hey sends it", 1, |sink| parse(HEY_GET, sink, |_, _| ()));
+    measure("parse: GET x16 in one read", 16, |sink| parse(&pipelined, sink, |_, _| ()));
+    measure("parse: PUT, 140 B of JSON left alone", 1, |sink| parse(put.as_bytes(), sink, |_, _| ()));
+    measure("parse, decode JSON: PUT of 140 B", 1, |sink| parse(put.as_bytes(), sink, decode));
     measure("decode JSON: 140 B", 1, |_| {
         black_box(body::put(black_box(body.as_bytes())).is_ok());
     });
@@ -53,21 +42,10 @@ fn main() {
     let answer = |request: &Request<'_>, sink: &mut Vec<u8>| {
         let key = query::get(request.query, "key");
         let value = black_box(key).ok().flatten().map_or(0, |key| key.len());
-        Frame::of(request).answer(
-            sink,
-            &date,
-            Status::Ok,
-            ContentType::Text,
-            &[],
-            &[b'v'; 64][..64 - value],
-        );
+        Frame::of(request).answer(sink, &date, Status::Ok, ContentType::Text, &[], &[b'v'; 64][..64 - value]);
     };
-    measure("parse, find key, answer: GET as wrk", 1, |sink| {
-        parse(WRK_GET, sink, answer)
-    });
-    measure("parse, find key, answer: GET x16", 16, |sink| {
-        parse(&pipelined, sink, answer)
-    });
+    measure("parse, find key, answer: GET as wrk", 1, |sink| parse(WRK_GET, sink, answer));
+    measure("parse, find key, answer: GET x16", 16, |sink| parse(&pipelined, sink, answer));
 }
 
 fn decode(request: &Request<'_>, _: &mut Vec<u8>) {

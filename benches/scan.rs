@@ -3,11 +3,7 @@
 //!
 //! `cargo bench --bench scan`. The disk is simulated, so that nothing but the processor is measured; all blocks are
 //! in the cache.
-#![expect(
-    clippy::disallowed_methods,
-    clippy::print_stdout,
-    reason = "a benchmark reads the clock and prints"
-)]
+#![expect(clippy::disallowed_methods, clippy::print_stdout, reason = "a benchmark reads the clock and prints")]
 
 use std::hint::black_box;
 use std::path::PathBuf;
@@ -69,12 +65,7 @@ async fn measure_all(rt: &Rt, dir: PathBuf) {
             hlc += 1;
             write(&store, &shared, keys, hlc).await;
         }
-        measure(
-            &format!("memtable and {tables} tables, each with all keys"),
-            &store,
-            &mut rng,
-        )
-        .await;
+        measure(&format!("memtable and {tables} tables, each with all keys"), &store, &mut rng).await;
     }
 }
 
@@ -83,10 +74,7 @@ async fn write(store: &Store, shared: &Shared, keys: &[u64], hlc: u64) {
     let value = &[b'v'; 100][..];
     let state = State::Live { value, text: true };
     let keys: Vec<String> = keys.iter().map(|key| key_of(*key)).collect();
-    let ops = keys.iter().map(|key| Row {
-        key: key.as_bytes(),
-        entry: Entry { version, state },
-    });
+    let ops = keys.iter().map(|key| Row { key: key.as_bytes(), entry: Entry { version, state } });
     let ops: Vec<Row<'_>> = ops.collect();
     store.write(&ops, hlc).expect("there is room");
     std::future::poll_fn(|cx| shared.completions().poll_any(cx)).await;
@@ -121,11 +109,7 @@ async fn measure(what: &str, store: &Store, rng: &mut fastrand::Rng) {
         times.sort_by(f64::total_cmp);
         times[times.len() / 2]
     };
-    println!(
-        "{what:<44}{:>8.2}{:>8.2}",
-        median(&mut pages),
-        median(&mut merges)
-    );
+    println!("{what:<44}{:>8.2}{:>8.2}", median(&mut pages), median(&mut merges));
 }
 
 fn merge(page: Page) {

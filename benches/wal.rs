@@ -35,25 +35,16 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let cpus = uring::available_cpus()?;
     let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("bench-wal");
     let data = dir.clone();
-    uring::run(
-        &cpus[..1],
-        &dir,
-        &Stop::default(),
-        vec![()],
-        move |rt, ()| {
-            let dir = data.clone();
-            async move { measure(&rt, &dir).await }
-        },
-    )
+    uring::run(&cpus[..1], &dir, &Stop::default(), vec![()], move |rt, ()| {
+        let dir = data.clone();
+        async move { measure(&rt, &dir).await }
+    })
     .map_err(|error| error.to_string())?;
     Ok(())
 }
 
 async fn measure(rt: &Rt, dir: &Path) -> io::Result<()> {
-    println!(
-        "{:<14} {:>10} {:>12} {:>13}",
-        "", "commits/s", "appends/s", "records/group"
-    );
+    println!("{:<14} {:>10} {:>12} {:>13}", "", "commits/s", "appends/s", "records/group");
     let raw = raw_writes(rt, &dir.join("raw")).await?;
     println!("{:<14} {raw:>10.0}", "raw");
     for waiters in [1, 64, 1024] {
@@ -72,8 +63,7 @@ async fn raw_writes(rt: &Rt, path: &Path) -> io::Result<f64> {
     let mut writes = 0;
     while rt.now().since(began) < ROUND {
         let at = writes * DISK_PAGE_BYTES % RAW_FILE_BYTES;
-        file.write_at(file.alloc(DISK_PAGE_BYTES), at as u64)
-            .await?;
+        file.write_at(file.alloc(DISK_PAGE_BYTES), at as u64).await?;
         writes += 1;
     }
     let rate = writes as f64 / rt.now().since(began).as_secs_f64();
@@ -84,21 +74,10 @@ async fn raw_writes(rt: &Rt, path: &Path) -> io::Result<f64> {
 /// Prints one row: this many clients appending for [`ROUND`].
 async fn round(rt: &Rt, dir: &Path, waiters: u64) -> io::Result<()> {
     let owner = Owner { node: 1, shard: 0 };
-    let policy = WalPolicy {
-        records_per_group_max: 512,
-        segment_bytes: 64 << 20,
-    };
+    let policy = WalPolicy { records_per_group_max: 512, segment_bytes: 64 << 20 };
     let replayed = replay(rt, dir, owner, 0, &mut |_, _| ()).await;
     let resume = replayed.map_err(io::Error::other)?.resume;
-    let wal = Wal::open(
-        rt.clone(),
-        dir.to_path_buf(),
-        owner,
-        policy,
-        resume,
-        Rc::new(|_: &str| ()),
-    )
-    .await?;
+    let wal = Wal::open(rt.clone(), dir.to_path_buf(), owner, policy, resume, Rc::new(|_: &str| ())).await?;
     for ticket in 0..waiters {
         append(&wal, ticket);
     }
@@ -143,17 +122,8 @@ async fn round(rt: &Rt, dir: &Path, waiters: u64) -> io::Result<()> {
 
 /// Appends a put of a 16-byte key and a 100-byte value. The log refuses it once it is closed, at the end.
 fn append(wal: &Wal, ticket: u64) {
-    let version = Version {
-        hlc: ticket,
-        origin: 0,
-    };
-    let state = State::Live {
-        value: &[7; 100],
-        text: false,
-    };
-    let op = Row {
-        key: &[ticket as u8; 16],
-        entry: Entry { version, state },
-    };
+    let version = Version { hlc: ticket, origin: 0 };
+    let state = State::Live { value: &[7; 100], text: false };
+    let op = Row { key: &[ticket as u8; 16], entry: Entry { version, state } };
     wal.append(&[op], ticket).ok();
 }

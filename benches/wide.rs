@@ -65,10 +65,7 @@ fn main() -> Result<(), Violation> {
             );
         }
         let cost = wide.scan_groups(connections)?;
-        println!(
-            "{nodes:>5}{cores:>6}  Scan{:>7.1}{:>9.1}{:>8.0}",
-            cost.sends, cost.receives, cost.bytes_sent
-        );
+        println!("{nodes:>5}{cores:>6}  Scan{:>7.1}{:>9.1}{:>8.0}", cost.sends, cost.receives, cost.bytes_sent);
     }
     Ok(())
 }

@@ -18,10 +18,7 @@ fn script(name: &str, settings: &[(&str, &str)]) -> Command {
         .env_clear()
         .env("PATH", std::env::var_os("PATH").unwrap_or_default())
         .env("TMPDIR", env!("CARGO_TARGET_TMPDIR"))
-        .env(
-            "KVSTORE_BIN",
-            std::env::var_os("KVSTORE_BIN").unwrap_or_else(built),
-        )
+        .env("KVSTORE_BIN", std::env::var_os("KVSTORE_BIN").unwrap_or_else(built))
         .env("PORT", "0")
         .envs(settings.iter().copied())
         .stdin(Stdio::null());
@@ -42,10 +39,7 @@ fn assert_script_passes(name: &str, settings: &[(&str, &str)]) {
         return;
     }
     let run = script(name, settings).output().expect("timeout is there");
-    let (out, errors) = (
-        String::from_utf8_lossy(&run.stdout),
-        String::from_utf8_lossy(&run.stderr),
-    );
+    let (out, errors) = (String::from_utf8_lossy(&run.stdout), String::from_utf8_lossy(&run.stderr));
     assert!(run.status.success(), "{}\n{out}\n{errors}", run.status);
     assert!(out.ends_with(" passed, 0 failed\n"), "{out}\n{errors}");
     assert!(out.contains("\nPASS  "), "{out}");
@@ -74,20 +68,13 @@ fn scaling_script_passes() {
 
 #[test]
 fn recovery_script_passes() {
-    assert_script_passes(
-        "test_recovery.sh",
-        &[("ROUNDS", "1"), ("ANSWERS_MIN", "100")],
-    );
+    assert_script_passes("test_recovery.sh", &[("ROUNDS", "1"), ("ANSWERS_MIN", "100")]);
 }
 
 #[test]
 fn load_scripts_pass() {
     let few = [("CONNECTIONS", "3"), ("REQUESTS", "50"), ("KEYS", "600")];
-    for name in [
-        "test_read_intensity.sh",
-        "test_write_intensity.sh",
-        "test_mixed_workload.sh",
-    ] {
+    for name in ["test_read_intensity.sh", "test_write_intensity.sh", "test_mixed_workload.sh"] {
         assert_script_passes(name, &few);
     }
 }
@@ -100,28 +87,21 @@ fn start_cluster_suggests_working_commands_and_stops_its_nodes() {
     }
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("target/tmp is writable");
     let dir_path = dir.path().to_str().expect("the path is UTF-8");
-    let mut child = script("start_cluster.sh", &[("DIR", dir_path)])
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("timeout is there");
+    let mut child =
+        script("start_cluster.sh", &[("DIR", dir_path)]).stdout(Stdio::piped()).spawn().expect("timeout is there");
     let mut out = BufReader::new(child.stdout.take().expect("it is piped"));
     let mut printed = String::new();
     while !printed.contains("Ctrl-C stops") {
         let read = out.read_line(&mut printed).expect("it prints text");
         assert!(read > 0, "it ended:\n{printed}");
     }
-    let mut commands = printed
-        .lines()
-        .map(str::trim)
-        .filter(|it| it.starts_with("curl "));
+    let mut commands = printed.lines().map(str::trim).filter(|it| it.starts_with("curl "));
     let mut answer = || {
         let command = commands.next().expect("it says what to try");
         let run = |_| Command::new("sh").args(["-c", command]).output();
         // A value takes a moment to reach the other nodes, and a peer's status takes a moment to reach all cores.
         let mut tries = (0..500).map(run).map(|it| it.expect("a shell").stdout);
-        let is_early = |answer: &Vec<u8>| {
-            answer == b"Not Found\n" || answer.starts_with(b"{\"status\":\"degraded\"")
-        };
+        let is_early = |answer: &Vec<u8>| answer == b"Not Found\n" || answer.starts_with(b"{\"status\":\"degraded\"");
         tries.find(|answer| !is_early(answer)).unwrap_or_default()
     };
     assert_eq!(answer(), b"OK", "{printed}");

@@ -81,9 +81,7 @@ impl Budget {
     #[must_use]
     pub fn cache_bytes(self, configured: Option<u64>) -> u64 {
         let shared = configured.map(|all| all / self.cores.max(1) as u64);
-        shared
-            .unwrap_or(CACHE_BYTES_PER_CORE)
-            .min(self.table_bytes())
+        shared.unwrap_or(CACHE_BYTES_PER_CORE).min(self.table_bytes())
     }
 }
 
@@ -104,13 +102,7 @@ pub struct WaitQueue {
 impl WaitQueue {
     #[must_use]
     pub fn new(size: u64) -> WaitQueue {
-        WaitQueue {
-            size,
-            reserved: 0,
-            unreserved: 0,
-            waiting: VecDeque::new(),
-            last_ticket: 0,
-        }
+        WaitQueue { size, reserved: 0, unreserved: 0, waiting: VecDeque::new(), last_ticket: 0 }
     }
 
     pub fn resize(&mut self, size: u64) {
@@ -187,20 +179,14 @@ mod tests {
     #[test]
     fn reservations_are_granted_in_order_of_arrival() {
         let mut queue = WaitQueue::new(100);
-        assert!(
-            queue.take(40) && queue.take(35) && !queue.take(1),
-            "a quarter is left"
-        );
+        assert!(queue.take(40) && queue.take(35) && !queue.take(1), "a quarter is left");
         let (large, small) = (queue.wait(60), queue.wait(5));
         assert_eq!(queue.grant_next(), None);
         queue.release(40);
         assert_eq!(queue.grant_next(), None, "the small one does not overtake");
         assert!(!queue.take(1), "nor does a new one");
         queue.release(35);
-        assert_eq!(
-            (queue.grant_next(), queue.grant_next()),
-            (Some(large), Some(small))
-        );
+        assert_eq!((queue.grant_next(), queue.grant_next()), (Some(large), Some(small)));
         assert_eq!(queue.held(), 65);
     }
 
@@ -224,11 +210,7 @@ mod tests {
         for (limit, cores, shards) in [(96, 1, 1), (192, 2, 2), (192, 2, 8), (4096, 64, 1024)] {
             let limit = limit * MIB;
             assert!(limit >= Budget::min_limit(cores, shards));
-            let budget = Budget {
-                limit,
-                cores,
-                shards,
-            };
+            let budget = Budget { limit, cores, shards };
             let memtables = budget.memtable_bytes() * MEMTABLES * u64::from(shards);
             let cache = budget.cache_bytes(None) * cores as u64;
             assert!(budget.memtable_bytes() > 0 && cache > 0);
@@ -238,11 +220,7 @@ mod tests {
 
     #[test]
     fn a_cache_that_is_set_is_shared_by_the_cores() {
-        let budget = |limit| Budget {
-            limit: limit * MIB,
-            cores: 2,
-            shards: 2,
-        };
+        let budget = |limit| Budget { limit: limit * MIB, cores: 2, shards: 2 };
         assert_eq!(budget(16384).cache_bytes(None), 256 * MIB);
         assert_eq!(budget(16384).cache_bytes(Some(128 * MIB)), 64 * MIB);
         assert_eq!(budget(200).cache_bytes(Some(128 * MIB)), 30 * MIB);

@@ -81,10 +81,7 @@ impl FeedPosition {
     /// Encodes this position for a request that subscribes to expiries. A position that belongs to no feed still
     /// belongs to none.
     pub(crate) fn subscribing(self) -> FeedPosition {
-        FeedPosition {
-            feed: (self.feed & !1).max(2),
-            ..self
-        }
+        FeedPosition { feed: (self.feed & !1).max(2), ..self }
     }
 
     /// Undoes [`FeedPosition::subscribing`], and returns whether the request subscribes.
@@ -107,10 +104,7 @@ impl FeedResponse {
     /// Appends the row that confirms a subscription. Its version is the time against which the shard has checked
     /// expiries.
     pub(crate) fn push_clock(&mut self, clock_ms: u64) {
-        let entry = Entry {
-            version: Version::at_ms(clock_ms),
-            state: State::Deleted,
-        };
+        let entry = Entry { version: Version::at_ms(clock_ms), state: State::Deleted };
         self.rows.push(Row { key: b"-", entry });
     }
 

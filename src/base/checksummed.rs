@@ -60,10 +60,9 @@ impl fmt::Display for InvalidFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             InvalidFile::Damaged(why) => f.write_str(why),
-            InvalidFile::Newer { format, known } => write!(
-                f,
-                "written in format {format}, this program knows format {known}"
-            ),
+            InvalidFile::Newer { format, known } => {
+                write!(f, "written in format {format}, this program knows format {known}")
+            }
         }
     }
 }
@@ -111,28 +110,14 @@ mod tests {
             format: u32,
             name: String,
         }
-        let line = Content {
-            format: 2,
-            name: "a".to_owned(),
-        };
+        let line = Content { format: 2, name: "a".to_owned() };
         assert_eq!(decode(&encode(&line), 2), Ok(line));
         let newer = add_checksum("{\"format\":3,\"names\":[]}");
         let refused = decode::<Content>(&newer, 2).unwrap_err();
-        assert_eq!(
-            refused,
-            InvalidFile::Newer {
-                format: 3,
-                known: 2
-            }
-        );
+        assert_eq!(refused, InvalidFile::Newer { format: 3, known: 2 });
         let text = "written in format 3, this program knows format 2";
         assert_eq!(refused.to_string(), text);
-        for bytes in [
-            add_checksum("{}"),
-            add_checksum("{\"format\":2}"),
-            add_checksum("x"),
-            newer[1..].to_vec(),
-        ] {
+        for bytes in [add_checksum("{}"), add_checksum("{\"format\":2}"), add_checksum("x"), newer[1..].to_vec()] {
             let refused = decode::<Content>(&bytes, 2).unwrap_err();
             assert!(matches!(refused, InvalidFile::Damaged(_)), "{refused:?}");
         }

@@ -63,10 +63,7 @@ impl<'a> Cursor<'a> {
     /// Reads a version that [`put_version`] wrote.
     #[inline]
     pub fn version(&mut self) -> Result<Version, Short> {
-        Ok(Version {
-            hlc: self.u64()?,
-            origin: self.u32()?,
-        })
+        Ok(Version { hlc: self.u64()?, origin: self.u32()? })
     }
 
     /// Reads a LEB128 varint of at most ten bytes.
@@ -199,10 +196,7 @@ mod tests {
     #[test]
     fn oversized_varints_and_lengths_are_refused() {
         assert_eq!(Cursor::new(&[0xff; 11]).varint(), Err(Short));
-        assert_eq!(
-            Cursor::new(&[0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x02]).varint(),
-            Err(Short)
-        );
+        assert_eq!(Cursor::new(&[0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x02]).varint(), Err(Short));
         assert_eq!(Cursor::new(&[5, 1, 2]).prefixed(), Err(Short));
         assert_eq!(Cursor::new(&[1, 2, 3]).u32(), Err(Short));
     }

@@ -27,9 +27,7 @@ impl KeyHash {
     /// is mixed again. The high half is unsuitable too, because a node owns only some tokens.
     #[must_use]
     pub fn bloom(self) -> u64 {
-        (self.0 as u64)
-            .wrapping_mul(0x9E37_79B9_7F4A_7C15)
-            .rotate_left(32)
+        (self.0 as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(32)
     }
 }
 
@@ -41,16 +39,12 @@ pub struct FixedState;
 impl std::hash::BuildHasher for FixedState {
     type Hasher = ahash::AHasher;
     fn build_hasher(&self) -> ahash::AHasher {
-        ahash::RandomState::with_seeds(0x243f_6a88, 0x85a3_08d3, 0x1319_8a2e, 0x0370_7344)
-            .build_hasher()
+        ahash::RandomState::with_seeds(0x243f_6a88, 0x85a3_08d3, 0x1319_8a2e, 0x0370_7344).build_hasher()
     }
 }
 
 /// A map for small trusted keys (tokens, file ids, offsets).
-#[expect(
-    clippy::disallowed_types,
-    reason = "the fixed hasher makes the order repeatable"
-)]
+#[expect(clippy::disallowed_types, reason = "the fixed hasher makes the order repeatable")]
 pub type Map<K, V> = std::collections::HashMap<K, V, FixedState>;
 
 #[cfg(test)]
@@ -65,11 +59,7 @@ mod tests {
             let hash = Partitioner::UNGROUPED.hash(key);
             assert_eq!(hash.slice().index() as u64, token >> 52);
             assert_eq!(
-                (
-                    hash.whole_key().fingerprint(),
-                    hash.shard(2),
-                    hash.shard(48)
-                ),
+                (hash.whole_key().fingerprint(), hash.shard(2), hash.shard(48)),
                 (token, of_two, of_48),
                 "{key:?}"
             );
@@ -90,9 +80,6 @@ mod tests {
         for i in 0..70_000u32 {
             counts[usize::from(Partitioner::UNGROUPED.hash(&i.to_le_bytes()).shard(7))] += 1;
         }
-        assert!(
-            counts.iter().all(|&n| (9_500..10_500).contains(&n)),
-            "{counts:?}"
-        );
+        assert!(counts.iter().all(|&n| (9_500..10_500).contains(&n)), "{counts:?}");
     }
 }

@@ -10,10 +10,8 @@ use super::time::nanos;
 
 /// The inclusive upper bounds of the buckets, in microseconds. They range from a write on a fast disk to a request that
 /// timed out. Longer durations go into one extra bucket.
-const BOUNDS_US: [u64; 15] = [
-    50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000,
-    1_000_000, 2_500_000,
-];
+const BOUNDS_US: [u64; 15] =
+    [50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000];
 
 /// A histogram of durations: the count for each bucket, and the sum of all durations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,13 +39,10 @@ impl LatencyHistogram {
     /// beyond the last bound appear only in [`LatencyHistogram::count`].
     pub fn cumulative(&self) -> impl Iterator<Item = (u64, u64)> {
         let mut sum = 0;
-        BOUNDS_US
-            .iter()
-            .zip(self.counts)
-            .map(move |(bound, count)| {
-                sum += count;
-                (*bound, sum)
-            })
+        BOUNDS_US.iter().zip(self.counts).map(move |(bound, count)| {
+            sum += count;
+            (*bound, sum)
+        })
     }
 
     #[must_use]

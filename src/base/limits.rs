@@ -82,8 +82,7 @@ pub(crate) const TRANSACTION_HOLD_WAIT_MAX: Duration = Duration::from_secs(10);
 pub(crate) const STANDALONE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum age at which a node purges a tombstone, whatever `GC_GRACE` says. It outlasts a transaction's attempt,
 /// even if the clocks of the writer and the replica differ.
-pub(crate) const TOMBSTONE_AGE_MIN: Duration =
-    TRANSACTION_ATTEMPT_MAX.saturating_add(CLOCK_SKEW_MAX.saturating_mul(2));
+pub(crate) const TOMBSTONE_AGE_MIN: Duration = TRANSACTION_ATTEMPT_MAX.saturating_add(CLOCK_SKEW_MAX.saturating_mul(2));
 
 /// The maximum length of the request line and the header fields together. A longer head gets 431.
 pub const HEAD_BYTES_MAX: usize = 32 << 10;
@@ -410,8 +409,7 @@ const _: () = assert!(WAL_QUEUE_BYTES_MAX > BATCH_BODY_BYTES_MAX + (16 << 20));
 // The shipped proxy configurations take no body that is longer than a batch.
 const _: () = assert!(TRANSACTION_BODY_BYTES_MAX <= BATCH_BODY_BYTES_MAX);
 // A key percent-encoded byte by byte fits the target.
-const _: () =
-    assert!(3 * KEY_BYTES_MAX + 64 <= TARGET_BYTES_MAX && TARGET_BYTES_MAX < HEAD_BYTES_MAX);
+const _: () = assert!(3 * KEY_BYTES_MAX + 64 <= TARGET_BYTES_MAX && TARGET_BYTES_MAX < HEAD_BYTES_MAX);
 // A handshake fits a request head: the topology, three ring names, and about 500 bytes for the rest.
 const _: () = assert!(TOPOLOGY_BYTES_MAX + 3 * RING_NAME_BYTES_MAX + 2048 < HEAD_BYTES_MAX);
 // A row of the maximum length fits a frame.

@@ -1,9 +1,6 @@
 //! CPU cache prefetching. Requesting memory before it is needed lets the processor wait for many cache lines at once.
 
-#![cfg_attr(
-    target_arch = "x86_64",
-    expect(unsafe_code, reason = "the instruction has no safe wrapper")
-)]
+#![cfg_attr(target_arch = "x86_64", expect(unsafe_code, reason = "the instruction has no safe wrapper"))]
 
 const CACHE_LINE_BYTES: usize = 64;
 

@@ -5,12 +5,7 @@ pub(crate) fn quoted(key: &[u8]) -> String {
     let mut text = String::from("\"");
     for chunk in key.utf8_chunks() {
         let valid = format!("{:?}", chunk.valid());
-        text.push_str(
-            valid
-                .trim_start_matches('"')
-                .strip_suffix('"')
-                .unwrap_or(""),
-        );
+        text.push_str(valid.trim_start_matches('"').strip_suffix('"').unwrap_or(""));
         text.extend(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")));
     }
     text + "\""

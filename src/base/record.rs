@@ -62,14 +62,12 @@ impl<'a> Entry<'a> {
     /// replicas reach the same result.
     #[must_use]
     pub fn order(&self, other: &Entry<'_>) -> Ordering {
-        self.version
-            .cmp(&other.version)
-            .then_with(|| match (self.value(), other.value()) {
-                (None, None) => Ordering::Equal,
-                (None, Some(_)) => Ordering::Greater,
-                (Some(_), None) => Ordering::Less,
-                (Some(mine), Some(theirs)) => mine.cmp(theirs),
-            })
+        self.version.cmp(&other.version).then_with(|| match (self.value(), other.value()) {
+            (None, None) => Ordering::Equal,
+            (None, Some(_)) => Ordering::Greater,
+            (Some(_), None) => Ordering::Less,
+            (Some(mine), Some(theirs)) => mine.cmp(theirs),
+        })
     }
 
     /// Returns a copy that owns its bytes.
@@ -79,10 +77,7 @@ impl<'a> Entry<'a> {
             version: self.version,
             state: match self.state {
                 State::Deleted => OwnedState::Deleted,
-                State::Live { value, text } => OwnedState::Live {
-                    value: value.into(),
-                    text,
-                },
+                State::Live { value, text } => OwnedState::Live { value: value.into(), text },
             },
         }
     }
@@ -113,10 +108,7 @@ impl State<'_> {
     /// Returns the state for a UTF-8 value.
     #[must_use]
     pub fn text(value: &str) -> State<'_> {
-        State::Live {
-            value: value.as_bytes(),
-            text: true,
-        }
+        State::Live { value: value.as_bytes(), text: true }
     }
 }
 
@@ -124,19 +116,13 @@ impl OwnedRow {
     /// Copies a borrowed row.
     #[must_use]
     pub fn of(row: &Row<'_>) -> OwnedRow {
-        OwnedRow {
-            key: row.key.into(),
-            entry: row.entry.to_owned(),
-        }
+        OwnedRow { key: row.key.into(), entry: row.entry.to_owned() }
     }
 
     /// Borrows this row.
     #[must_use]
     pub fn as_row(&self) -> Row<'_> {
-        Row {
-            key: &self.key,
-            entry: self.entry.as_entry(),
-        }
+        Row { key: &self.key, entry: self.entry.as_entry() }
     }
 }
 
@@ -159,20 +145,14 @@ mod tests {
     use super::*;
 
     fn live(hlc: u64, value: &[u8]) -> Entry<'_> {
-        Entry {
-            version: Version { hlc, origin: 1 },
-            state: State::Live { value, text: true },
-        }
+        Entry { version: Version { hlc, origin: 1 }, state: State::Live { value, text: true } }
     }
 
     #[test]
     fn higher_version_wins_and_ties_are_broken_deterministically() {
         assert_eq!(live(2, b"a").order(&live(1, b"z")), Ordering::Greater);
         assert_eq!(live(1, b"a").order(&live(1, b"b")), Ordering::Less);
-        let tombstone = Entry {
-            version: Version { hlc: 1, origin: 1 },
-            state: State::Deleted,
-        };
+        let tombstone = Entry { version: Version { hlc: 1, origin: 1 }, state: State::Deleted };
         assert_eq!(tombstone.order(&live(1, b"b")), Ordering::Greater);
         assert_eq!(live(1, b"b").order(&tombstone), Ordering::Less);
         assert_eq!(tombstone.order(&tombstone), Ordering::Equal);

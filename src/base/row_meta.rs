@@ -65,11 +65,7 @@ impl TransactionId {
     }
 
     pub(crate) fn read(cursor: &mut Cursor<'_>) -> Result<TransactionId, Short> {
-        Ok(TransactionId {
-            started_ms: cursor.u64()?,
-            record: cursor.u64()?,
-            attempt: cursor.u32()?,
-        })
+        Ok(TransactionId { started_ms: cursor.u64()?, record: cursor.u64()?, attempt: cursor.u32()? })
     }
 }
 
@@ -88,10 +84,7 @@ impl Metadata {
     #[must_use]
     pub(crate) fn with_ttl(ttl: Option<Duration>, state: State<'_>, now_ms: u64) -> Metadata {
         let ttl = ttl.filter(|_| state != State::Deleted);
-        Metadata {
-            ends_ms: ttl.map(|ttl| now_ms + ttl.as_millis() as u64),
-            ..Metadata::default()
-        }
+        Metadata { ends_ms: ttl.map(|ttl| now_ms + ttl.as_millis() as u64), ..Metadata::default() }
     }
 
     /// Returns the entry that stores `state` with this metadata in front of it.
@@ -136,31 +129,17 @@ impl Metadata {
         let (ends_ms, mark) = (number(EXPIRY)?, number(IDEMPOTENCY_HASH)?);
         let lineage = match flags & LINEAGE {
             0 => None,
-            _ => Some(Lineage {
-                first: cursor.version()?,
-                base: cursor.version()?,
-            }),
+            _ => Some(Lineage { first: cursor.version()?, base: cursor.version()? }),
         };
         let intent = match flags & INTENT {
             0 => None,
             _ => Some(TransactionId::read(&mut cursor)?),
         };
         let state = match flags & DELETED {
-            0 => State::Live {
-                value: cursor.rest(),
-                text: flags & TEXT != 0,
-            },
+            0 => State::Live { value: cursor.rest(), text: flags & TEXT != 0 },
             _ => State::Deleted,
         };
-        Ok((
-            Metadata {
-                ends_ms,
-                mark,
-                lineage,
-                intent,
-            },
-            state,
-        ))
+        Ok((Metadata { ends_ms, mark, lineage, intent }, state))
     }
 
     fn is_expired(&self, now_ms: u64) -> bool {
@@ -172,13 +151,7 @@ impl<'a> Entry<'a> {
     /// Returns the entry that records a Paxos promise in the WAL (`store::paxos::promises`). It never becomes a row.
     #[must_use]
     pub fn promise(ballot: Version) -> Entry<'static> {
-        Entry {
-            version: ballot.with_meta(true),
-            state: State::Live {
-                value: &[PROMISE | DELETED],
-                text: false,
-            },
-        }
+        Entry { version: ballot.with_meta(true), state: State::Live { value: &[PROMISE | DELETED], text: false } }
     }
 
     /// Returns true if this entry was made by [`Entry::promise`].
@@ -229,13 +202,7 @@ impl<'a> Entry<'a> {
         let (meta, state) = self.metadata();
         let version = meta.lineage.map_or(self.version, |lineage| lineage.first);
         match meta.is_expired(now_ms) {
-            true => (
-                Entry {
-                    version,
-                    state: State::Deleted,
-                },
-                None,
-            ),
+            true => (Entry { version, state: State::Deleted }, None),
             false => (Entry { version, state }, meta.ends_ms),
         }
     }
@@ -261,11 +228,7 @@ impl<'a> Entry<'a> {
         let (meta, _) = self.metadata();
         meta.is_expired(now_ms).then(|| OwnedEntry {
             version: self.version,
-            ..Metadata {
-                ends_ms: None,
-                ..meta
-            }
-            .wrap(self.version, State::Deleted)
+            ..Metadata { ends_ms: None, ..meta }.wrap(self.version, State::Deleted)
         })
     }
 
@@ -283,23 +246,13 @@ impl Metadata {
     /// Returns the metadata of a row that a Paxos round has written, and whose visible version is `first`.
     pub(crate) fn rewritten(first: Version) -> Metadata {
         let lineage = Some(Lineage { first, base: first });
-        Metadata {
-            lineage,
-            ..Metadata::default()
-        }
+        Metadata { lineage, ..Metadata::default() }
     }
 
     /// Like [`Metadata::rewritten`], with an intent.
     pub(crate) fn locked(first: Version) -> Metadata {
-        let intent = Some(TransactionId {
-            started_ms: 1,
-            record: 2,
-            attempt: 3,
-        });
-        Metadata {
-            intent,
-            ..Metadata::rewritten(first)
-        }
+        let intent = Some(TransactionId { started_ms: 1, record: 2, attempt: 3 });
+        Metadata { intent, ..Metadata::rewritten(first) }
     }
 }
 
@@ -308,21 +261,15 @@ mod tests {
     use super::*;
 
     const VERSION: Version = Version { hlc: 9, origin: 1 };
-    const SAMPLE_LINEAGE: Lineage = Lineage {
-        first: Version { hlc: 7, origin: 2 },
-        base: Version { hlc: 5, origin: 3 },
-    };
+    const SAMPLE_LINEAGE: Lineage =
+        Lineage { first: Version { hlc: 7, origin: 2 }, base: Version { hlc: 5, origin: 3 } };
 
     fn all() -> impl Iterator<Item = Metadata> {
         (0..16).map(|bits| Metadata {
             ends_ms: (bits & 1 != 0).then_some(1000),
             mark: (bits & 2 != 0).then_some(0xabcd),
             lineage: (bits & 4 != 0).then_some(SAMPLE_LINEAGE),
-            intent: (bits & 8 != 0).then_some(TransactionId {
-                started_ms: 4,
-                record: 0x0102,
-                attempt: 6,
-            }),
+            intent: (bits & 8 != 0).then_some(TransactionId { started_ms: 4, record: 0x0102, attempt: 6 }),
         })
     }
 
@@ -330,10 +277,7 @@ mod tests {
     #[test]
     fn golden_bytes_are_written_and_read() {
         let mut text = String::new();
-        let bytes = State::Live {
-            value: b"\xff",
-            text: false,
-        };
+        let bytes = State::Live { value: b"\xff", text: false };
         for meta in all().skip(1) {
             for state in [State::text("xy"), bytes, State::Deleted] {
                 let entry = meta.wrap(VERSION, state);
@@ -341,11 +285,7 @@ mod tests {
                 assert_eq!(entry.metadata(), (meta, state));
                 assert_eq!(entry.intent(), meta.intent);
                 assert!(!entry.is_promise());
-                let hex = entry
-                    .value()
-                    .unwrap()
-                    .iter()
-                    .map(|byte| format!("{byte:02x}"));
+                let hex = entry.value().unwrap().iter().map(|byte| format!("{byte:02x}"));
                 text += &format!("{} {}\n", entry.version, hex.collect::<String>());
             }
         }
@@ -355,10 +295,7 @@ mod tests {
     #[test]
     fn a_plain_value_is_never_parsed_as_metadata() {
         let state = Entry::promise(VERSION).state;
-        let entry = Entry {
-            version: VERSION,
-            state,
-        };
+        let entry = Entry { version: VERSION, state };
         assert_eq!(Metadata::default().wrap(VERSION, state).as_entry(), entry);
         assert_eq!(entry.client_view(u64::MAX), (entry, None));
         assert!(!entry.is_promise() && !entry.is_deletion());
@@ -376,10 +313,7 @@ mod tests {
             assert_eq!(tombstone.client_view(0), row.client_view(1000));
             assert_eq!(tombstone.intent(), meta.intent);
             assert!(tombstone.is_deletion() && tombstone.order(&row).is_gt());
-            assert_eq!(
-                (tombstone.version, tombstone.expiry_tombstone(u64::MAX)),
-                (row.version, None)
-            );
+            assert_eq!((tombstone.version, tombstone.expiry_tombstone(u64::MAX)), (row.version, None));
         }
     }
 }

@@ -126,16 +126,10 @@ impl Rows {
         let (key, rest) = self.bytes[span.start..].split_at(span.key_len as usize);
         let state = match span.kind {
             Kind::Deleted => State::Deleted,
-            Kind::Live { text } => State::Live {
-                value: &rest[..span.value_len as usize],
-                text,
-            },
+            Kind::Live { text } => State::Live { value: &rest[..span.value_len as usize], text },
         };
         let version = span.version;
-        Row {
-            key,
-            entry: Entry { version, state },
-        }
+        Row { key, entry: Entry { version, state } }
     }
 }
 
@@ -156,13 +150,7 @@ mod tests {
     #[test]
     fn rows_come_back_as_they_went_in() {
         let version = |hlc| Version { hlc, origin: 3 };
-        let row = |key, hlc, state| Row {
-            key,
-            entry: Entry {
-                version: version(hlc),
-                state,
-            },
-        };
+        let row = |key, hlc, state| Row { key, entry: Entry { version: version(hlc), state } };
         let live = |value, text| State::Live { value, text };
         let want = [
             row(b"a".as_slice(), 1, live(b"one".as_slice(), true)),

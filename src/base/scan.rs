@@ -58,14 +58,7 @@ pub(crate) enum Projection {
 impl<'a> Entry<'a> {
     /// Returns the entry with its metadata, but with an empty value in place of the client's.
     pub(crate) fn without_value(self) -> Entry<'a> {
-        let (
-            State::Live {
-                value: stored,
-                text,
-            },
-            State::Live { value, .. },
-        ) = (self.state, self.metadata().1)
-        else {
+        let (State::Live { value: stored, text }, State::Live { value, .. }) = (self.state, self.metadata().1) else {
             return self;
         };
         let value = &stored[..stored.len() - value.len()];
@@ -90,9 +83,7 @@ impl Rows {
         let entry = row.entry.without_value();
         self.push(Row { entry, ..row });
         if !entry.is_deletion() {
-            let size = blob_len
-                .unwrap_or(stored_len(row.entry))
-                .saturating_sub(stored_len(entry));
+            let size = blob_len.unwrap_or(stored_len(row.entry)).saturating_sub(stored_len(entry));
             self.extend_last_value(&(size as u32).to_le_bytes());
         }
     }

@@ -27,10 +27,7 @@ fn split(ticket: u64) -> (u32, usize) {
 
 impl<T> Slab<T> {
     pub(crate) fn new() -> Slab<T> {
-        Slab {
-            entries: Vec::new(),
-            free: Vec::new(),
-        }
+        Slab { entries: Vec::new(), free: Vec::new() }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -46,10 +43,7 @@ impl<T> Slab<T> {
     /// Reserves an entry without a value, and returns its ticket. [`Slab::put_back`] stores the value later.
     pub(crate) fn reserve(&mut self) -> u64 {
         let index = self.free.pop().unwrap_or_else(|| {
-            self.entries.push(Entry {
-                generation: 0,
-                value: None,
-            });
+            self.entries.push(Entry { generation: 0, value: None });
             (self.entries.len() - 1) as u32
         });
         let entry = &self.entries[index as usize];
@@ -59,17 +53,13 @@ impl<T> Slab<T> {
     pub(crate) fn get_mut(&mut self, ticket: u64) -> Option<&mut T> {
         let (generation, index) = split(ticket);
         let entry = self.entries.get_mut(index)?;
-        (entry.generation == generation)
-            .then_some(entry.value.as_mut())
-            .flatten()
+        (entry.generation == generation).then_some(entry.value.as_mut()).flatten()
     }
 
     pub(crate) fn get(&self, ticket: u64) -> Option<&T> {
         let (generation, index) = split(ticket);
         let entry = self.entries.get(index)?;
-        (entry.generation == generation)
-            .then_some(entry.value.as_ref())
-            .flatten()
+        (entry.generation == generation).then_some(entry.value.as_ref()).flatten()
     }
 
     pub(crate) fn values(&self) -> impl Iterator<Item = &T> {
@@ -78,12 +68,8 @@ impl<T> Slab<T> {
 
     /// Returns the tickets of the entries for which `predicate` returns true.
     pub(crate) fn tickets(&self, predicate: impl Fn(&T) -> bool) -> Vec<u64> {
-        let entries = (0..)
-            .zip(&self.entries)
-            .filter(|(_, entry)| entry.value.as_ref().is_some_and(&predicate));
-        entries
-            .map(|(index, entry)| u64::from(entry.generation) << 32 | index)
-            .collect()
+        let entries = (0..).zip(&self.entries).filter(|(_, entry)| entry.value.as_ref().is_some_and(&predicate));
+        entries.map(|(index, entry)| u64::from(entry.generation) << 32 | index).collect()
     }
 
     /// Frees every entry for which `keep` returns false.
@@ -112,10 +98,7 @@ impl<T> Slab<T> {
     pub(crate) fn put_back(&mut self, ticket: u64, value: T) {
         let (generation, index) = split(ticket);
         let entry = &mut self.entries[index];
-        assert!(
-            entry.generation == generation && entry.value.is_none(),
-            "the entry is reserved"
-        );
+        assert!(entry.generation == generation && entry.value.is_none(), "the entry is reserved");
         entry.value = Some(value);
     }
 
@@ -123,10 +106,7 @@ impl<T> Slab<T> {
     pub(crate) fn free(&mut self, ticket: u64) {
         let (generation, index) = split(ticket);
         let entry = &mut self.entries[index];
-        assert!(
-            entry.generation == generation && entry.value.is_none(),
-            "the entry is reserved"
-        );
+        assert!(entry.generation == generation && entry.value.is_none(), "the entry is reserved");
         entry.generation = entry.generation.wrapping_add(1);
         self.free.push(index as u32);
     }

@@ -195,10 +195,7 @@ mod tests {
             assert_eq!(serde_json::from_str::<Slices>(&text).unwrap(), set);
         }
         for invalid in ["0", "zz", "00"] {
-            assert!(
-                serde_json::from_value::<Slices>(invalid.into()).is_err(),
-                "{invalid}"
-            );
+            assert!(serde_json::from_value::<Slices>(invalid.into()).is_err(), "{invalid}");
         }
     }
 

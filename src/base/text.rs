@@ -26,10 +26,7 @@ pub fn decode(bytes: &[u8]) -> Text {
     // Valid UTF-8 may contain U+FFFD itself, so the character alone does not prove a decoding error.
     let is_damaged = text.contains('\u{fffd}') && std::str::from_utf8(bytes).is_err();
     let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
-    Text {
-        text: text.replace("\r\n", "\n").replace('\r', "\n"),
-        is_damaged,
-    }
+    Text { text: text.replace("\r\n", "\n").replace('\r', "\n"), is_damaged }
 }
 
 fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Cow<'static, str> {
@@ -61,11 +58,7 @@ mod tests {
             big,
         ] {
             let read = decode(&bytes);
-            assert_eq!(
-                (&*read.text, read.is_damaged),
-                (EXPECTED, false),
-                "{bytes:?}"
-            );
+            assert_eq!((&*read.text, read.is_damaged), (EXPECTED, false), "{bytes:?}");
         }
         assert_eq!(decode(b"").text, "");
     }

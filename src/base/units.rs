@@ -27,13 +27,9 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
     let mut rest = text;
     let mut total: u128 = 0;
     while !rest.is_empty() {
-        let number_len = rest
-            .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .unwrap_or(rest.len());
+        let number_len = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
         let (number, tail) = rest.split_at(number_len);
-        let unit_len = tail
-            .find(|c: char| c.is_ascii_digit() || c == '.')
-            .unwrap_or(tail.len());
+        let unit_len = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
         let (unit, tail) = tail.split_at(unit_len);
         let scale = DURATION_UNITS.iter().find(|(name, _)| *name == unit)?.1;
         total = total.checked_add(decimal_times(number, scale)?)?;
@@ -91,11 +87,7 @@ pub fn show_duration(duration: Duration) -> String {
         _ => {
             let seconds = nanos / 1_000_000_000;
             let (hours, minutes, seconds) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
-            if hours > 0 {
-                format!("{hours}h{minutes}m{seconds}s")
-            } else {
-                format!("{minutes}m{seconds}s")
-            }
+            if hours > 0 { format!("{hours}h{minutes}m{seconds}s") } else { format!("{minutes}m{seconds}s") }
         }
     }
 }
@@ -113,9 +105,7 @@ fn decimal(nanos: u128, unit: u128, name: &str) -> String {
 /// Parses a size in bytes. Returns `None` if the text is not a size, or if the size does not fit into 64 bits.
 #[must_use]
 pub fn parse_size(text: &str) -> Option<u64> {
-    let digits = text
-        .find(|c: char| !c.is_ascii_digit())
-        .unwrap_or(text.len());
+    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
     let shift = match unit.trim_start().to_ascii_lowercase().as_str() {
         "" | "b" => 0,
@@ -145,11 +135,7 @@ pub fn show_size(bytes: u64) -> String {
 pub fn show_bytes(bytes: u64) -> String {
     match (bytes.max(1).ilog2() / 10).min(4) as usize {
         0 => format!("{bytes} B"),
-        unit => format!(
-            "{:.1} {}",
-            bytes as f64 / (1u64 << (10 * unit)) as f64,
-            ["KB", "MB", "GB", "TB"][unit - 1]
-        ),
+        unit => format!("{:.1} {}", bytes as f64 / (1u64 << (10 * unit)) as f64, ["KB", "MB", "GB", "TB"][unit - 1]),
     }
 }
 
@@ -172,25 +158,9 @@ mod tests {
             ("0", 0),
             ("0s", 0),
         ] {
-            assert_eq!(
-                parse_duration(text),
-                Some(Duration::from_nanos(nanos)),
-                "{text}"
-            );
+            assert_eq!(parse_duration(text), Some(Duration::from_nanos(nanos)), "{text}");
         }
-        for text in [
-            "",
-            "5",
-            "ms",
-            "-5ms",
-            "5 ms",
-            "5d",
-            "1..5s",
-            ".s",
-            "5msx",
-            "99999999999h",
-            "1e3s",
-        ] {
+        for text in ["", "5", "ms", "-5ms", "5 ms", "5d", "1..5s", ".s", "5msx", "99999999999h", "1e3s"] {
             assert_eq!(parse_duration(text), None, "{text}");
         }
     }

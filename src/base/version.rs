@@ -79,10 +79,7 @@ impl Version {
     /// The smallest version of the given millisecond.
     #[must_use]
     pub fn at_ms(wall_ms: u64) -> Version {
-        Version {
-            hlc: wall_ms << COUNTER_BITS,
-            origin: 0,
-        }
+        Version { hlc: wall_ms << COUNTER_BITS, origin: 0 }
     }
 }
 
@@ -92,16 +89,12 @@ impl Version {
     pub fn parse(text: &[u8]) -> Option<Version> {
         let text = std::str::from_utf8(text).ok()?;
         let (hlc, origin) = text.split_once('.')?;
-        let is_hex = |text: &str, digits: usize| {
-            text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit())
-        };
+        let is_hex =
+            |text: &str, digits: usize| text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         if !is_hex(hlc, 16) || !is_hex(origin, 8) {
             return None;
         }
-        Some(Version {
-            hlc: u64::from_str_radix(hlc, 16).ok()?,
-            origin: u32::from_str_radix(origin, 16).ok()?,
-        })
+        Some(Version { hlc: u64::from_str_radix(hlc, 16).ok()?, origin: u32::from_str_radix(origin, 16).ok()? })
     }
 }
 
@@ -135,10 +128,7 @@ impl Clock {
     /// plus one.
     pub fn next_version(&mut self, wall_ms: u64) -> Version {
         self.last = (wall_ms << COUNTER_BITS).max(self.last + 1);
-        Version {
-            hlc: self.last,
-            origin: self.origin,
-        }
+        Version { hlc: self.last, origin: self.origin }
     }
 
     /// Returns a version just above `seen`, for the case that `seen` is too far ahead for the clock to advance to it.
@@ -147,10 +137,7 @@ impl Clock {
     #[must_use]
     pub fn version_above(&self, seen: Version, random: u64) -> Version {
         let origin_random = 1 + (random >> 9) as u32 % ((ORIGIN_HAS_META >> ORIGIN_ID_BITS) - 1);
-        Version {
-            hlc: seen.hlc + 1 + random % (1 << 9),
-            origin: self.origin | origin_random << ORIGIN_ID_BITS,
-        }
+        Version { hlc: seen.hlc + 1 + random % (1 << 9), origin: self.origin | origin_random << ORIGIN_ID_BITS }
     }
 
     /// Like [`Clock::observe`], but for versions from other nodes. A version more than `CLOCK_SKEW_MAX` ahead of the
@@ -164,10 +151,7 @@ impl Clock {
     /// Returns a version that is lower than every version that this clock assigns later.
     #[must_use]
     pub fn current(&self) -> Version {
-        Version {
-            hlc: self.last,
-            origin: self.origin,
-        }
+        Version { hlc: self.last, origin: self.origin }
     }
 
     /// Advances the clock so that every later version is higher than `seen`. It is called for versions recovered from
@@ -195,10 +179,7 @@ mod tests {
     #[test]
     fn observed_versions_are_never_reissued() {
         let mut clock = Clock::new(1);
-        let recovered = Version {
-            hlc: 5_000 << COUNTER_BITS | 3,
-            origin: 9,
-        };
+        let recovered = Version { hlc: 5_000 << COUNTER_BITS | 3, origin: 9 };
         clock.observe(recovered);
         assert!(clock.next_version(10) > recovered);
     }
@@ -214,34 +195,15 @@ mod tests {
 
     #[test]
     fn parse_accepts_only_the_display_form() {
-        let version = Version {
-            hlc: 0xfedc_ba98_7654_3210,
-            origin: 0x89ab_cdef,
-        };
-        assert_eq!(
-            Version::parse(version.to_string().as_bytes()),
-            Some(version)
-        );
-        for bad in [
-            "",
-            ".",
-            "1.2",
-            "+edcba9876543210.89abcdef",
-            "fedcba9876543210.89abcdeg",
-        ] {
+        let version = Version { hlc: 0xfedc_ba98_7654_3210, origin: 0x89ab_cdef };
+        assert_eq!(Version::parse(version.to_string().as_bytes()), Some(version));
+        for bad in ["", ".", "1.2", "+edcba9876543210.89abcdef", "fedcba9876543210.89abcdeg"] {
             assert_eq!(Version::parse(bad.as_bytes()), None, "{bad}");
         }
     }
 
     #[test]
     fn text_form_is_fixed_width_hex() {
-        assert_eq!(
-            Version {
-                hlc: 0x1a,
-                origin: 2
-            }
-            .to_string(),
-            "000000000000001a.00000002"
-        );
+        assert_eq!(Version { hlc: 0x1a, origin: 2 }.to_string(), "000000000000001a.00000002");
     }
 }

@@ -38,11 +38,7 @@ pub struct CasOp {
 impl CasOp {
     #[must_use]
     pub fn get(key: u16) -> CasOp {
-        CasOp {
-            key,
-            operation: Operation::get(key, ReadKind::Get),
-            write: None,
-        }
+        CasOp { key, operation: Operation::get(key, ReadKind::Get), write: None }
     }
 }
 
@@ -69,45 +65,19 @@ impl CasWorkload {
         };
         let (operation, value, ttl) = match self.rng.u8(..10) {
             0 | 1 => (Operation::Delete { key }, None, None),
-            2 if condition.is_none() => (
-                Operation::Batch {
-                    items: vec![(key, value)],
-                },
-                Some(value),
-                None,
-            ),
-            roll => (
-                Operation::Put { key, value },
-                Some(value),
-                (roll < 5).then_some(Duration::from_secs(1)),
-            ),
+            2 if condition.is_none() => (Operation::Batch { items: vec![(key, value)] }, Some(value), None),
+            roll => (Operation::Put { key, value }, Some(value), (roll < 5).then_some(Duration::from_secs(1))),
         };
-        CasOp {
-            key,
-            operation,
-            write: Some(Change {
-                value,
-                condition,
-                ttl,
-            }),
-        }
+        CasOp { key, operation, write: Some(Change { value, condition, ttl }) }
     }
 
     #[must_use]
     pub fn request(&self, op: &CasOp) -> Request {
         let (operation, level) = (op.operation.clone(), ConsistencyLevel::Quorum);
-        let mut request = ClientRequest {
-            ask: operation,
-            level,
-        }
-        .request(&self.encoding);
+        let mut request = ClientRequest { ask: operation, level }.request(&self.encoding);
         if let Some(Change { condition, ttl, .. }) = op.write {
-            request
-                .target
-                .extend(condition.map(|condition| format!("&if={condition}")));
-            request
-                .target
-                .extend(ttl.map(|ttl| format!("&ttl={}", ttl.as_secs())));
+            request.target.extend(condition.map(|condition| format!("&if={condition}")));
+            request.target.extend(ttl.map(|ttl| format!("&ttl={}", ttl.as_secs())));
         }
         request
     }
@@ -125,32 +95,19 @@ impl CasWorkload {
             Reply::Nonsense(text) => return Err(text.clone()),
             Reply::Lost => write.map(|_| CallResult::Wrote(Outcome::Unknown)),
             Reply::Unasked => None,
-            Reply::Answer {
-                status,
-                version,
-                body,
-            } => {
+            Reply::Answer { status, version, body } => {
                 self.known.extend(version.map(|version| (key, version)));
                 let named = version.unwrap_or_default();
                 match (write, *status) {
                     (Some(_), 412) => Some(CallResult::Unmet(named)),
-                    (Some(_), _) => Some(CallResult::Wrote(write_outcome(
-                        op.operation.success(),
-                        *status,
-                        *version,
-                        body,
-                    )?)),
+                    (Some(_), _) => {
+                        Some(CallResult::Wrote(write_outcome(op.operation.success(), *status, *version, body)?))
+                    }
                     (None, _) => value_got(*status, body, self.encoding.value_bytes_max)?
                         .map(|value| CallResult::Saw(value, named)),
                 }
             }
         };
-        Ok(result.map(|result| Call {
-            key,
-            invoke,
-            complete,
-            write,
-            told: result,
-        }))
+        Ok(result.map(|result| Call { key, invoke, complete, write, told: result }))
     }
 }

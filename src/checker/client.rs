@@ -63,21 +63,13 @@ impl Client {
 
     /// Makes about half of the scans run in reverse.
     pub(crate) fn with_reverse_scans(self) -> Client {
-        Client {
-            scans_both_ways: true,
-            ..self
-        }
+        Client { scans_both_ways: true, ..self }
     }
 
     /// Draws the next request, for keys in the given range. `new_value` must return a unique number.
     ///
     /// The order of the random draws is part of every simulation. Changing it changes the run of every seed.
-    pub(crate) fn draw(
-        &mut self,
-        odds: &OpMix,
-        keys: Range<u16>,
-        mut new_value: impl FnMut() -> u64,
-    ) -> ClientRequest {
+    pub(crate) fn draw(&mut self, odds: &OpMix, keys: Range<u16>, mut new_value: impl FnMut() -> u64) -> ClientRequest {
         let key = self.rng.u16(keys.clone());
         let mut roll = self.rng.u8(..100);
         let mut is_drawn = |percent: u8| {
@@ -94,11 +86,8 @@ impl Client {
         } else if is_drawn(odds.delete) {
             Operation::Delete { key }
         } else if is_drawn(odds.batch) {
-            let items =
-                (0..self.rng.usize(1..6)).map(|_| (self.rng.u16(keys.clone()), new_value()));
-            Operation::Batch {
-                items: items.collect(),
-            }
+            let items = (0..self.rng.usize(1..6)).map(|_| (self.rng.u16(keys.clone()), new_value()));
+            Operation::Batch { items: items.collect() }
         } else if is_drawn(odds.scan) {
             let mut bounds = [(); 2].map(|()| self.rng.u16(keys.clone()));
             if !self.scans_both_ways {
@@ -135,14 +124,7 @@ impl Client {
     ) -> Result<Vec<Record>, String> {
         let acts = recorded_ops(&op.ask, reply, &self.config.wording)?;
         let quorum = self.quorum(op);
-        let record = |(key, act)| Record {
-            client: self.id,
-            key,
-            quorum,
-            invoke,
-            complete,
-            act,
-        };
+        let record = |(key, act)| Record { client: self.id, key, quorum, invoke, complete, act };
         let records: Vec<Record> = acts.into_iter().map(record).collect();
         for Record { key, act, .. } in &records {
             let reported = match act {
@@ -184,16 +166,8 @@ mod tests {
     const VALUE_BYTES_MAX: usize = 100;
 
     fn client() -> Client {
-        let encoding = Encoding {
-            keys: Keys::Prefixed("p".to_owned()),
-            value_bytes_max: VALUE_BYTES_MAX,
-        };
-        let config = ClientConfig {
-            wording: encoding,
-            copies: 3,
-            write_quorum: 2,
-            read_quorum: 2,
-        };
+        let encoding = Encoding { keys: Keys::Prefixed("p".to_owned()), value_bytes_max: VALUE_BYTES_MAX };
+        let config = ClientConfig { wording: encoding, copies: 3, write_quorum: 2, read_quorum: 2 };
         Client::new(0, 7, config)
     }
 
@@ -206,20 +180,10 @@ mod tests {
     }
 
     fn with_level(ask: &Operation) -> ClientRequest {
-        let is_last = matches!(
-            ask,
-            Operation::Get {
-                how: ReadKind::Last,
-                ..
-            }
-        );
+        let is_last = matches!(ask, Operation::Get { how: ReadKind::Last, .. });
         ClientRequest {
             ask: ask.clone(),
-            level: if is_last {
-                ConsistencyLevel::One
-            } else {
-                ConsistencyLevel::Default
-            },
+            level: if is_last { ConsistencyLevel::One } else { ConsistencyLevel::Default },
         }
     }
 
@@ -231,49 +195,30 @@ mod tests {
             let records = client.record(&with_level(ask), Instant(*from), Instant(*to), reply);
             history.extend(records.expect("an answer of our server"));
         }
-        let rules = Rules {
-            moves: false,
-            copies: 3,
-            ordered: false,
-            deletions_told: true,
-        };
+        let rules = Rules { moves: false, copies: 3, ordered: false, deletions_told: true };
         check(&history, &rules).map_err(|anomaly| anomaly.text)
     }
 
     #[test]
     fn stale_reads_are_detected() {
-        let (put, again) = (
-            Operation::Put { key: 3, value: 1 },
-            Operation::Put { key: 3, value: 2 },
-        );
+        let (put, again) = (Operation::Put { key: 3, value: 1 }, Operation::Put { key: 3, value: 2 });
         let [one, two] = [1, 2].map(|value| value_text(value, VALUE_BYTES_MAX));
-        let writes = [
-            (put, 1_000, 2_000, http_reply(200, 5, "OK")),
-            (again, 3_000, 4_000, http_reply(200, 6, "OK")),
-        ];
-        let with =
-            |last: (Operation, u64, u64, Reply)| check_history(&[&writes[..], &[last]].concat());
+        let writes = [(put, 1_000, 2_000, http_reply(200, 5, "OK")), (again, 3_000, 4_000, http_reply(200, 6, "OK"))];
+        let with = |last: (Operation, u64, u64, Reply)| check_history(&[&writes[..], &[last]].concat());
         let get = |how| Operation::get(3, how);
         let fresh = http_reply(200, 6, &two);
         assert_eq!(with((get(ReadKind::Get), 5_000, 6_000, fresh)), Ok(()));
         let stale = || http_reply(200, 5, &one);
         let text = with((get(ReadKind::Get), 5_000, 6_000, stale())).expect_err("a stale read");
         assert!(text.contains("no order explains this"), "{text}");
-        assert!(
-            text.contains("[client 0 5..6 us Get k3 r=2 saw #1"),
-            "{text}"
-        );
+        assert!(text.contains("[client 0 5..6 us Get k3 r=2 saw #1"), "{text}");
         // The old value is valid if the read began while the second put was in flight.
         assert_eq!(with((get(ReadKind::Get), 3_500, 6_000, stale())), Ok(()));
         // The final reads come after convergence, so each single replica must have the newest value.
         assert!(with((get(ReadKind::Last), 5_000, 6_000, stale())).is_err());
         let gone = http_reply(404, 0, "Not Found\n");
         assert!(with((get(ReadKind::Get), 5_000, 6_000, gone)).is_err());
-        let rows = Rows {
-            from: 3,
-            to: 4,
-            rows_max: None,
-        };
+        let rows = Rows { from: 3, to: 4, rows_max: None };
         let scanned = http_reply(200, 0, &format!("{{\"p00003\":\"{one}\"}}"));
         let text = with((Operation::Scan(rows), 5_000, 6_000, scanned)).expect_err("a stale row");
         assert!(text.contains("Scan k3 r=2 saw #1"), "{text}");
@@ -285,19 +230,12 @@ mod tests {
         let is_valid = |reply| {
             let put = Operation::Put { key: 3, value: 1 };
             let read = http_reply(200, 5, &one);
-            let operations = [
-                (put, 1_000, 2_000, reply),
-                (Operation::get(3, ReadKind::Get), 5_000, 6_000, read),
-            ];
+            let operations = [(put, 1_000, 2_000, reply), (Operation::get(3, ReadKind::Get), 5_000, 6_000, read)];
             check_history(&operations).is_ok()
         };
         assert!(is_valid(Reply::Lost));
         assert!(is_valid(http_reply(503, 0, "late; outcome: unknown\n")));
-        assert!(!is_valid(http_reply(
-            503,
-            0,
-            "too few; outcome: not_applied\n"
-        )));
+        assert!(!is_valid(http_reply(503, 0, "too few; outcome: not_applied\n")));
         assert!(!is_valid(Reply::Unasked));
     }
 
@@ -314,10 +252,7 @@ mod tests {
             (get(), http_reply(400, 0, "r must be at most 1\n")),
             (Operation::Delete { key: 1 }, http_reply(200, 5, "OK")),
         ] {
-            assert!(
-                record(ask.clone(), reply.clone()).is_err(),
-                "{ask:?} {reply:?}"
-            );
+            assert!(record(ask.clone(), reply.clone()).is_err(), "{ask:?} {reply:?}");
         }
         assert_eq!(record(get(), Reply::Lost), Ok(Vec::new()));
     }
@@ -330,19 +265,9 @@ mod tests {
             let put = with_level(&Operation::Put { key: 3, value: hlc });
             let reported = client.record(&put, Instant(0), Instant(1), &http_reply(200, hlc, "OK"));
             reported.expect("an answer of our server");
-            let odds = OpMix {
-                get: 100,
-                delete: 0,
-                batch: 0,
-                scan: 0,
-                explicit: 0,
-                after: 100,
-            };
+            let odds = OpMix { get: 100, delete: 0, batch: 0, scan: 0, explicit: 0, after: 100 };
             let next = client.draw(&odds, 3..4, || unreachable!("nothing is written"));
-            let after = Version {
-                hlc: newest,
-                origin: 1,
-            };
+            let after = Version { hlc: newest, origin: 1 };
             let how = ReadKind::Get;
             assert_eq!(next.ask, Operation::Get { key: 3, after, how });
         }

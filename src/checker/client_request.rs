@@ -35,16 +35,12 @@ impl ClientRequest {
             Operation::Put { key, value } => post("/put?", Some(item((*key, *value)))),
             Operation::Batch { items } => {
                 let items: Vec<String> = items.iter().copied().map(item).collect();
-                post(
-                    "/batch?",
-                    Some(format!("{{\"items\":[{}]}}", items.join(","))),
-                )
+                post("/batch?", Some(format!("{{\"items\":[{}]}}", items.join(","))))
             }
             Operation::Delete { key } => post(&named("/delete?key=".to_owned(), *key), None),
             Operation::Get { key, after, .. } => {
                 let after = (*after > Version::ZERO).then(|| after.to_string());
-                Request::new(Method::Get, named("/get?key=".to_owned(), *key))
-                    .with("X-KV-After", after.as_deref())
+                Request::new(Method::Get, named("/get?key=".to_owned(), *key)).with("X-KV-After", after.as_deref())
             }
             Operation::Scan(Rows { from, to, rows_max }) => {
                 let start = named("/scan?start=".to_owned(), *from.min(to));
@@ -83,21 +79,12 @@ mod tests {
     fn requests_carry_their_consistency_level() {
         let text = |ask, level, keys| {
             let value_bytes_max = 0;
-            let encoding = Encoding {
-                keys,
-                value_bytes_max,
-            };
-            let bytes = ClientRequest { ask, level }
-                .request(&encoding)
-                .bytes("node");
+            let encoding = Encoding { keys, value_bytes_max };
+            let bytes = ClientRequest { ask, level }.request(&encoding).bytes("node");
             String::from_utf8(bytes).expect("ASCII")
         };
         let put = Operation::Put { key: 0, value: 1 };
-        let scan = Operation::Scan(Rows {
-            from: 0,
-            to: 3,
-            rows_max: Some(2),
-        });
+        let scan = Operation::Scan(Rows { from: 0, to: 3, rows_max: Some(2) });
         let prefixed = || Keys::Prefixed("kvstore-verify:1:".to_owned());
         for (ask, level, keys, line) in [
             (
@@ -106,18 +93,8 @@ mod tests {
                 Keys::Odd,
                 "GET /get?key=k1%26%2B%20%25/%22%C3%A9&r=2",
             ),
-            (
-                put,
-                ConsistencyLevel::All,
-                Keys::Odd,
-                "POST /put?&consistency=all",
-            ),
-            (
-                scan,
-                ConsistencyLevel::Default,
-                Keys::Odd,
-                "GET /scan?start=k0&end=k3&limit=2",
-            ),
+            (put, ConsistencyLevel::All, Keys::Odd, "POST /put?&consistency=all"),
+            (scan, ConsistencyLevel::Default, Keys::Odd, "GET /scan?start=k0&end=k3&limit=2"),
             (
                 Operation::Delete { key: 3 },
                 ConsistencyLevel::Exactly(2),
@@ -126,16 +103,9 @@ mod tests {
             ),
         ] {
             let text = text(ask, level, keys);
-            assert!(
-                text.starts_with(&format!("{line} HTTP/1.1\r\nHost: node\r\n")),
-                "{text}"
-            );
+            assert!(text.starts_with(&format!("{line} HTTP/1.1\r\nHost: node\r\n")), "{text}");
         }
-        let with_min_version = Operation::Get {
-            key: 3,
-            after: Version { hlc: 10, origin: 2 },
-            how: ReadKind::Get,
-        };
+        let with_min_version = Operation::Get { key: 3, after: Version { hlc: 10, origin: 2 }, how: ReadKind::Get };
         let request_text = text(with_min_version, ConsistencyLevel::Default, Keys::Odd);
         assert!(request_text.contains("X-KV-After: 000000000000000a.00000002\r\n"));
     }

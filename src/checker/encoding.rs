@@ -50,9 +50,7 @@ pub fn value_in(text: &[u8], bytes_max: usize) -> Result<u64, String> {
     let text = std::str::from_utf8(text).map_err(|_| "a value nobody has made".to_owned())?;
     let digits = text.split_once('.').map(|(digits, _)| digits);
     let value = digits.and_then(|digits| digits.parse().ok());
-    value
-        .filter(|value| value_text(*value, bytes_max) == text)
-        .ok_or_else(|| "a value nobody has made".to_owned())
+    value.filter(|value| value_text(*value, bytes_max) == text).ok_or_else(|| "a value nobody has made".to_owned())
 }
 
 #[cfg(test)]

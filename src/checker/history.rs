@@ -98,16 +98,8 @@ struct Observation {
 }
 
 impl<'h> Register<'h> {
-    fn new(
-        records: Vec<&'h Record>,
-        rules: Rules,
-        zone_of: &'h dyn Fn(&Record) -> Option<usize>,
-    ) -> Register<'h> {
-        let absent = State {
-            write: None,
-            version: Some(Version::ZERO),
-            deleted: true,
-        };
+    fn new(records: Vec<&'h Record>, rules: Rules, zone_of: &'h dyn Fn(&Record) -> Option<usize>) -> Register<'h> {
+        let absent = State { write: None, version: Some(Version::ZERO), deleted: true };
         Register {
             records,
             rules,
@@ -193,13 +185,7 @@ impl<'h> Register<'h> {
 
     fn is_refused(&self, state: usize) -> bool {
         let write = self.states[state].write.map(|at| &self.records[at].act);
-        matches!(
-            write,
-            Some(RecordedOp::Write {
-                outcome: Outcome::NotApplied,
-                ..
-            })
-        )
+        matches!(write, Some(RecordedOp::Write { outcome: Outcome::NotApplied, .. }))
     }
 
     /// Checks that every tombstone that was read with a version belongs to an acknowledged delete, or can belong to a
@@ -223,10 +209,7 @@ impl<'h> Register<'h> {
                 }
             }
         }
-        let mut open: Vec<Instant> = self
-            .unversioned_deletes()
-            .map(|write| write.invoke)
-            .collect();
+        let mut open: Vec<Instant> = self.unversioned_deletes().map(|write| write.invoke).collect();
         open.sort_unstable();
         let mut seen: Vec<(Version, &Record)> = unmatched.into_iter().collect();
         seen.sort_by_key(|(_, first)| first.complete);
@@ -234,11 +217,7 @@ impl<'h> Register<'h> {
             if open.get(nth).is_none_or(|invoke| *invoke >= first.complete) {
                 return Err(format!("{first}, which no delete can have left"));
             }
-            self.states.push(State {
-                write: None,
-                version: Some(version),
-                deleted: true,
-            });
+            self.states.push(State { write: None, version: Some(version), deleted: true });
         }
         Ok(())
     }
@@ -251,21 +230,13 @@ impl<'h> Register<'h> {
     /// Returns the deletes that may have been applied, and whose version no client received.
     fn unversioned_deletes(&self) -> impl Iterator<Item = &'h Record> {
         self.records.iter().copied().filter(|record| {
-            matches!(
-                record.act,
-                RecordedOp::Write {
-                    value: None,
-                    outcome: Outcome::Unknown | Outcome::Acked(None)
-                }
-            )
+            matches!(record.act, RecordedOp::Write { value: None, outcome: Outcome::Unknown | Outcome::Acked(None) })
         })
     }
 
     fn order_versions(&mut self) -> Result<(), String> {
-        let mut known: Vec<(Version, usize)> = (0..)
-            .zip(&self.states)
-            .filter_map(|(at, state)| Some((state.version?, at)))
-            .collect();
+        let mut known: Vec<(Version, usize)> =
+            (0..).zip(&self.states).filter_map(|(at, state)| Some((state.version?, at))).collect();
         known.sort_unstable();
         for pair in known.windows(2) {
             let ((older, a), (newer, b)) = (pair[0], pair[1]);
@@ -285,16 +256,13 @@ impl<'h> Register<'h> {
         if !self.rules.ordered {
             return;
         }
-        let writes: Vec<(usize, usize)> = (0..)
-            .zip(&self.states)
-            .filter_map(|(state, of)| Some((state, of.write?)))
-            .collect();
+        let writes: Vec<(usize, usize)> =
+            (0..).zip(&self.states).filter_map(|(state, of)| Some((state, of.write?))).collect();
         let is_majority = |write: &Record| 2 * write.quorum > self.rules.copies;
         for &(a, earlier) in &writes {
             for &(b, later) in &writes {
                 let (first, second) = (self.records[earlier], self.records[later]);
-                let overlap =
-                    is_majority(first) && is_majority(second) || self.share_zone(first, second);
+                let overlap = is_majority(first) && is_majority(second) || self.share_zone(first, second);
                 let may_constrain = overlap && self.is_acked(earlier) && !self.is_refused(b);
                 if may_constrain && first.complete < second.invoke {
                     self.order.add(a, b, Reason::RealTime { earlier, later });
@@ -319,13 +287,9 @@ impl<'h> Register<'h> {
             .filter_map(|(state, of)| Some((of.write?, state)))
             .filter(|(write, _)| self.is_acked(*write))
             .collect();
-        let observations: Vec<(usize, &Record, Observation)> = self
-            .reads()
-            .into_iter()
-            .map(|(at, record, seen)| (at, record, self.observation(record, seen)))
-            .collect();
-        let exact =
-            |(at, _, observation): &(usize, &Record, Observation)| Some((*at, observation.exact?));
+        let observations: Vec<(usize, &Record, Observation)> =
+            self.reads().into_iter().map(|(at, record, seen)| (at, record, self.observation(record, seen))).collect();
+        let exact = |(at, _, observation): &(usize, &Record, Observation)| Some((*at, observation.exact?));
         earlier.extend(observations.iter().filter_map(exact));
         for (later, read, observation) in observations {
             let Some(upper_bound) = observation.upper_bound else {
@@ -334,37 +298,26 @@ impl<'h> Register<'h> {
             for &(earlier, state) in &earlier {
                 let before = self.records[earlier].complete < read.invoke;
                 if before && self.must_observe(self.records[earlier], read) {
-                    self.order
-                        .add(state, upper_bound, Reason::RealTime { earlier, later });
+                    self.order.add(state, upper_bound, Reason::RealTime { earlier, later });
                 }
             }
             if let RecordedOp::Read { after, .. } = read.act
                 && let Some(required) = self.state_of(after)
             {
-                self.order
-                    .add(required, upper_bound, Reason::MinVersion { later });
+                self.order.add(required, upper_bound, Reason::MinVersion { later });
             }
         }
     }
 
     fn observation(&self, read: &Record, seen: ReadResult) -> Observation {
-        let known = |state: Option<usize>| Observation {
-            upper_bound: state,
-            exact: state,
-        };
+        let known = |state: Option<usize>| Observation { upper_bound: state, exact: state };
         if let Some(value) = seen.value {
             return known(self.by_value.get(&value).copied());
         }
         if let Some(version) = seen.version {
             return known(self.state_of(version));
         }
-        let has_versions = !matches!(
-            read.act,
-            RecordedOp::Read {
-                how: ReadKind::Scan,
-                ..
-            }
-        );
+        let has_versions = !matches!(read.act, RecordedOp::Read { how: ReadKind::Scan, .. });
         if has_versions && self.rules.deletions_told {
             return known(Some(ABSENT));
         }
@@ -378,10 +331,7 @@ impl<'h> Register<'h> {
             begun && self.states[state].deleted && !self.is_refused(state)
         });
         let newest = deletions.max_by_key(|&state| self.states[state].version);
-        Observation {
-            upper_bound: Some(newest.unwrap_or(ABSENT)),
-            exact: newest.is_none().then_some(ABSENT),
-        }
+        Observation { upper_bound: Some(newest.unwrap_or(ABSENT)), exact: newest.is_none().then_some(ABSENT) }
     }
 
     /// True if the later read must reach a replica that holds what the earlier operation wrote or read.
@@ -391,46 +341,28 @@ impl<'h> Register<'h> {
         let held_by = match earlier.act {
             RecordedOp::Write { .. } => earlier.quorum,
             // A majority `get` responds only once this many replicas hold the row that it returns.
-            RecordedOp::Read {
-                how: ReadKind::Get, ..
-            } if 2 * earlier.quorum > replication_factor => match self.rules.ordered {
-                true => replication_factor.div_ceil(2),
-                false => replication_factor + 1 - earlier.quorum,
-            },
+            RecordedOp::Read { how: ReadKind::Get, .. } if 2 * earlier.quorum > replication_factor => {
+                match self.rules.ordered {
+                    true => replication_factor.div_ceil(2),
+                    false => replication_factor + 1 - earlier.quorum,
+                }
+            }
             RecordedOp::Read { .. } if self.rules.moves => return false,
             RecordedOp::Read { .. } => 1,
         };
         match later.act {
-            RecordedOp::Read {
-                how: ReadKind::Healed,
-                ..
-            } => is_write,
-            RecordedOp::Read {
-                how: ReadKind::Last,
-                ..
-            } => true,
+            RecordedOp::Read { how: ReadKind::Healed, .. } => is_write,
+            RecordedOp::Read { how: ReadKind::Last, .. } => true,
             RecordedOp::Read { .. } | RecordedOp::Write { .. } => {
-                held_by + later.quorum > replication_factor
-                    || is_write && self.share_zone(earlier, later)
+                held_by + later.quorum > replication_factor || is_write && self.share_zone(earlier, later)
             }
         }
     }
 
     /// Checks that all replicas return the same row in the final reads.
     fn compare_last(&self) -> Result<(), String> {
-        let last = |record: &Record| {
-            matches!(
-                record.act,
-                RecordedOp::Read {
-                    how: ReadKind::Last,
-                    ..
-                }
-            )
-        };
-        let mut reads = self
-            .reads()
-            .into_iter()
-            .filter(|(_, record, _)| last(record));
+        let last = |record: &Record| matches!(record.act, RecordedOp::Read { how: ReadKind::Last, .. });
+        let mut reads = self.reads().into_iter().filter(|(_, record, _)| last(record));
         let Some((_, first, seen)) = reads.next() else {
             return Ok(());
         };

@@ -113,14 +113,8 @@ struct KeyHistory<'c> {
 
 impl<'c> KeyHistory<'c> {
     fn new(calls: &[&'c Call], tolerance: Tolerance) -> Result<KeyHistory<'c>, String> {
-        let observations: Vec<_> = calls
-            .iter()
-            .filter_map(|call| Some((call.seen()?, *call)))
-            .collect();
-        let mut writes: BTreeMap<_, _> = observations
-            .iter()
-            .map(|(version, _)| (*version, None))
-            .collect();
+        let observations: Vec<_> = calls.iter().filter_map(|call| Some((call.seen()?, *call))).collect();
+        let mut writes: BTreeMap<_, _> = observations.iter().map(|(version, _)| (*version, None)).collect();
         writes.insert(Version::ZERO, None);
         let read = calls.iter().filter_map(|call| match call.told {
             CallResult::Saw(value, version) => Some((value?, version)),
@@ -143,40 +137,23 @@ impl<'c> KeyHistory<'c> {
                 None => unversioned.push(call),
             }
         }
-        Ok(KeyHistory {
-            tolerance,
-            writes,
-            unversioned,
-            observations,
-        })
+        Ok(KeyHistory { tolerance, writes, unversioned, observations })
     }
 
     fn check(&self) -> Result<(), String> {
-        if let Some((_, call)) = self
-            .observations
-            .iter()
-            .find(|(version, call)| !self.explains(*version, call))
-        {
+        if let Some((_, call)) = self.observations.iter().find(|(version, call)| !self.explains(*version, call)) {
             return Err(format!("no write explains [{call}]"));
         }
-        if self.writes.values().filter(|write| write.is_none()).count() > 1 + self.unversioned.len()
-        {
+        if self.writes.values().filter(|write| write.is_none()).count() > 1 + self.unversioned.len() {
             return Err("there are more versions than writes".to_owned());
         }
         self.check_times()?;
-        let seen = self
-            .observations
-            .iter()
-            .map(|(version, _)| *version)
-            .collect();
-        self.known()
-            .try_for_each(|(version, call)| self.check_condition(version, call, &seen))
+        let seen = self.observations.iter().map(|(version, _)| *version).collect();
+        self.known().try_for_each(|(version, call)| self.check_condition(version, call, &seen))
     }
 
     fn known(&self) -> impl Iterator<Item = (Version, &'c Call)> {
-        self.writes
-            .iter()
-            .filter_map(|(version, call)| Some((*version, (*call)?)))
+        self.writes.iter().filter_map(|(version, call)| Some((*version, (*call)?)))
     }
 
     /// True if this version can explain the result that the call received.
@@ -184,9 +161,7 @@ impl<'c> KeyHistory<'c> {
         let may_be = |present| self.may_be(version, present, call);
         match (call.told, call.condition()) {
             (CallResult::Saw(None, _), _) | (_, Some(Condition::Present)) => may_be(false),
-            (CallResult::Saw(value, _), _) => {
-                self.writes[&version].and_then(Call::value) == value && may_be(true)
-            }
+            (CallResult::Saw(value, _), _) => self.writes[&version].and_then(Call::value) == value && may_be(true),
             (_, Some(Condition::Absent)) => may_be(true),
             (_, Some(Condition::Is(named))) => named != version && (may_be(true) || may_be(false)),
             _ => false,
@@ -198,25 +173,17 @@ impl<'c> KeyHistory<'c> {
         match self.writes[&version] {
             _ if version == Version::ZERO => !present,
             Some(write) => self.may_leave(write, present, during),
-            None => self
-                .unversioned
-                .iter()
-                .any(|write| self.may_leave(write, present, during)),
+            None => self.unversioned.iter().any(|write| self.may_leave(write, present, during)),
         }
     }
 
     /// True if `write` can have left the key present during the call or, if `present` is false, absent. Expiry is taken
     /// into account.
     fn may_leave(&self, write: &Call, present: bool, during: &Call) -> bool {
-        let fits = match (
-            write.write.and_then(|change| change.ttl),
-            self.tolerance.clocks,
-        ) {
+        let fits = match (write.write.and_then(|change| change.ttl), self.tolerance.clocks) {
             (None, _) => write.value().is_some() == present,
             (Some(_), None) => true,
-            (Some(ttl), Some(clock_error)) if present => {
-                during.invoke.since(write.end()) <= ttl + clock_error
-            }
+            (Some(ttl), Some(clock_error)) if present => during.invoke.since(write.end()) <= ttl + clock_error,
             (Some(ttl), Some(clock_error)) => during.end().since(write.invoke) + clock_error >= ttl,
         };
         fits && write.invoke < during.end()
@@ -224,47 +191,28 @@ impl<'c> KeyHistory<'c> {
 
     /// Checks that the order of the versions agrees with real time.
     fn check_times(&self) -> Result<(), String> {
-        let mut all: Vec<_> = self
-            .known()
-            .chain(self.observations.iter().copied())
-            .collect();
+        let mut all: Vec<_> = self.known().chain(self.observations.iter().copied()).collect();
         all.sort_by_key(|(version, _)| *version);
         // `last` is the call that began last among those with lower versions. In addition, no complete write may lie
         // between two calls with the same version.
         let mut last: Option<&Call> = None;
         for same in all.chunk_by(|a, b| a.0 == b.0) {
             let calls = same.iter().map(|(_, call)| *call);
-            let first = calls
-                .clone()
-                .min_by_key(|call| call.end())
-                .expect("a chunk is not empty");
+            let first = calls.clone().min_by_key(|call| call.end()).expect("a chunk is not empty");
             if let Some(last) = last.filter(|last| first.end() < last.invoke) {
                 return Err(format!("[{first}] was over when [{last}] began"));
             }
-            let latest = calls
-                .max_by_key(|call| call.invoke)
-                .expect("a chunk is not empty");
-            if let Some(lost) = self
-                .unversioned
-                .iter()
-                .find(|it| first.end() < it.invoke && it.end() < latest.invoke)
-            {
+            let latest = calls.max_by_key(|call| call.invoke).expect("a chunk is not empty");
+            if let Some(lost) = self.unversioned.iter().find(|it| first.end() < it.invoke && it.end() < latest.invoke) {
                 return Err(format!("[{lost}] lies between [{first}] and [{latest}]"));
             }
-            last = last
-                .filter(|last| last.invoke > latest.invoke)
-                .or(Some(latest));
+            last = last.filter(|last| last.invoke > latest.invoke).or(Some(latest));
         }
         Ok(())
     }
 
     /// Checks that the condition of a successful write was true for a version that can directly precede it.
-    fn check_condition(
-        &self,
-        version: Version,
-        call: &Call,
-        seen: &BTreeSet<Version>,
-    ) -> Result<(), String> {
+    fn check_condition(&self, version: Version, call: &Call, seen: &BTreeSet<Version>) -> Result<(), String> {
         let Some(condition) = call.condition().filter(|it| *it != Condition::Any) else {
             return Ok(());
         };
@@ -274,23 +222,16 @@ impl<'c> KeyHistory<'c> {
                 Condition::Is(named) => named == before,
                 _ => {
                     self.may_be(before, present, call)
-                        || self
-                            .unversioned
-                            .iter()
-                            .any(|it| self.may_leave(it, present, call))
+                        || self.unversioned.iter().any(|it| self.may_leave(it, present, call))
                 }
             };
             if is_met {
                 return Ok(());
             }
             let later = self.writes.range(version..).filter_map(|(_, write)| *write);
-            let mut plain = later
-                .chain(self.unversioned.iter().copied())
-                .filter(|it| it.condition().is_none());
+            let mut plain = later.chain(self.unversioned.iter().copied()).filter(|it| it.condition().is_none());
             let may_move = write.is_some_and(|write| {
-                write.condition().is_none()
-                    && !seen.contains(&before)
-                    && plain.any(|it| it.invoke < write.end())
+                write.condition().is_none() && !seen.contains(&before) && plain.any(|it| it.invoke < write.end())
             });
             if !may_move {
                 return Err(format!("[{call}] follows {before}"));
@@ -302,12 +243,7 @@ impl<'c> KeyHistory<'c> {
 
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{}..{} us ",
-            self.invoke.0 / 1_000,
-            self.complete.0 / 1_000
-        )?;
+        write!(f, "{}..{} us ", self.invoke.0 / 1_000, self.complete.0 / 1_000)?;
         match (self.write, self.value()) {
             (None, _) => write!(f, "get k{}", self.key)?,
             (_, Some(value)) => write!(f, "put k{} #{value}", self.key)?,
@@ -340,27 +276,13 @@ mod tests {
 
     fn call(seconds: (u64, u64), write: Option<Change>, result: CallResult) -> Call {
         let [invoke, complete] = [seconds.0, seconds.1].map(|it| Instant(it * 1_000_000_000));
-        Call {
-            key: 0,
-            invoke,
-            complete,
-            write,
-            told: result,
-        }
+        Call { key: 0, invoke, complete, write, told: result }
     }
 
     /// Returns an acknowledged put whose value and version are the same number.
     fn put(seconds: (u64, u64), value: u64, condition: Option<Condition>) -> Call {
-        let change = Change {
-            value: Some(value),
-            condition,
-            ttl: None,
-        };
-        call(
-            seconds,
-            Some(change),
-            CallResult::Wrote(Outcome::Acked(Some(v(value)))),
-        )
+        let change = Change { value: Some(value), condition, ttl: None };
+        call(seconds, Some(change), CallResult::Wrote(Outcome::Acked(Some(v(value)))))
     }
 
     fn get(seconds: (u64, u64), value: u64) -> Call {
@@ -368,24 +290,14 @@ mod tests {
     }
 
     fn is_linearizable(calls: &[Call]) -> bool {
-        check(
-            calls,
-            Tolerance {
-                clocks: Some(Duration::ZERO),
-                forgets: false,
-            },
-        )
-        .is_ok()
+        check(calls, Tolerance { clocks: Some(Duration::ZERO), forgets: false }).is_ok()
     }
 
     #[test]
     fn a_lock_has_one_holder() {
         let (first, second) = (put((0, 9), 1, Some(Absent)), put((0, 9), 2, Some(Absent)));
         assert!(!is_linearizable(&[first, second]));
-        let refused = Call {
-            told: CallResult::Unmet(v(1)),
-            ..second
-        };
+        let refused = Call { told: CallResult::Unmet(v(1)), ..second };
         assert!(is_linearizable(&[first, refused]));
         assert!(!is_linearizable(&[refused]));
         assert!(!is_linearizable(&[first, refused, get((10, 11), 2)]));
@@ -393,35 +305,18 @@ mod tests {
 
     #[test]
     fn a_later_write_wins_and_an_unknown_one_may_apply_late() {
-        assert!(!is_linearizable(&[
-            put((0, 1), 2, None),
-            put((2, 3), 1, None)
-        ]));
-        let unknown = Call {
-            told: CallResult::Wrote(Outcome::Unknown),
-            ..put((0, 1), 2, None)
-        };
+        assert!(!is_linearizable(&[put((0, 1), 2, None), put((2, 3), 1, None)]));
+        let unknown = Call { told: CallResult::Wrote(Outcome::Unknown), ..put((0, 1), 2, None) };
         let late = [unknown, put((2, 3), 1, None), get((4, 5), 2)];
         assert!(is_linearizable(&late));
         assert!(!is_linearizable(&[&late[..], &[get((6, 7), 1)]].concat()));
-        let batch = Call {
-            told: CallResult::Wrote(Outcome::Acked(None)),
-            ..put((2, 3), 2, None)
-        };
-        assert!(!is_linearizable(&[
-            put((0, 1), 1, None),
-            batch,
-            get((4, 5), 1)
-        ]));
+        let batch = Call { told: CallResult::Wrote(Outcome::Acked(None)), ..put((2, 3), 2, None) };
+        assert!(!is_linearizable(&[put((0, 1), 1, None), batch, get((4, 5), 1)]));
     }
 
     #[test]
     fn a_condition_may_miss_a_write_only_if_another_overwrites_it() {
-        let lost = [
-            put((0, 1), 1, None),
-            put((2, 9), 2, None),
-            put((2, 9), 3, Some(Is(v(1)))),
-        ];
+        let lost = [put((0, 1), 1, None), put((2, 9), 2, None), put((2, 9), 3, Some(Is(v(1))))];
         let with = |more: &[Call]| is_linearizable(&[&lost[..], more].concat());
         assert!(!with(&[]));
         assert!(with(&[put((3, 9), 4, None)]));

@@ -8,13 +8,9 @@ pub fn listed(body: &[u8]) -> Result<Vec<(String, String)>, String> {
 }
 
 /// Like [`listed`], for a scan in either direction.
-pub(super) fn listed_in_direction(
-    body: &[u8],
-    direction: Direction,
-) -> Result<Vec<(String, String)>, String> {
+pub(super) fn listed_in_direction(body: &[u8], direction: Direction) -> Result<Vec<(String, String)>, String> {
     let Members(rows) = serde_json::from_slice(body).map_err(|error| error.to_string())?;
-    let order =
-        |pair: &[(String, String)]| direction.order(pair[0].0.as_bytes(), pair[1].0.as_bytes());
+    let order = |pair: &[(String, String)]| direction.order(pair[0].0.as_bytes(), pair[1].0.as_bytes());
     match rows.windows(2).find(|pair| order(pair).is_ge()) {
         None => Ok(rows),
         Some(pair) => Err(format!("{} comes after {}", pair[1].0, pair[0].0)),
@@ -34,10 +30,7 @@ impl<'de> serde::Deserialize<'de> for Members {
                 f.write_str("an object of strings")
             }
 
-            fn visit_map<A: serde::de::MapAccess<'de>>(
-                self,
-                mut map: A,
-            ) -> Result<Members, A::Error> {
+            fn visit_map<A: serde::de::MapAccess<'de>>(self, mut map: A) -> Result<Members, A::Error> {
                 let mut rows = Vec::new();
                 while let Some(row) = map.next_entry()? {
                     rows.push(row);
@@ -61,12 +54,7 @@ mod tests {
         assert_eq!(listed(b"{}\n"), Ok(Vec::new()));
         let in_reverse = |body: &[u8]| listed_in_direction(body, Direction::Reverse).is_ok();
         assert!(in_reverse(br#"{"b":"1","a":"2"}"#) && !in_reverse(br#"{"a":"2","b":"1"}"#));
-        for wrong in [
-            r#"{"b":"1","a":"2"}"#,
-            r#"{"a":"1","a":"1"}"#,
-            "[]",
-            r#"{"a":1}"#,
-        ] {
+        for wrong in [r#"{"b":"1","a":"2"}"#, r#"{"a":"1","a":"1"}"#, "[]", r#"{"a":1}"#] {
             assert!(listed(wrong.as_bytes()).is_err(), "{wrong}");
         }
     }

@@ -36,9 +36,7 @@ impl<W> OrderGraph<W> {
         for edge in &left {
             in_degree[edge.1] += 1;
         }
-        let mut free: Vec<usize> = (0..in_degree.len())
-            .filter(|at| in_degree[*at] == 0)
-            .collect();
+        let mut free: Vec<usize> = (0..in_degree.len()).filter(|at| in_degree[*at] == 0).collect();
         while let Some(at) = free.pop() {
             for &(_, next) in left.range((at, 0)..=(at, usize::MAX)) {
                 in_degree[next] -= 1;

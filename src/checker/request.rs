@@ -8,21 +8,10 @@ pub use crate::compat::checker::ClientRequest;
 /// A client operation. Keys and values are identified by number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
-    Put {
-        key: u16,
-        value: u64,
-    },
-    Delete {
-        key: u16,
-    },
-    Batch {
-        items: Vec<(u16, u64)>,
-    },
-    Get {
-        key: u16,
-        after: Version,
-        how: ReadKind,
-    },
+    Put { key: u16, value: u64 },
+    Delete { key: u16 },
+    Batch { items: Vec<(u16, u64)> },
+    Get { key: u16, after: Version, how: ReadKind },
     Scan(Rows),
 }
 
@@ -86,13 +75,6 @@ mod tests {
     fn the_last_of_equal_keys_in_a_batch_wins() {
         let items = vec![(1, 10), (2, 11), (1, 12)];
         let changes = Operation::Batch { items }.changes();
-        assert_eq!(
-            changes,
-            [
-                (1, Some(10), true),
-                (2, Some(11), false),
-                (1, Some(12), false)
-            ]
-        );
+        assert_eq!(changes, [(1, Some(10), true), (2, Some(11), false), (1, Some(12), false)]);
     }
 }

@@ -18,11 +18,7 @@ use crate::remote::connection::{ClientError, Response};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// An HTTP response.
-    Answer {
-        status: u16,
-        version: Option<Version>,
-        body: Vec<u8>,
-    },
+    Answer { status: u16, version: Option<Version>, body: Vec<u8> },
     /// The request was written to the socket but not answered, so it may have been applied.
     Lost,
     /// No byte of the request was sent.
@@ -34,11 +30,7 @@ pub enum Reply {
 impl From<Result<Response, ClientError>> for Reply {
     fn from(result: Result<Response, ClientError>) -> Reply {
         match result {
-            Ok(response) => Reply::Answer {
-                status: response.status,
-                version: response.version,
-                body: response.body,
-            },
+            Ok(response) => Reply::Answer { status: response.status, version: response.version, body: response.body },
             Err(ClientError { error, .. }) if error.kind() == ErrorKind::InvalidData => {
                 Reply::Nonsense(error.to_string())
             }
@@ -80,19 +72,11 @@ pub(super) fn recorded_ops(
         Reply::Nonsense(text) => Err(text.clone()),
         Reply::Lost if operation.is_write() => Ok(write_ops(operation, Outcome::Unknown)),
         Reply::Lost | Reply::Unasked => Ok(Vec::new()),
-        Reply::Answer {
-            status,
-            version,
-            body,
-        } if operation.is_write() => {
+        Reply::Answer { status, version, body } if operation.is_write() => {
             let outcome = write_outcome(operation.success(), *status, *version, body)?;
             Ok(write_ops(operation, outcome))
         }
-        Reply::Answer {
-            status,
-            version,
-            body,
-        } => read_ops(operation, (*status, *version, body), encoding),
+        Reply::Answer { status, version, body } => read_ops(operation, (*status, *version, body), encoding),
     }
 }
 
@@ -160,26 +144,18 @@ pub fn rows_in(
     }
     // A full page says nothing about keys after its last row.
     let end = last.filter(|_| full).unwrap_or(to);
-    Ok((from.min(end)..=from.max(end))
-        .map(|key| (key, found.get(&key).copied()))
-        .collect())
+    Ok((from.min(end)..=from.max(end)).map(|key| (key, found.get(&key).copied())).collect())
 }
 
 /// Returns the outcome of a write according to its response. `success` is the body of a successful response.
-pub fn write_outcome(
-    success: &str,
-    status: u16,
-    version: Option<Version>,
-    body: &[u8],
-) -> Result<Outcome, String> {
+pub fn write_outcome(success: &str, status: u16, version: Option<Version>, body: &[u8]) -> Result<Outcome, String> {
     let text = String::from_utf8_lossy(body);
     match status {
         200 if text == success => Ok(Outcome::Acked(version)),
         500.. => {
             // If only some items of a batch have failed, this form of the response does not say which.
             let covers_all_items = !text.contains("items failed");
-            let nothing =
-                text.contains("outcome: not_applied") || text.contains("nothing was done");
+            let nothing = text.contains("outcome: not_applied") || text.contains("nothing was done");
             Ok(match covers_all_items && nothing {
                 true => Outcome::NotApplied,
                 false => Outcome::Unknown,
@@ -191,11 +167,7 @@ pub fn write_outcome(
 
 /// Returns the value in the response to a get. `Some(None)` means that the key is absent, and `None` that the read
 /// failed.
-pub fn value_got(
-    status: u16,
-    body: &[u8],
-    value_bytes_max: usize,
-) -> Result<Option<Option<u64>>, String> {
+pub fn value_got(status: u16, body: &[u8], value_bytes_max: usize) -> Result<Option<Option<u64>>, String> {
     match status {
         200 => Ok(Some(Some(value_in(body, value_bytes_max)?))),
         404 if body == b"Not Found\n" => Ok(Some(None)),
@@ -212,11 +184,7 @@ mod tests {
     #[test]
     fn a_scan_also_covers_absent_keys() {
         let rows = |rows_max, body: &[u8]| {
-            let range = Rows {
-                from: 0,
-                to: 3,
-                rows_max,
-            };
+            let range = Rows { from: 0, to: 3, rows_max };
             rows_in(body, range, |key| format!("k{key}"), 0)
         };
         let body = br#"{"k0":"5.","k3":"6."}"#;
@@ -235,14 +203,8 @@ mod tests {
         assert_eq!(outcome(200, "OK"), Ok(Outcome::Acked(None)));
         assert!(outcome(200, "Deleted").is_err());
         assert!(outcome(404, "Not Found\n").is_err());
-        assert_eq!(
-            outcome(503, "overloaded; nothing was done, try again\n"),
-            Ok(Outcome::NotApplied)
-        );
-        assert_eq!(
-            outcome(503, "too few; outcome: not_applied\n"),
-            Ok(Outcome::NotApplied)
-        );
+        assert_eq!(outcome(503, "overloaded; nothing was done, try again\n"), Ok(Outcome::NotApplied));
+        assert_eq!(outcome(503, "too few; outcome: not_applied\n"), Ok(Outcome::NotApplied));
         for text in [
             "late; outcome: unknown\n",
             "1 of 3 items failed (the others are stored): overloaded; nothing was done, try again\n",

@@ -64,19 +64,12 @@ pub struct StartError {
 impl StartError {
     /// Creates an error with exit code 1: the host, the data directory or the settings prevent a start.
     pub fn new(error: impl Into<String>, hint: impl Into<String>) -> StartError {
-        StartError {
-            error: error.into(),
-            hint: hint.into(),
-            exit: 1,
-        }
+        StartError { error: error.into(), hint: hint.into(), exit: 1 }
     }
 
     /// Creates a usage error, with exit code 2.
     pub fn usage(error: impl Into<String>, hint: impl Into<String>) -> StartError {
-        StartError {
-            exit: 2,
-            ..StartError::new(error, hint)
-        }
+        StartError { exit: 2, ..StartError::new(error, hint) }
     }
 }
 
@@ -114,10 +107,7 @@ fn install_panic_hook() {
             .copied()
             .or_else(|| payload.downcast_ref::<String>().map(String::as_str))
             .unwrap_or("no message");
-        let location = panic_info
-            .location()
-            .map(ToString::to_string)
-            .unwrap_or_default();
+        let location = panic_info.location().map(ToString::to_string).unwrap_or_default();
         let text = format!(
             "error: kvstore has a bug and stops: {} ({location})\n\
              hint: please report this line; the node can be restarted, and every acknowledged write is on disk\n",
@@ -133,16 +123,9 @@ fn dispatch() -> Result<ExitCode, StartError> {
     if let Some((command, rest)) = client::command(&argv) {
         return client::run(command, rest);
     }
-    let argv = argv
-        .into_iter()
-        .map(OsString::into_string)
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|bad| {
-            StartError::usage(
-                format!("argument {bad:?} is not valid UTF-8"),
-                "kvstore -help lists all flags",
-            )
-        })?;
+    let argv = argv.into_iter().map(OsString::into_string).collect::<Result<Vec<_>, _>>().map_err(|bad| {
+        StartError::usage(format!("argument {bad:?} is not valid UTF-8"), "kvstore -help lists all flags")
+    })?;
     let out = &mut std::io::stdout();
     match argv.split_first().map(|(word, rest)| (&**word, rest)) {
         Some(("sim", rest)) => {
@@ -207,20 +190,13 @@ fn write_output_bytes(to: &mut dyn Write, bytes: &[u8]) -> Result<bool, StartErr
     match to.write_all(bytes).and_then(|()| to.flush()) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(false),
-        Err(error) => Err(StartError::new(
-            format!("cannot write to standard output: {error}"),
-            "is the disk full?",
-        )),
+        Err(error) => Err(StartError::new(format!("cannot write to standard output: {error}"), "is the disk full?")),
     }
 }
 
 /// Writes informational text to a terminal or pipe, and ignores write errors such as a closed pipe.
 fn print_to(to: &mut dyn Write, text: &str) {
-    if to
-        .write_all(text.as_bytes())
-        .and_then(|()| to.flush())
-        .is_err()
-    {
+    if to.write_all(text.as_bytes()).and_then(|()| to.flush()).is_err() {
         // There is nowhere left to report the failure.
     }
 }

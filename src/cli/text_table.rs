@@ -9,9 +9,7 @@ pub(super) fn align<const N: usize>(rows: &[[String; N]], widths_min: [usize; N]
     });
     let line = |row: &[String; N]| {
         let cells = row.iter().zip(widths);
-        let line: String = cells
-            .map(|(cell, width)| format!("{cell:width$}  "))
-            .collect();
+        let line: String = cells.map(|(cell, width)| format!("{cell:width$}  ")).collect();
         line.trim_end().to_owned()
     };
     rows.iter().map(line).collect()
@@ -23,18 +21,10 @@ mod tests {
 
     #[test]
     fn columns_fit_their_widest_cell_and_their_minimum() {
-        let rows = [
-            ["NODE", "UP", "NOTE"],
-            ["zürich:1", "no", ""],
-            ["b", "yes", "new"],
-        ];
+        let rows = [["NODE", "UP", "NOTE"], ["zürich:1", "no", ""], ["b", "yes", "new"]];
         assert_eq!(
             align(&rows.map(|row| row.map(str::to_owned)), [2, 4, 0]),
-            [
-                "NODE      UP    NOTE",
-                "zürich:1  no",
-                "b         yes   new"
-            ]
+            ["NODE      UP    NOTE", "zürich:1  no", "b         yes   new"]
         );
     }
 }

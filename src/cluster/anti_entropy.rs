@@ -142,10 +142,7 @@ impl AntiEntropy {
             Event::Tick if self.began.is_some() || now < self.due => return Step::Idle,
             Event::Tick if self.jobs.is_empty() => return Step::Plan,
             Event::Tick => {}
-            Event::Planned {
-                jobs,
-                whole: is_complete,
-            } => {
+            Event::Planned { jobs, whole: is_complete } => {
                 self.is_complete = is_complete && !jobs.is_empty();
                 self.jobs = jobs.into();
             }
@@ -155,10 +152,7 @@ impl AntiEntropy {
                 if self.after.is_none() {
                     self.jobs.pop_front();
                 }
-                return self.pause(
-                    now,
-                    (PAUSE_PER_WORK * self.page_duration(now)).min(PAUSE_MAX),
-                );
+                return self.pause(now, (PAUSE_PER_WORK * self.page_duration(now)).min(PAUSE_MAX));
             }
             Event::Failed => {
                 self.failures += 1;
@@ -229,16 +223,11 @@ pub struct LocalRow {
 #[must_use]
 pub fn rows_to_send(local: &[LocalRow], theirs: &mut [KeyVersion]) -> Vec<usize> {
     theirs.sort_unstable();
-    let is_missing =
-        |local: &LocalRow| match theirs.binary_search_by_key(&local.head.key, |their| their.key) {
-            Ok(at) => {
-                theirs[at].version < local.head.version && !bugs::is_active(Bug::OldCopyOverlooked)
-            }
-            Err(_) => !local.over_older_only,
-        };
-    (0..local.len())
-        .filter(|at| is_missing(&local[*at]))
-        .collect()
+    let is_missing = |local: &LocalRow| match theirs.binary_search_by_key(&local.head.key, |their| their.key) {
+        Ok(at) => theirs[at].version < local.head.version && !bugs::is_active(Bug::OldCopyOverlooked),
+        Err(_) => !local.over_older_only,
+    };
+    (0..local.len()).filter(|at| is_missing(&local[*at])).collect()
 }
 
 #[cfg(test)]
@@ -254,13 +243,7 @@ mod tests {
         let mut anti_entropy = AntiEntropy::new(Instant(0), INTERVAL);
         assert_eq!(anti_entropy.on(now, Event::Tick), Step::Plan);
         let (jobs, is_complete) = (vec![job(0, 1)], true);
-        let page = anti_entropy.on(
-            now,
-            Event::Planned {
-                jobs,
-                whole: is_complete,
-            },
-        );
+        let page = anti_entropy.on(now, Event::Planned { jobs, whole: is_complete });
         for _ in 1..BUSY_PER_FAILURE {
             assert!(anti_entropy.retry_when_less_busy(now));
             now = now + BUSY_RETRY_AFTER;
@@ -272,11 +255,7 @@ mod tests {
     }
 
     fn job(at: usize, node: u16) -> Job {
-        Job {
-            at,
-            node: NodeId(node),
-            shard: 0,
-        }
+        Job { at, node: NodeId(node), shard: 0 }
     }
 
     fn seconds(seconds: u64) -> Instant {
@@ -289,10 +268,7 @@ mod tests {
     }
 
     fn planned(jobs: Vec<Job>, is_complete: bool) -> Event {
-        Event::Planned {
-            jobs,
-            whole: is_complete,
-        }
+        Event::Planned { jobs, whole: is_complete }
     }
 
     const END: Event = Event::Done { upto: None };
@@ -318,21 +294,12 @@ mod tests {
         assert_eq!(anti_entropy.on(now, upto(b"k")), Step::Idle);
         let due = now + Duration::from_millis(190);
         assert_eq!(anti_entropy.due(), Some(due));
-        let next = Step::Page {
-            job: job(0, 1),
-            after: Some((*b"k").into()),
-        };
+        let next = Step::Page { job: job(0, 1), after: Some((*b"k").into()) };
         assert_eq!(anti_entropy.on(due, Event::Tick), next);
-        assert_eq!(
-            anti_entropy.on(due + Duration::from_secs(20), END),
-            Step::Idle
-        );
+        assert_eq!(anti_entropy.on(due + Duration::from_secs(20), END), Step::Idle);
         let due = due + Duration::from_secs(20) + PAUSE_MAX;
         assert_eq!(anti_entropy.due(), Some(due));
-        let next = Step::Page {
-            job: job(0, 2),
-            after: None,
-        };
+        let next = Step::Page { job: job(0, 2), after: None };
         assert_eq!(anti_entropy.on(due, Event::Tick), next);
         assert_eq!(anti_entropy.on(due, END), Step::Ended { whole: true });
         assert_eq!(anti_entropy.due(), Some(due + INTERVAL));
@@ -350,10 +317,7 @@ mod tests {
             let mut anti_entropy = AntiEntropy::new(Instant(0), INTERVAL);
             assert_eq!(anti_entropy.on(seconds(60), Event::Tick), Step::Plan);
             anti_entropy.on(seconds(60), planned(vec![job(0, 1)], is_complete));
-            assert_eq!(
-                anti_entropy.on(seconds(60), END),
-                Step::Ended { whole: is_complete }
-            );
+            assert_eq!(anti_entropy.on(seconds(60), END), Step::Ended { whole: is_complete });
         }
     }
 
@@ -365,10 +329,7 @@ mod tests {
         for _ in 0..FAILURES_MAX {
             let page = anti_entropy.on(now, Event::Tick);
             let after = Some((*b"k").into());
-            let same = Step::Page {
-                job: job(0, 1),
-                after,
-            };
+            let same = Step::Page { job: job(0, 1), after };
             assert_eq!(page, same);
             assert_eq!(anti_entropy.on(now, Event::Failed), Step::Idle);
             assert_eq!(anti_entropy.on(now, Event::Tick), Step::Idle, "it pauses");
@@ -390,41 +351,22 @@ mod tests {
         let mut anti_entropy = started(vec![job(0, 1), job(1, 1)]);
         anti_entropy.on(seconds(60), upto(b"k"));
         anti_entropy.on(seconds(60), Event::Tick);
-        let damaged = |upto: &[u8]| Event::Unreadable {
-            upto: Some(upto.into()),
-        };
+        let damaged = |upto: &[u8]| Event::Unreadable { upto: Some(upto.into()) };
         assert_eq!(anti_entropy.on(seconds(60), damaged(b"m")), Step::Idle);
-        let next = Step::Page {
-            job: job(0, 1),
-            after: Some((*b"m").into()),
-        };
+        let next = Step::Page { job: job(0, 1), after: Some((*b"m").into()) };
         assert_eq!(anti_entropy.on(seconds(70), Event::Tick), next);
         // A pass ends even if no progress is reported.
         assert_eq!(anti_entropy.on(seconds(70), damaged(b"m")), Step::Idle);
-        let next = Step::Page {
-            job: job(1, 1),
-            after: None,
-        };
+        let next = Step::Page { job: job(1, 1), after: None };
         assert_eq!(anti_entropy.on(seconds(80), Event::Tick), next);
-        assert_eq!(
-            anti_entropy.on(seconds(80), END),
-            Step::Ended { whole: false }
-        );
+        assert_eq!(anti_entropy.on(seconds(80), END), Step::Ended { whole: false });
     }
 
     #[test]
     fn missing_and_older_rows_are_sent() {
-        let head = |key: u64, hlc: u64| KeyVersion {
-            key,
-            version: Version { hlc, origin: 0 },
-        };
+        let head = |key: u64, hlc: u64| KeyVersion { key, version: Version { hlc, origin: 0 } };
         let local = [head(9, 5), head(1, 5), head(5, 5), head(3, 5)];
-        let local = |over_older_only| {
-            local.map(|head| LocalRow {
-                head,
-                over_older_only,
-            })
-        };
+        let local = |over_older_only| local.map(|head| LocalRow { head, over_older_only });
         let mut theirs = [head(5, 4), head(7, 1), head(3, 6), head(9, 5)];
         assert_eq!(rows_to_send(&local(false), &mut theirs), [1, 2]);
         assert_eq!(rows_to_send(&local(false), &mut []), [0, 1, 2, 3]);

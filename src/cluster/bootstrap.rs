@@ -66,11 +66,7 @@ impl Bootstrap {
     pub fn new(members: usize, me: NodeId) -> Bootstrap {
         let mut pending = vec![PendingRows::Unheard; members];
         pending[me.index()] = PendingRows::Clear;
-        Bootstrap {
-            incomplete: None,
-            pending,
-            fresh: true,
-        }
+        Bootstrap { incomplete: None, pending, fresh: true }
     }
 
     /// Records that this data directory has been a member's before, and received its rows then.
@@ -86,8 +82,7 @@ impl Bootstrap {
 
     /// Stops waiting for a member that has left, or that has joined without any rows for this replica.
     pub fn release(&mut self, node: NodeId) {
-        self.pending
-            .resize(self.pending.len().max(node.index() + 1), PendingRows::Clear);
+        self.pending.resize(self.pending.len().max(node.index() + 1), PendingRows::Clear);
         self.on_report(node, false);
     }
 
@@ -98,13 +93,8 @@ impl Bootstrap {
 
     /// Marks the given slices as incomplete until no member has rows pending. Does nothing if that is the case already.
     pub fn mark_incomplete(&mut self, slices: &Slices) {
-        if !slices.is_empty()
-            && !self.is_nothing_pending()
-            && !bugs::is_active(Bug::ReadsWhileBootstrapping)
-        {
-            let incomplete = self
-                .incomplete
-                .get_or_insert_with(|| Box::new(Slices::NONE));
+        if !slices.is_empty() && !self.is_nothing_pending() && !bugs::is_active(Bug::ReadsWhileBootstrapping) {
+            let incomplete = self.incomplete.get_or_insert_with(|| Box::new(Slices::NONE));
             incomplete.union(slices);
         }
     }
@@ -133,10 +123,7 @@ impl Bootstrap {
     /// Handles a member's report that it has accepted this data directory in place of another. Returns true if the
     /// state has changed.
     pub fn on_replaced(&mut self) -> bool {
-        if !self.fresh
-            || self.is_nothing_pending()
-            || self.incomplete.as_deref() == Some(&Slices::ALL)
-        {
+        if !self.fresh || self.is_nothing_pending() || self.incomplete.as_deref() == Some(&Slices::ALL) {
             return false;
         }
         self.mark_incomplete(&Slices::ALL);
@@ -144,9 +131,7 @@ impl Bootstrap {
     }
 
     fn is_nothing_pending(&self) -> bool {
-        self.pending
-            .iter()
-            .all(|pending_rows| *pending_rows == PendingRows::Clear)
+        self.pending.iter().all(|pending_rows| *pending_rows == PendingRows::Clear)
     }
 
     /// Returns whether this member must still send rows.
@@ -164,9 +149,7 @@ impl Bootstrap {
     /// True if the local replica of the slice is incomplete.
     #[must_use]
     pub fn is_incomplete(&self, slice: Slice) -> bool {
-        self.incomplete
-            .as_ref()
-            .is_some_and(|of| of.contains(slice))
+        self.incomplete.as_ref().is_some_and(|of| of.contains(slice))
     }
 
     /// Returns the incomplete slices, or `None` if there are none.
@@ -191,16 +174,10 @@ mod tests {
     #[test]
     fn a_new_disk_is_complete_when_no_member_has_rows_pending() {
         let mut replica = Bootstrap::new(3, B);
-        assert_eq!(
-            (replica.pending_rows(A), replica.pending_rows(B)),
-            (PendingRows::Unheard, PendingRows::Clear)
-        );
+        assert_eq!((replica.pending_rows(A), replica.pending_rows(B)), (PendingRows::Unheard, PendingRows::Clear));
         assert!(replica.on_report(A, true) && replica.is_incomplete(slice(7)));
         assert!(!replica.on_report(A, true), "nothing new");
-        assert!(
-            replica.on_report(A, false) && replica.is_incomplete(slice(7)),
-            "C may have more"
-        );
+        assert!(replica.on_report(A, false) && replica.is_incomplete(slice(7)), "C may have more");
         assert!(replica.on_report(C, true) && replica.is_incomplete(slice(7)));
         // Rows that A has pending from now on are lost hints, so only C is waited for.
         assert!(!replica.on_report(A, true));
@@ -213,10 +190,7 @@ mod tests {
     fn a_replacement_disk_waits_for_all_members() {
         let mut replica = Bootstrap::new(3, B);
         assert!(replica.on_replaced() && !replica.on_replaced());
-        assert!(
-            replica.on_report(A, false) && replica.is_incomplete(slice(7)),
-            "C may have more"
-        );
+        assert!(replica.on_report(A, false) && replica.is_incomplete(slice(7)), "C may have more");
         assert!(replica.on_report(C, false) && replica.incomplete_slices().is_none());
         assert!(!replica.on_replaced() && replica.incomplete_slices().is_none());
         // After a restart, A repeats the report. A directory that has been a member's ignores it.
@@ -238,11 +212,7 @@ mod tests {
     #[test]
     fn nodes_of_a_new_cluster_are_complete() {
         let mut replica = Bootstrap::new(3, A);
-        assert!(
-            replica.on_report(B, false)
-                && replica.on_report(C, false)
-                && replica.incomplete_slices().is_none()
-        );
+        assert!(replica.on_report(B, false) && replica.on_report(C, false) && replica.incomplete_slices().is_none());
     }
 
     #[test]
@@ -256,10 +226,6 @@ mod tests {
         replica.restore(C, PendingRows::Owing);
         replica.mark_incomplete(&gained);
         assert!(replica.is_incomplete(slice(9)) && !replica.is_incomplete(slice(8)));
-        assert!(
-            !replica.on_report(A, false)
-                && replica.on_report(C, false)
-                && replica.incomplete_slices().is_none()
-        );
+        assert!(!replica.on_report(A, false) && replica.on_report(C, false) && replica.incomplete_slices().is_none());
     }
 }

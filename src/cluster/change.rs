@@ -57,8 +57,7 @@ pub enum Setting {
 pub(crate) const EARLIER_VERSION: &str = "it runs an earlier version";
 
 /// The [`ReportFailure::why`] of a node that has replied, but runs a release that cannot place replicas by zone.
-pub(crate) const NO_ZONE_REPLICAS: &str =
-    "its version is too old for replicas per zone; upgrade it";
+pub(crate) const NO_ZONE_REPLICAS: &str = "its version is too old for replicas per zone; upgrade it";
 
 /// The reason why a node has not sent a report.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -121,52 +120,28 @@ impl ChangeRequest {
     pub fn normalized(mut self) -> Result<ChangeRequest, ChangeError> {
         let normalize = |name: &String| {
             let (host, port) = name.rsplit_once(':').unwrap_or_default();
-            let is_plain = host
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte));
-            match is_plain
-                && (1..=253).contains(&host.len())
-                && port.parse::<u16>().is_ok_and(|port| port > 0)
-            {
+            let is_plain = host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte));
+            match is_plain && (1..=253).contains(&host.len()) && port.parse::<u16>().is_ok_and(|port| port > 0) {
                 true => Ok(ring_name(name)),
-                false => Err(ChangeError::Bad(format!(
-                    "{name:.80?} is no member's name: write host:port"
-                ))),
+                false => Err(ChangeError::Bad(format!("{name:.80?} is no member's name: write host:port"))),
             }
         };
-        for name in self
-            .add
-            .iter_mut()
-            .chain(&mut self.remove)
-            .chain(&mut self.lost)
-        {
+        for name in self.add.iter_mut().chain(&mut self.remove).chain(&mut self.lost) {
             *name = normalize(name)?;
         }
-        let pairs = self
-            .replace
-            .iter()
-            .map(|(old, new)| Ok((normalize(old)?, normalize(new)?)));
+        let pairs = self.replace.iter().map(|(old, new)| Ok((normalize(old)?, normalize(new)?)));
         self.replace = pairs.collect::<Result<_, _>>()?;
         let mut names: Vec<&String> = self.joining_nodes().chain(&self.remove).collect();
-        names.extend(
-            self.replace
-                .iter()
-                .filter(|(old, new)| old != new)
-                .map(|(old, _)| old),
-        );
+        names.extend(self.replace.iter().filter(|(old, new)| old != new).map(|(old, _)| old));
         names.sort_unstable();
         if let Some(pair) = names.windows(2).find(|pair| pair[0] == pair[1]) {
             return Err(ChangeError::Bad(format!("{} is named twice", pair[0])));
         }
         if names.is_empty() && self.set.is_empty() {
-            return Err(ChangeError::Bad(
-                "nothing to do: give add, remove, replace or set".to_owned(),
-            ));
+            return Err(ChangeError::Bad("nothing to do: give add, remove, replace or set".to_owned()));
         }
         if let Some(name) = self.lost.iter().find(|name| !self.drops(name)) {
-            return Err(ChangeError::Bad(format!(
-                "{name} is marked as lost, but is neither removed nor replaced"
-            )));
+            return Err(ChangeError::Bad(format!("{name} is marked as lost, but is neither removed nor replaced")));
         }
         let replacements = self.replace.iter().filter(|(old, new)| old == new);
         self.lost.extend(replacements.map(|(old, _)| old.clone()));
@@ -183,25 +158,14 @@ impl ChangeRequest {
     /// Describes the request in the syntax of the command line.
     #[must_use]
     pub fn description(&self) -> String {
-        let all = |verb: &str, names: &[String]| {
-            (!names.is_empty()).then(|| format!("{verb} {}", names.join(" ")))
-        };
+        let all = |verb: &str, names: &[String]| (!names.is_empty()).then(|| format!("{verb} {}", names.join(" ")));
         let replaced = self.replace.iter().map(|(old, new)| match old == new {
             true => format!("replace {old}"),
             false => format!("replace {old} {new}"),
         });
-        let set = self
-            .set
-            .iter()
-            .map(|(name, value)| format!("set {name}={}", value.text()));
-        let parts = all("add", &self.add)
-            .into_iter()
-            .chain(all("remove", &self.remove));
-        parts
-            .chain(replaced)
-            .chain(set)
-            .collect::<Vec<_>>()
-            .join(", ")
+        let set = self.set.iter().map(|(name, value)| format!("set {name}={}", value.text()));
+        let parts = all("add", &self.add).into_iter().chain(all("remove", &self.remove));
+        parts.chain(replaced).chain(set).collect::<Vec<_>>().join(", ")
     }
 }
 
@@ -216,51 +180,29 @@ impl Setting {
 
 /// Plans the change from the epoch `current`, or says why it cannot begin. `request` must have been normalized by
 /// [`ChangeRequest::normalized`].
-pub fn plan(
-    current: &Epoch,
-    request: &ChangeRequest,
-    reports: &Reports,
-) -> Result<Plan, ChangeError> {
+pub fn plan(current: &Epoch, request: &ChangeRequest, reports: &Reports) -> Result<Plan, ChangeError> {
     if current.next.is_some() {
-        return refused(format!(
-            "epoch {} is moving: {}; wait for it or cancel it",
-            current.number, current.what
-        ));
+        return refused(format!("epoch {} is moving: {}; wait for it or cancel it", current.number, current.what));
     }
-    let planner = Planner {
-        current,
-        request,
-        reports,
-    };
+    let planner = Planner { current, request, reports };
     let mut epoch = planner.joint_epoch()?;
     let (placement, names) = Placement::of(&epoch).map_err(ChangeError::Refused)?;
     planner.check_members(&epoch)?;
     planner.check_joining_nodes()?;
     let transfers = planner.transfers(&placement, &names)?;
     planner.check_receivers(&placement, &names, &transfers)?;
-    for config in current
-        .voters()
-        .filter(|config| planner.member(&config.name).is_some())
-    {
+    for config in current.voters().filter(|config| planner.member(&config.name).is_some()) {
         epoch.record_persisted_epoch(&config.name);
     }
-    let regains = |it: &Transfer| {
-        planner
-            .member(&it.to)
-            .is_some_and(|report| report.data_bytes > 0)
-    };
-    let may_have_leftovers = current.number == 0
-        && current.list.seats.len() > usize::from(current.list.replication_factor());
+    let regains = |it: &Transfer| planner.member(&it.to).is_some_and(|report| report.data_bytes > 0);
+    let may_have_leftovers =
+        current.number == 0 && current.list.seats.len() > usize::from(current.list.replication_factor());
     let prelude = (may_have_leftovers && transfers.iter().any(regains)).then(|| Epoch {
         number: 1,
         what: "clean up".to_owned(),
         ..current.clone()
     });
-    Ok(Plan {
-        epoch,
-        transfers,
-        prelude,
-    })
+    Ok(Plan { epoch, transfers, prelude })
 }
 
 fn refused<T>(why: String) -> Result<T, ChangeError> {
@@ -294,28 +236,20 @@ impl Planner<'_> {
 
     /// Returns the report of a member, if it comes from that member's own data directory and from the current epoch.
     fn member(&self, name: &str) -> Option<&Report> {
-        self.report(name)
-            .filter(|report| report.is_from_member(self.current, name))
+        self.report(name).filter(|report| report.is_from_member(self.current, name))
     }
 
     /// Checks that the nodes that leave are members, and that the nodes that join are not.
     fn check_names(&self) -> Result<(), ChangeError> {
         let (current, request) = (self.current, self.request);
-        if let Some(name) = request
-            .remove
-            .iter()
-            .chain(request.replace.keys())
-            .find(|name| current.member(name).is_none())
+        if let Some(name) =
+            request.remove.iter().chain(request.replace.keys()).find(|name| current.member(name).is_none())
         {
             return refused(format!("{name} is no member"));
         }
-        if let Some(name) = request
-            .joining_nodes()
-            .find(|name| current.member(name).is_some() && !request.drops(name))
+        if let Some(name) = request.joining_nodes().find(|name| current.member(name).is_some() && !request.drops(name))
         {
-            return refused(format!(
-                "{name} is a member; if it has a new disk: kvstore cluster replace {name}"
-            ));
+            return refused(format!("{name} is a member; if it has a new disk: kvstore cluster replace {name}"));
         }
         Ok(())
     }
@@ -326,45 +260,23 @@ impl Planner<'_> {
         let (current, request) = (self.current, self.request);
         let (mut next, mut last_number) = (current.list.clone(), current.last_number);
         next.seats.retain(|config| !request.drops(&config.name));
-        let replacements = request
-            .replace
-            .iter()
-            .map(|(old, new)| (new, current.member(old)));
+        let replacements = request.replace.iter().map(|(old, new)| (new, current.member(old)));
         for (name, before) in replacements.chain(request.add.iter().map(|name| (name, None))) {
             let taken = || current.list.seats.iter().chain(&next.seats);
             let mut candidates = (1..=u8::MAX).map(|step| last_number.wrapping_add(step));
-            let Some(number) =
-                candidates.find(|number| taken().all(|config| config.number != *number))
-            else {
+            let Some(number) = candidates.find(|number| taken().all(|config| config.number != *number)) else {
                 return refused("there are 256 members already: remove some first".to_owned());
             };
             last_number = number;
-            let (node, zone) = self
-                .report(name)
-                .map(|it| (it.node.clone(), it.zone.clone()))
-                .unwrap_or_default();
+            let (node, zone) = self.report(name).map(|it| (it.node.clone(), it.zone.clone())).unwrap_or_default();
             let since = current.number + 1;
             let (zone, token_name) = match before {
                 Some(before) => (before.zone.clone(), before.token_name().to_owned()),
-                None if taken().any(|config| config.token_name() == name) => {
-                    (zone, format!("{name}#{since}"))
-                }
+                None if taken().any(|config| config.token_name() == name) => (zone, format!("{name}#{since}")),
                 None => (zone, name.clone()),
             };
-            let number = if bugs::is_active(Bug::NumberReused) {
-                0
-            } else {
-                number
-            };
-            next.seats.push(MemberConfig {
-                name: name.clone(),
-                zone,
-                place: token_name,
-                number,
-                node,
-                since,
-                had: 0,
-            });
+            let number = if bugs::is_active(Bug::NumberReused) { 0 } else { number };
+            next.seats.push(MemberConfig { name: name.clone(), zone, place: token_name, number, node, since, had: 0 });
         }
         next.seats.sort_by(|a, b| a.name.cmp(&b.name));
         if current.has_zone_replicas() || request.sets_zone_replicas() {
@@ -389,26 +301,12 @@ impl Planner<'_> {
     /// is bootstrapping (unless the request names lost members), and a smaller N still satisfies the W and R of every
     /// member that stays.
     fn check_members(&self, epoch: &Epoch) -> Result<(), ChangeError> {
-        if let Some(name) = self
-            .request
-            .lost
-            .iter()
-            .find(|name| self.member(name).is_some())
-        {
-            return refused(format!(
-                "{name} answers with the data directory that it had, so it is not lost"
-            ));
+        if let Some(name) = self.request.lost.iter().find(|name| self.member(name).is_some()) {
+            return refused(format!("{name} answers with the data directory that it had, so it is not lost"));
         }
-        let replies = epoch
-            .voters()
-            .filter(|config| self.member(&config.name).is_some())
-            .count();
+        let replies = epoch.voters().filter(|config| self.member(&config.name).is_some()).count();
         for config in epoch.voters() {
-            if let Some(Err(ReportFailure {
-                why,
-                may_be_old: true,
-            })) = self.reports.get(&config.name)
-            {
+            if let Some(Err(ReportFailure { why, may_be_old: true })) = self.reports.get(&config.name) {
                 return refused(unsupported_member(&config.name, why));
             }
         }
@@ -417,10 +315,7 @@ impl Planner<'_> {
         if replies < needed {
             return Err(no_majority(replies, all, needed));
         }
-        let replication_factor = epoch
-            .next
-            .as_ref()
-            .map_or(0, Configuration::replication_factor);
+        let replication_factor = epoch.next.as_ref().map_or(0, Configuration::replication_factor);
         for config in epoch.members() {
             let (name, Some(report)) = (&config.name, self.report(&config.name)) else {
                 continue;
@@ -431,18 +326,12 @@ impl Planner<'_> {
                      remove that member with -lost, which gives up the writes that only it has"
                 )));
             }
-            let stays = epoch
-                .next
-                .as_ref()
-                .is_some_and(|next| next.member(name).is_some());
+            let stays = epoch.next.as_ref().is_some_and(|next| next.member(name).is_some());
             let (verb, largest_quorum) = match report.quorums {
                 (w, r) if w >= r => ("writes with W", w),
                 (_, r) => ("reads with R", r),
             };
-            if stays
-                && largest_quorum > replication_factor
-                && replication_factor < epoch.list.replication_factor()
-            {
+            if stays && largest_quorum > replication_factor && replication_factor < epoch.list.replication_factor() {
                 return refused(format!(
                     "{name} {verb}={largest_quorum}, N={replication_factor} could never satisfy it"
                 ));
@@ -462,23 +351,12 @@ impl Planner<'_> {
                 None => return refused(format!("{name} was not asked")),
             };
             if !report.is_free {
-                return refused(format!(
-                    "{name} serves in another cluster: start it with -join and an empty -dir"
-                ));
+                return refused(format!("{name} serves in another cluster: start it with -join and an empty -dir"));
             }
-            let is_forced = self.request.force
-                && self.current.member(name).is_some()
-                && report.era == self.current.era;
-            if report.data_bytes > 0 && !is_forced
-                || self
-                    .current
-                    .members()
-                    .any(|config| config.node == report.node)
-            {
+            let is_forced = self.request.force && self.current.member(name).is_some() && report.era == self.current.era;
+            if report.data_bytes > 0 && !is_forced || self.current.members().any(|config| config.node == report.node) {
                 let bytes = show_bytes(report.data_bytes);
-                return refused(format!(
-                    "{name} has {bytes} of its own: start it with an empty -dir"
-                ));
+                return refused(format!("{name} has {bytes} of its own: start it with an empty -dir"));
             }
         }
         Ok(())
@@ -486,18 +364,8 @@ impl Planner<'_> {
 
     /// Lists the transfers with their estimated sizes. Fails if a sender is down or, without `force`, if a slice has
     /// lost all its replicas.
-    fn transfers(
-        &self,
-        placement: &Placement,
-        names: &[&str],
-    ) -> Result<Vec<Transfer>, ChangeError> {
-        let is_gone = |slice: &Slice| {
-            placement
-                .ring
-                .replicas(*slice)
-                .iter()
-                .all(|node| placement.lost.contains(node))
-        };
+    fn transfers(&self, placement: &Placement, names: &[&str]) -> Result<Vec<Transfer>, ChangeError> {
+        let is_gone = |slice: &Slice| placement.ring.replicas(*slice).iter().all(|node| placement.lost.contains(node));
         let gone = Slice::all().filter(is_gone).count();
         if gone > 0 && !self.request.force {
             return refused(format!(
@@ -529,15 +397,10 @@ impl Planner<'_> {
         transfers: &[Transfer],
     ) -> Result<(), ChangeError> {
         for (node, name) in (0..).map(NodeId).zip(names) {
-            let gained: Slices = Slice::all()
-                .filter(|slice| placement.is_replica_in_each(*slice, node) == [false, true])
-                .collect();
+            let gained: Slices =
+                Slice::all().filter(|slice| placement.is_replica_in_each(*slice, node) == [false, true]).collect();
             let is_new = self.request.joining_nodes().any(|new| new == name);
-            let report = if is_new {
-                self.report(name)
-            } else {
-                self.member(name)
-            };
+            let report = if is_new { self.report(name) } else { self.member(name) };
             let incoming = transfers.iter().filter(|it| it.to == *name);
             let Some(report) = report else {
                 if incoming.count() > 0 || !gained.is_empty() {
@@ -552,18 +415,11 @@ impl Planner<'_> {
             }
             // A slice that several members send is stored only once, so the estimate is the average size of a slice
             // times the number of slices gained.
-            let (slices, bytes) = incoming.fold((0, 0), |sum, it| {
-                (sum.0 + it.slices as u64, sum.1 + it.bytes)
-            });
+            let (slices, bytes) = incoming.fold((0, 0), |sum, it| (sum.0 + it.slices as u64, sum.1 + it.bytes));
             let bytes = bytes / slices.max(1) * gained.len() as u64;
-            if let Some(free) = report
-                .free_bytes
-                .filter(|free| *free < bytes && !self.request.force)
-            {
+            if let Some(free) = report.free_bytes.filter(|free| *free < bytes && !self.request.force) {
                 let (free, bytes) = (show_bytes(free), show_bytes(bytes));
-                return refused(format!(
-                    "{name} has {free} free and would get {bytes}; use -force to proceed anyway"
-                ));
+                return refused(format!("{name} has {free} free and would get {bytes}; use -force to proceed anyway"));
             }
         }
         Ok(())
@@ -574,9 +430,7 @@ impl Report {
     /// True if this report comes from the data directory of the named member, and that member is in `epoch`.
     #[must_use]
     pub fn is_from_member(&self, epoch: &Epoch, name: &str) -> bool {
-        let is_listed = epoch
-            .member(name)
-            .is_some_and(|config| config.matches_directory(&self.node));
+        let is_listed = epoch.member(name).is_some_and(|config| config.matches_directory(&self.node));
         is_listed && self.is_member && (self.era, self.number) == (epoch.era, epoch.number)
     }
 }

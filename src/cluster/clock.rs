@@ -148,17 +148,12 @@ impl SkewDetector {
     pub fn record_pong(&mut self, node: NodeId, sent: Instant, now: Instant, wall_ms: u64) {
         let uncertainty = now.since(sent) / 2;
         let slot = &mut self.samples[node.index()];
-        let is_more_precise = |old: &Sample| {
-            old.uncertainty < uncertainty && now.since(old.at) < PRECISE_SAMPLE_PREFERENCE
-        };
+        let is_more_precise =
+            |old: &Sample| old.uncertainty < uncertainty && now.since(old.at) < PRECISE_SAMPLE_PREFERENCE;
         if slot.as_ref().is_some_and(is_more_precise) {
             return;
         }
-        *slot = Some(Sample {
-            lead_ms: lead_ms(sent + uncertainty, wall_ms),
-            uncertainty,
-            at: now,
-        });
+        *slot = Some(Sample { lead_ms: lead_ms(sent + uncertainty, wall_ms), uncertainty, at: now });
     }
 
     /// True if there is a recent sample of this member's clock.
@@ -199,16 +194,12 @@ impl SkewDetector {
             }
         }
         let limit = CLOCK_SKEW_MAX.as_millis() as u64;
-        let close = offsets
-            .iter()
-            .filter(|offset| offset.unsigned_abs() <= limit);
+        let close = offsets.iter().filter(|offset| offset.unsigned_abs() <= limit);
         self.confirmed = 2 * close.count() > self.members;
         let median_ms = median(&mut offsets, self.refuses_writes);
         // After a cut, samples expire one by one, so a minority with wrong clocks can outnumber those that are left.
-        let resumes_by_minority = self.refuses_writes
-            && !self.confirmed
-            && offsets.len() < self.members
-            && median_ms.unsigned_abs() <= limit;
+        let resumes_by_minority =
+            self.refuses_writes && !self.confirmed && offsets.len() < self.members && median_ms.unsigned_abs() <= limit;
         let knows_cluster = 2 * offsets.len() > self.members && !resumes_by_minority;
         if knows_cluster || !self.refuses_writes {
             self.follows_zone = !knows_cluster;
@@ -238,9 +229,7 @@ impl SkewDetector {
     /// Returns the median offset of the clocks in this node's zone, given those of the peers. Returns `None` unless
     /// more than half of the zone's clocks, and at least two, are known and have not been found skewed.
     fn zone_offset_ms(&self, peers: &[(NodeId, i64)]) -> Option<i64> {
-        let trusted = peers
-            .iter()
-            .filter(|(node, _)| !self.skewed_in_zone.contains(node));
+        let trusted = peers.iter().filter(|(node, _)| !self.skewed_in_zone.contains(node));
         let mut offsets: Vec<i64> = trusted.map(|(_, offset)| *offset).chain([0]).collect();
         let is_known = offsets.len() > 1 && 2 * offsets.len() > self.zone.len() + 1;
         is_known.then(|| median(&mut offsets, self.refuses_writes))
@@ -282,9 +271,7 @@ fn lead_ms(at: Instant, wall_ms: u64) -> i64 {
 
 /// Returns the part of an offset that is certain: the offset moved towards zero by the uncertainty.
 fn certain_offset(offset_ms: i64, uncertainty: Duration) -> i64 {
-    let certain = offset_ms
-        .unsigned_abs()
-        .saturating_sub(uncertainty.as_millis() as u64);
+    let certain = offset_ms.unsigned_abs().saturating_sub(uncertainty.as_millis() as u64);
     offset_ms.signum() * certain as i64
 }
 
@@ -370,11 +357,7 @@ mod tests {
         assert_eq!(check(&mut clocks, 2000, 201), []);
         // No new pong has arrived, but the step of the local clock is detected.
         assert_eq!(check(&mut clocks, 2500, 1001), [SkewEvent::Fenced(-1000)]);
-        assert_eq!(
-            check(&mut clocks, 3000, 450),
-            [],
-            "not far enough from the limit"
-        );
+        assert_eq!(check(&mut clocks, 3000, 450), [], "not far enough from the limit");
         assert_eq!(check(&mut clocks, 3500, 301), [SkewEvent::Freed]);
         let resolved = [1, 2].map(|node| SkewEvent::Together(NodeId(node)));
         assert_eq!(check(&mut clocks, 4000, 0), resolved);

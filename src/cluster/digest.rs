@@ -15,10 +15,7 @@ pub struct Digest {
 
 impl Digest {
     /// The digest of a key for which a replica has no row.
-    pub const ABSENT: Digest = Digest {
-        version: Version::ZERO,
-        sum: 0,
-    };
+    pub const ABSENT: Digest = Digest { version: Version::ZERO, sum: 0 };
 
     /// Returns the digest that a replica with this row would reply with.
     #[must_use]
@@ -26,10 +23,7 @@ impl Digest {
         let Some(entry) = entry else {
             return Digest::ABSENT;
         };
-        Digest {
-            version: entry.version,
-            sum: protocol::sum(entry),
-        }
+        Digest { version: entry.version, sum: protocol::sum(entry) }
     }
 }
 

@@ -97,20 +97,10 @@ impl Configuration {
     /// Returns the topology of this configuration, or an error if no ring can be built from it.
     pub fn topology(&self) -> Result<Topology, String> {
         let member = |config: &MemberConfig| {
-            (
-                Member {
-                    name: config.name.clone(),
-                    zone: config.zone.clone(),
-                },
-                config.token_name().to_owned(),
-            )
+            (Member { name: config.name.clone(), zone: config.zone.clone() }, config.token_name().to_owned())
         };
-        Topology::with_token_names(
-            self.seats.iter().map(member).collect(),
-            usize::from(self.n),
-            self.virtual_nodes,
-        )?
-        .with_zone_replicas(self.zone_replicas()?)
+        Topology::with_token_names(self.seats.iter().map(member).collect(), usize::from(self.n), self.virtual_nodes)?
+            .with_zone_replicas(self.zone_replicas()?)
     }
 
     /// True if the replicas of each zone were chosen.
@@ -164,37 +154,21 @@ impl Epoch {
     /// Builds epoch 0. `n` is the configured replication factor. `node` returns the identity of a member's data
     /// directory, if this node has met the member.
     #[must_use]
-    pub fn first(
-        cluster_id: u64,
-        topology: &Topology,
-        n: u16,
-        node: impl Fn(&str) -> Option<u128>,
-    ) -> Epoch {
-        let configs = topology
-            .members()
-            .iter()
-            .zip(0..=u8::MAX)
-            .map(|(member, number)| MemberConfig {
-                name: member.name.clone(),
-                zone: member.zone.clone(),
-                place: member.name.clone(),
-                number,
-                node: node(&member.name).map(format_node_id).unwrap_or_default(),
-                since: 0,
-                had: 0,
-            });
+    pub fn first(cluster_id: u64, topology: &Topology, n: u16, node: impl Fn(&str) -> Option<u128>) -> Epoch {
+        let configs = topology.members().iter().zip(0..=u8::MAX).map(|(member, number)| MemberConfig {
+            name: member.name.clone(),
+            zone: member.zone.clone(),
+            place: member.name.clone(),
+            number,
+            node: node(&member.name).map(format_node_id).unwrap_or_default(),
+            since: 0,
+            had: 0,
+        });
         let configs: Vec<MemberConfig> = configs.collect();
         let replication_factor = topology.replication_factor() as u16;
-        let n = if topology.replication_factor() < configs.len() {
-            replication_factor
-        } else {
-            n.max(replication_factor)
-        };
-        let mut list = Configuration {
-            seats: configs,
-            n,
-            virtual_nodes: topology.virtual_nodes(),
-        };
+        let n =
+            if topology.replication_factor() < configs.len() { replication_factor } else { n.max(replication_factor) };
+        let mut list = Configuration { seats: configs, n, virtual_nodes: topology.virtual_nodes() };
         list.set_zone_replicas(topology.zone_replicas());
         Epoch {
             era: cluster_id,
@@ -215,18 +189,12 @@ impl Epoch {
 
     /// Returns the acceptors that decide the next epoch: the members of `list` that are not lost.
     pub fn voters(&self) -> impl Iterator<Item = &MemberConfig> {
-        self.list
-            .seats
-            .iter()
-            .filter(|config| !self.lost.contains(&config.name))
+        self.list.seats.iter().filter(|config| !self.lost.contains(&config.name))
     }
 
     /// Returns the members that join in this joint epoch. A joining member may have the name of a lost one.
     pub fn joining_members(&self) -> impl Iterator<Item = &MemberConfig> {
-        self.next
-            .iter()
-            .flat_map(|next| &next.seats)
-            .filter(|config| config.since == self.number)
+        self.next.iter().flat_map(|next| &next.seats).filter(|config| config.since == self.number)
     }
 
     /// Returns the voters and the joining members, each once. Lost members are not included.
@@ -244,8 +212,7 @@ impl Epoch {
     /// certainly gone, and can never vote again.
     #[must_use]
     pub fn has_in_place_replacement(&self) -> bool {
-        self.joining_members()
-            .any(|config| self.lost.contains(&config.name))
+        self.joining_members().any(|config| self.lost.contains(&config.name))
     }
 
     /// Returns the stable epoch that ends this joint epoch. It has the new configuration if streaming is complete
@@ -256,26 +223,14 @@ impl Epoch {
             Some(next) => (next.clone(), self.what.clone()),
             None => (self.list.clone(), format!("{CANCEL}{}", self.what)),
         };
-        Epoch {
-            number: self.number + 1,
-            list,
-            next: None,
-            lost: Vec::new(),
-            what,
-            ..*self
-        }
+        Epoch { number: self.number + 1, list, next: None, lost: Vec::new(), what, ..*self }
     }
 
     /// Records that the named member has stored the previous epoch, so that a later rollback of its data directory can
     /// be detected.
     pub fn record_persisted_epoch(&mut self, name: &str) {
-        let lists = [Some(&mut self.list), self.next.as_mut()]
-            .into_iter()
-            .flatten();
-        for config in lists
-            .flat_map(|list| &mut list.seats)
-            .filter(|config| config.name == name)
-        {
+        let lists = [Some(&mut self.list), self.next.as_mut()].into_iter().flatten();
+        for config in lists.flat_map(|list| &mut list.seats).filter(|config| config.name == name) {
             config.had = self.number - 1;
         }
     }

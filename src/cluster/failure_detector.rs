@@ -146,22 +146,13 @@ impl FailureDetector {
     /// Returns a detector in which all peers are Up. `members` includes this node.
     #[must_use]
     pub fn new(members: usize, me: NodeId, now: Instant) -> FailureDetector {
-        assert!(
-            me.index() < members && members <= MEMBERS_MAX,
-            "this node is a member"
-        );
-        FailureDetector {
-            me,
-            peers: vec![Peer::new(now); members],
-            last_tick: now,
-            changes: Vec::new(),
-        }
+        assert!(me.index() < members && members <= MEMBERS_MAX, "this node is a member");
+        FailureDetector { me, peers: vec![Peer::new(now); members], last_tick: now, changes: Vec::new() }
     }
 
     /// Starts tracking a member that joins now. It is treated like every peer at startup.
     pub fn add_member(&mut self, node: NodeId, now: Instant) {
-        self.peers
-            .resize(self.peers.len().max(node.index() + 1), Peer::new(now));
+        self.peers.resize(self.peers.len().max(node.index() + 1), Peer::new(now));
         self.peers[node.index()] = Peer::new(now);
     }
 
@@ -291,10 +282,7 @@ impl Peer {
         if self.silence_deadline().is_none_or(|at| now < at) {
             return;
         }
-        match (
-            self.has_responded,
-            now.since(self.silent_since) >= DOWN_AFTER,
-        ) {
+        match (self.has_responded, now.since(self.silent_since) >= DOWN_AFTER) {
             (false, _) => self.mark_down(now, Cause::NeverHeard),
             (true, true) => self.mark_down(now, Cause::Silent),
             (true, false) => self.set_state(PeerState::Suspect, Cause::Silent),
@@ -317,11 +305,7 @@ impl Peer {
         self.downs.rotate_right(1);
         self.downs[0] = Some(now);
         let flapping = self.downs[FLAP_DOWNS - 1].is_some_and(|at| now.since(at) <= FLAP_WINDOW);
-        self.pongs_to_return = if flapping {
-            PONGS_TO_RETURN_FLAPPING
-        } else {
-            PONGS_TO_RETURN
-        };
+        self.pongs_to_return = if flapping { PONGS_TO_RETURN_FLAPPING } else { PONGS_TO_RETURN };
         self.pongs = 0;
         self.set_state(PeerState::Down, cause);
     }

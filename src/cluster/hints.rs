@@ -105,10 +105,7 @@ pub struct Handoff {
 enum InFlight {
     /// A batch of hints. The fields describe the hints added since it was started, which an `Empty` reply does not
     /// cover.
-    Batch {
-        added: Option<AddTimes>,
-        added_bytes: u64,
-    },
+    Batch { added: Option<AddTimes>, added_bytes: u64 },
     /// A page of rows of the current pass.
     Page,
 }
@@ -205,17 +202,9 @@ impl Handoff {
     /// `is_local_replica` says that this node replicates the slice too. If it does not, a pass would find nothing to
     /// send, so the hint is stored as long as it fits. After `Keep` for a target that is Up, the caller sends `Tick` to
     /// learn when the hint will be replayed.
-    pub fn offer(
-        &mut self,
-        now: Instant,
-        slice: Slice,
-        bytes: u64,
-        is_local_replica: bool,
-    ) -> HintDecision {
+    pub fn offer(&mut self, now: Instant, slice: Slice, bytes: u64, is_local_replica: bool) -> HintDecision {
         let is_long_outage = !self.up && now - *self.down_since.get_or_insert(now) > OUTAGE_MAX;
-        if (is_long_outage && is_local_replica)
-            || self.pending.saturating_add(bytes) > self.bytes_max
-        {
+        if (is_long_outage && is_local_replica) || self.pending.saturating_add(bytes) > self.bytes_max {
             self.mark_dirty(slice);
             return HintDecision::Overflow;
         }
@@ -409,20 +398,14 @@ impl Handoff {
 
     /// Returns the time from which hints that were created during an overload may be replayed.
     fn quiet_from(&self) -> Instant {
-        self.recent_hints.map_or(Instant(0), |recent_hints| {
-            (recent_hints.last + QUIET).min(recent_hints.first + REPLAY_DELAY_MAX)
-        })
+        self.recent_hints
+            .map_or(Instant(0), |recent_hints| (recent_hints.last + QUIET).min(recent_hints.first + REPLAY_DELAY_MAX))
     }
 }
 
 /// Records that a hint was added at `now`.
 fn record_add(recent_hints: &mut Option<AddTimes>, now: Instant) {
-    recent_hints
-        .get_or_insert(AddTimes {
-            first: now,
-            last: now,
-        })
-        .last = now;
+    recent_hints.get_or_insert(AddTimes { first: now, last: now }).last = now;
 }
 
 #[cfg(test)]

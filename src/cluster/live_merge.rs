@@ -87,10 +87,7 @@ impl LiveMerge {
 
     /// Returns the merge that replaces this one after a dispute. Its streams must start at the disputed key.
     pub(crate) fn after_dispute(&self) -> LiveMerge {
-        LiveMerge {
-            resolves_dispute: true,
-            ..LiveMerge::new(self.partitioner, self.direction, self.now_ms)
-        }
+        LiveMerge { resolves_dispute: true, ..LiveMerge::new(self.partitioner, self.direction, self.now_ms) }
     }
 
     /// Adds streams that start beyond the key `after`.
@@ -126,13 +123,8 @@ impl LiveMerge {
     pub(crate) fn next_page_request(&mut self) -> Option<PageWanted> {
         let (at, after) = self.merge.next_page_request()?;
         let (stream, disagreements) = (&mut self.streams[at], self.merge.disagreements());
-        stream.wants_tombstones &=
-            stream.disagreements.replace(disagreements) != Some(disagreements);
-        Some(PageWanted {
-            stream: at,
-            after,
-            with_tombstones: stream.wants_tombstones,
-        })
+        stream.wants_tombstones &= stream.disagreements.replace(disagreements) != Some(disagreements);
+        Some(PageWanted { stream: at, after, with_tombstones: stream.wants_tombstones })
     }
 
     /// Adds a requested page; see [`Merge::add`]. A page is also invalid if it omits the tombstones that were
@@ -183,10 +175,7 @@ impl LiveMerge {
             let omitted = self.streams[at].omitted.as_ref();
             omitted.is_some_and(|omitted| omitted.contains(row.key, self.direction))
                 && !self.merge.has_returned(at, row.key)
-                && covers(
-                    at,
-                    *hash.get_or_insert_with(|| self.partitioner.hash(row.key)),
-                )
+                && covers(at, *hash.get_or_insert_with(|| self.partitioner.hash(row.key)))
         };
         self.omitting.iter().any(may_have_omitted)
     }

@@ -164,10 +164,7 @@ impl Merge {
     /// Adds streams that start after the key `after`, each of which needs its first page.
     pub fn extend(&mut self, streams: usize, after: Option<&[u8]>) {
         let first = self.streams.len();
-        let fresh = || Stream {
-            upto: after.map(Box::from),
-            ..Stream::default()
-        };
+        let fresh = || Stream { upto: after.map(Box::from), ..Stream::default() };
         self.streams.extend((0..streams).map(|_| fresh()));
         for stream in first..self.streams.len() {
             self.queue_page_request(stream);
@@ -207,17 +204,10 @@ impl Merge {
     }
 
     /// Adds a requested page. `resume` is the last key examined, or `None` if the stream ends with this page.
-    pub fn add(
-        &mut self,
-        at: usize,
-        rows: Rows,
-        resume: Option<Box<[u8]>>,
-    ) -> Result<(), InvalidPage> {
+    pub fn add(&mut self, at: usize, rows: Rows, resume: Option<Box<[u8]>>) -> Result<(), InvalidPage> {
         self.drop_spent_pages();
         let stream = self.streams.get_mut(at).ok_or(InvalidPage)?;
-        if stream.phase != Phase::Requested
-            || !stream.is_valid_page(&rows, resume.as_deref(), self.direction)
-        {
+        if stream.phase != Phase::Requested || !stream.is_valid_page(&rows, resume.as_deref(), self.direction) {
             return Err(InvalidPage);
         }
         let moves = stream.rows_left() == 0;
@@ -406,11 +396,7 @@ impl Merge {
 
     /// Returns the stream that has won at this tree node. An index past the last stream stands for an unused leaf.
     fn winner(&self, node: usize) -> usize {
-        if node < self.width {
-            self.tree[node]
-        } else {
-            node - self.width
-        }
+        if node < self.width { self.tree[node] } else { node - self.width }
     }
 
     /// Returns the winner among the two children of a tree node. On a tie the left one wins, which has the smaller
@@ -418,11 +404,7 @@ impl Merge {
     fn smaller(&self, node: usize) -> usize {
         let (left, right) = (self.winner(2 * node), self.winner(2 * node + 1));
         match (self.streams.get(left), self.streams.get(right)) {
-            (Some(mine), Some(theirs))
-                if theirs.position().precedes(&mine.position(), self.direction) =>
-            {
-                right
-            }
+            (Some(mine), Some(theirs)) if theirs.position().precedes(&mine.position(), self.direction) => right,
             _ => left,
         }
     }

@@ -126,16 +126,11 @@ pub(crate) mod tests {
 
     /// Returns the value of the word `name=value`, if there is one.
     pub(crate) fn field<'a>(words: &[&'a str], name: &str) -> Option<&'a str> {
-        words
-            .iter()
-            .find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
+        words.iter().find_map(|word| word.strip_prefix(name)?.strip_prefix('='))
     }
 
     /// Formats one line of a test transcript: an input event, and the actions that it caused.
-    pub(crate) fn transcript_line(
-        cause: &str,
-        actions: impl Iterator<Item = impl Display>,
-    ) -> String {
+    pub(crate) fn transcript_line(cause: &str, actions: impl Iterator<Item = impl Display>) -> String {
         let actions: Vec<String> = actions.map(|action| action.to_string()).collect();
         match actions.is_empty() {
             true => format!("{cause}: -\n"),

@@ -52,18 +52,10 @@ pub struct Placement {
 impl Placement {
     /// Computes the placement of `epoch`. `id` maps a member's name to its id in this process, and all ids are below
     /// `id_limit`. Fails if a configuration is invalid, or if a slice would have more than [`REPLICAS_MAX`] replicas.
-    pub fn new(
-        epoch: &Epoch,
-        id: impl Fn(&str) -> NodeId,
-        id_limit: usize,
-    ) -> Result<Placement, String> {
+    pub fn new(epoch: &Epoch, id: impl Fn(&str) -> NodeId, id_limit: usize) -> Result<Placement, String> {
         let ring = |list: &Configuration| {
             let topology = list.topology()?;
-            let nodes: Vec<NodeId> = topology
-                .members()
-                .iter()
-                .map(|member| id(&member.name))
-                .collect();
+            let nodes: Vec<NodeId> = topology.members().iter().map(|member| id(&member.name)).collect();
             Ok::<_, String>(Rc::new(Ring::new(&topology).renumbered(&nodes, id_limit)))
         };
         let mut placement = Placement {
@@ -76,15 +68,11 @@ impl Placement {
         };
         if placement.next.is_some() {
             let runs = placement.runs();
-            let joint = |run: &Vec<Slice>| {
-                std::iter::repeat_n(placement.replica_roles(run[0]).concat().into(), run.len())
-            };
+            let joint =
+                |run: &Vec<Slice>| std::iter::repeat_n(placement.replica_roles(run[0]).concat().into(), run.len());
             placement.joint = runs.iter().flat_map(joint).collect();
         }
-        match Slice::all()
-            .map(|slice| placement.replicas(slice).len())
-            .max()
-        {
+        match Slice::all().map(|slice| placement.replicas(slice).len()).max() {
             Some(most) if most > REPLICAS_MAX => Err(format!(
                 "some keys would have {most} replicas during the change, and the limit is {REPLICAS_MAX}: \
                  make the change in two steps"
@@ -96,16 +84,8 @@ impl Placement {
     /// Computes the placement of `epoch` with ids of its own, and also returns the members' names, indexed by
     /// [`NodeId`].
     pub fn of(epoch: &Epoch) -> Result<(Placement, Vec<&str>), String> {
-        let members = epoch
-            .list
-            .seats
-            .iter()
-            .chain(epoch.next.iter().flat_map(|next| &next.seats));
-        let mut names: Vec<&str> = members
-            .map(|member| &member.name)
-            .chain(&epoch.lost)
-            .map(String::as_str)
-            .collect();
+        let members = epoch.list.seats.iter().chain(epoch.next.iter().flat_map(|next| &next.seats));
+        let mut names: Vec<&str> = members.map(|member| &member.name).chain(&epoch.lost).map(String::as_str).collect();
         names.sort_unstable();
         names.dedup();
         let id = |name: &str| NodeId(names.partition_point(|other| *other < name) as u16);
@@ -116,11 +96,8 @@ impl Placement {
     /// configurations.
     fn runs(&self) -> Vec<Vec<Slice>> {
         let rings = [&self.ring, self.next.as_ref().unwrap_or(&self.ring)];
-        let same_replicas = |a: &Slice, b: &Slice| {
-            rings
-                .iter()
-                .all(|ring| ring.replicas(*a).iter().eq(ring.replicas(*b)))
-        };
+        let same_replicas =
+            |a: &Slice, b: &Slice| rings.iter().all(|ring| ring.replicas(*a).iter().eq(ring.replicas(*b)));
         let all: Vec<Slice> = Slice::all().collect();
         all.chunk_by(same_replicas).map(<[Slice]>::to_vec).collect()
     }
@@ -136,11 +113,7 @@ impl Placement {
     fn roles_among(&self, old: &[NodeId], new: &[NodeId]) -> [Vec<NodeId>; 3] {
         let old = old.iter().copied().filter(|node| !self.lost.contains(node));
         let (staying, leaving): (Vec<_>, Vec<_>) = old.partition(|node| new.contains(node));
-        let joining = new
-            .iter()
-            .copied()
-            .filter(|node| !staying.contains(node))
-            .collect();
+        let joining = new.iter().copied().filter(|node| !staying.contains(node)).collect();
         [staying, leaving, joining]
     }
 
@@ -163,9 +136,7 @@ impl Placement {
     /// Returns the slices that a member replicates in either configuration.
     #[must_use]
     pub fn slices_of(&self, node: NodeId) -> Slices {
-        Slice::all()
-            .filter(|slice| self.is_replica(*slice, node))
-            .collect()
+        Slice::all().filter(|slice| self.is_replica(*slice, node)).collect()
     }
 
     /// Returns whether `node` replicates the slice in the old configuration, and whether it does in the new one. In a
@@ -176,20 +147,14 @@ impl Placement {
         let old = self.ring.is_replica(slice, node);
         match &self.next {
             None => [old; 2],
-            Some(next) => [
-                old && !self.lost.contains(&node),
-                next.is_replica(slice, node),
-            ],
+            Some(next) => [old && !self.lost.contains(&node), next.is_replica(slice, node)],
         }
     }
 
     /// Returns the replication factor N or, in a joint epoch, the larger of the old and the new one.
     #[must_use]
     pub fn replication_factor(&self) -> u16 {
-        self.next
-            .as_ref()
-            .map_or(0, |next| next.replication_factor())
-            .max(self.ring.replication_factor())
+        self.next.as_ref().map_or(0, |next| next.replication_factor()).max(self.ring.replication_factor())
     }
 
     /// Returns the quorum that `required` requires among `targets`, which are the replicas of the slice in any order.
@@ -201,15 +166,10 @@ impl Placement {
             return Quorum::new([old; 2], required);
         };
         let list = |list: usize, replication_factor| QuorumGroup {
-            places: mask_of(targets, |target| {
-                self.is_replica_in_each(slice, target.node)[list]
-            }),
+            places: mask_of(targets, |target| self.is_replica_in_each(slice, target.node)[list]),
             copies: replication_factor,
         };
-        Quorum::new(
-            [list(0, old.copies), list(1, next.replication_factor())],
-            required,
-        )
+        Quorum::new([list(0, old.copies), list(1, next.replication_factor())], required)
     }
 
     /// Returns a value that is equal for two slices if they have the same replicas in each configuration, so that their
@@ -228,11 +188,7 @@ impl Placement {
     /// True if a majority of the slice's old replicas is not lost.
     #[must_use]
     pub fn has_old_majority(&self, slice: Slice) -> bool {
-        let left = self
-            .ring
-            .replicas(slice)
-            .iter()
-            .filter(|node| !self.lost.contains(node));
+        let left = self.ring.replicas(slice).iter().filter(|node| !self.lost.contains(node));
         2 * left.count() > usize::from(self.ring.replication_factor())
     }
 
@@ -258,9 +214,7 @@ impl Placement {
                 run.iter().for_each(|slice| slices.insert(*slice));
             }
         }
-        all.into_iter()
-            .map(|((from, to), slices)| SliceTransfer { from, to, slices })
-            .collect()
+        all.into_iter().map(|((from, to), slices)| SliceTransfer { from, to, slices }).collect()
     }
 }
 
@@ -269,31 +223,14 @@ impl Placement {
 fn pairs_for(roles: &[Vec<NodeId>; 3], old_count: usize) -> Vec<(NodeId, NodeId)> {
     let [staying, leaving, joining] = roles.each_ref().map(Vec::as_slice);
     let (old, new) = ([staying, leaving].concat(), [staying, joining].concat());
-    let senders = if bugs::is_active(Bug::AnySource) && !staying.is_empty() {
-        staying
-    } else {
-        leaving
-    };
-    let mut all: Vec<_> = senders
-        .iter()
-        .copied()
-        .zip(joining.iter().copied())
-        .take(leaving.len())
-        .collect();
+    let senders = if bugs::is_active(Bug::AnySource) && !staying.is_empty() { staying } else { leaving };
+    let mut all: Vec<_> = senders.iter().copied().zip(joining.iter().copied()).take(leaving.len()).collect();
     let paired = all.len();
     let mut add = |from: &[NodeId], to: &[NodeId]| {
-        all.extend(
-            from.iter()
-                .flat_map(|from| to.iter().map(|to| (*from, *to)))
-                .filter(|(from, to)| from != to),
-        );
+        all.extend(from.iter().flat_map(|from| to.iter().map(|to| (*from, *to))).filter(|(from, to)| from != to));
     };
     let lost = old_count - old.len();
-    let sources = if bugs::is_active(Bug::LostOneSource) {
-        old.len().min(1)
-    } else {
-        old.len()
-    };
+    let sources = if bugs::is_active(Bug::LostOneSource) { old.len().min(1) } else { old.len() };
     add(&old[..sources], &joining[paired..]);
     match lost > joining.len() - paired {
         true => add(&old, &new),

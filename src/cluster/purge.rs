@@ -158,11 +158,7 @@ impl Pass {
         let (first, others) = cores.split_first()?;
         others.iter().try_fold((*first)?, |all, pass| {
             let pass = pass.filter(|pass| pass.epoch == all.epoch)?;
-            Some(Pass {
-                began: all.began.min(pass.began),
-                sent_ms: all.sent_ms.min(pass.sent_ms),
-                ..all
-            })
+            Some(Pass { began: all.began.min(pass.began), sent_ms: all.sent_ms.min(pass.sent_ms), ..all })
         })
     }
 }
@@ -176,12 +172,7 @@ impl Observation<'_> {
 }
 
 impl Tracker {
-    pub(crate) fn new(
-        timing: Timing,
-        now: Instant,
-        watermarks: Watermarks,
-        started_empty: bool,
-    ) -> Tracker {
+    pub(crate) fn new(timing: Timing, now: Instant, watermarks: Watermarks, started_empty: bool) -> Tracker {
         Tracker {
             timing,
             started: now,
@@ -248,9 +239,7 @@ impl Tracker {
         if !seen.is_clock_confirmed || seen.peers.iter().any(is_awaited) {
             return;
         }
-        let Timing {
-            grace, interval, ..
-        } = self.timing;
+        let Timing { grace, interval, .. } = self.timing;
         let old_enough_ms = seen.wall_ms.saturating_sub(millis(grace));
         let step_ms = millis(interval.min(grace / STEPS_PER_GRACE));
         if old_enough_ms >= own.purgeable_ms.min(own.purged_ms.saturating_add(step_ms)) {
@@ -315,11 +304,7 @@ impl Tracker {
             true => down,
             false => self.late_members(seen, since_ms),
         };
-        (!members.is_empty()).then_some(Blockage {
-            members,
-            are_down,
-            since_ms,
-        })
+        (!members.is_empty()).then_some(Blockage { members, are_down, since_ms })
     }
 
     /// Returns the members that make tombstones overdue for purging, although all members have been up long enough to

@@ -37,10 +37,7 @@ pub struct RequiredAcks {
 impl RequiredAcks {
     #[must_use]
     pub fn majority(of: u16) -> RequiredAcks {
-        RequiredAcks {
-            count: majority(of),
-            of,
-        }
+        RequiredAcks { count: majority(of), of }
     }
 
     #[must_use]
@@ -58,9 +55,7 @@ impl RequiredAcks {
         match count {
             _ if replication_factor == of => count,
             _ if count == majority(of) && (count < of || of == 1) => majority(replication_factor),
-            _ if self.is_majority() => {
-                majority(replication_factor).max(replication_factor.saturating_sub(of - count))
-            }
+            _ if self.is_majority() => majority(replication_factor).max(replication_factor.saturating_sub(of - count)),
             2.. if 2 * count == of => replication_factor.div_ceil(2),
             _ => count.min(replication_factor),
         }
@@ -101,15 +96,9 @@ impl Required {
 /// factor `configured_for`. Their guarantees are preserved: a majority stays a majority, and if W + R > N held before,
 /// it still holds.
 #[must_use]
-pub fn scale_quorums(
-    (write, read): (u16, u16),
-    configured_for: u16,
-    replication_factor: u16,
-) -> (u16, u16) {
+pub fn scale_quorums((write, read): (u16, u16), configured_for: u16, replication_factor: u16) -> (u16, u16) {
     let scale = |count: u16| match 2 * count > configured_for {
-        true => count
-            .max(majority(replication_factor))
-            .min(replication_factor),
+        true => count.max(majority(replication_factor)).min(replication_factor),
         false => count.min(replication_factor),
     };
     let (w, r) = (scale(write), scale(read));
@@ -135,10 +124,7 @@ impl QuorumGroup {
     #[must_use]
     pub fn first(len: usize, replication_factor: u16) -> QuorumGroup {
         let mask = ((1u16 << len) - 1) as ReplicaMask;
-        QuorumGroup {
-            places: mask,
-            copies: replication_factor,
-        }
+        QuorumGroup { places: mask, copies: replication_factor }
     }
 
     /// Returns how many of the given replicas belong to this group.
@@ -157,15 +143,7 @@ impl Quorum {
     pub fn new(groups: [QuorumGroup; 2], required: RequiredAcks) -> Quorum {
         if bugs::is_active(Bug::UnionQuorum) && groups[0] != groups[1] {
             let mask = groups[0].places | groups[1].places;
-            return Quorum(
-                [(
-                    QuorumGroup {
-                        places: mask,
-                        ..groups[0]
-                    },
-                    required.count,
-                ); 2],
-            );
+            return Quorum([(QuorumGroup { places: mask, ..groups[0] }, required.count); 2]);
         }
         Quorum(groups.map(|group| (group, required.scaled(group.copies))))
     }
@@ -207,30 +185,21 @@ impl Quorum {
     /// Returns this quorum unchanged, unless a test has injected `bug`. In that case only the old configuration counts.
     #[must_use]
     pub(super) fn unless_injected(self, bug: Bug) -> Quorum {
-        if bugs::is_active(bug) {
-            Quorum([self.0[0]; 2])
-        } else {
-            self
-        }
+        if bugs::is_active(bug) { Quorum([self.0[0]; 2]) } else { self }
     }
 
     /// True if the given replicas are enough in both configurations.
     #[must_use]
     #[inline]
     pub fn is_met(self, replied: ReplicaMask) -> bool {
-        self.0
-            .iter()
-            .all(|(group, needed)| group.count(replied) >= *needed)
+        self.0.iter().all(|(group, needed)| group.count(replied) >= *needed)
     }
 
     /// Returns the other replicas that would bring the given set closer to a quorum.
     #[must_use]
     #[inline]
     pub fn useful_replicas(self, replied: ReplicaMask) -> ReplicaMask {
-        let short = self
-            .0
-            .iter()
-            .filter(|(group, needed)| group.count(replied) < *needed);
+        let short = self.0.iter().filter(|(group, needed)| group.count(replied) < *needed);
         short.fold(0, |mask, (group, _)| mask | group.places) & !replied
     }
 
@@ -240,20 +209,14 @@ impl Quorum {
     #[inline]
     pub fn progress(self, replied: ReplicaMask) -> (u16, u16) {
         let [old, new] = self.0.map(|(group, needed)| (group.count(replied), needed));
-        if old.0 + new.1 <= new.0 + old.1 {
-            old
-        } else {
-            new
-        }
+        if old.0 + new.1 <= new.0 + old.1 { old } else { new }
     }
 
     /// True if the quorum is a majority in both configurations.
     #[must_use]
     #[inline]
     pub fn is_majority(self) -> bool {
-        self.0
-            .iter()
-            .all(|(group, needed)| 2 * needed > group.copies)
+        self.0.iter().all(|(group, needed)| 2 * needed > group.copies)
     }
 
     /// True if one replica of each configuration is enough.
@@ -273,9 +236,7 @@ impl Quorum {
 /// Returns the mask of the items for which the predicate holds.
 pub fn mask_of<T>(all: impl IntoIterator<Item = T>, predicate: impl Fn(T) -> bool) -> ReplicaMask {
     let all = all.into_iter().enumerate();
-    all.fold(0, |mask, (at, one)| {
-        mask | ReplicaMask::from(predicate(one)) << at
-    })
+    all.fold(0, |mask, (at, one)| mask | ReplicaMask::from(predicate(one)) << at)
 }
 
 #[cfg(test)]
@@ -284,10 +245,7 @@ mod tests {
 
     #[test]
     fn joint_quorum_needs_both_configurations() {
-        let group = |mask| QuorumGroup {
-            places: mask,
-            copies: 3,
-        };
+        let group = |mask| QuorumGroup { places: mask, copies: 3 };
         let quorum = Quorum::new([group(0b0111), group(0b1011)], RequiredAcks::majority(3));
         let enough: Vec<ReplicaMask> = (0..16).filter(|replied| quorum.is_met(*replied)).collect();
         assert_eq!(enough, [0b0011, 0b0111, 0b1011, 0b1101, 0b1110, 0b1111]);
@@ -299,28 +257,16 @@ mod tests {
     #[test]
     fn quorums_intersect_when_n_changes() {
         let all = || 1..=REPLICAS_MAX as u16;
-        for (configured_for, w, r) in
-            all().flat_map(|n| (1..=n).flat_map(move |w| (1..=n).map(move |r| (n, w, r))))
-        {
-            assert_eq!(
-                scale_quorums((w, r), configured_for, configured_for),
-                (w, r)
-            );
-            for (n, most) in
-                all().flat_map(|n| (n..=REPLICAS_MAX as u16).map(move |most| (n, most)))
-            {
-                let (stable, joint) = (
-                    scale_quorums((w, r), configured_for, n),
-                    scale_quorums((w, r), configured_for, most),
-                );
+        for (configured_for, w, r) in all().flat_map(|n| (1..=n).flat_map(move |w| (1..=n).map(move |r| (n, w, r)))) {
+            assert_eq!(scale_quorums((w, r), configured_for, configured_for), (w, r));
+            for (n, most) in all().flat_map(|n| (n..=REPLICAS_MAX as u16).map(move |most| (n, most))) {
+                let (stable, joint) =
+                    (scale_quorums((w, r), configured_for, n), scale_quorums((w, r), configured_for, most));
                 let scaled = |count| RequiredAcks { count, of: most }.scaled(n);
-                for (write, read) in [stable.0, scaled(joint.0)]
-                    .into_iter()
-                    .flat_map(|w| [(w, stable.1), (w, scaled(joint.1))])
+                for (write, read) in
+                    [stable.0, scaled(joint.0)].into_iter().flat_map(|w| [(w, stable.1), (w, scaled(joint.1))])
                 {
-                    let case = format!(
-                        "W={w} R={r} of {configured_for}, {n} beside {most}: {write} and {read}"
-                    );
+                    let case = format!("W={w} R={r} of {configured_for}, {n} beside {most}: {write} and {read}");
                     assert!(write <= n && read <= n, "{case}");
                     assert!(w + r <= configured_for || write + read > n, "{case}");
                     assert!(2 * w <= configured_for || 2 * write > n, "{case}");

@@ -33,12 +33,7 @@ impl QuorumTracker {
     #[must_use]
     #[inline]
     pub fn new(replicas: Quorum) -> QuorumTracker {
-        QuorumTracker {
-            majority: replicas.with(majority),
-            complete: 0,
-            bootstrapping: 0,
-            missing: 0,
-        }
+        QuorumTracker { majority: replicas.with(majority), complete: 0, bootstrapping: 0, missing: 0 }
     }
 
     /// Records the reply of the replica at index `index`. Must be called at most once for each replica.
@@ -84,8 +79,7 @@ impl QuorumTracker {
         if self.majority.is_met(self.complete) || all.is_met(self.complete | self.bootstrapping) {
             return Some(true);
         }
-        let is_possible =
-            all.is_met(!self.missing) || self.majority.is_met(!(self.missing | self.bootstrapping));
+        let is_possible = all.is_met(!self.missing) || self.majority.is_met(!(self.missing | self.bootstrapping));
         (!is_possible).then_some(false)
     }
 }
@@ -107,9 +101,7 @@ mod tests {
             (&[Partial, Missing], Some(false)),
         ] {
             let mut tracker = QuorumTracker::new(Quorum::stable(3, RequiredAcks::majority(3)));
-            (0..)
-                .zip(votes)
-                .for_each(|(at, vote)| tracker.add(at, *vote));
+            (0..).zip(votes).for_each(|(at, vote)| tracker.add(at, *vote));
             assert_eq!(tracker.is_enough(), enough, "{votes:?}");
         }
     }

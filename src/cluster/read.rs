@@ -166,15 +166,9 @@ impl Read {
     /// # Panics
     /// If there are more targets than [`REPLICAS_MAX`], or `needed` is 0. Both are rejected before a request gets here.
     pub fn start(plan: &ReadPlan<'_>, out: &mut Vec<Action>) -> Read {
-        assert!(
-            plan.targets.len() <= REPLICAS_MAX,
-            "N is capped at start-up"
-        );
+        assert!(plan.targets.len() <= REPLICAS_MAX, "N is capped at start-up");
         assert!(plan.needed >= 1, "R is at least 1");
-        let required = RequiredAcks {
-            count: plan.needed,
-            of: plan.copies,
-        };
+        let required = RequiredAcks { count: plan.needed, of: plan.copies };
         Read::with_quorum(plan, Quorum::stable(plan.targets.len(), required), out)
     }
 
@@ -302,14 +296,7 @@ impl Read {
         self.hedged = true;
         // The request for the row may be the slow one, so a row counts only once it has been received.
         let missing = self.got_row == 0 || self.to_fetch() != 0;
-        self.request(
-            if missing {
-                RequestKind::Full
-            } else {
-                RequestKind::Digest
-            },
-            out,
-        );
+        self.request(if missing { RequestKind::Full } else { RequestKind::Digest }, out);
     }
 
     /// Returns the outcome at the deadline. If R = 1, one replica has reported an absence, and the read was only
@@ -364,9 +351,8 @@ impl Read {
             // If no replica has a row, the version that the client saw was a tombstone, which all replicas have since
             // purged. The replicas of other zones must have replied too, although they may be outside the quorum.
             let (all, replied) = (self.quorum.with(|n| n), self.counted_replies());
-            let is_purged = self.reached_version() == Version::ZERO
-                && all.is_met(replied)
-                && replied == self.targets.all;
+            let is_purged =
+                self.reached_version() == Version::ZERO && all.is_met(replied) && replied == self.targets.all;
             return match (self.reading != 0, is_purged) {
                 (true, _) => None,
                 (false, true) => Some(Outcome::Found),
@@ -387,16 +373,13 @@ impl Read {
     fn reached_version(&self) -> Version {
         let newest = self.newest.as_ref().map(OwnedEntry::as_entry);
         let locked = newest.filter(|entry| entry.intent().is_some());
-        locked.map_or(self.digests.newest().version, |entry| {
-            entry.visible_version()
-        })
+        locked.map_or(self.digests.newest().version, |entry| entry.visible_version())
     }
 
     /// True if a key that one peer lacks may still be returned by another. An absence on a complete local replica is
     /// final.
     fn may_still_get_row(&self) -> bool {
-        (self.local_is_bootstrapping || self.local & self.replied == 0)
-            && self.rows_in_flight() & !self.replied != 0
+        (self.local_is_bootstrapping || self.local & self.replied == 0) && self.rows_in_flight() & !self.replied != 0
     }
 
     /// Sends requests until a quorum of replicas has replied or has been asked. Returns false if too few replicas are
@@ -452,10 +435,7 @@ impl Read {
 
     /// Writes the newest row back until at least half of the replicas hold it, and then returns `Found`.
     fn write_back(&mut self, out: &mut Vec<Action>) -> Option<Outcome> {
-        let half = self
-            .quorum
-            .with(|n| n.div_ceil(2))
-            .unless_injected(Bug::OldQuorumHolds);
+        let half = self.quorum.with(|n| n.div_ceil(2)).unless_injected(Bug::OldQuorumHolds);
         let current = self.digests.current();
         if half.is_met(current) {
             return Some(Outcome::Found);
@@ -490,8 +470,7 @@ impl Read {
     /// True if a tombstone is not to be repaired, which happens only if a test has injected that bug.
     fn skips_tombstone_repair(&self) -> bool {
         let newest = self.newest.as_ref().map(OwnedEntry::as_entry);
-        bugs::is_active(Bug::TombstoneUnrepaired)
-            && newest.is_some_and(|entry| entry.value().is_none())
+        bugs::is_active(Bug::TombstoneUnrepaired) && newest.is_some_and(|entry| entry.value().is_none())
     }
 
     /// Sends a repair to the most preferred replica in `among` for which none is in flight or has failed. Returns false
@@ -514,12 +493,7 @@ impl Read {
     /// Sends a request to the most preferred replica in `among` that has not been asked. Returns the mask of that
     /// replica, or 0 if there is none.
     #[inline]
-    fn request_among(
-        &mut self,
-        among: ReplicaMask,
-        kind: RequestKind,
-        out: &mut Vec<Action>,
-    ) -> ReplicaMask {
+    fn request_among(&mut self, among: ReplicaMask, kind: RequestKind, out: &mut Vec<Action>) -> ReplicaMask {
         let Some((replica, node)) = self.targets.preferred(among & self.unasked) else {
             return 0;
         };
@@ -551,11 +525,7 @@ impl Read {
     }
 
     fn bootstrapping(&self) -> ReplicaMask {
-        if self.local_is_bootstrapping {
-            self.local
-        } else {
-            0
-        }
+        if self.local_is_bootstrapping { self.local } else { 0 }
     }
 
     fn rows_in_flight(&self) -> ReplicaMask {
@@ -563,9 +533,7 @@ impl Read {
     }
 
     fn repairing(&self) -> ReplicaMask {
-        self.repairs
-            .iter()
-            .fold(0, |all, (replica, _)| all | replica)
+        self.repairs.iter().fold(0, |all, (replica, _)| all | replica)
     }
 }
 

@@ -33,13 +33,7 @@ impl<'a> Rebalance<'a> {
     /// Compares the topology `before` with `now`, whose ring is `ring`. `old_name` is this node's name in the old
     /// topology.
     #[must_use]
-    pub fn new(
-        before: &Topology,
-        old_name: &str,
-        now: &Topology,
-        ring: &'a Ring,
-        me: NodeId,
-    ) -> Rebalance<'a> {
+    pub fn new(before: &Topology, old_name: &str, now: &Topology, ring: &'a Ring, me: NodeId) -> Rebalance<'a> {
         let old_ids = now.members().iter().map(|member| before.find(&member.name));
         Rebalance {
             before: Ring::new(before),
@@ -58,9 +52,7 @@ impl<'a> Rebalance<'a> {
     /// Returns the slices that this node replicates now, but did not before.
     #[must_use]
     pub fn gained(&self) -> Slices {
-        let gained = |slice: &Slice| {
-            self.now.is_replica(*slice, self.me) && !self.was_replica(*slice, self.old_id)
-        };
+        let gained = |slice: &Slice| self.now.is_replica(*slice, self.me) && !self.was_replica(*slice, self.old_id);
         Slice::all().filter(gained).collect()
     }
 
@@ -84,12 +76,8 @@ mod tests {
     use crate::cluster::ring::Member;
 
     fn topology(names: &[&str], replication_factor: usize) -> Topology {
-        let member = |name: &&str| Member {
-            name: (*name).to_owned(),
-            zone: String::new(),
-        };
-        Topology::new(names.iter().map(member).collect(), replication_factor, 10)
-            .expect("a cluster")
+        let member = |name: &&str| Member { name: (*name).to_owned(), zone: String::new() };
+        Topology::new(names.iter().map(member).collect(), replication_factor, 10).expect("a cluster")
     }
 
     /// A new replica lacks exactly the slices that it has gained, and every former replica must send them. A member
@@ -126,10 +114,8 @@ mod tests {
                     let to_send = own.to_send(now.find(other).expect("a member"));
                     for slice in Slice::all() {
                         let joins = !had(slice, other);
-                        let expected = name != other
-                            && had(slice, name)
-                            && has(slice, other)
-                            && (joins || !has(slice, name));
+                        let expected =
+                            name != other && had(slice, name) && has(slice, other) && (joins || !has(slice, name));
                         assert_eq!(to_send.contains(slice), expected, "{name} {other}");
                         sent += usize::from(expected && joins);
                         left += usize::from(expected && !joins);

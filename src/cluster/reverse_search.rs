@@ -62,11 +62,7 @@ impl ReverseSearch {
     }
 
     /// Processes the page that the current probe has returned. Returns `None` if another probe is needed first.
-    pub(crate) fn on_probe(
-        &mut self,
-        rows: &Rows,
-        resume: Option<&[u8]>,
-    ) -> Result<Option<ReversePage>, InvalidPage> {
+    pub(crate) fn on_probe(&mut self, rows: &Rows, resume: Option<&[u8]>) -> Result<Option<ReversePage>, InvalidPage> {
         if resume.is_some_and(|last| *last < *self.from) {
             return Err(InvalidPage);
         }
@@ -75,16 +71,12 @@ impl ReverseSearch {
             self.truncated.push(TruncatedProbe {
                 from: std::mem::take(&mut self.from),
                 last: last.to_vec(),
-                common_prefix_len: rows
-                    .get(0)
-                    .map_or(0, |first| common_prefix_len(first.key, last)),
+                common_prefix_len: rows.get(0).map_or(0, |first| common_prefix_len(first.key, last)),
             });
             self.misses = 0;
         } else {
             let descending = rows.iter().rev();
-            found = descending
-                .filter(|row| !self.is_to_done || row.key != self.to)
-                .collect();
+            found = descending.filter(|row| !self.is_to_done || row.key != self.to).collect();
             self.misses = if found.is_empty() { self.misses + 1 } else { 0 };
             (self.to, self.is_to_done) = (std::mem::take(&mut self.from), true);
         }
@@ -111,11 +103,7 @@ impl ReverseSearch {
     fn next_lower_bound(&self, page: &TruncatedProbe) -> Vec<u8> {
         let last = &page.last[..];
         let differs = common_prefix_len(last, &self.to);
-        let bytes = last
-            .iter()
-            .enumerate()
-            .take(page.common_prefix_len + 1)
-            .skip(differs);
+        let bytes = last.iter().enumerate().take(page.common_prefix_len + 1).skip(differs);
         let mut choices = bytes.filter_map(|(at, &byte)| {
             let end = match self.to.get(at..).filter(|_| at == differs) {
                 Some([end, rest @ ..]) => end.saturating_add(u8::from(!rest.is_empty())),
@@ -159,10 +147,7 @@ mod tests {
     /// A probe returns at most `page_max` rows.
     fn probes(keys: &[String], bounds: [&[u8]; 2], limit: usize, page_max: usize) -> usize {
         let mut search = ReverseSearch::new(bounds.map(Some), None);
-        let entry = Entry {
-            version: Version::ZERO,
-            state: State::text(""),
-        };
+        let entry = Entry { version: Version::ZERO, state: State::text("") };
         let mut got: Vec<Vec<u8>> = Vec::new();
         let probes = (1..100_000).find(|_| {
             let found = within(keys, search.probe());
@@ -190,11 +175,7 @@ mod tests {
         for seed in 0..1000 {
             let mut rng = fastrand::Rng::with_seed(seed);
             let (count, limit, page_max) = (rng.usize(..300), rng.usize(1..300), rng.usize(1..40));
-            let mut key = || {
-                (0..rng.usize(1..5))
-                    .map(|_| LETTERS[rng.usize(..8)])
-                    .collect()
-            };
+            let mut key = || (0..rng.usize(1..5)).map(|_| LETTERS[rng.usize(..8)]).collect();
             let mut keys: Vec<String> = (0..count).map(|_| key()).collect();
             keys.sort();
             keys.dedup();

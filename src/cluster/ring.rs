@@ -73,11 +73,7 @@ pub struct Topology {
 impl Topology {
     /// Sorts and validates the members. The error is a message for the operator. The replication factor is capped at
     /// the number of members, so that a single node serves with one replica.
-    pub fn new(
-        members: Vec<Member>,
-        replication_factor: usize,
-        virtual_nodes: u32,
-    ) -> Result<Topology, String> {
+    pub fn new(members: Vec<Member>, replication_factor: usize, virtual_nodes: u32) -> Result<Topology, String> {
         let named = members.into_iter().map(|member| {
             let token_name = member.name.clone();
             (member, token_name)
@@ -94,18 +90,13 @@ impl Topology {
         members.sort_by(|a, b| a.0.name.cmp(&b.0.name));
         let (members, token_names): (Vec<Member>, Vec<String>) = members.into_iter().unzip();
         if members.is_empty() || members.len() > MEMBERS_MAX {
-            return Err(format!(
-                "a cluster has 1 to {MEMBERS_MAX} members, not {}",
-                members.len()
-            ));
+            return Err(format!("a cluster has 1 to {MEMBERS_MAX} members, not {}", members.len()));
         }
         if replication_factor == 0 {
             return Err("a key needs at least 1 replica".to_string());
         }
         if virtual_nodes == 0 || virtual_nodes > VIRTUAL_NODES_MAX {
-            return Err(format!(
-                "a member has 1 to {VIRTUAL_NODES_MAX} virtual nodes, not {virtual_nodes}"
-            ));
+            return Err(format!("a member has 1 to {VIRTUAL_NODES_MAX} virtual nodes, not {virtual_nodes}"));
         }
         for member in &members {
             check_word("member name", &member.name)?;
@@ -114,9 +105,7 @@ impl Topology {
                 return Err("a member has an empty name".to_string());
             }
         }
-        token_names
-            .iter()
-            .try_for_each(|token_name| check_word("place", token_name))?;
+        token_names.iter().try_for_each(|token_name| check_word("place", token_name))?;
         if let Some(pair) = members.windows(2).find(|pair| pair[0].name == pair[1].name) {
             return Err(format!("member {} is listed twice", pair[0].name));
         }
@@ -132,19 +121,12 @@ impl Topology {
 
     /// Returns this topology with the given replicas in each zone, or unchanged for `None`. The error is a message for
     /// the operator.
-    pub(crate) fn with_zone_replicas(
-        self,
-        zone_replicas: Option<ZoneReplicas>,
-    ) -> Result<Topology, String> {
+    pub(crate) fn with_zone_replicas(self, zone_replicas: Option<ZoneReplicas>) -> Result<Topology, String> {
         let Some(replicas) = &zone_replicas else {
             return Ok(self);
         };
         replicas.check(self.members.iter().map(|it| (&*it.name, &*it.zone)))?;
-        let topology = Topology {
-            replication_factor: usize::from(replicas.total()),
-            zone_replicas,
-            ..self
-        };
+        let topology = Topology { replication_factor: usize::from(replicas.total()), zone_replicas, ..self };
         topology.within_limit()
     }
 
@@ -157,9 +139,7 @@ impl Topology {
     fn within_limit(self) -> Result<Topology, String> {
         let bytes = self.fields().len();
         if bytes > TOPOLOGY_BYTES_MAX {
-            return Err(format!(
-                "names and zones of the members take {bytes} bytes, more than {TOPOLOGY_BYTES_MAX}"
-            ));
+            return Err(format!("names and zones of the members take {bytes} bytes, more than {TOPOLOGY_BYTES_MAX}"));
         }
         Ok(self)
     }
@@ -173,10 +153,7 @@ impl Topology {
     /// Returns the id of the member with this name.
     #[must_use]
     pub fn find(&self, name: &str) -> Option<NodeId> {
-        self.members
-            .binary_search_by(|member| member.name.as_str().cmp(name))
-            .ok()
-            .map(node)
+        self.members.binary_search_by(|member| member.name.as_str().cmp(name)).ok().map(node)
     }
 
     /// Returns the number of replicas of each slice: N, but at most the number of members.
@@ -207,24 +184,14 @@ impl Topology {
         };
         let zone_replicas = part("replicas").map(ZoneReplicas::parse).transpose().ok()?;
         let (names, zones) = (part("members")?, part("zones")?);
-        let (replication_factor, virtual_nodes) =
-            (part("n")?.parse().ok()?, part("vnodes")?.parse().ok()?);
-        let token_names = part("places")
-            .unwrap_or(names)
-            .split(',')
-            .map(str::to_owned);
+        let (replication_factor, virtual_nodes) = (part("n")?.parse().ok()?, part("vnodes")?.parse().ok()?);
+        let token_names = part("places").unwrap_or(names).split(',').map(str::to_owned);
         let members = names.split(',').zip(zones.split(','));
-        let members = members.map(|(name, zone)| Member {
-            name: name.to_owned(),
-            zone: zone.to_owned(),
-        });
-        let topology = Topology::with_token_names(
-            members.zip(token_names).collect(),
-            replication_factor,
-            virtual_nodes,
-        )
-        .and_then(|topology| topology.with_zone_replicas(zone_replicas))
-        .ok()?;
+        let members = members.map(|(name, zone)| Member { name: name.to_owned(), zone: zone.to_owned() });
+        let topology =
+            Topology::with_token_names(members.zip(token_names).collect(), replication_factor, virtual_nodes)
+                .and_then(|topology| topology.with_zone_replicas(zone_replicas))
+                .ok()?;
         (topology.fields() == fields).then_some(topology)
     }
 
@@ -270,14 +237,11 @@ pub fn ring_name(peer: &str) -> String {
 /// Checks that a name or zone contains none of the separators of [`Topology::fields`], where it appears unescaped, as
 /// it does in a header field. Host names and addresses never contain them, not even IPv6 addresses in brackets.
 fn check_word(what: &str, word: &str) -> Result<(), String> {
-    match word
-        .chars()
-        .find(|c| !c.is_ascii_graphic() || ",;=".contains(*c))
-    {
+    match word.chars().find(|c| !c.is_ascii_graphic() || ",;=".contains(*c)) {
         None => Ok(()),
-        Some(bad) => Err(format!(
-            "{what} {word:?} holds {bad:?}; allowed are visible ASCII characters except , ; and ="
-        )),
+        Some(bad) => {
+            Err(format!("{what} {word:?} holds {bad:?}; allowed are visible ASCII characters except , ; and ="))
+        }
     }
 }
 
@@ -314,11 +278,8 @@ impl Ring {
         // Of equal tokens, the one of the member with the smaller name comes first.
         tokens.sort_unstable();
         let zones: BTreeSet<&str> = topology.members.iter().map(|m| m.zone.as_str()).collect();
-        let zone_of: Vec<usize> = topology
-            .members
-            .iter()
-            .map(|member| zones.range(..member.zone.as_str()).count())
-            .collect();
+        let zone_of: Vec<usize> =
+            topology.members.iter().map(|member| zones.range(..member.zone.as_str()).count()).collect();
         let mut chooser = ReplicaChooser {
             zone_of,
             zones: zones.len(),
@@ -345,29 +306,16 @@ impl Ring {
                 replicas.truncate(end);
             }
         }
-        assert_eq!(
-            replicas.len(),
-            SLICES * topology.replication_factor,
-            "every slice has all its replicas"
-        );
-        Ring {
-            replicas,
-            replication_factor: topology.replication_factor,
-            members: topology.members.len(),
-        }
+        assert_eq!(replicas.len(), SLICES * topology.replication_factor, "every slice has all its replicas");
+        Ring { replicas, replication_factor: topology.replication_factor, members: topology.members.len() }
     }
 
     /// Returns the same ring with other ids: member i of the topology becomes `nodes[i]`. All new ids are below
     /// `id_limit`.
     #[must_use]
     pub fn renumbered(mut self, nodes: &[NodeId], id_limit: usize) -> Ring {
-        self.replicas
-            .iter_mut()
-            .for_each(|node| *node = nodes[node.index()]);
-        Ring {
-            members: id_limit,
-            ..self
-        }
+        self.replicas.iter_mut().for_each(|node| *node = nodes[node.index()]);
+        Ring { members: id_limit, ..self }
     }
 
     /// Returns the number of replicas of each slice.
@@ -397,10 +345,7 @@ impl Ring {
         }
         let fullest = slices.iter().max().copied().unwrap_or(0);
         let mean = self.replicas.len() as f64 / self.members as f64;
-        Load {
-            slices,
-            max_over_mean: fullest as f64 / mean,
-        }
+        Load { slices, max_over_mean: fullest as f64 / mean }
     }
 }
 
@@ -464,12 +409,7 @@ impl ReplicaChooser {
     }
 
     /// Appends to `replicas` the first members of each zone, as many as `counts` says.
-    fn choose_per_zone(
-        &self,
-        counts: &[usize],
-        clockwise: impl Iterator<Item = NodeId>,
-        replicas: &mut Vec<NodeId>,
-    ) {
+    fn choose_per_zone(&self, counts: &[usize], clockwise: impl Iterator<Item = NodeId>, replicas: &mut Vec<NodeId>) {
         let from = replicas.len();
         let zone = |node: &NodeId| self.zone_of[node.index()];
         for node in clockwise {

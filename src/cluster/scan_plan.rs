@@ -69,13 +69,7 @@ pub struct ScanPlanner {
 impl ScanPlanner {
     #[must_use]
     pub fn new(ring: &Rc<Ring>, me: NodeId) -> ScanPlanner {
-        ScanPlanner {
-            ring: Rc::clone(ring),
-            me,
-            members: Vec::new(),
-            distances: Vec::new(),
-            cache: BTreeMap::new(),
-        }
+        ScanPlanner { ring: Rc::clone(ring), me, members: Vec::new(), distances: Vec::new(), cache: BTreeMap::new() }
     }
 
     /// Sets the distance of each member, in order of [`NodeId`], for the plans that follow.
@@ -121,9 +115,7 @@ impl ScanPlanner {
         });
         if !same {
             let to_owned = |incomplete: Option<&Slices>| incomplete.cloned().map(Box::new);
-            self.members = members
-                .map(|(state, incomplete)| (state, to_owned(incomplete)))
-                .collect();
+            self.members = members.map(|(state, incomplete)| (state, to_owned(incomplete))).collect();
             self.cache.clear();
         }
         let (ring, members) = (&self.ring, &self.members);
@@ -171,11 +163,7 @@ pub(crate) fn readers_of_slice(
     let mut readers: Vec<(Rank, NodeId)> = replicas.filter_map(ranked).collect();
     let alive = readers.len();
     if alive < needed {
-        return Err(NoScanPlan {
-            slice,
-            alive,
-            needed,
-        });
+        return Err(NoScanPlan { slice, alive, needed });
     }
     readers.sort_by_key(|(rank, _)| *rank);
     Ok(readers.into_iter().take(needed).map(|(_, node)| node))
@@ -192,18 +180,13 @@ fn greedy_plan<'a>(
     needed: impl Fn(Slice) -> usize,
 ) -> Result<Vec<NodeSlices>, NoScanPlan> {
     let distance = |at: usize| distances.get(at).copied().unwrap_or_default();
-    let rank =
-        |slice, node: NodeId| Rank::of(state(slice, node), node == me, distance(node.index()));
+    let rank = |slice, node: NodeId| Rank::of(state(slice, node), node == me, distance(node.index()));
     for slice in Slice::all() {
         let needed = needed(slice);
         let nodes = replicas(slice).iter();
         let alive = nodes.filter(|node| rank(slice, **node).is_some()).count();
         if alive < needed {
-            return Err(NoScanPlan {
-                slice,
-                alive,
-                needed,
-            });
+            return Err(NoScanPlan { slice, alive, needed });
         }
     }
     // For each slice, the number of readers that are still to be found.
@@ -217,8 +200,7 @@ fn greedy_plan<'a>(
             let mut gains = vec![0; members];
             for slice in Slice::all().filter(|slice| missing[slice.index()] > 0) {
                 for node in replicas(slice) {
-                    let helps =
-                        rank(slice, *node) == Some(current_rank) && !readers.contains_key(node);
+                    let helps = rank(slice, *node) == Some(current_rank) && !readers.contains_key(node);
                     gains[node.index()] += usize::from(helps);
                 }
             }
@@ -240,9 +222,7 @@ fn greedy_plan<'a>(
         }
     }
     let streams = readers.into_iter();
-    Ok(streams
-        .map(|(node, slices)| NodeSlices { node, slices })
-        .collect())
+    Ok(streams.map(|(node, slices)| NodeSlices { node, slices }).collect())
 }
 
 /// The order in which the replicas of a slice are preferred as readers.
@@ -280,19 +260,13 @@ mod tests {
         state: impl Fn(NodeId) -> PeerState,
         needed: usize,
     ) -> Result<Vec<NodeSlices>, NoScanPlan> {
-        let ring: Vec<Vec<NodeId>> = ring
-            .iter()
-            .map(|nodes| nodes.iter().copied().map(NodeId).collect())
-            .collect();
+        let ring: Vec<Vec<NodeId>> = ring.iter().map(|nodes| nodes.iter().copied().map(NodeId).collect()).collect();
         let replicas = |slice: Slice| &ring[slice.index() % ring.len()][..];
         greedy_plan(replicas, |_, node| state(node), (5, ME, &[]), |_| needed)
     }
 
     fn ring_of_five() -> Rc<Ring> {
-        let member = |at: u16| Member {
-            name: format!("n{at}"),
-            zone: String::new(),
-        };
+        let member = |at: u16| Member { name: format!("n{at}"), zone: String::new() };
         let topology = Topology::new((0..5).map(member).collect(), 3, 10).expect("five members");
         Rc::new(Ring::new(&topology))
     }
@@ -302,10 +276,7 @@ mod tests {
     }
 
     fn loads(streams: &[NodeSlices]) -> Vec<(u16, usize)> {
-        streams
-            .iter()
-            .map(|stream| (stream.node.0, stream.slices.len()))
-            .collect()
+        streams.iter().map(|stream| (stream.node.0, stream.slices.len())).collect()
     }
 
     #[test]
@@ -317,10 +288,7 @@ mod tests {
 
     #[test]
     fn the_nearest_replicas_read_also_while_another_is_suspect() {
-        let member = |at: u16| Member {
-            name: format!("n{at}"),
-            zone: String::new(),
-        };
+        let member = |at: u16| Member { name: format!("n{at}"), zone: String::new() };
         let topology = Topology::new((0..5).map(member).collect(), 5, 10).expect("five members");
         let mut planner = ScanPlanner::new(&Rc::new(Ring::new(&topology)), ME);
         let mut states = [(PeerState::Up, None); 5];
@@ -332,9 +300,7 @@ mod tests {
             ([0, 1, 0, 30, 0], 2, &[0, 2]),
         ] {
             planner.set_distances(distances.into_iter().map(Distance));
-            let plan = planner
-                .plan(needed, states.into_iter())
-                .expect("no one is down");
+            let plan = planner.plan(needed, states.into_iter()).expect("no one is down");
             let readers: Vec<u16> = plan.iter().map(|it| it.node.0).collect();
             assert_eq!(readers, expected, "{distances:?}");
         }
@@ -364,11 +330,7 @@ mod tests {
         };
         assert_eq!(
             plan_of(&[&[0, 2], &[0, 1]], down, 2),
-            Err(NoScanPlan {
-                slice: Slice::all().nth(1).expect("the second slice"),
-                alive: 1,
-                needed: 2
-            })
+            Err(NoScanPlan { slice: Slice::all().nth(1).expect("the second slice"), alive: 1, needed: 2 })
         );
     }
 
@@ -391,28 +353,19 @@ mod tests {
             }
             let needed = rng.usize(1..=2);
             let mut plan = |members: &[(PeerState, Option<Slices>)]| {
-                let members = members
-                    .iter()
-                    .map(|(state, incomplete)| (*state, incomplete.as_ref()));
+                let members = members.iter().map(|(state, incomplete)| (*state, incomplete.as_ref()));
                 planner.plan(needed, members).map(<[NodeSlices]>::to_vec)
             };
             let (before, after) = (plan(&members), plan(&now));
             let fresh = ScanPlanner::new(&ring, ME)
-                .plan(
-                    needed,
-                    now.iter()
-                        .map(|(state, incomplete)| (*state, incomplete.as_ref())),
-                )
+                .plan(needed, now.iter().map(|(state, incomplete)| (*state, incomplete.as_ref())))
                 .map(<[NodeSlices]>::to_vec);
             assert_eq!(after, fresh, "round {round}");
             changed += usize::from(before != after);
             failed += usize::from(after.is_err());
             members = now;
         }
-        assert!(
-            changed > 50 && failed > 20 && failed < 180,
-            "{changed} {failed}"
-        );
+        assert!(changed > 50 && failed > 20 && failed < 180, "{changed} {failed}");
     }
 
     /// Each slice of a failed reader gets one new reader that did not read it before, so R distinct replicas remain.
@@ -421,10 +374,7 @@ mod tests {
         let ring = ring_of_five();
         let mut planner = ScanPlanner::new(&ring, ME);
         let all = vec![(PeerState::Up, None); 5];
-        let streams = planner
-            .plan(2, all.into_iter())
-            .expect("all are up")
-            .to_vec();
+        let streams = planner.plan(2, all.into_iter()).expect("all are up").to_vec();
         for lost in streams.iter().filter(|stream| stream.node != ME) {
             let members: Vec<_> = (0..5)
                 .map(NodeId)
@@ -438,37 +388,23 @@ mod tests {
                     (state, reads)
                 })
                 .collect();
-            let others = planner
-                .plan_replacements(&lost.slices, &members)
-                .expect("one is left");
+            let others = planner.plan_replacements(&lost.slices, &members).expect("one is left");
             let mut covered = Slices::NONE;
             for other in &others {
                 assert!(!other.slices.intersects(&members[other.node.index()].1));
                 assert!(!other.slices.intersects(&covered), "read once");
-                assert!(
-                    other
-                        .slices
-                        .iter()
-                        .all(|slice| ring.is_replica(slice, other.node))
-                );
+                assert!(other.slices.iter().all(|slice| ring.is_replica(slice, other.node)));
                 covered.union(&other.slices);
             }
             assert_eq!(covered, lost.slices);
             let nobody = vec![(PeerState::Down, Slices::NONE); 5];
             assert!(planner.plan_replacements(&lost.slices, &nobody).is_err());
-            assert_eq!(
-                planner.plan_replacements(&Slices::NONE, &nobody),
-                Ok(Vec::new())
-            );
+            assert_eq!(planner.plan_replacements(&Slices::NONE, &nobody), Ok(Vec::new()));
         }
     }
 
     /// Returns random replicas for each slice.
-    fn random_ring(
-        rng: &mut fastrand::Rng,
-        members: u16,
-        replication_factor: usize,
-    ) -> Vec<Vec<NodeId>> {
+    fn random_ring(rng: &mut fastrand::Rng, members: u16, replication_factor: usize) -> Vec<Vec<NodeId>> {
         let mut nodes: Vec<NodeId> = (0..members).map(NodeId).collect();
         let draw = |_| {
             rng.shuffle(&mut nodes);
@@ -503,11 +439,10 @@ mod tests {
                     false => Vec::new(),
                 })
                 .collect();
-            let state =
-                |slice: Slice, node: NodeId| match bootstrapping[slice.index()].contains(&node) {
-                    true => PeerState::Down,
-                    false => states[node.index()],
-                };
+            let state = |slice: Slice, node: NodeId| match bootstrapping[slice.index()].contains(&node) {
+                true => PeerState::Down,
+                false => states[node.index()],
+            };
             let replicas = |slice: Slice| &ring[slice.index()][..];
             let answer = greedy_plan(replicas, state, (members.into(), ME, &[]), |_| needed);
             let enough = |slice: Slice| {
@@ -523,17 +458,11 @@ mod tests {
             plans += 1;
             assert!(streams.is_sorted_by_key(|stream| stream.node));
             for slice in Slice::all() {
-                let readers: Vec<NodeId> = streams
-                    .iter()
-                    .filter(|stream| stream.slices.contains(slice))
-                    .map(|stream| stream.node)
-                    .collect();
+                let readers: Vec<NodeId> =
+                    streams.iter().filter(|stream| stream.slices.contains(slice)).map(|stream| stream.node).collect();
                 let replicas = &ring[slice.index()];
                 let up_in = |nodes: &[NodeId]| {
-                    nodes
-                        .iter()
-                        .filter(|node| state(slice, **node) == PeerState::Up && **node != ME)
-                        .count()
+                    nodes.iter().filter(|node| state(slice, **node) == PeerState::Up && **node != ME).count()
                 };
                 let local = replicas.contains(&ME) && state(slice, ME) == PeerState::Up;
                 let local = usize::from(local);

@@ -34,10 +34,7 @@ pub struct Acceptor<V> {
 
 impl<V> Default for Acceptor<V> {
     fn default() -> Acceptor<V> {
-        Acceptor {
-            promised: Ballot::default(),
-            accepted: None,
-        }
+        Acceptor { promised: Ballot::default(), accepted: None }
     }
 }
 
@@ -79,12 +76,7 @@ pub struct PhaseResult<V> {
 impl<V> PhaseResult<V> {
     #[must_use]
     pub fn new(ballot: Ballot) -> PhaseResult<V> {
-        PhaseResult {
-            ballot,
-            ayes: 0,
-            highest: ballot,
-            accepted: None,
-        }
+        PhaseResult { ballot, ayes: 0, highest: ballot, accepted: None }
     }
 
     /// Counts the reply of one acceptor. Must be called at most once for each acceptor.
@@ -109,13 +101,7 @@ mod tests {
         let mut voters = vec![Acceptor::default(); rng.usize(2..=5)];
         let all = voters.len();
         let mut gone = false;
-        let begin = |round, chance| {
-            (
-                PhaseResult::new(Ballot { round, chance }),
-                None,
-                (0..all).collect::<Vec<_>>(),
-            )
-        };
+        let begin = |round, chance| (PhaseResult::new(Ballot { round, chance }), None, (0..all).collect::<Vec<_>>());
         let mut proposers: Vec<_> = (0..3).map(|chance| begin(1, chance)).collect();
         let mut chosen_values = Vec::new();
         for _ in 0..80 {
@@ -150,14 +136,9 @@ mod tests {
     #[test]
     fn one_value_is_chosen_unless_acceptors_lose_state() {
         let runs = |forgets| {
-            if forgets {
-                20_000
-            } else {
-                sized(1_000, 20_000)
-            }
+            if forgets { 20_000 } else { sized(1_000, 20_000) }
         };
-        let counts =
-            |forgets| (0..runs(forgets)).map(move |seed| chosen_values(seed, forgets).len());
+        let counts = |forgets| (0..runs(forgets)).map(move |seed| chosen_values(seed, forgets).len());
         assert_eq!(counts(false).max(), Some(1));
         assert!(counts(false).sum::<usize>() as u64 > runs(false) / 2);
         assert!(counts(true).any(|count| count > 1));

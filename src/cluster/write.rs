@@ -117,28 +117,15 @@ impl Write {
     ///
     /// # Panics
     /// If there are more targets than [`REPLICAS_MAX`], or `needed` is 0. Both are rejected before a request gets here.
-    pub fn start(
-        targets: &[Target],
-        needed: u16,
-        local: Option<NodeId>,
-        out: &mut Vec<Action>,
-    ) -> Write {
+    pub fn start(targets: &[Target], needed: u16, local: Option<NodeId>, out: &mut Vec<Action>) -> Write {
         assert!(targets.len() <= REPLICAS_MAX, "N is capped at start-up");
         assert!(needed >= 1, "W is at least 1");
-        let required = RequiredAcks {
-            count: needed,
-            of: targets.len() as u16,
-        };
+        let required = RequiredAcks { count: needed, of: targets.len() as u16 };
         Write::with_quorum(targets, Quorum::stable(targets.len(), required), local, out)
     }
 
     /// Starts a write with an arbitrary quorum of the targets.
-    pub fn with_quorum(
-        targets: &[Target],
-        quorum: Quorum,
-        local: Option<NodeId>,
-        out: &mut Vec<Action>,
-    ) -> Write {
+    pub fn with_quorum(targets: &[Target], quorum: Quorum, local: Option<NodeId>, out: &mut Vec<Action>) -> Write {
         let targets = Targets::new(targets);
         let mut write = Write {
             targets,
@@ -373,9 +360,7 @@ mod tests {
                     self.deadline = true;
                     return;
                 }
-                Event::Applied(replica) | Event::Refused(replica, _) | Event::Lost(replica) => {
-                    replica
-                }
+                Event::Applied(replica) | Event::Refused(replica, _) | Event::Lost(replica) => replica,
             };
             let counts = match self.replies.get(&replica) {
                 None => true,
@@ -394,10 +379,7 @@ mod tests {
         }
 
         fn count(&self, predicate: impl Fn(&Event) -> bool) -> usize {
-            self.replies
-                .values()
-                .filter(|event| predicate(event))
-                .count()
+            self.replies.values().filter(|event| predicate(event)).count()
         }
 
         fn applied(&self) -> usize {
@@ -427,10 +409,7 @@ mod tests {
                     assert!(self.targets.contains(&replica) && self.hinted.insert(replica));
                     assert!(self.applied() > 0, "{action}: nobody holds it");
                     let reply = self.replies.get(&replica);
-                    assert!(
-                        !matches!(reply, Some(Event::Applied(_))),
-                        "{action}: has it"
-                    );
+                    assert!(!matches!(reply, Some(Event::Applied(_))), "{action}: has it");
                     let missed = reply.is_some() || self.deadline || !self.sent.contains(&replica);
                     assert!(missed, "{action}: it may still answer");
                 }
@@ -454,18 +433,14 @@ mod tests {
                 Outcome::NotApplied { why } => {
                     assert_eq!(self.refused(), self.sent.len(), "somebody may have it");
                     if let NotApplied::Refused(why) = why {
-                        let has_reason =
-                            |event: &Event| matches!(event, Event::Refused(_, w) if *w == why);
+                        let has_reason = |event: &Event| matches!(event, Event::Refused(_, w) if *w == why);
                         assert!(self.count(has_reason) > 0);
                     }
                 }
                 Outcome::Unknown { acks } => {
                     assert_eq!(usize::from(acks), self.applied());
                     assert!(self.applied() + self.open() < self.needed, "not certain");
-                    assert!(
-                        self.refused() < self.sent.len(),
-                        "it is known: nobody has it"
-                    );
+                    assert!(self.refused() < self.sent.len(), "it is known: nobody has it");
                 }
             }
         }
@@ -479,8 +454,7 @@ mod tests {
                 let stored = applied >= self.needed && !self.local_is_in_flight();
                 assert!(!stored, "stored, but not answered");
                 assert!(
-                    applied + open >= self.needed
-                        || (open > 0 && self.refused() == self.replies.len()),
+                    applied + open >= self.needed || (open > 0 && self.refused() == self.replies.len()),
                     "failed, but not answered"
                 );
             }
@@ -490,10 +464,7 @@ mod tests {
                     None => self.deadline || !self.sent.contains(replica),
                     Some(event) => !matches!(event, Event::Applied(_)),
                 };
-                assert!(
-                    applied == 0 || !missed || self.hinted.contains(replica),
-                    "{replica} needs a hint"
-                );
+                assert!(applied == 0 || !missed || self.hinted.contains(replica), "{replica} needs a hint");
             }
             let refused = matches!(self.answer, Some(Outcome::NotApplied { .. }));
             assert!(!refused || (self.hinted.is_empty() && applied == 0));
@@ -521,12 +492,7 @@ mod tests {
             let list: Vec<Target> = (0..replicas)
                 .map(|at| Target {
                     node: NodeId(at),
-                    state: [
-                        PeerState::Up,
-                        PeerState::Suspect,
-                        PeerState::Up,
-                        PeerState::Down,
-                    ][rng.usize(0..4)],
+                    state: [PeerState::Up, PeerState::Suspect, PeerState::Up, PeerState::Down][rng.usize(0..4)],
                 })
                 .collect();
             let needed = rng.u16(1..=replicas);

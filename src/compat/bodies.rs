@@ -20,10 +20,7 @@ impl BadBody {
 
 impl From<BodyError> for BadBody {
     fn from(error: BodyError) -> BadBody {
-        BadBody {
-            status: error.status.into(),
-            text: error.text,
-        }
+        BadBody { status: error.status.into(), text: error.text }
     }
 }
 
@@ -44,10 +41,7 @@ pub fn batch(body: &[u8]) -> Result<Vec<Item<'_>>, BadBody> {
     let items = items.into_iter().enumerate();
     items
         .map(|(index, item)| match item.content {
-            Content::Text(value) => Ok(Item {
-                key: item.key,
-                value,
-            }),
+            Content::Text(value) => Ok(Item { key: item.key, value }),
             _ => Err(BadBody::new(format!("items[{index}] writes no text"))),
         })
         .collect()
@@ -69,10 +63,7 @@ mod tests {
     #[test]
     fn the_released_functions_refuse_options_that_they_would_drop() {
         let item = |option: &str| format!(r#"{{"key":"a","value":"x",{option}}}"#);
-        for option in [
-            r#""ttl":"keep""#,
-            r#""if":"present,0000000000000001.00000001""#,
-        ] {
+        for option in [r#""ttl":"keep""#, r#""if":"present,0000000000000001.00000001""#] {
             assert!(parse_put(item(option).as_bytes()).is_ok(), "{option}");
             for bad in [
                 put(item(option).as_bytes()).unwrap_err(),

@@ -52,8 +52,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     }
 
     pub fn push(&mut self, waiter: A, proposal: Proposal, deadline: Instant) {
-        let proposal =
-            proposal::Proposal::replace(proposal.condition, proposal.needed, proposal.change);
+        let proposal = proposal::Proposal::replace(proposal.condition, proposal.needed, proposal.change);
         self.0.enqueue(waiter, proposal, deadline)
     }
 
@@ -128,26 +127,14 @@ mod tests {
         let mut queue = CasQueue::<(), ()>::default();
         for condition in [Condition::Absent, Condition::Absent, Condition::Never] {
             let change = Metadata::default().wrap(Version::ZERO, State::text("a"));
-            queue.push(
-                (),
-                Proposal {
-                    condition,
-                    needed: 2,
-                    change,
-                },
-                Instant(1),
-            );
+            queue.push((), Proposal { condition, needed: 2, change }, Instant(1));
         }
         assert!(queue.begin(Instant(0)));
         let ballot = Version { hlc: 5, origin: 1 }.with_meta(true);
         let (row, needed) = queue.build_proposal(None, ballot, 0, true);
         assert_eq!(needed, 2);
         queue.on_chosen(Some(&row), 0);
-        for result in [
-            CasResult::Done(ballot),
-            CasResult::Unmet(ballot),
-            CasResult::Holds(Some(row)),
-        ] {
+        for result in [CasResult::Done(ballot), CasResult::Unmet(ballot), CasResult::Holds(Some(row))] {
             assert_eq!(queue.next_verdict(), Some(((), result)));
         }
     }

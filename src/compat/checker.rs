@@ -28,26 +28,15 @@ impl ClientRequest {
     }
 
     fn current(&self) -> client_request::ClientRequest {
-        client_request::ClientRequest {
-            ask: self.ask.clone(),
-            level: self.level.into(),
-        }
+        client_request::ClientRequest { ask: self.ask.clone(), level: self.level.into() }
     }
 }
 
 impl Client {
     /// Draws the next request, for keys in the given range. `new_value` must return a unique number.
-    pub fn next(
-        &mut self,
-        odds: &OpMix,
-        keys: Range<u16>,
-        new_value: impl FnMut() -> u64,
-    ) -> ClientRequest {
+    pub fn next(&mut self, odds: &OpMix, keys: Range<u16>, new_value: impl FnMut() -> u64) -> ClientRequest {
         let drawn = self.draw(odds, keys, new_value);
-        ClientRequest {
-            ask: drawn.ask,
-            level: GlobalLevel::of(drawn.level).unwrap_or_default(),
-        }
+        ClientRequest { ask: drawn.ask, level: GlobalLevel::of(drawn.level).unwrap_or_default() }
     }
 
     /// Turns a reply into history records. Fails if no correct server can give this reply.

@@ -84,11 +84,7 @@ pub struct Reject {
 impl Reject {
     #[must_use]
     pub const fn new(status: Status, text: &'static str) -> Reject {
-        Reject {
-            status,
-            text,
-            json: false,
-        }
+        Reject { status, text, json: false }
     }
 }
 
@@ -168,19 +164,10 @@ pub type BodyLimitFn<'f> = &'f dyn Fn(&Request<'_>) -> Option<usize>;
 /// What the input holds next. The caller must not offer the `consumed` bytes again.
 #[derive(Debug)]
 pub enum Next<'a> {
-    NeedMore {
-        consumed: usize,
-    },
-    Continue {
-        consumed: usize,
-    },
-    Request {
-        request: Request<'a>,
-        consumed: usize,
-    },
-    Reject {
-        reject: Reject,
-    },
+    NeedMore { consumed: usize },
+    Continue { consumed: usize },
+    Request { request: Request<'a>, consumed: usize },
+    Reject { reject: Reject },
 }
 
 /// The request parser of one connection.
@@ -205,16 +192,10 @@ impl Parser {
         match self.0.next(input, &|head| body_limit(&Request::of(head))) {
             parser::Next::NeedMore { consumed } => Next::NeedMore { consumed },
             parser::Next::Continue { consumed } => Next::Continue { consumed },
-            parser::Next::Request { request, consumed } => Next::Request {
-                request: Request::of(&request),
-                consumed,
-            },
-            parser::Next::Reject { reject } => Next::Reject {
-                reject: Reject {
-                    json: reject.json,
-                    ..Reject::new(reject.status.into(), reject.text)
-                },
-            },
+            parser::Next::Request { request, consumed } => Next::Request { request: Request::of(&request), consumed },
+            parser::Next::Reject { reject } => {
+                Next::Reject { reject: Reject { json: reject.json, ..Reject::new(reject.status.into(), reject.text) } }
+            }
         }
     }
 
@@ -282,21 +263,12 @@ impl Frame {
         extra: &[(&str, &[u8])],
         body: &[u8],
     ) {
-        self.to_product()
-            .answer(out, date, status.into(), kind.into(), extra, body);
+        self.to_product().answer(out, date, status.into(), kind.into(), extra, body);
     }
 
     /// Appends an error as text with a line end.
-    pub fn error(
-        self,
-        out: &mut Vec<u8>,
-        date: &Date,
-        status: Status,
-        extra: &[(&str, &[u8])],
-        text: &str,
-    ) {
-        self.to_product()
-            .error(out, date, status.into(), extra, text);
+    pub fn error(self, out: &mut Vec<u8>, date: &Date, status: Status, extra: &[(&str, &[u8])], text: &str) {
+        self.to_product().error(out, date, status.into(), extra, text);
     }
 
     /// Starts a response of unknown length.
@@ -309,26 +281,15 @@ impl Frame {
         kind: ContentType,
         extra: &[(&str, &[u8])],
     ) -> Stream {
-        self.to_product()
-            .start(out, date, status.into(), kind.into(), extra)
+        self.to_product().start(out, date, status.into(), kind.into(), extra)
     }
 
     const fn from_product(frame: response::Frame) -> Frame {
-        Frame {
-            keep_alive: frame.keep_alive,
-            http10: frame.http10,
-            head_only: frame.head_only,
-            cors: frame.cors,
-        }
+        Frame { keep_alive: frame.keep_alive, http10: frame.http10, head_only: frame.head_only, cors: frame.cors }
     }
 
     fn to_product(self) -> response::Frame {
-        response::Frame {
-            keep_alive: self.keep_alive,
-            http10: self.http10,
-            head_only: self.head_only,
-            cors: self.cors,
-        }
+        response::Frame { keep_alive: self.keep_alive, http10: self.http10, head_only: self.head_only, cors: self.cors }
     }
 }
 
@@ -341,10 +302,7 @@ mod tests {
         for method in ["PROPFIND", "LOCK", "UNLOCK"] {
             let (mut parser, line) = (Parser::default(), format!("{method} / HTTP/1.1\r\n"));
             let next = parser.next(line.as_bytes(), &|_| None);
-            assert!(
-                matches!(next, Next::Reject { reject } if reject.status.code() == 501),
-                "{next:?}"
-            );
+            assert!(matches!(next, Next::Reject { reject } if reject.status.code() == 501), "{next:?}");
         }
     }
 }

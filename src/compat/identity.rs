@@ -26,19 +26,11 @@ pub struct Found {
 
 /// Reads the identity of `dir`, or creates one with the `requested` number of shards, or else with `cores`. It refuses
 /// a directory with a group separator, whose keys the caller would misplace.
-pub fn open(
-    dir: &Path,
-    requested: Option<(u16, Source)>,
-    cores: usize,
-    now_ms: u64,
-) -> Result<Found, StartError> {
+pub fn open(dir: &Path, requested: Option<(u16, Source)>, cores: usize, now_ms: u64) -> Result<Found, StartError> {
     let separator = Some((Partitioner::UNGROUPED, Source::Default));
     let opened = open_or_create(dir, requested, separator, cores, now_ms)?;
     Ok(Found {
-        identity: Identity {
-            node_uuid: opened.identity.node_uuid,
-            shards: opened.identity.shards,
-        },
+        identity: Identity { node_uuid: opened.identity.node_uuid, shards: opened.identity.shards },
         created: opened.created,
         warning: opened.warning,
     })

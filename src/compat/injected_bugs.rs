@@ -75,13 +75,8 @@ released_bugs! {
 }
 
 /// The bugs that can be observed on a single node.
-pub const BUGS: [Bug; 5] = [
-    Bug::AckBeforeSync,
-    Bug::GroupUnchecked,
-    Bug::BlockUnchecked,
-    Bug::ReplaySkips,
-    Bug::FirstHitWins,
-];
+pub const BUGS: [Bug; 5] =
+    [Bug::AckBeforeSync, Bug::GroupUnchecked, Bug::BlockUnchecked, Bug::ReplaySkips, Bug::FirstHitWins];
 
 /// The bugs that can be observed only in a cluster. All but the last two existed in the program that kvstore replaces.
 pub const CLUSTER_BUGS: [Bug; 9] = [
@@ -136,11 +131,7 @@ mod tests {
     fn only_the_injected_bug_is_active() {
         assert!(!BUGS.into_iter().any(is_active));
         inject(Some(Bug::ReplaySkips));
-        assert!(
-            BUGS.into_iter()
-                .filter(|bug| is_active(*bug))
-                .eq([Bug::ReplaySkips])
-        );
+        assert!(BUGS.into_iter().filter(|bug| is_active(*bug)).eq([Bug::ReplaySkips]));
         inject(None);
         assert!(!BUGS.into_iter().any(is_active));
     }

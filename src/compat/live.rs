@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use crate::checker::history::Record;
 use crate::checker::linearizability::Call;
-use crate::checker::live::{
-    Node, Plan, Workloads, await_convergence, delete_keys, observations, run_clients,
-};
+use crate::checker::live::{Node, Plan, Workloads, await_convergence, delete_keys, observations, run_clients};
 use crate::rt::stop::Stop;
 use crate::rt::threaded::Clock;
 
@@ -84,16 +82,8 @@ pub fn work(plan: &Plan, nodes: &[Node], clock: Clock, stop: &Stop) -> Observati
 /// Like [`work`], but the clients also write a few additional keys with conditions and TTLs. Afterwards, versions
 /// before 0.5.0 can no longer open the data of the nodes.
 #[must_use]
-pub fn work_with_conditions(
-    plan: &Plan,
-    nodes: &[Node],
-    clock: Clock,
-    stop: &Stop,
-) -> Observations {
-    let workloads = Workloads {
-        conditions: true,
-        ..Workloads::default()
-    };
+pub fn work_with_conditions(plan: &Plan, nodes: &[Node], clock: Clock, stop: &Stop) -> Observations {
+    let workloads = Workloads { conditions: true, ..Workloads::default() };
     run_clients(plan, nodes, clock, stop, workloads, None).into()
 }
 
@@ -109,12 +99,7 @@ pub fn settle(
     let mut current = (&*observations).into();
     let result = await_convergence(plan, nodes, clock, stop, timeout, &mut current);
     *observations = current.into();
-    result.map(|it| Settled {
-        unequal: it.unequal,
-        silent: it.silent,
-        interrupted: it.interrupted,
-        took: it.took,
-    })
+    result.map(|it| Settled { unequal: it.unequal, silent: it.silent, interrupted: it.interrupted, took: it.took })
 }
 
 /// Deletes every written key through the nodes that are not in `silent`, and returns how many keys may still exist.

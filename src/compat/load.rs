@@ -71,33 +71,16 @@ pub enum Work {
         space: KeySpace,
     },
     /// A mix of kvstore API operations, each with its weight.
-    Mix {
-        acts: Vec<(WorkloadOp, u32)>,
-        space: KeySpace,
-    },
+    Mix { acts: Vec<(WorkloadOp, u32)>, space: KeySpace },
 }
 
 /// The mix that stands for the workload `queue`.
-const QUEUE_OPS: [(WorkloadOp, u32); 3] = [
-    (WorkloadOp::Insert, 0),
-    (WorkloadOp::Scan, 0),
-    (WorkloadOp::Delete, 0),
-];
+const QUEUE_OPS: [(WorkloadOp, u32); 3] = [(WorkloadOp::Insert, 0), (WorkloadOp::Scan, 0), (WorkloadOp::Delete, 0)];
 
 impl From<Work> for Workload {
     fn from(work: Work) -> Workload {
         match work {
-            Work::Spelt {
-                method,
-                fields,
-                body,
-                space,
-            } => Workload::Custom {
-                method,
-                fields,
-                body,
-                space,
-            },
+            Work::Spelt { method, fields, body, space } => Workload::Custom { method, fields, body, space },
             Work::Mix { acts, space } if acts == QUEUE_OPS => Workload::Queue { space },
             Work::Mix { acts, space } => Workload::Mix { ops: acts, space },
         }
@@ -135,12 +118,6 @@ impl<'a> Worker<'a> {
 }
 
 /// Runs the plan from `start` on, and passes the threads' reports to `on_report`.
-pub fn run(
-    plan: &Plan,
-    clock: Clock,
-    start: Instant,
-    stop: &Stop,
-    on_report: impl FnMut(ThreadReport),
-) {
+pub fn run(plan: &Plan, clock: Clock, start: Instant, stop: &Stop, on_report: impl FnMut(ThreadReport)) {
     run_workers(&plan.clone().into(), clock, start, stop, on_report);
 }

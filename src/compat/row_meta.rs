@@ -19,11 +19,7 @@ pub struct RowMeta {
 
 impl RowMeta {
     fn of(meta: Metadata) -> RowMeta {
-        RowMeta {
-            ends_ms: meta.ends_ms,
-            mark: meta.mark,
-            lineage: meta.lineage,
-        }
+        RowMeta { ends_ms: meta.ends_ms, mark: meta.mark, lineage: meta.lineage }
     }
 
     /// Returns the metadata of a row that is written at `now_ms` with the time to live `ttl`.
@@ -35,12 +31,7 @@ impl RowMeta {
     /// Returns the entry that stores `state` with this metadata in front of it.
     #[must_use]
     pub fn wrap(&self, version: Version, state: State<'_>) -> OwnedEntry {
-        let meta = Metadata {
-            ends_ms: self.ends_ms,
-            mark: self.mark,
-            lineage: self.lineage,
-            intent: None,
-        };
+        let meta = Metadata { ends_ms: self.ends_ms, mark: self.mark, lineage: self.lineage, intent: None };
         meta.wrap(version, state)
     }
 }

@@ -36,12 +36,7 @@ pub struct ScanRange {
 
 impl Store {
     /// Returns one page of the range. The page has at most `rows_max` rows, and ends early when it reaches `bytes_max`.
-    pub async fn scan(
-        &self,
-        range: &ScanRange,
-        rows_max: usize,
-        bytes_max: usize,
-    ) -> Result<Page, ReadError> {
+    pub async fn scan(&self, range: &ScanRange, rows_max: usize, bytes_max: usize) -> Result<Page, ReadError> {
         let range = scan::ScanRange {
             from: range.from.clone(),
             after: range.after.clone(),

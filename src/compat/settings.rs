@@ -93,11 +93,7 @@ impl Settings {
     }
 
     /// Applies the assignments of a `.env` file. Returns a warning for each name that is not a setting.
-    pub fn apply_file(
-        &mut self,
-        path: &str,
-        assignments: &[Assignment],
-    ) -> Result<Vec<String>, BadValue> {
+    pub fn apply_file(&mut self, path: &str, assignments: &[Assignment]) -> Result<Vec<String>, BadValue> {
         self.update(|it| it.apply_file(path, assignments))
     }
 
@@ -146,9 +142,7 @@ mod tests {
     #[test]
     fn a_setting_without_a_field_is_validated_and_keeps_its_default() {
         let mut settings = Settings::defaults();
-        let mut set = |name: &str, value: &str| {
-            settings.apply_environment([(name.into(), value.into())].into_iter())
-        };
+        let mut set = |name: &str, value: &str| settings.apply_environment([(name.into(), value.into())].into_iter());
         assert_eq!(set("NET_PORT", "9"), Ok(Vec::new()));
         assert_eq!(set("BLOB_THRESHOLD", "off"), Ok(Vec::new()));
         assert!(set("BLOB_THRESHOLD", "large").is_err());

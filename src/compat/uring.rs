@@ -7,9 +7,9 @@ use std::path::Path;
 use crate::rt::Rt;
 use crate::rt::linux::Cores;
 pub use crate::rt::linux::{
-    CpuClaim, DirLock, Holder, Memory, PortClaim, RunError, StartError, available_cpus, await_port,
-    check_descriptors, claim_cpu, claim_port, file_system, hold_stopped, keep_little, lock_dir,
-    memory, preflight, raise_on_signals, random_u64, remedy, run_offline, space,
+    CpuClaim, DirLock, Holder, Memory, PortClaim, RunError, StartError, available_cpus, await_port, check_descriptors,
+    claim_cpu, claim_port, file_system, hold_stopped, keep_little, lock_dir, memory, preflight, raise_on_signals,
+    random_u64, remedy, run_offline, space,
 };
 use crate::rt::stop::Stop;
 
@@ -19,13 +19,7 @@ use crate::rt::stop::Stop;
 ///
 /// Creates `data_dir` if necessary, and writes `data_dir/tmp/probe`. If a body returns an error, `stop` is raised for
 /// the others. A panic in any task aborts the process, which relies on WAL recovery instead of unwinding.
-pub fn run<S, E, B, F>(
-    cpus: &[usize],
-    data_dir: &Path,
-    stop: &Stop,
-    seeds: Vec<S>,
-    body: B,
-) -> Result<(), RunError<E>>
+pub fn run<S, E, B, F>(cpus: &[usize], data_dir: &Path, stop: &Stop, seeds: Vec<S>, body: B) -> Result<(), RunError<E>>
 where
     S: Send + 'static,
     E: Send + 'static,

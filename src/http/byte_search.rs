@@ -11,17 +11,9 @@ pub(crate) fn find<const N: usize>(bytes: &[u8], wanted: [u8; N]) -> Option<usiz
 
 /// Returns the position of the first byte that is less than `bound` or one of `wanted`. All of those must be ASCII.
 #[inline(always)]
-pub(crate) fn find_below_or<const N: usize>(
-    bytes: &[u8],
-    bound: u8,
-    wanted: [u8; N],
-) -> Option<usize> {
+pub(crate) fn find_below_or<const N: usize>(bytes: &[u8], bound: u8, wanted: [u8; N]) -> Option<usize> {
     let Some(last) = bytes.last_chunk() else {
-        let is_wanted = |&byte: &u8| {
-            wanted
-                .iter()
-                .fold(byte < bound, |any, it| any | (byte == *it))
-        };
+        let is_wanted = |&byte: &u8| wanted.iter().fold(byte < bound, |any, it| any | (byte == *it));
         return bytes.iter().position(is_wanted);
     };
     for (index, chunk) in bytes.as_chunks().0.iter().enumerate() {
@@ -57,14 +49,8 @@ mod tests {
         for _ in 0..20_000 {
             let bytes: Vec<u8> = (0..rng.usize(..40)).map(|_| rng.u8(..)).collect();
             let (bound, wanted) = (rng.u8(..=0x21), [rng.u8(..0x80), rng.u8(..0x80)]);
-            let expected = bytes
-                .iter()
-                .position(|it| *it < bound || wanted.contains(it));
-            assert_eq!(
-                find_below_or(&bytes, bound, wanted),
-                expected,
-                "{bytes:?} {bound} {wanted:?}"
-            );
+            let expected = bytes.iter().position(|it| *it < bound || wanted.contains(it));
+            assert_eq!(find_below_or(&bytes, bound, wanted), expected, "{bytes:?} {bound} {wanted:?}");
         }
     }
 }

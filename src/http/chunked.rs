@@ -57,28 +57,16 @@ pub(crate) struct DecodeProgress {
 
 impl Chunked {
     pub(crate) fn new() -> Chunked {
-        Chunked {
-            state: ChunkState::Size,
-            digits: 0,
-            overhead_bytes: 0,
-            left: 0,
-        }
+        Chunked { state: ChunkState::Size, digits: 0, overhead_bytes: 0, left: 0 }
     }
 
     /// Decodes from `input` onto `body`, which may not grow past `limit` bytes.
-    pub(crate) fn decode(
-        &mut self,
-        input: &[u8],
-        body: &mut Vec<u8>,
-        limit: usize,
-    ) -> Result<DecodeProgress, Reject> {
+    pub(crate) fn decode(&mut self, input: &[u8], body: &mut Vec<u8>, limit: usize) -> Result<DecodeProgress, Reject> {
         let mut consumed = 0;
         while let Some(&byte) = input.get(consumed) {
             if self.state == ChunkState::Data {
                 let rest = &input[consumed..];
-                let len = rest
-                    .len()
-                    .min(usize::try_from(self.left).unwrap_or(usize::MAX));
+                let len = rest.len().min(usize::try_from(self.left).unwrap_or(usize::MAX));
                 body.extend_from_slice(&rest[..len]);
                 consumed += len;
                 self.left -= len as u64;
@@ -94,10 +82,7 @@ impl Chunked {
             }
             self.state = self.step(byte, body.len(), limit)?;
         }
-        Ok(DecodeProgress {
-            consumed,
-            done: false,
-        })
+        Ok(DecodeProgress { consumed, done: false })
     }
 
     /// Validates one byte outside chunk data, and returns the next state.
@@ -116,11 +101,7 @@ impl Chunked {
                 if self.left > limit.saturating_sub(body_bytes) as u64 {
                     return Err(Reject::new(Status::ContentTooLarge, "body too large"));
                 }
-                Ok(if byte == b'\r' {
-                    ChunkState::SizeLf
-                } else {
-                    ChunkState::Extension
-                })
+                Ok(if byte == b'\r' { ChunkState::SizeLf } else { ChunkState::Extension })
             }
             (ChunkState::Size, byte) => {
                 let digit = char::from(byte).to_digit(16).ok_or(SIZE)?;
@@ -134,22 +115,13 @@ impl Chunked {
             (ChunkState::Blank, _) => Err(SIZE),
             (ChunkState::SizeLf, b'\n') => {
                 self.digits = 0;
-                Ok(if self.left == 0 {
-                    ChunkState::TrailerStart
-                } else {
-                    ChunkState::Data
-                })
+                Ok(if self.left == 0 { ChunkState::TrailerStart } else { ChunkState::Data })
             }
             (ChunkState::DataCr, b'\r') => Ok(ChunkState::DataLf),
             (ChunkState::DataLf, b'\n') => Ok(ChunkState::Size),
             (ChunkState::TrailerLf, b'\n') => Ok(ChunkState::TrailerStart),
-            (ChunkState::Extension | ChunkState::Quoted | ChunkState::Escaped, byte) => {
-                self.extension(byte)
-            }
-            (
-                ChunkState::TrailerStart | ChunkState::TrailerName | ChunkState::TrailerValue,
-                byte,
-            ) => self.trailer(byte),
+            (ChunkState::Extension | ChunkState::Quoted | ChunkState::Escaped, byte) => self.extension(byte),
+            (ChunkState::TrailerStart | ChunkState::TrailerName | ChunkState::TrailerValue, byte) => self.trailer(byte),
             _ => Err(LINE),
         }
     }
@@ -175,9 +147,7 @@ impl Chunked {
         }
         self.count(Status::FieldsTooLarge)?;
         match (self.state, byte) {
-            (ChunkState::TrailerStart | ChunkState::TrailerName, byte) if is_token(byte) => {
-                Ok(ChunkState::TrailerName)
-            }
+            (ChunkState::TrailerStart | ChunkState::TrailerName, byte) if is_token(byte) => Ok(ChunkState::TrailerName),
             (ChunkState::TrailerName, b':') => Ok(ChunkState::TrailerValue),
             (ChunkState::TrailerValue, b'\r') => Ok(ChunkState::TrailerLf),
             (ChunkState::TrailerValue, byte) if is_text(byte) => Ok(ChunkState::TrailerValue),
@@ -188,10 +158,7 @@ impl Chunked {
     fn count(&mut self, status: Status) -> Result<(), Reject> {
         self.overhead_bytes += 1;
         if usize::from(self.overhead_bytes) > CHUNK_OVERHEAD_BYTES_MAX {
-            return Err(Reject::new(
-                status,
-                "chunk extensions or trailers are too long",
-            ));
+            return Err(Reject::new(status, "chunk extensions or trailers are too long"));
         }
         Ok(())
     }
@@ -211,18 +178,12 @@ mod tests {
         let mut decoder = Chunked::new();
         let (mut body, mut total) = (Vec::new(), 0);
         for piece in input.chunks(step) {
-            let taken = decoder
-                .decode(piece, &mut body, limit)
-                .map_err(|reject| reject.status.code())?;
+            let taken = decoder.decode(piece, &mut body, limit).map_err(|reject| reject.status.code())?;
             total += taken.consumed;
             if taken.done {
                 return Ok(Some((body, total)));
             }
-            assert_eq!(
-                taken.consumed,
-                piece.len(),
-                "an unfinished body takes all there is"
-            );
+            assert_eq!(taken.consumed, piece.len(), "an unfinished body takes all there is");
         }
         Ok(None)
     }
@@ -231,32 +192,19 @@ mod tests {
         for step in [1, 2, 3, 7, input.len().max(1)] {
             let got = decode(input.as_bytes(), step, 100);
             let got = got.map(|done| done.map(|(body, _)| String::from_utf8(body).expect("ascii")));
-            assert_eq!(
-                got,
-                want.map(|done| done.map(str::to_owned)),
-                "{:.80?} by {step}",
-                input
-            );
+            assert_eq!(got, want.map(|done| done.map(str::to_owned)), "{:.80?} by {step}", input);
         }
     }
 
     #[test]
     fn bodies_decode_and_stop_at_their_end() {
         check("5\r\nhello\r\n0\r\n\r\n", Ok(Some("hello")));
-        check(
-            "a\r\n0123456789\r\nA;x=y\r\n0123456789\r\n00000;z\r\n\r\n",
-            Ok(Some("01234567890123456789")),
-        );
+        check("a\r\n0123456789\r\nA;x=y\r\n0123456789\r\n00000;z\r\n\r\n", Ok(Some("01234567890123456789")));
         check("0\r\n\r\n", Ok(Some("")));
-        check(
-            "1;q=\"a\\\"é;\"\r\nx\r\n0\r\nHost: evil\r\nA:\r\n\r\n",
-            Ok(Some("x")),
-        );
+        check("1;q=\"a\\\"é;\"\r\nx\r\n0\r\nHost: evil\r\nA:\r\n\r\n", Ok(Some("x")));
         check("1 \t;a\r\nx\r\n0 ;\r\n\r\n", Ok(Some("x")));
         check("5\r\nhel", Ok(None));
-        let (_, used) = decode(b"1\r\nx\r\n0\r\n\r\nGET /", 3, 9)
-            .expect("valid")
-            .expect("whole");
+        let (_, used) = decode(b"1\r\nx\r\n0\r\n\r\nGET /", 3, 9).expect("valid").expect("whole");
         assert_eq!(used, 11);
     }
 
@@ -298,23 +246,12 @@ mod tests {
     #[test]
     fn limits_hold() {
         check("65\r\n", Err(413));
-        check(
-            &format!("{}0\r\n\r\n", "a\r\n0123456789\r\n".repeat(11)),
-            Err(413),
-        );
+        check(&format!("{}0\r\n\r\n", "a\r\n0123456789\r\n".repeat(11)), Err(413));
         check(&format!("1;{}\r\n", "a".repeat(5000)), Err(400));
-        check(
-            &format!(
-                "{}0\r\n\r\n",
-                format!("1;{}\r\nx\r\n", "a".repeat(90)).repeat(50)
-            ),
-            Err(400),
-        );
+        check(&format!("{}0\r\n\r\n", format!("1;{}\r\nx\r\n", "a".repeat(90)).repeat(50)), Err(400));
         check(&format!("0\r\nA: {}\r\n\r\n", "a".repeat(5000)), Err(431));
         let many = format!("{}0\r\n\r\n", "1\r\nx\r\n".repeat(100_000));
-        let (body, _) = decode(many.as_bytes(), 4096, 100_000)
-            .expect("valid")
-            .expect("whole");
+        let (body, _) = decode(many.as_bytes(), 4096, 100_000).expect("valid").expect("whole");
         assert_eq!(body.len(), 100_000);
     }
 }

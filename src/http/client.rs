@@ -22,14 +22,7 @@ pub fn request(
     fields: &[(&str, &str)],
     body: Option<&[u8]>,
 ) {
-    for part in [
-        method.name(),
-        " ",
-        target,
-        " HTTP/1.1\r\nHost: ",
-        host,
-        "\r\n",
-    ] {
+    for part in [method.name(), " ", target, " HTTP/1.1\r\nHost: ", host, "\r\n"] {
         out.extend_from_slice(part.as_bytes());
     }
     for (name, value) in fields {
@@ -121,9 +114,7 @@ impl<'a> Answer<'a> {
     pub fn field(&self, name: &str) -> Option<&'a [u8]> {
         self.fields.split(|&byte| byte == b'\n').find_map(|line| {
             let colon = line.iter().position(|&byte| byte == b':')?;
-            line[..colon]
-                .eq_ignore_ascii_case(name.as_bytes())
-                .then(|| line[colon + 1..].trim_ascii())
+            line[..colon].eq_ignore_ascii_case(name.as_bytes()).then(|| line[colon + 1..].trim_ascii())
         })
     }
 
@@ -142,12 +133,7 @@ impl<'a> Answer<'a> {
             return Err("bad head of an answer");
         };
         let line_bytes = memchr::memchr(b'\n', head).map_or(head.len(), |at| at + 1);
-        let mut answer = Answer {
-            status,
-            keep_alive: true,
-            body: b"",
-            fields: &head[line_bytes..],
-        };
+        let mut answer = Answer { status, keep_alive: true, body: b"", fields: &head[line_bytes..] };
         answer.keep_alive = match answer.field("connection") {
             Some(options) => {
                 let is = |name: &str| {
@@ -166,10 +152,7 @@ impl<'a> Answer<'a> {
         if to == Method::Head || matches!(self.status, 100..200 | 204 | 304) {
             return Ok(RemainingBody::Length(0));
         }
-        match (
-            self.field("transfer-encoding"),
-            self.field("content-length"),
-        ) {
+        match (self.field("transfer-encoding"), self.field("content-length")) {
             (Some(coding), None) if coding.eq_ignore_ascii_case(b"chunked") => {
                 Ok(RemainingBody::Chunked(Chunked::new()))
             }
@@ -188,11 +171,7 @@ impl<'a> Answer<'a> {
 impl ResponseParser {
     #[must_use]
     pub fn new(body_bytes_max: usize) -> ResponseParser {
-        ResponseParser {
-            body_bytes_max,
-            searched: 0,
-            pending: None,
-        }
+        ResponseParser { body_bytes_max, searched: 0, pending: None }
     }
 
     /// Takes the next answer off `input`; `to` is the method of the oldest unanswered request.
@@ -206,51 +185,30 @@ impl ResponseParser {
         let from = self.searched.saturating_sub(3).min(input.len());
         let Some(found) = memchr::memmem::find(&input[from..], b"\r\n\r\n") else {
             // Fail early, because a server of another protocol may send nothing more until it receives data.
-            if !input
-                .iter()
-                .zip(b"HTTP/")
-                .all(|(found, expected)| found == expected)
-            {
-                return ParsedResponse::Bad {
-                    text: "bad head of an answer",
-                };
+            if !input.iter().zip(b"HTTP/").all(|(found, expected)| found == expected) {
+                return ParsedResponse::Bad { text: "bad head of an answer" };
             }
             if input.len() > HEAD_BYTES_MAX {
-                return ParsedResponse::Bad {
-                    text: "head of an answer too large",
-                };
+                return ParsedResponse::Bad { text: "head of an answer too large" };
             }
             self.searched = input.len();
             return ParsedResponse::NeedMore { consumed: 0 };
         };
         self.searched = 0;
         let (head, after) = input.split_at(from + found + 4);
-        let parsed = Answer::parse(head)
-            .and_then(|answer| Ok((answer, answer.rest(to, self.body_bytes_max)?)));
+        let parsed = Answer::parse(head).and_then(|answer| Ok((answer, answer.rest(to, self.body_bytes_max)?)));
         match parsed {
             Err(text) => ParsedResponse::Bad { text },
             // After a 101 the connection speaks something else: no other answer follows.
             Ok((answer, _)) if answer.status < 200 && answer.status != 101 => {
-                ParsedResponse::Interim {
-                    consumed: head.len(),
-                }
+                ParsedResponse::Interim { consumed: head.len() }
             }
-            Ok((answer, RemainingBody::Length(length))) if length <= after.len() => {
-                ParsedResponse::Answer {
-                    answer: Answer {
-                        body: &after[..length],
-                        ..answer
-                    },
-                    consumed: head.len() + length,
-                }
-            }
+            Ok((answer, RemainingBody::Length(length))) if length <= after.len() => ParsedResponse::Answer {
+                answer: Answer { body: &after[..length], ..answer },
+                consumed: head.len() + length,
+            },
             Ok((_, rest)) => {
-                self.pending = Some(Pending {
-                    head: head.to_vec(),
-                    body: Vec::new(),
-                    rest,
-                    done: false,
-                });
+                self.pending = Some(Pending { head: head.to_vec(), body: Vec::new(), rest, done: false });
                 self.next_pending(head.len(), after)
             }
         }
@@ -258,16 +216,10 @@ impl ResponseParser {
 
     /// Takes the whole lines out of an answer of JSON lines that is still arriving, and may never end.
     pub fn take_lines(&mut self) -> Vec<u8> {
-        let has_lines = |head: Answer<'_>| {
-            head.status == 200 && head.field("content-type") == Some(b"application/x-ndjson")
-        };
-        let pending = self
-            .pending
-            .as_mut()
-            .filter(|it| !it.done && Answer::parse(&it.head).is_ok_and(has_lines));
-        let Some((last, body)) =
-            pending.and_then(|it| Some((memchr::memrchr(b'\n', &it.body)?, &mut it.body)))
-        else {
+        let has_lines =
+            |head: Answer<'_>| head.status == 200 && head.field("content-type") == Some(b"application/x-ndjson");
+        let pending = self.pending.as_mut().filter(|it| !it.done && Answer::parse(&it.head).is_ok_and(has_lines));
+        let Some((last, body)) = pending.and_then(|it| Some((memchr::memrchr(b'\n', &it.body)?, &mut it.body))) else {
             return Vec::new();
         };
         let rest = body.split_off(last + 1);
@@ -276,29 +228,19 @@ impl ResponseParser {
 
     /// Takes what has arrived of a successful download that is still under way.
     pub(crate) fn take_download(&mut self) -> Vec<u8> {
-        let is_download = |head: Answer<'_>| {
-            head.status == 200 && head.field("content-type") == Some(b"application/octet-stream")
-        };
+        let is_download =
+            |head: Answer<'_>| head.status == 200 && head.field("content-type") == Some(b"application/octet-stream");
         match &mut self.pending {
-            Some(it) if !it.done && Answer::parse(&it.head).is_ok_and(is_download) => {
-                std::mem::take(&mut it.body)
-            }
+            Some(it) if !it.done && Answer::parse(&it.head).is_ok_and(is_download) => std::mem::take(&mut it.body),
             _ => Vec::new(),
         }
     }
 
     /// Called when the server has closed: returns the answer that ends with the connection, if one was under way.
     pub fn closed(&mut self) -> Option<Answer<'_>> {
-        let pending = self
-            .pending
-            .as_mut()
-            .filter(|pending| matches!(pending.rest, RemainingBody::UntilClose))?;
+        let pending = self.pending.as_mut().filter(|pending| matches!(pending.rest, RemainingBody::UntilClose))?;
         pending.done = true;
-        Answer::parse(&pending.head).ok().map(|answer| Answer {
-            keep_alive: false,
-            body: &pending.body,
-            ..answer
-        })
+        Answer::parse(&pending.head).ok().map(|answer| Answer { keep_alive: false, body: &pending.body, ..answer })
     }
 
     fn next_pending<'a>(&'a mut self, before: usize, input: &[u8]) -> ParsedResponse<'a> {
@@ -314,13 +256,7 @@ impl ResponseParser {
             return ParsedResponse::NeedMore { consumed };
         }
         match Answer::parse(&pending.head) {
-            Ok(answer) => ParsedResponse::Answer {
-                answer: Answer {
-                    body: &pending.body,
-                    ..answer
-                },
-                consumed,
-            },
+            Ok(answer) => ParsedResponse::Answer { answer: Answer { body: &pending.body, ..answer }, consumed },
             Err(text) => ParsedResponse::Bad { text },
         }
     }
@@ -337,9 +273,7 @@ impl Pending {
                 Ok(used)
             }
             RemainingBody::Chunked(decoder) => {
-                let taken = decoder
-                    .decode(input, &mut self.body, body_bytes_max)
-                    .map_err(|reject| reject.text)?;
+                let taken = decoder.decode(input, &mut self.body, body_bytes_max).map_err(|reject| reject.text)?;
                 self.done = taken.done;
                 Ok(taken.consumed)
             }
@@ -364,12 +298,7 @@ mod tests {
     use crate::http::server::response::{CONTINUE, ContentType, Frame};
     use crate::http::server::status::Status;
 
-    const KEEP: Frame = Frame {
-        keep_alive: true,
-        http10: false,
-        head_only: false,
-        cors: None,
-    };
+    const KEEP: Frame = Frame { keep_alive: true, http10: false, head_only: false, cors: None };
 
     /// Returns all that the client reads from these bytes, cut into pieces of `step`; `|` marks the end of input.
     fn replay(bytes: &[u8], step: usize, to: &[Method]) -> String {
@@ -416,44 +345,16 @@ mod tests {
     fn our_own_answers_are_read_back() {
         let mut out = CONTINUE.to_vec();
         let date = Date::new(0);
-        KEEP.answer(
-            &mut out,
-            &date,
-            Status::Ok,
-            ContentType::Text,
-            &[("X-Kv-Next", b"a")],
-            b"hello",
-        );
-        Frame {
-            head_only: true,
-            ..KEEP
-        }
-        .answer(&mut out, &date, Status::Ok, ContentType::Text, &[], b"gone");
-        KEEP.answer(
-            &mut out,
-            &date,
-            Status::NoContent,
-            ContentType::Text,
-            &[],
-            b"",
-        );
+        KEEP.answer(&mut out, &date, Status::Ok, ContentType::Text, &[("X-Kv-Next", b"a")], b"hello");
+        Frame { head_only: true, ..KEEP }.answer(&mut out, &date, Status::Ok, ContentType::Text, &[], b"gone");
+        KEEP.answer(&mut out, &date, Status::NoContent, ContentType::Text, &[], b"");
         let stream = KEEP.start(&mut out, &date, Status::Ok, ContentType::Json, &[]);
         stream.piece(&mut out, b"{\"a\":");
         stream.piece(&mut out, b"1}");
         stream.end(&mut out);
-        let stream = Frame {
-            http10: true,
-            ..KEEP
-        }
-        .start(&mut out, &date, Status::Ok, ContentType::Json, &[]);
+        let stream = Frame { http10: true, ..KEEP }.start(&mut out, &date, Status::Ok, ContentType::Json, &[]);
         stream.piece(&mut out, b"to the end");
-        let to = [
-            Method::Get,
-            Method::Head,
-            Method::Options,
-            Method::Get,
-            Method::Get,
-        ];
+        let to = [Method::Get, Method::Head, Method::Options, Method::Get, Method::Get];
         for step in [1, 2, 3, 7, 100, out.len()] {
             assert_eq!(
                 replay(&out, step, &to),
@@ -462,9 +363,7 @@ mod tests {
             );
         }
         let mut answers = ResponseParser::new(100);
-        let ParsedResponse::Answer { answer, .. } =
-            answers.next(&out[CONTINUE.len()..], Method::Get)
-        else {
+        let ParsedResponse::Answer { answer, .. } = answers.next(&out[CONTINUE.len()..], Method::Get) else {
             panic!("whole")
         };
         assert_eq!(answer.field("x-kv-NEXT"), Some(&b"a"[..]));
@@ -477,35 +376,18 @@ mod tests {
             ("HTTP/1.1 2000 OK\r\n\r\n", "bad head of an answer"),
             ("ICY 200 OK\r\n\r\n", "bad head of an answer"),
             ("SSH-2.0-x\r\n", "bad head of an answer"),
-            (
-                "HTTP/1.1 200 OK\r\nContent-Length: 1001\r\n\r\n",
-                "bad or too large Content-Length of an answer",
-            ),
-            (
-                "HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip\r\n\r\n",
-                "bad Transfer-Encoding of an answer",
-            ),
-            (
-                "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nx\r\n",
-                "bad chunk size",
-            ),
+            ("HTTP/1.1 200 OK\r\nContent-Length: 1001\r\n\r\n", "bad or too large Content-Length of an answer"),
+            ("HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip\r\n\r\n", "bad Transfer-Encoding of an answer"),
+            ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nx\r\n", "bad chunk size"),
         ] {
             for step in [1, bytes.len()] {
-                assert_eq!(
-                    replay(bytes.as_bytes(), step, &[Method::Get]),
-                    text,
-                    "{bytes:?}"
-                );
+                assert_eq!(replay(bytes.as_bytes(), step, &[Method::Get]), text, "{bytes:?}");
             }
         }
         let upgrade = "HTTP/1.1 101 Switching Protocols\r\nUpgrade: x\r\n\r\n";
         assert_eq!(replay(upgrade.as_bytes(), 4, &[Method::Get]), "101 ; |");
         let cut = "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhell";
-        assert_eq!(
-            replay(cut.as_bytes(), 4, &[Method::Get]),
-            "|",
-            "a cut answer is no answer"
-        );
+        assert_eq!(replay(cut.as_bytes(), 4, &[Method::Get]), "|", "a cut answer is no answer");
     }
 
     #[test]
@@ -514,32 +396,13 @@ mod tests {
         let key: Vec<u8> = (0..=255).collect();
         put_query_value(&mut target, &key);
         let mut out = Vec::new();
-        request(
-            &mut out,
-            Method::Post,
-            &target,
-            "h:1",
-            &[("Accept", "application/json")],
-            Some(b"hi"),
-        );
+        request(&mut out, Method::Post, &target, "h:1", &[("Accept", "application/json")], Some(b"hi"));
         request(&mut out, Method::Delete, "/", "h:1", &[], None);
         let mut parser = Parser::default();
-        let Next::Request { request, consumed } = parser.next(&out, &|_| Some(2)) else {
-            panic!("whole")
-        };
-        assert_eq!(
-            query::get(request.query, "key")
-                .expect("encoded")
-                .as_deref(),
-            Some(key.as_slice())
-        );
-        assert_eq!(
-            (request.method, request.body, request.accept.json),
-            (ParsedMethod::Post, &b"hi"[..], true)
-        );
+        let Next::Request { request, consumed } = parser.next(&out, &|_| Some(2)) else { panic!("whole") };
+        assert_eq!(query::get(request.query, "key").expect("encoded").as_deref(), Some(key.as_slice()));
+        assert_eq!((request.method, request.body, request.accept.json), (ParsedMethod::Post, &b"hi"[..], true));
         let next = parser.next(&out[consumed..], &|_| Some(0));
-        assert!(
-            matches!(next, Next::Request { request, .. } if request.method == ParsedMethod::Delete)
-        );
+        assert!(matches!(next, Next::Request { request, .. } if request.method == ParsedMethod::Delete));
     }
 }

@@ -8,8 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 /// Last second of the year 9999: the format has four digits for a year.
 const SECOND_MAX: u64 = 253_402_300_799;
 
-const BEFORE_DATE: &str =
-    "Server: kvstore\r\nX-Content-Type-Options: nosniff\r\nCache-Control: no-cache\r\nDate: ";
+const BEFORE_DATE: &str = "Server: kvstore\r\nX-Content-Type-Options: nosniff\r\nCache-Control: no-cache\r\nDate: ";
 const LINES_BYTES: usize = BEFORE_DATE.len() + "Thu, 01 Jan 1970 00:00:00 GMT\r\n".len();
 
 /// The common response headers for the current second. Each core has one, and refreshes it in every loop iteration.
@@ -23,10 +22,7 @@ impl Date {
     /// `wall_ms`: milliseconds since 1970.
     #[must_use]
     pub fn new(wall_ms: u64) -> Date {
-        let mut date = Date {
-            second: u64::MAX,
-            lines: [0; LINES_BYTES],
-        };
+        let mut date = Date { second: u64::MAX, lines: [0; LINES_BYTES] };
         date.refresh(wall_ms);
         date
     }
@@ -37,8 +33,7 @@ impl Date {
         if second != self.second {
             self.second = second;
             let date = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(second));
-            self.lines
-                .copy_from_slice([BEFORE_DATE, &date, "\r\n"].concat().as_bytes());
+            self.lines.copy_from_slice([BEFORE_DATE, &date, "\r\n"].concat().as_bytes());
         }
     }
 

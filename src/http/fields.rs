@@ -11,10 +11,9 @@ pub type Pair<'a> = (&'a str, &'a [u8]);
 pub fn pairs(fields: &[u8]) -> Vec<Pair<'_>> {
     let mut headers = [httparse::EMPTY_HEADER; HEADER_FIELDS_MAX];
     match httparse::parse_headers(fields, &mut headers) {
-        Ok(httparse::Status::Complete((_, headers))) => headers
-            .iter()
-            .map(|header| (header.name, header.value))
-            .collect(),
+        Ok(httparse::Status::Complete((_, headers))) => {
+            headers.iter().map(|header| (header.name, header.value)).collect()
+        }
         Ok(httparse::Status::Partial) | Err(_) => Vec::new(),
     }
 }
@@ -37,10 +36,7 @@ mod tests {
 
     #[test]
     fn all_header_fields_are_read() {
-        assert_eq!(
-            pairs(b"A: 1\r\nB-c:  x y \r\n\r\n"),
-            [("A", &b"1"[..]), ("B-c", b"x y")]
-        );
+        assert_eq!(pairs(b"A: 1\r\nB-c:  x y \r\n\r\n"), [("A", &b"1"[..]), ("B-c", b"x y")]);
         assert_eq!(pairs(b"A: 1"), []);
     }
 }

@@ -65,8 +65,7 @@ pub fn take_many<'a, const N: usize>(
     query: Option<&'a [u8]>,
     names: &[&'static str; N],
 ) -> Result<(Many<'a>, Values<'a, N>), BadQuery<'a>> {
-    let (many, others): (Vec<_>, Vec<_>) =
-        pairs(query).partition(|(name, _)| index_of(name, names) == Some(0));
+    let (many, others): (Vec<_>, Vec<_>) = pairs(query).partition(|(name, _)| index_of(name, names) == Some(0));
     let many: Result<_, _> = many.into_iter().map(|(_, value)| decode(value)).collect();
     Ok((many?, take_of(others.into_iter(), names)?))
 }
@@ -89,10 +88,7 @@ fn take_of<'a, const N: usize>(
 
 /// The value of the first parameter called `name`; empty when it has no `=`.
 pub fn get<'a>(query: Option<&'a [u8]>, name: &str) -> Result<Option<Cow<'a, [u8]>>, BadPercent> {
-    pairs(query)
-        .find(|(found, _)| index_of(found, &[name]).is_some())
-        .map(|(_, value)| decode(value))
-        .transpose()
+    pairs(query).find(|(found, _)| index_of(found, &[name]).is_some()).map(|(_, value)| decode(value)).transpose()
 }
 
 /// Names and values as they came. Nothing between two `&`, or at an end, is no parameter.
@@ -201,16 +197,9 @@ mod tests {
             ("%250a", b"%0a"),
         ];
         for (text, want) in cases {
-            assert_eq!(
-                get_str(&format!("key={text}"), "key"),
-                Ok(Some(want.to_vec())),
-                "{text}"
-            );
+            assert_eq!(get_str(&format!("key={text}"), "key"), Ok(Some(want.to_vec())), "{text}");
         }
-        assert!(matches!(
-            get(Some(b"key=plain"), "key"),
-            Ok(Some(Cow::Borrowed(b"plain")))
-        ));
+        assert!(matches!(get(Some(b"key=plain"), "key"), Ok(Some(Cow::Borrowed(b"plain")))));
     }
 
     #[test]
@@ -238,11 +227,7 @@ mod tests {
     #[test]
     fn broken_percents_are_errors() {
         for text in ["%", "%2", "%GG", "a%", "%%20", "%+1", "%2+"] {
-            assert_eq!(
-                get_str(&format!("key={text}"), "key"),
-                Err(BadPercent),
-                "{text}"
-            );
+            assert_eq!(get_str(&format!("key={text}"), "key"), Err(BadPercent), "{text}");
         }
     }
 }

@@ -25,20 +25,10 @@ const READ_BYTES: usize = 256 << 10;
 #[derive(Debug)]
 pub enum ThreadReport {
     /// The thread's statistics for a second that has ended.
-    Second {
-        thread: usize,
-        second: u32,
-        tally: RequestStats,
-    },
+    Second { thread: usize, second: u32, tally: RequestStats },
     /// The thread has finished. `last` is when its last request ended, and `unsent` counts requests that were due but
     /// never sent.
-    Done {
-        thread: usize,
-        second: u32,
-        tally: RequestStats,
-        last: Instant,
-        unsent: u64,
-    },
+    Done { thread: usize, second: u32, tally: RequestStats, last: Instant, unsent: u64 },
     /// The thread cannot continue, because the operating system refuses it sockets or memory.
     Failed(io::Error),
 }
@@ -78,12 +68,7 @@ struct Driver<'a> {
 }
 
 impl<'a> Driver<'a> {
-    fn new(
-        plan: &'a LoadPlan,
-        thread: usize,
-        clock: Clock,
-        start: Instant,
-    ) -> io::Result<Driver<'a>> {
+    fn new(plan: &'a LoadPlan, thread: usize, clock: Clock, start: Instant) -> io::Result<Driver<'a>> {
         Ok(Driver {
             plan,
             thread,
@@ -108,11 +93,7 @@ impl<'a> Driver<'a> {
             self.perform_actions()?;
             self.sample_cpu_time(now);
             for (second, stats) in self.worker.complete() {
-                report(ThreadReport::Second {
-                    thread,
-                    second,
-                    tally: stats,
-                });
+                report(ThreadReport::Second { thread, second, tally: stats });
             }
             if self.worker.is_done(now) {
                 break;
@@ -132,13 +113,7 @@ impl<'a> Driver<'a> {
             }
         }
         let (second, stats, last, unsent) = self.worker.finish(now);
-        report(ThreadReport::Done {
-            thread,
-            second,
-            tally: stats,
-            last,
-            unsent,
-        });
+        report(ThreadReport::Done { thread, second, tally: stats, last, unsent });
         Ok(())
     }
 

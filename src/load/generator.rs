@@ -41,22 +41,14 @@ impl<'a> RequestGenerator<'a> {
     pub(crate) fn for_thread(plan: Cow<'a, LoadPlan>, thread: Thread) -> RequestGenerator<'a> {
         let must_exist_below = match &plan.work {
             // With the level `one` or `local_quorum`, a read may reach a replica that does not have the key yet.
-            Workload::Mix { .. }
-                if ["consistency=one", "consistency=local_quorum"].contains(&&*plan.query) =>
-            {
-                0
-            }
+            Workload::Mix { .. } if ["consistency=one", "consistency=local_quorum"].contains(&&*plan.query) => 0,
             Workload::Mix { ops, space } if plan.verify && plan.loaded => {
                 let deletes = ops.iter().any(|(op, _)| *op == WorkloadOp::Delete);
                 if deletes { 0 } else { space.keys.count() }
             }
             _ => 0,
         };
-        RequestGenerator {
-            encoder: Encoder::new(&plan, thread),
-            plan,
-            must_exist_below,
-        }
+        RequestGenerator { encoder: Encoder::new(&plan, thread), plan, must_exist_below }
     }
 
     /// Starts again with the first number and key: the requests so far were for warming up.
@@ -72,30 +64,18 @@ impl<'a> RequestGenerator<'a> {
 
     /// Appends the next request to a target. `follow` belongs to the connection: the key of a get that is to be
     /// followed by a put of the same key.
-    pub fn next(
-        &mut self,
-        target: usize,
-        follow: &mut Option<u64>,
-        out: &mut Vec<u8>,
-    ) -> RequestInfo {
+    pub fn next(&mut self, target: usize, follow: &mut Option<u64>, out: &mut Vec<u8>) -> RequestInfo {
         let plan = &*self.plan;
         match &plan.work {
             Workload::Custom { .. } => self.encoder.custom_request(plan, target, out),
             Workload::Transfer { space } => self.encoder.transfer(target, space, out),
             Workload::Queue { .. } => unreachable!("the state of the queue chooses its requests"),
-            Workload::Mix { ops, space } => {
-                self.encoder.mixed_request(target, ops, space, follow, out)
-            }
+            Workload::Mix { ops, space } => self.encoder.mixed_request(target, ops, space, follow, out),
         }
     }
 
     /// Appends a request of the workload `queue`.
-    pub(super) fn queue_request(
-        &mut self,
-        target: usize,
-        step: Step,
-        out: &mut Vec<u8>,
-    ) -> RequestInfo {
+    pub(super) fn queue_request(&mut self, target: usize, step: Step, out: &mut Vec<u8>) -> RequestInfo {
         let space = self.plan.work.space();
         self.encoder.queue_request(target, space, step, out)
     }
@@ -104,10 +84,9 @@ impl<'a> RequestGenerator<'a> {
     #[must_use]
     pub fn may_repeat(&self, request: RequestInfo) -> bool {
         match &self.plan.work {
-            Workload::Custom { method, .. } => matches!(
-                method.as_str(),
-                "GET" | "HEAD" | "OPTIONS" | "TRACE" | "PUT" | "DELETE"
-            ),
+            Workload::Custom { method, .. } => {
+                matches!(method.as_str(), "GET" | "HEAD" | "OPTIONS" | "TRACE" | "PUT" | "DELETE")
+            }
             Workload::Transfer { .. } => false,
             Workload::Mix { .. } | Workload::Queue { .. } => {
                 matches!(request.op, Op::Get | Op::Scan)
@@ -119,12 +98,8 @@ impl<'a> RequestGenerator<'a> {
     #[must_use]
     pub fn validate(&self, request: RequestInfo, response: &Answer<'_>) -> ResponseResult {
         let absent = response.status == 404 && matches!(request.op, Op::Get | Op::Delete);
-        let mut result = ResponseResult {
-            status: response.status,
-            failure: None,
-            missing: absent,
-            items: request.items,
-        };
+        let mut result =
+            ResponseResult { status: response.status, failure: None, missing: absent, items: request.items };
         if response.status >= 400 && !absent {
             result.failure = Some(Failure::Status(response.status));
             result.items = 0;
@@ -141,8 +116,7 @@ impl<'a> RequestGenerator<'a> {
                 Op::Scan if self.plan.verify => {
                     // If values are large the server ends its response before the limit, and says so.
                     let cut = response.field("X-Kv-Next").is_some();
-                    let rows =
-                        check_rows(space, request, self.must_exist_below, (response.body, cut));
+                    let rows = check_rows(space, request, self.must_exist_below, (response.body, cut));
                     result.items = rows.unwrap_or(0);
                     result.failure = rows.err();
                 }
@@ -173,14 +147,9 @@ fn check_rows(
     let from_start = first.is_none_or(|key| key >= start.as_slice());
     let few = rows.len() as u64 <= request.items;
     // Rows written by others may lie in the range too; their values are not checked.
-    let ours = rows
-        .iter()
-        .filter_map(|(key, value)| Some((space.format.number(key)?, value)));
+    let ours = rows.iter().filter_map(|(key, value)| Some((space.format.number(key)?, value)));
     let (numbers, values): (Vec<u64>, Vec<&String>) = ours.unzip();
-    let own = numbers
-        .iter()
-        .zip(values)
-        .all(|(number, value)| space.values.is_of(value.as_bytes(), *number));
+    let own = numbers.iter().zip(values).all(|(number, value)| space.values.is_of(value.as_bytes(), *number));
     if !(from_start && few && own) {
         return Err(Failure::WrongValue);
     }
@@ -196,9 +165,7 @@ fn check_rows(
         let mut name = Vec::new();
         space.format.put(&mut name, absent);
         let full = cut || rows.len() as u64 == request.items;
-        let behind = rows
-            .last()
-            .is_some_and(|(last, _)| last.as_bytes() < name.as_slice());
+        let behind = rows.last().is_some_and(|(last, _)| last.as_bytes() < name.as_slice());
         if !(full && behind) {
             return Err(Failure::Vanished);
         }

@@ -68,15 +68,10 @@ impl std::str::FromStr for Distribution {
             ("hotset", Some(shares)) => shares
                 .split_once('/')
                 .and_then(|(keys, requests)| {
-                    Some(Distribution::HotSet {
-                        keys: percent(keys)?,
-                        requests: percent(requests)?,
-                    })
+                    Some(Distribution::HotSet { keys: percent(keys)?, requests: percent(requests)? })
                 })
                 .ok_or("hotset:K/R needs percent of keys and of requests, as in hotset:20/80"),
-            _ => Err(
-                "uniform, zipfian[:0.99], scrambled-zipfian, latest, sequential or hotset:20/80",
-            ),
+            _ => Err("uniform, zipfian[:0.99], scrambled-zipfian, latest, sequential or hotset:20/80"),
         }
     }
 }
@@ -103,20 +98,10 @@ impl Keys {
         let zipf = match distribution {
             Distribution::Zipfian(exponent) => Some(Zipf::new(count, exponent)),
             Distribution::Latest => Some(Zipf::new(count, ZIPF_EXPONENT)),
-            Distribution::ScrambledZipfian => {
-                Some(Zipf::with(YCSB_RANKS, ZIPF_EXPONENT, YCSB_ZETA))
-            }
+            Distribution::ScrambledZipfian => Some(Zipf::with(YCSB_RANKS, ZIPF_EXPONENT, YCSB_ZETA)),
             _ => None,
         };
-        Keys {
-            distribution,
-            count,
-            zipf,
-            next: 0,
-            added: 0,
-            thread: 0,
-            threads: 1,
-        }
+        Keys { distribution, count, zipf, next: 0, added: 0, thread: 0, threads: 1 }
     }
 
     #[must_use]
@@ -133,12 +118,7 @@ impl Keys {
     /// A copy for one thread of several; its sequence begins at key `first`.
     #[must_use]
     pub fn for_thread(&self, thread: usize, threads: usize, first: u64) -> Keys {
-        Keys {
-            next: first % self.count,
-            thread: thread as u64,
-            threads: threads as u64,
-            ..self.clone()
-        }
+        Keys { next: first % self.count, thread: thread as u64, threads: threads as u64, ..self.clone() }
     }
 
     /// Continues the sequence at this key.
@@ -216,9 +196,7 @@ fn hashed(rank: u64) -> u64 {
     let hash = rank
         .to_le_bytes()
         .iter()
-        .fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
-            (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
-        });
+        .fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3));
     hash.cast_signed().unsigned_abs()
 }
 
@@ -285,8 +263,7 @@ impl std::str::FromStr for KeyFormat {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<KeyFormat, &'static str> {
-        const NEEDS: &str =
-            "a key is letters, digits and any of -._~:/ with {seq} or {seq:08} in it, once";
+        const NEEDS: &str = "a key is letters, digits and any of -._~:/ with {seq} or {seq:08} in it, once";
         let (before, rest) = text.split_once("{seq").ok_or(NEEDS)?;
         let (width, after) = rest.split_once('}').ok_or(NEEDS)?;
         let digits = match width.strip_prefix(':') {
@@ -297,22 +274,13 @@ impl std::str::FromStr for KeyFormat {
         let (separator, item_digits, after) = match after.split_once("{item:") {
             Some((separator, rest)) => {
                 let (width, after) = rest.split_once('}').ok_or(NEEDS)?;
-                let width = width
-                    .parse()
-                    .ok()
-                    .filter(|it| (1..=ITEM_DIGITS_MAX).contains(it));
-                (
-                    separator,
-                    width.ok_or("{item:N} needs 1 to 9 digits")?,
-                    after,
-                )
+                let width = width.parse().ok().filter(|it| (1..=ITEM_DIGITS_MAX).contains(it));
+                (separator, width.ok_or("{item:N} needs 1 to 9 digits")?, after)
             }
             None => ("", 0, after),
         };
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~:/".contains(&byte);
-        if digits > DIGITS_MAX - item_digits
-            || ![before, separator, after].concat().bytes().all(plain)
-        {
+        if digits > DIGITS_MAX - item_digits || ![before, separator, after].concat().bytes().all(plain) {
             return Err(NEEDS);
         }
         Ok(KeyFormat {
@@ -414,15 +382,9 @@ mod tests {
         assert!((12_400..13_500).contains(&zipf[0]), "{}", zipf[0]);
         assert!((6_100..6_900).contains(&zipf[1]), "{}", zipf[1]);
         let uniform = draws(Distribution::Uniform, 10, 100_000);
-        assert!(
-            uniform.iter().all(|hits| (9_500..10_500).contains(hits)),
-            "{uniform:?}"
-        );
+        assert!(uniform.iter().all(|hits| (9_500..10_500).contains(hits)), "{uniform:?}");
         assert_eq!(draws(Distribution::Sequential, 3, 7), [3, 2, 2]);
-        let hot = Distribution::HotSet {
-            keys: 20,
-            requests: 80,
-        };
+        let hot = Distribution::HotSet { keys: 20, requests: 80 };
         let mut hot = draws(hot, 10, 100_000);
         hot.sort_unstable_by(|a, b| b.cmp(a));
         assert!((79_000..81_000).contains(&(hot[0] + hot[1])), "{hot:?}");
@@ -432,10 +394,7 @@ mod tests {
     /// YCSB's `fnvhash64(0)` and `fnvhash64(1)`; the first rank gets 1/26.469 of the requests, the second half as many.
     #[test]
     fn the_popular_keys_are_those_of_ycsb() {
-        assert_eq!(
-            [0, 1].map(hashed),
-            [6_284_781_860_667_377_211, 8_517_097_267_634_966_620]
-        );
+        assert_eq!([0, 1].map(hashed), [6_284_781_860_667_377_211, 8_517_097_267_634_966_620]);
         let hits = draws(Distribution::ScrambledZipfian, 1_000_000, 100_000);
         let of = |rank: u64| hits[(hashed(rank) % 1_000_000) as usize];
         assert!((3_600..3_960).contains(&of(0)), "{}", of(0));
@@ -460,14 +419,7 @@ mod tests {
     #[test]
     fn small_key_counts_work() {
         for count in 1..5 {
-            for distribution in [
-                "uniform",
-                "zipfian",
-                "scrambled-zipfian",
-                "latest",
-                "sequential",
-                "hotset:20/80",
-            ] {
+            for distribution in ["uniform", "zipfian", "scrambled-zipfian", "latest", "sequential", "hotset:20/80"] {
                 let hits = draws(distribution.parse().unwrap(), count, 1000);
                 assert_eq!(hits.iter().sum::<u64>(), 1000, "{distribution} of {count}");
             }
@@ -508,16 +460,7 @@ mod tests {
             assert_eq!(format.number(strange), None, "{strange}");
         }
         assert!(format.sorts(100) && !format.sorts(101));
-        for wrong in [
-            "k",
-            "{seq",
-            "{seq:x}",
-            "{seq:21}",
-            "a b{seq}",
-            "{seq}{seq}",
-            "é{seq}",
-            "\"{seq}",
-        ] {
+        for wrong in ["k", "{seq", "{seq:x}", "{seq:21}", "a b{seq}", "{seq}{seq}", "é{seq}", "\"{seq}"] {
             assert!(wrong.parse::<KeyFormat>().is_err(), "{wrong}");
         }
     }
@@ -531,44 +474,21 @@ mod tests {
             let mut out = Vec::new();
             format.put(&mut out, number);
             assert_eq!(out, key.as_bytes());
-            assert_eq!(
-                (format.number(key), format.group_end(number)),
-                (Some(number), Some(end))
-            );
+            assert_eq!((format.number(key), format.group_end(number)), (Some(number), Some(end)));
         }
         assert_eq!(format.number("u000::o7."), None);
         assert!(format.sorts(10_000) && !format.sorts(10_001));
-        for wrong in [
-            "{seq}{item:0}",
-            "{seq:20}{item:1}",
-            "{item:1}{seq}",
-            "{seq} {item:1}",
-        ] {
+        for wrong in ["{seq}{item:0}", "{seq:20}{item:1}", "{item:1}{seq}", "{seq} {item:1}"] {
             assert!(wrong.parse::<KeyFormat>().is_err(), "{wrong}");
         }
     }
 
     #[test]
     fn distributions_by_name() {
-        for name in [
-            "uniform",
-            "zipfian:0.5",
-            "scrambled-zipfian",
-            "latest",
-            "sequential",
-            "hotset:20/80",
-        ] {
+        for name in ["uniform", "zipfian:0.5", "scrambled-zipfian", "latest", "sequential", "hotset:20/80"] {
             assert_eq!(name.parse::<Distribution>().unwrap().to_string(), name);
         }
-        for wrong in [
-            "",
-            "zipf",
-            "zipfian:1",
-            "zipfian:x",
-            "hotset",
-            "hotset:0/80",
-            "latest:1",
-        ] {
+        for wrong in ["", "zipf", "zipfian:1", "zipfian:x", "hotset", "hotset:0/80", "latest:1"] {
             assert!(wrong.parse::<Distribution>().is_err(), "{wrong}");
         }
     }

@@ -17,22 +17,14 @@ impl Pace {
     /// `per_second` must be above 0. The first request is due at `start`.
     #[must_use]
     pub fn new(start: Instant, per_second: f64) -> Pace {
-        Pace {
-            start,
-            nanos_between: 1e9 / per_second,
-            taken: 0,
-        }
+        Pace { start, nanos_between: 1e9 / per_second, taken: 0 }
     }
 
     /// Returns when the next request is due.
     #[must_use]
     pub fn due(&self) -> Instant {
         // Multiplying instead of adding keeps rounding errors from accumulating.
-        Instant(
-            self.start
-                .0
-                .saturating_add((self.taken as f64 * self.nanos_between) as u64),
-        )
+        Instant(self.start.0.saturating_add((self.taken as f64 * self.nanos_between) as u64))
     }
 
     /// How many more requests are due before `until`.
@@ -66,18 +58,7 @@ mod tests {
         assert_eq!(pace.due_before(Instant(333_335_000)), 1);
         assert_eq!(pace.due_before(Instant(2_000_000_000)), 5);
         let late = Instant(2_000_000_000);
-        let due: Vec<_> = std::iter::from_fn(|| pace.take(late))
-            .map(|due| due.0)
-            .collect();
-        assert_eq!(
-            due,
-            [
-                333_334_333,
-                666_667_666,
-                1_000_001_000,
-                1_333_334_333,
-                1_666_667_666
-            ]
-        );
+        let due: Vec<_> = std::iter::from_fn(|| pace.take(late)).map(|due| due.0).collect();
+        assert_eq!(due, [333_334_333, 666_667_666, 1_000_001_000, 1_333_334_333, 1_666_667_666]);
     }
 }

@@ -42,12 +42,7 @@ impl PhaseTimes {
         let begun = self.begun.unwrap_or(sent);
         let written = self.written.unwrap_or(begun);
         let heard = self.heard.unwrap_or(ended);
-        [
-            begun - sent,
-            written - begun,
-            heard - written,
-            ended - heard,
-        ]
+        [begun - sent, written - begun, heard - written, ended - heard]
     }
 }
 
@@ -73,12 +68,7 @@ impl Phases {
     /// Counts a request that was sent and answered at these times.
     pub fn add(&mut self, sent: Instant, marks: PhaseTimes, ended: Instant) {
         let took = marks.took(sent, ended);
-        self.merge(&Phases {
-            requests: 1,
-            sums: took,
-            least: took,
-            most: took,
-        });
+        self.merge(&Phases { requests: 1, sums: took, least: took, most: took });
     }
 
     pub fn merge(&mut self, other: &Phases) {
@@ -112,11 +102,7 @@ mod tests {
 
     #[test]
     fn phases_add_up_to_the_request_latency() {
-        let marks = PhaseTimes {
-            begun: Some(Instant(300)),
-            written: Some(Instant(310)),
-            heard: Some(Instant(900)),
-        };
+        let marks = PhaseTimes { begun: Some(Instant(300)), written: Some(Instant(310)), heard: Some(Instant(900)) };
         let mut phases = Phases::default();
         assert_eq!(phases.span(Phase::Wait), None);
         phases.add(Instant(100), marks, Instant(1_000));
@@ -129,9 +115,6 @@ mod tests {
             let span = all.span(phase).expect("answered");
             [span.average, span.least, span.most].map(|of| of.as_nanos())
         });
-        assert_eq!(
-            spans,
-            [[100, 0, 200], [5, 0, 10], [320, 50, 590], [50, 0, 100]]
-        );
+        assert_eq!(spans, [[100, 0, 200], [5, 0, 10], [320, 50, 590], [50, 0, 100]]);
     }
 }

@@ -60,10 +60,7 @@ pub struct Target {
 
 impl From<&Target> for Server {
     fn from(target: &Target) -> Server {
-        Server {
-            host: target.host.clone(),
-            address: target.address,
-        }
+        Server { host: target.host.clone(), address: target.address }
     }
 }
 
@@ -80,10 +77,7 @@ pub(crate) enum Workload {
         space: KeySpace,
     },
     /// A mix of kvstore API operations, each with its weight.
-    Mix {
-        ops: Vec<(WorkloadOp, u32)>,
-        space: KeySpace,
-    },
+    Mix { ops: Vec<(WorkloadOp, u32)>, space: KeySpace },
     /// Each connection appends a job, scans for the oldest, and deletes it.
     Queue { space: KeySpace },
     /// Each request is a transaction that moves 1 between two counters.
@@ -171,10 +165,8 @@ pub fn acts(workload: &str, reads: u32) -> Option<Vec<(WorkloadOp, u32)>> {
 }
 
 /// The workload names that [`acts`] accepts.
-pub const WORKLOADS: [&str; 12] = [
-    "get", "put", "delete", "scan", "batch", "mixed", "ycsb-a", "ycsb-b", "ycsb-c", "ycsb-d",
-    "ycsb-e", "ycsb-f",
-];
+pub const WORKLOADS: [&str; 12] =
+    ["get", "put", "delete", "scan", "batch", "mixed", "ycsb-a", "ycsb-b", "ycsb-c", "ycsb-d", "ycsb-e", "ycsb-f"];
 
 /// Divides `of` items among `parts`. Returns the count for `part`, and the total for the parts before it.
 #[must_use]
@@ -204,11 +196,7 @@ mod tests {
     #[test]
     fn every_workload_by_name() {
         for name in WORKLOADS {
-            let sum: u32 = acts(name, 70)
-                .unwrap()
-                .iter()
-                .map(|(_, weight)| weight)
-                .sum();
+            let sum: u32 = acts(name, 70).unwrap().iter().map(|(_, weight)| weight).sum();
             assert_eq!(sum, 100, "{name}");
         }
         assert!(acts("ycsb-g", 70).is_none());

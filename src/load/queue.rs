@@ -44,12 +44,7 @@ impl Queue {
             let step = Step::Append(job);
             Client { step, job }
         });
-        Queue {
-            format: space.format.clone(),
-            stride,
-            clients: clients.collect(),
-            jobs_end: 0,
-        }
+        Queue { format: space.format.clone(), stride, clients: clients.collect(), jobs_end: 0 }
     }
 
     /// Returns the request that connection `at` sends next. A failed put or delete is not repeated, but a scan is.
@@ -114,10 +109,7 @@ mod tests {
             let length = body.len();
             let bytes = format!("HTTP/1.1 {head}\r\nContent-Length: {length}\r\n\r\n{body}");
             let mut parser = ResponseParser::new(1 << 20);
-            let ParsedResponse::Answer {
-                answer: response, ..
-            } = parser.next(bytes.as_bytes(), Method::Get)
-            else {
+            let ParsedResponse::Answer { answer: response, .. } = parser.next(bytes.as_bytes(), Method::Get) else {
                 panic!("a complete response")
             };
             queue.on_scan(0, &response);

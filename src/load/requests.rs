@@ -17,21 +17,12 @@ pub(super) struct Requests<'a> {
 
 impl<'a> Requests<'a> {
     /// `connections` are the indices of this thread's connections among those of all threads.
-    pub(super) fn new(
-        plan: Cow<'a, LoadPlan>,
-        thread: Thread,
-        connections: Range<u64>,
-    ) -> Requests<'a> {
+    pub(super) fn new(plan: Cow<'a, LoadPlan>, thread: Thread, connections: Range<u64>) -> Requests<'a> {
         let queue = match &plan.work {
-            Workload::Queue { space } => {
-                Some(Queue::new(space, connections, plan.connections as u64))
-            }
+            Workload::Queue { space } => Some(Queue::new(space, connections, plan.connections as u64)),
             _ => None,
         };
-        Requests {
-            generator: RequestGenerator::for_thread(plan, thread),
-            queue,
-        }
+        Requests { generator: RequestGenerator::for_thread(plan, thread), queue }
     }
 
     /// Appends the next request of connection `at`. The other arguments are those of [`RequestGenerator::next`].

@@ -43,12 +43,7 @@ pub(super) struct Due {
 
 impl Schedule {
     /// `left`: the number of measured requests that fall to this thread, if that is known.
-    pub(super) fn new(
-        plan: &LoadPlan,
-        thread: Thread,
-        start: Instant,
-        left: Option<u64>,
-    ) -> Schedule {
+    pub(super) fn new(plan: &LoadPlan, thread: Thread, start: Instant, left: Option<u64>) -> Schedule {
         // Each thread paces its share; together they are evenly spaced when the shares are equal.
         let pace = plan.rate.map(|rate| {
             let offset = Duration::from_secs_f64(thread.index as f64 / rate);
@@ -99,11 +94,7 @@ impl Schedule {
             *left -= 1;
         }
         let is_first = measured && !std::mem::replace(&mut self.measuring, true);
-        Some(Due {
-            intended,
-            measured,
-            is_first,
-        })
+        Some(Due { intended, measured, is_first })
     }
 
     /// When the next request may be sent, if that is known. `has_capacity`: a connection is free for it.
@@ -112,8 +103,7 @@ impl Schedule {
             return Some(self.start);
         }
         let pace = self.pace.as_ref();
-        pace.filter(|_| has_capacity && self.may_send(now))
-            .map(Pace::due)
+        pace.filter(|_| has_capacity && self.may_send(now)).map(Pace::due)
     }
 
     /// Records that the thread woke up this much too late.
@@ -171,17 +161,8 @@ mod tests {
 
     #[test]
     fn warmup_requests_are_not_measured() {
-        let plan = LoadPlan {
-            rate: Some(100.0),
-            warmup: Duration::from_millis(20),
-            ..plan()
-        };
-        let thread = Thread {
-            index: 0,
-            count: 1,
-            connections: plan.connections,
-            first: Some(0),
-        };
+        let plan = LoadPlan { rate: Some(100.0), warmup: Duration::from_millis(20), ..plan() };
+        let thread = Thread { index: 0, count: 1, connections: plan.connections, first: Some(0) };
         let mut schedule = Schedule::new(&plan, thread, ms(0), Some(2));
         assert_eq!(schedule.take(ms(0)), None, "not begun");
         assert!(schedule.begins(ms(0)) && !schedule.begins(ms(0)));

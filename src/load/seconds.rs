@@ -58,12 +58,7 @@ impl IntervalStats {
         if !pending.measured {
             return;
         }
-        let times = Times {
-            intended: pending.intended,
-            sent: pending.sent,
-            ended: now,
-            held_up: pending.held_up,
-        };
+        let times = Times { intended: pending.intended, sent: pending.sent, ended: now, held_up: pending.held_up };
         let result = generator.validate(pending.asked, response);
         self.stats.answered(pending.asked.op, times, result);
         if let Some(Failure::Status(status)) = result.failure {

@@ -155,11 +155,7 @@ impl Session {
     }
 
     /// Passes each complete response to `take`. Fails if the bytes are not HTTP, or if no request awaits them.
-    pub fn received(
-        &mut self,
-        bytes: &[u8],
-        mut take: impl FnMut(PendingRequest, &Answer<'_>),
-    ) -> Result<(), Failure> {
+    pub fn received(&mut self, bytes: &[u8], mut take: impl FnMut(PendingRequest, &Answer<'_>)) -> Result<(), Failure> {
         // A read almost always holds complete responses, which are parsed in place.
         let joined;
         let input = if self.partial_response.is_empty() {
@@ -184,10 +180,7 @@ impl Session {
                     at += consumed;
                     self.receive_state = ReceiveState::Part;
                 }
-                ParsedResponse::Answer {
-                    answer: response,
-                    consumed,
-                } => {
+                ParsedResponse::Answer { answer: response, consumed } => {
                     at += consumed;
                     self.receive_state = ReceiveState::Complete;
                     take(*pending, &response);

@@ -37,14 +37,7 @@ pub enum Op {
 }
 
 impl Op {
-    pub const ALL: [Op; 6] = [
-        Op::Get,
-        Op::Put,
-        Op::Delete,
-        Op::Scan,
-        Op::Batch,
-        Op::Request,
-    ];
+    pub const ALL: [Op; 6] = [Op::Get, Op::Put, Op::Delete, Op::Scan, Op::Batch, Op::Request];
 
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -84,9 +77,7 @@ impl std::fmt::Display for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Failure::Connect => f.write_str("connection refused or not opened in time"),
-            Failure::NoPort => f.write_str(
-                "no free port on this machine: too many connections closed a moment ago",
-            ),
+            Failure::NoPort => f.write_str("no free port on this machine: too many connections closed a moment ago"),
             Failure::Closed => f.write_str("connection closed before the answer was whole"),
             Failure::TimedOut => f.write_str("no answer in time"),
             Failure::Malformed => f.write_str("not an HTTP/1.1 answer"),
@@ -170,14 +161,7 @@ pub struct ResponseResult {
 
 impl OpStats {
     fn new() -> OpStats {
-        OpStats {
-            service: histogram(),
-            response: None,
-            ended: 0,
-            failed: 0,
-            missing: 0,
-            items: 0,
-        }
+        OpStats { service: histogram(), response: None, ended: 0, failed: 0, missing: 0, items: 0 }
     }
 }
 
@@ -190,9 +174,7 @@ impl RequestStats {
 
     /// Returns the operation types that occurred, with their statistics, in the order of [`Op::ALL`].
     pub fn ops(&self) -> impl Iterator<Item = (Op, &OpStats)> {
-        Op::ALL
-            .into_iter()
-            .filter_map(|op| Some((op, self.op(op)?)))
+        Op::ALL.into_iter().filter_map(|op| Some((op, self.op(op)?)))
     }
 
     /// Requests that ended, of all kinds.
@@ -242,8 +224,7 @@ impl RequestStats {
     /// Counts a response.
     pub fn answered(&mut self, op: Op, times: Times, result: ResponseResult) {
         let of = self.ops[op as usize].get_or_insert_with(|| Box::new(OpStats::new()));
-        of.service
-            .saturating_record(nanos(times.ended - times.sent));
+        of.service.saturating_record(nanos(times.ended - times.sent));
         if let Some(intended) = times.intended {
             let response = of.response.get_or_insert_with(histogram);
             response.saturating_record(nanos(times.ended - intended));
@@ -321,10 +302,7 @@ impl RequestStats {
         for (status, said) in &other.said {
             self.said.entry(*status).or_insert_with(|| said.clone());
         }
-        for (ours, theirs) in [
-            (&mut self.waited, &other.waited),
-            (&mut self.held_up, &other.held_up),
-        ] {
+        for (ours, theirs) in [(&mut self.waited, &other.waited), (&mut self.held_up, &other.held_up)] {
             if let Some(theirs) = theirs {
                 add(ours.get_or_insert_with(|| Box::new(histogram())), theirs);
             }
@@ -348,20 +326,10 @@ mod tests {
     use super::*;
 
     fn times(intended: Option<u64>, sent: u64, ended: u64) -> Times {
-        Times {
-            intended: intended.map(Instant),
-            sent: Instant(sent),
-            ended: Instant(ended),
-            held_up: false,
-        }
+        Times { intended: intended.map(Instant), sent: Instant(sent), ended: Instant(ended), held_up: false }
     }
 
-    const GOOD: ResponseResult = ResponseResult {
-        status: 200,
-        failure: None,
-        missing: false,
-        items: 1,
-    };
+    const GOOD: ResponseResult = ResponseResult { status: 200, failure: None, missing: false, items: 1 };
 
     #[test]
     fn a_stall_shows_in_the_response_time_alone() {
@@ -392,11 +360,7 @@ mod tests {
         one.answered(Op::Get, times(None, 0, 5_000), GOOD);
         one.lost(Op::Get, Failure::TimedOut);
         let mut other = RequestStats::default();
-        let refused = ResponseResult {
-            status: 503,
-            failure: Some(Failure::Status(503)),
-            ..GOOD
-        };
+        let refused = ResponseResult { status: 503, failure: Some(Failure::Status(503)), ..GOOD };
         other.answered(Op::Put, times(None, 0, 9_000_000), refused);
         other.record_error_body(503, b"overloaded\n");
         one.record_error_body(503, b"too late");
@@ -410,9 +374,6 @@ mod tests {
         let reasons: Vec<(String, u64)> = other.reasons().collect();
         let expected = ["no answer in time", "status 503: overloaded"];
         assert_eq!(reasons, expected.map(|it| (it.to_owned(), 1)));
-        assert_eq!(
-            other.ops().map(|(op, _)| op.name()).collect::<Vec<_>>(),
-            ["get", "put"]
-        );
+        assert_eq!(other.ops().map(|(op, _)| op.name()).collect::<Vec<_>>(), ["get", "put"]);
     }
 }

@@ -46,9 +46,7 @@ impl Template {
         while let Some((before, inside)) = rest.split_once("{{") {
             let at = text.len() - inside.len() - 2;
             put_text(&mut parts, before.as_bytes());
-            let (inside, after) = inside
-                .split_once("}}")
-                .ok_or_else(|| (at, "{{ without }}".to_string()))?;
+            let (inside, after) = inside.split_once("}}").ok_or_else(|| (at, "{{ without }}".to_string()))?;
             parts.push(Part::parse(inside).map_err(|why| (at, why))?);
             rest = after;
         }
@@ -210,10 +208,7 @@ mod tests {
             assert_eq!(of_file(text.as_bytes()), wanted, "{text}");
         }
         let text = |text: &[u8]| Part::Text(text.to_vec());
-        assert_eq!(
-            of_file(b"\xff{{\xfe}}{{{seq}}\0"),
-            [text(b"\xff{{\xfe}}{"), Part::Number, text(b"\0")]
-        );
+        assert_eq!(of_file(b"\xff{{\xfe}}{{{seq}}\0"), [text(b"\xff{{\xfe}}{"), Part::Number, text(b"\0")]);
         assert_eq!(of_file(br#"{{"{{"}}key}}"#), [text(b"{{"), text(b"key}}")]);
     }
 
@@ -232,13 +227,7 @@ mod tests {
 
     #[test]
     fn errors_report_their_offset() {
-        for (text, at) in [
-            ("ab{{seq", 2),
-            ("{{sequ}}", 0),
-            ("{{seq}}{{rand 0}}", 7),
-            ("{{}}", 0),
-            ("{{rand}}", 0),
-        ] {
+        for (text, at) in [("ab{{seq", 2), ("{{sequ}}", 0), ("{{seq}}{{rand 0}}", 7), ("{{}}", 0), ("{{rand}}", 0)] {
             assert_eq!(Template::parse(text).unwrap_err().0, at, "{text}");
         }
     }

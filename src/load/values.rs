@@ -40,16 +40,12 @@ impl std::str::FromStr for Sizes {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Sizes, &'static str> {
-        const NEEDS: &str =
-            "bytes as 100, 64-4096 or lognormal:100/1.0 (median/sigma), at most 8388608";
+        const NEEDS: &str = "bytes as 100, 64-4096 or lognormal:100/1.0 (median/sigma), at most 8388608";
         let bytes = |text: &str| text.parse().ok().filter(|bytes| *bytes <= VALUE_BYTES_MAX);
         if let Some(shape) = text.strip_prefix("lognormal:") {
             let (median, sigma) = shape.split_once('/').ok_or(NEEDS)?;
             let median = bytes(median).filter(|median| *median > 0).ok_or(NEEDS)?;
-            let sigma = sigma
-                .parse()
-                .ok()
-                .filter(|sigma| (0.0..=10.0).contains(sigma));
+            let sigma = sigma.parse().ok().filter(|sigma| (0.0..=10.0).contains(sigma));
             let sigma = sigma.ok_or(NEEDS)?;
             return Ok(Sizes::LogNormal { median, sigma });
         }
@@ -207,15 +203,7 @@ mod tests {
         for sizes in ["100", "64-4096", "lognormal:100/1.5"] {
             assert_eq!(sizes.parse::<Sizes>().unwrap().to_string(), sizes);
         }
-        for wrong in [
-            "",
-            "x",
-            "9-1",
-            "8388609",
-            "lognormal:0/1",
-            "lognormal:1",
-            "1-",
-        ] {
+        for wrong in ["", "x", "9-1", "8388609", "lognormal:0/1", "lognormal:1", "1-"] {
             assert!(wrong.parse::<Sizes>().is_err(), "{wrong}");
         }
     }

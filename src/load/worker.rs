@@ -87,9 +87,7 @@ impl<'a> Worker<'a> {
         let schedule = Schedule::new(&plan, thread, start, left);
         Worker {
             requests: Requests::new(plan.clone(), thread, before..before + connections),
-            sessions: (0..connections)
-                .map(|at| Session::new(target(at), method))
-                .collect(),
+            sessions: (0..connections).map(|at| Session::new(target(at), method)).collect(),
             available: VecDeque::new(),
             main_op: plan.work.main_op(),
             seconds: IntervalStats::new(schedule.measure_from),
@@ -128,12 +126,9 @@ impl<'a> Worker<'a> {
         let session = &self.sessions[at];
         let late = |since: Instant| now.since(since) >= self.plan.timeout;
         match session.state {
-            State::Closed(not_before)
-                if not_before <= now && (self.schedule.may_send(now) || session.depth() > 0) =>
-            {
+            State::Closed(not_before) if not_before <= now && (self.schedule.may_send(now) || session.depth() > 0) => {
                 self.sessions[at].state = State::Opening(now);
-                self.todo
-                    .push_back(SocketAction::Open(at, self.sessions[at].target));
+                self.todo.push_back(SocketAction::Open(at, self.sessions[at].target));
             }
             State::Opening(since) if late(since) => self.broken(at, now, Failure::Connect),
             State::Open if session.oldest().is_some_and(|oldest| late(oldest.sent)) => {
@@ -155,8 +150,7 @@ impl<'a> Worker<'a> {
     #[must_use]
     pub fn is_done(&self, now: Instant) -> bool {
         self.schedule.is_stop_timed_out(now)
-            || !self.schedule.may_send(now)
-                && self.sessions.iter().all(|session| session.depth() == 0)
+            || !self.schedule.may_send(now) && self.sessions.iter().all(|session| session.depth() == 0)
     }
 
     /// Stops sending requests.
@@ -244,11 +238,7 @@ impl<'a> Worker<'a> {
         if failure == Failure::Closed && self.retry(at, now) {
             return;
         }
-        let pause = if opening {
-            REOPEN_PAUSE
-        } else {
-            Duration::ZERO
-        };
+        let pause = if opening { REOPEN_PAUSE } else { Duration::ZERO };
         // A failed connection attempt fails the request that waits for the connection or, if none does, the next
         // request.
         let costs_next = opening && self.sessions[at].depth() == 0;
@@ -277,9 +267,7 @@ impl<'a> Worker<'a> {
     fn retry(&mut self, at: usize, now: Instant) -> bool {
         let session = &mut self.sessions[at];
         let may = |pending: PendingRequest| self.requests.generator.may_repeat(pending.asked);
-        let repeats = !self.schedule.is_stopped()
-            && session.oldest().is_some_and(may)
-            && session.keep_request(now);
+        let repeats = !self.schedule.is_stopped() && session.oldest().is_some_and(may) && session.keep_request(now);
         if repeats {
             self.reopen(at, now);
         }
@@ -294,11 +282,7 @@ impl<'a> Worker<'a> {
 
     fn close(&mut self, at: usize, now: Instant) {
         // Pause before reconnecting to a server that closes connections as soon as it has accepted them.
-        let pause = if self.sessions[at].used {
-            Duration::ZERO
-        } else {
-            REOPEN_PAUSE
-        };
+        let pause = if self.sessions[at].used { Duration::ZERO } else { REOPEN_PAUSE };
         // No request is in flight on this connection.
         self.sessions[at].reset(now + pause).for_each(drop);
         self.reopen(at, now);
@@ -385,11 +369,7 @@ impl<'a> Worker<'a> {
     fn has_capacity(&self, at: usize) -> bool {
         let session = &self.sessions[at];
         // A connection that is closed after its response takes one request.
-        let most = if self.plan.keep_alive {
-            self.plan.pipeline
-        } else {
-            1
-        };
+        let most = if self.plan.keep_alive { self.plan.pipeline } else { 1 };
         session.state == State::Open && !session.closing && session.depth() < most
     }
 
@@ -407,10 +387,7 @@ impl<'a> Worker<'a> {
             sent,
             held_up,
             measured: due.measured,
-            marks: PhaseTimes {
-                begun: Some(now),
-                ..PhaseTimes::default()
-            },
+            marks: PhaseTimes { begun: Some(now), ..PhaseTimes::default() },
         });
     }
 

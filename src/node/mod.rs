@@ -86,9 +86,7 @@ use self::api::monitor::MonitorConfig;
 use self::api::prefix_rules::PrefixRules;
 use self::coordinator::{ClusterState, Coordinator};
 use self::event_loop::EventLoop;
-use self::event_loop::start::{
-    broadcast_drained, load_cluster_state, open_shards, wait_for_all_cores,
-};
+use self::event_loop::start::{broadcast_drained, load_cluster_state, open_shards, wait_for_all_cores};
 use self::peer::clock::clock_bound;
 use self::peer::config::ClusterConfig;
 use self::peer::link::accept::LocalIdentity;
@@ -159,17 +157,10 @@ pub(crate) struct NodeConfig {
 pub enum NodeError {
     /// A shard cannot be opened. `why` names the file and offset, and `kind` is the underlying I/O error, if known. The
     /// exit status is 1: an operator must investigate.
-    Open {
-        shard: u16,
-        why: String,
-        kind: Option<io::ErrorKind>,
-    },
+    Open { shard: u16, why: String, kind: Option<io::ErrorKind> },
     /// A metadata file of the data directory is unreadable or invalid. `why` describes the problem, and `kind` is the
     /// underlying I/O error, if known. The exit status is 1.
-    File {
-        why: String,
-        kind: Option<io::ErrorKind>,
-    },
+    File { why: String, kind: Option<io::ErrorKind> },
     /// The node cannot listen on its addresses. The exit status is 1.
     Listen(io::Error),
     /// A core can no longer poll its sockets. The exit status is 74.
@@ -232,10 +223,7 @@ pub(crate) async fn run_core(
     }
     if let Some(cluster) = &mut coordinator.cluster {
         if served.is_ok() {
-            let (wall_ms, reached) = (
-                coordinator.shards.wall_ms,
-                coordinator.shards.clock.current(),
-            );
+            let (wall_ms, reached) = (coordinator.shards.wall_ms, coordinator.shards.clock.current());
             cluster.members.lower_clock_bound(wall_ms, reached).await;
         }
         for hints in &cluster.repair.hints {
@@ -260,8 +248,7 @@ async fn serve(
         update_backup_gauges(rt, &config.store.dir, &coordinator.shards.counters).await;
     }
     let open = coordinator.shards.open().count();
-    let Some(gathered) = wait_for_all_cores(rt, &mut coordinator.shards.port, local, open).await
-    else {
+    let Some(gathered) = wait_for_all_cores(rt, &mut coordinator.shards.port, local, open).await else {
         broadcast_drained(&mut coordinator.shards);
         return Ok(());
     };
@@ -277,15 +264,7 @@ async fn serve(
     let net = rt.net(&config.listen).map_err(NodeError::Listen)?;
     let net = net.with_tls(config.credentials.as_ref().and_then(|it| it.get().tls));
     let announce = (announce, gathered.started);
-    let mut core = EventLoop::new(
-        rt,
-        net,
-        coordinator,
-        config.access_policy,
-        config.monitor,
-        gathered.early,
-        announce,
-    );
+    let mut core = EventLoop::new(rt, net, coordinator, config.access_policy, config.monitor, gathered.early, announce);
     core.credentials = config.credentials;
     core.prefix_rules = config.prefix_rules;
     core.serve().await.map_err(NodeError::Net)?;

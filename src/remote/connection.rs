@@ -95,8 +95,7 @@ impl Connection {
     /// example because the server has closed its end.
     pub(crate) fn is_open_to(&mut self, server: &Server) -> bool {
         let is_open = self.server.as_ref() == Some(server)
-            && (self.sockets.read(SOCKET, &mut self.buffer))
-                .is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
+            && (self.sockets.read(SOCKET, &mut self.buffer)).is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
         if !is_open {
             self.close();
         }
@@ -117,17 +116,10 @@ impl Connection {
     }
 
     /// Sends one request, and waits at most `timeout` for the response.
-    pub fn send(
-        &mut self,
-        server: &Server,
-        request: &Request,
-        timeout: Duration,
-    ) -> Result<Response, ClientError> {
+    pub fn send(&mut self, server: &Server, request: &Request, timeout: Duration) -> Result<Response, ClientError> {
         let mut written = 0;
         let (method, bytes) = (request.method, request.bytes(&server.host));
-        let outcome = self
-            .connect(server)
-            .and_then(|()| self.exchange(method, &bytes, &mut written, timeout));
+        let outcome = self.connect(server).and_then(|()| self.exchange(method, &bytes, &mut written, timeout));
         match outcome {
             Ok((response, keep_alive)) => {
                 if !keep_alive {
@@ -213,13 +205,8 @@ impl Connection {
                 }
             }
             if let Some(take_chunk) = self.take_chunk {
-                let chunk = Response {
-                    status: 200,
-                    version: None,
-                    ours: true,
-                    next: None,
-                    body: take_chunk(&mut self.parser),
-                };
+                let chunk =
+                    Response { status: 200, version: None, ours: true, next: None, body: take_chunk(&mut self.parser) };
                 if !chunk.body.is_empty() {
                     self.is_mid_response = true;
                     return Ok(Some((chunk, true)));
@@ -245,9 +232,7 @@ impl Response {
             status: answer.status,
             version,
             ours: answer.field("server") == Some(b"kvstore"),
-            next: answer
-                .field("x-kv-next")
-                .map(|next| String::from_utf8_lossy(next).into_owned()),
+            next: answer.field("x-kv-next").map(|next| String::from_utf8_lossy(next).into_owned()),
             body: answer.body.to_vec(),
         })
     }
@@ -290,10 +275,7 @@ mod tests {
     #[test]
     fn a_connection_is_kept_until_the_server_closes_it() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let server = Server {
-            host: "h".to_owned(),
-            address: listener.local_addr().unwrap(),
-        };
+        let server = Server { host: "h".to_owned(), address: listener.local_addr().unwrap() };
         let get = Request::new(Method::Get, "/");
         let mut client = Connection::new(Clock::start()).unwrap();
         let (closed, is_closed) = channel();
@@ -309,9 +291,6 @@ mod tests {
         });
         drop(listener);
         let failure = client.send(&server, &get, TIMEOUT).unwrap_err();
-        assert!(
-            !failure.sent,
-            "the request cannot have been executed: {failure:?}"
-        );
+        assert!(!failure.sent, "the request cannot have been executed: {failure:?}");
     }
 }

@@ -26,8 +26,7 @@ pub const HTTPS: &str = "https://";
 /// Returns whether the server `name` is reached over TLS, and its `host:port`.
 #[must_use]
 pub fn split_scheme(name: &str) -> (bool, &str) {
-    name.strip_prefix(HTTPS)
-        .map_or((false, name), |authority| (true, authority))
+    name.strip_prefix(HTTPS).map_or((false, name), |authority| (true, authority))
 }
 
 /// Resolves the server `name` to its addresses.
@@ -36,12 +35,7 @@ pub fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
 }
 
 /// Starts a non-blocking connection from socket `number` to `address`, with TLS if `name` begins with [`HTTPS`].
-pub fn open(
-    sockets: &mut Sockets,
-    number: usize,
-    name: &str,
-    address: SocketAddr,
-) -> io::Result<()> {
+pub fn open(sockets: &mut Sockets, number: usize, name: &str, address: SocketAddr) -> io::Result<()> {
     match split_scheme(name) {
         (true, authority) => sockets.open_tls(number, address, authority),
         (false, _) => sockets.open(number, address),
@@ -59,10 +53,7 @@ pub struct Server {
 impl Server {
     /// Resolves `host:port`, and chooses the first of its addresses that accepts connections.
     pub fn find(authority: &str) -> io::Result<Server> {
-        Ok(Server {
-            host: authority.to_owned(),
-            address: once::reachable_as(authority, &resolve(authority)?)?,
-        })
+        Ok(Server { host: authority.to_owned(), address: once::reachable_as(authority, &resolve(authority)?)? })
     }
 }
 
@@ -86,19 +77,13 @@ pub struct Request {
 impl Request {
     #[must_use]
     pub fn new(method: Method, target: impl Into<String>) -> Request {
-        Request {
-            method,
-            target: target.into(),
-            fields: Vec::new(),
-            body: None,
-        }
+        Request { method, target: target.into(), fields: Vec::new(), body: None }
     }
 
     /// Adds a header, unless `value` is `None`.
     #[must_use]
     pub fn with(mut self, name: &'static str, value: Option<&str>) -> Request {
-        self.fields
-            .extend(value.map(|value| (name, value.to_owned())));
+        self.fields.extend(value.map(|value| (name, value.to_owned())));
         self
     }
 
@@ -107,14 +92,7 @@ impl Request {
     pub fn bytes(&self, host: &str) -> Vec<u8> {
         let fields: Vec<(&str, &str)> = self.fields.iter().map(|of| (of.0, &*of.1)).collect();
         let (mut out, body) = (Vec::new(), self.body.as_deref());
-        request(
-            &mut out,
-            self.method,
-            &self.target,
-            split_scheme(host).1,
-            &fields,
-            body,
-        );
+        request(&mut out, self.method, &self.target, split_scheme(host).1, &fields, body);
         out
     }
 }

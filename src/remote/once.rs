@@ -70,15 +70,9 @@ pub fn is_node(server: impl Into<Server>, timeout: Duration) -> bool {
     send_get(&server.into(), "/health", None, timeout).is_ok_and(|response| response.ours)
 }
 
-fn send_get(
-    server: &Server,
-    path: &str,
-    authorization: Option<&str>,
-    timeout: Duration,
-) -> io::Result<Response> {
-    let request = Request::new(Method::Get, path)
-        .with("Connection", Some("close"))
-        .with("Authorization", authorization);
+fn send_get(server: &Server, path: &str, authorization: Option<&str>, timeout: Duration) -> io::Result<Response> {
+    let request =
+        Request::new(Method::Get, path).with("Connection", Some("close")).with("Authorization", authorization);
     let response = Connection::new(Clock::start())?.send(server, &request, timeout);
     response.map_err(|failure| failure.error)
 }

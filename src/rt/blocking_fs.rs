@@ -3,10 +3,7 @@
 //! The command line uses these functions for settings and for the identity of the data directory. Code on a core uses
 //! [`crate::rt::file`], which never blocks.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "the one place above which std::fs must not be named"
-)]
+#![expect(clippy::disallowed_methods, reason = "the one place above which std::fs must not be named")]
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -65,18 +62,12 @@ fn read_if(
     let metadata = file.metadata()?;
     validate(&metadata)?;
     if metadata.file_type().is_fifo() {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidInput,
-            "a pipe, not a file",
-        ));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "a pipe, not a file"));
     }
     let mut bytes = Vec::new();
     file.take(bytes_max + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > bytes_max {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            format!("larger than {} MiB", bytes_max >> 20),
-        ));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, format!("larger than {} MiB", bytes_max >> 20)));
     }
     Ok(Some(bytes))
 }
@@ -106,11 +97,7 @@ pub fn replace_small(path: &Path, bytes: &[u8]) -> io::Result<()> {
 pub fn write_named(path: &Path, bytes: &[u8]) -> io::Result<()> {
     if !is_replaceable(path) {
         let mut options = fs::OpenOptions::new();
-        return options
-            .write(true)
-            .truncate(true)
-            .open(path)?
-            .write_all(bytes);
+        return options.write(true).truncate(true).open(path)?.write_all(bytes);
     }
     replace_small(path, bytes)
 }
@@ -184,9 +171,7 @@ pub fn list(dir: &Path) -> io::Result<Vec<String>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
-    entries
-        .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
-        .collect()
+    entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
 /// True if `path`, which need not exist yet, is `dir` or is inside it.
@@ -195,26 +180,18 @@ pub fn is_within(path: &Path, dir: &Path) -> bool {
     let (Ok(dir), Ok(path)) = (dir.canonicalize(), std::path::absolute(path)) else {
         return false;
     };
-    let existing = path
-        .ancestors()
-        .find_map(|ancestor| ancestor.canonicalize().ok());
+    let existing = path.ancestors().find_map(|ancestor| ancestor.canonicalize().ok());
     existing.is_some_and(|ancestor| ancestor.starts_with(dir))
 }
 
 /// True if every user of the host can access the directory. Returns false if that cannot be determined.
 #[must_use]
 pub fn is_open_to_all(dir: &Path) -> bool {
-    let allows = |path: &Path, bits: u32| {
-        fs::metadata(path).is_ok_and(|metadata| metadata.mode() & bits != 0)
-    };
+    let allows = |path: &Path, bits: u32| fs::metadata(path).is_ok_and(|metadata| metadata.mode() & bits != 0);
     let Ok(dir) = dir.canonicalize() else {
         return false;
     };
-    allows(&dir, 0o005)
-        && dir
-            .ancestors()
-            .skip(1)
-            .all(|ancestor| allows(ancestor, 0o001))
+    allows(&dir, 0o005) && dir.ancestors().skip(1).all(|ancestor| allows(ancestor, 0o001))
 }
 
 #[cfg(test)]
@@ -252,9 +229,6 @@ mod tests {
         assert_eq!(read_small(&path).unwrap().as_deref(), Some(&b"4"[..]));
         assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
         fs::write(&path, vec![0; (1 << 20) + 1]).unwrap();
-        assert_eq!(
-            read_small(&path).unwrap_err().kind(),
-            io::ErrorKind::InvalidData
-        );
+        assert_eq!(read_small(&path).unwrap_err().kind(), io::ErrorKind::InvalidData);
     }
 }

@@ -38,17 +38,8 @@ impl Epoll {
     }
 
     /// Adds, modifies or removes the registration of `fd`. `change` is one of `EPOLL_CTL_*`.
-    pub(super) fn watch(
-        &self,
-        change: i32,
-        fd: &impl AsRawFd,
-        interest: u32,
-        token: u64,
-    ) -> io::Result<()> {
-        let mut event = libc::epoll_event {
-            events: interest,
-            u64: token,
-        };
+    pub(super) fn watch(&self, change: i32, fd: &impl AsRawFd, interest: u32, token: u64) -> io::Result<()> {
+        let mut event = libc::epoll_event { events: interest, u64: token };
         let (set, fd) = (self.set.as_raw_fd(), fd.as_raw_fd());
         // SAFETY: `event` lives across the call; bad descriptors are reported, not undefined.
         match unsafe { libc::epoll_ctl(set, change, fd, &raw mut event) } {
@@ -101,8 +92,5 @@ impl AsFd for Epoll {
 }
 
 pub(super) fn timespec(duration: Duration) -> libc::timespec {
-    libc::timespec {
-        tv_sec: duration.as_secs() as libc::time_t,
-        tv_nsec: duration.subsec_nanos().into(),
-    }
+    libc::timespec { tv_sec: duration.as_secs() as libc::time_t, tv_nsec: duration.subsec_nanos().into() }
 }

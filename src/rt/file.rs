@@ -181,10 +181,7 @@ impl File {
     /// Like [`File::write_at`], but writes only the first `len` bytes, and returns the unchanged buffer for reuse.
     pub(crate) async fn write_prefix(&self, buf: Buf, len: usize, pos: u64) -> io::Result<Buf> {
         assert_whole_pages(len);
-        assert!(
-            pos.is_multiple_of(DISK_PAGE_BYTES as u64),
-            "direct I/O writes at page boundaries, not at {pos}"
-        );
+        assert!(pos.is_multiple_of(DISK_PAGE_BYTES as u64), "direct I/O writes at page boundaries, not at {pos}");
         match (&self.0, buf.0) {
             (FileInner::Linux(file), BufInner::Aligned(buf)) => {
                 let whole_len = buf.len();
@@ -219,10 +216,7 @@ impl File {
 }
 
 fn assert_whole_pages(len: usize) {
-    assert!(
-        len.is_multiple_of(DISK_PAGE_BYTES) && len > 0,
-        "direct I/O writes whole pages, not {len} bytes"
-    );
+    assert!(len.is_multiple_of(DISK_PAGE_BYTES) && len > 0, "direct I/O writes whole pages, not {len} bytes");
 }
 
 impl Deref for Buf {

@@ -10,10 +10,7 @@
 //! A write to the terminal blocks forever if nothing reads it. That must stall neither the log file nor the node's
 //! shutdown.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "the writer thread and its file live here"
-)]
+#![expect(clippy::disallowed_methods, reason = "the writer thread and its file live here")]
 
 pub(crate) mod rotating;
 pub(crate) mod throttle;
@@ -60,16 +57,11 @@ pub fn start(path: &Path) -> io::Result<(LogSink, LogWriter)> {
     start_with(path, show)
 }
 
-fn start_with(
-    path: &Path,
-    show: impl Fn(Echo, &str) + Send + 'static,
-) -> io::Result<(LogSink, LogWriter)> {
+fn start_with(path: &Path, show: impl Fn(Echo, &str) + Send + 'static) -> io::Result<(LogSink, LogWriter)> {
     let open = |path: &Path| OpenOptions::new().create(true).append(true).open(path);
     let mut file = open(path).or_else(|error| match error.kind() {
         // A node on a full or read-only disk must still serve reads, so it logs to the terminal only.
-        io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::StorageFull => {
-            open(Path::new("/dev/null"))
-        }
+        io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::StorageFull => open(Path::new("/dev/null")),
         _ => Err(error),
     })?;
     let (shown, on_terminal) = queue();
@@ -89,11 +81,7 @@ fn start_with(
             }
         });
     })?;
-    let writer = LogWriter {
-        lines: sink.lines.clone(),
-        file,
-        terminal,
-    };
+    let writer = LogWriter { lines: sink.lines.clone(), file, terminal };
     Ok((sink, writer))
 }
 
@@ -106,10 +94,7 @@ struct LineReceiver {
 fn queue() -> (LogSink, LineReceiver) {
     let (lines, waiting) = sync_channel(LINES_WAITING_MAX);
     let dropped = Arc::new(AtomicU64::new(0));
-    let sink = LogSink {
-        lines,
-        dropped: Arc::clone(&dropped),
-    };
+    let sink = LogSink { lines, dropped: Arc::clone(&dropped) };
     (sink, LineReceiver { waiting, dropped })
 }
 
@@ -144,9 +129,7 @@ impl LogWriter {
         self.lines.send(None).unwrap_or_default();
         self.file.join().expect("the log writer does not panic");
         // Nothing is sent on this channel: the wait ends with a disconnect or a timeout, and both are fine.
-        self.terminal
-            .recv_timeout(TERMINAL_TIMEOUT)
-            .unwrap_or_default();
+        self.terminal.recv_timeout(TERMINAL_TIMEOUT).unwrap_or_default();
     }
 }
 
@@ -155,9 +138,7 @@ fn show(echo: Echo, text: &str) {
     let written = match echo {
         Echo::Stdout => {
             let mut stdout = io::stdout().lock();
-            stdout
-                .write_all(text.as_bytes())
-                .and_then(|()| stdout.flush())
+            stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush())
         }
         Echo::Stderr => io::stderr().write_all(text.as_bytes()),
         Echo::FileOnly => Ok(()),
@@ -180,10 +161,7 @@ mod tests {
         other.send(Echo::FileOnly, "two\n".to_string());
         writer.finish();
         sink.send(Echo::FileOnly, "too late\n".to_string());
-        assert_eq!(
-            std::fs::read_to_string(&path).unwrap(),
-            "before\none\ntwo\n"
-        );
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "before\none\ntwo\n");
     }
 
     #[test]

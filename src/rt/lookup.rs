@@ -24,8 +24,7 @@ fn loopback(name: &str) -> Option<Vec<SocketAddr>> {
     let (host, port) = name.rsplit_once(':')?;
     let port = port.parse().ok()?;
     let ips: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
-    host.eq_ignore_ascii_case("localhost")
-        .then(|| ips.map(|ip| SocketAddr::new(ip, port)).to_vec())
+    host.eq_ignore_ascii_case("localhost").then(|| ips.map(|ip| SocketAddr::new(ip, port)).to_vec())
 }
 
 /// Replaces the `hosts` line of `/etc/nsswitch.conf` for this process.

@@ -4,10 +4,7 @@
 //! [`WaitQueue`] holds the policy. This file shares it between the cores, and wakes waiters when their reservations are
 //! granted. Small requests only check the total.
 
-#![expect(
-    clippy::disallowed_types,
-    reason = "one of the places where cores share memory"
-)]
+#![expect(clippy::disallowed_types, reason = "one of the places where cores share memory")]
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -59,11 +56,7 @@ impl Default for MemoryPool {
         MemoryPool(Arc::new(Inner {
             size: AtomicU64::new(SIZE),
             held: AtomicU64::new(0),
-            state: Mutex::new(PoolState {
-                queue: WaitQueue::new(SIZE),
-                waiting: BTreeMap::new(),
-                granted: 0,
-            }),
+            state: Mutex::new(PoolState { queue: WaitQueue::new(SIZE), waiting: BTreeMap::new(), granted: 0 }),
         }))
     }
 }
@@ -88,10 +81,7 @@ impl MemoryPool {
 
     /// True if a request is queued for memory.
     pub(crate) fn has_waiters(&self) -> bool {
-        self.0
-            .state
-            .lock()
-            .is_ok_and(|state| !state.waiting.is_empty())
+        self.0.state.lock().is_ok_and(|state| !state.waiting.is_empty())
     }
 
     /// Adjusts the count of bytes that requests hold without a reservation.
@@ -119,20 +109,13 @@ impl MemoryPool {
             state.waiting.insert(ticket, Some(Waker::noop().clone()));
             ticket
         };
-        let waiter = Waiter {
-            pool: self,
-            ticket,
-            bytes,
-        };
+        let waiter = Waiter { pool: self, ticket, bytes };
         // Memory may have been released just before the ticket was queued, without granting anything.
         self.change(|_| ());
         let mut stalled_checks = 0;
         while stalled_checks < PROGRESS_CHECKS {
             let before = self.state().granted;
-            if self
-                .wait_granted(rt, ticket, timeout / PROGRESS_CHECKS)
-                .await
-            {
+            if self.wait_granted(rt, ticket, timeout / PROGRESS_CHECKS).await {
                 return Some(waiter.into_grant());
             }
             let is_stalled = self.state().granted == before;
@@ -161,10 +144,7 @@ impl MemoryPool {
     }
 
     fn grant(&self, bytes: u64) -> Grant {
-        Grant {
-            pool: self.clone(),
-            bytes,
-        }
+        Grant { pool: self.clone(), bytes }
     }
 
     fn state(&self) -> MutexGuard<'_, PoolState> {
@@ -250,10 +230,7 @@ mod tests {
         for _ in 0..64 {
             let (own, served) = (rt.clone(), Rc::clone(&served));
             rt.spawn(async move {
-                let grant = own
-                    .memory_pool()
-                    .wait(&own, 60, Duration::from_secs(10))
-                    .await;
+                let grant = own.memory_pool().wait(&own, 60, Duration::from_secs(10)).await;
                 served.borrow_mut().push(grant.is_some());
                 own.sleep(Duration::from_secs(1)).await;
             });
@@ -271,9 +248,7 @@ mod tests {
         let first = rts[1].memory_pool().take(60).expect("it is empty");
         assert!(pool.take(60).is_none());
         let ends: Rc<RefCell<Vec<(u64, bool)>>> = Rc::default();
-        for (at, (core, bytes, timeout)) in
-            [(0, 70, 1), (1, 60, 9), (0, 10, 9)].into_iter().enumerate()
-        {
+        for (at, (core, bytes, timeout)) in [(0, 70, 1), (1, 60, 9), (0, 10, 9)].into_iter().enumerate() {
             let (rt, ends) = (rts[core].clone(), Rc::clone(&ends));
             rts[core].spawn(async move {
                 rt.sleep(Duration::from_millis(1 + at as u64)).await;

@@ -12,10 +12,7 @@
 //! A lane cannot grow without limit, because each core limits its unanswered requests (`limits::MESH_IN_FLIGHT_MAX`)
 //! and each request gets exactly one reply. Sending never waits for space, so two full channels cannot deadlock.
 
-#![expect(
-    clippy::disallowed_types,
-    reason = "one of the places where cores share memory"
-)]
+#![expect(clippy::disallowed_types, reason = "one of the places where cores share memory")]
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -59,11 +56,7 @@ pub fn mesh<M: Send>(cores: usize) -> Vec<Port<M>> {
         inboxes: (0..cores).map(|_| Inbox::default()).collect(),
     });
     (0..cores)
-        .map(|core| Port {
-            core,
-            hub: Arc::clone(&hub),
-            outbox: (0..cores).map(|_| Vec::new()).collect(),
-        })
+        .map(|core| Port { core, hub: Arc::clone(&hub), outbox: (0..cores).map(|_| Vec::new()).collect() })
         .collect()
 }
 
@@ -126,18 +119,11 @@ impl<M: Send> Port<M> {
             return Poll::Ready(());
         }
         let mut parked = locked(&inbox.parked);
-        if !parked
-            .as_ref()
-            .is_some_and(|waker| waker.will_wake(cx.waker()))
-        {
+        if !parked.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
             *parked = Some(cx.waker().clone());
         }
         drop(parked);
-        if inbox.waiting.load(Ordering::SeqCst) > 0 {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
-        }
+        if inbox.waiting.load(Ordering::SeqCst) > 0 { Poll::Ready(()) } else { Poll::Pending }
     }
 }
 

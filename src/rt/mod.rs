@@ -124,10 +124,7 @@ impl Rt {
 
     /// Returns after `pause`, which must not be zero: a zero sleep is not a yield.
     pub async fn sleep(&self, pause: Duration) {
-        debug_assert!(
-            !pause.is_zero(),
-            "a zero sleep starves the reactor; use yield_now"
-        );
+        debug_assert!(!pause.is_zero(), "a zero sleep starves the reactor; use yield_now");
         either!(&self.0, it => it.sleep(pause).await);
     }
 

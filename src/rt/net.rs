@@ -25,11 +25,7 @@ pub enum Event {
     Accept,
     /// The connection is readable, writable or both. Readable means that `read` returns data, the end of the stream or
     /// an error.
-    Ready {
-        token: Token,
-        readable: bool,
-        writable: bool,
-    },
+    Ready { token: Token, readable: bool, writable: bool },
 }
 
 /// A connection on its way from one core to another; dropping it closes the connection.
@@ -43,10 +39,7 @@ enum DetachedInner {
 /// One core's sockets.
 pub struct Net(NetInner);
 
-#[expect(
-    clippy::large_enum_variant,
-    reason = "one per core; a box would cost a hop on every socket call"
-)]
+#[expect(clippy::large_enum_variant, reason = "one per core; a box would cost a hop on every socket call")]
 enum NetInner {
     Linux(linux::Net),
     Tls(Box<linux::TlsNet>),
@@ -91,9 +84,7 @@ impl Net {
     #[must_use]
     pub fn with_tls(self, tls: Option<Tls>) -> Net {
         Net(match (self.0, tls) {
-            (NetInner::Linux(net), Some(tls)) => {
-                NetInner::Tls(Box::new(linux::TlsNet::new(net, tls)))
-            }
+            (NetInner::Linux(net), Some(tls)) => NetInner::Tls(Box::new(linux::TlsNet::new(net, tls))),
             (net, _) => net,
         })
     }
@@ -116,8 +107,7 @@ impl Net {
     #[inline]
     #[must_use]
     pub fn tls_progress(&self, token: Token) -> (bool, usize) {
-        self.session(token)
-            .map_or((false, 0), |it| (it.is_handshaking(), it.held_bytes()))
+        self.session(token).map_or((false, 0), |it| (it.is_handshaking(), it.held_bytes()))
     }
 
     #[inline]
@@ -206,9 +196,7 @@ impl Net {
     pub fn adopt(&mut self, connection: Detached) -> io::Result<Token> {
         match (&mut self.0, connection.0) {
             (NetInner::Linux(net), DetachedInner::Linux(socket, None)) => net.adopt(socket),
-            (NetInner::Tls(net), DetachedInner::Linux(socket, encrypted)) => {
-                net.adopt(socket, encrypted)
-            }
+            (NetInner::Tls(net), DetachedInner::Linux(socket, encrypted)) => net.adopt(socket, encrypted),
             (NetInner::Sim(net), DetachedInner::Sim(end)) => net.adopt(end),
             _ => unreachable!("all cores of a process are of one kind"),
         }

@@ -56,17 +56,11 @@ mod tests {
         let abstract_name = SocketAddr::from_abstract_name(&name).unwrap();
         for (listener, named) in [
             (UnixDatagram::bind(&path).unwrap(), path.clone().into()),
-            (
-                UnixDatagram::bind_addr(&abstract_name).unwrap(),
-                format!("@{name}").into(),
-            ),
+            (UnixDatagram::bind_addr(&abstract_name).unwrap(), format!("@{name}").into()),
         ] {
             let named: std::ffi::OsString = named;
             let mut heard = [0; 64];
-            for (state, text) in [
-                (ServiceState::Ready, "READY=1"),
-                (ServiceState::Stopping, "STOPPING=1"),
-            ] {
+            for (state, text) in [(ServiceState::Ready, "READY=1"), (ServiceState::Stopping, "STOPPING=1")] {
                 send(&named, state).unwrap();
                 let length = listener.recv(&mut heard).unwrap();
                 assert_eq!(&heard[..length], text.as_bytes());

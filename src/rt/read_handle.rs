@@ -30,12 +30,7 @@ pub struct ReadHandle {
 impl Rt {
     /// Opens `path` for reading, now and later.
     pub async fn open_reader(&self, path: &Path) -> io::Result<ReadHandle> {
-        let mut reader = ReadHandle {
-            rt: self.clone(),
-            path: path.to_owned(),
-            len: 0,
-            cached: RefCell::default(),
-        };
+        let mut reader = ReadHandle { rt: self.clone(), path: path.to_owned(), len: 0, cached: RefCell::default() };
         reader.len = reader.file().await?.0.len();
         Ok(reader)
     }

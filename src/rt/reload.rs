@@ -28,18 +28,11 @@ pub struct Latest<T> {
 
 impl<T: Clone> Latest<T> {
     pub fn new(value: T) -> Latest<T> {
-        Latest {
-            shared: Arc::new((AtomicU64::new(1), Mutex::new(value))),
-            seen: 0,
-        }
+        Latest { shared: Arc::new((AtomicU64::new(1), Mutex::new(value))), seen: 0 }
     }
 
     pub fn get(&self) -> T {
-        self.shared
-            .1
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.shared.1.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub fn set(&self, value: T) {

@@ -11,10 +11,7 @@
 //! Invariants: addresses are only ever replaced by others; a failed lookup removes none. Each change and each new error
 //! is reported once.
 
-#![expect(
-    clippy::disallowed_types,
-    reason = "one of the places where cores share memory, and its thread"
-)]
+#![expect(clippy::disallowed_types, reason = "one of the places where cores share memory, and its thread")]
 
 use std::io;
 use std::net::SocketAddr;
@@ -47,14 +44,8 @@ impl FromIterator<Vec<SocketAddr>> for AddressCache {
     /// Creates the cache from one address list per name. An empty list means unresolved. Nothing is looked up before
     /// [`start`].
     fn from_iter<T: IntoIterator<Item = Vec<SocketAddr>>>(lists: T) -> AddressCache {
-        let entry = |addresses| Entry {
-            addresses,
-            ..Entry::default()
-        };
-        AddressCache(Arc::new((
-            Mutex::new(lists.into_iter().map(entry).collect()),
-            Condvar::new(),
-        )))
+        let entry = |addresses| Entry { addresses, ..Entry::default() };
+        AddressCache(Arc::new((Mutex::new(lists.into_iter().map(entry).collect()), Condvar::new())))
     }
 }
 
@@ -71,17 +62,11 @@ impl AddressCache {
     #[must_use]
     pub fn enter(&self, name: &str) -> usize {
         let mut entries = self.locked();
-        entries
-            .iter()
-            .position(|entry| entry.name.as_deref() == Some(name))
-            .unwrap_or_else(|| {
-                entries.push(Entry {
-                    name: Some(name.to_owned()),
-                    ..Entry::default()
-                });
-                self.0.1.notify_one();
-                entries.len() - 1
-            })
+        entries.iter().position(|entry| entry.name.as_deref() == Some(name)).unwrap_or_else(|| {
+            entries.push(Entry { name: Some(name.to_owned()), ..Entry::default() });
+            self.0.1.notify_one();
+            entries.len() - 1
+        })
     }
 
     /// Marks the addresses of a name as stale because they do not work, so that it is looked up again.
@@ -135,13 +120,7 @@ pub fn start(
     let started = thread.spawn(move || {
         let mut last_errors = Vec::new();
         loop {
-            names.extend(
-                cache
-                    .locked()
-                    .iter()
-                    .skip(names.len())
-                    .map(|entry| entry.name.clone()),
-            );
+            names.extend(cache.locked().iter().skip(names.len()).map(|entry| entry.name.clone()));
             last_errors.resize(names.len(), String::new());
             resolve_pending(&cache, &names, &mut last_errors, blocking_fs::resolve, &log);
             let is_same = |entries: &mut Vec<Entry>| entries.len() <= names.len();
@@ -218,18 +197,12 @@ mod tests {
             (asked.take().join(" "), told.take().join("; "))
         };
         let error_text = "peer b:1: no such host; retrying every 5 s";
-        assert_eq!(
-            round(Err("no such host")),
-            ("a:1 b:1".into(), error_text.into())
-        );
+        assert_eq!(round(Err("no such host")), ("a:1 b:1".into(), error_text.into()));
         assert_eq!(round(Err("no such host")), ("b:1".into(), String::new()));
         let news = "peer b:1 is now at 10.0.0.2:8081, 10.0.0.3:8081";
         assert_eq!(round(Ok(vec![2, 3])), ("b:1".into(), news.into()));
         assert_eq!(round(Ok(vec![4])), (String::new(), String::new()));
-        assert_eq!(
-            [0, 1, 2].map(|n| cache.nth(1, n)),
-            [2, 3, 2].map(|n| Some(address(n)))
-        );
+        assert_eq!([0, 1, 2].map(|n| cache.nth(1, n)), [2, 3, 2].map(|n| Some(address(n))));
         // After a name is marked stale, unchanged addresses are not reported, and a failed lookup removes none.
         cache.mark_stale(1);
         assert_eq!(round(Ok(vec![3, 2])), ("b:1".into(), String::new()));
@@ -256,10 +229,7 @@ mod tests {
         while cache.nth(0, 0).is_none() {
             std::thread::yield_now();
         }
-        assert_eq!(
-            cache.nth(0, 0),
-            Some(SocketAddr::from(([127, 0, 0, 1], 81)))
-        );
+        assert_eq!(cache.nth(0, 0), Some(SocketAddr::from(([127, 0, 0, 1], 81))));
         assert_eq!(cache.nth(1, 0), None);
     }
 }

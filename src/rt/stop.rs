@@ -1,9 +1,6 @@
 //! The process-wide request to stop: raised once by a signal, seen by every core.
 
-#![expect(
-    clippy::disallowed_types,
-    reason = "one of the places where cores share memory"
-)]
+#![expect(clippy::disallowed_types, reason = "one of the places where cores share memory")]
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -23,13 +20,7 @@ impl Stop {
     /// Asks every core to finish in-flight work and return. Idempotent; callable from any thread.
     pub fn raise(&self) {
         self.0.raised.store(true, Ordering::SeqCst);
-        let waiting = std::mem::take(
-            &mut *self
-                .0
-                .waiting
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner),
-        );
+        let waiting = std::mem::take(&mut *self.0.waiting.lock().unwrap_or_else(PoisonError::into_inner));
         for waker in waiting {
             waker.wake();
         }
@@ -45,20 +36,12 @@ impl Stop {
         if self.is_raised() {
             return Poll::Ready(());
         }
-        let mut waiting = self
-            .0
-            .waiting
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.0.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         if !waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
             waiting.push(cx.waker().clone());
         }
         drop(waiting);
         // raise() may have run between the check and the push.
-        if self.is_raised() {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
-        }
+        if self.is_raised() { Poll::Ready(()) } else { Poll::Pending }
     }
 }

@@ -1,9 +1,6 @@
 //! TCP sockets for use with epoll: non-blocking, close-on-exec, and with Nagle's algorithm disabled.
 
-#![expect(
-    unsafe_code,
-    reason = "accept4 and raw system calls have no safe wrapper"
-)]
+#![expect(unsafe_code, reason = "accept4 and raw system calls have no safe wrapper")]
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
@@ -28,11 +25,7 @@ pub(super) fn listener(addr: SocketAddr) -> io::Result<Socket> {
 
 /// Non-blocking, close-on-exec, no Nagle delay; accepted sockets inherit the latter.
 fn stream_socket(peer: SocketAddr) -> io::Result<Socket> {
-    let socket = Socket::new(
-        Domain::for_address(peer),
-        Type::STREAM.nonblocking().cloexec(),
-        Some(Protocol::TCP),
-    )?;
+    let socket = Socket::new(Domain::for_address(peer), Type::STREAM.nonblocking().cloexec(), Some(Protocol::TCP))?;
     socket.set_tcp_nodelay(true)?;
     Ok(socket)
 }

@@ -111,10 +111,7 @@ pub(crate) fn chown_like(path: &Path, model: &Path) -> io::Result<()> {
         }
         match std::os::unix::fs::lchown(path, Some(user), Some(group)) {
             Err(error) if error.kind() != ErrorKind::PermissionDenied || is_root() => {
-                let why = format!(
-                    "cannot give {} the owner {user}:{group}: {error}",
-                    path.display()
-                );
+                let why = format!("cannot give {} the owner {user}:{group}: {error}", path.display());
                 Err(io::Error::new(error.kind(), why))
             }
             _ => Ok(()),

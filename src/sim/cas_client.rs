@@ -47,10 +47,7 @@ pub(super) fn audit(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorde
 
 impl CasClient {
     fn new(cluster: &SimCluster, id: u16, plan: &Rc<Plan>, recorder: &Rc<Recorder>) -> CasClient {
-        let encoding = Encoding {
-            keys: Keys::Prefixed("c".to_owned()),
-            value_bytes_max: plan.value_bytes_max,
-        };
+        let encoding = Encoding { keys: Keys::Prefixed("c".to_owned()), value_bytes_max: plan.value_bytes_max };
         CasClient {
             client: ConditionalClient::new(cluster, FIRST_ID + id, plan, recorder),
             workload: cas_workload::CasWorkload::new(id, plan.seed, encoding),
@@ -80,11 +77,8 @@ impl CasClient {
     async fn execute(&mut self, node: u16, op: &CasOp, must_succeed: bool) -> bool {
         let CasClient { client, workload } = self;
         let request = (op, workload.request(op).bytes("node"));
-        let (is_done, call) = client
-            .execute(node, request, must_succeed, |span, reply| {
-                workload.record_reply(op, span, reply)
-            })
-            .await;
+        let (is_done, call) =
+            client.execute(node, request, must_succeed, |span, reply| workload.record_reply(op, span, reply)).await;
         if let Some(call) = call {
             client.recorder.call(call);
         }

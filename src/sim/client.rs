@@ -82,21 +82,14 @@ impl Client {
     /// Sends as many requests as the plan has bursts, with `local_quorum` and to the members of one zone.
     pub(super) async fn work_in_zone(mut self, zone: usize) {
         let (plan, recorder) = (Rc::clone(&self.plan), Rc::clone(&self.recorder));
-        let odds = OpMix {
-            explicit: 0,
-            ..plan.odds
-        };
+        let odds = OpMix { explicit: 0, ..plan.odds };
         for _ in 0..plan.bursts {
             let membership = |node| recorder.zones.borrow().membership(node);
             let mut nodes = recorder.stable_members.borrow().clone();
-            nodes.retain(|node| {
-                plan.victim != Some(*node) && membership(*node).is_some_and(|it| it.0 == zone)
-            });
+            nodes.retain(|node| plan.victim != Some(*node) && membership(*node).is_some_and(|it| it.0 == zone));
             if let Some(node) = self.workload.rng.choice(nodes) {
                 (self.node, self.local_to) = (node, membership(node));
-                let mut op = self
-                    .workload
-                    .draw(&odds, 0..plan.keys, || recorder.next_value());
+                let mut op = self.workload.draw(&odds, 0..plan.keys, || recorder.next_value());
                 op.level = ConsistencyLevel::LocalQuorum;
                 self.execute(node, &[op]).await;
             }
@@ -160,15 +153,8 @@ impl Client {
         if self.local_to.is_none() {
             return records;
         }
-        if !self
-            .recorder
-            .zones
-            .borrow()
-            .has_stayed(self.node, self.local_to)
-        {
-            records
-                .iter_mut()
-                .for_each(|record| record.client = UNKNOWN_ZONE_CLIENT);
+        if !self.recorder.zones.borrow().has_stayed(self.node, self.local_to) {
+            records.iter_mut().for_each(|record| record.client = UNKNOWN_ZONE_CLIENT);
         }
         records
     }
@@ -182,20 +168,12 @@ impl Client {
         complete: Instant,
         reply: &Reply,
     ) -> Result<bool, String> {
-        let outside_zone = self
-            .local_to
-            .and_then(|_| local_quorum::without_local_replica(reply));
+        let outside_zone = self.local_to.and_then(|_| local_quorum::without_local_replica(reply));
         let reply = outside_zone.as_ref().unwrap_or(reply);
         let records = self.workload.record(op, invoke, complete, reply)?;
         let records = self.mark_unknown_zone(records);
         self.count(op, reply, &records);
-        let done = matches!(
-            reply,
-            Reply::Answer {
-                status: 200 | 404,
-                ..
-            }
-        );
+        let done = matches!(reply, Reply::Answer { status: 200 | 404, .. });
         if !done {
             let text = format!("client {} {op:?}: {}", self.id, reply.show());
             self.recorder.step(complete, &text);

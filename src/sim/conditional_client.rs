@@ -25,12 +25,7 @@ pub(super) struct ConditionalClient {
 }
 
 impl ConditionalClient {
-    pub(super) fn new(
-        cluster: &SimCluster,
-        id: u16,
-        plan: &Rc<Plan>,
-        recorder: &Rc<Recorder>,
-    ) -> ConditionalClient {
+    pub(super) fn new(cluster: &SimCluster, id: u16, plan: &Rc<Plan>, recorder: &Rc<Recorder>) -> ConditionalClient {
         let rt = cluster.world.boot(client_host(id), 1).remove(0);
         recorder.busy.update(|busy| busy + 1);
         ConditionalClient {
@@ -54,18 +49,8 @@ impl ConditionalClient {
         self.connection.close_if_stale(&self.recorder);
         let invoke = self.rt.now();
         let timeout = self.plan.timeout * 2 + Duration::from_secs(1);
-        let (reply, complete) = self
-            .connection
-            .send(node, &[request], timeout)
-            .await
-            .remove(0);
-        let is_done = matches!(
-            reply,
-            Reply::Answer {
-                status: 200 | 404 | 412,
-                ..
-            }
-        );
+        let (reply, complete) = self.connection.send(node, &[request], timeout).await.remove(0);
+        let is_done = matches!(reply, Reply::Answer { status: 200 | 404 | 412, .. });
         // A transaction, or a request that waits for one, can outlast the whole removal of its node.
         let has_lost_node = self.meets_transactions && self.recorder.is_unsettled(node, invoke);
         let is_required = must_succeed

@@ -50,17 +50,8 @@ impl Connection {
 
     /// Sends the requests to `node`, and waits at most `timeout` for the responses. Returns one reply for each
     /// request.
-    pub(super) async fn send(
-        &mut self,
-        node: u16,
-        requests: &[Vec<u8>],
-        timeout: Duration,
-    ) -> Replies {
-        if self
-            .socket
-            .as_ref()
-            .is_some_and(|socket| socket.node != node)
-        {
+    pub(super) async fn send(&mut self, node: u16, requests: &[Vec<u8>], timeout: Duration) -> Replies {
+        if self.socket.as_ref().is_some_and(|socket| socket.node != node) {
             self.close();
         }
         let mut replies = Vec::new();
@@ -104,14 +95,8 @@ impl Connection {
     pub(super) async fn listen(&mut self, node: u16, request: &[u8], span: Duration) -> Vec<u8> {
         let (deadline, mut lines) = (self.rt.now() + span, Vec::new());
         let mut sent = if self.is_open() { request.len() } else { 0 };
-        while let PollResult::Wait(token) =
-            self.poll_io(node, request, &mut sent, 1, &mut Vec::new())
-        {
-            lines.extend(
-                self.socket
-                    .iter_mut()
-                    .flat_map(|socket| socket.parser.take_lines()),
-            );
+        while let PollResult::Wait(token) = self.poll_io(node, request, &mut sent, 1, &mut Vec::new()) {
+            lines.extend(self.socket.iter_mut().flat_map(|socket| socket.parser.take_lines()));
             let is_sent = sent == request.len();
             match self.rt.now() >= deadline {
                 true if is_sent => return lines,
@@ -119,10 +104,7 @@ impl Connection {
                 false => {}
             }
             let wants = self.net.set_interest(token, true, !is_sent);
-            if wants
-                .and(self.net.park(Some(deadline), &mut |_| false).await)
-                .is_err()
-            {
+            if wants.and(self.net.park(Some(deadline), &mut |_| false).await).is_err() {
                 break;
             }
         }
@@ -215,18 +197,13 @@ impl Connection {
 }
 
 /// Builds a request for the path `/kv/` followed by `suffix`. `value` is called only for a put.
-pub(super) fn plain_request(
-    method: Method,
-    suffix: &str,
-    value: impl FnOnce() -> Vec<u8>,
-) -> Vec<u8> {
+pub(super) fn plain_request(method: Method, suffix: &str, value: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
     let body = match method {
         Method::Put => value(),
         _ => Vec::new(),
     };
     let (method, bytes) = (method.name(), body.len());
-    let head =
-        format!("{method} /kv/{suffix} HTTP/1.1\r\nHost: node\r\nContent-Length: {bytes}\r\n\r\n");
+    let head = format!("{method} /kv/{suffix} HTTP/1.1\r\nHost: node\r\nContent-Length: {bytes}\r\n\r\n");
     [head.into_bytes(), body].concat()
 }
 

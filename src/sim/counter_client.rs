@@ -50,12 +50,8 @@ pub(super) fn audit(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorde
         for key in FIRST_KEY..=key_of(it.client.plan.bursts) {
             let ends_ms = it.client.rt.wall_ms() + 60_000;
             for op in [CounterOp::Get, CounterOp::Increment { max: None, ends_ms }] {
-                let (node, wall_ms) = (
-                    it.workload.rng.u16(1..=it.client.plan.nodes),
-                    it.client.rt.wall_ms(),
-                );
-                it.execute(node, &CounterRequest { key, op, wall_ms }, true)
-                    .await;
+                let (node, wall_ms) = (it.workload.rng.u16(1..=it.client.plan.nodes), it.client.rt.wall_ms());
+                it.execute(node, &CounterRequest { key, op, wall_ms }, true).await;
             }
         }
         it.client.finish();
@@ -67,12 +63,7 @@ fn key_of(burst: usize) -> u16 {
 }
 
 impl CounterClient {
-    fn new(
-        cluster: &SimCluster,
-        id: u16,
-        plan: &Rc<Plan>,
-        recorder: &Rc<Recorder>,
-    ) -> CounterClient {
+    fn new(cluster: &SimCluster, id: u16, plan: &Rc<Plan>, recorder: &Rc<Recorder>) -> CounterClient {
         CounterClient {
             client: ConditionalClient::new(cluster, FIRST_ID + id, plan, recorder),
             workload: CounterWorkload::new(id, plan.seed, Keys::Prefixed("n".to_owned())),
@@ -85,8 +76,7 @@ impl CounterClient {
             let node = self.workload.rng.u16(1..=plan.nodes);
             for _ in 0..OPS_PER_BURST {
                 let node = self.client.recorder.target_node(&plan, node);
-                let (unique, wall_ms) =
-                    (self.client.recorder.next_value(), self.client.rt.wall_ms());
+                let (unique, wall_ms) = (self.client.recorder.next_value(), self.client.rt.wall_ms());
                 let request = self.workload.next(key_of(burst), unique, wall_ms);
                 if !self.execute(node, &request, plan.faults.are_none()).await {
                     let pause = Duration::from_millis(self.workload.rng.u64(1..200));
@@ -102,11 +92,8 @@ impl CounterClient {
     async fn execute(&mut self, node: u16, op: &CounterRequest, must_succeed: bool) -> bool {
         let CounterClient { client, workload } = self;
         let request = (op, workload.request(op).bytes("node"));
-        let (is_done, call) = client
-            .execute(node, request, must_succeed, |span, reply| {
-                workload.record_reply(op, span, reply)
-            })
-            .await;
+        let (is_done, call) =
+            client.execute(node, request, must_succeed, |span, reply| workload.record_reply(op, span, reply)).await;
         if let Some(call) = call {
             client.recorder.counter_call(call);
         }
@@ -137,10 +124,7 @@ mod tests {
             changes: None,
             repair_every: None,
             value_bytes_max: 0,
-            faults: Faults {
-                resets: true,
-                ..Faults::default()
-            },
+            faults: Faults { resets: true, ..Faults::default() },
             ..plan
         })
     }
@@ -158,9 +142,7 @@ mod tests {
         ] {
             bugs::inject(Some(bug));
             let caught = contended_plans().find_map(|plan| {
-                let violation = run_plan(&plan)
-                    .err()
-                    .filter(|it| it.0.contains(&counter_key))?;
+                let violation = run_plan(&plan).err().filter(|it| it.0.contains(&counter_key))?;
                 Some((plan, violation))
             });
             bugs::inject(None);

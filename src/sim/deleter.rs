@@ -59,11 +59,7 @@ struct Deleter {
 }
 
 /// Starts the client, if the plan has one.
-pub(super) fn start(
-    cluster: &SimCluster,
-    plan: &Rc<Plan>,
-    recorder: &Rc<Recorder>,
-) -> Option<Absent> {
+pub(super) fn start(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>) -> Option<Absent> {
     cluster.step(&format!("GC_GRACE is {:?}", plan.short_grace()?));
     let deleter = Deleter::new(cluster, ID, (plan, recorder), Absent::default());
     let absent = Rc::clone(&deleter.absent);
@@ -72,12 +68,7 @@ pub(super) fn start(
 }
 
 /// Starts a client that reads every deleted key from all replicas. All faults must have been healed.
-pub(super) fn audit(
-    cluster: &SimCluster,
-    plan: &Rc<Plan>,
-    recorder: &Rc<Recorder>,
-    absent: Absent,
-) {
+pub(super) fn audit(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>, absent: Absent) {
     recorder.count(|counts| counts.faulty_purges += u64::from(counts.skews + counts.flips > 0));
     let mut auditor = Deleter::new(cluster, ID + 1, (plan, recorder), absent);
     auditor.rt.clone().spawn(async move {
@@ -93,11 +84,7 @@ pub(super) fn audit(
 }
 
 /// Waits until every node may purge the tombstones from before `healed_ms`, when the faults ended.
-pub(super) fn until_purgeable(
-    cluster: &mut SimCluster,
-    plan: &Plan,
-    healed_ms: u64,
-) -> Result<(), Violation> {
+pub(super) fn until_purgeable(cluster: &mut SimCluster, plan: &Plan, healed_ms: u64) -> Result<(), Violation> {
     let path = plan.options.dir.join(purge_file::FILE);
     let until = cluster.world.now() + PURGEABLE_TIMEOUT;
     for node in cluster.node_ids() {
@@ -123,12 +110,7 @@ fn name(key: u32) -> String {
 }
 
 impl Deleter {
-    fn new(
-        cluster: &SimCluster,
-        id: u16,
-        (plan, recorder): (&Rc<Plan>, &Rc<Recorder>),
-        absent: Absent,
-    ) -> Deleter {
+    fn new(cluster: &SimCluster, id: u16, (plan, recorder): (&Rc<Plan>, &Rc<Recorder>), absent: Absent) -> Deleter {
         let rt = cluster.world.boot(client_host(id), 1).remove(0);
         recorder.busy.update(|busy| busy + 1);
         Deleter {
@@ -178,11 +160,7 @@ impl Deleter {
         };
         if is_done {
             let absent_from = self.rt.now() + delay;
-            self.absent.borrow_mut().push(Deleted {
-                key,
-                absent_from,
-                flips,
-            });
+            self.absent.borrow_mut().push(Deleted { key, absent_from, flips });
         }
         is_done || expires
     }
@@ -204,13 +182,7 @@ impl Deleter {
                 self.recorder.report_violation(text);
                 true
             }
-            reply => matches!(
-                reply,
-                Reply::Answer {
-                    status: 200 | 404,
-                    ..
-                }
-            ),
+            reply => matches!(reply, Reply::Answer { status: 200 | 404, .. }),
         }
     }
 
@@ -218,11 +190,7 @@ impl Deleter {
         let node = self.rng.u16(1..=self.plan.nodes);
         let request = plain_request(method, target, || vec![b'v'; VALUE_BYTES]);
         let timeout = self.plan.timeout * 2 + Duration::from_secs(1);
-        self.connection
-            .send(node, &[request], timeout)
-            .await
-            .remove(0)
-            .0
+        self.connection.send(node, &[request], timeout).await.remove(0).0
     }
 
     fn finish(mut self) {
@@ -244,8 +212,7 @@ mod tests {
         let plans = (0..2_000).map(|seed| Plan::draw(seed, NODES_MAX));
         let mut plans = plans.filter(|plan| plan.short_grace().is_some());
         bugs::inject(Some(Bug::PurgedByAgeAlone));
-        let caught =
-            plans.find(|plan| run_plan(plan).is_err_and(|it| it.0.contains("has come back")));
+        let caught = plans.find(|plan| run_plan(plan).is_err_and(|it| it.0.contains("has come back")));
         bugs::inject(None);
         let plan = caught.expect("some deleted key comes back");
         assert_eq!(run_plan(&plan).err(), None);

@@ -25,10 +25,7 @@ pub(super) fn start_clients(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc
     if !has_local_clients(plan) {
         return;
     }
-    recorder
-        .zones
-        .borrow_mut()
-        .follow(cluster.names(), &cluster.first_epoch());
+    recorder.zones.borrow_mut().follow(cluster.names(), &cluster.first_epoch());
     for id in CLIENTS {
         let rt = cluster.world.boot(client_host(id), 1).remove(0);
         rt.spawn(Client::new(&rt, id, plan, recorder).work_in_zone(configured_zone(id)));
@@ -69,11 +66,7 @@ impl ZoneCuts {
         }
         cluster.step("the zones are cut off from each other");
         let zones = recorder.zones.borrow();
-        let zone = |node| {
-            zones
-                .membership(node)
-                .map_or(configured_zone(node), |it| it.0)
-        };
+        let zone = |node| zones.membership(node).map_or(configured_zone(node), |it| it.0);
         for from in cluster.node_ids() {
             for to in cluster.node_ids().filter(|to| zone(*to) != zone(from)) {
                 cluster.world.partition(from, to);
@@ -95,14 +88,8 @@ mod tests {
     /// Runs a plan, and returns true if an initial member has ended in another zone.
     fn moves_a_member(plan: &Plan) -> bool {
         let recorder = Rc::default();
-        run_recorded(
-            plan,
-            Default::default(),
-            Partitioner::UNGROUPED,
-            Default::default(),
-            &recorder,
-        )
-        .unwrap_or_else(|violation| panic!("{}", violation.0));
+        run_recorded(plan, Default::default(), Partitioner::UNGROUPED, Default::default(), &recorder)
+            .unwrap_or_else(|violation| panic!("{}", violation.0));
         let zones = recorder.zones.borrow();
         (1..=plan.nodes).any(|node| {
             let membership = zones.membership(node);
@@ -124,8 +111,7 @@ mod tests {
         let plans = (0..2_000).map(|seed| Plan::draw(seed, NODES_MAX));
         let mut plans = plans.filter(|plan| has_zone_cuts(plan) && plan.copies >= 3);
         bugs::inject(Some(Bug::OneLocalReplicaSuffices));
-        let caught =
-            plans.find(|plan| run_plan(plan).is_err_and(|it| it.0.contains("no order explains")));
+        let caught = plans.find(|plan| run_plan(plan).is_err_and(|it| it.0.contains("no order explains")));
         bugs::inject(None);
         let plan = caught.expect("some read misses a write of its zone");
         assert_eq!(run_plan(&plan).err(), None);

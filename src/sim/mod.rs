@@ -93,13 +93,7 @@ pub fn run_seed(seed: u64) -> Result<report::Report, Violation> {
     if large_data::is_selected(seed) {
         large_data::run(&plan)?;
     }
-    run_recorded(
-        &plan,
-        variation,
-        key_groups::partitioner(&plan),
-        Scenarios::draw(&plan),
-        &Rc::default(),
-    )
+    run_recorded(&plan, variation, key_groups::partitioner(&plan), Scenarios::draw(&plan), &Rc::default())
 }
 
 /// Returns the plan that [`run_seed`] runs, with its variation and its scenarios.
@@ -110,13 +104,7 @@ pub(crate) fn describe_seed(seed: u64) -> String {
 
 /// Runs one plan without transactions or key groups, and checks the history of its clients.
 pub(crate) fn run_plan(plan: &Plan) -> Result<report::Report, Violation> {
-    run_recorded(
-        plan,
-        Variation::default(),
-        Partitioner::UNGROUPED,
-        Scenarios::default(),
-        &Rc::default(),
-    )
+    run_recorded(plan, Variation::default(), Partitioner::UNGROUPED, Scenarios::default(), &Rc::default())
 }
 
 /// Runs and checks one plan, and leaves the record of the run in `recorder`, which must be new.
@@ -129,10 +117,7 @@ fn run_recorded(
 ) -> Result<report::Report, Violation> {
     let plan = Rc::new(plan.clone());
     recorder.forgets_promises.set(variation.forgets_promises());
-    let host = HostResources {
-        variation,
-        ..HostResources::of(&plan)
-    };
+    let host = HostResources { variation, ..HostResources::of(&plan) };
     let mut cluster = SimCluster::new(&plan, partitioner, host, recorder);
     let simulated = run_phases(&mut cluster, &plan, added, recorder);
     check_run(&cluster, &plan, recorder, simulated)
@@ -156,16 +141,11 @@ fn check_run(
     let (key, what) = match (simulated, checked) {
         (Ok(()), Ok(())) => return Ok(report),
         (Err(violation), _) => (None, violation.0),
-        (Ok(()), Err(found)) => (
-            Some(found.key),
-            format!("key {}: {}", found.key, found.text),
-        ),
+        (Ok(()), Err(found)) => (Some(found.key), format!("key {}: {}", found.key, found.text)),
     };
     let steps = recorder.steps(key);
     let (seed, groups, variation) = (plan.seed, cluster.partitioner, cluster.variation());
-    let text = format!(
-        "SEED={seed}: {what}\n{plan:?} with {groups}\n{variation:?}\n{report:?}\nlast steps:\n{steps}"
-    );
+    let text = format!("SEED={seed}: {what}\n{plan:?} with {groups}\n{variation:?}\n{report:?}\nlast steps:\n{steps}");
     Err(Violation(text))
 }
 
@@ -178,9 +158,7 @@ fn run_phases(
     let upgrade = added.old_version.map(|it| Upgrade::new(cluster, plan, it));
     until_all_serve(cluster)?;
     advance(cluster, CONNECT_WAIT)?;
-    recorder
-        .stable_members
-        .replace((1..=plan.initial_members()).collect());
+    recorder.stable_members.replace((1..=plan.initial_members()).collect());
     for id in 0..plan.clients {
         let rt = cluster.world.boot(client_host(id), 1).remove(0);
         rt.spawn(Client::new(&rt, id, plan, recorder).work());
@@ -198,12 +176,8 @@ fn run_phases(
     if added.has_mistakes {
         scenarios::mistakes::start(cluster, plan, recorder);
     }
-    let directories = added
-        .has_prefix_client
-        .then(|| prefix_client::start(cluster, plan, recorder, Workload::SMALL));
-    let made = added
-        .has_backup
-        .then(|| backup::start(cluster, plan, recorder));
+    let directories = added.has_prefix_client.then(|| prefix_client::start(cluster, plan, recorder, Workload::SMALL));
+    let made = added.has_backup.then(|| backup::start(cluster, plan, recorder));
     let healed_ms = run_faults(cluster, plan, upgrade, recorder)?;
     recorder.stable_members.take();
     advance(cluster, CONVERGENCE_WAIT)?;
@@ -250,14 +224,10 @@ fn run_faults(
         zone_cuts.tick(cluster, recorder);
         upgrade.iter_mut().for_each(|it| it.tick(cluster, recorder));
         slowness.iter_mut().for_each(|it| it.tick(cluster));
-        operator
-            .iter_mut()
-            .for_each(|operator| operator.tick(cluster));
+        operator.iter_mut().for_each(|operator| operator.tick(cluster));
     })?;
     slowness.iter().for_each(|it| it.end(cluster));
-    upgrade
-        .iter_mut()
-        .for_each(|it| it.finish(cluster, recorder));
+    upgrade.iter_mut().for_each(|it| it.finish(cluster, recorder));
     cluster.heal();
     let healed_ms = wall_ms_at(cluster.world.now());
     if let Some(operator) = &mut operator {
@@ -291,11 +261,7 @@ fn audit_keys(
 }
 
 /// Runs the cluster until the operator's last membership change has ended.
-fn until_concluded(
-    cluster: &mut SimCluster,
-    operator: &mut Operator,
-    recorder: &Recorder,
-) -> Result<(), Violation> {
+fn until_concluded(cluster: &mut SimCluster, operator: &mut Operator, recorder: &Recorder) -> Result<(), Violation> {
     let until = cluster.world.now() + MEMBERSHIP_TIMEOUT;
     while !operator.conclude(cluster) {
         if cluster.world.now() > until {
@@ -350,10 +316,7 @@ fn until_idle(
 
 /// Reads every key at every node. All faults are healed, so every request must succeed.
 async fn audit(mut client: Client, plan: Rc<Plan>, recorder: Rc<Recorder>) {
-    let get = |key, how, level| ClientRequest {
-        ask: Operation::get(key, how),
-        level,
-    };
+    let get = |key, how, level| ClientRequest { ask: Operation::get(key, how), level };
     if plan.faults.flip {
         // Reading a corrupt block makes the node detect it and repair it in the background.
         client.execute(1, &[scan_of_all(&plan)]).await;
@@ -403,11 +366,7 @@ async fn audit(mut client: Client, plan: Rc<Plan>, recorder: Rc<Recorder>) {
 
 /// Returns a scan of all keys on all replicas.
 fn scan_of_all(plan: &Plan) -> ClientRequest {
-    let ask = Operation::Scan(Rows {
-        from: 0,
-        to: plan.keys - 1,
-        rows_max: None,
-    });
+    let ask = Operation::Scan(Rows { from: 0, to: plan.keys - 1, rows_max: None });
     let level = ConsistencyLevel::All;
     ClientRequest { ask, level }
 }

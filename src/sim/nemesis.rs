@@ -61,10 +61,7 @@ impl Nemesis {
         let action = self.allowed[self.rng.usize(..self.allowed.len())];
         let node = self.rng.u16(cluster.node_ids());
         match action {
-            FaultAction::CutOneWay
-            | FaultAction::CutBothWays
-            | FaultAction::CutOff
-            | FaultAction::Sever => {
+            FaultAction::CutOneWay | FaultAction::CutBothWays | FaultAction::CutOff | FaultAction::Sever => {
                 self.cut(action, node, cluster, recorder);
             }
             FaultAction::HealNet => {
@@ -132,13 +129,7 @@ impl Nemesis {
         }
     }
 
-    fn inject_node_fault(
-        &mut self,
-        action: FaultAction,
-        node: u16,
-        cluster: &mut SimCluster,
-        recorder: &Recorder,
-    ) {
+    fn inject_node_fault(&mut self, action: FaultAction, node: u16, cluster: &mut SimCluster, recorder: &Recorder) {
         cluster.step(&format!("{action:?} node {node}"));
         match action {
             FaultAction::Kill => {
@@ -167,15 +158,12 @@ impl Nemesis {
                 recorder.count(|counts| counts.kills += 1);
             }
             FaultAction::FillDisk => cluster.limit_disk(node, self.rng.u64(..100_000)),
-            FaultAction::FailDisk => {
-                cluster.fail_disk(node, Fault::Io, self.rng.u64(..30), self.rng.bool())
-            }
+            FaultAction::FailDisk => cluster.fail_disk(node, Fault::Io, self.rng.u64(..30), self.rng.bool()),
             FaultAction::Added(fault) => added::inject(fault, node, cluster, &mut self.rng),
             FaultAction::Rot => cluster.rot_disk(node, [1, 4, 20][self.rng.usize(..3)]),
             FaultAction::LoseDisk => {
                 // Losing a second disk could lose rows that only these two nodes had.
-                self.allowed
-                    .retain(|action| *action != FaultAction::LoseDisk);
+                self.allowed.retain(|action| *action != FaultAction::LoseDisk);
                 match self.has_operator && self.rng.u8(..3) == 0 {
                     true => cluster.isolate_as_lost(node),
                     false => cluster.lose_disk(node),

@@ -56,11 +56,7 @@ pub(super) struct Operator {
 }
 
 impl Operator {
-    pub(super) fn new(
-        cluster: &SimCluster,
-        plan: &Rc<Plan>,
-        recorder: &Rc<Recorder>,
-    ) -> Option<Operator> {
+    pub(super) fn new(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>) -> Option<Operator> {
         plan.changes?;
 
         Some(Operator {
@@ -79,24 +75,15 @@ impl Operator {
     }
 
     fn latest(&self) -> &Epoch {
-        self.epochs
-            .values()
-            .next_back()
-            .expect("the first is always there")
+        self.epochs.values().next_back().expect("the first is always there")
     }
 
     /// Reads the epoch files from all disks, and checks their invariants.
     fn read_epochs(&mut self, cluster: &SimCluster) {
         let latest = self.latest().number;
         for node in cluster.node_ids() {
-            let bytes = cluster
-                .disk(node)
-                .read_durable(&self.plan.options.dir.join(FILE))
-                .unwrap_or_default();
-            let known = self
-                .disks
-                .get(&node)
-                .filter(|known| known.0 == cluster.uuid(node));
+            let bytes = cluster.disk(node).read_durable(&self.plan.options.dir.join(FILE)).unwrap_or_default();
+            let known = self.disks.get(&node).filter(|known| known.0 == cluster.uuid(node));
             if known.is_some_and(|known| known.1 == bytes) {
                 continue;
             }
@@ -104,15 +91,9 @@ impl Operator {
             // A failed write may have reached the disk nevertheless, but the node has told no peer about it.
             let is_sound = !self.plan.faults.failing_disks && !self.plan.faults.full_disks;
             if is_sound && known.is_some_and(|known| known.2.number() > stored.number()) {
-                self.recorder.report_violation(format!(
-                    "node {node} has gone back to epoch {}",
-                    stored.number()
-                ));
+                self.recorder.report_violation(format!("node {node} has gone back to epoch {}", stored.number()));
             }
-            stored
-                .epoch
-                .iter()
-                .for_each(|epoch| self.record_epoch(epoch));
+            stored.epoch.iter().for_each(|epoch| self.record_epoch(epoch));
             self.disks.insert(node, (cluster.uuid(node), bytes, stored));
         }
         if self.latest().number != latest {
@@ -120,24 +101,13 @@ impl Operator {
         }
         let epoch = self.latest();
         if self.in_flight.get() > 0 || epoch.next.is_some() || epoch.number != latest {
-            self.recorder
-                .changing_until
-                .set(cluster.world.now() + EPOCH_PROPAGATION_TIME);
+            self.recorder.changing_until.set(cluster.world.now() + EPOCH_PROPAGATION_TIME);
         }
-        self.recorder
-            .zones
-            .borrow_mut()
-            .follow(cluster.names(), epoch);
+        self.recorder.zones.borrow_mut().follow(cluster.names(), epoch);
         let stays = |name: &str| {
-            epoch.list.member(name).is_some()
-                && epoch
-                    .next
-                    .as_ref()
-                    .is_none_or(|next| next.member(name).is_some())
+            epoch.list.member(name).is_some() && epoch.next.as_ref().is_none_or(|next| next.member(name).is_some())
         };
-        let (stable, others): (Vec<u16>, Vec<u16>) = cluster
-            .node_ids()
-            .partition(|node| stays(&cluster.name(*node)));
+        let (stable, others): (Vec<u16>, Vec<u16>) = cluster.node_ids().partition(|node| stays(&cluster.name(*node)));
         self.recorder.stable_members.replace(stable);
         let until = cluster.world.now() + EPOCH_PROPAGATION_TIME;
         let mut unsettled_until = self.recorder.unsettled_until.borrow_mut();
@@ -149,25 +119,18 @@ impl Operator {
             self.recorder.zones.borrow_mut().on_change(next);
         }
         match self.epochs.insert(epoch.number, epoch.clone()) {
-            Some(other) if other != *epoch => self
-                .recorder
-                .report_violation(format!("one epoch is both {epoch:?} and {other:?}")),
+            Some(other) if other != *epoch => {
+                self.recorder.report_violation(format!("one epoch is both {epoch:?} and {other:?}"))
+            }
             Some(_) => {}
-            None => self.recorder.count(|counts| {
-                match (epoch.next.is_some(), epoch.what.starts_with(CANCEL)) {
-                    (true, _) => {}
-                    (false, true) => counts.cancelled += 1,
-                    (false, false) => counts.changes += 1,
-                }
+            None => self.recorder.count(|counts| match (epoch.next.is_some(), epoch.what.starts_with(CANCEL)) {
+                (true, _) => {}
+                (false, true) => counts.cancelled += 1,
+                (false, false) => counts.changes += 1,
             }),
         }
-        if epoch.members().any(|a| {
-            epoch
-                .members()
-                .any(|b| a.number == b.number && a.name != b.name)
-        }) {
-            self.recorder
-                .report_violation(format!("two members stamp with one number in {epoch:?}"));
+        if epoch.members().any(|a| epoch.members().any(|b| a.number == b.number && a.name != b.name)) {
+            self.recorder.report_violation(format!("two members stamp with one number in {epoch:?}"));
         }
     }
 
@@ -186,15 +149,12 @@ impl Operator {
     /// Sends the next change request, if it is due.
     pub(super) fn tick(&mut self, cluster: &mut SimCluster) {
         self.read_epochs(cluster);
-        let Some(changes) = self
-            .plan
-            .changes
-            .filter(|_| self.in_flight.get() == 0 && cluster.world.now() >= self.next_at)
+        let Some(changes) =
+            self.plan.changes.filter(|_| self.in_flight.get() == 0 && cluster.world.now() >= self.next_at)
         else {
             return;
         };
-        self.next_at =
-            cluster.world.now() + Duration::from_millis(self.rng.u64(1..=changes.pause_ms));
+        self.next_at = cluster.world.now() + Duration::from_millis(self.rng.u64(1..=changes.pause_ms));
         if self.latest().next.is_some() {
             if self.rng.u8(..12) == 0 || cluster.world.now().since(self.since) > CHANGE_TIMEOUT {
                 self.send(cluster, None);
@@ -212,9 +172,7 @@ impl Operator {
 
     /// Returns the nodes that are members, and those that are not.
     fn members_and_spares(&self, cluster: &SimCluster) -> (Vec<u16>, Vec<u16>) {
-        cluster
-            .node_ids()
-            .partition(|node| self.latest().member(&cluster.name(*node)).is_some())
+        cluster.node_ids().partition(|node| self.latest().member(&cluster.name(*node)).is_some())
     }
 
     /// Draws a third of the changes, if the plan has such moves: a member goes to the other zone. Half of the moves
@@ -223,25 +181,18 @@ impl Operator {
         if !self.plan.moves_between_zones() || self.move_rng.u8(..3) > 0 {
             return None;
         }
-        let (mut list, members) = (
-            self.latest().list.clone(),
-            self.members_and_spares(cluster).0,
-        );
+        let (mut list, members) = (self.latest().list.clone(), self.members_and_spares(cluster).0);
         let node = self.move_rng.choice(members)?;
         let name = cluster.name(node);
         let member = list.seats.iter_mut().find(|it| it.name == name)?;
         let zone = ZONES.into_iter().find(|zone| *zone != member.zone)?;
         zone.clone_into(&mut member.zone);
         let zones = list.seats.iter().map(|it| it.zone.as_str()).collect();
-        let replicas =
-            draw_replicas(&mut self.move_rng, list.n, zones).filter(|_| self.move_rng.bool());
+        let replicas = draw_replicas(&mut self.move_rng, list.n, zones).filter(|_| self.move_rng.bool());
         let mut set = BTreeMap::from([(format!("zone:{name}"), Setting::Text(zone.to_owned()))]);
         set.extend(replicas.map(|it| ("replicas".to_owned(), Setting::Text(it.to_string()))));
         self.recorder.zones.borrow_mut().on_move(node);
-        Some(ChangeRequest {
-            set,
-            ..ChangeRequest::default()
-        })
+        Some(ChangeRequest { set, ..ChangeRequest::default() })
     }
 
     /// Draws a quarter of the changes of a cluster with zones: other replicas per zone, or a plain number again.
@@ -268,25 +219,16 @@ impl Operator {
     fn draw(&mut self, cluster: &mut SimCluster) -> ChangeRequest {
         let (members, spares) = self.members_and_spares(cluster);
         let lost = self.lost(cluster).first().copied();
-        let old = lost
-            .or(self.rng.choice(members.iter().copied()))
-            .unwrap_or(1);
+        let old = lost.or(self.rng.choice(members.iter().copied())).unwrap_or(1);
         let (name, new) = (cluster.name(old), self.rng.choice(spares.iter().copied()));
         let members_min = self.plan.replication_factor_min();
-        let mut change = ChangeRequest {
-            lost: lost.iter().map(|_| name.clone()).collect(),
-            ..ChangeRequest::default()
-        };
+        let mut change =
+            ChangeRequest { lost: lost.iter().map(|_| name.clone()).collect(), ..ChangeRequest::default() };
         match (self.rng.u8(..8), new) {
             (0..=2, Some(new)) if lost.is_none() => {
-                let all = spares
-                    .iter()
-                    .filter(|node| **node == new || self.rng.u8(..4) == 0);
-                change.add = all
-                    .collect::<Vec<_>>()
-                    .into_iter()
-                    .map(|node| self.prepare_to_join(cluster, *node))
-                    .collect();
+                let all = spares.iter().filter(|node| **node == new || self.rng.u8(..4) == 0);
+                change.add =
+                    all.collect::<Vec<_>>().into_iter().map(|node| self.prepare_to_join(cluster, *node)).collect();
             }
             (3 | 4, Some(new)) if members.len() > 1 => {
                 change.replace = [(name, self.prepare_to_join(cluster, new))].into()
@@ -294,19 +236,9 @@ impl Operator {
             (0..=5, _) if members.len() > usize::from(members_min) => change.remove = vec![name],
             _ if lost.is_some() => change.replace = [(name.clone(), name)].into(),
             (_, _) if self.plan.changes.is_some_and(|it| it.varies_copies) && self.rng.bool() => {
-                change.set = [(
-                    "n".to_owned(),
-                    Setting::Number(self.rng.u32(u32::from(members_min)..=5)),
-                )]
-                .into();
+                change.set = [("n".to_owned(), Setting::Number(self.rng.u32(u32::from(members_min)..=5)))].into();
             }
-            _ => {
-                change.set = [(
-                    "virtual_nodes".to_owned(),
-                    Setting::Number([1, 4, 16][self.rng.usize(..3)]),
-                )]
-                .into()
-            }
+            _ => change.set = [("virtual_nodes".to_owned(), Setting::Number([1, 4, 16][self.rng.usize(..3)]))].into(),
         }
         change
     }
@@ -314,22 +246,12 @@ impl Operator {
     /// Prepares a non-member for joining by giving it an empty disk, if it may be stopped. Returns its name.
     fn prepare_to_join(&mut self, cluster: &mut SimCluster, node: u16) -> String {
         let epoch = self.latest();
-        let has_latest_epoch = |node: &u16| {
-            self.disks
-                .get(node)
-                .is_some_and(|disk| disk.2.number() == epoch.number)
-        };
+        let has_latest_epoch = |node: &u16| self.disks.get(node).is_some_and(|disk| disk.2.number() == epoch.number);
         let members = self.members_and_spares(cluster).0;
         let may_stop = match self.plan.faults.are_none() {
             // Without faults, stopping the node must not make any request fail.
-            true => {
-                members.iter().all(has_latest_epoch)
-                    && cluster.world.now().since(self.since) > DRAIN_TIME
-            }
-            false => {
-                2 * members.iter().filter(|node| has_latest_epoch(node)).count()
-                    > epoch.list.seats.len()
-            }
+            true => members.iter().all(has_latest_epoch) && cluster.world.now().since(self.since) > DRAIN_TIME,
+            false => 2 * members.iter().filter(|node| has_latest_epoch(node)).count() > epoch.list.seats.len(),
         };
         let has_voted = self.disks.get(&node).is_some_and(|disk| !disk.1.is_empty());
         if may_stop && (!cluster.is_joining(node) || has_voted) {
@@ -340,37 +262,18 @@ impl Operator {
 
     /// Sends a change request to a random member, or a cancellation if `change` is `None`.
     fn send(&mut self, cluster: &SimCluster, change: Option<ChangeRequest>) {
-        let node = self
-            .rng
-            .choice(self.members_and_spares(cluster).0)
-            .unwrap_or(1);
-        let (method, what) = change
-            .as_ref()
-            .map_or(("DELETE", "cancel".to_owned()), |change| {
-                ("POST", change.description())
-            });
-        let body = change
-            .and_then(|change| serde_json::to_string(&change).ok())
-            .unwrap_or_default();
-        let request = format!(
-            "{method} /cluster HTTP/1.1\r\nHost: node\r\nContent-Length: {}\r\n\r\n{body}",
-            body.len()
-        );
-        let (rt, recorder, in_flight) = (
-            self.rt.clone(),
-            Rc::clone(&self.recorder),
-            Rc::clone(&self.in_flight),
-        );
+        let node = self.rng.choice(self.members_and_spares(cluster).0).unwrap_or(1);
+        let (method, what) =
+            change.as_ref().map_or(("DELETE", "cancel".to_owned()), |change| ("POST", change.description()));
+        let body = change.and_then(|change| serde_json::to_string(&change).ok()).unwrap_or_default();
+        let request =
+            format!("{method} /cluster HTTP/1.1\r\nHost: node\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        let (rt, recorder, in_flight) = (self.rt.clone(), Rc::clone(&self.recorder), Rc::clone(&self.in_flight));
         in_flight.update(|in_flight| in_flight + 1);
-        recorder
-            .changing_until
-            .set(cluster.world.now() + EPOCH_PROPAGATION_TIME);
+        recorder.changing_until.set(cluster.world.now() + EPOCH_PROPAGATION_TIME);
         self.rt.spawn(async move {
             let mut connection = Connection::new(&rt);
-            let (reply, at) = connection
-                .send(node, &[request.into_bytes()], REQUEST_TIMEOUT)
-                .await
-                .remove(0);
+            let (reply, at) = connection.send(node, &[request.into_bytes()], REQUEST_TIMEOUT).await.remove(0);
             connection.close();
             match reply {
                 Reply::Answer { status: 202, .. } => {
@@ -404,10 +307,7 @@ impl Operator {
             // The node may have rows from an attempt that was cancelled.
             change.force = true;
         } else if !spares.is_empty() {
-            change.add = spares
-                .into_iter()
-                .map(|node| self.prepare_to_join(cluster, node))
-                .collect();
+            change.add = spares.into_iter().map(|node| self.prepare_to_join(cluster, node)).collect();
         } else if self.latest().list.n != self.plan.copies {
             change.set = [("n".to_owned(), Setting::Number(self.plan.copies.into()))].into();
         } else {

@@ -140,10 +140,7 @@ impl Plan {
         let replication_factor = nodes.min([1, 2, 3, 3, 3, 4][rng.usize(..6)]);
         // Most plans have quorums that overlap.
         let (write_quorum, read_quorum) = match rng.u8(..4) {
-            0 => (
-                rng.u16(1..=replication_factor),
-                rng.u16(1..=replication_factor),
-            ),
+            0 => (rng.u16(1..=replication_factor), rng.u16(1..=replication_factor)),
             1 => (replication_factor, 1),
             _ => (replication_factor / 2 + 1, replication_factor / 2 + 1),
         };
@@ -179,11 +176,7 @@ impl Plan {
             compression: Compression::Off,
             options: options(&mut rng, nodes),
         };
-        plan.with_damage(&mut rng)
-            .with_disturbance(&mut rng)
-            .with_rolling()
-            .with_compression()
-            .with_changes()
+        plan.with_damage(&mut rng).with_disturbance(&mut rng).with_rolling().with_compression().with_changes()
     }
 
     /// Adds membership changes to a third of the clusters without a victim. It uses a separate generator.
@@ -391,10 +384,7 @@ impl Plan {
     #[must_use]
     pub(super) fn client_config(&self) -> ClientConfig {
         ClientConfig {
-            wording: Encoding {
-                keys: Keys::Odd,
-                value_bytes_max: self.value_bytes_max,
-            },
+            wording: Encoding { keys: Keys::Odd, value_bytes_max: self.value_bytes_max },
             copies: self.copies,
             write_quorum: self.write_quorum,
             read_quorum: self.read_quorum,
@@ -412,25 +402,13 @@ impl Plan {
     /// Returns the guarantees that the history is checked against.
     #[must_use]
     pub fn rules(&self) -> Rules {
-        Rules {
-            copies: self.copies,
-            ordered: true,
-            deletions_told: !self.purges(),
-            moves: self.changes.is_some(),
-        }
+        Rules { copies: self.copies, ordered: true, deletions_told: !self.purges(), moves: self.changes.is_some() }
     }
 }
 
 fn draw_op_mix(rng: &mut fastrand::Rng) -> OpMix {
     let mut some = |percent: u8| if rng.bool() { percent } else { 0 };
-    OpMix {
-        get: 40,
-        delete: some(15),
-        batch: some(10),
-        scan: some(10),
-        explicit: some(30),
-        after: some(30),
-    }
+    OpMix { get: 40, delete: some(15), batch: some(10), scan: some(10), explicit: some(30), after: some(30) }
 }
 
 impl Faults {

@@ -82,9 +82,7 @@ impl Recorder {
         self.add_step(call.complete, Some(group), call.to_string());
         if let transaction::Operation::Transaction(_) = call.operation {
             self.count(|counts| match call.result {
-                transaction::CallResult::Done(_) if call.operation.is_write() => {
-                    counts.committed += 1
-                }
+                transaction::CallResult::Done(_) if call.operation.is_write() => counts.committed += 1,
                 transaction::CallResult::Done(_) => counts.snapshots += 1,
                 transaction::CallResult::Rejected { .. } => counts.rejected += 1,
                 transaction::CallResult::Unknown => counts.in_doubt += 1,
@@ -105,8 +103,7 @@ impl Recorder {
     /// their node by the latest epoch on any disk, and the node may be in another when the request arrives.
     pub(super) fn is_misdirected(&self, node: u16, invoke: Instant, reply: &Reply) -> bool {
         let reasons = ["is being added to the cluster", "is no member in epoch"];
-        self.is_unsettled(node, invoke)
-            && reasons.iter().any(|reason| reply.show().contains(reason))
+        self.is_unsettled(node, invoke) && reasons.iter().any(|reason| reply.show().contains(reason))
     }
 
     /// True if `node` has been joining or leaving at some time since `invoke`.
@@ -183,17 +180,10 @@ mod tests {
         let recorder = Recorder::default();
         recorder.unsettled_until.borrow_mut().insert(2, Instant(10));
         let is_misdirected = |node, at, text: &str| {
-            let reply = Reply::Answer {
-                status: 503,
-                version: None,
-                body: text.into(),
-            };
+            let reply = Reply::Answer { status: 503, version: None, body: text.into() };
             recorder.is_misdirected(node, Instant(at), &reply)
         };
-        for text in [
-            "this node is being added to the cluster",
-            "node2:8081 is no member in epoch 6",
-        ] {
+        for text in ["this node is being added to the cluster", "node2:8081 is no member in epoch 6"] {
             assert!(is_misdirected(2, 9, text));
             assert!(!is_misdirected(2, 10, text) && !is_misdirected(1, 9, text));
         }

@@ -18,10 +18,7 @@ impl Slowness {
     pub(super) fn of(plan: &Plan) -> Option<Slowness> {
         let mut rng = fastrand::Rng::with_seed(plan.seed ^ 0x736c_6f77);
         let is_slow = plan.nodes > 1 && !plan.faults.are_none() && rng.u8(..3) == 0;
-        is_slow.then_some(Slowness {
-            rng,
-            next_at: Instant::default(),
-        })
+        is_slow.then_some(Slowness { rng, next_at: Instant::default() })
     }
 
     /// Replaces the delays with new ones, if that is due.
@@ -38,10 +35,7 @@ impl Slowness {
             cluster.step(&format!("the disk of node {node} is {delay:?} slower"));
             return cluster.disk(node).slow_down(delay);
         }
-        let far: Vec<u16> = cluster
-            .node_ids()
-            .filter(|it| *it == node || self.rng.u8(..4) == 0)
-            .collect();
+        let far: Vec<u16> = cluster.node_ids().filter(|it| *it == node || self.rng.u8(..4) == 0).collect();
         cluster.step(&format!("the nodes {far:?} are far from the others"));
         for near in cluster.node_ids().filter(|it| !far.contains(it)) {
             for (from, to) in far.iter().flat_map(|far| [(near, *far), (*far, near)]) {

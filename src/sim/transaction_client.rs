@@ -50,9 +50,7 @@ pub(super) fn audit(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorde
 /// Checks the history of each group of keys.
 pub(super) fn check(recorder: &Recorder) -> Result<(), Anomaly> {
     let histories = recorder.transaction_calls.borrow();
-    histories.iter().try_for_each(|(&key, calls)| {
-        transactions::check(calls).map_err(|text| Anomaly { key, text })
-    })
+    histories.iter().try_for_each(|(&key, calls)| transactions::check(calls).map_err(|text| Anomaly { key, text }))
 }
 
 /// Returns the group that a key belongs to.
@@ -62,12 +60,7 @@ fn group_of(key: u16) -> Range<u16> {
 }
 
 impl TransactionClient {
-    fn new(
-        cluster: &SimCluster,
-        id: u16,
-        plan: &Rc<Plan>,
-        recorder: &Rc<Recorder>,
-    ) -> TransactionClient {
+    fn new(cluster: &SimCluster, id: u16, plan: &Rc<Plan>, recorder: &Rc<Recorder>) -> TransactionClient {
         let mut client = ConditionalClient::new(cluster, id, plan, recorder);
         client.meets_transactions = true;
         TransactionClient {
@@ -89,19 +82,14 @@ impl TransactionClient {
 
     /// Sends one request for each burst of the plan. `draw` has the parameters of [`Workload::next`].
     async fn work(mut self, mut draw: impl FnMut(&mut Workload, Range<u16>, u64) -> Operation) {
-        let (plan, recorder) = (
-            Rc::clone(&self.client.plan),
-            Rc::clone(&self.client.recorder),
-        );
+        let (plan, recorder) = (Rc::clone(&self.client.plan), Rc::clone(&self.client.recorder));
         // Conflicts can outlast a short timeout even without faults.
         let must_succeed = plan.faults.are_none() && plan.timeout > Duration::from_secs(1);
         for _ in 0..plan.bursts {
             let node = recorder.target_node(&plan, self.workload.rng.u16(1..=plan.nodes));
             let keys = self.current_group();
             let operation = draw(&mut self.workload, keys, recorder.next_value());
-            if let None | Some(CallResult::Unknown) =
-                self.execute(node, operation, "quorum", must_succeed).await
-            {
+            if let None | Some(CallResult::Unknown) = self.execute(node, operation, "quorum", must_succeed).await {
                 let pause = Duration::from_millis(self.workload.rng.u64(1..400));
                 self.client.rt.sleep(pause).await;
             }
@@ -130,13 +118,7 @@ impl TransactionClient {
                 }
             }
             let items = group_of(first).map(|key| Action::Increment { by: 1, min: None }.on(key));
-            self.execute(
-                node,
-                Operation::Transaction(items.collect()),
-                "quorum",
-                true,
-            )
-            .await;
+            self.execute(node, Operation::Transaction(items.collect()), "quorum", true).await;
         }
         self.client.finish();
     }
@@ -144,13 +126,8 @@ impl TransactionClient {
     /// Checks that every node has released all of its records.
     async fn audit_records(&mut self) {
         for node in 1..=self.client.plan.nodes {
-            let metrics = self
-                .get(node, "/metrics?format=prometheus", true)
-                .await
-                .unwrap_or_default();
-            let records = metrics
-                .lines()
-                .find(|it| it.starts_with("kvstore_transaction_records"));
+            let metrics = self.get(node, "/metrics?format=prometheus", true).await.unwrap_or_default();
+            let records = metrics.lines().find(|it| it.starts_with("kvstore_transaction_records"));
             if !records.is_some_and(|it| it.ends_with(" 0")) {
                 let text = format!("node {node} has records left: {records:?}");
                 self.client.recorder.report_violation(text);
@@ -174,15 +151,10 @@ impl TransactionClient {
     async fn get(&mut self, node: u16, target: &str, must_succeed: bool) -> Option<String> {
         let request = format!("GET {target} HTTP/1.1\r\nHost: node\r\n\r\n").into_bytes();
         let body = |_, reply: &Reply| match reply {
-            Reply::Answer {
-                status: 200, body, ..
-            } => Ok(String::from_utf8(body.clone()).ok()),
+            Reply::Answer { status: 200, body, .. } => Ok(String::from_utf8(body.clone()).ok()),
             _ => Ok(None),
         };
-        self.client
-            .execute(node, (&target, request), must_succeed, body)
-            .await
-            .1
+        self.client.execute(node, (&target, request), must_succeed, body).await.1
     }
 
     /// Sends and records one request; see [`ConditionalClient::execute`].
@@ -202,22 +174,10 @@ impl TransactionClient {
                 recorder.add_step(complete, Some(group), text);
             }
             let operation = operation.clone();
-            Ok(result.map(|result| Call {
-                invoke,
-                complete,
-                operation,
-                result,
-            }))
+            Ok(result.map(|result| Call { invoke, complete, operation, result }))
         };
-        let request = (
-            &operation,
-            operation.request(keys, consistency).bytes("node"),
-        );
-        let call = self
-            .client
-            .execute(node, request, must_succeed, interpret)
-            .await
-            .1?;
+        let request = (&operation, operation.request(keys, consistency).bytes("node"));
+        let call = self.client.execute(node, request, must_succeed, interpret).await.1?;
         self.workload.observe(&call);
         recorder.transaction_call(group, call.clone());
         Some(call.result)

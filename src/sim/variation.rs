@@ -78,13 +78,8 @@ const HARMLESS: [Limit; 18] = [
     Limit::SlowRequest,
 ];
 /// The limits that make requests fail.
-const OVERLOADING: [Limit; 5] = [
-    Limit::SocketBuffers,
-    Limit::OpenPromises,
-    Limit::MeshRequests,
-    Limit::PeerRequests,
-    Limit::NetworkTimeout,
-];
+const OVERLOADING: [Limit; 5] =
+    [Limit::SocketBuffers, Limit::OpenPromises, Limit::MeshRequests, Limit::PeerRequests, Limit::NetworkTimeout];
 
 /// Draws the plan of a seed and, with a separate generator, its variation.
 pub(super) fn draw(seed: u64) -> (Plan, Variation) {
@@ -118,16 +113,9 @@ pub(super) fn draw(seed: u64) -> (Plan, Variation) {
 }
 
 /// Draws one of the `percents`, and keeps each item with that probability.
-fn subset<T>(
-    rng: &mut fastrand::Rng,
-    percents: [u8; 3],
-    items: impl IntoIterator<Item = T>,
-) -> Vec<T> {
+fn subset<T>(rng: &mut fastrand::Rng, percents: [u8; 3], items: impl IntoIterator<Item = T>) -> Vec<T> {
     let percent = percents[rng.usize(..percents.len())];
-    items
-        .into_iter()
-        .filter(|_| rng.u8(..100) < percent)
-        .collect()
+    items.into_iter().filter(|_| rng.u8(..100) < percent).collect()
 }
 
 impl Variation {
@@ -172,9 +160,7 @@ impl Limit {
             // Purging needs anti-entropy passes that complete between two faults.
             Limit::PageEntries => plan.short_grace().is_none(),
             // A node that drops a hint can make up for it only if it is a replica itself.
-            Limit::HintSpace => {
-                plan.nodes == plan.copies || !plan.keeps_all_hints() || plan.repair_every.is_some()
-            }
+            Limit::HintSpace => plan.nodes == plan.copies || !plan.keeps_all_hints() || plan.repair_every.is_some(),
             // The plan must allow for failed requests, and for the hints that the final restart loses.
             _ if OVERLOADING.contains(&self) => plan.faults.end_nodes() && plan.victim.is_none(),
             _ => true,
@@ -195,9 +181,7 @@ impl Limit {
             Limit::WalSegment => config.store.wal_segment_bytes = 32 << 10,
             Limit::Memtable if starts % 2 == 1 => config.store.memtable_bytes = 512,
             Limit::ApplyStep => tunables.rows_per_apply_step = 1,
-            Limit::JobQuantum => {
-                (tunables.job_quantum, tunables.memtable_bytes_large) = (Duration::ZERO, 0)
-            }
+            Limit::JobQuantum => (tunables.job_quantum, tunables.memtable_bytes_large) = (Duration::ZERO, 0),
             Limit::Level0Stall => tunables.l0_files_wait_min = 0,
             Limit::BlockCache => (config.cache_bytes, config.table_bytes) = (0, 0),
             Limit::MaintenanceIntervals => {
@@ -231,9 +215,7 @@ mod tests {
     fn every_limit_is_shrunk_in_some_seeds_and_a_fault_remains_in_all() {
         let drawn: Vec<_> = (0..500).map(draw).collect();
         for limit in HARMLESS.iter().chain(&OVERLOADING) {
-            let shrinks = |it: &Variation| {
-                it.shrunk.contains(limit) || it.shrunk_until_healed.contains(limit)
-            };
+            let shrinks = |it: &Variation| it.shrunk.contains(limit) || it.shrunk_until_healed.contains(limit);
             let seeds = drawn.iter().filter(|(_, it)| shrinks(it)).count();
             assert!((10..250).contains(&seeds), "{limit:?}: {seeds}");
         }

@@ -56,11 +56,7 @@ impl Plan {
 
 /// Starts the watcher, if the plan has one. Once the returned flag is set, the watcher runs its audit and then clears
 /// `Recorder::busy`.
-pub(super) fn start(
-    cluster: &SimCluster,
-    plan: &Rc<Plan>,
-    recorder: &Rc<Recorder>,
-) -> Option<Rc<Cell<bool>>> {
+pub(super) fn start(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>) -> Option<Rc<Cell<bool>>> {
     if !plan.is_watched() {
         return None;
     }
@@ -96,9 +92,7 @@ pub(super) fn audit(
 }
 
 fn parsed(lines: &[u8]) -> impl Iterator<Item = Value> {
-    serde_json::Deserializer::from_slice(lines)
-        .into_iter()
-        .map(|line| line.expect("a node sends JSON"))
+    serde_json::Deserializer::from_slice(lines).into_iter().map(|line| line.expect("a node sends JSON"))
 }
 
 impl Watcher {
@@ -110,8 +104,7 @@ impl Watcher {
             }
         }
         if let Err(what) = self.audit().await {
-            self.recorder
-                .report_violation(format!("the watcher at node {}: {what}", self.node));
+            self.recorder.report_violation(format!("the watcher at node {}: {what}", self.node));
         }
         self.connection.close();
         self.recorder.busy.set(0);
@@ -119,27 +112,16 @@ impl Watcher {
 
     /// Receives and applies the events of one `PAUSE`, reconnecting first if necessary.
     async fn listen(&mut self) {
-        if !self.connection.is_open()
-            || self.rt.now().since(self.received_at) > WATCH_HEARTBEAT + 4 * PAUSE
-        {
+        if !self.connection.is_open() || self.rt.now().since(self.received_at) > WATCH_HEARTBEAT + 4 * PAUSE {
             if self.rng.u8(..4) == 0 {
                 self.node = self.rng.u16(1..=self.plan.nodes);
             }
             self.connection.close();
             self.received_at = self.rt.now();
-            self.recorder.step(
-                self.received_at,
-                &format!("the watcher asks node {} after {:?}", self.node, self.next),
-            );
+            self.recorder.step(self.received_at, &format!("the watcher asks node {} after {:?}", self.node, self.next));
         }
-        let request = format!(
-            "GET /watch?after={}{} HTTP/1.1\r\nHost: node\r\n\r\n",
-            self.next, self.prefix
-        );
-        let lines = self
-            .connection
-            .listen(self.node, request.as_bytes(), PAUSE)
-            .await;
+        let request = format!("GET /watch?after={}{} HTTP/1.1\r\nHost: node\r\n\r\n", self.next, self.prefix);
+        let lines = self.connection.listen(self.node, request.as_bytes(), PAUSE).await;
         parsed(&lines).for_each(|line| self.apply(line));
     }
 
@@ -158,8 +140,7 @@ impl Watcher {
             // counter and transaction clients get such writes.
             && !key.starts_with(['c', 'n', 't'])
         {
-            self.recorder
-                .report_violation(format!("the watcher is told {line} after {before}"));
+            self.recorder.report_violation(format!("the watcher is told {line} after {before}"));
         }
     }
 
@@ -170,36 +151,24 @@ impl Watcher {
         }
         let put = plain_request(Method::Put, "watched?consistency=all", Vec::new);
         other.send(self.node, &[put], timeout).await;
-        let scan = [format!(
-            "GET /scan?format=ndjson&consistency=all{} HTTP/1.1\r\nHost: node\r\n\r\n",
-            self.prefix
-        )
-        .into_bytes()];
+        let scan = [format!("GET /scan?format=ndjson&consistency=all{} HTTP/1.1\r\nHost: node\r\n\r\n", self.prefix)
+            .into_bytes()];
         let mut result = Err("no scan is answered".to_owned());
         for _ in 0..ATTEMPTS {
             self.listen().await;
-            let Reply::Answer {
-                status: 200, body, ..
-            } = other.send(self.node, &scan, timeout).await.remove(0).0
+            let Reply::Answer { status: 200, body, .. } = other.send(self.node, &scan, timeout).await.remove(0).0
             else {
                 continue;
             };
-            let all: Lines = parsed(&body)
-                .filter_map(|line| Some((line["key"].as_str()?.to_owned(), line)))
-                .collect();
+            let all: Lines = parsed(&body).filter_map(|line| Some((line["key"].as_str()?.to_owned(), line))).collect();
             let watched = |key| self.lines.get(key).filter(|line| line["deleted"] != true);
             let keys = all.keys().chain(self.lines.keys());
-            let differing: BTreeSet<_> =
-                keys.filter(|key| watched(*key) != all.get(*key)).collect();
+            let differing: BTreeSet<_> = keys.filter(|key| watched(*key) != all.get(*key)).collect();
             let Some(&key) = differing.first() else {
                 result = Ok(());
                 break;
             };
-            result = Err(format!(
-                "it has {:?}, and a scan {:?}",
-                self.lines.get(key),
-                all.get(key)
-            ));
+            result = Err(format!("it has {:?}, and a scan {:?}", self.lines.get(key), all.get(key)));
             // Replicas may differ in a key that nobody has read from all of them.
             for key in differing {
                 let mut path = String::new();

@@ -20,18 +20,12 @@ pub(super) fn configured_zone(node: u16) -> usize {
 }
 
 /// Divides `total` replicas at random among zones with these members. Returns `None` if there are too few members.
-pub(super) fn draw_replicas(
-    rng: &mut fastrand::Rng,
-    total: u16,
-    mut zones: Vec<&str>,
-) -> Option<ZoneReplicas> {
+pub(super) fn draw_replicas(rng: &mut fastrand::Rng, total: u16, mut zones: Vec<&str>) -> Option<ZoneReplicas> {
     rng.shuffle(&mut zones);
     let chosen = zones.get(..usize::from(total))?;
     let pairs = ZONES.map(|zone| (zone, chosen.iter().filter(|it| **it == zone).count()));
     let pairs = pairs.iter().filter(|(_, count)| *count > 0);
-    let pairs: Vec<String> = pairs
-        .map(|(zone, count)| format!("{zone}:{count}"))
-        .collect();
+    let pairs: Vec<String> = pairs.map(|(zone, count)| format!("{zone}:{count}")).collect();
     ZoneReplicas::parse(&pairs.join(",")).ok()
 }
 
@@ -64,13 +58,10 @@ impl ZoneView {
         let replicas = next.zone_replicas().ok().flatten();
         let has_all_keys = |zone: &str| match &replicas {
             Some(replicas) => replicas.of(zone) > 0,
-            None => {
-                present.contains(zone) && usize::from(next.replication_factor()) >= present.len()
-            }
+            None => present.contains(zone) && usize::from(next.replication_factor()) >= present.len(),
         };
         let zones = 0..ZONES.len();
-        self.emptied
-            .extend(zones.filter(|zone| !has_all_keys(ZONES[*zone])));
+        self.emptied.extend(zones.filter(|zone| !has_all_keys(ZONES[*zone])));
     }
 
     /// Records that the operator is about to move a member to another zone.

@@ -39,11 +39,7 @@ impl SkipTarget {
             (Direction::Forward, None) => ABOVE_ALL_KEYS.to_vec(),
             (Direction::Reverse, last) => last.unwrap_or_default().to_vec(),
         };
-        SkipTarget {
-            direction,
-            boundary,
-            now_ms,
-        }
+        SkipTarget { direction, boundary, now_ms }
     }
 
     /// Returns true if the scan reaches `key` before the target.

@@ -36,33 +36,16 @@ impl Store {
         let found = found.map_err(|failed| io::Error::other(failed.error.to_string()))?;
         self.flush_acknowledged().await?;
         if !self.state.borrow().gaps.is_empty() {
-            let why =
-                format!("shard {shard} has lost rows to damage, and they have not been restored");
+            let why = format!("shard {shard} has lost rows to damage, and they have not been restored");
             return Err(io::Error::other(why));
         }
         let levels = self.levels();
         let tables = levels.with_levels();
-        let edit = Edit {
-            added: tables
-                .map(|(level, it)| (level, it.meta().clone()))
-                .collect(),
-            ..self.empty_edit()
-        };
-        let mut names: Vec<String> = edit
-            .added
-            .iter()
-            .map(|(_, meta)| table_name(meta.id))
-            .collect();
-        names.extend(
-            self.state
-                .borrow()
-                .blobs
-                .usage()
-                .map(|file| blob_name(file.id)),
-        );
+        let edit = Edit { added: tables.map(|(level, it)| (level, it.meta().clone())).collect(), ..self.empty_edit() };
+        let mut names: Vec<String> = edit.added.iter().map(|(_, meta)| table_name(meta.id)).collect();
+        names.extend(self.state.borrow().blobs.usage().map(|file| blob_name(file.id)));
         for name in names {
-            rt.link(&self.dir.join("sst").join(&name), &sst.join(&name))
-                .await?;
+            rt.link(&self.dir.join("sst").join(&name), &sst.join(&name)).await?;
         }
         drop(levels);
         rt.sync_dir(&sst).await?;
@@ -81,19 +64,9 @@ impl Store {
     /// stop.
     async fn flush_acknowledged(&self) -> io::Result<()> {
         self.freeze();
-        let last = self
-            .state
-            .borrow()
-            .frozen
-            .back()
-            .map(|it| it.borrow().last_seq());
+        let last = self.state.borrow().frozen.back().map(|it| it.borrow().last_seq());
         loop {
-            let first = self
-                .state
-                .borrow()
-                .frozen
-                .front()
-                .map(|it| it.borrow().last_seq());
+            let first = self.state.borrow().frozen.front().map(|it| it.borrow().last_seq());
             if first.is_none() || first > last {
                 return Ok(());
             }

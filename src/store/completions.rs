@@ -58,8 +58,7 @@ impl Completions {
     /// outcomes. Otherwise an event loop that still has responses to send would spin.
     pub(crate) fn take_failure(&self) -> Option<String> {
         let failure = self.failure().filter(|_| !self.failure_taken.get());
-        self.failure_taken
-            .set(failure.is_some() || self.failure_taken.get());
+        self.failure_taken.set(failure.is_some() || self.failure_taken.get());
         failure
     }
 
@@ -91,22 +90,13 @@ mod tests {
         let completions = Completions::default();
         let mut cx = Context::from_waker(Waker::noop());
         assert!(completions.poll_any(&mut cx).is_pending());
-        completions.push(Completion {
-            ticket: 1,
-            result: Ok(()),
-        });
-        completions.push(Completion {
-            ticket: 2,
-            result: Err(WriteFailure::Unknown),
-        });
+        completions.push(Completion { ticket: 1, result: Ok(()) });
+        completions.push(Completion { ticket: 2, result: Err(WriteFailure::Unknown) });
         assert!(completions.poll_any(&mut cx).is_ready());
         let mut got = Vec::new();
         completions.take(&mut got);
         completions.take(&mut got);
-        assert_eq!(
-            got.iter().map(|done| done.ticket).collect::<Vec<_>>(),
-            [1, 2]
-        );
+        assert_eq!(got.iter().map(|done| done.ticket).collect::<Vec<_>>(), [1, 2]);
         assert!(completions.poll_any(&mut cx).is_pending());
     }
 

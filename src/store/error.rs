@@ -47,22 +47,12 @@ impl LoadError {
 
 impl FileError {
     pub(crate) fn corrupt(file: &Path, offset: u64, why: impl Into<String>) -> FileError {
-        FileError {
-            file: file.to_path_buf(),
-            offset,
-            io: None,
-            why: why.into(),
-        }
+        FileError { file: file.to_path_buf(), offset, io: None, why: why.into() }
     }
 
     /// Returns a function for `map_err` that wraps an I/O error on `file`.
     pub(crate) fn io(file: &Path) -> impl FnOnce(io::Error) -> FileError {
-        |error| FileError {
-            file: file.to_path_buf(),
-            offset: 0,
-            io: Some(error.kind()),
-            why: error.to_string(),
-        }
+        |error| FileError { file: file.to_path_buf(), offset: 0, io: Some(error.kind()), why: error.to_string() }
     }
 
     /// Returns the error for a file from a newer version of the program, whose integrity this version cannot check.
@@ -76,10 +66,7 @@ impl FileError {
 
     /// Adds the checksum of the bytes in which this error was found.
     pub(crate) fn found_in(self, bytes: &[u8]) -> LoadError {
-        LoadError {
-            checksum: self.io.is_none().then(|| crc32fast::hash(bytes)),
-            error: self,
-        }
+        LoadError { checksum: self.io.is_none().then(|| crc32fast::hash(bytes)), error: self }
     }
 
     /// Makes the path relative to the data directory `dir`. Such a path is short, and still names the shard.
@@ -93,9 +80,7 @@ impl FileError {
 
 impl fmt::Display for FileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let FileError {
-            file, offset, why, ..
-        } = self;
+        let FileError { file, offset, why, .. } = self;
         match self.io {
             Some(_) => write!(f, "{}: {why}", file.display()),
             None => write!(f, "{} at offset {offset}: {why}", file.display()),

@@ -31,10 +31,7 @@ struct Bounds {
 
 impl Bounds {
     fn of(table: &Rc<Table>) -> Bounds {
-        Bounds {
-            first: key_prefix(&table.meta().smallest),
-            last: key_prefix(&table.meta().largest),
-        }
+        Bounds { first: key_prefix(&table.meta().smallest), last: key_prefix(&table.meta().largest) }
     }
 
     /// Whether the table begins after `key`, whose [`key_prefix`] is `key_start`.
@@ -70,9 +67,7 @@ impl Levels {
                 tables.sort_by_key(|table| std::cmp::Reverse(table.meta().id));
             } else {
                 tables.sort_by(|a, b| a.meta().smallest.cmp(&b.meta().smallest));
-                let disjoint = tables
-                    .windows(2)
-                    .all(|pair| pair[0].meta().largest < pair[1].meta().smallest);
+                let disjoint = tables.windows(2).all(|pair| pair[0].meta().largest < pair[1].meta().smallest);
                 assert!(disjoint, "tables of level {level} overlap");
             }
         }
@@ -86,13 +81,8 @@ impl Levels {
 
     /// The snapshot after an edit: without the `removed` ids, with `added` in their levels.
     pub(crate) fn with_edit(&self, removed: &[u64], added: Vec<(u8, Rc<Table>)>) -> Levels {
-        let kept = self
-            .with_levels()
-            .filter(|(_, table)| !removed.contains(&table.meta().id));
-        Levels::new(
-            kept.map(|(level, table)| (level, Rc::clone(table)))
-                .chain(added),
-        )
+        let kept = self.with_levels().filter(|(_, table)| !removed.contains(&table.meta().id));
+        Levels::new(kept.map(|(level, table)| (level, Rc::clone(table))).chain(added))
     }
 
     /// Bytes of the indexes and filters of all tables.
@@ -103,9 +93,7 @@ impl Levels {
 
     /// Every table with its level.
     pub(crate) fn with_levels(&self) -> impl Iterator<Item = (u8, &Rc<Table>)> {
-        (0u8..)
-            .zip(&self.levels)
-            .flat_map(|(level, tables)| tables.iter().map(move |table| (level, table)))
+        (0u8..).zip(&self.levels).flat_map(|(level, tables)| tables.iter().map(move |table| (level, table)))
     }
 
     /// Returns the tables whose key range contains `key`, newest first.
@@ -115,11 +103,7 @@ impl Levels {
     }
 
     /// Returns the tables whose key range contains `key` and whose Bloom filter does not rule it out, newest first.
-    pub(crate) fn candidates<'a>(
-        &'a self,
-        key: &'a [u8],
-        hash: KeyHash,
-    ) -> impl Iterator<Item = &'a Rc<Table>> {
+    pub(crate) fn candidates<'a>(&'a self, key: &'a [u8], hash: KeyHash) -> impl Iterator<Item = &'a Rc<Table>> {
         let (upper, lower) = self.overlapping_by_level(key);
         // Each filter probe is a CPU cache miss. All filters are probed before any result is used, so that the misses
         // overlap.
@@ -130,14 +114,10 @@ impl Levels {
 
     /// Returns the tables whose key range contains `key`: those of level 0, and at most one of each deeper level.
     #[inline]
-    fn overlapping_by_level<'a>(
-        &'a self,
-        key: &'a [u8],
-    ) -> (impl Iterator<Item = &'a Rc<Table>>, Lower<'a>) {
+    fn overlapping_by_level<'a>(&'a self, key: &'a [u8]) -> (impl Iterator<Item = &'a Rc<Table>>, Lower<'a>) {
         let key_start = key_prefix(key);
         let has = move |(table, bounds): &(&Rc<Table>, &Bounds)| {
-            !bounds.starts_after(table, key_start, key)
-                && !bounds.ends_before(table, key_start, key)
+            !bounds.starts_after(table, key_start, key) && !bounds.ends_before(table, key_start, key)
         };
         let upper = self.levels[0].iter().zip(&self.bounds[0]).filter(has);
         let lower = std::array::from_fn(|at| {
@@ -196,10 +176,7 @@ impl Levels {
 
     /// Returns the table metadata by level, which is the input of the compaction picker. The sizes include blobs.
     pub(crate) fn metas(&self) -> Vec<Vec<&TableMeta>> {
-        self.levels
-            .iter()
-            .map(|tables| tables.iter().map(|table| table.meta_with_blobs()).collect())
-            .collect()
+        self.levels.iter().map(|tables| tables.iter().map(|table| table.meta_with_blobs()).collect()).collect()
     }
 }
 
@@ -245,34 +222,14 @@ mod tests {
             let levels = world.run(&rt, random_levels(&rt, &mut rng, &rows));
             for key in rows.keys().chain(random_rows(&mut rng, 60).keys()) {
                 let all = levels.with_levels().map(|(_, table)| table);
-                let has =
-                    |it: &&Rc<Table>| (&it.meta().smallest..=&it.meta().largest).contains(&key);
-                let (overlapping, hash): (Vec<_>, _) =
-                    (all.filter(has).collect(), KeyHash::of(key));
-                let candidates = overlapping
-                    .iter()
-                    .copied()
-                    .filter(|table| table.may_hold(hash));
-                assert_eq!(
-                    ids(levels.candidates(key, hash)),
-                    ids(candidates),
-                    "SEED={seed}"
-                );
-                assert_eq!(
-                    ids(levels.overlapping(key)),
-                    ids(overlapping.into_iter()),
-                    "SEED={seed}"
-                );
+                let has = |it: &&Rc<Table>| (&it.meta().smallest..=&it.meta().largest).contains(&key);
+                let (overlapping, hash): (Vec<_>, _) = (all.filter(has).collect(), KeyHash::of(key));
+                let candidates = overlapping.iter().copied().filter(|table| table.may_hold(hash));
+                assert_eq!(ids(levels.candidates(key, hash)), ids(candidates), "SEED={seed}");
+                assert_eq!(ids(levels.overlapping(key)), ids(overlapping.into_iter()), "SEED={seed}");
                 for level in 1..LEVELS {
-                    let before = levels
-                        .level(level)
-                        .iter()
-                        .filter(|it| it.meta().largest < *key);
-                    assert_eq!(
-                        levels.ending_before(level, key),
-                        before.count(),
-                        "SEED={seed}"
-                    );
+                    let before = levels.level(level).iter().filter(|it| it.meta().largest < *key);
+                    assert_eq!(levels.ending_before(level, key), before.count(), "SEED={seed}");
                 }
             }
         }

@@ -30,14 +30,14 @@ use std::task::{Poll, Waker};
 use super::error::{FileError, LoadError};
 use super::format::edit::{Edit, GAPS, OpenPromises, TableMeta, state_term};
 use super::format::frame::{
-    BadHeader, Chain, FORMAT, FORMAT_WITH_GAPS, FORMAT_WITH_ROW_META, FORMAT_WITH_TRANSACTIONS,
-    Header, Kind, Log, group_bytes,
+    BadHeader, Chain, FORMAT, FORMAT_WITH_GAPS, FORMAT_WITH_ROW_META, FORMAT_WITH_TRANSACTIONS, Header, Kind, Log,
+    group_bytes,
 };
 use super::format::log_reader::{End, LogReader};
 use super::format::row_format::RowFormat;
 use super::format::{
-    CURRENT, Corrupt, NO_MANIFEST, Owner, RESERVE, TMP_SUFFIX, current_line, manifest_id,
-    manifest_name, segment_id, table_id,
+    CURRENT, Corrupt, NO_MANIFEST, Owner, RESERVE, TMP_SUFFIX, current_line, manifest_id, manifest_name, segment_id,
+    table_id,
 };
 use super::recovery::gaps::Gaps;
 use super::space::footprint::MANIFEST_BYTES;
@@ -101,11 +101,7 @@ pub(crate) struct RecoveredManifest {
 
 impl RecoveredManifest {
     /// Reads the manifest in the shard directory `dir`, without changing any file.
-    pub(crate) async fn read(
-        rt: &Rt,
-        dir: &Path,
-        owner: Owner,
-    ) -> Result<RecoveredManifest, LoadError> {
+    pub(crate) async fn read(rt: &Rt, dir: &Path, owner: Owner) -> Result<RecoveredManifest, LoadError> {
         let current = current(rt, dir).await?;
         let names = rt.list(dir).await.map_err(FileError::io(dir))?;
         let ids: Vec<u64> = names.iter().filter_map(|name| manifest_id(name)).collect();
@@ -116,13 +112,7 @@ impl RecoveredManifest {
                 Contents::default()
             }
         };
-        Ok(RecoveredManifest {
-            dir: dir.to_path_buf(),
-            owner,
-            contents,
-            current,
-            names,
-        })
+        Ok(RecoveredManifest { dir: dir.to_path_buf(), owner, contents, current, names })
     }
 
     /// Starts a new manifest file, and returns the manifest for writing.
@@ -180,13 +170,7 @@ impl Manifest {
                 discard(&self.rt, &self.dir.join(name)).await;
             }
         }
-        self.roll(
-            &mut guard.inner,
-            &Edit::default(),
-            RowFormat::Plain,
-            spare_pages,
-        )
-        .await
+        self.roll(&mut guard.inner, &Edit::default(), RowFormat::Plain, spare_pages).await
     }
 
     /// Makes `edit` durable. Calls may overlap, and take effect one after the other.
@@ -202,22 +186,17 @@ impl Manifest {
     }
 
     /// Like [`Manifest::append`], but in the same step raises the shard's row format to at least `format`.
-    pub(crate) async fn append_with_format(
-        &self,
-        edit: &Edit,
-        format: RowFormat,
-    ) -> Result<(), AppendError> {
+    pub(crate) async fn append_with_format(&self, edit: &Edit, format: RowFormat) -> Result<(), AppendError> {
         let mut guard = self.lock().await;
-        let sum = guard.inner.contents.sum_after(edit).map_err(|why| {
-            AppendError::Unknown(io::Error::new(io::ErrorKind::InvalidInput, why))
-        })?;
+        let sum = guard
+            .inner
+            .contents
+            .sum_after(edit)
+            .map_err(|why| AppendError::Unknown(io::Error::new(io::ErrorKind::InvalidInput, why)))?;
         let mut body = Vec::new();
         edit.encode(sum, &mut body);
         match guard.inner.log.take() {
-            Some(mut log)
-                if log.fits(body.len())
-                    && !guard.inner.contents.needs_format_upgrade(edit, format) =>
-            {
+            Some(mut log) if log.fits(body.len()) && !guard.inner.contents.needs_format_upgrade(edit, format) => {
                 let written = async {
                     log.write(&body).await?;
                     log.write_marker(Kind::Seal).await
@@ -239,9 +218,7 @@ impl Manifest {
         }
         if guard.inner.log.is_none() {
             // A write has failed, so start a new file. If the disk still fails, writing that file reports the error.
-            self.roll(&mut guard.inner, edit, format, None)
-                .await
-                .map_err(AppendError::Unknown)?;
+            self.roll(&mut guard.inner, edit, format, None).await.map_err(AppendError::Unknown)?;
         }
         guard.inner.contents.apply(edit);
         guard.inner.contents.allow(format);
@@ -262,10 +239,7 @@ impl Manifest {
                 Poll::Pending
             }
         });
-        ManifestGuard {
-            manifest: self,
-            inner: inner.await,
-        }
+        ManifestGuard { manifest: self, inner: inner.await }
     }
 
     /// Starts a new manifest that holds the state after `edit`, and makes it the current one. After an error,
@@ -555,16 +529,8 @@ async fn current(rt: &Rt, dir: &Path) -> Result<Option<u64>, LoadError> {
 
 /// Refuses a shard that holds data although its CURRENT names no manifest. A crash during the very first open may leave
 /// a manifest without content, which is allowed.
-async fn check_shard_is_empty(
-    rt: &Rt,
-    dir: &Path,
-    owner: Owner,
-    ids: &[u64],
-) -> Result<(), LoadError> {
-    for (below, is_data) in [
-        ("sst", table_id as fn(&str) -> Option<u64>),
-        ("wal", segment_id),
-    ] {
+async fn check_shard_is_empty(rt: &Rt, dir: &Path, owner: Owner, ids: &[u64]) -> Result<(), LoadError> {
+    for (below, is_data) in [("sst", table_id as fn(&str) -> Option<u64>), ("wal", segment_id)] {
         let below = dir.join(below);
         let names = match rt.list(&below).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -586,12 +552,7 @@ async fn check_shard_is_empty(
 }
 
 /// Reads the manifest with this id.
-pub(super) async fn read(
-    rt: &Rt,
-    dir: &Path,
-    owner: Owner,
-    id: u64,
-) -> Result<Contents, LoadError> {
+pub(super) async fn read(rt: &Rt, dir: &Path, owner: Owner, id: u64) -> Result<Contents, LoadError> {
     let path = dir.join(manifest_name(id));
     let file = match rt.read_file(&path).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -622,15 +583,9 @@ fn parse(path: &Path, file: &[u8], owner: Owner, id: u64) -> Result<Contents, Fi
         }
     };
     if header.id != id || header.bytes != file.len() as u64 {
-        return Err(corrupt(
-            0,
-            "the file's name or length does not match its header",
-        ));
+        return Err(corrupt(0, "the file's name or length does not match its header"));
     }
-    Ok(Contents {
-        has_transactions: format == FORMAT_WITH_TRANSACTIONS,
-        ..replay(path, file, header)?
-    })
+    Ok(Contents { has_transactions: format == FORMAT_WITH_TRANSACTIONS, ..replay(path, file, header)? })
 }
 
 /// Replays the edits of one manifest.

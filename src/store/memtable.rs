@@ -23,10 +23,7 @@
 //! - There is one entry per key, which is the greatest by [`Entry::order`].
 //! - The bytes in the arena live as long as the memtable and its cursors. That includes overwritten values, which count
 //!   towards the memtable's size, so freezing bounds the garbage.
-#![expect(
-    unsafe_code,
-    reason = "spans into the arena; safe indices would cost a second lookup per comparison"
-)]
+#![expect(unsafe_code, reason = "spans into the arena; safe indices would cost a second lookup per comparison")]
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Ordering;
@@ -77,9 +74,7 @@ impl Memtable {
                 let slot = map_entry.get_mut();
                 // SAFETY: the slot belongs to this table, so its span points into `self.arena`.
                 let existing = unsafe { slot.entry() };
-                if entry.order(&existing) == Ordering::Greater
-                    || bugs::is_active(Bug::LastArrivalWins)
-                {
+                if entry.order(&existing) == Ordering::Greater || bugs::is_active(Bug::LastArrivalWins) {
                     self.tombstones += is_tombstone(&entry);
                     self.tombstones -= is_tombstone(&existing);
                     *slot = Slot::new(&mut self.arena.borrow_mut(), entry, late);
@@ -332,13 +327,7 @@ impl Slot {
             State::Live { value, text: true } => (Kind::Text, arena.store(value)),
             State::Live { value, text: false } => (Kind::Bytes, arena.store(value)),
         };
-        Slot {
-            hlc: entry.version.hlc,
-            origin: entry.version.origin,
-            kind,
-            late,
-            value,
-        }
+        Slot { hlc: entry.version.hlc, origin: entry.version.origin, kind, late, value }
     }
 
     /// # Safety
@@ -356,20 +345,14 @@ impl Slot {
     }
 
     fn version(&self) -> Version {
-        Version {
-            hlc: self.hlc,
-            origin: self.origin,
-        }
+        Version { hlc: self.hlc, origin: self.origin }
     }
 
     /// Returns the entry, with the lifetime of the borrow of the slot, and hence of its arena.
     fn stored_entry(&self) -> StoredEntry<'_> {
         // SAFETY: a slot is reachable only through its table or a cursor, whose arena outlives the borrow.
         let entry = unsafe { self.entry() };
-        StoredEntry {
-            entry,
-            late: self.late,
-        }
+        StoredEntry { entry, late: self.late }
     }
 }
 
@@ -388,17 +371,11 @@ struct Span {
 }
 
 impl Span {
-    const EMPTY: Span = Span {
-        start: NonNull::dangling(),
-        len: 0,
-    };
+    const EMPTY: Span = Span { start: NonNull::dangling(), len: 0 };
 
     fn of(bytes: &[u8]) -> Span {
         let len = u32::try_from(bytes.len()).expect("keys and values are bounded by base::limits");
-        Span {
-            start: NonNull::from(bytes).cast(),
-            len,
-        }
+        Span { start: NonNull::from(bytes).cast(), len }
     }
 
     /// # Safety
@@ -423,10 +400,7 @@ pub(crate) type Prefix = [u64; 2];
 impl KeyRef {
     /// Returns a key for one lookup. It must not outlive `key`, unless its span is redirected into the arena.
     fn probe(key: &[u8]) -> KeyRef {
-        KeyRef {
-            head: prefix(key),
-            span: Cell::new(Span::of(key)),
-        }
+        KeyRef { head: prefix(key), span: Cell::new(Span::of(key)) }
     }
 
     /// # Safety
@@ -524,10 +498,7 @@ impl Arena {
             return Span::EMPTY;
         }
         self.used_bytes += bytes.len() as u64;
-        let fits = self
-            .chunks
-            .last()
-            .is_some_and(|chunk| chunk.capacity() - chunk.len() >= bytes.len());
+        let fits = self.chunks.last().is_some_and(|chunk| chunk.capacity() - chunk.len() >= bytes.len());
         if !fits {
             self.add_chunk(bytes.len());
         }

@@ -50,10 +50,9 @@ impl Source {
 
     fn seek_in_memory(&mut self, from: &[u8]) -> Result<bool, FileError> {
         match self {
-            Source::Table(cursor)
-            | Source::Level(LevelCursor {
-                open: Some(cursor), ..
-            }) => cursor.seek_in_memory(from),
+            Source::Table(cursor) | Source::Level(LevelCursor { open: Some(cursor), .. }) => {
+                cursor.seek_in_memory(from)
+            }
             Source::Memtable(_) | Source::Level(_) => Ok(true),
         }
     }
@@ -181,13 +180,7 @@ impl Merge {
 
     /// Returns true if one of the first `sources` sources has an older entry of the current key than the winner.
     pub(crate) fn has_older_in(&self, sources: usize) -> bool {
-        let version = |at: usize| {
-            self.heads
-                .get(at)
-                .copied()
-                .flatten()
-                .map(|head| head.version)
-        };
+        let version = |at: usize| self.heads.get(at).copied().flatten().map(|head| head.version);
         let Some((winner, rest)) = self.current.split_first() else {
             return false;
         };
@@ -289,9 +282,8 @@ impl Merge {
             };
             let (own, other) = (mine.prefix, best_head.prefix);
             self.others_min_prefix = self.others_min_prefix.min(own.max(other));
-            let mut by_key = compare_keys(own, mine.key_len, other, best_head.key_len, || {
-                self.order_of_keys(at, winner)
-            });
+            let mut by_key =
+                compare_keys(own, mine.key_len, other, best_head.key_len, || self.order_of_keys(at, winner));
             if self.direction == Direction::Reverse && own == other {
                 by_key = by_key.reverse();
             }
@@ -305,8 +297,7 @@ impl Merge {
                 Ordering::Equal => {
                     let by_version = mine.version.cmp(&best_head.version);
                     let is_reference = |at: usize| self.sources[at].blob().is_some();
-                    self.has_tie |=
-                        by_version.is_eq() && (is_reference(at) || is_reference(winner));
+                    self.has_tie |= by_version.is_eq() && (is_reference(at) || is_reference(winner));
                     let by_version = by_version.then_with(|| self.order_of_entries(at, winner));
                     if by_version == Ordering::Greater && !bugs::is_active(Bug::FirstHitWins) {
                         best = Some((at, mine));

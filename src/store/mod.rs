@@ -269,10 +269,7 @@ impl Store {
     /// Returns an upper bound on the versions of all rows and the ballots of all promises in this shard.
     #[must_use]
     pub fn newest_version(&self) -> Version {
-        self.state
-            .borrow()
-            .max_version()
-            .max(self.acceptor.highest_ballot())
+        self.state.borrow().max_version().max(self.acceptor.highest_ballot())
     }
 
     /// Returns true if the shard may hold intents or transaction records. Once true, it stays so.
@@ -284,8 +281,7 @@ impl Store {
     fn fail(&self, why: &str) {
         self.closing.set(true);
         self.wal.close();
-        self.shared
-            .fail(format!("shard {}: {why}", self.options.shard));
+        self.shared.fail(format!("shard {}: {why}", self.options.shard));
     }
 
     #[must_use]
@@ -296,10 +292,7 @@ impl Store {
             compactions: self.counters.compactions.get(),
             unlink_failures: self.counters.unlink_failures.get(),
             wal: self.wal.stats(),
-            memtable_bytes: state
-                .memtables()
-                .map(|memtable| memtable.borrow().bytes())
-                .sum(),
+            memtable_bytes: state.memtables().map(|memtable| memtable.borrow().bytes()).sum(),
             frozen_memtables: state.frozen.len() as u64,
             log_queue_bytes: self.wal.queued_bytes() as u64,
             full: self.wal.is_rejecting_puts(),
@@ -322,18 +315,13 @@ impl Store {
     }
 
     pub(crate) fn blob_stats(&self) -> BlobStats {
-        self.state
-            .borrow()
-            .blobs
-            .stats(self.counters.collections.get())
+        self.state.borrow().blobs.stats(self.counters.collections.get())
     }
 
     /// Freezes the active memtable and waits until everything frozen is in tables. For tests and tools.
     pub async fn flush(&self) {
         self.freeze();
-        self.scheduler
-            .wait_until(|| self.closing.get() || self.state.borrow().frozen.is_empty())
-            .await;
+        self.scheduler.wait_until(|| self.closing.get() || self.state.borrow().frozen.is_empty()).await;
     }
 
     /// Finishes queued writes, seals the WAL and ends background work. Idempotent.

@@ -37,10 +37,7 @@ pub struct Options {
 
 impl Options {
     pub(crate) fn wal_policy(&self) -> WalPolicy {
-        WalPolicy {
-            records_per_group_max: self.wal_records_per_group_max,
-            segment_bytes: self.wal_segment_bytes,
-        }
+        WalPolicy { records_per_group_max: self.wal_records_per_group_max, segment_bytes: self.wal_segment_bytes }
     }
 
     /// Returns the amount of WAL at which a memtable is flushed however little it holds. Padding makes the WAL of small

@@ -35,23 +35,13 @@ impl Store {
     }
 
     /// Like [`Store::get`], but reads blocks from disk where needed, and returns a copy of the entry.
-    pub async fn get_from_disk(
-        &self,
-        key: &[u8],
-        hash: KeyHash,
-    ) -> Result<Option<OwnedEntry>, ReadError> {
+    pub async fn get_from_disk(&self, key: &[u8], hash: KeyHash) -> Result<Option<OwnedEntry>, ReadError> {
         self.get_whole(key, hash, Loaded::default()).await
     }
 
     /// Returns the newest version of `key`. It reads blocks from disk where needed, but no blob.
-    pub(crate) async fn version_from_disk(
-        &self,
-        key: &[u8],
-        hash: KeyHash,
-    ) -> Result<Option<Version>, ReadError> {
-        let entry = self
-            .get_whole(key, hash, Loaded::new(BlobSource::Nowhere))
-            .await?;
+    pub(crate) async fn version_from_disk(&self, key: &[u8], hash: KeyHash) -> Result<Option<Version>, ReadError> {
+        let entry = self.get_whole(key, hash, Loaded::new(BlobSource::Nowhere)).await?;
         Ok(entry.map(|entry| entry.version))
     }
 
@@ -61,20 +51,10 @@ impl Store {
         key: &[u8],
         read: impl FnOnce(Option<Entry<'_>>) -> R,
     ) -> Result<Lookup<R>, ReadError> {
-        self.search(
-            key,
-            KeyHash::of(key),
-            &Loaded::new(BlobSource::Nowhere),
-            read,
-        )
+        self.search(key, KeyHash::of(key), &Loaded::new(BlobSource::Nowhere), read)
     }
 
-    async fn get_whole(
-        &self,
-        key: &[u8],
-        hash: KeyHash,
-        mut loaded: Loaded,
-    ) -> Result<Option<OwnedEntry>, ReadError> {
+    async fn get_whole(&self, key: &[u8], hash: KeyHash, mut loaded: Loaded) -> Result<Option<OwnedEntry>, ReadError> {
         match self.get_within(key, hash, &mut loaded, usize::MAX).await? {
             Lookup::Answer(entry) => Ok(entry),
             Lookup::Disk(_) => unreachable!("no value is longer than the limit"),
@@ -94,9 +74,7 @@ impl Store {
         let failed = |error| self.on_read_error(error).for_key(key);
         loop {
             self.complete_record_of(key);
-            match self.search(key, hash, loaded, |entry| {
-                entry.map(|entry| entry.to_owned())
-            })? {
+            match self.search(key, hash, loaded, |entry| entry.map(|entry| entry.to_owned()))? {
                 Lookup::Disk(Miss(Missing::Block(table, at))) => {
                     let block = table.load(cache, at).await.map_err(failed)?;
                     loaded.blocks.push((table.meta().id, at, block));
@@ -132,9 +110,7 @@ impl Store {
         let state = self.state.borrow();
         let active = state.active.borrow();
         match active.get(key) {
-            Some(StoredEntry { entry, late: false }) if state.gaps.is_empty() => {
-                Ok(Lookup::Answer(read(Some(entry))))
-            }
+            Some(StoredEntry { entry, late: false }) if state.gaps.is_empty() => Ok(Lookup::Answer(read(Some(entry)))),
             in_active => self.search_all(key, hash, in_active, loaded, read),
         }
     }
@@ -151,9 +127,7 @@ impl Store {
     ) -> Result<Lookup<R>, ReadError> {
         let state = self.state.borrow();
         let answer = |entry: Option<Entry<'_>>| match state.gaps.is_empty()
-            || !state
-                .gaps
-                .may_hide_newest(key, entry.map(|entry| entry.version))
+            || !state.gaps.may_hide_newest(key, entry.map(|entry| entry.version))
         {
             true => Ok(Lookup::Answer(read(entry))),
             false => Err(gaps::gap_error(self.options.shard, None).for_key(key)),
@@ -171,13 +145,7 @@ impl Store {
                 _ => {}
             }
         }
-        self.search_tables(
-            state.levels.candidates(key, hash),
-            key,
-            loaded,
-            best,
-            answer,
-        )
+        self.search_tables(state.levels.candidates(key, hash), key, loaded, best, answer)
     }
 
     /// Continues a search in the tables. `best` is the newest of the late entries so far. Only the blob of the newest
@@ -199,10 +167,7 @@ impl Store {
         };
         let mut best_blob = None;
         for table in tables {
-            if best
-                .as_ref()
-                .is_some_and(|best| table.meta().max_version < best.version)
-            {
+            if best.as_ref().is_some_and(|best| table.meta().max_version < best.version) {
                 continue;
             }
             let block = match table.probe(self.shared.cache(), key) {
@@ -215,8 +180,7 @@ impl Store {
                 },
             };
             let found = block.lookup(key);
-            let found =
-                found.map_err(|why| self.on_read_error(table.damaged_at(key, why)).for_key(key))?;
+            let found = found.map_err(|why| self.on_read_error(table.damaged_at(key, why)).for_key(key))?;
             let Some((StoredEntry { entry, late }, is_reference)) = found else {
                 continue;
             };
@@ -237,10 +201,7 @@ impl Store {
                 (false, true) => {}
             }
         }
-        answer_with(
-            best.as_ref()
-                .map(|best| Found::new(best.as_entry(), &best_blob)),
-        )
+        answer_with(best.as_ref().map(|best| Found::new(best.as_entry(), &best_blob)))
     }
 
     /// Orders two entries by [`Entry::order`]. As in a merge, their blobs are needed only if they have the same version
@@ -319,11 +280,7 @@ enum BlobSource {
 
 impl Loaded {
     const fn new(blob_source: BlobSource) -> Loaded {
-        Loaded {
-            blocks: Vec::new(),
-            blobs: Vec::new(),
-            blob_source,
-        }
+        Loaded { blocks: Vec::new(), blobs: Vec::new(), blob_source }
     }
 
     fn block(&self, table: &Table, handle: BlockHandle) -> Option<Rc<Block>> {
@@ -339,10 +296,7 @@ fn ends_search(stored: &StoredEntry<'_>, best: &mut Option<OwnedEntry>) -> bool 
     if !stored.late {
         return true;
     }
-    if best
-        .as_ref()
-        .is_none_or(|best| stored.entry.order(&best.as_entry()).is_gt())
-    {
+    if best.as_ref().is_none_or(|best| stored.entry.order(&best.as_entry()).is_gt()) {
         *best = Some(stored.entry.to_owned());
     }
     false

@@ -61,11 +61,7 @@ struct DeadRun {
 
 impl DeadRun {
     fn new(skip_after_min: usize) -> DeadRun {
-        DeadRun {
-            keys: 0,
-            skip_after: skip_after_min,
-            skip_after_min,
-        }
+        DeadRun { keys: 0, skip_after: skip_after_min, skip_after_min }
     }
 
     /// Counts one key, and returns true if an attempt is due.
@@ -102,8 +98,7 @@ impl Store {
         rows_max: usize,
         bytes_max: usize,
     ) -> Result<Page, ReadError> {
-        self.read_page(&PageRequest::new(self, range, rows_max, bytes_max))
-            .await
+        self.read_page(&PageRequest::new(self, range, rows_max, bytes_max)).await
     }
 
     /// Like [`Store::scan_page`], but reads no blob file. A row whose value is in one has its metadata and an empty
@@ -114,10 +109,7 @@ impl Store {
         rows_max: usize,
         bytes_max: usize,
     ) -> Result<Page, ReadError> {
-        let request = PageRequest {
-            omits_blobs: true,
-            ..PageRequest::new(self, range, rows_max, bytes_max)
-        };
+        let request = PageRequest { omits_blobs: true, ..PageRequest::new(self, range, rows_max, bytes_max) };
         self.read_page(&request).await
     }
 
@@ -134,11 +126,7 @@ impl Store {
     }
 
     /// Returns a page in which the rows that are listed in `blobs` still hold references.
-    async fn merge_page(
-        &self,
-        request: &PageRequest<'_>,
-        blobs: &mut PageBlobs,
-    ) -> Result<Page, ReadError> {
+    async fn merge_page(&self, request: &PageRequest<'_>, blobs: &mut PageBlobs) -> Result<Page, ReadError> {
         let range = request.range;
         let last = match range.direction {
             Direction::Forward => &range.to,
@@ -172,10 +160,7 @@ impl Store {
             let start = range.after.as_ref().max(range.from.as_ref());
             if start.is_some_and(|start| successor_key(start) >= damage.from) {
                 let upto = Some(damage.upto);
-                return Err(ReadError {
-                    upto,
-                    ..self.on_read_error(error)
-                });
+                return Err(ReadError { upto, ..self.on_read_error(error) });
             }
             Rc::make_mut(&mut bounds).exclude(&damage);
         }
@@ -187,14 +172,10 @@ impl Store {
         let (gaps, range) = (&self.state.borrow().gaps, request.range);
         let last = match range.direction {
             _ if range.skips_gaps => Ok(None),
-            Direction::Forward => gaps
-                .readable_end(&request.start, range.to.as_deref())
-                .map_err(Some),
+            Direction::Forward => gaps.readable_end(&request.start, range.to.as_deref()).map_err(Some),
             Direction::Reverse => {
                 let from = range.from.as_deref().unwrap_or_default();
-                let ahead = gaps
-                    .iter()
-                    .filter(|gap| *gap.smallest < *request.start && *gap.largest >= *from);
+                let ahead = gaps.iter().filter(|gap| *gap.smallest < *request.start && *gap.largest >= *from);
                 match ahead.map(|gap| successor_key(&gap.largest)).max() {
                     Some(above) if *above >= *request.start => Err(None),
                     above => Ok(above.map(Vec::into_boxed_slice)),
@@ -222,11 +203,7 @@ impl Store {
         let range = request.range;
         let sources = self.scan_sources(request, bounds);
         let mut merge = Merge::seek_in_direction(sources, &request.start, range.direction).await?;
-        let Tunables {
-            page_entries_max,
-            skip_after_min,
-            ..
-        } = self.shared.tunables;
+        let Tunables { page_entries_max, skip_after_min, .. } = self.shared.tunables;
         let (mut examined, mut dead_run) = (0, DeadRun::new(skip_after_min));
         while let Some((key, stored)) = merge.head().filter(|(key, _)| !bounds.ends_before(key)) {
             let entry = stored.entry;
@@ -243,8 +220,8 @@ impl Store {
                 page.omits_dead_rows = range.live_at_ms.is_some();
             }
             examined += 1;
-            let is_full = page.rows.len() >= request.rows_max
-                || page.rows.byte_len() + blobs.bytes >= request.bytes_max;
+            let is_full =
+                page.rows.len() >= request.rows_max || page.rows.byte_len() + blobs.bytes >= request.bytes_max;
             if is_full || examined >= page_entries_max {
                 page.resume = Some(key.into());
                 return Ok(());
@@ -293,9 +270,11 @@ impl Store {
         let count = state.memtables().count() + tables.sum::<usize>();
         let refill = (rows_max / count + 1).clamp(REFILL_MIN, REFILL_MAX);
         let mut sources = Vec::with_capacity(count);
-        sources.extend(state.memtables().map(|memtable| {
-            Source::Memtable(MemtableCursor::new(memtable, refill).with_direction(direction))
-        }));
+        sources.extend(
+            state
+                .memtables()
+                .map(|memtable| Source::Memtable(MemtableCursor::new(memtable, refill).with_direction(direction))),
+        );
         sources.extend(state.levels.level(0).iter().filter(overlaps).map(|table| {
             let rows = state.levels.expected_rows(rows_max, table.meta().entries);
             let cursor = table.cursor(cache.clone()).with_direction(direction);
@@ -303,11 +282,8 @@ impl Store {
         }));
         for level in 1..LEVELS {
             if !state.levels.level(level).is_empty() {
-                let rows = state
-                    .levels
-                    .expected_rows(rows_max, state.levels.entries(level));
-                let cursor =
-                    LevelCursor::for_scan(&state.levels, level, bounds, rows, cache.clone());
+                let rows = state.levels.expected_rows(rows_max, state.levels.entries(level));
+                let cursor = LevelCursor::for_scan(&state.levels, level, bounds, rows, cache.clone());
                 sources.push(Source::Level(cursor));
             }
         }
@@ -316,12 +292,7 @@ impl Store {
 }
 
 impl<'a> PageRequest<'a> {
-    fn new(
-        store: &Store,
-        range: &'a ScanRange,
-        rows_max: usize,
-        bytes_max: usize,
-    ) -> PageRequest<'a> {
+    fn new(store: &Store, range: &'a ScanRange, rows_max: usize, bytes_max: usize) -> PageRequest<'a> {
         PageRequest {
             range,
             omits_blobs: false,
@@ -333,23 +304,13 @@ impl<'a> PageRequest<'a> {
 
     /// Adds a row to the page if it lies in one of the requested slices. `blob` is set if the row is a reference.
     #[inline]
-    fn add_row(
-        &self,
-        page: &mut Page,
-        blobs: &mut PageBlobs,
-        mut row: Row<'_>,
-        blob: Option<Blob>,
-    ) {
+    fn add_row(&self, page: &mut Page, blobs: &mut PageBlobs, mut row: Row<'_>, blob: Option<Blob>) {
         match (self.range.projection, blob) {
             (Projection::Values, None) => {}
-            (Projection::Values, Some(blob)) if !self.omits_blobs => {
-                blobs.push(page.rows.len(), blob)
-            }
+            (Projection::Values, Some(blob)) if !self.omits_blobs => blobs.push(page.rows.len(), blob),
             (Projection::Values | Projection::Keys, _) => row.entry = row.entry.without_value(),
             (Projection::Sizes, blob) => {
-                return page
-                    .rows
-                    .push_size(row, blob.map(|blob| blob.value_bytes()));
+                return page.rows.push_size(row, blob.map(|blob| blob.value_bytes()));
             }
         }
         if page.rows.is_empty() {
@@ -381,8 +342,6 @@ impl ScanRange {
 
     /// Whether `key` lies in one of the requested slices.
     fn in_slices(&self, partitioner: Partitioner, key: &[u8]) -> bool {
-        self.slices
-            .as_ref()
-            .is_none_or(|slices| slices.contains(partitioner.hash(key).slice()))
+        self.slices.as_ref().is_none_or(|slices| slices.contains(partitioner.hash(key).slice()))
     }
 }

@@ -73,12 +73,7 @@ impl Shared {
         Shared::with_tunables(rt, cache_bytes, log, Tunables::default())
     }
 
-    pub(crate) fn with_tunables(
-        rt: &Rt,
-        cache_bytes: u64,
-        log: Rc<dyn Fn(&str)>,
-        tunables: Tunables,
-    ) -> Rc<Shared> {
+    pub(crate) fn with_tunables(rt: &Rt, cache_bytes: u64, log: Rc<dyn Fn(&str)>, tunables: Tunables) -> Rc<Shared> {
         let shared = Rc::new(Shared {
             tunables,
             completions: Completions::default(),
@@ -89,9 +84,7 @@ impl Shared {
             partitioner: Cell::new(Partitioner::UNGROUPED),
             compression: Cell::default(),
             blob_threshold: Cell::new(None),
-            queue_bytes_max: Cell::new(
-                WAL_QUEUE_BYTES_MAX.min(rt.memory_pool().size() as usize / 8),
-            ),
+            queue_bytes_max: Cell::new(WAL_QUEUE_BYTES_MAX.min(rt.memory_pool().size() as usize / 8)),
             work: Default::default(),
             last_served: Default::default(),
             stores: RefCell::default(),
@@ -105,11 +98,7 @@ impl Shared {
         for lane in Lane::ALL {
             rt.spawn(run_jobs(rt.clone(), Rc::clone(&shared), lane));
         }
-        rt.spawn(run_maintenance(
-            rt.clone(),
-            Rc::downgrade(&shared),
-            tunables,
-        ));
+        rt.spawn(run_maintenance(rt.clone(), Rc::downgrade(&shared), tunables));
         shared
     }
 
@@ -264,10 +253,7 @@ impl Shared {
     /// on this node.
     pub fn start_cleanup(&self, slices: &Slices) {
         let stores = self.stores.borrow().clone();
-        stores
-            .iter()
-            .filter_map(Weak::upgrade)
-            .for_each(|store| store.cleanup.start(&store, slices));
+        stores.iter().filter_map(Weak::upgrade).for_each(|store| store.cleanup.start(&store, slices));
     }
 
     /// The log that the operator reads.
@@ -327,29 +313,16 @@ impl Shared {
             let (urgency, work) = store.scheduler.next_work(&store, lane)?;
             let shard = store.options.shard;
             let rank = (shard > last, Reverse(shard));
-            Some(Candidate {
-                urgency,
-                rank,
-                store,
-                work,
-            })
+            Some(Candidate { urgency, rank, store, work })
         });
-        let order = |a: &Candidate, b: &Candidate| {
-            a.urgency.total_cmp(&b.urgency).then(a.rank.cmp(&b.rank))
-        };
+        let order = |a: &Candidate, b: &Candidate| a.urgency.total_cmp(&b.urgency).then(a.rank.cmp(&b.rank));
         let job = jobs.max_by(order)?;
         self.last_served[lane as usize].set(job.store.options.shard);
         Some(job)
     }
 
     /// Updates the lane's backoff with the result of a job, and logs a new kind of failure or a recovery.
-    fn record_job_result(
-        self: &Rc<Self>,
-        rt: &Rt,
-        store: &Store,
-        lane: Lane,
-        result: Result<(), JobError>,
-    ) {
+    fn record_job_result(self: &Rc<Self>, rt: &Rt, store: &Store, lane: Lane, result: Result<(), JobError>) {
         // The message, and the key by which repetitions are recognised. The message cannot be that key, because each
         // attempt names a different new file.
         let failure = match result {
@@ -376,9 +349,7 @@ impl Shared {
         self.job_failures.update(|count| count + 1);
         let (pause, is_new_reason) = backoff.record_failure(rt.now(), &reason, lane.backoff_max());
         if is_new_reason {
-            (self.log)(&format!(
-                "shard {shard}: {what} failed and will be retried: {why}"
-            ));
+            (self.log)(&format!("shard {shard}: {what} failed and will be retried: {why}"));
         }
         let (shared, timer) = (Rc::downgrade(self), rt.clone());
         rt.spawn(async move {

@@ -107,10 +107,7 @@ impl Store {
             self.update_admission();
         }
         for ticket in &group.tickets {
-            self.shared.completions().push(Completion {
-                ticket: *ticket,
-                result: Ok(()),
-            });
+            self.shared.completions().push(Completion { ticket: *ticket, result: Ok(()) });
         }
     }
 
@@ -128,9 +125,7 @@ impl Store {
 
     /// Returns the length of the records that wait in the WAL queue behind the group that is being applied.
     fn bytes_behind(&self) -> usize {
-        self.wal
-            .queued_bytes()
-            .saturating_sub(self.applying.borrow().body.len())
+        self.wal.queued_bytes().saturating_sub(self.applying.borrow().body.len())
     }
 
     /// Inserts the rows of one step. Returns true if no row is left.
@@ -156,11 +151,7 @@ impl Store {
     #[inline]
     pub(super) fn complete_record_of(&self, key: &[u8]) {
         let version = || Some(self.state.borrow().active.borrow().get(key)?.entry.version);
-        if self
-            .partial_record
-            .get()
-            .is_some_and(|oldest| version() >= Some(oldest))
-        {
+        if self.partial_record.get().is_some_and(|oldest| version() >= Some(oldest)) {
             self.complete_record();
         }
     }
@@ -181,9 +172,7 @@ impl Store {
             if let Some(feed) = &mut *feed {
                 feed.before_insert(self, row);
             }
-            self.state
-                .borrow_mut()
-                .insert(row, group.seq, &mut promises);
+            self.state.borrow_mut().insert(row, group.seq, &mut promises);
             rows += 1;
             let version = row.entry.version;
             oldest = (!ops.is_between_records()).then(|| version.min(oldest.unwrap_or(version)));
@@ -211,8 +200,7 @@ impl Store {
         let wal_bytes = self.wal.stats().bytes;
         let filled = wal_bytes - std::mem::replace(&mut state.wal_bytes_before, wal_bytes);
         if !state.active.borrow().is_empty() {
-            self.admission
-                .update_throttle(|throttle| throttle.record_memtable(filled));
+            self.admission.update_throttle(|throttle| throttle.record_memtable(filled));
         }
         state.freeze();
         drop(state);
@@ -232,10 +220,7 @@ impl Store {
                 self.update_admission();
             }
             for ticket in tickets {
-                self.shared.completions().push(Completion {
-                    ticket: *ticket,
-                    result: Err(why),
-                });
+                self.shared.completions().push(Completion { ticket: *ticket, result: Err(why) });
             }
         };
         let ended = Rc::clone(&self.wal).run_async(apply, failed).await;
@@ -262,23 +247,14 @@ impl Store {
                 && !self.wal.stall().rejects_puts()
                 && self.reclaimer.needs_survey(self)
         };
-        let has_compaction = || {
-            reclaimable > 0 || awaits_survey() || scheduler::next_compaction(self, &state).is_some()
-        };
+        let has_compaction =
+            || reclaimable > 0 || awaits_survey() || scheduler::next_compaction(self, &state).is_some();
         let may_free_blobs = || scheduler::may_free_blobs(self, &state);
         self.wal.set_stall(match is_writable {
-            true => admission.write_stall(
-                &state,
-                &needs,
-                &self.scheduler,
-                reclaimable,
-                has_compaction,
-                may_free_blobs,
-            ),
+            true => admission.write_stall(&state, &needs, &self.scheduler, reclaimable, has_compaction, may_free_blobs),
             false => WriteStall::RejectAll,
         });
-        self.wal
-            .set_rate(admission.write_rate(&state, &self.scheduler));
+        self.wal.set_rate(admission.write_rate(&state, &self.scheduler));
     }
 
     /// Flushes what can be flushed, and returns true if space for the WAL can be expected soon.

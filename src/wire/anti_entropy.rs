@@ -93,13 +93,9 @@ impl RepairFilter {
         let recent = self.is_recent(entry.version);
         // An expired value is treated like a tombstone, because one side may have converted it into one and purged
         // that.
-        let now = Version {
-            hlc: self.young_to,
-            origin: 0,
-        };
-        let is_retained = entry.is_live(now.wall_ms())
-            || entry.version.hlc >= self.graves_from
-            || entry.intent().is_some();
+        let now = Version { hlc: self.young_to, origin: 0 };
+        let is_retained =
+            entry.is_live(now.wall_ms()) || entry.version.hlc >= self.graves_from || entry.intent().is_some();
         !recent && is_retained
     }
 }
@@ -115,9 +111,7 @@ impl KeyVersion {
 impl RangeDigest {
     pub fn add(&mut self, key_version: KeyVersion) {
         self.rows = self.rows.wrapping_add(1);
-        self.sum = self
-            .sum
-            .wrapping_add(KeyHash::of(&key_version.to_bytes()).fingerprint());
+        self.sum = self.sum.wrapping_add(KeyHash::of(&key_version.to_bytes()).fingerprint());
     }
 }
 
@@ -142,22 +136,13 @@ impl<'a> Compare<'a> {
             shard: cursor.u16()?,
             of: cursor.u16()?,
             part: cursor.u16()?,
-            window: RepairFilter {
-                young_from: cursor.u64()?,
-                young_to: cursor.u64()?,
-                graves_from: cursor.u64()?,
-            },
-            sum: RangeDigest {
-                rows: cursor.u32()?,
-                sum: cursor.u64()?,
-            },
+            window: RepairFilter { young_from: cursor.u64()?, young_to: cursor.u64()?, graves_from: cursor.u64()? },
+            sum: RangeDigest { rows: cursor.u32()?, sum: cursor.u64()? },
             after: read_optional(cursor)?,
             to: read_key(cursor)?,
             slices: Box::new(Slices::from_bytes(&read_array::<SLICES_BYTES>(cursor)?)),
         };
-        (compare.part < compare.of)
-            .then_some(compare)
-            .ok_or(Malformed)
+        (compare.part < compare.of).then_some(compare).ok_or(Malformed)
     }
 }
 
@@ -171,19 +156,12 @@ impl KeyVersion {
     }
 
     fn read(cursor: &mut Cursor<'_>) -> Result<KeyVersion, Malformed> {
-        Ok(KeyVersion {
-            key: cursor.u64()?,
-            version: read_version(cursor)?,
-        })
+        Ok(KeyVersion { key: cursor.u64()?, version: read_version(cursor)? })
     }
 }
 
 /// Encodes the body of `KeyVersions`. `resume` is the last key examined, if the range continues after it.
-pub(super) fn put_key_versions(
-    out: &mut Vec<u8>,
-    key_versions: &[KeyVersion],
-    resume: Option<&[u8]>,
-) {
+pub(super) fn put_key_versions(out: &mut Vec<u8>, key_versions: &[KeyVersion], resume: Option<&[u8]>) {
     put_optional(out, resume);
     put_varint(out, key_versions.len() as u64);
     for key_version in key_versions {
@@ -191,9 +169,7 @@ pub(super) fn put_key_versions(
     }
 }
 
-pub(super) fn read_key_versions<'a>(
-    cursor: &mut Cursor<'a>,
-) -> Result<(Vec<KeyVersion>, Option<&'a [u8]>), Malformed> {
+pub(super) fn read_key_versions<'a>(cursor: &mut Cursor<'a>) -> Result<(Vec<KeyVersion>, Option<&'a [u8]>), Malformed> {
     let resume = read_optional(cursor)?;
     let count = usize::try_from(cursor.varint()?).map_err(|_| Malformed)?;
     if count > MESSAGE_ROWS_MAX || count > cursor.rest().len() / KEY_VERSION_BYTES {
@@ -231,9 +207,7 @@ mod tests {
 
     fn sum(key_versions: &[KeyVersion]) -> RangeDigest {
         let mut sum = RangeDigest::default();
-        key_versions
-            .iter()
-            .for_each(|key_version| sum.add(*key_version));
+        key_versions.iter().for_each(|key_version| sum.add(*key_version));
         sum
     }
 
@@ -244,29 +218,16 @@ mod tests {
         reversed.reverse();
         assert_eq!(sum(&key_versions), sum(&reversed));
         assert_ne!(sum(&key_versions), sum(&key_versions[1..]));
-        assert_ne!(
-            sum(&key_versions),
-            sum(&[key_version(1, 5), key_version(2, 6), key_version(3, 9)])
-        );
+        assert_ne!(sum(&key_versions), sum(&[key_version(1, 5), key_version(2, 6), key_version(3, 9)]));
         // The versions are swapped: the same numbers occur, but in different pairs.
-        assert_ne!(
-            sum(&[key_version(1, 5), key_version(2, 6)]),
-            sum(&[key_version(1, 6), key_version(2, 5)])
-        );
+        assert_ne!(sum(&[key_version(1, 5), key_version(2, 6)]), sum(&[key_version(1, 6), key_version(2, 5)]));
         assert_ne!(sum(&[]), sum(&[key_version(0, 0)]));
     }
 
     #[test]
     fn recent_rows_and_purgeable_tombstones_are_excluded() {
-        let filter = RepairFilter {
-            young_from: 100,
-            young_to: 200,
-            graves_from: 50,
-        };
-        let live = State::Live {
-            value: b"",
-            text: true,
-        };
+        let filter = RepairFilter { young_from: 100, young_to: 200, graves_from: 50 };
+        let live = State::Live { value: b"", text: true };
         for (hlc, state, includes) in [
             (99, live, true),
             (100, live, false),
@@ -281,8 +242,7 @@ mod tests {
             let entry = Entry { version, state };
             assert_eq!(filter.includes(&entry), includes, "{entry:?}");
         }
-        let locked =
-            Metadata::locked(Version::ZERO).wrap(Version { hlc: 1, origin: 9 }, State::Deleted);
+        let locked = Metadata::locked(Version::ZERO).wrap(Version { hlc: 1, origin: 9 }, State::Deleted);
         assert!(filter.includes(&locked.as_entry()));
     }
 }

@@ -34,22 +34,13 @@ const _: () = assert!(size_of::<Row<'_>>() <= 4 * ROW_BYTES_MIN);
 /// The encoded size of an entry's state and version.
 const ENTRY_HEAD_BYTES: usize = 13;
 
-pub(super) fn read_slices(
-    cursor: &mut Cursor<'_>,
-    present: bool,
-) -> Result<Option<Box<Slices>>, Malformed> {
+pub(super) fn read_slices(cursor: &mut Cursor<'_>, present: bool) -> Result<Option<Box<Slices>>, Malformed> {
     let read = |bytes| Box::new(Slices::from_bytes(&bytes));
-    present
-        .then(|| read_array::<SLICES_BYTES>(cursor).map(read))
-        .transpose()
+    present.then(|| read_array::<SLICES_BYTES>(cursor).map(read)).transpose()
 }
 
 pub(super) fn put_rows(out: &mut Vec<u8>, rows: &[Row<'_>]) {
-    assert!(
-        rows.len() <= MESSAGE_ROWS_MAX,
-        "{} rows in one message",
-        rows.len()
-    );
+    assert!(rows.len() <= MESSAGE_ROWS_MAX, "{} rows in one message", rows.len());
     put_varint(out, rows.len() as u64);
     for row in rows {
         // Reserve for the entire row at once. Otherwise the key would double a buffer that a long value has just
@@ -118,10 +109,7 @@ pub(super) fn read_entry<'a>(cursor: &mut Cursor<'a>) -> Result<Option<Entry<'a>
     };
     let state = match state {
         DELETED => State::Deleted,
-        LIVE | TEXT => State::Live {
-            value: read_bytes(cursor, bytes_max)?,
-            text: state == TEXT,
-        },
+        LIVE | TEXT => State::Live { value: read_bytes(cursor, bytes_max)?, text: state == TEXT },
         _ => return Err(Malformed),
     };
     Ok(Some(Entry { version, state }))
@@ -141,19 +129,11 @@ pub(super) fn read_key<'a>(cursor: &mut Cursor<'a>) -> Result<&'a [u8], Malforme
     Ok(key)
 }
 
-pub(super) fn read_bound<'a>(
-    cursor: &mut Cursor<'a>,
-    present: bool,
-) -> Result<Option<&'a [u8]>, Malformed> {
-    present
-        .then(|| read_bytes(cursor, SCAN_BOUND_BYTES_MAX))
-        .transpose()
+pub(super) fn read_bound<'a>(cursor: &mut Cursor<'a>, present: bool) -> Result<Option<&'a [u8]>, Malformed> {
+    present.then(|| read_bytes(cursor, SCAN_BOUND_BYTES_MAX)).transpose()
 }
 
-pub(super) fn read_bytes<'a>(
-    cursor: &mut Cursor<'a>,
-    bytes_max: usize,
-) -> Result<&'a [u8], Malformed> {
+pub(super) fn read_bytes<'a>(cursor: &mut Cursor<'a>, bytes_max: usize) -> Result<&'a [u8], Malformed> {
     let bytes = cursor.prefixed()?;
     if bytes.len() > bytes_max {
         return Err(Malformed);

@@ -69,9 +69,7 @@ pub fn put_seen_generation(head: &mut Vec<u8>, generation: Option<Generation>) {
 
 /// Returns the latest generation of this node that the sender of a handshake head has seen.
 #[must_use]
-pub fn seen_generation<'a>(
-    fields: impl IntoIterator<Item = (&'a str, &'a [u8])>,
-) -> Option<Generation> {
+pub fn seen_generation<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Option<Generation> {
     field(fields, SEEN_GENERATION).map(Generation)
 }
 

@@ -232,18 +232,8 @@ impl<'a> Hello<'a> {
     /// # Panics
     /// If a name is not a ring name, or if `self.secret` does not match the presence of `secret`.
     #[must_use]
-    pub fn answer_head(
-        &self,
-        request: &Hello<'_>,
-        cores: u16,
-        shards: u16,
-        secret: Option<&Secret>,
-    ) -> Vec<u8> {
-        assert_eq!(
-            self.secret,
-            secret.is_some(),
-            "the hello must match the secret"
-        );
+    pub fn answer_head(&self, request: &Hello<'_>, cores: u16, shards: u16, secret: Option<&Secret>) -> Vec<u8> {
+        assert_eq!(self.secret, secret.is_some(), "the hello must match the secret");
         let mut head = String::from("HTTP/1.1 101 Switching Protocols\r\n");
         self.put(&mut head);
         put_field(&mut head, CORES, cores);
@@ -259,10 +249,7 @@ impl<'a> Hello<'a> {
 
     /// Appends the fields that requests and responses have in common.
     fn put(&self, head: &mut String) {
-        assert!(
-            is_ring_name(self.from) && is_ring_name(self.to),
-            "ring names are checked at start"
-        );
+        assert!(is_ring_name(self.from) && is_ring_name(self.to), "ring names are checked at start");
         put_field(head, CONNECTION, "Upgrade");
         put_field(head, UPGRADE, PROTOCOL);
         put_field(head, FROM, self.from);
@@ -275,18 +262,14 @@ impl<'a> Hello<'a> {
     }
 
     /// Reads the header fields of a request to [`PATH`].
-    pub fn read_request(
-        fields: impl IntoIterator<Item = (&'a str, &'a [u8])>,
-    ) -> Result<Hello<'a>, BadHandshake> {
+    pub fn read_request(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Result<Hello<'a>, BadHandshake> {
         HandshakeFields::collect(fields)?.hello()
     }
 }
 
 impl<'a> HelloResponse<'a> {
     /// Reads the header fields of a 101.
-    pub fn read(
-        fields: impl IntoIterator<Item = (&'a str, &'a [u8])>,
-    ) -> Result<HelloResponse<'a>, BadHandshake> {
+    pub fn read(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Result<HelloResponse<'a>, BadHandshake> {
         let fields = HandshakeFields::collect(fields)?;
         let hello = fields.hello()?;
         let proof = fields.get(PROOF).map(mac_of).transpose()?;
@@ -305,28 +288,16 @@ impl<'a> HelloResponse<'a> {
 
     /// Validates the response on the initiator. Returns the proof to send as the first frame, or `None` if there is no
     /// secret. The initiator's proof is produced only after the responder's has been verified.
-    pub fn accept(
-        &self,
-        mine: &Hello<'_>,
-        secret: Option<&Secret>,
-    ) -> Result<Option<Mac>, Refusal> {
-        assert_eq!(
-            mine.secret,
-            secret.is_some(),
-            "the hello must match the secret"
-        );
+    pub fn accept(&self, mine: &Hello<'_>, secret: Option<&Secret>) -> Result<Option<Mac>, Refusal> {
+        assert_eq!(mine.secret, secret.is_some(), "the hello must match the secret");
         check_compatible(mine, &self.hello).map_err(Refusal::Mismatch)?;
         let Some(secret) = secret else {
             return Ok(None);
         };
         let context = HandshakeContext::of(mine, &self.hello);
-        let proven = self
-            .proof
-            .is_some_and(|mac| secret.verify(Role::Answerer, &context, &mac));
+        let proven = self.proof.is_some_and(|mac| secret.verify(Role::Answerer, &context, &mac));
         if !proven {
-            return Err(Refusal::Unproven {
-                from: self.hello.from.to_string(),
-            });
+            return Err(Refusal::Unproven { from: self.hello.from.to_string() });
         }
         Ok(Some(secret.prove(Role::Dialler, &context)))
     }
@@ -344,22 +315,13 @@ pub fn check_compatible(mine: &Hello<'_>, theirs: &Hello<'_>) -> Result<(), Mism
     } else if theirs.from != mine.to {
         (Field::Reached, mine.to.to_string(), theirs.from.to_string())
     } else if mine.secret != theirs.secret {
-        (
-            Field::Secret,
-            describe(mine.secret),
-            describe(theirs.secret),
-        )
+        (Field::Secret, describe(mine.secret), describe(theirs.secret))
     } else if mine.topology != theirs.topology {
         topology_difference(mine, theirs)
     } else {
         return Ok(());
     };
-    Err(Mismatch {
-        field,
-        mine: here,
-        theirs: there,
-        ends: [mine.from.to_string(), theirs.from.to_string()],
-    })
+    Err(Mismatch { field, mine: here, theirs: there, ends: [mine.from.to_string(), theirs.from.to_string()] })
 }
 
 /// Returns the first topology field that differs, with both values. If none does, returns the digests: the text was
@@ -369,27 +331,19 @@ fn topology_difference(mine: &Hello<'_>, theirs: &Hello<'_>) -> (Field, String, 
     let names: Vec<&str> = parts(here).map(|(name, _)| name).collect();
     // The peer's names are looked up only among the few local ones, so a long text from the peer cannot cause quadratic
     // work.
-    let foreign = parts(there)
-        .map(|(name, _)| name)
-        .find(|name| !names.contains(name));
+    let foreign = parts(there).map(|(name, _)| name).find(|name| !names.contains(name));
     for name in names.iter().copied().chain(foreign) {
         let (mine, theirs) = (part(here, name), part(there, name));
         if mine != theirs {
             let field = Field::Topology(truncate_for_log(name));
             return match (items_only_in(mine, theirs), items_only_in(theirs, mine)) {
                 // The lists have the same items in a different order, so show them in full.
-                (here, there) if here == there => {
-                    (field, truncate_for_log(mine), truncate_for_log(theirs))
-                }
+                (here, there) if here == there => (field, truncate_for_log(mine), truncate_for_log(theirs)),
                 (here, there) => (field, here, there),
             };
         }
     }
-    (
-        Field::Topology("digest".to_string()),
-        format!("{:016x}", mine.topology),
-        format!("{:016x}", theirs.topology),
-    )
+    (Field::Topology("digest".to_string()), format!("{:016x}", mine.topology), format!("{:016x}", theirs.topology))
 }
 
 /// Splits `name=value;name=value`.
@@ -406,10 +360,7 @@ fn part<'a>(fields: &'a str, name: &str) -> &'a str {
 /// Returns the items of the first list that the second lacks.
 fn items_only_in(list: &str, other: &str) -> String {
     let others: BTreeSet<&str> = other.split(',').collect();
-    let lacking: Vec<&str> = list
-        .split(',')
-        .filter(|item| !others.contains(item))
-        .collect();
+    let lacking: Vec<&str> = list.split(',').filter(|item| !others.contains(item)).collect();
     truncate_for_log(&lacking.join(","))
 }
 
@@ -444,9 +395,7 @@ pub(crate) const PROTOCOL_VERSION_FIELD: &str = "X-KV-Speaks";
 const PROOF: &str = "X-KV-Proof";
 
 /// The fields that must not occur more than once.
-const SINGLE: [&str; 11] = [
-    FROM, TO, NODE, CORE, TOPOLOGY, NONCE, SECRET, FIELDS, CORES, SHARDS, PROOF,
-];
+const SINGLE: [&str; 11] = [FROM, TO, NODE, CORE, TOPOLOGY, NONCE, SECRET, FIELDS, CORES, SHARDS, PROOF];
 const SHOWN_BYTES_MAX: usize = 200;
 
 /// The header fields that the handshake uses.
@@ -459,14 +408,8 @@ struct HandshakeFields<'a> {
 }
 
 impl<'a> HandshakeFields<'a> {
-    fn collect(
-        fields: impl IntoIterator<Item = (&'a str, &'a [u8])>,
-    ) -> Result<HandshakeFields<'a>, BadHandshake> {
-        let mut found = HandshakeFields {
-            values: [None; SINGLE.len()],
-            connection: false,
-            upgrade: false,
-        };
+    fn collect(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Result<HandshakeFields<'a>, BadHandshake> {
+        let mut found = HandshakeFields { values: [None; SINGLE.len()], connection: false, upgrade: false };
         for (name, value) in fields {
             if name.eq_ignore_ascii_case(CONNECTION) {
                 found.connection |= list_contains(value, "Upgrade");
@@ -485,9 +428,7 @@ impl<'a> HandshakeFields<'a> {
             return Ok(());
         };
         let text = str::from_utf8(value.trim_ascii()).ok();
-        let text = text
-            .filter(|text| is_text(text))
-            .ok_or(bad(name, "not printable ASCII"))?;
+        let text = text.filter(|text| is_text(text)).ok_or(bad(name, "not printable ASCII"))?;
         match slot.replace(text) {
             None => Ok(()),
             Some(_) => Err(bad(name, "occurs twice")),
@@ -496,9 +437,7 @@ impl<'a> HandshakeFields<'a> {
 
     fn get(&self, name: &str) -> Option<&'a str> {
         let mut slots = SINGLE.iter().zip(self.values);
-        slots
-            .find(|(known, _)| **known == name)
-            .and_then(|(_, value)| value)
+        slots.find(|(known, _)| **known == name).and_then(|(_, value)| value)
     }
 
     fn require(&self, name: &'static str) -> Result<&'a str, BadHandshake> {
@@ -536,9 +475,7 @@ impl<'a> HandshakeFields<'a> {
 
 /// True if a comma-separated list contains the word, ignoring case.
 fn list_contains(value: &[u8], word: &str) -> bool {
-    value
-        .split(|&byte| byte == b',')
-        .any(|item| item.trim_ascii().eq_ignore_ascii_case(word.as_bytes()))
+    value.split(|&byte| byte == b',').any(|item| item.trim_ascii().eq_ignore_ascii_case(word.as_bytes()))
 }
 
 /// True if a header field can hold this text.
@@ -562,10 +499,7 @@ fn hex_of(field: &'static str, text: &str, digits: usize) -> Result<u128, BadHan
         return Err(bad(field, "wrong number of hex digits"));
     }
     let problem = bad(field, "not lower-case hex digits");
-    if !text
-        .bytes()
-        .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
-    {
+    if !text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
         return Err(problem);
     }
     u128::from_str_radix(text, 16).map_err(|_| problem)
@@ -587,9 +521,7 @@ fn count_of(field: &'static str, text: &str, max: u16) -> Result<u16, BadHandsha
 
 /// Parses a proof of 64 hex digits, as two big-endian halves.
 fn mac_of(text: &str) -> Result<Mac, BadHandshake> {
-    let (first, second) = text
-        .split_at_checked(32)
-        .ok_or(bad(PROOF, "wrong number of hex digits"))?;
+    let (first, second) = text.split_at_checked(32).ok_or(bad(PROOF, "wrong number of hex digits"))?;
     let mut mac = Mac::default();
     let halves = [hex_of(PROOF, first, 32)?, hex_of(PROOF, second, 32)?];
     for (slot, half) in mac.as_chunks_mut::<16>().0.iter_mut().zip(halves) {
@@ -617,10 +549,9 @@ impl Display for Mismatch {
             _ => text.to_string(),
         };
         match &self.field {
-            Field::Node => write!(
-                f,
-                "{me} and {peer} are one node, {mine}: it dialled itself, or its data directory was copied"
-            ),
+            Field::Node => {
+                write!(f, "{me} and {peer} are one node, {mine}: it dialled itself, or its data directory was copied")
+            }
             Field::Dialled => write!(f, "{peer} dialled {theirs} and reached {mine}"),
             Field::Reached => write!(f, "{me} dialled {mine} and reached {theirs}"),
             Field::Secret => write!(f, "cluster secret: {me} has {mine}, {peer} has {theirs}"),

@@ -33,9 +33,7 @@ pub(crate) fn put_partitioner(head: &mut Vec<u8>, partitioner: Partitioner) {
 }
 
 /// Reads the sender's separator from a head of a membership RPC.
-pub(crate) fn partitioner<'a>(
-    fields: impl IntoIterator<Item = (&'a str, &'a [u8])>,
-) -> Result<Partitioner, String> {
+pub(crate) fn partitioner<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8])>) -> Result<Partitioner, String> {
     field::<String>(fields, GROUPS).map_or(Ok(Partitioner::UNGROUPED), |text| {
         decode(&text).ok_or_else(|| format!("{GROUPS}: not a group separator"))
     })

@@ -138,12 +138,7 @@ mod tests {
     }
 
     fn context() -> HandshakeContext {
-        HandshakeContext {
-            initiator_nonce: 1,
-            responder_nonce: 2,
-            initiator_node: 3,
-            responder_node: 4,
-        }
+        HandshakeContext { initiator_nonce: 1, responder_nonce: 2, initiator_node: 3, responder_node: 4 }
     }
 
     #[test]
@@ -166,10 +161,7 @@ mod tests {
         for bit in 0..256 {
             let mut flipped = mac;
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(
-                !secret().verify(Role::Dialler, &context(), &flipped),
-                "bit {bit}"
-            );
+            assert!(!secret().verify(Role::Dialler, &context(), &flipped), "bit {bit}");
         }
     }
 
@@ -178,12 +170,8 @@ mod tests {
         let from_responder = secret().prove(Role::Answerer, &context());
         assert!(!secret().verify(Role::Dialler, &context(), &from_responder));
         // The proof also fails for a connection between the same two nodes in the opposite direction.
-        let exchanged = HandshakeContext {
-            initiator_nonce: 2,
-            responder_nonce: 1,
-            initiator_node: 4,
-            responder_node: 3,
-        };
+        let exchanged =
+            HandshakeContext { initiator_nonce: 2, responder_nonce: 1, initiator_node: 4, responder_node: 3 };
         for role in [Role::Dialler, Role::Answerer] {
             assert!(!secret().verify(role, &exchanged, &from_responder));
         }
@@ -193,9 +181,6 @@ mod tests {
     fn short_secrets_are_rejected_and_secrets_are_never_printed() {
         assert_eq!(Secret::new(&[b'x'; 15]).unwrap_err(), TooShort);
         assert_eq!(Secret::new(b"").unwrap_err(), TooShort);
-        assert_eq!(
-            format!("{:?}", Secret::new(&[b'x'; 16]).unwrap()),
-            "Secret(..)"
-        );
+        assert_eq!(format!("{:?}", Secret::new(&[b'x'; 16]).unwrap()), "Secret(..)");
     }
 }

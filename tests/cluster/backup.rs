@@ -10,9 +10,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::process::{Node, command, scratch};
-use crate::three_nodes::{
-    ThreeNodes, get, peer_list, ports, put, start_member, wait_for_health, wait_until,
-};
+use crate::three_nodes::{ThreeNodes, get, peer_list, ports, put, start_member, wait_for_health, wait_until};
 
 /// Runs a command that must succeed, with the file `all` as its input if there is one.
 fn run(dir: &Path, line: &str) -> String {
@@ -21,11 +19,7 @@ fn run(dir: &Path, line: &str) -> String {
         command.stdin(file);
     }
     let output = command.args(line.split(' ')).output().expect("it starts");
-    assert!(
-        output.status.success(),
-        "{line}: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).expect("text")
 }
 
@@ -45,9 +39,7 @@ fn back_up(cluster: &ThreeNodes, dir: &Path) -> usize {
     let before = std::thread::scope(|scope| {
         let backup = scope.spawn(|| {
             let count = || written.load(Ordering::SeqCst);
-            wait_until("under load", || {
-                (count() > 50).then_some(()).ok_or_else(String::new)
-            });
+            wait_until("under load", || (count() > 50).then_some(()).ok_or_else(String::new));
             let before = count();
             assert_eq!(run(dir, &format!("backup b {nodes}")).lines().count(), 3);
             before
@@ -59,11 +51,7 @@ fn back_up(cluster: &ThreeNodes, dir: &Path) -> usize {
         backup.join().expect("it is made")
     });
     for at in 0..3 {
-        fs::rename(
-            cluster.node(at).cwd.join("data/backups/b"),
-            dir.join(at.to_string()),
-        )
-        .expect("it is there");
+        fs::rename(cluster.node(at).cwd.join("data/backups/b"), dir.join(at.to_string())).expect("it is there");
     }
     before
 }
@@ -72,14 +60,9 @@ fn back_up(cluster: &ThreeNodes, dir: &Path) -> usize {
 #[ignore = "long run"]
 fn backups_restore_the_same_cluster_or_one_of_another_size() {
     // No node has all keys.
-    let (mut cluster, scratch) = (
-        ThreeNodes::start(&[("CLUSTER_REPLICATION_FACTOR", "2")]),
-        scratch(),
-    );
+    let (mut cluster, scratch) = (ThreeNodes::start(&[("CLUSTER_REPLICATION_FACTOR", "2")]), scratch());
     let (dir, first) = (scratch.path(), peer_list(&[cluster.port(0)]));
-    let rows: String = (0..3000)
-        .map(|n| format!("{{\"key\":\"k{n:04}\",\"base64\":\"/wAK{n:04}\"}}\n"))
-        .collect();
+    let rows: String = (0..3000).map(|n| format!("{{\"key\":\"k{n:04}\",\"base64\":\"/wAK{n:04}\"}}\n")).collect();
     fs::write(dir.join("all"), &rows).expect("a scratch file");
     run(dir, &format!("import -partial {first}"));
     let before = back_up(&cluster, dir);
@@ -92,30 +75,16 @@ fn backups_restore_the_same_cluster_or_one_of_another_size() {
     assert!(run(dir, &format!("export {first}")) == all);
     let want = run(dir, &format!("scan -r 2 -url {first}"));
     assert!(want.starts_with(&rows));
-    assert!(
-        run(dir, &format!("scan -reverse -r 2 -url {first}"))
-            .lines()
-            .eq(want.lines().rev())
-    );
+    assert!(run(dir, &format!("scan -reverse -r 2 -url {first}")).lines().eq(want.lines().rev()));
     let several = get(cluster.node(1), "/mget?key=load0&key=none&key=load1&r=2").1;
     assert_eq!(several, "{\"load0\":\"v\",\"load1\":\"v\"}\n");
     drop(cluster);
     fs::write(dir.join("all"), all).expect("a scratch file");
     for ports in [&ports::<1>()[..], &ports::<5>()] {
         let peers = peer_list(ports);
-        let start = |port: &u16| {
-            start_member(
-                dir,
-                &port.to_string(),
-                *port,
-                &[],
-                &["-cores", "1", "-peers", &peers],
-            )
-        };
+        let start = |port: &u16| start_member(dir, &port.to_string(), *port, &[], &["-cores", "1", "-peers", &peers]);
         let nodes: Vec<Node> = ports.iter().map(start).collect();
-        nodes
-            .iter()
-            .for_each(|node| wait_for_health(node, 200, "ok"));
+        nodes.iter().for_each(|node| wait_for_health(node, 200, "ok"));
         run(dir, &format!("import {peers}"));
         assert!(run(dir, &format!("scan -r {} -url {peers}", ports.len().min(2))) == want);
     }
@@ -129,16 +98,9 @@ fn a_restored_member_is_refused_until_accepted_and_then_catches_up() {
     put(cluster.node(0), "/put?w=3", "load0", "new");
     run(dir, &format!("del -w 3 load1 -url {third}"));
     run(dir, &format!("backup later {third}"));
-    fs::rename(
-        cluster.node(2).cwd.join("data/backups/later"),
-        dir.join("later"),
-    )
-    .expect("it is there");
+    fs::rename(cluster.node(2).cwd.join("data/backups/later"), dir.join("later")).expect("it is there");
     let merged = run(dir, "export -dir 0 -dir later -dir 1 -end load1");
-    assert!(
-        merged.contains("\"new\"") && !merged.contains("load1"),
-        "{merged}"
-    );
+    assert!(merged.contains("\"new\"") && !merged.contains("load1"), "{merged}");
     replace_data_dir(&mut cluster, 2, &dir.join("2"));
     cluster.start_node(2);
     wait_for_health(cluster.node(0), 503, "mismatch");
@@ -149,9 +111,7 @@ fn a_restored_member_is_refused_until_accepted_and_then_catches_up() {
     }
     wait_until("up to date", || {
         let found = get(cluster.node(2), "/scan?end=load1&r=1").1;
-        (found == "{\"load0\":\"new\"}\n")
-            .then_some(())
-            .ok_or(found)
+        (found == "{\"load0\":\"new\"}\n").then_some(()).ok_or(found)
     });
 }
 

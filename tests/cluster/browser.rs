@@ -46,14 +46,7 @@ impl Browser {
             let mut texts = said.split(0).map_while(Result::ok);
             texts.try_for_each(|text| sender.send(serde_json::from_slice(&text).expect("JSON")))
         });
-        let mut browser = Browser {
-            child,
-            messages,
-            tab: None,
-            calls: 0,
-            complaints: Vec::new(),
-            dir,
-        };
+        let mut browser = Browser { child, messages, tab: None, calls: 0, complaints: Vec::new(), dir };
         let tab = browser.call("Target.createTarget", json!({"url": "about:blank"}));
         let wanted = json!({"targetId": tab["targetId"], "flatten": true});
         browser.tab = Some(browser.call("Target.attachToTarget", wanted)["sessionId"].take());

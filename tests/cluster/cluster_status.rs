@@ -12,11 +12,7 @@ fn wait_for_member_status(cluster: &ThreeNodes, what: &str, predicate: impl Fn(&
         let all: Value = serde_json::from_str(&text).expect("JSON");
         let members = all["members"].as_array().expect("a list");
         assert_eq!((members.len(), &all["n"]), (3, &3.into()));
-        members
-            .iter()
-            .any(|it| it["name"] == name && predicate(it))
-            .then_some(())
-            .ok_or(text)
+        members.iter().any(|it| it["name"] == name && predicate(it)).then_some(()).ok_or(text)
     });
 }
 
@@ -30,7 +26,5 @@ fn a_member_is_shown_with_its_own_status_or_its_last_one_if_unreachable() {
     cluster.node(2).signal("STOP");
     wait_for_member_status(&cluster, "silent", |it| it["age_ms"].as_u64() > Some(1400));
     cluster.kill(2);
-    wait_for_member_status(&cluster, "down", |it| {
-        it["state"] == "down" && it["why"] != "" && it["requests"] == 1
-    });
+    wait_for_member_status(&cluster, "down", |it| it["state"] == "down" && it["why"] != "" && it["requests"] == 1);
 }

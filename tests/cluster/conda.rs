@@ -25,19 +25,8 @@ pub(crate) fn program(package: &str, program: &str) -> Option<PathBuf> {
 
 fn install(package: &str, prefix: &Path) -> Result<(), String> {
     let mut command = Command::new("micromamba");
-    command.args([
-        "create",
-        "-qy",
-        "--override-channels",
-        "-c",
-        "conda-forge",
-        "-p",
-    ]);
-    let output = command
-        .arg(prefix)
-        .arg(package)
-        .output()
-        .map_err(|error| error.to_string())?;
+    command.args(["create", "-qy", "--override-channels", "-c", "conda-forge", "-p"]);
+    let output = command.arg(prefix).arg(package).output().map_err(|error| error.to_string())?;
     match output.status.success() {
         true => Ok(()),
         false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),

@@ -20,11 +20,7 @@ fn manifest(dir: &std::path::Path) -> PathBuf {
 
 #[test]
 fn a_member_with_a_corrupt_shard_starts_and_rebuilds_it() {
-    let settings = [
-        ("KVSTORE_SHARDS", "2"),
-        ("CLUSTER_WRITE_QUORUM", "2"),
-        ("CLUSTER_READ_QUORUM", "2"),
-    ];
+    let settings = [("KVSTORE_SHARDS", "2"), ("CLUSTER_WRITE_QUORUM", "2"), ("CLUSTER_READ_QUORUM", "2")];
     let mut cluster = ThreeNodes::start(&settings);
     for at in 0..KEYS {
         cluster.put(0, &key(at), "v");
@@ -37,10 +33,7 @@ fn a_member_with_a_corrupt_shard_starts_and_rebuilds_it() {
     std::fs::write(&path, bytes).expect("writable");
 
     cluster.start_node(0);
-    wait_for_log(
-        cluster.node(0),
-        "shard 1 is closed and the others are served",
-    );
+    wait_for_log(cluster.node(0), "shard 1 is closed and the others are served");
     for at in 0..KEYS {
         assert_eq!(cluster.get(0, &key(at)), (200, "v".to_owned()), "{at}");
     }

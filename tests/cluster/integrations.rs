@@ -14,8 +14,7 @@ use crate::three_nodes::{ThreeNodes, ports, wait_for_log, wait_until};
 
 const MANUAL: &str = include_str!("../../docs/integrations.md");
 const TOKEN: &str = "the-token-of-the-builds";
-const RULES: &str =
-    "prefix=ccache/ ttl=30d consistency=all\nprefix=sccache/ ttl=30d consistency=all\n";
+const RULES: &str = "prefix=ccache/ ttl=30d consistency=all\nprefix=sccache/ ttl=30d consistency=all\n";
 const COMPILE: &str = "cc -c answer.c -o answer.o";
 
 struct Fixture {
@@ -54,18 +53,11 @@ impl Fixture {
     /// Returns a command with the environment variables of the manual, pointed at node `at`.
     fn command(&self, program: impl AsRef<OsStr>, at: usize) -> Command {
         let mut command = command_of(program, self.dir.path());
-        command
-            .env("HOME", self.dir.path())
-            .env("PATH", std::env::var_os("PATH").unwrap_or_default());
+        command.env("HOME", self.dir.path()).env("PATH", std::env::var_os("PATH").unwrap_or_default());
         let address = format!("127.0.0.1:{}", self.nodes.port(at));
         for (name, value) in MANUAL.lines().filter_map(|line| line.split_once('=')) {
             if name.starts_with("CCACHE_") || name.starts_with("SCCACHE_") {
-                command.env(
-                    name,
-                    value
-                        .replace("localhost:8081", &address)
-                        .replace("TOKEN", TOKEN),
-                );
+                command.env(name, value.replace("localhost:8081", &address).replace("TOKEN", TOKEN));
             }
         }
         command
@@ -73,10 +65,7 @@ impl Fixture {
 
     fn curl(&self, at: usize, target: &str, flags: &str) -> String {
         let url = format!("http://127.0.0.1:{}{target}", self.nodes.port(at));
-        run(
-            self.command("curl", at),
-            &format!("-sS -u anybody:{TOKEN} {url} {flags}"),
-        )
+        run(self.command("curl", at), &format!("-sS -u anybody:{TOKEN} {url} {flags}"))
     }
 
     fn take_file(&self, name: &str) -> Vec<u8> {
@@ -89,10 +78,7 @@ impl Fixture {
     fn assert_all_expire(&self, prefix: &str) {
         let lines = self.curl(2, &format!("/scan?prefix={prefix}&format=ndjson"), "-f");
         let count = |field| lines.matches(field).count();
-        assert!(
-            count("\"key\":") > 0 && count("\"key\":") == count("\"ends\":"),
-            "{lines}"
-        );
+        assert!(count("\"key\":") > 0 && count("\"key\":") == count("\"ends\":"), "{lines}");
     }
 }
 
@@ -137,28 +123,19 @@ fn sccache_finds_on_one_node_what_it_stored_through_another() {
         let [port] = ports();
         let sccache = |arguments| {
             let mut command = fixture.command(&program, at);
-            command
-                .env("SCCACHE_SERVER_PORT", port.to_string())
-                .env("SCCACHE_IDLE_TIMEOUT", "60");
+            command.env("SCCACHE_SERVER_PORT", port.to_string()).env("SCCACHE_IDLE_TIMEOUT", "60");
             run(command, arguments)
         };
         sccache(COMPILE);
         wait_until(counter, || {
             let text = sccache("--show-stats --stats-format=json");
             let stats: Value = serde_json::from_str(&text).expect("JSON");
-            stats
-                .pointer(counter)
-                .is_some_and(|it| it == 1)
-                .then_some(())
-                .ok_or(text)
+            stats.pointer(counter).is_some_and(|it| it == 1).then_some(()).ok_or(text)
         });
         sccache("--stop-server");
         fixture.take_file("answer.o")
     };
-    assert_eq!(
-        compile(0, "/stats/cache_writes"),
-        compile(1, "/stats/cache_hits/counts/C~1C++")
-    );
+    assert_eq!(compile(0, "/stats/cache_writes"), compile(1, "/stats/cache_hits/counts/C~1C++"));
     fixture.assert_all_expire("sccache/");
 }
 
@@ -169,28 +146,16 @@ fn curl_resumes_a_download_on_any_node() {
     };
     let value: Vec<u8> = (0..20_000u32).flat_map(u32::to_le_bytes).collect();
     fs::write(fixture.dir.path().join("value"), &value).expect("scratch is writable");
-    let tag = fixture.curl(
-        0,
-        "/kv/files/a?w=3",
-        "-f --data-binary @value -o ok -w %header{etag}",
-    );
+    let tag = fixture.curl(0, "/kv/files/a?w=3", "-f --data-binary @value -o ok -w %header{etag}");
     for (at, target) in [(1, "/kv/files/a"), (2, "/kv/files/a?r=3")] {
-        let get =
-            |flags: &str| fixture.curl(at, target, &format!("-o copy -w %{{http_code}} {flags}"));
+        let get = |flags: &str| fixture.curl(at, target, &format!("-o copy -w %{{http_code}} {flags}"));
         assert_eq!(get(&format!("-r 0-30000 -H If-Range:{tag}")), "206");
         assert_eq!([get("-C -"), get("-C -")], ["206", "416"]);
         assert!(fixture.take_file("copy") == value);
     }
     let refused = fixture.curl(0, "/kv/files/a", "-i -u anybody:wrong");
-    assert!(
-        refused.contains("WWW-Authenticate: Bearer") && !refused.contains("Basic"),
-        "{refused}"
-    );
-    assert!(
-        fixture
-            .curl(0, "/kv/other", "-i -d v")
-            .starts_with("HTTP/1.1 403")
-    );
+    assert!(refused.contains("WWW-Authenticate: Bearer") && !refused.contains("Basic"), "{refused}");
+    assert!(fixture.curl(0, "/kv/other", "-i -d v").starts_with("HTTP/1.1 403"));
 }
 
 #[test]
@@ -204,41 +169,17 @@ fn rules_are_reloaded_unless_they_are_malformed() {
     };
     let expires = |key: &str| {
         fixture.curl(0, &format!("/kv/{key}?w=3"), "-f -d v");
-        fixture
-            .curl(0, &format!("/kv/{key}"), "-fI")
-            .contains("X-KV-TTL")
+        fixture.curl(0, &format!("/kv/{key}"), "-fI").contains("X-KV-TTL")
     };
-    let has_failed = || {
-        fixture
-            .curl(0, "/metrics", "-f")
-            .contains("\"reload_failed\":1")
-    };
+    let has_failed = || fixture.curl(0, "/metrics", "-f").contains("\"reload_failed\":1");
     reload("prefix=files/ ttl=1h\nttl=1h\n", "rules:2 ");
-    assert_eq!(
-        [expires("ccache/a"), expires("files/a"), has_failed()],
-        [true, false, true]
-    );
+    assert_eq!([expires("ccache/a"), expires("files/a"), has_failed()], [true, false, true]);
     let mut other = crate::process::command(fixture.dir.path());
-    let refused = output(
-        other
-            .env("PREFIX_RULES_FILE", "rules")
-            .args(["-port", &ports::<1>()[0].to_string()]),
-    );
-    assert!(
-        !refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("rules:2 "),
-        "{refused:?}"
-    );
+    let refused = output(other.env("PREFIX_RULES_FILE", "rules").args(["-port", &ports::<1>()[0].to_string()]));
+    assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("rules:2 "), "{refused:?}");
     reload("prefix=files/ ttl=1h\n", "prefix rules were read again");
-    assert_eq!(
-        [expires("ccache/a"), expires("files/a"), has_failed()],
-        [false, true, false]
-    );
+    assert_eq!([expires("ccache/a"), expires("files/a"), has_failed()], [false, true, false]);
     let cluster: Value = serde_json::from_str(&fixture.curl(0, "/cluster", "-f")).expect("JSON");
     let members = cluster["members"].as_array().expect("members");
-    assert!(
-        members
-            .iter()
-            .any(|it| it["prefix_rules_hash"].as_u64() > Some(0)),
-        "{cluster}"
-    );
+    assert!(members.iter().any(|it| it["prefix_rules_hash"].as_u64() > Some(0)), "{cluster}");
 }

@@ -43,27 +43,16 @@ fn guarantees_hold_while_nodes_are_killed_and_paused() {
     assert_eq!((watched.wrong, watched.refused), (Vec::new(), None));
     assert!(settled.is_complete() && settled.unequal == 0, "{settled:?}");
     assert!(watched.calls.len() > 100, "{}", watched.calls.len());
-    if let Err(broken) = plan
-        .check_history(&watched.history)
-        .and(plan.check_calls(&watched.calls))
-    {
+    if let Err(broken) = plan.check_history(&watched.history).and(plan.check_calls(&watched.calls)) {
         panic!("key {}: {}", broken.key, broken.text);
     }
     // A hint may have died with its node, and `settle` has not read these keys.
-    for key in watched
-        .calls
-        .iter()
-        .map(|call| call.key)
-        .collect::<BTreeSet<_>>()
-    {
+    for key in watched.calls.iter().map(|call| call.key).collect::<BTreeSet<_>>() {
         get(cluster.node(0), &format!("/get?key=k{key}&r=3"));
     }
     // A read answers before it repairs, and a key may expire between two scans.
     wait_until("the replicas are equal", || {
-        let scans: Vec<_> = cluster
-            .running()
-            .map(|node| get(node, "/scan?r=1"))
-            .collect();
+        let scans: Vec<_> = cluster.running().map(|node| get(node, "/scan?r=1")).collect();
         let are_equal = scans.windows(2).all(|pair| pair[0] == pair[1]);
         are_equal.then_some(()).ok_or(format!("{scans:?}"))
     });
@@ -106,8 +95,6 @@ fn wait_for_requests(cluster: &ThreeNodes, except: usize) {
     let enough = asked() + REQUESTS_PER_FAULT;
     wait_until("at work", || {
         let missing = enough.saturating_sub(asked());
-        (missing == 0)
-            .then_some(())
-            .ok_or(format!("{missing} requests too few"))
+        (missing == 0).then_some(()).ok_or(format!("{missing} requests too few"))
     });
 }

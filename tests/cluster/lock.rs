@@ -24,8 +24,7 @@ const LONG_LEASE: &str = "-ttl 1h";
 const SHORT_LEASE: &str = "-ttl 4s";
 
 /// A script that ignores SIGTERM, as does its grandchild in another session. Both keep the file `busy` locked.
-const STUBBORN: &str =
-    "trap '' TERM; exec 9>busy; flock 9; (setsid sleep 120 &); echo $PPID >started; sleep 120";
+const STUBBORN: &str = "trap '' TERM; exec 9>busy; flock 9; (setsid sleep 120 &); echo $PPID >started; sleep 120";
 
 /// A script that fails if a process of [`STUBBORN`] is alive.
 const IS_ALONE: &str = "flock -n busy true";
@@ -93,9 +92,7 @@ fn assert_lease_was_too_short(status: ExitStatus) {
 /// Waits until a file contains a whole line, and returns its content.
 fn await_line(file: &Path) -> String {
     let read = || fs::read_to_string(file).unwrap_or_default();
-    wait_until(&format!("written: {file:?}"), || {
-        read().ends_with('\n').then_some(()).ok_or_else(read)
-    });
+    wait_until(&format!("written: {file:?}"), || read().ends_with('\n').then_some(()).ok_or_else(read));
     read().trim().to_owned()
 }
 
@@ -182,17 +179,9 @@ impl Fixture {
         }
         // A shell starts its background jobs, which may include this test, with SIGINT ignored.
         let mut terminal = Command::new("env");
-        terminal.args([
-            "--default-signal=INT",
-            "script",
-            "-qec",
-            script,
-            "/dev/null",
-        ]);
+        terminal.args(["--default-signal=INT", "script", "-qec", script, "/dev/null"]);
         terminal.env("KVSTORE", command(self.dir.path()).get_program());
-        terminal
-            .env("KVSTORE_URL", self.url())
-            .env("SHELL", "/bin/bash");
+        terminal.env("KVSTORE_URL", self.url()).env("SHELL", "/bin/bash");
         terminal.current_dir(self.dir.path());
         let mut terminal = Running::start(terminal.stdin(Stdio::piped()).stdout(Stdio::null()));
         let keyboard = terminal.0.stdin.take().expect("it is piped");
@@ -228,10 +217,7 @@ fn a_command_gets_a_growing_fence_and_its_exit_code_is_returned() {
     let leaves_a_child = "exec 9>busy; flock 9; setsid sleep 120 & exit 5";
     let run = output(&mut it.lock(LONG_LEASE, leaves_a_child));
     assert_eq!(run.status.code(), Some(5));
-    assert!(
-        String::from_utf8_lossy(&run.stderr).contains("(sleep)"),
-        "{run:?}"
-    );
+    assert!(String::from_utf8_lossy(&run.stderr).contains("(sleep)"), "{run:?}");
     assert_eq!(it.exit_code(LONG_LEASE, IS_ALONE), Some(0));
     let nowhere = format!("-url localhost:{}", free_port());
     assert_eq!(it.exit_code(&nowhere, "true"), Some(3));
@@ -258,10 +244,7 @@ fn user_defined_signals_reach_only_the_first_process_and_end_no_wait() {
     holder.signal("USR1");
     await_line(&it.dir.path().join("USR1"));
     holder.signal("USR2");
-    assert_eq!(
-        (holder.exit_code(), waiter.exit_code()),
-        (Some(143), Some(6))
-    );
+    assert_eq!((holder.exit_code(), waiter.exit_code()), (Some(143), Some(6)));
 }
 
 #[test]
@@ -272,10 +255,7 @@ fn a_waiter_says_what_it_waits_for() {
         let errors = File::create(&file).expect("it is writable");
         let _waiter = Running::start(it.lock(LONG_LEASE, "true").stderr(errors));
         let text = await_line(&file);
-        assert!(
-            text.contains(expected) && !text.contains("secret"),
-            "{text}"
-        );
+        assert!(text.contains(expected) && !text.contains("secret"), "{text}");
     };
     let (holder, _) = it.hold(LONG_LEASE, "echo >started; exec sleep 120");
     assert_explained(&format!("\"job\": process {} on ", holder.0.id()));

@@ -23,10 +23,7 @@ fn with_verification(cluster: &mut SixNodes, act: impl FnOnce(&mut SixNodes)) {
 /// Runs the clients of `kvstore verify` against all nodes while `act` runs, and checks the history that they recorded.
 #[expect(clippy::print_stdout, reason = "whoever reads the log shall know")]
 pub(crate) fn run_verified(servers: &[live::Node], act: impl FnOnce()) {
-    let plan = Plan {
-        clients: 3,
-        ..plan("k")
-    };
+    let plan = Plan { clients: 3, ..plan("k") };
     let (clock, over) = (Clock::start(), Stop::default());
     let at_work = {
         let (plan, nodes, over) = (plan.clone(), servers.to_vec(), over.clone());
@@ -57,10 +54,7 @@ fn spawn_steady_client(cluster: &SixNodes, over: &Stop) -> JoinHandle<Vec<String
         let mut failed = Vec::new();
         for at in (0..).take_while(|_| !over.is_raised()) {
             let body = format!(r#"{{"key":"steady:{}","value":"{at}"}}"#, at % 500);
-            let put = client
-                .post("/put", body.as_bytes())
-                .expect("an answer")
-                .text();
+            let put = client.post("/put", body.as_bytes()).expect("an answer").text();
             let got = client.get(&format!("/get?key=steady:{}", at % 500));
             let got = got.expect("an answer").text();
             failed.extend((put != "OK" || got != at.to_string()).then(|| format!("{put} {got}")));
@@ -135,12 +129,7 @@ fn lost_disks_and_lost_hosts_are_replaced() {
         cluster.assert_all_keys(&[0, 1, 2]);
         cluster.kill_and_wipe(1);
         cluster.start_node(3);
-        cluster.assert_command(
-            0,
-            "replace @1 @3",
-            1,
-            "@1 is down and may have writes that no other has",
-        );
+        cluster.assert_command(0, "replace @1 @3", 1, "@1 is down and may have writes that no other has");
         cluster.assert_command(0, "replace @1 @3 -lost", 0, "done after ");
         cluster.assert_all_keys(&[0, 2, 3]);
         // As before there were orders.
@@ -177,11 +166,7 @@ fn impossible_changes_are_refused_with_a_reason_and_have_no_effect() {
         ("add @3", 1, "@3 cannot be taken in: "),
         ("add @1", 1, "@1 is a member"),
         ("remove @3", 1, "@3 is no member"),
-        (
-            "remove @1 @2",
-            1,
-            "writes with W=2, N=1 could never satisfy it",
-        ),
+        ("remove @1 @2", 1, "writes with W=2, N=1 could never satisfy it"),
         ("remove @1 -lost", 1, "so it is not lost"),
         ("set n=3", 1, "that is so already"),
         ("set colour=red", 2, "colour"),
@@ -193,12 +178,7 @@ fn impossible_changes_are_refused_with_a_reason_and_have_no_effect() {
     cluster.assert_command(3, "", 3, "@3");
     cluster.kill(1);
     cluster.kill(2);
-    cluster.assert_command(
-        0,
-        "set n=2",
-        1,
-        "nothing was changed: 1 of 3 members answer",
-    );
+    cluster.assert_command(0, "set n=2", 1, "nothing was changed: 1 of 3 members answer");
     cluster.wait_for_status(0, "epoch 0: 3 members, 3 copies");
 }
 
@@ -223,9 +203,7 @@ fn a_member_on_a_rolled_back_directory_serves_nothing_until_replaced() {
         wait_until("a later beat", || {
             let text = std::fs::read_to_string(data.join("CLOCK")).unwrap_or_default();
             let line = serde_json::from_str(text.lines().next().unwrap_or_default());
-            beat = line
-                .ok()
-                .and_then(|it: serde_json::Value| it["beat"].as_u64());
+            beat = line.ok().and_then(|it: serde_json::Value| it["beat"].as_u64());
             (beat >= Some(least)).then_some(()).ok_or(text)
         });
         beat.expect("it was waited for")
@@ -264,10 +242,7 @@ fn backups_start_only_with_the_members_that_they_were_made_with() {
         cluster.restore(at);
     }
     let text = cluster.startup_error(0);
-    assert!(
-        text.contains("a backup of a cluster with other members: "),
-        "{text}"
-    );
+    assert!(text.contains("a backup of a cluster with other members: "), "{text}");
     let peers = members.map(|at| cluster.name(at)).join(",");
     for at in members {
         cluster.start_node_with(at, &[("KVSTORE_PEERS", &peers)]);
@@ -284,8 +259,5 @@ fn a_member_that_has_voted_does_not_start_without_its_acceptor_state() {
     cluster.kill(2);
     std::fs::remove_file(cluster.data(2).join("EPOCH")).expect("it has one");
     let text = cluster.startup_error(2);
-    assert!(
-        text.contains("EPOCH is missing") && text.contains("cluster replace"),
-        "{text}"
-    );
+    assert!(text.contains("EPOCH is missing") && text.contains("cluster replace"), "{text}");
 }

@@ -29,17 +29,12 @@ fn cas_is_safe_with_two_proposers(networks: &Networks) {
         let (_, text) = networks.request(3, "/scan?prefix=kvstore-verify&keys=true", None);
         // They go on to another key each second.
         let is_over = running.try_wait().expect("a child").is_some();
-        (is_over || text.contains(":60003") || text.contains(":60004"))
-            .then_some(())
-            .ok_or(text)
+        (is_over || text.contains(":60003") || text.contains(":60004")).then_some(()).ok_or(text)
     });
     networks.heal();
     let ended = running.wait_with_output().expect("it ends");
     let text = String::from_utf8_lossy(&ended.stdout);
-    assert!(
-        ended.status.success() && text.contains("linearizability"),
-        "{text}"
-    );
+    assert!(ended.status.success() && text.contains("linearizability"), "{text}");
 }
 
 /// The minority serves requests that need one replica and refuses the rest. The majority serves all requests that need
@@ -91,11 +86,7 @@ fn frames_are_lost_one_way(networks: &Networks) {
 
     for (from, to) in [(1, 2), (2, 1)] {
         let key = format!("from{from}");
-        assert_eq!(
-            networks.put(from, "/put", &key, "v").0,
-            200,
-            "1 or 2, and 3"
-        );
+        assert_eq!(networks.put(from, "/put", &key, "v").0, 200, "1 or 2, and 3");
         let found = networks.request(to, &format!("/get?key={key}"), None);
         assert_eq!(found, (200, "v".to_owned()), "quorums meet in node 3");
         let (status, text) = networks.put(from, "/put?w=3", "refused", "v");

@@ -48,11 +48,7 @@ impl Networks {
             found.map_err(|error| format!("{tool}: {error}"))?;
         }
         let networks = Networks {
-            prefix: format!(
-                "kvt-{}.{}",
-                std::process::id(),
-                CREATED.fetch_add(1, Ordering::Relaxed)
-            ),
+            prefix: format!("kvt-{}.{}", std::process::id(), CREATED.fetch_add(1, Ordering::Relaxed)),
             count,
             nodes: BTreeMap::new(),
             dir: scratch(),
@@ -60,10 +56,7 @@ impl Networks {
         let switch = networks.name("sw");
         // These may be forbidden: creating a namespace, a bridge, and rules for it.
         try_run("ip", &["netns", "add", &switch])?;
-        try_run(
-            "ip",
-            &["-n", &switch, "link", "add", "br0", "type", "bridge"],
-        )?;
+        try_run("ip", &["-n", &switch, "link", "add", "br0", "type", "bridge"])?;
         networks.try_nft("add table bridge probe")?;
         run("ip", &["-n", &switch, "link", "set", "br0", "up"]);
         for at in 1..=count {
@@ -76,9 +69,7 @@ impl Networks {
         let (own, port) = (self.name(&at.to_string()), format!("v{at}"));
         let ip = |words: &str| run("ip", &words.split(' ').collect::<Vec<_>>());
         ip(&format!("netns add {own}"));
-        ip(&format!(
-            "-n {switch} link add {port} type veth peer name eth0 netns {own}"
-        ));
+        ip(&format!("-n {switch} link add {port} type veth peer name eth0 netns {own}"));
         ip(&format!("-n {switch} link set {port} master br0 up"));
         ip(&format!("-n {own} addr add 10.77.0.{at}/24 dev eth0"));
         ip(&format!("-n {own} link set eth0 up"));
@@ -105,10 +96,7 @@ impl Networks {
         // SAFETY: no pointers, and the descriptor is open.
         let code = unsafe { libc::setns(space.as_raw_fd(), libc::CLONE_NEWNET) };
         assert_eq!(code, 0, "{}", std::io::Error::last_os_error());
-        let server = |host: String| live::Node {
-            address: host.parse().expect("an address"),
-            host,
-        };
+        let server = |host: String| live::Node { address: host.parse().expect("an address"), host };
         (1..at).map(name_of).map(server).collect()
     }
 
@@ -129,20 +117,8 @@ impl Networks {
             .env("CLUSTER_WRITE_QUORUM", "2")
             .env("CLUSTER_READ_QUORUM", "2")
             .envs(settings.iter().copied());
-        let (own, advertise, peers) = (
-            format!("10.77.0.{at}"),
-            name_of(at),
-            [1, 2, 3].map(name_of).join(","),
-        );
-        let flags = [
-            "-listen",
-            &own,
-            "-insecure-no-auth",
-            "-advertise",
-            &advertise,
-            "-peers",
-            &peers,
-        ];
+        let (own, advertise, peers) = (format!("10.77.0.{at}"), name_of(at), [1, 2, 3].map(name_of).join(","));
+        let flags = ["-listen", &own, "-insecure-no-auth", "-advertise", &advertise, "-peers", &peers];
         match Node::try_run(program, &cwd, PORT, &flags) {
             Ok(node) => self.nodes.insert(at, node),
             Err(text) => panic!("node {at} does not start:\n{text}"),
@@ -162,9 +138,7 @@ impl Networks {
 
     /// Starts a command of the program in a namespace. `@3` stands for the name of node 3.
     pub(crate) fn spawn(&self, at: usize, words: &str) -> Child {
-        let words = (1..=self.count).fold(words.to_owned(), |words, at| {
-            words.replace(&format!("@{at}"), &name_of(at))
-        });
+        let words = (1..=self.count).fold(words.to_owned(), |words, at| words.replace(&format!("@{at}"), &name_of(at)));
         let mut program = self.command_in(at, env!("CARGO_BIN_EXE_kvstore"));
         program.args(words.split(' ')).current_dir(self.dir.path());
         program.stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -186,13 +160,9 @@ impl Networks {
     /// Drops all frames from one node to another from now on, for each pair of `ways`.
     pub(crate) fn cut(&self, ways: &[(usize, usize)]) {
         self.nft(&format!("add table bridge {TABLE}"));
-        self.nft(&format!(
-            "add chain bridge {TABLE} cut {{ type filter hook forward priority 0 ; policy accept ; }}"
-        ));
+        self.nft(&format!("add chain bridge {TABLE} cut {{ type filter hook forward priority 0 ; policy accept ; }}"));
         for (from, to) in ways {
-            self.nft(&format!(
-                "add rule bridge {TABLE} cut iifname v{from} oifname v{to} drop"
-            ));
+            self.nft(&format!("add rule bridge {TABLE} cut iifname v{from} oifname v{to} drop"));
         }
     }
 
@@ -259,10 +229,7 @@ impl Networks {
 impl Drop for Networks {
     fn drop(&mut self) {
         self.nodes.clear();
-        for part in (1..=self.count)
-            .map(|at| at.to_string())
-            .chain(["sw".to_owned()])
-        {
+        for part in (1..=self.count).map(|at| at.to_string()).chain(["sw".to_owned()]) {
             // This fails for those that were never created.
             try_run("ip", &["netns", "del", &self.name(&part)]).ok();
         }
@@ -284,11 +251,7 @@ fn try_run(program: &str, words: &[&str]) -> Result<Output, String> {
     let output = output.map_err(|error| format!("{program}: {error}"))?;
     match output.status.success() {
         true => Ok(output),
-        false => Err(format!(
-            "{program} {}: {}",
-            words.join(" "),
-            String::from_utf8_lossy(&output.stderr).trim()
-        )),
+        false => Err(format!("{program} {}: {}", words.join(" "), String::from_utf8_lossy(&output.stderr).trim())),
     }
 }
 

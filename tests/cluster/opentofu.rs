@@ -11,10 +11,8 @@ use crate::process::{command_of, scratch};
 use crate::three_nodes::{ThreeNodes, wait_until};
 
 const TOKEN: &str = "a-token-for-opentofu";
-const SETTINGS: [(&str, &str); 2] = [
-    ("CLIENT_TOKEN", TOKEN),
-    ("CLUSTER_SECRET", "a-secret-of-the-members-of-this-cluster"),
-];
+const SETTINGS: [(&str, &str); 2] =
+    [("CLIENT_TOKEN", TOKEN), ("CLUSTER_SECRET", "a-secret-of-the-members-of-this-cluster")];
 
 /// A built-in resource that every run replaces. Its command fails if another run is in it, waits while the file `pause`
 /// exists, and logs the resource's id.
@@ -52,17 +50,12 @@ impl User {
         let mut command = command_of(&self.tofu, &self.dir);
         command.args(line.split(' ')).env("HOME", &self.dir);
         command.envs([("PATH", "/usr/bin:/bin"), ("TF_HTTP_PASSWORD", TOKEN)]);
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.spawn().expect("OpenTofu starts")
     }
 
     fn apply(&self, lock_timeout: &str) -> Child {
-        self.start(&format!(
-            "apply -auto-approve -no-color -lock-timeout={lock_timeout}"
-        ))
+        self.start(&format!("apply -auto-approve -no-color -lock-timeout={lock_timeout}"))
     }
 
     /// Asserts that somebody else holds the lock, and returns its id.
@@ -73,8 +66,7 @@ impl User {
     }
 
     fn resource_id(&self) -> Value {
-        let state: Value =
-            serde_json::from_str(&finish(self.start("state pull"), true)).expect("JSON");
+        let state: Value = serde_json::from_str(&finish(self.start("state pull"), true)).expect("JSON");
         state["resources"][0]["instances"][0]["attributes"]["id"].clone()
     }
 }
@@ -100,16 +92,12 @@ fn two_runs_never_both_hold_the_lock_even_while_a_node_is_killed() {
     let start_paused = |users: &[&User]| {
         fs::write(&pause, "").expect("a scratch file");
         let runs: Vec<_> = users.iter().map(|user| user.apply("60s")).collect();
-        wait_until("a run holds the lock", || {
-            held.metadata().map(drop).map_err(|error| error.to_string())
-        });
+        wait_until("a run holds the lock", || held.metadata().map(drop).map_err(|error| error.to_string()));
         runs
     };
     let resume = |runs: Vec<Child>, succeed| {
         fs::remove_file(&pause).expect("it exists");
-        runs.into_iter()
-            .map(|run| finish(run, succeed))
-            .collect::<String>()
+        runs.into_iter().map(|run| finish(run, succeed)).collect::<String>()
     };
 
     // The lock outlives the node that has granted it.
@@ -129,10 +117,7 @@ fn two_runs_never_both_hold_the_lock_even_while_a_node_is_killed() {
 
     // A run whose lock was forced cannot save its state.
     let runs = start_paused(&[&ada]);
-    finish(
-        bob.start(&format!("force-unlock -force {}", bob.find_locked())),
-        true,
-    );
+    finish(bob.start(&format!("force-unlock -force {}", bob.find_locked())), true);
     let before = bob.resource_id();
     let printed = resume(runs, false);
     assert!(printed.contains("HTTP error: 409"), "{printed}");

@@ -23,10 +23,10 @@ fn wait_for_element_text(browser: &mut Browser, selector: &str, words: &str) {
 /// Asserts that nothing overflows the page, at the width of a phone and of a desktop.
 fn assert_no_overflow(browser: &mut Browser) {
     for width in [360, 1280] {
-        let screen =
-            json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false});
+        let screen = json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false});
         browser.call("Emulation.setDeviceMetricsOverride", screen);
-        let wide = "[...document.querySelectorAll('html, section')].filter(it => it.scrollWidth > it.clientWidth).length";
+        let wide =
+            "[...document.querySelectorAll('html, section')].filter(it => it.scrollWidth > it.clientWidth).length";
         assert_eq!(browser.run(wide), 0, "{width} pixels");
     }
 }
@@ -80,9 +80,7 @@ fn a_node_with_tokens_is_shown_after_a_token_is_entered() {
     let kept = "[location.pathname + location.search, document.cookie, localStorage.length + sessionStorage.length, token.value]";
     assert_eq!(browser.run(kept), json!(["/ui", "", 0, ""]));
     // The browser notes each refusal.
-    browser
-        .complaints
-        .retain(|it| !it.contains("status of 401"));
+    browser.complaints.retain(|it| !it.contains("status of 401"));
     assert_eq!(browser.complaints, [""; 0]);
     node.kill();
     browser.run(POLL_NOW);
@@ -118,11 +116,7 @@ fn three_members_are_shown_then_one_that_is_down_then_one_with_a_wrong_secret() 
     wait_for_element_text(browser, ".silent", "down Connection refused");
     wait_for_element_text(browser, "tbody", "B of hints");
     let _third = start(ports[2], "a secret that nobody else has");
-    wait_for_element_text(
-        browser,
-        "#sentence",
-        "give all members the same CLUSTER_SECRET.",
-    );
+    wait_for_element_text(browser, "#sentence", "give all members the same CLUSTER_SECRET.");
     assert_no_overflow(browser);
     assert_eq!(browser.complaints, [""; 0]);
 }
@@ -132,9 +126,7 @@ fn as_three_members(node: &Node) -> Value {
     let answer = node.connect().get("/cluster").expect("an answer");
     let mut all: Value = serde_json::from_slice(&answer.body).expect("JSON");
     let one = with_fields(&all["members"][0], &json!({"status": "ok"}));
-    all["members"] = ["a:1", "b:1", "c:1"]
-        .map(|name| with_fields(&one, &json!({"name": name})))
-        .into();
+    all["members"] = ["a:1", "b:1", "c:1"].map(|name| with_fields(&one, &json!({"name": name}))).into();
     with_fields(&all, &json!({"me": "a:1", "n": 3, "w": 2, "r": 1}))
 }
 
@@ -186,23 +178,14 @@ const PROBLEMS: &[(&str, &str)] = &[
 
 fn rates_are_made_of_counters(browser: &mut Browser, all: &Value) {
     let told = |seconds: u64, requests: u64, errors: u64, [fast, slow]: [u64; 2]| {
-        let times =
-            json!({"within_us": [500, 2500], "counts": [fast, fast + slow], "count": fast + slow});
+        let times = json!({"within_us": [500, 2500], "counts": [fast, fast + slow], "count": fast + slow});
         json!({"name": "d:1", "uptime_ms": seconds * 1000, "requests": requests, "failures": errors, "write_times": times})
     };
     mock_response(browser, all, &told(100, 5000, 7, [900, 0]));
     mock_response(browser, all, &told(104, 9800, 9, [990, 10]));
-    wait_for_element_text(
-        browser,
-        "tbody tr:last-child",
-        "1,200 0.5 ≤ 2.5 ms p50 ≤ 500 µs",
-    );
+    wait_for_element_text(browser, "tbody tr:last-child", "1,200 0.5 ≤ 2.5 ms p50 ≤ 500 µs");
     wait_for_element_text(browser, ".charts", "Requests per second 1,200");
-    wait_for_element_text(
-        browser,
-        "#sentence",
-        "d:1 answers some requests with errors",
-    );
+    wait_for_element_text(browser, "#sentence", "d:1 answers some requests with errors");
     let failed = json!({"writes_failed": 12, "reads_failed": 4});
     let later = with_fields(&told(108, 9900, 25, [990, 10]), &failed);
     mock_response(browser, all, &later);
@@ -220,33 +203,24 @@ fn rates_are_made_of_counters(browser: &mut Browser, all: &Value) {
 fn purging_is_mentioned_once_it_is_overdue(browser: &mut Browser, all: &Value) {
     let all = with_fields(all, &json!({"me": "c:1"}));
     for (is_overdue, words) in [(true, "Held up."), (false, "All 3 members are up")] {
-        let warning =
-            json!({"reason": "member_down", "message": "held up", "needs_attention": is_overdue});
+        let warning = json!({"reason": "member_down", "message": "held up", "needs_attention": is_overdue});
         mock_response(browser, &all, &json!({"purge_warning": warning}));
         wait_for_element_text(browser, "#sentence", words);
     }
 }
 
 fn a_zone_that_is_cut_off_is_named(browser: &mut Browser, all: &Value) {
-    let local =
-        |available| json!({"w": 1, "local_quorum": {"default": true, "available": available}});
+    let local = |available| json!({"w": 1, "local_quorum": {"default": true, "available": available}});
     let mut all = with_fields(all, &local(true));
     (0..2).for_each(|at| all["members"][at]["zone"] = "east".into());
     let west = json!({"zone": "west", "state": "down"});
     mock_response(browser, &all, &west);
-    for words in [
-        "Zone west is down or cut off",
-        "Zone east still serves local_quorum.",
-    ] {
+    for words in ["Zone west is down or cut off", "Zone east still serves local_quorum."] {
         wait_for_element_text(browser, "#sentence", words);
     }
     all["members"][1]["state"] = "down".into();
     mock_response(browser, &with_fields(&all, &local(false)), &west);
-    wait_for_element_text(
-        browser,
-        "#sentence",
-        "b:1 and c:1 are down, so writes and reads fail",
-    );
+    wait_for_element_text(browser, "#sentence", "b:1 and c:1 are down, so writes and reads fail");
     all["members"][1]["state"] = "up".into();
     (0..2).for_each(|at| all["members"][at]["copies"] = 0.into());
     mock_response(browser, &all, &json!({"zone": "west"}));
@@ -260,28 +234,19 @@ fn a_mixed_restore_is_shown(browser: &mut Browser, all: &Value) {
 }
 
 fn a_change_of_members_is_shown(browser: &mut Browser, all: &Value) {
-    let change =
-        json!({"what": "add c:1", "slices": 3102, "slices_left": 1200, "waits_for": ["b:1"]});
+    let change = json!({"what": "add c:1", "slices": 3102, "slices_left": 1200, "waits_for": ["b:1"]});
     let mut all = with_fields(all, &json!({"epoch": 5, "change": change}));
     let name = "kvstore-3.kvstore-peers.a-long-namespace.svc.cluster.local:8081";
     mock_response(browser, &all, &json!({"role": "joining", "name": name}));
     wait_for_element_text(browser, "#sentence", "The members are changing (add c:1)");
     wait_for_element_text(browser, "#change", "61 %");
-    wait_for_element_text(
-        browser,
-        "#change",
-        "1,200 of 3,102 slices left Still handing over: b:1",
-    );
+    wait_for_element_text(browser, "#change", "1,200 of 3,102 slices left Still handing over: b:1");
     wait_for_element_text(browser, "tbody tr:last-child", "joining");
     wait_for_element_text(browser, "header", "epoch 5");
     assert_no_overflow(browser);
     all["members"][1]["state"] = "down".into();
     mock_response(browser, &all, &json!({"role": "joining"}));
-    wait_for_element_text(
-        browser,
-        "#sentence",
-        "b:1 is down, and the change of members waits",
-    );
+    wait_for_element_text(browser, "#sentence", "b:1 is down, and the change of members waits");
     // Without a majority, the change cannot be cancelled.
     wait_for_element_text(browser, "#sentence", "start it, or check the network.");
     mock_response(browser, &all, &json!({"role": "leaving", "state": "down"}));
@@ -296,19 +261,11 @@ fn a_real_change_of_members_is_shown_and_a_node_that_waits_says_so() {
     let (mut cluster, browser) = (SixNodes::start(&[("MOVE_RATE", "1KB")]), &mut browser);
     cluster.start_node(3);
     browser.open(cluster.node(3).port, "/ui");
-    wait_for_element_text(
-        browser,
-        "#sentence",
-        "waits to be taken in: kvstore cluster add",
-    );
+    wait_for_element_text(browser, "#sentence", "waits to be taken in: kvstore cluster add");
     cluster.assert_command(0, "replace @2 @3 -detach", 0, "epoch 1: moving.");
     browser.open(cluster.node(1).port, "/ui");
     wait_for_element_text(browser, "#sentence", "The members are changing (replace ");
-    wait_for_element_text(
-        browser,
-        "#change",
-        &format!("Still handing over: {}", cluster.name(2)),
-    );
+    wait_for_element_text(browser, "#change", &format!("Still handing over: {}", cluster.name(2)));
     assert_no_overflow(browser);
 }
 

@@ -7,9 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::process::{Node, scratch};
-use crate::three_nodes::{
-    get, log, peer_list, ports, put, start_member, wait_for_health, wait_for_log,
-};
+use crate::three_nodes::{get, log, peer_list, ports, put, start_member, wait_for_health, wait_for_log};
 
 /// Answers every connection to a port with the same bytes, for as long as the test runs.
 fn server(port: u16, answer: &'static [u8]) {
@@ -43,11 +41,9 @@ fn assert_serves_alone(node: &Node) {
 #[test]
 fn servers_with_another_protocol_are_rejected() {
     const BANNER: &[u8] = b"SSH-2.0-OpenSSH_9.2\r\n";
-    const NGINX: &[u8] =
-        b"HTTP/1.1 404 Not Found\r\nServer: nginx/1.22.1\r\nContent-Type: text/html\r\n\
+    const NGINX: &[u8] = b"HTTP/1.1 404 Not Found\r\nServer: nginx/1.22.1\r\nContent-Type: text/html\r\n\
         Content-Length: 13\r\nConnection: close\r\n\r\n<html></html>";
-    const HALF: &[u8] =
-        b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: kvpeer/1\r\n\r\n";
+    const HALF: &[u8] = b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: kvpeer/1\r\n\r\n";
     for (answer, told) in [
         (BANNER, "it speaks something else"),
         (NGINX, "it refuses us with 404: <html></html>"),
@@ -72,19 +68,14 @@ fn a_silent_server_is_reported_as_down() {
     let listener = TcpListener::bind(("127.0.0.1", other)).expect("the port is free");
     let peers = peer_list(&[other]);
     let node = start_member(dir.path(), "node1", a, &[], &["-peers", &peers]);
-    wait_for_log(
-        &node,
-        &format!("WARN peer localhost:{other} is down: it does not answer the handshake"),
-    );
+    wait_for_log(&node, &format!("WARN peer localhost:{other} is down: it does not answer the handshake"));
     assert_serves_alone(&node);
     drop(listener);
 }
 
 /// Starts two nodes that disagree about the cluster.
 fn pair(dir: &Path, first: NodeSpec<'_>, second: NodeSpec<'_>) -> [Node; 2] {
-    let start = |name: &str, who: NodeSpec<'_>| {
-        start_member(dir, name, who.port, who.settings, &["-peers", who.peers])
-    };
+    let start = |name: &str, who: NodeSpec<'_>| start_member(dir, name, who.port, who.settings, &["-peers", who.peers]);
     [start("node1", first), start("node2", second)]
 }
 
@@ -107,11 +98,7 @@ fn assert_no_data_exchanged(nodes: &[Node; 2]) {
     let (a, b) = (&nodes[0], &nodes[1]);
     for (here, there) in [(a, b), (b, a)] {
         let found = get(here, &format!("/get?key=of{}", there.port));
-        assert_eq!(
-            found.0, 404,
-            "data went from {} to {}",
-            there.port, here.port
-        );
+        assert_eq!(found.0, 404, "data went from {} to {}", there.port, here.port);
         let metrics = get(here, "/metrics").1;
         assert!(metrics.contains("\"hints_replayed\":0,"), "{metrics}");
     }
@@ -122,21 +109,11 @@ fn a_peer_with_another_member_list_is_rejected() {
     let dir = scratch();
     let [a, b, c] = ports();
     let (short, long) = (peer_list(&[b]), peer_list(&[a, c]));
-    let who = |port, peers| NodeSpec {
-        port,
-        peers,
-        settings: &[],
-    };
+    let who = |port, peers| NodeSpec { port, peers, settings: &[] };
     let nodes = pair(dir.path(), who(a, &short), who(b, &long));
     let (own, other) = (format!("localhost:{a}"), format!("localhost:{b}"));
-    wait_for_log(
-        &nodes[0],
-        &format!("topology differs in members: {other} has localhost:{c}, {own} has nothing more"),
-    );
-    wait_for_log(
-        &nodes[1],
-        &format!("topology differs in members: {other} has localhost:{c}, {own} has nothing more"),
-    );
+    wait_for_log(&nodes[0], &format!("topology differs in members: {other} has localhost:{c}, {own} has nothing more"));
+    wait_for_log(&nodes[1], &format!("topology differs in members: {other} has localhost:{c}, {own} has nothing more"));
     assert_no_data_exchanged(&nodes);
 }
 
@@ -145,18 +122,11 @@ fn a_peer_with_other_virtual_nodes_is_rejected() {
     let dir = scratch();
     let [a, b] = ports();
     let peers = peer_list(&[a, b]);
-    let who = |port, settings| NodeSpec {
-        port,
-        peers: &peers,
-        settings,
-    };
+    let who = |port, settings| NodeSpec { port, peers: &peers, settings };
     let more = [("CLUSTER_VIRTUAL_NODES", "128")];
     let nodes = pair(dir.path(), who(a, &[]), who(b, &more));
     for node in &nodes {
-        wait_for_log(
-            node,
-            &format!("topology differs in vnodes: localhost:{b} has 128, localhost:{a} has 10"),
-        );
+        wait_for_log(node, &format!("topology differs in vnodes: localhost:{b} has 128, localhost:{a} has 10"));
     }
     assert_no_data_exchanged(&nodes);
     // A node that disagrees with most of the others is not ready, so that nobody asks it.
@@ -171,11 +141,7 @@ fn a_peer_with_other_zones_is_rejected() {
     let dir = scratch();
     let [a, b] = ports();
     let peers = peer_list(&[a, b]);
-    let who = |port, settings| NodeSpec {
-        port,
-        peers: &peers,
-        settings,
-    };
+    let who = |port, settings| NodeSpec { port, peers: &peers, settings };
     let zones = format!("localhost:{a}=east,localhost:{b}=west");
     let zoned = [("CLUSTER_ZONES", &zones[..])];
     let nodes = pair(dir.path(), who(a, &[]), who(b, &zoned));
@@ -194,19 +160,12 @@ fn peers_with_different_secrets_exchange_no_data() {
     let dir = scratch();
     let [a, b] = ports();
     let peers = peer_list(&[a, b]);
-    let who = |port, settings| NodeSpec {
-        port,
-        peers: &peers,
-        settings,
-    };
+    let who = |port, settings| NodeSpec { port, peers: &peers, settings };
     let (right, wrong) = (with(SECRET), with(WRONG));
 
     let nodes = pair(dir.path(), who(a, &right), who(b, &wrong));
     for (node, other) in [(&nodes[0], b), (&nodes[1], a)] {
-        wait_for_log(
-            node,
-            &format!("localhost:{other} does not know our cluster secret"),
-        );
+        wait_for_log(node, &format!("localhost:{other} does not know our cluster secret"));
     }
     assert_no_data_exchanged(&nodes);
     let logs = nodes.each_ref().map(log).concat();
@@ -218,10 +177,7 @@ fn peers_with_different_secrets_exchange_no_data() {
     let second = start_member(dir.path(), "node2", b, &[], &["-peers", &peers]);
     let nodes = [first, second];
     for node in &nodes {
-        wait_for_log(
-            node,
-            &format!("cluster secret: localhost:{b} has none, localhost:{a} has a secret"),
-        );
+        wait_for_log(node, &format!("cluster secret: localhost:{b} has none, localhost:{a} has a secret"));
     }
     assert_no_data_exchanged(&nodes);
     let [first, second] = nodes;
@@ -243,16 +199,9 @@ fn a_peer_on_a_cloned_data_directory_is_rejected() {
     let peers = peer_list(&[a, b]);
     let first = start_member(dir.path(), "node1", a, &[], &["-peers", &peers]);
     assert!(first.stop().success());
-    let copied = Command::new("cp")
-        .args(["-r", "node1", "node2"])
-        .current_dir(dir.path())
-        .status();
+    let copied = Command::new("cp").args(["-r", "node1", "node2"]).current_dir(dir.path()).status();
     assert!(copied.expect("there is a cp").success());
-    let who = |port| NodeSpec {
-        port,
-        peers: &peers,
-        settings: &[],
-    };
+    let who = |port| NodeSpec { port, peers: &peers, settings: &[] };
     let nodes = pair(dir.path(), who(a), who(b));
     for node in &nodes {
         wait_for_log(node, "are one node, ");

@@ -157,23 +157,16 @@ fn a_backup_from_before_the_purge_is_refused_and_the_member_is_refilled() {
     six_members.kill_and_wipe(2);
     six_members.start_node(2);
     six_members.assert_all_keys(&[0, 1, 2]);
-    wait_until("refilled", || {
-        has_purged(six_members.node(2))
-            .then_some(())
-            .ok_or_else(String::new)
-    });
+    wait_until("refilled", || has_purged(six_members.node(2)).then_some(()).ok_or_else(String::new));
 }
 
 #[test]
 fn salvage_keeps_the_record_of_received_tombstones() {
     let mut six_members = start();
     let record = six_members.data(2).join("PURGE");
-    wait_until("recorded", || {
-        record.exists().then_some(()).ok_or_else(String::new)
-    });
+    wait_until("recorded", || record.exists().then_some(()).ok_or_else(String::new));
     six_members.kill(2);
-    let salvaged =
-        output(command(&six_members.data(2).join("..")).args(["salvage", "data", "new"]));
+    let salvaged = output(command(&six_members.data(2).join("..")).args(["salvage", "data", "new"]));
     assert_eq!(salvaged.status.code(), Some(0), "{salvaged:?}");
     let copy = six_members.data(2).with_file_name("new").join("PURGE");
     assert_eq!(std::fs::read(copy).ok(), std::fs::read(record).ok());

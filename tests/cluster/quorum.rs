@@ -41,19 +41,11 @@ fn members_on_different_backends_form_one_cluster() {
     let (dir, ports) = (scratch(), ports::<3>());
     let flags = ["-peers", &peer_list(&ports), "-cores", "1"];
     let start = |(port, backend): (u16, &str)| {
-        start_member(
-            dir.path(),
-            &port.to_string(),
-            port,
-            &[("IO_BACKEND", backend)],
-            &flags,
-        )
+        start_member(dir.path(), &port.to_string(), port, &[("IO_BACKEND", backend)], &flags)
     };
     let backends = ["io_uring", "epoll", "epoll"];
     let nodes: Vec<Node> = ports.into_iter().zip(backends).map(start).collect();
-    nodes
-        .iter()
-        .for_each(|node| wait_for_health(node, 200, "ok"));
+    nodes.iter().for_each(|node| wait_for_health(node, 200, "ok"));
     for writer in &nodes {
         let value = writer.port.to_string();
         put(writer, "/put?w=3&if=any", "k", &value);
@@ -78,20 +70,13 @@ fn wait_for_value(cluster: &ThreeNodes, key: &str, value: &str) {
 /// name instead of an address.
 #[test]
 fn a_consistency_test_of_the_original_readme_passes_with_curl() {
-    if std::process::Command::new("curl")
-        .arg("-V")
-        .output()
-        .is_err()
-    {
+    if std::process::Command::new("curl").arg("-V").output().is_err() {
         println!("skipped: curl is not installed");
         return;
     }
     let cluster = ThreeNodes::start(&[]);
     let curl = |args: &[&str]| {
-        let output = std::process::Command::new("curl")
-            .arg("-s")
-            .args(args)
-            .output();
+        let output = std::process::Command::new("curl").arg("-s").args(args).output();
         String::from_utf8(output.expect("curl runs").stdout).expect("text")
     };
     let at = |node: usize, target: &str| format!("http://localhost:{}{target}", cluster.port(node));
@@ -106,19 +91,14 @@ fn a_consistency_test_of_the_original_readme_passes_with_curl() {
 /// A write that too few replicas can take is refused at once and never appears on any node.
 #[test]
 fn w_3_with_one_node_down_writes_nothing_anywhere() {
-    let mut cluster =
-        ThreeNodes::start(&[("CLUSTER_WRITE_QUORUM", "3"), ("CLUSTER_READ_QUORUM", "2")]);
+    let mut cluster = ThreeNodes::start(&[("CLUSTER_WRITE_QUORUM", "3"), ("CLUSTER_READ_QUORUM", "2")]);
     cluster.put(0, "before", "v");
     cluster.kill(1);
     cluster.wait_until_failure_detected();
     for (at, target, body) in [
         (0, "/put", r#"{"key":"never1","value":"v"}"#),
         (2, "/put?consistency=all", r#"{"key":"never2","value":"v"}"#),
-        (
-            0,
-            "/batch",
-            r#"{"items":[{"key":"never3","value":"v"},{"key":"never4","value":"v"}]}"#,
-        ),
+        (0, "/batch", r#"{"items":[{"key":"never3","value":"v"},{"key":"never4","value":"v"}]}"#),
         (2, "/delete?key=before", ""),
     ] {
         let answer = cluster.connect(at).post(target, body.as_bytes());
@@ -170,11 +150,7 @@ fn a_node_serves_w_1_while_both_peers_are_down_and_updates_them_later() {
     let refused = client.post("/put?w=2", br#"{"key":"never","value":"v"}"#);
     let refused = refused.expect("an answer");
     assert_eq!(refused.status, 503);
-    assert!(
-        refused.text().contains("1 of the 2 replicas"),
-        "{}",
-        refused.text()
-    );
+    assert!(refused.text().contains("1 of the 2 replicas"), "{}", refused.text());
 
     // The hints are on disk: the node that owes them may stop too.
     cluster.stop(0);
@@ -212,8 +188,7 @@ fn a_quorum_read_repairs_stale_replicas() {
     let dir = scratch();
     let [a, b, nobody] = ports();
     let peers = peer_list(&[a, b, nobody]);
-    let start =
-        |name: &str, port: u16| start_member(dir.path(), name, port, &[], &["-peers", &peers]);
+    let start = |name: &str, port: u16| start_member(dir.path(), name, port, &[], &["-peers", &peers]);
     let (first, second) = (start("node1", a), start("node2", b));
     wait_for_peer_up(&first, b);
     put(&first, "/put?w=2", "k", "old");

@@ -27,12 +27,7 @@ struct Step {
 }
 
 const fn step(change: &'static str, killed: usize, cut: usize, members: &'static [usize]) -> Step {
-    Step {
-        change,
-        killed,
-        cut,
-        members,
-    }
+    Step { change, killed, cut, members }
 }
 
 const STEPS: [Step; 8] = [
@@ -57,9 +52,7 @@ fn every_kind_of_membership_change_survives_partitions_and_crashes() {
     wait_until_healthy(&networks, &[1, 2, 3]);
     fill(&networks);
     let outside = std::thread::spawn(move || {
-        run_verified(&networks.enter(CLIENT_NAMESPACE), || {
-            run_steps(&mut networks)
-        });
+        run_verified(&networks.enter(CLIENT_NAMESPACE), || run_steps(&mut networks));
     });
     outside.join().expect("it has passed");
 }
@@ -76,44 +69,28 @@ fn run_steps(networks: &mut Networks) {
         }
         start_change_with_faults(networks, step);
         let stable = format!("epoch {}: {} members", 2 * done + 2, step.members.len());
-        step.members
-            .iter()
-            .for_each(|at| wait_for_status(networks, *at, &stable));
+        step.members.iter().for_each(|at| wait_for_status(networks, *at, &stable));
         members = step.members;
         wait_until_healthy(networks, members);
         for at in members {
-            assert_preloaded_keys(PRELOADED_KEYS, *at, |target| {
-                networks.request(*at, target, None)
-            });
+            assert_preloaded_keys(PRELOADED_KEYS, *at, |target| networks.request(*at, target, None));
         }
     }
 }
 
 /// Starts a membership change, injects the faults, and leaves the change able to finish.
 fn start_change_with_faults(networks: &mut Networks, step: &Step) {
-    let Step {
-        change,
-        killed,
-        cut,
-        ..
-    } = *step;
+    let Step { change, killed, cut, .. } = *step;
     // It waits for copies that are being filled, and for rows that are being removed.
     wait_until(change, || {
-        let text = wait_for_output(networks.spawn(
-            CLIENT_NAMESPACE,
-            &format!("cluster -at @{killed} {change} -detach"),
-        ));
+        let text =
+            wait_for_output(networks.spawn(CLIENT_NAMESPACE, &format!("cluster -at @{killed} {change} -detach")));
         text.contains(": moving").then_some(()).ok_or(text)
     });
     wait_for_status(networks, cut, "moving: ");
     let others = (1..CLIENT_NAMESPACE).filter(|at| *at != cut);
-    networks.cut(
-        &others
-            .flat_map(|at| [(at, cut), (cut, at)])
-            .collect::<Vec<_>>(),
-    );
-    let text =
-        wait_for_output(networks.spawn(CLIENT_NAMESPACE, &format!("cluster -at @{cut} cancel")));
+    networks.cut(&others.flat_map(|at| [(at, cut), (cut, at)]).collect::<Vec<_>>());
+    let text = wait_for_output(networks.spawn(CLIENT_NAMESPACE, &format!("cluster -at @{cut} cancel")));
     assert!(text.contains("nothing was changed: "), "{change}: {text}");
     wait_for_status(networks, killed, "moving: ");
     networks.kill(killed);
@@ -139,12 +116,8 @@ fn wait_until_healthy(networks: &Networks, members: &[usize]) {
 
 fn fill(networks: &Networks) {
     let rows = (0..PRELOADED_KEYS).map(preloaded_row);
-    let puts = rows
-        .clone()
-        .map(|(key, value)| serde_json::json!({"key": key, "value": value}));
-    let deletions = rows
-        .step_by(5)
-        .map(|(key, _)| serde_json::json!({"key": key, "delete": true}));
+    let puts = rows.clone().map(|(key, value)| serde_json::json!({"key": key, "value": value}));
+    let deletions = rows.step_by(5).map(|(key, _)| serde_json::json!({"key": key, "delete": true}));
     for items in [puts.collect::<Vec<_>>(), deletions.collect()] {
         let body = serde_json::json!({"items": items}).to_string();
         let (status, text) = networks.request(1, "/batch?w=3", Some(&body));

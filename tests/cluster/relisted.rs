@@ -26,19 +26,14 @@ fn restart_with_the_old_peers(kept: usize) -> String {
             is_complete(&text).then_some(()).ok_or(text)
         });
     };
-    nodes
-        .iter()
-        .for_each(|node| wait_for_health(node, 200, "ok"));
+    nodes.iter().for_each(|node| wait_for_health(node, 200, "ok"));
     let identity = |port| format!("\"localhost:{port}\":\"");
     wait_for_file(&|text| ports[1..].iter().all(|it| text.contains(&identity(it))));
     nodes.into_iter().for_each(Node::kill);
 
     let reformed = start(0, kept, &["-reform"]);
     // Once a majority of the new list has met, the identities of the former members are overwritten with zeros.
-    let (new_list, zeros) = (
-        format!(";zones={};", ",".repeat(kept - 1)),
-        format!("\"{:032}\"", 0),
-    );
+    let (new_list, zeros) = (format!(";zones={};", ",".repeat(kept - 1)), format!("\"{:032}\"", 0));
     wait_for_file(&|text| text.contains(&new_list) && text.contains(&zeros) == (kept == 1));
     assert!(reformed.stop().success());
 

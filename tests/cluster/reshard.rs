@@ -19,10 +19,7 @@ const KEYS: usize = 30;
 fn run(cwd: &Path, words: &str) -> (Option<i32>, String) {
     let ended = output(command(cwd).args(words.split(' ')));
     let text = [ended.stdout, ended.stderr].concat();
-    (
-        ended.status.code(),
-        String::from_utf8_lossy(&text).into_owned(),
-    )
+    (ended.status.code(), String::from_utf8_lossy(&text).into_owned())
 }
 
 /// Stops a member, and replaces its directory with a copy that has `shards` shards. The previous directory becomes
@@ -47,11 +44,7 @@ fn write_round(cluster: &ThreeNodes, through: usize, round: usize, version: &str
     let words = format!("put -url {url} -version -if {version} counter {round}");
     let (code, written) = run(&node.cwd, &words);
     assert_eq!(code, Some(0), "{written}");
-    assert_eq!(
-        run(&node.cwd, &words).0,
-        Some(1),
-        "the condition held twice"
-    );
+    assert_eq!(run(&node.cwd, &words).0, Some(1), "the condition held twice");
     written.trim().to_owned()
 }
 
@@ -67,8 +60,7 @@ fn wait_for_rounds(node: &Node, rounds: usize) {
 /// The counter of the rollback guard in a data directory.
 fn generation(dir: &Path) -> u64 {
     let text = fs::read_to_string(dir.join("CLOCK")).expect("a member has the file");
-    let line: serde_json::Value =
-        serde_json::from_str(text.lines().next().expect("a line")).expect("JSON");
+    let line: serde_json::Value = serde_json::from_str(text.lines().next().expect("a line")).expect("JSON");
     line["beat"].as_u64().unwrap_or(0)
 }
 
@@ -101,9 +93,7 @@ fn resharding_preserves_hints_cas_and_rollback_detection() {
     let cwd = cluster.node(2).cwd.clone();
     wait_until("ahead of the old directory", || {
         let (old, new) = (generation(&cwd.join("old")), generation(&cwd.join("data")));
-        (new > old + 3)
-            .then_some(())
-            .ok_or(format!("{old} and {new}"))
+        (new > old + 3).then_some(()).ok_or(format!("{old} and {new}"))
     });
     cluster.stop(2);
     fs::remove_dir_all(cwd.join("data")).expect("our folder");

@@ -5,8 +5,7 @@ use crate::three_nodes::ThreeNodes;
 
 fn put(cluster: &ThreeNodes, at: usize, target: &str, field: &str) -> Answer {
     let mut client = cluster.connect(at);
-    let head =
-        format!("PUT /kv/{target} HTTP/1.1\r\nHost: localhost\r\n{field}\r\nContent-Length: 1");
+    let head = format!("PUT /kv/{target} HTTP/1.1\r\nHost: localhost\r\n{field}\r\nContent-Length: 1");
     let sent = client.send(format!("{head}\r\n\r\nv").as_bytes());
     sent.and_then(|()| client.answer()).expect("an answer")
 }
@@ -19,8 +18,7 @@ fn tag(answer: &Answer) -> String {
 #[test]
 fn an_idempotency_key_alone_counts_only_with_a_majority() {
     let mut cluster = ThreeNodes::start(&[("NETWORK_TIMEOUT", "30s")]);
-    let write =
-        |cluster: &ThreeNodes, at, target| tag(&put(cluster, at, target, "Idempotency-Key: one"));
+    let write = |cluster: &ThreeNodes, at, target| tag(&put(cluster, at, target, "Idempotency-Key: one"));
     let first = write(&cluster, 0, "k?w=2");
     assert_eq!([1, 2].map(|at| write(&cluster, at, "k?w=2")), [&*first; 2]);
     // A write with W = 1 must not come to need a majority.

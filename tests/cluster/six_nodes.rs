@@ -24,12 +24,8 @@ pub(crate) struct SixNodes {
 impl SixNodes {
     /// Starts the three initial members, and writes the preloaded keys.
     pub(crate) fn start(settings: &[(&'static str, &'static str)]) -> SixNodes {
-        let mut cluster = SixNodes {
-            dir: scratch(),
-            ports: ports(),
-            nodes: Default::default(),
-            settings: settings.to_vec(),
-        };
+        let mut cluster =
+            SixNodes { dir: scratch(), ports: ports(), nodes: Default::default(), settings: settings.to_vec() };
         (0..3).for_each(|at| cluster.start_node(at));
         cluster.wait_until_healthy(&[0, 1, 2]);
         let item = |(key, value)| format!(r#"{{"key":"{key}","value":"{value}"}}"#);
@@ -39,10 +35,7 @@ impl SixNodes {
             let answer = client.post(target, body.as_bytes()).expect("an answer");
             assert_eq!(answer.status, 200, "{}", answer.text());
         };
-        post(
-            "/batch?w=3",
-            format!(r#"{{"items":[{}]}}"#, items.join(",")),
-        );
+        post("/batch?w=3", format!(r#"{{"items":[{}]}}"#, items.join(",")));
         for at in (0..PRELOADED_KEYS).step_by(5) {
             post(&format!("/delete?key=lasting:{at:03}&w=3"), String::new());
         }
@@ -61,9 +54,7 @@ impl SixNodes {
 
     /// Returns the error output of a node that refuses to start.
     pub(crate) fn startup_error(&self, at: usize) -> String {
-        self.try_start_node(at, &[])
-            .err()
-            .expect("it does not start")
+        self.try_start_node(at, &[]).err().expect("it does not start")
     }
 
     fn try_start_node(&self, at: usize, more: &[(&str, &str)]) -> Result<Node, String> {
@@ -96,10 +87,8 @@ impl SixNodes {
 
     /// Returns the client address of each node, whether it is running or not.
     pub(crate) fn servers(&self) -> Vec<live::Node> {
-        let server = |at| live::Node {
-            host: self.name(at),
-            address: SocketAddr::from((Ipv4Addr::LOCALHOST, self.ports[at])),
-        };
+        let server =
+            |at| live::Node { host: self.name(at), address: SocketAddr::from((Ipv4Addr::LOCALHOST, self.ports[at])) };
         (0..NODES).map(server).collect()
     }
 
@@ -131,29 +120,18 @@ impl SixNodes {
     /// Runs `kvstore cluster` against a node, and returns the exit code and all output. `@3` stands for the name of
     /// node 3.
     pub(crate) fn cluster_command(&self, at: usize, words: &str) -> (i32, String) {
-        let words = (0..NODES).fold(words.to_owned(), |words, at| {
-            words.replace(&format!("@{at}"), &self.name(at))
-        });
+        let words = (0..NODES).fold(words.to_owned(), |words, at| words.replace(&format!("@{at}"), &self.name(at)));
         let mut run = command(self.dir.path());
-        let ended = output(
-            run.arg("cluster")
-                .args(["-at", &self.name(at)])
-                .args(words.split_whitespace()),
-        );
+        let ended = output(run.arg("cluster").args(["-at", &self.name(at)]).args(words.split_whitespace()));
         let text = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
-        let text = (0..NODES).fold(text, |text, at| {
-            text.replace(&self.name(at), &format!("@{at}"))
-        });
+        let text = (0..NODES).fold(text, |text, at| text.replace(&self.name(at), &format!("@{at}")));
         (ended.status.code().expect("an exit code"), text)
     }
 
     /// Runs `kvstore cluster`, and asserts its exit code and that its output contains `expected_text`.
     pub(crate) fn assert_command(&self, at: usize, words: &str, code: i32, expected_text: &str) {
         let (found, text) = self.cluster_command(at, words);
-        assert!(
-            found == code && text.contains(expected_text),
-            "{words}: {found} {text}"
-        );
+        assert!(found == code && text.contains(expected_text), "{words}: {found} {text}");
     }
 
     /// Waits until the cluster status that a node reports contains `expected_text`.
@@ -180,19 +158,12 @@ impl SixNodes {
 }
 
 pub(crate) fn preloaded_row(at: usize) -> (String, String) {
-    (
-        format!("lasting:{at:03}"),
-        format!("value {at} ").repeat(100),
-    )
+    (format!("lasting:{at:03}"), format!("value {at} ").repeat(100))
 }
 
 /// Asserts that a read with R = 1 returns `count` preloaded keys, except every fifth, which is deleted. `get` sends the
 /// request to the node.
-pub(crate) fn assert_preloaded_keys(
-    count: usize,
-    node: usize,
-    get: impl FnOnce(&str) -> (u16, String),
-) {
+pub(crate) fn assert_preloaded_keys(count: usize, node: usize, get: impl FnOnce(&str) -> (u16, String)) {
     let kept = (0..count).filter(|at| at % 5 != 0);
     let expected_text: serde_json::Value = kept.map(preloaded_row).collect();
     let (status, text) = get("/scan?prefix=lasting:&r=1");

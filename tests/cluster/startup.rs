@@ -12,11 +12,7 @@ fn three_styles_of_peer_list_form_the_same_cluster() {
     let [a, b, c] = ports();
     let styles = [
         [peer_list(&[b, c]), peer_list(&[a, c]), peer_list(&[a, b])],
-        [
-            peer_list(&[a, b, c]),
-            peer_list(&[c, b, a]),
-            peer_list(&[a, b, c]),
-        ],
+        [peer_list(&[a, b, c]), peer_list(&[c, b, a]), peer_list(&[a, b, c])],
         [
             format!("127.0.0.1:{b},[::1]:{c}"),
             format!("LOCALHOST:{a},localhost:{c},localhost:{c}"),
@@ -24,9 +20,7 @@ fn three_styles_of_peer_list_form_the_same_cluster() {
         ],
     ];
     for (round, style) in styles.iter().enumerate() {
-        let start = |name: &str, port: u16, peers: &str| {
-            start_member(dir.path(), name, port, &[], &["-peers", peers])
-        };
+        let start = |name: &str, port: u16, peers: &str| start_member(dir.path(), name, port, &[], &["-peers", peers]);
         let first = start("node1", a, &style[0]);
         let printed = first.printed();
         for line in [
@@ -61,11 +55,7 @@ fn three_styles_of_peer_list_form_the_same_cluster() {
         }
         for node in &all {
             let found = get(node, &format!("/get?key={early}&r=3"));
-            assert_eq!(
-                found,
-                (200, "alone".to_owned()),
-                "what came early reaches all"
-            );
+            assert_eq!(found, (200, "alone".to_owned()), "what came early reaches all");
         }
         for node in all {
             assert_eq!(node.stop().code(), Some(0));
@@ -81,10 +71,7 @@ fn a_peer_list_without_other_nodes_starts_a_single_node() {
     let node = start_member(dir.path(), "node1", a, &[], &["-peers", &peers]);
     let printed = node.printed();
     assert!(printed.contains("Replication (N):  1\n"), "{printed}");
-    assert!(
-        printed.contains("Copies:           1 node, so N is 1 instead of 3\n"),
-        "{printed}"
-    );
+    assert!(printed.contains("Copies:           1 node, so N is 1 instead of 3\n"), "{printed}");
     put(&node, "/put?consistency=all", "k", "v");
     let health = get(&node, "/health");
     assert!(health.1.starts_with("{\"status\":\"ok\""), "{}", health.1);
@@ -103,19 +90,13 @@ fn a_misspelt_name_is_refused_or_reported() {
     let output = output(&mut started);
     let told = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(1), "{told}");
-    assert!(
-        told.contains("lcalhost.invalid:8082 is on another machine") && told.contains("-advertise"),
-        "{told}"
-    );
+    assert!(told.contains("lcalhost.invalid:8082 is on another machine") && told.contains("-advertise"), "{told}");
     assert!(!dir.path().join("data").exists(), "nothing was touched");
 
     let own = format!("me.invalid:{a}");
     let flags = ["-peers", &peers, "-advertise", &own];
     let node = start_member(dir.path(), "node1", a, &[], &flags);
-    wait_for_log(
-        &node,
-        "WARN peer lcalhost.invalid:8082: failed to lookup address",
-    );
+    wait_for_log(&node, "WARN peer lcalhost.invalid:8082: failed to lookup address");
     serves_alone(&node, missing_peer_port);
 }
 
@@ -129,10 +110,7 @@ fn a_missing_peer_is_reported_and_does_not_affect_w_1() {
 }
 
 fn serves_alone(node: &Node, missing_peer_port: u16) {
-    wait_for_log(
-        node,
-        &format!("WARN peer localhost:{missing_peer_port} is down: Connection refused"),
-    );
+    wait_for_log(node, &format!("WARN peer localhost:{missing_peer_port} is down: Connection refused"));
     wait_for_health(node, 200, "degraded");
     for n in 0..20 {
         put(node, "/put", &format!("k{n}"), "v");

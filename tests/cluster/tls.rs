@@ -11,9 +11,7 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use crate::process::{Node, command, output, scratch};
 use crate::test_ca::{Authority, settings};
-use crate::three_nodes::{
-    peer_list, ports, start_member, wait_for_health, wait_for_log, wait_until,
-};
+use crate::three_nodes::{peer_list, ports, start_member, wait_for_health, wait_for_log, wait_until};
 
 /// Starts a member with a certificate of `authority`.
 fn start(dir: &Path, authority: &Authority, mode: &str, port: u16, flags: &[&str]) -> Node {
@@ -25,47 +23,27 @@ fn start(dir: &Path, authority: &Authority, mode: &str, port: u16, flags: &[&str
 }
 
 fn run(node: &Node, line: &str) -> Result<(), String> {
-    let run = output(
-        command(&node.cwd)
-            .env("TLS_CA_FILE", "ca.pem")
-            .args(line.split(' ')),
-    );
+    let run = output(command(&node.cwd).env("TLS_CA_FILE", "ca.pem").args(line.split(' ')));
     run.status.success().then_some(()).ok_or(format!("{run:?}"))
 }
 
 #[test]
 fn a_cluster_is_switched_over_node_by_node() {
     let (dir, authority, ports) = (scratch(), Authority::new(), ports::<2>());
-    let start = |mode, port| {
-        start(
-            dir.path(),
-            &authority,
-            mode,
-            port,
-            &["-peers", &peer_list(&ports)],
-        )
-    };
+    let start = |mode, port| start(dir.path(), &authority, mode, port, &["-peers", &peer_list(&ports)]);
     let mut nodes = Vec::from(ports.map(|port| start("off", port)));
     for (mode, scheme) in [("offer", "http"), ("require", "https")] {
         for port in ports {
             assert!(nodes.remove(0).stop().success());
             nodes.push(start(mode, port));
             for node in &nodes {
-                let put = format!(
-                    "put -w 2 -url {scheme}://localhost:{} {port} {mode}",
-                    node.port
-                );
+                let put = format!("put -w 2 -url {scheme}://localhost:{} {port} {mode}", node.port);
                 wait_until("written to all", || run(node, &put));
             }
         }
     }
-    let urls = ports
-        .map(|port| format!("https://localhost:{port}"))
-        .join(" ");
-    assert_eq!(
-        run(&nodes[0], &format!("verify -duration 1s {urls}")),
-        Ok(())
-    );
+    let urls = ports.map(|port| format!("https://localhost:{port}")).join(" ");
+    assert_eq!(run(&nodes[0], &format!("verify -duration 1s {urls}")), Ok(()));
 }
 
 #[test]
@@ -84,10 +62,7 @@ fn a_member_with_another_ca_is_refused_until_its_files_are_replaced() {
     let flags = ["-peers", &peer_list(&ports)];
     let one = start(dir.path(), &authority, "offer", ports[0], &flags);
     let other = start(dir.path(), &Authority::new(), "offer", ports[1], &flags);
-    wait_for_log(
-        &one,
-        "the certificate is not signed by an authority in TLS_CA_FILE",
-    );
+    wait_for_log(&one, "the certificate is not signed by an authority in TLS_CA_FILE");
     assert!(run(&one, &format!("put -w 2 -url {} a b", one.port)).is_err());
     authority.issue(&other.cwd, "localhost", 4000);
     wait_for_health(&one, 200, "ok");
@@ -139,26 +114,18 @@ fn a_proof_of_the_secret_is_bound_to_its_tls_connection() {
     let chain = CertificateDer::from_pem_file(behind.cwd.join("node.pem")).unwrap();
     let key = PrivateKeyDer::from_pem_file(behind.cwd.join("node.key")).unwrap();
     #[expect(deprecated, reason = "there is only one provider")]
-    let config = Arc::new(
-        ServerConfig::builder()
-            .with_no_client_auth()
-            .with_single_cert(vec![chain], key)
-            .unwrap(),
-    );
+    let config = Arc::new(ServerConfig::builder().with_no_client_auth().with_single_cert(vec![chain], key).unwrap());
     let dialler = start(dir.path(), &authority, "require", near, &flags[..2]);
     let proxy = TcpListener::bind(("127.0.0.1", between)).unwrap();
     proxy.set_nonblocking(true).unwrap();
     wait_until("refused", || {
         let passed = proxy.accept().and_then(|(socket, _)| {
-            let mut front =
-                StreamOwned::new(ServerConnection::new(Arc::clone(&config)).unwrap(), socket);
+            let mut front = StreamOwned::new(ServerConnection::new(Arc::clone(&config)).unwrap(), socket);
             let mut back = authority.connect(far);
             forward_head(&mut front, &mut back)?;
             forward_head(&mut back, &mut front)
         });
-        let is_refused = dialler
-            .printed()
-            .contains("does not know our cluster secret");
+        let is_refused = dialler.printed().contains("does not know our cluster secret");
         is_refused.then_some(()).ok_or(format!("{passed:?}"))
     });
 }

@@ -8,7 +8,8 @@ use std::net::TcpListener;
 use crate::process::{Node, command, scratch};
 use crate::three_nodes::get;
 
-const TRANSFER: &str = "\u{feff}{\"items\":[\r\n{\"key\":\"é\",\"by\":-5,\"min\":-10},\r\n{\"key\":\"b\",\"by\":5}]}\r\n";
+const TRANSFER: &str =
+    "\u{feff}{\"items\":[\r\n{\"key\":\"é\",\"by\":-5,\"min\":-10},\r\n{\"key\":\"b\",\"by\":5}]}\r\n";
 
 /// Runs a command on the node with `input`, asserts its exit code, and returns all that it has printed.
 #[track_caller]
@@ -29,27 +30,11 @@ fn a_user_transfers_from_a_file_until_a_bound_is_reached() {
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let utf_16: Vec<u8> = TRANSFER.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for (input, exit, part) in [
-        (
-            TRANSFER.as_bytes(),
-            0,
-            r#"{"items":[{"key":"é","value":"-5","#,
-        ),
+        (TRANSFER.as_bytes(), 0, r#"{"items":[{"key":"é","value":"-5","#),
         (&utf_16, 0, r#"{"key":"é","value":"-10","#),
-        (
-            TRANSFER.as_bytes(),
-            1,
-            "items[0]: the result would be below min",
-        ),
-        (
-            br#"{"items":[{"key":"b","if":"absent"}]}"#,
-            1,
-            "the condition is false",
-        ),
-        (
-            b"{\"items\":[{\"key\":\"b\",\"value\":\"\xe9\"}]}",
-            3,
-            "neither UTF-8",
-        ),
+        (TRANSFER.as_bytes(), 1, "items[0]: the result would be below min"),
+        (br#"{"items":[{"key":"b","if":"absent"}]}"#, 1, "the condition is false"),
+        (b"{\"items\":[{\"key\":\"b\",\"value\":\"\xe9\"}]}", 3, "neither UTF-8"),
         (b"", 3, "empty body"),
     ] {
         let printed = run(&node, "txn", input, exit);
@@ -80,19 +65,12 @@ fn the_transfer_workload_keeps_the_total_and_cleans_up() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let accounts_after = |flags: &str| -> BTreeMap<String, String> {
-        let line = format!(
-            "bench -workload transfer -keys 2 -c 2 {flags} localhost:{}",
-            node.port
-        );
+        let line = format!("bench -workload transfer -keys 2 -c 2 {flags} localhost:{}", node.port);
         run(&node, &line, b"", 0);
         serde_json::from_str(&get(&node, "/scan").1).expect("rows")
     };
     let accounts = accounts_after("-n 21");
-    let balance = |n| {
-        accounts[&format!("bench-account:{n:08}")]
-            .parse::<i64>()
-            .expect("a counter")
-    };
+    let balance = |n| accounts[&format!("bench-account:{n:08}")].parse::<i64>().expect("a counter");
     assert_eq!((balance(0) + balance(1), balance(0).abs() % 2), (0, 1));
     assert_eq!(accounts_after("-n 1 -clean"), BTreeMap::new());
 }

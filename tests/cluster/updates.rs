@@ -34,10 +34,7 @@ fn a_user_counts_within_bounds() {
     assert_eq!(run(&node, "incr -by -1 -min -2 n", 1), "");
     assert_eq!(run(&node, "incr -by 9 -max 6 n", 1), "");
     let with_dead_node = format!("localhost:{},localhost:{}", free_port(), node.port);
-    assert_eq!(
-        run(&node, &format!("incr -url {with_dead_node} n"), 0),
-        "-1"
-    );
+    assert_eq!(run(&node, &format!("incr -url {with_dead_node} n"), 0), "-1");
     run(&node, "put text hello", 0);
     run(&node, "incr text", 3);
 }

@@ -4,9 +4,7 @@ use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
 
 use crate::process::{Node, command, output, scratch};
-use crate::three_nodes::{
-    ThreeNodes, get, peer_list, ports, start_member, wait_for_health, wait_until,
-};
+use crate::three_nodes::{ThreeNodes, get, peer_list, ports, start_member, wait_for_health, wait_until};
 
 /// `verify` prints its first line when its clients are about to start, so the node dies while they are at work.
 #[test]
@@ -23,10 +21,7 @@ fn verify_runs_through_the_crash_and_restart_of_a_node() {
     let mut told = BufReader::new(child.stdout.take().expect("a pipe"));
     let mut text = String::new();
     told.read_line(&mut text).expect("text");
-    assert!(
-        text.starts_with("3 nodes, N=3 W=2 R=2, 8 clients, 24 keys at a time, 3s, seed 7, "),
-        "{text}"
-    );
+    assert!(text.starts_with("3 nodes, N=3 W=2 R=2, 8 clients, 24 keys at a time, 3s, seed 7, "), "{text}");
     cluster.kill(1);
     cluster.wait_until_failure_detected();
     cluster.start_node(1);
@@ -57,17 +52,13 @@ fn the_total_of_a_bank_holds_in_every_snapshot_while_nodes_are_killed() {
         .expect("the program starts");
     let accounts = |cluster: &ThreeNodes| {
         let (_, rows) = get(cluster.node(2), "/scan?format=ndjson");
-        rows.lines()
-            .filter(|row| row.contains(":6552"))
-            .collect::<String>()
+        rows.lines().filter(|row| row.contains(":6552")).collect::<String>()
     };
     for at in [0, 1] {
         let before = accounts(&cluster);
         wait_until("a transfer", || {
             let is_over = child.try_wait().expect("a child").is_some();
-            (is_over || accounts(&cluster) != before)
-                .then_some(())
-                .ok_or_else(|| before.clone())
+            (is_over || accounts(&cluster) != before).then_some(()).ok_or_else(|| before.clone())
         });
         cluster.kill(at);
         cluster.start_node(at);
@@ -96,27 +87,19 @@ fn verify_needs_a_reachable_node_and_quorums_that_can_be_met() {
     let found = output(command(dir.path()).args(["verify", "-w", "4", &url]));
     let text = String::from_utf8_lossy(&found.stderr).into_owned();
     assert_eq!(found.status.code(), Some(2), "{text}");
-    assert!(
-        text.contains("-w 4 is more than the 3 replicas there are of a key"),
-        "{text}"
-    );
+    assert!(text.contains("-w 4 is more than the 3 replicas there are of a key"), "{text}");
 
     let found = output(command(dir.path()).args(["verify", "-duration", "1s", &url]));
     let text = String::from_utf8_lossy(&found.stdout).into_owned();
     assert_eq!(found.status.code(), Some(0), "{text}");
-    assert!(
-        text.contains("\nthe copies on 1 of 3 nodes were equal after "),
-        "{text}"
-    );
+    assert!(text.contains("\nthe copies on 1 of 3 nodes were equal after "), "{text}");
 }
 
 #[test]
 fn nodes_of_two_clusters_are_reported_at_once() {
     let (one, other) = (scratch(), scratch());
     let nodes = [&one, &other].map(|dir| Node::start(dir.path(), &[], &["-cores", "1"]));
-    let urls = nodes
-        .each_ref()
-        .map(|node| format!("localhost:{}", node.port));
+    let urls = nodes.each_ref().map(|node| format!("localhost:{}", node.port));
     let found = output(command(one.path()).arg("verify").args(&urls));
     let text = String::from_utf8_lossy(&found.stderr).into_owned();
     assert_eq!(found.status.code(), Some(3), "{text}");
@@ -138,9 +121,7 @@ fn verify_authenticates_with_the_token_of_a_cluster() {
         ("CLIENT_TOKEN", "a token of these clients".replace(' ', "-")),
         ("CLUSTER_SECRET", "the secret of these members".to_owned()),
     ];
-    let settings = settings
-        .each_ref()
-        .map(|(name, value)| (*name, value.as_str()));
+    let settings = settings.each_ref().map(|(name, value)| (*name, value.as_str()));
     let nodes = ports.map(|port| {
         let flags = ["-peers", &peers, "-cores", "1"];
         start_member(dir.path(), &port.to_string(), port, &settings, &flags)

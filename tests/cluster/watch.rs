@@ -14,18 +14,14 @@ struct BackgroundProcess(Child, PathBuf);
 impl BackgroundProcess {
     fn start(command: &mut Command, path: PathBuf) -> Option<BackgroundProcess> {
         let file = File::create(&path).expect("scratch is writable");
-        command
-            .stderr(file.try_clone().expect("a descriptor"))
-            .stdout(file);
+        command.stderr(file.try_clone().expect("a descriptor")).stdout(file);
         Some(BackgroundProcess(command.spawn().ok()?, path))
     }
 
     fn wait_for_output(&self, text: &str, times: usize) {
         wait_until(text, || {
             let all = std::fs::read_to_string(&self.1).expect("it was created");
-            (all.matches(text).count() >= times)
-                .then_some(())
-                .ok_or(all)
+            (all.matches(text).count() >= times).then_some(()).ok_or(all)
         });
     }
 }
@@ -47,14 +43,7 @@ fn the_command_resumes_at_another_node_and_curl_sees_each_line_at_once() {
     .expect("it was built");
     let url = format!("localhost:{}/watch?key=p/a", cluster.port(2));
     let curl = BackgroundProcess::start(
-        Command::new("curl").args([
-            "-sN",
-            "--noproxy",
-            "*",
-            "-H",
-            "Accept: text/event-stream",
-            &url,
-        ]),
+        Command::new("curl").args(["-sN", "--noproxy", "*", "-H", "Accept: text/event-stream", &url]),
         dir.path().join("curl"),
     );
     ours.wait_for_output("{\"next\":", 1);

@@ -14,9 +14,7 @@ fn rounds() -> usize {
 
 fn put(target: &str, fields: &str, value: usize) -> String {
     let length = value.to_string().len();
-    format!(
-        "PUT /kv/{target} HTTP/1.1\r\nHost: localhost\r\n{fields}Content-Length: {length}\r\n\r\n{value}"
-    )
+    format!("PUT /kv/{target} HTTP/1.1\r\nHost: localhost\r\n{fields}Content-Length: {length}\r\n\r\n{value}")
 }
 
 fn send_request(client: &mut Connection, request: &str) -> std::io::Result<Answer> {
@@ -29,11 +27,7 @@ fn a_deletion_through_one_node_wins_over_a_put_through_another() {
     let cluster = ThreeNodes::start(&MAJORITIES);
     let mut clients = [0, 1, 2].map(|at| cluster.connect(at));
     for round in 0..rounds() {
-        let statuses = [
-            clients[0].put("k", "v"),
-            clients[1].post("/delete?key=k", b""),
-            clients[2].get("/kv/k"),
-        ];
+        let statuses = [clients[0].put("k", "v"), clients[1].post("/delete?key=k", b""), clients[2].get("/kv/k")];
         match statuses.map(|answer| answer.expect("an answer").status) {
             [200, 200, read] => assert_ne!(read, 200, "round {round}"),
             // The machine is busy.
@@ -51,18 +45,13 @@ fn writes_of_one_connection_keep_their_order() {
     let targets = ["k?w=2", "k?w=1", "k?if=any", "k?w=3"];
     for round in 0..64 {
         let burst = [round, round / 4, round / 16].into_iter().zip(1..);
-        let burst: String = burst
-            .map(|(kind, value)| put(targets[kind % 4], "", value))
-            .collect();
+        let burst: String = burst.map(|(kind, value)| put(targets[kind % 4], "", value)).collect();
         client.send(burst.as_bytes()).expect("a connection");
         let answers = [(); 3].map(|()| client.answer().expect("an answer"));
         assert!(answers.iter().all(|answer| answer.status == 200), "{burst}");
         // What went to one replica is in order only with what this node has stamped.
         if !(burst.contains("w=1") && burst.contains("if=any")) {
-            assert!(
-                answers.is_sorted_by_key(|it| it.field("x-kv-version")),
-                "{burst}"
-            );
+            assert!(answers.is_sorted_by_key(|it| it.field("x-kv-version")), "{burst}");
         }
     }
 }
@@ -79,21 +68,11 @@ fn sixty_four_clients_add_to_one_counter() {
                 continue;
             };
             let next = read.text().parse::<usize>().expect("a number") + 1;
-            let answer = send_request(
-                &mut client,
-                &put("n", &format!("If-Match: {tag}\r\n"), next),
-            )
-            .expect("an answer");
-            assert!(
-                matches!(answer.status, 200 | 412 | 503),
-                "{}",
-                answer.text()
-            );
+            let answer =
+                send_request(&mut client, &put("n", &format!("If-Match: {tag}\r\n"), next)).expect("an answer");
+            assert!(matches!(answer.status, 200 | 412 | 503), "{}", answer.text());
             done.fetch_add(usize::from(answer.status == 200), Ordering::Relaxed);
-            unknown.fetch_add(
-                usize::from(answer.text().contains("unknown")),
-                Ordering::Relaxed,
-            );
+            unknown.fetch_add(usize::from(answer.text().contains("unknown")), Ordering::Relaxed);
         }
     };
     std::thread::scope(|scope| {
@@ -115,22 +94,15 @@ fn a_hundred_clients_compete_for_one_lock_while_nodes_are_killed() {
         let lock = &format!("lock{killed}");
         let start = &std::sync::Barrier::new(101);
         let take = |me: usize| {
-            let request = put(
-                lock,
-                &format!("If-None-Match: *\r\nIdempotency-Key: {me}\r\n"),
-                me,
-            );
+            let request = put(lock, &format!("If-None-Match: *\r\nIdempotency-Key: {me}\r\n"), me);
             let (mut nodes, mut status) = (ports.iter().cycle().skip(me), 0);
             start.wait();
             wait_until("answered", || {
                 let client = Connection::open(*nodes.next().expect("a circle"));
-                let answer = client
-                    .and_then(|mut it| send_request(&mut it, &request))
-                    .map_err(|error| error.to_string())?;
+                let answer =
+                    client.and_then(|mut it| send_request(&mut it, &request)).map_err(|error| error.to_string())?;
                 status = answer.status;
-                matches!(status, 200 | 412)
-                    .then_some(())
-                    .ok_or(answer.text())
+                matches!(status, 200 | 412).then_some(()).ok_or(answer.text())
             });
             (status == 200).then(|| me.to_string())
         };
@@ -138,17 +110,11 @@ fn a_hundred_clients_compete_for_one_lock_while_nodes_are_killed() {
             let clients: Vec<_> = (0..100).map(|me| scope.spawn(move || take(me))).collect();
             start.wait();
             cluster.kill(killed);
-            clients
-                .into_iter()
-                .filter_map(|it| it.join().expect("it ends"))
-                .collect()
+            clients.into_iter().filter_map(|it| it.join().expect("it ends")).collect()
         });
         cluster.start_node(killed);
         cluster.wait_until_healthy();
-        assert_eq!(
-            holders,
-            [get(cluster.node(killed), &format!("/kv/{lock}")).1]
-        );
+        assert_eq!(holders, [get(cluster.node(killed), &format!("/kv/{lock}")).1]);
     }
 }
 
@@ -157,19 +123,12 @@ fn a_hundred_clients_compete_for_one_lock_while_nodes_are_killed() {
 #[test]
 fn read_repair_does_not_supersede_a_newer_write_on_a_member_that_is_down() {
     let (dir, ports) = (scratch(), ports::<5>());
-    let settings = [
-        ("CLUSTER_REPLICATION_FACTOR", "5"),
-        ("KVSTORE_CORES", "1"),
-        ("KVSTORE_PEERS", &peer_list(&ports)),
-    ];
+    let settings = [("CLUSTER_REPLICATION_FACTOR", "5"), ("KVSTORE_CORES", "1"), ("KVSTORE_PEERS", &peer_list(&ports))];
     let start = |at: usize| start_member(dir.path(), &at.to_string(), ports[at], &settings, &[]);
     let together = |those: &[usize]| -> Vec<Node> {
         std::thread::scope(|scope| {
             let starts: Vec<_> = those.iter().map(|at| scope.spawn(|| start(*at))).collect();
-            starts
-                .into_iter()
-                .map(|it| it.join().expect("it starts"))
-                .collect()
+            starts.into_iter().map(|it| it.join().expect("it starts")).collect()
         })
     };
     let served = |node: &Node, request: &str| {
@@ -190,15 +149,9 @@ fn read_repair_does_not_supersede_a_newer_write_on_a_member_that_is_down() {
     }
     let four = together(&[0, 1, 2, 3]);
     served(&four[0], &put("other?ttl=1h&w=4", "", 0));
-    four.into_iter()
-        .for_each(|node| assert!(node.stop().success()));
+    four.into_iter().for_each(|node| assert!(node.stop().success()));
     let four = together(&[0, 1, 2, 3]);
-    let read = |key, r| {
-        served(
-            &four[0],
-            &format!("GET /kv/{key}?r={r} HTTP/1.1\r\nHost: localhost\r\n\r\n"),
-        )
-    };
+    let read = |key, r| served(&four[0], &format!("GET /kv/{key}?r={r} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
     assert!((0..20).all(|key| read(key, 3) == "1"));
     let _back = start(4);
     three_nodes::wait_for_health(&four[0], 200, "ok");

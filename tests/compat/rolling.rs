@@ -17,9 +17,7 @@ use tempfile::TempDir;
 
 use crate::process::{Node, command, command_of, has_io_uring, scratch};
 use crate::test_ca::{Authority, settings};
-use crate::three_nodes::{
-    get, peer_list, plan, ports, put, start_member, wait_for_health, wait_until,
-};
+use crate::three_nodes::{get, peer_list, plan, ports, put, start_member, wait_for_health, wait_until};
 
 mod transactions;
 
@@ -43,9 +41,7 @@ pub(crate) fn released(commit: &str) -> Result<PathBuf, String> {
         return Ok(program);
     }
     if std::env::var_os("KVSTORE_RELEASED").is_none_or(|it| it != "1") {
-        return Err(
-            "the released program is not built; KVSTORE_RELEASED=1 has it built".to_owned(),
-        );
+        return Err("the released program is not built; KVSTORE_RELEASED=1 has it built".to_owned());
     }
     let mut script = Command::new(root.join("tests/scripts/released.sh"));
     let built = script.arg(commit).output().expect("there is a bash");
@@ -66,11 +62,7 @@ struct MixedCluster {
 
 impl MixedCluster {
     fn start(program: &Path) -> MixedCluster {
-        let mut mixed = MixedCluster {
-            dir: scratch(),
-            ports: ports(),
-            nodes: Vec::new(),
-        };
+        let mut mixed = MixedCluster { dir: scratch(), ports: ports(), nodes: Vec::new() };
         for at in 0..3 {
             let node = mixed.member(at, Some(program));
             mixed.nodes.push(node);
@@ -80,8 +72,7 @@ impl MixedCluster {
     }
 
     fn member(&self, at: usize, program: Option<&Path>) -> Node {
-        self.try_member(at, program)
-            .unwrap_or_else(|text| panic!("node {at} does not start:\n{text}"))
+        self.try_member(at, program).unwrap_or_else(|text| panic!("node {at} does not start:\n{text}"))
     }
 
     /// Starts one member, with the current binary unless another one is given.
@@ -242,10 +233,7 @@ fn scan_during_upgrade(program: &Path) {
             ("", &live[..]),
             ("&reverse=true&limit=3", &descending[..3]),
             ("&reverse=true", &descending[..]),
-            (
-                "&reverse=true&prefix=job:00",
-                &descending[live.len() - 100..],
-            ),
+            ("&reverse=true&prefix=job:00", &descending[live.len() - 100..]),
         ];
         for reverse in [false, true] {
             let target = format!("/scan?r=3&sizes&format=ndjson&reverse={reverse}");
@@ -259,10 +247,7 @@ fn scan_during_upgrade(program: &Path) {
                 let wanted = (200, format!("{{{}}}\n", rows.join(",")));
                 for r in [2, 3] {
                     let found = get(node, &format!("/scan?r={r}{query}"));
-                    assert_eq!(
-                        found, wanted,
-                        "{upgraded} upgraded, node {at}, r={r}{query}"
-                    );
+                    assert_eq!(found, wanted, "{upgraded} upgraded, node {at}, r={r}{query}");
                 }
             }
         }
@@ -286,9 +271,7 @@ fn tombstones_are_purged_by_age_with_a_warning_until_the_last_member_is_upgraded
                 let json: serde_json::Value = serde_json::from_str(&health).expect("JSON");
                 let members = json["purge_warning"]["members"].to_string();
                 let is_by_age = json["purge_warning"]["reason"] == "older_version";
-                (members == wanted && is_by_age == (wanted != "null"))
-                    .then_some(())
-                    .ok_or(health)
+                (members == wanted && is_by_age == (wanted != "null")).then_some(()).ok_or(health)
             });
         };
         (0..2).for_each(|at| mixed.restart(at, None));
@@ -321,11 +304,7 @@ fn membership_changes_need_all_nodes_upgraded_and_prevent_a_downgrade() {
     mixed.restart(0, None);
     assert_eq!(order(&mixed.nodes[2]).0, 202);
     for node in &mixed.nodes {
-        wait_until("calm", || {
-            (metric(node, &["epoch"]) == 2)
-                .then_some(())
-                .ok_or(get(node, "/cluster").1)
-        });
+        wait_until("calm", || (metric(node, &["epoch"]) == 2).then_some(()).ok_or(get(node, "/cluster").1));
         assert_eq!(get(node, "/kv/k"), (200, "v".to_owned()));
     }
     assert_eq!(mixed.nodes.remove(0).stop().code(), Some(0));
@@ -349,15 +328,8 @@ fn conditional_writes_need_all_nodes_upgraded_and_prevent_a_downgrade() {
     for at in [2, 1] {
         mixed.restart(at, None);
         for target in targets {
-            let (answer, old) = (
-                ask(&mixed.nodes[2], target),
-                format!("localhost:{}", mixed.ports[0]),
-            );
-            assert!(
-                answer.status == 503 && answer.text().contains(&old),
-                "{}",
-                answer.text()
-            );
+            let (answer, old) = (ask(&mixed.nodes[2], target), format!("localhost:{}", mixed.ports[0]));
+            assert!(answer.status == 503 && answer.text().contains(&old), "{}", answer.text());
         }
     }
     mixed.restart(0, None);
@@ -368,15 +340,9 @@ fn conditional_writes_need_all_nodes_upgraded_and_prevent_a_downgrade() {
         });
     }
     assert_eq!(mixed.nodes.remove(0).stop().code(), Some(0));
-    let refused = mixed
-        .try_member(0, Some(&program))
-        .err()
-        .expect("it does not start");
+    let refused = mixed.try_member(0, Some(&program)).err().expect("it does not start");
     assert!(refused.contains("format 3 is unknown"), "{refused}");
-    assert_eq!(
-        get(&mixed.member(0, None), "/kv/k?r=1"),
-        (200, "v".to_owned())
-    );
+    assert_eq!(get(&mixed.member(0, None), "/kv/k?r=1"), (200, "v".to_owned()));
 }
 
 #[test]
@@ -400,10 +366,7 @@ fn increments_and_changes_of_expiry_need_all_nodes_upgraded() {
     mixed.restart(2, None);
     mixed.restart(1, None);
     for (target, body, _) in requests {
-        let (answer, old) = (
-            ask(&mixed.nodes[2], target, body),
-            format!(":{}", mixed.ports[0]),
-        );
+        let (answer, old) = (ask(&mixed.nodes[2], target, body), format!(":{}", mixed.ports[0]));
         let text = answer.text();
         assert!(answer.status == 503 && text.contains(&old), "{text}");
     }
@@ -436,10 +399,7 @@ fn members_count_together_with_0_9_but_refunds_need_all_nodes_upgraded() {
         }
     }
     let refund = "key=0&by=-1&if=present";
-    let (refused, old) = (
-        increment(&mixed.nodes[2], refund),
-        format!(":{}", mixed.ports[0]),
-    );
+    let (refused, old) = (increment(&mixed.nodes[2], refund), format!(":{}", mixed.ports[0]));
     assert!(refused.status == 503 && refused.text().contains(&old));
     mixed.restart(1, None);
     mixed.restart(0, None);
@@ -471,18 +431,13 @@ fn blob_files_prevent_a_downgrade_until_they_are_turned_off() {
             put(&node, "/put", threshold, &value(0));
             wait_until(threshold, || {
                 let found = (metric(&node, &["flushes"]), metric(&node, &["blob_files"]));
-                (found.0 > 0 && found.1 == blob_files)
-                    .then_some(())
-                    .ok_or(format!("{found:?}"))
+                (found.0 > 0 && found.1 == blob_files).then_some(()).ok_or(format!("{found:?}"))
             });
             assert_eq!(node.stop().code(), Some(0));
         };
         run_until("4KB", 1);
         let refused = start_released().err().expect("it does not start");
-        assert!(
-            refused.contains("a table format this version does not know"),
-            "{refused}"
-        );
+        assert!(refused.contains("a table format this version does not know"), "{refused}");
         run_until("off", 0);
         let node = start_released().expect("it starts");
         assert_eq!(get(&node, "/get?key=4KB"), (200, value(0)));
@@ -496,36 +451,22 @@ fn replicas_per_zone_need_all_nodes_upgraded_and_prevent_a_downgrade() {
         Err(why) => return println!("skipped: {why}"),
     };
     let mut mixed = MixedCluster::start(&program);
-    let zones = mixed
-        .ports
-        .map(|port| format!(r#""zone:localhost:{port}":"east""#));
+    let zones = mixed.ports.map(|port| format!(r#""zone:localhost:{port}":"east""#));
     let set = |node: &Node, replicas: &str| {
-        let body = format!(
-            r#"{{"set":{{{},"replicas":"{replicas}"}}}}"#,
-            zones.join(",")
-        );
+        let body = format!(r#"{{"set":{{{},"replicas":"{replicas}"}}}}"#, zones.join(","));
         let answer = node.connect().post("/cluster", body.as_bytes());
         let answer = answer.expect("an answer");
         (answer.status, answer.text())
     };
     let wait_for_epoch = |mixed: &MixedCluster, epoch| {
         wait_until("calm", || {
-            let epochs: Vec<u64> = mixed
-                .nodes
-                .iter()
-                .map(|node| metric(node, &["epoch"]))
-                .collect();
-            (epochs == [epoch; 3])
-                .then_some(())
-                .ok_or(format!("{epochs:?}"))
+            let epochs: Vec<u64> = mixed.nodes.iter().map(|node| metric(node, &["epoch"])).collect();
+            (epochs == [epoch; 3]).then_some(()).ok_or(format!("{epochs:?}"))
         });
     };
     (1..3).for_each(|at| mixed.restart(at, None));
     let (status, text) = set(&mixed.nodes[2], "east:3");
-    let old = format!(
-        "localhost:{} cannot take part: its version is too old",
-        mixed.ports[0]
-    );
+    let old = format!("localhost:{} cannot take part: its version is too old", mixed.ports[0]);
     assert!(status == 409 && text.contains(&old), "{text}");
     mixed.restart(0, None);
     assert_eq!(set(&mixed.nodes[2], "east:3").0, 202);
@@ -533,12 +474,7 @@ fn replicas_per_zone_need_all_nodes_upgraded_and_prevent_a_downgrade() {
 
     assert_eq!(mixed.nodes.remove(0).stop().code(), Some(0));
     let refusal = mixed.try_member(0, Some(&program)).err();
-    assert!(
-        refusal
-            .as_ref()
-            .is_some_and(|text| text.contains("EPOCH") && text.contains("format 2")),
-        "{refusal:?}"
-    );
+    assert!(refusal.as_ref().is_some_and(|text| text.contains("EPOCH") && text.contains("format 2")), "{refusal:?}");
     mixed.nodes.insert(0, mixed.member(0, None));
     mixed.wait_until_healthy();
     assert_eq!(set(&mixed.nodes[2], "3").0, 202);
@@ -565,9 +501,7 @@ fn members_that_offer_tls_work_beside_a_released_one() {
         authority.issue(&dir.path().join(&name), "localhost", 4000);
         nodes.push(start_member(dir.path(), &name, *port, &offering, &flags));
     }
-    nodes
-        .iter()
-        .for_each(|node| wait_for_health(node, 200, "ok"));
+    nodes.iter().for_each(|node| wait_for_health(node, 200, "ok"));
     for (at, node) in nodes.iter().enumerate() {
         put(node, "/put?w=3", "k", &value(at));
         assert_eq!(get(&nodes[(at + 1) % 3], "/kv/k?r=3"), (200, value(at)));

@@ -29,14 +29,8 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 const SETTINGS: [(&str, &str); 2] = [("GC_GRACE", "876000h"), ("REPAIR_INTERVAL", "0s")];
 
 /// The fixtures of one node that have no damage.
-const INTACT_SINGLE_NODES: [&str; 6] = [
-    "one-stopped",
-    "one-compressed",
-    "one-fields",
-    "one-blobs",
-    "one-killed",
-    "one-transactions",
-];
+const INTACT_SINGLE_NODES: [&str; 6] =
+    ["one-stopped", "one-compressed", "one-fields", "one-blobs", "one-killed", "one-transactions"];
 
 /// What must be found under one key.
 struct Row {
@@ -81,17 +75,9 @@ fn rows(listing: &Path) -> Vec<Row> {
             }),
             _ => panic!("{line}"),
         };
-        Row {
-            key: words[0].to_owned(),
-            value,
-            lost: words[1] == "unreadable",
-        }
+        Row { key: words[0].to_owned(), value, lost: words[1] == "unreadable" }
     };
-    let rows: Vec<Row> = text
-        .lines()
-        .filter(|it| !it.starts_with('#'))
-        .map(row)
-        .collect();
+    let rows: Vec<Row> = text.lines().filter(|it| !it.starts_with('#')).map(row).collect();
     assert!(rows.iter().any(|row| row.value.is_none()) && rows.len() > 100);
     rows
 }
@@ -138,9 +124,7 @@ fn compare(node: &Node, query: &str, rows: &[Row]) -> Result<(), String> {
         };
         if found != *value {
             let port = node.port;
-            return Err(format!(
-                "{key}: expected {value:?}, port {port} has {found:?}"
-            ));
+            return Err(format!("{key}: expected {value:?}, port {port} has {found:?}"));
         }
     }
     if rows.iter().any(|row| row.lost) {
@@ -280,8 +264,7 @@ fn files_are_intact_and_a_copy_of_them_has_the_same_versions() {
     for_each_format("three-hints", |dir, _| {
         for cwd in ["1", "2", "3"].map(|node| dir.join(node)) {
             check_and_copy(&cwd);
-            let [old, new] =
-                ["data/hints", "new/data/hints"].map(|it| manifest_format(&cwd.join(it)));
+            let [old, new] = ["data/hints", "new/data/hints"].map(|it| manifest_format(&cwd.join(it)));
             assert_eq!(old, new, "older programs must refuse the same hints");
         }
     });
@@ -301,10 +284,7 @@ fn lock_ports() -> TcpListener {
 
 fn members(dir: &Path, replication_factor: &str) -> [Node; 3] {
     let peers = peer_list(&PORTS);
-    let own = [
-        ("KVSTORE_PEERS", peers.as_str()),
-        ("CLUSTER_REPLICATION_FACTOR", replication_factor),
-    ];
+    let own = [("KVSTORE_PEERS", peers.as_str()), ("CLUSTER_REPLICATION_FACTOR", replication_factor)];
     let settings = [&SETTINGS[..], &own].concat();
     let nodes = [0, 1, 2].map(|at| {
         let cwd = dir.join((at + 1).to_string());
@@ -408,9 +388,7 @@ fn three_nodes_with_hints_for_one_that_was_down() {
         let count = |name: &str| -> u64 {
             let metrics = nodes.iter().map(|node| get(node, "/metrics").1);
             let metrics = metrics.map(|it| serde_json::from_str(&it).expect("JSON"));
-            metrics
-                .map(|it: serde_json::Value| it[name].as_u64().expect(name))
-                .sum()
+            metrics.map(|it: serde_json::Value| it[name].as_u64().expect(name)).sum()
         };
         assert!(count("hints_replayed") > 0);
         assert_eq!(count("hints_dropped"), 0);

@@ -31,13 +31,7 @@ fn expiries_reach_watchers_from_replicas_of_both_versions() {
         let cwd = dir.path().join(port.to_string());
         std::fs::create_dir(&cwd).unwrap();
         run.current_dir(&cwd).env("CLUSTER_REPLICATION_FACTOR", "1");
-        Node::try_run(
-            run,
-            &cwd,
-            port,
-            &["-cores", "1", "-peers", &peer_list(&ports)],
-        )
-        .unwrap()
+        Node::try_run(run, &cwd, port, &["-cores", "1", "-peers", &peer_list(&ports)]).unwrap()
     });
     wait_for_health(&new, 200, "ok");
     wait_for_health(&old, 200, "ok");

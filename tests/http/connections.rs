@@ -6,31 +6,19 @@ use std::io::{Read, Write};
 use kvstore::http::request::Method;
 
 use crate::client::{Answer, Connection};
-use crate::server::{
-    ConnectionEnd, GET, Received, Server, get_request, put_request, sent_or_closed,
-};
+use crate::server::{ConnectionEnd, GET, Received, Server, get_request, put_request, sent_or_closed};
 
 #[test]
 pub(crate) fn answers_come_in_order_and_reads_see_the_writes_before_them() {
     let server = Server::start();
     let many = |name: &str, requests: &str, n: usize, status: u16| {
-        server.exchange(
-            name,
-            requests.as_bytes(),
-            &vec![(GET, status); n],
-            ConnectionEnd::Kept,
-        )
+        server.exchange(name, requests.as_bytes(), &vec![(GET, status); n], ConnectionEnd::Kept)
     };
     let health = get_request("/health");
     many("100", &health.repeat(2), 2, 200);
     many("101", &health.repeat(1000), 1000, 200);
     let target = |n: usize| get_request(&format!("/get?key=none{n}"));
-    many(
-        "101: of the store",
-        &(0..1000).map(target).collect::<String>(),
-        1000,
-        404,
-    );
+    many("101: of the store", &(0..1000).map(target).collect::<String>(), 1000, 404);
     for round in 0..50 {
         let key = format!("r{round}");
         let (old, new) = (put_request(&key, "old"), put_request(&key, "new"));
@@ -49,28 +37,18 @@ fn a_pipeline_of_scans_does_not_block_other_connections() {
     let items: Vec<String> = (0..250).map(item).collect();
     let body = format!("{{\"items\":[{}]}}", items.join(","));
     let length = body.len();
-    let batch =
-        format!("POST /batch HTTP/1.1\r\nHost: h\r\nContent-Length: {length}\r\n\r\n{body}");
+    let batch = format!("POST /batch HTTP/1.1\r\nHost: h\r\nContent-Length: {length}\r\n\r\n{body}");
     assert_eq!(server.request(&batch).status, 200);
 
     let (mut greedy, mut other) = (server.connect(), server.connect());
     assert!(greedy.is_kept_alive() && other.is_kept_alive());
-    sent_or_closed(
-        greedy.send(
-            "HEAD /scan HTTP/1.1\r\nHost: h\r\n\r\n"
-                .repeat(SCANS)
-                .as_bytes(),
-        ),
-    );
+    sent_or_closed(greedy.send("HEAD /scan HTTP/1.1\r\nHost: h\r\n\r\n".repeat(SCANS).as_bytes()));
     assert!(other.is_kept_alive());
     greedy.socket.set_nonblocking(true).unwrap();
     let mut answers = Vec::new();
     // Reads what has arrived so far, up to `WouldBlock`.
     greedy.socket.read_to_end(&mut answers).unwrap_err();
-    let answered = answers
-        .windows(8)
-        .filter(|found| found == b"HTTP/1.1")
-        .count();
+    let answered = answers.windows(8).filter(|found| found == b"HTTP/1.1").count();
     assert!(answered < SCANS, "the other waited for all of them");
 }
 
@@ -80,37 +58,14 @@ pub(crate) fn requests_after_a_closing_request_are_not_executed() {
     let (first, last) = (put_request("p", "1"), put_request("p", "2"));
     let get = get_request("/get?key=p");
     let bad = format!("{first}GET /x HTTP/1.1\r\nHost : h\r\n\r\n{last}");
-    server.exchange(
-        "102",
-        bad.as_bytes(),
-        &[(GET, 200), (GET, 400)],
-        ConnectionEnd::Closed,
-    );
-    assert_eq!(
-        server.request(&get).body,
-        b"1",
-        "102: the third was carried out"
-    );
+    server.exchange("102", bad.as_bytes(), &[(GET, 200), (GET, 400)], ConnectionEnd::Closed);
+    assert_eq!(server.request(&get).body, b"1", "102: the third was carried out");
 
     let close = "GET /health HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n";
-    server.exchange(
-        "104",
-        close.as_bytes(),
-        &[(GET, 200)],
-        ConnectionEnd::Closed,
-    );
+    server.exchange("104", close.as_bytes(), &[(GET, 200)], ConnectionEnd::Closed);
     let after = format!("{close}{last}");
-    server.exchange(
-        "104",
-        after.as_bytes(),
-        &[(GET, 200)],
-        ConnectionEnd::Closed,
-    );
-    assert_eq!(
-        server.request(&get).body,
-        b"1",
-        "104: what follows was carried out"
-    );
+    server.exchange("104", after.as_bytes(), &[(GET, 200)], ConnectionEnd::Closed);
+    assert_eq!(server.request(&get).body, b"1", "104: what follows was carried out");
 
     let half = &last[..last.len() - 1];
     server.exchange("115", half.as_bytes(), &[], ConnectionEnd::HalfClosed);
@@ -118,18 +73,9 @@ pub(crate) fn requests_after_a_closing_request_are_not_executed() {
     let head = "POST /put HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked";
     let chunked = format!("{head}\r\n\r\n17\r\n{body}\r\n");
     server.exchange("93", chunked.as_bytes(), &[], ConnectionEnd::HalfClosed);
-    assert_eq!(
-        server.request(&get).body,
-        b"1",
-        "93, 115: half a request was carried out"
-    );
+    assert_eq!(server.request(&get).body, b"1", "93, 115: half a request was carried out");
     let whole = format!("{chunked}0\r\n\r\n");
-    server.exchange(
-        "84",
-        whole.as_bytes(),
-        &[(GET, 200)],
-        ConnectionEnd::HalfClosed,
-    );
+    server.exchange("84", whole.as_bytes(), &[(GET, 200)], ConnectionEnd::HalfClosed);
     assert_eq!(server.request(&get).body, b"3");
 }
 
@@ -149,43 +95,19 @@ pub(crate) fn http_versions_head_requests_and_half_closes() {
     let want = [(Method::Head, 200), (GET, 200)];
     let replies = server.exchange("107", both.as_bytes(), &want, ConnectionEnd::Kept);
     assert_eq!(replies[0].field("Content-Length"), Some("1"));
-    assert_eq!(
-        (replies[0].body.len(), replies[1].body.as_slice()),
-        (0, &b"1"[..])
-    );
+    assert_eq!((replies[0].body.len(), replies[1].body.as_slice()), (0, &b"1"[..]));
 
     let health = get_request("/health").repeat(3);
-    server.exchange(
-        "113",
-        health.as_bytes(),
-        &[(GET, 200); 3],
-        ConnectionEnd::HalfClosed,
-    );
+    server.exchange("113", health.as_bytes(), &[(GET, 200); 3], ConnectionEnd::HalfClosed);
     let put = put_request("q", "1");
-    server.exchange(
-        "113",
-        put.as_bytes(),
-        &[(GET, 200)],
-        ConnectionEnd::HalfClosed,
-    );
-    server.exchange(
-        "114",
-        b"GET /health HTTP/1.1\r\nHo",
-        &[],
-        ConnectionEnd::HalfClosed,
-    );
+    server.exchange("113", put.as_bytes(), &[(GET, 200)], ConnectionEnd::HalfClosed);
+    server.exchange("114", b"GET /health HTTP/1.1\r\nHo", &[], ConnectionEnd::HalfClosed);
 
     let mut connection = server.connect();
     for byte in put_request("slow", "1").as_bytes() {
         sent_or_closed(connection.send(&[*byte]));
     }
-    assert!(
-        matches!(
-            connection.answer_to(GET),
-            Received::Answer(Answer { status: 200, .. })
-        ),
-        "60"
-    );
+    assert!(matches!(connection.answer_to(GET), Received::Answer(Answer { status: 200, .. })), "60");
     assert!(connection.is_kept_alive(), "60");
 }
 
@@ -197,23 +119,13 @@ pub(crate) fn large_responses_early_errors_and_client_disconnects() {
     server.exchange("large", put.as_bytes(), &[(GET, 200)], ConnectionEnd::Kept);
     let get = get_request("/get?key=big");
     let gets = get.repeat(3);
-    let replies = server.exchange(
-        "large",
-        gets.as_bytes(),
-        &[(GET, 200); 3],
-        ConnectionEnd::Kept,
-    );
+    let replies = server.exchange("large", gets.as_bytes(), &[(GET, 200); 3], ConnectionEnd::Kept);
     assert!(replies.iter().all(|reply| reply.body == value.as_bytes()));
 
     // The client is still sending its body when it is refused, and yet sees why.
     let head = "POST /put HTTP/1.1\r\nHost : h\r\nContent-Length: 200000";
     let early = format!("{head}\r\n\r\n{}", "x".repeat(200_000));
-    server.exchange(
-        "123",
-        early.as_bytes(),
-        &[(GET, 400)],
-        ConnectionEnd::Closed,
-    );
+    server.exchange("123", early.as_bytes(), &[(GET, 400)], ConnectionEnd::Closed);
 
     // The client disconnects with answers or half a body on their way; unread answers make its close a reset.
     let half = "POST /put HTTP/1.1\r\nHost: h\r\nContent-Length: 50\r\n\r\nhalf";
@@ -221,10 +133,7 @@ pub(crate) fn large_responses_early_errors_and_client_disconnects() {
     for request in leave.iter().cycle().take(40) {
         let mut connection = server.connect();
         sent_or_closed(connection.send(request.as_bytes()));
-        assert!(
-            connection.socket.read(&mut [0; 10]).unwrap() > 0,
-            "115, 116"
-        );
+        assert!(connection.socket.read(&mut [0; 10]).unwrap() > 0, "115, 116");
     }
     server.assert_serves("115, 116");
 }
@@ -258,10 +167,7 @@ fn clients_wait_when_descriptors_run_out() {
     // There is one core, so connections are accepted in order: each one that closes makes room for one that waits.
     for (n, mut connection) in talks.into_iter().enumerate() {
         let received = connection.answer_to(GET);
-        assert!(
-            matches!(received, Received::Answer(Answer { status: 200, .. })),
-            "122: {n}: {received:?}"
-        );
+        assert!(matches!(received, Received::Answer(Answer { status: 200, .. })), "122: {n}: {received:?}");
     }
     server.assert_serves("122");
 }

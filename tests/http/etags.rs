@@ -31,11 +31,7 @@ fn a_write_with_a_list_of_tags_is_done_if_one_of_them_matches() {
     ] {
         let head = format!("PUT /kv/k | If-Match: {}", list.replace("TAG", &current));
         current = tag(&expect_exchange(&server, &head, 200));
-        assert_eq!(
-            tag(&expect_exchange(&server, &head, 412)),
-            current,
-            "{head}"
-        );
+        assert_eq!(tag(&expect_exchange(&server, &head, 412)), current, "{head}");
     }
     let delete = format!("DELETE /kv/k | If-Match: {current}, {HIGH} | Idempotency-Key: a");
     let deleted = tag(&expect_exchange(&server, &delete, 200));
@@ -49,17 +45,9 @@ fn a_write_with_a_foreign_tag_does_not_match() {
     let current = tag(&expect_exchange(&server, "PUT /kv/k", 200));
     for foreign in ["\"xyzzy\"", "\"\"", "\"a\", \"b-gzip\""] {
         for method in ["PUT", "DELETE"] {
-            let reply = expect_exchange(
-                &server,
-                &format!("{method} /kv/k | If-Match: {foreign}"),
-                412,
-            );
+            let reply = expect_exchange(&server, &format!("{method} /kv/k | If-Match: {foreign}"), 412);
             assert_eq!(tag(&reply), current);
-            expect_exchange(
-                &server,
-                &format!("{method} /kv/new | If-Match: {foreign}"),
-                412,
-            );
+            expect_exchange(&server, &format!("{method} /kv/new | If-Match: {foreign}"), 412);
         }
     }
     expect_exchange(&server, "GET /kv/new", 404);
@@ -78,16 +66,9 @@ fn a_write_with_a_tag_that_can_never_match_is_refused_with_the_cause() {
         (String::new(), "double quotes"),
     ] {
         let reply = expect_exchange(&server, &format!("PUT /kv/k | If-Match: {list}"), 400);
-        assert!(
-            String::from_utf8_lossy(&reply.body).contains(cause),
-            "{list}"
-        );
+        assert!(String::from_utf8_lossy(&reply.body).contains(cause), "{list}");
     }
-    expect_exchange(
-        &server,
-        "PUT /kv/k | If-Match: * | Content-Range: bytes 0-0/1",
-        501,
-    );
+    expect_exchange(&server, "PUT /kv/k | If-Match: * | Content-Range: bytes 0-0/1", 501);
     assert_eq!(tag(&expect_exchange(&server, "GET /kv/k", 200)), current);
 }
 
@@ -96,11 +77,7 @@ fn a_read_with_a_list_of_tags_matches_any_of_them() {
     let server = Server::start();
     // With several cores, some of these keys are read at once and the others on another core.
     for key in 0..16 {
-        let current = tag(&expect_exchange(
-            &server,
-            &format!("PUT /kv/{key}?ttl=1h"),
-            200,
-        ));
+        let current = tag(&expect_exchange(&server, &format!("PUT /kv/{key}?ttl=1h"), 200));
         let reads = [
             (format!("If-Match: {LOW}, {current}, {HIGH}"), 200),
             (format!("If-Match: {LOW}, W/{current}, {HIGH}"), 412),
@@ -110,11 +87,6 @@ fn a_read_with_a_list_of_tags_matches_any_of_them() {
         let read = |(field, _): &(String, u16)| request(&format!("GET /kv/{key} | {field}"), "");
         let pipelined: String = reads.iter().map(read).collect();
         let statuses = reads.map(|(_, status)| (GET, status));
-        server.exchange(
-            "lists",
-            pipelined.as_bytes(),
-            &statuses,
-            ConnectionEnd::Kept,
-        );
+        server.exchange("lists", pipelined.as_bytes(), &statuses, ConnectionEnd::Kept);
     }
 }

@@ -11,12 +11,7 @@ use crate::routes::expect_response;
 use crate::server::Server;
 
 fn expect_exchange(server: &Server, head: &str, body: &str, status: u16) -> Answer {
-    expect_response(
-        server,
-        &format!("{head} {body}"),
-        &request(head, body),
-        status,
-    )
+    expect_response(server, &format!("{head} {body}"), &request(head, body), status)
 }
 
 fn in_an_hour_ms() -> u64 {
@@ -59,23 +54,13 @@ fn the_rows_of_a_scan_are_copied_with_their_expiry() {
     let original = rows(&server);
     let deletions = ["a", "b", "c"].map(|key| json!({"key": key, "deleted": true, "version": "x"}));
     let delete_as_a_watch_prints_it = || {
-        expect_exchange(
-            &server,
-            "POST /batch",
-            &json!({"items": deletions}).to_string(),
-            200,
-        );
+        expect_exchange(&server, "POST /batch", &json!({"items": deletions}).to_string(), 200);
         assert!(rows(&server).is_empty());
     };
     let expected = without_versions(original.clone());
 
     delete_as_a_watch_prints_it();
-    expect_exchange(
-        &server,
-        "POST /batch",
-        &json!({"items": original}).to_string(),
-        200,
-    );
+    expect_exchange(&server, "POST /batch", &json!({"items": original}).to_string(), 200);
     assert_eq!(without_versions(rows(&server)), expected);
 
     delete_as_a_watch_prints_it();
@@ -96,15 +81,10 @@ fn ends_works_wherever_ttl_does_and_a_time_in_the_past_deletes() {
         let ends_ms = in_an_hour_ms();
         expect_exchange(&server, "PUT /kv/k", "old", 200);
         write(ends_ms, 200);
-        for (wrong, words) in [
-            (ends_ms / 1000, "looks like seconds"),
-            (ends_ms * 1000, "10 years"),
-            (u64::MAX, "10 years"),
-        ] {
-            assert!(
-                String::from_utf8_lossy(&write(wrong, 400).body).contains(words),
-                "{head}"
-            );
+        for (wrong, words) in
+            [(ends_ms / 1000, "looks like seconds"), (ends_ms * 1000, "10 years"), (u64::MAX, "10 years")]
+        {
+            assert!(String::from_utf8_lossy(&write(wrong, 400).body).contains(words), "{head}");
         }
         assert_eq!(rows(&server)[0]["ends"], ends_ms, "{head} {body}");
         write(ends_ms - 7_200_000, 200);
@@ -128,10 +108,7 @@ fn a_field_that_would_be_ignored_is_refused_with_the_right_name() {
         let item = format!(r#"{{"key":"k","value":"v",{field}}}"#);
         let beside_items = format!(r#"{{"items":[{{"key":"k","value":"v"}}],{field}}}"#);
         refused.push(("POST /batch", format!(r#"{{"items":[{item}]}}"#), words));
-        refused.extend([
-            ("POST /put", item, words),
-            ("POST /batch", beside_items, words),
-        ]);
+        refused.extend([("POST /put", item, words), ("POST /batch", beside_items, words)]);
     }
     #[rustfmt::skip]
     refused.extend([
@@ -145,10 +122,7 @@ fn a_field_that_would_be_ignored_is_refused_with_the_right_name() {
     ].map(|(head, body, words)| (head, body.to_owned(), words)));
     for (head, body, words) in refused {
         let text = expect_exchange(&server, head, &body, 400).body;
-        assert!(
-            String::from_utf8_lossy(&text).contains(words),
-            "{head} {body}"
-        );
+        assert!(String::from_utf8_lossy(&text).contains(words), "{head} {body}");
     }
     assert_eq!(expect_exchange(&server, "GET /kv/k", "", 200).body, b"old");
 }
@@ -192,12 +166,7 @@ fn a_condition_in_the_body_counts_when_the_key_of_a_deletion_is_in_the_url() {
 fn a_retry_with_only_an_idempotency_key_gets_the_first_answer() {
     let server = Server::start();
     let version = |head: &str, key: &str, body| {
-        let reply = expect_exchange(
-            &server,
-            &format!("{head} | Idempotency-Key: {key}"),
-            body,
-            200,
-        );
+        let reply = expect_exchange(&server, &format!("{head} | Idempotency-Key: {key}"), body, 200);
         reply.field("X-KV-Version").unwrap().to_owned()
     };
     let longest = "k".repeat(64);
@@ -209,16 +178,8 @@ fn a_retry_with_only_an_idempotency_key_gets_the_first_answer() {
     ] {
         let first = version(head, &longest, body);
         assert_eq!(version(head, &longest, body), first, "{head}");
-        assert_eq!(
-            version(head, &format!("\"{longest}\""), body),
-            first,
-            "{head}"
-        );
-        assert_eq!(
-            version(&format!("{head}&if=any"), &longest, body),
-            first,
-            "{head}"
-        );
+        assert_eq!(version(head, &format!("\"{longest}\""), body), first, "{head}");
+        assert_eq!(version(&format!("{head}&if=any"), &longest, body), first, "{head}");
         assert!(version(head, "another", body) > first, "{head}");
     }
     for invalid in ["ü", "", &"k".repeat(65), "a | Idempotency-Key: a"] {

@@ -43,14 +43,7 @@ fn mutated_input(rng: &mut Rng, seeds: &[Vec<u8>]) -> Vec<u8> {
         match rng.u8(..5) {
             0 => drop(bytes.drain(at..end)),
             1 => drop(bytes.splice(at..at, bytes[at..end].to_vec()).count()),
-            2 => drop(
-                bytes
-                    .splice(
-                        at..at,
-                        FRAGMENTS[rng.usize(..FRAGMENTS.len())].iter().copied(),
-                    )
-                    .count(),
-            ),
+            2 => drop(bytes.splice(at..at, FRAGMENTS[rng.usize(..FRAGMENTS.len())].iter().copied()).count()),
             3 if at < bytes.len() => bytes[at] = rng.u8(..),
             _ => bytes.truncate(at.max(1)),
         }
@@ -79,27 +72,15 @@ fn mutated_input_never_panics_and_parses_alike_however_it_is_split() {
         };
         let whole = strip(replay([bytes.as_slice()]));
         let cuts: Vec<usize> = {
-            let mut cuts: Vec<usize> = (0..rng.usize(1..6))
-                .map(|_| rng.usize(..=bytes.len()))
-                .collect();
+            let mut cuts: Vec<usize> = (0..rng.usize(1..6)).map(|_| rng.usize(..=bytes.len())).collect();
             cuts.extend([0, bytes.len()]);
             cuts.sort_unstable();
             cuts
         };
         let pieces = cuts.windows(2).map(|pair| &bytes[pair[0]..pair[1]]);
         let cut = strip(replay(pieces));
-        assert_eq!(
-            whole,
-            cut,
-            "seed {seed}: {} cut at {cuts:?}",
-            bytes.escape_ascii()
-        );
-        assert_eq!(
-            whole,
-            strip(replay(bytes.chunks(1))),
-            "seed {seed}: {}",
-            bytes.escape_ascii()
-        );
+        assert_eq!(whole, cut, "seed {seed}: {} cut at {cuts:?}", bytes.escape_ascii());
+        assert_eq!(whole, strip(replay(bytes.chunks(1))), "seed {seed}: {}", bytes.escape_ascii());
     }
 }
 
@@ -124,32 +105,13 @@ fn every_accepted_request_is_also_accepted_by_httparse() {
         let mut headers = [httparse::EMPTY_HEADER; 100];
         let mut other = httparse::Request::new(&mut headers);
         let shown = bytes.escape_ascii();
-        assert!(
-            other.parse(&bytes).is_ok_and(|status| status.is_complete()),
-            "seed {seed}: {shown}"
-        );
-        assert_eq!(
-            other.method,
-            Some(request.method.name()),
-            "seed {seed}: {shown}"
-        );
-        assert_eq!(
-            other.version == Some(0),
-            request.http10,
-            "seed {seed}: {shown}"
-        );
+        assert!(other.parse(&bytes).is_ok_and(|status| status.is_complete()), "seed {seed}: {shown}");
+        assert_eq!(other.method, Some(request.method.name()), "seed {seed}: {shown}");
+        assert_eq!(other.version == Some(0), request.http10, "seed {seed}: {shown}");
         let target = other.path.expect("complete").as_bytes();
-        assert!(
-            target
-                .windows(request.path.len())
-                .any(|part| part == request.path)
-                || request.path == b"/"
-        );
+        assert!(target.windows(request.path.len()).any(|part| part == request.path) || request.path == b"/");
     }
-    assert!(
-        accepted > 3_000,
-        "only {accepted} of the damaged requests were accepted: the test is blunt"
-    );
+    assert!(accepted > 3_000, "only {accepted} of the damaged requests were accepted: the test is blunt");
 }
 
 #[test]
@@ -160,34 +122,17 @@ fn a_parser_never_holds_more_than_it_was_given() {
     assert!(matches!(parser.next(head, &limit), Next::NeedMore { .. }));
     let piece = vec![b'x'; 40_000];
     for n in 1..100 {
-        assert!(matches!(
-            parser.next(&piece, &limit),
-            Next::NeedMore { consumed: 40_000 }
-        ));
-        assert!(
-            parser.memory_bytes() <= 2 * n * piece.len() + 1000,
-            "{} after {n}",
-            parser.memory_bytes()
-        );
+        assert!(matches!(parser.next(&piece, &limit), Next::NeedMore { consumed: 40_000 }));
+        assert!(parser.memory_bytes() <= 2 * n * piece.len() + 1000, "{} after {n}", parser.memory_bytes());
     }
     // A chunked body does not announce its length; the same bound must hold.
     let mut parser = Parser::default();
     assert!(matches!(
-        parser.next(
-            b"POST /batch HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n4000000\r\n",
-            &limit
-        ),
+        parser.next(b"POST /batch HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n4000000\r\n", &limit),
         Next::NeedMore { .. }
     ));
     for n in 1..100 {
-        assert!(matches!(
-            parser.next(&piece, &limit),
-            Next::NeedMore { consumed: 40_000 }
-        ));
-        assert!(
-            parser.memory_bytes() <= 2 * n * piece.len() + 1000,
-            "{} after {n}",
-            parser.memory_bytes()
-        );
+        assert!(matches!(parser.next(&piece, &limit), Next::NeedMore { consumed: 40_000 }));
+        assert!(parser.memory_bytes() <= 2 * n * piece.len() + 1000, "{} after {n}", parser.memory_bytes());
     }
 }

@@ -1,20 +1,14 @@
 //! Byte-level tests of HTTP: golden scenarios, split input, pipelining, random mutations and a comparison with a second
 //! parser, and the same again through the sockets of the real binary.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "tests read and rewrite golden files"
-)]
+#![expect(clippy::disallowed_methods, reason = "tests read and rewrite golden files")]
 #![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
 #[path = "../support/client.rs"]
 #[expect(dead_code, reason = "these tests write their own requests")]
 mod client;
 #[path = "../support/process.rs"]
-#[expect(
-    dead_code,
-    reason = "only tests/node checks failed starts and shutdowns"
-)]
+#[expect(dead_code, reason = "only tests/node checks failed starts and shutdowns")]
 mod process;
 #[path = "../support/test_ca.rs"]
 #[expect(dead_code, reason = "only tests/node uses certificate chains")]

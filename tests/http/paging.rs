@@ -26,18 +26,11 @@ fn scan(server: &Server, query: &str, status: u16) -> Answer {
 #[test]
 fn a_client_pages_with_the_cursor_and_the_same_other_parameters() {
     let server = filled();
-    for (range, wanted) in [
-        ("", &KEYS[..]),
-        ("prefix=q", &KEYS[1..7]),
-        ("start=q%25&end=q%2B", &KEYS[3..6]),
-    ] {
+    for (range, wanted) in [("", &KEYS[..]), ("prefix=q", &KEYS[1..7]), ("start=q%25&end=q%2B", &KEYS[3..6])] {
         for (limit, reverse) in [(1, false), (2, false), (1, true), (2, true)] {
             let (mut keys, mut cursor) = (Vec::new(), Some(String::new()));
             while let Some(text) = cursor {
-                assert!(
-                    text.chars()
-                        .all(|it| it.is_ascii_alphanumeric() || "-_".contains(it))
-                );
+                assert!(text.chars().all(|it| it.is_ascii_alphanumeric() || "-_".contains(it)));
                 assert!(keys.len() <= KEYS.len());
                 let query = format!("{range}&limit={limit}&reverse={reverse}&cursor={text}");
                 let page = scan(&server, &query, 200);
@@ -71,20 +64,13 @@ fn a_damaged_cursor_is_refused_instead_of_skipping_rows() {
         let reply = scan(&server, &format!("limit=2&cursor={bad}"), 400);
         assert!(reply.body.starts_with(b"cursor must be"), "{bad}");
     }
-    let reply = scan(
-        &server,
-        &format!("limit=2&reverse=true&cursor={cursor}"),
-        400,
-    );
+    let reply = scan(&server, &format!("limit=2&reverse=true&cursor={cursor}"), 400);
     assert!(String::from_utf8_lossy(&reply.body).contains("other direction"));
 }
 
 #[test]
 fn a_web_page_of_a_listed_origin_may_read_the_cursor() {
-    let page = filled().request(&request(
-        "GET /scan?limit=1 | Origin: https://app.example",
-        "",
-    ));
+    let page = filled().request(&request("GET /scan?limit=1 | Origin: https://app.example", ""));
     let exposed = page.field("Access-Control-Expose-Headers").unwrap();
     assert!(exposed.split(", ").any(|name| name == "X-KV-Cursor"));
 }

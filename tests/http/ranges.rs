@@ -29,8 +29,7 @@ const CASES: &[(&str, u16, Option<&str>, &str)] = &[
 #[test]
 fn a_read_returns_its_range_if_its_conditions_hold() {
     let server = Server::start();
-    let ask =
-        |head: &str, body, status| expect_response(&server, head, &request(head, body), status);
+    let ask = |head: &str, body, status| expect_response(&server, head, &request(head, body), status);
     ask("PUT /kv/empty", "", 200);
     let put = ask("PUT /kv/k?ttl=1h", "abcde", 200);
     for &(rest, status, range, body) in CASES {
@@ -39,18 +38,10 @@ fn a_read_returns_its_range_if_its_conditions_hold() {
         assert_eq!(reply.field("Content-Range"), range, "{head}");
         if status < 400 {
             assert_eq!(reply.text(), body, "{head}");
-            assert_eq!(
-                reply.field("Accept-Ranges"),
-                rest.starts_with("/kv/").then_some("bytes")
-            );
+            assert_eq!(reply.field("Accept-Ranges"), rest.starts_with("/kv/").then_some("bytes"));
         }
     }
     let head = request("HEAD /kv/k | Range: bytes=1-2", "");
     let want = [(kvstore::http::request::Method::Head, 200)];
-    server.exchange(
-        "HEAD",
-        head.as_bytes(),
-        &want,
-        crate::server::ConnectionEnd::Kept,
-    );
+    server.exchange("HEAD", head.as_bytes(), &want, crate::server::ConnectionEnd::Kept);
 }

@@ -7,9 +7,7 @@ use crate::server::{ConnectionEnd, GET, Server, get_request, put_request};
 
 pub(crate) fn expect_response(server: &Server, name: &str, request: &str, status: u16) -> Answer {
     let want = [(GET, status)];
-    server
-        .exchange(name, request.as_bytes(), &want, ConnectionEnd::Kept)
-        .remove(0)
+    server.exchange(name, request.as_bytes(), &want, ConnectionEnd::Kept).remove(0)
 }
 
 #[test]
@@ -28,11 +26,7 @@ fn unusual_targets_methods_and_foreign_requests() {
         ("26: no normalisation", "/x/../get?key=a", 404),
         ("26: no normalisation", "//get?key=a", 404),
         ("26: no normalisation", "/%67et?key=a", 404),
-        (
-            "41: not our name by target",
-            "http://evil.example/health",
-            421,
-        ),
+        ("41: not our name by target", "http://evil.example/health", 421),
         ("126: ranges", "/health", 200),
     ] {
         let request = get_request(target).replace("Host", "Range: bytes=0-0,1-1\r\nHost");
@@ -41,26 +35,10 @@ fn unusual_targets_methods_and_foreign_requests() {
     for (name, request, status) in [
         ("32", "OPTIONS * HTTP/1.1\r\nHost: h", 204),
         ("41", "GET /health HTTP/1.1\r\nHost: evil.example", 421),
-        (
-            "403",
-            "POST /delete?key=a HTTP/1.1\r\nHost: h\r\nOrigin: http://evil",
-            403,
-        ),
-        (
-            "403",
-            "POST /put HTTP/1.1\r\nHost: h\r\nSec-Fetch-Site: cross-site",
-            403,
-        ),
-        (
-            "81: no length, no body",
-            "POST /put HTTP/1.1\r\nHost: h",
-            400,
-        ),
-        (
-            "81: delete needs none",
-            "POST /delete?key=a HTTP/1.1\r\nHost: h",
-            200,
-        ),
+        ("403", "POST /delete?key=a HTTP/1.1\r\nHost: h\r\nOrigin: http://evil", 403),
+        ("403", "POST /put HTTP/1.1\r\nHost: h\r\nSec-Fetch-Site: cross-site", 403),
+        ("81: no length, no body", "POST /put HTTP/1.1\r\nHost: h", 400),
+        ("81: delete needs none", "POST /delete?key=a HTTP/1.1\r\nHost: h", 200),
     ] {
         expect_response(&server, name, &format!("{request}\r\n\r\n"), status);
     }
@@ -71,10 +49,7 @@ fn unusual_targets_methods_and_foreign_requests() {
 pub(crate) fn values_may_be_any_bytes() {
     let server = Server::start();
     let put = |target: &str, value: &[u8]| {
-        let head = format!(
-            "PUT {target} HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n",
-            value.len()
-        );
+        let head = format!("PUT {target} HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n", value.len());
         let bytes = [head.as_bytes(), value].concat();
         server.exchange(target, &bytes, &[(GET, 200)], ConnectionEnd::Kept);
     };
@@ -82,26 +57,14 @@ pub(crate) fn values_may_be_any_bytes() {
     put("/kv/note", "é".as_bytes());
     put("/kv/empty", b"");
     for (target, value, kind) in [
-        (
-            "/get?key=photos/1%2B1.bin",
-            &b"\x00\xff\r\n\r\n"[..],
-            "application/octet-stream",
-        ),
+        ("/get?key=photos/1%2B1.bin", &b"\x00\xff\r\n\r\n"[..], "application/octet-stream"),
         ("/kv/note", "é".as_bytes(), "text/plain; charset=utf-8"),
         ("/kv/empty", b"", "text/plain; charset=utf-8"),
     ] {
         let reply = expect_response(&server, target, &get_request(target), 200);
-        assert_eq!(
-            (&reply.body[..], reply.field("Content-Type")),
-            (value, Some(kind))
-        );
+        assert_eq!((&reply.body[..], reply.field("Content-Type")), (value, Some(kind)));
     }
-    expect_response(
-        &server,
-        "gone",
-        "DELETE /kv/note HTTP/1.1\r\nHost: h\r\n\r\n",
-        200,
-    );
+    expect_response(&server, "gone", "DELETE /kv/note HTTP/1.1\r\nHost: h\r\n\r\n", 200);
     expect_response(&server, "gone", &get_request("/get?key=note"), 404);
 }
 
@@ -110,9 +73,8 @@ fn a_cached_value_is_not_sent_again_and_no_condition_is_ignored() {
     let server = Server::start();
     let ask = |method: &str, condition: &str, value: &str, status: u16| {
         let length = value.len();
-        let request = format!(
-            "{method} /kv/note HTTP/1.1\r\nHost: h\r\n{condition}Content-Length: {length}\r\n\r\n{value}"
-        );
+        let request =
+            format!("{method} /kv/note HTTP/1.1\r\nHost: h\r\n{condition}Content-Length: {length}\r\n\r\n{value}");
         expect_response(&server, condition, &request, status)
     };
     ask("PUT", "", "old", 200);
@@ -128,10 +90,7 @@ fn a_cached_value_is_not_sent_again_and_no_condition_is_ignored() {
         ("PUT", "if-match: \"0000000000000001.00000001\"\r\n"),
         ("DELETE", "If-Match: \"ffffffffffffffff.00000001\"\r\n"),
     ] {
-        assert_eq!(
-            ask(method, condition, "new", 412).field("ETag"),
-            Some(&*tag)
-        );
+        assert_eq!(ask(method, condition, "new", 412).field("ETag"), Some(&*tag));
         assert_eq!(ask("GET", "", "", 200).body, b"old", "{method} {condition}");
     }
     ask("PUT", "", "new", 200);
@@ -145,35 +104,18 @@ fn invalid_json_is_refused() {
     let (open, close) = ("[".repeat(100_000), "]".repeat(100_000));
     for (name, body) in [
         ("128: deep array", format!(r#"{{"items":{open}{close}}}"#)),
-        (
-            "128: deep where nobody looks",
-            format!(r#"{{"items":[],"x":{open}{close}}}"#),
-        ),
-        (
-            "129: same field twice",
-            r#"{"items":[{"key":"a","value":"b","key":"c"}]}"#.to_owned(),
-        ),
+        ("128: deep where nobody looks", format!(r#"{{"items":[],"x":{open}{close}}}"#)),
+        ("129: same field twice", r#"{"items":[{"key":"a","value":"b","key":"c"}]}"#.to_owned()),
         ("129: NaN", r#"{"items":[],"x":NaN}"#.to_owned()),
         ("129: 1e999", r#"{"items":[],"x":1e999}"#.to_owned()),
-        (
-            "129: lone surrogate",
-            r#"{"items":[{"key":"a","value":"\ud800"}]}"#.to_owned(),
-        ),
-        (
-            "one bad item",
-            r#"{"items":[{"key":"n","value":"1"},{"key":"o"}]}"#.to_owned(),
-        ),
+        ("129: lone surrogate", r#"{"items":[{"key":"a","value":"\ud800"}]}"#.to_owned()),
+        ("one bad item", r#"{"items":[{"key":"n","value":"1"},{"key":"o"}]}"#.to_owned()),
     ] {
         let length = body.len();
         let head = format!("POST /batch HTTP/1.1\r\nHost: h\r\nContent-Length: {length}");
         expect_response(&server, name, &format!("{head}\r\n\r\n{body}"), 400);
     }
-    expect_response(
-        &server,
-        "nothing of a bad batch is applied",
-        &get_request("/get?key=n"),
-        404,
-    );
+    expect_response(&server, "nothing of a bad batch is applied", &get_request("/get?key=n"), 404);
 }
 
 #[test]
@@ -189,12 +131,7 @@ pub(crate) fn bodies_too_large_and_keys_with_line_ends() {
         ("109: instead of 100", &expecting),
         ("83: chunked beyond the limit", &chunked),
     ] {
-        server.exchange(
-            name,
-            request.as_bytes(),
-            &[(GET, 413)],
-            ConnectionEnd::Closed,
-        );
+        server.exchange(name, request.as_bytes(), &[(GET, 413)], ConnectionEnd::Closed);
     }
 
     let zipped = put_request("z", "x").replace("Host", "Content-Encoding: gzip\r\nHost");
@@ -214,10 +151,7 @@ fn a_post_of_bytes_is_a_put_that_no_other_site_can_cause() {
     for (head, status) in [
         ("POST /kv/k | Origin: http://other.example", 403),
         ("POST /kv/k | Origin: null", 403),
-        (
-            "POST /kv/k | Sec-Fetch-Site: cross-site | Sec-Fetch-Mode: navigate | Sec-Fetch-Dest: document",
-            403,
-        ),
+        ("POST /kv/k | Sec-Fetch-Site: cross-site | Sec-Fetch-Mode: navigate | Sec-Fetch-Dest: document", 403),
         ("POST /kv/k | Content-Encoding: gzip", 415),
         ("POST /kv/k | If-None-Match: *", 200),
         ("POST /kv/k?if=absent", 412),
@@ -232,11 +166,7 @@ fn propfind_only_says_that_a_directory_exists() {
     let server = Server::start();
     for (head, status, part) in [
         ("PROPFIND /kv/ | Depth: 0", 207, "<D:collection/>"),
-        (
-            "PROPFIND /kv/a/<&%20é/ | Depth: 0",
-            207,
-            "<D:href>/kv/a/%3C%26%20%C3%A9/</D:href>",
-        ),
+        ("PROPFIND /kv/a/<&%20é/ | Depth: 0", 207, "<D:href>/kv/a/%3C%26%20%C3%A9/</D:href>"),
         ("PROPFIND /kv/a/ | Depth: 1", 501, "Depth: 0"),
         ("PROPFIND /kv/a/", 501, "Depth: 0"),
         ("PROPFIND /kv/a | Depth: 0", 501, "ends in /"),

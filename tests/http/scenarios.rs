@@ -29,10 +29,7 @@ fn folder() -> PathBuf {
 
 /// Loads every scenario of every file, with the files sorted by name.
 pub(crate) fn load() -> Vec<(PathBuf, String, Vec<Scenario>)> {
-    let mut paths: Vec<PathBuf> = std::fs::read_dir(folder())
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .collect();
+    let mut paths: Vec<PathBuf> = std::fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     paths
         .into_iter()
@@ -54,8 +51,7 @@ pub(crate) fn load() -> Vec<(PathBuf, String, Vec<Scenario>)> {
 /// Parses one block of a file. Returns `None` if the block has only comments.
 fn parse(block: &str) -> Option<Scenario> {
     let (source, want) = block.split_once("\n----\n").unwrap_or((block, ""));
-    let (remarks, input): (Vec<&str>, Vec<&str>) =
-        source.lines().partition(|line| line.starts_with("# "));
+    let (remarks, input): (Vec<&str>, Vec<&str>) = source.lines().partition(|line| line.starts_with("# "));
     if input.is_empty() {
         return None;
     }
@@ -102,8 +98,7 @@ fn unescaped(text: &str) -> Vec<u8> {
                 b't' => b'\t',
                 b'0' => 0,
                 b'x' => {
-                    let mut digit =
-                        || char::from(bytes.next().unwrap()).to_digit(16).unwrap() as u8;
+                    let mut digit = || char::from(bytes.next().unwrap()).to_digit(16).unwrap() as u8;
                     digit() << 4 | digit()
                 }
                 byte => byte,
@@ -243,9 +238,7 @@ fn splitting_the_input_never_changes_the_outcome() {
             check(vec![&bytes], "nowhere".to_owned());
             check(bytes.chunks(1).collect(), "everywhere".to_owned());
             check(bytes.chunks(1000).collect(), "every 1000 bytes".to_owned());
-            for at in (1..bytes.len())
-                .step_by(sized(1 + bytes.len() / 40, 1 + (bytes.len() / 5000).pow(3)))
-            {
+            for at in (1..bytes.len()).step_by(sized(1 + bytes.len() / 40, 1 + (bytes.len() / 5000).pow(3))) {
                 check(vec![&bytes[..at], &bytes[at..]], format!("at {at}"));
             }
         }
@@ -271,13 +264,7 @@ fn pipelined_scenarios_produce_the_same_events_as_each_alone() {
             let both = [first.bytes(), second.bytes()].concat();
             let mut want = first.want[..first.want.len() - 1].to_vec();
             want.extend(second.want.iter().cloned());
-            assert_eq!(
-                replay([both.as_slice()]),
-                want,
-                "{} then {}",
-                first.name,
-                second.name
-            );
+            assert_eq!(replay([both.as_slice()]), want, "{} then {}", first.name, second.name);
         }
     }
 }

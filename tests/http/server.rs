@@ -35,17 +35,8 @@ impl Server {
                 before += &format!(" && export {name}='{value}'");
             }
         }
-        let shared = [
-            "-listen",
-            "127.0.0.1",
-            "-host-names",
-            "h,other,a-b_c.example.org",
-        ];
-        Server {
-            node: Node::start_under(&before, dir.path(), &[&shared, flags].concat()),
-            authority,
-            _dir: dir,
-        }
+        let shared = ["-listen", "127.0.0.1", "-host-names", "h,other,a-b_c.example.org"];
+        Server { node: Node::start_under(&before, dir.path(), &[&shared, flags].concat()), authority, _dir: dir }
     }
 
     pub(crate) fn connect(&self) -> Connection {
@@ -66,12 +57,7 @@ impl Server {
     }
 
     pub(crate) fn assert_serves(&self, after: &str) {
-        assert_eq!(
-            self.request("GET /health HTTP/1.1\r\nHost: h\r\n\r\n")
-                .status,
-            200,
-            "after {after}"
-        );
+        assert_eq!(self.request("GET /health HTTP/1.1\r\nHost: h\r\n\r\n").status, 200, "after {after}");
     }
 }
 
@@ -89,10 +75,7 @@ pub(crate) enum Received {
 pub(crate) fn sent_or_closed(sent: io::Result<()>) {
     use ErrorKind::{BrokenPipe, ConnectionReset, NotConnected};
     if let Err(error) = sent {
-        assert!(
-            matches!(error.kind(), BrokenPipe | ConnectionReset | NotConnected),
-            "{error}"
-        );
+        assert!(matches!(error.kind(), BrokenPipe | ConnectionReset | NotConnected), "{error}");
     }
 }
 
@@ -138,13 +121,7 @@ pub(crate) enum ConnectionEnd {
 
 impl Server {
     /// Sends the bytes, and expects exactly these responses and then this end of the connection.
-    pub(crate) fn exchange(
-        &self,
-        name: &str,
-        bytes: &[u8],
-        want: &[(Method, u16)],
-        end: ConnectionEnd,
-    ) -> Vec<Answer> {
+    pub(crate) fn exchange(&self, name: &str, bytes: &[u8], want: &[(Method, u16)], end: ConnectionEnd) -> Vec<Answer> {
         let mut connection = self.connect();
         sent_or_closed(connection.send(bytes));
         if end == ConnectionEnd::HalfClosed {

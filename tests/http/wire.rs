@@ -12,17 +12,8 @@ use crate::server::{Received, Server, sent_or_closed};
 fn send_pieces(connection: &mut Connection, scenario: &Scenario, events: &mut Iter<'_, String>) {
     let name = &scenario.name;
     for (n, piece) in scenario.pieces.iter().enumerate() {
-        if n > 0
-            && scenario
-                .want
-                .first()
-                .is_some_and(|first| first == "continue")
-            && n == 1
-        {
-            assert!(
-                matches!(connection.answer_to(Method::Post), Received::Interim),
-                "{name}"
-            );
+        if n > 0 && scenario.want.first().is_some_and(|first| first == "continue") && n == 1 {
+            assert!(matches!(connection.answer_to(Method::Post), Received::Interim), "{name}");
             events.next();
         }
         sent_or_closed(connection.send(piece));
@@ -36,25 +27,14 @@ fn replay(server: &Server, scenario: &Scenario) {
     let mut events = scenario.want.iter();
     let bytes: usize = scenario.pieces.iter().map(Vec::len).sum();
     send_pieces(&mut connection, scenario, &mut events);
-    let unfinished = scenario
-        .want
-        .last()
-        .is_some_and(|last| last.starts_with("in "))
-        || scenario.want.len() == 1;
-    let rejected = scenario
-        .want
-        .last()
-        .is_some_and(|last| last.starts_with("reject"));
+    let unfinished = scenario.want.last().is_some_and(|last| last.starts_with("in ")) || scenario.want.len() == 1;
+    let rejected = scenario.want.last().is_some_and(|last| last.starts_with("reject"));
     if unfinished && !rejected {
         sent_or_closed(connection.finish_sending());
     }
     let mut closes = rejected;
     for event in events.filter(|event| *event != "idle" && !event.starts_with("in ")) {
-        let method = if event.starts_with("HEAD ") {
-            Method::Head
-        } else {
-            Method::Get
-        };
+        let method = if event.starts_with("HEAD ") { Method::Head } else { Method::Get };
         let reply = match connection.answer_to(method) {
             Received::Answer(reply) => reply,
             // More unread bytes than the server drains before it closes: the reset may overtake the answer.
@@ -62,10 +42,7 @@ fn replay(server: &Server, scenario: &Scenario) {
             other => panic!("{name}: {event}: {other:?}"),
         };
         closes |= event.ends_with(" close");
-        match event
-            .strip_prefix("reject ")
-            .and_then(|rest| rest.split_once(' '))
-        {
+        match event.strip_prefix("reject ").and_then(|rest| rest.split_once(' ')) {
             Some((status, text)) => {
                 assert_eq!(reply.status.to_string(), status, "{name}");
                 // The node adds the limit of the endpoint to the parser's text.
@@ -75,10 +52,7 @@ fn replay(server: &Server, scenario: &Scenario) {
                 assert!(is_plain || status == "413" && names_limit, "{name}: {body}");
                 assert!(!reply.keeps_alive(), "{name}");
             }
-            None => assert!(
-                (200..500).contains(&reply.status),
-                "{name}: {event}: {reply:?}"
-            ),
+            None => assert!((200..500).contains(&reply.status), "{name}: {event}: {reply:?}"),
         }
     }
     if unfinished && !rejected {
@@ -95,10 +69,7 @@ fn replay(server: &Server, scenario: &Scenario) {
 #[test]
 pub(crate) fn golden_scenarios_pass_over_sockets() {
     let server = Server::start();
-    let scenarios: Vec<Scenario> = load()
-        .into_iter()
-        .flat_map(|(_, _, scenarios)| scenarios)
-        .collect();
+    let scenarios: Vec<Scenario> = load().into_iter().flat_map(|(_, _, scenarios)| scenarios).collect();
     let mut told = 0;
     for scenario in &scenarios {
         // The story tests have small limits of their own.

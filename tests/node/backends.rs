@@ -36,10 +36,7 @@ fn assert_serves_on(node: &Node, backend: &str) {
     let mut get = |target: &str| client.get(target).expect("an answer").text();
     assert_eq!(get(&format!("/kv/{backend}")), "v");
     let printed = node.printed();
-    assert!(
-        printed.contains(&format!("\nI/O Backend:      {backend}\n")),
-        "{printed}"
-    );
+    assert!(printed.contains(&format!("\nI/O Backend:      {backend}\n")), "{printed}");
     let flag = format!("\"io_uring\":{},", u8::from(backend == "io_uring"));
     assert!(get("/metrics").contains(&flag));
     let sample = format!("\nkvstore_io_backend_info{{backend=\"{backend}\"}} 1\n");
@@ -47,31 +44,16 @@ fn assert_serves_on(node: &Node, backend: &str) {
     let url = format!("localhost:{}", node.port);
     let status = output(command(&node.cwd).args(["status", &url])).stdout;
     let status = String::from_utf8_lossy(&status);
-    assert!(
-        status.contains("  IO\n") && status.ends_with(&format!("  {backend}\n")),
-        "{status}"
-    );
+    assert!(status.contains("  IO\n") && status.ends_with(&format!("  {backend}\n")), "{status}");
 }
 
 #[test]
 fn a_node_falls_back_to_epoll_under_a_seccomp_filter() {
     for (call, errno, why) in [
-        (
-            libc::SYS_io_uring_setup,
-            libc::EPERM,
-            "Operation not permitted",
-        ),
+        (libc::SYS_io_uring_setup, libc::EPERM, "Operation not permitted"),
         (libc::SYS_io_uring_setup, libc::ENOSYS, "has no io_uring"),
-        (
-            libc::SYS_io_uring_enter,
-            libc::EPERM,
-            "Operation not permitted",
-        ),
-        (
-            libc::SYS_io_uring_register,
-            libc::EPERM,
-            "Operation not permitted",
-        ),
+        (libc::SYS_io_uring_enter, libc::EPERM, "Operation not permitted"),
+        (libc::SYS_io_uring_register, libc::EPERM, "Operation not permitted"),
     ] {
         // Otherwise the machine's own reason may come first.
         let why = if has_io_uring() { why } else { "" };
@@ -110,26 +92,17 @@ fn a_node_falls_back_to_epoll_with_few_threads() {
         setpriv.arg(format!("--nproc={threads}")).env_clear();
         setpriv
     };
-    if !limited(1)
-        .arg("true")
-        .output()
-        .is_ok_and(|it| it.status.success())
-    {
+    if !limited(1).arg("true").output().is_ok_and(|it| it.status.success()) {
         return println!("skipped: it takes root and setpriv to run as an unused user");
     }
     // With 13 threads the node just stays on io_uring.
     for threads in [9, 10, 13] {
         let (dir, mut program) = (scratch(), limited(threads));
-        program
-            .current_dir(dir.path())
-            .arg(command(dir.path()).get_program());
+        program.current_dir(dir.path()).arg(command(dir.path()).get_program());
         let node = Node::try_run(program, dir.path(), free_port(), &["-cores", "1"]);
         let node = node.unwrap_or_else(|printed| panic!("{threads}: {printed}"));
         assert_eq!(node.connect().put("k", "v").expect("an answer").status, 200);
-        assert_eq!(
-            warnings(&node, "more threads are needed").len(),
-            usize::from(threads < 13)
-        );
+        assert_eq!(warnings(&node, "more threads are needed").len(), usize::from(threads < 13));
     }
 }
 
@@ -165,10 +138,7 @@ fn an_explicit_backend_is_used_or_the_start_fails() {
     if has_io_uring() {
         with_failing_syscall(libc::SYS_io_uring_setup, libc::EPERM, || {
             let (error, _) = fails("io_uring", 78);
-            assert!(
-                error.starts_with("io_uring_setup: Operation not permitted"),
-                "{error}"
-            );
+            assert!(error.starts_with("io_uring_setup: Operation not permitted"), "{error}");
         });
     }
     let node = start(dir.path(), "EPOLL");

@@ -33,23 +33,13 @@ fn sends_and_counts_exactly_the_requested_number() {
     let base = format!("http://localhost:{}", node.port);
     let url = format!("{base}/put");
     let body = r#"{"key":"bench:{{.RequestNumber}}","value":"data"}"#;
-    let (ended, text) = bench(
-        dir.path(),
-        &[
-            "-n", "105", "-c", "10", "-cpus", "2", "-m", "POST", "-d", body, &url,
-        ],
-    );
+    let (ended, text) = bench(dir.path(), &["-n", "105", "-c", "10", "-cpus", "2", "-m", "POST", "-d", body, &url]);
     assert!(ended.status.success(), "{ended:?}");
     assert!(text.contains("[200]\t105 responses"), "{text}");
     assert_eq!(counter(&node, "writes"), 105);
     let rows = node.connect().get("/scan").expect("an answer").text();
     let rows = json(&rows);
-    let keys: BTreeSet<_> = rows
-        .as_object()
-        .expect("an object")
-        .keys()
-        .cloned()
-        .collect();
+    let keys: BTreeSet<_> = rows.as_object().expect("an object").keys().cloned().collect();
     assert_eq!(keys, (0..105).map(|n| format!("bench:{n}")).collect());
 
     // Fewer requests than connections, a new connection for each, pipelining, and a client that never sleeps.
@@ -60,15 +50,9 @@ fn sends_and_counts_exactly_the_requested_number() {
         &["-n", "500", "-c", "2", "-awake"],
     ] {
         let before = counter(&node, "reads");
-        let (ended, text) = bench(
-            dir.path(),
-            &[words, &[&format!("{base}/get?key=bench:1")]].concat(),
-        );
+        let (ended, text) = bench(dir.path(), &[words, &[&format!("{base}/get?key=bench:1")]].concat());
         assert!(ended.status.success(), "{ended:?}");
-        assert!(
-            text.contains(&format!("[200]\t{} responses", words[1])),
-            "{text}"
-        );
+        assert!(text.contains(&format!("[200]\t{} responses", words[1])), "{text}");
         assert_eq!((counter(&node, "reads") - before).to_string(), words[1]);
     }
 }
@@ -95,9 +79,7 @@ fn scripts_that_read_the_output_of_hey_find_every_block() {
         "\n  resp read:\t",
         "\nStatus code distribution:\n  [200]\t200 responses\n",
     ] {
-        (_, rest) = rest
-            .split_once(line)
-            .unwrap_or_else(|| panic!("no {line:?} in {text}"));
+        (_, rest) = rest.split_once(line).unwrap_or_else(|| panic!("no {line:?} in {text}"));
     }
     let detail = |name: &str| -> Vec<f64> {
         let line = text.lines().find_map(|line| line.strip_prefix(name));
@@ -131,10 +113,7 @@ fn a_proxy_and_a_user_agent_are_given_as_to_hey() {
     let (ended, _) = bench(dir.path(), &["-x", "u:hunter2@h:1", "http://shop.test/"]);
     assert_eq!(ended.status.code(), Some(2));
     let messages = String::from_utf8_lossy(&ended.stderr);
-    assert!(
-        messages.contains("Proxy-Authorization") && !messages.contains("hunter2"),
-        "{messages}"
-    );
+    assert!(messages.contains("Proxy-Authorization") && !messages.contains("hunter2"), "{messages}");
 }
 
 #[test]
@@ -142,10 +121,9 @@ fn every_workload_runs_clean_and_checks_what_it_reads() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let base = format!("localhost:{}", node.port);
-    for workload in [
-        "get", "put", "mixed", "scan", "batch", "ycsb-a", "ycsb-b", "ycsb-c", "ycsb-d", "ycsb-e",
-        "ycsb-f", "delete",
-    ] {
+    for workload in
+        ["get", "put", "mixed", "scan", "batch", "ycsb-a", "ycsb-b", "ycsb-c", "ycsb-d", "ycsb-e", "ycsb-f", "delete"]
+    {
         let words = [
             "-load",
             "-keys",
@@ -173,10 +151,7 @@ fn every_workload_runs_clean_and_checks_what_it_reads() {
         assert_eq!(report["totals"]["requests"], 400, "{workload}");
         assert_eq!(report["totals"]["failed"], 0, "{workload}");
         let missing = report["totals"]["missing"].as_u64().expect("a number");
-        assert!(
-            workload == "delete" || missing == 0,
-            "{workload}: {missing} missing"
-        );
+        assert!(workload == "delete" || missing == 0, "{workload}: {missing} missing");
     }
 }
 
@@ -192,33 +167,18 @@ fn a_benchmark_on_a_store_in_use_leaves_only_what_was_there() {
     let rows = || json(&node.connect().get("/scan").expect("an answer").text());
     let own = rows();
     // This workload adds keys of its own to those that were loaded.
-    let words = [
-        "-workload",
-        "ycsb-d",
-        "-keys",
-        "300",
-        "-n",
-        "600",
-        "-c",
-        "8",
-    ];
+    let words = ["-workload", "ycsb-d", "-keys", "300", "-n", "600", "-c", "8"];
     let run = |more: &[&str]| {
         let (ended, _) = bench(dir.path(), &[&words[..], more, &[&base]].concat());
         assert!(ended.status.success(), "{ended:?}");
         String::from_utf8_lossy(&ended.stderr).into_owned()
     };
     let messages = run(&["-load", "-clean", "-cpus", "2"]);
-    assert!(
-        messages.contains("loaded 300 keys in ") && messages.contains("removed 3"),
-        "{messages}"
-    );
+    assert!(messages.contains("loaded 300 keys in ") && messages.contains("removed 3"), "{messages}");
     assert_eq!(rows(), own);
 
     let messages = run(&["-load"]);
-    assert!(
-        messages.contains("they stay after the run, unless -clean"),
-        "{messages}"
-    );
+    assert!(messages.contains("they stay after the run, unless -clean"), "{messages}");
     assert!(rows().as_object().expect("an object").len() > 300);
     let messages = run(&["-clean", "-keys=1000", "-n=1"]);
     assert!(messages.contains("removed 1000 keys\n"), "{messages}");
@@ -233,15 +193,7 @@ fn ctrl_c_does_not_keep_a_benchmark_from_cleaning_up() {
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let base = format!("localhost:{}", node.port);
     let mut bench_command = command(dir.path());
-    bench_command.args([
-        "bench",
-        "-workload",
-        "get",
-        "-keys",
-        "300",
-        "-load",
-        "-clean",
-    ]);
+    bench_command.args(["bench", "-workload", "get", "-keys", "300", "-load", "-clean"]);
     bench_command.args(["-z", "60s", "-c", "2", &base]);
     bench_command.stdout(Stdio::null()).stderr(Stdio::piped());
     let mut running = bench_command.spawn().expect("it starts");
@@ -272,10 +224,7 @@ fn a_rate_is_kept_and_every_file_written() {
     // The schedule has 1000 requests; on a stalled machine the last of them may stay unsent, but there are never more.
     let requests = report["totals"]["requests"].as_u64().expect("a number");
     assert!((1..=1000).contains(&requests), "{requests}");
-    assert!(
-        report["totals"]["response"]["p50_ns"].as_u64()
-            >= report["totals"]["service"]["p50_ns"].as_u64()
-    );
+    assert!(report["totals"]["response"]["p50_ns"].as_u64() >= report["totals"]["service"]["p50_ns"].as_u64());
     assert!(read("r.csv").lines().count() >= 2);
     assert!(read("r.hlog").contains("Tag=put,"));
     assert!(read("r.html").contains("<svg"));
@@ -306,15 +255,9 @@ fn a_body_file_in_a_windows_encoding_is_decoded() {
         let words = ["-m", "POST", "-n", "2", "-c", "1", "-D", "body", &url];
         bench(dir.path(), &words).0
     };
-    let utf_16 =
-        |text: &str| -> Vec<u8> { text.encode_utf16().flat_map(u16::to_le_bytes).collect() };
-    let json = |name: &str| {
-        format!("\u{feff}{{\r\n\"key\":\"{name}:{{{{seq}}}}\",\r\n\"value\":\"é\"}}\r\n")
-    };
-    for (name, bytes) in [
-        ("notepad", json("notepad").into_bytes()),
-        ("powershell", utf_16(&json("powershell"))),
-    ] {
+    let utf_16 = |text: &str| -> Vec<u8> { text.encode_utf16().flat_map(u16::to_le_bytes).collect() };
+    let json = |name: &str| format!("\u{feff}{{\r\n\"key\":\"{name}:{{{{seq}}}}\",\r\n\"value\":\"é\"}}\r\n");
+    for (name, bytes) in [("notepad", json("notepad").into_bytes()), ("powershell", utf_16(&json("powershell")))] {
         let ended = send(bytes);
         assert!(ended.status.success(), "{ended:?}");
         let value = node.connect().get(&format!("/get?key={name}:1"));
@@ -337,8 +280,7 @@ fn a_rejected_body_is_reported_with_the_servers_message() {
     let file = file.to_str().expect("the path is UTF-8");
     let words = ["-n", "3", "-c", "1", "-m", "POST", "-D", file, &url];
     let (_, text) = bench(dir.path(), &words);
-    let messages =
-        "  [3]\tstatus 400: bad JSON: expected value at line 1 column 1, at \"```json\"\n";
+    let messages = "  [3]\tstatus 400: bad JSON: expected value at line 1 column 1, at \"```json\"\n";
     assert!(text.contains(messages), "{text}");
 }
 
@@ -357,10 +299,7 @@ fn servers_that_are_compared_do_not_share_a_log() {
     let ended = output(&mut bash);
     assert!(ended.status.success(), "{ended:?}");
     let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).expect("a log");
-    assert_eq!(
-        (&*read("log.0.echo"), &*read("log.1.printf")),
-        ("first\n", "second")
-    );
+    assert_eq!((&*read("log.0.echo"), &*read("log.1.printf")), ("first\n", "second"));
 }
 
 #[test]
@@ -406,28 +345,14 @@ fn malformed_responses_count_as_failures() {
             }
         }
     });
-    let words = [
-        "-n",
-        "4",
-        "-c",
-        "1",
-        "-disable-keepalive",
-        "-o",
-        "json",
-        &url,
-    ];
+    let words = ["-n", "4", "-c", "1", "-disable-keepalive", "-o", "json", &url];
     let (ended, text) = bench(dir.path(), &words);
     server.join().expect("served");
     assert_eq!(ended.status.code(), Some(3), "{ended:?}");
     let report = json(&text);
     assert_eq!(report["statuses"]["200"], 2, "{text}");
     assert_eq!(report["totals"]["failed"], 2, "{text}");
-    let why: Vec<_> = report["failures"]
-        .as_array()
-        .expect("a list")
-        .iter()
-        .map(|of| of["why"].to_string())
-        .collect();
+    let why: Vec<_> = report["failures"].as_array().expect("a list").iter().map(|of| of["why"].to_string()).collect();
     assert_eq!(why.len(), 2, "{why:?}");
 }
 
@@ -445,8 +370,7 @@ fn a_closing_server_gets_one_connection_per_request() {
             match socket.read(&mut request) {
                 Ok(read) if request[..read].starts_with(b"END") => return accepted,
                 Ok(1..) => {
-                    let answer =
-                        b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nhi";
+                    let answer = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nhi";
                     socket.write_all(answer).expect("sent");
                 }
                 // The connection that only checked that somebody listens.
@@ -454,19 +378,13 @@ fn a_closing_server_gets_one_connection_per_request() {
             }
         }
     });
-    let (ended, text) = bench(
-        dir.path(),
-        &["-n", "100", "-c", "1", "-o", "json", &format!("{address}/")],
-    );
+    let (ended, text) = bench(dir.path(), &["-n", "100", "-c", "1", "-o", "json", &format!("{address}/")]);
     let mut last = TcpStream::connect(address).expect("it listens");
     last.write_all(b"END").expect("sent");
     let accepted = server.join().expect("served");
     assert!(ended.status.success(), "{ended:?}");
     assert_eq!(json(&text)["totals"]["requests"], 100);
-    assert_eq!(
-        accepted, 102,
-        "one to look, one for each request, one to end"
-    );
+    assert_eq!(accepted, 102, "one to look, one for each request, one to end");
 }
 
 /// A server that closes after each answer without announcing it. It ends when it is sent `END`, and returns all other
@@ -495,11 +413,7 @@ impl ClosingServer {
                 }
                 let (status, body) = answer(&request);
                 let length = body.len();
-                write!(
-                    socket,
-                    "HTTP/1.1 {status} X\r\nContent-Length: {length}\r\n\r\n{body}"
-                )
-                .expect("sent");
+                write!(socket, "HTTP/1.1 {status} X\r\nContent-Length: {length}\r\n\r\n{body}").expect("sent");
                 requests.push(request);
             }
         });
@@ -524,10 +438,7 @@ fn an_unannounced_close_fails_no_request() {
     let requests = server.end();
     let numbers = requests.iter().map(|request| request.split(' ').nth(1));
     let expected: Vec<String> = (0..50).map(|number| format!("/{number}")).collect();
-    assert!(
-        numbers.eq(expected.iter().map(|path| Some(&**path))),
-        "{requests:?}"
-    );
+    assert!(numbers.eq(expected.iter().map(|path| Some(&**path))), "{requests:?}");
 }
 
 #[test]
@@ -578,26 +489,12 @@ fn a_wrong_value_is_found() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let base = format!("localhost:{}", node.port);
-    let get = [
-        "-workload",
-        "get",
-        "-keys",
-        "10",
-        "-n",
-        "200",
-        "-verify",
-        &base,
-    ];
+    let get = ["-workload", "get", "-keys", "10", "-n", "200", "-verify", &base];
     let (ended, text) = bench(dir.path(), &[&["-load"][..], &get].concat());
     assert!(ended.status.success(), "{ended:?}");
     assert!(text.contains("Verified:\t200 values"), "{text}");
-    node.connect()
-        .put("bench:00000003", "not ours")
-        .expect("an answer");
+    node.connect().put("bench:00000003", "not ours").expect("an answer");
     let (ended, text) = bench(dir.path(), &get);
     assert_eq!(ended.status.code(), Some(3), "{text}");
-    assert!(
-        text.contains("a value that nobody wrote to this key"),
-        "{text}"
-    );
+    assert!(text.contains("a value that nobody wrote to this key"), "{text}");
 }

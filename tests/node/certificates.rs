@@ -83,8 +83,7 @@ fn commands_trust_ssl_cert_file_unless_tls_ca_file_is_set() {
         ("none", "", 3, "warning: SSL_CERT_FILE: none does not exist"),
     ] {
         let mut put = command(dir.path());
-        put.env("SSL_CERT_FILE", ssl_cert_file)
-            .env("TLS_CA_FILE", tls_ca_file);
+        put.env("SSL_CERT_FILE", ssl_cert_file).env("TLS_CA_FILE", tls_ca_file);
         assert_exit_and_output(put.args(["put", "-url", &url, "a", "1"]), code, words);
     }
 }
@@ -114,10 +113,7 @@ fn a_rejected_certificate_or_key_names_cause_and_remedy() {
         let dir = scratch();
         shell(dir.path(), &format!("set -f; {script}"));
         let message = startup_error(dir.path(), host);
-        assert!(
-            message.contains(cause) && message.contains(remedy),
-            "{script}: {message}"
-        );
+        assert!(message.contains(cause) && message.contains(remedy), "{script}: {message}");
     }
 }
 
@@ -134,10 +130,7 @@ fn a_key_from_java_works_after_the_conversion_that_its_refusal_names() {
          openssl ec -in node.key -no_public | openssl pkcs8 -topk8 -nocrypt -out java.key; cp java.key node.key",
     );
     let message = startup_error(dir.path(), "localhost");
-    assert!(
-        message.contains("keytool") && message.contains("openssl ec -in KEY -out NEW"),
-        "{message}"
-    );
+    assert!(message.contains("keytool") && message.contains("openssl ec -in KEY -out NEW"), "{message}");
     shell(dir.path(), "openssl ec -in java.key -out node.key");
     let node = Node::start(dir.path(), &settings("require"), &[]);
     assert!(node.stop().success());

@@ -61,12 +61,7 @@ fn values_come_back_byte_for_byte() {
             assert!(got.status.success() && got.stdout == value, "{key:?}");
         }
     }
-    let put = run_with(
-        dir.path(),
-        &url(&node),
-        &[b"put", b"k", b"\xff \x01"],
-        b"not read",
-    );
+    let put = run_with(dir.path(), &url(&node), &[b"put", b"k", b"\xff \x01"], b"not read");
     assert_eq!(printed(&put, 0), "");
     assert_eq!(run(dir.path(), &url(&node), "get k").stdout, b"\xff \x01");
     let longer = [&longest[..], b"x"].concat();
@@ -87,10 +82,7 @@ fn the_version_flag_reports_written_and_absent_keys() {
     let written = printed(&run_cli("put -version n 1"), 0);
     assert_eq!(printed(&run_cli("get -version n"), 0), written);
     let version = written.trim_end();
-    assert_eq!(
-        printed(&run_cli(&format!("get -after {version} n")), 0),
-        "1"
-    );
+    assert_eq!(printed(&run_cli(&format!("get -after {version} n")), 0), "1");
     assert_eq!(printed(&run_cli("get -after absent n"), 0), "1");
     let later = "7fffffffffff0000.00000001";
     refused(&run_cli(&format!("get -after {later} n")), 3);
@@ -142,10 +134,7 @@ fn on_a_terminal_prefix_deletion_prompts_and_values_end_in_a_newline() {
     let (code, screen) = on_terminal("del -prefix tmp:", "n\n");
     assert!(screen.contains("delete 1 key? [y/N]"), "{screen}");
     assert_eq!(code, Some(3), "{screen}");
-    assert_eq!(
-        printed(&run(dir.path(), &url(&node), "get tmp:1"), 0),
-        "one"
-    );
+    assert_eq!(printed(&run(dir.path(), &url(&node), "get tmp:1"), 0), "one");
     let (code, screen) = on_terminal("del -prefix tmp:", "y\n");
     assert_eq!(code, Some(0), "{screen}");
     refused(&run(dir.path(), &url(&node), "get tmp:1"), 1);
@@ -156,9 +145,7 @@ fn scan_prints_one_line_per_row_across_pages() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "2"]);
     let mut client = node.connect();
-    let items: Vec<String> = (0..2500)
-        .map(|i| format!("{{\"key\":\"n:{i:04}\",\"value\":\"{i}\"}}"))
-        .collect();
+    let items: Vec<String> = (0..2500).map(|i| format!("{{\"key\":\"n:{i:04}\",\"value\":\"{i}\"}}")).collect();
     let body = format!("{{\"items\":[{}]}}", items.join(","));
     let stored = client.post("/batch", body.as_bytes()).expect("an answer");
     assert_eq!(stored.status, 200);
@@ -166,15 +153,9 @@ fn scan_prints_one_line_per_row_across_pages() {
     let all: String = (0..2500).map(|i| format!("n:{i:04}\n")).collect();
     assert_eq!(run_cli("scan -keys n:"), all);
     assert_eq!(run_cli("scan -keys -limit 1001"), all[..1001 * 7]);
-    assert_eq!(
-        run_cli("scan -keys -start n:0007 -end n:0008"),
-        "n:0007\nn:0008\n"
-    );
+    assert_eq!(run_cli("scan -keys -start n:0007 -end n:0008"), "n:0007\nn:0008\n");
     assert_eq!(run_cli("scan -keys -start n:1 n:0"), "");
-    assert_eq!(
-        run_cli("scan -keys -reverse -limit 2 -end n:2000"),
-        "n:2000\nn:1999\n"
-    );
+    assert_eq!(run_cli("scan -keys -reverse -limit 2 -end n:2000"), "n:2000\nn:1999\n");
     let odd = run_with(dir.path(), &url(&node), &[b"put", b"x\"1", b"\xff\n"], b"");
     printed(&odd, 0);
     printed(&run(dir.path(), &url(&node), "put x2 \u{fffd}\""), 0);
@@ -189,10 +170,7 @@ fn a_closed_pipe_is_no_error_and_a_full_disk_is() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let long = vec![b'x'; 1 << 20];
-    printed(
-        &run_with(dir.path(), &url(&node), &[b"put", b"k"], &long),
-        0,
-    );
+    printed(&run_with(dir.path(), &url(&node), &[b"put", b"k"], &long), 0);
     for line in ["get k", "scan", "scan -keys", "export"] {
         let mut reading = command(dir.path());
         reading.env("KVSTORE_URL", url(&node)).args(line.split(' '));
@@ -223,22 +201,11 @@ fn commands_fail_over_unless_a_write_may_have_been_applied() {
     let both = format!("{down},{}", url(&node));
     assert_eq!(printed(&run(dir.path(), &both, "put k 1"), 0), "");
     assert_eq!(printed(&run(dir.path(), &both, "get k"), 0), "1");
-    for line in [
-        "get k",
-        "put k 2",
-        "del k",
-        "scan",
-        "del -prefix k",
-        "export",
-        "backup b",
-    ] {
+    for line in ["get k", "put k 2", "del k", "scan", "del -prefix k", "export", "backup b"] {
         let (error, hint) = refused(&run(dir.path(), &down, line), 3);
         assert!(error.contains(&format!("no answer from {down}")), "{error}");
         assert!(hint.contains("KVSTORE_URL"), "{hint}");
-        assert_eq!(
-            printed(&run(dir.path(), &down, &format!("{line} -q")), 3),
-            ""
-        );
+        assert_eq!(printed(&run(dir.path(), &down, &format!("{line} -q")), 3), "");
     }
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = listener.local_addr().expect("it has one").port();
@@ -279,15 +246,8 @@ fn node_address_and_token_come_from_the_local_settings() {
     std::fs::write(&file, TOKEN).expect("a file");
     for (mode, exit) in [(0o440, 0), (0o644, 2)] {
         std::fs::set_permissions(&file, PermissionsExt::from_mode(mode)).expect("it is ours");
-        let get = command(dir.path())
-            .env("CLIENT_TOKEN_FILE", &file)
-            .args(["get", "k"])
-            .output();
-        assert_eq!(
-            get.expect("it starts").status.code(),
-            Some(exit),
-            "{mode:o}"
-        );
+        let get = command(dir.path()).env("CLIENT_TOKEN_FILE", &file).args(["get", "k"]).output();
+        assert_eq!(get.expect("it starts").status.code(), Some(exit), "{mode:o}");
     }
 }
 
@@ -308,12 +268,9 @@ fn the_r_and_w_flags_set_the_consistency_level() {
 fn help_and_version_are_subcommands_and_typos_get_a_suggestion() {
     let dir = scratch();
     let run_cli = |line: &str| run(dir.path(), "", line);
-    for (word, flag) in [
-        ("help", "-help"),
-        ("version", "-version"),
-        ("help put", "put -help"),
-        ("help status", "status -help"),
-    ] {
+    for (word, flag) in
+        [("help", "-help"), ("version", "-version"), ("help put", "put -help"), ("help status", "status -help")]
+    {
         let text = printed(&run_cli(word), 0);
         assert!(!text.is_empty());
         assert_eq!(text, printed(&run_cli(flag), 0), "{word}");
@@ -355,15 +312,11 @@ fn the_documented_cas_counter_loses_no_increment() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &[]);
     let mut manual = include_str!("../../docs/commands.md").lines();
-    let add = manual
-        .find(|line| line.starts_with("while v="))
-        .expect("the loop");
-    let script = format!(
-        "kvstore() {{ \"$0\" \"$@\"; }}; for _ in 1 2 3 4 5 6; do ({add}) & done; wait; kvstore get n"
-    );
+    let add = manual.find(|line| line.starts_with("while v=")).expect("the loop");
+    let script =
+        format!("kvstore() {{ \"$0\" \"$@\"; }}; for _ in 1 2 3 4 5 6; do ({add}) & done; wait; kvstore get n");
     let mut bash = Command::new("bash");
-    bash.args(["-c", &script])
-        .arg(command(dir.path()).get_program());
+    bash.args(["-c", &script]).arg(command(dir.path()).get_program());
     bash.current_dir(dir.path()).env("KVSTORE_URL", url(&node));
     assert_eq!(bash.output().expect("there is a shell").stdout, b"6");
 }
@@ -375,29 +328,18 @@ fn a_retried_cas_whose_condition_fails_has_an_unknown_outcome() {
     let version = printed(&run(dir.path(), &url(&node), "put -version k 1"), 0);
     let line = format!("put -if {} k ", version.trim_end());
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let both = format!(
-        "{},{}",
-        listener.local_addr().expect("it has one"),
-        url(&node)
-    );
+    let both = format!("{},{}", listener.local_addr().expect("it has one"), url(&node));
     // Passes on a request without a body, and loses the answer.
     let relay = || {
         let (mut stream, _) = listener.accept().expect("the command connects");
         let (mut request, mut direct) = ([0; 4096], node.connect());
         let read = stream.read(&mut request).expect("it sends a request");
-        direct
-            .send(&request[..read])
-            .and_then(|()| direct.answer())
-            .expect("an answer");
+        direct.send(&request[..read]).and_then(|()| direct.answer()).expect("an answer");
     };
     for (line, exit) in [(&*line, 0), (&line, 4), ("put -if present k ", 4)] {
         std::thread::scope(|scope| {
             scope.spawn(relay);
-            assert_eq!(
-                run(dir.path(), &both, line).status.code(),
-                Some(exit),
-                "{line}"
-            );
+            assert_eq!(run(dir.path(), &both, line).status.code(), Some(exit), "{line}");
         });
     }
     refused(&run(dir.path(), &url(&node), &line), 1);
@@ -407,8 +349,7 @@ fn a_retried_cas_whose_condition_fails_has_an_unknown_outcome() {
 fn answer_once(listener: &TcpListener, status: u16, kind: &str, body: &str) {
     let (mut stream, _) = listener.accept().expect("the command connects");
     assert!(stream.read(&mut [0; 4096]).expect("it sends a request") > 0);
-    let head =
-        format!("HTTP/1.1 {status} X\r\nServer: kvstore\r\nContent-Type: application/{kind}");
+    let head = format!("HTTP/1.1 {status} X\r\nServer: kvstore\r\nContent-Type: application/{kind}");
     let length = body.len();
     let answer = format!("{head}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}");
     stream.write_all(answer.as_bytes()).expect("it reads");
@@ -419,11 +360,7 @@ fn after_a_503_a_write_goes_to_the_next_node_only_if_nothing_was_done() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let both = format!(
-        "{},{}",
-        listener.local_addr().expect("it has one"),
-        url(&node)
-    );
+    let both = format!("{},{}", listener.local_addr().expect("it has one"), url(&node));
     for (outcome, exit) in [("not_applied", 0), ("unknown", 4)] {
         let body = format!(r#"{{"error":"e","message":"m","outcome":"{outcome}"}}"#);
         let put = std::thread::scope(|scope| {
@@ -431,30 +368,19 @@ fn after_a_503_a_write_goes_to_the_next_node_only_if_nothing_was_done() {
             run(dir.path(), &both, &format!("put k {outcome}"))
         });
         assert_eq!(put.status.code(), Some(exit), "{put:?}");
-        assert_eq!(
-            printed(&run(dir.path(), &url(&node), "get k"), 0),
-            "not_applied"
-        );
+        assert_eq!(printed(&run(dir.path(), &url(&node), "get k"), 0), "not_applied");
     }
 }
 
 #[test]
 fn line_separators_from_an_older_node_are_printed_as_escapes() {
-    let (dir, listener) = (
-        scratch(),
-        TcpListener::bind("127.0.0.1:0").expect("a free port"),
-    );
+    let (dir, listener) = (scratch(), TcpListener::bind("127.0.0.1:0").expect("a free port"));
     let old = listener.local_addr().expect("it has one").to_string();
     let row = "{\"key\":\"a\u{2028}\",\"value\":\"\u{85}é\u{2029}\",\"version\":\"v\"}\n";
     for line in ["scan", "export -q", "watch -q"] {
         let run = std::thread::scope(|scope| {
             scope.spawn(|| {
-                answer_once(
-                    &listener,
-                    200,
-                    "x-ndjson",
-                    &format!("{row}{{\"end\":true,\"rows\":1}}\n"),
-                );
+                answer_once(&listener, 200, "x-ndjson", &format!("{row}{{\"end\":true,\"rows\":1}}\n"));
                 if line == "watch -q" {
                     answer_once(&listener, 400, "json", "{}");
                 }
@@ -462,10 +388,7 @@ fn line_separators_from_an_older_node_are_printed_as_escapes() {
             run(dir.path(), &old, line)
         });
         let text = String::from_utf8_lossy(&run.stdout);
-        assert!(
-            text.starts_with(r#"{"key":"a\u2028","value":"\u0085é\u2029""#),
-            "{line}: {text}"
-        );
+        assert!(text.starts_with(r#"{"key":"a\u2028","value":"\u0085é\u2029""#), "{line}: {text}");
     }
 }
 
@@ -485,14 +408,8 @@ fn conflicting_key_selectors_are_rejected_and_other_flags_use_the_last_value() {
         "watch -key a -key b",
         "backup -to a -to b",
     ] {
-        assert!(
-            refused(&run_cli(line), 2).0.contains("is given twice"),
-            "{line}"
-        );
+        assert!(refused(&run_cli(line), 2).0.contains("is given twice"), "{line}");
     }
     refused(&run_cli("restore -member a:1 -member b:1 x y"), 2);
-    assert_eq!(
-        printed(&run_cli("del -prefix a/ -prefix a/"), 0),
-        "1 key deleted\n"
-    );
+    assert_eq!(printed(&run_cli("del -prefix a/ -prefix a/"), 0), "1 key deleted\n");
 }

@@ -21,10 +21,7 @@ fn compact_frees_overwritten_values_and_says_how_much() {
         printed(&run(&format!("put k{key} short"), b""), 0);
     }
     let done = run(&format!("compact {}", url(&node)), b"");
-    assert!(
-        done.status.success() && done.stdout.ends_with(b": freed 0.5 MB\n"),
-        "{done:?}"
-    );
+    assert!(done.status.success() && done.stdout.ends_with(b": freed 0.5 MB\n"), "{done:?}");
     assert!(String::from_utf8_lossy(&done.stderr).contains("compacting"));
     assert_eq!(printed(&run("get k0", b""), 0), "short");
     assert!(run("get k7", b"").stdout == value);

@@ -13,10 +13,7 @@ fn start_with(name: &str, limit: &str, cwd: &Path, flags: &[&str]) -> Option<Nod
     let mount = format!(
         "group=$(findmnt -nfo TARGET -t cgroup2) && mount -t tmpfs none $group && echo '{limit}' >$group/{name}"
     );
-    if !output(&mut in_mount_namespace(cwd, &mount))
-        .status
-        .success()
-    {
+    if !output(&mut in_mount_namespace(cwd, &mount)).status.success() {
         println!("skipped: the control groups cannot be covered by a mount");
         return None;
     }
@@ -47,13 +44,7 @@ fn a_cpu_quota_limits_the_cores_of_a_new_directory() {
         let Some(node) = start_with("cpu.max", "50000 100000", dir.path(), flags) else {
             return;
         };
-        assert_eq!(
-            [
-                banner_value(&node, "Shards:"),
-                banner_value(&node, "Cores:")
-            ],
-            [shards, cores]
-        );
+        assert_eq!([banner_value(&node, "Shards:"), banner_value(&node, "Cores:")], [shards, cores]);
         let matching = warnings(&node, "CPU quota");
         assert_eq!(matching.len(), usize::from(warns), "{}", node.printed());
     }
@@ -78,18 +69,13 @@ fn memory_high_shrinks_the_memtable_and_refuses_no_request() {
 
 #[test]
 fn too_few_and_too_many_shards_are_warned_of() {
-    for (shards, cores, warning) in [
-        ("1", "2", "only 1 of the 2 cores can store data"),
-        ("5", "1", "a core serves 5 shards"),
-    ] {
+    for (shards, cores, warning) in
+        [("1", "2", "only 1 of the 2 cores can store data"), ("5", "1", "a core serves 5 shards")]
+    {
         let (dir, settings) = (scratch(), [("KVSTORE_SHARED_CPUS", "true")]);
         let node = Node::start(dir.path(), &settings, &["-shards", shards, "-cores", cores]);
         let matching = warnings(&node, warning);
         let remedy = format!("kvstore reshard -shards {cores} ");
-        assert!(
-            matching.len() == 1 && matching[0].contains(&remedy),
-            "{}",
-            node.printed()
-        );
+        assert!(matching.len() == 1 && matching[0].contains(&remedy), "{}", node.printed());
     }
 }

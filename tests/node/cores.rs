@@ -16,10 +16,7 @@ fn changing_the_core_count_loses_and_duplicates_no_row() {
         let node = Node::start(dir.path(), &settings, &["-cores", cores]);
         let printed = node.printed();
         assert!(printed.contains("Shards:           2\n"), "{printed}");
-        assert!(
-            printed.contains(&format!("Cores:            {cores}\n")),
-            "{printed}"
-        );
+        assert!(printed.contains(&format!("Cores:            {cores}\n")), "{printed}");
         let mut client = node.connect();
         assert_scan_equals(&mut client, &expected);
         for n in 0..sized(100, 600) {
@@ -33,9 +30,7 @@ fn changing_the_core_count_loses_and_duplicates_no_row() {
         for (at, (key, value)) in expected.drain(..).enumerate() {
             let own = key.starts_with(&format!("r{round}:"));
             if !own && at % 11 == 0 {
-                let answer = client
-                    .post(&format!("/delete?key={key}"), b"")
-                    .expect("an answer");
+                let answer = client.post(&format!("/delete?key={key}"), b"").expect("an answer");
                 assert_eq!(answer.text(), "Deleted");
             } else if !own && at % 7 == 0 {
                 let value = format!("again-{round}");
@@ -60,10 +55,7 @@ fn changing_the_core_count_loses_and_duplicates_no_row() {
 }
 
 fn assert_scan_equals(client: &mut crate::client::Connection, expected: &[(String, String)]) {
-    let mut rows: Vec<String> = expected
-        .iter()
-        .map(|(key, value)| format!("\"{key}\":\"{value}\""))
-        .collect();
+    let mut rows: Vec<String> = expected.iter().map(|(key, value)| format!("\"{key}\":\"{value}\"")).collect();
     rows.sort();
     let scan = client.get("/scan").expect("an answer");
     assert_eq!(scan.text(), format!("{{{}}}\n", rows.join(",")));

@@ -39,28 +39,17 @@ fn write(port: u16, writer: u64, round: u64, keys: &mut Keys, answers: &AtomicU6
         let key = |n: u64| format!("w{writer}:{n:04}");
         let first = rng.u64(0..KEYS_PER_WRITER);
         let value = format!("{round}.{step}.{}", "v".repeat(rng.usize(0..200)));
-        let (changes, outcome): (Vec<(String, Option<String>)>, io::Result<_>) =
-            match rng.u32(0..10) {
-                0 => (
-                    vec![(key(first), None)],
-                    client.post(&format!("/delete?key={}", key(first)), b""),
-                ),
-                1 => {
-                    let batch: Vec<_> = (first..first + 5)
-                        .map(|n| (key(n), Some(value.clone())))
-                        .collect();
-                    let items: Vec<String> = batch
-                        .iter()
-                        .map(|(key, _)| format!(r#"{{"key":"{key}","value":"{value}"}}"#))
-                        .collect();
-                    let body = format!(r#"{{"items":[{}]}}"#, items.join(","));
-                    (batch, client.post("/batch", body.as_bytes()))
-                }
-                _ => (
-                    vec![(key(first), Some(value.clone()))],
-                    client.put(&key(first), &value),
-                ),
-            };
+        let (changes, outcome): (Vec<(String, Option<String>)>, io::Result<_>) = match rng.u32(0..10) {
+            0 => (vec![(key(first), None)], client.post(&format!("/delete?key={}", key(first)), b"")),
+            1 => {
+                let batch: Vec<_> = (first..first + 5).map(|n| (key(n), Some(value.clone()))).collect();
+                let items: Vec<String> =
+                    batch.iter().map(|(key, _)| format!(r#"{{"key":"{key}","value":"{value}"}}"#)).collect();
+                let body = format!(r#"{{"items":[{}]}}"#, items.join(","));
+                (batch, client.post("/batch", body.as_bytes()))
+            }
+            _ => (vec![(key(first), Some(value.clone()))], client.put(&key(first), &value)),
+        };
         let acked = matches!(&outcome, Ok(answer) if answer.status == 200);
         for (key, state) in changes {
             let entry = keys.entry(key).or_default();
@@ -76,11 +65,7 @@ fn write(port: u16, writer: u64, round: u64, keys: &mut Keys, answers: &AtomicU6
             // An overloaded node guarantees that it has written nothing. Treating the outcome as unknown is weaker, but
             // safe.
             Ok(answer) if answer.status == 503 => continue,
-            Ok(answer) => panic!(
-                "seed {seed} step {step}: {} {}",
-                answer.status,
-                answer.text()
-            ),
+            Ok(answer) => panic!("seed {seed} step {step}: {} {}", answer.status, answer.text()),
             Err(_) => return,
         };
     }
@@ -108,10 +93,8 @@ fn check(node: &Node, keys: &mut Keys, what: &str) {
     // A scan agrees with the reads: nothing lost, nothing doubled, nothing that was never written.
     let scan = client.get("/scan").expect("an answer");
     assert_eq!(scan.status, 200, "{what}: {}", scan.text());
-    let rows: Vec<String> = keys
-        .iter()
-        .filter_map(|(name, key)| Some(format!("\"{name}\":\"{}\"", key.acked.as_ref()?)))
-        .collect();
+    let rows: Vec<String> =
+        keys.iter().filter_map(|(name, key)| Some(format!("\"{name}\":\"{}\"", key.acked.as_ref()?))).collect();
     assert_eq!(scan.text(), format!("{{{}}}\n", rows.join(",")), "{what}");
 }
 
@@ -134,20 +117,13 @@ fn every_acknowledged_write_survives_kill_9() {
                 })
             })
             .collect();
-        let enough =
-            |answers: u64| answers >= ACKS_PER_ROUND || writers.iter().all(|it| it.is_finished());
+        let enough = |answers: u64| answers >= ACKS_PER_ROUND || writers.iter().all(|it| it.is_finished());
         while !enough(answers.load(Ordering::Relaxed)) {
             std::thread::yield_now();
         }
         node.kill();
-        keys = writers
-            .into_iter()
-            .map(|writer| writer.join().expect("a writer saw a wrong answer"))
-            .collect();
-        assert!(
-            answers.load(Ordering::Relaxed) >= ACKS_PER_ROUND,
-            "the node died by itself"
-        );
+        keys = writers.into_iter().map(|writer| writer.join().expect("a writer saw a wrong answer")).collect();
+        assert!(answers.load(Ordering::Relaxed) >= ACKS_PER_ROUND, "the node died by itself");
 
         // Killed once more, in the middle of recovery.
         Node::start_and_kill(dir.path(), &settings);
@@ -155,11 +131,7 @@ fn every_acknowledged_write_survives_kill_9() {
         let mut all: Keys = keys.iter().flat_map(|keys| keys.clone()).collect();
         check(&node, &mut all, &format!("round {round}"));
         for (name, key) in all {
-            let writer: usize = name[1..]
-                .split(':')
-                .next()
-                .and_then(|n| n.parse().ok())
-                .expect("w<n>:");
+            let writer: usize = name[1..].split(':').next().and_then(|n| n.parse().ok()).expect("w<n>:");
             keys[writer].insert(name, key);
         }
         node.kill();

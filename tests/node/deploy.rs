@@ -11,9 +11,7 @@ use kvstore::cli::config::settings::SETTINGS;
 use crate::process::{Node, free_port, scratch};
 
 fn file(name: &str) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("deploy")
-        .join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy").join(name);
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
@@ -30,13 +28,8 @@ fn rules_and_dashboard_name_metrics_that_exist() {
     // purging is held up needs one that is down.
     let (other_dir, ports) = (scratch(), [free_port(), free_port(), free_port()]);
     let peers = ports.map(|port| format!("localhost:{port}")).join(",");
-    let start = |dir: &Path, port| {
-        Node::try_start(dir, port, &[], &["-peers", &peers]).expect("the member starts")
-    };
-    let (node, _peer) = (
-        start(dir.path(), ports[0]),
-        start(other_dir.path(), ports[1]),
-    );
+    let start = |dir: &Path, port| Node::try_start(dir, port, &[], &["-peers", &peers]).expect("the member starts");
+    let (node, _peer) = (start(dir.path(), ports[0]), start(other_dir.path(), ports[1]));
     let since = Instant::now();
     let page = loop {
         let page = node.connect().get("/metrics?format=prometheus");
@@ -45,20 +38,13 @@ fn rules_and_dashboard_name_metrics_that_exist() {
         if has("kvstore_peer_latency_seconds") && has("kvstore_purge_held_seconds") {
             break page;
         }
-        assert!(
-            since.elapsed().as_secs() < 60,
-            "a metric is missing: {page}"
-        );
+        assert!(since.elapsed().as_secs() < 60, "a metric is missing: {page}");
         std::thread::sleep(Duration::from_millis(20));
     };
     let samples = page.lines().filter(|line| !line.starts_with('#'));
     let there: BTreeSet<&str> = samples.filter_map(|line| words(line).next()).collect();
     assert!(there.len() > 30, "{page}");
-    for name in [
-        "prometheus/rules.yml",
-        "prometheus/rules-test.yml",
-        "grafana/kvstore.json",
-    ] {
+    for name in ["prometheus/rules.yml", "prometheus/rules-test.yml", "grafana/kvstore.json"] {
         let text = file(name);
         let is_metric = |word: &&str| word.starts_with("kvstore_") || word.starts_with("process_");
         let named: BTreeSet<&str> = words(&text).filter(is_metric).collect();
@@ -85,12 +71,9 @@ fn settings_in_the_files_are_settings_of_the_program() {
         "k8s/statefulset.yaml",
     ] {
         let text = file(name);
-        let prefixes = [
-            "KVSTORE_", "NET_", "CLUSTER_", "CLIENT_", "TLS_", "IO_", "POD_",
-        ];
+        let prefixes = ["KVSTORE_", "NET_", "CLUSTER_", "CLIENT_", "TLS_", "IO_", "POD_"];
         let named = words(&text).filter(|word| prefixes.iter().any(|it| word.starts_with(it)));
-        let unknown =
-            |word: &&str| !SETTINGS.iter().any(|row| row.env == *word) && !OTHERS.contains(word);
+        let unknown = |word: &&str| !SETTINGS.iter().any(|row| row.env == *word) && !OTHERS.contains(word);
         let unknown: Vec<&str> = named.filter(unknown).collect();
         assert!(unknown.is_empty(), "{name} names {unknown:?}");
     }
@@ -156,8 +139,7 @@ fn the_manifests_can_be_applied_to_an_existing_cluster() {
 fn the_token_file_is_readable_only_by_its_owner() {
     let text = file("systemd/kvstore.tmpfiles.conf");
     let mut lines = text.lines().map(str::split_whitespace);
-    let mut line =
-        lines.find_map(|mut words| words.find(|word| word.ends_with("token")).and(Some(words)));
+    let mut line = lines.find_map(|mut words| words.find(|word| word.ends_with("token")).and(Some(words)));
     let mode = line.as_mut().and_then(Iterator::next).expect("a mode");
     assert_eq!(mode, "0600", "{text}");
 }

@@ -11,16 +11,8 @@ fn check_cases(node: &Node, rows: &[Case]) {
     for &(method, target, body, status, text) in rows {
         let answer = send_request(node, method, target, body, "");
         let row = format!("{method} {target} {}", String::from_utf8_lossy(body));
-        assert_eq!(
-            (answer.status, answer.text().as_str()),
-            (status, text),
-            "{row}"
-        );
-        assert_eq!(
-            answer.field("x-content-type-options"),
-            Some("nosniff"),
-            "{row}"
-        );
+        assert_eq!((answer.status, answer.text().as_str()), (status, text), "{row}");
+        assert_eq!(answer.field("x-content-type-options"), Some("nosniff"), "{row}");
     }
 }
 
@@ -32,9 +24,7 @@ fn send_request(node: &Node, method: &str, target: &str, body: &[u8], extra: &st
         _ => format!("Content-Length: {}\r\n", body.len()),
     };
     let head = format!("{method} {target} HTTP/1.1\r\nHost: localhost\r\n{length}{extra}\r\n");
-    client
-        .send(&[head.as_bytes(), body].concat())
-        .expect("the node reads");
+    client.send(&[head.as_bytes(), body].concat()).expect("the node reads");
     match method {
         "HEAD" => client.answer_head(),
         _ => client.answer(),
@@ -50,20 +40,8 @@ const KEYS_AND_VALUES: &[Case] = &[
     ("GET", "/get?key=absent", b"", 404, "Not Found\n"),
     ("GET", "/get", b"", 400, NO_KEY),
     ("GET", "/get?key=", b"", 400, NO_KEY),
-    (
-        "GET",
-        "/get?key=a&key=b",
-        b"",
-        400,
-        "query parameter key is given more than once\n",
-    ),
-    (
-        "GET",
-        "/get?key=a&k%0ay=b",
-        b"",
-        400,
-        "unknown parameter k%0ay; known here: key, consistency, r\n",
-    ),
+    ("GET", "/get?key=a&key=b", b"", 400, "query parameter key is given more than once\n"),
+    ("GET", "/get?key=a&k%0ay=b", b"", 400, "unknown parameter k%0ay; known here: key, consistency, r\n"),
     ("POST", "/delete", b"", 400, NO_KEY),
     ("POST", "/delete?key=", b"", 400, NO_KEY),
     ("POST", "/delete?key=absent", b"", 200, "Deleted"),
@@ -72,98 +50,26 @@ const KEYS_AND_VALUES: &[Case] = &[
     ("POST", "/put", br#"{"key":"","value":"x"}"#, 400, BAD_KEY),
     ("POST", "/put", br#"{"KEY":"a","value":"x"}"#, 400, BAD_KEY),
     ("POST", "/put", br#"{"key":"a"}"#, 400, NO_VALUE),
-    (
-        "POST",
-        "/put",
-        br#"{"key":"a","value":null}"#,
-        400,
-        NO_VALUE,
-    ),
-    (
-        "POST",
-        "/put",
-        br#"{"key":"a","value":5}"#,
-        400,
-        "value must be a JSON string (got number); quote it\n",
-    ),
-    (
-        "POST",
-        "/put",
-        br#"{"key":"a","value":true}"#,
-        400,
-        "value must be a JSON string (got boolean); quote it\n",
-    ),
-    (
-        "POST",
-        "/put",
-        br#"{"key":"a","value":{}}"#,
-        400,
-        "value must be a JSON string (got object); quote it\n",
-    ),
-    (
-        "POST",
-        "/put",
-        br#"{"key":"a","value":"x","ttl":5}"#,
-        200,
-        "OK",
-    ),
-    (
-        "POST",
-        "/put",
-        br#"{"key":"a","key":"b","value":"x"}"#,
-        400,
-        "duplicate field: key\n",
-    ),
-    (
-        "POST",
-        "/put",
-        br#"{"key":"a","value":"x"} y"#,
-        400,
-        "trailing data at byte 24\n",
-    ),
-    (
-        "POST",
-        "/put",
-        b"",
-        400,
-        "empty body; expected {\"key\":...,\"value\":...}\n",
-    ),
-    (
-        "POST",
-        "/put",
-        b"{\"key\":\"a\",\"value\":\"\xff\"}",
-        400,
-        "body is not valid UTF-8 at byte 20\n",
-    ),
+    ("POST", "/put", br#"{"key":"a","value":null}"#, 400, NO_VALUE),
+    ("POST", "/put", br#"{"key":"a","value":5}"#, 400, "value must be a JSON string (got number); quote it\n"),
+    ("POST", "/put", br#"{"key":"a","value":true}"#, 400, "value must be a JSON string (got boolean); quote it\n"),
+    ("POST", "/put", br#"{"key":"a","value":{}}"#, 400, "value must be a JSON string (got object); quote it\n"),
+    ("POST", "/put", br#"{"key":"a","value":"x","ttl":5}"#, 200, "OK"),
+    ("POST", "/put", br#"{"key":"a","key":"b","value":"x"}"#, 400, "duplicate field: key\n"),
+    ("POST", "/put", br#"{"key":"a","value":"x"} y"#, 400, "trailing data at byte 24\n"),
+    ("POST", "/put", b"", 400, "empty body; expected {\"key\":...,\"value\":...}\n"),
+    ("POST", "/put", b"{\"key\":\"a\",\"value\":\"\xff\"}", 400, "body is not valid UTF-8 at byte 20\n"),
     ("POST", "/put", br#"{"key":"empty","value":""}"#, 200, "OK"),
     ("GET", "/get?key=empty", b"", 200, ""),
     ("GET", "/get?key=%zz", b"", 400, "bad percent-encoding\n"),
     ("GET", "/get?key=%ff", b"", 404, "Not Found\n"),
-    (
-        "POST",
-        "/put",
-        br#"{"key":"a b+c","value":"plus"}"#,
-        200,
-        "OK",
-    ),
+    ("POST", "/put", br#"{"key":"a b+c","value":"plus"}"#, 200, "OK"),
     ("GET", "/get?key=a+b%2Bc", b"", 200, "plus"),
-    (
-        "POST",
-        "/put",
-        br#"{"key":"a;b","value":"semicolon"}"#,
-        200,
-        "OK",
-    ),
+    ("POST", "/put", br#"{"key":"a;b","value":"semicolon"}"#, 200, "OK"),
     ("GET", "/get?key=a;b", b"", 200, "semicolon"),
     ("GET", "/get?key=a;b", b"", 200, "semicolon"),
     ("GET", "http://localhost/get?key=a;b", b"", 200, "semicolon"),
-    (
-        "PUT",
-        "/put",
-        br#"{"key":"lenient","value":"x"}"#,
-        200,
-        "OK",
-    ),
+    ("PUT", "/put", br#"{"key":"lenient","value":"x"}"#, 200, "OK"),
     ("DELETE", "/delete?key=lenient", b"", 200, "Deleted"),
 ];
 
@@ -172,30 +78,16 @@ fn keys_and_values() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &[]);
     check_cases(&node, KEYS_AND_VALUES);
-    let surrogate = send_request(
-        &node,
-        "POST",
-        "/put",
-        br#"{"key":"a","value":"\ud800"}"#,
-        "",
-    );
+    let surrogate = send_request(&node, "POST", "/put", br#"{"key":"a","value":"\ud800"}"#, "");
     assert_eq!(surrogate.status, 400);
     let empty = send_request(&node, "GET", "/get?key=empty", b"", "");
     assert_eq!(empty.field("content-length"), Some("0"));
-    assert_eq!(
-        empty.field("content-type"),
-        Some("text/plain; charset=utf-8")
-    );
+    assert_eq!(empty.field("content-type"), Some("text/plain; charset=utf-8"));
     let head = send_request(&node, "HEAD", "/get?key=a;b", b"", "");
-    assert_eq!(
-        (head.status, head.field("content-length")),
-        (200, Some("9"))
-    );
+    assert_eq!((head.status, head.field("content-length")), (200, Some("9")));
     // A POST without any length has an empty body, as `curl -X POST` sends it.
     let mut client = node.connect();
-    client
-        .send(b"POST /delete?key=a HTTP/1.1\r\nHost: x.localhost\r\n\r\n")
-        .expect("the node reads");
+    client.send(b"POST /delete?key=a HTTP/1.1\r\nHost: x.localhost\r\n\r\n").expect("the node reads");
     assert_eq!(client.answer().expect("an answer").text(), "Deleted");
 }
 
@@ -203,16 +95,37 @@ fn keys_and_values() {
 fn batches() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &[]);
-    check_cases(&node, &[
-        ("POST", "/batch", br#"{"items":[]}"#, 200, "Batch Processed"),
-        ("POST", "/batch", b"{}", 400, "items is required\n"),
-        ("POST", "/batch", br#"{"items":[{"key":"a","value":"7"},{"key":"b","value":"2"},{"key":"a","value":"3"}]}"#, 200, "Batch Processed"),
-        ("GET", "/get?key=a", b"", 200, "3"),
-        ("POST", "/batch", br#"{"items":[{"key":"a","value":"9"},{"key":"b","value":9}]}"#, 400, "items[1].value: value must be a JSON string (got number); quote it\n"),
-        ("GET", "/get?key=a", b"", 200, "3"),
-        ("POST", "/batch", br#"{"items":[{"key":"c","value":"1"},{"value":"2"}]}"#, 400, "items[1].key: key must be a non-empty string\n"),
-        ("GET", "/get?key=c", b"", 404, "Not Found\n"),
-    ]);
+    check_cases(
+        &node,
+        &[
+            ("POST", "/batch", br#"{"items":[]}"#, 200, "Batch Processed"),
+            ("POST", "/batch", b"{}", 400, "items is required\n"),
+            (
+                "POST",
+                "/batch",
+                br#"{"items":[{"key":"a","value":"7"},{"key":"b","value":"2"},{"key":"a","value":"3"}]}"#,
+                200,
+                "Batch Processed",
+            ),
+            ("GET", "/get?key=a", b"", 200, "3"),
+            (
+                "POST",
+                "/batch",
+                br#"{"items":[{"key":"a","value":"9"},{"key":"b","value":9}]}"#,
+                400,
+                "items[1].value: value must be a JSON string (got number); quote it\n",
+            ),
+            ("GET", "/get?key=a", b"", 200, "3"),
+            (
+                "POST",
+                "/batch",
+                br#"{"items":[{"key":"c","value":"1"},{"value":"2"}]}"#,
+                400,
+                "items[1].key: key must be a non-empty string\n",
+            ),
+            ("GET", "/get?key=c", b"", 404, "Not Found\n"),
+        ],
+    );
 }
 
 #[test]
@@ -255,24 +168,13 @@ fn large_scans_are_streamed() {
     assert_eq!(small.text(), format!("{{{}}}\n", rows[..10].join(",")));
     let large = client.get("/scan").expect("an answer");
     assert_eq!(large.field("transfer-encoding"), Some("chunked"));
-    assert!(
-        large.text() == format!("{{{}}}\n", rows.join(",")),
-        "the streamed rows differ"
-    );
+    assert!(large.text() == format!("{{{}}}\n", rows.join(",")), "the streamed rows differ");
     // The connection can still be used.
-    assert_eq!(
-        client.get("/get?key=k0299").expect("an answer").text(),
-        value
-    );
-    client
-        .send(b"GET /scan HTTP/1.0\r\n\r\n")
-        .expect("the node reads");
+    assert_eq!(client.get("/get?key=k0299").expect("an answer").text(), value);
+    client.send(b"GET /scan HTTP/1.0\r\n\r\n").expect("the node reads");
     let old = client.answer().expect("an answer");
     assert_eq!(old.field("transfer-encoding"), None);
-    assert!(
-        old.text() == format!("{{{}}}\n", rows.join(",")),
-        "the rows for HTTP/1.0 differ"
-    );
+    assert!(old.text() == format!("{{{}}}\n", rows.join(",")), "the rows for HTTP/1.0 differ");
 }
 
 #[test]
@@ -288,36 +190,21 @@ fn methods_paths_and_forms_of_errors() {
         ("PATCH", "/batch", "POST, OPTIONS"),
     ] {
         let answer = send_request(&node, method, target, b"", "");
-        assert_eq!(
-            (answer.status, answer.field("allow")),
-            (405, Some(allow)),
-            "{method} {target}"
-        );
+        assert_eq!((answer.status, answer.field("allow")), (405, Some(allow)), "{method} {target}");
     }
     let unknown = send_request(&node, "GET", "/nothing", b"", "");
     assert_eq!(unknown.status, 404);
-    for endpoint in [
-        "/put", "/get", "/batch", "/scan", "/delete", "/metrics", "/health",
-    ] {
+    for endpoint in ["/put", "/get", "/batch", "/scan", "/delete", "/metrics", "/health"] {
         assert!(unknown.text().contains(endpoint), "{}", unknown.text());
     }
     let json = "Accept: application/json\r\n";
     let absent = send_request(&node, "GET", "/get?key=absent", b"", json);
     assert_eq!(absent.field("content-type"), Some("application/json"));
-    assert_eq!(
-        absent.text(),
-        "{\"error\":\"not_found\",\"message\":\"key not found\"}\n"
-    );
+    assert_eq!(absent.text(), "{\"error\":\"not_found\",\"message\":\"key not found\"}\n");
     let refused = send_request(&node, "GET", "/get", b"", json);
-    assert_eq!(
-        refused.text(),
-        "{\"error\":\"missing_key\",\"message\":\"missing query parameter: key\"}\n"
-    );
+    assert_eq!(refused.text(), "{\"error\":\"missing_key\",\"message\":\"missing query parameter: key\"}\n");
     let large = send_request(&node, "PUT", "/kv/a", &vec![0; (8 << 20) + 1], json);
-    assert_eq!(
-        large.text(),
-        "{\"error\":\"bad_body\",\"message\":\"body too large\"}\n"
-    );
+    assert_eq!(large.text(), "{\"error\":\"bad_body\",\"message\":\"body too large\"}\n");
     let any = send_request(&node, "GET", "/get?key=absent", b"", "Accept: */*\r\n");
     assert_eq!(any.text(), "Not Found\n");
 }
@@ -333,18 +220,9 @@ fn foreign_sites_and_names_are_refused() {
         ("Origin: http://localhost\r\n", 200),
         ("Sec-Fetch-Site: cross-site\r\n", 403),
     ] {
-        assert_eq!(
-            send_request(&node, "POST", "/put", body, fields).status,
-            status,
-            "{fields}"
-        );
+        assert_eq!(send_request(&node, "POST", "/put", body, fields).status, status, "{fields}");
     }
-    for (host, status) in [
-        ("evil.example", 421),
-        ("kv.example", 404),
-        ("127.0.0.1:1", 404),
-        ("[::1]", 404),
-    ] {
+    for (host, status) in [("evil.example", 421), ("kv.example", 404), ("127.0.0.1:1", 404), ("[::1]", 404)] {
         let mut client = node.connect();
         client
             .send(format!("GET /get?key=absent HTTP/1.1\r\nHost: {host}\r\n\r\n").as_bytes())
@@ -361,57 +239,29 @@ fn pages_of_listed_origins_may_send_and_read() {
     let body = br#"{"key":"a","value":"x"}"#;
     let listed = "Origin: https://app.example\r\nSec-Fetch-Site: cross-site\r\n";
     let preflight_header = "Access-Control-Request-Method: POST\r\n";
-    let preflight = send_request(
-        &node,
-        "OPTIONS",
-        "/put",
-        b"",
-        &format!("{listed}{preflight_header}"),
-    );
+    let preflight = send_request(&node, "OPTIONS", "/put", b"", &format!("{listed}{preflight_header}"));
     assert_eq!(preflight.status, 204);
     let field = |answer: &Answer, name: &str| answer.field(name).unwrap_or_default().to_owned();
-    assert_eq!(
-        field(&preflight, "access-control-allow-methods"),
-        "POST, PUT, OPTIONS"
-    );
+    assert_eq!(field(&preflight, "access-control-allow-methods"), "POST, PUT, OPTIONS");
     assert!(field(&preflight, "access-control-allow-headers").contains("Content-Type"));
     let put = send_request(&node, "POST", "/put", body, listed);
     let got = send_request(&node, "GET", "/get?key=a", b"", listed);
     let absent = send_request(&node, "GET", "/get?key=b", b"", listed);
     let scan = send_request(&node, "GET", "/scan", b"", listed);
     let bad = send_request(&node, "GET", "/get", b"", listed);
-    let all = [
-        (preflight, 204),
-        (put, 200),
-        (got, 200),
-        (absent, 404),
-        (scan, 200),
-        (bad, 400),
-    ];
+    let all = [(preflight, 204), (put, 200), (got, 200), (absent, 404), (scan, 200), (bad, 400)];
     for (answer, status) in all {
         assert_eq!(answer.status, status);
-        assert_eq!(
-            field(&answer, "access-control-allow-origin"),
-            "https://app.example"
-        );
+        assert_eq!(field(&answer, "access-control-allow-origin"), "https://app.example");
         assert_eq!(field(&answer, "vary"), "Origin", "{status}");
     }
     // Other origins get none of these fields, and are refused as before.
     let foreign = "Origin: https://evil.example\r\n";
-    let refused = send_request(
-        &node,
-        "OPTIONS",
-        "/put",
-        b"",
-        &format!("{foreign}{preflight_header}"),
-    );
+    let refused = send_request(&node, "OPTIONS", "/put", b"", &format!("{foreign}{preflight_header}"));
     let plain = send_request(&node, "OPTIONS", "/put", b"", "");
     for (answer, status) in [(refused, 403), (plain, 204)] {
         assert_eq!(answer.status, status);
-        for name in [
-            "access-control-allow-origin",
-            "access-control-allow-methods",
-        ] {
+        for name in ["access-control-allow-origin", "access-control-allow-methods"] {
             assert_eq!(field(&answer, name), "", "{status} {name}");
         }
         // A cache must not show this answer to a page that may read it.
@@ -424,44 +274,17 @@ fn limits_of_keys_and_values() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &[]);
     let key = "k".repeat(4096);
-    let put = |key: &str, value: &str| {
-        format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}").into_bytes()
-    };
+    let put = |key: &str, value: &str| format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}").into_bytes();
     let largest = "v".repeat(8 << 20);
-    assert_eq!(
-        send_request(&node, "POST", "/put", &put(&key, &largest), "").text(),
-        "OK"
-    );
+    assert_eq!(send_request(&node, "POST", "/put", &put(&key, &largest), "").text(), "OK");
     assert!(send_request(&node, "GET", &format!("/get?key={key}"), b"", "").text() == largest);
-    for (body, status) in [
-        (put(&format!("{key}k"), "x"), 400),
-        (put("a", &format!("{largest}v")), 413),
-    ] {
-        assert_eq!(
-            send_request(&node, "POST", "/put", &body, "").status,
-            status
-        );
+    for (body, status) in [(put(&format!("{key}k"), "x"), 400), (put("a", &format!("{largest}v")), 413)] {
+        assert_eq!(send_request(&node, "POST", "/put", &body, "").status, status);
     }
-    assert_eq!(
-        send_request(&node, "GET", &format!("/get?key={key}k"), b"", "").status,
-        400
-    );
-    assert_eq!(
-        send_request(
-            &node,
-            "GET",
-            &format!("/get?key={}", "k".repeat(20_000)),
-            b"",
-            ""
-        )
-        .status,
-        414
-    );
+    assert_eq!(send_request(&node, "GET", &format!("/get?key={key}k"), b"", "").status, 400);
+    assert_eq!(send_request(&node, "GET", &format!("/get?key={}", "k".repeat(20_000)), b"", "").status, 414);
     let fields = format!("X-Long: {}\r\n", "x".repeat(33_000));
-    assert_eq!(
-        send_request(&node, "GET", "/health", b"", &fields).status,
-        431
-    );
+    assert_eq!(send_request(&node, "GET", "/health", b"", &fields).status, 431);
     // A body announced as too large is refused before it is sent.
     let mut client: Connection = node.connect();
     client

@@ -36,14 +36,8 @@ impl TestNode {
         let run = run_with(self.1.path(), &url(&self.0), &words, input.as_bytes());
         // Progress lines are removed, because whether they appear depends on the speed of the host.
         let reported = String::from_utf8_lossy(&run.stderr);
-        let rest: String = reported
-            .split_inclusive('\n')
-            .filter(|line| !line.contains("rows/s, at "))
-            .collect();
-        Output {
-            stderr: rest.into_bytes(),
-            ..run
-        }
+        let rest: String = reported.split_inclusive('\n').filter(|line| !line.contains("rows/s, at ")).collect();
+        Output { stderr: rest.into_bytes(), ..run }
     }
 
     fn run_ok(&self, line: &str) -> String {
@@ -52,9 +46,7 @@ impl TestNode {
 }
 
 fn rows(count: usize) -> String {
-    (0..count)
-        .map(|n| format!("{{\"key\":\"n{n:05}\",\"value\":\"{n}\"}}\n"))
-        .collect()
+    (0..count).map(|n| format!("{{\"key\":\"n{n:05}\",\"value\":\"{n}\"}}\n")).collect()
 }
 
 #[test]
@@ -62,34 +54,20 @@ fn export_and_import_preserve_every_byte() {
     let odd = [
         r#"{"key":"\u0000","value":"{\"end\":true,\"version\":\r\n"}"#.to_owned(),
         r#"{"key":"\n\"é &%+","value":""}"#.to_owned(),
-        format!(
-            r#"{{"key":"{}","base64":"{}//8="}}"#,
-            "%".repeat(4096),
-            "AP+A".repeat((8 << 20) / 3)
-        ),
+        format!(r#"{{"key":"{}","base64":"{}//8="}}"#, "%".repeat(4096), "AP+A".repeat((8 << 20) / 3)),
     ];
     let all = format!("{}\n{}", odd.join("\n"), rows(12_000));
     let (one, other) = (TestNode::with(&all), TestNode::new());
     let export = one.run_ok("export -q");
     let reported = other.run_with_input("import", &export);
     assert!(
-        reported.status.success()
-            && String::from_utf8_lossy(&reported.stderr).contains("imported 12003 rows"),
+        reported.status.success() && String::from_utf8_lossy(&reported.stderr).contains("imported 12003 rows"),
         "{reported:?}"
     );
     assert!(other.run_ok("scan") == all);
-    assert!(
-        other
-            .run_ok("scan -reverse n")
-            .lines()
-            .eq(rows(12_000).lines().rev())
-    );
+    assert!(other.run_ok("scan -reverse n").lines().eq(rows(12_000).lines().rev()));
     assert_eq!(other.run_ok("del -prefix n"), "12000 keys deleted\n");
-    assert!(
-        refused(&one.run_with_input("export -dir data", ""), 3)
-            .1
-            .contains("stop the node")
-    );
+    assert!(refused(&one.run_with_input("export -dir data", ""), 3).1.contains("stop the node"));
     one.0.kill();
     assert!(printed(&run(one.1.path(), "", "export -q -dir data"), 0) == export);
 }
@@ -98,34 +76,14 @@ fn export_and_import_preserve_every_byte() {
 fn an_interrupted_import_reports_its_line_and_resumes_there() {
     let (test_node, all) = (TestNode::new(), rows(9000));
     let complete = format!("{all}{{\"end\":true,\"rows\":9000}}\n");
-    let (error, hint) = refused(
-        &test_node.run_with_input("import", &complete.replace("\"50\"", "50")),
-        3,
-    );
-    assert!(
-        error.starts_with("line 51: ") && hint.contains("-skip 50 "),
-        "{error}: {hint}"
-    );
+    let (error, hint) = refused(&test_node.run_with_input("import", &complete.replace("\"50\"", "50")), 3);
+    assert!(error.starts_with("line 51: ") && hint.contains("-skip 50 "), "{error}: {hint}");
     assert_eq!(test_node.run_ok("scan"), rows(50));
-    let (error, _) = refused(
-        &test_node.run_with_input("import -skip 50", &complete[..rows(70).len() + 9]),
-        3,
-    );
+    let (error, _) = refused(&test_node.run_with_input("import -skip 50", &complete[..rows(70).len() + 9]), 3);
     assert!(error.contains("cut off after line 70"), "{error}");
-    assert!(
-        refused(
-            &test_node.run_with_input("import -skip 70 -w 2", &complete),
-            3
-        )
-        .1
-        .starts_with("-skip 70 ")
-    );
+    assert!(refused(&test_node.run_with_input("import -skip 70 -w 2", &complete), 3).1.starts_with("-skip 70 "));
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let line = format!(
-        "import -q -skip 70 {} {}",
-        listener.local_addr().expect("it has one"),
-        url(&test_node.0)
-    );
+    let line = format!("import -q -skip 70 {} {}", listener.local_addr().expect("it has one"), url(&test_node.0));
     let dying = std::thread::spawn(move || drop_one_request(&listener));
     printed(&test_node.run_with_input(&line, &complete), 0);
     dying.join().expect("a request came");
@@ -135,33 +93,15 @@ fn an_interrupted_import_reports_its_line_and_resumes_there() {
 #[test]
 fn an_interrupted_export_resumes_and_other_files_are_left_alone() {
     let test_node = TestNode::with(&rows(3));
-    let (complete, file) = (
-        test_node.run_ok("export -q"),
-        test_node.1.path().join("part"),
-    );
+    let (complete, file) = (test_node.run_ok("export -q"), test_node.1.path().join("part"));
     let resume = |text: &str| {
         std::fs::write(&file, text).expect("a scratch file");
-        let code = test_node
-            .run_with_input("export -continue part", "")
-            .status
-            .code();
+        let code = test_node.run_with_input("export -continue part", "").status.code();
         (code, std::fs::read_to_string(&file).expect("it stays"))
     };
     let line = complete.find('\n').expect("a line");
-    for end in [
-        0,
-        3,
-        line,
-        line + 1,
-        line + 20,
-        complete.len() - 5,
-        complete.len() - 1,
-    ] {
-        assert_eq!(
-            resume(&complete[..end]),
-            (Some(0), complete.clone()),
-            "{end}"
-        );
+    for end in [0, 3, line, line + 1, line + 20, complete.len() - 5, complete.len() - 1] {
+        assert_eq!(resume(&complete[..end]), (Some(0), complete.clone()), "{end}");
     }
     for other in [&*complete, "my notes"] {
         assert_eq!(resume(other), (Some(3), other.to_owned()));
@@ -174,17 +114,9 @@ fn no_node_starts_on_the_first_directories_of_a_backup() {
     let cwd = test_node.1.path();
     for created in ["data/backups/b", "data/backups/b/shards/0000"] {
         std::fs::create_dir_all(cwd.join(created)).expect("scratch is writable");
-        let started = Node::try_start(
-            cwd,
-            ports::<1>()[0],
-            &[("KVSTORE_DIR", "data/backups/b")],
-            &[],
-        );
+        let started = Node::try_start(cwd, ports::<1>()[0], &[("KVSTORE_DIR", "data/backups/b")], &[]);
         let text = started.err().unwrap_or_default();
-        assert!(
-            text.contains("is not a complete backup"),
-            "{created}: {text}"
-        );
+        assert!(text.contains("is not a complete backup"), "{created}: {text}");
     }
     // A folder of that name is special only in a data directory.
     Node::start(cwd, &[("KVSTORE_DIR", "backups/b")], &["-cores", "1"]).kill();
@@ -193,22 +125,12 @@ fn no_node_starts_on_the_first_directories_of_a_backup() {
 #[test]
 fn a_backup_brings_back_a_key_and_starts_as_a_node() {
     let test_node = TestNode::with(&rows(20_000));
-    assert_eq!(
-        test_node.run_ok("backup b"),
-        test_node.run_ok("backup -list")
-    );
-    assert!(
-        refused(&test_node.run_with_input("backup b", ""), 3)
-            .0
-            .contains("exists")
-    );
+    assert_eq!(test_node.run_ok("backup b"), test_node.run_ok("backup -list"));
+    assert!(refused(&test_node.run_with_input("backup b", ""), 3).0.contains("exists"));
     test_node.run_ok("del n00007 n00008");
     let one = test_node.run_ok("export -q -dir data/backups/b -start n00007 -end n00007");
     printed(&test_node.run_with_input("import -q", &one), 0);
-    assert_eq!(
-        test_node.run_ok("scan -keys -start n00007 -limit 2"),
-        "n00007\nn00009\n"
-    );
+    assert_eq!(test_node.run_ok("scan -keys -start n00007 -limit 2"), "n00007\nn00009\n");
 
     let get = |target| test_node.0.connect().get(target).expect("an answer");
     let keeps_space = || !get("/metrics").text().contains("\"backup_bytes\":0,");
@@ -218,10 +140,7 @@ fn a_backup_brings_back_a_key_and_starts_as_a_node() {
     test_node.run_ok("backup -rm b");
     assert!(!keeps_space());
     refused(&test_node.run_with_input("backup -rm b", ""), 1);
-    let tar = Command::new("sh")
-        .args(["-c", "mkdir data && tar -xf b.tar -C data"])
-        .current_dir(dir.path())
-        .output();
+    let tar = Command::new("sh").args(["-c", "mkdir data && tar -xf b.tar -C data"]).current_dir(dir.path()).output();
     printed(&tar.expect("there is a shell"), 0);
     let origin = "began as the backup b of a single node";
     assert!(printed(&run(dir.path(), "", "check data"), 0).contains(origin));
@@ -232,52 +151,23 @@ fn a_backup_brings_back_a_key_and_starts_as_a_node() {
 #[test]
 fn a_backup_in_use_is_not_removed_and_an_incomplete_one_is_not_used() {
     let test_node = TestNode::with(&rows(3));
-    let path = |name: &str| {
-        test_node
-            .1
-            .path()
-            .join("data/backups")
-            .join(name)
-            .display()
-            .to_string()
-    };
+    let path = |name: &str| test_node.1.path().join("data/backups").join(name).display().to_string();
     test_node.run_ok("backup used");
     let dir = scratch();
     let _copy = Node::start(dir.path(), &[("KVSTORE_DIR", &path("used"))], &[]);
-    assert!(
-        refused(&test_node.run_with_input("backup -rm used", ""), 3)
-            .0
-            .contains("started on")
-    );
+    assert!(refused(&test_node.run_with_input("backup -rm used", ""), 3).0.contains("started on"));
     test_node.run_ok("backup half");
     for name in ["half/NODE", "half/NODE.bak"] {
         std::fs::remove_file(path(name)).expect("it was made");
     }
-    assert!(
-        test_node
-            .run_ok("backup -list")
-            .contains("half  not complete")
-    );
-    assert!(
-        refused(
-            &test_node.run_with_input("export -dir data/backups/half", ""),
-            3
-        )
-        .0
-        .contains("not whole")
-    );
+    assert!(test_node.run_ok("backup -list").contains("half  not complete"));
+    assert!(refused(&test_node.run_with_input("export -dir data/backups/half", ""), 3).0.contains("not whole"));
 }
 
 #[test]
 fn rows_keep_their_expiry_and_import_if_absent_keeps_existing_values() {
     let test_node = TestNode::new();
-    for line in [
-        "put -ttl 1s gone 0",
-        "put -ttl 1h a 1",
-        "put -if absent b 2",
-        "put c 3",
-        "del -if present c",
-    ] {
+    for line in ["put -ttl 1s gone 0", "put -ttl 1h a 1", "put -if absent b 2", "put c 3", "del -if present c"] {
         test_node.run_ok(line);
     }
     refused(&test_node.run_with_input("put -if absent b 3", ""), 1);
@@ -288,26 +178,18 @@ fn rows_keep_their_expiry_and_import_if_absent_keeps_existing_values() {
     test_node.run_ok("backup b");
     assert_eq!(test_node.run_ok("export -q -dir data/backups/b"), export);
     let expiry_of = |lines: &str| {
-        let row: serde_json::Value =
-            serde_json::from_str(lines.lines().next().expect("a row")).expect("JSON");
+        let row: serde_json::Value = serde_json::from_str(lines.lines().next().expect("a row")).expect("JSON");
         row["ends"].as_u64().expect("an end")
     };
     let input = format!("{export}{{\"key\":\"old\",\"value\":\"\",\"ends\":1}}\n");
-    for (flags, b, counts) in [
-        ("-partial", "2", "1 ended, 0 present"),
-        ("-partial -if absent", "mine", "1 ended, 1 present"),
-    ] {
+    for (flags, b, counts) in
+        [("-partial", "2", "1 ended, 0 present"), ("-partial -if absent", "mine", "1 ended, 1 present")]
+    {
         test_node.run_ok("del a");
         test_node.run_ok("put b mine");
         let reported = test_node.run_with_input(&format!("import {flags}"), &input);
-        assert!(
-            String::from_utf8_lossy(&reported.stderr).contains(counts),
-            "{reported:?}"
-        );
-        assert_eq!(
-            [test_node.run_ok("scan -keys"), test_node.run_ok("get b")],
-            ["a\nb\n", b]
-        );
+        assert!(String::from_utf8_lossy(&reported.stderr).contains(counts), "{reported:?}");
+        assert_eq!([test_node.run_ok("scan -keys"), test_node.run_ok("get b")], ["a\nb\n", b]);
         assert!(expiry_of(&test_node.run_ok("scan")).abs_diff(expiry_of(&export)) < 600_000);
     }
     let (dir, backup) = (scratch(), test_node.1.path().join("data/backups/b"));
@@ -320,21 +202,14 @@ fn rows_keep_their_expiry_and_import_if_absent_keeps_existing_values() {
 fn permanent_rows_stay_permanent_under_a_prefix_rule() {
     let dir = scratch();
     std::fs::write(dir.path().join("rules"), "prefix=k ttl=1h\n").unwrap();
-    let node = Node::start(
-        dir.path(),
-        &[("PREFIX_RULES_FILE", "rules")],
-        &["-shards", "1"],
-    );
+    let node = Node::start(dir.path(), &[("PREFIX_RULES_FILE", "rules")], &["-shards", "1"]);
     let test_node = TestNode(node, dir);
     test_node.run_ok("put -ttl none k v");
     let export = test_node.run_ok("export -q");
     for (input, expires) in [
         (export.as_str(), false),
         ("key,value,ttl\nk,v,none\n", false),
-        (
-            r#"{"ttl":60,"items":[{"key":"k","value":"v","ttl":"none"}]}"#,
-            false,
-        ),
+        (r#"{"ttl":60,"items":[{"key":"k","value":"v","ttl":"none"}]}"#, false),
         ("key,value\nk,v\n", true),
     ] {
         for line in ["import -q", "import -q -if absent"] {
@@ -354,9 +229,6 @@ fn a_backup_of_rows_with_metadata_has_the_newer_format() {
     let test_node = TestNode(Node::start(dir.path(), &[], &["-shards", "1"]), dir);
     test_node.run_ok("put -if absent k 1");
     test_node.run_ok("backup b");
-    let manifest = test_node
-        .1
-        .path()
-        .join("data/backups/b/shards/0000/MANIFEST-000001");
+    let manifest = test_node.1.path().join("data/backups/b/shards/0000/MANIFEST-000001");
     assert_eq!(std::fs::read(manifest).expect("it was made")[8], 3);
 }

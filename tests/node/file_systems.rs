@@ -17,9 +17,7 @@ fn value(key: usize) -> String {
 fn fill(node: &Node) {
     let mut client = node.connect();
     for key in 0..KEYS {
-        let put = client
-            .put(&key.to_string(), &value(key))
-            .expect("an answer");
+        let put = client.put(&key.to_string(), &value(key)).expect("an answer");
         assert_eq!(put.status, 200, "{}", put.text());
     }
 }
@@ -35,16 +33,11 @@ fn assert_has_all_keys(node: &Node) {
 /// Starts a node on what `mount` mounts at `data`. `None` if that cannot be done here.
 fn start_on(mount: &str, cwd: &Path) -> Option<Node> {
     let mount = format!("mkdir -p data && {mount}");
-    if !output(&mut in_mount_namespace(cwd, &mount))
-        .status
-        .success()
-    {
+    if !output(&mut in_mount_namespace(cwd, &mount)).status.success() {
         return None;
     }
     let mut program = in_mount_namespace(cwd, &format!("{mount} && exec \"$0\" \"$@\""));
-    program
-        .env("MEMTABLE_SIZE", "64KB")
-        .env_remove("IO_BACKEND");
+    program.env("MEMTABLE_SIZE", "64KB").env_remove("IO_BACKEND");
     let node = Node::try_run(program, cwd, free_port(), &["-cores", "1"]);
     Some(node.unwrap_or_else(|printed| panic!("{printed}")))
 }
@@ -58,10 +51,7 @@ fn without_direct_io_a_node_warns_once_and_keeps_its_data() {
     };
     fill(&node);
     assert_has_all_keys(&node);
-    assert_eq!(
-        node.connect().get("/health").expect("an answer").status,
-        200
-    );
+    assert_eq!(node.connect().get("/health").expect("an answer").status, 200);
     let matching = warnings(&node, "is on ramfs without direct I/O");
     assert_eq!(matching.len(), 1, "{}", node.printed());
     // An open directory handle keeps the file system alive after the node and its mount namespace are gone.
@@ -90,11 +80,7 @@ fn a_node_uses_io_uring_and_direct_io_on_a_partition_with_major_259() {
     fill(&node);
     assert_has_all_keys(&node);
     let printed = node.printed();
-    assert_eq!(
-        printed.contains("I/O Backend:      io_uring"),
-        has_io_uring(),
-        "{printed}"
-    );
+    assert_eq!(printed.contains("I/O Backend:      io_uring"), has_io_uring(), "{printed}");
     assert_eq!(warnings(&node, "direct I/O"), [""; 0]);
     assert!(node.stop().success());
 }
@@ -113,10 +99,7 @@ fn without_hard_links_a_backup_copies() {
     let tables = std::fs::read_dir(dir.path().join("data/backups/b/shards/0000/sst"));
     let links = |table: std::io::Result<std::fs::DirEntry>| table?.metadata().map(|it| it.nlink());
     let links: Vec<_> = tables.expect("a backup").map(|it| links(it).ok()).collect();
-    assert!(
-        !links.is_empty() && links.iter().all(|it| *it == Some(1)),
-        "{links:?}"
-    );
+    assert!(!links.is_empty() && links.iter().all(|it| *it == Some(1)), "{links:?}");
     let backup = [("KVSTORE_DIR", "data/backups/b")];
     assert_has_all_keys(&Node::start(dir.path(), &backup, &["-cores", "1"]));
 }

@@ -19,37 +19,24 @@ fn a_generated_python_client_puts_gets_pages_and_decodes_errors() {
     let run = |program: &str, arguments: &[&str]| {
         let mut command = Command::new(program);
         command.args(arguments).current_dir(dir.path()).env_clear();
-        command.envs([
-            ("PATH", &*format!("{programs}:/usr/bin:/bin")),
-            ("PYTHONPATH", "."),
-        ]);
+        command.envs([("PATH", &*format!("{programs}:/usr/bin:/bin")), ("PYTHONPATH", ".")]);
         let output = command.output().expect("the program exists");
         assert_success(&output, program);
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
     let manual = include_str!("../../docs/api.md").replace(":8081", &format!(":{}", node.port));
-    let (_, section) = manual
-        .split_once("## Generated clients")
-        .expect("the section");
+    let (_, section) = manual.split_once("## Generated clients").expect("the section");
     let block = |language: &str| {
-        let (_, rest) = section
-            .split_once(&format!("```{language}\n"))
-            .expect(language);
+        let (_, rest) = section.split_once(&format!("```{language}\n")).expect(language);
         rest.split_once("```").expect("its end").0.trim_end()
     };
 
     // The generator only warns about an operation that it leaves out.
-    run(
-        "bash",
-        &["-c", &format!("{} --fail-on-warning", block("bash"))],
-    );
+    run("bash", &["-c", &format!("{} --fail-on-warning", block("bash"))]);
     assert_eq!(
         run("python3", &["-c", block("python")]),
         "Alice\nnot_found\n{'user:1': 'Alice', 'user:2 é': 'Alice'}\n{'user:3': 'Alice'}\n"
     );
     let script = format!("{ROOT}/tests/node/clients/with_generated.py");
-    run(
-        "python3",
-        &[&script, &format!("http://localhost:{}", node.port)],
-    );
+    run("python3", &[&script, &format!("http://localhost:{}", node.port)]);
 }

@@ -40,18 +40,13 @@ impl HeldCall {
 /// Waits for the next call. Returns `None` if its caller, or every thread with the filter, has ended.
 pub(crate) fn next_call(listener: &Arc<File>) -> Option<HeldCall> {
     let (fd, events) = (listener.as_raw_fd(), libc::POLLIN);
-    let mut entry = libc::pollfd {
-        fd,
-        events,
-        revents: 0,
-    };
+    let mut entry = libc::pollfd { fd, events, revents: 0 };
     // SAFETY: both structs are plain numbers that live across the calls; the kernel wants the second one zeroed.
     let call = unsafe {
         libc::poll(&raw mut entry, 1, -1);
         let mut call: libc::seccomp_notif = std::mem::zeroed();
         let receive = libc::SECCOMP_IOCTL_NOTIF_RECV;
-        (entry.revents & events != 0 && libc::ioctl(fd, receive, &raw mut call) == 0)
-            .then_some(call)?
+        (entry.revents & events != 0 && libc::ioctl(fd, receive, &raw mut call) == 0).then_some(call)?
     };
     let listener = Arc::clone(listener);
     Some(HeldCall { listener, call })
@@ -76,8 +71,7 @@ pub(crate) fn intercept<T: Send>(
     let (sender, listener) = mpsc::channel();
     std::thread::scope(|scope| {
         let running = scope.spawn(move || {
-            let held =
-                hold(call).inspect_err(|why| println!("skipped: no seccomp notifications: {why}"));
+            let held = hold(call).inspect_err(|why| println!("skipped: no seccomp notifications: {why}"));
             sender.send(held.ok()?).expect("the test waits for it");
             Some(body())
         });

@@ -11,16 +11,9 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_kvstore");
 /// Runs a script in `dir`, where `kvstore` is the program, and returns what it has printed.
 fn shell(name: &str, script: &str, dir: &Path) -> String {
     let folder = Path::new(PROGRAM).parent().expect("a folder").display();
-    let path = format!(
-        "{folder}:{}:/usr/sbin:/sbin",
-        std::env::var("PATH").unwrap_or_default()
-    );
+    let path = format!("{folder}:{}:/usr/sbin:/sbin", std::env::var("PATH").unwrap_or_default());
     let mut command = Command::new(name);
-    command
-        .args(["-c", script])
-        .current_dir(dir)
-        .env("PATH", path)
-        .env("HOME", dir);
+    command.args(["-c", script]).current_dir(dir).env("PATH", path).env("HOME", dir);
     let output = command.output().expect("it was found before");
     assert_success(&output, script);
     String::from_utf8_lossy(&output.stdout).into_owned()
@@ -41,10 +34,7 @@ fn shells_complete_commands_and_their_flags() {
             "compdef() { : }; compadd() { print -l $@ }; source <(kvstore completion zsh)\n\
                  words=(LINE); CURRENT=$#words; _kvstore",
         ),
-        (
-            "fish",
-            "kvstore completion fish | source; complete -C 'LINE'",
-        ),
+        ("fish", "kvstore completion fish | source; complete -C 'LINE'"),
     ] {
         if !is_installed(name, runs(name, &["--version"])) {
             continue;
@@ -68,16 +58,9 @@ fn shells_complete_commands_and_their_flags() {
             ("bench compare -f", "-fail-if"),
             ("completion z", "zsh"),
         ] {
-            let offered = shell(
-                name,
-                &script.replace("LINE", &format!("kvstore {line}")),
-                dir.path(),
-            );
+            let offered = shell(name, &script.replace("LINE", &format!("kvstore {line}")), dir.path());
             let has = |word| offered.lines().any(|it| it == word);
-            assert!(
-                has(want) && (line.starts_with('-') || !has("-port")),
-                "{name}, {line}: {offered}"
-            );
+            assert!(has(want) && (line.starts_with('-') || !has("-port")), "{name}, {line}: {offered}");
         }
     }
 }
@@ -116,17 +99,13 @@ fn a_static_program_looks_up_names_without_loading_nss_modules() {
             mount --bind nsswitch.conf /etc/nsswitch.conf
             mount --bind hosts /etc/hosts
             LD_LIBRARY_PATH=$PWD ./names listed:1 unknown.invalid:2 localhost:3'";
-    assert_eq!(
-        shell("sh", script, dir.path()),
-        "Some([127.0.0.7:1])\nNone\nSome([127.0.0.1:3, [::1]:3])\n"
-    );
+    assert_eq!(shell("sh", script, dir.path()), "Some([127.0.0.7:1])\nNone\nSome([127.0.0.1:3, [::1]:3])\n");
 }
 
 #[test]
 fn the_debian_package_installs_into_a_folder_and_keeps_settings_and_data() {
     let tools = ["dpkg-shlibdeps", "systemd-sysusers", "systemd-tmpfiles"];
-    let may =
-        runs("sh", &["-c", "test $(id -u) = 0"]) && tools.iter().all(|it| runs(it, &["--version"]));
+    let may = runs("sh", &["-c", "test $(id -u) = 0"]) && tools.iter().all(|it| runs(it, &["--version"]));
     if !is_installed("dpkg-dev with systemd's tools, as root,", may) {
         return;
     }

@@ -11,15 +11,7 @@ const KEYS: &str = "-keys 200 -key-format u{seq:02}::{item:1}";
 /// Starts a node with twenty groups of ten keys, which `kvstore bench` loads, scans and verifies.
 fn start_filled(cwd: &Path, flags: &[&str]) -> Node {
     let node = Node::start(cwd, &[("KEY_GROUP_SEPARATOR", "::")], flags);
-    expect(
-        cwd,
-        &format!(
-            "bench -workload scan {KEYS} -load -verify -n 50 -c 2 localhost:{}",
-            node.port
-        ),
-        0,
-        "",
-    );
+    expect(cwd, &format!("bench -workload scan {KEYS} -load -verify -n 50 -c 2 localhost:{}", node.port), 0, "");
     node
 }
 
@@ -47,17 +39,10 @@ fn every_copy_of_a_directory_keeps_its_separator() {
     node.kill();
     expect(cwd, "check data", 0, "data has the group separator \"::\"");
     expect(cwd, "export -dir kept -prefix u07::", 0, "u07::9");
-    expect(
-        cwd,
-        "salvage -group-separator / data wrong",
-        2,
-        "leave -group-separator out",
-    );
-    for (command, copy) in [
-        ("restore kept", "restored"),
-        ("salvage data", "salvaged"),
-        ("reshard -shards 2 data", "resharded"),
-    ] {
+    expect(cwd, "salvage -group-separator / data wrong", 2, "leave -group-separator out");
+    for (command, copy) in
+        [("restore kept", "restored"), ("salvage data", "salvaged"), ("reshard -shards 2 data", "resharded")]
+    {
         expect(cwd, &format!("{command} {copy}"), 0, "");
         assert_serves_all(cwd, copy);
     }
@@ -65,31 +50,18 @@ fn every_copy_of_a_directory_keeps_its_separator() {
     for name in ["salvaged/NODE", "salvaged/NODE.bak"] {
         fs::remove_file(cwd.join(name)).expect("our file");
     }
-    expect(
-        cwd,
-        "salvage salvaged guessed",
-        3,
-        "keys are in the wrong shards",
-    );
+    expect(cwd, "salvage salvaged guessed", 3, "keys are in the wrong shards");
     expect(cwd, "salvage -group-separator :: salvaged named", 0, "");
     assert_serves_all(cwd, "named");
 }
 
 #[test]
 fn a_start_with_another_separator_is_refused() {
-    for (created, stored) in [
-        ("::", "the group separator \"::\""),
-        ("", "no group separator"),
-    ] {
+    for (created, stored) in [("::", "the group separator \"::\""), ("", "no group separator")] {
         let dir = scratch();
         Node::start(dir.path(), &[("KEY_GROUP_SEPARATOR", created)], &[]).kill();
         let start = format!("-port {} -dir data -group-separator /", free_port());
-        expect(
-            dir.path(),
-            &start,
-            1,
-            &format!("was created with {stored}, not with"),
-        );
+        expect(dir.path(), &start, 1, &format!("was created with {stored}, not with"));
         let identity = fs::read_to_string(dir.path().join("data/NODE")).expect("a file");
         assert_eq!(identity.starts_with("{\"format\":1,"), created.is_empty());
     }
@@ -101,36 +73,12 @@ fn a_joining_node_stores_the_separator_of_its_cluster() {
     let [old, new] = dirs.each_ref().map(|it| it.path());
     let member = start_filled(old, &["-reform"]);
     let joiner = Node::start(new, &[], &["-join"]);
-    expect(
-        old,
-        &format!(
-            "cluster add -url localhost:{} localhost:{}",
-            member.port, joiner.port
-        ),
-        0,
-        "",
-    );
-    expect(
-        new,
-        &format!("backup -to kept localhost:{}", joiner.port),
-        0,
-        "",
-    );
-    expect(
-        new,
-        &format!("restore kept restored -member localhost:{}", joiner.port),
-        0,
-        "",
-    );
+    expect(old, &format!("cluster add -url localhost:{} localhost:{}", member.port, joiner.port), 0, "");
+    expect(new, &format!("backup -to kept localhost:{}", joiner.port), 0, "");
+    expect(new, &format!("restore kept restored -member localhost:{}", joiner.port), 0, "");
     for (dir, format) in [("data", 4), ("restored", 3)] {
         let identity = fs::read_to_string(new.join(dir).join("NODE")).expect("a file");
-        assert!(
-            identity.contains(&format!("\"format\":{format},")),
-            "{identity}"
-        );
-        assert!(
-            identity.contains("\"group_separator\":\"::\""),
-            "{identity}"
-        );
+        assert!(identity.contains(&format!("\"format\":{format},")), "{identity}");
+        assert!(identity.contains("\"group_separator\":\"::\""), "{identity}");
     }
 }

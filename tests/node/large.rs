@@ -33,12 +33,7 @@ fn assert_alive_and_stop(node: Node) {
 fn pipelined_reads_of_the_largest_values_whether_read_or_not() {
     let dir = scratch();
     let node = with_large_values(dir.path());
-    let request = |n: usize| {
-        format!(
-            "GET /get?key=big{} HTTP/1.1\r\nHost: localhost\r\n\r\n",
-            n % 8
-        )
-    };
+    let request = |n: usize| format!("GET /get?key=big{} HTTP/1.1\r\nHost: localhost\r\n\r\n", n % 8);
     let all: String = (0..128).map(request).collect();
     let mut non_readers = Vec::new();
     for _ in 0..4 {
@@ -93,25 +88,13 @@ fn a_batch_of_as_many_items_as_fit_is_refused_or_done() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let items = |count: usize| {
-        let items: Vec<String> = (0..count)
-            .map(|n| format!(r#"{{"key":"{n:06x}","value":""}}"#))
-            .collect();
+        let items: Vec<String> = (0..count).map(|n| format!(r#"{{"key":"{n:06x}","value":""}}"#)).collect();
         format!(r#"{{"items":[{}]}}"#, items.join(","))
     };
     let mut client = node.connect();
-    let most = client
-        .post("/batch", items(65_536).as_bytes())
-        .expect("an answer");
-    assert_eq!(
-        (most.status, most.text().as_str()),
-        (200, "Batch Processed")
-    );
-    let more = client
-        .post("/batch", items(2_300_000).as_bytes())
-        .expect("an answer");
-    assert_eq!(
-        (more.status, more.text().as_str()),
-        (413, "more than 65536 items; send several batches\n")
-    );
+    let most = client.post("/batch", items(65_536).as_bytes()).expect("an answer");
+    assert_eq!((most.status, most.text().as_str()), (200, "Batch Processed"));
+    let more = client.post("/batch", items(2_300_000).as_bytes()).expect("an answer");
+    assert_eq!((more.status, more.text().as_str()), (413, "more than 65536 items; send several batches\n"));
     assert_alive_and_stop(node);
 }

@@ -3,16 +3,10 @@
 //! `process` starts, kills and stops nodes; `client` speaks just enough HTTP to check answers byte by byte, and shares
 //! no code with the server. Each node has a directory of its own below `target/tmp` and a free port.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "these tests use real processes, files and sockets"
-)]
+#![expect(clippy::disallowed_methods, reason = "these tests use real processes, files and sockets")]
 
 #[path = "../support/client.rs"]
-#[expect(
-    dead_code,
-    reason = "only tests/http splits TLS records and half-closes"
-)]
+#[expect(dead_code, reason = "only tests/http splits TLS records and half-closes")]
 mod client;
 #[path = "../support/process.rs"]
 mod process;

@@ -44,12 +44,7 @@ fn run_clients(
                 let mut connection = Connection::open(port).expect("a running node accepts");
                 for round in 0..rounds {
                     let answer = send_request(&mut connection, client * rounds + round);
-                    assert_eq!(
-                        answer.status,
-                        200,
-                        "client {client}: {:.200}",
-                        answer.text()
-                    );
+                    assert_eq!(answer.status, 200, "client {client}: {:.200}", answer.text());
                 }
             });
         }
@@ -58,8 +53,7 @@ fn run_clients(
 
 fn put(connection: &mut Connection, key: usize, value: &[u8]) -> Answer {
     let length = value.len();
-    let head =
-        format!("PUT /kv/k{key} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n");
+    let head = format!("PUT /kv/k{key} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n");
     connection.send(head.as_bytes()).expect("it takes a head");
     // The node may close the connection of a rejected request. The response gives the reason.
     connection.send(value).unwrap_or_default();
@@ -89,13 +83,9 @@ fn large_batches_queue_for_the_memory_budget() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[LIMIT], &[]);
     let value = "v".repeat(100_000);
-    let items: Vec<String> = (0..180)
-        .map(|n| format!(r#"{{"key":"k{n}","value":"{value}"}}"#))
-        .collect();
+    let items: Vec<String> = (0..180).map(|n| format!(r#"{{"key":"k{n}","value":"{value}"}}"#)).collect();
     let body = format!(r#"{{"items":[{}]}}"#, items.join(","));
-    run_clients(&[node.port], 8, 3, |client, _| {
-        client.post("/batch", body.as_bytes()).expect("an answer")
-    });
+    run_clients(&[node.port], 8, 3, |client, _| client.post("/batch", body.as_bytes()).expect("an answer"));
     check_peak(&node);
 }
 
@@ -132,9 +122,8 @@ fn stalled_uploads_block_only_large_requests() {
                     let timeout = Duration::from_secs(20);
                     let mut client = Connection::with_timeout(node.port, timeout).expect("it accepts");
                     let length = 8 << 20;
-                    let head = format!(
-                        "PUT /kv/k{key} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n"
-                    );
+                    let head =
+                        format!("PUT /kv/k{key} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n");
                     client.send(head.as_bytes()).expect("it takes a head");
                     // The node closes the connection of a rejected client that goes on sending.
                     client.send(part).unwrap_or_default();
@@ -147,16 +136,11 @@ fn stalled_uploads_block_only_large_requests() {
             let answer = small.put(&format!("small{n}"), "v").expect("an answer");
             assert_eq!(answer.status, 200);
         }
-        let refused = uploads
-            .into_iter()
-            .filter_map(|it| it.join().expect("no panic"));
+        let refused = uploads.into_iter().filter_map(|it| it.join().expect("no panic"));
         let refused: Vec<_> = refused.collect();
         assert!(refused.len() > 60, "{} of 72", refused.len());
         for answer in refused {
-            assert_eq!(
-                (answer.status, answer.field("retry-after")),
-                (503, Some("1"))
-            );
+            assert_eq!((answer.status, answer.field("retry-after")), (503, Some("1")));
         }
     });
     check_peak(&node);
@@ -168,8 +152,7 @@ fn member(dir: &Path, port: u16, peers: &str) -> Node {
     let flags = ["-peers", peers, "-cores", "1"];
     // This is about memory: all members share one disk here, which may take its time.
     let long_timeout = ("NETWORK_TIMEOUT", "60s");
-    Node::try_start(dir, port, &[LIMIT, long_timeout], &flags)
-        .unwrap_or_else(|text| panic!("{text}"))
+    Node::try_start(dir, port, &[LIMIT, long_timeout], &flags).unwrap_or_else(|text| panic!("{text}"))
 }
 
 #[test]

@@ -40,36 +40,19 @@ fn requests() -> Vec<(&'static str, &'static str, &'static str, Value)> {
 
 /// Starts a node and pipelines all requests. Also returns the statuses of their responses.
 fn serve_requests(cwd: &Path, level: &str) -> (Node, Vec<Value>) {
-    write(
-        &cwd.join("tokens"),
-        &format!("{BILLING} name=billing\n{SHOP} prefix=s/ name=shop\n"),
-        0o600,
-    );
-    let node = Node::start(
-        cwd,
-        &[("CLIENT_TOKEN_FILE", "tokens"), ("REQUEST_LOG", level)],
-        &["-shards", "2"],
-    );
-    let all: String = requests()
-        .iter()
-        .map(|(line, token, body, _)| request(line, token, body))
-        .collect();
+    write(&cwd.join("tokens"), &format!("{BILLING} name=billing\n{SHOP} prefix=s/ name=shop\n"), 0o600);
+    let node = Node::start(cwd, &[("CLIENT_TOKEN_FILE", "tokens"), ("REQUEST_LOG", level)], &["-shards", "2"]);
+    let all: String = requests().iter().map(|(line, token, body, _)| request(line, token, body)).collect();
     let mut client = node.connect();
     client.send(all.as_bytes()).expect("the node reads");
-    let statuses = requests()
-        .iter()
-        .map(|_| json!(client.answer().expect("an answer").status))
-        .collect();
+    let statuses = requests().iter().map(|_| json!(client.answer().expect("an answer").status)).collect();
     (node, statuses)
 }
 
 /// Reads a log, which must show no token and no value.
 fn read_log(cwd: &Path, name: &str) -> String {
     let text = std::fs::read_to_string(cwd.join("data").join(name)).expect("the log exists");
-    assert!(
-        !text.contains("hush") && !text.contains('\u{2028}'),
-        "{text}"
-    );
+    assert!(!text.contains("hush") && !text.contains('\u{2028}'), "{text}");
     text
 }
 
@@ -89,15 +72,8 @@ fn the_request_log_has_one_line_for_each_chosen_request() {
             for (name, value) in fields.as_object().unwrap() {
                 assert_eq!(&line[name], value, "{request}: {line}");
             }
-            assert_eq!(
-                (line["method"].as_str(), &line["status"]),
-                (request.split(' ').next(), &status)
-            );
-            assert!(
-                line["time"].is_string()
-                    && line["duration_us"].is_u64()
-                    && line["bytes"].as_u64() > Some(100)
-            );
+            assert_eq!((line["method"].as_str(), &line["status"]), (request.split(' ').next(), &status));
+            assert!(line["time"].is_string() && line["duration_us"].is_u64() && line["bytes"].as_u64() > Some(100));
         }
         assert_eq!(lines.next(), None);
     }
@@ -122,10 +98,7 @@ fn the_parts_of_a_backup_are_audited_and_rejected_requests_are_throttled() {
     let log = read_log(dir.path(), "node.log");
     let rejected = log.matches(r#"download "a/sst/\n" of backup nope: status 404"#);
     assert!((1..100).contains(&rejected.count()), "{log}");
-    assert!(
-        log.contains("download the checksums of backup b: status 200"),
-        "{log}"
-    );
+    assert!(log.contains("download the checksums of backup b: status 200"), "{log}");
 }
 
 #[test]
@@ -133,39 +106,19 @@ fn top_and_the_node_log_name_the_clients_and_the_status_does_not() {
     let dir = scratch();
     let (node, _) = serve_requests(dir.path(), "off");
     let top = |token| {
-        output(command(dir.path()).env("CLIENT_TOKEN", token).args([
-            "top",
-            "-once",
-            "-limit",
-            "1",
-            &url(&node),
-        ]))
+        output(command(dir.path()).env("CLIENT_TOKEN", token).args(["top", "-once", "-limit", "1", &url(&node)]))
     };
     let tables = printed(&top(BILLING), 0);
-    assert!(
-        tables.contains("%  hot\n\n") && tables.ends_with("%  127.0.0.1 (billing)\n"),
-        "{tables}"
-    );
+    assert!(tables.contains("%  hot\n\n") && tables.ends_with("%  127.0.0.1 (billing)\n"), "{tables}");
     assert_eq!(top(SHOP).status.code(), Some(3));
     let listing = ["del", "-prefix", "ho", "-r", "1", "-url", &url(&node)];
-    printed(
-        &output(
-            command(dir.path())
-                .env("CLIENT_TOKEN", BILLING)
-                .args(listing),
-        ),
-        0,
-    );
+    printed(&output(command(dir.path()).env("CLIENT_TOKEN", BILLING).args(listing)), 0);
     for line in ["GET /cluster", "GET /metrics?format=prometheus"] {
         let mut client = node.connect();
         client.send(request(line, SHOP, "").as_bytes()).unwrap();
         let answer = client.answer().unwrap();
         assert_eq!(answer.status, 200);
-        assert!(
-            ["\"hot", "billing", "127.0.0.1"]
-                .iter()
-                .all(|it| !answer.text().contains(it))
-        );
+        assert!(["\"hot", "billing", "127.0.0.1"].iter().all(|it| !answer.text().contains(it)));
     }
     assert!(node.stop().success());
     assert!(!dir.path().join("data/requests.log").exists());

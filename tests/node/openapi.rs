@@ -92,10 +92,7 @@ const REQUESTS: &[(&str, &str, u16)] = &[
 ];
 
 fn send_request(node: &Node, request: &str, body: &str) -> Answer {
-    let fields = format!(
-        "Host: localhost\r\nAccept: application/json\r\nContent-Length: {}",
-        body.len()
-    );
+    let fields = format!("Host: localhost\r\nAccept: application/json\r\nContent-Length: {}", body.len());
     let mut client = node.connect();
     let sent = client.send(format!("{request} HTTP/1.1\r\n{fields}\r\n\r\n{body}").as_bytes());
     sent.and_then(|()| client.answer()).expect("an answer")
@@ -113,10 +110,7 @@ struct OpenApiSpec(Value);
 
 impl OpenApiSpec {
     fn of(node: &Node) -> OpenApiSpec {
-        OpenApiSpec(
-            serde_json::from_slice(&send_request(node, "GET /openapi.json", "").body)
-                .expect("JSON"),
-        )
+        OpenApiSpec(serde_json::from_slice(&send_request(node, "GET /openapi.json", "").body).expect("JSON"))
     }
 
     fn resolve_ref<'a>(&'a self, it: &'a Value) -> &'a Value {
@@ -136,21 +130,11 @@ impl OpenApiSpec {
             Value::Array(_) => "array",
             Value::Object(_) => "object",
         };
-        let of = |name| {
-            schema["properties"]
-                .get(name)
-                .unwrap_or(&schema["additionalProperties"])
-        };
+        let of = |name| schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
         *schema != Value::Bool(false)
-            && schema
-                .get("type")
-                .is_none_or(|it| it == kind || list(it).any(|it| it == kind))
-            && schema
-                .get("enum")
-                .is_none_or(|all| list(all).any(|it| it == value))
-            && schema
-                .get("anyOf")
-                .is_none_or(|all| list(all).any(|it| self.matches_schema(it, value)))
+            && schema.get("type").is_none_or(|it| it == kind || list(it).any(|it| it == kind))
+            && schema.get("enum").is_none_or(|all| list(all).any(|it| it == value))
+            && schema.get("anyOf").is_none_or(|all| list(all).any(|it| self.matches_schema(it, value)))
             && list(&schema["required"]).all(|name| members(value).any(|(it, _)| name == it))
             && list(value).all(|item| self.matches_schema(&schema["items"], item))
             && members(value).all(|(name, it)| self.matches_schema(of(name), it))
@@ -158,16 +142,9 @@ impl OpenApiSpec {
 
     fn check(&self, operation: &Value, answer: &Answer, request: &str) {
         let all = &operation["responses"];
-        let documented = self.resolve_ref(
-            all.get(answer.status.to_string())
-                .unwrap_or(&all["default"]),
-        );
-        let kind = answer
-            .field("content-type")
-            .and_then(|it| it.split(';').next());
-        let content = documented["content"]
-            .get(kind.expect(request))
-            .expect(request);
+        let documented = self.resolve_ref(all.get(answer.status.to_string()).unwrap_or(&all["default"]));
+        let kind = answer.field("content-type").and_then(|it| it.split(';').next());
+        let content = documented["content"].get(kind.expect(request)).expect(request);
         let json = |text: &str| serde_json::from_str(text).expect(request);
         let values: Vec<Value> = match kind {
             Some("application/json") => vec![json(&answer.text())],
@@ -175,18 +152,11 @@ impl OpenApiSpec {
             _ => vec![answer.text().into()],
         };
         for value in values {
-            assert!(
-                self.matches_schema(&content["schema"], &value),
-                "{request}: {value}"
-            );
+            assert!(self.matches_schema(&content["schema"], &value), "{request}: {value}");
         }
         for (name, _) in &answer.fields {
-            let is_documented =
-                members(&documented["headers"]).any(|(it, _)| it.eq_ignore_ascii_case(name));
-            assert!(
-                is_documented || !name.starts_with("x-kv"),
-                "{request}: {name}"
-            );
+            let is_documented = members(&documented["headers"]).any(|(it, _)| it.eq_ignore_ascii_case(name));
+            assert!(is_documented || !name.starts_with("x-kv"), "{request}: {name}");
         }
     }
 }
@@ -206,10 +176,7 @@ fn every_operation_answers_as_it_is_described() {
         } else {
             words[1]
         };
-        let (operation, answer) = (
-            &paths[path][words[0].to_lowercase()],
-            send_request(&node, request, body),
-        );
+        let (operation, answer) = (&paths[path][words[0].to_lowercase()], send_request(&node, request, body));
         assert_eq!(answer.status, *status, "{request}: {}", answer.text());
         spec.check(operation, &answer, request);
         if let Ok(body @ Value::Object(_)) = serde_json::from_str(body) {
@@ -229,20 +196,13 @@ fn methods_and_parameters_are_those_that_the_node_takes() {
     for (path, methods) in members(&OpenApiSpec::of(&node).0["paths"]) {
         for method in ["GET", "POST", "PUT", "DELETE", "PATCH"] {
             let request = format!("{method} {}?odd", path.replace("{key}", "k"));
-            let (operation, answer) = (
-                &methods[method.to_lowercase()],
-                send_request(&node, &request, ""),
-            );
+            let (operation, answer) = (&methods[method.to_lowercase()], send_request(&node, &request, ""));
             assert_eq!(answer.status == 405, operation.is_null(), "{request}");
             if answer.status == 400 {
                 let in_query = list(&operation["parameters"]).filter(|it| it["in"] == "query");
                 let names: Vec<_> = in_query.filter_map(|it| it["name"].as_str()).collect();
                 let known = format!("known here: {}\"", names.join(", "));
-                assert!(
-                    answer.text().contains(&known),
-                    "{request}: {}",
-                    answer.text()
-                );
+                assert!(answer.text().contains(&known), "{request}: {}", answer.text());
             }
         }
     }
@@ -258,10 +218,7 @@ fn mget_has_the_documented_limits() {
     };
     assert_eq!([status(100), status(101)], [200, 400]);
     for (key, bytes) in [8 << 20, 8 << 20, 1].into_iter().enumerate() {
-        assert_eq!(
-            send_request(&node, &format!("PUT /kv/{key}"), &"v".repeat(bytes)).status,
-            200
-        );
+        assert_eq!(send_request(&node, &format!("PUT /kv/{key}"), &"v".repeat(bytes)).status, 200);
     }
     assert_eq!([status(2), status(3)], [200, 400]);
 }
@@ -276,19 +233,14 @@ fn the_documented_example_programs_run() {
         ("js", "node", &["-e", "fetch"], &["kv.mjs"]),
         ("go", "go", &["version"], &["run", "kv.go"]),
     ] {
-        let (_, rest) = manual
-            .split_once(&format!("```{language}\n"))
-            .expect(language);
+        let (_, rest) = manual.split_once(&format!("```{language}\n")).expect(language);
         let (source, _) = rest.split_once("```").expect("its end");
         if is_installed(program, runs(program, probe)) {
             send_request(&node, "DELETE /kv/user:1", "");
             let file = dir.path().join(arguments[arguments.len() - 1]);
             std::fs::write(file, source).expect("a scratch file");
             let mut command = Command::new(program);
-            command
-                .args(arguments)
-                .current_dir(dir.path())
-                .env("no_proxy", "localhost");
+            command.args(arguments).current_dir(dir.path()).env("no_proxy", "localhost");
             command.env("GOCACHE", concat!(env!("CARGO_TARGET_TMPDIR"), "/go"));
             let output = command.output().expect("it was found before");
             assert_success(&output, language);

@@ -7,8 +7,7 @@ use std::time::Duration;
 use crate::client::{Answer, Connection};
 use crate::process::{Node, command, free_port, output, scratch};
 
-const PROMETHEUS: &str =
-    "application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5,*/*;q=0.1";
+const PROMETHEUS: &str = "application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5,*/*;q=0.1";
 
 fn metrics(node: &Node, target: &str, accept: &str) -> Answer {
     let mut client = node.connect();
@@ -27,11 +26,7 @@ fn metrics_come_in_the_form_that_is_asked_for() {
     for (target, accept, kind) in [
         ("/metrics", "*/*", json),
         ("/metrics", "text/*, */*;q=0.1", json),
-        (
-            "/metrics",
-            "text/html,application/xhtml+xml,*/*;q=0.8",
-            json,
-        ),
+        ("/metrics", "text/html,application/xhtml+xml,*/*;q=0.8", json),
         ("/metrics", "text/plain;q=0", json),
         ("/metrics", "application/json, text/plain, */*", json),
         ("/metrics", "text/plain", text),
@@ -181,11 +176,7 @@ fn the_exit_code_of_status_reports_health() {
     assert_eq!(json["nodes"][0]["metrics"]["writes"], 0);
     // Without a URL it asks the node that has the same settings, as the health check of a container does.
     let port = node.port.to_string();
-    let run = output(
-        command(dir.path())
-            .env("NET_PORT", &port)
-            .args(["status", "-q"]),
-    );
+    let run = output(command(dir.path()).env("NET_PORT", &port).args(["status", "-q"]));
     assert_eq!(run.status.code(), Some(0), "{run:?}");
 
     let nobody = format!("localhost:{}", free_port());
@@ -283,10 +274,7 @@ fn a_copy_of_a_stopped_nodes_directory_is_a_backup() {
         assert!(node.stop().success());
     };
     let shell = |script: &str| {
-        let done = Command::new("sh")
-            .current_dir(dir.path())
-            .args(["-c", script])
-            .status();
+        let done = Command::new("sh").current_dir(dir.path()).args(["-c", script]).status();
         assert!(done.expect("there is a shell").success(), "{script}");
     };
     run("before");

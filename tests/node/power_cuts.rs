@@ -34,6 +34,5 @@ fn value(key: &str) -> String {
 fn scan(node: &Node) -> Result<Rows, String> {
     let answer = node.connect().get("/scan").map_err(|it| it.to_string())?;
     let rows = serde_json::from_slice(&answer.body).ok();
-    rows.filter(|_| answer.status == 200)
-        .ok_or_else(|| answer.text())
+    rows.filter(|_| answer.status == 200).ok_or_else(|| answer.text())
 }

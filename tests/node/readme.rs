@@ -55,47 +55,25 @@ fn metrics_begin_with_the_originals_nine_counters() {
     client.get("/get?key=a").expect("an answer");
     client.get("/scan").expect("an answer");
     client.post("/delete?key=a", b"").expect("an answer");
-    client
-        .post("/batch", br#"{"items":[]}"#)
-        .expect("an answer");
+    client.post("/batch", br#"{"items":[]}"#).expect("an answer");
     let metrics = client.get("/metrics").expect("an answer");
     assert_eq!(metrics.field("content-type"), Some("application/json"));
     let text = metrics.text();
     let mut rest = text.as_str();
-    for name in [
-        "writes",
-        "reads",
-        "batches",
-        "scans",
-        "deletes",
-        "errors",
-        "compactions",
-        "flushes",
-        "wal_syncs",
-        "l0_files",
-    ] {
-        let at = rest
-            .find(&format!("\"{name}\":"))
-            .unwrap_or_else(|| panic!("{name} is not next: {text}"));
+    for name in
+        ["writes", "reads", "batches", "scans", "deletes", "errors", "compactions", "flushes", "wal_syncs", "l0_files"]
+    {
+        let at = rest.find(&format!("\"{name}\":")).unwrap_or_else(|| panic!("{name} is not next: {text}"));
         assert!(at <= 24, "{name} is not next: {text}");
         rest = &rest[at + name.len() + 3..];
     }
     let values: serde_json::Value = serde_json::from_str(&text).expect("JSON");
-    for (name, count) in [
-        ("writes", 2),
-        ("reads", 1),
-        ("batches", 1),
-        ("scans", 1),
-        ("deletes", 1),
-        ("tombstones", 1),
-        ("errors", 0),
-    ] {
+    for (name, count) in
+        [("writes", 2), ("reads", 1), ("batches", 1), ("scans", 1), ("deletes", 1), ("tombstones", 1), ("errors", 0)]
+    {
         assert_eq!(values[name], count, "{name}: {text}");
     }
-    assert!(
-        values["wal_syncs"].as_u64().is_some_and(|syncs| syncs >= 3),
-        "{text}"
-    );
+    assert!(values["wal_syncs"].as_u64().is_some_and(|syncs| syncs >= 3), "{text}");
     let health = client.get("/health").expect("an answer");
     assert_eq!(health.status, 200);
 }
@@ -106,31 +84,15 @@ fn scanning_prod_1_to_50_of_100_finds_47() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &[]);
     let mut client = node.connect();
-    let items: Vec<String> = (1..=100)
-        .map(|i| format!("{{\"key\":\"prod:{i}\",\"value\":\"item-{i}\"}}"))
-        .collect();
+    let items: Vec<String> = (1..=100).map(|i| format!("{{\"key\":\"prod:{i}\",\"value\":\"item-{i}\"}}")).collect();
     let body = format!("{{\"items\":[{}]}}", items.join(","));
-    assert_eq!(
-        client
-            .post("/batch", body.as_bytes())
-            .expect("an answer")
-            .text(),
-        "Batch Processed"
-    );
-    let scan = client
-        .get("/scan?start=prod:1&end=prod:50")
-        .expect("an answer")
-        .text();
-    let mut keys: Vec<String> = (1..=100)
-        .map(|i| format!("prod:{i}"))
-        .filter(|key| key.as_str() <= "prod:50")
-        .collect();
+    assert_eq!(client.post("/batch", body.as_bytes()).expect("an answer").text(), "Batch Processed");
+    let scan = client.get("/scan?start=prod:1&end=prod:50").expect("an answer").text();
+    let mut keys: Vec<String> =
+        (1..=100).map(|i| format!("prod:{i}")).filter(|key| key.as_str() <= "prod:50").collect();
     keys.sort();
     assert_eq!(keys.len(), 47);
-    let rows: Vec<String> = keys
-        .iter()
-        .map(|key| format!("\"{key}\":\"item-{}\"", &key[5..]))
-        .collect();
+    let rows: Vec<String> = keys.iter().map(|key| format!("\"{key}\":\"item-{}\"", &key[5..])).collect();
     assert_eq!(scan, format!("{{{}}}\n", rows.join(",")));
 }
 
@@ -142,10 +104,7 @@ const CURLS: &[(&str, &str)] = &[
                 -d '{"key":"user:1001","value":"Alice Smith"}'"#,
         "OK",
     ),
-    (
-        r#"curl -sS "http://localhost:8081/get?key=user:1001""#,
-        "Alice Smith",
-    ),
+    (r#"curl -sS "http://localhost:8081/get?key=user:1001""#, "Alice Smith"),
     (
         r#"curl -sS -X POST http://localhost:8081/batch \
                 -H "Content-Type: application/json" \
@@ -162,34 +121,13 @@ const CURLS: &[(&str, &str)] = &[
         r#"curl -sS "http://localhost:8081/scan?start=product:101&end=product:199""#,
         "{\"product:101\":\"Laptop\",\"product:102\":\"Mouse\",\"product:103\":\"Keyboard\"}\n",
     ),
-    (
-        r#"curl -sS -X POST "http://localhost:8081/delete?key=user:1001""#,
-        "Deleted",
-    ),
-    (
-        r#"curl -sS "http://localhost:8081/get?key=user:1001""#,
-        "Not Found\n",
-    ),
-    (
-        r#"curl -sS -X POST http://localhost:8081/put -d '{"key":"test:1","value":"hello"}'"#,
-        "OK",
-    ),
-    (
-        r#"curl -sS "http://localhost:8081/get?key=test:1""#,
-        "hello",
-    ),
-    (
-        r#"curl -sS -o /dev/null -w '%{http_code}' http://localhost:8081/metrics"#,
-        "200",
-    ),
-    (
-        r#"curl -sS -G --data-urlencode 'key=a b+é' -o /dev/null -w '%{http_code}' http://127.0.0.1:8081/get"#,
-        "404",
-    ),
-    (
-        r#"curl -sS -0 "http://localhost:8081/get?key=test:1""#,
-        "hello",
-    ),
+    (r#"curl -sS -X POST "http://localhost:8081/delete?key=user:1001""#, "Deleted"),
+    (r#"curl -sS "http://localhost:8081/get?key=user:1001""#, "Not Found\n"),
+    (r#"curl -sS -X POST http://localhost:8081/put -d '{"key":"test:1","value":"hello"}'"#, "OK"),
+    (r#"curl -sS "http://localhost:8081/get?key=test:1""#, "hello"),
+    (r#"curl -sS -o /dev/null -w '%{http_code}' http://localhost:8081/metrics"#, "200"),
+    (r#"curl -sS -G --data-urlencode 'key=a b+é' -o /dev/null -w '%{http_code}' http://127.0.0.1:8081/get"#, "404"),
+    (r#"curl -sS -0 "http://localhost:8081/get?key=test:1""#, "hello"),
     (
         r#"curl -sSI "http://localhost:8081/get?key=test:1" | grep -i ^content-length | tr -d '\r'"#,
         "Content-Length: 5\n",
@@ -207,20 +145,9 @@ fn run_by_curl(commands: &[(&str, &str)]) {
     let node = Node::start(dir.path(), &[], &[]);
     for (command, expected) in commands {
         let port = node.port.to_string();
-        let command = ["8081", "8083"]
-            .iter()
-            .fold((*command).to_owned(), |it, theirs| {
-                it.replace(theirs, &port)
-            });
-        let run = Command::new("sh")
-            .args(["-c", &command])
-            .output()
-            .expect("there is a shell");
-        assert_eq!(
-            String::from_utf8_lossy(&run.stdout),
-            *expected,
-            "{command}\n{run:?}"
-        );
+        let command = ["8081", "8083"].iter().fold((*command).to_owned(), |it, theirs| it.replace(theirs, &port));
+        let run = Command::new("sh").args(["-c", &command]).output().expect("there is a shell");
+        assert_eq!(String::from_utf8_lossy(&run.stdout), *expected, "{command}\n{run:?}");
     }
 }
 
@@ -234,9 +161,7 @@ fn the_original_curl_commands_work() {
 fn the_curl_commands_of_the_readme_work() {
     let readme = include_str!("../../README.md");
     let lines = readme.lines().filter(|line| line.starts_with("curl "));
-    let commands: Vec<(&str, &str)> = lines
-        .map(|line| line.rsplit_once(" # ").expect("an answer"))
-        .collect();
+    let commands: Vec<(&str, &str)> = lines.map(|line| line.rsplit_once(" # ").expect("an answer")).collect();
     assert!(commands.len() >= 4, "{commands:?}");
     run_by_curl(&commands);
 }
@@ -247,9 +172,7 @@ fn the_commands_of_our_readme() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &[]);
     let readme = include_str!("../../README.md").lines();
-    let lines: Vec<&str> = readme
-        .filter_map(|line| line.strip_prefix("cargo run -q --release -- "))
-        .collect();
+    let lines: Vec<&str> = readme.filter_map(|line| line.strip_prefix("cargo run -q --release -- ")).collect();
     assert!(lines.len() >= 2, "{lines:?}");
     for line in lines {
         let (words, answer) = line.split_once(" # ").unwrap_or((line, ""));

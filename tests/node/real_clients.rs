@@ -15,10 +15,7 @@ const SPECIAL_KEY_ENCODED: &str = "a%2Fb%2Bc%25%C3%BC";
 fn client(program: &str, script: &str) -> Command {
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/node/clients");
     let mut command = Command::new(program);
-    command
-        .env_clear()
-        .env("PATH", std::env::var_os("PATH").unwrap_or_default())
-        .arg(scripts.join(script));
+    command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default()).arg(scripts.join(script));
     command
 }
 
@@ -171,9 +168,7 @@ fn wrk() {
     };
     let mut put = Command::new("wrk");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/node/clients/put.lua");
-    put.env("FILE", dir.path().join("value"))
-        .arg("-s")
-        .arg(script);
+    put.env("FILE", dir.path().join("value")).arg("-s").arg(script);
     run(put);
     assert!(loaded.is_stored());
     run(Command::new("wrk"));

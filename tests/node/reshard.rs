@@ -10,19 +10,11 @@ use crate::salvage::{files, run, start_filled_node, wrong_keys};
 /// Runs a command, and expects this exit code and this text.
 pub(crate) fn expect(cwd: &Path, words: &str, code: i32, expected: &str) {
     let (ended, text) = run(cwd, words);
-    assert!(
-        ended == Some(code) && text.contains(expected),
-        "{words}: {ended:?}: {text}"
-    );
+    assert!(ended == Some(code) && text.contains(expected), "{words}: {ended:?}: {text}");
 }
 
 fn refuses_to_start(cwd: &Path, dir: &str, expected: &str) {
-    expect(
-        cwd,
-        &format!("-port {} -dir {dir}", free_port()),
-        1,
-        expected,
-    );
+    expect(cwd, &format!("-port {} -dir {dir}", free_port()), 1, expected);
 }
 
 fn start(cwd: &Path, dir: &str) -> Node {
@@ -35,18 +27,8 @@ fn the_copy_serves_and_the_old_directory_only_after_its_marker_is_removed() {
     let cwd = dir.path();
     let node = start_filled_node(cwd);
     let url = format!("-url http://127.0.0.1:{}", node.port);
-    expect(
-        cwd,
-        &format!("backup kept http://127.0.0.1:{}", node.port),
-        0,
-        "kept",
-    );
-    expect(
-        cwd,
-        &format!("put {url} -ttl 1h -if absent lease mine"),
-        0,
-        "",
-    );
+    expect(cwd, &format!("backup kept http://127.0.0.1:{}", node.port), 0, "kept");
+    expect(cwd, &format!("put {url} -ttl 1h -if absent lease mine"), 0, "");
     let exported = run(cwd, &format!("export -q {url} -prefix lease"));
     assert!(exported.1.contains("mine"), "{exported:?}");
     expect(cwd, "reshard -shards 5 data five", 3, "stop the node first");
@@ -73,30 +55,17 @@ fn the_copy_serves_and_the_old_directory_only_after_its_marker_is_removed() {
 
     // A new volume is an empty directory.
     fs::create_dir_all(cwd.join("one/lost+found")).expect("our folder");
-    expect(
-        cwd,
-        "reshard -q -shards 1 five one",
-        0,
-        "one has 1 shard instead of 5",
-    );
+    expect(cwd, "reshard -q -shards 1 five one", 0, "one has 1 shard instead of 5");
     let node = start(cwd, "one");
     assert_eq!(wrong_keys(&node), [""; 0]);
     let url = format!("-url http://127.0.0.1:{}", node.port);
-    assert_eq!(
-        run(cwd, &format!("export -q {url} -prefix lease")),
-        exported
-    );
+    assert_eq!(run(cwd, &format!("export -q {url} -prefix lease")), exported);
     expect(cwd, &format!("put {url} -if absent lease yours"), 1, "");
     drop(node);
 
     fs::remove_file(cwd.join("data/RESHARDED")).expect("the marker");
     assert_eq!(wrong_keys(&start(cwd, "data")), [""; 0]);
-    expect(
-        cwd,
-        "reshard -shards 3 data/backups/kept restored",
-        0,
-        "with 800 rows",
-    );
+    expect(cwd, "reshard -shards 3 data/backups/kept restored", 0, "with 800 rows");
     assert!(!cwd.join("data/backups/kept/RESHARDED").exists());
     assert_eq!(wrong_keys(&start(cwd, "restored")), [""; 0]);
 }
@@ -106,12 +75,7 @@ fn a_backup_that_has_served_is_marked_even_without_its_lock_and_log() {
     let dir = scratch();
     let cwd = dir.path();
     let node = start(cwd, "data");
-    expect(
-        cwd,
-        &format!("backup kept 127.0.0.1:{}", node.port),
-        0,
-        "kept",
-    );
+    expect(cwd, &format!("backup kept 127.0.0.1:{}", node.port), 0, "kept");
     drop(node);
     let kept = "data/backups/kept";
     let node = start(cwd, kept);
@@ -120,12 +84,7 @@ fn a_backup_that_has_served_is_marked_even_without_its_lock_and_log() {
     for name in ["LOCK", "node.log"] {
         fs::remove_file(cwd.join(kept).join(name)).expect("the node has made it");
     }
-    expect(
-        cwd,
-        &format!("reshard -shards 1 {kept} out"),
-        0,
-        "with 1 row",
-    );
+    expect(cwd, &format!("reshard -shards 1 {kept} out"), 0, "with 1 row");
     refuses_to_start(cwd, kept, "was resharded and must not serve again");
 }
 
@@ -154,10 +113,7 @@ fn wrong_inputs_are_refused_and_an_unfinished_copy_does_not_start() {
     }
     let mut long_run = command(cwd);
     long_run.args("reshard -shards 1024 data killed".split(' '));
-    let mut child = long_run
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("the program starts");
+    let mut child = long_run.stderr(Stdio::null()).spawn().expect("the program starts");
     while !cwd.join("killed/shards/incomplete/data").exists() {
         assert_eq!(child.try_wait().expect("it is our child"), None);
         std::thread::yield_now();
@@ -165,44 +121,23 @@ fn wrong_inputs_are_refused_and_an_unfinished_copy_does_not_start() {
     child.kill().expect("it is our child");
     child.wait().expect("it is our child");
     refuses_to_start(cwd, "killed", "kvstore reshard has not finished it");
-    expect(
-        cwd,
-        "salvage killed saved",
-        3,
-        "kvstore reshard has not finished it",
-    );
+    expect(cwd, "salvage killed saved", 3, "kvstore reshard has not finished it");
     assert!(files(&cwd.join("data")) == before);
 
     let is_table = |path: &Path| path.extension().is_some_and(|it| it == "sst");
-    let (table, bytes) = before
-        .iter()
-        .rfind(|(path, _)| is_table(path))
-        .expect("a table");
+    let (table, bytes) = before.iter().rfind(|(path, _)| is_table(path)).expect("a table");
     let mut bytes = bytes.clone();
     bytes[1000] ^= 1;
     fs::write(table, bytes).expect("our file");
-    expect(
-        cwd,
-        "reshard -shards 3 data out",
-        1,
-        "data is damaged: shards/0001/sst/",
-    );
+    expect(cwd, "reshard -shards 3 data out", 1, "data is damaged: shards/0001/sst/");
     refuses_to_start(cwd, "out", "kvstore reshard has not finished it");
     fs::write(cwd.join("data/NODE.bak"), "").expect("our file");
-    expect(
-        cwd,
-        "reshard -shards 3 data second",
-        1,
-        "data is damaged: NODE.bak",
-    );
+    expect(cwd, "reshard -shards 3 data second", 1, "data is damaged: NODE.bak");
     assert!(!cwd.join("second").exists() && !cwd.join("data/RESHARDED").exists());
 }
 
 #[test]
 fn the_help_is_golden() {
     let help = output(command(scratch().path()).args(["help", "reshard"])).stdout;
-    assert_eq!(
-        String::from_utf8_lossy(&help),
-        include_str!("../golden/help/reshard.txt")
-    );
+    assert_eq!(String::from_utf8_lossy(&help), include_str!("../golden/help/reshard.txt"));
 }

@@ -27,10 +27,7 @@ fn command_after_shell(before: &str, cwd: &Path) -> Command {
 /// Returns a shell that runs `script` with mounts that no other process sees. `$0` is the program.
 pub(crate) fn in_mount_namespace(cwd: &Path, script: &str) -> Command {
     let mut unshare = Command::new("unshare");
-    unshare
-        .current_dir(cwd)
-        .args(["-m", "bash", "-c", script])
-        .arg(command(cwd).get_program());
+    unshare.current_dir(cwd).args(["-m", "bash", "-c", script]).arg(command(cwd).get_program());
     unshare
 }
 
@@ -45,9 +42,7 @@ fn a_directory_in_memory_is_warned_of() {
     let node = Node::start(dir.path(), &[], &["-cores", "1", "-dir", &data]);
     let printed = node.printed();
     assert!(
-        printed.contains(&format!(
-            "WARN {data} is in memory (tmpfs): nothing in it survives a reboot\n"
-        )),
+        printed.contains(&format!("WARN {data} is in memory (tmpfs): nothing in it survives a reboot\n")),
         "{printed}"
     );
     assert!(node.stop().success());
@@ -58,10 +53,7 @@ fn a_directory_in_memory_is_warned_of() {
 #[test]
 fn too_few_files_for_a_start_are_refused() {
     let dir = scratch();
-    let (error, hint) = refused(
-        &output(command_after_shell("ulimit -n 40", dir.path()).args(["-cores", "1"])),
-        1,
-    );
+    let (error, hint) = refused(&output(command_after_shell("ulimit -n 40", dir.path()).args(["-cores", "1"])), 1);
     assert_eq!(error, "open-file limit is 40, need at least 49");
     assert!(hint.contains("ulimit -n 65536"), "{hint}");
     assert!(!dir.path().join("data").exists(), "nothing was touched");
@@ -78,9 +70,7 @@ fn more_tables_than_open_files() {
     let read_all = |node: &Node| {
         let mut client = node.connect();
         for at in (0..KEYS).step_by(7) {
-            let got = client
-                .get(&format!("/get?key=key{at:04}"))
-                .expect("an answer");
+            let got = client.get(&format!("/get?key=key{at:04}")).expect("an answer");
             assert_eq!((got.status, got.text().len()), (200, value.len()), "{at}");
         }
         let rows = client.get("/scan?start=key0000&end=key0199");
@@ -106,10 +96,7 @@ fn more_tables_than_open_files() {
     assert_eq!(put.status, 200, "{}", put.text());
     assert!(node.stop().success());
     let log = std::fs::read_to_string(dir.path().join("data/node.log")).expect("a log");
-    assert!(
-        !log.contains("disk_full") && !log.contains("failed"),
-        "{log}"
-    );
+    assert!(!log.contains("disk_full") && !log.contains("failed"), "{log}");
 }
 
 /// Clients beyond the limit wait without being told why, but the operator must be told.
@@ -118,13 +105,8 @@ fn reaching_the_connection_limit_is_logged() {
     let dir = scratch();
     let node = Node::start_under("ulimit -n 100", dir.path(), &["-cores", "1"]);
     let warned = node.printed();
-    assert!(
-        warned.contains("WARN only 100 files may be open"),
-        "{warned}"
-    );
-    let clients: Vec<_> = (0..120)
-        .map(|_| Connection::open(node.port).expect("the kernel lets them wait"))
-        .collect();
+    assert!(warned.contains("WARN only 100 files may be open"), "{warned}");
+    let clients: Vec<_> = (0..120).map(|_| Connection::open(node.port).expect("the kernel lets them wait")).collect();
     let text = "and clients are waiting";
     let log = || std::fs::read_to_string(dir.path().join("data/node.log")).expect("it exists");
     let since = std::time::Instant::now();
@@ -144,19 +126,11 @@ fn reaching_the_connection_limit_is_logged() {
 #[test]
 fn a_resource_limit_at_startup_is_not_reported_as_damage() {
     let dir = scratch();
-    let run = output(
-        command_after_shell("ulimit -f 1000", dir.path()).args(["-cores", "1", "-dir", "./data"]),
-    );
+    let run = output(command_after_shell("ulimit -f 1000", dir.path()).args(["-cores", "1", "-dir", "./data"]));
     let stderr = String::from_utf8_lossy(&run.stderr).into_owned();
     assert_eq!(run.status.code(), Some(1), "{stderr}");
-    assert!(
-        stderr.contains("error: shard 0 cannot be opened: "),
-        "{stderr}"
-    );
-    assert!(
-        stderr.contains("ulimit -f") && !stderr.contains("backup"),
-        "{stderr}"
-    );
+    assert!(stderr.contains("error: shard 0 cannot be opened: "), "{stderr}");
+    assert!(stderr.contains("ulimit -f") && !stderr.contains("backup"), "{stderr}");
     // Without the limit the same directory opens: nothing was wrong with it.
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     assert!(node.stop().success());
@@ -218,11 +192,7 @@ fn refuse_a_write(is_buffered: bool) {
     let refused = client.put("lost", LOST).expect("an answer");
     assert_eq!(refused.status, 503, "{}", refused.text());
     assert!(refused.text().starts_with("outcome: unknown"));
-    assert_eq!(
-        node.ended().code(),
-        Some(74),
-        "the disk failed while serving"
-    );
+    assert_eq!(node.ended().code(), Some(74), "the disk failed while serving");
     assert!(!logs.is_empty());
     for mut log in logs {
         let mut bytes = Vec::new();

@@ -13,11 +13,7 @@ const SETTINGS: [(&str, &str); 1] = [("MEMTABLE_SIZE", "64KB")];
 const KEYS: usize = 800;
 
 pub(crate) fn run(cwd: &Path, words: &str) -> (Option<i32>, String) {
-    let Output {
-        status,
-        stdout,
-        stderr,
-    } = output(command(cwd).args(words.split(' ')));
+    let Output { status, stdout, stderr } = output(command(cwd).args(words.split(' ')));
     let text = [stdout, stderr].concat();
     (status.code(), String::from_utf8(text).expect("text"))
 }
@@ -51,10 +47,7 @@ pub(crate) fn start_filled_node(cwd: &Path) -> Node {
     let node = Node::start(cwd, &SETTINGS, &["-shards", "2"]);
     let mut client = node.connect();
     for n in 0..KEYS {
-        assert_eq!(
-            client.put(&key(n), &value(n)).expect("an answer").status,
-            200
-        );
+        assert_eq!(client.put(&key(n), &value(n)).expect("an answer").status, 200);
         if n % 7 == 0 {
             let target = format!("/delete?key={}", key(n));
             assert_eq!(client.post(&target, b"").expect("an answer").status, 200);
@@ -82,16 +75,10 @@ fn a_damaged_table_is_named_and_all_but_its_keys_are_in_the_copy() {
     let cwd = dir.path();
     let node = start_filled_node(cwd);
     let (code, text) = run(cwd, "check data");
-    assert!(
-        code == Some(3) && text.contains("stop the node first"),
-        "{text}"
-    );
+    assert!(code == Some(3) && text.contains("stop the node first"), "{text}");
     assert_eq!(node.stop().code(), Some(0));
     let (code, text) = run(cwd, "check data");
-    assert!(
-        code == Some(0) && text.starts_with("data is whole: 2 shards"),
-        "{text}"
-    );
+    assert!(code == Some(0) && text.starts_with("data is whole: 2 shards"), "{text}");
 
     let tables = files(&cwd.join("data/shards")).into_iter();
     let mut tables = tables.filter(|(path, _)| path.extension().is_some_and(|it| it == "sst"));
@@ -101,20 +88,11 @@ fn a_damaged_table_is_named_and_all_but_its_keys_are_in_the_copy() {
     let name = table.strip_prefix(cwd.join("data")).expect("it is there");
     let before = files(&cwd.join("data"));
     let (code, text) = run(cwd, "check data");
-    assert!(
-        code == Some(1) && text.starts_with(&format!("{} at offset ", name.display())),
-        "{text}"
-    );
+    assert!(code == Some(1) && text.starts_with(&format!("{} at offset ", name.display())), "{text}");
 
     let (code, text) = run(cwd, "salvage data new/data");
-    assert!(
-        code == Some(1) && text.contains("new/data/LOST.txt names one loss"),
-        "{text}"
-    );
-    assert!(
-        before == files(&cwd.join("data")),
-        "the old files have changed"
-    );
+    assert!(code == Some(1) && text.contains("new/data/LOST.txt names one loss"), "{text}");
+    assert!(before == files(&cwd.join("data")), "the old files have changed");
     let lost = fs::read_to_string(cwd.join("new/data/LOST.txt")).expect("it was named");
     let keys: Vec<&str> = lost.split('"').skip(1).step_by(2).collect();
     let [from, before] = keys[..] else {
@@ -151,27 +129,16 @@ fn a_damaged_shard_does_not_keep_the_others_from_serving() {
         let put = client.put(&key(n), &value(n)).expect("an answer");
         if answer.status == 503 {
             closed += 1;
-            assert!(
-                answer.text().contains("shards/0000/MANIFEST-"),
-                "{}",
-                answer.text()
-            );
+            assert!(answer.text().contains("shards/0000/MANIFEST-"), "{}", answer.text());
             assert_eq!(put.status, 503);
         } else {
-            assert_eq!(
-                (answer.status, put.status),
-                (if n % 7 == 0 { 404 } else { 200 }, 200)
-            );
+            assert_eq!((answer.status, put.status), (if n % 7 == 0 { 404 } else { 200 }, 200));
         }
     }
     assert!((KEYS / 4..KEYS / 4 * 3).contains(&closed), "{closed} keys");
     assert_eq!(client.get("/scan").expect("an answer").status, 503);
     let health = client.get("/health").expect("an answer");
-    assert!(
-        health.status == 503 && health.text().contains("damaged"),
-        "{}",
-        health.text()
-    );
+    assert!(health.status == 503 && health.text().contains("damaged"), "{}", health.text());
     assert_eq!(node.stop().code(), Some(0));
 
     let refused = |why: &str| match Node::try_start(cwd, free_port(), &SETTINGS, &[]) {
@@ -188,10 +155,7 @@ fn a_damaged_shard_does_not_keep_the_others_from_serving() {
 fn invalid_arguments_change_nothing() {
     let dir = scratch();
     let cwd = dir.path();
-    assert_eq!(
-        Node::start(cwd, &[], &["-shards", "1"]).stop().code(),
-        Some(0)
-    );
+    assert_eq!(Node::start(cwd, &[], &["-shards", "1"]).stop().code(), Some(0));
     fs::create_dir(cwd.join("full")).expect("a new folder");
     fs::write(cwd.join("full/notes"), "mine").expect("a new file");
     let before = files(cwd);
@@ -207,10 +171,7 @@ fn invalid_arguments_change_nothing() {
         ("salvage full new", 3, "no data directory"),
     ] {
         let (found, text) = run(cwd, words);
-        assert!(
-            found == Some(code) && text.contains(why),
-            "{words}: {found:?} {text}"
-        );
+        assert!(found == Some(code) && text.contains(why), "{words}: {found:?} {text}");
     }
     assert!(before == files(cwd), "something has changed");
 }

@@ -40,10 +40,7 @@ fn having_data_in_a_folder_with_quotes_in_its_name() {
     std::fs::rename(dir.path().join("one"), odd.join("one\"")).expect("the same disk");
     let node = start_in(dir.path(), "\"./one\"");
     let printed = node.printed();
-    assert!(
-        printed.contains("WARN KVSTORE_DIR (environment): there is data in"),
-        "{printed}"
-    );
+    assert!(printed.contains("WARN KVSTORE_DIR (environment): there is data in"), "{printed}");
     assert!(!dir.path().join("one").exists(), "no second store");
     assert!(node.stop().success());
 }
@@ -65,9 +62,7 @@ fn writing_a_tilde_or_home_where_no_shell_expands_it() {
         assert!(hint.starts_with("allowed: /home/me/data ("), "{hint}");
     }
     let mut program = command(dir.path());
-    program
-        .env("HOME", "/home/me")
-        .args(["-env-file", "~/my.env"]);
+    program.env("HOME", "/home/me").args(["-env-file", "~/my.env"]);
     let (_, hint) = refused(&output(&mut program), 2);
     assert!(hint.starts_with("name /home/me/my.env"), "{hint}");
     let names = std::fs::read_dir(dir.path()).expect("scratch is readable");
@@ -81,9 +76,7 @@ fn quoting_a_token() {
     let quoted = format!("\"{TOKEN}\"");
     let node = Node::start(dir.path(), &[("CLIENT_TOKEN", &quoted)], &["-cores", "1"]);
     for (token, status) in [(TOKEN, 404), (&*quoted, 404), ("0123456789abcdeX", 401)] {
-        let head = format!(
-            "GET /get?key=a HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\n\r\n"
-        );
+        let head = format!("GET /get?key=a HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {token}\r\n\r\n");
         let mut client = node.connect();
         client.send(head.as_bytes()).expect("it is open");
         let answer = client.answer().expect("an answer");
@@ -105,10 +98,7 @@ fn starting_in_the_folder_of_another_program() {
     let printed = node.printed();
     let warning = "WARN .env: 3 lines are about no setting of kvstore (ignored), the first at 1\n";
     assert!(printed.contains(warning), "{printed}");
-    assert!(
-        !printed.contains("MIIE") && !printed.contains("q7aX"),
-        "{printed}"
-    );
+    assert!(!printed.contains("MIIE") && !printed.contains("q7aX"), "{printed}");
     assert!(node.stop().success());
 }
 
@@ -157,10 +147,7 @@ fn sharing_the_machine_with_other_users() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     node.connect().put("a", "b").expect("an answer");
-    assert!(
-        !node.printed().contains("every user"),
-        "a new folder is closed"
-    );
+    assert!(!node.printed().contains("every user"), "a new folder is closed");
     assert!(node.stop().success());
     let mut folders = vec![dir.path().join("data")];
     let mut files = 0;
@@ -191,9 +178,6 @@ fn keeping_a_data_folder_that_everybody_can_read() {
     }
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let printed = node.printed();
-    assert!(
-        printed.contains("WARN every user of this machine can read the data in ./data"),
-        "{printed}"
-    );
+    assert!(printed.contains("WARN every user of this machine can read the data in ./data"), "{printed}");
     assert!(node.stop().success());
 }

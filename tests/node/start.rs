@@ -20,13 +20,8 @@ pub(crate) fn refused(output: &Output, exit: i32) -> (String, String) {
     let lines: Vec<&str> = stderr.lines().collect();
     match lines[..] {
         [error, hint] => (
-            error
-                .strip_prefix("error: ")
-                .expect("an error line")
-                .to_string(),
-            hint.strip_prefix("hint: ")
-                .expect("a hint line")
-                .to_string(),
+            error.strip_prefix("error: ").expect("an error line").to_string(),
+            hint.strip_prefix("hint: ").expect("a hint line").to_string(),
         ),
         _ => panic!("not two lines: {stderr}"),
     }
@@ -58,24 +53,13 @@ fn the_banner_is_the_originals_on_stdout_and_in_node_log() {
         panic!("a short banner: {printed}");
     };
     assert!(loaded.starts_with("✓ Loaded 0 SSTables in "), "{loaded}");
-    assert!(
-        replayed.starts_with("✓ Replayed 0 WAL entries in "),
-        "{replayed}"
-    );
+    assert!(replayed.starts_with("✓ Replayed 0 WAL entries in "), "{replayed}");
     for line in [loaded, replayed] {
-        assert!(
-            ["ns", "µs", "ms", "s"]
-                .iter()
-                .any(|unit| line.ends_with(unit)),
-            "{line}"
-        );
+        assert!(["ns", "µs", "ms", "s"].iter().any(|unit| line.ends_with(unit)), "{line}");
     }
     assert_eq!(hints, "✓ Hinted Handoff: ACTIVE");
     assert_eq!((r1, r2), (rule, rule));
-    assert_eq!(
-        running,
-        format!(" kv-store Node running on port {}", node.port)
-    );
+    assert_eq!(running, format!(" kv-store Node running on port {}", node.port));
     let log = std::fs::read_to_string(dir.path().join("data/node.log")).expect("node.log exists");
     let (first, rest) = log.split_once('\n').expect("lines");
     assert!(
@@ -100,12 +84,7 @@ fn flag_beats_environment_beats_file() {
     .expect("scratch is writable");
     let node = Node::start(
         dir.path(),
-        &[
-            ("NET_PORT", "2"),
-            ("CLUSTER_VIRTUAL_NODES", "30 # inline"),
-            ("MEMTABLE_SIZE", ""),
-            ("KVSTORE_DRI", "x"),
-        ],
+        &[("NET_PORT", "2"), ("CLUSTER_VIRTUAL_NODES", "30 # inline"), ("MEMTABLE_SIZE", ""), ("KVSTORE_DRI", "x")],
         &["--cores=1"],
     );
     let printed = node.printed();
@@ -117,15 +96,11 @@ fn flag_beats_environment_beats_file() {
         assert!(printed.contains(&line), "{line}{printed}");
     }
     assert!(
-        printed.contains(
-            "WARN .env:4: unknown setting MAX_LO_FILES (ignored); did you mean MAX_L0_FILES?\n"
-        ),
+        printed.contains("WARN .env:4: unknown setting MAX_LO_FILES (ignored); did you mean MAX_L0_FILES?\n"),
         "{printed}"
     );
     assert!(
-        printed.contains(
-            "WARN environment: unknown setting KVSTORE_DRI (ignored); did you mean KVSTORE_DIR?\n"
-        ),
+        printed.contains("WARN environment: unknown setting KVSTORE_DRI (ignored); did you mean KVSTORE_DIR?\n"),
         "{printed}"
     );
     assert!(node.stop().success());
@@ -135,64 +110,25 @@ fn flag_beats_environment_beats_file() {
 fn usage_errors_exit_2_with_a_suggestion() {
     let dir = scratch();
     for (args, error, hint) in [
-        (
-            &["-prot", "8081"][..],
-            "unknown flag -prot",
-            "did you mean -port?",
-        ),
-        (
-            &["--pears", "x"],
-            "unknown flag -pears",
-            "did you mean -peers?",
-        ),
+        (&["-prot", "8081"][..], "unknown flag -prot", "did you mean -port?"),
+        (&["--pears", "x"], "unknown flag -pears", "did you mean -peers?"),
         (&["start"], "\"start\" is not a flag", "-help"),
         (&["sim"], "sim needs a -seed", "kvstore sim -seed 72"),
-        (
-            &["sim", "-seed", "soon"],
-            "-seed \"soon\" is not a number",
-            "kvstore sim -seed 72",
-        ),
+        (&["sim", "-seed", "soon"], "-seed \"soon\" is not a number", "kvstore sim -seed 72"),
         (&["-port"], "-port needs a value", "-help"),
         (&["-"], "unknown flag -", "-help"),
-        (
-            &["-port", "+17081"],
-            "NET_PORT (-port): \"+17081\" is not allowed",
-            "from 1 to 65535",
-        ),
-        (
-            &["-memtable-size", "3"],
-            "unknown flag -memtable-size",
-            "set MEMTABLE_SIZE in the environment or in .env",
-        ),
-        (
-            &["-env-file", ""],
-            "-env-file \"\" does not exist",
-            "NAME=value",
-        ),
-        (
-            &["-env-file", "nowhere"],
-            "-env-file \"nowhere\" does not exist",
-            "NAME=value",
-        ),
-        (
-            &["-insecure-no-auth=maybe"],
-            "KVSTORE_INSECURE_NO_AUTH (-insecure-no-auth): \"maybe\"",
-            "true or false",
-        ),
-        (
-            &["-port", "99999"],
-            "NET_PORT (-port): \"99999\" is not allowed",
-            "from 1 to 65535",
-        ),
+        (&["-port", "+17081"], "NET_PORT (-port): \"+17081\" is not allowed", "from 1 to 65535"),
+        (&["-memtable-size", "3"], "unknown flag -memtable-size", "set MEMTABLE_SIZE in the environment or in .env"),
+        (&["-env-file", ""], "-env-file \"\" does not exist", "NAME=value"),
+        (&["-env-file", "nowhere"], "-env-file \"nowhere\" does not exist", "NAME=value"),
+        (&["-insecure-no-auth=maybe"], "KVSTORE_INSECURE_NO_AUTH (-insecure-no-auth): \"maybe\"", "true or false"),
+        (&["-port", "99999"], "NET_PORT (-port): \"99999\" is not allowed", "from 1 to 65535"),
     ] {
         let (found, advice) = refused(&output(command(dir.path()).args(args)), 2);
         assert!(found.contains(error), "{args:?}: {found}");
         assert!(advice.contains(hint), "{args:?}: {advice}");
     }
-    assert!(
-        !dir.path().join("data").exists(),
-        "a refused start touches nothing"
-    );
+    assert!(!dir.path().join("data").exists(), "a refused start touches nothing");
 }
 
 #[test]
@@ -200,18 +136,8 @@ fn bad_settings_are_named_with_their_source() {
     let dir = scratch();
     let env_file = dir.path().join(".env");
     for (file, environment, error, hint) in [
-        (
-            "\nMEMTABLE_SIZE=lots\n",
-            ("X", ""),
-            "MEMTABLE_SIZE (.env:2): \"lots\" is not allowed",
-            "a size",
-        ),
-        (
-            "",
-            ("WAL_COMMIT_INTERVAL", "5"),
-            "WAL_COMMIT_INTERVAL (environment): \"5\"",
-            "such as 5ms",
-        ),
+        ("\nMEMTABLE_SIZE=lots\n", ("X", ""), "MEMTABLE_SIZE (.env:2): \"lots\" is not allowed", "a size"),
+        ("", ("WAL_COMMIT_INTERVAL", "5"), "WAL_COMMIT_INTERVAL (environment): \"5\"", "such as 5ms"),
         (
             "",
             ("CLUSTER_WRITE_QUORUM", "2"),
@@ -236,24 +162,9 @@ fn bad_settings_are_named_with_their_source() {
             "KVSTORE_PEERS (environment): \"http://localhost:1\" is not allowed",
             "host:port",
         ),
-        (
-            "",
-            ("NET_LISTEN", "0.0.0.0"),
-            "NET_LISTEN (environment): 0.0.0.0 is reachable",
-            "-insecure-no-auth",
-        ),
-        (
-            "NET_PORT\n",
-            ("X", ""),
-            ".env:1: there is no '='",
-            "-env-file",
-        ),
-        (
-            "",
-            ("KVSTORE_CORES", "1000"),
-            "KVSTORE_CORES (environment): 1000 cores",
-            "fewer cores",
-        ),
+        ("", ("NET_LISTEN", "0.0.0.0"), "NET_LISTEN (environment): 0.0.0.0 is reachable", "-insecure-no-auth"),
+        ("NET_PORT\n", ("X", ""), ".env:1: there is no '='", "-env-file"),
+        ("", ("KVSTORE_CORES", "1000"), "KVSTORE_CORES (environment): 1000 cores", "fewer cores"),
     ] {
         std::fs::write(&env_file, file).expect("scratch is writable");
         let run = output(command(dir.path()).env(environment.0, environment.1));
@@ -273,10 +184,7 @@ fn a_flag_overrides_insecure_no_auth_from_the_environment() {
             .args(["-port", &free_port().to_string()]),
     );
     let (error, _) = refused(&run, 1);
-    assert!(
-        error.starts_with("NET_LISTEN (-listen): 0.0.0.0 is reachable"),
-        "{error}"
-    );
+    assert!(error.starts_with("NET_LISTEN (-listen): 0.0.0.0 is reachable"), "{error}");
 }
 
 #[test]
@@ -303,8 +211,7 @@ fn naming_only_oneself_is_a_cluster_of_one() {
     let dir = scratch();
     let port = free_port();
     let peers = format!("localhost:{port}");
-    let node = Node::try_start(dir.path(), port, &[], &["-cores", "1", "-peers", &peers])
-        .expect("it starts");
+    let node = Node::try_start(dir.path(), port, &[], &["-cores", "1", "-peers", &peers]).expect("it starts");
     assert!(node.stop().success());
 }
 
@@ -317,10 +224,7 @@ fn a_port_in_use_is_reported_with_its_process() {
     let (error, hint) = refused(&run, 1);
     let expected = format!("port {port} is in use by pid {} (", first.pid());
     assert!(error.starts_with(&expected), "{error}");
-    assert!(
-        error.contains("-port"),
-        "the command line is shown: {error}"
-    );
+    assert!(error.contains("-port"), "the command line is shown: {error}");
     assert!(hint.contains("-port"), "{hint}");
     first.kill();
 
@@ -337,11 +241,7 @@ fn a_port_in_use_is_reported_with_its_process() {
 fn a_port_that_is_soon_free_is_waited_for() {
     let (dir, [port]) = (scratch(), ports());
     let mut former = Some(TcpListener::bind(("127.0.0.1", port)).expect("a free port"));
-    let run = || {
-        Node::try_start(dir.path(), port, &[], &["-cores", "1"])
-            .expect("it starts")
-            .stop()
-    };
+    let run = || Node::try_start(dir.path(), port, &[], &["-cores", "1"]).expect("it starts").stop();
     // The node first sleeps when it has found the port in use, and has looked up its holder.
     let Some(ended) = intercept(libc::SYS_clock_nanosleep, run, |_| drop(former.take())) else {
         return;
@@ -349,10 +249,7 @@ fn a_port_that_is_soon_free_is_waited_for() {
     assert!(ended.success());
     let log = std::fs::read_to_string(dir.path().join("data/node.log")).expect("node.log exists");
     let reported = format!("INFO port {port} is in use by pid {} (", std::process::id());
-    assert!(
-        log.contains(&reported) && log.contains("): waited until it was free\n"),
-        "{log}"
-    );
+    assert!(log.contains(&reported) && log.contains("): waited until it was free\n"), "{log}");
 }
 
 #[test]
@@ -403,31 +300,17 @@ fn a_directory_keeps_its_shards_and_its_identity() {
     assert!(node.printed().contains("Shards:           3\n"));
     assert!(node.stop().success());
     let port = free_port().to_string();
-    let start = |flags: &[&str]| {
-        output(
-            command(dir.path())
-                .args(["-port", &port, "-dir", "./data"])
-                .args(flags),
-        )
-    };
+    let start = |flags: &[&str]| output(command(dir.path()).args(["-port", &port, "-dir", "./data"]).args(flags));
     let (error, hint) = refused(&start(&["-shards", "2"]), 1);
-    assert!(
-        error.starts_with("KVSTORE_SHARDS (-shards): ./data was created with 3 shards, not 2"),
-        "{error}"
-    );
+    assert!(error.starts_with("KVSTORE_SHARDS (-shards): ./data was created with 3 shards, not 2"), "{error}");
     assert!(hint.contains('3'), "{hint}");
     std::fs::write(dir.path().join("data/NODE"), "{").expect("scratch is writable");
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let printed = node.printed();
-    assert!(
-        printed
-            .contains("WARN ./data/NODE: damaged: cut short; written anew from ./data/NODE.bak\n"),
-        "{printed}"
-    );
+    assert!(printed.contains("WARN ./data/NODE: damaged: cut short; written anew from ./data/NODE.bak\n"), "{printed}");
     assert!(node.stop().success());
     for name in ["NODE", "NODE.bak"] {
-        std::fs::remove_file(dir.path().join("data").join(name))
-            .expect("it was written at the first start");
+        std::fs::remove_file(dir.path().join("data").join(name)).expect("it was written at the first start");
     }
     let (error, _) = refused(&start(&[]), 1);
     assert!(error.contains("holds shards but no NODE file"), "{error}");
@@ -455,10 +338,7 @@ fn a_shard_whose_files_are_gone_is_not_taken_for_an_empty_one() {
         let run = start();
         let stderr = String::from_utf8(run.stderr).expect("messages are UTF-8");
         assert_eq!(run.status.code(), Some(1), "{stderr}");
-        assert!(
-            stderr.contains("shards/0001/CURRENT") && stderr.contains("backup"),
-            "{stderr}"
-        );
+        assert!(stderr.contains("shards/0001/CURRENT") && stderr.contains("backup"), "{stderr}");
     }
     std::fs::remove_dir(&shard).expect("a refused start leaves it as it was");
     std::fs::rename(&aside, &shard).expect("scratch is writable");
@@ -475,14 +355,7 @@ fn a_first_start_that_is_killed_leaves_a_directory_that_starts() {
     for n in 0..12 {
         let dir = scratch();
         let mut program = command(dir.path());
-        program.args([
-            "-port",
-            &free_port().to_string(),
-            "-dir",
-            "./data",
-            "-shards",
-            "40",
-        ]);
+        program.args(["-port", &free_port().to_string(), "-dir", "./data", "-shards", "40"]);
         program.stdout(Stdio::null()).stderr(Stdio::null());
         let mut child = program.spawn().expect("the program starts");
         // The sleep makes the kill hit a different point of the startup each time.
@@ -506,10 +379,7 @@ fn a_low_locked_memory_limit_is_reported_with_numbers() {
         .args(["-c", "ulimit -l 64 && exec \"$0\" -dir ./data"])
         .arg(program.get_program());
     let (error, hint) = refused(&output(&mut shell), 1);
-    assert_eq!(
-        error,
-        "locked-memory limit is 64 KiB, need at least 512 KiB"
-    );
+    assert_eq!(error, "locked-memory limit is 64 KiB, need at least 512 KiB");
     for way in ["ulimit -l unlimited", "in the unit of containerd"] {
         assert!(hint.contains(way), "{hint}");
     }
@@ -521,15 +391,9 @@ fn help_and_version() {
     let help = output(command(dir.path()).arg("-h"));
     assert!(help.status.success() && help.stderr.is_empty());
     let text = String::from_utf8(help.stdout).expect("UTF-8");
-    assert!(
-        text.contains("-port <value>") && text.contains("MEMTABLE_SIZE"),
-        "{text}"
-    );
+    assert!(text.contains("-port <value>") && text.contains("MEMTABLE_SIZE"), "{text}");
     let version = output(command(dir.path()).arg("--version"));
-    assert_eq!(
-        version.stdout,
-        format!("kvstore {}\n", env!("CARGO_PKG_VERSION")).as_bytes()
-    );
+    assert_eq!(version.stdout, format!("kvstore {}\n", env!("CARGO_PKG_VERSION")).as_bytes());
 }
 
 #[test]
@@ -544,10 +408,7 @@ fn subcommands_print_their_usage() {
     ] {
         let reported = output(command(dir.path()).args(line.split(' ')));
         let text = String::from_utf8(reported.stdout).expect("UTF-8");
-        assert!(
-            reported.status.success() && reported.stderr.is_empty(),
-            "{line}"
-        );
+        assert!(reported.status.success() && reported.stderr.is_empty(), "{line}");
         assert!(text.starts_with(usage), "{line}: {text}");
     }
 }
@@ -563,21 +424,10 @@ fn sim_is_deterministic_for_a_seed() {
     assert_eq!(in_children, many);
     let text = String::from_utf8(many.stdout).expect("UTF-8");
     assert!(many.status.success(), "{text}");
-    assert!(
-        text.starts_with(&format!(
-            "{count} seeds, all kept their promises\nReport {{ acked: "
-        )),
-        "{text}"
-    );
-    assert!(
-        first.status.success() && first.stderr.is_empty(),
-        "{first:?}"
-    );
+    assert!(text.starts_with(&format!("{count} seeds, all kept their promises\nReport {{ acked: ")), "{text}");
+    assert!(first.status.success() && first.stderr.is_empty(), "{first:?}");
     assert_eq!(first.stdout, again.stdout);
     let text = String::from_utf8(first.stdout).expect("UTF-8");
-    assert!(
-        text.starts_with(&format!("Plan {{ seed: {seed}, nodes: ")),
-        "{text}"
-    );
+    assert!(text.starts_with(&format!("Plan {{ seed: {seed}, nodes: ")), "{text}");
     assert!(text.contains("\nReport { acked: "), "{text}");
 }

@@ -28,14 +28,10 @@ fn a_signal_to_stop_exits_0_and_keeps_everything() {
         let node = Node::start(dir.path(), &[], &[]);
         let mut client = node.connect();
         for n in 0..=round {
-            let answer = client
-                .get(&format!("/get?key=round:{n}"))
-                .expect("an answer");
+            let answer = client.get(&format!("/get?key=round:{n}")).expect("an answer");
             assert_eq!(answer.status, if n < round { 200 } else { 404 });
         }
-        let answer = client
-            .put(&format!("round:{round}"), "x")
-            .expect("an answer");
+        let answer = client.put(&format!("round:{round}"), "x").expect("an answer");
         assert_eq!(answer.text(), "OK");
         node.signal(signal);
         assert_eq!(node.ended().code(), Some(0), "SIG{signal}");
@@ -80,21 +76,14 @@ fn writes_in_flight_are_finished() {
     let mut client = node.connect();
     while client.get("/get?key=w0:100").expect("an answer").status != 200 {}
     assert_eq!(node.stop().code(), Some(0));
-    let answered: Vec<u32> = writers
-        .into_iter()
-        .map(|writer| writer.join().expect("writers do not panic"))
-        .collect();
+    let answered: Vec<u32> = writers.into_iter().map(|writer| writer.join().expect("writers do not panic")).collect();
     let node = Node::start(dir.path(), &[("MEMTABLE_SIZE", "64KB")], &[]);
     let mut client = node.connect();
     for (writer, count) in answered.iter().enumerate() {
         for n in 0..*count {
             let key = format!("w{writer}:{n}");
             let answer = client.get(&format!("/get?key={key}")).expect("an answer");
-            assert_eq!(
-                (answer.status, answer.text().as_str()),
-                (200, "value"),
-                "{key} of {count}"
-            );
+            assert_eq!((answer.status, answer.text().as_str()), (200, "value"), "{key} of {count}");
         }
     }
 }
@@ -106,10 +95,7 @@ fn the_command_line_stays_visible() {
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     let line = std::fs::read(format!("/proc/{}/cmdline", node.pid())).expect("it runs");
     let words: Vec<&[u8]> = line.split(|&byte| byte == 0).collect();
-    assert_eq!(
-        words[1..3],
-        [&b"-port"[..], node.port.to_string().as_bytes()]
-    );
+    assert_eq!(words[1..3], [&b"-port"[..], node.port.to_string().as_bytes()]);
 }
 
 /// Sends a put without its last byte, so that the node has to wait for it.
@@ -118,13 +104,8 @@ fn send_incomplete_put(node: &Node) -> Connection {
     // After an answer the connection is known to be accepted, and the next request will be read.
     assert_eq!(client.put("k", "1").expect("an answer").text(), "OK");
     let body = r#"{"key":"k","value":"2"}"#;
-    let request = format!(
-        "POST /put HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    client
-        .send(&request.as_bytes()[..request.len() - 1])
-        .expect("it runs");
+    let request = format!("POST /put HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    client.send(&request.as_bytes()[..request.len() - 1]).expect("it runs");
     std::thread::sleep(Duration::from_millis(200));
     client
 }
@@ -176,14 +157,9 @@ fn a_second_signal_forces_an_immediate_exit() {
     let printed = node.cwd.join("printed");
     assert_eq!(node.ended().code(), Some(130));
     let printed = std::fs::read_to_string(printed).expect("it printed");
+    assert!(printed.contains("INFO stopping: requests in flight have 10 s to finish; another "), "{printed}");
     assert!(
-        printed.contains("INFO stopping: requests in flight have 10 s to finish; another "),
-        "{printed}"
-    );
-    assert!(
-        printed.ends_with(
-            "hint: everything answered OK is on disk; the next start reads the log again\n"
-        ),
+        printed.ends_with("hint: everything answered OK is on disk; the next start reads the log again\n"),
         "{printed}"
     );
 }

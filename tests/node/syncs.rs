@@ -46,27 +46,16 @@ fn with_a_held_put(check: impl FnOnce(Node, TcpStream, HeldCall, Receiver<HeldCa
     };
     let mut writer = TcpStream::connect(("127.0.0.1", node.port)).expect("the node accepts");
     let head = "PUT /kv/k HTTP/1.1\r\nHost: localhost\r\nConnection: close";
-    write!(
-        writer,
-        "{head}\r\nContent-Length: {}\r\n\r\n{VALUE}",
-        VALUE.len()
-    )
-    .expect("it reads");
-    let sync = held
-        .recv_timeout(WAIT_TIMEOUT)
-        .expect("the node syncs its log");
+    write!(writer, "{head}\r\nContent-Length: {}\r\n\r\n{VALUE}", VALUE.len()).expect("it reads");
+    let sync = held.recv_timeout(WAIT_TIMEOUT).expect("the node syncs its log");
     check(node, writer, sync, held);
 }
 
 fn answer_of(mut writer: TcpStream) -> String {
     let mut answer = String::new();
     writer.set_nonblocking(false).expect("a socket");
-    writer
-        .set_read_timeout(Some(WAIT_TIMEOUT))
-        .expect("a socket");
-    writer
-        .read_to_string(&mut answer)
-        .expect("the node answers");
+    writer.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a socket");
+    writer.read_to_string(&mut answer).expect("the node answers");
     answer
 }
 

@@ -24,24 +24,16 @@ fn start(dir: &Path, mode: &str) -> (Authority, Node) {
 pub(crate) fn assert_exit_and_output(program: &mut Command, code: i32, words: &str) {
     let run = output(program);
     let text = String::from_utf8_lossy(&run.stdout) + String::from_utf8_lossy(&run.stderr);
-    assert!(
-        run.status.code() == Some(code) && text.contains(words),
-        "{program:?}: {}\n{text}",
-        run.status
-    );
+    assert!(run.status.code() == Some(code) && text.contains(words), "{program:?}: {}\n{text}", run.status);
 }
 
 /// Writes a key, and reads the answer, which must be `OK`.
 fn put(stream: &mut (impl Read + Write)) {
-    stream
-        .write_all(b"PUT /kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\n1")
-        .expect("it is open");
+    stream.write_all(b"PUT /kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\n1").expect("it is open");
     let mut answer = Vec::new();
     while !answer.ends_with(b"\r\n\r\nOK") {
         let mut byte = [0];
-        stream
-            .read_exact(&mut byte)
-            .expect("an answer that ends with OK");
+        stream.read_exact(&mut byte).expect("an answer that ends with OK");
         answer.extend(byte);
     }
 }
@@ -60,60 +52,19 @@ fn commands_use_tls_and_explain_failures() {
         ("ca.pem", format!("put -url {url} a hello"), 0, ""),
         ("ca.pem", format!("get -url {url} a"), 0, "hello"),
         ("ca.pem", format!("export {url}"), 0, "hello"),
-        (
-            "ca.pem",
-            format!("status {url}"),
-            0,
-            "valid until 4000-01-01",
-        ),
-        (
-            "ca.pem",
-            format!("bench -n 20 -c 2 -disable-keepalive {url}/kv/a"),
-            0,
-            "20 responses",
-        ),
+        ("ca.pem", format!("status {url}"), 0, "valid until 4000-01-01"),
+        ("ca.pem", format!("bench -n 20 -c 2 -disable-keepalive {url}/kv/a"), 0, "20 responses"),
         ("ca.pem", format!("bench {large} {url}"), 0, "4 responses"),
-        (
-            "ca.pem",
-            format!("put -url {port} a plain"),
-            3,
-            "use https://",
-        ),
+        ("ca.pem", format!("put -url {port} a plain"), 3, "use https://"),
         ("ca.pem", format!("status {port}"), 2, "use https://"),
-        (
-            "ca.pem",
-            format!("get -url https://127.0.0.1:{port} a"),
-            3,
-            "does not have the name 127.0.0.1",
-        ),
-        (
-            "ca.pem",
-            format!("get -url https://localhost:{} a", plain.port),
-            3,
-            "use http://",
-        ),
-        (
-            "other/ca.pem",
-            format!("put -url {url} a b"),
-            3,
-            "not signed by",
-        ),
+        ("ca.pem", format!("get -url https://127.0.0.1:{port} a"), 3, "does not have the name 127.0.0.1"),
+        ("ca.pem", format!("get -url https://localhost:{} a", plain.port), 3, "use http://"),
+        ("other/ca.pem", format!("put -url {url} a b"), 3, "not signed by"),
         ("other/ca.pem", format!("verify {url}"), 3, "not signed by"),
         ("", format!("bench {url}"), 1, "not signed by"),
-        (
-            "none",
-            format!("status {url}"),
-            2,
-            "TLS_CA_FILE: none does not exist",
-        ),
+        ("none", format!("status {url}"), 2, "TLS_CA_FILE: none does not exist"),
     ] {
-        assert_exit_and_output(
-            command(dir.path())
-                .env("TLS_CA_FILE", ca)
-                .args(line.split(' ')),
-            code,
-            words,
-        );
+        assert_exit_and_output(command(dir.path()).env("TLS_CA_FILE", ca).args(line.split(' ')), code, words);
     }
 }
 
@@ -125,14 +76,11 @@ fn without_a_url_commands_know_their_own_node_by_its_certificate() {
     put(&mut authority.connect(node.port));
     let (other, port) = (dir.path().join("other"), node.port.to_string());
     Authority::new().issue(&other, "localhost", 4000);
-    for (cwd, ca, code, words) in [
-        (dir.path(), "ca.pem", 0, "1"),
-        (dir.path(), "", 0, "1"),
-        (&other, "ca.pem", 3, "not signed by"),
-    ] {
+    for (cwd, ca, code, words) in
+        [(dir.path(), "ca.pem", 0, "1"), (dir.path(), "", 0, "1"), (&other, "ca.pem", 3, "not signed by")]
+    {
         let mut own = command(cwd);
-        own.envs(settings("require"))
-            .envs([("NET_PORT", &*port), ("TLS_CA_FILE", ca)]);
+        own.envs(settings("require")).envs([("NET_PORT", &*port), ("TLS_CA_FILE", ca)]);
         assert_exit_and_output(own.args(["get", "a"]), code, words);
     }
     assert!(node.stop().success());
@@ -145,9 +93,7 @@ fn curl_and_openssl_are_served_beside_plain_clients() {
     assert_eq!(node.connect().put("a", "hello").unwrap().status, 200);
     let shell = |script: &str, code, words| {
         let mut shell = Command::new("sh");
-        shell
-            .current_dir(dir.path())
-            .env("AT", format!("localhost:{}", node.port));
+        shell.current_dir(dir.path()).env("AT", format!("localhost:{}", node.port));
         assert_exit_and_output(shell.args(["-c", script]), code, words);
     };
     if is_installed("curl", runs("curl", &["--version"])) {
@@ -158,11 +104,7 @@ fn curl_and_openssl_are_served_beside_plain_clients() {
         let mut value = vec![0; 8 << 20];
         fastrand::Rng::with_seed(1).fill(&mut value);
         replace(&dir.path().join("value"), value);
-        shell(
-            &format!("{curl} -T value https://$AT/kv/b && {curl} https://$AT/kv/b | cmp - value"),
-            0,
-            "OK",
-        );
+        shell(&format!("{curl} -T value https://$AT/kv/b && {curl} https://$AT/kv/b | cmp - value"), 0, "OK");
     }
     if is_installed("openssl", runs("openssl", &["version"])) {
         let client = r"printf 'GET /kv/a HTTP/1.0\r\n\r\n' | openssl s_client -connect $AT -CAfile ca.pem -verify_return_error -ign_eof";
@@ -170,21 +112,14 @@ fn curl_and_openssl_are_served_beside_plain_clients() {
             shell(&format!("{client} {version} -sess_out ticket"), 0, "hello");
             shell(&format!("{client} {version} -sess_in ticket"), 0, "Reused");
         }
-        shell(
-            &format!("{client} -tls1_1 -cipher DEFAULT@SECLEVEL=0"),
-            1,
-            "SSL alert number",
-        );
+        shell(&format!("{client} -tls1_1 -cipher DEFAULT@SECLEVEL=0"), 1, "SSL alert number");
     }
 }
 
 /// Chromium is given the hash of the node's key, because it reads CAs only from a database.
 #[test]
 fn chromium_reads_a_value() {
-    if !["chromium --version", "openssl version"]
-        .iter()
-        .all(|it| is_installed(it, runs("sh", &["-c", it])))
-    {
+    if !["chromium --version", "openssl version"].iter().all(|it| is_installed(it, runs("sh", &["-c", it]))) {
         return;
     }
     let dir = scratch();
@@ -197,13 +132,7 @@ fn chromium_reads_a_value() {
          --dump-dom https://localhost:{}/kv/a",
         node.port
     );
-    assert_exit_and_output(
-        Command::new("sh")
-            .current_dir(dir.path())
-            .args(["-c", &script]),
-        0,
-        ">1</pre>",
-    );
+    assert_exit_and_output(Command::new("sh").current_dir(dir.path()).args(["-c", &script]), 0, ">1</pre>");
 }
 
 #[test]
@@ -219,9 +148,7 @@ fn the_full_chain_is_sent_and_a_member_needs_its_intermediate() {
     let own = &chain[..chain.rfind("-----BEGIN").unwrap()];
     replace(&dir.path().join("node.pem"), own);
     let mut member = command(dir.path());
-    member
-        .envs(settings("require"))
-        .args(["-peers", "localhost:1"]);
+    member.envs(settings("require")).args(["-peers", "localhost:1"]);
     let (error, _) = refused(&output(&mut member), 1);
     assert!(error.contains("not signed by"), "{error}");
 }
@@ -244,11 +171,7 @@ fn unusable_tls_files_are_named_at_startup() {
         ("TLS_CERT_FILE", "cut", "cut off"),
         ("TLS_CERT_FILE", "node.key", "holds no certificate"),
         ("TLS_CERT_FILE", "old/node.pem", "to 1999-01-01"),
-        (
-            "TLS_CERT_FILE",
-            "db/node.pem",
-            "does not have the name localhost",
-        ),
+        ("TLS_CERT_FILE", "db/node.pem", "does not have the name localhost"),
         ("TLS_KEY_FILE", "", "is not set"),
         ("TLS_KEY_FILE", "node.pem", "holds no whole private key"),
         ("TLS_KEY_FILE", "old/node.key", "key of another certificate"),
@@ -257,30 +180,15 @@ fn unusable_tls_files_are_named_at_startup() {
         ("TLS_CA_FILE", "other/ca.pem", "not signed by"),
     ] {
         let mut member = command(dir.path());
-        member
-            .envs(settings("offer"))
-            .env(name, value)
-            .args(["-peers", "localhost:1"]);
+        member.envs(settings("offer")).env(name, value).args(["-peers", "localhost:1"]);
         let (error, _) = refused(&output(&mut member), 1);
-        assert!(
-            error.contains(name) && error.contains(words),
-            "{value}: {error}"
-        );
+        assert!(error.contains(name) && error.contains(words), "{value}: {error}");
     }
     assert!(!path("data").exists());
     // Both in one file, as an editor on Windows saves it.
-    let both = format!(
-        "\u{feff}{pem}{}",
-        fs::read_to_string(path("node.key")).unwrap()
-    )
-    .replace('\n', "\r\n");
+    let both = format!("\u{feff}{pem}{}", fs::read_to_string(path("node.key")).unwrap()).replace('\n', "\r\n");
     for name in ["node.pem", "node.key"] {
-        replace(
-            &path(name),
-            both.encode_utf16()
-                .flat_map(u16::to_le_bytes)
-                .collect::<Vec<_>>(),
-        );
+        replace(&path(name), both.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>());
     }
     let node = Node::start(dir.path(), &settings("require"), &[]);
     put(&mut authority.connect(node.port));
@@ -328,10 +236,7 @@ fn requests_that_are_decrypted_and_unread_are_answered() {
     let (authority, node) = start(dir.path(), "require");
     let mut stream = authority.connect(node.port);
     put(&mut stream);
-    let one = format!(
-        "GET /kv/a HTTP/1.1\r\nHost: localhost\r\nX: {}\r\n\r\n",
-        "x".repeat(6000)
-    );
+    let one = format!("GET /kv/a HTTP/1.1\r\nHost: localhost\r\nX: {}\r\n\r\n", "x".repeat(6000));
     let all = one.repeat(12) + "GET /kv/a HTTP/1.0\r\n\r\n";
     let (first, rest) = all.as_bytes().split_at(2 * one.len() - 1);
     stream.write_all(first).unwrap();

@@ -24,10 +24,7 @@ pub(crate) fn write(path: &Path, text: &str, mode: u32) {
 /// A node with two tokens for everything and one for reading.
 fn start_with_tokens(cwd: &Path, flags: &[&str]) -> Node {
     write(&cwd.join("tokens"), &format!("{OLD}\n{NEW}\n"), 0o600);
-    let settings = [
-        ("CLIENT_TOKEN_FILE", "tokens"),
-        ("CLIENT_READ_TOKEN", READER),
-    ];
+    let settings = [("CLIENT_TOKEN_FILE", "tokens"), ("CLIENT_READ_TOKEN", READER)];
     Node::start(cwd, &settings, flags)
 }
 
@@ -49,39 +46,16 @@ fn each_request_of_a_connection_is_authenticated_separately() {
     let put = |value: &str| format!(r#"{{"key":"a","value":"{value}"}}"#);
     let mut client = node.connect();
     let requests = [
-        (
-            request("POST /put", "x", &put("by nobody")),
-            401,
-            "unknown token",
-        ),
+        (request("POST /put", "x", &put("by nobody")), 401, "unknown token"),
         (request("POST /put", OLD, &put("by us")), 200, "OK"),
-        (
-            request("POST /put", READER, &put("by a reader")),
-            403,
-            "reading only",
-        ),
-        (
-            "DELETE /delete?key=a HTTP/1.1\r\nHost: localhost\r\n\r\n".to_owned(),
-            401,
-            "Bearer <token>",
-        ),
+        (request("POST /put", READER, &put("by a reader")), 403, "reading only"),
+        ("DELETE /delete?key=a HTTP/1.1\r\nHost: localhost\r\n\r\n".to_owned(), 401, "Bearer <token>"),
         (request("GET /get?key=a", NEW, ""), 200, "by us"),
         (request("GET /get?key=a", READER, ""), 200, "by us"),
-        (
-            "GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n".to_owned(),
-            401,
-            "a token is required",
-        ),
-        (
-            "GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n".to_owned(),
-            200,
-            "\"ok\"",
-        ),
+        ("GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n".to_owned(), 401, "a token is required"),
+        ("GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n".to_owned(), 200, "\"ok\""),
     ];
-    let all: String = requests
-        .iter()
-        .map(|(request, ..)| request.as_str())
-        .collect();
+    let all: String = requests.iter().map(|(request, ..)| request.as_str()).collect();
     client.send(all.as_bytes()).expect("it is open");
     for (request, status, text) in &requests {
         let answer = next(&mut client);
@@ -102,9 +76,7 @@ fn revocation_affects_open_connections_and_a_bad_token_file_changes_nothing() {
     let mut clients = [(); 12].map(|()| node.connect());
     let mut expect = |token, status| {
         for client in &mut clients {
-            client
-                .send(request("GET /scan", token, "").as_bytes())
-                .expect("it is open");
+            client.send(request("GET /scan", token, "").as_bytes()).expect("it is open");
             assert_eq!(next(client).status, status, "{token}");
         }
     };
@@ -132,9 +104,7 @@ fn a_watch_ends_when_its_token_is_revoked() {
     replace(&dir.path().join("tokens"), NEW);
     assert!(node.has_printed("tokens were read again"));
     let mut writer = node.connect();
-    writer
-        .send(request("PUT /kv/a", NEW, "private").as_bytes())
-        .unwrap();
+    writer.send(request("PUT /kv/a", NEW, "private").as_bytes()).unwrap();
     assert_eq!(next(&mut writer).status, 200);
     let mut last = String::new();
     for line in BufReader::new(stream).lines() {
@@ -155,10 +125,7 @@ fn a_large_body_behind_a_bad_token_is_not_waited_for() {
         );
         client.send(head.as_bytes()).expect("it is open");
         let answer = next(&mut client);
-        assert_eq!(
-            (answer.status, answer.field("connection")),
-            (401, Some("close"))
-        );
+        assert_eq!((answer.status, answer.field("connection")), (401, Some("close")));
         assert!(client.is_closed());
     }
 }
@@ -171,9 +138,7 @@ fn tokens_are_shown_to_nobody() {
     let node = start_with_tokens(dir.path(), &["-cores", "1", "-listen", "0.0.0.0"]);
     let mut client = node.connect();
     for token in [OLD, READER, "a-token-that-is-wrong"] {
-        client
-            .send(request("POST /put", token, "{").as_bytes())
-            .expect("it is open");
+        client.send(request("POST /put", token, "{").as_bytes()).expect("it is open");
         assert!(next(&mut client).status >= 400);
     }
     // A request without Host ends the connection.
@@ -216,46 +181,18 @@ fn a_token_that_would_not_protect_is_refused_at_the_start() {
     write(&dir.path().join("short"), &format!("{OLD}\nhush"), 0o600);
     write(&dir.path().join("empty"), "\n", 0o600);
     for (settings, error, hint) in [
-        (
-            &[("CLIENT_TOKEN", "hush")][..],
-            "CLIENT_TOKEN (environment): its value",
-            "16 to 1024",
-        ),
-        (
-            &[("CLIENT_TOKEN", "# hush")],
-            "CLIENT_TOKEN (environment): its value",
-            "begin with #",
-        ),
-        (
-            &[("CLIENT_TOKEN_FILE", "open")],
-            "open cannot be used: with mode 644",
-            "chmod 600 open",
-        ),
-        (
-            &[("CLIENT_TOKEN_FILE", "none")],
-            "CLIENT_TOKEN_FILE: none does not exist",
-            "openssl",
-        ),
-        (
-            &[("CLIENT_TOKEN_FILE", "short")],
-            "CLIENT_TOKEN_FILE: short:2 is not",
-            "16 to",
-        ),
-        (
-            &[("CLIENT_TOKEN_FILE", "empty")],
-            "empty holds no token",
-            "openssl",
-        ),
+        (&[("CLIENT_TOKEN", "hush")][..], "CLIENT_TOKEN (environment): its value", "16 to 1024"),
+        (&[("CLIENT_TOKEN", "# hush")], "CLIENT_TOKEN (environment): its value", "begin with #"),
+        (&[("CLIENT_TOKEN_FILE", "open")], "open cannot be used: with mode 644", "chmod 600 open"),
+        (&[("CLIENT_TOKEN_FILE", "none")], "CLIENT_TOKEN_FILE: none does not exist", "openssl"),
+        (&[("CLIENT_TOKEN_FILE", "short")], "CLIENT_TOKEN_FILE: short:2 is not", "16 to"),
+        (&[("CLIENT_TOKEN_FILE", "empty")], "empty holds no token", "openssl"),
         (
             &[("CLIENT_TOKEN_FILE", "short"), ("CLIENT_TOKEN", OLD)],
             "CLIENT_TOKEN and CLIENT_TOKEN_FILE are both set",
             "leave one",
         ),
-        (
-            &[("CLIENT_READ_TOKEN", READER)],
-            "nobody could write",
-            "set CLIENT_TOKEN",
-        ),
+        (&[("CLIENT_READ_TOKEN", READER)], "nobody could write", "set CLIENT_TOKEN"),
         (
             &[("CLIENT_TOKEN", OLD), ("KVSTORE_PEERS", "localhost:1")],
             "CLIENT_TOKEN is set and CLUSTER_SECRET is not",
@@ -267,15 +204,9 @@ fn a_token_that_would_not_protect_is_refused_at_the_start() {
         assert!(found.contains(error), "{error}: {found}");
         assert!(advice.contains(hint), "{hint}: {advice}");
         let messages = found + &advice;
-        assert!(
-            !messages.contains("hush") && !messages.contains("-token-"),
-            "{messages}"
-        );
+        assert!(!messages.contains("hush") && !messages.contains("-token-"), "{messages}");
     }
-    assert!(
-        !dir.path().join("data").exists(),
-        "a refused start touches nothing"
-    );
+    assert!(!dir.path().join("data").exists(), "a refused start touches nothing");
 }
 
 /// kubelet writes each state of a secret into a new directory, and then replaces the link `..data`.
@@ -298,8 +229,7 @@ fn tokens_mounted_from_a_kubernetes_secret_are_accepted_and_rotate() {
     let port = node.port.to_string();
     let put = |variable: &str, value: &str| {
         let mut put = command(dir.path());
-        put.env(variable, value)
-            .args(["put", "-url", &port, "a", "1"]);
+        put.env(variable, value).args(["put", "-url", &port, "a", "1"]);
         output(&mut put).status.success()
     };
     assert!(put("CLIENT_TOKEN_FILE", "token"));
@@ -316,16 +246,7 @@ fn bench_sends_its_token_and_does_not_print_it() {
     let url = format!("http://localhost:{}", node.port);
     let get = format!("{url}/scan");
     let field = format!("Authorization: Bearer {READER}");
-    let mixed = [
-        "-workload",
-        "mixed",
-        "-keys",
-        "100",
-        "-load",
-        "-n",
-        "100",
-        &url,
-    ];
+    let mixed = ["-workload", "mixed", "-keys", "100", "-load", "-n", "100", &url];
     let with_header = ["-n", "10", "-o", "json", "-H", &field, &get];
     let without_header = ["-n", "10", "-o", "json", &get];
     for (variable, value, words, code) in [
@@ -338,17 +259,8 @@ fn bench_sends_its_token_and_does_not_print_it() {
         ("X", "", &without_header, 3),
         ("CLIENT_TOKEN", "a-token-that-is-wrong", &without_header, 3),
     ] {
-        let run = output(
-            command(dir.path())
-                .env(variable, value)
-                .arg("bench")
-                .args(words),
-        );
-        assert_eq!(
-            run.status.code(),
-            Some(code),
-            "{variable}={value} {words:?}: {run:?}"
-        );
+        let run = output(command(dir.path()).env(variable, value).arg("bench").args(words));
+        assert_eq!(run.status.code(), Some(code), "{variable}={value} {words:?}: {run:?}");
         let messages = String::from_utf8_lossy(&run.stdout) + String::from_utf8_lossy(&run.stderr);
         assert!(!messages.contains("-token-"), "{messages}");
     }
@@ -365,8 +277,5 @@ fn verify_needs_a_token_to_write_with() {
     let run = output(verify.args(["verify", "-duration", "1s", &target]));
     let stdout = String::from_utf8_lossy(&run.stdout).into_owned();
     assert_eq!(run.status.code(), Some(3), "{stdout}");
-    assert!(
-        stdout.contains("CLIENT_TOKEN must be a token that may write"),
-        "{stdout}"
-    );
+    assert!(stdout.contains("CLIENT_TOKEN must be a token that may write"), "{stdout}");
 }

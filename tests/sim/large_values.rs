@@ -15,47 +15,26 @@ fn changes_the_disk(op: Op) -> bool {
 
 #[test]
 fn power_loss_at_every_disk_operation_with_blob_files() {
-    let sum = run_seeds(
-        "power_loss_at_every_disk_operation_with_blob_files",
-        1,
-        |seed| {
-            let plan = Plan::with_large_values(seed);
-            at_each_disk_op(&plan, STEPS, changes_the_disk, |op| {
-                scenario::crash_at(&plan, STEPS, op)
-            })
-        },
-    );
+    let sum = run_seeds("power_loss_at_every_disk_operation_with_blob_files", 1, |seed| {
+        let plan = Plan::with_large_values(seed);
+        at_each_disk_op(&plan, STEPS, changes_the_disk, |op| scenario::crash_at(&plan, STEPS, op))
+    });
     assert!(sum.crashes > sized(4, 100), "{sum:?}");
 }
 
 #[test]
 fn an_error_at_every_disk_operation_with_blob_files() {
-    let sum = run_seeds(
-        "an_error_at_every_disk_operation_with_blob_files",
-        1,
-        |seed| {
-            let (plan, fault) = (
-                Plan::with_large_values(seed),
-                [Fault::Io, Fault::Full][seed as usize % 2],
-            );
-            at_each_disk_op(
-                &plan,
-                STEPS,
-                |_| true,
-                |op| scenario::fail_at(&plan, STEPS, op, fault, false),
-            )
-        },
-    );
+    let sum = run_seeds("an_error_at_every_disk_operation_with_blob_files", 1, |seed| {
+        let (plan, fault) = (Plan::with_large_values(seed), [Fault::Io, Fault::Full][seed as usize % 2]);
+        at_each_disk_op(&plan, STEPS, |_| true, |op| scenario::fail_at(&plan, STEPS, op, fault, false))
+    });
     assert!(sum.failures > sized(0, 10), "{sum:?}");
 }
 
 #[test]
 #[ignore = "long run"]
 fn a_blob_file_that_is_not_synced_is_caught() {
-    let plan = Plan {
-        lie: Some((Op::Sync, ".blob")),
-        ..Plan::with_large_values(0)
-    };
+    let plan = Plan { lie: Some((Op::Sync, ".blob")), ..Plan::with_large_values(0) };
     let run = |op| scenario::crash_at(&plan, STEPS, op);
     assert!(at_each_disk_op(&plan, STEPS, changes_the_disk, run).is_err());
 }

@@ -14,10 +14,7 @@
 //! A failure prints the command that repeats it: with `SEED` set, only that seed is run. `SIM_SEEDS=n` runs n seeds
 //! instead of the usual number (overnight, say).
 
-#![expect(
-    clippy::print_stderr,
-    reason = "seeds and sums are told on the terminal, whatever else a panic says"
-)]
+#![expect(clippy::print_stderr, reason = "seeds and sums are told on the terminal, whatever else a panic says")]
 
 #[path = "../support/test_size.rs"]
 #[expect(dead_code, reason = "only unit tests use all of it")]
@@ -61,21 +58,14 @@ impl Summable for sim::report::Report {
 }
 
 /// Runs one scenario per seed and adds up the reports.
-fn run_seeds<R: Summable>(
-    name: &str,
-    default_count: u64,
-    run_scenario: impl Fn(u64) -> Result<R, Violation>,
-) -> R {
+fn run_seeds<R: Summable>(name: &str, default_count: u64, run_scenario: impl Fn(u64) -> Result<R, Violation>) -> R {
     let mut sum = R::default();
     for seed in seeds(default_count) {
         let outcome = catch_unwind(AssertUnwindSafe(|| run_scenario(seed)));
         let report = match outcome {
             Ok(Ok(report)) => report,
             Ok(Err(violation)) => {
-                panic!(
-                    "SEED={seed} cargo long --test sim -- --include-ignored {name}\n  {}",
-                    violation.0
-                )
+                panic!("SEED={seed} cargo long --test sim -- --include-ignored {name}\n  {}", violation.0)
             }
             Err(panic) => {
                 eprintln!("SEED={seed} cargo long --test sim -- --include-ignored {name}");
@@ -101,9 +91,7 @@ fn seeds(default_count: u64) -> Range<u64> {
 
 /// True if the seeds of the long run are run. Only then must every kind of event have occurred.
 fn runs_default_seeds() -> bool {
-    sized(false, true)
-        && std::env::var_os("SEED").is_none()
-        && std::env::var_os("SIM_SEEDS").is_none()
+    sized(false, true) && std::env::var_os("SEED").is_none() && std::env::var_os("SIM_SEEDS").is_none()
 }
 
 #[test]
@@ -143,37 +131,21 @@ fn power_loss_at_every_disk_operation() {
             |_| true,
             |op| {
                 let report = scenario::crash_at(&plan, 70, op)?;
-                assert!(
-                    report.crashes > 0,
-                    "seed {seed}: no crash at operation {op}"
-                );
+                assert!(report.crashes > 0, "seed {seed}: no crash at operation {op}");
                 Ok(report)
             },
         )
     });
-    assert!(
-        sum.flushes > sized(10, 1_000) && sum.compactions > sized(5, 500),
-        "{sum:?}"
-    );
+    assert!(sum.flushes > sized(10, 1_000) && sum.compactions > sized(5, 500), "{sum:?}");
 }
 
 #[test]
 fn an_error_at_every_disk_operation() {
-    let faults = [
-        (Fault::Io, false),
-        (Fault::Io, true),
-        (Fault::Full, false),
-        (Fault::Full, true),
-    ];
+    let faults = [(Fault::Io, false), (Fault::Io, true), (Fault::Full, false), (Fault::Full, true)];
     let sum = run_seeds("an_error_at_every_disk_operation", 4, |seed| {
         let (fault, lasting) = faults[(seed % 4) as usize];
         let plan = Plan::compact(seed);
-        at_each_disk_op(
-            &plan,
-            40,
-            |_| true,
-            |op| scenario::fail_at(&plan, 40, op, fault, lasting),
-        )
+        at_each_disk_op(&plan, 40, |_| true, |op| scenario::fail_at(&plan, 40, op, fault, lasting))
     });
     assert!(sum.failures > sized(1, 100), "{sum:?}");
 }
@@ -189,9 +161,7 @@ fn wrong_bits(seed: u64) -> Result<Report, Violation> {
     plan.cache_bytes = 0;
     plan.read_percent = 40;
     let reads = |op| op == Op::Read;
-    at_each_disk_op(&plan, 60, reads, |op| {
-        scenario::fail_at(&plan, 60, op, Fault::FlipRead, false)
-    })
+    at_each_disk_op(&plan, 60, reads, |op| scenario::fail_at(&plan, 60, op, Fault::FlipRead, false))
 }
 
 #[test]
@@ -231,9 +201,7 @@ fn run_fill_and_empty(seed: u64) -> Result<Report, Violation> {
 
 #[test]
 fn bit_rot_never_causes_a_wrong_read() {
-    let sum = run_seeds("bit_rot_never_causes_a_wrong_read", 400, |seed| {
-        scenario::bit_rot(&Plan::draw(seed), 60)
-    });
+    let sum = run_seeds("bit_rot_never_causes_a_wrong_read", 400, |seed| scenario::bit_rot(&Plan::draw(seed), 60));
     if runs_default_seeds() {
         assert!(sum.failures > 40 && sum.failures < 360, "{sum:?}");
     }
@@ -294,10 +262,7 @@ fn cluster_script_passes() {
         for count in [resets, kills, crashes, stops, pauses, skews] {
             assert!(count > 50, "{sum:?}");
         }
-        assert!(
-            sum.decided > 1_000 && sum.unmet > 1_000 && sum.undecided > 20,
-            "{sum:?}"
-        );
+        assert!(sum.decided > 1_000 && sum.unmet > 1_000 && sum.undecided > 20, "{sum:?}");
         assert!(cuts > 50 && healed > 400 && rotten > 100, "{sum:?}");
         assert!(full > 0 && new_disks > 5, "{sum:?}");
         assert!(sum.changes > 100 && sum.cancelled > 10, "{sum:?}");
@@ -306,13 +271,7 @@ fn cluster_script_passes() {
         for count in [sum.listings, sum.multi_gets, sum.prefix_deletions] {
             assert!(count > 30, "{sum:?}");
         }
-        for count in [
-            sum.upgrades,
-            sum.failed_backups,
-            sum.restores,
-            sum.faulty_purges,
-            sum.deduplicated,
-        ] {
+        for count in [sum.upgrades, sum.failed_backups, sum.restores, sum.faulty_purges, sum.deduplicated] {
             assert!(count > 2, "{sum:?}");
         }
     }
@@ -368,33 +327,18 @@ fn injected_bugs_in_membership_changes_are_caught() {
     assert_clients_catch(MEMBER_BUGS);
 }
 
-const MEMBER_BUGS: [Bug; 4] = [
-    Bug::FlagsWin,
-    Bug::NumberReused,
-    Bug::OneListWrites,
-    Bug::UnionQuorum,
-];
+const MEMBER_BUGS: [Bug; 4] = [Bug::FlagsWin, Bug::NumberReused, Bug::OneListWrites, Bug::UnionQuorum];
 
 fn assert_clients_catch(bugs: impl IntoIterator<Item = Bug>) {
     let mut unseen = Vec::new();
     for bug in bugs {
         injected_bugs::inject(Some(bug));
         let apt = |seed: &u64| may_show(bug, &sim::plan::Plan::draw(*seed, NODES_MAX));
-        let run_scenario = |seed| {
-            sim::run(&plan_to_provoke(
-                bug,
-                sim::plan::Plan::draw(seed, NODES_MAX),
-            ))
-        };
+        let run_scenario = |seed| sim::run(&plan_to_provoke(bug, sim::plan::Plan::draw(seed, NODES_MAX)));
         // With R = 1 a new disk that reaches no member at its start serves what it has, as docs/guarantees.md says.
         // Such a seed shows nothing about this bug.
         let caught = first_failing_seed((0..).filter(apt), |seed| match run_scenario(seed) {
-            Err(_)
-                if bug == Bug::PartialAnswers
-                    && without_bug(bug, || run_scenario(seed)).is_err() =>
-            {
-                Ok(())
-            }
+            Err(_) if bug == Bug::PartialAnswers && without_bug(bug, || run_scenario(seed)).is_err() => Ok(()),
             lived => lived.map(drop),
         });
         injected_bugs::inject(None);
@@ -435,9 +379,7 @@ fn may_show(bug: Bug, plan: &sim::plan::Plan) -> bool {
         _ if injected_bugs::WATCH_BUGS.contains(&bug) => plan.is_watched(),
         Bug::LogNotDrained => plan.nodes == 1,
         Bug::FlagsWin => plan.changes.is_some() && plan.faults.kills,
-        _ if MEMBER_BUGS.contains(&bug) => {
-            plan.changes.is_some() && plan.write_quorum + plan.read_quorum > plan.copies
-        }
+        _ if MEMBER_BUGS.contains(&bug) => plan.changes.is_some() && plan.write_quorum + plan.read_quorum > plan.copies,
         _ if CAS_BUGS.contains(&bug) => plan.copies == 3,
         _ => true,
     }
@@ -455,16 +397,8 @@ fn with_short_reconfigs(plan: sim::plan::Plan) -> sim::plan::Plan {
         rolling: false,
         repair_every: None,
         value_bytes_max: 0,
-        changes: plan.changes.map(|it| sim::plan::Changes {
-            pause_ms: 20,
-            move_rate: 64 << 20,
-            ..it
-        }),
-        faults: Faults {
-            resets: true,
-            cuts: true,
-            ..Faults::default()
-        },
+        changes: plan.changes.map(|it| sim::plan::Changes { pause_ms: 20, move_rate: 64 << 20, ..it }),
+        faults: Faults { resets: true, cuts: true, ..Faults::default() },
         ..plan
     }
 }
@@ -484,18 +418,10 @@ fn plan_to_provoke(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
             bursts: 60,
             // Few are overwritten before they are read.
             keys: 8,
-            odds: sim::plan::OpMix {
-                get: 80,
-                ..plan.odds
-            },
+            odds: sim::plan::OpMix { get: 80, ..plan.odds },
             // Writes need every node.
             rolling: false,
-            faults: Faults {
-                new_disk: true,
-                pauses: true,
-                resets: true,
-                ..Faults::default()
-            },
+            faults: Faults { new_disk: true, pauses: true, resets: true, ..Faults::default() },
             ..plan
         },
         Bug::OneListWrites | Bug::UnionQuorum => with_short_reconfigs(plan),
@@ -510,11 +436,7 @@ fn plan_to_provoke(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
             victim: None,
             repair_every: None,
             value_bytes_max: 0,
-            faults: Faults {
-                resets: true,
-                skews: bug == Bug::StampedUnasked,
-                ..Faults::default()
-            },
+            faults: Faults { resets: true, skews: bug == Bug::StampedUnasked, ..Faults::default() },
             ..plan
         },
         _ => plan,

@@ -72,10 +72,7 @@ impl Model {
         let write = self.writes.entry(ticket).or_default();
         for (key, entry) in ops {
             write.cells.push((key.clone(), entry.version));
-            let cell = Cell {
-                ticket,
-                state: entry.state.clone(),
-            };
+            let cell = Cell { ticket, state: entry.state.clone() };
             let history = self.histories.entry(key.clone()).or_default();
             history.insert(entry.version, cell);
         }
@@ -98,9 +95,7 @@ impl Model {
                 self.acked += 1;
                 Ok(())
             }
-            None => Err(Violation(format!(
-                "ticket {ticket} was answered but never accepted"
-            ))),
+            None => Err(Violation(format!("ticket {ticket} was answered but never accepted"))),
         }
     }
 
@@ -120,12 +115,7 @@ impl Model {
     }
 
     /// Checks an answer to a read of `key` that began when its floor was `floor`.
-    pub(crate) fn check_read(
-        &mut self,
-        key: &[u8],
-        floor: Version,
-        seen: &ReadResult,
-    ) -> Result<(), Violation> {
+    pub(crate) fn check_read(&mut self, key: &[u8], floor: Version, seen: &ReadResult) -> Result<(), Violation> {
         match self.sources(key, floor, seen)[..] {
             [] => Err(self.impossible(key, floor, seen)),
             // Exactly one write explains what was read, so that write must survive from now on.
@@ -141,10 +131,7 @@ impl Model {
     }
 
     /// Checks the result of reading all keys after a recovery, and makes it the state of the model.
-    pub(crate) fn check_recovery(
-        &mut self,
-        reading: &BTreeMap<Key, ReadResult>,
-    ) -> Result<(), Violation> {
+    pub(crate) fn check_recovery(&mut self, reading: &BTreeMap<Key, ReadResult>) -> Result<(), Violation> {
         let mut sources = BTreeMap::new();
         for key in self.histories.keys() {
             let seen = reading.get(key).unwrap_or(&None);
@@ -156,10 +143,7 @@ impl Model {
             sources.insert(key.clone(), versions);
         }
         if let Some((key, seen)) = reading.iter().find(|(key, _)| !sources.contains_key(*key)) {
-            return Err(Violation(format!(
-                "{} was never written: {seen:?}",
-                show(key)
-            )));
+            return Err(Violation(format!("{} was never written: {seen:?}", show(key))));
         }
         for (ticket, write) in &self.writes {
             self.check_atomic(*ticket, write, &sources)?;
@@ -181,17 +165,13 @@ impl Model {
     /// The versions, oldest first, that explain an answer.
     fn sources(&self, key: &[u8], floor: Version, seen: &ReadResult) -> Vec<Version> {
         let history = self.histories.get(key);
-        let newer = history
-            .into_iter()
-            .flat_map(|history| history.range(floor..));
+        let newer = history.into_iter().flat_map(|history| history.range(floor..));
         let explains = |version: &Version, cell: &Cell| match seen {
             Some(entry) => entry.version == *version && entry.state == cell.state,
             None => cell.state == OwnedState::Deleted,
         };
-        let mut versions: Vec<Version> = newer
-            .filter(|(version, cell)| explains(version, cell))
-            .map(|(version, _)| *version)
-            .collect();
+        let mut versions: Vec<Version> =
+            newer.filter(|(version, cell)| explains(version, cell)).map(|(version, _)| *version).collect();
         if floor == Version::ZERO && seen.is_none() {
             versions.insert(0, Version::ZERO);
         }
@@ -199,18 +179,11 @@ impl Model {
     }
 
     /// Checks that a write is there for all of its keys or for none.
-    fn check_atomic(
-        &self,
-        ticket: u64,
-        write: &Write,
-        sources: &BTreeMap<Key, Vec<Version>>,
-    ) -> Result<(), Violation> {
+    fn check_atomic(&self, ticket: u64, write: &Write, sources: &BTreeMap<Key, Vec<Version>>) -> Result<(), Violation> {
         let signs: BTreeSet<_> = write
             .cells
             .iter()
-            .map(|(key, version)| {
-                evidence_of(*version, sources.get(key).map_or(&[], |all| &all[..])) as u8
-            })
+            .map(|(key, version)| evidence_of(*version, sources.get(key).map_or(&[], |all| &all[..])) as u8)
             .collect();
         let missing = signs.contains(&(Evidence::Missing as u8));
         let applied = signs.contains(&(Evidence::Applied as u8));
@@ -218,22 +191,14 @@ impl Model {
             return Err(Violation(format!(
                 "write {ticket} is there in part only (sure: {}): {:?}",
                 write.sure,
-                write
-                    .cells
-                    .iter()
-                    .map(|(key, _)| show(key))
-                    .collect::<Vec<_>>()
+                write.cells.iter().map(|(key, _)| show(key)).collect::<Vec<_>>()
             )));
         }
         Ok(())
     }
 
     fn impossible(&self, key: &[u8], floor: Version, seen: &ReadResult) -> Violation {
-        let mut text = format!(
-            "{} answered {}; possible:",
-            show(key),
-            show_read_result(seen)
-        );
+        let mut text = format!("{} answered {}; possible:", show(key), show_read_result(seen));
         if floor == Version::ZERO {
             text.push_str(" nothing,");
         }
@@ -243,11 +208,7 @@ impl Model {
                 (false, true) => "sure",
                 (false, false) => "open",
             };
-            text.push_str(&format!(
-                " {version} {mark} #{} {},",
-                cell.ticket,
-                show_state(&cell.state)
-            ));
+            text.push_str(&format!(" {version} {mark} #{} {},", cell.ticket, show_state(&cell.state)));
         }
         Violation(text)
     }
@@ -269,11 +230,7 @@ fn show_state(state: &OwnedState) -> String {
     match state {
         OwnedState::Deleted => "deleted".to_owned(),
         OwnedState::Live { value, .. } => {
-            format!(
-                "{} bytes {:02x?}",
-                value.len(),
-                value.get(..8).unwrap_or(value)
-            )
+            format!("{} bytes {:02x?}", value.len(), value.get(..8).unwrap_or(value))
         }
     }
 }
@@ -294,20 +251,11 @@ mod tests {
     }
 
     fn put(hlc: u64) -> OwnedEntry {
-        OwnedEntry {
-            version: at(hlc),
-            state: OwnedState::Live {
-                value: hlc.to_le_bytes().into(),
-                text: false,
-            },
-        }
+        OwnedEntry { version: at(hlc), state: OwnedState::Live { value: hlc.to_le_bytes().into(), text: false } }
     }
 
     fn delete(hlc: u64) -> OwnedEntry {
-        OwnedEntry {
-            version: at(hlc),
-            state: OwnedState::Deleted,
-        }
+        OwnedEntry { version: at(hlc), state: OwnedState::Deleted }
     }
 
     fn key(name: &str) -> Key {
@@ -317,20 +265,14 @@ mod tests {
     fn model_with(writes: &[(u64, &[(&str, OwnedEntry)])]) -> Model {
         let mut model = Model::default();
         for (ticket, ops) in writes {
-            let ops: Vec<_> = ops
-                .iter()
-                .map(|(name, entry)| (key(name), entry.clone()))
-                .collect();
+            let ops: Vec<_> = ops.iter().map(|(name, entry)| (key(name), entry.clone())).collect();
             model.on_submit(*ticket, &ops);
         }
         model
     }
 
     fn check_recovery(model: &mut Model, rows: &[(&str, ReadResult)]) -> Result<(), Violation> {
-        let reading = rows
-            .iter()
-            .map(|(name, seen)| (key(name), seen.clone()))
-            .collect();
+        let reading = rows.iter().map(|(name, seen)| (key(name), seen.clone())).collect();
         model.check_recovery(&reading)
     }
 
@@ -341,28 +283,16 @@ mod tests {
         assert!(books.check_read(b"a", floor, &None).is_ok());
         books.on_ack(1).unwrap();
         let floor = books.floor(b"a");
-        assert!(
-            books.check_read(b"a", floor, &None).is_err(),
-            "an acknowledged write is lost"
-        );
-        assert!(
-            books.check_read(b"a", floor, &Some(put(3))).is_err(),
-            "never written"
-        );
+        assert!(books.check_read(b"a", floor, &None).is_err(), "an acknowledged write is lost");
+        assert!(books.check_read(b"a", floor, &Some(put(3))).is_err(), "never written");
         assert!(books.check_read(b"a", floor, &Some(put(1))).is_ok());
         assert!(books.check_read(b"a", floor, &Some(put(2))).is_ok());
         assert_eq!(books.open(), 0, "what was read must survive");
         let floor = books.floor(b"a");
-        assert!(
-            books.check_read(b"a", floor, &Some(put(1))).is_err(),
-            "went back in time"
-        );
+        assert!(books.check_read(b"a", floor, &Some(put(1))).is_err(), "went back in time");
         let mut torn = put(2);
         torn.state = put(7).state;
-        assert!(
-            books.check_read(b"a", floor, &Some(torn)).is_err(),
-            "right version, wrong bytes"
-        );
+        assert!(books.check_read(b"a", floor, &Some(torn)).is_err(), "right version, wrong bytes");
         assert!(books.on_ack(9).is_err());
     }
 
@@ -374,10 +304,7 @@ mod tests {
         let floor = books.floor(b"a");
         assert!(books.check_read(b"a", floor, &None).is_ok());
         assert!(books.check_read(b"a", floor, &Some(delete(2))).is_ok());
-        assert!(
-            books.check_read(b"a", floor, &Some(put(1))).is_err(),
-            "the deleted came back"
-        );
+        assert!(books.check_read(b"a", floor, &Some(put(1))).is_err(), "the deleted came back");
         books.on_submit(3, &[(key("a"), put(3))]);
         books.on_refusal(3);
         assert!(books.check_read(b"a", floor, &Some(put(3))).is_err());
@@ -393,10 +320,7 @@ mod tests {
             (None, Some(put(6)), false),
         ] {
             let mut books = model_with(&[(1, both)]);
-            assert_eq!(
-                check_recovery(&mut books, &[("a", a.clone()), ("b", b.clone())]).is_ok(),
-                fine
-            );
+            assert_eq!(check_recovery(&mut books, &[("a", a.clone()), ("b", b.clone())]).is_ok(), fine);
         }
         let mut hidden = model_with(&[(1, both), (2, &[("a", put(7))])]);
         assert!(check_recovery(&mut hidden, &[("a", Some(put(7))), ("b", None)]).is_ok());
@@ -406,16 +330,10 @@ mod tests {
     fn the_outcome_of_a_recovery_is_final() {
         let mut books = model_with(&[(1, &[("a", put(1))])]);
         check_recovery(&mut books, &[("a", None)]).unwrap();
-        assert!(
-            check_recovery(&mut books, &[("a", Some(put(1)))]).is_err(),
-            "rose from the dead"
-        );
+        assert!(check_recovery(&mut books, &[("a", Some(put(1)))]).is_err(), "rose from the dead");
         let mut books = model_with(&[(1, &[("a", put(1))])]);
         check_recovery(&mut books, &[("a", Some(put(1)))]).unwrap();
-        assert!(
-            check_recovery(&mut books, &[("a", None)]).is_err(),
-            "was there, and is lost"
-        );
+        assert!(check_recovery(&mut books, &[("a", None)]).is_err(), "was there, and is lost");
         assert!(check_recovery(&mut books, &[("a", Some(put(1))), ("b", None)]).is_err());
     }
 }

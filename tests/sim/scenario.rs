@@ -112,13 +112,7 @@ pub(crate) fn crash_at(plan: &Plan, steps: usize, op: u64) -> Result<Report, Vio
 }
 
 /// Makes the disk fail at operation `op` of the first run, and from then on if `persistent` is set.
-pub(crate) fn fail_at(
-    plan: &Plan,
-    steps: usize,
-    op: u64,
-    fault: Fault,
-    persistent: bool,
-) -> Result<Report, Violation> {
+pub(crate) fn fail_at(plan: &Plan, steps: usize, op: u64, fault: Fault, persistent: bool) -> Result<Report, Violation> {
     let mut runner = Runner::new(plan.clone());
     let disk = runner.world.disk(NODE);
     match persistent {
@@ -150,11 +144,7 @@ pub(crate) fn fail_recovery_at(plan: &Plan, steps: usize, op: u64) -> Result<Rep
 }
 
 /// Limits the disk to `capacity_bytes`, and later lifts the limit.
-pub(crate) fn small_disk(
-    plan: &Plan,
-    steps: usize,
-    capacity_bytes: u64,
-) -> Result<Report, Violation> {
+pub(crate) fn small_disk(plan: &Plan, steps: usize, capacity_bytes: u64) -> Result<Report, Violation> {
     let mut runner = Runner::new(plan.clone());
     let disk = runner.world.disk(NODE);
     disk.set_capacity(capacity_bytes);
@@ -194,23 +184,15 @@ pub(crate) fn bit_rot(plan: &Plan, steps: usize) -> Result<Report, Violation> {
     let (path, _) = &files[rng.usize(..files.len())];
     let bytes = disk.read(path).unwrap_or_default();
     // Files are mostly zeroes written ahead: half of the time, hit a byte that is not zero.
-    let written: Vec<u64> = (0..)
-        .zip(&bytes)
-        .filter(|(_, byte)| **byte != 0)
-        .map(|(pos, _)| pos)
-        .collect();
+    let written: Vec<u64> = (0..).zip(&bytes).filter(|(_, byte)| **byte != 0).map(|(pos, _)| pos).collect();
     let pos = match rng.bool() && !written.is_empty() {
         true => written[rng.usize(..written.len())],
         false => rng.u64(..bytes.len().max(1) as u64),
     };
     disk.flip(path, pos, 1 << rng.u8(..8));
-    runner.run_with_fault(20).map_err(|violation| {
-        Violation(format!(
-            "{}, byte {pos} hit: {}",
-            path.display(),
-            violation.0
-        ))
-    })?;
+    runner
+        .run_with_fault(20)
+        .map_err(|violation| Violation(format!("{}, byte {pos} hit: {}", path.display(), violation.0)))?;
     Ok(runner.finish())
 }
 
@@ -223,13 +205,7 @@ impl Runner {
         if let Some((kind, part)) = plan.lie {
             world.disk(NODE).lie(kind, part);
         }
-        Runner {
-            world,
-            fills: false,
-            plan,
-            reference_model: Rc::default(),
-            report: Report::default(),
-        }
+        Runner { world, fills: false, plan, reference_model: Rc::default(), report: Report::default() }
     }
 
     /// Performs one run: opens and checks the store, runs the workload, and closes the store if `close` is set.
@@ -238,8 +214,7 @@ impl Runner {
         let rt = self.world.boot(NODE, 1).remove(0);
         let (run_number, fills) = (self.report.runs, self.fills);
         let session_task = async {
-            let mut session =
-                Session::open(&rt, &self.plan, &self.reference_model, run_number).await?;
+            let mut session = Session::open(&rt, &self.plan, &self.reference_model, run_number).await?;
             let worked = match fills {
                 true => session.fill_and_empty().await,
                 false => session.run(steps).await,

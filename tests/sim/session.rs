@@ -99,10 +99,7 @@ impl Session {
         let late_floor = clock.next_version(rt.wall_ms());
         let newest = reading.values().flatten().map(|entry| entry.version).max();
         if newest.is_some_and(|newest| newest > opened.max_version) {
-            let text = format!(
-                "open reported {} but {newest:?} is there",
-                opened.max_version
-            );
+            let text = format!("open reported {} but {newest:?} is there", opened.max_version);
             return Err(Violation(text).into());
         }
         if plan.reader {
@@ -178,19 +175,13 @@ impl Session {
         let ticket = self.next_ticket;
         self.next_ticket += 1;
         let state = match put {
-            true => OwnedState::Live {
-                value: value_of(ticket, &mut self.rng, 4_000),
-                text: false,
-            },
+            true => OwnedState::Live { value: value_of(ticket, &mut self.rng, 4_000), text: false },
             false => OwnedState::Deleted,
         };
         let version = self.clock.next_version(self.work.rt.wall_ms());
         let ops = [(key, OwnedEntry { version, state })];
         self.work.model.borrow_mut().on_submit(ticket, &ops);
-        let row = Row {
-            key: &ops[0].0,
-            entry: ops[0].1.as_entry(),
-        };
+        let row = Row { key: &ops[0].0, entry: ops[0].1.as_entry() };
         if let Err(refused) = self.work.store.write(&[row], ticket) {
             self.work.model.borrow_mut().on_refusal(ticket);
             return match refused {
@@ -255,13 +246,7 @@ impl Session {
             ops.push((key_of(index), OwnedEntry { version, state }));
         }
         self.work.model.borrow_mut().on_submit(ticket, &ops);
-        let borrowed: Vec<Row<'_>> = ops
-            .iter()
-            .map(|(key, entry)| Row {
-                key,
-                entry: entry.as_entry(),
-            })
-            .collect();
+        let borrowed: Vec<Row<'_>> = ops.iter().map(|(key, entry)| Row { key, entry: entry.as_entry() }).collect();
         match self.work.store.write(&borrowed, ticket) {
             Ok(()) => self.in_flight += 1,
             Err(refused) => {
@@ -276,10 +261,7 @@ impl Session {
 
     /// A version between the start of the session and `next_version`, of another origin so that it is unique.
     fn late_version(&mut self, stamp: Version) -> Version {
-        Version {
-            hlc: self.rng.u64(self.late_floor.hlc..=stamp.hlc),
-            origin: 10 + self.rng.u32(..1 << 20),
-        }
+        Version { hlc: self.rng.u64(self.late_floor.hlc..=stamp.hlc), origin: 10 + self.rng.u32(..1 << 20) }
     }
 
     /// Takes answers until at most `left` writes are in flight.
@@ -318,22 +300,14 @@ impl Drop for Session {
 
 impl Workload {
     /// Waits with a timeout, because a store that only retries would keep the simulation running for ever.
-    async fn with_timeout(
-        &self,
-        what: &str,
-        work: impl Future<Output = ()>,
-    ) -> Result<(), SessionError> {
+    async fn with_timeout(&self, what: &str, work: impl Future<Output = ()>) -> Result<(), SessionError> {
         let mut work = pin!(work);
         let mut late = pin!(self.rt.sleep(WAIT_TIMEOUT));
         poll_fn(|cx| {
             if work.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(Ok(()));
             }
-            late.as_mut().poll(cx).map(|()| {
-                Err(SessionError::Failed(format!(
-                    "{what} within {WAIT_TIMEOUT:?}"
-                )))
-            })
+            late.as_mut().poll(cx).map(|()| Err(SessionError::Failed(format!("{what} within {WAIT_TIMEOUT:?}"))))
         })
         .await
     }
@@ -349,17 +323,13 @@ impl Workload {
                 self.reader_end.replace(Some(end));
                 return;
             }
-            self.rt
-                .sleep(Duration::from_micros(rng.u64(1..3_000)))
-                .await;
+            self.rt.sleep(Duration::from_micros(rng.u64(1..3_000))).await;
         }
     }
 
     async fn get(&self, key: &[u8]) -> Result<ReadResult, SessionError> {
         let hash = KeyHash::of(key);
-        let got = self
-            .store
-            .get(key, hash, |entry| entry.map(|entry| entry.to_owned()));
+        let got = self.store.get(key, hash, |entry| entry.map(|entry| entry.to_owned()));
         match got.map_err(|error| SessionError::Failed(error.to_string()))? {
             Lookup::Answer(seen) => Ok(seen),
             Lookup::Disk(_) => {
@@ -389,10 +359,8 @@ impl Workload {
             Some(entry) if entry.state != OwnedState::Deleted => Some(entry.clone()),
             _ => None,
         };
-        let by_get: BTreeMap<Key, OwnedEntry> = reading
-            .iter()
-            .filter_map(|(key, seen)| Some((key.clone(), live(seen)?)))
-            .collect();
+        let by_get: BTreeMap<Key, OwnedEntry> =
+            reading.iter().filter_map(|(key, seen)| Some((key.clone(), live(seen)?))).collect();
         if by_get != rows {
             let text = format!("get and scan differ: get {by_get:?}, scan {rows:?}");
             return Err(Violation(text).into());
@@ -411,8 +379,7 @@ impl Workload {
             ..ScanRange::default()
         };
         let inside = |key: &Key| {
-            range.from.as_ref().is_none_or(|from| key >= from)
-                && range.to.as_ref().is_none_or(|to| key <= to)
+            range.from.as_ref().is_none_or(|from| key >= from) && range.to.as_ref().is_none_or(|to| key <= to)
         };
         let floors: Vec<(Key, Version)> = {
             let model = self.model.borrow();
@@ -431,38 +398,25 @@ impl Workload {
             }
         }
         // A key first written during the scan has no floor yet: whatever was written may be seen.
-        for (key, entry) in rows
-            .iter()
-            .filter(|(key, _)| !floors.iter().any(|(known, _)| known == *key))
-        {
+        for (key, entry) in rows.iter().filter(|(key, _)| !floors.iter().any(|(known, _)| known == *key)) {
             model.check_read(key, Version::ZERO, &Some(entry.clone()))?;
         }
         Ok(())
     }
 
-    async fn scan(
-        &self,
-        range: &ScanRange,
-        rows_max: usize,
-    ) -> Result<BTreeMap<Key, OwnedEntry>, SessionError> {
+    async fn scan(&self, range: &ScanRange, rows_max: usize) -> Result<BTreeMap<Key, OwnedEntry>, SessionError> {
         let mut rows: BTreeMap<Key, OwnedEntry> = BTreeMap::new();
         let mut range = range.clone();
         loop {
             let page = self.store.scan(&range, rows_max, 4096).await;
             let page = page.map_err(|error| SessionError::Failed(error.to_string()))?;
             if page.rows.len() > rows_max {
-                return Err(
-                    Violation(format!("{} rows in a page of {rows_max}", page.rows.len())).into(),
-                );
+                return Err(Violation(format!("{} rows in a page of {rows_max}", page.rows.len())).into());
             }
             for row in page.rows.iter() {
-                let ascends = rows
-                    .last_key_value()
-                    .is_none_or(|(last, _)| **last < *row.key);
+                let ascends = rows.last_key_value().is_none_or(|(last, _)| **last < *row.key);
                 if !ascends || row.entry.value().is_none() {
-                    return Err(
-                        Violation(format!("scan gave {:?} out of order or dead", row.key)).into(),
-                    );
+                    return Err(Violation(format!("scan gave {:?} out of order or dead", row.key)).into());
                 }
                 rows.insert(row.key.into(), row.entry.to_owned());
             }

@@ -31,10 +31,7 @@ impl Answer {
     }
 
     pub(crate) fn field(&self, name: &str) -> Option<&str> {
-        self.fields
-            .iter()
-            .find(|(field, _)| field.eq_ignore_ascii_case(name))
-            .map(|(_, value)| value.as_str())
+        self.fields.iter().find(|(field, _)| field.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
     }
 }
 
@@ -54,25 +51,15 @@ impl Connection {
         Connection::new(TcpStream::connect(("127.0.0.1", port))?, None, timeout)
     }
 
-    pub(crate) fn over_tls(
-        stream: StreamOwned<ClientConnection, TcpStream>,
-    ) -> io::Result<Connection> {
+    pub(crate) fn over_tls(stream: StreamOwned<ClientConnection, TcpStream>) -> io::Result<Connection> {
         Connection::new(stream.sock, Some(stream.conn), SOCKET_TIMEOUT)
     }
 
-    fn new(
-        socket: TcpStream,
-        session: Option<ClientConnection>,
-        timeout: Duration,
-    ) -> io::Result<Connection> {
+    fn new(socket: TcpStream, session: Option<ClientConnection>, timeout: Duration) -> io::Result<Connection> {
         socket.set_read_timeout(Some(timeout))?;
         socket.set_write_timeout(Some(timeout))?;
         socket.set_nodelay(true)?;
-        Ok(Connection {
-            socket,
-            session,
-            received: Vec::new(),
-        })
+        Ok(Connection { socket, session, received: Vec::new() })
     }
 
     pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -97,20 +84,14 @@ impl Connection {
     }
 
     pub(crate) fn post(&mut self, target: &str, body: &[u8]) -> io::Result<Answer> {
-        let head = format!(
-            "POST {target} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n",
-            body.len()
-        );
+        let head = format!("POST {target} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", body.len());
         self.send(&[head.as_bytes(), body].concat())?;
         self.answer()
     }
 
     /// Puts through the JSON endpoint; key and value must need no escapes.
     pub(crate) fn put(&mut self, key: &str, value: &str) -> io::Result<Answer> {
-        self.post(
-            "/put",
-            format!(r#"{{"key":"{key}","value":"{value}"}}"#).as_bytes(),
-        )
+        self.post("/put", format!(r#"{{"key":"{key}","value":"{value}"}}"#).as_bytes())
     }
 
     /// Reads the next answer with its body.
@@ -146,11 +127,7 @@ impl Connection {
             let (name, value) = line.split_once(':').ok_or_else(|| malformed("field"))?;
             fields.push((name.to_ascii_lowercase(), value.trim().to_string()));
         }
-        Ok(Answer {
-            status,
-            fields,
-            body: Vec::new(),
-        })
+        Ok(Answer { status, fields, body: Vec::new() })
     }
 
     /// Reads everything until the other side closes.
@@ -221,11 +198,7 @@ impl Connection {
 }
 
 /// Sends bytes, preceded by any pending TLS messages. The records are split, so that the node must reassemble them.
-fn send_encrypted(
-    session: &mut ClientConnection,
-    socket: &mut TcpStream,
-    bytes: &[u8],
-) -> io::Result<()> {
+fn send_encrypted(session: &mut ClientConnection, socket: &mut TcpStream, bytes: &[u8]) -> io::Result<()> {
     session.set_buffer_limit(None);
     session.writer().write_all(bytes)?;
     loop {
@@ -245,11 +218,7 @@ fn send_encrypted(
 }
 
 /// An end without `close_notify` is an error.
-fn read_decrypted(
-    session: &mut ClientConnection,
-    socket: &mut TcpStream,
-    buf: &mut [u8],
-) -> io::Result<usize> {
+fn read_decrypted(session: &mut ClientConnection, socket: &mut TcpStream, buf: &mut [u8]) -> io::Result<usize> {
     loop {
         match session.reader().read(buf) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => session.read_tls(socket)?,
@@ -260,8 +229,5 @@ fn read_decrypted(
 }
 
 fn malformed(what: &str) -> io::Error {
-    io::Error::new(
-        ErrorKind::InvalidData,
-        format!("broken {what} in an answer"),
-    )
+    io::Error::new(ErrorKind::InvalidData, format!("broken {what} in an answer"))
 }

@@ -60,11 +60,7 @@ pub(crate) fn has_io_uring() -> bool {
 
 /// Runs the program to its end: for starts that fail and for `-help`.
 pub(crate) fn output(command: &mut Command) -> Output {
-    let mut child = command
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("the program starts");
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the program starts");
     wait(&mut child);
     child.wait_with_output().expect("its output is readable")
 }
@@ -117,24 +113,14 @@ impl Node {
     }
 
     /// As [`Node::start`], but on a given port. The error is everything the node printed.
-    pub(crate) fn try_start(
-        cwd: &Path,
-        port: u16,
-        settings: &[(&str, &str)],
-        flags: &[&str],
-    ) -> Result<Node, String> {
+    pub(crate) fn try_start(cwd: &Path, port: u16, settings: &[(&str, &str)], flags: &[&str]) -> Result<Node, String> {
         let mut program = command(cwd);
         program.envs(settings.iter().copied());
         Node::try_run(program, cwd, port, flags)
     }
 
     /// As [`Node::try_start`], but by a command that runs the program (`ip netns exec`, say).
-    pub(crate) fn try_run(
-        program: Command,
-        cwd: &Path,
-        port: u16,
-        flags: &[&str],
-    ) -> Result<Node, String> {
+    pub(crate) fn try_run(program: Command, cwd: &Path, port: u16, flags: &[&str]) -> Result<Node, String> {
         let running = format!("kv-store Node running on port {port}\n");
         let mut node = Node::spawn(program, cwd, port, flags);
         match node.has_printed(&running) {
@@ -164,17 +150,8 @@ impl Node {
         if !names_dir {
             program.args(["-dir", "./data"]);
         }
-        let child = program
-            .args(flags)
-            .stdout(to())
-            .stderr(to())
-            .spawn()
-            .expect("the program starts");
-        Node {
-            child,
-            port,
-            cwd: cwd.to_path_buf(),
-        }
+        let child = program.args(flags).stdout(to()).stderr(to()).spawn().expect("the program starts");
+        Node { child, port, cwd: cwd.to_path_buf() }
     }
 
     /// Waits until the node has printed `text`. False if it ends, or [`WAIT_TIMEOUT`] is over, before that.

@@ -18,12 +18,7 @@ pub(crate) fn install(
     action: u32,
     flags: libc::c_ulong,
 ) -> io::Result<i32> {
-    let op = |code: u32, k: u32, jt: u8, jf: u8| libc::sock_filter {
-        code: code as u16,
-        jt,
-        jf,
-        k,
-    };
+    let op = |code: u32, k: u32, jt: u8, jf: u8| libc::sock_filter { code: code as u16, jt, jf, k };
     let (is_such, (index, value)) = match argument {
         Some(argument) => (libc::BPF_JEQ, argument),
         None => (libc::BPF_JGE, (0, 0)),
@@ -31,27 +26,14 @@ pub(crate) fn install(
     let mut filter = [
         // The first word that a filter sees is the number of the system call.
         op(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0, 0),
-        op(
-            libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K,
-            call as u32,
-            0,
-            3,
-        ),
+        op(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, call as u32, 0, 3),
         // The arguments begin at byte 16, and have 8 bytes each.
-        op(
-            libc::BPF_LD | libc::BPF_W | libc::BPF_ABS,
-            16 + 8 * index,
-            0,
-            0,
-        ),
+        op(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 16 + 8 * index, 0, 0),
         op(libc::BPF_JMP | is_such | libc::BPF_K, value, 0, 1),
         op(libc::BPF_RET | libc::BPF_K, action, 0, 0),
         op(libc::BPF_RET | libc::BPF_K, libc::SECCOMP_RET_ALLOW, 0, 0),
     ];
-    let program = libc::sock_fprog {
-        len: filter.len() as u16,
-        filter: filter.as_mut_ptr(),
-    };
+    let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
     let mode = libc::SECCOMP_SET_MODE_FILTER;
     // SAFETY: program and filter live across the calls; the kernel copies and checks them.
     let result = unsafe {

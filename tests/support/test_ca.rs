@@ -12,12 +12,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 /// Returns the TLS settings for a node that runs in a directory to which [`Authority::issue`] has written.
 pub(crate) fn settings(mode: &str) -> Vec<(&str, &str)> {
-    vec![
-        ("TLS_MODE", mode),
-        ("TLS_CERT_FILE", "node.pem"),
-        ("TLS_KEY_FILE", "node.key"),
-        ("TLS_CA_FILE", "ca.pem"),
-    ]
+    vec![("TLS_MODE", mode), ("TLS_CERT_FILE", "node.pem"), ("TLS_KEY_FILE", "node.key"), ("TLS_CA_FILE", "ca.pem")]
 }
 
 /// Replaces a file atomically with one that only its owner may read.
@@ -40,17 +35,12 @@ pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);
 impl Authority {
     pub(crate) fn new() -> Authority {
         let own = ca_params("authority");
-        Authority(
-            CertifiedIssuer::self_signed(own, KeyPair::generate().expect("a key")).expect("signed"),
-        )
+        Authority(CertifiedIssuer::self_signed(own, KeyPair::generate().expect("a key")).expect("signed"))
     }
 
     /// Returns an intermediate CA that is signed by this CA.
     fn intermediate(&self) -> Authority {
-        let (own, key) = (
-            ca_params("intermediate"),
-            KeyPair::generate().expect("a key"),
-        );
+        let (own, key) = (ca_params("intermediate"), KeyPair::generate().expect("a key"));
         Authority(CertifiedIssuer::signed_by(own, key, &self.0).expect("signed"))
     }
 
@@ -61,10 +51,7 @@ impl Authority {
         params.not_after = rcgen::date_time_ymd(year, 1, 1);
         fs::create_dir_all(dir).expect("scratch is writable");
         replace(&dir.join("ca.pem"), self.0.pem());
-        replace(
-            &dir.join("node.pem"),
-            params.signed_by(&key, &self.0).expect("signed").pem(),
-        );
+        replace(&dir.join("node.pem"), params.signed_by(&key, &self.0).expect("signed").pem());
         replace(&dir.join("node.key"), key.serialize_pem());
     }
 
@@ -82,15 +69,10 @@ impl Authority {
         let mut roots = RootCertStore::empty();
         roots.add(self.0.der().clone()).expect("an authority");
         #[expect(deprecated, reason = "there is only one provider")]
-        let config = ClientConfig::builder()
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        let session =
-            ClientConnection::new(Arc::new(config), "localhost".try_into().expect("a name"));
+        let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let session = ClientConnection::new(Arc::new(config), "localhost".try_into().expect("a name"));
         let socket = TcpStream::connect(("127.0.0.1", port)).expect("a running node accepts");
-        socket
-            .set_read_timeout(Some(Duration::from_secs(60)))
-            .expect("it is open");
+        socket.set_read_timeout(Some(Duration::from_secs(60))).expect("it is open");
         StreamOwned::new(session.expect("a session"), socket)
     }
 }

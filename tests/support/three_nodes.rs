@@ -44,21 +44,12 @@ pub(crate) fn ports<const N: usize>() -> [u16; N] {
 
 /// Returns a list of peers, such as `localhost:8081,localhost:8082`.
 pub(crate) fn peer_list(ports: &[u16]) -> String {
-    let names: Vec<String> = ports
-        .iter()
-        .map(|port| format!("localhost:{port}"))
-        .collect();
+    let names: Vec<String> = ports.iter().map(|port| format!("localhost:{port}")).collect();
     names.join(",")
 }
 
 /// Starts a member whose data is in `<dir>/<name>/data`.
-pub(crate) fn start_member(
-    dir: &Path,
-    name: &str,
-    port: u16,
-    settings: &[(&str, &str)],
-    flags: &[&str],
-) -> Node {
+pub(crate) fn start_member(dir: &Path, name: &str, port: u16, settings: &[(&str, &str)], flags: &[&str]) -> Node {
     let cwd = dir.join(name);
     std::fs::create_dir_all(&cwd).expect("scratch is writable");
     match Node::try_start(&cwd, port, settings, flags) {
@@ -103,11 +94,7 @@ pub(crate) fn put(node: &Node, target: &str, key: &str, value: &str) {
     let body = format!(r#"{{"key":"{key}","value":"{value}"}}"#);
     let answer = node.connect().post(target, body.as_bytes());
     let answer = answer.expect("an answer");
-    assert_eq!(
-        (answer.status, answer.text().as_str()),
-        (200, "OK"),
-        "{key}"
-    );
+    assert_eq!((answer.status, answer.text().as_str()), (200, "OK"), "{key}");
 }
 
 /// Returns status and body of a GET.
@@ -163,15 +150,9 @@ impl ThreeNodes {
 
     /// Starts a node that is not running, with additional flags.
     pub(crate) fn start_node_with(&mut self, at: usize, more: &[&str]) {
-        let others: Vec<u16> = (0..3)
-            .filter(|other| *other != at)
-            .map(|other| self.ports[other])
-            .collect();
-        let settings: Vec<(&str, &str)> = self
-            .settings
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.as_str()))
-            .collect();
+        let others: Vec<u16> = (0..3).filter(|other| *other != at).map(|other| self.ports[other]).collect();
+        let settings: Vec<(&str, &str)> =
+            self.settings.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let peers = peer_list(&others);
         let mut flags = vec!["-peers", &peers];
         flags.extend(more);
@@ -181,13 +162,7 @@ impl ThreeNodes {
         }
         let name = format!("node{}", at + 1);
         let port = self.ports[at];
-        self.nodes[at] = Some(start_member(
-            self.dir.path(),
-            &name,
-            port,
-            &settings,
-            &flags,
-        ));
+        self.nodes[at] = Some(start_member(self.dir.path(), &name, port, &settings, &flags));
     }
 
     pub(crate) fn node(&self, at: usize) -> &Node {

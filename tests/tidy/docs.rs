@@ -52,10 +52,7 @@ impl Page {
                 continue;
             }
             let kept = title.trim().to_lowercase().replace(' ', "-");
-            let name: String = kept
-                .chars()
-                .filter(|c| c.is_alphanumeric() || "-_".contains(*c))
-                .collect();
+            let name: String = kept.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect();
             let names = std::iter::once(name.clone()).chain((1..).map(|n| format!("{name}-{n}")));
             let free = names.into_iter().find(|name| !anchors.contains(name));
             anchors.extend(free);
@@ -88,10 +85,7 @@ fn check_length(page: &Page) -> Option<String> {
 fn check_words(page: &Page) -> Option<String> {
     let name = page.path.strip_prefix("docs/")?;
     let words = page.text.split_whitespace().count();
-    let what = format!(
-        "{}: {words} words, {PAGE_WORDS_MAX} is the limit",
-        page.path
-    );
+    let what = format!("{}: {words} words, {PAGE_WORDS_MAX} is the limit", page.path);
     (!name.contains('/') && words > PAGE_WORDS_MAX).then_some(what)
 }
 
@@ -99,9 +93,7 @@ fn check_words(page: &Page) -> Option<String> {
 fn check_no_changelog(pages: &[Page]) -> Vec<String> {
     let is_one = |page: &&Page| page.path.to_lowercase().contains("changelog");
     let found = pages.iter().filter(is_one);
-    found
-        .map(|page| format!("{}: pages say what is, commits what changed", page.path))
-        .collect()
+    found.map(|page| format!("{}: pages say what is, commits what changed", page.path)).collect()
 }
 
 /// Returns the target of `link` on a page in `folder`, or `None` if it leaves the repository.
@@ -135,9 +127,7 @@ fn check_links(pages: &[Page], exists: impl Fn(&str) -> bool) -> Vec<String> {
                 let named = pages.iter().find(|page| page.path == target);
                 named.is_some_and(|page| page.anchors().contains(anchor))
             };
-            let leads = target.is_some_and(|target| {
-                exists(&target) && (anchor.is_empty() || is_heading(&target))
-            });
+            let leads = target.is_some_and(|target| exists(&target) && (anchor.is_empty() || is_heading(&target)));
             if !leads {
                 complaints.push(format!("{}:{line}: {link} leads nowhere", page.path));
             }
@@ -162,9 +152,7 @@ fn check_settings(page: &Page, settings: &[(&str, Option<&str>, &str)]) -> Vec<S
         }
     }
     let known = |name: &str| settings.iter().any(|(env, ..)| has(name, env));
-    let unknown = page
-        .rows()
-        .filter(|row| row[0].starts_with('`') && !known(row[0]));
+    let unknown = page.rows().filter(|row| row[0].starts_with('`') && !known(row[0]));
     complaints.extend(unknown.map(|row| format!("{}: no setting {}", page.path, row[0])));
     complaints
 }
@@ -179,10 +167,7 @@ fn codes_in(sources: &[Source], numbers: &str) -> BTreeMap<String, BTreeSet<u16>
         let refuses = source.code.contains("NotServing {");
         for (at, _) in source.text.match_indices('"') {
             let after = &source.text[at + 1..];
-            let code: String = after
-                .chars()
-                .take_while(|c| c.is_ascii_lowercase() || *c == '_')
-                .collect();
+            let code: String = after.chars().take_while(|c| c.is_ascii_lowercase() || *c == '_').collect();
             let before = source.text[..at].trim_end();
             let rest = &after[code.len()..];
             if code.is_empty() || source.line_of(at) > source.tests_from {
@@ -214,14 +199,9 @@ fn status_of(before: &str, sources: &[Source], numbers: &str) -> Option<Option<u
         return name.ends_with(".status").then_some(None);
     }
     let variant = name.strip_prefix("Status::").or_else(|| {
-        let named = [
-            format!(" {name} = Status::"),
-            format!(" {name}: Status = Status::"),
-        ];
+        let named = [format!(" {name} = Status::"), format!(" {name}: Status = Status::")];
         let find = |named: &String| {
-            let mut after = sources
-                .iter()
-                .filter_map(|it| it.code.split_once(named.as_str()));
+            let mut after = sources.iter().filter_map(|it| it.code.split_once(named.as_str()));
             Some(after.next()?.1)
         };
         let rest = named.iter().find_map(find)?;
@@ -309,10 +289,7 @@ fn pages_are_short_and_their_links_lead_somewhere() {
 #[test]
 fn every_setting_has_a_row() {
     let settings = kvstore::cli::config::settings::SETTINGS;
-    let settings: Vec<_> = settings
-        .iter()
-        .map(|row| (row.env, row.flag, row.default))
-        .collect();
+    let settings: Vec<_> = settings.iter().map(|row| (row.env, row.flag, row.default)).collect();
     let complaints = check_settings(named(&pages(), CONFIGURATION), &settings);
     assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
 }
@@ -320,9 +297,7 @@ fn every_setting_has_a_row() {
 #[test]
 fn every_error_code_has_a_row() {
     let (_, sources) = crate::repository();
-    let numbers = sources
-        .iter()
-        .find(|it| it.path == "src/http/server/status.rs");
+    let numbers = sources.iter().find(|it| it.path == "src/http/server/status.rs");
     let codes = codes_in(&sources, &numbers.expect("the statuses").text);
     let complaints = check_codes(named(&pages(), ERRORS), &codes);
     assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
@@ -334,16 +309,12 @@ fn pages_name_real_tests() {
     const FAULTS: u32 = 34;
     let read = |name: &str| {
         let path = root().join(name);
-        path.exists()
-            .then(|| std::fs::read_to_string(path).unwrap_or_default())
+        path.exists().then(|| std::fs::read_to_string(path).unwrap_or_default())
     };
     let pages = pages();
     let [guarantees, faults] = ["docs/internals/evidence.md", "docs/original-bugs.md"];
     let guarantees = &named(&pages, guarantees).text;
-    assert!(
-        evidence(guarantees).count() > 20,
-        "the guarantees cite their tests"
-    );
+    assert!(evidence(guarantees).count() > 20, "the guarantees cite their tests");
     let mut complaints = check_numbered_rows(faults, &named(&pages, faults).text, FAULTS);
     for page in &pages {
         complaints.extend(check_evidence(&page.path, &page.text, read));
@@ -390,8 +361,7 @@ fn planted_word_counts() {
 
 #[test]
 fn planted_links() {
-    let here =
-        "# A page\n## Who's `in`?\n## Twice\n## Twice\n```\n# no heading\n[x](nowhere)\n```\n";
+    let here = "# A page\n## Who's `in`?\n## Twice\n## Twice\n```\n# no heading\n[x](nowhere)\n```\n";
     let exists = |name: &str| ["pages/a.md", "pages/b.md", "src"].contains(&name);
     for (link, is_good) in [
         ("a.md", true),
@@ -422,10 +392,7 @@ fn planted_settings() {
     assert_eq!(check(port), 1);
     assert_eq!(check(&format!("{port}{peers}| `OLD` | | | x |\n")), 1);
     assert_eq!(check(&format!("{}{peers}", port.replace("`1`", "`12`"))), 1);
-    assert_eq!(
-        check(&format!("{}{peers}", port.replace("-port", "-prt"))),
-        1
-    );
+    assert_eq!(check(&format!("{}{peers}", port.replace("-port", "-prt"))), 1);
 }
 
 #[test]
@@ -433,12 +400,8 @@ fn planted_error_codes() {
     let numbers = "    Gone = 410,\n    Bad = 400,\n";
     let words = "let bad = Status::Bad; (bad, \"odd\", x); (Status::Gone,\n \"gone\", x); (it.status, \"any\", x);\n\
                  f(1, \"none\", x); Some(\"none\");\n#[cfg(test)]\nmod tests { (bad, \"none\", x) }";
-    let serving =
-        "(\"away\", why); Refusal::NotServing { code }; b\"{\\\"error\\\":\\\"lost\\\",\"";
-    let sources = [
-        Source::new("src/node/a.rs", words),
-        Source::new("src/node/b.rs", serving),
-    ];
+    let serving = "(\"away\", why); Refusal::NotServing { code }; b\"{\\\"error\\\":\\\"lost\\\",\"";
+    let sources = [Source::new("src/node/a.rs", words), Source::new("src/node/b.rs", serving)];
     let codes = codes_in(&sources, numbers);
     let found: Vec<&str> = codes.keys().map(String::as_str).collect();
     assert_eq!(found, ["any", "away", "gone", "lost", "odd"]);

@@ -29,8 +29,7 @@ fn expand<'a>(mut text: &'a str, mut path: Vec<&'a str>, paths: &mut Vec<Vec<&'a
                     return group.get(1..).unwrap_or("");
                 }
                 // Skips what follows the path of an entry: `as name` or `*`.
-                group =
-                    expand(group, path.clone(), paths).trim_start_matches(|c| c != ',' && c != '}');
+                group = expand(group, path.clone(), paths).trim_start_matches(|c| c != ',' && c != '}');
             }
         }
         let word = leading_word(text);
@@ -52,8 +51,7 @@ pub(crate) fn imports_from(source: &Source, roots: &[&str]) -> Vec<Import> {
     for root in roots {
         for (at, _) in code.match_indices(&format!("{root}::")) {
             let before = &code[..at];
-            if before.ends_with(is_word_char) || before.ends_with("::") || before.ends_with("(in ")
-            {
+            if before.ends_with(is_word_char) || before.ends_with("::") || before.ends_with("(in ") {
                 continue;
             }
             let (line, mut paths) = (source.line_of(at), Vec::new());

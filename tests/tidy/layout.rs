@@ -11,34 +11,21 @@ const COMMENT_COLUMNS_MAX: usize = 120;
 pub(crate) fn check_folder_sizes(sources: &[Source]) -> Vec<String> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for source in sources.iter().filter(|it| it.path.starts_with("src/")) {
-        let folder = source
-            .path
-            .rsplit_once('/')
-            .map_or("", |(folder, _)| folder);
+        let folder = source.path.rsplit_once('/').map_or("", |(folder, _)| folder);
         *counts.entry(folder).or_default() += 1;
     }
     counts.retain(|_, count| *count > FOLDER_FILES_MAX);
-    let complain =
-        |(folder, count)| format!("{folder}: {count} files, {FOLDER_FILES_MAX} is the limit");
+    let complain = |(folder, count)| format!("{folder}: {count} files, {FOLDER_FILES_MAX} is the limit");
     counts.into_iter().map(complain).collect()
 }
 
 /// The unit tests of a module `x` are inline, in `x/tests.rs`, or in `x/tests/topic.rs`.
 pub(crate) fn check_test_layout(source: &Source) -> Option<String> {
-    let has_affix = |name: &str| {
-        name.ends_with("_tests") || name.ends_with("_test") || name.starts_with("tests_")
-    };
-    let first_test = source
-        .code
-        .lines()
-        .position(|line| line.trim() == "#[test]");
+    let has_affix = |name: &str| name.ends_with("_tests") || name.ends_with("_test") || name.starts_with("tests_");
+    let first_test = source.code.lines().position(|line| line.trim() == "#[test]");
     // A file that is compiled only for tests has no `#[cfg(test)]` of its own.
     let is_misplaced = first_test.is_some_and(|at| at < source.tests_from)
-        || source
-            .path
-            .trim_end_matches(".rs")
-            .split('/')
-            .any(has_affix);
+        || source.path.trim_end_matches(".rs").split('/').any(has_affix);
     let what = "unit tests are inline, in x/tests.rs or in x/tests/topic.rs";
     (source.path.starts_with("src/") && is_misplaced).then(|| source.complain(1, what))
 }
@@ -61,16 +48,11 @@ mod planted {
     #[test]
     fn a_crowded_folder_is_found() {
         let files = |folder: &str, count: usize| -> Vec<Source> {
-            (0..count)
-                .map(|at| Source::new(&format!("{folder}/f{at}.rs"), ""))
-                .collect()
+            (0..count).map(|at| Source::new(&format!("{folder}/f{at}.rs"), "")).collect()
         };
         let mut sources = files("src/a", FOLDER_FILES_MAX);
         sources.extend(files("src/a/b", FOLDER_FILES_MAX + 1));
-        assert_eq!(
-            check_folder_sizes(&sources),
-            ["src/a/b: 26 files, 25 is the limit"]
-        );
+        assert_eq!(check_folder_sizes(&sources), ["src/a/b: 26 files, 25 is the limit"]);
     }
 
     #[test]
@@ -86,11 +68,7 @@ mod planted {
             ("src/a/cluster_tests/mod.rs", "", false),
             ("src/a/x/checks.rs", test, false),
         ] {
-            assert_eq!(
-                check_test_layout(&Source::new(path, text)).is_none(),
-                is_good,
-                "{path}"
-            );
+            assert_eq!(check_test_layout(&Source::new(path, text)).is_none(), is_good, "{path}");
         }
     }
 

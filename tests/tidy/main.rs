@@ -33,10 +33,7 @@ fn read_sources(folder: &Path, name: &str, into: &mut Vec<Source>) {
         .collect();
     entries.sort();
     for path in entries {
-        let file = path
-            .file_name()
-            .and_then(|f| f.to_str())
-            .expect("names are UTF-8");
+        let file = path.file_name().and_then(|f| f.to_str()).expect("names are UTF-8");
         let name = format!("{name}/{file}");
         if path.is_dir() {
             read_sources(&path, &name, into);
@@ -63,10 +60,7 @@ fn repository() -> (Vec<Layer>, Vec<Source>) {
 fn the_repository_is_tidy() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let (table, sources) = repository();
-    assert!(
-        table.len() >= 6 && sources.len() > 20,
-        "the repository was not found"
-    );
+    assert!(table.len() >= 6 && sources.len() > 20, "the repository was not found");
     let mut complaints = check_table(&table, &sources);
     complaints.extend(check_dead_files(&sources));
     let node = std::fs::read_to_string(root.join("src/node/mod.rs")).expect("the node is there");

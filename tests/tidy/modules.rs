@@ -26,17 +26,13 @@ pub(crate) fn check_node_modules(table: &[Layer], sources: &[Source]) -> Vec<Str
     let modules: BTreeSet<&str> = sources.iter().filter_map(node_module_of).collect();
     let rows: BTreeSet<&str> = table.iter().map(|row| row.name.as_str()).collect();
     for name in modules.symmetric_difference(&rows) {
-        complaints.push(format!(
-            "src/node/mod.rs: {name} must be both a folder and a row of the table"
-        ));
+        complaints.push(format!("src/node/mod.rs: {name} must be both a folder and a row of the table"));
     }
     let mut above = BTreeSet::new();
     for row in table {
         for named in row.may_name.iter().filter(|named| !above.contains(*named)) {
             let module = &row.name;
-            complaints.push(format!(
-                "src/node/mod.rs: {module} may name {named}, which is not above it"
-            ));
+            complaints.push(format!("src/node/mod.rs: {module} may name {named}, which is not above it"));
         }
         above.insert(&row.name);
     }
@@ -50,11 +46,7 @@ pub(crate) fn check_node_modules(table: &[Layer], sources: &[Source]) -> Vec<Str
                 [layer, name, ..] if layer == "node" => name.as_str(),
                 _ => continue,
             };
-            let named = if modules.contains(named) {
-                named
-            } else {
-                TOP_MODULE
-            };
+            let named = if modules.contains(named) { named } else { TOP_MODULE };
             if named != row.name && !row.may_name.iter().any(|name| name == named) {
                 let what = format!("{} must not name {named}", row.name);
                 complaints.push(source.complain(import.line, what));
@@ -66,19 +58,14 @@ pub(crate) fn check_node_modules(table: &[Layer], sources: &[Source]) -> Vec<Str
 
 /// Returns the files that each file of `src` imports, except for its ancestors and descendants and `compat`.
 fn import_graph(sources: &[Source]) -> BTreeMap<&str, BTreeSet<&str>> {
-    let is_counted =
-        |source: &&Source| source.path.starts_with("src/") && !source.has_released_names();
-    let files: BTreeMap<Vec<String>, &Source> = sources
-        .iter()
-        .filter(is_counted)
-        .map(|source| (module_of(&source.path), source))
-        .collect();
+    let is_counted = |source: &&Source| source.path.starts_with("src/") && !source.has_released_names();
+    let files: BTreeMap<Vec<String>, &Source> =
+        sources.iter().filter(is_counted).map(|source| (module_of(&source.path), source)).collect();
     let mut graph = BTreeMap::new();
     for (module, source) in &files {
         let imported = product_imports(source).into_iter().filter_map(|import| {
             let mut lengths = (1..=import.path.len()).rev();
-            let (other, file) =
-                lengths.find_map(|length| files.get_key_value(&import.path[..length]))?;
+            let (other, file) = lengths.find_map(|length| files.get_key_value(&import.path[..length]))?;
             let is_related = other.starts_with(module) || module.starts_with(other);
             (!is_related).then_some(file.path.as_str())
         });
@@ -105,11 +92,7 @@ pub(crate) fn check_import_cycles(sources: &[Source]) -> Vec<String> {
         let leads_back = |other: &&str| reachable[other].contains(file);
         let cycle: Vec<&str> = found.iter().copied().filter(leads_back).collect();
         if cycle.len() > CYCLE_FILES_MAX {
-            complaints.insert(format!(
-                "{} files import each other: {}",
-                cycle.len(),
-                cycle.join(" ")
-            ));
+            complaints.insert(format!("{} files import each other: {}", cycle.len(), cycle.join(" ")));
         }
     }
     complaints.into_iter().collect()
@@ -117,36 +100,21 @@ pub(crate) fn check_import_cycles(sources: &[Source]) -> Vec<String> {
 
 /// The methods of a type of `node` are defined in the same submodule as the type.
 pub(crate) fn check_methods(sources: &[Source]) -> Vec<String> {
-    let files = || {
-        sources
-            .iter()
-            .filter_map(|source| Some((source, node_module_of(source)?)))
-    };
+    let files = || sources.iter().filter_map(|source| Some((source, node_module_of(source)?)));
     let mut defined_in: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (source, module) in files() {
         for (_, line) in source.product_lines() {
-            for (_, rest) in ["struct ", "enum "]
-                .iter()
-                .filter_map(|kind| line.split_once(kind))
-            {
-                defined_in
-                    .entry(leading_word(rest))
-                    .or_default()
-                    .insert(module);
+            for (_, rest) in ["struct ", "enum "].iter().filter_map(|kind| line.split_once(kind)) {
+                defined_in.entry(leading_word(rest)).or_default().insert(module);
             }
         }
     }
     let mut complaints = Vec::new();
     for (source, module) in files() {
         for (number, line) in source.product_lines() {
-            let inherent = line
-                .strip_prefix("impl ")
-                .filter(|rest| !rest.contains(" for "));
+            let inherent = line.strip_prefix("impl ").filter(|rest| !rest.contains(" for "));
             let name = inherent.map_or("", leading_word);
-            if defined_in
-                .get(name)
-                .is_some_and(|modules| !modules.contains(module))
-            {
+            if defined_in.get(name).is_some_and(|modules| !modules.contains(module)) {
                 let what = format!("methods of {name} are defined outside its module");
                 complaints.push(source.complain(number, what));
             }
@@ -173,10 +141,7 @@ mod planted {
             ("src/node/event_loop/mod.rs", "use super::Config;"),
         ]);
         files.insert(path, text);
-        files
-            .iter()
-            .map(|(path, text)| Source::new(path, text))
-            .collect()
+        files.iter().map(|(path, text)| Source::new(path, text)).collect()
     }
 
     #[test]
@@ -188,15 +153,9 @@ mod planted {
             ("src/node/low/a.rs", "use crate::node::high::x;"),
             ("src/node/low/a.rs", "use super::super::high;"),
             ("src/node/low/a.rs", "use crate::node::{Config, low::b};"),
-            (
-                "src/node/low/a.rs",
-                "use crate::{node::{low::{b as c, d::*}, high::{self}}};",
-            ),
+            ("src/node/low/a.rs", "use crate::{node::{low::{b as c, d::*}, high::{self}}};"),
             ("src/node/shared/mod.rs", "use super::low::Data;"),
-            (
-                "src/node/high/a.rs",
-                "fn f() { crate::node::event_loop::f() }",
-            ),
+            ("src/node/high/a.rs", "fn f() { crate::node::event_loop::f() }"),
             ("src/node/attic/mod.rs", ""),
             ("src/node/loose.rs", ""),
         ] {
@@ -220,10 +179,7 @@ mod planted {
     #[test]
     fn a_parent_and_its_children_are_no_cycle() {
         let children = 0..=CYCLE_FILES_MAX;
-        let parent: String = children
-            .clone()
-            .map(|at| format!("use self::f{at}::F;"))
-            .collect();
+        let parent: String = children.clone().map(|at| format!("use self::f{at}::F;")).collect();
         let child = |at| Source::new(&format!("src/store/f{at}.rs"), "use super::Store;");
         let mut sources: Vec<Source> = children.map(child).collect();
         sources.push(Source::new("src/store/mod.rs", &parent));

@@ -10,15 +10,11 @@ fn exported_names(body: &str) -> Vec<&str> {
     let (mut names, mut depth) = (Vec::new(), 0);
     for (at, c) in body.char_indices() {
         depth += i32::from(c == '{') - i32::from(c == '}');
-        match body[at..]
-            .strip_prefix("pub ")
-            .and_then(|item| item.split_once(' '))
-        {
+        match body[at..].strip_prefix("pub ").and_then(|item| item.split_once(' ')) {
             _ if depth < 0 => break,
             Some(("use", rest)) if depth == 0 => {
                 let entries = rest.split(';').next().unwrap_or("").split(',');
-                let entries =
-                    entries.map(|it| it.trim_end_matches(|c: char| c == '}' || c.is_whitespace()));
+                let entries = entries.map(|it| it.trim_end_matches(|c: char| c == '}' || c.is_whitespace()));
                 names.extend(entries.filter_map(|it| it.rsplit(|c| !is_word_char(c)).next()));
             }
             Some((_, rest)) if depth == 0 => names.push(leading_word(rest)),
@@ -49,10 +45,7 @@ fn released_paths(sources: &[Source]) -> BTreeMap<Vec<String>, Released> {
                 None => (item, Released::FrozenCopy),
             };
             for name in exported_names(body) {
-                paths.insert(
-                    [module_of(&source.path), vec![name.to_owned()]].concat(),
-                    kind,
-                );
+                paths.insert([module_of(&source.path), vec![name.to_owned()]].concat(), kind);
             }
         }
     }
@@ -63,14 +56,9 @@ fn released_paths(sources: &[Source]) -> BTreeMap<Vec<String>, Released> {
 fn aliases_at<'a>(path: &str, sources: &'a [Source]) -> &'a str {
     let mut segments = path.trim_end_matches("::*").split("::");
     let file = format!("src/compat/aliases/{}.rs", segments.next().unwrap_or(""));
-    let code = sources
-        .iter()
-        .find(|it| it.path == file)
-        .map_or("", |it| &it.code);
+    let code = sources.iter().find(|it| it.path == file).map_or("", |it| &it.code);
     match segments.next() {
-        Some(part) => code
-            .split_once(&format!("mod {part} {{"))
-            .map_or("", |(_, body)| body),
+        Some(part) => code.split_once(&format!("mod {part} {{")).map_or("", |(_, body)| body),
         None => code,
     }
 }
@@ -82,19 +70,12 @@ pub(crate) fn check_released_aliases(sources: &[Source]) -> Vec<String> {
     let mut complaints = Vec::new();
     for source in sources.iter().filter(|it| !it.has_released_names()) {
         let is_product = source.path.starts_with("src/");
-        let roots: &[&str] = if is_product {
-            &["crate", "self", "super"]
-        } else {
-            &["kvstore"]
-        };
+        let roots: &[&str] = if is_product { &["crate", "self", "super"] } else { &["kvstore"] };
         let is_forbidden = |kind: &Released| is_product || *kind == Released::Alias;
         for import in imports_from(source, roots) {
             let mut prefixes = (1..=import.path.len()).map(|length| &import.path[..length]);
             if let Some(path) = prefixes.find(|it| released.get(*it).is_some_and(is_forbidden)) {
-                let what = format!(
-                    "{} is part of compat: use the current item",
-                    path.join("::")
-                );
+                let what = format!("{} is part of compat: use the current item", path.join("::"));
                 complaints.push(source.complain(import.line, what));
             }
         }
@@ -110,13 +91,8 @@ pub(crate) struct Names<'a> {
 
 impl<'a> Names<'a> {
     pub(crate) fn of(sources: &'a [Source]) -> Names<'a> {
-        let index =
-            |source: &'a Source| (module_of(&source.path), identifiers(&source.code).collect());
-        let files = sources
-            .iter()
-            .filter(|it| !it.has_released_names())
-            .map(index)
-            .collect();
+        let index = |source: &'a Source| (module_of(&source.path), identifiers(&source.code).collect());
+        let files = sources.iter().filter(|it| !it.has_released_names()).map(index).collect();
         Names { files }
     }
 
@@ -128,34 +104,21 @@ impl<'a> Names<'a> {
             let is_outer = |module: &[String]| module.last().is_some_and(|last| last == outer);
             let is_module = self.files.iter().any(|(module, _)| is_outer(module));
             self.files.iter().any(|(module, words)| {
-                let has_outer = if is_module {
-                    is_outer(module)
-                } else {
-                    words.contains(outer)
-                };
+                let has_outer = if is_module { is_outer(module) } else { words.contains(outer) };
                 has_outer && words.contains(inner)
             })
         })
     }
 
     /// Every path in backquotes on these lines exists, such as `store::wal` or `Store::write`.
-    pub(crate) fn check_quoted<'t>(
-        &self,
-        file: &str,
-        lines: impl Iterator<Item = (usize, &'t str)>,
-    ) -> Vec<String> {
+    pub(crate) fn check_quoted<'t>(&self, file: &str, lines: impl Iterator<Item = (usize, &'t str)>) -> Vec<String> {
         let mut complaints = Vec::new();
         for (number, line) in lines {
             for quoted in line.split('`').skip(1).step_by(2) {
                 let path: Vec<&str> = quoted.trim_end_matches("()").split("::").collect();
-                let is_name =
-                    |it: &&str| it.starts_with(char::is_alphabetic) && it.chars().all(is_word_char);
-                let relative = path
-                    .iter()
-                    .take_while(|it| ["crate", "super", "self", "Self"].contains(it))
-                    .count();
-                if path.iter().all(is_name) && path[0] != "std" && !self.contains(&path[relative..])
-                {
+                let is_name = |it: &&str| it.starts_with(char::is_alphabetic) && it.chars().all(is_word_char);
+                let relative = path.iter().take_while(|it| ["crate", "super", "self", "Self"].contains(it)).count();
+                if path.iter().all(is_name) && path[0] != "std" && !self.contains(&path[relative..]) {
                     complaints.push(format!("{file}:{number}: {quoted} does not exist"));
                 }
             }
@@ -176,27 +139,17 @@ mod planted {
                 "src/a/mod.rs",
                 "pub mod new; pub use crate::compat::aliases::a::*; pub use crate::compat::x::{Frozen, f}; pub struct New;",
             ),
-            (
-                "src/a/new.rs",
-                "pub use crate::compat::aliases::a::in_new::*; pub enum Item { One }",
-            ),
+            ("src/a/new.rs", "pub use crate::compat::aliases::a::in_new::*; pub enum Item { One }"),
             ("src/compat/aliases/a.rs", released),
             (path, text),
         ]);
-        files
-            .iter()
-            .map(|(path, text)| Source::new(path, text))
-            .collect()
+        files.iter().map(|(path, text)| Source::new(path, text)).collect()
     }
 
     #[test]
     fn a_use_of_a_released_alias_is_found() {
         for (path, text, count) in [
-            (
-                "src/b.rs",
-                "use crate::a::{Kept, New, Thing, new::Item};",
-                0,
-            ),
+            ("src/b.rs", "use crate::a::{Kept, New, Thing, new::Item};", 0),
             ("src/b.rs", "use crate::a::{New, Old};", 1),
             ("src/b.rs", "fn f() { crate::a::old::f() }", 1),
             ("src/a/c.rs", "use super::new::Thing;", 1),
@@ -205,35 +158,16 @@ mod planted {
             ("tests/t.rs", "use kvstore::a::Frozen;", 0),
             ("tests/compat/api/v1.rs", "use kvstore::a::Old;", 0),
         ] {
-            assert_eq!(
-                check_released_aliases(&tree(path, text)).len(),
-                count,
-                "{path}: {text}"
-            );
+            assert_eq!(check_released_aliases(&tree(path, text)).len(), count, "{path}: {text}");
         }
     }
 
     #[test]
     fn a_quoted_path_that_does_not_exist_is_found() {
         let sources = tree("src/b.rs", "");
-        let check = |text| {
-            Names::of(&sources)
-                .check_quoted("p", [(1, text)].into_iter())
-                .len()
-        };
-        assert_eq!(
-            check(
-                "`crate::a::new`, `new::Item`, `Item::One`, `std::fs`, `[::1]:80`, `::1`, `other`"
-            ),
-            0
-        );
-        for bad in [
-            "`a::old`",
-            "`router::new`",
-            "`new::Thing`",
-            "`Item::Two`",
-            "`a::new::Item::Two()`",
-        ] {
+        let check = |text| Names::of(&sources).check_quoted("p", [(1, text)].into_iter()).len();
+        assert_eq!(check("`crate::a::new`, `new::Item`, `Item::One`, `std::fs`, `[::1]:80`, `::1`, `other`"), 0);
+        for bad in ["`a::old`", "`router::new`", "`new::Thing`", "`Item::Two`", "`a::new::Item::Two()`"] {
             assert_eq!(check(bad), 1, "{bad}");
         }
     }

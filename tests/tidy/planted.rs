@@ -15,35 +15,17 @@ fn blanking_keeps_code_and_nothing_else() {
     let code = blank(text);
     assert_eq!(code.len(), text.len());
     for gone in ["x", "y", "z", "q", "k\"l", " m "] {
-        assert!(
-            !code.contains(&format!("{gone}\"")) && !code.contains(&format!("'{gone}'")),
-            "{gone}: {code}"
-        );
+        assert!(!code.contains(&format!("{gone}\"")) && !code.contains(&format!("'{gone}'")), "{gone}: {code}");
     }
-    assert!(
-        code.contains("&'static str") && code.contains("let d ="),
-        "{code}"
-    );
+    assert!(code.contains("&'static str") && code.contains("let d ="), "{code}");
 }
 
 #[test]
 fn table() {
-    let table = layer_table(&format!(
-        "{TABLE}//! | low | high | | x\n//! | high | | | x\n"
-    ));
-    let complaints = check_table(
-        &table,
-        &[file("src/base/mod.rs", ""), file("src/odd/mod.rs", "")],
-    );
-    for part in [
-        "low may name high",
-        "src/odd: no row",
-        "layer rt has no folder",
-    ] {
-        assert!(
-            complaints.iter().any(|c| c.contains(part)),
-            "{part}: {complaints:?}"
-        );
+    let table = layer_table(&format!("{TABLE}//! | low | high | | x\n//! | high | | | x\n"));
+    let complaints = check_table(&table, &[file("src/base/mod.rs", ""), file("src/odd/mod.rs", "")]);
+    for part in ["low may name high", "src/odd: no row", "layer rt has no folder"] {
+        assert!(complaints.iter().any(|c| c.contains(part)), "{part}: {complaints:?}");
     }
 }
 
@@ -54,35 +36,16 @@ fn layers() {
         ("src/base/x.rs", "use crate::rt::Rt;"),
         ("src/base/x.rs", "use crate::{base::y, store::{Store}};"),
         ("src/rt/mod.rs", "use super::store::Store;"),
-        (
-            "src/rt/uring/net.rs",
-            "fn f() { super::super::super::store::f() }",
-        ),
-        (
-            "src/rt/x.rs",
-            "#[cfg(test)]\nmod tests {\n use super::super::super::store::S;\n}",
-        ),
+        ("src/rt/uring/net.rs", "fn f() { super::super::super::store::f() }"),
+        ("src/rt/x.rs", "#[cfg(test)]\nmod tests {\n use super::super::super::store::S;\n}"),
     ] {
-        assert_eq!(
-            check_layers(&table, &file(path, bad)).len(),
-            1,
-            "{path}: {bad}"
-        );
+        assert_eq!(check_layers(&table, &file(path, bad)).len(), 1, "{path}: {bad}");
     }
     for (path, good) in [
-        (
-            "src/store/x.rs",
-            "use crate::rt::Rt; use crate::store::wal; // crate::node",
-        ),
-        (
-            "src/rt/uring/net.rs",
-            "use super::super::store_like; use super::super::rt;",
-        ),
+        ("src/store/x.rs", "use crate::rt::Rt; use crate::store::wal; // crate::node"),
+        ("src/rt/uring/net.rs", "use super::super::store_like; use super::super::rt;"),
     ] {
-        assert!(
-            check_layers(&table, &file(path, good)).is_empty(),
-            "{path}: {good}"
-        );
+        assert!(check_layers(&table, &file(path, good)).is_empty(), "{path}: {good}");
     }
 }
 
@@ -98,45 +61,23 @@ fn io_and_purity() {
     ] {
         assert_eq!(check_io(&file("src/store/x.rs", bad)).len(), 1, "{bad}");
         assert!(check_io(&file("src/rt/x.rs", bad)).is_empty(), "{bad}");
-        assert_eq!(
-            check_purity(&table, &file("src/base/x.rs", bad)).len(),
-            1,
-            "{bad}"
-        );
+        assert_eq!(check_purity(&table, &file("src/base/x.rs", bad)).len(), 1, "{bad}");
     }
-    for good in [
-        "use std::net::SocketAddr;",
-        "// std::fs",
-        "#[cfg(test)]\nmod tests { use std::fs; }",
-    ] {
+    for good in ["use std::net::SocketAddr;", "// std::fs", "#[cfg(test)]\nmod tests { use std::fs; }"] {
         assert!(check_io(&file("src/store/x.rs", good)).is_empty(), "{good}");
     }
     for bad in ["async fn f() {}", "f().await;"] {
-        assert_eq!(
-            check_purity(&table, &file("src/base/x.rs", bad)).len(),
-            1,
-            "{bad}"
-        );
-        assert!(
-            check_purity(&table, &file("src/store/x.rs", bad)).is_empty(),
-            "{bad}"
-        );
+        assert_eq!(check_purity(&table, &file("src/base/x.rs", bad)).len(), 1, "{bad}");
+        assert!(check_purity(&table, &file("src/store/x.rs", bad)).is_empty(), "{bad}");
         let marked = format!("//! Pure. Words.\n{bad}");
-        assert_eq!(
-            check_purity(&table, &file("src/store/x.rs", &marked)).len(),
-            1,
-            "{bad}"
-        );
+        assert_eq!(check_purity(&table, &file("src/store/x.rs", &marked)).len(), 1, "{bad}");
     }
 }
 
 #[test]
 fn a_file_is_short() {
     let with = |path, lines: usize| file(path, &"x\n".repeat(lines));
-    let tests = format!(
-        "#[cfg(test)]\nmod tests {{\n{}}}\n",
-        "x\n".repeat(FILE_LINES_MAX)
-    );
+    let tests = format!("#[cfg(test)]\nmod tests {{\n{}}}\n", "x\n".repeat(FILE_LINES_MAX));
     let sources = [
         with("src/base/good.rs", FILE_LINES_MAX),
         with("src/base/long.rs", FILE_LINES_MAX + 1),
@@ -146,11 +87,7 @@ fn a_file_is_short() {
     let complaints: Vec<String> = sources.iter().filter_map(check_file_size).collect();
     let explained = "/// Why.\nx\n\n".repeat(FILE_LINES_MAX) + "#[cfg(test)]\nmod tests {\n}\n";
     assert_eq!(check_file_size(&file("src/base/x.rs", &explained)), None);
-    for path in [
-        "src/base/long.rs:601: ",
-        "tests/long.rs:601: ",
-        "src/base/tested.rs:603: ",
-    ] {
+    for path in ["src/base/long.rs:601: ", "tests/long.rs:601: ", "src/base/tested.rs:603: "] {
         let found = complaints.iter().any(|it| it.starts_with(path));
         assert!(found, "{path}: {complaints:?}");
     }
@@ -159,17 +96,9 @@ fn a_file_is_short() {
 
 #[test]
 fn a_function_is_short() {
-    let body = |lines: usize| {
-        format!(
-            "fn f(a: [u8; 4]) -> u8 {{\n{}}}\n",
-            "x;\n".repeat(lines - 2)
-        )
-    };
+    let body = |lines: usize| format!("fn f(a: [u8; 4]) -> u8 {{\n{}}}\n", "x;\n".repeat(lines - 2));
     assert!(check_function_sizes(&file("src/base/x.rs", &body(FUNCTION_LINES_MAX))).is_empty());
-    assert_eq!(
-        check_function_sizes(&file("src/base/x.rs", &body(FUNCTION_LINES_MAX + 1))).len(),
-        1
-    );
+    assert_eq!(check_function_sizes(&file("src/base/x.rs", &body(FUNCTION_LINES_MAX + 1))).len(), 1);
 }
 
 #[test]
@@ -182,36 +111,22 @@ fn headers_and_dead_files() {
         file("src/a/b.rs", ""),
         file("src/dead.rs", ""),
     ];
-    assert_eq!(
-        check_dead_files(&sources),
-        ["src/dead.rs:1: no mod line declares this file"]
-    );
+    assert_eq!(check_dead_files(&sources), ["src/dead.rs:1: no mod line declares this file"]);
 }
 
 #[test]
 fn words_reasons_unsafe_documents() {
-    for bad in [
-        concat!("// TO", "DO later"),
-        concat!("db", "g!(x);"),
-        concat!("to", "do!()"),
-        "let _ = f();",
-    ] {
+    for bad in [concat!("// TO", "DO later"), concat!("db", "g!(x);"), concat!("to", "do!()"), "let _ = f();"] {
         assert_eq!(check_words(&file("src/a.rs", bad)).len(), 1, "{bad}");
     }
     assert_eq!(check_words(&file("src/util.rs", "")).len(), 1);
     assert_eq!(check_words(&file("src/helpers/mod.rs", "")).len(), 1);
-    assert_eq!(
-        check_reasons(&file("src/a.rs", "#[allow(dead_code)]")).len(),
-        1
-    );
+    assert_eq!(check_reasons(&file("src/a.rs", "#[allow(dead_code)]")).len(), 1);
     assert!(check_reasons(&file("src/a.rs", "#[expect(dead_code, reason = \"x\")]")).is_empty());
     assert_eq!(check_unsafe(&file("src/a.rs", "unsafe { f() }")).len(), 1);
     assert!(check_unsafe(&file("src/a.rs", "// SAFETY: it is.\nunsafe { f() }")).is_empty());
     let text = "see docs/nowhere.md and docs/here.md.";
-    assert_eq!(
-        check_documents("a", text, |name| name == "docs/here.md").len(),
-        1
-    );
+    assert_eq!(check_documents("a", text, |name| name == "docs/here.md").len(), 1);
 }
 
 #[test]
@@ -223,27 +138,15 @@ fn evidence_and_numbered_rows() {
     };
     let good = "`src/a.rs::here`, `tests/golden/`, `src/a.rs`, `nothing/of/ours.rs`";
     assert!(check_evidence("p", good, read).is_empty());
-    for bad in [
-        "`src/a.rs::her`",
-        "`src/b.rs`",
-        "`src/b.rs::here`",
-        "`tests/golden/::x`",
-    ] {
+    for bad in ["`src/a.rs::her`", "`src/b.rs`", "`src/b.rs::here`", "`tests/golden/::x`"] {
         assert_eq!(check_evidence("p", bad, read).len(), 1, "{bad}");
     }
     let row = |number: u32, cell: &str| format!("| {number} | what | {cell} |\n");
     let rows = [row(1, good), row(2, good), row(2, good)].concat();
     assert!(check_numbered_rows("p", &rows, 2).is_empty());
     let gap = row(1, good) + &row(3, good);
-    assert_eq!(
-        check_numbered_rows("p", &gap, 3),
-        ["p: number 2 is missing"]
-    );
-    for bad in [
-        row(1, "`tests/golden/`"),
-        row(1, ""),
-        row(2, good) + &row(1, good),
-    ] {
+    assert_eq!(check_numbered_rows("p", &gap, 3), ["p: number 2 is missing"]);
+    for bad in [row(1, "`tests/golden/`"), row(1, ""), row(2, good) + &row(1, good)] {
         assert_eq!(check_numbered_rows("p", &bad, 1).len(), 1, "{bad}");
     }
 }

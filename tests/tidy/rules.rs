@@ -21,10 +21,7 @@ pub(crate) fn layer_table(lib: &str) -> Vec<Layer> {
         .skip(1)
         .map(|row| {
             let cells: Vec<&str> = row.split('|').map(str::trim).collect();
-            assert!(
-                cells.len() >= 4,
-                "a row of the layer table has four cells: {row}"
-            );
+            assert!(cells.len() >= 4, "a row of the layer table has four cells: {row}");
             Layer {
                 name: cells[0].to_string(),
                 may_name: cells[1].split_whitespace().map(str::to_string).collect(),
@@ -41,10 +38,7 @@ pub(crate) fn check_table(table: &[Layer], sources: &[Source]) -> Vec<String> {
     for layer in table {
         for named in &layer.may_name {
             if !above.contains(named.as_str()) {
-                complaints.push(format!(
-                    "src/lib.rs: {} may name {named}, which is not above it",
-                    layer.name
-                ));
+                complaints.push(format!("src/lib.rs: {} may name {named}, which is not above it", layer.name));
             }
         }
         above.insert(layer.name.as_str());
@@ -56,9 +50,7 @@ pub(crate) fn check_table(table: &[Layer], sources: &[Source]) -> Vec<String> {
         .filter(|layer| !layer.is_empty())
         .collect();
     for missing in folders.difference(&above) {
-        complaints.push(format!(
-            "src/{missing}: no row in the layer table of src/lib.rs"
-        ));
+        complaints.push(format!("src/{missing}: no row in the layer table of src/lib.rs"));
     }
     for missing in above.difference(&folders) {
         complaints.push(format!("src/lib.rs: layer {missing} has no folder"));
@@ -76,15 +68,11 @@ pub(crate) fn check_layers(table: &[Layer], source: &Source) -> Vec<String> {
     // A chain of `super::` up to the root names layers too; in a test module it is one step longer.
     for extra in 0..2 {
         let root = vec!["super"; source.depth() + extra].join("::");
-        named.extend(
-            names_below(&source.code, &root)
-                .into_iter()
-                .filter(|(at, name)| {
-                    let inside_tests = source.line_of(*at) > source.tests_from;
-                    let longer = source.code[..*at].ends_with("super::");
-                    (extra == 1) == inside_tests && !longer && name != "super"
-                }),
-        );
+        named.extend(names_below(&source.code, &root).into_iter().filter(|(at, name)| {
+            let inside_tests = source.line_of(*at) > source.tests_from;
+            let longer = source.code[..*at].ends_with("super::");
+            (extra == 1) == inside_tests && !longer && name != "super"
+        }));
     }
     named
         .into_iter()
@@ -93,25 +81,13 @@ pub(crate) fn check_layers(table: &[Layer], source: &Source) -> Vec<String> {
             let line = source.code.lines().nth(source.line_of(*at) - 1);
             !line.is_some_and(|line| line.starts_with("pub use crate::compat::"))
         })
-        .map(|(at, name)| {
-            source.complain(
-                source.line_of(at),
-                format!("{} must not name {name}", own.name),
-            )
-        })
+        .map(|(at, name)| source.complain(source.line_of(at), format!("{} must not name {name}", own.name)))
         .collect()
 }
 
 /// The types of `std::net` that are plain data, and so allowed everywhere. The rest of that module does I/O.
-pub(crate) const NET_DATA_TYPES: [&str; 7] = [
-    "SocketAddr",
-    "SocketAddrV4",
-    "SocketAddrV6",
-    "IpAddr",
-    "Ipv4Addr",
-    "Ipv6Addr",
-    "AddrParseError",
-];
+pub(crate) const NET_DATA_TYPES: [&str; 7] =
+    ["SocketAddr", "SocketAddrV4", "SocketAddrV6", "IpAddr", "Ipv4Addr", "Ipv6Addr", "AddrParseError"];
 
 /// Returns the offset and name of each use of a file, socket, thread, lock or clock outside the tests of a file.
 pub(crate) fn io_uses(source: &Source) -> Vec<(usize, String)> {
@@ -127,22 +103,11 @@ pub(crate) fn io_uses(source: &Source) -> Vec<(usize, String)> {
         }
     }
     for (at, name) in names_below(&source.code, "std::sync") {
-        if matches!(
-            name.as_str(),
-            "Mutex" | "RwLock" | "Condvar" | "mpsc" | "atomic"
-        ) {
+        if matches!(name.as_str(), "Mutex" | "RwLock" | "Condvar" | "mpsc" | "atomic") {
             found.push((at, format!("std::sync::{name}")));
         }
     }
-    for word in [
-        "glommio",
-        "libc",
-        "memmap2",
-        "socket2",
-        "signal_hook",
-        "Instant::now",
-        "SystemTime::now",
-    ] {
+    for word in ["glommio", "libc", "memmap2", "socket2", "signal_hook", "Instant::now", "SystemTime::now"] {
         for (at, _) in source.code.match_indices(word) {
             let alone = !source.code[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_');
             if alone {
@@ -170,14 +135,9 @@ pub(crate) fn check_io(source: &Source) -> Vec<String> {
 
 /// A pure layer, and a file whose header says `Pure.`, has no `async` code and does no I/O.
 pub(crate) fn check_purity(table: &[Layer], source: &Source) -> Vec<String> {
-    let header_says_so = source
-        .text
-        .lines()
-        .take_while(|line| line.starts_with("//!"))
-        .any(|line| line.contains("Pure."));
-    let layer_is = table
-        .iter()
-        .any(|layer| layer.pure && layer.name == source.layer());
+    let header_says_so =
+        source.text.lines().take_while(|line| line.starts_with("//!")).any(|line| line.contains("Pure."));
+    let layer_is = table.iter().any(|layer| layer.pure && layer.name == source.layer());
     if !header_says_so && !layer_is {
         return Vec::new();
     }
@@ -186,9 +146,7 @@ pub(crate) fn check_purity(table: &[Layer], source: &Source) -> Vec<String> {
         .map(|(at, name)| source.complain(source.line_of(at), format!("a pure file names {name}")))
         .collect();
     for (number, line) in source.product_lines() {
-        let words: Vec<&str> = line
-            .split(|c: char| !c.is_alphanumeric() && c != '_')
-            .collect();
+        let words: Vec<&str> = line.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
         if words.contains(&"async") || line.contains(".await") {
             complaints.push(source.complain(number, "a pure file has async code"));
         }
@@ -212,10 +170,9 @@ pub(crate) fn check_function_sizes(source: &Source) -> Vec<String> {
     for (name, first, last) in functions(source) {
         let lines = last - first + 1;
         if lines > FUNCTION_LINES_MAX {
-            complaints.push(source.complain(
-                first,
-                format!("fn {name} has {lines} lines, {FUNCTION_LINES_MAX} is the limit"),
-            ));
+            complaints.push(
+                source.complain(first, format!("fn {name} has {lines} lines, {FUNCTION_LINES_MAX} is the limit")),
+            );
         }
     }
     complaints
@@ -225,10 +182,7 @@ pub(crate) fn check_header(source: &Source) -> Vec<String> {
     if source.text.starts_with("//!") {
         Vec::new()
     } else {
-        vec![source.complain(
-            1,
-            "a file must begin with a //! comment that says what it is",
-        )]
+        vec![source.complain(1, "a file must begin with a //! comment that says what it is")]
     }
 }
 
@@ -250,10 +204,7 @@ pub(crate) fn check_dead_files(sources: &[Source]) -> Vec<String> {
             _ => path.trim_end_matches(".rs").to_string(),
         };
         for line in source.code.lines() {
-            let declared = line
-                .trim()
-                .strip_suffix(';')
-                .and_then(|line| line.rsplit_once("mod "));
+            let declared = line.trim().strip_suffix(';').and_then(|line| line.rsplit_once("mod "));
             if let Some((_, name)) = declared {
                 waiting.push(format!("{folder}/{name}.rs"));
                 waiting.push(format!("{folder}/{name}/mod.rs"));
@@ -269,24 +220,13 @@ pub(crate) fn check_dead_files(sources: &[Source]) -> Vec<String> {
 
 pub(crate) fn check_words(source: &Source) -> Vec<String> {
     // Spelled in two halves, or this file would break the rule itself.
-    let markers = [
-        concat!("TO", "DO"),
-        concat!("FIX", "ME"),
-        concat!("XX", "X"),
-    ];
-    let macros = [
-        concat!("db", "g!("),
-        concat!("to", "do!("),
-        concat!("unimpl", "emented!("),
-    ];
+    let markers = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X")];
+    let macros = [concat!("db", "g!("), concat!("to", "do!("), concat!("unimpl", "emented!(")];
     let mut complaints = Vec::new();
     for (at, line) in source.text.lines().enumerate() {
         let words: Vec<&str> = line.split(|c: char| !c.is_alphanumeric()).collect();
         for word in markers.iter().filter(|word| words.contains(word)) {
-            complaints.push(source.complain(
-                at + 1,
-                format!("{word}: write the limit or the decision instead"),
-            ));
+            complaints.push(source.complain(at + 1, format!("{word}: write the limit or the decision instead")));
         }
     }
     for (at, line) in source.code.lines().enumerate() {
@@ -297,21 +237,10 @@ pub(crate) fn check_words(source: &Source) -> Vec<String> {
             complaints.push(source.complain(at + 1, "a result is silently dropped"));
         }
     }
-    let stem = source
-        .path
-        .rsplit('/')
-        .find(|part| *part != "mod.rs")
-        .unwrap_or("");
+    let stem = source.path.rsplit('/').find(|part| *part != "mod.rs").unwrap_or("");
     let stem = stem.trim_end_matches(".rs");
-    if [
-        "util", "utils", "common", "helper", "helpers", "manager", "misc",
-    ]
-    .contains(&stem)
-    {
-        complaints.push(source.complain(
-            1,
-            format!("{stem} is too vague: name what the file contains"),
-        ));
+    if ["util", "utils", "common", "helper", "helpers", "manager", "misc"].contains(&stem) {
+        complaints.push(source.complain(1, format!("{stem} is too vague: name what the file contains")));
     }
     complaints
 }
@@ -321,14 +250,9 @@ pub(crate) fn check_reasons(source: &Source) -> Vec<String> {
     let mut complaints = Vec::new();
     for attribute in ["[allow(", "[expect("] {
         for (at, _) in source.code.match_indices(attribute) {
-            let end = source.code[at..]
-                .find(")]")
-                .map_or(source.code.len(), |len| at + len);
+            let end = source.code[at..].find(")]").map_or(source.code.len(), |len| at + len);
             if !source.code[at..end].contains("reason =") {
-                complaints.push(source.complain(
-                    source.line_of(at),
-                    "a lint is switched off without a reason",
-                ));
+                complaints.push(source.complain(source.line_of(at), "a lint is switched off without a reason"));
             }
         }
     }
@@ -339,12 +263,8 @@ pub(crate) fn check_unsafe(source: &Source) -> Vec<String> {
     let lines: Vec<&str> = source.text.lines().collect();
     let mut complaints = Vec::new();
     for (at, line) in source.code.lines().enumerate() {
-        let opens = ["unsafe {", "unsafe impl"]
-            .iter()
-            .any(|word| line.contains(word));
-        let explained = lines[at.saturating_sub(6)..=at]
-            .iter()
-            .any(|line| line.contains("SAFETY:"));
+        let opens = ["unsafe {", "unsafe impl"].iter().any(|word| line.contains(word));
+        let explained = lines[at.saturating_sub(6)..=at].iter().any(|line| line.contains("SAFETY:"));
         if opens && !explained {
             complaints.push(source.complain(at + 1, "unsafe without a SAFETY comment"));
         }
@@ -353,18 +273,12 @@ pub(crate) fn check_unsafe(source: &Source) -> Vec<String> {
 }
 
 /// Every document that is named exists.
-pub(crate) fn check_documents(
-    path: &str,
-    text: &str,
-    exists: impl Fn(&str) -> bool,
-) -> Vec<String> {
+pub(crate) fn check_documents(path: &str, text: &str, exists: impl Fn(&str) -> bool) -> Vec<String> {
     let mut complaints = Vec::new();
     for (at, line) in text.lines().enumerate() {
         for (start, _) in line.match_indices("docs/") {
-            let name: String = line[start..]
-                .chars()
-                .take_while(|c| c.is_ascii_alphanumeric() || "/-_.".contains(*c))
-                .collect();
+            let name: String =
+                line[start..].chars().take_while(|c| c.is_ascii_alphanumeric() || "/-_.".contains(*c)).collect();
             if name.ends_with(".md") && !exists(&name) {
                 complaints.push(format!("{path}:{}: {name} does not exist", at + 1));
             }
@@ -381,16 +295,11 @@ pub(crate) fn evidence(text: &str) -> impl Iterator<Item = &str> {
 
 /// Everything a page names as evidence exists: the file, and in it the function after `::`. `read` returns the text of
 /// a file, an empty one for a folder, and `None` if there is no such path.
-pub(crate) fn check_evidence(
-    page: &str,
-    text: &str,
-    read: impl Fn(&str) -> Option<String>,
-) -> Vec<String> {
+pub(crate) fn check_evidence(page: &str, text: &str, read: impl Fn(&str) -> Option<String>) -> Vec<String> {
     evidence(text)
         .filter(|name| {
             let (path, test) = name.split_once("::").unwrap_or((name, ""));
-            let is_there =
-                |found: String| test.is_empty() || found.contains(&format!("fn {test}("));
+            let is_there = |found: String| test.is_empty() || found.contains(&format!("fn {test}("));
             !read(path).is_some_and(is_there)
         })
         .map(|name| format!("{page}: {name} does not exist"))
@@ -407,13 +316,9 @@ pub(crate) fn check_numbered_rows(page: &str, text: &str, last: u32) -> Vec<Stri
             continue;
         };
         seen.insert(number);
-        let shown = cells
-            .last()
-            .is_some_and(|cell| evidence(cell).any(|name| name.contains("::")));
+        let shown = cells.last().is_some_and(|cell| evidence(cell).any(|name| name.contains("::")));
         if !shown || !(1..=last).contains(&number) {
-            complaints.push(format!(
-                "{page}: row {number} names no test, or is none of 1 to {last}"
-            ));
+            complaints.push(format!("{page}: row {number} names no test, or is none of 1 to {last}"));
         }
     }
     let missing = (1..=last).filter(|number| !seen.contains(number));

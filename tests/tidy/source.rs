@@ -15,8 +15,7 @@ impl Source {
     pub(crate) fn new(path: &str, text: &str) -> Source {
         let code = blank(text);
         let lines: Vec<&str> = code.lines().collect();
-        let is_test_file =
-            path.starts_with("tests/") || path.ends_with("tests.rs") || path.contains("/tests/");
+        let is_test_file = path.starts_with("tests/") || path.ends_with("tests.rs") || path.contains("/tests/");
         let tests_from = if is_test_file {
             0
         } else {
@@ -25,19 +24,12 @@ impl Source {
                     lines[at].trim() == "#[cfg(test)]"
                         && lines[at + 1..]
                             .iter()
-                            .find(|line| {
-                                !line.trim().is_empty() && !line.trim_start().starts_with('#')
-                            })
+                            .find(|line| !line.trim().is_empty() && !line.trim_start().starts_with('#'))
                             .is_some_and(|line| line.contains("mod ") && line.contains('{'))
                 })
                 .unwrap_or(lines.len())
         };
-        Source {
-            path: path.to_string(),
-            text: text.to_string(),
-            code,
-            tests_from,
-        }
+        Source { path: path.to_string(), text: text.to_string(), code, tests_from }
     }
 
     /// Returns the layer of the file: `store` for `src/store/mod.rs`, and an empty string for lib.rs and main.rs.
@@ -55,27 +47,17 @@ impl Source {
     /// Returns the number of modules from the root of the crate down to this file.
     pub(crate) fn depth(&self) -> usize {
         let parts = self.path.split('/').count() - 1;
-        if self.path.ends_with("/mod.rs") || self.layer().is_empty() {
-            parts - 1
-        } else {
-            parts
-        }
+        if self.path.ends_with("/mod.rs") || self.layer().is_empty() { parts - 1 } else { parts }
     }
 
     /// Returns every line of code outside tests, with its number, counted from 1.
     pub(crate) fn product_lines(&self) -> impl Iterator<Item = (usize, &str)> {
-        self.code
-            .lines()
-            .take(self.tests_from)
-            .enumerate()
-            .map(|(at, line)| (at + 1, line))
+        self.code.lines().take(self.tests_from).enumerate().map(|(at, line)| (at + 1, line))
     }
 
     /// Returns every line that consists of a comment, with its number, counted from 1.
     pub(crate) fn comment_lines(&self) -> impl Iterator<Item = (usize, &str)> {
-        (1..)
-            .zip(self.text.lines())
-            .filter(|(_, line)| line.trim_start().starts_with("//"))
+        (1..).zip(self.text.lines()).filter(|(_, line)| line.trim_start().starts_with("//"))
     }
 
     /// Returns true for the files that define or test the released API, and therefore contain old names.
@@ -98,9 +80,7 @@ pub(crate) fn is_word_char(c: char) -> bool {
 
 /// Returns the identifiers, keywords and numbers in `code`.
 pub(crate) fn identifiers(code: &str) -> impl Iterator<Item = &str> {
-    let tokens = code
-        .split_ascii_whitespace()
-        .flat_map(|it| it.split(|c| !is_word_char(c)));
+    let tokens = code.split_ascii_whitespace().flat_map(|it| it.split(|c| !is_word_char(c)));
     tokens.filter(|it| !it.is_empty())
 }
 
@@ -130,9 +110,7 @@ pub(crate) fn blank(text: &str) -> String {
 pub(crate) fn literal_end(bytes: &[u8], at: usize) -> usize {
     let rest = &bytes[at..];
     let find = |needle: &[u8], from: usize| {
-        (from..bytes.len())
-            .find(|&i| bytes[i..].starts_with(needle))
-            .map_or(bytes.len(), |i| i + needle.len())
+        (from..bytes.len()).find(|&i| bytes[i..].starts_with(needle)).map_or(bytes.len(), |i| i + needle.len())
     };
     if rest.starts_with(b"//") {
         return find(b"\n", at).min(bytes.len());
@@ -145,9 +123,7 @@ pub(crate) fn literal_end(bytes: &[u8], at: usize) -> usize {
     if let (Some(raw), false) = (raw, before_is_word) {
         let hashes = raw.iter().take_while(|&&b| b == b'#').count();
         if raw.get(hashes) == Some(&b'"') {
-            let close: Vec<u8> = std::iter::once(b'"')
-                .chain(std::iter::repeat_n(b'#', hashes))
-                .collect();
+            let close: Vec<u8> = std::iter::once(b'"').chain(std::iter::repeat_n(b'#', hashes)).collect();
             return find(&close, at + rest.len() - raw.len() + hashes + 1);
         }
     }
@@ -182,10 +158,7 @@ pub(crate) fn functions(source: &Source) -> Vec<(String, usize, usize)> {
         if code[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_') {
             continue;
         }
-        let name: String = code[at + 3..]
-            .chars()
-            .take_while(|c| c.is_alphanumeric() || *c == '_')
-            .collect();
+        let name: String = code[at + 3..].chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
         let mut nesting = 0;
         let open = code[at..].char_indices().find(|(_, c)| {
             match c {

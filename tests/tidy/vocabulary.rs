@@ -64,11 +64,7 @@ fn words(name: &str) -> Vec<String> {
         if c.is_uppercase() && is_after_lowercase {
             spaced.push(' ');
         }
-        spaced.push(if c.is_alphabetic() {
-            c.to_ascii_lowercase()
-        } else {
-            ' '
-        });
+        spaced.push(if c.is_alphabetic() { c.to_ascii_lowercase() } else { ' ' });
         is_after_lowercase = c.is_lowercase();
     }
     spaced.split_whitespace().map(str::to_owned).collect()
@@ -78,9 +74,7 @@ fn words(name: &str) -> Vec<String> {
 fn check_name(name: &str) -> Option<String> {
     words(name).iter().find_map(|word| {
         let singular = word.strip_suffix('s').unwrap_or(word);
-        let (retired, term) = RETIRED
-            .iter()
-            .find(|(it, _)| it == word || *it == singular)?;
+        let (retired, term) = RETIRED.iter().find(|(it, _)| it == word || *it == singular)?;
         Some(format!("{name}: say \"{term}\" instead of \"{retired}\""))
     })
 }
@@ -97,11 +91,7 @@ pub(crate) fn check_vocabulary(source: &Source) -> Vec<String> {
     }
     for (at, line) in source.code.lines().enumerate() {
         let names = identifiers(line).filter(|name| checked.insert(name));
-        complaints.extend(
-            names
-                .filter_map(check_name)
-                .map(|what| source.complain(at + 1, what)),
-        );
+        complaints.extend(names.filter_map(check_name).map(|what| source.complain(at + 1, what)));
     }
     complaints
 }
@@ -117,18 +107,10 @@ mod planted {
             ("src/a.rs", "const READ_PATIENCE: u8 = 1;", 1),
             ("tests/a.rs", "let open_errands = 2;", 1),
             ("src/steward/mod.rs", "", 1),
-            (
-                "src/a.rs",
-                "fn amend(epoch: Epoch) { epoch.seats; \"desk\"; } // town",
-                0,
-            ),
+            ("src/a.rs", "fn amend(epoch: Epoch) { epoch.seats; \"desk\"; } // town", 0),
             ("src/compat/a.rs", "pub use LogHandler as Journal;", 0),
         ] {
-            assert_eq!(
-                check_vocabulary(&Source::new(path, text)).len(),
-                count,
-                "{path}: {text}"
-            );
+            assert_eq!(check_vocabulary(&Source::new(path, text)).len(), count, "{path}: {text}");
         }
     }
 }

@@ -16,10 +16,7 @@ use kvstore::rt::file::{File, Mode};
 use kvstore::rt::uring::file_system;
 
 use crate::files::{pattern, written};
-use crate::{
-    assert_succeeded, command, data_dir, forbid_io_uring, on_one_core, output_of, run_if_child,
-    seccomp,
-};
+use crate::{assert_succeeded, command, data_dir, forbid_io_uring, on_one_core, output_of, run_if_child, seccomp};
 
 const ON_THREAD: i32 = libc::EDOM;
 const FILE_BYTES: usize = 128 << 10;
@@ -116,9 +113,7 @@ fn only_short_reads_of_an_event_loop_use_aio() {
         seccomp::refuse(libc::SYS_pread64, ON_THREAD, None);
         with_file(data_dir().path(), async |rt, file, _| {
             assert!(was_on_thread(&file.read_at(0, READ_BYTES).await));
-            assert!(was_on_thread(
-                &read_in_loop(rt, &file, 1, FILE_BYTES).await[0]
-            ));
+            assert!(was_on_thread(&read_in_loop(rt, &file, 1, FILE_BYTES).await[0]));
             assert!(!has_aio_context(), "it would delay the exit");
             // Some reads go to a thread if other programs fill the queue of the disk.
             let mut through_aio = 0;
@@ -138,10 +133,7 @@ fn a_read_that_would_block_goes_to_a_thread() {
     on_epoll("a_read_that_would_block_goes_to_a_thread", || {
         seccomp::refuse(libc::SYS_pread64, ON_THREAD, None);
         with_file(data_dir().path(), async |rt, file, path| {
-            let buffered = std::fs::File::options()
-                .write(true)
-                .open(path)
-                .expect("open");
+            let buffered = std::fs::File::options().write(true).open(path).expect("open");
             // A direct read must wait until a dirty page has been written, which the kernel may do at any time.
             loop {
                 buffered.write_all_at(&pattern(1), 0).expect("write");
@@ -180,11 +172,7 @@ fn reads_work_on_tmpfs() {
         return eprintln!("skipped: there is no /dev/shm");
     }
     on_epoll("reads_work_on_tmpfs", || {
-        assert_reads_work(
-            tempfile::tempdir_in("/dev/shm")
-                .expect("a directory")
-                .path(),
-        );
+        assert_reads_work(tempfile::tempdir_in("/dev/shm").expect("a directory").path());
     });
 }
 
@@ -192,17 +180,12 @@ fn reads_work_on_tmpfs() {
 fn a_read_ends_where_the_file_does() {
     on_epoll("a_read_ends_where_the_file_does", || {
         with_file(data_dir().path(), async |rt, _, path| {
-            rt.replace(&path, &pattern(READ_BYTES + 1))
-                .await
-                .expect("replace");
+            rt.replace(&path, &pattern(READ_BYTES + 1)).await.expect("replace");
             let file = rt.open(&path, Mode::Read).await.expect("open");
             let mut reads = read_in_loop(rt, &file, 20, READ_BYTES).await;
             assert_eq!(reads.remove(0).expect("read"), pattern(READ_BYTES));
             for read in reads {
-                assert_eq!(
-                    read.expect_err("past the end").kind(),
-                    ErrorKind::UnexpectedEof
-                );
+                assert_eq!(read.expect_err("past the end").kind(), ErrorKind::UnexpectedEof);
             }
         });
     });
@@ -210,35 +193,32 @@ fn a_read_ends_where_the_file_does() {
 
 #[test]
 fn abandoned_reads_keep_their_buffers_and_release_their_file() {
-    on_epoll(
-        "abandoned_reads_keep_their_buffers_and_release_their_file",
-        || {
-            let dir = data_dir();
-            with_file(dir.path(), async |rt, file, _| {
-                let abandon_reads = async || {
-                    let mut net = rt.net(&[]).expect("sockets");
-                    let mut others = Vec::new();
-                    for _ in 0..MANY {
-                        net.poll(&mut Vec::new()).expect("poll");
-                        {
-                            let mut read = pin!(file.read_at(0, 4096));
-                            poll_fn(|cx| Poll::Ready(read.as_mut().poll(cx).is_pending())).await;
-                            rt.yield_now().await;
-                        }
-                        // It gets the memory of the read's buffer if that was freed too early.
-                        others.push(file.alloc(4096));
+    on_epoll("abandoned_reads_keep_their_buffers_and_release_their_file", || {
+        let dir = data_dir();
+        with_file(dir.path(), async |rt, file, _| {
+            let abandon_reads = async || {
+                let mut net = rt.net(&[]).expect("sockets");
+                let mut others = Vec::new();
+                for _ in 0..MANY {
+                    net.poll(&mut Vec::new()).expect("poll");
+                    {
+                        let mut read = pin!(file.read_at(0, 4096));
+                        poll_fn(|cx| Poll::Ready(read.as_mut().poll(cx).is_pending())).await;
+                        rt.yield_now().await;
                     }
-                    others
-                };
-                let others = abandon_reads().await;
-                assert_eq!(count_correct_reads(rt, &file).await, MANY);
-                assert!(others.iter().all(|other| **other == [0; 4096]));
-                // The core ends while the last of these are in flight.
-                abandon_reads().await;
-            });
-            for fd in std::fs::read_dir("/proc/self/fd").expect("proc").flatten() {
-                assert!(!fd.path().read_link().is_ok_and(|it| it.ends_with("table")));
-            }
-        },
-    );
+                    // It gets the memory of the read's buffer if that was freed too early.
+                    others.push(file.alloc(4096));
+                }
+                others
+            };
+            let others = abandon_reads().await;
+            assert_eq!(count_correct_reads(rt, &file).await, MANY);
+            assert!(others.iter().all(|other| **other == [0; 4096]));
+            // The core ends while the last of these are in flight.
+            abandon_reads().await;
+        });
+        for fd in std::fs::read_dir("/proc/self/fd").expect("proc").flatten() {
+            assert!(!fd.path().read_link().is_ok_and(|it| it.ends_with("table")));
+        }
+    });
 }

@@ -16,8 +16,8 @@ use kvstore::rt::uring::{RunError, run, run_unwatched};
 use signal_hook::consts::{SIGCONT, SIGSTOP};
 
 use crate::{
-    command, cpus, data_dir, in_child, isolated, on_each_backend, on_one_core, run_in_children,
-    skip_without_io_uring, text,
+    command, cpus, data_dir, in_child, isolated, on_each_backend, on_one_core, run_in_children, skip_without_io_uring,
+    text,
 };
 
 /// A child that prints a counter for every line it is sent.
@@ -28,13 +28,9 @@ struct Counter {
 
 impl Counter {
     fn start(mut command: Command) -> Counter {
-        let mut process = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("this binary can be started");
-        let lines: Lines<BufReader<ChildStdout>> =
-            BufReader::new(process.stdout.take().expect("piped")).lines();
+        let mut process =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("this binary can be started");
+        let lines: Lines<BufReader<ChildStdout>> = BufReader::new(process.stdout.take().expect("piped")).lines();
         let (tell, answers) = mpsc::channel();
         thread::spawn(move || {
             for line in lines.map_while(Result::ok) {
@@ -47,9 +43,7 @@ impl Counter {
     }
 
     fn signal(&self, signal: i32) {
-        let sent = Command::new("kill")
-            .args([format!("-{signal}"), self.process.id().to_string()])
-            .status();
+        let sent = Command::new("kill").args([format!("-{signal}"), self.process.id().to_string()]).status();
         assert!(sent.expect("kill(1) exists").success());
     }
 
@@ -123,67 +117,53 @@ fn a_stopped_process_resumes() {
 /// would then never let the reactor turn, and the timer would never fire.
 #[test]
 fn yields_let_the_reactor_run_even_when_tasks_wake_each_other() {
-    isolated(
-        "hangs::yields_let_the_reactor_run_even_when_tasks_wake_each_other",
-        || {
-            let dir = data_dir();
-            on_one_core(dir.path(), |rt, _| async move {
-                let over = std::rc::Rc::new(std::cell::Cell::new(false));
-                let wakers = std::rc::Rc::new(std::cell::RefCell::new([const { None }; 2]));
-                for me in 0..2 {
-                    let (rt2, over, wakers) = (rt.clone(), over.clone(), wakers.clone());
-                    rt.spawn(async move {
-                        while !over.get() {
-                            std::future::poll_fn(|cx| {
-                                wakers.borrow_mut()[me] = Some(cx.waker().clone());
-                                std::task::Poll::Ready(())
-                            })
-                            .await;
-                            let other: Option<std::task::Waker> =
-                                wakers.borrow_mut()[1 - me].take();
-                            if let Some(other) = other {
-                                other.wake();
-                            }
-                            rt2.yield_now().await;
+    isolated("hangs::yields_let_the_reactor_run_even_when_tasks_wake_each_other", || {
+        let dir = data_dir();
+        on_one_core(dir.path(), |rt, _| async move {
+            let over = std::rc::Rc::new(std::cell::Cell::new(false));
+            let wakers = std::rc::Rc::new(std::cell::RefCell::new([const { None }; 2]));
+            for me in 0..2 {
+                let (rt2, over, wakers) = (rt.clone(), over.clone(), wakers.clone());
+                rt.spawn(async move {
+                    while !over.get() {
+                        std::future::poll_fn(|cx| {
+                            wakers.borrow_mut()[me] = Some(cx.waker().clone());
+                            std::task::Poll::Ready(())
+                        })
+                        .await;
+                        let other: Option<std::task::Waker> = wakers.borrow_mut()[1 - me].take();
+                        if let Some(other) = other {
+                            other.wake();
                         }
-                    });
-                }
-                rt.sleep(Duration::from_millis(5)).await;
-                over.set(true);
-            });
-        },
-    );
+                        rt2.yield_now().await;
+                    }
+                });
+            }
+            rt.sleep(Duration::from_millis(5)).await;
+            over.set(true);
+        });
+    });
 }
 
 #[test]
 fn an_unresponsive_core_ends_the_process() {
     let outputs = run_in_children("hangs::an_unresponsive_core_ends_the_process", || {
         let dir = data_dir();
-        let ended = run(
-            &cpus(2),
-            dir.path(),
-            &Stop::default(),
-            vec![false, true],
-            |rt, blocks| async move {
-                let mut net = rt.net(&[]).expect("an epoll set can be made");
-                rt.yield_now().await;
-                if blocks {
-                    thread::sleep(Duration::from_secs(60));
-                }
-                let stop = rt.stop().clone();
-                net.park(None, &mut |cx| stop.poll_raised(cx).is_ready())
-                    .await
-            },
-        );
+        let ended = run(&cpus(2), dir.path(), &Stop::default(), vec![false, true], |rt, blocks| async move {
+            let mut net = rt.net(&[]).expect("an epoll set can be made");
+            rt.yield_now().await;
+            if blocks {
+                thread::sleep(Duration::from_secs(60));
+            }
+            let stop = rt.stop().clone();
+            net.park(None, &mut |cx| stop.poll_raised(cx).is_ready()).await
+        });
         panic!("{ended:?}");
     });
     for output in outputs {
         let stderr = text(&output.stderr);
         assert_eq!(output.status.signal(), Some(6), "SIGABRT: {stderr}");
-        assert!(
-            stderr.contains("error: core 1 has not answered for 2000 ms (thread "),
-            "{stderr}"
-        );
+        assert!(stderr.contains("error: core 1 has not answered for 2000 ms (thread "), "{stderr}");
         assert!(stderr.contains("\nhint: start it again"), "{stderr}");
         assert!(!stderr.contains("panicked"), "{stderr}");
     }
@@ -198,12 +178,8 @@ fn the_watchdog_ignores_recovery_and_a_stopped_process() {
         let count = Arc::new(AtomicU64::new(0));
         answer(Arc::clone(&count));
         let dir = data_dir();
-        let ended: Result<(), RunError<std::io::Error>> = run(
-            &cpus(1),
-            dir.path(),
-            &Stop::default(),
-            vec![count],
-            |rt, count| async move {
+        let ended: Result<(), RunError<std::io::Error>> =
+            run(&cpus(1), dir.path(), &Stop::default(), vec![count], |rt, count| async move {
                 thread::sleep(Duration::from_millis(2500));
                 let mut net = rt.net(&[]).expect("an epoll set can be made");
                 loop {
@@ -211,8 +187,7 @@ fn the_watchdog_ignores_recovery_and_a_stopped_process() {
                     let till = rt.now() + Duration::from_millis(1);
                     net.park(Some(till), &mut |_| false).await?;
                 }
-            },
-        );
+            });
         panic!("{ended:?}");
     }
     for command in on_each_backend(NAME) {

@@ -105,10 +105,7 @@ fn output_of(mut command: Command) -> Output {
 fn command(name: &str) -> Command {
     let mut command = Command::new(std::env::current_exe().expect("/proc is mounted"));
     // With one test thread, the default on one CPU, the first line of output would begin with the name of the test.
-    command
-        .args([name, "--exact", "--nocapture", "--test-threads=2"])
-        .env(CHILD, name)
-        .env("RUST_BACKTRACE", "0");
+    command.args([name, "--exact", "--nocapture", "--test-threads=2"]).env(CHILD, name).env("RUST_BACKTRACE", "0");
     command
 }
 
@@ -165,35 +162,24 @@ where
 
 #[test]
 fn an_error_on_one_core_stops_the_others_and_is_returned() {
-    isolated(
-        "an_error_on_one_core_stops_the_others_and_is_returned",
-        || {
-            let dir = data_dir();
-            let stop = Stop::default();
-            let ended = run(
-                &cpus(2),
-                dir.path(),
-                &stop,
-                vec![false, true],
-                |rt, fails| async move {
-                    if fails {
-                        return Err("broken store");
-                    }
-                    let mut net = rt.net(&[]).expect("an epoll set can be made");
-                    let stop = rt.stop().clone();
-                    net.park(None, &mut |cx| stop.poll_raised(cx).is_ready())
-                        .await
-                        .expect("nothing fails here");
-                    Ok(())
-                },
-            );
-            match ended {
-                Err(RunError::Body { core: 1, error }) => assert_eq!(error, "broken store"),
-                other => panic!("{other:?}"),
+    isolated("an_error_on_one_core_stops_the_others_and_is_returned", || {
+        let dir = data_dir();
+        let stop = Stop::default();
+        let ended = run(&cpus(2), dir.path(), &stop, vec![false, true], |rt, fails| async move {
+            if fails {
+                return Err("broken store");
             }
-            assert!(stop.is_raised());
-        },
-    );
+            let mut net = rt.net(&[]).expect("an epoll set can be made");
+            let stop = rt.stop().clone();
+            net.park(None, &mut |cx| stop.poll_raised(cx).is_ready()).await.expect("nothing fails here");
+            Ok(())
+        });
+        match ended {
+            Err(RunError::Body { core: 1, error }) => assert_eq!(error, "broken store"),
+            other => panic!("{other:?}"),
+        }
+        assert!(stop.is_raised());
+    });
 }
 
 #[test]
@@ -223,11 +209,7 @@ fn a_panic_in_a_task_aborts_the_process() {
     for output in outputs {
         let stderr = text(&output.stderr);
         assert!(stderr.contains("a bug"), "{stderr}");
-        assert_eq!(
-            std::os::unix::process::ExitStatusExt::signal(&output.status),
-            Some(6),
-            "SIGABRT: {stderr}"
-        );
+        assert_eq!(std::os::unix::process::ExitStatusExt::signal(&output.status), Some(6), "SIGABRT: {stderr}");
     }
 }
 

@@ -58,10 +58,8 @@ async fn echo(rt: &Rt, net: &mut Net, served: usize) {
                         net.close(token);
                         ended += 1;
                     } else {
-                        let (readable, writable) =
-                            (!*eof && out.len() < HIGH_WATER_BYTES, !out.is_empty());
-                        net.set_interest(token, readable, writable)
-                            .expect("interest");
+                        let (readable, writable) = (!*eof && out.len() < HIGH_WATER_BYTES, !out.is_empty());
+                        net.set_interest(token, readable, writable).expect("interest");
                     }
                 }
             }
@@ -107,32 +105,29 @@ fn echo_of_64_connections_with_a_mebibyte_each() {
 
 #[test]
 fn a_connection_given_to_another_set_of_sockets_goes_on_there() {
-    isolated(
-        "net::a_connection_given_to_another_set_of_sockets_goes_on_there",
-        || {
-            let dir = data_dir();
-            on_one_core(dir.path(), |rt, _| async move {
-                let addr = free_addr();
-                let mut old = rt.net(&[addr]).expect("listen");
-                let mut new = rt.net(&[]).expect("sockets");
-                let mut client = TcpStream::connect(addr).expect("connect");
-                client.write_all(b"early").expect("send");
-                assert_eq!(next(&mut old).await, [Event::Accept]);
-                let (token, _) = old.accept().expect("accept").expect("one waits");
-                let moved = old.detach(token).expect("detach");
-                assert!(old.read(token, &mut [0]).is_err(), "it is gone here");
-                let token = new.adopt(moved).expect("adopt");
-                let mut buf = [0; 9];
-                next(&mut new).await;
-                assert_eq!(new.read(token, &mut buf).expect("read"), 5);
-                assert_eq!(new.write(token, b"here").expect("write"), 4);
-                client.read_exact(&mut buf[..4]).expect("receive");
-                assert_eq!(&buf[..4], b"here");
-                drop(new.detach(token).expect("detach"));
-                assert_eq!(client.read(&mut buf).expect("end"), 0, "dropped is closed");
-            });
-        },
-    );
+    isolated("net::a_connection_given_to_another_set_of_sockets_goes_on_there", || {
+        let dir = data_dir();
+        on_one_core(dir.path(), |rt, _| async move {
+            let addr = free_addr();
+            let mut old = rt.net(&[addr]).expect("listen");
+            let mut new = rt.net(&[]).expect("sockets");
+            let mut client = TcpStream::connect(addr).expect("connect");
+            client.write_all(b"early").expect("send");
+            assert_eq!(next(&mut old).await, [Event::Accept]);
+            let (token, _) = old.accept().expect("accept").expect("one waits");
+            let moved = old.detach(token).expect("detach");
+            assert!(old.read(token, &mut [0]).is_err(), "it is gone here");
+            let token = new.adopt(moved).expect("adopt");
+            let mut buf = [0; 9];
+            next(&mut new).await;
+            assert_eq!(new.read(token, &mut buf).expect("read"), 5);
+            assert_eq!(new.write(token, b"here").expect("write"), 4);
+            client.read_exact(&mut buf[..4]).expect("receive");
+            assert_eq!(&buf[..4], b"here");
+            drop(new.detach(token).expect("detach"));
+            assert_eq!(client.read(&mut buf).expect("end"), 0, "dropped is closed");
+        });
+    });
 }
 
 /// Parks until the listener or a connection has something, and returns what.
@@ -169,27 +164,17 @@ fn park_ends_by_socket_timer_and_waker() {
                 // Ended by the timer and by nothing else. A wait on the sockets is left armed.
                 let till = rt.now() + Duration::from_millis(1);
                 net.park(Some(till), &mut |_| false).await.expect("park");
-                assert!(
-                    rt.now() >= till,
-                    "round {round}: nothing but the timer was due"
-                );
+                assert!(rt.now() >= till, "round {round}: nothing but the timer was due");
 
                 // The armed wait completes while this core is busy, and is out of date when it parks again.
                 client.write_all(b"x").expect("send");
-                let readable = Event::Ready {
-                    token,
-                    readable: true,
-                    writable: false,
-                };
+                let readable = Event::Ready { token, readable: true, writable: false };
                 assert_eq!(next(&mut net).await, [readable]);
                 rt.sleep(Duration::from_micros(100)).await;
                 assert_eq!(net.read(token, &mut [0; 8]).expect("read"), 1);
                 let till = rt.now() + Duration::from_millis(1);
                 net.park(Some(till), &mut |_| false).await.expect("park");
-                assert!(
-                    rt.now() >= till,
-                    "round {round}: the event had been dealt with"
-                );
+                assert!(rt.now() >= till, "round {round}: the event had been dealt with");
 
                 // Ended by another thread, through the condition that `ready` checks.
                 let stop = kvstore::rt::stop::Stop::default();
@@ -197,16 +182,12 @@ fn park_ends_by_socket_timer_and_waker() {
                     let stop = stop.clone();
                     thread::spawn(move || stop.raise())
                 };
-                net.park(None, &mut |cx| stop.poll_raised(cx).is_ready())
-                    .await
-                    .expect("park");
+                net.park(None, &mut |cx| stop.poll_raised(cx).is_ready()).await.expect("park");
                 assert!(stop.is_raised());
                 raiser.join().expect("raise");
 
                 // Ended at once, by a time already past and by a condition already true.
-                net.park(Some(rt.now()), &mut |_| false)
-                    .await
-                    .expect("park");
+                net.park(Some(rt.now()), &mut |_| false).await.expect("park");
                 net.park(None, &mut |_| true).await.expect("park");
                 rt.yield_now().await;
             }
@@ -216,40 +197,30 @@ fn park_ends_by_socket_timer_and_waker() {
 
 #[test]
 fn every_event_ends_the_park_during_which_it_arrives() {
-    isolated(
-        "net::every_event_ends_the_park_during_which_it_arrives",
-        || {
-            const ROUNDS: usize = 2000;
-            let dir = data_dir();
-            on_one_core(dir.path(), |rt, _| async move {
-                let addr = free_addr();
-                let mut net = rt.net(&[addr]).expect("listen");
-                let (token, mut client) = pair(&mut net, addr).await;
-                // Ping-pong: after one lost event both sides wait for ever, until the deadline fails the test.
-                let other = thread::spawn(move || {
-                    for _ in 0..ROUNDS {
-                        client.write_all(b"p").expect("ping");
-                        client.read_exact(&mut [0]).expect("pong");
-                    }
-                    client
-                });
+    isolated("net::every_event_ends_the_park_during_which_it_arrives", || {
+        const ROUNDS: usize = 2000;
+        let dir = data_dir();
+        on_one_core(dir.path(), |rt, _| async move {
+            let addr = free_addr();
+            let mut net = rt.net(&[addr]).expect("listen");
+            let (token, mut client) = pair(&mut net, addr).await;
+            // Ping-pong: after one lost event both sides wait for ever, until the deadline fails the test.
+            let other = thread::spawn(move || {
                 for _ in 0..ROUNDS {
-                    assert_eq!(
-                        next(&mut net).await,
-                        [Event::Ready {
-                            token,
-                            readable: true,
-                            writable: false
-                        }]
-                    );
-                    assert_eq!(net.read(token, &mut [0; 8]).expect("read"), 1);
-                    assert_eq!(net.write(token, b"p").expect("write"), 1);
-                    rt.yield_now().await;
+                    client.write_all(b"p").expect("ping");
+                    client.read_exact(&mut [0]).expect("pong");
                 }
-                other.join().expect("client");
+                client
             });
-        },
-    );
+            for _ in 0..ROUNDS {
+                assert_eq!(next(&mut net).await, [Event::Ready { token, readable: true, writable: false }]);
+                assert_eq!(net.read(token, &mut [0; 8]).expect("read"), 1);
+                assert_eq!(net.write(token, b"p").expect("write"), 1);
+                rt.yield_now().await;
+            }
+            other.join().expect("client");
+        });
+    });
 }
 
 /// A read stops at urgent data, and by then the edge for everything that has arrived has been reported.
@@ -296,11 +267,7 @@ fn unread_data_is_reported_again() {
             let addr = free_addr();
             let mut net = rt.net(&[addr]).expect("listen");
             let (token, mut client) = pair(&mut net, addr).await;
-            let readable = [Event::Ready {
-                token,
-                readable: true,
-                writable: false,
-            }];
+            let readable = [Event::Ready { token, readable: true, writable: false }];
             client.write_all(b"0123456789").expect("send");
             assert_eq!(next(&mut net).await, readable);
             assert_eq!(next(&mut net).await, readable, "nothing was read");
@@ -328,79 +295,73 @@ fn unread_data_is_reported_again() {
 
 #[test]
 fn a_connection_that_is_always_readable_waits_for_all_others() {
-    isolated(
-        "net::a_connection_that_is_always_readable_waits_for_all_others",
-        || {
-            let dir = data_dir();
-            on_one_core(dir.path(), |rt, _| async move {
-                let addr = free_addr();
-                let mut net = rt.net(&[addr]).expect("listen");
-                let mut clients = Vec::new();
-                for _ in 0..3 {
-                    clients.push(pair(&mut net, addr).await);
-                }
-                for (_, client) in &mut clients {
-                    client.write_all(&[1; 1000]).expect("send");
-                }
-                // Each turn has time for one connection.
-                let mut served = Vec::new();
-                for _ in 0..9 {
-                    let Event::Ready { token, .. } = next(&mut net).await[0] else {
-                        panic!("nobody connects");
-                    };
-                    net.read(token, &mut [0; 4]).expect("there is more");
-                    served.push(token);
-                }
-                for (token, _) in &clients {
-                    let times = served.iter().filter(|one| *one == token).count();
-                    assert_eq!(times, 3, "{served:?}");
-                }
-            });
-        },
-    );
+    isolated("net::a_connection_that_is_always_readable_waits_for_all_others", || {
+        let dir = data_dir();
+        on_one_core(dir.path(), |rt, _| async move {
+            let addr = free_addr();
+            let mut net = rt.net(&[addr]).expect("listen");
+            let mut clients = Vec::new();
+            for _ in 0..3 {
+                clients.push(pair(&mut net, addr).await);
+            }
+            for (_, client) in &mut clients {
+                client.write_all(&[1; 1000]).expect("send");
+            }
+            // Each turn has time for one connection.
+            let mut served = Vec::new();
+            for _ in 0..9 {
+                let Event::Ready { token, .. } = next(&mut net).await[0] else {
+                    panic!("nobody connects");
+                };
+                net.read(token, &mut [0; 4]).expect("there is more");
+                served.push(token);
+            }
+            for (token, _) in &clients {
+                let times = served.iter().filter(|one| *one == token).count();
+                assert_eq!(times, 3, "{served:?}");
+            }
+        });
+    });
 }
 
 /// A connection that has unsent output or is still connecting must not wait for many others whose requests never end.
 #[test]
 fn many_readable_connections_do_not_starve_the_others() {
-    isolated(
-        "net::many_readable_connections_do_not_starve_the_others",
-        || {
-            let dir = data_dir();
-            on_one_core(dir.path(), |rt, _| async move {
-                let addr = free_addr();
-                let mut net = rt.net(&[addr]).expect("listen");
-                let mut clients = Vec::new();
-                for _ in 0..4 {
-                    clients.push(pair(&mut net, addr).await);
-                }
-                let (slow, _) = clients[3];
-                for (_, client) in &mut clients {
-                    client.write_all(&[1; 1000]).expect("send");
-                }
-                assert_eq!(next(&mut net).await.len(), 4);
-                net.set_interest(slow, true, true).expect("both");
-                let newcomer = TcpStream::connect(addr).expect("connect");
-                // Each turn has time for one connection, which has more to say afterwards.
-                let mut served = Vec::new();
-                for _ in 0..12 {
-                    let events = next(&mut net).await;
-                    assert_eq!(events[0], Event::Accept, "it comes first");
-                    let Event::Ready { token, .. } = events[1] else {
-                        panic!("one listener: {events:?}");
-                    };
-                    net.read(token, &mut [0; 4]).expect("there is more");
-                    net.write(token, b"x").expect("there is room");
-                    served.push(token);
-                }
-                for (token, _) in &clients {
-                    let times = served.iter().filter(|one| *one == token).count();
-                    assert_eq!(times, 3, "{served:?}");
-                }
-                drop(newcomer);
-            });
-        },
-    );
+    isolated("net::many_readable_connections_do_not_starve_the_others", || {
+        let dir = data_dir();
+        on_one_core(dir.path(), |rt, _| async move {
+            let addr = free_addr();
+            let mut net = rt.net(&[addr]).expect("listen");
+            let mut clients = Vec::new();
+            for _ in 0..4 {
+                clients.push(pair(&mut net, addr).await);
+            }
+            let (slow, _) = clients[3];
+            for (_, client) in &mut clients {
+                client.write_all(&[1; 1000]).expect("send");
+            }
+            assert_eq!(next(&mut net).await.len(), 4);
+            net.set_interest(slow, true, true).expect("both");
+            let newcomer = TcpStream::connect(addr).expect("connect");
+            // Each turn has time for one connection, which has more to say afterwards.
+            let mut served = Vec::new();
+            for _ in 0..12 {
+                let events = next(&mut net).await;
+                assert_eq!(events[0], Event::Accept, "it comes first");
+                let Event::Ready { token, .. } = events[1] else {
+                    panic!("one listener: {events:?}");
+                };
+                net.read(token, &mut [0; 4]).expect("there is more");
+                net.write(token, b"x").expect("there is room");
+                served.push(token);
+            }
+            for (token, _) in &clients {
+                let times = served.iter().filter(|one| *one == token).count();
+                assert_eq!(times, 3, "{served:?}");
+            }
+            drop(newcomer);
+        });
+    });
 }
 
 #[test]
@@ -420,24 +381,10 @@ fn interest_decides_what_is_reported() {
             assert_eq!(events, []);
             net.set_interest(token, false, true).expect("writable");
             net.poll(&mut events).expect("poll");
-            assert_eq!(
-                events.pop(),
-                Some(Event::Ready {
-                    token,
-                    readable: false,
-                    writable: true
-                })
-            );
+            assert_eq!(events.pop(), Some(Event::Ready { token, readable: false, writable: true }));
             net.set_interest(token, true, true).expect("both");
             net.poll(&mut events).expect("poll");
-            assert_eq!(
-                events.pop(),
-                Some(Event::Ready {
-                    token,
-                    readable: true,
-                    writable: true
-                })
-            );
+            assert_eq!(events.pop(), Some(Event::Ready { token, readable: true, writable: true }));
 
             // A broken connection is not reported while nobody is interested in it.
             net.set_interest(token, false, false).expect("off");
@@ -449,11 +396,7 @@ fn interest_decides_what_is_reported() {
             net.set_interest(token, true, false).expect("on");
             assert_eq!(
                 next(&mut net).await,
-                [Event::Ready {
-                    token,
-                    readable: true,
-                    writable: true
-                }],
+                [Event::Ready { token, readable: true, writable: true }],
                 "both, so that whichever the caller tries next reports the error"
             );
             assert_eq!(net.read(token, &mut [0; 8]).expect("sent before"), 5);
@@ -470,9 +413,7 @@ trait LingerZero {
 
 impl LingerZero for TcpStream {
     fn set_linger_zero(&self) {
-        socket2::SockRef::from(self)
-            .set_linger(Some(Duration::ZERO))
-            .expect("a TCP socket");
+        socket2::SockRef::from(self).set_linger(Some(Duration::ZERO)).expect("a TCP socket");
     }
 }
 
@@ -495,8 +436,7 @@ fn stale_tokens_find_nothing() {
                 net.read(first, &mut [0]).expect_err("stale"),
                 net.write(first, b"x").expect_err("stale"),
                 net.set_interest(first, true, true).expect_err("stale"),
-                net.read(Token(u64::MAX), &mut [0])
-                    .expect_err("never given out"),
+                net.read(Token(u64::MAX), &mut [0]).expect_err("never given out"),
             ] {
                 assert_eq!(error.kind(), ErrorKind::NotConnected);
             }
@@ -514,42 +454,33 @@ fn stale_tokens_find_nothing() {
 
 #[test]
 fn connect_reports_success_and_failure_as_readiness() {
-    isolated(
-        "net::connect_reports_success_and_failure_as_readiness",
-        || {
-            let dir = data_dir();
-            on_one_core(dir.path(), |rt, _| async move {
-                let peer = TcpListener::bind("127.0.0.1:0").expect("listen");
-                let mut net = rt.net(&[]).expect("a client only");
-                assert_eq!(net.accept().expect("no listener"), None);
-                let token = net
-                    .connect(peer.local_addr().expect("bound"))
-                    .expect("connect");
-                let writable = Event::Ready {
-                    token,
-                    readable: false,
-                    writable: true,
-                };
-                assert_eq!(next(&mut net).await, [writable]);
-                assert_eq!(net.write(token, b"hi").expect("write"), 2);
-                let (mut accepted, _) = peer.accept().expect("accept");
-                let mut two = [0; 2];
-                accepted.read_exact(&mut two).expect("receive");
-                assert_eq!(&two, b"hi");
-                net.close(token);
+    isolated("net::connect_reports_success_and_failure_as_readiness", || {
+        let dir = data_dir();
+        on_one_core(dir.path(), |rt, _| async move {
+            let peer = TcpListener::bind("127.0.0.1:0").expect("listen");
+            let mut net = rt.net(&[]).expect("a client only");
+            assert_eq!(net.accept().expect("no listener"), None);
+            let token = net.connect(peer.local_addr().expect("bound")).expect("connect");
+            let writable = Event::Ready { token, readable: false, writable: true };
+            assert_eq!(next(&mut net).await, [writable]);
+            assert_eq!(net.write(token, b"hi").expect("write"), 2);
+            let (mut accepted, _) = peer.accept().expect("accept");
+            let mut two = [0; 2];
+            accepted.read_exact(&mut two).expect("receive");
+            assert_eq!(&two, b"hi");
+            net.close(token);
 
-                // Refused: at once, or at the first use.
-                let error = match net.connect(free_addr()) {
-                    Err(error) => error,
-                    Ok(token) => {
-                        assert_eq!(next(&mut net).await.len(), 1);
-                        net.write(token, b"x").expect_err("nobody there")
-                    }
-                };
-                assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
-            });
-        },
-    );
+            // Refused: at once, or at the first use.
+            let error = match net.connect(free_addr()) {
+                Err(error) => error,
+                Ok(token) => {
+                    assert_eq!(next(&mut net).await.len(), 1);
+                    net.write(token, b"x").expect_err("nobody there")
+                }
+            };
+            assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
+        });
+    });
 }
 
 #[test]
@@ -578,25 +509,22 @@ fn accepting_can_be_paused_and_ended() {
 
 #[test]
 fn running_out_of_descriptors_is_a_transient_error() {
-    isolated(
-        "net::running_out_of_descriptors_is_a_transient_error",
-        || {
-            let dir = data_dir();
-            on_one_core(dir.path(), |rt, _| async move {
-                let addr = free_addr();
-                let mut net = rt.net(&[addr]).expect("listen");
-                let client = TcpStream::connect(addr).expect("connect");
-                assert_eq!(next(&mut net).await, [Event::Accept]);
-                let mut hoard = Vec::new();
-                while let Ok(file) = std::fs::File::open("/dev/null") {
-                    hoard.push(file);
-                }
-                let error = net.accept().expect_err("no descriptor is left");
-                assert_eq!(error.raw_os_error(), Some(libc::EMFILE));
-                hoard.clear();
-                assert!(net.accept().expect("accept").is_some());
-                drop(client);
-            });
-        },
-    );
+    isolated("net::running_out_of_descriptors_is_a_transient_error", || {
+        let dir = data_dir();
+        on_one_core(dir.path(), |rt, _| async move {
+            let addr = free_addr();
+            let mut net = rt.net(&[addr]).expect("listen");
+            let client = TcpStream::connect(addr).expect("connect");
+            assert_eq!(next(&mut net).await, [Event::Accept]);
+            let mut hoard = Vec::new();
+            while let Ok(file) = std::fs::File::open("/dev/null") {
+                hoard.push(file);
+            }
+            let error = net.accept().expect_err("no descriptor is left");
+            assert_eq!(error.raw_os_error(), Some(libc::EMFILE));
+            hoard.clear();
+            assert!(net.accept().expect("accept").is_some());
+            drop(client);
+        });
+    });
 }

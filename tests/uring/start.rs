@@ -7,15 +7,13 @@ use std::thread;
 use std::time::Duration;
 
 use kvstore::rt::stop::Stop;
-use kvstore::rt::uring::{
-    Holder, RunError, StartError, claim_port, lock_dir, preflight, raise_on_signals, run,
-};
+use kvstore::rt::uring::{Holder, RunError, StartError, claim_port, lock_dir, preflight, raise_on_signals, run};
 use signal_hook::consts::SIGTERM;
 
 use crate::durable::{fill, is_filled_with, zeroed};
 use crate::{
-    assert_succeeded, command, cpus, data_dir, forbid_io_uring, free_addr, in_child, isolated,
-    on_one_core, skip_without_io_uring, text, with_io_uring,
+    assert_succeeded, command, cpus, data_dir, forbid_io_uring, free_addr, in_child, isolated, on_one_core,
+    skip_without_io_uring, text, with_io_uring,
 };
 
 fn holder(error: StartError) -> Holder {
@@ -50,16 +48,10 @@ fn a_second_node_reports_the_holder_of_its_port_and_directory() {
         .spawn()
         .expect("this binary can be started");
     let stdout = BufReader::new(first.stdout.take().expect("piped"));
-    let held = stdout
-        .lines()
-        .map_while(Result::ok)
-        .any(|line| line.contains("held"));
+    let held = stdout.lines().map_while(Result::ok).any(|line| line.contains("held"));
     assert!(held, "the child could take what is free");
 
-    for error in [
-        claim_port(&[addr]).map(drop).expect_err("held"),
-        lock_dir(&path).map(drop).expect_err("held"),
-    ] {
+    for error in [claim_port(&[addr]).map(drop).expect_err("held"), lock_dir(&path).map(drop).expect_err("held")] {
         let message = error.to_string();
         let holder = holder(error);
         assert_eq!(holder.pid, first.id(), "{message}");
@@ -93,11 +85,7 @@ fn another_program_on_the_port_is_reported() {
     let other_listener = TcpListener::bind("127.0.0.1:0").expect("loopback exists");
     let addr = other_listener.local_addr().expect("bound");
     let error = claim_port(&[addr]).map(drop).expect_err("in use");
-    assert!(error.to_string().starts_with(&format!(
-        "port {} is in use by pid {} (",
-        addr.port(),
-        std::process::id()
-    )));
+    assert!(error.to_string().starts_with(&format!("port {} is in use by pid {} (", addr.port(), std::process::id())));
     drop(other_listener);
     // Connections left over from an earlier process are not a listener. Another process may be given the freed port for
     // a connection of its own, and then there is nobody to name: try again with another port.
@@ -117,15 +105,8 @@ fn another_program_on_the_port_is_reported() {
 
 #[test]
 fn an_address_of_another_host_is_refused() {
-    let error = claim_port(&["192.0.2.1:8081".parse().expect("an address")])
-        .map(drop)
-        .expect_err("not ours");
-    assert!(
-        error
-            .to_string()
-            .starts_with("cannot listen on 192.0.2.1:8081: "),
-        "{error}"
-    );
+    let error = claim_port(&["192.0.2.1:8081".parse().expect("an address")]).map(drop).expect_err("not ours");
+    assert!(error.to_string().starts_with("cannot listen on 192.0.2.1:8081: "), "{error}");
 }
 
 #[test]
@@ -160,27 +141,24 @@ fn all_cores_listen_on_a_claimed_port() {
 
 #[test]
 fn an_impossible_cpu_or_folder_is_an_error_not_a_panic() {
-    isolated(
-        "start::an_impossible_cpu_or_folder_is_an_error_not_a_panic",
-        || {
-            let body = |_, ()| async { Ok::<(), ()>(()) };
-            let dir = data_dir();
-            let stop = Stop::default();
-            let two = vec![cpus(1)[0], 4095];
-            match run(&two, dir.path(), &stop, vec![(), ()], body) {
-                Err(RunError::Start(StartError::Cpu { cpu: 4095, .. })) => {}
-                other => panic!("{other:?}"),
+    isolated("start::an_impossible_cpu_or_folder_is_an_error_not_a_panic", || {
+        let body = |_, ()| async { Ok::<(), ()>(()) };
+        let dir = data_dir();
+        let stop = Stop::default();
+        let two = vec![cpus(1)[0], 4095];
+        match run(&two, dir.path(), &stop, vec![(), ()], body) {
+            Err(RunError::Start(StartError::Cpu { cpu: 4095, .. })) => {}
+            other => panic!("{other:?}"),
+        }
+        match run(&cpus(1), "/proc/nothing".as_ref(), &stop, vec![()], body) {
+            Err(RunError::Start(StartError::DirUnusable { dir, .. })) => {
+                assert_eq!(dir, std::path::Path::new("/proc/nothing"));
             }
-            match run(&cpus(1), "/proc/nothing".as_ref(), &stop, vec![()], body) {
-                Err(RunError::Start(StartError::DirUnusable { dir, .. })) => {
-                    assert_eq!(dir, std::path::Path::new("/proc/nothing"));
-                }
-                other => panic!("{other:?}"),
-            }
-            // The failed starts have left nothing in the way.
-            run(&cpus(1), dir.path(), &stop, vec![()], body).expect("the machine is as before");
-        },
-    );
+            other => panic!("{other:?}"),
+        }
+        // The failed starts have left nothing in the way.
+        run(&cpus(1), dir.path(), &stop, vec![()], body).expect("the machine is as before");
+    });
 }
 
 #[test]
@@ -215,9 +193,7 @@ fn the_first_signal_stops_gracefully_and_a_later_one_forces_an_exit() {
 fn too_little_lockable_memory_is_reported() {
     let Some(output) = with_io_uring("start::too_little_lockable_memory_is_reported", || {
         let limit = std::process::id().to_string();
-        let lowered = std::process::Command::new("prlimit")
-            .args(["--memlock=65536:65536", "--pid", &limit])
-            .status();
+        let lowered = std::process::Command::new("prlimit").args(["--memlock=65536:65536", "--pid", &limit]).status();
         if !lowered.is_ok_and(|status| status.success()) {
             println!("skipped: prlimit(1) cannot be used");
             return;
@@ -233,9 +209,7 @@ fn too_little_lockable_memory_is_reported() {
         return;
     }
     assert!(
-        stdout.contains(
-            "error: locked-memory limit is 64 KiB, need at least 512 KiB\nhint: ulimit -l unlimited"
-        ),
+        stdout.contains("error: locked-memory limit is 64 KiB, need at least 512 KiB\nhint: ulimit -l unlimited"),
         "{stdout}{}",
         text(&output.stderr)
     );
@@ -249,10 +223,7 @@ fn a_sandbox_without_io_uring_is_reported() {
             "error: io_uring_setup: Operation not permitted. kernel.io_uring_disabled=0, seccomp=2: \
              a container seccomp profile blocks io_uring\nhint: allow io_uring_setup",
         ),
-        (
-            libc::ENOSYS,
-            "or sandbox (gVisor, old WSL, old podman) has no io_uring",
-        ),
+        (libc::ENOSYS, "or sandbox (gVisor, old WSL, old podman) has no io_uring"),
         (
             libc::ENOMEM,
             "error: io_uring_setup: Cannot allocate memory (os error 12)\n\
@@ -295,7 +266,5 @@ fn a_refused_second_ring_is_reported_once() {
             assert!(is_filled_with(&rt, &dir.join("file"), 1, 7).await);
         });
     });
-    output
-        .iter()
-        .for_each(|output| assert_succeeded(name, output));
+    output.iter().for_each(|output| assert_succeeded(name, output));
 }

@@ -107,14 +107,7 @@ const INTEGER_BYTES_MAX: usize = 20;
 impl<E> Proposal<E> {
     /// Returns the proposal to replace the key's row by `change`.
     pub(crate) fn replace(condition: Condition, needed: u16, change: E) -> Proposal<E> {
-        Proposal {
-            condition,
-            if_present: false,
-            effect: Effect::Replace,
-            wants_expiry: false,
-            needed,
-            change,
-        }
+        Proposal { condition, if_present: false, effect: Effect::Replace, wants_expiry: false, needed, change }
     }
 
     /// True if the proposal asks for more than [`Proposal::replace`], which members before 0.9.0 cannot decide.
@@ -174,11 +167,7 @@ impl Effect {
 impl Verdict {
     /// Returns a verdict without an expiry time.
     pub(crate) fn new(version: Version, result: Result<Output, Rejection>) -> Verdict {
-        Verdict {
-            version,
-            result,
-            ends_ms: None,
-        }
+        Verdict { version, result, ends_ms: None }
     }
 
     /// Returns the verdict on a write that has taken effect and has no output.
@@ -194,8 +183,7 @@ impl Verdict {
 impl Increment {
     /// The expiry time of a counter that this increment creates at `now_ms`, if it has a time to live.
     pub(crate) fn expiry_from(self, now_ms: u64) -> Option<u64> {
-        self.ttl_ms
-            .map(|ttl_ms| now_ms.saturating_add(ttl_ms.get()))
+        self.ttl_ms.map(|ttl_ms| now_ms.saturating_add(ttl_ms.get()))
     }
 
     /// Returns the new value of a counter. `current` is `None` if the key's value is not an integer.
@@ -229,9 +217,7 @@ mod tests {
             assert_eq!(parse_integer(number.to_string().as_bytes()), Some(number));
         }
         let too_large = "9223372036854775808";
-        for text in [
-            "", "-", "+5", " 5", "5 ", "5\n", "007", "-0", "1.0", "1e3", too_large,
-        ] {
+        for text in ["", "-", "+5", " 5", "5 ", "5\n", "007", "-0", "1.0", "1e3", too_large] {
             assert_eq!(parse_integer(text.as_bytes()), None, "{text:?}");
         }
     }

@@ -33,10 +33,7 @@ pub(crate) struct PlacementHash {
 
 impl Partitioner {
     /// The partitioner of a directory without a separator.
-    pub(crate) const UNGROUPED: Partitioner = Partitioner {
-        bytes: [0; GROUP_SEPARATOR_BYTES_MAX],
-        len: 0,
-    };
+    pub(crate) const UNGROUPED: Partitioner = Partitioner { bytes: [0; GROUP_SEPARATOR_BYTES_MAX], len: 0 };
 
     #[inline]
     pub(crate) fn has_groups(self) -> bool {
@@ -60,8 +57,7 @@ impl Partitioner {
 
     /// Returns the hash that places all keys from `first` to `last`, inclusive, if they belong to one group.
     pub(crate) fn hash_of_range(self, first: &[u8], last: &[u8]) -> Option<PlacementHash> {
-        self.group_of_range(first, last)
-            .map(|group| self.hash(group))
+        self.group_of_range(first, last).map(|group| self.hash(group))
     }
 
     pub(crate) fn group_of_range<'k>(self, first: &'k [u8], last: &[u8]) -> Option<&'k [u8]> {
@@ -103,10 +99,7 @@ impl PlacementHash {
     /// of the unit tests, so the product cannot use it.
     #[cfg(not(test))]
     pub(crate) fn ungrouped(whole_key: KeyHash) -> PlacementHash {
-        PlacementHash {
-            group: whole_key,
-            whole_key,
-        }
+        PlacementHash { group: whole_key, whole_key }
     }
 }
 
@@ -116,16 +109,11 @@ impl FromStr for Partitioner {
 
     fn from_str(separator: &str) -> Result<Partitioner, String> {
         if !(1..=GROUP_SEPARATOR_BYTES_MAX).contains(&separator.len()) {
-            return Err(format!(
-                "a text of 1 to {GROUP_SEPARATOR_BYTES_MAX} bytes, such as ::"
-            ));
+            return Err(format!("a text of 1 to {GROUP_SEPARATOR_BYTES_MAX} bytes, such as ::"));
         }
         let mut bytes = [0; GROUP_SEPARATOR_BYTES_MAX];
         bytes[..separator.len()].copy_from_slice(separator.as_bytes());
-        Ok(Partitioner {
-            bytes,
-            len: separator.len() as u8,
-        })
+        Ok(Partitioner { bytes, len: separator.len() as u8 })
     }
 }
 

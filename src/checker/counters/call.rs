@@ -52,7 +52,10 @@ pub(crate) enum CounterOp {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CounterResult {
     /// The write was acknowledged. `count` is the answer to an increment, and 0 for other writes.
-    Applied { version: Version, count: i64 },
+    Applied {
+        version: Version,
+        count: i64,
+    },
     /// The write may or may not take effect.
     Unknown,
     /// The condition was false, or the bound was reached, at this version.
@@ -92,21 +95,14 @@ impl fmt::Display for CounterCall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (invoke_us, complete_us) = (self.invoke.0 / 1_000, self.complete.0 / 1_000);
         let (wall_ms, key, op) = (self.invoke_ms, self.key, self.op);
-        write!(
-            f,
-            "{invoke_us}..{complete_us} us (at {wall_ms} ms) k{key} {op:?} "
-        )?;
+        write!(f, "{invoke_us}..{complete_us} us (at {wall_ms} ms) k{key} {op:?} ")?;
         match self.result {
             CounterResult::Applied { version, count: 0 } => write!(f, "ok {version}"),
             CounterResult::Applied { version, count } => write!(f, "counted {count} {version}"),
             CounterResult::Unknown => f.write_str("unknown"),
             CounterResult::Unmet(version) => write!(f, "unmet by {version}"),
             CounterResult::Absent(version) => write!(f, "saw nothing {version}"),
-            CounterResult::Saw {
-                version,
-                value,
-                ends_ms,
-            } => write!(f, "saw {value} until {ends_ms} ms {version}"),
+            CounterResult::Saw { version, value, ends_ms } => write!(f, "saw {value} until {ends_ms} ms {version}"),
         }
     }
 }

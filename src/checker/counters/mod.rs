@@ -32,15 +32,14 @@ pub(crate) fn check(calls: &[CounterCall], tolerance: Tolerance) -> Result<(), A
         }
     }
     let clock_error_ms = tolerance.clocks.unwrap_or(CLOCK_ERROR_MAX).as_millis() as u64;
-    by_key.into_iter().try_for_each(|(key, calls)| {
-        check_key(&calls, clock_error_ms).map_err(|text| Anomaly { key, text })
-    })
+    by_key
+        .into_iter()
+        .try_for_each(|(key, calls)| check_key(&calls, clock_error_ms).map_err(|text| Anomaly { key, text }))
 }
 
 fn check_key(calls: &[&CounterCall], clock_error_ms: u64) -> Result<(), String> {
-    let (unordered, mut ordered): (Vec<&CounterCall>, Vec<&CounterCall>) = calls
-        .iter()
-        .partition(|call| call.version().is_none() || may_be_reordered(call, calls));
+    let (unordered, mut ordered): (Vec<&CounterCall>, Vec<&CounterCall>) =
+        calls.iter().partition(|call| call.version().is_none() || may_be_reordered(call, calls));
     // A write comes before the calls that have observed its version.
     ordered.sort_by_key(|call| (call.version(), !call.is_applied(), call.complete));
     check_real_time(&ordered)?;
@@ -55,9 +54,7 @@ fn check_key(calls: &[&CounterCall], clock_error_ms: u64) -> Result<(), String> 
         increments_used: 0,
     };
     ordered.into_iter().try_for_each(|call| {
-        let previous = counter
-            .last
-            .map_or("nothing".to_owned(), CounterCall::to_string);
+        let previous = counter.last.map_or("nothing".to_owned(), CounterCall::to_string);
         let followed = counter.follow(call);
         followed.map_err(|why| format!("{why}: [{call}] follows [{previous}]"))
     })
@@ -67,9 +64,7 @@ fn check_key(calls: &[&CounterCall], clock_error_ms: u64) -> Result<(), String> 
 fn may_be_reordered(call: &CounterCall, calls: &[&CounterCall]) -> bool {
     let is_plain = |it: &CounterCall| matches!(it.op, CounterOp::Put { .. });
     let may_replace = |other: &&CounterCall| {
-        is_plain(other)
-            && other.invoke < call.complete
-            && other.version().is_none_or(|it| Some(it) > call.version())
+        is_plain(other) && other.invoke < call.complete && other.version().is_none_or(|it| Some(it) > call.version())
     };
     is_plain(call) && calls.iter().any(may_replace)
 }
@@ -79,17 +74,12 @@ fn may_be_reordered(call: &CounterCall, calls: &[&CounterCall]) -> bool {
 fn check_real_time(ordered: &[&CounterCall]) -> Result<(), String> {
     // The call that began last among those that must take effect earlier.
     let mut latest: Option<&CounterCall> = None;
-    let are_unordered =
-        |a: &&CounterCall, b: &&CounterCall| a.version() == b.version() && !a.is_applied();
+    let are_unordered = |a: &&CounterCall, b: &&CounterCall| a.version() == b.version() && !a.is_applied();
     for group in ordered.chunk_by(are_unordered) {
         if let Some(latest) = latest.filter(|latest| group[0].complete < latest.invoke) {
             return Err(format!("[{}] was over when [{latest}] began", group[0]));
         }
-        latest = group
-            .iter()
-            .copied()
-            .chain(latest)
-            .max_by_key(|it| it.invoke);
+        latest = group.iter().copied().chain(latest).max_by_key(|it| it.invoke);
     }
     Ok(())
 }
@@ -139,14 +129,10 @@ impl<'c> Counter<'c> {
             CounterResult::Absent(_) if self.may_be_expired(call) => Ok(()),
             CounterResult::Absent(_) => Err("the value has gone before its expiry"),
             CounterResult::Unmet(current) => match call.op {
-                CounterOp::Expire { if_version, .. }
-                    if if_version.is_some_and(|it| it != current) =>
-                {
+                CounterOp::Expire { if_version, .. } if if_version.is_some_and(|it| it != current) => {
                     self.require_present(call)
                 }
-                CounterOp::Increment { max: Some(max), .. }
-                    if !self.is_value_current || self.value >= max =>
-                {
+                CounterOp::Increment { max: Some(max), .. } if !self.is_value_current || self.value >= max => {
                     self.require_present(call)
                 }
                 _ => Err("the condition was true"),
@@ -156,12 +142,7 @@ impl<'c> Counter<'c> {
     }
 
     /// Applies an acknowledged write. `count` is the answer to an increment, and `previous` the version before.
-    fn apply(
-        &mut self,
-        call: &CounterCall,
-        count: i64,
-        previous: Version,
-    ) -> Result<(), &'static str> {
+    fn apply(&mut self, call: &CounterCall, count: i64, previous: Version) -> Result<(), &'static str> {
         match call.op {
             CounterOp::Increment { max: Some(max), .. } if count > max => {
                 return Err("the result is above max");
@@ -235,24 +216,15 @@ impl<'c> Counter<'c> {
                 std::cmp::Ordering::Greater => Err(REPEATED),
             };
         }
-        let puts = self
-            .unordered_before(call.complete)
-            .filter_map(|op| match op {
-                CounterOp::Put { value, .. } | CounterOp::PutKeepingExpiry { value } => Some(value),
-                _ => None,
-            });
-        let starts = puts
-            .chain([self.value])
-            .chain(self.may_have_restarted.then_some(0));
-        let needed = starts
-            .map(|start| value - start)
-            .filter(|it| (0..PUT_STEP).contains(it));
+        let puts = self.unordered_before(call.complete).filter_map(|op| match op {
+            CounterOp::Put { value, .. } | CounterOp::PutKeepingExpiry { value } => Some(value),
+            _ => None,
+        });
+        let starts = puts.chain([self.value]).chain(self.may_have_restarted.then_some(0));
+        let needed = starts.map(|start| value - start).filter(|it| (0..PUT_STEP).contains(it));
         let needed = needed.min().ok_or(LOST)?;
         let is_increment = |op: &CounterOp| matches!(op, CounterOp::Increment { .. });
-        let available = self
-            .unordered_before(call.complete)
-            .filter(is_increment)
-            .count();
+        let available = self.unordered_before(call.complete).filter(is_increment).count();
         self.increments_used += needed;
         if self.increments_used > available as i64 {
             return Err(REPEATED);

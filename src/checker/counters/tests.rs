@@ -2,10 +2,7 @@
 
 use super::*;
 
-const INCREMENT: CounterOp = CounterOp::Increment {
-    max: None,
-    ends_ms: 50_000,
-};
+const INCREMENT: CounterOp = CounterOp::Increment { max: None, ends_ms: 50_000 };
 
 /// Checks calls that follow each other, one in each second. Each has a version of its own, except for reads.
 fn verdict(calls: &[(CounterOp, Option<i64>)]) -> String {
@@ -14,11 +11,7 @@ fn verdict(calls: &[(CounterOp, Option<i64>)]) -> String {
         version.hlc += u64::from(op != CounterOp::Get);
         let result = match (op, number) {
             (_, None) => CounterResult::Unknown,
-            (CounterOp::Get, Some(value)) => CounterResult::Saw {
-                version,
-                value,
-                ends_ms: 50_000,
-            },
+            (CounterOp::Get, Some(value)) => CounterResult::Saw { version, value, ends_ms: 50_000 },
             (_, Some(count)) => CounterResult::Applied { version, count },
         };
         let invoke = Instant(second * 1_000_000_000);
@@ -31,21 +24,13 @@ fn verdict(calls: &[(CounterOp, Option<i64>)]) -> String {
             result,
         }
     });
-    let tolerance = Tolerance {
-        clocks: Some(Duration::ZERO),
-        forgets: false,
-    };
+    let tolerance = Tolerance { clocks: Some(Duration::ZERO), forgets: false };
     let checked = check(&calls.collect::<Vec<_>>(), tolerance);
     checked.map_or_else(|it| it.text, |()| "ok".to_owned())
 }
 
 fn counted(numbers: &[Option<i64>]) -> String {
-    verdict(
-        &numbers
-            .iter()
-            .map(|it| (INCREMENT, *it))
-            .collect::<Vec<_>>(),
-    )
+    verdict(&numbers.iter().map(|it| (INCREMENT, *it)).collect::<Vec<_>>())
 }
 
 #[test]
@@ -61,13 +46,7 @@ fn an_unknown_increment_explains_one_skipped_number_and_no_more() {
 fn a_counter_starts_again_exactly_when_it_expires() {
     let expire = |ends_ms| {
         let if_version = None;
-        (
-            CounterOp::Expire {
-                if_version,
-                ends_ms,
-            },
-            Some(0),
-        )
+        (CounterOp::Expire { if_version, ends_ms }, Some(0))
     };
     let then = |ends_ms, next| verdict(&[(INCREMENT, Some(1)), expire(ends_ms), next]);
     assert_eq!(then(2_500, (INCREMENT, Some(1))), "ok");

@@ -61,9 +61,7 @@ impl CounterWorkload {
     pub(crate) fn next(&mut self, key: u16, unique: u64, wall_ms: u64) -> CounterRequest {
         let last = self.last.filter(|it| it.key == key);
         let last_value = last.and_then(|it| match it.result {
-            CounterResult::Applied { count: value, .. } | CounterResult::Saw { value, .. } => {
-                Some(value)
-            }
+            CounterResult::Applied { count: value, .. } | CounterResult::Saw { value, .. } => Some(value),
             _ => None,
         });
         let ends_ms = match self.rng.u8(..8) {
@@ -74,14 +72,10 @@ impl CounterWorkload {
         let value = unique.cast_signed() * PUT_STEP;
         let op = match self.rng.u8(..40) * u8::from(self.is_supported) {
             0..22 => CounterOp::Increment { max: None, ends_ms },
-            22..26 => CounterOp::Increment {
-                max: last_value.map(|it| it + self.rng.i64(1..4)),
-                ends_ms,
-            },
-            roll @ 26..31 => CounterOp::Expire {
-                if_version: last.and_then(|it| it.version()).filter(|_| roll < 28),
-                ends_ms,
-            },
+            22..26 => CounterOp::Increment { max: last_value.map(|it| it + self.rng.i64(1..4)), ends_ms },
+            roll @ 26..31 => {
+                CounterOp::Expire { if_version: last.and_then(|it| it.version()).filter(|_| roll < 28), ends_ms }
+            }
             31 => CounterOp::Put { value, ends_ms },
             32 => CounterOp::PutKeepingExpiry { value },
             _ => CounterOp::Get,
@@ -93,23 +87,16 @@ impl CounterWorkload {
         let name = self.keys.name(request.key);
         let ends = |ends_ms| (ends_ms != NEVER_MS).then(|| format!("&ends={ends_ms}"));
         let (path, value, parameters) = match request.op {
-            CounterOp::Increment { max, ends_ms } => (
-                "/incr",
-                None,
-                [ends(ends_ms), max.map(|it| format!("&max={it}"))],
-            ),
-            CounterOp::Expire {
-                if_version,
-                ends_ms,
-            } => {
+            CounterOp::Increment { max, ends_ms } => {
+                ("/incr", None, [ends(ends_ms), max.map(|it| format!("&max={it}"))])
+            }
+            CounterOp::Expire { if_version, ends_ms } => {
                 let expiry = ends(ends_ms).or(Some("&ttl=none".to_owned()));
                 let condition = if_version.map(|it| format!("&if=present,{it}"));
                 ("/expire", None, [expiry, condition])
             }
             CounterOp::Put { value, ends_ms } => ("/put", Some(value), [ends(ends_ms), None]),
-            CounterOp::PutKeepingExpiry { value } => {
-                ("/put", Some(value), [Some("&ttl=keep".to_owned()), None])
-            }
+            CounterOp::PutKeepingExpiry { value } => ("/put", Some(value), [Some("&ttl=keep".to_owned()), None]),
             // Only this form of a read shows the exact expiry time.
             CounterOp::Get => ("/mget", None, [Some("&format=ndjson".to_owned()), None]),
         };
@@ -124,10 +111,7 @@ impl CounterWorkload {
             _ => Method::Post,
         };
         let body = value.map(|it| serde_json::json!({ "key": name, "value": it.to_string() }));
-        Request {
-            body: body.map(|it| it.to_string().into_bytes()),
-            ..Request::new(method, target)
-        }
+        Request { body: body.map(|it| it.to_string().into_bytes()), ..Request::new(method, target) }
     }
 
     /// Turns a reply into a history entry, or `None` if the reply says nothing about a version of the key. Fails if no
@@ -143,23 +127,10 @@ impl CounterWorkload {
             Reply::Nonsense(text) => return Err(text.clone()),
             Reply::Lost => (op != CounterOp::Get).then_some(CounterResult::Unknown),
             Reply::Unasked => None,
-            Reply::Answer { status, body, .. } if op == CounterOp::Get => {
-                read_result(*status, body)?
-            }
-            Reply::Answer {
-                status,
-                version,
-                body,
-            } => write_result(op, *status, *version, body)?,
+            Reply::Answer { status, body, .. } if op == CounterOp::Get => read_result(*status, body)?,
+            Reply::Answer { status, version, body } => write_result(op, *status, *version, body)?,
         };
-        let call = result.map(|result| CounterCall {
-            key,
-            invoke,
-            complete,
-            invoke_ms: wall_ms,
-            op,
-            result,
-        });
+        let call = result.map(|result| CounterCall { key, invoke, complete, invoke_ms: wall_ms, op, result });
         self.is_supported |= call.is_some_and(|it| it.is_applied());
         self.last = call.filter(|it| it.version().is_some()).or(self.last);
         Ok(call)
@@ -186,8 +157,7 @@ fn read_result(status: u16, body: &[u8]) -> Result<Option<CounterResult>, String
             ends_ms: row.ends.unwrap_or(NEVER_MS),
         })
     });
-    seen.map(Some)
-        .ok_or_else(|| "an answer that no read gets".to_owned())
+    seen.map(Some).ok_or_else(|| "an answer that no read gets".to_owned())
 }
 
 fn write_result(
@@ -197,10 +167,7 @@ fn write_result(
     body: &[u8],
 ) -> Result<Option<CounterResult>, String> {
     let named = version.unwrap_or_default();
-    let applied = |count| CounterResult::Applied {
-        version: named,
-        count,
-    };
+    let applied = |count| CounterResult::Applied { version: named, count };
     Ok(match (op, status, parse_integer(body)) {
         (CounterOp::Increment { .. }, 200, Some(count @ 1..)) => Some(applied(count)),
         (CounterOp::Increment { .. }, 200, _) => {

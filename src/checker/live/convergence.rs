@@ -88,9 +88,7 @@ pub(crate) fn await_convergence(
             }
             // While a member is down, a removed node cannot be told from that member, so the question is repeated.
             if !silent.is_empty() {
-                settled
-                    .non_members
-                    .extend(remove_non_members(&mut readers, plan, nodes));
+                settled.non_members.extend(remove_non_members(&mut readers, plan, nodes));
             }
             http.sleep(POLL_INTERVAL)?;
         }
@@ -103,18 +101,10 @@ pub(crate) fn await_convergence(
 }
 
 /// Removes the readers of the nodes that are known not to be members, and returns the indices of those nodes.
-fn remove_non_members(
-    readers: &mut Vec<Reader<'_>>,
-    plan: &Plan,
-    nodes: &[Node],
-) -> BTreeSet<usize> {
+fn remove_non_members(readers: &mut Vec<Reader<'_>>, plan: &Plan, nodes: &[Node]) -> BTreeSet<usize> {
     let (_, members) = present(nodes, plan.authorization.as_deref());
-    let is_absent =
-        |reader: &mut Reader<'_>| members.iter().all(|it| it.address != reader.node.address);
-    readers
-        .extract_if(.., is_absent)
-        .map(|reader| reader.at)
-        .collect()
+    let is_absent = |reader: &mut Reader<'_>| members.iter().all(|it| it.address != reader.node.address);
+    readers.extract_if(.., is_absent).map(|reader| reader.at).collect()
 }
 
 /// Reads a key from each node separately. Returns the records, and the nodes that did not answer.
@@ -126,25 +116,15 @@ fn read_replicas(
 ) -> (Vec<Record>, BTreeSet<usize>) {
     let mut reads = Vec::new();
     let mut silent = BTreeSet::new();
-    let op = ClientRequest {
-        ask: Operation::get(key, ReadKind::Last),
-        level: ConsistencyLevel::One,
-    };
+    let op = ClientRequest { ask: Operation::get(key, ReadKind::Last), level: ConsistencyLevel::One };
     for Reader { at, node, client } in readers {
         let timed = http.execute(node, &op);
-        let records = client
-            .record(&op, timed.invoke, timed.complete, &timed.reply)
-            .unwrap_or_else(|what| {
-                if timed.refusal().is_none() {
-                    observations.add_invalid_response(describe_invalid(
-                        node,
-                        &op,
-                        &what,
-                        &timed.reply,
-                    ));
-                }
-                Vec::new()
-            });
+        let records = client.record(&op, timed.invoke, timed.complete, &timed.reply).unwrap_or_else(|what| {
+            if timed.refusal().is_none() {
+                observations.add_invalid_response(describe_invalid(node, &op, &what, &timed.reply));
+            }
+            Vec::new()
+        });
         if records.is_empty() {
             silent.insert(*at);
         }
@@ -166,10 +146,7 @@ pub(crate) fn delete_keys(
 ) -> io::Result<usize> {
     let mut http = TimedClient::new(plan, clock)?;
     let mut left = 0;
-    let nodes: Vec<&Node> = (0..nodes.len())
-        .filter(|at| !silent.contains(at))
-        .map(|at| &nodes[at])
-        .collect();
+    let nodes: Vec<&Node> = (0..nodes.len()).filter(|at| !silent.contains(at)).map(|at| &nodes[at]).collect();
     // An earlier signal has ended the run. The cleanup is not stopped by that signal.
     let was_raised = stop.is_raised();
     for key in keys {
@@ -225,17 +202,9 @@ mod tests {
             received.extend_from_slice(&buffer[..read]);
             if received.ends_with(b"\r\n\r\n") {
                 let response = if received.starts_with(b"GET /cluster ") {
-                    let other = if has_read.load(SeqCst) {
-                        ""
-                    } else {
-                        r#",{"name":"g"}"#
-                    };
-                    let body =
-                        format!(r#"{{"epoch":2,"me":"h","members":[{{"name":"h"}}{other}]}}"#);
-                    format!(
-                        "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}",
-                        body.len()
-                    )
+                    let other = if has_read.load(SeqCst) { "" } else { r#",{"name":"g"}"# };
+                    let body = format!(r#"{{"epoch":2,"me":"h","members":[{{"name":"h"}}{other}]}}"#);
+                    format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len())
                 } else {
                     has_read.store(true, SeqCst);
                     answer.to_owned()
@@ -248,18 +217,10 @@ mod tests {
 
     /// Reads the replicas after one write that two of three nodes have acknowledged. The first node responds with
     /// `answer`.
-    fn settled(
-        answer: &str,
-        others_are_silent: bool,
-        stop: &Stop,
-        timeout: Duration,
-    ) -> (Observations, Convergence) {
+    fn settled(answer: &str, others_are_silent: bool, stop: &Stop, timeout: Duration) -> (Observations, Convergence) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let node = |address| Node {
-            host: "h".to_owned(),
-            address,
-        };
+        let node = |address| Node { host: "h".to_owned(), address };
         let mut nodes = vec![node(address)];
         if others_are_silent {
             // Nothing listens on the port of a dropped listener.
@@ -272,15 +233,9 @@ mod tests {
             quorum: 2,
             invoke: crate::base::time::Instant(0),
             complete: crate::base::time::Instant(1),
-            act: RecordedOp::Write {
-                value: Some(1),
-                outcome: Outcome::Acked(None),
-            },
+            act: RecordedOp::Write { value: Some(1), outcome: Outcome::Acked(None) },
         };
-        let mut observations = Observations {
-            history: vec![write],
-            ..Observations::default()
-        };
+        let mut observations = Observations { history: vec![write], ..Observations::default() };
         let (has_read, is_done) = (AtomicBool::new(false), AtomicBool::new(false));
         let settled = std::thread::scope(|scope| {
             scope.spawn(|| {
@@ -288,14 +243,7 @@ mod tests {
                     scope.spawn(|| serve(stream.unwrap(), answer, &has_read));
                 }
             });
-            let settled = await_convergence(
-                &plan(),
-                &nodes,
-                Clock::start(),
-                stop,
-                timeout,
-                &mut observations,
-            );
+            let settled = await_convergence(&plan(), &nodes, Clock::start(), stop, timeout, &mut observations);
             // One more connection wakes the accepting thread, which then ends.
             is_done.store(true, SeqCst);
             TcpStream::connect(address).unwrap();
@@ -314,17 +262,12 @@ mod tests {
     fn a_stale_replica_is_a_violation_only_if_all_nodes_answered() {
         let stopped = Stop::default();
         stopped.raise();
-        for (silent, stop, is_broken) in [
-            (false, Stop::default(), true),
-            (true, Stop::default(), false),
-            (false, stopped, false),
-        ] {
+        for (silent, stop, is_broken) in
+            [(false, Stop::default(), true), (true, Stop::default(), false), (false, stopped, false)]
+        {
             let (observations, settled) = settled(MISSING, silent, &stop, Duration::ZERO);
             assert_eq!(settled.is_complete(), is_broken);
-            assert_eq!(
-                plan().check_history(&observations.history).is_err(),
-                is_broken
-            );
+            assert_eq!(plan().check_history(&observations.history).is_err(), is_broken);
         }
     }
 

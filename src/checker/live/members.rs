@@ -24,11 +24,7 @@ const PROBE: u16 = u16::MAX;
 
 /// Returns the indices of two nodes that belong to different clusters: the second does not find a key that the first
 /// has just stored. Returns `None` if there are no such nodes, or if no node accepts writes now.
-pub fn find_cluster_mismatch(
-    plan: &Plan,
-    nodes: &[Node],
-    clock: Clock,
-) -> io::Result<Option<(usize, usize)>> {
+pub fn find_cluster_mismatch(plan: &Plan, nodes: &[Node], clock: Clock) -> io::Result<Option<(usize, usize)>> {
     // The probe uses majorities, whatever the run's quorums are, because any two majorities overlap.
     let level = ConsistencyLevel::Exactly(plan.copies / 2 + 1);
     let mut http = TimedClient::new(plan, clock)?;
@@ -45,12 +41,7 @@ pub fn find_cluster_mismatch(
         return Ok(None);
     };
     // A 400 means that this node has a lower replication factor than the first, and rejects the quorum.
-    let misses_key = |at: &usize| {
-        matches!(
-            status(Operation::get(key, ReadKind::Get), *at),
-            Some(400 | 404)
-        )
-    };
+    let misses_key = |at: &usize| matches!(status(Operation::get(key, ReadKind::Get), *at), Some(400 | 404));
     let other = (0..nodes.len()).filter(|at| *at != first).find(misses_key);
     status(Operation::Delete { key }, first);
     Ok(other.map(|other| (first, other)))
@@ -70,26 +61,12 @@ pub fn members_of(node: &Node, authorization: Option<&str>) -> Option<usize> {
 #[must_use]
 pub fn present(nodes: &[Node], authorization: Option<&str>) -> (u64, Vec<Node>) {
     let fetch_status = |node| -> Option<Value> {
-        serde_json::from_slice(
-            &once::get(node, "/cluster", authorization, REQUEST_TIMEOUT)
-                .ok()?
-                .1,
-        )
-        .ok()
+        serde_json::from_slice(&once::get(node, "/cluster", authorization, REQUEST_TIMEOUT).ok()?.1).ok()
     };
-    let statuses: Vec<Value> = nodes
-        .iter()
-        .map(|node| fetch_status(node).unwrap_or_default())
-        .collect();
-    let latest = statuses
-        .iter()
-        .max_by_key(|it| it["epoch"].as_u64())
-        .cloned()
-        .unwrap_or_default();
-    let (epoch, members) = (
-        latest["epoch"].as_u64().unwrap_or(0),
-        latest["members"].as_array().cloned().unwrap_or_default(),
-    );
+    let statuses: Vec<Value> = nodes.iter().map(|node| fetch_status(node).unwrap_or_default()).collect();
+    let latest = statuses.iter().max_by_key(|it| it["epoch"].as_u64()).cloned().unwrap_or_default();
+    let (epoch, members) =
+        (latest["epoch"].as_u64().unwrap_or(0), latest["members"].as_array().cloned().unwrap_or_default());
     let has_answered = |member: &Value| statuses.iter().any(|it| it["me"] == member["name"]);
     // A silent node may be a member as long as some member has not answered.
     let is_present = |status: &Value| match status["me"].is_string() {
@@ -98,22 +75,13 @@ pub fn present(nodes: &[Node], authorization: Option<&str>) -> (u64, Vec<Node>) 
     };
     (
         epoch,
-        nodes
-            .iter()
-            .zip(&statuses)
-            .filter(|(_, status)| is_present(status))
-            .map(|(node, _)| node.clone())
-            .collect(),
+        nodes.iter().zip(&statuses).filter(|(_, status)| is_present(status)).map(|(node, _)| node.clone()).collect(),
     )
 }
 
 /// Returns a node's replication factor (N), or `None` if it is unknown. It is found by raising R until the node rejects
 /// the read.
-pub fn replication_factor_of(
-    node: &Node,
-    authorization: Option<&str>,
-    clock: Clock,
-) -> io::Result<Option<u16>> {
+pub fn replication_factor_of(node: &Node, authorization: Option<&str>, clock: Clock) -> io::Result<Option<u16>> {
     let mut connection = Connection::new(clock)?;
     for r in 1..=REPLICAS_MAX + 1 {
         let request = Request::new(Method::Get, format!("/get?key=kvstore-verify&r={r}"));

@@ -41,9 +41,7 @@ pub use crate::remote::Server as Node;
 use crate::rt::stop::Stop;
 use crate::rt::threaded::{Clock, threads, wall_ms};
 
-pub use crate::compat::live::{
-    Observations, Settled, clear_up, settle, work, work_with_conditions,
-};
+pub use crate::compat::live::{Observations, Settled, clear_up, settle, work, work_with_conditions};
 
 /// The pause between two requests of a client. The aim is to observe the cluster, not to load it.
 const REQUEST_PAUSE: Duration = Duration::from_millis(3);
@@ -82,25 +80,14 @@ pub(crate) fn run_clients(
     workloads: Workloads,
     zones: Option<&Zones>,
 ) -> observations::Observations {
-    let mut observations = observations::Observations {
-        bank: workloads.transactions.then(Default::default),
-        ..Default::default()
-    };
+    let mut observations =
+        observations::Observations { bank: workloads.transactions.then(Default::default), ..Default::default() };
     // This flag is separate from the caller's, because reaching the limit must stop only these clients.
     let enough = Stop::default();
     let body = |id: usize, notify: &dyn Fn(ClientEvent)| {
         let is_over = || stop.is_raised() || enough.is_raised();
-        if let Err(error) = client(
-            plan,
-            (nodes, zones),
-            clock,
-            &is_over,
-            (id, workloads),
-            notify,
-        ) {
-            notify(ClientEvent::InvalidResponse(format!(
-                "client {id}: {error}"
-            )));
+        if let Err(error) = client(plan, (nodes, zones), clock, &is_over, (id, workloads), notify) {
+            notify(ClientEvent::InvalidResponse(format!("client {id}: {error}")));
             enough.raise();
         }
     };
@@ -116,10 +103,7 @@ pub(crate) fn run_clients(
         ClientEvent::Called(call) => observations.calls.push(call),
         ClientEvent::Counted(call) => observations.counter_calls.push(call),
         ClientEvent::Transacted(operation, result) => {
-            observations
-                .bank
-                .get_or_insert_default()
-                .add(&operation, &result);
+            observations.bank.get_or_insert_default().add(&operation, &result);
         }
         ClientEvent::NeedsUpgrade => observations.needs_upgrade = true,
         ClientEvent::Unanswered => observations.unanswered += 1,
@@ -192,12 +176,7 @@ fn client(
             notify(run_cas_op(&mut cas_workload, &mut http, &nodes[node], key));
         } else if workloads.counters {
             let key = (plan.counter_at(elapsed), new_value());
-            notify(run_counter_op(
-                &mut counter_workload,
-                &mut http,
-                &nodes[node],
-                key,
-            ));
+            notify(run_counter_op(&mut counter_workload, &mut http, &nodes[node], key));
         }
         http.sleep(REQUEST_PAUSE)?;
     }
@@ -245,8 +224,8 @@ fn run_counter_op(
 /// Sends one transfer or snapshot of the bank.
 fn run_bank_op(op: Operation, http: &mut TimedClient<'_>, node: &Node, keys: &Keys) -> ClientEvent {
     let timed = http.send(node, op.request(keys, "quorum"));
-    let upgrade = bank::needs_upgrade(&timed.reply)
-        .then_some("-transactions needs a version with /txn on every member");
+    let upgrade =
+        bank::needs_upgrade(&timed.reply).then_some("-transactions needs a version with /txn on every member");
     if let Some(needed) = upgrade.or(timed.refusal()) {
         return ClientEvent::Refused(format!("{needed}: {}: {}", node.host, timed.reply.show()));
     }

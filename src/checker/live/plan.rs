@@ -111,18 +111,12 @@ impl Plan {
     }
 
     fn tolerance(&self) -> Tolerance {
-        Tolerance {
-            clocks: None,
-            forgets: self.copies == 1,
-        }
+        Tolerance { clocks: None, forgets: self.copies == 1 }
     }
 
     pub(super) fn client_config(&self) -> ClientConfig {
         ClientConfig {
-            wording: Encoding {
-                keys: Keys::Prefixed(self.prefix.clone()),
-                value_bytes_max: VALUE_BYTES_MAX,
-            },
+            wording: Encoding { keys: Keys::Prefixed(self.prefix.clone()), value_bytes_max: VALUE_BYTES_MAX },
             copies: self.copies,
             write_quorum: self.write_quorum,
             read_quorum: self.read_quorum,
@@ -142,15 +136,9 @@ impl Plan {
             false => self.read_quorum,
         };
         // The level `quorum` remains a majority when N changes.
-        let level = if quorum == self.copies / 2 + 1 {
-            ConsistencyLevel::Quorum
-        } else {
-            ConsistencyLevel::Exactly(quorum)
-        };
-        ClientRequest {
-            ask: operation,
-            level,
-        }
+        let level =
+            if quorum == self.copies / 2 + 1 { ConsistencyLevel::Quorum } else { ConsistencyLevel::Exactly(quorum) };
+        ClientRequest { ask: operation, level }
     }
 
     /// Checks that the history satisfies the guarantees.
@@ -159,11 +147,7 @@ impl Plan {
     }
 
     /// Like [`Plan::check_history`]. `moves` says that the membership has changed during the run.
-    pub fn check_history_across_changes(
-        &self,
-        history: &[Record],
-        moves: bool,
-    ) -> Result<(), Anomaly> {
+    pub fn check_history_across_changes(&self, history: &[Record], moves: bool) -> Result<(), Anomaly> {
         check(history, &self.rules(moves))
     }
 

@@ -6,9 +6,7 @@ use crate::checker::history::{Outcome, ReadKind, Record, RecordedOp};
 
 /// Returns the keys that any client has tried to write.
 pub(super) fn written(history: &[Record]) -> BTreeSet<u16> {
-    let writes = history
-        .iter()
-        .filter(|record| matches!(record.act, RecordedOp::Write { .. }));
+    let writes = history.iter().filter(|record| matches!(record.act, RecordedOp::Write { .. }));
     writes.map(|record| record.key).collect()
 }
 
@@ -19,24 +17,14 @@ pub fn is_checkable(history: &[Record]) -> bool {
 }
 
 /// Like [`is_checkable`], for a part of a history.
-pub(super) fn has_write_and_read<'a>(
-    mut records: impl Iterator<Item = &'a Record> + Clone,
-) -> bool {
+pub(super) fn has_write_and_read<'a>(mut records: impl Iterator<Item = &'a Record> + Clone) -> bool {
     let is_acked = |of: &Record| {
         let RecordedOp::Write { outcome, .. } = &of.act else {
             return false;
         };
         matches!(outcome, Outcome::Acked(_))
     };
-    let is_read = |of: &Record| {
-        matches!(
-            of.act,
-            RecordedOp::Read {
-                how: ReadKind::Get | ReadKind::Scan,
-                ..
-            }
-        )
-    };
+    let is_read = |of: &Record| matches!(of.act, RecordedOp::Read { how: ReadKind::Get | ReadKind::Scan, .. });
     records.clone().any(is_acked) && records.any(is_read)
 }
 
@@ -57,20 +45,8 @@ pub fn summary(history: &[Record], unanswered: u64) -> String {
          {} writes answered, {} refused, {} of unknown outcome; {unanswered} other requests without an answer",
         history.len(),
         keys.len(),
-        count(|act| matches!(
-            act,
-            RecordedOp::Read {
-                how: ReadKind::Get | ReadKind::Scan,
-                ..
-            }
-        )),
-        count(|act| matches!(
-            act,
-            RecordedOp::Read {
-                how: ReadKind::Last | ReadKind::Healed,
-                ..
-            }
-        )),
+        count(|act| matches!(act, RecordedOp::Read { how: ReadKind::Get | ReadKind::Scan, .. })),
+        count(|act| matches!(act, RecordedOp::Read { how: ReadKind::Last | ReadKind::Healed, .. })),
         outcome(|of| matches!(of, Outcome::Acked(_))),
         outcome(|of| matches!(of, Outcome::NotApplied)),
         outcome(|of| matches!(of, Outcome::Unknown)),
@@ -86,14 +62,7 @@ mod tests {
 
     #[test]
     fn a_history_is_checkable_with_an_acknowledged_write_and_a_read() {
-        let record = |act| Record {
-            client: 0,
-            key: 3,
-            quorum: 2,
-            invoke: Instant(0),
-            complete: Instant(1),
-            act,
-        };
+        let record = |act| Record { client: 0, key: 3, quorum: 2, invoke: Instant(0), complete: Instant(1), act };
         let write = |outcome| {
             let value = Some(1);
             record(RecordedOp::Write { value, outcome })
@@ -106,14 +75,8 @@ mod tests {
         let acked = || write(Outcome::Acked(None));
         assert!(is_checkable(&[acked(), read(ReadKind::Get)]));
         assert!(!is_checkable(&[acked()]), "nothing was read");
-        assert!(
-            !is_checkable(&[acked(), read(ReadKind::Last)]),
-            "only copies"
-        );
+        assert!(!is_checkable(&[acked(), read(ReadKind::Last)]), "only copies");
         let lost = write(Outcome::Unknown);
-        assert!(
-            !is_checkable(&[lost, read(ReadKind::Get)]),
-            "no write was answered"
-        );
+        assert!(!is_checkable(&[lost, read(ReadKind::Get)]), "no write was answered");
     }
 }

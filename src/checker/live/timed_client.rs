@@ -55,11 +55,7 @@ impl<'p> TimedClient<'p> {
         let request = request.with("Authorization", self.authorization);
         let invoke = self.clock.now();
         let reply = self.connection.send(node, &request, REQUEST_TIMEOUT).into();
-        TimedReply {
-            invoke,
-            complete: self.clock.now(),
-            reply,
-        }
+        TimedReply { invoke, complete: self.clock.now(), reply }
     }
 
     pub(super) fn sleep(&mut self, pause: Duration) -> io::Result<()> {
@@ -71,16 +67,10 @@ impl TimedReply {
     /// If the node has rejected the client itself, returns what must be fixed before it serves the client.
     pub(super) fn refusal(&self) -> Option<&'static str> {
         match &self.reply {
-            Reply::Answer {
-                status: 401 | 403, ..
-            } => Some("CLIENT_TOKEN must be a token that may write"),
+            Reply::Answer { status: 401 | 403, .. } => Some("CLIENT_TOKEN must be a token that may write"),
             Reply::Answer { status: 421, .. } => Some("a node must be called by a name it knows"),
-            Reply::Answer {
-                status: 400 | 503,
-                body,
-                ..
-            } if body.starts_with(b"unknown parameter")
-                || body.starts_with(b"conditions and ttl need") =>
+            Reply::Answer { status: 400 | 503, body, .. }
+                if body.starts_with(b"unknown parameter") || body.starts_with(b"conditions and ttl need") =>
             {
                 Some("-conditions needs 0.5.0 or later on every member")
             }

@@ -35,10 +35,7 @@ impl Zones {
                     zones.entry(zone).or_default().push(node.clone());
                     epochs.push(epoch);
                 }
-                Err(why) => unused.push(format!(
-                    "{} gets no local_quorum requests: {why}",
-                    node.host
-                )),
+                Err(why) => unused.push(format!("{} gets no local_quorum requests: {why}", node.host)),
             }
         }
         let zones = zones.into_iter().collect();
@@ -71,19 +68,13 @@ impl Zones {
             has_write_and_read(records.filter(|record| self.zone_of(plan, record) == Some(at)))
         };
         let names = self.names().into_iter().enumerate();
-        names
-            .filter(|(at, _)| !is_checked(*at))
-            .map(|(_, name)| name)
-            .collect()
+        names.filter(|(at, _)| !is_checked(*at)).map(|(_, name)| name).collect()
     }
 
     /// Like [`Plan::check_history`], with the guarantee of `local_quorum`. The membership must not have changed.
     pub(crate) fn check_history(&self, plan: &Plan, history: &[Record]) -> Result<(), Anomaly> {
         let zone_of = |record: &Record| self.zone_of(plan, record);
-        let rules = Rules {
-            ordered: true,
-            ..plan.rules(false)
-        };
+        let rules = Rules { ordered: true, ..plan.rules(false) };
         check_with_zones(history, &rules, &zone_of)
     }
 }
@@ -102,9 +93,7 @@ fn zone_and_epoch(node: &Node, authorization: Option<&str>) -> Result<(String, u
     let mut members = status["members"].as_array().into_iter().flatten();
     let own = members.find(|member| member["name"] == status["me"]);
     let zone = own.and_then(|member| member["zone"].as_str());
-    let zone = zone
-        .filter(|zone| !zone.is_empty())
-        .ok_or("it reports no zone")?;
+    let zone = zone.filter(|zone| !zone.is_empty()).ok_or("it reports no zone")?;
     // A scan is refused unless the zone has a replica of every key.
     let response = get("/scan?prefix=kvstore-verify&limit=1&consistency=local_quorum")?;
     match refusal(response.status, &response.body) {
@@ -143,11 +132,7 @@ mod tests {
         ] {
             let body = format!(r#"{{"error":"{code}","message":"why"}}"#);
             let found = refusal(status, body.as_bytes());
-            assert_eq!(
-                found.as_deref(),
-                is_left_out.then_some("why"),
-                "{status} {code}"
-            );
+            assert_eq!(found.as_deref(), is_left_out.then_some("why"), "{status} {code}");
         }
     }
 
@@ -164,46 +149,21 @@ mod tests {
             prefix: String::new(),
             authorization: None,
         };
-        let zones = Zones {
-            zones: ["east", "west"]
-                .map(|name| (name.to_owned(), Vec::new()))
-                .into(),
-            epoch: 0,
-        };
-        let record = |client, at, act| Record {
-            client,
-            key: 0,
-            quorum: 0,
-            invoke: Instant(at),
-            complete: Instant(at + 1),
-            act,
-        };
-        let write = RecordedOp::Write {
-            value: Some(1),
-            outcome: Outcome::Acked(None),
-        };
+        let zones = Zones { zones: ["east", "west"].map(|name| (name.to_owned(), Vec::new())).into(), epoch: 0 };
+        let record =
+            |client, at, act| Record { client, key: 0, quorum: 0, invoke: Instant(at), complete: Instant(at + 1), act };
+        let write = RecordedOp::Write { value: Some(1), outcome: Outcome::Acked(None) };
         let miss = RecordedOp::Read {
             how: ReadKind::Get,
             after: Version::ZERO,
-            seen: ReadResult {
-                value: None,
-                version: None,
-            },
+            seen: ReadResult { value: None, version: None },
         };
         for (reader, is_violation) in [(0, true), (1, false), (2, true), (3, false)] {
             let history = [record(0, 0, write.clone()), record(reader, 2, miss.clone())];
             let checked = zones.check_history(&plan, &history);
             assert_eq!(checked.is_err(), is_violation, "client {reader}");
-            let unchecked: &[&str] = if is_violation {
-                &["west"]
-            } else {
-                &["east", "west"]
-            };
-            assert_eq!(
-                zones.unchecked(&plan, &history),
-                unchecked,
-                "client {reader}"
-            );
+            let unchecked: &[&str] = if is_violation { &["west"] } else { &["east", "west"] };
+            assert_eq!(zones.unchecked(&plan, &history), unchecked, "client {reader}");
         }
     }
 }

@@ -24,19 +24,15 @@ pub(crate) fn draw(rng: &mut fastrand::Rng) -> Operation {
     rng.shuffle(&mut accounts);
     let amount = rng.i64(1..=AMOUNT_MAX);
     let add = |by, min| Action::Increment { by, min };
-    Operation::Transaction(vec![
-        add(-amount, Some(BALANCE_MIN)).on(accounts[0]),
-        add(amount, None).on(accounts[1]),
-    ])
+    Operation::Transaction(vec![add(-amount, Some(BALANCE_MIN)).on(accounts[0]), add(amount, None).on(accounts[1])])
 }
 
 /// True if the reply says that the node, or another member, runs a version without transactions.
 pub(crate) fn needs_upgrade(reply: &Reply) -> bool {
     match reply {
-        Reply::Answer {
-            status: 503, body, ..
-        } => serde_json::from_slice::<serde_json::Value>(body)
-            .is_ok_and(|it| it["error"] == "upgrading"),
+        Reply::Answer { status: 503, body, .. } => {
+            serde_json::from_slice::<serde_json::Value>(body).is_ok_and(|it| it["error"] == "upgrading")
+        }
         _ => matches!(reply, Reply::Answer { status: 404, .. }),
     }
 }
@@ -75,14 +71,10 @@ impl BankResults {
 fn check(balances: &[i64]) -> Result<(), String> {
     let total: i128 = balances.iter().copied().map(i128::from).sum();
     if total != 0 {
-        return Err(format!(
-            "the balances {balances:?} add up to {total} instead of 0"
-        ));
+        return Err(format!("the balances {balances:?} add up to {total} instead of 0"));
     }
     match balances.iter().any(|it| *it < BALANCE_MIN) {
-        true => Err(format!(
-            "one of the balances {balances:?} is below {BALANCE_MIN}"
-        )),
+        true => Err(format!("one of the balances {balances:?} is below {BALANCE_MIN}")),
         false => Ok(()),
     }
 }
@@ -97,10 +89,7 @@ impl fmt::Display for BankResults {
         match &self.violation {
             Some(what) => writeln!(f, "a guarantee was violated in a snapshot: {what}"),
             None if self.is_conclusive() => Ok(()),
-            None => writeln!(
-                f,
-                "no transfer or no snapshot succeeded: transactions are not verified"
-            ),
+            None => writeln!(f, "no transfer or no snapshot succeeded: transactions are not verified"),
         }
     }
 }
@@ -113,26 +102,14 @@ mod tests {
     #[test]
     fn a_wrong_total_or_an_overdrawn_account_is_a_violation() {
         for (balances, expected) in [
-            (
-                [Some(-100), None, Some(100)],
-                "transactions are not verified",
-            ),
-            (
-                [Some(-5), None, None],
-                "[-5, 0, 0] add up to -5 instead of 0",
-            ),
+            ([Some(-100), None, Some(100)], "transactions are not verified"),
+            ([Some(-5), None, None], "[-5, 0, 0] add up to -5 instead of 0"),
             ([Some(-101), Some(1), Some(100)], "is below -100"),
         ] {
             let mut results = BankResults::default();
             for snapshot in [balances, [None; 3]] {
-                let states = snapshot.map(|value| KeyState {
-                    value,
-                    version: None,
-                });
-                results.add(
-                    &Operation::snapshot(0..3),
-                    &CallResult::Done(states.to_vec()),
-                );
+                let states = snapshot.map(|value| KeyState { value, version: None });
+                results.add(&Operation::snapshot(0..3), &CallResult::Done(states.to_vec()));
             }
             assert!(results.to_string().contains(expected), "{results}");
         }

@@ -43,10 +43,7 @@ pub(crate) enum CallResult {
     /// The request has succeeded, and has left the key of each item in this state.
     Done(Vec<KeyState>),
     /// The condition or bound of the item with this index was false. That says nothing about the other keys.
-    Rejected {
-        item: usize,
-        version: Option<Version>,
-    },
+    Rejected { item: usize, version: Option<Version> },
     /// The request may take effect at any time after it began, or never.
     Unknown,
 }
@@ -63,11 +60,7 @@ pub(crate) struct Call {
 impl Action {
     /// Returns an item without a condition.
     pub(crate) fn on(self, key: u16) -> Item {
-        Item {
-            key,
-            action: self,
-            condition: None,
-        }
+        Item { key, action: self, condition: None }
     }
 
     /// Returns the value that this action leaves in a key that has the value `before`, regardless of any bound.
@@ -123,14 +116,7 @@ impl Operation {
 
     /// True for a put or a deletion that needs no consensus.
     pub(super) fn is_plain_write(&self) -> bool {
-        matches!(
-            self,
-            Operation::Single(Item {
-                action: Action::Put(_) | Action::Delete,
-                condition: None,
-                ..
-            })
-        )
+        matches!(self, Operation::Single(Item { action: Action::Put(_) | Action::Delete, condition: None, .. }))
     }
 }
 

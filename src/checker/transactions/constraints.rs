@@ -14,10 +14,7 @@ use crate::base::version::Version;
 pub(super) type CallSet = u128;
 
 pub(super) fn select(calls: &[Call], is_selected: impl Fn(&Call) -> bool) -> CallSet {
-    let selected = calls
-        .iter()
-        .enumerate()
-        .filter(|(_, call)| is_selected(call));
+    let selected = calls.iter().enumerate().filter(|(_, call)| is_selected(call));
     selected.fold(0, |set, (at, _)| set | (1 << at))
 }
 
@@ -38,15 +35,9 @@ pub(super) struct Constraints {
 
 impl Constraints {
     pub(super) fn of(calls: &[Call]) -> Constraints {
-        assert!(
-            calls.len() <= CallSet::BITS as usize,
-            "the history is too long"
-        );
-        let ended_before = |call: &Call| {
-            select(calls, |it| {
-                it.complete < call.invoke && it.result != CallResult::Unknown
-            })
-        };
+        assert!(calls.len() <= CallSet::BITS as usize, "the history is too long");
+        let ended_before =
+            |call: &Call| select(calls, |it| it.complete < call.invoke && it.result != CallResult::Unknown);
         let plain = select(calls, |call| call.operation.is_plain_write());
         let accesses = accesses(calls);
         let mut lower = vec![0; calls.len()];
@@ -62,18 +53,12 @@ impl Constraints {
             }
             *below |= all;
         }
-        Constraints {
-            earlier: calls.iter().map(ended_before).collect(),
-            lower,
-            accesses,
-        }
+        Constraints { earlier: calls.iter().map(ended_before).collect(), lower, accesses }
     }
 
     /// Returns the calls that have found this version, and so precede the write that replaces it.
     pub(super) fn readers(&self, key: u16, version: Version) -> CallSet {
-        self.accesses
-            .get(&(key, version))
-            .map_or(0, |it| it.readers)
+        self.accesses.get(&(key, version)).map_or(0, |it| it.readers)
     }
 }
 

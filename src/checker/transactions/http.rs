@@ -34,11 +34,7 @@ impl Operation {
             Reply::Nonsense(text) => return Err(text.clone()),
             Reply::Lost => return Ok(unknown),
             Reply::Unasked => return Ok(None),
-            Reply::Answer {
-                status,
-                version,
-                body,
-            } => (*status, *version, body),
+            Reply::Answer { status, version, body } => (*status, *version, body),
         };
         let body: Value = serde_json::from_slice(body).unwrap_or_default();
         let result = match self {
@@ -46,9 +42,7 @@ impl Operation {
             Operation::Single(item) => single_result(item, status, version, &body),
             Operation::Transaction(items) => transaction_result(items, keys, status, &body),
         };
-        result
-            .map(Some)
-            .ok_or_else(|| "the response does not fit the request".to_owned())
+        result.map(Some).ok_or_else(|| "the response does not fit the request".to_owned())
     }
 }
 
@@ -61,10 +55,9 @@ fn single_request(item: &Item, keys: &Keys, consistency: &str) -> Request {
     match item.action {
         Action::Read => Request::new(Method::Get, target),
         Action::Delete => Request::new(Method::Delete, target),
-        Action::Put(value) => Request {
-            body: Some(value.to_string().into_bytes()),
-            ..Request::new(Method::Put, target)
-        },
+        Action::Put(value) => {
+            Request { body: Some(value.to_string().into_bytes()), ..Request::new(Method::Put, target) }
+        }
         Action::Increment { by, min } => {
             query.extend(min.map(|it| format!("&min={it}")));
             Request::new(Method::Post, format!("/incr?key={name}&by={by}&{query}"))
@@ -87,12 +80,7 @@ fn item_json(item: &Item, keys: &Keys) -> Value {
     json
 }
 
-fn single_result(
-    item: &Item,
-    status: u16,
-    version: Option<Version>,
-    body: &Value,
-) -> Option<CallResult> {
+fn single_result(item: &Item, status: u16, version: Option<Version>, body: &Value) -> Option<CallResult> {
     let value = match status {
         200 if item.is_write() => body.as_i64(),
         200 => Some(body.as_i64()?),
@@ -106,27 +94,15 @@ fn single_result(
     Some(CallResult::Done(vec![state_after(item, value, version)?]))
 }
 
-fn transaction_result(
-    items: &[Item],
-    keys: &Keys,
-    status: u16,
-    body: &Value,
-) -> Option<CallResult> {
+fn transaction_result(items: &[Item], keys: &Keys, status: u16, body: &Value) -> Option<CallResult> {
     if status == 412 {
         let item = (0..items.len()).find(|at| body["failed_items"][0] == *at)?;
-        return Some(CallResult::Rejected {
-            item,
-            version: None,
-        });
+        return Some(CallResult::Rejected { item, version: None });
     }
-    let rows = body["items"]
-        .as_array()
-        .filter(|rows| status == 200 && rows.len() == items.len())?;
+    let rows = body["items"].as_array().filter(|rows| status == 200 && rows.len() == items.len())?;
     let states = items.iter().zip(rows).map(|(item, row)| {
         let value = row["value"].as_str().map(str::parse).transpose().ok()?;
-        let version = row["version"]
-            .as_str()
-            .and_then(|it| Version::parse(it.as_bytes()));
+        let version = row["version"].as_str().and_then(|it| Version::parse(it.as_bytes()));
         state_after(item, value, version).filter(|_| row["key"] == keys.name(item.key))
     });
     states.collect::<Option<_>>().map(CallResult::Done)

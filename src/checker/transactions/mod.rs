@@ -77,21 +77,9 @@ struct Search<'c> {
 impl Search<'_> {
     /// Looks for an order of all required calls. The error is the prefix that has most of them.
     fn run(&self) -> Result<(), Prefix> {
-        let unwritten = KeyState {
-            value: None,
-            version: Some(Version::ZERO),
-        };
-        let mut longest = Prefix {
-            done: 0,
-            states: vec![unwritten; self.keys.len()],
-            order: Vec::new(),
-        };
-        let rank = |it: &Prefix| {
-            (
-                (it.done & self.required).count_ones(),
-                Reverse(it.order.len()),
-            )
-        };
+        let unwritten = KeyState { value: None, version: Some(Version::ZERO) };
+        let mut longest = Prefix { done: 0, states: vec![unwritten; self.keys.len()], order: Vec::new() };
+        let rank = |it: &Prefix| ((it.done & self.required).count_ones(), Reverse(it.order.len()));
         let mut waiting = BinaryHeap::from([(rank(&longest), longest.clone())]);
         let mut visited: BTreeMap<_, Vec<CallSet>> = BTreeMap::new();
         while let Some((_, prefix)) = waiting.pop() {
@@ -100,16 +88,12 @@ impl Search<'_> {
                 return Ok(());
             }
             // A prefix can lead no further than one that has reached the same state with a subset of its unknown calls.
-            let similar = visited
-                .entry((required, prefix.states.clone()))
-                .or_default();
+            let similar = visited.entry((required, prefix.states.clone())).or_default();
             if similar.iter().any(|done| done & !prefix.done == 0) {
                 continue;
             }
             similar.push(prefix.done);
-            let longer = self
-                .candidates(&prefix)
-                .filter_map(|at| self.append(&prefix, at).ok());
+            let longer = self.candidates(&prefix).filter_map(|at| self.append(&prefix, at).ok());
             waiting.extend(longer.map(|it| (rank(&it), it)));
             if rank(&prefix) > rank(&longest) {
                 longest = prefix;
@@ -121,8 +105,7 @@ impl Search<'_> {
     /// Returns the indices of the calls that real time allows to come next.
     fn candidates(&self, prefix: &Prefix) -> impl Iterator<Item = usize> {
         let left = !prefix.done;
-        (0..self.calls.len())
-            .filter(move |at| left & (1 << at) != 0 && left & self.constraints.earlier[*at] == 0)
+        (0..self.calls.len()).filter(move |at| left & (1 << at) != 0 && left & self.constraints.earlier[*at] == 0)
     }
 
     /// Executes the call with the index `at` after `prefix`.
@@ -136,24 +119,18 @@ impl Search<'_> {
         let mut states = prefix.states.clone();
         for (index, item) in call.operation.items().iter().enumerate() {
             let state = &mut states[self.keys.partition_point(|key| *key < item.key)];
-            let after = execute(item, index, &call.result, *state)
-                .ok_or(Obstacle::Contradicts(item.key))?;
+            let after = execute(item, index, &call.result, *state).ok_or(Obstacle::Contradicts(item.key))?;
             if let Some(replaced) = state.version.filter(|it| Some(*it) != after.version) {
                 require(self.constraints.readers(item.key, replaced))?;
             }
             *state = after;
         }
         let order = [&prefix.order[..], &[at]].concat();
-        Ok(Prefix {
-            done,
-            states,
-            order,
-        })
+        Ok(Prefix { done, states, order })
     }
 
     fn explain(&self, longest: &Prefix) -> String {
-        let mut lines =
-            vec!["no serial order explains the transactions; the longest ends with".to_owned()];
+        let mut lines = vec!["no serial order explains the transactions; the longest ends with".to_owned()];
         let last = &longest.order[longest.order.len().saturating_sub(CALLS_REPORTED)..];
         lines.extend(last.iter().map(|at| format!("  [{}]", self.calls[*at])));
         lines.push("and leaves".to_owned());
@@ -165,10 +142,7 @@ impl Search<'_> {
                 Ok(_) => "explains no other".to_owned(),
                 Err(Obstacle::Contradicts(key)) => format!("contradicts key {key}"),
                 Err(Obstacle::Follows(calls)) => {
-                    format!(
-                        "must follow [{}]",
-                        self.calls[calls.trailing_zeros() as usize]
-                    )
+                    format!("must follow [{}]", self.calls[calls.trailing_zeros() as usize])
                 }
             };
             format!("  [{}] {why}", self.calls[at])
@@ -187,17 +161,12 @@ fn execute(item: &Item, index: usize, result: &CallResult, before: KeyState) -> 
     let value = item.action.value_after(before.value);
     match result {
         CallResult::Rejected { item: failed, .. } if *failed != index => Some(before),
-        CallResult::Rejected { version, .. } => {
-            observed(*version).filter(|it| item.holds_in(*it) != Some(true))
-        }
+        CallResult::Rejected { version, .. } => observed(*version).filter(|it| item.holds_in(*it) != Some(true)),
         _ if item.holds_in(before) == Some(false) => None,
         CallResult::Done(states) if states[index].value != value => None,
         CallResult::Done(states) if item.is_write() => Some(states[index]),
         CallResult::Done(states) => observed(states[index].version),
-        CallResult::Unknown if item.is_write() => Some(KeyState {
-            value,
-            version: None,
-        }),
+        CallResult::Unknown if item.is_write() => Some(KeyState { value, version: None }),
         CallResult::Unknown => Some(before),
     }
 }

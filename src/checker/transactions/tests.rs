@@ -16,12 +16,7 @@ fn call(span: (u64, u64), items: &[Item], result: CallResult) -> Call {
         [item] => Operation::Single(*item),
         _ => Operation::Transaction(items.to_vec()),
     };
-    Call {
-        invoke: Instant(span.0 * 1_000),
-        complete: Instant(span.1 * 1_000),
-        operation,
-        result,
-    }
+    Call { invoke: Instant(span.0 * 1_000), complete: Instant(span.1 * 1_000), operation, result }
 }
 
 /// Returns a result with these values and versions, where 0 stands for none.
@@ -42,10 +37,7 @@ fn add(key: u16) -> Item {
 }
 
 fn only_if(condition: Condition, item: Item) -> Item {
-    Item {
-        condition: Some(condition),
-        ..item
-    }
+    Item { condition: Some(condition), ..item }
 }
 
 /// Returns a call that increments the keys 0 and 1 for the first time, between 0 and 10 microseconds.
@@ -55,15 +47,9 @@ fn add_both() -> Call {
 
 #[test]
 fn half_of_a_transaction_is_never_visible() {
-    assert_eq!(
-        check(&[add_both(), get(2, 1, (0, 0)), get(4, 0, (1, 1))]),
-        Ok(())
-    );
+    assert_eq!(check(&[add_both(), get(2, 1, (0, 0)), get(4, 0, (1, 1))]), Ok(()));
     let text = check(&[add_both(), get(2, 0, (1, 1)), get(4, 1, (0, 0))]).unwrap_err();
-    assert!(
-        text.ends_with("[4..5 us read 1: absent] contradicts key 1"),
-        "{text}"
-    );
+    assert!(text.ends_with("[4..5 us read 1: absent] contradicts key 1"), "{text}");
     let snapshot = call((0, 10), &[Read.on(0), Read.on(1)], done(&[(1, 1), (0, 0)]));
     assert!(check(&[add_both(), snapshot]).is_err());
     assert!(check(&[add_both(), get(11, 0, (0, 0))]).is_err());
@@ -71,26 +57,14 @@ fn half_of_a_transaction_is_never_visible() {
 
 #[test]
 fn write_skew_is_a_violation() {
-    let write = |key, seen| {
-        call(
-            (0, 10),
-            &[Put(7).on(key), Read.on(1 - key)],
-            done(&[(7, 1), seen]),
-        )
-    };
+    let write = |key, seen| call((0, 10), &[Put(7).on(key), Read.on(1 - key)], done(&[(7, 1), seen]));
     assert_eq!(check(&[write(0, (0, 0)), write(1, (7, 1))]), Ok(()));
     assert!(check(&[write(0, (0, 0)), write(1, (0, 0))]).is_err());
 }
 
 #[test]
 fn a_plain_write_that_replaces_an_intent_follows_the_whole_transaction() {
-    let with = |read| {
-        check(&[
-            add_both(),
-            call((2, 3), &[Put(7).on(0)], done(&[(7, 9)])),
-            read,
-        ])
-    };
+    let with = |read| check(&[add_both(), call((2, 3), &[Put(7).on(0)], done(&[(7, 9)])), read]);
     assert_eq!(with(get(4, 1, (1, 1))), Ok(()));
     assert!(with(get(4, 1, (0, 0))).is_err());
     assert!(with(get(11, 0, (1, 1))).is_err());
@@ -99,10 +73,7 @@ fn a_plain_write_that_replaces_an_intent_follows_the_whole_transaction() {
 #[test]
 fn an_unknown_outcome_takes_effect_wholly_and_at_most_once() {
     let with = |first, second| {
-        let unknown = Call {
-            result: CallResult::Unknown,
-            ..add_both()
-        };
+        let unknown = Call { result: CallResult::Unknown, ..add_both() };
         check(&[unknown, get(20, 0, first), get(30, 1, second)]).is_ok()
     };
     assert!(with((0, 0), (0, 0)) && with((0, 0), (1, 1)) && with((1, 1), (1, 1)));
@@ -111,19 +82,9 @@ fn an_unknown_outcome_takes_effect_wholly_and_at_most_once() {
 
 #[test]
 fn a_rejection_needs_a_false_condition_and_changes_nothing() {
-    let items = [
-        only_if(Condition::Present, add(0)),
-        only_if(Condition::Absent, add(1)),
-    ];
+    let items = [only_if(Condition::Present, add(0)), only_if(Condition::Absent, add(1))];
     let with = |item, state| {
-        let rejected = call(
-            (20, 21),
-            &items,
-            CallResult::Rejected {
-                item,
-                version: None,
-            },
-        );
+        let rejected = call((20, 21), &items, CallResult::Rejected { item, version: None });
         check(&[add_both(), rejected, get(30, 0, state)]).is_ok()
     };
     assert!(with(1, (1, 1)));
@@ -160,22 +121,14 @@ fn serial_history(seed: u64) -> Vec<Call> {
         let now = calls.len() as u64 + 10;
         let operation = workload.next(0..3, now);
         let (items, rng, mut after) = (operation.items(), &mut workload.rng, states);
-        let failed = items
-            .iter()
-            .position(|it| it.holds_in(states[usize::from(it.key)]) != Some(true));
+        let failed = items.iter().position(|it| it.holds_in(states[usize::from(it.key)]) != Some(true));
         for item in items.iter().filter(|it| it.is_write() && failed.is_none()) {
             let state = &mut after[usize::from(item.key)];
-            (state.value, state.version) = (
-                item.action.value_after(state.value),
-                Some(Version::at_ms(now)),
-            );
+            (state.value, state.version) = (item.action.value_after(state.value), Some(Version::at_ms(now)));
         }
         let result = match failed {
             _ if rng.u8(..12) == 0 => CallResult::Unknown,
-            Some(item) => CallResult::Rejected {
-                item,
-                version: None,
-            },
+            Some(item) => CallResult::Rejected { item, version: None },
             None => CallResult::Done(items.iter().map(|it| after[usize::from(it.key)]).collect()),
         };
         if result != CallResult::Unknown || rng.bool() {
@@ -202,17 +155,8 @@ fn serial_histories_pass_until_a_value_is_invented() {
 fn responses_to_a_transaction_are_results_or_invalid() {
     let operation = Operation::Transaction(vec![add(0)]);
     let result = |status, body: &str| {
-        let body = body
-            .replace('V', &Version::at_ms(1).to_string())
-            .into_bytes();
-        operation.result(
-            &Keys::Odd,
-            &Reply::Answer {
-                status,
-                version: None,
-                body,
-            },
-        )
+        let body = body.replace('V', &Version::at_ms(1).to_string()).into_bytes();
+        operation.result(&Keys::Odd, &Reply::Answer { status, version: None, body })
     };
     let body = r#"{"items":[{"key":"k0","version":"V","value":"4"}]}"#;
     assert_eq!(result(200, body), Ok(Some(done(&[(4, 1)]))));
@@ -222,8 +166,5 @@ fn responses_to_a_transaction_are_results_or_invalid() {
     assert!(result(412, r#"{"failed_items":[0]}"#).is_ok());
     assert!(result(412, r#"{"failed_items":[1]}"#).is_err());
     assert_eq!(result(503, r#"{"outcome":"not_applied"}"#), Ok(None));
-    assert_eq!(
-        result(503, r#"{"outcome":"unknown"}"#),
-        Ok(Some(CallResult::Unknown))
-    );
+    assert_eq!(result(503, r#"{"outcome":"unknown"}"#), Ok(Some(CallResult::Unknown)));
 }

@@ -18,10 +18,7 @@ pub(crate) struct Workload {
 
 impl Workload {
     pub(crate) fn new(id: u16, seed: u64) -> Workload {
-        Workload {
-            rng: fastrand::Rng::with_seed((seed << 16) | u64::from(id)),
-            known: BTreeMap::new(),
-        }
+        Workload { rng: fastrand::Rng::with_seed((seed << 16) | u64::from(id)), known: BTreeMap::new() }
     }
 
     /// Draws an operation on some of `keys`, which are at least two. No other operation may use the number `unique`.
@@ -58,14 +55,8 @@ impl Workload {
         let action = match self.rng.u8(..10) {
             0 => Action::Delete,
             1..4 => Action::Put(unique * PUT_STEP),
-            4 => Action::Increment {
-                by: -unique,
-                min: known.or(Some(0)),
-            },
-            _ => Action::Increment {
-                by: unique,
-                min: None,
-            },
+            4 => Action::Increment { by: -unique, min: known.or(Some(0)) },
+            _ => Action::Increment { by: unique, min: None },
         };
         action.on(key)
     }

@@ -34,14 +34,7 @@ pub(in crate::cli) const fn flag(
     default: &'static str,
     help: &'static str,
 ) -> Flag {
-    Flag {
-        name,
-        value,
-        default,
-        help,
-        alias: None,
-        repetition: Repetition::LastWins,
-    }
+    Flag { name, value, default, help, alias: None, repetition: Repetition::LastWins }
 }
 
 /// Defines a flag that needs no value.

@@ -21,12 +21,8 @@ impl Syntax {
             };
             entry(&name, flag.help, flag.default)
         });
-        let mut sections = vec![
-            wrap(self.title, 0),
-            two_columns(forms),
-            wrap(self.about, 0),
-            two_columns(operands.chain(flags)),
-        ];
+        let mut sections =
+            vec![wrap(self.title, 0), two_columns(forms), wrap(self.about, 0), two_columns(operands.chain(flags))];
         sections.extend(self.notes.iter().map(|note| wrap(note, 0)));
         sections.retain(|section| !section.is_empty());
         sections.join("\n")

@@ -34,9 +34,7 @@ pub struct Args {
 
 /// Parses `argv` (without the program name).
 pub fn parse(argv: &[String]) -> Result<Args, StartError> {
-    let line = node_syntax()
-        .try_parse(argv, ALL_FLAGS)
-        .map_err(usage_error)?;
+    let line = node_syntax().try_parse(argv, ALL_FLAGS).map_err(usage_error)?;
     // Defaults are left out, because a flag overrides the environment and a default does not.
     let given = |name: &str| line.texts(name).pop().map(str::to_owned);
     let names = SETTINGS.iter().filter_map(|row| row.flag);
@@ -44,9 +42,7 @@ pub fn parse(argv: &[String]) -> Result<Args, StartError> {
         help: line.is_on("help")?,
         version: line.is_on("version")?,
         env_file: given("env-file"),
-        values: names
-            .filter_map(|name| Some((name, given(name)?)))
-            .collect(),
+        values: names.filter_map(|name| Some((name, given(name)?))).collect(),
     })
 }
 
@@ -55,12 +51,7 @@ pub(super) fn node_syntax() -> Syntax {
     let setting_flag = |row: &Setting| {
         let name = row.flag?;
         let is_switch = ["insecure-no-auth", "join", "reform"].contains(&name);
-        Some(flag(
-            name,
-            if is_switch { "" } else { "value" },
-            row.default,
-            row.help,
-        ))
+        Some(flag(name, if is_switch { "" } else { "value" }, row.default, row.help))
     };
     let mut flags: Vec<Flag> = SETTINGS.iter().filter_map(setting_flag).collect();
     flags.extend([
@@ -69,11 +60,7 @@ pub(super) fn node_syntax() -> Syntax {
         HELP,
     ]);
     let mut usage = vec![("kvstore [flags]", "run a node")];
-    usage.extend(
-        COMMANDS
-            .iter()
-            .map(|command| (command.usage, command.purpose)),
-    );
+    usage.extend(COMMANDS.iter().map(|command| (command.usage, command.purpose)));
     Syntax {
         title: "kvstore: a key-value store, one shard per core",
         usage,
@@ -88,9 +75,7 @@ pub(super) fn node_syntax() -> Syntax {
 /// Returns the text of `-help`, which is generated from the settings table.
 #[must_use]
 pub fn help() -> String {
-    let variables = SETTINGS
-        .iter()
-        .map(|row| entry(row.env, row.help, row.default));
+    let variables = SETTINGS.iter().map(|row| entry(row.env, row.help, row.default));
     format!("{}\n{}", node_syntax().help(), two_columns(variables))
 }
 
@@ -114,35 +99,14 @@ pub const SIM_USAGE: &str = "kvstore sim -seed 72, or kvstore sim -seeds 0..3000
 /// The command line of `kvstore sim`.
 pub(super) fn sim_syntax() -> Syntax {
     Syntax {
-        usage: vec![
-            ("kvstore sim -seed 72", ""),
-            ("kvstore sim -seeds 0..3000 [-jobs 2] [-keep-going]", ""),
-        ],
+        usage: vec![("kvstore sim -seed 72", ""), ("kvstore sim -seeds 0..3000 [-jobs 2] [-keep-going]", "")],
         about: "Runs simulated clusters with injected faults, and checks the guarantees. It uses no real disk or \
                 network. The same program and seed always give the same run.",
         flags: vec![
-            flag(
-                "seed",
-                "number",
-                "",
-                "run this seed, and print its plan and totals",
-            ),
-            flag(
-                "seeds",
-                "first..end",
-                "",
-                "run these seeds, excluding the end; stop at the first violation",
-            ),
-            flag(
-                "jobs",
-                "number",
-                "",
-                "with -seeds: number of threads [one per CPU]",
-            ),
-            switch(
-                "keep-going",
-                "with -seeds: run all seeds, and list every violation and panic",
-            ),
+            flag("seed", "number", "", "run this seed, and print its plan and totals"),
+            flag("seeds", "first..end", "", "run these seeds, excluding the end; stop at the first violation"),
+            flag("jobs", "number", "", "with -seeds: number of threads [one per CPU]"),
+            switch("keep-going", "with -seeds: run all seeds, and list every violation and panic"),
         ],
         notes: vec!["Exit codes: 0 no guarantee was violated, 1 one was, 2 usage"],
         operands: Operands::None,
@@ -170,11 +134,7 @@ pub(crate) fn parse_sim_args(argv: &[String]) -> Result<SimArgs, StartError> {
             });
             let seeds = range.ok_or_else(|| invalid(format!("-seeds {text:?} is not a range")))?;
             let jobs = jobs.map(|jobs| jobs.clamp(1, JOBS_MAX) as usize);
-            Ok(SimArgs::Seeds {
-                seeds,
-                jobs,
-                keeps_going,
-            })
+            Ok(SimArgs::Seeds { seeds, jobs, keeps_going })
         }
         _ => Err(invalid("sim needs a -seed or -seeds".to_string())),
     }
@@ -185,20 +145,11 @@ const JOBS_MAX: u64 = 1024;
 
 /// Converts a parser error into a usage error whose hint suggests the intended flag, setting or command.
 fn usage_error(error: ArgError) -> StartError {
-    let ArgError {
-        message,
-        argument,
-        suggested,
-    } = error;
+    let ArgError { message, argument, suggested } = error;
     let env = nearest_setting(&argument.trim_start_matches('-').replace('-', "_"));
     let hint = match (suggested, env) {
         (Some(flag), _) => format!("did you mean {flag}? {ALL_FLAGS}"),
-        (
-            None,
-            Some(Setting {
-                flag: Some(flag), ..
-            }),
-        ) => {
+        (None, Some(Setting { flag: Some(flag), .. })) => {
             format!("did you mean -{flag}? {ALL_FLAGS}")
         }
         (None, Some(Setting { env, .. })) => {
@@ -249,38 +200,24 @@ mod tests {
     #[test]
     fn values_may_start_with_a_dash_and_lists_are_not_split() {
         let args = parsed("-dir -odd -peers localhost:1,localhost:2").unwrap();
-        assert_eq!(
-            args.values,
-            [
-                ("peers", "localhost:1,localhost:2".to_string()),
-                ("dir", "-odd".to_string())
-            ]
-        );
+        assert_eq!(args.values, [("peers", "localhost:1,localhost:2".to_string()), ("dir", "-odd".to_string())]);
     }
 
     #[test]
     fn switches_take_an_optional_value() {
         assert!(parsed("-version").unwrap().version);
         assert!(parsed("--help").unwrap().help);
-        assert_eq!(
-            parsed("-insecure-no-auth").unwrap().values,
-            [("insecure-no-auth", "true".to_string())]
-        );
+        assert_eq!(parsed("-insecure-no-auth").unwrap().values, [("insecure-no-auth", "true".to_string())]);
         // The value is kept even if it is false, because it must override the environment.
         for value in ["false", "1", "T", "maybe"] {
             assert_eq!(
-                parsed(&format!("-insecure-no-auth={value}"))
-                    .unwrap()
-                    .values,
+                parsed(&format!("-insecure-no-auth={value}")).unwrap().values,
                 [("insecure-no-auth", value.to_string())]
             );
         }
         assert!(parsed("-h").unwrap().help && parsed("-help=1").unwrap().help);
         assert!(!parsed("-version=false").unwrap().version);
-        assert_eq!(
-            parsed("-env-file x").unwrap().env_file.as_deref(),
-            Some("x")
-        );
+        assert_eq!(parsed("-env-file x").unwrap().env_file.as_deref(), Some("x"));
     }
 
     #[test]
@@ -293,21 +230,9 @@ mod tests {
             ("-port", "-port needs a value", "-help"),
             ("-version=maybe", "-version is a switch", "-help"),
             ("-", "unknown flag -", "-help"),
-            (
-                "-insecure-no-auth false",
-                "\"false\" is not a flag",
-                "-help",
-            ),
-            (
-                "-memtable-size 3",
-                "unknown flag -memtable-size",
-                "set MEMTABLE_SIZE in the environment or in .env",
-            ),
-            (
-                "-net-port 1",
-                "unknown flag -net-port",
-                "did you mean -port?",
-            ),
+            ("-insecure-no-auth false", "\"false\" is not a flag", "-help"),
+            ("-memtable-size 3", "unknown flag -memtable-size", "set MEMTABLE_SIZE in the environment or in .env"),
+            ("-net-port 1", "unknown flag -net-port", "did you mean -port?"),
         ] {
             let found = parsed(line).unwrap_err();
             assert!(found.error.contains(error), "{line}: {found:?}");
@@ -326,11 +251,7 @@ mod tests {
         for line in ["-seed 72", "--seed 72", "-seed=72", "-seed 1 --seed=72"] {
             assert_eq!(seed(line), Ok(SimArgs::Seed(72)), "{line}");
         }
-        let many = |jobs| SimArgs::Seeds {
-            seeds: 5..3000,
-            jobs,
-            keeps_going: false,
-        };
+        let many = |jobs| SimArgs::Seeds { seeds: 5..3000, jobs, keeps_going: false };
         assert_eq!(seed("-seeds 5..3000"), Ok(many(None)));
         assert_eq!(seed("--jobs=2 -seeds=5..3000"), Ok(many(Some(2))));
         assert_eq!(seed("-jobs 0 -seeds 5..3000"), Ok(many(Some(1))));

@@ -20,27 +20,16 @@ const OPERANDS: &str = "operands";
 
 impl Syntax {
     /// Splits `argv` into flags and operands. `hint` is the hint of every usage error.
-    pub(in crate::cli) fn parse(
-        self,
-        argv: &[impl AsRef<OsStr>],
-        hint: &str,
-    ) -> Result<CommandLine, StartError> {
-        self.try_parse(argv, hint)
-            .map_err(|error| StartError::usage(error.message, hint))
+    pub(in crate::cli) fn parse(self, argv: &[impl AsRef<OsStr>], hint: &str) -> Result<CommandLine, StartError> {
+        self.try_parse(argv, hint).map_err(|error| StartError::usage(error.message, hint))
     }
 
     /// Like [`Syntax::parse`], for a caller that derives the hint for an unknown argument from the error.
-    pub(super) fn try_parse(
-        self,
-        argv: &[impl AsRef<OsStr>],
-        hint: &str,
-    ) -> Result<CommandLine, ArgError> {
+    pub(super) fn try_parse(self, argv: &[impl AsRef<OsStr>], hint: &str) -> Result<CommandLine, ArgError> {
         let operands = Arg::new(OPERANDS).num_args(0..).action(ArgAction::Append);
         let command = match self.operands {
             Operands::None => self.clap_flags(),
-            _ => self
-                .clap_flags()
-                .arg(operands.value_parser(self.value_parser())),
+            _ => self.clap_flags().arg(operands.value_parser(self.value_parser())),
         };
         let argv = normalize_flags(&command, argv);
         let matches = command.try_get_matches_from(argv);
@@ -60,10 +49,7 @@ impl Syntax {
                 Repetition::Collects | Repetition::MustAgree => ArgAction::Append,
             });
             match flag.is_switch() {
-                true => arg
-                    .num_args(0..=1)
-                    .require_equals(true)
-                    .default_missing_value("true"),
+                true => arg.num_args(0..=1).require_equals(true).default_missing_value("true"),
                 false => arg.num_args(1).value_parser(self.value_parser()),
             }
         };
@@ -126,11 +112,9 @@ impl CommandLine {
 
     /// True if the switch was given, unless its value is false.
     pub(in crate::cli) fn is_on(&self, name: &str) -> Result<bool, StartError> {
-        self.text(name).map_or(Ok(false), boolean).map_err(|_| {
-            self.usage_error(format!(
-                "-{name} is a switch: -{name}, -{name}=true or -{name}=false"
-            ))
-        })
+        self.text(name)
+            .map_or(Ok(false), boolean)
+            .map_err(|_| self.usage_error(format!("-{name} is a switch: -{name}, -{name}=true or -{name}=false")))
     }
 
     /// Refuses two different values of a flag that is [`Flag::single_valued`].
@@ -156,10 +140,7 @@ impl CommandLine {
 
 /// Rewrites `-name[=value]` to `--name[=value]`. A known flag is joined to its value with `=`, so that the value may
 /// begin with a dash (`-dir -odd`), as in Go. Arguments after a bare `--` are left unchanged.
-pub(in crate::cli) fn normalize_flags(
-    command: &Command,
-    argv: &[impl AsRef<OsStr>],
-) -> Vec<OsString> {
+pub(in crate::cli) fn normalize_flags(command: &Command, argv: &[impl AsRef<OsStr>]) -> Vec<OsString> {
     let takes_value = |name: &[u8]| {
         command
             .get_arguments()
@@ -227,9 +208,5 @@ pub(in crate::cli) fn describe_error(error: &clap::Error) -> ArgError {
         ErrorKind::InvalidValue => format!("{argument} needs a value"),
         kind => format!("{argument} cannot be understood ({kind})"),
     };
-    ArgError {
-        message,
-        argument: argument.to_string(),
-        suggested: context(ContextKind::SuggestedArg),
-    }
+    ArgError { message, argument: argument.to_string(), suggested: context(ContextKind::SuggestedArg) }
 }

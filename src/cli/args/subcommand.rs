@@ -18,70 +18,20 @@ const fn command(
     purpose: &'static str,
     synonyms: &'static [&'static str],
 ) -> Subcommand {
-    Subcommand {
-        name,
-        usage,
-        purpose,
-        synonyms,
-    }
+    Subcommand { name, usage, purpose, synonyms }
 }
 
 /// All subcommands, in the order of the help text.
 pub(in crate::cli) const COMMANDS: [Subcommand; 28] = [
-    command(
-        "get",
-        "kvstore get KEY",
-        "print a value",
-        &["read", "fetch", "show", "cat"],
-    ),
-    command(
-        "put",
-        "kvstore put KEY [VALUE]",
-        "store a value",
-        &["set", "write", "store", "add", "insert"],
-    ),
-    command(
-        "del",
-        "kvstore del KEY..",
-        "delete keys",
-        &["delete", "remove", "rm", "unset", "erase"],
-    ),
-    command(
-        "scan",
-        "kvstore scan [PREFIX]",
-        "list keys and values",
-        &["list", "keys", "range", "find"],
-    ),
-    command(
-        "ls",
-        "kvstore ls [PREFIX]",
-        "list one level of keys",
-        &["dir"],
-    ),
-    command(
-        "du",
-        "kvstore du [PREFIX]",
-        "show which keys take the space",
-        &["size", "bigkeys"],
-    ),
-    command(
-        "watch",
-        "kvstore watch [PREFIX]",
-        "print changes as they happen",
-        &["follow", "subscribe", "tail"],
-    ),
-    command(
-        "incr",
-        "kvstore incr KEY",
-        "add to a counter",
-        &["increment", "incrby", "decr", "decrement"],
-    ),
-    command(
-        "expire",
-        "kvstore expire KEY TTL",
-        "set or remove the expiry of a key",
-        &["ttl", "touch", "persist"],
-    ),
+    command("get", "kvstore get KEY", "print a value", &["read", "fetch", "show", "cat"]),
+    command("put", "kvstore put KEY [VALUE]", "store a value", &["set", "write", "store", "add", "insert"]),
+    command("del", "kvstore del KEY..", "delete keys", &["delete", "remove", "rm", "unset", "erase"]),
+    command("scan", "kvstore scan [PREFIX]", "list keys and values", &["list", "keys", "range", "find"]),
+    command("ls", "kvstore ls [PREFIX]", "list one level of keys", &["dir"]),
+    command("du", "kvstore du [PREFIX]", "show which keys take the space", &["size", "bigkeys"]),
+    command("watch", "kvstore watch [PREFIX]", "print changes as they happen", &["follow", "subscribe", "tail"]),
+    command("incr", "kvstore incr KEY", "add to a counter", &["increment", "incrby", "decr", "decrement"]),
+    command("expire", "kvstore expire KEY TTL", "set or remove the expiry of a key", &["ttl", "touch", "persist"]),
     command(
         "txn",
         "kvstore txn < FILE",
@@ -94,102 +44,32 @@ pub(in crate::cli) const COMMANDS: [Subcommand; 28] = [
         "run a command while holding a lock",
         &["flock", "mutex", "lease"],
     ),
-    command(
-        "export",
-        "kvstore export > FILE",
-        "print all rows",
-        &["dump"],
-    ),
-    command(
-        "import",
-        "kvstore import < FILE",
-        "store rows from a file",
-        &[],
-    ),
-    command(
-        "backup",
-        "kvstore backup -to DIR [URL]",
-        "back up a running cluster",
-        &["snapshot"],
-    ),
-    command(
-        "restore",
-        "kvstore restore DIR DATA_DIR",
-        "restore one member from a backup",
-        &["recover"],
-    ),
+    command("export", "kvstore export > FILE", "print all rows", &["dump"]),
+    command("import", "kvstore import < FILE", "store rows from a file", &[]),
+    command("backup", "kvstore backup -to DIR [URL]", "back up a running cluster", &["snapshot"]),
+    command("restore", "kvstore restore DIR DATA_DIR", "restore one member from a backup", &["recover"]),
     command(
         "compact",
         "kvstore compact [URL..]",
         "free the disk space of deleted values",
         &["vacuum", "defrag", "gc", "reclaim"],
     ),
-    command(
-        "cluster",
-        "kvstore cluster [add ..]",
-        "show and change the members",
-        &["members", "nodes", "ring"],
-    ),
-    command(
-        "status",
-        "kvstore status [URL..]",
-        "show the state of nodes",
-        &["state", "health", "ping"],
-    ),
-    command(
-        "top",
-        "kvstore top [URL..]",
-        "show the busiest keys and clients",
-        &["hot", "hotkeys", "monitor"],
-    ),
-    command(
-        "bench",
-        "kvstore bench [flags] URL..",
-        "run a benchmark",
-        &["benchmark", "load"],
-    ),
-    command(
-        "verify",
-        "kvstore verify URL..",
-        "check the consistency guarantees of a running cluster",
-        &[],
-    ),
-    command(
-        "check",
-        "kvstore check DIR",
-        "check the files of a stopped node for damage",
-        &["fsck"],
-    ),
-    command(
-        "salvage",
-        "kvstore salvage DIR OUT",
-        "copy the readable data to a new directory",
-        &["rescue", "repair"],
-    ),
+    command("cluster", "kvstore cluster [add ..]", "show and change the members", &["members", "nodes", "ring"]),
+    command("status", "kvstore status [URL..]", "show the state of nodes", &["state", "health", "ping"]),
+    command("top", "kvstore top [URL..]", "show the busiest keys and clients", &["hot", "hotkeys", "monitor"]),
+    command("bench", "kvstore bench [flags] URL..", "run a benchmark", &["benchmark", "load"]),
+    command("verify", "kvstore verify URL..", "check the consistency guarantees of a running cluster", &[]),
+    command("check", "kvstore check DIR", "check the files of a stopped node for damage", &["fsck"]),
+    command("salvage", "kvstore salvage DIR OUT", "copy the readable data to a new directory", &["rescue", "repair"]),
     command(
         "reshard",
         "kvstore reshard -shards N DIR OUT",
         "copy a stopped node to a directory with N shards",
         &["resize", "repartition", "split"],
     ),
-    command(
-        "sim",
-        "kvstore sim -seed N",
-        "run a simulated cluster",
-        &["simulate"],
-    ),
-    command(
-        "completion",
-        "kvstore completion SHELL",
-        "print a completion script for bash, zsh or fish",
-        &["complete"],
-    ),
-    command(
-        "help",
-        "kvstore help COMMAND",
-        "print the usage and the flags of a command",
-        &["usage", "commands"],
-    ),
+    command("sim", "kvstore sim -seed N", "run a simulated cluster", &["simulate"]),
+    command("completion", "kvstore completion SHELL", "print a completion script for bash, zsh or fish", &["complete"]),
+    command("help", "kvstore help COMMAND", "print the usage and the flags of a command", &["usage", "commands"]),
     command("version", "kvstore version", "print the version", &[]),
 ];
 
@@ -213,10 +93,7 @@ pub(in crate::cli) fn expand_help_and_version(mut argv: Vec<OsString>) -> Vec<Os
 /// Returns the subcommand of which `word` is a synonym or a likely misspelling, if there is one.
 pub(super) fn nearest_command(word: &str) -> Option<&'static str> {
     let word = word.to_ascii_lowercase();
-    let by_synonym = COMMANDS
-        .iter()
-        .find(|command| command.synonyms.contains(&&*word))
-        .map(|command| command.name);
+    let by_synonym = COMMANDS.iter().find(|command| command.synonyms.contains(&&*word)).map(|command| command.name);
     let distance = |name: &str| strsim::damerau_levenshtein(name, &word);
     let nearest = || {
         COMMANDS

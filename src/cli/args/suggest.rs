@@ -22,10 +22,7 @@ pub(super) fn nearest_setting(name: &str) -> Option<&'static Setting> {
 pub(in crate::cli) fn unknown_setting_warning(source: &Source, name: &str) -> String {
     let near = || nearest_setting(name).or_else(|| without_prefix(name).and_then(nearest_setting));
     match with_other_prefix(name).or_else(near) {
-        Some(row) => format!(
-            "{source}: unknown setting {name} (ignored); did you mean {}?",
-            row.env
-        ),
+        Some(row) => format!("{source}: unknown setting {name} (ignored); did you mean {}?", row.env),
         None => format!("{source}: unknown setting {name} (ignored)"),
     }
 }
@@ -48,9 +45,7 @@ pub(in crate::cli) fn is_misspelt(name: &str) -> bool {
 
 /// Returns `name` without its prefix `KVSTORE_`, `CLUSTER_` or `NET_`, or `None` if it has none of them.
 fn without_prefix(name: &str) -> Option<&str> {
-    ["KVSTORE_", "CLUSTER_", "NET_"]
-        .iter()
-        .find_map(|prefix| name.strip_prefix(prefix))
+    ["KVSTORE_", "CLUSTER_", "NET_"].iter().find_map(|prefix| name.strip_prefix(prefix))
 }
 
 /// Returns the setting whose name ends with what follows the prefix of `name`. Users easily confuse the prefixes, or
@@ -65,9 +60,7 @@ fn with_other_prefix(name: &str) -> Option<&'static Setting> {
         (at_word_boundary && before != "ADMIN_").then(|| before.matches('_').count())
     };
     let fewest = SETTINGS.iter().filter_map(words_before).min()?;
-    let mut candidates = SETTINGS
-        .iter()
-        .filter(|row| words_before(row) == Some(fewest));
+    let mut candidates = SETTINGS.iter().filter(|row| words_before(row) == Some(fewest));
     candidates.next().filter(|_| candidates.next().is_none())
 }
 
@@ -95,14 +88,7 @@ mod tests {
 
     #[test]
     fn unrelated_variables_are_ignored_or_get_no_suggestion() {
-        for name in [
-            "NET_GATEWAY",
-            "HOME",
-            "SSL_CERT_FILE",
-            "CLIENT_ID",
-            "PORT",
-            "SIZE",
-        ] {
+        for name in ["NET_GATEWAY", "HOME", "SSL_CERT_FILE", "CLIENT_ID", "PORT", "SIZE"] {
             assert!(!is_misspelt(name), "{name}");
         }
         for name in ["CLUSTER_NAME", "CLUSTER_SIZE", "KVSTORE_SERVICE_HOST"] {

@@ -17,15 +17,10 @@ pub(in crate::cli) struct Url {
 pub(in crate::cli) fn url(text: &str) -> Result<Url, StartError> {
     let refused = |why: &str| {
         let example = "http://localhost:8081/get?key=a";
-        StartError::usage(
-            format!("{text:?}: {why}"),
-            format!("a URL is like {example}"),
-        )
+        StartError::usage(format!("{text:?}: {why}"), format!("a URL is like {example}"))
     };
     // A `://` after a `/`, `?` or `:` belongs to the path or query, not to a scheme.
-    let scheme = text
-        .split_once("://")
-        .filter(|(scheme, _)| !scheme.contains(['/', '?', ':']));
+    let scheme = text.split_once("://").filter(|(scheme, _)| !scheme.contains(['/', '?', ':']));
     let (scheme, default_port, rest) = match scheme {
         Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => ("", 80, rest),
         Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (HTTPS, 443, rest),
@@ -42,13 +37,8 @@ pub(in crate::cli) fn url(text: &str) -> Result<Url, StartError> {
         Some((_, after)) => after,
         None => piece,
     });
-    if outside
-        .flat_map(str::bytes)
-        .any(|byte| byte <= b' ' || byte == 0x7f)
-    {
-        return Err(refused(
-            "a space or control character, which must be percent-encoded",
-        ));
+    if outside.flat_map(str::bytes).any(|byte| byte <= b' ' || byte == 0x7f) {
+        return Err(refused("a space or control character, which must be percent-encoded"));
     }
     if let Some((_, host)) = authority.rsplit_once('@') {
         // The message must not show the password.
@@ -59,9 +49,7 @@ pub(in crate::cli) fn url(text: &str) -> Result<Url, StartError> {
     }
     let port = authority.rsplit_once(':').map(|(_, port)| port);
     let port = port.filter(|port| !port.ends_with(']'));
-    let host = port.map_or(authority, |port| {
-        &authority[..authority.len() - port.len() - 1]
-    });
+    let host = port.map_or(authority, |port| &authority[..authority.len() - port.len() - 1]);
     if host.is_empty() || host.contains(' ') {
         return Err(refused("no host"));
     }
@@ -86,9 +74,7 @@ pub(in crate::cli) fn authority(text: &str, hint: &str) -> Result<String, StartE
     let is_bare = is_ipv6 || !text.contains([':', '/']);
     let url = match is_bare {
         false => url(text)?,
-        true if text.bytes().all(|byte| byte.is_ascii_digit()) => {
-            url(&format!("localhost:{text}"))?
-        }
+        true if text.bytes().all(|byte| byte.is_ascii_digit()) => url(&format!("localhost:{text}"))?,
         true => url(&format!("{text}:{}", Settings::defaults().port))?,
     };
     if url.path != Template::parse("/").expect("a constant") {
@@ -102,13 +88,8 @@ pub(in crate::cli) fn authority(text: &str, hint: &str) -> Result<String, StartE
 pub(in crate::cli) fn parse_node_list(urls: &str) -> Result<Vec<String>, StartError> {
     let hint = "nodes are named like http://localhost:8081, separated by commas";
     let urls = urls.split(',').map(str::trim).filter(|url| !url.is_empty());
-    let refused = |refused| StartError {
-        hint: hint.to_owned(),
-        ..refused
-    };
-    let nodes: Vec<String> = urls
-        .map(|url| authority(url, hint).map_err(refused))
-        .collect::<Result<_, _>>()?;
+    let refused = |refused| StartError { hint: hint.to_owned(), ..refused };
+    let nodes: Vec<String> = urls.map(|url| authority(url, hint).map_err(refused)).collect::<Result<_, _>>()?;
     match nodes.is_empty() {
         true => Err(StartError::usage("no node is named", hint)),
         false => Ok(nodes),

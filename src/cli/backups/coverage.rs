@@ -22,9 +22,7 @@ pub(in crate::cli) struct Coverage {
 impl Coverage {
     /// Returns the coverage of each cluster among `dirs`. Directories belong to the same cluster if their member lists
     /// overlap. A standalone node gets no entry. The error names a file that cannot be read.
-    pub(in crate::cli) fn of_clusters<'a>(
-        dirs: impl IntoIterator<Item = &'a Path>,
-    ) -> Result<Vec<Coverage>, String> {
+    pub(in crate::cli) fn of_clusters<'a>(dirs: impl IntoIterator<Item = &'a Path>) -> Result<Vec<Coverage>, String> {
         let mut clusters: Vec<Coverage> = Vec::new();
         for dir in dirs {
             let Some(mut merged) = Coverage::of_dir(dir)? else {

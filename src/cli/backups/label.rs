@@ -33,6 +33,5 @@ pub(super) fn record_missing(dir: &Path, missing: &[String]) -> io::Result<()> {
 /// True if `path` is relative, cannot escape its directory, and has only the characters that backups use.
 pub(super) fn is_plain_path(path: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    path.split('/')
-        .all(|part| !part.is_empty() && !part.starts_with('.') && part.bytes().all(is_plain))
+    path.split('/').all(|part| !part.is_empty() && !part.starts_with('.') && part.bytes().all(is_plain))
 }

@@ -45,16 +45,13 @@ impl MemberList {
     /// Reads `MEMBERS`. Returns `None` if the directory belongs to a standalone node, or is too old to record a member
     /// list.
     pub(super) fn read(dir: &Path) -> Result<Option<MemberList>, String> {
-        let fields: MembersRecord =
-            read_checksummed(&dir.join(members_file::FILE))?.unwrap_or_default();
-        Ok(
-            Topology::of_fields(&fields.topology).map(|topology| MemberList {
-                topology,
-                me: fields.me,
-                is_decided: fields.decided,
-                missing: fields.lacks,
-            }),
-        )
+        let fields: MembersRecord = read_checksummed(&dir.join(members_file::FILE))?.unwrap_or_default();
+        Ok(Topology::of_fields(&fields.topology).map(|topology| MemberList {
+            topology,
+            me: fields.me,
+            is_decided: fields.decided,
+            missing: fields.lacks,
+        }))
     }
 
     /// Returns the sorted names of all members.

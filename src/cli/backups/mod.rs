@@ -41,9 +41,7 @@ pub(super) fn is_unused(dir: &Path) -> bool {
 fn has_served(dir: &Path) -> bool {
     let shards = dir.join("shards");
     let names = blocking_fs::list(&shards).unwrap_or_default();
-    names
-        .iter()
-        .any(|name| tree::exists(&shards.join(name).join("wal")))
+    names.iter().any(|name| tree::exists(&shards.join(name).join("wal")))
 }
 
 /// Returns the sorted names of the backups and backup sets that are direct subdirectories of `dir`.
@@ -66,11 +64,7 @@ pub(super) fn describe_nested(dir: &Path) -> Option<String> {
         0 => None,
         1 => Some(format!("{} is a backup", shown[0])),
         2..=NESTED_SHOWN => Some(format!("{} are backups", shown.join(", "))),
-        all => Some(format!(
-            "{} and {} more are backups",
-            shown.join(", "),
-            all - NESTED_SHOWN
-        )),
+        all => Some(format!("{} and {} more are backups", shown.join(", "), all - NESTED_SHOWN)),
     }
 }
 
@@ -92,29 +86,14 @@ pub(super) fn nested_as_damage(dir: &Path) -> Vec<Damage> {
 /// Returns the finding for a member's backup that is missing from a set. Its content is unknown, so all writes count as
 /// lost.
 pub(super) fn lost_file(path: &str, why: String) -> Damage {
-    let lost = Lost::Writes(LostWrites {
-        first: 1,
-        last: None,
-        since_ms: None,
-        until_ms: None,
-    });
-    Damage {
-        file: path.into(),
-        offset: 0,
-        why,
-        lost,
-    }
+    let lost = Lost::Writes(LostWrites { first: 1, last: None, since_ms: None, until_ms: None });
+    Damage { file: path.into(), offset: 0, why, lost }
 }
 
 /// Compares the files of an unused backup with the list in its `BACKUP`. The rows that are lost with a shard's file are
 /// reported separately, by `offline::check`.
 pub(super) fn check_listed_files(dir: &Path) -> Vec<Damage> {
-    let damage = |path: &str, why: String| Damage {
-        file: path.into(),
-        offset: 0,
-        why,
-        lost: Lost::Nothing,
-    };
+    let damage = |path: &str, why: String| Damage { file: path.into(), offset: 0, why, lost: Lost::Nothing };
     let files = match read_label(dir) {
         Ok(Some(label)) => label.files,
         Ok(None) => return vec![damage(LABEL, "missing".to_owned())],
@@ -132,9 +111,7 @@ fn check_listed_file(dir: &Path, path: &str, listed_bytes: u64) -> Result<(), St
     match tree::file_len(&file) {
         Ok(bytes) if bytes == listed_bytes => {}
         Ok(bytes) => {
-            return Err(format!(
-                "it has {bytes} bytes, and {LABEL} lists {listed_bytes}"
-            ));
+            return Err(format!("it has {bytes} bytes, and {LABEL} lists {listed_bytes}"));
         }
         Err(error) if error.kind() == ErrorKind::NotFound => {
             return Err(format!("{LABEL} lists it, but it is missing"));
@@ -145,10 +122,8 @@ fn check_listed_file(dir: &Path, path: &str, listed_bytes: u64) -> Result<(), St
         return Ok(());
     }
     // Every file outside `shards/` is one line of JSON with a checksum.
-    let content =
-        blocking_fs::read_within(&file, listed_bytes).map_err(|error| error.to_string())?;
-    let decoded =
-        checksummed::decode::<serde::de::IgnoredAny>(&content.unwrap_or_default(), u32::MAX);
+    let content = blocking_fs::read_within(&file, listed_bytes).map_err(|error| error.to_string())?;
+    let decoded = checksummed::decode::<serde::de::IgnoredAny>(&content.unwrap_or_default(), u32::MAX);
     decoded.map(drop).map_err(|bad| bad.to_string())
 }
 
@@ -177,9 +152,6 @@ pub(super) fn first_damage(dir: &Path) -> Result<Option<String>, StartError> {
 pub(super) fn io_failure(path: &Path) -> impl Fn(io::Error) -> StartError {
     move |error| {
         let hint = linux::remedy(error.kind());
-        with_failure_exit(StartError::new(
-            format!("{}: {error}", path.display()),
-            hint,
-        ))
+        with_failure_exit(StartError::new(format!("{}: {error}", path.display()), hint))
     }
 }

@@ -12,18 +12,14 @@ use std::process::ExitCode;
 use super::label::read_label;
 use super::member_list::MemberList;
 use super::set::{BackupSet, MemberBackup};
-use super::{
-    check_listed_files, describe_nested, first_damage, has_served, io_failure, start_command,
-};
+use super::{check_listed_files, describe_nested, first_damage, has_served, io_failure, start_command};
 use crate::base::checksummed;
 use crate::base::slices::Slices;
 use crate::cli::args::flag::{Syntax, flag, switch};
 use crate::cli::client::progress::Progress;
 use crate::cli::offline::damage_report;
 use crate::cli::offline::incomplete::{INCOMPLETE, RESTORE};
-use crate::cli::offline::offline_dir::{
-    LOST_AND_FOUND, OfflineDir, check_disjoint, with_failure_exit,
-};
+use crate::cli::offline::offline_dir::{LOST_AND_FOUND, OfflineDir, check_disjoint, with_failure_exit};
 use crate::cli::server::identity;
 use crate::cli::server::log::{escape, format_time};
 use crate::cli::{StartError, help_if_requested, print_to, write_output};
@@ -69,10 +65,7 @@ struct Target {
 }
 
 /// Runs `kvstore restore` with the arguments that follow the subcommand.
-pub(in crate::cli) fn restore(
-    argv: &[String],
-    out: &mut dyn Write,
-) -> Result<ExitCode, StartError> {
+pub(in crate::cli) fn restore(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
     if let Some(code) = help_if_requested(argv, &syntax(), out) {
         return Ok(code);
     }
@@ -81,12 +74,7 @@ pub(in crate::cli) fn restore(
     linux::prepare_process();
     check_disjoint(&options.dir, data_dir, HELP_HINT)?;
     check_target(data_dir)?;
-    let Source {
-        dir,
-        label,
-        entry,
-        missing_member,
-    } = choose(&options)?;
+    let Source { dir, label, entry, missing_member } = choose(&options)?;
     let target = Target::mark(data_dir)?;
     let list = match &missing_member {
         Some(name) => list_for(name, &dir).map(Some),
@@ -94,22 +82,16 @@ pub(in crate::cli) fn restore(
     };
     // If the markers cannot be removed, the next restore accepts them.
     let list = list.inspect_err(|_| target.undo().unwrap_or_default())?;
-    let replication = label
-        .replication
-        .or(entry.as_ref().and_then(|it| it.replication));
+    let replication = label.replication.or(entry.as_ref().and_then(|it| it.replication));
     let decided = list.as_ref().filter(|list| list.is_decided);
     let restored = decided.map(|list| Restored::new(list.as_settings(), replication));
     match list.as_ref().filter(|_| missing_member.is_some()) {
-        Some(list) => {
-            install_empty(list, restored.as_ref(), data_dir).map_err(io_failure(data_dir))?
-        }
+        Some(list) => install_empty(list, restored.as_ref(), data_dir).map_err(io_failure(data_dir))?,
         None => install(&dir, &label, restored.as_ref(), &options)?,
     }
     options.report_result(&label, missing_member.as_deref());
 
-    let program = std::env::args_os()
-        .next()
-        .unwrap_or_else(|| "kvstore".into());
+    let program = std::env::args_os().next().unwrap_or_else(|| "kvstore".into());
     let absolute = std::path::absolute(data_dir).map_err(io_failure(data_dir))?;
     let (program, absolute) = (program.to_string_lossy(), absolute.to_string_lossy());
     let command = match &list {
@@ -141,25 +123,15 @@ pub(in crate::cli) fn syntax() -> Syntax {
         usage: vec![("kvstore restore [-member NAME] [-q] DIR DATA_DIR", "")],
         about: "Verifies one member's backup, copies it to DATA_DIR, and prints the command that starts the node.",
         operand_help: &[
-            (
-                "DIR",
-                "the output of kvstore backup -to, or the backup of one node; it is not changed",
-            ),
+            ("DIR", "the output of kvstore backup -to, or the backup of one node; it is not changed"),
             ("DATA_DIR", "a new or empty directory"),
         ],
         flags: vec![
-            flag(
-                "member",
-                "name",
-                "",
-                "the member to restore, as host:port; required if the backup has several",
-            )
-            .repeatable(),
+            flag("member", "name", "", "the member to restore, as host:port; required if the backup has several")
+                .repeatable(),
             switch("q", "print only the command"),
         ],
-        notes: vec![
-            "Exit codes: 0 done, 1 the backup is damaged, 2 usage or DATA_DIR holds data, 3 failed",
-        ],
+        notes: vec!["Exit codes: 0 done, 1 the backup is damaged, 2 usage or DATA_DIR holds data, 3 failed"],
         ..Syntax::default()
     }
 }
@@ -171,11 +143,7 @@ fn parse(argv: &[String]) -> Result<RestoreOptions, StartError> {
         return Err(refused("restore needs a backup and a new data directory"));
     };
     let member = line.text("member");
-    if line
-        .texts("member")
-        .into_iter()
-        .any(|other| Some(other) != member)
-    {
+    if line.texts("member").into_iter().any(|other| Some(other) != member) {
         return Err(refused("restore takes one -member; run it once for each"));
     }
     Ok(RestoreOptions {
@@ -234,9 +202,7 @@ fn damaged(dir: &Path, location: &str) -> StartError {
 fn choose(options: &RestoreOptions) -> Result<Source, StartError> {
     let set = BackupSet::read(&options.dir)?;
     let mut missing = set.iter().flat_map(|set| &set.missing);
-    let missing_member = missing
-        .find(|name| options.member.is_some() && options.accepts(Some(name)))
-        .cloned();
+    let missing_member = missing.find(|name| options.member.is_some() && options.accepts(Some(name))).cloned();
     let entry = match &set {
         Some(set) if missing_member.is_some() => Some(any_in_set(&options.dir, set)?),
         Some(set) => Some(choose_in_set(options, set)?),
@@ -244,47 +210,28 @@ fn choose(options: &RestoreOptions) -> Result<Source, StartError> {
     };
     let mut dir = options.dir.clone();
     dir.extend(entry.as_ref().map(|entry| &entry.folder));
-    let refused =
-        |error: String, hint: &str| StartError::usage(format!("{} {error}", dir.display()), hint);
-    let Some(label) = read_label(&dir).map_err(|why| damaged(&dir, &format!("{LABEL}: {why}")))?
-    else {
+    let refused = |error: String, hint: &str| StartError::usage(format!("{} {error}", dir.display()), hint);
+    let Some(label) = read_label(&dir).map_err(|why| damaged(&dir, &format!("{LABEL}: {why}")))? else {
         check_holds_data(&dir)?;
         OfflineDir::open(&dir)?;
         let hint = "a node starts on a plain copy of its data directory: cp -a";
-        return Err(refused(
-            "is a data directory, not a backup".to_owned(),
-            hint,
-        ));
+        return Err(refused("is a data directory, not a backup".to_owned(), hint));
     };
     // A resharded data directory has no write-ahead log either, but it has `tmp` and other files than `BACKUP` lists.
     let is_rewritten = || tree::exists(&dir.join("tmp")) && !check_listed_files(&dir).is_empty();
     if has_served(&dir) || is_rewritten() {
         let hint = "it is a data directory now: start the node on it, or on a plain copy";
-        return Err(refused(
-            "began as a backup, but a node or kvstore reshard has changed it".to_owned(),
-            hint,
-        ));
+        return Err(refused("began as a backup, but a node or kvstore reshard has changed it".to_owned(), hint));
     }
     if let Some(nested) = describe_nested(&dir) {
         let hint = "the inner backup is probably the later one: name that, or move it away";
-        return Err(refused(
-            format!("holds more than one backup: {nested} too"),
-            hint,
-        ));
+        return Err(refused(format!("holds more than one backup: {nested} too"), hint));
     }
     if entry.is_none() && !options.accepts(label.member.as_deref()) {
         let member = label.member.as_deref().unwrap_or("a single node");
-        return Err(refused(
-            format!("is the backup of {member}"),
-            "leave out -member",
-        ));
+        return Err(refused(format!("is the backup of {member}"), "leave out -member"));
     }
-    Ok(Source {
-        dir,
-        label,
-        entry,
-        missing_member,
-    })
+    Ok(Source { dir, label, entry, missing_member })
 }
 
 /// Refuses a path that holds neither a node's data nor backups. [`OfflineDir::open`] would also refuse it, but with
@@ -311,8 +258,7 @@ fn choose_in_set(options: &RestoreOptions, set: &BackupSet) -> Result<MemberBack
     let (chosen, others): (Vec<_>, Vec<_>) = set.members.iter().partition(|entry| {
         // A standalone node has no member name, so it is identified by the address from which it was backed up.
         let address = ring_name(split_scheme(&entry.url).1);
-        options.accepts(entry.member.as_deref().or(Some(&address)))
-            || options.member.as_ref() == Some(&entry.folder)
+        options.accepts(entry.member.as_deref().or(Some(&address))) || options.member.as_ref() == Some(&entry.folder)
     });
     let [chosen] = chosen[..] else {
         let mut names: Vec<&str> = set.members.iter().map(MemberBackup::name).collect();
@@ -322,9 +268,7 @@ fn choose_in_set(options: &RestoreOptions, set: &BackupSet) -> Result<MemberBack
             None => format!("{} has {} members", dir.display(), names.len()),
         };
         let hint = match &set.members[..] {
-            [only] if only.member.is_none() => {
-                "it is of a single node: leave out -member".to_owned()
-            }
+            [only] if only.member.is_none() => "it is of a single node: leave out -member".to_owned(),
             _ => format!("-member names one of {}", names.join(", ")),
         };
         return Err(StartError::usage(error, hint));
@@ -334,11 +278,7 @@ fn choose_in_set(options: &RestoreOptions, set: &BackupSet) -> Result<MemberBack
     }
     for other in others {
         let folder = dir.join(&other.folder);
-        let listed = || {
-            check_listed_files(&folder)
-                .first()
-                .map(damage_report::describe_location)
-        };
+        let listed = || check_listed_files(&folder).first().map(damage_report::describe_location);
         if let Some(why) = other.mismatch(dir).or_else(listed) {
             options.report(&format!("warning: {}: {why}", folder.display()));
         }
@@ -349,19 +289,14 @@ fn choose_in_set(options: &RestoreOptions, set: &BackupSet) -> Result<MemberBack
 /// Selects any member whose backup is in the set `dir`.
 fn any_in_set(dir: &Path, set: &BackupSet) -> Result<MemberBackup, StartError> {
     let found = set.members.iter().find(|it| it.mismatch(dir).is_none());
-    found
-        .cloned()
-        .ok_or_else(|| damaged(dir, "it has the backup of no member"))
+    found.cloned().ok_or_else(|| damaged(dir, "it has the backup of no member"))
 }
 
 /// Returns the member list of the backup `dir`, for the other member `name`.
 fn list_for(name: &str, dir: &Path) -> Result<MemberList, StartError> {
     let list = MemberList::read(dir).map_err(|why| damaged(dir, &why))?;
     let list = list.ok_or_else(|| damaged(dir, "it has no list of members"))?;
-    Ok(MemberList {
-        me: name.to_owned(),
-        ..list
-    })
+    Ok(MemberList { me: name.to_owned(), ..list })
 }
 
 /// Reads every file of a member's backup, and returns its member list.
@@ -395,10 +330,7 @@ impl Target {
     fn mark(dir: &Path) -> Result<Target, StartError> {
         let failure = io_failure(dir);
         let absolute = std::path::absolute(dir).map_err(&failure)?;
-        let created = absolute
-            .ancestors()
-            .take_while(|it| !tree::exists(it))
-            .count();
+        let created = absolute.ancestors().take_while(|it| !tree::exists(it)).count();
         RESTORE.create(dir).map_err(&failure)?;
         let claim = tree::claim(dir);
         if matches!(claim, Ok(None)) {
@@ -409,12 +341,7 @@ impl Target {
         check_target(dir)?;
         let was_marked = created == 0 && RESTORE.has_marked(dir);
         RESTORE.mark(dir).map_err(&failure)?;
-        Ok(Target {
-            dir: absolute,
-            created,
-            was_marked,
-            _claim: claim.ok().flatten(),
-        })
+        Ok(Target { dir: absolute, created, was_marked, _claim: claim.ok().flatten() })
     }
 
     /// Leaves the directory as it was found. Nothing may have been copied yet.
@@ -436,11 +363,7 @@ fn install(
 ) -> Result<(), StartError> {
     let dir = &options.data_dir;
     let failure = io_failure(dir);
-    let mut entries: Vec<&str> = label
-        .files
-        .iter()
-        .filter_map(|(path, _)| path.split('/').next())
-        .collect();
+    let mut entries: Vec<&str> = label.files.iter().filter_map(|(path, _)| path.split('/').next()).collect();
     entries.extend([LABEL].into_iter().chain(restored.map(|_| RESTORED)));
     entries.sort_unstable();
     entries.dedup();
@@ -481,10 +404,7 @@ fn install_empty(list: &MemberList, restored: Option<&Restored>, dir: &Path) -> 
     };
     let restored = restored.map(|it| (RESTORED, checksummed::encode(it)));
     remove_earlier_attempt(dir)?;
-    for (name, content) in restored
-        .into_iter()
-        .chain([(members_file::FILE, members.encode())])
-    {
+    for (name, content) in restored.into_iter().chain([(members_file::FILE, members.encode())]) {
         let path = dir.join(name);
         blocking_fs::replace_small(&path, &content)?;
         tree::chown_like(&path, dir)?;
@@ -501,25 +421,14 @@ fn remove_earlier_attempt(dir: &Path) -> io::Result<()> {
     }
     blocking_fs::sync_dir(dir)?;
     let shards = dir.join("shards");
-    for path in blocking_fs::list(&shards)?
-        .iter()
-        .map(|name| shards.join(name))
-    {
+    for path in blocking_fs::list(&shards)?.iter().map(|name| shards.join(name)) {
         if !path.ends_with(INCOMPLETE) {
             tree::remove(&path)?;
         }
     }
     // `copy_files` writes `BACKUP` first, so that file lists everything else that may have been written.
-    let listed = read_label(dir)
-        .ok()
-        .flatten()
-        .map(|it| it.files)
-        .unwrap_or_default();
-    let mut paths =
-        listed
-            .iter()
-            .map(|(path, _)| &**path)
-            .chain([members_file::FILE, RESTORED, LABEL]);
+    let listed = read_label(dir).ok().flatten().map(|it| it.files).unwrap_or_default();
+    let mut paths = listed.iter().map(|(path, _)| &**path).chain([members_file::FILE, RESTORED, LABEL]);
     paths.try_for_each(|path| tree::remove(&dir.join(path)))
 }
 
@@ -531,9 +440,7 @@ fn copy_files(source: &Path, label: &BackupLabel, options: &RestoreOptions) -> i
     let total = label.files.iter().map(|(_, bytes)| bytes).sum();
     for (path, bytes) in &label.files {
         if tree::copy(&source.join(path), &dir.join(path))? != *bytes {
-            return Err(io::Error::other(format!(
-                "{path} has changed in the backup"
-            )));
+            return Err(io::Error::other(format!("{path} has changed in the backup")));
         }
         progress.transfer("copied", *bytes, total);
     }

@@ -66,13 +66,7 @@ mod tests {
         let count = |list: &str| DataFile::parse_list(list.as_bytes()).map(|files| files.len());
         assert_eq!(count(""), Some(0));
         assert_eq!(count("1f  shards/0000/sst/1.sst\n"), Some(1));
-        for list in [
-            "1f  NODE",
-            "1f  ../sst/1.sst",
-            "1f  /sst/1.sst",
-            "x  a/sst/1.sst",
-            "1f",
-        ] {
+        for list in ["1f  NODE", "1f  ../sst/1.sst", "1f  /sst/1.sst", "x  a/sst/1.sst", "1f"] {
             assert_eq!(count(list), None, "{list}");
         }
     }

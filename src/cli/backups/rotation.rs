@@ -32,11 +32,7 @@ impl Rotation {
         let mut future = dated_sets(parent).unwrap_or_default();
         let own = dated_name(wall_ms());
         future.retain(|name| *name > own);
-        Rotation {
-            parent: parent.to_owned(),
-            own,
-            future,
-        }
+        Rotation { parent: parent.to_owned(), own, future }
     }
 
     /// Returns the path of this run's set.
@@ -61,42 +57,29 @@ impl Rotation {
         }
         let names = dated_sets(parent)?;
         let latest = names.iter().rfind(|name| !self.future.contains(name));
-        tree::replace_symlink(parent, LATEST, latest.unwrap_or(&self.own))
-            .map_err(io_failure(&parent.join(LATEST)))
+        tree::replace_symlink(parent, LATEST, latest.unwrap_or(&self.own)).map_err(io_failure(&parent.join(LATEST)))
     }
 
     /// Removes the oldest sets of this run's store until `keep` remain, this run's included, and returns their paths.
     /// Sets with a later date do not count. Sets of other stores, and those on which a node has run, get a warning.
     /// So does the newest set with all members, if it stays only for that reason.
-    pub(in crate::cli) fn remove_old(
-        &self,
-        keep: usize,
-        warn: impl Fn(&str),
-    ) -> Result<Vec<PathBuf>, StartError> {
+    pub(in crate::cli) fn remove_old(&self, keep: usize, warn: impl Fn(&str)) -> Result<Vec<PathBuf>, StartError> {
         let mut names = self.earlier_sets_of_store(&warn)?;
         let has_all_members = |name: &&String| {
             let set = BackupSet::read(&self.parent.join(name));
             set.ok().flatten().is_some_and(|set| set.missing.is_empty())
         };
-        let with_all_members = names
-            .iter()
-            .chain([&self.own])
-            .rfind(has_all_members)
-            .cloned();
+        let with_all_members = names.iter().chain([&self.own]).rfind(has_all_members).cloned();
         names.truncate((names.len() + 1).saturating_sub(keep));
         let mut removed = Vec::new();
         for name in names {
             let path = self.parent.join(&name);
             if is_in_use(&path) {
                 let path = path.display();
-                warn(&format!(
-                    "{path} is not removed, because a node has run on it"
-                ));
+                warn(&format!("{path} is not removed, because a node has run on it"));
             } else if with_all_members.as_ref() == Some(&name) {
                 let path = path.display();
-                warn(&format!(
-                    "{path} is not removed, because it is the newest backup with all members"
-                ));
+                warn(&format!("{path} is not removed, because it is the newest backup with all members"));
             } else {
                 staging::remove_set(&self.parent, &name).map_err(io_failure(&path))?;
                 removed.push(path);
@@ -117,9 +100,7 @@ impl Rotation {
             if members.is_disjoint(&known) {
                 let why = match members.is_empty() {
                     true => "its files do not show which store it is of",
-                    false => {
-                        "it is a backup of another store; if there is none, check the URL and the nodes' -dir"
-                    }
+                    false => "it is a backup of another store; if there is none, check the URL and the nodes' -dir",
                 };
                 warn(&format!("-keep leaves {}, because {why}", path.display()));
             } else {
@@ -204,10 +185,7 @@ mod tests {
         assert_eq!(keep_one(&slow), (vec![old.path()], 0));
         let link = dir.path().join(LATEST).read_link();
         assert_eq!(link.expect("a link"), Path::new(&later.own));
-        assert_eq!(
-            dated_sets(dir.path()).expect("a list"),
-            [slow.own, later.own]
-        );
+        assert_eq!(dated_sets(dir.path()).expect("a list"), [slow.own, later.own]);
     }
 
     #[test]

@@ -43,11 +43,7 @@ pub(in crate::cli) struct MemberBackup {
 
 impl BackupSet {
     pub(in crate::cli) fn new(members: Vec<MemberBackup>, missing: Vec<String>) -> BackupSet {
-        BackupSet {
-            format: FORMAT,
-            members,
-            missing,
-        }
+        BackupSet { format: FORMAT, members, missing }
     }
 
     /// Reads the `BACKUPSET` in `dir`. Returns `None` if there is none.
@@ -63,8 +59,8 @@ impl BackupSet {
                 "each folder beside it is the backup of one member, and can be named instead",
             )
         };
-        let set: BackupSet = checksummed::decode(&bytes.unwrap_or_default(), FORMAT)
-            .map_err(|bad| damaged(bad.to_string()))?;
+        let set: BackupSet =
+            checksummed::decode(&bytes.unwrap_or_default(), FORMAT).map_err(|bad| damaged(bad.to_string()))?;
         let is_below = |it: &MemberBackup| is_plain_path(&it.folder) && !it.folder.contains('/');
         match !set.members.is_empty() && set.members.iter().all(is_below) {
             true => Ok(Some(set)),

@@ -26,9 +26,7 @@ pub(in crate::cli) struct Staging {
 impl Staging {
     /// Creates a staging directory for the target `dir`, which must not exist.
     pub(in crate::cli) fn begin(dir: &Path) -> Result<Staging, StartError> {
-        let (Some(parent), Some(target), false) =
-            (dir.parent(), dir.file_name(), tree::exists(dir))
-        else {
+        let (Some(parent), Some(target), false) = (dir.parent(), dir.file_name(), tree::exists(dir)) else {
             return Err(StartError::usage(
                 format!("{} exists", dir.display()),
                 "-to names a new directory; -into adds a backup to an existing one",
@@ -38,12 +36,7 @@ impl Staging {
         let path = parent.join(&hidden);
         remove_abandoned(&parent);
         tree::create_dir(&path).map_err(io_failure(dir))?;
-        Ok(Staging {
-            _claim: tree::claim(&path).ok().flatten(),
-            target: target.into(),
-            parent,
-            hidden,
-        })
+        Ok(Staging { _claim: tree::claim(&path).ok().flatten(), target: target.into(), parent, hidden })
     }
 
     pub(in crate::cli) fn path(&self) -> PathBuf {

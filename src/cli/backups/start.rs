@@ -52,11 +52,7 @@ fn check_nested(dir: &Path) -> Result<Option<String>, StartError> {
 
 /// Overrides the settings with the configuration that the cluster of a restored directory had chosen. Returns a warning
 /// if the two differ.
-fn restore_settings(
-    settings: &mut Settings,
-    dir: &Path,
-    list: &MemberList,
-) -> Result<Option<String>, StartError> {
+fn restore_settings(settings: &mut Settings, dir: &Path, list: &MemberList) -> Result<Option<String>, StartError> {
     let saved: Option<Restored> = read_checksummed(&dir.join(RESTORED)).map_err(|why| {
         let hint = "remove it, and start with the members, N, W, R, zones and virtual nodes of the other members";
         StartError::new(why, hint)
@@ -121,8 +117,7 @@ fn flags_override_warning(list: &MemberList) -> String {
 /// True if the settings have the same N, zones, replicas per zone and virtual nodes as `list`.
 fn has_same_placement(settings: &Settings, list: &MemberList) -> bool {
     let members = list.topology.members().len();
-    let zone =
-        |(name, zone): &(String, String)| (crate::cluster::ring::ring_name(name), zone.clone());
+    let zone = |(name, zone): &(String, String)| (crate::cluster::ring::ring_name(name), zone.clone());
     let mut zones: Vec<_> = settings.zones.iter().map(zone).collect();
     zones.sort_unstable();
     (settings.replication_factor as usize).min(members) == list.topology.replication_factor()
@@ -137,12 +132,8 @@ fn save(dir: &Path, list: &MemberList) -> Result<Restored, StartError> {
     let label = read_label(dir).ok().flatten();
     let restored = Restored::new(list.as_settings(), label.and_then(|it| it.replication));
     let path = dir.join(RESTORED);
-    blocking_fs::replace_small(&path, &checksummed::encode(&restored)).map_err(|error| {
-        StartError::new(
-            format!("{}: {error}", path.display()),
-            linux::remedy(error.kind()),
-        )
-    })?;
+    blocking_fs::replace_small(&path, &checksummed::encode(&restored))
+        .map_err(|error| StartError::new(format!("{}: {error}", path.display()), linux::remedy(error.kind())))?;
     Ok(restored)
 }
 
@@ -150,21 +141,14 @@ fn save(dir: &Path, list: &MemberList) -> Result<Restored, StartError> {
 /// the backup. Otherwise they are adjusted to N in the same way as when a running cluster changes N.
 fn apply(settings: &mut Settings, list: &MemberList, recorded: Option<Replication>) {
     let topology = &list.topology;
-    let (flags_n, effective_n) = (
-        settings.replication_factor as u16,
-        topology.replication_factor() as u16,
-    );
+    let (flags_n, effective_n) = (settings.replication_factor as u16, topology.replication_factor() as u16);
     let n = match recorded {
         Some(recorded) => recorded.n,
         // The member list records only the effective N, which is capped at the number of members.
-        None if topology.replication_factor() == topology.members().len() => {
-            flags_n.max(effective_n)
-        }
+        None if topology.replication_factor() == topology.members().len() => flags_n.max(effective_n),
         None => effective_n,
     };
-    let are_default = QUORUMS
-        .iter()
-        .all(|name| settings.source(name) == Source::Default);
+    let are_default = QUORUMS.iter().all(|name| settings.source(name) == Source::Default);
     let given = (settings.write_quorum as u16, settings.read_quorum as u16);
     let (w, r) = match recorded {
         Some(recorded) if are_default => (recorded.w, recorded.r),

@@ -32,20 +32,10 @@ pub(super) fn for_member(
         ]),
         // The node restores N itself at startup, and derives W and R from the N in the operator's settings.
         None if list.is_decided => {}
-        None => settings.push(format!(
-            "CLUSTER_REPLICATION_FACTOR={}",
-            list.topology.replication_factor()
-        )),
+        None => settings.push(format!("CLUSTER_REPLICATION_FACTOR={}", list.topology.replication_factor())),
     }
-    settings.push(format!(
-        "CLUSTER_VIRTUAL_NODES={}",
-        list.topology.virtual_nodes()
-    ));
-    let zones: Vec<String> = list
-        .zones()
-        .iter()
-        .map(|(name, zone)| format!("{name}={zone}"))
-        .collect();
+    settings.push(format!("CLUSTER_VIRTUAL_NODES={}", list.topology.virtual_nodes()));
+    let zones: Vec<String> = list.zones().iter().map(|(name, zone)| format!("{name}={zone}")).collect();
     if !zones.is_empty() {
         settings.push(format!("CLUSTER_ZONES={}", zones.join(",")));
     }
@@ -55,17 +45,7 @@ pub(super) fn for_member(
     let (port, peers) = (me.rsplit(':').next().unwrap_or(me), names.join(","));
     let mut words = vec!["env"];
     words.extend(settings.iter().map(String::as_str));
-    words.extend([
-        program,
-        "-port",
-        port,
-        "-dir",
-        dir,
-        "-advertise",
-        me,
-        "-peers",
-        &peers,
-    ]);
+    words.extend([program, "-port", port, "-dir", dir, "-advertise", me, "-peers", &peers]);
     // A cluster with one member, or with fewer members than a quorum, is valid only if it may grow, which `-join`
     // declares.
     let needed = replication.map_or(0, |it| it.w.max(it.r)).max(2);

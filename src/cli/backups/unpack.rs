@@ -27,14 +27,7 @@ pub(in crate::cli) struct Unpacker<'a> {
 
 impl<'a> Unpacker<'a> {
     pub(in crate::cli) fn new(dir: &'a Path) -> Unpacker<'a> {
-        Unpacker {
-            dir,
-            header: Vec::new(),
-            file: None,
-            padding_left: 0,
-            zero_blocks: 0,
-            paths: Vec::new(),
-        }
+        Unpacker { dir, header: Vec::new(), file: None, padding_left: 0, zero_blocks: 0, paths: Vec::new() }
     }
 
     /// Processes the next bytes of the archive. Fails with `InvalidData` if they are not what a node sends.
@@ -52,8 +45,7 @@ impl<'a> Unpacker<'a> {
             } else if self.padding_left > 0 {
                 self.padding_left -= take(self.padding_left).len() as u64;
             } else {
-                self.header
-                    .extend(take((BLOCK_BYTES - self.header.len()) as u64));
+                self.header.extend(take((BLOCK_BYTES - self.header.len()) as u64));
                 if self.header.len() == BLOCK_BYTES {
                     let header = std::mem::take(&mut self.header);
                     self.begin_entry(&header)?;
@@ -98,10 +90,7 @@ impl<'a> Unpacker<'a> {
     /// Checks that the directory has got exactly the files of a backup, and then makes these durable.
     pub(in crate::cli) fn finish(mut self) -> io::Result<()> {
         let label = read_label(self.dir).map_err(|why| invalid(&format!("{LABEL}: {why}")))?;
-        let listed = label
-            .iter()
-            .flat_map(|it| &it.files)
-            .map(|(path, _)| &**path);
+        let listed = label.iter().flat_map(|it| &it.files).map(|(path, _)| &**path);
         let mut expected: Vec<&str> = listed.chain([LABEL]).chain(IDENTITY).collect();
         expected.sort_unstable();
         self.paths.sort_unstable();
@@ -120,8 +109,7 @@ fn parse_header(header: &[u8]) -> io::Result<(String, u64)> {
     };
     let octal = |field: &[u8]| u64::from_str_radix(text(field).trim(), 8).ok();
     let (checksum, kind, prefix) = (148..156, header[156], header[345]);
-    let counted =
-        |(at, byte): (usize, &u8)| u64::from(if checksum.contains(&at) { b' ' } else { *byte });
+    let counted = |(at, byte): (usize, &u8)| u64::from(if checksum.contains(&at) { b' ' } else { *byte });
     let sum: u64 = header.iter().enumerate().map(counted).sum();
     let bytes = match header[124..136] {
         [0x80, 0, 0, 0, ref binary @ ..] => binary.try_into().ok().map(u64::from_be_bytes),
@@ -132,9 +120,7 @@ fn parse_header(header: &[u8]) -> io::Result<(String, u64)> {
     };
     let path = text(&header[..100]);
     if kind != b'0' || prefix != 0 || !is_plain_path(&path) {
-        return Err(invalid(&format!(
-            "the archive has the entry {path:?}, which no backup has"
-        )));
+        return Err(invalid(&format!("the archive has the entry {path:?}, which no backup has")));
     }
     Ok((path, bytes))
 }

@@ -65,9 +65,7 @@ pub(in crate::cli) fn syntax() -> Syntax {
             )
             .repeatable(),
         ],
-        notes: vec![
-            "Exit codes: 0 done, 1 a file cannot be read, 2 usage, 4 a -fail-if condition holds",
-        ],
+        notes: vec!["Exit codes: 0 done, 1 a file cannot be read, 2 usage, 4 a -fail-if condition holds"],
         ..Syntax::default()
     }
 }
@@ -77,32 +75,20 @@ fn parse(argv: &[String]) -> Result<CompareOptions, StartError> {
     let line = syntax().parse(argv, USAGE)?;
     let mut conditions = Vec::new();
     for text in line.texts("fail-if") {
-        let more = fail_if::parse(text).map_err(|bad| {
-            refused(format!(
-                "-fail-if {text:?}, byte {}: {}",
-                bad.offset, bad.why
-            ))
-        })?;
+        let more = fail_if::parse(text)
+            .map_err(|bad| refused(format!("-fail-if {text:?}, byte {}: {}", bad.offset, bad.why)))?;
         conditions.extend(more);
     }
     let files: [&str; 2] = line
         .text_operands()
         .try_into()
-        .map_err(|files: Vec<&str>| {
-            refused(format!("compare needs two files, not {}", files.len()))
-        })?;
-    Ok(CompareOptions {
-        files: files.map(str::to_owned),
-        conditions,
-    })
+        .map_err(|files: Vec<&str>| refused(format!("compare needs two files, not {}", files.len())))?;
+    Ok(CompareOptions { files: files.map(str::to_owned), conditions })
 }
 
 fn read(file: &str) -> Result<Report, StartError> {
     let refused = |why: String| {
-        StartError::new(
-            format!("{file:?}: {why}"),
-            "compare reads what kvstore bench -json file has written",
-        )
+        StartError::new(format!("{file:?}: {why}"), "compare reads what kvstore bench -json file has written")
     };
     let bytes = blocking_fs::read_within(Path::new(file), REPORT_BYTES_MAX);
     let bytes = bytes.map_err(|error| refused(error.to_string()))?;
@@ -116,10 +102,7 @@ mod tests {
 
     fn compared(line: &str) -> Result<(ExitCode, String), StartError> {
         let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/bench");
-        let argv: Vec<String> = line
-            .split_whitespace()
-            .map(|word| word.replace('@', &format!("{golden}/")))
-            .collect();
+        let argv: Vec<String> = line.split_whitespace().map(|word| word.replace('@', &format!("{golden}/"))).collect();
         let mut out = Vec::new();
         let code = compare(&argv, &mut out)?;
         Ok((code, String::from_utf8(out).expect("text")))
@@ -136,15 +119,9 @@ mod tests {
         ] {
             let (code, text) = compared(line).expect("two reports");
             assert_eq!(code, ExitCode::from(4), "{text}");
-            let failed: Vec<&str> = text
-                .lines()
-                .filter(|line| line.starts_with("failed:"))
-                .collect();
+            let failed: Vec<&str> = text.lines().filter(|line| line.starts_with("failed:")).collect();
             assert_eq!(failed.len(), 1, "{text}");
-            assert!(
-                failed[0].starts_with("failed: p99>+10%: p99 changed by +"),
-                "{text}"
-            );
+            assert!(failed[0].starts_with("failed: p99>+10%: p99 changed by +"), "{text}");
         }
     }
 
@@ -163,10 +140,7 @@ mod tests {
 
     #[test]
     fn a_failure_to_write_the_comparison_is_an_error() {
-        let golden = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/tests/golden/bench/closed.json"
-        );
+        let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/bench/closed.json");
         let argv = [golden, golden].map(str::to_owned);
         let full = compare(&argv, &mut FailingWriter(std::io::ErrorKind::StorageFull));
         assert_eq!(full.expect_err("nothing was written").exit, 1);
@@ -180,11 +154,7 @@ mod tests {
             ("", 2, "compare needs two files, not 0"),
             ("a", 2, "compare needs two files, not 1"),
             ("a b c", 2, "compare needs two files, not 3"),
-            (
-                "-fail-if p99>+x% a b",
-                2,
-                "-fail-if \"p99>+x%\", byte 4: \"+x\" is not a number",
-            ),
+            ("-fail-if p99>+x% a b", 2, "-fail-if \"p99>+x%\", byte 4: \"+x\" is not a number"),
             ("-fail-if", 2, "-fail-if needs a value"),
             ("-zzz a b", 2, "unknown flag -zzz"),
             ("@nobody @paced.json", 1, "there is no such file"),

@@ -22,10 +22,7 @@ fn for_each_key(plan: &LoadPlan, op: WorkloadOp, keys: u64, requests: u64) -> Lo
     LoadPlan {
         work: Workload::Mix {
             ops: vec![(op, 1)],
-            space: KeySpace {
-                keys: Keys::new(Distribution::Sequential, keys),
-                ..plan.work.space().clone()
-            },
+            space: KeySpace { keys: Keys::new(Distribution::Sequential, keys), ..plan.work.space().clone() },
         },
         requests: Some(requests),
         duration: None,
@@ -48,18 +45,12 @@ pub(super) fn load(options: &BenchOptions, stop: &Stop) -> Result<(), StartError
     let progress = run::progress(options.quiet, "load ");
     let result = run::run(&plan, &Run::default(), stop, progress)?;
     if stop.is_raised() {
-        let error = format!(
-            "interrupted when {} of {batches} batches were loaded",
-            result.total.ended()
-        );
+        let error = format!("interrupted when {} of {batches} batches were loaded", result.total.ended());
         let hint = match options.clean {
             true => "nothing was measured",
             false => "nothing was measured; the keys that were written stay",
         };
-        return Err(StartError {
-            exit: EXIT_INTERRUPTED,
-            ..StartError::new(error, hint)
-        });
+        return Err(StartError { exit: EXIT_INTERRUPTED, ..StartError::new(error, hint) });
     }
     if let Some((failure, count)) = result.total.reasons().next() {
         let error = format!("the load phase failed: {count} of {batches} batches: {failure}");
@@ -71,10 +62,7 @@ pub(super) fn load(options: &BenchOptions, stop: &Stop) -> Result<(), StartError
         true => "",
         false => "; they stay after the run, unless -clean is given",
     };
-    print_status(
-        options,
-        &format!("loaded {keys} keys in {seconds:.1} s{stay}"),
-    );
+    print_status(options, &format!("loaded {keys} keys in {seconds:.1} s{stay}"));
     Ok(())
 }
 
@@ -85,10 +73,8 @@ pub(super) fn clean(options: &BenchOptions, keys_end: u64) -> Result<(), StartEr
     let mut removed = 0;
     // One key is tried first, so that a server that refuses deletions does not get a request for every key.
     for keys in [1, all] {
-        let plan = LoadPlan {
-            pipeline: REMOVALS_IN_FLIGHT,
-            ..for_each_key(&options.plan, WorkloadOp::Delete, keys, keys)
-        };
+        let plan =
+            LoadPlan { pipeline: REMOVALS_IN_FLIGHT, ..for_each_key(&options.plan, WorkloadOp::Delete, keys, keys) };
         let progress = run::progress(options.quiet, "clean ");
         let result = run::run(&plan, &Run::default(), &Stop::default(), progress)?;
         if let Some((failure, count)) = result.total.reasons().next() {

@@ -14,13 +14,8 @@ use crate::load::template::Template;
 pub(super) const FLAGS: &[Flag] = &[
     flag("n", "number", "200", "exact number of requests to send"),
     flag("c", "number", "50", "number of connections"),
-    flag(
-        "z",
-        "duration",
-        "",
-        "run for this long, 10s for example, instead of sending -n requests; also -duration",
-    )
-    .or("duration"),
+    flag("z", "duration", "", "run for this long, 10s for example, instead of sending -n requests; also -duration")
+        .or("duration"),
     flag("q", "rate", "", "requests per second on each connection"),
     flag("m", "method", "GET", "method of the request"),
     flag(
@@ -29,79 +24,28 @@ pub(super) const FLAGS: &[Flag] = &[
         "",
         "request body, which may contain {{.RequestNumber}}, {{seq}}, {{rand 1000}}, {{uuid}}, {{key}}",
     ),
-    flag(
-        "D",
-        "file",
-        "",
-        "read the request body from a file; unknown {{..}} in it are sent unchanged",
-    ),
-    flag(
-        "H",
-        "field",
-        "",
-        "request header as \"Name: value\", with {{..}} as in -d; may be repeated",
-    )
-    .repeatable(),
+    flag("D", "file", "", "read the request body from a file; unknown {{..}} in it are sent unchanged"),
+    flag("H", "field", "", "request header as \"Name: value\", with {{..}} as in -d; may be repeated").repeatable(),
     flag("T", "type", "", "Content-Type, unless -H sets it"),
     flag("A", "types", "", "Accept, unless -H sets it"),
     flag("U", "name", "", "User-Agent, unless -H sets it"),
     flag("a", "user:password", "", "basic authentication"),
-    flag(
-        "host",
-        "name",
-        "",
-        "Host header, instead of the host of the URL",
-    ),
-    flag(
-        "x",
-        "host:port",
-        "",
-        "HTTP proxy to send the requests through",
-    ),
+    flag("host", "name", "", "Host header, instead of the host of the URL"),
+    flag("x", "host:port", "", "HTTP proxy to send the requests through"),
     flag("h2", "", "", "ignored: all requests are HTTP/1.1"),
-    flag(
-        "t",
-        "duration",
-        "20s",
-        "timeout of a request, 0 for none; a bare number is seconds",
-    ),
-    flag(
-        "o",
-        "format",
-        "text",
-        "text, csv (a line per second) or json, on standard output",
-    ),
+    flag("t", "duration", "20s", "timeout of a request, 0 for none; a bare number is seconds"),
+    flag("o", "format", "text", "text, csv (a line per second) or json, on standard output"),
     flag("cpus", "number", "all", "number of threads"),
-    flag(
-        "disable-keepalive",
-        "",
-        "",
-        "open a new connection for each request",
-    ),
-    flag(
-        "disable-compression",
-        "",
-        "",
-        "ignored: compression is never requested",
-    ),
-    flag(
-        "disable-redirects",
-        "",
-        "",
-        "ignored: redirects are never followed",
-    ),
+    flag("disable-keepalive", "", "", "open a new connection for each request"),
+    flag("disable-compression", "", "", "ignored: compression is never requested"),
+    flag("disable-redirects", "", "", "ignored: redirects are never followed"),
     flag(
         "workload",
         "name",
         "",
         "get, put, delete, scan, batch, mixed, queue, transfer or ycsb-a to ycsb-f, instead of the request of the URL",
     ),
-    flag(
-        "read-ratio",
-        "percent",
-        "70",
-        "share of gets in the workload mixed",
-    ),
+    flag("read-ratio", "percent", "70", "share of gets in the workload mixed"),
     flag("keys", "number", "100000", "number of keys of the workload"),
     flag(
         "key-format",
@@ -115,25 +59,10 @@ pub(super) const FLAGS: &[Flag] = &[
         "",
         "uniform, zipfian[:0.99], scrambled-zipfian, latest, sequential or hotset:20/80 [uniform; ycsb-*: as YCSB]",
     ),
-    flag(
-        "value-size",
-        "bytes",
-        "",
-        "100, 64-4096 or lognormal:100/1.0 (median/sigma) [100; ycsb-*: 1000]",
-    ),
+    flag("value-size", "bytes", "", "100, 64-4096 or lognormal:100/1.0 (median/sigma) [100; ycsb-*: 1000]"),
     flag("batch-size", "number", "100", "items per batch"),
-    flag(
-        "scan-len",
-        "number",
-        "100",
-        "rows per scan; for ycsb-e the maximum",
-    ),
-    flag(
-        "consistency",
-        "level",
-        "",
-        "one, quorum, local_quorum or all; by default the server's settings apply",
-    ),
+    flag("scan-len", "number", "100", "rows per scan; for ycsb-e the maximum"),
+    flag("consistency", "level", "", "one, quorum, local_quorum or all; by default the server's settings apply"),
     flag("load", "", "", "write every key once before the run"),
     flag(
         "clean",
@@ -141,49 +70,14 @@ pub(super) const FLAGS: &[Flag] = &[
         "",
         "afterwards delete the keys of the workload (-keys, -key-format), even those written by others",
     ),
-    flag(
-        "pipeline",
-        "number",
-        "1",
-        "requests in flight on each connection",
-    ),
-    flag(
-        "rate",
-        "number",
-        "",
-        "requests per second over all connections, sent on schedule (open loop)",
-    ),
-    flag(
-        "warmup",
-        "duration",
-        "0s",
-        "initial period whose requests are not measured",
-    ),
+    flag("pipeline", "number", "1", "requests in flight on each connection"),
+    flag("rate", "number", "", "requests per second over all connections, sent on schedule (open loop)"),
+    flag("warmup", "duration", "0s", "initial period whose requests are not measured"),
     flag("seed", "number", "1", "seed of the random numbers"),
-    flag(
-        "awake",
-        "",
-        "",
-        "poll instead of sleeping: excludes the client's wake-up latency, but uses a CPU per thread",
-    ),
-    flag(
-        "verify",
-        "",
-        "",
-        "check the values a workload reads; after -load, also that every key exists",
-    ),
-    flag(
-        "max-errors",
-        "percent",
-        "0",
-        "exit with code 3 if more requests fail",
-    ),
-    flag(
-        "json",
-        "file",
-        "",
-        "write all measurements, for kvstore bench compare; here and below, - is standard output",
-    ),
+    flag("awake", "", "", "poll instead of sleeping: excludes the client's wake-up latency, but uses a CPU per thread"),
+    flag("verify", "", "", "check the values a workload reads; after -load, also that every key exists"),
+    flag("max-errors", "percent", "0", "exit with code 3 if more requests fail"),
+    flag("json", "file", "", "write all measurements, for kvstore bench compare; here and below, - is standard output"),
     flag("csv", "file", "", "write CSV with one line per second"),
     flag("hdr", "file", "", "write an HdrHistogram interval log (V2)"),
     flag("html", "file", "", "write a report with plots"),
@@ -214,9 +108,7 @@ const FOREIGN_FLAGS: [(&[&str], &str); 13] = [
 /// Returns the hint for an unknown flag. `suggested` comes from clap, and is used only if it is really similar.
 pub(super) fn hint(typed: &str, suggested: Option<&str>) -> String {
     let typed = typed.trim_start_matches('-');
-    let foreign = FOREIGN_FLAGS
-        .iter()
-        .find(|(names, _)| names.contains(&typed));
+    let foreign = FOREIGN_FLAGS.iter().find(|(names, _)| names.contains(&typed));
     let is_alike = |flag: &&str| {
         let flag = flag.trim_start_matches('-');
         flag.starts_with(typed) || strsim::damerau_levenshtein(flag, typed) * 3 <= flag.len()
@@ -268,22 +160,14 @@ impl RawFlags<'_> {
         }
     }
 
-    pub(super) fn parsed<T: std::str::FromStr<Err = &'static str>>(
-        &self,
-        name: &str,
-    ) -> Result<T, StartError> {
+    pub(super) fn parsed<T: std::str::FromStr<Err = &'static str>>(&self, name: &str) -> Result<T, StartError> {
         let value = self.value(name);
-        value
-            .parse()
-            .map_err(|needs| invalid_value(name, value, needs))
+        value.parse().map_err(|needs| invalid_value(name, value, needs))
     }
 
     pub(super) fn number(&self, name: &str, min: u64, max: u64) -> Result<u64, StartError> {
         let value = self.value(name);
-        let number = value
-            .parse()
-            .ok()
-            .filter(|number| (min..=max).contains(number));
+        let number = value.parse().ok().filter(|number| (min..=max).contains(number));
         number.ok_or_else(|| invalid_value(name, value, &format!("a number from {min} to {max}")))
     }
 
@@ -297,9 +181,7 @@ impl RawFlags<'_> {
             return Ok(None);
         };
         let needs = "a duration such as 500ms, 10s or 1m30s";
-        parse_seconds(value)
-            .map(Some)
-            .ok_or_else(|| invalid_value(name, value, needs))
+        parse_seconds(value).map(Some).ok_or_else(|| invalid_value(name, value, needs))
     }
 
     /// Returns all values of a flag that may be repeated.
@@ -311,26 +193,15 @@ impl RawFlags<'_> {
         let Some(value) = self.text(name) else {
             return Ok(None);
         };
-        let rate = value
-            .parse()
-            .ok()
-            .filter(|rate| (RATE_MIN..=RATE_MAX).contains(rate));
+        let rate = value.parse().ok().filter(|rate| (RATE_MIN..=RATE_MAX).contains(rate));
         let needs = "requests per second, from 0.001 to 1000000000";
-        rate.map(Some)
-            .ok_or_else(|| invalid_value(name, value, needs))
+        rate.map(Some).ok_or_else(|| invalid_value(name, value, needs))
     }
 }
 
 /// Header fields whose values are not secret.
-const PUBLIC_FIELDS: [&str; 7] = [
-    "accept",
-    "accept-encoding",
-    "accept-language",
-    "cache-control",
-    "content-type",
-    "user-agent",
-    "x-kv-after",
-];
+const PUBLIC_FIELDS: [&str; 7] =
+    ["accept", "accept-encoding", "accept-language", "cache-control", "content-type", "user-agent", "x-kv-after"];
 
 /// Returns the command line for reports, which may be shared. The password of `-a` is redacted, and so are the values
 /// of all headers except [`PUBLIC_FIELDS`].
@@ -348,10 +219,7 @@ pub(super) fn redacted(argv: &[String]) -> impl Iterator<Item = String> {
             Some((name, _)) if flag.ends_with('H') => name,
             _ => "",
         };
-        if PUBLIC_FIELDS
-            .iter()
-            .any(|public| name.eq_ignore_ascii_case(public))
-        {
+        if PUBLIC_FIELDS.iter().any(|public| name.eq_ignore_ascii_case(public)) {
             return word.clone();
         }
         let colon = if name.is_empty() { "" } else { ":" };
@@ -365,18 +233,9 @@ pub(in crate::cli) fn syntax() -> Syntax {
     Syntax {
         title: "kvstore bench: a load generator for this server and others",
         usage: vec![
-            (
-                "kvstore bench [flags] URL..",
-                "send the request of the URL, as hey does",
-            ),
-            (
-                "kvstore bench -workload <name> [flags] URL..",
-                "send kvstore requests to one node or several",
-            ),
-            (
-                "kvstore bench compare a.json b.json [-fail-if 'p99>+10%']",
-                "compare two runs",
-            ),
+            ("kvstore bench [flags] URL..", "send the request of the URL, as hey does"),
+            ("kvstore bench -workload <name> [flags] URL..", "send kvstore requests to one node or several"),
+            ("kvstore bench compare a.json b.json [-fail-if 'p99>+10%']", "compare two runs"),
         ],
         about: "Flags (one dash or two; -name value or -name=value):",
         flags: FLAGS.to_vec(),
@@ -394,8 +253,7 @@ pub(in crate::cli) fn syntax() -> Syntax {
 
 /// Parses a template. `source` names its place on the command line, for the error message.
 pub(super) fn template(source: &str, text: &str) -> Result<Template, StartError> {
-    Template::parse(text)
-        .map_err(|(at, why)| StartError::usage(format!("{source}, byte {at}: {why}"), HELP_HINT))
+    Template::parse(text).map_err(|(at, why)| StartError::usage(format!("{source}, byte {at}: {why}"), HELP_HINT))
 }
 
 #[cfg(test)]
@@ -431,11 +289,7 @@ mod tests {
             ("--header", Some("-a"), "did you mean -H?"),
             ("-http2", None, "no HTTP/2"),
             ("-proxy", Some("-max-errors"), "did you mean -x?"),
-            (
-                "-consistancy",
-                Some("-consistency"),
-                "did you mean -consistency?",
-            ),
+            ("-consistancy", Some("-consistency"), "did you mean -consistency?"),
             ("-batch", Some("-batch-size"), "did you mean -batch-size?"),
             ("-zebra", Some("-rate"), HELP_HINT),
         ] {
@@ -449,11 +303,7 @@ mod tests {
     fn the_help_names_every_flag() {
         let help = syntax().help();
         for flag in FLAGS {
-            assert!(
-                help.contains(&format!("\n  -{} ", flag.name)),
-                "{}",
-                flag.name
-            );
+            assert!(help.contains(&format!("\n  -{} ", flag.name)), "{}", flag.name);
         }
     }
 }

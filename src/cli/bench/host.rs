@@ -12,9 +12,7 @@ pub(super) fn describe_host(cpus: usize) -> Machine {
     Machine {
         cpu: cpu_model(&read_or_empty("/proc/cpuinfo")),
         cpus,
-        kernel: read_or_empty("/proc/sys/kernel/osrelease")
-            .trim()
-            .to_string(),
+        kernel: read_or_empty("/proc/sys/kernel/osrelease").trim().to_string(),
         governor: read_or_empty(governor).trim().to_string(),
         version: VERSION.to_string(),
         ..Machine::default()
@@ -30,9 +28,7 @@ fn read_or_empty(path: &str) -> String {
 fn cpu_model(cpuinfo: &str) -> String {
     let lines = cpuinfo.lines().filter_map(|line| line.split_once(':'));
     let mut models = lines.filter(|(name, _)| name.trim() == "model name");
-    models
-        .next()
-        .map_or(String::new(), |(_, model)| model.trim().to_string())
+    models.next().map_or(String::new(), |(_, model)| model.trim().to_string())
 }
 
 #[cfg(test)]

@@ -44,7 +44,8 @@ const EXIT_INTERRUPTED: u8 = 130;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The share of requests for missing keys above which a warning is printed, because it is unlikely to be intended.
 const MISSING_WARNING_SHARE: f64 = 0.01;
-const SECOND_SIGNAL_MESSAGE: &str = "error: a second signal ends the run at once\nhint: no report is written, and -clean removes nothing more\n";
+const SECOND_SIGNAL_MESSAGE: &str =
+    "error: a second signal ends the run at once\nhint: no report is written, and -clean removes nothing more\n";
 
 /// Runs `kvstore bench` with the arguments that follow `bench`.
 pub fn bench(argv: &[String]) -> Result<ExitCode, StartError> {
@@ -71,16 +72,12 @@ fn measure(mut options: BenchOptions, argv: &[String]) -> Result<ExitCode, Start
         print_to(&mut io::stderr(), &format!("warning: {warning}\n"));
     }
     options.plan.targets = targets;
-    options.plan.threads = options
-        .threads
-        .unwrap_or(cpus)
-        .min(options.plan.connections);
+    options.plan.threads = options.threads.unwrap_or(cpus).min(options.plan.connections);
     let token = token(&options)?;
     options.plan.fields.push_str(&token);
     let stop = Stop::default();
-    linux::raise_on_signals(&stop, || {}, SECOND_SIGNAL_MESSAGE).map_err(|error| {
-        StartError::new(format!("cannot watch for signals: {error}"), "try again")
-    })?;
+    linux::raise_on_signals(&stop, || {}, SECOND_SIGNAL_MESSAGE)
+        .map_err(|error| StartError::new(format!("cannot watch for signals: {error}"), "try again"))?;
     let loaded = match options.plan.loaded {
         true => dataset::load(&options, &stop),
         false => Ok(()),
@@ -161,41 +158,23 @@ fn target(url: &Url, options: &BenchOptions) -> Result<Target, StartError> {
     let connect_to = options.proxy.as_ref().unwrap_or(&url.authority);
     let (is_secure, authority) = split_scheme(&url.authority);
     if options.proxy.is_some() && (is_secure || split_scheme(connect_to).0) {
-        return Err(StartError::usage(
-            "-x does not go with https://",
-            "name the server itself, without a proxy",
-        ));
+        return Err(StartError::usage("-x does not go with https://", "name the server itself, without a proxy"));
     }
-    let (scheme, default_port) = if is_secure {
-        (HTTPS, ":443")
-    } else {
-        ("", ":80")
-    };
-    let host = options
-        .host
-        .as_deref()
-        .or(authority.strip_suffix(default_port));
+    let (scheme, default_port) = if is_secure { (HTTPS, ":443") } else { ("", ":80") };
+    let host = options.host.as_deref().or(authority.strip_suffix(default_port));
     let host = format!("{scheme}{}", host.unwrap_or(authority));
-    let addresses = resolve(connect_to).map_err(|error| {
-        StartError::new(format!("{connect_to}: {error}"), "is the name spelt right?")
-    })?;
+    let addresses = resolve(connect_to)
+        .map_err(|error| StartError::new(format!("{connect_to}: {error}"), "is the name spelt right?"))?;
     let address = once::reachable_as(&host, &addresses).map_err(|error| {
         let why = format!("no answer from {connect_to}: {error}");
-        StartError::new(
-            why,
-            tls::hint(&error).unwrap_or("is the server running, and is this its port?"),
-        )
+        StartError::new(why, tls::hint(&error).unwrap_or("is the server running, and is this its port?"))
     })?;
     // A request to a proxy has the absolute URL as its target (RFC 9112 3.2.2).
     let path = match &options.proxy {
         Some(_) => url.path.clone().after(&format!("http://{host}")),
         None => url.path.clone(),
     };
-    Ok(Target {
-        host,
-        address,
-        path,
-    })
+    Ok(Target { host, address, path })
 }
 
 /// Returns the `Authorization` header with the token from the environment, or an empty string. The token is sent only
@@ -249,11 +228,7 @@ fn describe_run(options: &BenchOptions, argv: &[String]) -> Run {
     };
     Run {
         command: words.into_iter().chain(flags::redacted(argv)).collect(),
-        targets: plan
-            .targets
-            .iter()
-            .map(|target| target.host.clone())
-            .collect(),
+        targets: plan.targets.iter().map(|target| target.host.clone()).collect(),
         workload: workload.to_string(),
         connections: plan.connections,
         threads: plan.threads,
@@ -283,10 +258,7 @@ fn settings(options: &BenchOptions) -> BTreeMap<String, String> {
         let body = body.as_ref().map(hash);
         settings.extend([
             ("URL", paths.join(", ")),
-            (
-                "body",
-                body.map_or("none".to_string(), |hash| format!("hash {hash:016x}")),
-            ),
+            ("body", body.map_or("none".to_string(), |hash| format!("hash {hash:016x}"))),
         ]);
     } else {
         let level = plan.query.strip_prefix("consistency=");
@@ -307,16 +279,11 @@ fn settings(options: &BenchOptions) -> BTreeMap<String, String> {
             settings.push(("scan-len", space.scan_rows.to_string()));
         }
         if options.workload == Some("mixed") {
-            settings.push((
-                "read-ratio",
-                share(WorkloadOp::Get).unwrap_or(0).to_string(),
-            ));
+            settings.push(("read-ratio", share(WorkloadOp::Get).unwrap_or(0).to_string()));
         }
     }
     let named = settings.into_iter();
-    named
-        .map(|(name, value)| (name.to_string(), value))
-        .collect()
+    named.map(|(name, value)| (name.to_string(), value)).collect()
 }
 
 /// Returns warnings about conditions that make the figures less meaningful.
@@ -344,9 +311,7 @@ fn warnings(outcome: &Outcome, unsent: u64) -> Vec<String> {
     let redirects = [301, 302, 303, 307, 308].map(|status| total.statuses.get(&status));
     let redirects: u64 = redirects.into_iter().flatten().sum();
     if redirects > 0 {
-        warnings.push(format!(
-            "{redirects} answers were redirects, which are not followed: give the URL they lead to"
-        ));
+        warnings.push(format!("{redirects} answers were redirects, which are not followed: give the URL they lead to"));
     }
     warnings
 }
@@ -399,10 +364,7 @@ mod tests {
 
     #[test]
     fn an_interrupted_run_gets_a_warning() {
-        let mut outcome = Outcome {
-            elapsed: Duration::from_millis(1_200),
-            ..Outcome::default()
-        };
+        let mut outcome = Outcome { elapsed: Duration::from_millis(1_200), ..Outcome::default() };
         let warning_text = |outcome: &Outcome| warnings(outcome, 0).join("\n");
         assert!(!warning_text(&outcome).contains("interrupted"));
         outcome.interrupted = true;
@@ -426,11 +388,7 @@ mod tests {
             ("h:1/a", "h:1/b?c={{seq}}", &["URL"][..]),
             ("-d x h:1", "-d y h:1", &["body"]),
             ("-d x h:1", "h:1", &["body"]),
-            (
-                "-awake h:1",
-                "-key-format {seq} h:1/{{key}}",
-                &["URL", "awake", "key-format"],
-            ),
+            ("-awake h:1", "-key-format {seq} h:1/{{key}}", &["URL", "awake", "key-format"]),
         ] {
             let (a, b) = (settings_of(a), settings_of(b));
             let names = a.keys().filter(|name| a[*name] != b[*name]);

@@ -53,10 +53,7 @@ pub(super) fn parse(argv: &[String]) -> Result<Invocation, StartError> {
         return Ok(Invocation::Help);
     }
     let raw = RawFlags(&matches);
-    let urls = raw
-        .all("url")
-        .map(|text| url(text))
-        .collect::<Result<Vec<_>, _>>()?;
+    let urls = raw.all("url").map(|text| url(text)).collect::<Result<Vec<_>, _>>()?;
     let options = parse_options(&raw, urls)?;
     check_flags_have_effect(&raw, &options)?;
     Ok(Invocation::Run(Box::new(options)))
@@ -162,23 +159,12 @@ fn check_flags_have_effect(raw: &RawFlags<'_>, options: &BenchOptions) -> Result
             in_url || fields.has_keys() || body.as_ref().is_some_and(Template::has_keys)
         }
     };
-    let (mixed, any) = (
-        options.workload == Some("mixed"),
-        options.workload.is_some(),
-    );
+    let (mixed, any) = (options.workload == Some("mixed"), options.workload.is_some());
     let writes = any || options.plan.loaded;
     let keys = "-workload, -load or {{key}} in the request";
     for (flag, is_used, needs) in [
-        (
-            "verify",
-            any || !options.plan.verify,
-            "-workload, whose values are known",
-        ),
-        (
-            "clean",
-            writes || !options.clean,
-            "-workload or -load, whose keys are known",
-        ),
+        ("verify", any || !options.plan.verify, "-workload, whose values are known"),
+        ("clean", writes || !options.clean, "-workload or -load, whose keys are known"),
         ("read-ratio", mixed, "-workload mixed"),
         ("scan-len", any, "-workload"),
         ("consistency", writes, "-workload or -load"),
@@ -199,11 +185,9 @@ fn check_flags_have_effect(raw: &RawFlags<'_>, options: &BenchOptions) -> Result
 /// Returns the value of the `Host` header, if `-host` sets one.
 fn host(raw: &RawFlags<'_>) -> Result<Option<String>, StartError> {
     match raw.text("host") {
-        Some(host) if host.bytes().any(|byte| byte <= b' ' || byte == 0x7f) => Err(invalid_value(
-            "host",
-            host,
-            "a name without spaces and line ends",
-        )),
+        Some(host) if host.bytes().any(|byte| byte <= b' ' || byte == 0x7f) => {
+            Err(invalid_value("host", host, "a name without spaces and line ends"))
+        }
         host => Ok(host.map(str::to_string)),
     }
 }
@@ -219,9 +203,7 @@ fn proxy(raw: &RawFlags<'_>) -> Result<Option<String>, StartError> {
         return Err(StartError::usage(error, HELP_HINT));
     }
     match url(text) {
-        Ok(proxy) if proxy.path == Template::parse("/").expect("a constant") => {
-            Ok(Some(proxy.authority))
-        }
+        Ok(proxy) if proxy.path == Template::parse("/").expect("a constant") => Ok(Some(proxy.authority)),
         // The value is not quoted in the error, because it may contain a password.
         _ => Err(StartError::usage(
             "-x needs the host:port of an HTTP proxy",
@@ -286,93 +268,31 @@ mod tests {
         let body = r#"{"key":"bench:{{.RequestNumber}}","value":"data"}"#;
         let field = "Content-Type: application/json";
         let url = "http://localhost:8081/put";
-        let words = [
-            "-n", "10000", "-c", "50", "-m", "POST", "-H", field, "-d", body, url,
-        ];
+        let words = ["-n", "10000", "-c", "50", "-m", "POST", "-H", field, "-d", body, url];
         let options = run(&words);
-        assert_eq!(
-            (options.plan.requests, options.plan.connections),
-            (Some(10_000), 50)
-        );
+        assert_eq!((options.plan.requests, options.plan.connections), (Some(10_000), 50));
         assert_eq!(options.plan.fields, "Content-Type: application/json\r\n");
         assert_eq!(options.urls[0].authority, "localhost:8081");
-        assert!(
-            matches!(&options.plan.work, Workload::Custom { method, body: Some(_), .. } if method == "POST")
-        );
-        let options = run(&[
-            "-z",
-            "10s",
-            "-q",
-            "5",
-            "-c",
-            "4",
-            "-disable-keepalive",
-            "-t",
-            "3",
-            "h:1",
-        ]);
+        assert!(matches!(&options.plan.work, Workload::Custom { method, body: Some(_), .. } if method == "POST"));
+        let options = run(&["-z", "10s", "-q", "5", "-c", "4", "-disable-keepalive", "-t", "3", "h:1"]);
         assert_eq!(options.plan.duration, Some(Duration::from_secs(10)));
-        assert_eq!(
-            (options.plan.requests, options.plan.rate),
-            (None, Some(20.0))
-        );
-        assert_eq!(
-            (options.plan.keep_alive, options.plan.timeout),
-            (false, Duration::from_secs(3))
-        );
-        let options = run(&[
-            "-a",
-            "u:p",
-            "-H",
-            "X-A: 1",
-            "-H=X-B:2",
-            "-T",
-            "text/html",
-            "h",
-        ]);
-        assert_eq!(
-            options.plan.fields,
-            "X-A: 1\r\nX-B: 2\r\nContent-Type: text/html\r\nAuthorization: Basic dTpw\r\n"
-        );
+        assert_eq!((options.plan.requests, options.plan.rate), (None, Some(20.0)));
+        assert_eq!((options.plan.keep_alive, options.plan.timeout), (false, Duration::from_secs(3)));
+        let options = run(&["-a", "u:p", "-H", "X-A: 1", "-H=X-B:2", "-T", "text/html", "h"]);
+        assert_eq!(options.plan.fields, "X-A: 1\r\nX-B: 2\r\nContent-Type: text/html\r\nAuthorization: Basic dTpw\r\n");
         assert_eq!(options.urls[0].authority, "h:80");
         assert!(options.authorized && !run(&["-H", "X: authorization:", "h"]).authorized);
-        assert_eq!(
-            run(&["-n", "3", "h:1"]).plan.connections,
-            3,
-            "more would be idle"
-        );
+        assert_eq!(run(&["-n", "3", "h:1"]).plan.connections, 3, "more would be idle");
     }
 
     #[test]
     fn a_header_is_sent_once_and_may_have_placeholders() {
-        let options = run(&[
-            "-T",
-            "a/b",
-            "-H",
-            "content-type: c/d",
-            "-duration",
-            "2s",
-            "h",
-        ]);
+        let options = run(&["-T", "a/b", "-H", "content-type: c/d", "-duration", "2s", "h"]);
         assert_eq!(options.plan.fields, "content-type: c/d\r\n");
         assert_eq!(options.plan.duration, Some(Duration::from_secs(2)));
-        let options = run(&[
-            "-m",
-            "post",
-            "-H",
-            "X-Id: {{uuid}}",
-            "-H",
-            "X: 1",
-            "HTTP://h",
-        ]);
+        let options = run(&["-m", "post", "-H", "X-Id: {{uuid}}", "-H", "X: 1", "HTTP://h"]);
         assert_eq!(options.plan.fields, "X: 1\r\n");
-        let Workload::Custom {
-            method,
-            fields,
-            body: Some(body),
-            ..
-        } = options.plan.work
-        else {
+        let Workload::Custom { method, fields, body: Some(body), .. } = options.plan.work else {
             panic!("a request with an empty body")
         };
         assert_eq!((&*method, body), ("POST", Template::default()));
@@ -385,14 +305,7 @@ mod tests {
             &["-keys", "9", "-dist", "sequential", "http://h/{{key}}"][..],
             &["-keys", "9", "-H", "X: {{key}}", "h"],
             &["-keys", "9", "-d", "{{key}}", "h"],
-            &[
-                "-keys",
-                "9",
-                "-value-size",
-                "9",
-                "-load",
-                "http://h/get?key=bench:00000001",
-            ],
+            &["-keys", "9", "-value-size", "9", "-load", "http://h/get?key=bench:00000001"],
             &["-read-ratio", "9", "-workload", "mixed", "h"],
             &["-verify=false", "h"],
         ] {
@@ -406,22 +319,9 @@ mod tests {
         assert_eq!(of(&["-workload", "mixed", "h:1"]), "uniform");
         assert_eq!(of(&["-workload", "ycsb-a", "h:1"]), "scrambled-zipfian");
         assert_eq!(of(&["-workload", "ycsb-d", "h:1"]), "latest");
-        assert_eq!(
-            of(&["-workload", "ycsb-a", "-dist", "hotset:10/90", "h:1"]),
-            "hotset:10/90"
-        );
-        let options = run(&[
-            "-workload",
-            "put",
-            "-consistency",
-            "quorum",
-            "h:1",
-            "http://h:2/",
-        ]);
-        assert_eq!(
-            (options.plan.query.as_str(), options.urls.len()),
-            ("consistency=quorum", 2)
-        );
+        assert_eq!(of(&["-workload", "ycsb-a", "-dist", "hotset:10/90", "h:1"]), "hotset:10/90");
+        let options = run(&["-workload", "put", "-consistency", "quorum", "h:1", "http://h:2/"]);
+        assert_eq!((options.plan.query.as_str(), options.urls.len()), ("consistency=quorum", 2));
     }
 
     #[test]
@@ -438,33 +338,17 @@ mod tests {
 
     fn refuses(words: &[&str], expected: &str) {
         let refused = parsed(words).expect_err(&format!("{words:?}"));
-        assert!(
-            refused.error.contains(expected),
-            "{words:?}: {}",
-            refused.error
-        );
+        assert!(refused.error.contains(expected), "{words:?}: {}", refused.error);
         assert_eq!(refused.exit, 2, "{words:?}");
     }
 
     #[test]
     fn ineffective_and_conflicting_flags_are_rejected() {
         for (words, expected) in [
-            (
-                &["-verify", "h:1"][..],
-                "-verify does nothing without -workload",
-            ),
-            (
-                &["-keys", "9", "h:1"],
-                "-keys does nothing without -workload",
-            ),
-            (
-                &["-read-ratio", "9", "-workload", "get", "h:1"],
-                "-read-ratio does nothing without -workload mixed",
-            ),
-            (
-                &["-json", "http://h:1/"],
-                "-json took \"http://h:1/\" for its file",
-            ),
+            (&["-verify", "h:1"][..], "-verify does nothing without -workload"),
+            (&["-keys", "9", "h:1"], "-keys does nothing without -workload"),
+            (&["-read-ratio", "9", "-workload", "get", "h:1"], "-read-ratio does nothing without -workload mixed"),
+            (&["-json", "http://h:1/"], "-json took \"http://h:1/\" for its file"),
             (&["-json", "-", "-o", "csv", "h:1"], "one report too many"),
             (&["-json", "-", "-csv", "-", "h:1"], "one report too many"),
             (&["-csv", "localhost:81/x"], "-csv took \"localhost:81/x\""),
@@ -478,14 +362,8 @@ mod tests {
         for (words, expected) in [
             (&[][..], "bench needs a URL"),
             (&["-workload", "get", "h:1/get"], "must not have a path"),
-            (
-                &["-workload", "gets", "h:1"],
-                "-workload \"gets\": one of get, put",
-            ),
-            (
-                &["-workload", "get", "-m", "PUT", "h:1"],
-                "-m does not go with -workload",
-            ),
+            (&["-workload", "gets", "h:1"], "-workload \"gets\": one of get, put"),
+            (&["-workload", "get", "-m", "PUT", "h:1"], "-m does not go with -workload"),
             (&["-n", "0", "h:1"], "-n \"0\": a number from 1"),
             (&["-z", "soon", "h:1"], "-z \"soon\": a duration"),
             (&["-z", "0s", "h:1"], "-z \"0\": a duration"),
@@ -495,25 +373,13 @@ mod tests {
             (&["-host", "a\r\nX: y", "h:1"], "-host"),
             (&["http://h:1/a b"], "percent-encoded"),
             (&["http://h:1/{{seq}} b"], "percent-encoded"),
-            (
-                &["-q", "1", "-rate", "1", "h:1"],
-                "two ways to say one thing",
-            ),
-            (
-                &["-pipeline", "2", "-disable-keepalive", "h:1"],
-                "does not go with",
-            ),
-            (
-                &["-d", "{{sequence}}", "h:1"],
-                "-d, byte 0: {{sequence}} is none of",
-            ),
+            (&["-q", "1", "-rate", "1", "h:1"], "two ways to say one thing"),
+            (&["-pipeline", "2", "-disable-keepalive", "h:1"], "does not go with"),
+            (&["-d", "{{sequence}}", "h:1"], "-d, byte 0: {{sequence}} is none of"),
             (&["-d", "a", "-D", "b", "h:1"], "two bodies"),
             (&["-H", "Host: x", "h:1"], "made by bench itself"),
             (&["-H", "X: {{seqq}}", "h:1"], "-H, byte 3: {{seqq}}"),
-            (
-                &["-H", "X: {{seq}}", "-workload", "get", "h:1"],
-                "-H with {{..}} does not go with -workload",
-            ),
+            (&["-H", "X: {{seq}}", "-workload", "get", "h:1"], "-H with {{..}} does not go with -workload"),
             (&["http://u:p@h:1/"], "a user and password before \"h:1\""),
             (&["-H", "no colon", "h:1"], "a field is"),
             (&["-dist", "zipf", "h:1"], "-dist \"zipf\": uniform"),
@@ -527,11 +393,7 @@ mod tests {
             refuses(words, expected);
         }
         let near = parsed(&["-consistancy", "one", "h:1"]).expect_err("misspelt");
-        assert!(
-            near.hint.contains("did you mean -consistency?"),
-            "{}",
-            near.hint
-        );
+        assert!(near.hint.contains("did you mean -consistency?"), "{}", near.hint);
     }
 
     #[test]

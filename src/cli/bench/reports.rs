@@ -76,12 +76,7 @@ impl Reports {
     }
 
     /// Writes all reports. With `-verify`, `checked` is the number of values that matched the written ones.
-    pub(super) fn write(
-        &self,
-        outcome: &Outcome,
-        hlog: &[u8],
-        checked: Option<u64>,
-    ) -> Result<(), StartError> {
+    pub(super) fn write(&self, outcome: &Outcome, hlog: &[u8], checked: Option<u64>) -> Result<(), StartError> {
         let mut printed = report(self.printed, outcome, hlog);
         if let (ReportFormat::Text, Some(checked)) = (self.printed, checked) {
             let verified = format!("Verified:\t{checked} values are as they were written\n\n");

@@ -23,29 +23,18 @@ pub(super) fn workload(raw: &RawFlags<'_>) -> Result<Option<&'static str>, Start
     let names = [&WORKLOADS[..], &[QUEUE_WORKLOAD, TRANSFER_WORKLOAD]].concat();
     let known = names.iter().copied().find(|known| *known == name);
     let needs = || format!("one of {}", names.join(", "));
-    known
-        .map(Some)
-        .ok_or_else(|| invalid_value("workload", name, &needs()))
+    known.map(Some).ok_or_else(|| invalid_value("workload", name, &needs()))
 }
 
 /// Returns the requests to send. `fields` are the headers that contain placeholders.
-pub(super) fn work(
-    raw: &RawFlags<'_>,
-    workload: Option<&str>,
-    fields: Template,
-) -> Result<Workload, StartError> {
+pub(super) fn work(raw: &RawFlags<'_>, workload: Option<&str>, fields: Template) -> Result<Workload, StartError> {
     let Some(name) = workload else {
         // The method is converted to upper case, as `hey` does.
         let method = raw.value("m").to_ascii_uppercase();
         if method.is_empty() || !method.bytes().all(|byte| byte.is_ascii_alphabetic()) {
             return Err(invalid_value("m", &method, "a method such as GET or POST"));
         }
-        return Ok(Workload::Custom {
-            body: body(raw, &method)?,
-            method,
-            fields,
-            space: space(raw, workload)?,
-        });
+        return Ok(Workload::Custom { body: body(raw, &method)?, method, fields, space: space(raw, workload)? });
     };
     for flag in ["m", "d", "D"] {
         if raw.text(flag).is_some() {
@@ -94,18 +83,11 @@ fn transfer(raw: &RawFlags<'_>, mut space: KeySpace) -> Result<Workload, StartEr
     for flag in ["load", "verify", "value-size", "batch-size", "scan-len"] {
         if raw.text(flag).is_some() {
             let error = format!("-{flag} does not go with -workload transfer");
-            return Err(StartError::usage(
-                error,
-                "its keys are counters that begin at 0",
-            ));
+            return Err(StartError::usage(error, "its keys are counters that begin at 0"));
         }
     }
     if space.keys.count() < 2 {
-        return Err(invalid_value(
-            "keys",
-            raw.value("keys"),
-            "at least 2 accounts",
-        ));
+        return Err(invalid_value("keys", raw.value("keys"), "at least 2 accounts"));
     }
     if raw.text("key-format").is_none() {
         space.format = ACCOUNT_FORMAT.parse().expect("a constant");
@@ -124,9 +106,7 @@ fn body(raw: &RawFlags<'_>, method: &str) -> Result<Option<Template>, StartError
             let bytes = blocking_fs::read_within(Path::new(file), BODY_BYTES_MAX)
                 .map_err(|error| refused(error.to_string()))?;
             let bytes = bytes.ok_or_else(|| refused("there is no such file".to_string()))?;
-            body_of_file(&bytes)
-                .map(Some)
-                .map_err(|why| refused(why.to_string()))
+            body_of_file(&bytes).map(Some).map_err(|why| refused(why.to_string()))
         }
         (Some(_), Some(_)) => {
             let error = "-d and -D are two bodies";
@@ -232,24 +212,14 @@ pub(super) fn fields(raw: &RawFlags<'_>) -> Result<Headers, StartError> {
         };
         fields.push_str(&format!("{name}: {}\r\n", value.trim()));
     }
-    Ok(Headers {
-        constant,
-        varying: template("-H", &varying)?,
-        authorized,
-    })
+    Ok(Headers { constant, varying: template("-H", &varying)?, authorized })
 }
 
 pub(super) fn consistency(raw: &RawFlags<'_>) -> Result<String, StartError> {
     match raw.text("consistency") {
         None => Ok(String::new()),
-        Some(level @ ("one" | "quorum" | "local_quorum" | "all")) => {
-            Ok(format!("consistency={level}"))
-        }
-        Some(other) => Err(invalid_value(
-            "consistency",
-            other,
-            "one, quorum or all, or local_quorum",
-        )),
+        Some(level @ ("one" | "quorum" | "local_quorum" | "all")) => Ok(format!("consistency={level}")),
+        Some(other) => Err(invalid_value("consistency", other, "one, quorum or all, or local_quorum")),
     }
 }
 

@@ -49,12 +49,7 @@ pub(super) fn progress(quiet: bool, prefix: &'static str) -> Progress {
 }
 
 /// Runs the plan until all requests are answered or `stop` is raised.
-pub(super) fn run(
-    plan: &LoadPlan,
-    run_info: &Run,
-    stop: &Stop,
-    mut show: Progress,
-) -> Result<RunResult, StartError> {
+pub(super) fn run(plan: &LoadPlan, run_info: &Run, stop: &Stop, mut show: Progress) -> Result<RunResult, StartError> {
     let clock = Clock::start();
     let start = clock.now() + HEAD_START;
     let measured_from = start + plan.warmup;
@@ -70,18 +65,8 @@ pub(super) fn run(
         }
     };
     drive::run_workers(plan, clock, start, stop, |message| match message {
-        ThreadReport::Second {
-            thread,
-            second,
-            tally: stats,
-        } => report_seconds(recorder.take(thread, second, &stats)),
-        ThreadReport::Done {
-            thread,
-            second,
-            tally: stats,
-            last,
-            unsent,
-        } => {
+        ThreadReport::Second { thread, second, tally: stats } => report_seconds(recorder.take(thread, second, &stats)),
+        ThreadReport::Done { thread, second, tally: stats, last, unsent } => {
             report_seconds(recorder.end(thread, second, &stats));
             last_completed = last_completed.max(last);
             all_unsent += unsent;
@@ -92,13 +77,9 @@ pub(super) fn run(
     show("");
     if let Some(error) = failure {
         let error = format!("the connections cannot be kept: {error}");
-        return Err(StartError::new(
-            error,
-            "fewer -c, or raise the limit of open files (ulimit -n)",
-        ));
+        return Err(StartError::new(error, "fewer -c, or raise the limit of open files (ulimit -n)"));
     }
-    let elapsed_min =
-        interrupted.unwrap_or_else(|| planned(plan.duration, plan.requests, plan.rate));
+    let elapsed_min = interrupted.unwrap_or_else(|| planned(plan.duration, plan.requests, plan.rate));
     let recorded = recorder.finish();
     Ok(RunResult {
         elapsed: (last_completed - measured_from).max(elapsed_min),

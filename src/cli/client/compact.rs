@@ -29,27 +29,21 @@ pub(super) fn compact(options: CommonOptions) -> Result<(), StartError> {
             Err(failure) => failures.push(failure),
         }
     }
-    let combined = failures.into_iter().reduce(|first, next| StartError {
-        error: format!("{}; {}", first.error, next.error),
-        ..first
-    });
+    let combined = failures
+        .into_iter()
+        .reduce(|first, next| StartError { error: format!("{}; {}", first.error, next.error), ..first });
     combined.map_or(Ok(()), |failure| Err(not_done(failure)))
 }
 
 /// Starts the compaction of one node and waits for it. Returns the bytes that it has freed.
 fn compact_node(node: &mut Nodes) -> Result<u64, StartError> {
-    let (name, mut progress) = (
-        node.current().to_owned(),
-        Progress::start(node.options().quiet),
-    );
+    let (name, mut progress) = (node.current().to_owned(), Progress::start(node.options().quiet));
     let mut status = request_status(node, Method::Post)?;
     let (began_ms, mut pause) = (status.began_ms, POLL_INTERVAL_MIN);
     while status.running && status.began_ms >= began_ms {
         if [POLL_INTERVAL_MIN, POLL_INTERVAL_MAX].contains(&pause) {
             let [left, freed] = [status.remaining_bytes, status.freed_bytes].map(megabytes);
-            progress.step(&format!(
-                "{name}: compacting, about {left} to go, {freed} freed"
-            ));
+            progress.step(&format!("{name}: compacting, about {left} to go, {freed} freed"));
         }
         node.sleep(pause);
         pause = POLL_INTERVAL_MAX.min(2 * pause);
@@ -59,11 +53,7 @@ fn compact_node(node: &mut Nodes) -> Result<u64, StartError> {
 }
 
 /// Returns the result of the compaction that began at `began_ms`, given the last status of its node.
-fn freed_bytes(
-    node: &str,
-    began_ms: Option<u64>,
-    status: CompactionStatus,
-) -> Result<u64, StartError> {
+fn freed_bytes(node: &str, began_ms: Option<u64>, status: CompactionStatus) -> Result<u64, StartError> {
     match status.failure {
         _ if status.began_ms < began_ms => Err(StartError::new(
             format!("{node} has restarted during the compaction, or leads to several nodes"),

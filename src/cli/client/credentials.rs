@@ -36,11 +36,7 @@ impl Credentials {
     }
 
     fn read_token(&self) -> Result<Option<String>, StartError> {
-        let admin = if self.is_admin {
-            tokens::admin_authorization()?
-        } else {
-            None
-        };
+        let admin = if self.is_admin { tokens::admin_authorization()? } else { None };
         Ok(admin.or(tokens::client_authorization()?))
     }
 

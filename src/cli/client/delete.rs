@@ -37,11 +37,7 @@ struct Deletion {
     more: bool,
 }
 
-pub(super) fn keys(
-    nodes: &mut Nodes,
-    keys: &[Vec<u8>],
-    write_options: WriteOptions,
-) -> Result<(), StartError> {
+pub(super) fn keys(nodes: &mut Nodes, keys: &[Vec<u8>], write_options: WriteOptions) -> Result<(), StartError> {
     for (at, key) in keys.iter().enumerate() {
         let mut target = "/delete".to_owned();
         put_parameter(&mut target, "key", key);
@@ -57,10 +53,7 @@ fn with_deleted_count(done: u64, all: Option<u64>) -> impl FnOnce(StartError) ->
     let of_all = all.map_or_else(String::new, |all| format!(" of {all}"));
     move |failure| match done {
         0 => failure,
-        _ => StartError {
-            hint: format!("{done}{of_all} keys were deleted before; {}", failure.hint),
-            ..failure
-        },
+        _ => StartError { hint: format!("{done}{of_all} keys were deleted before; {}", failure.hint), ..failure },
     }
 }
 
@@ -91,11 +84,7 @@ fn count_text(keys: u64) -> String {
 }
 
 /// Deletes the keys with a prefix, and prints their number.
-pub(super) fn prefix(
-    options: CommonOptions,
-    prefix: Vec<u8>,
-    mode: DeleteMode,
-) -> Result<(), StartError> {
+pub(super) fn prefix(options: CommonOptions, prefix: Vec<u8>, mode: DeleteMode) -> Result<(), StartError> {
     let nodes = &mut Nodes::new(options)?;
     let must_ask = mode == DeleteMode::AskOnTerminal && std::io::stdin().is_terminal();
     // This read also finds a member that answers, because a write does not fail over from a silent node.
@@ -107,10 +96,7 @@ pub(super) fn prefix(
             status => status.unwrap_or_default(),
         }),
     };
-    let range = Range {
-        prefix,
-        ..Range::default()
-    };
+    let range = Range { prefix, ..Range::default() };
     if mode == DeleteMode::DryRun {
         let keys = keys_to_delete(nodes, &range, status.as_ref())?;
         return print_dry_run(&keys, nodes.options().quiet);
@@ -118,13 +104,11 @@ pub(super) fn prefix(
     let mut deleted = 0;
     let is_done = status.is_some()
         && !must_ask
-        && delete_on_node(nodes, &range.prefix, &mut deleted)
-            .map_err(with_prefix_progress(deleted, None))?;
+        && delete_on_node(nodes, &range.prefix, &mut deleted).map_err(with_prefix_progress(deleted, None))?;
     if !is_done {
         // All keys are listed before the first is deleted, so that the user's confirmation does not extend to keys that
         // are written later.
-        let keys = keys_to_delete(nodes, &range, status.as_ref())
-            .map_err(with_deleted_count(deleted, None))?;
+        let keys = keys_to_delete(nodes, &range, status.as_ref()).map_err(with_deleted_count(deleted, None))?;
         let question = format!("delete {}", count_text(keys.len() as u64));
         if must_ask && !keys.is_empty() && !confirm(&question) {
             return Err(not_done(StartError::new(
@@ -156,10 +140,7 @@ fn delete_on_node(nodes: &mut Nodes, prefix: &[u8], deleted: &mut u64) -> Result
     let mut start = String::new();
     loop {
         let response = nodes.post_unchecked(format!("{target}&start={start}"))?;
-        let (status, json) = (
-            response.status,
-            serde_json::from_slice::<Value>(&response.body).unwrap_or_default(),
-        );
+        let (status, json) = (response.status, serde_json::from_slice::<Value>(&response.body).unwrap_or_default());
         let response = match check_response(response, RequestKind::Write, nodes.current()) {
             Ok(response) => response,
             Err(failure) => {
@@ -171,10 +152,7 @@ fn delete_on_node(nodes: &mut Nodes, prefix: &[u8], deleted: &mut u64) -> Result
         };
         let deletion = Deletion::deserialize(json).map_err(|_| StartError {
             exit: UNKNOWN,
-            ..StartError::new(
-                "the response to a deletion is malformed",
-                "a proxy must pass on the body as it is",
-            )
+            ..StartError::new("the response to a deletion is malformed", "a proxy must pass on the body as it is")
         })?;
         *deleted += deletion.deleted;
         if !deletion.more {
@@ -184,12 +162,7 @@ fn delete_on_node(nodes: &mut Nodes, prefix: &[u8], deleted: &mut u64) -> Result
     }
 }
 
-fn delete_in_batches(
-    nodes: &mut Nodes,
-    prefix: &[u8],
-    keys: &[String],
-    deleted: &mut u64,
-) -> Result<(), StartError> {
+fn delete_in_batches(nodes: &mut Nodes, prefix: &[u8], keys: &[String], deleted: &mut u64) -> Result<(), StartError> {
     let all = *deleted + keys.len() as u64;
     for chunk in keys.chunks(IMPORT_BATCH_ROWS) {
         let item = |key| serde_json::json!({"key": key, "delete": true});
@@ -204,11 +177,7 @@ fn delete_in_batches(
 /// response to `GET /cluster`, or `None` if `-r` is given. An explicit `-r` or `-consistency` is respected, and so is
 /// a node whose reads already use a majority, of all replicas or of its zone. If the majority read fails, the
 /// configured R is used, with a warning.
-fn keys_to_delete(
-    nodes: &mut Nodes,
-    range: &Range,
-    status: Option<&Value>,
-) -> Result<Vec<String>, StartError> {
+fn keys_to_delete(nodes: &mut Nodes, range: &Range, status: Option<&Value>) -> Result<Vec<String>, StartError> {
     let list = |nodes: &mut Nodes, mut pages: Pages| -> Result<Vec<String>, StartError> {
         let mut keys = Vec::new();
         while let Some(page) = pages.next(nodes)? {
@@ -254,19 +223,13 @@ mod tests {
     #[test]
     fn an_unknown_outcome_keeps_a_specific_hint_and_does_not_count_zero_keys() {
         let hint_after = |done, hint: &str| {
-            let failure = StartError {
-                exit: UNKNOWN,
-                ..StartError::new("failed", hint)
-            };
+            let failure = StartError { exit: UNKNOWN, ..StartError::new("failed", hint) };
             with_prefix_progress(done, None)(failure).hint
         };
         assert_eq!(
             hint_after(0, UNKNOWN_OUTCOME_HINT),
             "some keys may have been deleted, and some may remain; run the command again"
         );
-        assert_eq!(
-            hint_after(7, "check the proxy"),
-            "at least 7 keys deleted, and some may remain; check the proxy"
-        );
+        assert_eq!(hint_after(7, "check the proxy"), "at least 7 keys deleted, and some may remain; check the proxy");
     }
 }

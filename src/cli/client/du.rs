@@ -49,10 +49,7 @@ pub(super) fn du(nodes: &mut Nodes, du: &Du) -> Result<(), StartError> {
 
 /// Visits the keys with a prefix in ascending order.
 fn scan(nodes: &mut Nodes, prefix: &str, mut visit: impl FnMut(KeySize)) -> Result<(), StartError> {
-    let range = Range {
-        prefix: prefix.into(),
-        ..Range::default()
-    };
+    let range = Range { prefix: prefix.into(), ..Range::default() };
     let mut pages = Pages::new(&range, None, true).with_sizes();
     let mut progress = Progress::start(nodes.options().quiet || !std::io::stderr().is_terminal());
     while let Some(page) = pages.next(nodes)? {
@@ -72,15 +69,8 @@ fn groups(nodes: &mut Nodes, du: &Du) -> Result<Vec<Group>, StartError> {
     let mut groups = vec![Group::default()];
     scan(nodes, &du.prefix, |row| {
         let prefix = common_prefix(&row.key, du);
-        if prefix.is_some()
-            && groups
-                .last()
-                .is_none_or(|last| last.prefix.as_deref() != prefix)
-        {
-            groups.push(Group {
-                prefix: prefix.map(str::to_owned),
-                ..Group::default()
-            });
+        if prefix.is_some() && groups.last().is_none_or(|last| last.prefix.as_deref() != prefix) {
+            groups.push(Group { prefix: prefix.map(str::to_owned), ..Group::default() });
         }
         let at = prefix.map_or(0, |_| groups.len() - 1);
         groups[at].keys += 1;
@@ -106,26 +96,18 @@ fn largest_keys(nodes: &mut Nodes, prefix: &str, count: u64) -> Result<Vec<KeySi
         }
     })?;
     let sorted = kept.into_sorted_vec().into_iter();
-    Ok(sorted
-        .map(|(Reverse(bytes), key)| KeySize { key, bytes })
-        .collect())
+    Ok(sorted.map(|(Reverse(bytes), key)| KeySize { key, bytes }).collect())
 }
 
 fn group_table(groups: &[Group]) -> String {
-    let line = |bytes, keys: u64, name: &str| {
-        format!("{:>9}  {keys:>10}  {}\n", show_bytes(bytes), escape(name))
-    };
+    let line = |bytes, keys: u64, name: &str| format!("{:>9}  {keys:>10}  {}\n", show_bytes(bytes), escape(name));
     let mut text = format!("{:>9}  {:>10}  PREFIX\n", "SIZE", "KEYS");
     for group in groups {
         let name = group.prefix.as_deref().unwrap_or("(keys at this level)");
         text += &line(group.bytes, group.keys, name);
     }
     let bytes = groups.iter().map(|group| group.bytes).sum();
-    text + &line(
-        bytes,
-        groups.iter().map(|group| group.keys).sum(),
-        "(total)",
-    )
+    text + &line(bytes, groups.iter().map(|group| group.keys).sum(), "(total)")
 }
 
 fn group_lines(groups: &[Group], parent: &str) -> String {

@@ -70,10 +70,7 @@ pub(super) fn export(mut export: Export, options: CommonOptions) -> Result<(), S
             Ok(None) => return output.end(),
             Err(failure) if output.progress.rows == 0 => return Err(failure),
             Err(failure) => {
-                let hint = format!(
-                    "-continue FILE completes what was written; {}",
-                    failure.hint
-                );
+                let hint = format!("-continue FILE completes what was written; {}", failure.hint);
                 return Err(StartError { hint, ..failure });
             }
         }
@@ -88,19 +85,14 @@ fn from_dirs(export: Export, quiet: bool) -> Result<(), StartError> {
     let mut trees = Vec::new();
     for OfflineDir { dir, identity, .. } in &locked {
         let Some(identity) = identity else {
-            let error = format!(
-                "{} has no intact file NODE: it is damaged, or a backup that is not whole",
-                dir.display()
-            );
+            let error =
+                format!("{} has no intact file NODE: it is damaged, or a backup that is not whole", dir.display());
             return Err(StartError::new(error, CHECK_HINT));
         };
         trees.extend((0..identity.shards).map(|shard| ShardFiles {
             dir: dir.clone(),
             below: PathBuf::new(),
-            owner: Owner {
-                node: identity.node_uuid,
-                shard,
-            },
+            owner: Owner { node: identity.node_uuid, shard },
         }));
     }
     let mut requested = Slices::NONE;
@@ -108,10 +100,7 @@ fn from_dirs(export: Export, quiet: bool) -> Result<(), StartError> {
         requested.union(&requested_slices(identity.partitioner, &export.range));
     }
     check_coverage(&dirs, &requested, &export, quiet)?;
-    let backup_ms = export
-        .as_of_backup
-        .then(|| earliest_backup_ms(&dirs))
-        .transpose()?;
+    let backup_ms = export.as_of_backup.then(|| earliest_backup_ms(&dirs)).transpose()?;
     offline_dir::run_offline(&locked[0].dir, None, move |rt| {
         let (export, trees) = (export.clone(), trees.clone());
         let now_ms = backup_ms.unwrap_or_else(|| rt.wall_ms());
@@ -135,10 +124,7 @@ fn member_dirs(named: &[PathBuf], quiet: bool) -> Result<Vec<PathBuf>, StartErro
             }
         }
         if dirs.len() == before {
-            let error = format!(
-                "{} does not contain the backup of any member",
-                dir.display()
-            );
+            let error = format!("{} does not contain the backup of any member", dir.display());
             return Err(StartError::new(error, CHECK_HINT));
         }
     }
@@ -147,12 +133,7 @@ fn member_dirs(named: &[PathBuf], quiet: bool) -> Result<Vec<PathBuf>, StartErro
 
 /// Fails if a requested key may be in none of the directories. The check comes before the first row, because
 /// `-continue` would treat the rows as the beginning of a complete export.
-fn check_coverage(
-    dirs: &[PathBuf],
-    requested: &Slices,
-    export: &Export,
-    quiet: bool,
-) -> Result<(), StartError> {
+fn check_coverage(dirs: &[PathBuf], requested: &Slices, export: &Export, quiet: bool) -> Result<(), StartError> {
     const PARTIAL_HINT: &str = "-partial prints the rows that these directories have";
     let clusters = match Coverage::of_clusters(dirs.iter().map(PathBuf::as_path)) {
         Ok(clusters) => clusters,
@@ -168,32 +149,19 @@ fn check_coverage(
         if !export.partial && !cluster.includes(requested) {
             return Err(StartError::new(
                 format!("this reads {share}, and some of the keys may be in none of them"),
-                format!(
-                    "add a -dir for {}; {PARTIAL_HINT}",
-                    cluster.absent().join(", ")
-                ),
+                format!("add a -dir for {}; {PARTIAL_HINT}", cluster.absent().join(", ")),
             ));
         }
-        warn(
-            quiet,
-            &format!("this reads {share}; rows that only others have are missing"),
-        );
+        warn(quiet, &format!("this reads {share}; rows that only others have are missing"));
     }
     Ok(())
 }
 
 /// Returns the slices that can contain keys of the range. Keys are placed by their hash, so only a range of a single
 /// key or within one group narrows the set.
-fn requested_slices(
-    partitioner: Partitioner,
-    Range {
-        prefix, start, end, ..
-    }: &Range,
-) -> Slices {
+fn requested_slices(partitioner: Partitioner, Range { prefix, start, end, .. }: &Range) -> Slices {
     let first = start.max(prefix);
-    let group = partitioner
-        .hash_of_range(first, prefix)
-        .or(partitioner.hash_of_range(first, end));
+    let group = partitioner.hash_of_range(first, prefix).or(partitioner.hash_of_range(first, end));
     match first.cmp(end) {
         _ if !first.starts_with(prefix) => Slices::NONE,
         Ordering::Greater if !end.is_empty() => Slices::NONE,
@@ -206,10 +174,7 @@ fn earliest_backup_ms(dirs: &[PathBuf]) -> Result<u64, StartError> {
     let mut earliest = u64::MAX;
     for dir in dirs {
         let Ok(Some(label)) = backups::label::read_label(dir) else {
-            let error = format!(
-                "{} has no intact file BACKUP, which says when it was made",
-                dir.display()
-            );
+            let error = format!("{} has no intact file BACKUP, which says when it was made", dir.display());
             return Err(StartError::new(error, "-as-of-backup reads only backups"));
         };
         earliest = earliest.min(label.began_ms);
@@ -255,27 +220,15 @@ async fn from_trees(
 ) -> Result<(), StartError> {
     let committed = Committed::read(rt, trees).await?;
     let mut output = Output::open(&mut export, quiet)?;
-    let Range {
-        prefix, start, end, ..
-    } = &export.range;
+    let Range { prefix, start, end, .. } = &export.range;
     let (mut text, mut rows, mut is_output_open) = (Vec::new(), 0, Ok(true));
     let mut take = |row: Row<'_>| {
-        if is_reserved_key(row.key)
-            || !row.key.starts_with(prefix)
-            || !end.is_empty() && *row.key > **end
-        {
+        if is_reserved_key(row.key) || !row.key.starts_with(prefix) || !end.is_empty() && *row.key > **end {
             return false;
         }
         let entry = committed.new_entry(row).unwrap_or(row.entry);
         if entry.is_live(now_ms) {
-            put_line(
-                &mut text,
-                Row {
-                    key: row.key,
-                    entry,
-                },
-                true,
-            );
+            put_line(&mut text, Row { key: row.key, entry }, true);
             rows += 1;
         }
         if text.len() >= SCAN_BUFFER_BYTES {
@@ -297,18 +250,12 @@ impl Output {
     fn open(export: &mut Export, quiet: bool) -> Result<Output, StartError> {
         let (mut file, mut rows_before) = (None, 0);
         if let Some(path) = export.file.take() {
-            let hint =
-                "-continue takes the file of an interrupted export; this one is left as it is";
-            let refused =
-                |why| not_done(StartError::new(format!("{}: {why}", path.display()), hint));
+            let hint = "-continue takes the file of an interrupted export; this one is left as it is";
+            let refused = |why| not_done(StartError::new(format!("{}: {why}", path.display()), hint));
             let (opened, rows) = reopen(&path, &mut export.range.start).map_err(refused)?;
             (file, rows_before) = (Some((path, opened)), rows);
         }
-        Ok(Output {
-            file,
-            rows_before,
-            progress: Progress::start(quiet),
-        })
+        Ok(Output { file, rows_before, progress: Progress::start(quiet) })
     }
 
     /// Writes complete lines. Returns false if the reader has closed standard output.
@@ -317,18 +264,11 @@ impl Output {
             None if print(text)? => {}
             None => return Ok(false),
             Some((path, file)) => file.append(text).map_err(|error| {
-                not_done(StartError::new(
-                    format!("{}: {error}", path.display()),
-                    "is the disk full?",
-                ))
+                not_done(StartError::new(format!("{}: {error}", path.display()), "is the disk full?"))
             })?,
         };
-        let last = text
-            .rsplit(|byte| *byte == b'\n')
-            .nth(1)
-            .and_then(ndjson::key);
-        self.progress
-            .add(rows, text.len(), &last.unwrap_or_default());
+        let last = text.rsplit(|byte| *byte == b'\n').nth(1).and_then(ndjson::key);
+        self.progress.add(rows, text.len(), &last.unwrap_or_default());
         Ok(true)
     }
 
@@ -380,10 +320,7 @@ mod tests {
         let (key, old, new) = (b"k", Version::at_ms(1), Version::at_ms(2));
         let written = Metadata::rewritten(new).wrap(new, State::text("new"));
         let id = Metadata::locked(old).intent.unwrap();
-        let retry = TransactionId {
-            attempt: id.attempt + 1,
-            ..id
-        };
+        let retry = TransactionId { attempt: id.attempt + 1, ..id };
         for (state, intent, expected) in [
             (RecordState::Committed, Some(id), Some(new)),
             (RecordState::Committed, Some(retry), None),
@@ -394,18 +331,11 @@ mod tests {
             let (mut committed, new_row) = (Committed::default(), Some(written.as_entry()));
             let locks = vec![Lock { key, new_row }];
             committed.add(Record { id, state, locks }.to_row().as_entry());
-            let metadata = Metadata {
-                intent,
-                ..Metadata::rewritten(old)
-            };
+            let metadata = Metadata { intent, ..Metadata::rewritten(old) };
             let stored = metadata.wrap(new, State::text("old"));
             let entry = stored.as_entry();
             let found = committed.new_entry(Row { key, entry });
-            assert_eq!(
-                found.map(|it| it.visible_version()),
-                expected,
-                "{state:?} {intent:?}"
-            );
+            assert_eq!(found.map(|it| it.visible_version()), expected, "{state:?} {intent:?}");
         }
     }
 }

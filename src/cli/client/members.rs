@@ -48,17 +48,12 @@ pub(super) enum ClusterAction {
 }
 
 pub(super) fn members(action: ClusterAction, options: CommonOptions) -> Result<(), StartError> {
-    let mut client = AdminClient {
-        quiet: options.quiet,
-        nodes: Nodes::new(options)?.for_admin()?,
-    };
+    let mut client = AdminClient { quiet: options.quiet, nodes: Nodes::new(options)?.for_admin()? };
     match action {
         ClusterAction::Show { json: true } => {
             print(format!("{:#}\n", client.fetch_member_status()?).as_bytes()).map(drop)
         }
-        ClusterAction::Show { json: false } => {
-            print(table(&client.fetch_member_status()?).as_bytes()).map(drop)
-        }
+        ClusterAction::Show { json: false } => print(table(&client.fetch_member_status()?).as_bytes()).map(drop),
         ClusterAction::Change { change, yes, waits } => client.run_change(&change, yes, waits),
         ClusterAction::Cancel => {
             client.fetch_member_status()?;
@@ -107,12 +102,8 @@ impl AdminClient {
                 (_, Some("bad_order")) => {
                     return Err(StartError::usage(message, "kvstore cluster -help"));
                 }
-                (401 | 403, Some(_)) => {
-                    "ADMIN_TOKEN, or else CLIENT_TOKEN, holds the token to send"
-                }
-                (404 | 405, Some(_)) => {
-                    "the node may be older than this program: kvstore status shows its version"
-                }
+                (401 | 403, Some(_)) => "ADMIN_TOKEN, or else CLIENT_TOKEN, holds the token to send",
+                (404 | 405, Some(_)) => "the node may be older than this program: kvstore status shows its version",
                 (_, Some(_)) => "kvstore cluster shows the members and what they are doing",
                 (status, None) => {
                     let error = format!("{node} answers {status}, not as a node of kvstore");
@@ -148,32 +139,18 @@ impl AdminClient {
         self.call(request)
     }
 
-    fn run_change(
-        &mut self,
-        change: &ChangeRequest,
-        yes: bool,
-        waits: bool,
-    ) -> Result<(), StartError> {
+    fn run_change(&mut self, change: &ChangeRequest, yes: bool, waits: bool) -> Result<(), StartError> {
         let before = self.fetch_member_status()?;
-        let plan = self.post_change(&ChangeRequest {
-            dry_run: true,
-            ..change.clone()
-        })?;
-        plan_lines(&plan)
-            .iter()
-            .try_for_each(|line| self.print_line(line))?;
+        let plan = self.post_change(&ChangeRequest { dry_run: true, ..change.clone() })?;
+        plan_lines(&plan).iter().try_for_each(|line| self.print_line(line))?;
         for warning in empty_zones::warnings(&before, change, &plan) {
             warn(self.quiet, &warning);
         }
         if change.dry_run {
             return Ok(());
         }
-        let question = format!(
-            "writes that are stored only on {} will be lost. Continue",
-            change.lost.join(" and ")
-        );
-        if !change.lost.is_empty() && !yes && std::io::stdin().is_terminal() && !confirm(&question)
-        {
+        let question = format!("writes that are stored only on {} will be lost. Continue", change.lost.join(" and "));
+        if !change.lost.is_empty() && !yes && std::io::stdin().is_terminal() && !confirm(&question) {
             return Err(StartError::new(
                 "nothing was changed",
                 "answer y to continue, or use -yes to skip the question",
@@ -194,17 +171,12 @@ impl AdminClient {
         let is_done = change.joining_nodes().all(is_member) && !change.remove.iter().any(is_member);
         if !is_done || *number == epoch + 1 && last.starts_with(CANCEL) {
             return Err(StartError::new(
-                format!(
-                    "epoch {number}: \"{}\" was cancelled",
-                    text(&decided["what"])
-                ),
+                format!("epoch {number}: \"{}\" was cancelled", text(&decided["what"])),
                 "the members are unchanged",
             ));
         }
         let gone = names(&before).filter(|name| !is_member(name) && !change.lost.contains(name));
-        let gone: String = gone
-            .map(|name| format!("; {name} may be stopped"))
-            .collect();
+        let gone: String = gone.map(|name| format!("; {name} may be stopped")).collect();
         self.print_line(&format!(
             "epoch {number}: done after {}{gone}",
             format_duration(Duration::from_nanos(clock.now().0))
@@ -214,10 +186,8 @@ impl AdminClient {
     /// Prints the progress of a change. Returns the cluster status once a majority of the members, and all that are up,
     /// have stored an epoch after `epoch`. Until then the previous members may still be needed for votes or requests.
     fn await_change(&mut self, epoch: u64, clock: Clock) -> Result<Value, StartError> {
-        let (interval, mut printed_at) = (
-            PROGRESS_INTERVALS[usize::from(!std::io::stdout().is_terminal())],
-            clock.now(),
-        );
+        let (interval, mut printed_at) =
+            (PROGRESS_INTERVALS[usize::from(!std::io::stdout().is_terminal())], clock.now());
         let mut final_polls = 0;
         loop {
             self.nodes.sleep(POLL_INTERVAL);
@@ -233,8 +203,7 @@ impl AdminClient {
                 Err(failure) => return Err(failure),
             };
             // The polled node may crash or leave the cluster, so the other members are added as fallbacks.
-            self.nodes
-                .add_nodes(names(&now), now["not_member"].is_string());
+            self.nodes.add_nodes(names(&now), now["not_member"].is_string());
             let has_later_epoch = |member: &&Value| member["epoch"].as_u64() > Some(epoch);
             let members = elements(&now["members"]);
             let lags = |member: &Value| member["state"] == "up" && !has_later_epoch(&member);
@@ -247,10 +216,7 @@ impl AdminClient {
             }
             if now["change"].is_object() && clock.now() >= printed_at + interval {
                 printed_at = clock.now();
-                self.print_line(&format!(
-                    " {}",
-                    progress(&now, Some(Duration::from_nanos(printed_at.0)))
-                ))?;
+                self.print_line(&format!(" {}", progress(&now, Some(Duration::from_nanos(printed_at.0)))))?;
             }
         }
     }
@@ -266,9 +232,7 @@ fn elements(value: &Value) -> &[Value] {
 }
 
 fn names(cluster: &Value) -> impl Iterator<Item = String> {
-    elements(&cluster["members"])
-        .iter()
-        .map(|member| text(&member["name"]))
+    elements(&cluster["members"]).iter().map(|member| text(&member["name"]))
 }
 
 fn format_duration(duration: Duration) -> String {
@@ -282,20 +246,14 @@ fn format_duration(duration: Duration) -> String {
 
 /// Formats the plan, with one line for each member that receives rows.
 fn plan_lines(plan: &Value) -> Vec<String> {
-    let mut transfers: Vec<Transfer> =
-        serde_json::from_value(plan["transfers"].clone()).unwrap_or_default();
+    let mut transfers: Vec<Transfer> = serde_json::from_value(plan["transfers"].clone()).unwrap_or_default();
     if transfers.is_empty() {
         return vec!["plan: no rows move".to_owned()];
     }
     transfers.sort_by(|a, b| a.to.cmp(&b.to));
     let line = |to: &[Transfer]| {
-        let from: Vec<String> = to
-            .iter()
-            .map(|it| format!("{} from {}", show_bytes(it.bytes), it.from))
-            .collect();
-        let (slices, bytes) = to
-            .iter()
-            .fold((0, 0), |sum, it| (sum.0 + it.slices, sum.1 + it.bytes));
+        let from: Vec<String> = to.iter().map(|it| format!("{} from {}", show_bytes(it.bytes), it.from)).collect();
+        let (slices, bytes) = to.iter().fold((0, 0), |sum, it| (sum.0 + it.slices, sum.1 + it.bytes));
         let line = format!(
             "plan: {} is sent {slices} copies of slices, about {}: {}",
             to[0].to,
@@ -310,20 +268,10 @@ fn plan_lines(plan: &Value) -> Vec<String> {
 /// Formats the progress of the running change. `elapsed` is how long it has been running, if that is known.
 fn progress(cluster: &Value, elapsed: Option<Duration>) -> String {
     let change = &cluster["change"];
-    let (bytes, left) = (
-        change["bytes"].as_u64().unwrap_or(0),
-        change["bytes_left"].as_u64().unwrap_or(0),
-    );
+    let (bytes, left) = (change["bytes"].as_u64().unwrap_or(0), change["bytes_left"].as_u64().unwrap_or(0));
     let moved = bytes.saturating_sub(left);
-    let percent = if left == 0 {
-        100.0
-    } else {
-        (100.0 * moved as f64 / bytes as f64).floor()
-    };
-    let mut parts = vec![
-        format!("{percent} %"),
-        format!("{} of {}", show_bytes(moved), show_bytes(bytes)),
-    ];
+    let percent = if left == 0 { 100.0 } else { (100.0 * moved as f64 / bytes as f64).floor() };
+    let mut parts = vec![format!("{percent} %"), format!("{} of {}", show_bytes(moved), show_bytes(bytes))];
     if let Some(elapsed) = elapsed.filter(|_| moved > 0) {
         let rate = moved as f64 / elapsed.as_secs_f64();
         parts.push(format!("{}/s", show_bytes(rate as u64)));
@@ -336,15 +284,11 @@ fn progress(cluster: &Value, elapsed: Option<Duration>) -> String {
     parts.extend((!waits.is_empty()).then(|| format!("still to come from {}", waits.join(", "))));
     for member in elements(&cluster["members"]) {
         match (text(&member["state"]), text(&member["status"])) {
-            (state, _) if state != "up" => {
-                parts.push(format!("{} is {state}", text(&member["name"])))
-            }
+            (state, _) if state != "up" => parts.push(format!("{} is {state}", text(&member["name"]))),
             _ if member["gaps"].as_u64() > Some(0) => {
                 parts.push(format!("{} cannot read some rows", text(&member["name"])))
             }
-            (_, status) if status == "disk_full" => {
-                parts.push(format!("{} has a full disk", text(&member["name"])))
-            }
+            (_, status) if status == "disk_full" => parts.push(format!("{} has a full disk", text(&member["name"]))),
             _ => {}
         }
     }
@@ -354,16 +298,10 @@ fn progress(cluster: &Value, elapsed: Option<Duration>) -> String {
 fn table(cluster: &Value) -> String {
     let members = elements(&cluster["members"]);
     let activity = match cluster["change"].is_object() {
-        true => format!(
-            "moving: {}\n {}",
-            text(&cluster["change"]["what"]),
-            progress(cluster, None)
-        ),
+        true => format!("moving: {}\n {}", text(&cluster["change"]["what"]), progress(cluster, None)),
         false => "nothing moves".to_owned(),
     };
-    let count = |count: u64, one: &str, many: &str| {
-        format!("{count} {}", if count == 1 { one } else { many })
-    };
+    let count = |count: u64, one: &str, many: &str| format!("{count} {}", if count == 1 { one } else { many });
     let zones = match cluster["replicas"].is_string() {
         true => format!(" ({})", text(&cluster["replicas"])),
         false => String::new(),
@@ -374,7 +312,9 @@ fn table(cluster: &Value) -> String {
     };
     let mut out = match (cluster["not_member"].is_string(), text(&cluster["me"]).is_empty()) {
         (true, _) => return format!("{}\n", text(&cluster["not_member"])),
-        (_, true) => return "this node runs alone; to add others, start it with -join, and -peers naming itself\n".to_owned(),
+        (_, true) => {
+            return "this node runs alone; to add others, start it with -join, and -peers naming itself\n".to_owned();
+        }
         _ => format!(
             "epoch {}: {}, {} of each key{zones}, {quorums}, {} virtual nodes; {activity}\n",
             cluster["epoch"],
@@ -383,16 +323,7 @@ fn table(cluster: &Value) -> String {
             cluster["virtual_nodes"]
         ),
     };
-    let headings = [
-        "MEMBER",
-        "STATE",
-        "COPIES",
-        "DATA",
-        "ZONE",
-        "LATENCY",
-        "CROSS-ZONE",
-        "",
-    ];
+    let headings = ["MEMBER", "STATE", "COPIES", "DATA", "ZONE", "LATENCY", "CROSS-ZONE", ""];
     let mut rows = vec![headings.map(str::to_owned)];
     rows.extend(members.iter().map(|member| member_row(member, members)));
     // The minimum widths keep the columns in place while states and sizes change.
@@ -406,10 +337,7 @@ fn table(cluster: &Value) -> String {
 /// Returns the cells of the columns MEMBER, STATE, COPIES, DATA, ZONE, LATENCY and CROSS-ZONE, and the remark.
 fn member_row(member: &Value, members: &[Value]) -> [String; 8] {
     let latency = member["latency_us"].as_u64().map(show_latency);
-    let cross_zone = member["cross_zone_bytes"]
-        .as_u64()
-        .filter(|bytes| *bytes > 0)
-        .map(show_bytes);
+    let cross_zone = member["cross_zone_bytes"].as_u64().filter(|bytes| *bytes > 0).map(show_bytes);
     let data = member["data_bytes"].as_u64().map(show_bytes);
     let zone = Some(text(&member["zone"])).filter(|zone| !zone.is_empty());
     [
@@ -454,15 +382,10 @@ fn note(member: &Value, members: &[Value]) -> String {
         _ if member["state"] == "up" && member["knows_epochs"] != true => {
             "its version is too old for membership changes".to_owned()
         }
-        _ if member["cleaning_bytes"].as_u64() > Some(0) => {
-            "removes rows that it no longer keeps".to_owned()
-        }
+        _ if member["cleaning_bytes"].as_u64() > Some(0) => "removes rows that it no longer keeps".to_owned(),
         _ if member["copies"] == 0 => "keeps no keys".to_owned(),
         _ => slow_latency(member, members).map_or_else(String::new, |micros| {
-            format!(
-                "is avoided by members that wait {} for it",
-                show_latency(micros)
-            )
+            format!("is avoided by members that wait {} for it", show_latency(micros))
         }),
     }
 }
@@ -499,11 +422,7 @@ mod tests {
         ]});
         let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
         assert_eq!(
-            table(&cluster)
-                .lines()
-                .skip(1)
-                .map(words)
-                .collect::<Vec<_>>(),
+            table(&cluster).lines().skip(1).map(words).collect::<Vec<_>>(),
             [
                 "MEMBER STATE COPIES DATA ZONE LATENCY CROSS-ZONE",
                 &format!("a:1 up 4096 - east - {}", show_bytes(45_000_000)),

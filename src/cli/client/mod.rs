@@ -121,9 +121,7 @@ impl Command {
     }
 
     pub(super) fn from_name(word: &OsStr) -> Option<Command> {
-        Command::ALL
-            .into_iter()
-            .find(|command| word == command.name())
+        Command::ALL.into_iter().find(|command| word == command.name())
     }
 }
 
@@ -155,17 +153,8 @@ pub(super) fn run(command: Command, argv: &[OsString]) -> Result<ExitCode, Start
 fn perform(action: Action, options: CommonOptions) -> Result<u8, StartError> {
     let quiet = options.quiet;
     match action {
-        Action::Get {
-            key,
-            version,
-            after,
-        } => return get(&mut Nodes::new(options)?, &key, version, after),
-        Action::Put {
-            key,
-            value,
-            write_options,
-            version,
-        } => {
+        Action::Get { key, version, after } => return get(&mut Nodes::new(options)?, &key, version, after),
+        Action::Put { key, value, write_options, version } => {
             let mut nodes = Nodes::new(options)?;
             let read = || read_standard_input("value", VALUE_BYTES_MAX, quiet);
             let value = value.map_or_else(read, Ok)?;
@@ -174,34 +163,20 @@ fn perform(action: Action, options: CommonOptions) -> Result<u8, StartError> {
                 print(version_line(response.version).as_bytes())?;
             }
         }
-        Action::Delete(keys, write_options) => {
-            delete::keys(&mut Nodes::new(options)?, &keys, write_options)?
-        }
+        Action::Delete(keys, write_options) => delete::keys(&mut Nodes::new(options)?, &keys, write_options)?,
         Action::DeletePrefix(prefix, mode) => delete::prefix(options, prefix, mode)?,
         Action::Du(du) => du::du(&mut Nodes::new(options)?, &du)?,
-        Action::Scan {
-            range,
-            rows_max,
-            keys,
-        } => print_pages(
-            &mut Nodes::new(options)?,
-            Pages::new(&range, rows_max, keys),
-            keys,
-        )?,
-        Action::List {
-            range,
-            delimiter,
-            entries_max,
-        } => {
+        Action::Scan { range, rows_max, keys } => {
+            print_pages(&mut Nodes::new(options)?, Pages::new(&range, rows_max, keys), keys)?
+        }
+        Action::List { range, delimiter, entries_max } => {
             let pages = Pages::new(&range, entries_max, true).with_delimiter(&delimiter);
             print_pages(&mut Nodes::new(options)?, pages, true)?
         }
         Action::Increment(increment) => update::increment(&mut Nodes::new(options)?, &increment)?,
-        Action::Expire {
-            key,
-            write_options,
-            version,
-        } => update::expire(&mut Nodes::new(options)?, &key, write_options, version)?,
+        Action::Expire { key, write_options, version } => {
+            update::expire(&mut Nodes::new(options)?, &key, write_options, version)?
+        }
         Action::Txn => txn::txn(&mut Nodes::new(options)?, quiet)?,
         Action::Lock(lock) => return lock::lock(&lock, options),
         Action::Watch(watch) => watch::watch(watch, &mut Nodes::new(options)?, quiet)?,
@@ -217,19 +192,13 @@ fn perform(action: Action, options: CommonOptions) -> Result<u8, StartError> {
 
 fn warn(quiet: bool, text: &str) {
     if !quiet {
-        print_to(
-            &mut std::io::stderr(),
-            &format!("warning: {}\n", super::server::log::escape(text)),
-        );
+        print_to(&mut std::io::stderr(), &format!("warning: {}\n", super::server::log::escape(text)));
     }
 }
 
 /// Gives a failure the exit code `NOT_DONE`. The default exit code, 1, would mean that the key has no value.
 fn not_done(failure: StartError) -> StartError {
-    StartError {
-        exit: NOT_DONE,
-        ..failure
-    }
+    StartError { exit: NOT_DONE, ..failure }
 }
 
 /// Writes to standard output. Returns false if the reader has closed it.
@@ -238,12 +207,7 @@ fn print(bytes: &[u8]) -> Result<bool, StartError> {
 }
 
 /// Prints the value or version of a key, and returns the exit code. With `-version`, a missing key prints `absent`.
-fn get(
-    nodes: &mut Nodes,
-    key: &[u8],
-    version: bool,
-    after: Option<Version>,
-) -> Result<u8, StartError> {
+fn get(nodes: &mut Nodes, key: &[u8], version: bool, after: Option<Version>) -> Result<u8, StartError> {
     let after = after.map(|after| after.to_string());
     let mut target = "/get".to_owned();
     put_parameter(&mut target, "key", key);
@@ -282,10 +246,9 @@ fn read_standard_input(what: &str, bytes_max: usize, quiet: bool) -> Result<Vec<
     let refused = |error: String| not_done(StartError::new(error, "nothing was stored"));
     match read {
         Err(error) => Err(refused(format!("cannot read standard input: {error}"))),
-        Ok(length) if length > bytes_max => Err(refused(format!(
-            "the {what} on standard input is longer than {} MiB",
-            bytes_max >> 20
-        ))),
+        Ok(length) if length > bytes_max => {
+            Err(refused(format!("the {what} on standard input is longer than {} MiB", bytes_max >> 20)))
+        }
         Ok(_) => Ok(value),
     }
 }

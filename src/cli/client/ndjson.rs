@@ -66,20 +66,15 @@ pub(super) struct RowFields {
 
 pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-const EXPECTED: &str =
-    r#"expected {"key":..,"value":..} or {"key":..,"base64":..}, one in each line"#;
+const EXPECTED: &str = r#"expected {"key":..,"value":..} or {"key":..,"base64":..}, one in each line"#;
 
 /// Reads the next line with its line break, and returns false at the end of the input. Fails as soon as the line is
 /// known to be too long.
 pub(super) fn read(input: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<bool> {
     line.clear();
-    let read = input
-        .take(IMPORT_LINE_BYTES_MAX as u64 + 1)
-        .read_until(b'\n', line)?;
+    let read = input.take(IMPORT_LINE_BYTES_MAX as u64 + 1).read_until(b'\n', line)?;
     if read > IMPORT_LINE_BYTES_MAX && !line.ends_with(b"\n") {
-        return Err(io::Error::other(format!(
-            "it is longer than any row; {EXPECTED}"
-        )));
+        return Err(io::Error::other(format!("it is longer than any row; {EXPECTED}")));
     }
     Ok(read > 0)
 }
@@ -91,33 +86,23 @@ pub(super) fn check_encoding(beginning: &[u8]) -> Result<(), &'static str> {
             Err("the file is UTF-16; iconv -f UTF-16 -t UTF-8 converts it")
         }
         [0x1f, 0x8b, ..] => Err("the file is compressed; zcat unpacks it"),
-        [b'P', b'K', 3, 4, ..] => {
-            Err("the file is a workbook or a zip archive; save it as CSV UTF-8")
-        }
+        [b'P', b'K', 3, 4, ..] => Err("the file is a workbook or a zip archive; save it as CSV UTF-8"),
         _ => Ok(()),
     }
 }
 
 /// Parses one line. The error is a message for the user.
 pub(super) fn parse(line: &[u8]) -> Result<ExportLine, Cow<'static, str>> {
-    let text = line
-        .strip_prefix(BYTE_ORDER_MARK)
-        .unwrap_or(line)
-        .trim_ascii_end();
+    let text = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line).trim_ascii_end();
     check_encoding(text.trim_ascii_start())?;
     match text.trim_ascii_start() {
         [] => return Ok(ExportLine::Blank),
         [b'{', ..] => {}
         _ => return Err(EXPECTED.into()),
     }
-    let text = str::from_utf8(text)
-        .map_err(|error| format!("not UTF-8 at byte {}", error.valid_up_to() + 1))?;
-    let mut fields: RowFields = serde_json::from_str(text).map_err(|error| {
-        format!(
-            "{}; {EXPECTED}",
-            error.to_string().replace("line 1 column", "column")
-        )
-    })?;
+    let text = str::from_utf8(text).map_err(|error| format!("not UTF-8 at byte {}", error.valid_up_to() + 1))?;
+    let mut fields: RowFields = serde_json::from_str(text)
+        .map_err(|error| format!("{}; {EXPECTED}", error.to_string().replace("line 1 column", "column")))?;
     // A row with a version comes from a node, which names every expiry.
     if fields.version.is_some() && fields.ends.is_none() && fields.ttl.is_none() {
         fields.ttl = Some("none".into());
@@ -136,22 +121,15 @@ impl RowFields {
             (Some(key), (Some(text), None, false), None, None) => (key, Some(text.into_bytes())),
             (Some(key), (None, Some(encoded), false), None, None) => {
                 let decoded = STANDARD.decode(encoded);
-                (
-                    key,
-                    Some(decoded.map_err(|error| format!("base64: {error}"))?),
-                )
+                (key, Some(decoded.map_err(|error| format!("base64: {error}"))?))
             }
             (Some(key), (None, None, true), None, None) => (key, None),
             _ => return Err("expected a key, and one of value and base64".into()),
         };
         let expiry = Expiry::of(self.ttl.as_ref(), self.ends)?;
         match (key.len(), value.as_ref().map_or(0, Vec::len)) {
-            (1..=KEY_BYTES_MAX, ..=VALUE_BYTES_MAX) => {
-                Ok(ExportLine::Row(Row { key, value, expiry }))
-            }
-            (1..=KEY_BYTES_MAX, bytes) => {
-                Err(format!("a value has up to {VALUE_BYTES_MAX} bytes, not {bytes}").into())
-            }
+            (1..=KEY_BYTES_MAX, ..=VALUE_BYTES_MAX) => Ok(ExportLine::Row(Row { key, value, expiry })),
+            (1..=KEY_BYTES_MAX, bytes) => Err(format!("a value has up to {VALUE_BYTES_MAX} bytes, not {bytes}").into()),
             (bytes, _) => Err(format!("a key has 1 to {KEY_BYTES_MAX} bytes, not {bytes}").into()),
         }
     }
@@ -190,8 +168,7 @@ pub(in crate::cli) fn escape_separators(lines: &[u8]) -> Cow<'_, [u8]> {
 /// True if `line` is a truncated line of an export.
 pub(super) fn is_truncated(line: &[u8]) -> bool {
     let begins = |with: &[u8]| line.starts_with(with) || with.starts_with(line);
-    let is_open =
-        || serde_json::from_slice::<serde::de::IgnoredAny>(line).is_err_and(|error| error.is_eof());
+    let is_open = || serde_json::from_slice::<serde::de::IgnoredAny>(line).is_err_and(|error| error.is_eof());
     !line.ends_with(b"\n") && (begins(b"{\"key\":") || begins(b"{\"end\":")) && is_open()
 }
 
@@ -206,10 +183,7 @@ pub(super) fn prefix(line: &[u8]) -> Option<String> {
 }
 
 fn first_string(rest: &[u8]) -> Option<String> {
-    serde_json::Deserializer::from_slice(rest)
-        .into_iter()
-        .next()?
-        .ok()
+    serde_json::Deserializer::from_slice(rest).into_iter().next()?.ok()
 }
 
 #[cfg(test)]
@@ -241,10 +215,7 @@ mod tests {
             (br#"{"key":"a","value":"","base64":""}"#, "expected"),
             (br#"{"key":"a","value":"","expires":1}"#, "unknown field"),
             (br#"{"key":"a","key":"b","value":""}"#, "duplicate"),
-            (
-                br#"{"key":"a","value":""}{"key":"b","value":""}"#,
-                "trailing",
-            ),
+            (br#"{"key":"a","value":""}{"key":"b","value":""}"#, "trailing"),
             (br#"{"key":"a","base64":"*"}"#, "base64:"),
             (br#"{"key":"","value":""}"#, "not 0"),
         ] {
@@ -255,10 +226,7 @@ mod tests {
 
     #[test]
     fn a_line_truncated_at_any_byte_is_recognised() {
-        for line in [
-            r#"{"key":"é\"\u0000","base64":"/w=="}"#,
-            r#"{"end":true,"rows":12}"#,
-        ] {
+        for line in [r#"{"key":"é\"\u0000","base64":"/w=="}"#, r#"{"end":true,"rows":12}"#] {
             for part in (1..line.len()).map(|end| &line.as_bytes()[..end]) {
                 assert!(parse(part).is_err() && is_truncated(part), "{part:?}");
             }

@@ -10,8 +10,7 @@ use serde_json::Value;
 use super::credentials::Credentials;
 use super::options::{CommonOptions, Ttl, WriteOptions};
 use super::response::{
-    RequestKind, after_unknown_outcome, check_response, is_declined, may_fail_over,
-    no_response_error,
+    RequestKind, after_unknown_outcome, check_response, is_declined, may_fail_over, no_response_error,
 };
 use super::{NOT_FOUND, UNKNOWN, not_done};
 use crate::base::condition::Condition;
@@ -57,10 +56,7 @@ impl Nodes {
     }
 
     /// Returns a client that continues with the credentials of an earlier one. `options` must name the nodes.
-    pub(super) fn with_credentials(
-        options: CommonOptions,
-        credentials: Credentials,
-    ) -> Result<Nodes, StartError> {
+    pub(super) fn with_credentials(options: CommonOptions, credentials: Credentials) -> Result<Nodes, StartError> {
         let connection = Connection::new(Clock::start());
         Ok(Nodes {
             credentials,
@@ -69,8 +65,7 @@ impl Nodes {
             has_reached_node: false,
             node_index: 0,
             server: None,
-            connection: connection
-                .map_err(|error| not_done(StartError::new(error.to_string(), "ulimit -n")))?,
+            connection: connection.map_err(|error| not_done(StartError::new(error.to_string(), "ulimit -n")))?,
         })
     }
 
@@ -81,19 +76,12 @@ impl Nodes {
     /// Returns a separate client for each node. These clients do not fail over.
     pub(super) fn per_node(options: CommonOptions) -> Result<Vec<Nodes>, StartError> {
         let options = with_default_nodes(options)?;
-        options
-            .nodes
-            .iter()
-            .map(|url| Nodes::for_node(&options, url))
-            .collect()
+        options.nodes.iter().map(|url| Nodes::for_node(&options, url)).collect()
     }
 
     /// Returns a client that contacts only `url`, which need not be one of the nodes in `options`.
     pub(super) fn for_node(options: &CommonOptions, url: &str) -> Result<Nodes, StartError> {
-        let mut nodes = Nodes::new(CommonOptions {
-            nodes: vec![url.to_owned()],
-            ..options.clone()
-        })?;
+        let mut nodes = Nodes::new(CommonOptions { nodes: vec![url.to_owned()], ..options.clone() })?;
         if options.nodes.iter().any(|named| named == url) {
             nodes.credentials = Credentials::read(&options.nodes)?;
         }
@@ -137,21 +125,14 @@ impl Nodes {
     ) -> Result<(), StartError> {
         self.connection.close();
         self.connection.stream_download();
-        take(
-            &self
-                .call(Request::new(Method::Get, target), RequestKind::Read)?
-                .body,
-        )?;
+        take(&self.call(Request::new(Method::Get, target), RequestKind::Read)?.body)?;
         while self.connection.is_mid_response() {
-            let piece = self
-                .connection
-                .more_lines(self.options.timeout)
-                .map_err(|error| {
-                    not_done(StartError::new(
-                        format!("the download from {} broke off: {error}", self.current()),
-                        "kvstore status shows the state of the nodes",
-                    ))
-                })?;
+            let piece = self.connection.more_lines(self.options.timeout).map_err(|error| {
+                not_done(StartError::new(
+                    format!("the download from {} broke off: {error}", self.current()),
+                    "kvstore status shows the state of the nodes",
+                ))
+            })?;
             take(&piece)?;
         }
         Ok(())
@@ -160,18 +141,12 @@ impl Nodes {
     /// Configures the client for an operation on all data. Requests use a majority of the replicas unless the command
     /// line says otherwise, and transient failures are retried until the timeout has passed.
     pub(super) fn for_bulk(self) -> Nodes {
-        Nodes {
-            is_bulk: true,
-            ..self
-        }
+        Nodes { is_bulk: true, ..self }
     }
 
     /// Makes the client send the admin token, if one is configured.
     pub(super) fn for_admin(self) -> Result<Nodes, StartError> {
-        Ok(Nodes {
-            credentials: self.credentials.for_admin()?,
-            ..self
-        })
+        Ok(Nodes { credentials: self.credentials.for_admin()?, ..self })
     }
 
     /// Adds nodes to fail over to. If `should_switch` is true, also switches to the next node.
@@ -192,18 +167,12 @@ impl Nodes {
     }
 
     /// Sends a request without retries, and returns the node that answered and its response, whatever the status.
-    pub(super) fn request_once(
-        &mut self,
-        request: Request,
-    ) -> Result<(&str, Response), StartError> {
-        let kind = if request.method == Method::Get {
-            RequestKind::Read
-        } else {
-            RequestKind::Write
-        };
-        let response = self
-            .send_with_failover(&mut accepting_json(request), kind, &mut false)
-            .map_err(|failure| match failure.exit {
+    pub(super) fn request_once(&mut self, request: Request) -> Result<(&str, Response), StartError> {
+        let kind = if request.method == Method::Get { RequestKind::Read } else { RequestKind::Write };
+        let response =
+            self.send_with_failover(&mut accepting_json(request), kind, &mut false).map_err(|failure| match failure
+                .exit
+            {
                 UNKNOWN => StartError::new(
                     failure.error,
                     "the request may or may not have taken effect; kvstore cluster shows whether it has",
@@ -220,11 +189,7 @@ impl Nodes {
     }
 
     /// Sends a read. `target` is the encoded path and query, and `after` is the oldest acceptable version.
-    pub(super) fn read(
-        &mut self,
-        target: String,
-        after: Option<&str>,
-    ) -> Result<Response, StartError> {
+    pub(super) fn read(&mut self, target: String, after: Option<&str>) -> Result<Response, StartError> {
         let target = self.with_consistency(target, "r", self.options.r);
         let request = Request::new(Method::Get, target).with("X-KV-After", after);
         self.call(request, RequestKind::Read)
@@ -257,16 +222,8 @@ impl Nodes {
             put_parameter(&mut target, "ttl", ttl.as_bytes());
         }
         let idempotency_key = write_options.condition.map(|condition| {
-            let present = if write_options.if_present {
-                "present,"
-            } else {
-                ""
-            };
-            put_parameter(
-                &mut target,
-                "if",
-                format!("{present}{condition}").as_bytes(),
-            );
+            let present = if write_options.if_present { "present," } else { "" };
+            put_parameter(&mut target, "if", format!("{present}{condition}").as_bytes());
             format!("{:016x}{:016x}", random_u64(), random_u64())
         });
         let mut request = Request::new(method, self.with_consistency(target, "w", self.options.w));
@@ -275,18 +232,12 @@ impl Nodes {
             Some(Condition::Is(_)) => RequestKind::IdempotentWrite,
             _ => RequestKind::Write,
         };
-        self.call(
-            request.with("Idempotency-Key", idempotency_key.as_deref()),
-            kind,
-        )
+        self.call(request.with("Idempotency-Key", idempotency_key.as_deref()), kind)
     }
 
     /// Sends a write without a body and without retries, and returns the response, whatever its status.
     pub(super) fn post_unchecked(&mut self, target: String) -> Result<Response, StartError> {
-        let request = Request::new(
-            Method::Post,
-            self.with_consistency(target, "w", self.options.w),
-        );
+        let request = Request::new(Method::Post, self.with_consistency(target, "w", self.options.w));
         self.send_with_failover(&mut accepting_json(request), RequestKind::Write, &mut false)
     }
 
@@ -303,8 +254,7 @@ impl Nodes {
         let body = body.expect("batch items always serialize");
         let target = self.with_consistency("/batch".to_owned(), "w", self.options.w);
         let length = deleted_prefix.map(|prefix| prefix.len().to_string());
-        let mut request =
-            Request::new(Method::Post, target).with(PREFIX_LENGTH_FIELD, length.as_deref());
+        let mut request = Request::new(Method::Post, target).with(PREFIX_LENGTH_FIELD, length.as_deref());
         request.body = Some(body);
         self.call(request, RequestKind::Write).map(drop)
     }
@@ -313,9 +263,7 @@ impl Nodes {
     fn with_consistency(&self, mut target: String, name: &str, replicas: Option<u8>) -> String {
         let level = self.options.consistency.as_deref();
         match (replicas, level.or(self.is_bulk.then_some("quorum"))) {
-            (Some(replicas), _) => {
-                put_parameter(&mut target, name, replicas.to_string().as_bytes())
-            }
+            (Some(replicas), _) => put_parameter(&mut target, name, replicas.to_string().as_bytes()),
             (None, Some(level)) => put_parameter(&mut target, "consistency", level.as_bytes()),
             (None, None) => {}
         }
@@ -323,11 +271,7 @@ impl Nodes {
     }
 
     /// Sends a request and turns an error response into an error. A bulk client retries transient failures.
-    pub(super) fn call(
-        &mut self,
-        request: Request,
-        kind: RequestKind,
-    ) -> Result<Response, StartError> {
+    pub(super) fn call(&mut self, request: Request, kind: RequestKind) -> Result<Response, StartError> {
         let mut request = accepting_json(request);
         let (clock, mut pause, mut deadline) = (Clock::start(), BACKOFF_MIN, None);
         let mut may_be_applied = false;
@@ -339,26 +283,19 @@ impl Nodes {
                 Err(_) => self.has_reached_node || may_be_applied,
             };
             let is_refused = received.is_ok();
-            let failure = match received
-                .and_then(|it| check_response(it, kind, &self.options.nodes[self.node_index]))
-            {
+            let failure = match received.and_then(|it| check_response(it, kind, &self.options.nodes[self.node_index])) {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
             let deadline = *deadline.get_or_insert(clock.now() + self.options.timeout);
             if !self.is_bulk || !is_transient || clock.now() >= deadline {
                 // A bulk import only needs to know that the key exists, not whether its own earlier attempt wrote it.
-                let is_conclusive =
-                    failure.exit == UNKNOWN || self.is_bulk && failure.exit == NOT_FOUND;
+                let is_conclusive = failure.exit == UNKNOWN || self.is_bulk && failure.exit == NOT_FOUND;
                 let mut failure = match may_be_applied && !is_conclusive {
                     true => after_unknown_outcome(failure),
                     false => failure,
                 };
-                if self.is_bulk
-                    && is_refused
-                    && is_transient
-                    && self.would_local_quorum_serve(&request)
-                {
+                if self.is_bulk && is_refused && is_transient && self.would_local_quorum_serve(&request) {
                     failure.hint = format!("{LOCAL_QUORUM_HINT}; {}", failure.hint);
                 }
                 return Err(failure);
@@ -390,9 +327,7 @@ impl Nodes {
     /// Requests an endless response stream, and returns its first lines.
     pub(super) fn open_stream(&mut self, target: String) -> Result<Vec<u8>, StartError> {
         self.connection.stream();
-        Ok(self
-            .call(Request::new(Method::Get, target), RequestKind::Read)?
-            .body)
+        Ok(self.call(Request::new(Method::Get, target), RequestKind::Read)?.body)
     }
 
     /// Like [`Nodes::open_stream`], but retries until a node answers, however long that takes. `report` is called once
@@ -429,9 +364,7 @@ impl Nodes {
 
     /// Returns the next lines of the open stream, or the reason why it has ended.
     pub(super) fn more_lines(&mut self) -> Result<Vec<u8>, String> {
-        let lines = self
-            .connection
-            .more_lines(WATCH_HEARTBEAT + self.options.timeout);
+        let lines = self.connection.more_lines(WATCH_HEARTBEAT + self.options.timeout);
         lines.map_err(|error| format!("{}: {error}", self.options.nodes[self.node_index]))
     }
 
@@ -479,11 +412,7 @@ impl Nodes {
 
     /// Sends a request to one node. During a token rotation, a request that gets a 401 is repeated with the other
     /// token.
-    fn send_authorized(
-        &mut self,
-        node: &str,
-        request: &mut Request,
-    ) -> Result<Response, ClientError> {
+    fn send_authorized(&mut self, node: &str, request: &mut Request) -> Result<Response, ClientError> {
         let is_connected = (self.server.as_ref()).is_some_and(|it| self.connection.is_open_to(it));
         if !is_connected {
             self.credentials.reload();
@@ -504,10 +433,7 @@ impl Nodes {
             Some(server) => vec![server.clone()],
             None => {
                 let addresses = resolve(node).map_err(unsent)?;
-                let server = |address| Server {
-                    host: node.to_owned(),
-                    address,
-                };
+                let server = |address| Server { host: node.to_owned(), address };
                 addresses.into_iter().map(server).collect()
             }
         };

@@ -47,11 +47,7 @@ impl Pages {
         }
         let mut next = String::new();
         put_query_value(&mut next, advancing.1);
-        Pages {
-            target,
-            next: Some(next),
-            rows_left: rows_max.unwrap_or(u64::MAX),
-        }
+        Pages { target, next: Some(next), rows_left: rows_max.unwrap_or(u64::MAX) }
     }
 
     /// Reads from a majority of the replicas, whatever R the node is configured with.
@@ -103,10 +99,7 @@ impl Page {
     /// Returns the keys, and among them the common prefixes of a scan with a delimiter.
     pub(super) fn keys(&self) -> Result<Vec<String>, StartError> {
         let name = |line: &[u8]| ndjson::key(line).or_else(|| ndjson::prefix(line));
-        self.text
-            .lines()
-            .map(|line| name(line.as_bytes()).ok_or_else(malformed_page))
-            .collect()
+        self.text.lines().map(|line| name(line.as_bytes()).ok_or_else(malformed_page)).collect()
     }
 
     pub(super) fn sizes(&self) -> Result<Vec<KeySize>, StartError> {
@@ -117,12 +110,7 @@ impl Page {
     pub(super) fn without_versions(&self) -> Result<String, StartError> {
         let mut text = String::with_capacity(self.text.len());
         for line in self.text.lines() {
-            text.extend([
-                line.rsplit_once(",\"version\":")
-                    .ok_or_else(malformed_page)?
-                    .0,
-                "}\n",
-            ]);
+            text.extend([line.rsplit_once(",\"version\":").ok_or_else(malformed_page)?.0, "}\n"]);
         }
         Ok(text)
     }

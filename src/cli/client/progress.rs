@@ -24,14 +24,7 @@ pub(in crate::cli) struct Progress {
 
 impl Progress {
     pub(in crate::cli) fn start(quiet: bool) -> Progress {
-        Progress {
-            quiet,
-            clock: Clock::start(),
-            printed_at: Instant(0),
-            has_open_line: false,
-            rows: 0,
-            bytes: 0,
-        }
+        Progress { quiet, clock: Clock::start(), printed_at: Instant(0), has_open_line: false, rows: 0, bytes: 0 }
     }
 
     /// Counts finished rows and their bytes. `key` is the key of the last row.
@@ -62,8 +55,7 @@ impl Progress {
     pub(super) fn step(&mut self, line: &str) {
         if !self.quiet {
             self.clear_line();
-            (self.printed_at, self.has_open_line) =
-                (self.clock.now(), std::io::stderr().is_terminal());
+            (self.printed_at, self.has_open_line) = (self.clock.now(), std::io::stderr().is_terminal());
             let end = if self.has_open_line { "" } else { "\n" };
             print_to(&mut std::io::stderr(), &format!("{line}{end}"));
         }
@@ -73,21 +65,14 @@ impl Progress {
     pub(in crate::cli) fn end(&mut self, done: &str, more: &str) {
         self.clear_line();
         if !self.quiet {
-            print_to(
-                &mut std::io::stderr(),
-                &format!("{done} {}{more}\n", self.totals()),
-            );
+            print_to(&mut std::io::stderr(), &format!("{done} {}{more}\n", self.totals()));
         }
     }
 
     fn totals(&self) -> String {
         let rate = self.rows as f64 / self.clock.now().since(Instant(0)).as_secs_f64();
         let rows = if self.rows == 1 { "row" } else { "rows" };
-        format!(
-            "{} {rows}, {}, {rate:.0} rows/s",
-            self.rows,
-            megabytes(self.bytes)
-        )
+        format!("{} {rows}, {}, {rate:.0} rows/s", self.rows, megabytes(self.bytes))
     }
 
     fn clear_line(&mut self) {

@@ -37,12 +37,7 @@ pub(in crate::cli) fn syntax(command: Command) -> Syntax {
 
 const START: Flag = flag("start", "key", "", "start at this key").single_valued();
 const END: Flag = flag("end", "key", "", "end at this key, inclusive").single_valued();
-const DELIMITER: Flag = flag(
-    "delimiter",
-    "text",
-    "/",
-    "the text that separates the levels of a key",
-);
+const DELIMITER: Flag = flag("delimiter", "text", "/", "the text that separates the levels of a key");
 const CONSISTENCY: Flag = flag(
     "consistency",
     "level",
@@ -50,25 +45,22 @@ const CONSISTENCY: Flag = flag(
     "instead of a number of replicas: one, quorum, all, or local_quorum for a majority in the node's zone",
 );
 const YES: Flag = switch("yes", "do not ask for confirmation");
-const NO_PROGRESS: Flag = switch(
-    "q",
-    "print no progress, errors or hints; check the exit code",
-);
-const URLS: Flag = flag(
-    "url",
-    "url,..",
-    "",
-    "the same as URL.. [KVSTORE_URL, or the node that is configured here]",
-);
-const ADMIN_TOKEN_NOTE: &str = "The token is taken from ADMIN_TOKEN or CLIENT_TOKEN, or from ADMIN_TOKEN_FILE or CLIENT_TOKEN_FILE.";
+const NO_PROGRESS: Flag = switch("q", "print no progress, errors or hints; check the exit code");
+const URLS: Flag = flag("url", "url,..", "", "the same as URL.. [KVSTORE_URL, or the node that is configured here]");
+const ADMIN_TOKEN_NOTE: &str =
+    "The token is taken from ADMIN_TOKEN or CLIENT_TOKEN, or from ADMIN_TOKEN_FILE or CLIENT_TOKEN_FILE.";
 const TOKEN_NOTE: &str = "The token is taken from CLIENT_TOKEN or CLIENT_TOKEN_FILE.";
 
 /// Adds what `get`, `put`, `del`, `scan` and `ls` share.
 fn key_command(mut syntax: Syntax) -> Syntax {
     syntax.flags.extend([
-        flag("url", "url,..", "",
+        flag(
+            "url",
+            "url,..",
+            "",
             "nodes to connect to [KVSTORE_URL, or the node that is configured here]. If one is silent or answers 503, \
-             the next is tried; for a write, only if it was certainly not applied or -if names a version"),
+             the next is tried; for a write, only if it was certainly not applied or -if names a version",
+        ),
         flag("w", "number", "", "number of replicas that must store a write [the node's setting]"),
         flag("r", "number", "", "number of replicas that must answer a read [the node's setting]"),
         CONSISTENCY,
@@ -109,10 +101,7 @@ fn get() -> Syntax {
         usage: vec![("kvstore get [flags] KEY", "")],
         about: "Prints the value of a key, byte for byte. A newline is added only on a terminal.",
         flags: vec![
-            switch(
-                "version",
-                "print the version instead of the value, or \"absent\" if the key has no value",
-            ),
+            switch("version", "print the version instead of the value, or \"absent\" if the key has no value"),
             flag(
                 "after",
                 "version",
@@ -192,41 +181,20 @@ fn du() -> Syntax {
                 largest first. Each value counts once, uncompressed.",
         flags: vec![
             DELIMITER,
-            flag(
-                "largest",
-                "number",
-                "",
-                "instead, print this many keys with the largest values, from all levels",
-            ),
-            switch(
-                "json",
-                "print one line of JSON for each prefix or key, with the exact bytes",
-            ),
+            flag("largest", "number", "", "instead, print this many keys with the largest values, from all levels"),
+            switch("json", "print one line of JSON for each prefix or key, with the exact bytes"),
             flag(
                 "url",
                 "url,..",
                 "",
                 "nodes to connect to; if one is silent or answers 503, the next is tried [KVSTORE_URL, or the node that is configured here]",
             ),
-            flag(
-                "r",
-                "number",
-                "",
-                "number of replicas to read [the node's setting]",
-            ),
+            flag("r", "number", "", "number of replicas to read [the node's setting]"),
             CONSISTENCY,
-            flag(
-                "timeout",
-                "duration",
-                "60s",
-                "how long to wait for each answer",
-            ),
+            flag("timeout", "duration", "60s", "how long to wait for each answer"),
             NO_PROGRESS,
         ],
-        notes: vec![
-            TOKEN_NOTE,
-            "Exit codes: 0 done, 2 usage, 3 refused, or no answer",
-        ],
+        notes: vec![TOKEN_NOTE, "Exit codes: 0 done, 2 usage, 3 refused, or no answer"],
         ..Syntax::default()
     }
 }
@@ -236,30 +204,10 @@ fn incr() -> Syntax {
         usage: vec![("kvstore incr [flags] KEY", "")],
         about: "Adds to a decimal 64-bit integer atomically, and prints the result. A key without a value counts as 0.",
         flags: vec![
-            flag(
-                "by",
-                "number",
-                "1",
-                "the amount to add, which may be negative",
-            ),
-            flag(
-                "min",
-                "number",
-                "",
-                "do nothing if the result would be below this",
-            ),
-            flag(
-                "max",
-                "number",
-                "",
-                "do nothing if the result would be above this",
-            ),
-            flag(
-                "ttl",
-                "duration",
-                "",
-                "a key that this creates expires after this time; an existing expiry is kept",
-            ),
+            flag("by", "number", "1", "the amount to add, which may be negative"),
+            flag("min", "number", "", "do nothing if the result would be below this"),
+            flag("max", "number", "", "do nothing if the result would be above this"),
+            flag("ttl", "duration", "", "a key that this creates expires after this time; an existing expiry is kept"),
         ],
         ..Syntax::default()
     });
@@ -277,13 +225,7 @@ fn expire() -> Syntax {
         usage: vec![("kvstore expire [flags] KEY TTL", "")],
         about: "Makes a key expire after TTL, such as 30m, and keeps its value. The TTL \"none\" removes the expiry.",
         flags: vec![
-            flag(
-                "if",
-                "condition",
-                "",
-                "change the expiry only if the key has this version",
-            )
-            .single_valued(),
+            flag("if", "condition", "", "change the expiry only if the key has this version").single_valued(),
             switch("version", "print the version that was written"),
         ],
         ..Syntax::default()
@@ -303,20 +245,10 @@ fn txn() -> Syntax {
                 "",
                 "nodes to connect to, one at a time [KVSTORE_URL, or the node that is configured here]",
             ),
-            flag(
-                "w",
-                "number",
-                "",
-                "number of replicas needed for each key [at least a majority]",
-            ),
+            flag("w", "number", "", "number of replicas needed for each key [at least a majority]"),
             flag("consistency", "level", "", "instead of -w: quorum or all"),
             // The default leaves the node time to retry conflicts.
-            flag(
-                "timeout",
-                "duration",
-                "30s",
-                "how long to wait for an answer",
-            ),
+            flag("timeout", "duration", "30s", "how long to wait for an answer"),
             switch("q", "print no errors or hints; check the exit code"),
         ],
         notes: vec![
@@ -342,24 +274,14 @@ fn lock() -> Syntax {
                 "15s",
                 "length of the lease, at least 2s; the lock of a dead holder is free after this time",
             ),
-            flag(
-                "wait",
-                "duration",
-                "",
-                "give up if the lock is not free within this time; 0 tries once [no limit]",
-            ),
+            flag("wait", "duration", "", "give up if the lock is not free within this time; 0 tries once [no limit]"),
             flag(
                 "url",
                 "url,..",
                 "",
                 "nodes to connect to, one at a time [KVSTORE_URL, or the node that is configured here]",
             ),
-            flag(
-                "timeout",
-                "duration",
-                "5s",
-                "how long to wait for an answer",
-            ),
+            flag("timeout", "duration", "5s", "how long to wait for an answer"),
             switch("q", "print no warnings, errors or hints"),
         ],
         notes: vec![
@@ -379,37 +301,19 @@ fn watch() -> Syntax {
                 the current keys again.",
         flags: vec![
             flag("key", "key", "", "watch only this key, instead of a PREFIX").single_valued(),
-            flag(
-                "state",
-                "yes|no",
-                "yes",
-                "whether to print the current keys first",
-            ),
-            flag(
-                "after",
-                "token",
-                "",
-                "resume from the last \"next\" token that an earlier run printed",
-            )
-            .single_valued(),
+            flag("state", "yes|no", "yes", "whether to print the current keys first"),
+            flag("after", "token", "", "resume from the last \"next\" token that an earlier run printed")
+                .single_valued(),
             flag(
                 "url",
                 "url,..",
                 "",
                 "nodes to connect to, one at a time [KVSTORE_URL, or the node that is configured here]",
             ),
-            flag(
-                "timeout",
-                "duration",
-                "5s",
-                "how long to wait for an overdue line before reconnecting",
-            ),
+            flag("timeout", "duration", "5s", "how long to wait for an overdue line before reconnecting"),
             switch("q", "print no warnings, errors or hints"),
         ],
-        notes: vec![
-            TOKEN_NOTE,
-            "Exit codes: 0 the output was closed, 2 usage, 3 refused, or no answer at the start",
-        ],
+        notes: vec![TOKEN_NOTE, "Exit codes: 0 the output was closed, 2 usage, 3 refused, or no answer at the start"],
         ..Syntax::default()
     }
 }
@@ -420,13 +324,24 @@ fn export() -> Syntax {
         about: "Prints all rows in byte order, one line of JSON each, then a line with the row count. kvstore import \
                 reads this format.",
         flags: vec![
-            flag("dir", "dir", "", "read a backup or a stopped node's directory instead; give a cluster backup, or one -dir per member").repeatable(),
+            flag(
+                "dir",
+                "dir",
+                "",
+                "read a backup or a stopped node's directory instead; give a cluster backup, or one -dir per member",
+            )
+            .repeatable(),
             switch("partial", "with -dir: continue even if the directories may not cover all keys"),
             switch("as-of-backup", "with -dir: also print the values that have expired since the backup was made"),
             flag("prefix", "prefix", "", "export only keys with this prefix").single_valued(),
             START,
             END,
-            flag("continue", "file", "", "complete the file of an interrupted export instead of printing; use the same flags"),
+            flag(
+                "continue",
+                "file",
+                "",
+                "complete the file of an interrupted export instead of printing; use the same flags",
+            ),
             flag("r", "number", "", "number of replicas to read [a majority]"),
             CONSISTENCY,
         ],
@@ -441,8 +356,19 @@ fn import() -> Syntax {
                 to resume. It recognises an export, a JSON array of rows, the body of /batch, and CSV with the columns \
                 key and value.",
         flags: vec![
-            flag("format", "name", "", "ndjson, array, batch, csv, or object for a plain object as /scan returns it [auto]"),
-            flag("if", "condition", "", "\"absent\": do not overwrite existing values; much slower, because each row needs a request").single_valued(),
+            flag(
+                "format",
+                "name",
+                "",
+                "ndjson, array, batch, csv, or object for a plain object as /scan returns it [auto]",
+            ),
+            flag(
+                "if",
+                "condition",
+                "",
+                "\"absent\": do not overwrite existing values; much slower, because each row needs a request",
+            )
+            .single_valued(),
             flag("skip", "number", "", "skip this many lines of an export, or this many rows of another format"),
             switch("partial", "accept an incomplete export, whose last line with the row count is missing or wrong"),
             flag("w", "number", "", "number of replicas that must store each write [a majority]"),
@@ -454,21 +380,13 @@ fn import() -> Syntax {
 
 fn backup() -> Syntax {
     Syntax {
-        usage: vec![
-            ("kvstore backup [flags] -to DIR [URL]", ""),
-            ("kvstore backup [flags] NAME [URL..]", ""),
-        ],
+        usage: vec![("kvstore backup [flags] -to DIR [URL]", ""), ("kvstore backup [flags] NAME [URL..]", "")],
         about: "With -to or -into, finds all members through the URL, then downloads and verifies a backup of each while \
                 they serve. kvstore restore restores it. With NAME, each named node only copies its data to \
                 backups/NAME in its data directory.",
         flags: vec![
-            flag(
-                "to",
-                "dir",
-                "",
-                "store the backup in this new directory, which appears when the backup is complete",
-            )
-            .single_valued(),
+            flag("to", "dir", "", "store the backup in this new directory, which appears when the backup is complete")
+                .single_valued(),
             flag(
                 "into",
                 "dir",
@@ -482,11 +400,8 @@ fn backup() -> Syntax {
                 "",
                 "with -into: afterwards, remove the oldest backups of this store until this many are left",
             ),
-switch("allow-down", "leave out members that are down, if a majority of the replicas of every key remains"),
-            switch(
-                "rm",
-                "remove the backup NAME from the nodes; exit code 1 if it does not exist",
-            ),
+            switch("allow-down", "leave out members that are down, if a majority of the replicas of every key remains"),
+            switch("rm", "remove the backup NAME from the nodes; exit code 1 if it does not exist"),
             switch("list", "without NAME: list the backups on the nodes"),
         ],
         ..Syntax::default()
@@ -499,12 +414,7 @@ fn compact() -> Syntax {
         about: "Frees the disk space of deleted, overwritten and expired values on each named node, one node at a time.",
         flags: vec![
             URLS,
-            flag(
-                "timeout",
-                "duration",
-                "60s",
-                "how long to wait for each answer; the compaction may take longer",
-            ),
+            flag("timeout", "duration", "60s", "how long to wait for each answer; the compaction may take longer"),
             NO_PROGRESS,
         ],
         notes: vec![
@@ -524,19 +434,9 @@ fn top() -> Syntax {
         flags: vec![
             switch("once", "print the figures once and exit"),
             switch("json", "print them as one line of JSON"),
-            flag(
-                "limit",
-                "number",
-                "10",
-                "most keys, and most clients, to show",
-            ),
+            flag("limit", "number", "10", "most keys, and most clients, to show"),
             URLS,
-            flag(
-                "timeout",
-                "duration",
-                "5s",
-                "how long to wait for an answer",
-            ),
+            flag("timeout", "duration", "5s", "how long to wait for an answer"),
             switch("q", "print no errors or hints; check the exit code"),
         ],
         notes: vec![
@@ -552,10 +452,7 @@ fn cluster() -> Syntax {
     Syntax {
         usage: vec![
             ("kvstore cluster [flags]", "show the members"),
-            (
-                "kvstore cluster [flags] add NAME..",
-                "add nodes that were started with -join",
-            ),
+            ("kvstore cluster [flags] add NAME..", "add nodes that were started with -join"),
             (
                 "kvstore cluster [flags] remove NAME..",
                 "remove members, after they have streamed their rows to the others",
@@ -568,10 +465,7 @@ fn cluster() -> Syntax {
                 "kvstore cluster [flags] set NAME=VALUE..",
                 "change n=5, replicas=east:3,west:3, virtual-nodes=128 or zone:HOST:PORT=east",
             ),
-            (
-                "kvstore cluster [flags] cancel",
-                "cancel the change in progress",
-            ),
+            ("kvstore cluster [flags] cancel", "cancel the change in progress"),
         ],
         about: "Shows the members, or changes them while the cluster serves. A change prints its plan, then its progress \
                 until it ends. A NAME is host:port, as in -peers. Settings may also follow add and remove.",
@@ -583,32 +477,18 @@ fn cluster() -> Syntax {
                 "the disks of the removed or replaced members are permanently lost; asks first on a terminal",
             ),
             YES,
-            switch(
-                "force",
-                "continue even if disk space is short, or some keys have no other replica",
-            ),
-            switch(
-                "detach",
-                "exit once the change is decided; the change continues, as it does after Ctrl-C",
-            ),
+            switch("force", "continue even if disk space is short, or some keys have no other replica"),
+            switch("detach", "exit once the change is decided; the change continues, as it does after Ctrl-C"),
             flag(
                 "at",
                 "url,..",
                 "",
                 "nodes to connect to, the same as -url [KVSTORE_URL, or the node that is configured here]",
             ),
-            flag(
-                "timeout",
-                "duration",
-                "60s",
-                "how long to wait for an answer",
-            ),
+            flag("timeout", "duration", "60s", "how long to wait for an answer"),
             NO_PROGRESS,
         ],
-        notes: vec![
-            ADMIN_TOKEN_NOTE,
-            "Exit codes: 0 done, 1 refused or not done, 2 usage, 3 no node reached",
-        ],
+        notes: vec![ADMIN_TOKEN_NOTE, "Exit codes: 0 done, 1 refused or not done, 2 usage, 3 no node reached"],
         subcommands: &["add", "remove", "replace", "set", "cancel"],
         ..Syntax::default()
     }

@@ -46,10 +46,7 @@ pub(super) fn top(nodes: &mut Nodes, options: TopOptions) -> Result<(), StartErr
 }
 
 fn fetch(nodes: &mut Nodes, options: TopOptions) -> Result<String, StartError> {
-    let response = nodes.call(
-        Request::new(Method::Get, "/top?cluster=true"),
-        RequestKind::Read,
-    )?;
+    let response = nodes.call(Request::new(Method::Get, "/top?cluster=true"), RequestKind::Read)?;
     let mut top: Top = serde_json::from_slice(&response.body).map_err(|error| {
         let node = nodes.current();
         StartError::new(
@@ -60,25 +57,15 @@ fn fetch(nodes: &mut Nodes, options: TopOptions) -> Result<String, StartError> {
     top.keys.truncate(options.limit);
     top.groups.truncate(options.limit);
     top.clients.truncate(options.limit);
-    Ok(if options.json {
-        top.to_json()
-    } else {
-        format_tables(&top)
-    })
+    Ok(if options.json { top.to_json() } else { format_tables(&top) })
 }
 
 fn format_tables(top: &Top) -> String {
     let row = |accesses: Accesses, label: &str| {
         let share = 100.0 * accesses.sum() as f64 / top.total.sum().max(1) as f64;
-        [
-            accesses.reads.to_string(),
-            accesses.writes.to_string(),
-            format!("{share:.1}%"),
-            label.to_owned(),
-        ]
+        [accesses.reads.to_string(), accesses.writes.to_string(), format!("{share:.1}%"), label.to_owned()]
     };
-    let heading =
-        |last| [[""; 4], ["READS", "WRITES", "SHARE", last]].map(|row| row.map(str::to_owned));
+    let heading = |last| [[""; 4], ["READS", "WRITES", "SHARE", last]].map(|row| row.map(str::to_owned));
     let mut rows = heading("KEY").to_vec();
     let key_row = |it: &Counted<Key>| row(it.accesses, &escape(&it.item.key));
     rows.extend(top.keys.iter().map(key_row));
@@ -89,21 +76,12 @@ fn format_tables(top: &Top) -> String {
     rows.extend(heading("CLIENT"));
     rows.extend(top.clients.iter().map(|it| {
         let name = it.item.name.as_ref().map(|name| format!(" ({name})"));
-        row(
-            it.accesses,
-            &format!("{}{}", it.item.client, name.unwrap_or_default()),
-        )
+        row(it.accesses, &format!("{}{}", it.item.client, name.unwrap_or_default()))
     }));
     let Accesses { reads, writes } = top.total;
-    let mut lines = vec![format!(
-        "About {reads} reads and {writes} writes in the last {} s",
-        top.seconds
-    )];
-    lines.extend(
-        top.missing
-            .iter()
-            .map(|name| format!("Not counted: {name} did not answer, or runs an older version")),
-    );
+    let mut lines = vec![format!("About {reads} reads and {writes} writes in the last {} s", top.seconds)];
+    lines
+        .extend(top.missing.iter().map(|name| format!("Not counted: {name} did not answer, or runs an older version")));
     lines.extend(text_table::align(&rows, [0; 4]));
     lines.iter().map(|line| escape(line) + "\n").collect()
 }
@@ -125,9 +103,6 @@ READS  WRITES  SHARE   KEY
 READS  WRITES  SHARE   CLIENT
 7      1       100.0%  ::1 (billing)
 ";
-        assert_eq!(
-            format_tables(&serde_json::from_str(json).unwrap()),
-            expected
-        );
+        assert_eq!(format_tables(&serde_json::from_str(json).unwrap()), expected);
     }
 }

@@ -25,7 +25,8 @@ pub(super) fn txn(nodes: &mut Nodes, quiet: bool) -> Result<(), StartError> {
             ..StartError::new(failure.error, "the transaction was applied; do not repeat it")
         }),
         Err(failure) if failure.exit == UNKNOWN => Err(StartError {
-            hint: "all of it or none was applied; repeat it only if one of its conditions prevents a second effect".to_owned(),
+            hint: "all of it or none was applied; repeat it only if one of its conditions prevents a second effect"
+                .to_owned(),
             ..failure
         }),
         Err(failure) => Err(failure),

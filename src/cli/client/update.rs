@@ -31,15 +31,11 @@ pub(super) fn increment(nodes: &mut Nodes, increment: &Increment) -> Result<(), 
             put_parameter(&mut target, name, number.to_string().as_bytes());
         }
     }
-    let write_options = WriteOptions {
-        ttl: increment.ttl.map(Ttl::After),
-        ..WriteOptions::default()
-    };
+    let write_options = WriteOptions { ttl: increment.ttl.map(Ttl::After), ..WriteOptions::default() };
     match nodes.write(Method::Post, target, None, write_options) {
         Ok(response) => print(&[response.body.trim_ascii_end(), b"\n"].concat()).map(drop),
         Err(failure) if failure.exit == UNKNOWN => Err(StartError {
-            hint: "it may have been counted or not; if you repeat it, it may count twice"
-                .to_owned(),
+            hint: "it may have been counted or not; if you repeat it, it may count twice".to_owned(),
             ..failure
         }),
         Err(failure) => Err(failure),

@@ -45,16 +45,8 @@ pub(super) fn watch(mut watch: Watch, nodes: &mut Nodes, quiet: bool) -> Result<
 impl Watch {
     fn target(&self) -> String {
         let mut target = "/watch".to_owned();
-        put_parameter(
-            &mut target,
-            if self.exact { "key" } else { "prefix" },
-            &self.prefix,
-        );
-        put_parameter(
-            &mut target,
-            "state",
-            if self.with_state { b"yes" } else { b"no" },
-        );
+        put_parameter(&mut target, if self.exact { "key" } else { "prefix" }, &self.prefix);
+        put_parameter(&mut target, "state", if self.with_state { b"yes" } else { b"no" });
         put_parameter(&mut target, "after", &self.after);
         target
     }
@@ -63,10 +55,7 @@ impl Watch {
     /// message.
     fn read<'a>(&mut self, lines: &'a [u8]) -> (&'a [u8], Option<String>) {
         let mut shown = 0;
-        for line in lines
-            .split_inclusive(|byte| *byte == b'\n')
-            .filter(|line| line.ends_with(b"\n"))
-        {
+        for line in lines.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n")) {
             if !line.starts_with(b"{\"key\":") {
                 let json: Value = serde_json::from_slice(line).unwrap_or_default();
                 if let Some(message) = json["message"].as_str() {

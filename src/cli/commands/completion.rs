@@ -9,9 +9,7 @@ use std::process::ExitCode;
 use super::{status, verify};
 use crate::cli::args::flag::Syntax;
 use crate::cli::args::subcommand::COMMANDS;
-use crate::cli::{
-    StartError, args, backups, bench, client, help_if_requested, offline, write_output,
-};
+use crate::cli::{StartError, args, backups, bench, client, help_if_requested, offline, write_output};
 
 const BASH: &str = r#"_kvstore() {
     local program=${1/#\~/$HOME} word=${COMP_WORDS[COMP_CWORD]} names
@@ -40,10 +38,7 @@ complete -c kvstore -n __fish_is_first_arg -f
 "#;
 
 /// Runs `kvstore completion` with the arguments that follow the subcommand.
-pub(in crate::cli) fn completion(
-    argv: &[String],
-    out: &mut dyn Write,
-) -> Result<ExitCode, StartError> {
+pub(in crate::cli) fn completion(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartError> {
     let words: Vec<&str> = argv.iter().map(String::as_str).collect();
     // The words of a line that is being completed may include `-help`, so this case comes first.
     if let ["-candidates", before @ .., word] = &words[..] {
@@ -59,10 +54,7 @@ pub(in crate::cli) fn completion(
         ["zsh"] => ZSH,
         ["fish"] => FISH,
         _ => {
-            return Err(StartError::usage(
-                "completion needs bash, zsh or fish",
-                "kvstore completion -help",
-            ));
+            return Err(StartError::usage("completion needs bash, zsh or fish", "kvstore completion -help"));
         }
     };
     write_output(out, script)?;
@@ -75,14 +67,8 @@ fn syntax() -> Syntax {
         about: "Prints a script that completes commands, subcommands and flags. To use it, add to",
         operand_help: &[
             ("~/.bashrc", "source <(kvstore completion bash)"),
-            (
-                "~/.zshrc, after compinit",
-                "source <(kvstore completion zsh)",
-            ),
-            (
-                "~/.config/fish/config.fish",
-                "kvstore completion fish | source",
-            ),
+            ("~/.zshrc, after compinit", "source <(kvstore completion zsh)"),
+            ("~/.config/fish/config.fish", "kvstore completion fish | source"),
         ],
         subcommands: &["bash", "zsh", "fish"],
         ..Syntax::default()
@@ -94,10 +80,7 @@ fn syntax() -> Syntax {
 fn candidates(before: &[&str], word: &str) -> Vec<String> {
     let is_flag = word.starts_with('-');
     if !is_flag && matches!(before, [] | ["help", ..]) {
-        return COMMANDS
-            .iter()
-            .map(|command| command.name.to_owned())
-            .collect();
+        return COMMANDS.iter().map(|command| command.name.to_owned()).collect();
     }
     // What follows `--` is a key, a value or the command of `lock`.
     let Some(syntax) = syntax_of(before).filter(|_| !before.contains(&"--")) else {
@@ -105,10 +88,7 @@ fn candidates(before: &[&str], word: &str) -> Vec<String> {
     };
     if is_flag {
         let dashes = if word.starts_with("--") { "--" } else { "-" };
-        return syntax
-            .listed_flags()
-            .map(|flag| format!("{dashes}{}", flag.name))
-            .collect();
+        return syntax.listed_flags().map(|flag| format!("{dashes}{}", flag.name)).collect();
     }
     let names = syntax.subcommands.iter();
     match names.clone().any(|name| before.contains(name)) {

@@ -38,19 +38,9 @@ pub(crate) fn simulate(request: SimArgs, out: &mut dyn Write) -> ExitCode {
     install_seed_panic_hook();
     match request {
         SimArgs::Seed(seed) => replay(seed, out),
-        SimArgs::Seeds {
-            seeds,
-            jobs,
-            keeps_going,
-        } => {
+        SimArgs::Seeds { seeds, jobs, keeps_going } => {
             let run = if keeps_going { run_in_child } else { run_here };
-            replay_all(
-                seeds,
-                jobs.unwrap_or_else(jobs_at_once),
-                keeps_going,
-                run,
-                out,
-            )
+            replay_all(seeds, jobs.unwrap_or_else(jobs_at_once), keeps_going, run, out)
         }
     }
 }
@@ -100,10 +90,7 @@ fn replay_all(
         true
     });
     if failed.is_empty() {
-        print_to(
-            out,
-            &format!("{count} seeds, all kept their promises\n{sum:?}\n"),
-        );
+        print_to(out, &format!("{count} seeds, all kept their promises\n{sum:?}\n"));
         return ExitCode::SUCCESS;
     }
     if keeps_going {
@@ -212,12 +199,7 @@ mod tests {
             .expect("it runs again");
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         assert_eq!(output.status.code(), Some(1), "{text}");
-        for part in [
-            "SEED=5: ",
-            "as planned",
-            "\nPlan { seed: 5,",
-            "\nreplay: kvstore sim -seed 5\n",
-        ] {
+        for part in ["SEED=5: ", "as planned", "\nPlan { seed: 5,", "\nreplay: kvstore sim -seed 5\n"] {
             assert!(text.contains(part), "{part:?}: {text}");
         }
     }
@@ -225,21 +207,14 @@ mod tests {
     #[test]
     fn keep_going_lists_violations_panics_and_killed_processes() {
         let run = |seed| {
-            let report = Report {
-                acked: 7,
-                ..Report::default()
-            };
+            let report = Report { acked: 7, ..Report::default() };
             let (status, text) = match seed {
                 1 => (1 << 8, "SEED=1: lost\n".to_owned()),
                 2 => (1 << 8, format!("SEED=2: panicked\n{}", replay_line(2))),
                 3 => (9, String::new()),
                 _ => (0, format!("Plan\n{report:?}\n")),
             };
-            let output = Output {
-                status: ExitStatusExt::from_raw(status),
-                stdout: text.into(),
-                stderr: Vec::new(),
-            };
+            let output = Output { status: ExitStatusExt::from_raw(status), stdout: text.into(), stderr: Vec::new() };
             child_result(seed, &output)
         };
         let first = "SEED=1: lost\nreplay: kvstore sim -seed 1\n";

@@ -70,14 +70,9 @@ pub fn status(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
     };
     tls::install_trust(&authorities)?;
     let authorization = tokens::client_authorization()?;
-    let reports: Vec<NodeReport> = authorities
-        .iter()
-        .map(|node| query_node(node, authorization.as_deref(), options.ready))
-        .collect();
-    let states: Vec<Health> = reports
-        .iter()
-        .map(|node| node.classify(options.ready))
-        .collect();
+    let reports: Vec<NodeReport> =
+        authorities.iter().map(|node| query_node(node, authorization.as_deref(), options.ready)).collect();
+    let states: Vec<Health> = reports.iter().map(|node| node.classify(options.ready)).collect();
     match (options.quiet, options.json) {
         (true, _) => {}
         (false, true) => print_to(out, &format!("{}\n", as_json(&reports))),
@@ -102,10 +97,7 @@ pub(in crate::cli) fn syntax() -> Syntax {
         about: "Shows the state of nodes. Without a URL, it asks those in KVSTORE_URL, or the node that is configured here.",
         flags: vec![
             switch("json", "print the nodes' full responses as JSON"),
-            switch(
-                "ready",
-                "check only that these nodes serve requests, and ignore the state of their peers",
-            ),
+            switch("ready", "check only that these nodes serve requests, and ignore the state of their peers"),
             switch("q", "print nothing; report only through the exit code"),
         ],
         notes: vec![
@@ -124,9 +116,7 @@ fn parse(argv: &[String]) -> Result<StatusOptions, StartError> {
         quiet: line.is_on("q")?,
         json: line.is_on("json")?,
         ready: line.is_on("ready")?,
-        authorities: urls
-            .map(|text| url::authority(text, hint))
-            .collect::<Result<_, _>>()?,
+        authorities: urls.map(|text| url::authority(text, hint)).collect::<Result<_, _>>()?,
     })
 }
 
@@ -148,16 +138,12 @@ fn query_node(node: &str, authorization: Option<&str>, ready: bool) -> NodeRepor
             return report;
         }
     };
-    for (path, body) in [
-        ("/health", &mut report.health),
-        ("/ready", &mut report.ready),
-        ("/metrics", &mut report.metrics),
-    ] {
+    for (path, body) in
+        [("/health", &mut report.health), ("/ready", &mut report.ready), ("/metrics", &mut report.metrics)]
+    {
         match once::get(&server, path, authorization, REQUEST_TIMEOUT) {
             Ok((200 | 503, answer)) => *body = serde_json::from_slice(&answer).unwrap_or_default(),
-            Ok((401 | 403, _)) => {
-                report.error = Some(format!("{path} needs a token: CLIENT_TOKEN"))
-            }
+            Ok((401 | 403, _)) => report.error = Some(format!("{path} needs a token: CLIENT_TOKEN")),
             Ok((400, why)) if why.starts_with(b"this port speaks TLS") => {
                 report.error = Some("it speaks TLS: use https://".to_owned())
             }
@@ -194,9 +180,8 @@ impl NodeReport {
     fn classify(&self, ready: bool) -> Health {
         let serves = self.ready["status"] == "ready";
         // Without a response from /metrics, it is unknown whether the node has dirty slices to send.
-        let is_healthy = self.status() == "ok"
-            && self.count("dirty_slices") == Some(0)
-            && self.restore_warning.is_none();
+        let is_healthy =
+            self.status() == "ok" && self.count("dirty_slices") == Some(0) && self.restore_warning.is_none();
         match self.health.is_null() {
             true => Health::Unreachable,
             false if serves && (ready || is_healthy) => Health::Healthy,
@@ -210,8 +195,7 @@ impl NodeReport {
 
     /// The expiry of the node's certificate, in Unix seconds. `None` if the node has no TLS or does not report it.
     fn certificate_expiry(&self) -> Option<u64> {
-        self.count("certificate_end")
-            .filter(|expires_at| *expires_at > 0)
+        self.count("certificate_end").filter(|expires_at| *expires_at > 0)
     }
 
     /// The number of slices that this node must still send to other members, which lack data until then.
@@ -247,9 +231,7 @@ impl NodeReport {
         let [peers, hints, l0, ops, errors, uptime, version, io] =
             cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()));
         let (node, state) = (self.node.clone(), self.status().to_owned());
-        [
-            node, state, peers, hints, l0, ops, errors, uptime, version, io,
-        ]
+        [node, state, peers, hints, l0, ops, errors, uptime, version, io]
     }
 
     /// Returns one sentence for each problem of the node.
@@ -271,29 +253,20 @@ impl NodeReport {
         let full = self.count("shards_full").unwrap_or(0);
         if full > 0 {
             let why = "the disk is full or fails";
-            problems.push(format!(
-                "{why}: shards that accept only deletions, or no writes: {full}"
-            ));
+            problems.push(format!("{why}: shards that accept only deletions, or no writes: {full}"));
         } else if self.count("shards_low").unwrap_or(0) > 0 {
             let why = "the disk is nearly full: puts will soon be refused";
             problems.push(why.to_owned());
         }
         if self.dirty_slices() > 0 {
             let slices = self.dirty_slices();
-            problems.push(format!(
-                "{slices} slices are still to be sent to other members"
-            ));
+            problems.push(format!("{slices} slices are still to be sent to other members"));
         }
         if self.count("reload_failed") == Some(1) {
-            problems.push(
-                "a file of tokens, certificates or prefix rules cannot be used: its log says why"
-                    .to_owned(),
-            );
+            problems.push("a file of tokens, certificates or prefix rules cannot be used: its log says why".to_owned());
         }
-        problems.extend(
-            self.certificate_expiry()
-                .and_then(|expires_at| tls::expiry_warning(expires_at, wall_ms() / 1000)),
-        );
+        problems
+            .extend(self.certificate_expiry().and_then(|expires_at| tls::expiry_warning(expires_at, wall_ms() / 1000)));
         problems.extend(self.restore_warning.clone());
         problems.extend(self.error.clone());
         problems
@@ -302,20 +275,13 @@ impl NodeReport {
 
 /// Formats the table of nodes, followed by their problems.
 fn format_table(reports: &[NodeReport]) -> String {
-    let headings = [
-        "NODE", "STATE", "PEERS", "HINTS", "L0", "OPS", "ERRORS", "UPTIME", "VERSION", "IO",
-    ];
+    let headings = ["NODE", "STATE", "PEERS", "HINTS", "L0", "OPS", "ERRORS", "UPTIME", "VERSION", "IO"];
     let mut rows = vec![headings.map(str::to_owned)];
     rows.extend(reports.iter().map(NodeReport::row));
     let mut lines = text_table::align(&rows, [0; 10]);
     for node in reports {
-        let expires_at = node
-            .certificate_expiry()
-            .map(|expires_at| log::format_time(expires_at.saturating_mul(1000)));
-        lines.extend(
-            expires_at
-                .map(|expires_at| format!("{}: certificate valid until {expires_at}", node.node)),
-        );
+        let expires_at = node.certificate_expiry().map(|expires_at| log::format_time(expires_at.saturating_mul(1000)));
+        lines.extend(expires_at.map(|expires_at| format!("{}: certificate valid until {expires_at}", node.node)));
         let problems = node.problems().into_iter();
         lines.extend(problems.map(|problem| format!("{}: {problem}", node.node)));
     }
@@ -355,9 +321,6 @@ mod tests {
         report.metrics = json!({"dirty_slices": 7});
         assert_eq!(report.classify(false), Health::Degraded);
         assert_eq!(report.classify(true), Health::Healthy, "it serves");
-        assert_eq!(
-            report.problems(),
-            ["7 slices are still to be sent to other members"]
-        );
+        assert_eq!(report.problems(), ["7 slices are still to be sent to other members"]);
     }
 }

@@ -89,30 +89,18 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
     let plan = plan(&options, authorization, replication_factor)?;
     check_one_cluster(&plan, &nodes, clock)?;
     let is_local = options.level == ConsistencyLevel::LocalQuorum;
-    let zones = is_local
-        .then(|| find_zones(&plan, &nodes, out))
-        .transpose()?;
+    let zones = is_local.then(|| find_zones(&plan, &nodes, out)).transpose()?;
     let stop = Stop::default();
     linux::raise_on_signals(&stop, || {}, SECOND_SIGNAL_MESSAGE).map_err(local_error)?;
     print_plan(&plan, &nodes, zones.as_ref(), out);
     let (epoch, _) = live::present(&nodes, plan.authorization.as_deref());
     let workloads = options.workloads;
-    let mut observations =
-        live::run_clients(&plan, &nodes, clock, &stop, workloads, zones.as_ref());
-    let settled = live::await_convergence(
-        &plan,
-        &nodes,
-        clock,
-        &stop,
-        options.settle,
-        &mut observations,
-    );
+    let mut observations = live::run_clients(&plan, &nodes, clock, &stop, workloads, zones.as_ref());
+    let settled = live::await_convergence(&plan, &nodes, clock, &stop, options.settle, &mut observations);
     let settled = settled.map_err(local_error)?;
     // The membership may have changed during the run.
     let (last_epoch, present) = live::present(&nodes, plan.authorization.as_deref());
-    let count = present
-        .iter()
-        .find_map(|node| live::members_of(node, plan.authorization.as_deref()));
+    let count = present.iter().find_map(|node| live::members_of(node, plan.authorization.as_deref()));
     let members = Members {
         count: count.unwrap_or(first_count),
         have_changed: last_epoch != zones.as_ref().map_or(epoch, |zones| zones.epoch),
@@ -123,10 +111,7 @@ pub fn verify(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErr
     let left = live::delete_keys(&plan, &nodes, clock, &stop, &skipped, observations.keys());
     let left = left.map_err(local_error)?;
     if left > 0 {
-        let text = format!(
-            "warning: {left} keys {}.. could not be deleted\n",
-            plan.prefix
-        );
+        let text = format!("warning: {left} keys {}.. could not be deleted\n", plan.prefix);
         print_to(out, &text);
     }
     Ok(code)
@@ -210,33 +195,12 @@ pub(in crate::cli) fn syntax() -> Syntax {
                 all nodes. They may be stopped or restarted during the run.",
         flags: vec![
             // `-z` is the name of this flag in `kvstore bench`.
-            flag(
-                "duration",
-                "duration",
-                "60s",
-                "how long the clients send requests; also -z",
-            )
-            .or("z"),
-            flag(
-                "settle",
-                "duration",
-                "60s",
-                "how long to wait afterwards for the replicas to converge",
-            ),
+            flag("duration", "duration", "60s", "how long the clients send requests; also -z").or("z"),
+            flag("settle", "duration", "60s", "how long to wait afterwards for the replicas to converge"),
             flag("c", "number", "8", "number of clients"),
             flag("keys", "number", "24", "number of keys in use at a time"),
-            flag(
-                "w",
-                "number",
-                "",
-                "number of replicas that must store a write [a majority]",
-            ),
-            flag(
-                "r",
-                "number",
-                "",
-                "number of replicas that must answer a read [a majority]",
-            ),
+            flag("w", "number", "", "number of replicas that must store a write [a majority]"),
+            flag("r", "number", "", "number of replicas that must answer a read [a majority]"),
             flag(
                 "consistency",
                 "level",
@@ -244,10 +208,7 @@ pub(in crate::cli) fn syntax() -> Syntax {
                 "instead of -w and -r: one, quorum, all, or local_quorum to check each zone's guarantee",
             ),
             flag("seed", "number", "", "seed of the random numbers [random]"),
-            switch(
-                "conditions",
-                "also check compare-and-set; this prevents a downgrade to versions before 0.5.0",
-            ),
+            switch("conditions", "also check compare-and-set; this prevents a downgrade to versions before 0.5.0"),
             switch(
                 "transactions",
                 "also check transfers between accounts; this prevents a downgrade to 0.9.0 or earlier",
@@ -272,9 +233,7 @@ fn parse(argv: &[String]) -> Result<VerifyOptions, StartError> {
         None => Ok(None),
         Some(text) => match text.parse::<u64>() {
             Ok(number) if (1..=max).contains(&number) => Ok(u16::try_from(number).ok()),
-            _ => Err(refused(format!(
-                "-{name} {text:?} is not a number from 1 to {max}"
-            ))),
+            _ => Err(refused(format!("-{name} {text:?} is not a number from 1 to {max}"))),
         },
     };
     let seed = match given("seed") {
@@ -284,8 +243,7 @@ fn parse(argv: &[String]) -> Result<VerifyOptions, StartError> {
             Err(_) => return Err(refused(format!("-seed {text:?} is not a number"))),
         },
     };
-    let level =
-        level(given("consistency"), given("w").or(given("r")).is_some()).map_err(refused)?;
+    let level = level(given("consistency"), given("w").or(given("r")).is_some()).map_err(refused)?;
     let conditions = line.is_on("conditions")?;
     let urls = line.text_operands().into_iter();
     let options = VerifyOptions {
@@ -297,19 +255,11 @@ fn parse(argv: &[String]) -> Result<VerifyOptions, StartError> {
         read_quorum: number("r", NODES_MAX)?,
         level,
         seed,
-        workloads: Workloads {
-            conditions,
-            counters: conditions,
-            transactions: line.is_on("transactions")?,
-        },
-        authorities: urls
-            .map(|url| authority(url, USAGE))
-            .collect::<Result<_, _>>()?,
+        workloads: Workloads { conditions, counters: conditions, transactions: line.is_on("transactions")? },
+        authorities: urls.map(|url| authority(url, USAGE)).collect::<Result<_, _>>()?,
     };
     if options.authorities.is_empty() {
-        return Err(refused(
-            "verify needs the URL of a node, preferably of all nodes".to_owned(),
-        ));
+        return Err(refused("verify needs the URL of a node, preferably of all nodes".to_owned()));
     }
     Ok(options)
 }
@@ -319,9 +269,7 @@ fn level(text: Option<&str>, has_quorum: bool) -> Result<ConsistencyLevel, Strin
     match text {
         None => Ok(ConsistencyLevel::Default),
         Some(_) if has_quorum => Err("-consistency cannot be combined with -w or -r".to_owned()),
-        Some(text) => {
-            consistency(text).map_err(|names| format!("-consistency {text:?} is not {names}"))
-        }
+        Some(text) => consistency(text).map_err(|names| format!("-consistency {text:?} is not {names}")),
     }
 }
 
@@ -334,20 +282,14 @@ fn resolve_nodes(options: &VerifyOptions) -> Result<Vec<Node>, StartError> {
         // A node without an address could never be queried, so its replicas would silently go unchecked.
         let found = resolve(host).map_err(|error| StartError {
             exit: EXIT_INCONCLUSIVE,
-            ..StartError::new(
-                format!("{host}: {error}"),
-                "is the name right? Omit a node that is permanently gone",
-            )
+            ..StartError::new(format!("{host}: {error}"), "is the name right? Omit a node that is permanently gone")
         })?;
         let answers = match once::reachable_as(host, &found) {
             Ok(address) => Some(address),
             Err(error) => {
                 why = format!("no answer from {host}: {error}");
                 if let Some(hint) = tls::hint(&error) {
-                    return Err(StartError {
-                        exit: EXIT_INCONCLUSIVE,
-                        ..StartError::new(why, hint)
-                    });
+                    return Err(StartError { exit: EXIT_INCONCLUSIVE, ..StartError::new(why, hint) });
                 }
                 None
             }
@@ -368,17 +310,10 @@ fn resolve_nodes(options: &VerifyOptions) -> Result<Vec<Node>, StartError> {
 }
 
 /// Returns the number of members and the replication factor, as reported by the first node that answers.
-fn cluster_size(
-    nodes: &[Node],
-    authorization: Option<&str>,
-    clock: Clock,
-) -> Result<(usize, u16), StartError> {
+fn cluster_size(nodes: &[Node], authorization: Option<&str>, clock: Clock) -> Result<(usize, u16), StartError> {
     for node in nodes {
-        let replication_factor =
-            live::replication_factor_of(node, authorization, clock).map_err(local_error)?;
-        if let (Some(replication_factor), Some(members)) =
-            (replication_factor, live::members_of(node, authorization))
-        {
+        let replication_factor = live::replication_factor_of(node, authorization, clock).map_err(local_error)?;
+        if let (Some(replication_factor), Some(members)) = (replication_factor, live::members_of(node, authorization)) {
             return Ok((members, replication_factor));
         }
     }
@@ -391,23 +326,15 @@ fn cluster_size(
     })
 }
 
-fn plan(
-    options: &VerifyOptions,
-    authorization: Option<String>,
-    replication_factor: u16,
-) -> Result<Plan, StartError> {
+fn plan(options: &VerifyOptions, authorization: Option<String>, replication_factor: u16) -> Result<Plan, StartError> {
     // A run with `local_quorum` uses majorities to delete its keys.
     let majority = replication_factor / 2 + 1;
-    let (by_level, _) = options
-        .level
-        .quorums((majority, majority), replication_factor);
+    let (by_level, _) = options.level.quorums((majority, majority), replication_factor);
     let quorum = |flag: &str, given: Option<u16>| match given {
         None => Ok(by_level),
         Some(given) if given <= replication_factor => Ok(given),
         Some(given) => Err(StartError::usage(
-            format!(
-                "-{flag} {given} is more than the {replication_factor} replicas there are of a key"
-            ),
+            format!("-{flag} {given} is more than the {replication_factor} replicas there are of a key"),
             USAGE,
         )),
     };
@@ -433,24 +360,12 @@ fn report_results(
     settled: &Convergence,
     out: &mut dyn Write,
 ) -> ExitCode {
-    print_to(
-        out,
-        &format!(
-            "{}\n",
-            summary(&observations.history, observations.unanswered)
-        ),
-    );
+    print_to(out, &format!("{}\n", summary(&observations.history, observations.unanswered)));
     if observations.is_full {
-        print_to(
-            out,
-            "the run ended early: the limit of recorded observations was reached\n",
-        );
+        print_to(out, "the run ended early: the limit of recorded observations was reached\n");
     }
     if plan.write_quorum + plan.read_quorum <= plan.copies {
-        print_to(
-            out,
-            "W + R is not more than N, so reads may miss writes; that is not checked\n",
-        );
+        print_to(out, "W + R is not more than N, so reads may miss writes; that is not checked\n");
     }
     let is_consistent = report_violations(plan, observations, members, out);
     report_convergence(members, nodes, settled, out);
@@ -459,10 +374,7 @@ fn report_results(
     }
     let is_conclusive = observations.refusal.is_none() && is_checkable(&observations.history);
     if !is_conclusive {
-        print_to(
-            out,
-            "no write or no read was answered: nothing is verified\n",
-        );
+        print_to(out, "no write or no read was answered: nothing is verified\n");
     }
     let are_zones_checked = report_unchecked_zones(plan, members, observations, out);
     let is_bank_checked = observations.bank.iter().all(|it| it.is_conclusive());
@@ -484,40 +396,24 @@ fn report_results(
 
 /// Prints where the guarantee of `local_quorum` could not be checked. Returns true if the run does not use that level,
 /// or has checked it in every zone.
-fn report_unchecked_zones(
-    plan: &Plan,
-    members: &Members,
-    observations: &Observations,
-    out: &mut dyn Write,
-) -> bool {
+fn report_unchecked_zones(plan: &Plan, members: &Members, observations: &Observations, out: &mut dyn Write) -> bool {
     let Some(zones) = &members.zones else {
         return true;
     };
     if members.have_changed {
-        print_to(
-            out,
-            "the membership has changed, so the guarantee of local_quorum is not checked\n",
-        );
+        print_to(out, "the membership has changed, so the guarantee of local_quorum is not checked\n");
         return false;
     }
     let unchecked = zones.unchecked(plan, &observations.history);
     for zone in &unchecked {
         let zone = escape(zone);
-        print_to(
-            out,
-            &format!("the zone {zone} is not checked: no write or no read was answered there\n"),
-        );
+        print_to(out, &format!("the zone {zone} is not checked: no write or no read was answered there\n"));
     }
     unchecked.is_empty()
 }
 
 /// Prints every wrong response and the first violated guarantee. Returns true if there is none.
-fn report_violations(
-    plan: &Plan,
-    observations: &Observations,
-    members: &Members,
-    out: &mut dyn Write,
-) -> bool {
+fn report_violations(plan: &Plan, observations: &Observations, members: &Members, out: &mut dyn Write) -> bool {
     let mut is_consistent = true;
     for what in &observations.invalid_responses {
         is_consistent = false;
@@ -532,13 +428,7 @@ fn report_violations(
     if let Err(unexplained) = calls_result.and(counters_result).and(history_result) {
         is_consistent = false;
         let (key, text) = (unexplained.key, unexplained.text);
-        print_to(
-            out,
-            &format!(
-                "a guarantee was violated, key {}{key:05}:\n{text}\n",
-                plan.prefix
-            ),
-        );
+        print_to(out, &format!("a guarantee was violated, key {}{key:05}:\n{text}\n", plan.prefix));
     }
     if let Some(bank) = &observations.bank {
         is_consistent &= bank.violation.is_none();
@@ -549,69 +439,40 @@ fn report_violations(
 
 /// Checks the history of the keys with conditional writes for linearizability, and prints the number of requests
 /// checked.
-fn check_linearizability(
-    plan: &Plan,
-    observations: &Observations,
-    out: &mut dyn Write,
-) -> Result<(), Anomaly> {
+fn check_linearizability(plan: &Plan, observations: &Observations, out: &mut dyn Write) -> Result<(), Anomaly> {
     if observations.refusal.is_some() {
         // Members of an earlier version do not guarantee linearizability.
         return Ok(());
     }
     if !observations.calls.is_empty() {
         let count = observations.calls.len();
-        print_to(
-            out,
-            &format!(
-                "{count} requests for keys with conditional writes, checked for linearizability\n"
-            ),
-        );
+        print_to(out, &format!("{count} requests for keys with conditional writes, checked for linearizability\n"));
     }
     plan.check_calls(&observations.calls)
 }
 
 /// Checks the history of the keys with increments, and prints the number of requests checked.
-fn check_counters(
-    plan: &Plan,
-    observations: &Observations,
-    out: &mut dyn Write,
-) -> Result<(), Anomaly> {
+fn check_counters(plan: &Plan, observations: &Observations, out: &mut dyn Write) -> Result<(), Anomaly> {
     if observations.needs_upgrade {
-        print_to(
-            out,
-            "counters are checked only while all members run 0.9.0 or later\n",
-        );
+        print_to(out, "counters are checked only while all members run 0.9.0 or later\n");
     }
     let count = observations.counter_calls.len();
     if count > 0 {
-        print_to(
-            out,
-            &format!("{count} requests for counters and their expiry, checked\n"),
-        );
+        print_to(out, &format!("{count} requests for counters and their expiry, checked\n"));
     }
     plan.check_counters(&observations.counter_calls)
 }
 
 /// Prints whether the replicas have converged, and which nodes could not be compared.
-fn report_convergence(
-    members: &Members,
-    nodes: &[Node],
-    settled: &Convergence,
-    out: &mut dyn Write,
-) {
+fn report_convergence(members: &Members, nodes: &[Node], settled: &Convergence, out: &mut dyn Write) {
     let took = show_duration(settled.took);
     // The same node may have been given twice.
     let remaining = (0..nodes.len()).filter(|at| !settled.non_members.contains(at));
     let compared: BTreeSet<SocketAddr> = remaining.map(|at| nodes[at].address).collect();
     let (compared, members) = (compared.len(), members.count);
     match settled.unequal {
-        0 if settled.interrupted => print_to(
-            out,
-            "interrupted: the comparison of the replicas is incomplete\n",
-        ),
-        0 if !settled.silent.is_empty() => {
-            print_to(out, "the replicas on all nodes that answered are equal\n")
-        }
+        0 if settled.interrupted => print_to(out, "interrupted: the comparison of the replicas is incomplete\n"),
+        0 if !settled.silent.is_empty() => print_to(out, "the replicas on all nodes that answered are equal\n"),
         0 if compared < members => print_to(
             out,
             &format!(
@@ -619,17 +480,11 @@ fn report_convergence(
             ),
         ),
         0 => print_to(out, &format!("all copies were equal after {took}\n")),
-        unequal => print_to(
-            out,
-            &format!("{unequal} keys still differed between replicas after {took}\n"),
-        ),
+        unequal => print_to(out, &format!("{unequal} keys still differed between replicas after {took}\n")),
     }
     for at in &settled.silent {
         let host = &nodes[*at].host;
-        print_to(
-            out,
-            &format!("{host} did not answer at the end, so its replicas were not checked\n"),
-        );
+        print_to(out, &format!("{host} did not answer at the end, so its replicas were not checked\n"));
     }
 }
 

@@ -7,18 +7,13 @@ use super::parse::integer;
 
 /// Splits a comma-separated list, trims the entries, and skips empty ones.
 fn list(value: &str) -> impl Iterator<Item = &str> {
-    value
-        .split(',')
-        .map(str::trim)
-        .filter(|part| !part.is_empty())
+    value.split(',').map(str::trim).filter(|part| !part.is_empty())
 }
 
 pub(super) fn peers(value: &str) -> Result<Vec<String>, String> {
     list(value)
         .map(|peer| match peer.rsplit_once(':') {
-            Some((host, port)) if is_host(host) && integer::<u16>(port, 1..=65535).is_ok() => {
-                Ok(peer.to_string())
-            }
+            Some((host, port)) if is_host(host) && integer::<u16>(port, 1..=65535).is_ok() => Ok(peer.to_string()),
             _ => Err("host:port entries separated by commas, without http://".to_string()),
         })
         .collect()
@@ -61,10 +56,7 @@ pub(super) fn addresses(value: &str) -> Result<Vec<IpAddr>, String> {
         let unbracketed = part.trim_start_matches('[').trim_end_matches(']');
         let named: &[IpAddr] = match unbracketed.parse() {
             Ok(address) => &[address],
-            Err(_) if part == "localhost" => &[
-                IpAddr::V4(Ipv4Addr::LOCALHOST),
-                IpAddr::V6(Ipv6Addr::LOCALHOST),
-            ],
+            Err(_) if part == "localhost" => &[IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)],
             Err(_) => &[],
         };
         if named.is_empty() {
@@ -85,9 +77,7 @@ pub(super) fn addresses(value: &str) -> Result<Vec<IpAddr>, String> {
 
 pub(super) fn host_names(value: &str) -> Result<Vec<String>, String> {
     let allowed = || "host names separated by commas, without a port".to_string();
-    list(value)
-        .map(|name| hostnames::host_name(name).ok_or_else(allowed))
-        .collect()
+    list(value).map(|name| hostnames::host_name(name).ok_or_else(allowed)).collect()
 }
 
 pub(super) fn origins(value: &str) -> Result<Vec<String>, String> {
@@ -96,7 +86,5 @@ pub(super) fn origins(value: &str) -> Result<Vec<String>, String> {
          console shows the origin of a site"
             .to_string()
     };
-    list(value)
-        .map(|site| hostnames::origin(site).ok_or_else(allowed))
-        .collect()
+    list(value).map(|site| hostnames::origin(site).ok_or_else(allowed)).collect()
 }

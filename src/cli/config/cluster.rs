@@ -48,10 +48,7 @@ pub struct ClusterSetup {
 /// Validates the members, the quorums, the cluster secret and the authentication of the listen addresses.
 /// `has_voted` is true if the data directory has taken part in a membership change, in which case the flags need not
 /// list the current members.
-pub(crate) fn validate_member(
-    settings: &Settings,
-    has_voted: bool,
-) -> Result<ClusterSetup, StartError> {
+pub(crate) fn validate_member(settings: &Settings, has_voted: bool) -> Result<ClusterSetup, StartError> {
     let (mut names, own_name) = members(settings)?;
     let membership_settings = membership_settings(settings, &own_name)?;
     let may_grow = has_voted || settings.reform || settings.join != Join::No;
@@ -63,11 +60,7 @@ pub(crate) fn validate_member(
     let members = names.len() as u32;
     let replication_factor = settings.replication_factor.min(members);
     let configured = settings.replication_factor;
-    let quorum_max = if may_grow {
-        configured
-    } else {
-        replication_factor
-    };
+    let quorum_max = if may_grow { configured } else { replication_factor };
     check_quorums(settings, quorum_max, members)?;
     let replication = replication(settings, replication_factor, members);
     let is_provisional = membership_settings.waits || has_voted && !settings.reform;
@@ -75,11 +68,7 @@ pub(crate) fn validate_member(
     let has_zone = !is_alone && zones.contains_key(&own_name);
     check_default_level(settings, has_zone || is_provisional)?;
     if is_alone && settings.zone_replicas.is_none() {
-        return Ok(ClusterSetup {
-            replication,
-            cluster: None,
-            notes: Vec::new(),
-        });
+        return Ok(ClusterSetup { replication, cluster: None, notes: Vec::new() });
     }
     let topology = build_topology(settings, &names, &zones, replication_factor)?;
     let topology = place_replicas(settings, topology, is_provisional)?;
@@ -102,25 +91,14 @@ pub(crate) fn validate_member(
         changes: membership_settings,
         topology,
     };
-    Ok(ClusterSetup {
-        replication,
-        cluster: Some(cluster),
-        notes,
-    })
+    Ok(ClusterSetup { replication, cluster: Some(cluster), notes })
 }
 
 /// Returns the effective N, W and R.
 fn replication(settings: &Settings, copies: u32, members: u32) -> Replication {
     let configured = [settings.write_quorum, settings.read_quorum].map(|it| it.min(copies) as u16);
-    let (w, r) = settings
-        .default_level
-        .quorums(configured.into(), copies as u16);
-    Replication {
-        copies,
-        write_quorum: w.into(),
-        read_quorum: r.into(),
-        members,
-    }
+    let (w, r) = settings.default_level.quorums(configured.into(), copies as u16);
+    Replication { copies, write_quorum: w.into(), read_quorum: r.into(), members }
 }
 
 /// Returns the messages for the log of a member that starts.
@@ -137,12 +115,7 @@ fn overridden_quorums_note(settings: &Settings) -> Option<String> {
     let level = settings.default_level.name()?;
     let mut names = vec!["CLUSTER_WRITE_QUORUM", "CLUSTER_READ_QUORUM"];
     names.retain(|name| settings.source(name) != Source::Default);
-    (!names.is_empty()).then(|| {
-        format!(
-            "CLUSTER_CONSISTENCY={level} applies instead of {}",
-            names.join(" and ")
-        )
-    })
+    (!names.is_empty()).then(|| format!("CLUSTER_CONSISTENCY={level} applies instead of {}", names.join(" and ")))
 }
 
 /// Builds the topology of the members `names`.
@@ -152,17 +125,11 @@ fn build_topology(
     zones: &BTreeMap<String, String>,
     replication_factor: u32,
 ) -> Result<Topology, StartError> {
-    let member = |name: &String| Member {
-        name: name.clone(),
-        zone: zones.get(name).cloned().unwrap_or_default(),
-    };
+    let member = |name: &String| Member { name: name.clone(), zone: zones.get(name).cloned().unwrap_or_default() };
     let list = names.iter().map(member).collect();
     let topology = Topology::new(list, replication_factor as usize, settings.virtual_nodes);
     topology.map_err(|why| {
-        let error = format!(
-            "KVSTORE_PEERS ({}): {why}",
-            settings.source("KVSTORE_PEERS")
-        );
+        let error = format!("KVSTORE_PEERS ({}): {why}", settings.source("KVSTORE_PEERS"));
         StartError::new(error, "list each member once, as host:port")
     })
 }
@@ -196,8 +163,7 @@ fn members(settings: &Settings) -> Result<(Vec<String>, String), StartError> {
 
 /// Collects and validates the settings for joining, reforming and other membership changes.
 fn membership_settings(settings: &Settings, own_name: &str) -> Result<ReconfigOptions, StartError> {
-    let ring_names =
-        |names: &[String]| names.iter().map(|name| ring_name(name)).collect::<Vec<_>>();
+    let ring_names = |names: &[String]| names.iter().map(|name| ring_name(name)).collect::<Vec<_>>();
     let peers = ring_names(&settings.peers);
     let waits = settings.join != Join::No && !peers.iter().any(|peer| peer == own_name);
     if waits && settings.reform {
@@ -218,22 +184,14 @@ fn membership_settings(settings: &Settings, own_name: &str) -> Result<ReconfigOp
     Ok(ReconfigOptions {
         copies: settings.replication_factor.min(REPLICAS_MAX as u32) as u16,
         waits,
-        asks: if waits && settings.join == Join::Asks {
-            peers
-        } else {
-            Vec::new()
-        },
+        asks: if waits && settings.join == Join::Asks { peers } else { Vec::new() },
         accept: ring_names(&settings.accept_member),
         reforms: settings.reform,
         move_rate: settings.move_rate,
     })
 }
 
-fn check_quorums(
-    settings: &Settings,
-    replication_factor: u32,
-    members: u32,
-) -> Result<(), StartError> {
+fn check_quorums(settings: &Settings, replication_factor: u32, members: u32) -> Result<(), StartError> {
     if replication_factor as usize > REPLICAS_MAX {
         return Err(StartError::new(
             format!(
@@ -243,19 +201,16 @@ fn check_quorums(
             format!("3 or 5 are usual, at most {REPLICAS_MAX} are possible"),
         ));
     }
-    for (name, quorum) in [
-        ("CLUSTER_WRITE_QUORUM", settings.write_quorum),
-        ("CLUSTER_READ_QUORUM", settings.read_quorum),
-    ] {
+    for (name, quorum) in
+        [("CLUSTER_WRITE_QUORUM", settings.write_quorum), ("CLUSTER_READ_QUORUM", settings.read_quorum)]
+    {
         let source = settings.source(name);
         if quorum > replication_factor && source != Source::Default {
             return Err(StartError::new(
                 format!(
                     "{name} ({source}): {quorum} replicas can never be reached: N is {replication_factor} with {members} member(s)"
                 ),
-                format!(
-                    "set {name} to at most {replication_factor}, or name more members with -peers"
-                ),
+                format!("set {name} to at most {replication_factor}, or name more members with -peers"),
             ));
         }
     }
@@ -296,20 +251,13 @@ fn check_exposure(settings: &Settings, members: usize) -> Result<(), StartError>
 }
 
 /// Returns the zone of each member that has one, by ring name.
-fn zones(
-    settings: &Settings,
-    names: &[String],
-    may_grow: bool,
-) -> Result<BTreeMap<String, String>, StartError> {
+fn zones(settings: &Settings, names: &[String], may_grow: bool) -> Result<BTreeMap<String, String>, StartError> {
     let mut zones = BTreeMap::new();
     for (member, zone) in &settings.zones {
         let name = ring_name(member);
         let bad = |what: &str| {
             StartError::new(
-                format!(
-                    "CLUSTER_ZONES ({}): {member} {what}",
-                    settings.source("CLUSTER_ZONES")
-                ),
+                format!("CLUSTER_ZONES ({}): {member} {what}", settings.source("CLUSTER_ZONES")),
                 "name each member once, as it appears in -peers",
             )
         };
@@ -325,12 +273,7 @@ fn zones(
 
 /// Resolves `-accept-member` to the members that are accepted with a new data directory. This node cannot be one of
 /// them.
-fn accepted(
-    settings: &Settings,
-    topology: &Topology,
-    me: NodeId,
-    has_voted: bool,
-) -> Result<Vec<NodeId>, StartError> {
+fn accepted(settings: &Settings, topology: &Topology, me: NodeId, has_voted: bool) -> Result<Vec<NodeId>, StartError> {
     let is_listed = |name: &&String| !has_voted || topology.find(&ring_name(name)).is_some();
     let names = settings.accept_member.iter().filter(is_listed);
     let nodes = names.map(|name| {
@@ -354,10 +297,7 @@ fn secret(settings: &Settings) -> Result<Option<Secret>, StartError> {
     };
     Secret::new(secret.as_bytes()).map(Some).map_err(|_| {
         StartError::new(
-            format!(
-                "CLUSTER_SECRET ({}): shorter than {SECRET_BYTES_MIN} bytes",
-                settings.source("CLUSTER_SECRET")
-            ),
+            format!("CLUSTER_SECRET ({}): shorter than {SECRET_BYTES_MIN} bytes", settings.source("CLUSTER_SECRET")),
             "use a random one, the same on all members: openssl rand -hex 32",
         )
     })
@@ -367,19 +307,13 @@ fn secret(settings: &Settings) -> Result<Option<Secret>, StartError> {
 /// replicas.
 fn imbalance_note(topology: &Topology) -> Option<String> {
     const SUGGESTED_VNODES: u32 = 128;
-    if topology.members().len() <= topology.replication_factor()
-        || topology.virtual_nodes() >= SUGGESTED_VNODES
-    {
+    if topology.members().len() <= topology.replication_factor() || topology.virtual_nodes() >= SUGGESTED_VNODES {
         return None;
     }
     let load = |topology: &Topology| Ring::new(topology).load().max_over_mean;
-    let better = Topology::new(
-        topology.members().to_vec(),
-        topology.replication_factor(),
-        SUGGESTED_VNODES,
-    )
-    .and_then(|better| better.with_zone_replicas(topology.zone_replicas().cloned()))
-    .ok()?;
+    let better = Topology::new(topology.members().to_vec(), topology.replication_factor(), SUGGESTED_VNODES)
+        .and_then(|better| better.with_zone_replicas(topology.zone_replicas().cloned()))
+        .ok()?;
     let (current, improved) = (load(topology), load(&better));
     (improved < current).then(|| {
         format!(
@@ -404,10 +338,7 @@ fn is_self(settings: &Settings, peer: &str) -> bool {
         Ok(address) => address.is_loopback() || settings.listen.contains(&address),
         Err(_) => {
             host.eq_ignore_ascii_case("localhost")
-                || settings
-                    .host_names
-                    .iter()
-                    .any(|name| name.eq_ignore_ascii_case(host))
+                || settings.host_names.iter().any(|name| name.eq_ignore_ascii_case(host))
         }
     }
 }

@@ -35,11 +35,7 @@ pub(in crate::cli) fn plan(
     member: usize,
     shards: Option<u16>,
 ) -> Result<CpuPlan, StartError> {
-    let HostCpus {
-        cpus: mut order,
-        quota,
-        random,
-    } = host_cpus;
+    let HostCpus { cpus: mut order, quota, random } = host_cpus;
     let quota = quota.filter(|quota| quota.cpus < order.len());
     let (cores, warning) = match (settings.cores, &quota) {
         (Some(cores), _) => (cores, None),
@@ -61,11 +57,7 @@ pub(in crate::cli) fn plan(
             "ask for fewer cores, or check taskset and the container's cpuset",
         ));
     }
-    Ok(CpuPlan {
-        order,
-        cores,
-        warning,
-    })
+    Ok(CpuPlan { order, cores, warning })
 }
 
 /// Returns the default number of cores under a CPU quota, and a warning if it exceeds the quota. A directory with more
@@ -88,30 +80,20 @@ fn within_quota(quota: &CpuQuota, cpus: usize, shards: Option<u16>) -> (usize, O
 pub(in crate::cli) fn shard_mismatch(shards: u16, cores: usize) -> Option<String> {
     let shards = usize::from(shards);
     let why = if shards < cores {
-        format!(
-            "only {shards} of the {cores} cores can store data, because each shard belongs to one core"
-        )
+        format!("only {shards} of the {cores} cores can store data, because each shard belongs to one core")
     } else if shards > cores * SHARDS_PER_CORE_MAX {
         let each = shards.div_ceil(cores);
-        format!(
-            "a core serves {each} shards, each with a log of its own, so that a write takes more CPU time"
-        )
+        format!("a core serves {each} shards, each with a log of its own, so that a write takes more CPU time")
     } else {
         return None;
     };
-    Some(format!(
-        "{why}; kvstore reshard -shards {cores} DIR OUT rewrites the directory of a stopped node"
-    ))
+    Some(format!("{why}; kvstore reshard -shards {cores} DIR OUT rewrites the directory of a stopped node"))
 }
 
 /// Chooses the CPUs of the serving cores, and prefers those that no other node on this host has claimed. Threads that
 /// are pinned to the same CPU delay each other while other CPUs are idle. `claim` tries to claim a CPU, and returns
 /// whether it succeeded.
-pub(in crate::cli) fn choose(
-    order: Vec<usize>,
-    cores: usize,
-    mut claim: impl FnMut(usize) -> bool,
-) -> Vec<usize> {
+pub(in crate::cli) fn choose(order: Vec<usize>, cores: usize, mut claim: impl FnMut(usize) -> bool) -> Vec<usize> {
     if cores == order.len() {
         return order;
     }
@@ -136,11 +118,7 @@ mod tests {
 
     fn host_cpus(cpus: &[usize], quota: Option<usize>) -> HostCpus {
         let file = "/sys/fs/cgroup/cpu.max".into();
-        HostCpus {
-            cpus: cpus.to_vec(),
-            quota: quota.map(|cpus| CpuQuota { cpus, file }),
-            random: 1000,
-        }
+        HostCpus { cpus: cpus.to_vec(), quota: quota.map(|cpus| CpuQuota { cpus, file }), random: 1000 }
     }
 
     /// Returns the CPUs that a node chooses if other nodes have claimed those in `taken`.
@@ -204,11 +182,7 @@ mod tests {
     #[test]
     fn containers_with_a_quota_do_not_all_begin_at_the_first_cpu() {
         let (settings, host) = (Settings::defaults(), Vec::from_iter(0..64));
-        let first = |quota| {
-            plan(&settings, host_cpus(&host, quota), 0, None)
-                .unwrap()
-                .order[0]
-        };
+        let first = |quota| plan(&settings, host_cpus(&host, quota), 0, None).unwrap().order[0];
         assert_eq!((first(None), first(Some(2))), (0, 1000 % 64));
     }
 

@@ -12,11 +12,7 @@ use crate::cli::args::suggest::{is_misspelt, unknown_setting_warning};
 impl Settings {
     /// Applies the assignments of a `.env` file. Returns a warning for each name that is not a setting. An empty value
     /// counts as unset, except that an empty token is an error, so that authentication is not disabled by mistake.
-    pub(crate) fn apply_file(
-        &mut self,
-        path: &str,
-        assignments: &[Assignment],
-    ) -> Result<Vec<String>, BadValue> {
+    pub(crate) fn apply_file(&mut self, path: &str, assignments: &[Assignment]) -> Result<Vec<String>, BadValue> {
         let mut warnings = Vec::new();
         let mut last_unset = BTreeMap::new();
         for (at, assignment) in assignments.iter().enumerate() {
@@ -25,18 +21,14 @@ impl Settings {
         }
         let mut discarded = self.clone();
         for (at, assignment) in assignments.iter().enumerate() {
-            let source = Source::File {
-                path: path.to_string(),
-                line: assignment.line,
-            };
+            let source = Source::File { path: path.to_string(), line: assignment.line };
             match Setting::named(&assignment.key) {
                 Some(row) if assignment.begins_with_hash && SECRETS.contains(&row.env) => {
                     return Err(BadValue {
                         setting: row.env,
                         source,
                         value: String::new(),
-                        allowed: "a value that does not begin with #, unless it is in quotes"
-                            .to_string(),
+                        allowed: "a value that does not begin with #, unless it is in quotes".to_string(),
                     });
                 }
                 Some(row) if is_unset(row, assignment) => {}
@@ -87,11 +79,7 @@ impl Settings {
             let keeps_quotes = SECRETS.contains(&row.env) || row.env == "KVSTORE_DIR";
             let plain = env_file::plain_value(&value);
             let is_blank = unquoted.as_deref() == Some("") && !SECRETS.contains(&row.env);
-            match unquoted
-                .as_deref()
-                .filter(|_| !keeps_quotes || is_blank)
-                .unwrap_or(plain)
-            {
+            match unquoted.as_deref().filter(|_| !keeps_quotes || is_blank).unwrap_or(plain) {
                 // A secret that begins with # looks like a comment. Ignoring it would leave the node unprotected.
                 "" if SECRETS.contains(&row.env) && !value.trim().is_empty() => {
                     return Err(BadValue {
@@ -132,20 +120,9 @@ mod tests {
         let file = env_file::parse("NET_PORT=1001\nMAX_L0_FILES=8\n").unwrap();
         assert!(settings.apply_file(".env", &file).unwrap().is_empty());
         assert_eq!(settings.port, 1001);
-        settings
-            .apply_environment(environment(&[("NET_PORT", "1002   # inline")]))
-            .unwrap();
-        assert_eq!(
-            (settings.port, settings.source("NET_PORT")),
-            (1002, Source::Environment)
-        );
-        settings
-            .apply(
-                Setting::named("NET_PORT").unwrap(),
-                "1003",
-                Source::Flag("port"),
-            )
-            .unwrap();
+        settings.apply_environment(environment(&[("NET_PORT", "1002   # inline")])).unwrap();
+        assert_eq!((settings.port, settings.source("NET_PORT")), (1002, Source::Environment));
+        settings.apply(Setting::named("NET_PORT").unwrap(), "1003", Source::Flag("port")).unwrap();
         assert_eq!((settings.port, settings.l0_files_max), (1003, 8));
         assert_eq!(settings.source("NET_PORT").to_string(), "-port");
         assert_eq!(settings.source("MAX_L0_FILES").to_string(), ".env:2");
@@ -154,17 +131,9 @@ mod tests {
     #[test]
     fn the_error_names_setting_source_value_and_allowed_values() {
         let file = env_file::parse("\nMEMTABLE_SIZE=lots\n").unwrap();
-        let bad = Settings::defaults()
-            .apply_file("x/.env", &file)
-            .unwrap_err();
-        assert_eq!(
-            bad.to_string(),
-            "MEMTABLE_SIZE (x/.env:2): \"lots\" is not allowed"
-        );
-        assert_eq!(
-            bad.allowed,
-            "a size from 64 KB to 1024 MB, such as 67108864 or 64MB"
-        );
+        let bad = Settings::defaults().apply_file("x/.env", &file).unwrap_err();
+        assert_eq!(bad.to_string(), "MEMTABLE_SIZE (x/.env:2): \"lots\" is not allowed");
+        assert_eq!(bad.allowed, "a size from 64 KB to 1024 MB, such as 67108864 or 64MB");
     }
 
     #[test]
@@ -211,38 +180,24 @@ mod tests {
                 "environment: unknown setting KVSTORE_TOKEN (ignored); did you mean CLIENT_TOKEN?",
             ]
         );
-        assert_eq!(
-            settings,
-            Settings::defaults(),
-            "an empty value counts as absent"
-        );
+        assert_eq!(settings, Settings::defaults(), "an empty value counts as absent");
     }
 
     #[test]
     fn invalid_utf8_is_rejected_with_the_setting_name() {
         use std::os::unix::ffi::OsStringExt;
         let value = OsString::from_vec(b"./d\xff".to_vec());
-        let bad = Settings::defaults()
-            .apply_environment([("KVSTORE_DIR".into(), value)].into_iter())
-            .unwrap_err();
-        assert_eq!(
-            (bad.setting, bad.allowed.as_str()),
-            ("KVSTORE_DIR", "valid UTF-8")
-        );
+        let bad = Settings::defaults().apply_environment([("KVSTORE_DIR".into(), value)].into_iter()).unwrap_err();
+        assert_eq!((bad.setting, bad.allowed.as_str()), ("KVSTORE_DIR", "valid UTF-8"));
     }
 
     #[test]
     fn a_refused_secret_is_not_shown() {
         for env in SECRETS {
             for value in ["#hush", "  # hush"] {
-                let bad = Settings::defaults()
-                    .apply_environment(environment(&[(env, value)]))
-                    .unwrap_err();
+                let bad = Settings::defaults().apply_environment(environment(&[(env, value)])).unwrap_err();
                 let text = bad.to_string();
-                assert_eq!(
-                    text,
-                    format!("{env} (environment): its value is not allowed")
-                );
+                assert_eq!(text, format!("{env} (environment): its value is not allowed"));
                 assert!(!bad.allowed.contains("hush"));
             }
         }
@@ -262,10 +217,7 @@ mod tests {
             assert!(bad.to_string().starts_with(&format!("{env} (.env:1)")));
         }
         let quoted = applied("CLUSTER_SECRET='#hush-hush-hush-hush'").unwrap();
-        assert_eq!(
-            quoted.cluster_secret.as_deref(),
-            Some("#hush-hush-hush-hush")
-        );
+        assert_eq!(quoted.cluster_secret.as_deref(), Some("#hush-hush-hush-hush"));
         let absent = applied("CLUSTER_SECRET= # none yet\nNET_HOST_NAMES=#none").unwrap();
         assert_eq!(absent.cluster_secret, None);
     }
@@ -292,9 +244,7 @@ mod tests {
     fn a_quoted_secret_keeps_its_quotes_and_causes_a_warning() {
         let mut settings = Settings::defaults();
         let secret = "\"0123456789abcdef\"";
-        let warnings = settings
-            .apply_environment(environment(&[("CLUSTER_SECRET", secret)]))
-            .unwrap();
+        let warnings = settings.apply_environment(environment(&[("CLUSTER_SECRET", secret)])).unwrap();
         assert_eq!(settings.cluster_secret.as_deref(), Some(secret));
         assert!(warnings[0].contains("quotes"), "{warnings:?}");
     }
@@ -331,9 +281,7 @@ mod tests {
     fn many_assignments_take_linear_time() {
         let text = "NET_PORT=1001\nNET_PORT=\n".to_owned() + &"NET_PORT=1002\n".repeat(50_000);
         let mut settings = Settings::defaults();
-        settings
-            .apply_file(".env", &env_file::parse(&text).unwrap())
-            .unwrap();
+        settings.apply_file(".env", &env_file::parse(&text).unwrap()).unwrap();
         assert_eq!(settings.port, 1002);
     }
 }

@@ -104,12 +104,7 @@ fn parse_assignment(
     if more.any(|line| is_setting(name_before_equals(line))) {
         return Err(NOT_CLOSED);
     }
-    let assignment = Assignment {
-        line,
-        key: key.to_string(),
-        value,
-        begins_with_hash: raw.starts_with('#'),
-    };
+    let assignment = Assignment { line, key: key.to_string(), value, begins_with_hash: raw.starts_with('#') };
     Ok((assignment, head.len() + 1 + blank + bytes))
 }
 
@@ -151,9 +146,7 @@ fn parse_value(raw: &str) -> Result<(String, usize), &'static str> {
         }
     }
     let trailing = chars.as_str().split('\n').next().unwrap_or("");
-    if trailing.trim_start().is_empty()
-        || trailing.starts_with([' ', '\t']) && trailing.trim_start().starts_with('#')
-    {
+    if trailing.trim_start().is_empty() || trailing.starts_with([' ', '\t']) && trailing.trim_start().starts_with('#') {
         Ok((value, raw.len() - chars.as_str().len() + trailing.len()))
     } else {
         Err("something follows the closing quote")
@@ -172,9 +165,7 @@ pub(super) fn unquoted(raw: &str) -> Option<String> {
 /// environment variables, because `docker --env-file` and systemd do not remove inline comments.
 #[must_use]
 pub fn plain_value(raw: &str) -> &str {
-    let comment = raw
-        .char_indices()
-        .find(|&(at, c)| c == '#' && (at == 0 || raw[..at].ends_with(char::is_whitespace)));
+    let comment = raw.char_indices().find(|&(at, c)| c == '#' && (at == 0 || raw[..at].ends_with(char::is_whitespace)));
     match comment {
         Some((at, _)) => raw[..at].trim(),
         None => raw.trim(),
@@ -186,11 +177,7 @@ mod tests {
     use super::*;
 
     fn values(text: &str) -> Vec<(usize, String, String)> {
-        parse(text)
-            .unwrap()
-            .into_iter()
-            .map(|a| (a.line, a.key, a.value))
-            .collect()
+        parse(text).unwrap().into_iter().map(|a| (a.line, a.key, a.value)).collect()
     }
 
     #[test]
@@ -198,10 +185,7 @@ mod tests {
         let text = "# Server\r\nNET_PORT=8081\r\n\r\nMEMTABLE_SIZE=67108864        # 64MB\r\n";
         assert_eq!(
             values(text),
-            [
-                (2, "NET_PORT".into(), "8081".into()),
-                (4, "MEMTABLE_SIZE".into(), "67108864".into())
-            ]
+            [(2, "NET_PORT".into(), "8081".into()), (4, "MEMTABLE_SIZE".into(), "67108864".into())]
         );
     }
 
@@ -228,15 +212,7 @@ mod tests {
 
     #[test]
     fn a_malformed_line_is_reported_with_its_number() {
-        for line in [
-            "A",
-            "=x",
-            "A B=x",
-            "A=\"x",
-            "A='x' y",
-            "A='x'#y",
-            r#"A="\q""#,
-        ] {
+        for line in ["A", "=x", "A B=x", "A=\"x", "A='x' y", "A='x'#y", r#"A="\q""#] {
             let error = parse(&format!("OK=1\n{line}\n")).unwrap_err();
             assert_eq!(error.line, 2, "{line}");
         }

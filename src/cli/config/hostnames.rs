@@ -64,11 +64,7 @@ fn punycode(label: &str) -> String {
         out.push('-');
     }
     let (mut code, mut delta, mut bias, mut done) = (0x80, 0, 72, basic);
-    let mut missing: Vec<u32> = label
-        .chars()
-        .map(u32::from)
-        .filter(|it| *it >= code)
-        .collect();
+    let mut missing: Vec<u32> = label.chars().map(u32::from).filter(|it| *it >= code).collect();
     missing.sort_unstable();
     missing.dedup();
     for next in missing {
@@ -130,21 +126,12 @@ mod tests {
             ("http://[0:0::1]:80", "http://[::1]"),
             ("http://[::1]:3000", "http://[::1]:3000"),
             ("https://München.example", "https://xn--mnchen-3ya.example"),
-            (
-                "https://BÜCHER.example:444",
-                "https://xn--bcher-kva.example:444",
-            ),
+            ("https://BÜCHER.example:444", "https://xn--bcher-kva.example:444"),
             ("https://straße.example", "https://xn--strae-oqa.example"),
             ("https://ΦΩΣ.example", "https://xn--4xafj.example"),
-            (
-                "https://пример.испытание",
-                "https://xn--e1afmkfd.xn--80akhbyknj4f",
-            ),
+            ("https://пример.испытание", "https://xn--e1afmkfd.xn--80akhbyknj4f"),
             ("https://a.例え.テスト", "https://a.xn--r8jz45g.xn--zckzah"),
-            (
-                "https://a한글b中文c.example",
-                "https://xn--abc-w68do18hp44ggurc.example",
-            ),
+            ("https://a한글b中文c.example", "https://xn--abc-w68do18hp44ggurc.example"),
         ] {
             assert_eq!(origin(typed).as_deref(), Some(sent), "{typed}");
         }

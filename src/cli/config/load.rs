@@ -21,15 +21,10 @@ use crate::rt::blocking_fs;
 pub(in crate::cli) fn load_settings(args: &Args) -> Result<(Settings, Vec<String>), StartError> {
     let mut settings = Settings::defaults();
     let mut warnings = read_file(args.env_file.as_deref(), &mut settings)?;
-    let env_warnings = settings
-        .apply_environment(std::env::vars_os())
-        .map_err(invalid_setting)?;
+    let env_warnings = settings.apply_environment(std::env::vars_os()).map_err(invalid_setting)?;
     warnings.extend(env_warnings);
     for (flag, value) in &args.values {
-        let row = SETTINGS
-            .iter()
-            .find(|row| row.flag == Some(flag))
-            .expect("args are read from the same table");
+        let row = SETTINGS.iter().find(|row| row.flag == Some(flag)).expect("args are read from the same table");
         match settings.apply(row, value, Source::Flag(flag)) {
             // An empty value counts as unset, because scripts pass flags such as `-shards=$SHARDS`. The exception is
             // `-dir`, where falling back to another directory would be dangerous.
@@ -40,12 +35,9 @@ pub(in crate::cli) fn load_settings(args: &Args) -> Result<(Settings, Vec<String
     adopt_replication_factor(&mut settings)?;
     let holds_data = |dir: &str| {
         let names = blocking_fs::list(Path::new(dir)).unwrap_or_default();
-        names
-            .iter()
-            .any(|name| name == "NODE" || name == "NODE.bak")
+        names.iter().any(|name| name == "NODE" || name == "NODE.bak")
     };
-    let dir_warning =
-        resolve_data_dir(&mut settings, env_var, holds_data).map_err(invalid_setting)?;
+    let dir_warning = resolve_data_dir(&mut settings, env_var, holds_data).map_err(invalid_setting)?;
     warnings.extend(dir_warning);
     Ok((settings, warnings))
 }
@@ -72,10 +64,7 @@ fn read_file(named: Option<&str>, settings: &mut Settings) -> Result<Vec<String>
             Some(intended) => format!("name {intended}: {SHELL_EXPANSION_HINT}"),
             None => "-env-file names a file of NAME=value lines (/dev/null for none)".to_string(),
         };
-        return Err(StartError::usage(
-            format!("-env-file {path:?} does not exist"),
-            hint,
-        ));
+        return Err(StartError::usage(format!("-env-file {path:?} does not exist"), hint));
     };
     apply_bytes(path, &bytes, named.is_some(), settings)
 }
@@ -95,30 +84,21 @@ pub(in crate::cli) fn apply_bytes(
     });
     if let Some(damaged) = damaged {
         return Err(StartError::new(
-            format!(
-                "{path}:{}: {} is not valid UTF-8",
-                damaged.line, damaged.key
-            ),
+            format!("{path}:{}: {} is not valid UTF-8", damaged.line, damaged.key),
             "save the file as UTF-8, or name another one with -env-file",
         ));
     }
-    let unrelated = (!is_named)
-        .then(|| remove_unrelated_lines(&mut parsed))
-        .flatten();
+    let unrelated = (!is_named).then(|| remove_unrelated_lines(&mut parsed)).flatten();
     if let Some((bad, _)) = parsed.malformed.first() {
         return Err(StartError::new(
             format!("{path}:{}: {}", bad.line, bad.why),
             "lines are NAME=value; name another file with -env-file (/dev/null for none)",
         ));
     }
-    let mut warnings = settings
-        .apply_file(path, &parsed.assignments)
-        .map_err(invalid_setting)?;
+    let mut warnings = settings.apply_file(path, &parsed.assignments).map_err(invalid_setting)?;
     warnings.extend(unrelated.map(|(count, line)| {
         let lines = if count == 1 { "line is" } else { "lines are" };
-        format!(
-            "{path}: {count} {lines} about no setting of kvstore (ignored), the first at {line}"
-        )
+        format!("{path}: {count} {lines} about no setting of kvstore (ignored), the first at {line}")
     }));
     Ok(warnings)
 }
@@ -134,18 +114,14 @@ fn remove_unrelated_lines(parsed: &mut ParsedFile) -> Option<(usize, usize)> {
         is_relevant
     };
     parsed.assignments.retain(|it| {
-        let is_relevant =
-            Setting::named(&it.key).is_some() || is_misspelt(&it.key.to_ascii_uppercase());
+        let is_relevant = Setting::named(&it.key).is_some() || is_misspelt(&it.key.to_ascii_uppercase());
         keep(is_relevant, it.line)
     });
     parsed.malformed.retain(|(bad, head)| {
         let mut words = head.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         keep(words.any(|word| Setting::named(word).is_some()), bad.line)
     });
-    unrelated
-        .iter()
-        .min()
-        .map(|first| (unrelated.len(), *first))
+    unrelated.iter().min().map(|first| (unrelated.len(), *first))
 }
 
 #[cfg(test)]
@@ -165,10 +141,7 @@ mod tests {
     fn another_programs_env_file_is_tolerated_and_not_printed() {
         let (settings, result) = apply_default_file(FOREIGN_ENV_FILE);
         assert_eq!(settings.port, 8082);
-        assert_eq!(
-            result.unwrap(),
-            [".env: 5 lines are about no setting of kvstore (ignored), the first at 1"]
-        );
+        assert_eq!(result.unwrap(), [".env: 5 lines are about no setting of kvstore (ignored), the first at 1"]);
     }
 
     #[test]
@@ -181,13 +154,7 @@ mod tests {
 
     #[test]
     fn a_malformed_line_about_a_setting_is_always_an_error() {
-        for line in [
-            "NET_PORT",
-            "NET_PORT: 8082",
-            "set NET_PORT=8082",
-            "\"NET_PORT=8082\"",
-            "KVSTORE_DIR=\"./data",
-        ] {
+        for line in ["NET_PORT", "NET_PORT: 8082", "set NET_PORT=8082", "\"NET_PORT=8082\"", "KVSTORE_DIR=\"./data"] {
             let (_, result) = apply_default_file(&format!("A=1\n{line}\nB=2\n"));
             let bad = result.expect_err(line);
             assert!(bad.error.starts_with(".env:2: "), "{line}: {bad:?}");

@@ -14,19 +14,15 @@ use crate::rt::tls::Mode;
 /// usage error, because commands reserve exit code 1 for a negative result.
 pub(in crate::cli) fn settings() -> Result<Settings, StartError> {
     let loaded = load_settings(&Args::default());
-    loaded
-        .map(|(settings, _)| settings)
-        .map_err(|refused| StartError::usage(refused.error, refused.hint))
+    loaded.map(|(settings, _)| settings).map_err(|refused| StartError::usage(refused.error, refused.hint))
 }
 
 /// Returns the nodes in `KVSTORE_URL`, or else the local node.
 pub(in crate::cli) fn default_nodes() -> Result<Vec<String>, StartError> {
     let settings = settings()?;
     match &settings.url {
-        Some(urls) => parse_node_list(urls).map_err(|refused| StartError {
-            error: format!("KVSTORE_URL: {}", refused.error),
-            ..refused
-        }),
+        Some(urls) => parse_node_list(urls)
+            .map_err(|refused| StartError { error: format!("KVSTORE_URL: {}", refused.error), ..refused }),
         None => Ok(vec![address(&settings)]),
     }
 }
@@ -39,10 +35,6 @@ pub(in crate::cli) fn address(settings: &Settings) -> String {
         Some(IpAddr::V6(_)) => Ipv6Addr::LOCALHOST.into(),
         _ => Ipv4Addr::LOCALHOST.into(),
     };
-    let scheme = if settings.tls.mode == Mode::Require {
-        HTTPS
-    } else {
-        ""
-    };
+    let scheme = if settings.tls.mode == Mode::Require { HTTPS } else { "" };
     format!("{scheme}{}", SocketAddr::new(address, settings.port))
 }

@@ -29,22 +29,13 @@ pub(in crate::cli) fn plan_memory(
     shards: u16,
 ) -> Result<MemoryPlan, StartError> {
     let minimum = Budget::min_limit(cores, shards);
-    let budget = |limit| Budget {
-        limit,
-        cores,
-        shards,
-    };
+    let budget = |limit| Budget { limit, cores, shards };
     if let Some(limit) = settings.memory_limit {
         if limit < minimum {
             let (limit, minimum) = (show_size(limit), show_size(minimum));
             return Err(StartError::new(
-                format!(
-                    "{SETTING} ({}): {limit} is too little",
-                    settings.source(SETTING)
-                ),
-                format!(
-                    "the smallest that works here is {minimum}; fewer cores and shards need less"
-                ),
+                format!("{SETTING} ({}): {limit} is too little", settings.source(SETTING)),
+                format!("the smallest that works here is {minimum}; fewer cores and shards need less"),
             ));
         }
         return Ok(MemoryPlan {
@@ -78,11 +69,7 @@ impl MemoryPlan {
     /// Shrinks the caches and memtables to stay below `memory.high`, unless `MEMORY_LIMIT` is set. The budget for
     /// requests is unchanged: above `memory.high` the kernel only throttles the process, which is better than rejecting
     /// requests.
-    pub(in crate::cli) fn below_high(
-        mut self,
-        settings: &Settings,
-        high: Option<Memory>,
-    ) -> MemoryPlan {
+    pub(in crate::cli) fn below_high(mut self, settings: &Settings, high: Option<Memory>) -> MemoryPlan {
         let Some(high) = high.filter(|_| settings.memory_limit.is_none()) else {
             return self;
         };
@@ -114,10 +101,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     fn granted(mib: u64, group: Option<&str>) -> Memory {
-        Memory {
-            bytes: mib * MIB,
-            group: group.map(Into::into),
-        }
+        Memory { bytes: mib * MIB, group: group.map(Into::into) }
     }
 
     #[test]

@@ -6,9 +6,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use crate::base::consistency::ConsistencyLevel;
-use crate::base::limits::{
-    BLOB_THRESHOLD_MIN, CLIENT_TOKEN_BYTES_MAX, CLIENT_TOKEN_BYTES_MIN, VALUE_BYTES_MAX,
-};
+use crate::base::limits::{BLOB_THRESHOLD_MIN, CLIENT_TOKEN_BYTES_MAX, CLIENT_TOKEN_BYTES_MIN, VALUE_BYTES_MAX};
 use crate::base::units::{parse_duration, parse_size, show_duration, show_size};
 use crate::node::api::monitor::LoggedRequests;
 use crate::rt::linux::Backend;
@@ -27,10 +25,7 @@ pub(super) fn path(value: &str) -> Result<String, String> {
 }
 
 /// Parses an unsigned decimal integer within `range`.
-pub(in crate::cli) fn integer<T: TryFrom<u64>>(
-    value: &str,
-    range: RangeInclusive<u64>,
-) -> Result<T, String> {
+pub(in crate::cli) fn integer<T: TryFrom<u64>>(value: &str, range: RangeInclusive<u64>) -> Result<T, String> {
     // Only digits are allowed. Rust's parser would also accept "+1".
     Some(value)
         .filter(|value| value.bytes().all(|b| b.is_ascii_digit()))
@@ -43,31 +38,14 @@ pub(in crate::cli) fn integer<T: TryFrom<u64>>(
 pub(super) fn size(value: &str, min: u64, max: u64) -> Result<u64, String> {
     parse_size(value)
         .filter(|bytes| (min..=max).contains(bytes))
-        .ok_or_else(|| {
-            format!(
-                "a size from {} to {}, such as 67108864 or 64MB",
-                show_size(min),
-                show_size(max)
-            )
-        })
+        .ok_or_else(|| format!("a size from {} to {}, such as 67108864 or 64MB", show_size(min), show_size(max)))
 }
 
-pub(in crate::cli) fn duration(
-    value: &str,
-    min_ms: u64,
-    max_ms: u64,
-    example: &str,
-) -> Result<Duration, String> {
+pub(in crate::cli) fn duration(value: &str, min_ms: u64, max_ms: u64, example: &str) -> Result<Duration, String> {
     let (min, max) = (Duration::from_millis(min_ms), Duration::from_millis(max_ms));
     parse_duration(value)
         .filter(|duration| (min..=max).contains(duration))
-        .ok_or_else(|| {
-            format!(
-                "a duration from {} to {}, such as {example}",
-                show_duration(min),
-                show_duration(max)
-            )
-        })
+        .ok_or_else(|| format!("a duration from {} to {}, such as {example}", show_duration(min), show_duration(max)))
 }
 
 /// Parses a boolean, with the spellings that Go accepts.
@@ -107,9 +85,7 @@ pub(super) fn slow_request(value: &str) -> Result<Option<Duration>, String> {
         return Ok(None);
     }
     let parsed = duration(value, 1, 3_600_000, "200ms");
-    parsed
-        .map(Some)
-        .map_err(|allowed| format!("off, or {allowed}"))
+    parsed.map(Some).map_err(|allowed| format!("off, or {allowed}"))
 }
 
 pub(super) fn logged_requests(value: &str) -> Result<LoggedRequests, String> {
@@ -159,13 +135,7 @@ mod tests {
         for good in [GOOD, "#$%&/()=?*'_:;><", &longest] {
             assert_eq!(token(good).as_deref(), Ok(good));
         }
-        for bad in [
-            "",
-            &GOOD[1..],
-            "0123456789 abcdef",
-            "0123456789abcde\u{e9}",
-            &longer,
-        ] {
+        for bad in ["", &GOOD[1..], "0123456789 abcdef", "0123456789abcde\u{e9}", &longer] {
             assert!(token(bad).is_err(), "{bad}");
         }
     }

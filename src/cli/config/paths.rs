@@ -19,8 +19,7 @@ pub(super) fn resolve_data_dir(
     env_var: impl Fn(&str) -> Option<String>,
     holds_data: impl Fn(&str) -> bool,
 ) -> Result<Option<String>, BadValue> {
-    let without_quotes =
-        unquoted(&settings.dir).filter(|without_quotes| !without_quotes.is_empty());
+    let without_quotes = unquoted(&settings.dir).filter(|without_quotes| !without_quotes.is_empty());
     let plain = without_quotes.as_ref().unwrap_or(&settings.dir);
     let expanded = shell_expand(plain, env_var);
     if without_quotes.is_none() && expanded.is_none() {
@@ -64,9 +63,7 @@ pub(super) fn shell_expand(path: &str, env_var: impl Fn(&str) -> Option<String>)
     }
     while let Some((before, after)) = rest.split_once('$') {
         text += before;
-        let braced = after
-            .strip_prefix('{')
-            .and_then(|inner| inner.split_once('}'));
+        let braced = after.strip_prefix('{').and_then(|inner| inner.split_once('}'));
         let (name, remainder) = braced.unwrap_or_else(|| {
             let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
             after.split_at(after.find(|c| !is_name_char(c)).unwrap_or(after.len()))

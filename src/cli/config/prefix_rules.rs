@@ -34,9 +34,7 @@ pub(in crate::cli) fn load(settings: &Settings) -> Result<Option<PrefixRules>, S
 fn parse(bytes: &[u8]) -> Result<BTreeMap<String, Rule>, (usize, String)> {
     let mut rules = BTreeMap::new();
     for (number, line) in (1..).zip(text::decode(bytes).text.lines()) {
-        let words = line
-            .split_whitespace()
-            .take_while(|word| !word.starts_with('#'));
+        let words = line.split_whitespace().take_while(|word| !word.starts_with('#'));
         if words.clone().next().is_none() {
             continue;
         }
@@ -45,10 +43,7 @@ fn parse(bytes: &[u8]) -> Result<BTreeMap<String, Rule>, (usize, String)> {
             return Err((number, "repeats the prefix of an earlier line".to_owned()));
         }
         if rules.len() > PREFIX_RULES_MAX {
-            return Err((
-                number,
-                format!("exceeds the limit of {PREFIX_RULES_MAX} rules"),
-            ));
+            return Err((number, format!("exceeds the limit of {PREFIX_RULES_MAX} rules")));
         }
     }
     Ok(rules)
@@ -73,14 +68,9 @@ fn parse_rule<'a>(words: impl Iterator<Item = &'a str>) -> Result<(String, Rule)
     }
     let bad_ttl = || format!("has a bad ttl: {BAD_TTL}; or none");
     let bad_level = || format!("has another consistency than {}", ConsistencyLevel::NAMES);
-    let ttl = ttl
-        .filter(|it| *it != "none")
-        .map(|it| parse_ttl(it.as_bytes()).ok_or_else(bad_ttl));
+    let ttl = ttl.filter(|it| *it != "none").map(|it| parse_ttl(it.as_bytes()).ok_or_else(bad_ttl));
     let level = level.map(|it| ConsistencyLevel::parse(it.as_bytes()).ok_or_else(bad_level));
-    let rule = Rule {
-        ttl: ttl.transpose()?,
-        level: level.transpose()?.unwrap_or_default(),
-    };
+    let rule = Rule { ttl: ttl.transpose()?, level: level.transpose()?.unwrap_or_default() };
     Ok((prefix.ok_or("has no prefix=")?, rule))
 }
 
@@ -93,10 +83,7 @@ mod tests {
     #[test]
     fn a_file_from_any_editor_is_read() {
         let file = "\u{feff}# rules\r\n\r\n prefix=a%20#/\tttl=1m consistency=all # why\r\nttl=none prefix=b";
-        let rule = Rule {
-            ttl: Some(Duration::from_secs(60)),
-            level: ConsistencyLevel::All,
-        };
+        let rule = Rule { ttl: Some(Duration::from_secs(60)), level: ConsistencyLevel::All };
         let want = [("a #/".to_owned(), rule), ("b".to_owned(), Rule::default())];
         assert_eq!(parse(file.as_bytes()), Ok(want.into()));
         assert_eq!(parse(b""), Ok(BTreeMap::new()));
@@ -120,9 +107,6 @@ mod tests {
             assert!(number == 3 && why.contains(part), "{line}: {number} {why}");
         }
         let many: Vec<_> = (0..2000).map(|n| format!("prefix={n} ttl=1")).collect();
-        assert_eq!(
-            parse(many.join("\n").as_bytes()).unwrap_err().0,
-            PREFIX_RULES_MAX + 1
-        );
+        assert_eq!(parse(many.join("\n").as_bytes()).unwrap_err().0, PREFIX_RULES_MAX + 1);
     }
 }

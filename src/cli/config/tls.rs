@@ -30,37 +30,19 @@ const TLS_DOCS_HINT: &str = "docs/tls.md shows how to make these files";
 
 /// Loads the TLS files of a node, and rejects a certificate that its clients or peers would reject. `member` is the
 /// node's name if it is in a cluster. Returns `None` if TLS is off.
-pub(in crate::cli) fn load_for_node(
-    settings: &TlsSettings,
-    member: Option<&str>,
-) -> Result<Option<Tls>, StartError> {
+pub(in crate::cli) fn load_for_node(settings: &TlsSettings, member: Option<&str>) -> Result<Option<Tls>, StartError> {
     if settings.mode == Mode::Off {
         return Ok(None);
     }
-    let missing = |name| {
-        StartError::new(
-            format!("TLS_MODE is not off, and {name} is not set"),
-            TLS_DOCS_HINT,
-        )
-    };
-    let path = settings
-        .certificate
-        .as_deref()
-        .ok_or_else(|| missing("TLS_CERT_FILE"))?;
-    let key_path = settings
-        .key
-        .as_deref()
-        .ok_or_else(|| missing("TLS_KEY_FILE"))?;
+    let missing = |name| StartError::new(format!("TLS_MODE is not off, and {name} is not set"), TLS_DOCS_HINT);
+    let path = settings.certificate.as_deref().ok_or_else(|| missing("TLS_CERT_FILE"))?;
+    let key_path = settings.key.as_deref().ok_or_else(|| missing("TLS_KEY_FILE"))?;
     let chain = read_chain(path)?;
     let bad = |why: String, hint| StartError::new(format!("TLS_CERT_FILE: {path}: {why}"), hint);
-    let key = read_pem("TLS_KEY_FILE", key_path, blocking_fs::read_key, |pem| {
-        Ok(Key::parse(pem)?)
-    })?;
+    let key = read_pem("TLS_KEY_FILE", key_path, blocking_fs::read_key, |pem| Ok(Key::parse(pem)?))?;
     if let Some(index @ 1..) = chain.position_of(&key) {
-        let why = format!(
-            "the chain is in the wrong order: the node's own certificate is number {} in the file",
-            index + 1
-        );
+        let why =
+            format!("the chain is in the wrong order: the node's own certificate is number {} in the file", index + 1);
         let hint = "put the node's own certificate first, and each issuer after the certificate that it has signed";
         return Err(bad(why, hint));
     }
@@ -70,59 +52,36 @@ pub(in crate::cli) fn load_for_node(
         let why = format!("the certificate is valid only from {from} to {to}");
         return Err(bad(why, "renew it, or set this machine's clock"));
     }
-    let trust = Trust::new(
-        settings
-            .authorities
-            .as_deref()
-            .map(read_authorities)
-            .transpose()?,
-    );
+    let trust = Trust::new(settings.authorities.as_deref().map(read_authorities).transpose()?);
     if let Some(name) = member {
         if settings.authorities.is_none() {
-            return Err(missing(
-                "TLS_CA_FILE, with which members verify each other,",
-            ));
+            return Err(missing("TLS_CA_FILE, with which members verify each other,"));
         }
-        let refused = |why| {
-            bad(
-                format!("other members would refuse it: {why}"),
-                TLS_DOCS_HINT,
-            )
-        };
+        let refused = |why| bad(format!("other members would refuse it: {why}"), TLS_DOCS_HINT);
         trust.check(&chain, name).map_err(refused)?;
     }
     let tls = Tls::new(&chain, key, trust, settings.mode);
-    tls.map(Some)
-        .map_err(|why| StartError::new(format!("TLS_KEY_FILE: {key_path} {why}"), TLS_DOCS_HINT))
+    tls.map(Some).map_err(|why| StartError::new(format!("TLS_KEY_FILE: {key_path} {why}"), TLS_DOCS_HINT))
 }
 
 /// Installs the trust roots with which a command connects to those of `nodes` that begin with `https://`. Each call
 /// reads the files again, and replaces the roots for later connections.
-pub(in crate::cli) fn install_trust<'a>(
-    nodes: impl IntoIterator<Item = &'a String>,
-) -> Result<(), StartError> {
-    let secure: Vec<_> = nodes
-        .into_iter()
-        .filter(|node| split_scheme(node).0)
-        .collect();
+pub(in crate::cli) fn install_trust<'a>(nodes: impl IntoIterator<Item = &'a String>) -> Result<(), StartError> {
+    let secure: Vec<_> = nodes.into_iter().filter(|node| split_scheme(node).0).collect();
     if secure.is_empty() {
         return Ok(());
     }
     let settings = local_node::settings()?;
-    let configured = settings
-        .tls
-        .authorities
-        .as_deref()
-        .map(read_authorities)
-        .transpose();
+    let configured = settings.tls.authorities.as_deref().map(read_authorities).transpose();
     // Commands reserve exit code 1 for a negative result.
     let configured = configured.map_err(|error| StartError { exit: 2, ..error })?;
     let local_address = local_node::address(&settings);
     let trust = match &settings.tls.certificate {
         // The local node is contacted by its IP address, which its certificate rarely lists. Public authorities are not
         // trusted in this case, because they issue certificates to anyone.
-        Some(path) if secure == [&local_address] => Trust::new(configured)
-            .with_own_node(split_scheme(&local_address).1, read_chain(path).ok()),
+        Some(path) if secure == [&local_address] => {
+            Trust::new(configured).with_own_node(split_scheme(&local_address).1, read_chain(path).ok())
+        }
         _ if configured.is_some() => Trust::new(configured),
         _ => Trust::new(system_authorities()),
     };
@@ -144,21 +103,17 @@ fn system_authorities() -> impl Iterator<Item = Certificates> {
         };
         found.map_err(warn).ok()
     });
-    let bundle = SYSTEM_CA_BUNDLES
-        .iter()
-        .find_map(|path| read_authorities(path).ok());
+    let bundle = SYSTEM_CA_BUNDLES.iter().find_map(|path| read_authorities(path).ok());
     bundle.into_iter().chain(extra)
 }
 
 /// Returns a hint for a connection error if TLS caused it.
 pub(in crate::cli) fn hint(error: &io::Error) -> Option<&'static str> {
     match error.kind() {
-        io::ErrorKind::Unsupported => {
-            Some("use http://, or start the node with TLS_MODE=offer or require")
+        io::ErrorKind::Unsupported => Some("use http://, or start the node with TLS_MODE=offer or require"),
+        _ if error.to_string().starts_with("TLS: ") => {
+            Some("TLS_CA_FILE must hold the issuer of the server's certificate, and that must name the URL's host")
         }
-        _ if error.to_string().starts_with("TLS: ") => Some(
-            "TLS_CA_FILE must hold the issuer of the server's certificate, and that must name the URL's host",
-        ),
         _ => None,
     }
 }
@@ -179,21 +134,15 @@ pub(in crate::cli) fn expiry_warning(expires_at: u64, now: u64) -> Option<String
         Some(left) => format!("expires within {} days", left / DAY + 1),
         None => "has expired".to_owned(),
     };
-    Some(format!(
-        "the certificate or one of its issuers {when}: renew the TLS files, which needs no restart"
-    ))
+    Some(format!("the certificate or one of its issuers {when}: renew the TLS files, which needs no restart"))
 }
 
 fn read_chain(path: &str) -> Result<Certificates, StartError> {
-    read_pem("TLS_CERT_FILE", path, blocking_fs::read_small, |pem| {
-        Ok(Certificates::parse_chain(pem)?)
-    })
+    read_pem("TLS_CERT_FILE", path, blocking_fs::read_small, |pem| Ok(Certificates::parse_chain(pem)?))
 }
 
 fn read_authorities(path: &str) -> Result<Certificates, StartError> {
-    read_pem("TLS_CA_FILE", path, blocking_fs::read_small, |pem| {
-        Ok(Certificates::parse(pem)?)
-    })
+    read_pem("TLS_CA_FILE", path, blocking_fs::read_small, |pem| Ok(Certificates::parse(pem)?))
 }
 
 /// Reads the PEM file at `path` with `open`, and parses it. Errors name `setting`.
@@ -206,9 +155,7 @@ fn read_pem<T>(
     let bad = |why: &str, hint: &str| StartError::new(format!("{setting}: {path} {why}"), hint);
     let bytes = open(Path::new(path)).map_err(|error| {
         let hint = match error.kind() {
-            io::ErrorKind::PermissionDenied if setting == "TLS_KEY_FILE" => {
-                &tokens::permissions_hint(path)
-            }
+            io::ErrorKind::PermissionDenied if setting == "TLS_KEY_FILE" => &tokens::permissions_hint(path),
             io::ErrorKind::PermissionDenied => "let the user that runs this read it",
             _ => TLS_DOCS_HINT,
         };
@@ -226,15 +173,8 @@ mod tests {
     fn certificate_expiry_is_reported_two_weeks_in_advance() {
         let expires_at = CERTIFICATE_EXPIRY_WARNING.as_secs();
         assert_eq!(expiry_warning(expires_at, 0), None);
-        for (now, words) in [
-            (1, "within 14 days"),
-            (expires_at, "within a day"),
-            (expires_at + 1, "has expired"),
-        ] {
-            assert!(
-                expiry_warning(expires_at, now).unwrap().contains(words),
-                "{words}"
-            );
+        for (now, words) in [(1, "within 14 days"), (expires_at, "within a day"), (expires_at + 1, "has expired")] {
+            assert!(expiry_warning(expires_at, now).unwrap().contains(words), "{words}");
         }
     }
 }

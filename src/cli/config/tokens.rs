@@ -23,9 +23,7 @@ use super::load::env_var;
 use super::parse::{GENERATE_TOKEN_HINT, token};
 use super::paths::{SHELL_EXPANSION_HINT, shell_expand};
 use super::settings::TokenSource;
-use crate::base::limits::{
-    CLIENT_TOKENS_MAX, KEY_BYTES_MAX, TOKEN_NAME_BYTES_MAX, TOKEN_PREFIXES_MAX,
-};
+use crate::base::limits::{CLIENT_TOKENS_MAX, KEY_BYTES_MAX, TOKEN_NAME_BYTES_MAX, TOKEN_PREFIXES_MAX};
 use crate::base::text;
 use crate::cli::{StartError, invalid_setting};
 use crate::http::query::decode_path;
@@ -58,11 +56,7 @@ impl ListedToken {
             ));
         }
         if mentions_name(token) {
-            let keys = if self.scope.is_some() {
-                "its prefixes"
-            } else {
-                "ALL keys"
-            };
+            let keys = if self.scope.is_some() { "its prefixes" } else { "ALL keys" };
             return Some(format!(
                 "{place} looks like a name, but the whole word is accepted as a token for {keys}, and it names no \
                  other token; to name a token, write TOKEN name=billing on one line of a token file"
@@ -90,9 +84,7 @@ fn mentions_name(word: &str) -> bool {
 }
 
 /// Loads the tokens that a node accepts from its clients. Also returns the warnings about them.
-pub(in crate::cli) fn load_for_node(
-    settings: &Settings,
-) -> Result<(Tokens, Vec<String>), StartError> {
+pub(in crate::cli) fn load_for_node(settings: &Settings) -> Result<(Tokens, Vec<String>), StartError> {
     if settings.read_token.is_set() && !settings.token.is_set() {
         return Err(StartError::new(
             "CLIENT_READ_TOKEN is set and CLIENT_TOKEN is not: nobody could write",
@@ -130,10 +122,7 @@ fn name_tokens(tokens: &mut Tokens, all: &[ListedToken]) -> Result<(), StartErro
         let Some(name) = &listed.name else { continue };
         if all.iter().any(|other| name.contains(&other.forms[0])) {
             let error = format!("{} has a name that contains a token", listed.place);
-            return Err(StartError::new(
-                error,
-                "choose another name: the logs show it",
-            ));
+            return Err(StartError::new(error, "choose another name: the logs show it"));
         }
         for form in &listed.forms {
             tokens.set_name(form, name);
@@ -143,23 +132,15 @@ fn name_tokens(tokens: &mut Tokens, all: &[ListedToken]) -> Result<(), StartErro
 }
 
 /// Refuses prefixes that would not limit their token: on an admin token, or on a token that is listed twice.
-fn check_scope(
-    listed: &ListedToken,
-    right: Right,
-    earlier: &[ListedToken],
-) -> Result<(), StartError> {
+fn check_scope(listed: &ListedToken, right: Right, earlier: &[ListedToken]) -> Result<(), StartError> {
     if listed.scope.is_some() && right == Right::Admin {
         return Err(StartError::new(
-            format!(
-                "{} has prefix=, but a token for a prefix cannot change the cluster",
-                listed.place
-            ),
+            format!("{} has prefix=, but a token for a prefix cannot change the cluster", listed.place),
             "move the line to CLIENT_TOKEN_FILE",
         ));
     }
     let conflicts = |other: &&ListedToken| {
-        (listed.scope.is_some() || other.scope.is_some())
-            && other.forms.iter().any(|form| listed.forms.contains(form))
+        (listed.scope.is_some() || other.scope.is_some()) && other.forms.iter().any(|form| listed.forms.contains(form))
     };
     match earlier.iter().find(conflicts) {
         None => Ok(()),
@@ -181,10 +162,7 @@ pub(in crate::cli) fn admin_authorization() -> Result<Option<String>, StartError
     authorization_from_env("ADMIN_TOKEN", |settings| &settings.admin_token)
 }
 
-fn authorization_from_env(
-    setting: &str,
-    source: fn(&Settings) -> &TokenSource,
-) -> Result<Option<String>, StartError> {
+fn authorization_from_env(setting: &str, source: fn(&Settings) -> &TokenSource) -> Result<Option<String>, StartError> {
     let names = [setting, &format!("{setting}_FILE")];
     let variables = std::env::vars_os().filter(|(name, _)| names.iter().any(|it| name == it));
     let mut settings = Settings::defaults();
@@ -201,11 +179,7 @@ fn authorization_from_env(
 
 /// Loads all tokens of one kind. `name` is the setting that holds a single token; the setting for a file is `name`
 /// followed by `_FILE`.
-fn load_tokens(
-    settings: &Settings,
-    source: &TokenSource,
-    name: &str,
-) -> Result<Vec<ListedToken>, StartError> {
+fn load_tokens(settings: &Settings, source: &TokenSource, name: &str) -> Result<Vec<ListedToken>, StartError> {
     let path = match (&source.value, &source.file) {
         (Some(_), Some(_)) => {
             return Err(StartError::new(
@@ -228,17 +202,13 @@ fn load_tokens(
         }
         (None, Some(path)) => path,
     };
-    let bad =
-        |why: String, hint: String| StartError::new(format!("{name}_FILE: {path}{why}"), hint);
+    let bad = |why: String, hint: String| StartError::new(format!("{name}_FILE: {path}{why}"), hint);
     let bytes = blocking_fs::read_key(Path::new(path)).map_err(|error| {
         let hint = match error.kind() {
             ErrorKind::PermissionDenied => permissions_hint(path),
             _ => "name a plain file with one token per line".to_owned(),
         };
-        bad(
-            format!(" cannot be used: {error}"),
-            format!("{hint}; or set {name} instead"),
-        )
+        bad(format!(" cannot be used: {error}"), format!("{hint}; or set {name} instead"))
     })?;
     let one_per_line = || format!("one token per line; {GENERATE_TOKEN_HINT}");
     let bytes = bytes.ok_or_else(|| {
@@ -281,10 +251,7 @@ fn parse_line(line: &str, place: String) -> Result<Option<ListedToken>, StartErr
         return Err(bad(why, LINE_HINT.to_owned()));
     }
     if mentions_name(first) && token.is_err() {
-        return Err(bad(
-            "has no token and space before its name",
-            LINE_HINT.to_owned(),
-        ));
+        return Err(bad("has no token and space before its name", LINE_HINT.to_owned()));
     }
     let token = token.map_err(|allowed| bad("is not a token", format!("allowed: {allowed}")))?;
     let (names, words): (Vec<_>, Vec<_>) = words.partition(|word| word.starts_with("name="));
@@ -323,16 +290,14 @@ fn parse_name(words: &[&str]) -> Result<Option<String>, &'static str> {
 pub(super) fn parse_prefix(word: &str) -> Result<String, &'static str> {
     const NOT_TEXT: &str = "has a prefix that is not UTF-8";
     let written = word.strip_prefix("prefix=");
-    let written = written
-        .ok_or("is not a token, or has another word than prefix= or name= after its token")?;
+    let written = written.ok_or("is not a token, or has another word than prefix= or name= after its token")?;
     if written.starts_with(['"', '\'']) {
         return Err("has a prefix in quotes");
     }
     if written.contains(char::REPLACEMENT_CHARACTER) {
         return Err(NOT_TEXT);
     }
-    let bytes =
-        decode_path(written.as_bytes()).map_err(|_| "has a prefix with bad percent-encoding")?;
+    let bytes = decode_path(written.as_bytes()).map_err(|_| "has a prefix with bad percent-encoding")?;
     match bytes.len() {
         0 => Err("has an empty prefix, which would be every key"),
         1..=KEY_BYTES_MAX => String::from_utf8(bytes.into_owned()).map_err(|_| NOT_TEXT),
@@ -352,10 +317,7 @@ pub(super) fn permissions_hint(path: &str) -> String {
 /// because a user who copies the token may include them.
 fn accepted_forms(written: &str) -> Vec<String> {
     let without_quotes = unquoted(written).and_then(|without_quotes| token(&without_quotes).ok());
-    without_quotes
-        .into_iter()
-        .chain([written.to_string()])
-        .collect()
+    without_quotes.into_iter().chain([written.to_string()]).collect()
 }
 
 #[cfg(test)]
@@ -372,10 +334,7 @@ mod tests {
         blocking_fs::replace_small(file.path(), text).unwrap();
         let permissions = std::fs::Permissions::from_mode(mode);
         std::fs::set_permissions(file.path(), permissions).unwrap();
-        let source = TokenSource {
-            value: None,
-            file: Some(path),
-        };
+        let source = TokenSource { value: None, file: Some(path) };
         (file, source)
     }
 
@@ -389,10 +348,7 @@ mod tests {
         let (_file, source) = file(text.as_bytes(), 0o600);
         let tokens = load_tokens(&Settings::defaults(), &source, "CLIENT_TOKEN").unwrap();
         let prefixes = vec!["a/".to_owned(), "b c+é#%".to_owned()];
-        assert_eq!(
-            (&tokens[0].scope, &tokens[1].scope),
-            (&Some(Scope { prefixes }), &None)
-        );
+        assert_eq!((&tokens[0].scope, &tokens[1].scope), (&Some(Scope { prefixes }), &None));
         assert_eq!(forms(tokens), [GOOD.to_owned(), format!("#{GOOD}prefix=x")]);
     }
 
@@ -423,15 +379,9 @@ mod tests {
         ] {
             let (_file, source) = file(&[b"\n", GOOD.as_bytes(), b" ", rest].concat(), 0o600);
             let found = load_tokens(&Settings::defaults(), &source, "CLIENT_TOKEN").unwrap_err();
-            assert!(
-                found.error.contains(":2 ") && found.error.contains(error),
-                "{found:?}"
-            );
+            assert!(found.error.contains(":2 ") && found.error.contains(error), "{found:?}");
             let message = format!("{found:?}");
-            assert!(
-                !message.contains("hush") && !message.contains(GOOD),
-                "{message}"
-            );
+            assert!(!message.contains("hush") && !message.contains(GOOD), "{message}");
         }
     }
 
@@ -439,26 +389,16 @@ mod tests {
     fn a_token_with_prefixes_is_listed_once_and_is_no_admin_token() {
         let (scoped, other) = (format!("{GOOD} prefix=a/"), "fedcba9876543210");
         for (texts, error) in [
-            (
-                [&*format!("{scoped}\n{GOOD}"), other, other],
-                ":2 repeats the token of CLIENT_TOKEN_FILE",
-            ),
-            (
-                [&format!("\"{GOOD}\"\n{scoped}"), other, other],
-                ":2 repeats the token",
-            ),
-            (
-                [&format!("{scoped}\r\n{GOOD}\tprefix=b/"), other, other],
-                ":2 repeats the token",
-            ),
+            ([&*format!("{scoped}\n{GOOD}"), other, other], ":2 repeats the token of CLIENT_TOKEN_FILE"),
+            ([&format!("\"{GOOD}\"\n{scoped}"), other, other], ":2 repeats the token"),
+            ([&format!("{scoped}\r\n{GOOD}\tprefix=b/"), other, other], ":2 repeats the token"),
             ([&scoped, other, GOOD], ":1 repeats the token"),
             ([&scoped, GOOD, other], ":1 repeats the token"),
             ([other, other, &scoped], "cannot change the cluster"),
         ] {
             let files = texts.map(|text| file(text.as_bytes(), 0o600));
             let mut settings = Settings::defaults();
-            [settings.token, settings.read_token, settings.admin_token] =
-                files.each_ref().map(|it| it.1.clone());
+            [settings.token, settings.read_token, settings.admin_token] = files.each_ref().map(|it| it.1.clone());
             let found = load_for_node(&settings).unwrap_err().error;
             assert!(found.contains(error) && !found.contains(GOOD), "{found}");
         }
@@ -521,9 +461,7 @@ mod tests {
         let listed = parse_line(&line, String::new()).unwrap().unwrap();
         assert_eq!(listed.name.as_deref(), Some("zürich-1"));
         assert_eq!(listed.scope.unwrap().prefixes, ["a/", "b/"]);
-        let error = warnings_for(&format!("{GOOD} name={GOOD}"))
-            .unwrap_err()
-            .error;
+        let error = warnings_for(&format!("{GOOD} name={GOOD}")).unwrap_err().error;
         assert!(error.ends_with(":1 has a name that contains a token"));
     }
 
@@ -568,41 +506,24 @@ mod tests {
             assert!(found.error.contains(error), "{found:?}");
             assert!(found.hint.contains(hint), "{found:?}");
             let message = format!("{found:?}");
-            assert!(
-                !message.contains("hush") && !message.contains(GOOD),
-                "{message}"
-            );
+            assert!(!message.contains("hush") && !message.contains(GOOD), "{message}");
         }
     }
 
     #[test]
     fn each_token_kind_has_one_source_and_requires_client_token() {
-        let both = TokenSource {
-            value: Some(GOOD.to_string()),
-            file: Some("x".to_string()),
-        };
-        let error = load_tokens(&Settings::defaults(), &both, "CLIENT_TOKEN")
-            .unwrap_err()
-            .error;
+        let both = TokenSource { value: Some(GOOD.to_string()), file: Some("x".to_string()) };
+        let error = load_tokens(&Settings::defaults(), &both, "CLIENT_TOKEN").unwrap_err().error;
         assert_eq!(error, "CLIENT_TOKEN and CLIENT_TOKEN_FILE are both set");
         let mut settings = Settings::defaults();
-        assert_eq!(
-            format!("{:?}", load_for_node(&settings).unwrap().0),
-            "Tokens(0)"
-        );
+        assert_eq!(format!("{:?}", load_for_node(&settings).unwrap().0), "Tokens(0)");
         settings.read_token.value = Some(GOOD.to_string());
         let error = load_for_node(&settings).unwrap_err().error;
         assert!(error.contains("nobody could write"), "{error}");
         settings.token.value = Some(GOOD.to_string());
-        assert_eq!(
-            format!("{:?}", load_for_node(&settings).unwrap().0),
-            "Tokens(2)"
-        );
+        assert_eq!(format!("{:?}", load_for_node(&settings).unwrap().0), "Tokens(2)");
         settings.admin_token = std::mem::take(&mut settings.read_token);
-        assert_eq!(
-            format!("{:?}", load_for_node(&settings).unwrap().0),
-            "Tokens(2)"
-        );
+        assert_eq!(format!("{:?}", load_for_node(&settings).unwrap().0), "Tokens(2)");
         settings.token.value = None;
         let error = load_for_node(&settings).unwrap_err().error;
         assert!(error.starts_with("ADMIN_TOKEN is set and"), "{error}");

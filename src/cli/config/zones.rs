@@ -11,15 +11,10 @@ pub(super) fn adopt_replication_factor(settings: &mut Settings) -> Result<(), St
     let Some(total) = settings.zone_replicas.as_ref().map(|it| it.total()) else {
         return Ok(());
     };
-    let (source, n) = (
-        settings.source("CLUSTER_REPLICATION_FACTOR"),
-        settings.replication_factor,
-    );
+    let (source, n) = (settings.source("CLUSTER_REPLICATION_FACTOR"), settings.replication_factor);
     if source != Source::Default && n != u32::from(total) {
         return Err(StartError::new(
-            format!(
-                "CLUSTER_REPLICATION_FACTOR ({source}): N is {n}, but CLUSTER_REPLICAS adds up to {total}"
-            ),
+            format!("CLUSTER_REPLICATION_FACTOR ({source}): N is {n}, but CLUSTER_REPLICAS adds up to {total}"),
             "leave CLUSTER_REPLICATION_FACTOR out",
         ));
     }
@@ -34,9 +29,7 @@ pub(super) fn place_replicas(
     topology: Topology,
     is_provisional: bool,
 ) -> Result<Topology, StartError> {
-    let placed = topology
-        .clone()
-        .with_zone_replicas(settings.zone_replicas.clone());
+    let placed = topology.clone().with_zone_replicas(settings.zone_replicas.clone());
     match placed {
         Err(_) if is_provisional => Ok(topology),
         placed => placed.map_err(|why| {
@@ -56,9 +49,7 @@ pub(super) fn check_default_level(settings: &Settings, has_zone: bool) -> Result
     }
     let source = settings.source("CLUSTER_CONSISTENCY");
     Err(StartError::new(
-        format!(
-            "CLUSTER_CONSISTENCY ({source}): local_quorum needs a zone, and this node is in no zone of a cluster"
-        ),
+        format!("CLUSTER_CONSISTENCY ({source}): local_quorum needs a zone, and this node is in no zone of a cluster"),
         "name the members with -peers and their zones with CLUSTER_ZONES, or choose another level",
     ))
 }

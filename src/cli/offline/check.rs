@@ -29,12 +29,7 @@ pub fn check(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErro
     let (dir, json) = parse(argv)?;
     linux::prepare_process();
     let root = Path::new(&dir);
-    let mut report = Report {
-        json,
-        damages: 0,
-        shards: 0,
-        totals: CheckStats::default(),
-    };
+    let mut report = Report { json, damages: 0, shards: 0, totals: CheckStats::default() };
     let set = BackupSet::read(root).map_err(with_failure_exit)?;
     match &set {
         None => report.check(root, Path::new(""), out)?,
@@ -42,17 +37,11 @@ pub fn check(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErro
             for member_backup in &set.members {
                 match member_backup.mismatch(root) {
                     None => report.check(root, Path::new(&member_backup.folder), out)?,
-                    Some(why) => {
-                        report.print_damage(&backups::lost_file(&member_backup.folder, why), out)
-                    }
+                    Some(why) => report.print_damage(&backups::lost_file(&member_backup.folder, why), out),
                 }
             }
             for damage in backups::nested_as_damage(root) {
-                if !set
-                    .members
-                    .iter()
-                    .any(|it| damage.file == Path::new(&it.folder))
-                {
+                if !set.members.iter().any(|it| damage.file == Path::new(&it.folder)) {
                     report.print_damage(&damage, out);
                 }
             }
@@ -70,10 +59,7 @@ pub(in crate::cli) fn syntax() -> Syntax {
     Syntax {
         usage: vec![("kvstore check [-json] DIR", "")],
         about: "Reads every file in DIR, and reports any damage.",
-        operand_help: &[(
-            "DIR",
-            "a backup, or the data directory of a stopped node; nothing in it is changed",
-        )],
+        operand_help: &[("DIR", "a backup, or the data directory of a stopped node; nothing in it is changed")],
         flags: vec![switch("json", "print the report as JSON")],
         notes: vec!["Exit codes: 0 intact, 1 damaged, 2 usage, 3 not readable"],
         ..Syntax::default()
@@ -117,23 +103,18 @@ impl Report {
             damages.extend(backups::nested_as_damage(&dir));
         }
         let folder = folder.to_owned();
-        let relative_to_root = move |damage: Damage| Damage {
-            file: folder.join(&damage.file),
-            ..damage
-        };
+        let relative_to_root = move |damage: Damage| Damage { file: folder.join(&damage.file), ..damage };
         for damage in damages {
             self.print_damage(&relative_to_root(damage), out);
         }
         let (identity, report) = (stopped.identity, *self);
         *self = run_offline(&stopped.dir, None, move |rt| {
-            let (dir, relative_to_root, mut report) =
-                (dir.clone(), relative_to_root.clone(), report);
+            let (dir, relative_to_root, mut report) = (dir.clone(), relative_to_root.clone(), report);
             async move {
                 let contents = contents(&rt, &dir, identity).await?;
                 report.shards += u32::from(contents.shards);
                 for tree in &contents.trees {
-                    let mut on_damage =
-                        |it| report.print_damage(&relative_to_root(it), &mut std::io::stdout());
+                    let mut on_damage = |it| report.print_damage(&relative_to_root(it), &mut std::io::stdout());
                     let tree_totals = offline::check(&rt, tree, &mut on_damage).await?;
                     report.totals += tree_totals;
                 }
@@ -149,36 +130,21 @@ impl Report {
             (true, 0) => format!("{{\"damages\":[\n{}", damage_report::as_json(damage)),
             (true, _) => format!(",\n{}", damage_report::as_json(damage)),
             (false, _) => {
-                let lost =
-                    damage_report::describe_loss(damage).unwrap_or_else(|| "nothing".to_owned());
-                format!(
-                    "{}\n  lost: {lost}\n",
-                    damage_report::describe_location(damage)
-                )
+                let lost = damage_report::describe_loss(damage).unwrap_or_else(|| "nothing".to_owned());
+                format!("{}\n  lost: {lost}\n", damage_report::describe_location(damage))
             }
         };
         self.damages += 1;
-        print_to(
-            out,
-            &String::from_utf8_lossy(&escape_separators(text.as_bytes())),
-        );
+        print_to(out, &String::from_utf8_lossy(&escape_separators(text.as_bytes())));
     }
 
     /// Prints the summary. `member_suffix` is what must be appended to `dir` to name a data directory for `kvstore
     /// salvage`.
     fn print_summary(&self, dir: &str, member_suffix: &str, out: &mut dyn Write) {
         let shards = self.shards;
-        let CheckStats {
-            tables,
-            entries,
-            logged,
-        } = self.totals;
+        let CheckStats { tables, entries, logged } = self.totals;
         let text = if self.json {
-            let begin = if self.damages == 0 {
-                "{\"damages\":["
-            } else {
-                ""
-            };
+            let begin = if self.damages == 0 { "{\"damages\":[" } else { "" };
             let rest = json!({
                 "whole": self.damages == 0,
                 "shards": shards,
@@ -188,9 +154,7 @@ impl Report {
             });
             format!("{begin}],\n{}\n", rest.to_string().trim_start_matches('{'))
         } else {
-            let read = format!(
-                "{shards} shards, {tables} tables with {entries} entries, {logged} writes in logs"
-            );
+            let read = format!("{shards} shards, {tables} tables with {entries} entries, {logged} writes in logs");
             match self.damages {
                 0 => format!("{} is whole: {read}\n", escape(dir)),
                 count => format!(

@@ -11,9 +11,7 @@ use crate::store::offline::{Damage, KeyRange, Lost, LostWrites};
 
 /// Formats the file, the offset and the kind of corruption.
 pub(in crate::cli) fn describe_location(damage: &Damage) -> String {
-    let Damage {
-        file, offset, why, ..
-    } = damage;
+    let Damage { file, offset, why, .. } = damage;
     escape(&format!("{} at offset {offset}: {why}", file.display()))
 }
 
@@ -23,9 +21,7 @@ pub(super) fn describe_loss(damage: &Damage) -> Option<String> {
     let hints = "for members that were away; anti-entropy repair will deliver them";
     match &damage.lost {
         Lost::Nothing => None,
-        Lost::Entries { count, .. } if is_hints => {
-            Some(format!("{} {hints}", at_most(*count, "write")))
-        }
+        Lost::Entries { count, .. } if is_hints => Some(format!("{} {hints}", at_most(*count, "write"))),
         Lost::Writes(writes) if is_hints => Some(format!("{} {hints}", groups(writes))),
         Lost::Deletions(_) if is_hints => None,
         Lost::Entries { keys, count } => Some(format!(
@@ -33,14 +29,10 @@ pub(super) fn describe_loss(damage: &Damage) -> Option<String> {
             at_most(*count, "entry"),
             range(keys)
         )),
-        Lost::Writes(writes) => Some(format!(
-            "{}: their keys are missing, or have an older value",
-            groups(writes)
-        )),
-        Lost::Deletions(keys) => Some(format!(
-            "nothing is missing, but keys {} that were deleted may have reappeared",
-            range(keys)
-        )),
+        Lost::Writes(writes) => Some(format!("{}: their keys are missing, or have an older value", groups(writes))),
+        Lost::Deletions(keys) => {
+            Some(format!("nothing is missing, but keys {} that were deleted may have reappeared", range(keys)))
+        }
     }
 }
 
@@ -69,12 +61,7 @@ fn range(keys: &KeyRange) -> String {
 
 /// Describes a range of lost group commits of the write-ahead log, with its time span if that is known.
 fn groups(writes: &LostWrites) -> String {
-    let LostWrites {
-        first,
-        last,
-        since_ms,
-        until_ms,
-    } = writes;
+    let LostWrites { first, last, since_ms, until_ms } = writes;
     let numbers = match last {
         Some(last) if last == first => format!("the writes of group {first}"),
         Some(last) => format!("the writes of groups {first} to {last}"),
@@ -82,10 +69,7 @@ fn groups(writes: &LostWrites) -> String {
     };
     let since = since_ms.map(|ms| format!(", after {}", format_time(ms)));
     let until = until_ms.map(|ms| format!(", before {}", format_time(ms)));
-    [Some(numbers), since, until]
-        .into_iter()
-        .flatten()
-        .collect()
+    [Some(numbers), since, until].into_iter().flatten().collect()
 }
 
 /// Converts a finding to JSON, for `-json`.

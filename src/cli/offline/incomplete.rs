@@ -23,21 +23,15 @@ pub(in crate::cli) struct Writer {
     hint: &'static str,
 }
 
-pub(in crate::cli) const RESTORE: Writer = Writer {
-    command: "restore",
-    inner: "restore",
-    hint: "run kvstore restore again",
-};
+pub(in crate::cli) const RESTORE: Writer =
+    Writer { command: "restore", inner: "restore", hint: "run kvstore restore again" };
 pub(super) const RESHARD: Writer = Writer {
     command: "reshard",
     inner: "data",
     hint: "delete it and run kvstore reshard again; the old directory has all the data",
 };
-pub(super) const SALVAGE: Writer = Writer {
-    command: "salvage",
-    inner: "salvage",
-    hint: "delete it and run kvstore salvage again",
-};
+pub(super) const SALVAGE: Writer =
+    Writer { command: "salvage", inner: "salvage", hint: "delete it and run kvstore salvage again" };
 
 impl Writer {
     fn outer(self) -> String {
@@ -47,8 +41,7 @@ impl Writer {
     /// Creates `dir` if it is missing. It appears with the first marker in it.
     pub(in crate::cli) fn create(self, dir: &Path) -> io::Result<()> {
         let dir = std::path::absolute(dir)?;
-        let (Some(parent), Some(name), false) = (dir.parent(), dir.file_name(), tree::exists(&dir))
-        else {
+        let (Some(parent), Some(name), false) = (dir.parent(), dir.file_name(), tree::exists(&dir)) else {
             return Ok(());
         };
         // A repeated command gets the same name, and so takes over what a killed one has left.
@@ -66,8 +59,7 @@ impl Writer {
     }
 
     pub(in crate::cli) fn has_marked(self, dir: &Path) -> bool {
-        tree::exists(&dir.join(self.outer()))
-            || tree::exists(&dir.join(INCOMPLETE).join(self.inner))
+        tree::exists(&dir.join(self.outer())) || tree::exists(&dir.join(INCOMPLETE).join(self.inner))
     }
 
     /// Durably removes the markers, and `shards` if it has held nothing else.
@@ -86,9 +78,6 @@ pub(in crate::cli) fn check_not_incomplete(dir: &Path) -> Result<(), StartError>
     let Some(Writer { command, hint, .. }) = writers.find(|it| it.has_marked(dir)) else {
         return Ok(());
     };
-    let error = format!(
-        "{} is incomplete: kvstore {command} has not finished it",
-        dir.display()
-    );
+    let error = format!("{} is incomplete: kvstore {command} has not finished it", dir.display());
     Err(StartError::new(error, hint))
 }

@@ -50,28 +50,18 @@ impl OfflineDir {
     pub(in crate::cli) fn open(dir: &Path) -> Result<OfflineDir, StartError> {
         let lock = linux::hold_stopped(dir).map_err(cannot_read)?;
         let NodeFiles { identity, problems } =
-            identity::inspect(dir).map_err(|error| StartError {
-                exit: EXIT_UNREADABLE,
-                ..error
-            })?;
-        let has_shards =
-            blocking_fs::list(&dir.join("shards")).is_ok_and(|names| !names.is_empty());
+            identity::inspect(dir).map_err(|error| StartError { exit: EXIT_UNREADABLE, ..error })?;
+        let has_shards = blocking_fs::list(&dir.join("shards")).is_ok_and(|names| !names.is_empty());
         if identity.is_none() && !has_shards {
             let error = format!("{} is no data directory of kvstore", dir.display());
             return Err(with_failure_exit(match backups::describe_nested(dir) {
-                Some(nested) => StartError::new(
-                    format!("{error}, but {nested}"),
-                    "name the directory of the backup itself",
-                ),
+                Some(nested) => {
+                    StartError::new(format!("{error}, but {nested}"), "name the directory of the backup itself")
+                }
                 None => StartError::new(error, "name the directory that the node has as its -dir"),
             }));
         }
-        let mut offline_dir = OfflineDir {
-            dir: dir.to_owned(),
-            identity,
-            damages: Vec::new(),
-            _lock: lock,
-        };
+        let mut offline_dir = OfflineDir { dir: dir.to_owned(), identity, damages: Vec::new(), _lock: lock };
         for (path, why) in problems {
             offline_dir.record_damage(&path, why);
         }
@@ -120,10 +110,7 @@ pub(in crate::cli) fn check_disjoint(dir: &Path, new: &Path, hint: &str) -> Resu
     }
     // `missing/../data` appears not to exist, but refers to `data` as soon as `missing` has been created.
     let is_missing = |path: &Path| blocking_fs::list(path).is_ok_and(|names| names.is_empty());
-    if new
-        .ancestors()
-        .any(|it| it.ends_with("..") && is_missing(it))
-    {
+    if new.ancestors().any(|it| it.ends_with("..") && is_missing(it)) {
         return Err(refused("the folder before .. does not exist"));
     }
     if blocking_fs::is_within(new, dir) || blocking_fs::is_within(dir, new) {
@@ -135,18 +122,12 @@ pub(in crate::cli) fn check_disjoint(dir: &Path, new: &Path, hint: &str) -> Resu
 /// Returns the table layout for a copied directory, which is that of the default settings.
 pub(super) fn layout() -> Layout {
     let defaults = Settings::defaults();
-    Layout {
-        keys_per_block_max: defaults.keys_per_block_max,
-        bloom: defaults.bloom_l1,
-    }
+    Layout { keys_per_block_max: defaults.keys_per_block_max, bloom: defaults.bloom_l1 }
 }
 
 /// Changes the exit code of `error` to [`EXIT_UNREADABLE`].
 pub(in crate::cli) fn with_failure_exit(error: StartError) -> StartError {
-    StartError {
-        exit: EXIT_UNREADABLE,
-        ..error
-    }
+    StartError { exit: EXIT_UNREADABLE, ..error }
 }
 
 /// Finds the shards of a directory and their hint logs.
@@ -164,14 +145,7 @@ pub(in crate::cli) async fn contents(
         let hints = folder_in_use(rt, dir, shard).await;
         let hints = hints.map_err(FileError::io(dir))?;
         for below in std::iter::once(PathBuf::new()).chain(hints) {
-            trees.push(ShardFiles {
-                dir: dir.to_owned(),
-                below,
-                owner: Owner {
-                    node: node_uuid,
-                    shard,
-                },
-            });
+            trees.push(ShardFiles { dir: dir.to_owned(), below, owner: Owner { node: node_uuid, shard } });
         }
     }
     Ok(Contents { shards, trees })
@@ -181,10 +155,7 @@ pub(in crate::cli) async fn contents(
 async fn infer_identity(rt: &Rt, dir: &Path) -> Result<(u128, u16), FileError> {
     let below = dir.join("shards");
     let names = rt.list(&below).await.map_err(FileError::io(&below))?;
-    let last = names
-        .iter()
-        .filter_map(|name| name.parse::<u16>().ok())
-        .max();
+    let last = names.iter().filter_map(|name| name.parse::<u16>().ok()).max();
     let shards = last.map_or(0, |last| last.saturating_add(1).min(SHARDS_MAX));
     let mut node_uuid = None;
     for shard in 0..shards {
@@ -197,11 +168,7 @@ async fn infer_identity(rt: &Rt, dir: &Path) -> Result<(u128, u16), FileError> {
 
 /// Runs `body` on an offline runtime that reads `dir` and, if given, writes to `out`. Converts its errors for the
 /// command line.
-pub(in crate::cli) fn run_offline<T, B, F>(
-    dir: &Path,
-    out: Option<&Path>,
-    body: B,
-) -> Result<T, StartError>
+pub(in crate::cli) fn run_offline<T, B, F>(dir: &Path, out: Option<&Path>, body: B) -> Result<T, StartError>
 where
     T: Send + 'static,
     B: Fn(Rt) -> F + Clone + Send + 'static,
@@ -210,32 +177,22 @@ where
     let result = linux::run_offline(dir, out, body).map_err(cannot_read)?;
     result.map_err(|error| {
         let hint = match error.io {
-            None | Some(ErrorKind::PermissionDenied) => {
-                "run it as the user that the node runs as, or as root"
-            }
+            None | Some(ErrorKind::PermissionDenied) => "run it as the user that the node runs as, or as root",
             Some(ErrorKind::Unsupported) => "use the kvstore that the node runs, or a later one",
             Some(kind) => linux::remedy(kind),
         };
-        StartError {
-            exit: EXIT_UNREADABLE,
-            ..StartError::new(error.to_string(), hint)
-        }
+        StartError { exit: EXIT_UNREADABLE, ..StartError::new(error.to_string(), hint) }
     })
 }
 
 /// Converts a startup error of the runtime, with hints for a directory that is read instead of served.
 fn cannot_read(error: linux::StartError) -> StartError {
     let hint = match &error {
-        linux::StartError::DirLocked { .. } => {
-            "stop the node first: its files change while it runs"
-        }
+        linux::StartError::DirLocked { .. } => "stop the node first: its files change while it runs",
         linux::StartError::DirUnusable { .. } => {
             "name the data directory of a stopped node, as a user that may read it"
         }
         other => other.hint(),
     };
-    StartError {
-        exit: EXIT_UNREADABLE,
-        ..StartError::new(error.to_string(), hint)
-    }
+    StartError { exit: EXIT_UNREADABLE, ..StartError::new(error.to_string(), hint) }
 }

@@ -15,9 +15,7 @@ use std::process::ExitCode;
 
 use super::damage_report;
 use super::incomplete::SALVAGE;
-use super::offline_dir::{
-    Contents, OfflineDir, check_empty_target, contents, layout, run_offline, with_failure_exit,
-};
+use super::offline_dir::{Contents, OfflineDir, check_empty_target, contents, layout, run_offline, with_failure_exit};
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::record::Row;
 use crate::cli::args::flag::{Syntax, flag};
@@ -60,8 +58,7 @@ pub fn salvage(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartEr
         async move {
             let contents = contents(&rt, &from, known).await?;
             let copied = copy(&rt, &contents, partitioner, &to, losses).await?;
-            let is_misplaced =
-                known.is_none() && has_misplaced_key(&rt, &to, copied.identity).await?;
+            let is_misplaced = known.is_none() && has_misplaced_key(&rt, &to, copied.identity).await?;
             Ok((copied, is_misplaced))
         }
     });
@@ -113,16 +110,12 @@ async fn copy(
     let identity = NodeIdentity::random(contents.shards, partitioner);
     let layout = layout();
     let mut entries = 0;
-    let mut on_damage =
-        |damage: Damage| report_damage(&damage, &mut losses, &mut std::io::stdout());
+    let mut on_damage = |damage: Damage| report_damage(&damage, &mut losses, &mut std::io::stdout());
     for tree in &contents.trees {
         let to = ShardFiles {
             dir: new.to_owned(),
             below: tree.below.clone(),
-            owner: Owner {
-                node: identity.node_uuid,
-                shard: tree.owner.shard,
-            },
+            owner: Owner { node: identity.node_uuid, shard: tree.owner.shard },
         };
         let format_of = match tree.below.as_os_str().is_empty() {
             true => RowFormat::of,
@@ -130,23 +123,15 @@ async fn copy(
         };
         entries += offline::salvage_shard(rt, tree, &to, layout, format_of, &mut on_damage).await?;
     }
-    Ok(Copied {
-        identity,
-        entries,
-        losses,
-    })
+    Ok(Copied { identity, entries, losses })
 }
 
 /// Returns the partitioner in the source's `NODE` or, if that is lost, the one that the user has named.
-fn partitioner_of(
-    source: &OfflineDir,
-    named: Option<Partitioner>,
-) -> Result<Partitioner, StartError> {
+fn partitioner_of(source: &OfflineDir, named: Option<Partitioner>) -> Result<Partitioner, StartError> {
     match (source.identity.map(|it| it.partitioner), named) {
-        (Some(stored), Some(named)) if stored != named => Err(StartError::usage(
-            format!("{} has {stored}", source.dir.display()),
-            "leave -group-separator out",
-        )),
+        (Some(stored), Some(named)) if stored != named => {
+            Err(StartError::usage(format!("{} has {stored}", source.dir.display()), "leave -group-separator out"))
+        }
         (stored, named) => Ok(stored.or(named).unwrap_or(Partitioner::UNGROUPED)),
     }
 }
@@ -155,10 +140,7 @@ fn partitioner_of(
 async fn has_misplaced_key(rt: &Rt, dir: &Path, identity: NodeIdentity) -> Result<bool, FileError> {
     let mut is_misplaced = false;
     let trees = contents(rt, dir, Some(identity)).await?.trees;
-    for tree in trees
-        .into_iter()
-        .filter(|it| it.below.as_os_str().is_empty())
-    {
+    for tree in trees.into_iter().filter(|it| it.below.as_os_str().is_empty()) {
         let shard = tree.owner.shard;
         let mut check = |row: Row<'_>| {
             is_misplaced |= identity.partitioner.hash(row.key).shard(identity.shards) != shard;
@@ -184,9 +166,7 @@ fn write_losses(dir: &Path, new: &Path, losses: &[String]) -> Result<(), StartEr
 /// members would estimate the age of the new directory from its newest row, and might reject it as too old.
 fn copy_purge_file(dir: &Path, new: &Path) -> Result<(), StartError> {
     match blocking_fs::read_small(&dir.join(purge_file::FILE)) {
-        Ok(Some(bytes)) if purge_file::decode(&bytes).is_ok() => {
-            write(&new.join(purge_file::FILE), &bytes)
-        }
+        Ok(Some(bytes)) if purge_file::decode(&bytes).is_ok() => write(&new.join(purge_file::FILE), &bytes),
         _ => Ok(()),
     }
 }
@@ -201,14 +181,8 @@ pub(in crate::cli) fn syntax() -> Syntax {
         usage: vec![("kvstore salvage DIR OUT", "")],
         about: "Copies the readable data of a damaged node. OUT/LOST.txt lists what is lost or uncertain.",
         operand_help: &[
-            (
-                "DIR",
-                "the data directory of a stopped node; nothing in it is changed",
-            ),
-            (
-                "OUT",
-                "a new directory for the readable data; it needs as much space as DIR",
-            ),
+            ("DIR", "the data directory of a stopped node; nothing in it is changed"),
+            ("OUT", "a new directory for the readable data; it needs as much space as DIR"),
         ],
         flags: vec![flag(
             "group-separator",
@@ -232,9 +206,8 @@ fn parse(argv: &[String]) -> Result<([PathBuf; 2], Option<Partitioner>), StartEr
     let (dir, new) = (PathBuf::from(dir), PathBuf::from(new));
     check_empty_target(&dir, &new, hint)?;
     let separator = line.text("group-separator").map(str::parse).transpose();
-    let separator = separator.map_err(|allowed: String| {
-        line.usage_error(format!("-group-separator is not {allowed}"))
-    })?;
+    let separator =
+        separator.map_err(|allowed: String| line.usage_error(format!("-group-separator is not {allowed}")))?;
     Ok(([dir, new], separator))
 }
 

@@ -35,12 +35,7 @@ pub struct Facts<'a> {
 ///
 /// `has_voted` is true if the data directory has taken part in a membership change, after which the stored replicas per
 /// zone apply instead of the setting.
-pub(crate) fn starting_on(
-    backend: Option<Backend>,
-    settings: &Settings,
-    has_voted: bool,
-    facts: &Facts<'_>,
-) -> String {
+pub(crate) fn starting_on(backend: Option<Backend>, settings: &Settings, has_voted: bool, facts: &Facts<'_>) -> String {
     let mut text = format!("{RULE}\n kv-store Starting...\n{RULE}\n");
     let replication = &facts.replication;
     for (name, value) in [
@@ -72,10 +67,7 @@ pub(crate) fn starting_on(
         text.push_str(&format!("{:<18}{replicas}\n", "Zone Replicas:"));
     }
     if let Some(level) = settings.default_level.name() {
-        text.push_str(&format!(
-            "{:<18}{level}, instead of W and R\n",
-            "Consistency:"
-        ));
+        text.push_str(&format!("{:<18}{level}, instead of W and R\n", "Consistency:"));
     }
     // A node that is waiting to join adopts the N of the cluster that adds it, so its own capped N is not worth a note.
     let may_wait = members == 1 && settings.join != Join::No;
@@ -128,17 +120,9 @@ mod tests {
     /// The expected text is the banner in docs/operating.md, with the N of a single node.
     #[test]
     fn the_banner_keeps_the_lines_and_order_of_the_original() {
-        let settings = Settings {
-            replication_factor: 1,
-            ..Settings::defaults()
-        };
+        let settings = Settings { replication_factor: 1, ..Settings::defaults() };
         let facts = Facts {
-            replication: Replication {
-                copies: 1,
-                write_quorum: 1,
-                read_quorum: 1,
-                members: 1,
-            },
+            replication: Replication { copies: 1, write_quorum: 1, read_quorum: 1, members: 1 },
             shards: 2,
             cores: 2,
             memtable_bytes: 64 << 20,
@@ -152,8 +136,7 @@ mod tests {
             wal_time: Duration::from_micros(45),
             ..Started::default()
         };
-        let text = starting_on(Some(Backend::IoUring), &settings, false, &facts)
-            + &running(8081, &started);
+        let text = starting_on(Some(Backend::IoUring), &settings, false, &facts) + &running(8081, &started);
         let expected = format!(
             "\
 ===============================================
@@ -190,12 +173,7 @@ I/O Backend:      io_uring
         settings.listen = vec!["0.0.0.0".parse().unwrap()];
         settings.dir = "a\nPort: 1".to_string();
         let facts = Facts {
-            replication: Replication {
-                copies: 1,
-                write_quorum: 1,
-                read_quorum: 1,
-                members: 1,
-            },
+            replication: Replication { copies: 1, write_quorum: 1, read_quorum: 1, members: 1 },
             shards: 1,
             cores: 1,
             memtable_bytes: 64 << 20,
@@ -203,27 +181,17 @@ I/O Backend:      io_uring
             listen: "0.0.0.0:8081",
         };
         let text = starting_on(None, &settings, false, &facts);
-        assert!(
-            text.contains("\nCopies:           1 node, so N is 1 instead of 3\n"),
-            "{text}"
-        );
+        assert!(text.contains("\nCopies:           1 node, so N is 1 instead of 3\n"), "{text}");
         assert!(text.contains("\nWARNING: no access control"), "{text}");
         assert!(text.contains("a\\nPort: 1\n"), "no line is forged: {text}");
         settings.token.value = Some("0123456789abcdef".to_string());
         let text = starting_on(None, &settings, false, &facts);
-        assert!(
-            !text.contains("WARNING") && !text.contains("0123"),
-            "{text}"
-        );
-        assert!(
-            text.contains("\nClients:          with a token\n"),
-            "{text}"
-        );
+        assert!(!text.contains("WARNING") && !text.contains("0123"), "{text}");
+        assert!(text.contains("\nClients:          with a token\n"), "{text}");
         settings.default_level = ConsistencyLevel::LocalQuorum;
         settings.zone_replicas = ZoneReplicas::parse("east:1").ok();
         let text = starting_on(None, &settings, false, &facts);
-        let rows =
-            "\nZone Replicas:    east:1\nConsistency:      local_quorum, instead of W and R\n";
+        let rows = "\nZone Replicas:    east:1\nConsistency:      local_quorum, instead of W and R\n";
         assert!(text.contains(rows), "{text}");
         let text = starting_on(None, &settings, true, &facts);
         assert!(!text.contains("Zone Replicas"), "{text}");

@@ -53,18 +53,12 @@ pub(crate) struct NodeIdentity {
 impl NodeIdentity {
     /// If the directory has a group separator, returns a message that names it.
     pub(in crate::cli) fn describe_groups(self, dir: &Path) -> Option<String> {
-        self.partitioner
-            .has_groups()
-            .then(|| format!("{} has {}", dir.display(), self.partitioner))
+        self.partitioner.has_groups().then(|| format!("{} has {}", dir.display(), self.partitioner))
     }
 
     /// Generates the identity of a new directory.
     pub(in crate::cli) fn random(shards: u16, partitioner: Partitioner) -> NodeIdentity {
-        NodeIdentity {
-            node_uuid: u128::from(random_u64()) << 64 | u128::from(random_u64()),
-            shards,
-            partitioner,
-        }
+        NodeIdentity { node_uuid: u128::from(random_u64()) << 64 | u128::from(random_u64()), shards, partitioner }
     }
 }
 
@@ -115,12 +109,8 @@ pub(crate) fn open_or_create(
             return Err(identity_mismatch(&paths));
         }
         (Ok((identity, _)), Ok(_)) => (identity, None),
-        (Ok((identity, bytes)), Err(bad)) => {
-            (identity, Some(repair(&bad, &paths[1], &paths[0], &bytes)))
-        }
-        (Err(bad), Ok((identity, bytes))) => {
-            (identity, Some(repair(&bad, &paths[0], &paths[1], &bytes)))
-        }
+        (Ok((identity, bytes)), Err(bad)) => (identity, Some(repair(&bad, &paths[1], &paths[0], &bytes))),
+        (Err(bad), Ok((identity, bytes))) => (identity, Some(repair(&bad, &paths[0], &paths[1], &bytes))),
         (Err(NodeFileError::Absent), Err(NodeFileError::Absent)) => {
             check_not_incomplete(dir)?;
             let shards = requested.map(|(shards, _)| shards);
@@ -131,28 +121,20 @@ pub(crate) fn open_or_create(
     };
     check_shard_count(dir, identity, requested)?;
     check_separator(dir, identity.partitioner, separator)?;
-    Ok(OpenedIdentity {
-        identity,
-        created: false,
-        warning,
-    })
+    Ok(OpenedIdentity { identity, created: false, warning })
 }
 
 /// Rejects a directory that `kvstore reshard` has copied, because it lacks the writes that the new directory has
 /// acknowledged since.
 pub(in crate::cli) fn check_not_resharded(dir: &Path) -> Result<(), StartError> {
     let path = dir.join(RESHARDED);
-    let Some(bytes) = blocking_fs::read_small(&path).map_err(|error| io_error(&path, &error))?
-    else {
+    let Some(bytes) = blocking_fs::read_small(&path).map_err(|error| io_error(&path, &error))? else {
         return Ok(());
     };
     let text = String::from_utf8_lossy(&bytes);
     let details = text.lines().next().unwrap_or_default();
     Err(StartError::new(
-        format!(
-            "{} was resharded and must not serve again: {details}",
-            dir.display()
-        ),
+        format!("{} was resharded and must not serve again: {details}", dir.display()),
         format!(
             "use the new directory; only if neither it nor a copy of it has ever served, delete it and then {}",
             path.display()
@@ -177,11 +159,7 @@ pub(in crate::cli) fn inspect(dir: &Path) -> Result<NodeFiles, StartError> {
         (Ok((identity, _)), _) | (_, Ok((identity, _))) => Some(*identity),
         (Err(one), Err(two)) => {
             let is_fatal = |bad: &NodeFileError| {
-                !matches!(
-                    bad,
-                    NodeFileError::Absent
-                        | NodeFileError::Invalid(checksummed::InvalidFile::Damaged(_))
-                )
+                !matches!(bad, NodeFileError::Absent | NodeFileError::Invalid(checksummed::InvalidFile::Damaged(_)))
             };
             if is_fatal(one) || is_fatal(two) {
                 return Err(both_files_unusable(&paths, one, two));
@@ -194,25 +172,14 @@ pub(in crate::cli) fn inspect(dir: &Path) -> Result<NodeFiles, StartError> {
     };
     let problems = paths.into_iter().zip([one, two]);
     let problems = problems.filter_map(|(path, read)| Some((path, read.err()?.to_string())));
-    Ok(NodeFiles {
-        identity,
-        problems: problems.collect(),
-    })
+    Ok(NodeFiles { identity, problems: problems.collect() })
 }
 
 /// True if the directory has taken part in a membership change.
 pub(super) fn has_voted(dir: &Path) -> bool {
-    let node = blocking_fs::read_small(&dir.join("NODE"))
-        .ok()
-        .flatten()
-        .unwrap_or_default();
-    let is_marked =
-        checksummed::decode(&node, NODE_FORMAT).is_ok_and(|fields| node_format::has_voted(&fields));
-    is_marked
-        || blocking_fs::list(dir)
-            .unwrap_or_default()
-            .iter()
-            .any(|name| name == epoch_file::FILE)
+    let node = blocking_fs::read_small(&dir.join("NODE")).ok().flatten().unwrap_or_default();
+    let is_marked = checksummed::decode(&node, NODE_FORMAT).is_ok_and(|fields| node_format::has_voted(&fields));
+    is_marked || blocking_fs::list(dir).unwrap_or_default().iter().any(|name| name == epoch_file::FILE)
 }
 
 /// If the directory was restored from a backup, returns a log message that names the backup.
@@ -220,20 +187,13 @@ pub(in crate::cli) fn describe_origin(dir: &Path) -> Option<String> {
     let label = read_label(dir).ok()??;
     let member = label.member.as_deref().unwrap_or("a single node");
     let (name, time) = (&label.name, super::log::format_time(label.began_ms));
-    Some(format!(
-        "{} began as the backup {name} of {member}, made at {time}",
-        dir.display()
-    ))
+    Some(format!("{} began as the backup {name} of {member}, made at {time}", dir.display()))
 }
 
 /// Returns the error for a `NODE` and a `NODE.bak` with different identities.
 fn identity_mismatch(paths: &[PathBuf; 2]) -> StartError {
     StartError::new(
-        format!(
-            "{} and {} are of different nodes",
-            paths[0].display(),
-            paths[1].display()
-        ),
+        format!("{} and {} are of different nodes", paths[0].display(), paths[1].display()),
         "one of them was copied here: remove that one",
     )
 }
@@ -256,38 +216,25 @@ fn create(
     // A backup looks like a new directory when its creation has just begun, or its removal is nearly done.
     if is_in_backup_folder(dir) {
         return Err(StartError::new(
-            format!(
-                "{} is not a complete backup: it has no NODE file",
-                dir.display()
-            ),
+            format!("{} is not a complete backup: it has no NODE file", dir.display()),
             "kvstore backup -list shows which backups are complete",
         ));
     }
-    let shards =
-        requested.unwrap_or_else(|| u16::try_from(cores).map_or(SHARDS_MAX, |n| n.min(SHARDS_MAX)));
+    let shards = requested.unwrap_or_else(|| u16::try_from(cores).map_or(SHARDS_MAX, |n| n.min(SHARDS_MAX)));
     let identity = NodeIdentity::random(shards, partitioner);
     create_shards(dir, shards).map_err(|error| io_error(&shards_dir, &error))?;
     write(paths, identity, now_ms)?;
-    Ok(OpenedIdentity {
-        identity,
-        created: true,
-        warning: None,
-    })
+    Ok(OpenedIdentity { identity, created: true, warning: None })
 }
 
 /// True if `dir` is inside the folder in which another node keeps its backups.
 fn is_in_backup_folder(dir: &Path) -> bool {
     let owner = dir.join("../..");
-    tree::exists(&owner.join("NODE"))
-        && blocking_fs::is_within(dir, &owner.join(backup_files::FOLDER))
+    tree::exists(&owner.join("NODE")) && blocking_fs::is_within(dir, &owner.join(backup_files::FOLDER))
 }
 
 /// Writes the identity of a directory whose shards are complete, after which a node can start on it.
-pub(in crate::cli) fn finalize(
-    dir: &Path,
-    identity: NodeIdentity,
-    now_ms: u64,
-) -> Result<(), StartError> {
+pub(in crate::cli) fn finalize(dir: &Path, identity: NodeIdentity, now_ms: u64) -> Result<(), StartError> {
     write(&[dir.join("NODE"), dir.join("NODE.bak")], identity, now_ms)
 }
 
@@ -334,24 +281,14 @@ fn repair(bad: &NodeFileError, path: &Path, good: &Path, bytes: &[u8]) -> String
     format!("{}: {bad}; {done} from {}", path.display(), good.display())
 }
 
-fn both_files_unusable(
-    paths: &[PathBuf; 2],
-    one: &NodeFileError,
-    two: &NodeFileError,
-) -> StartError {
-    let error = format!(
-        "{}: {one}; {}: {two}",
-        paths[0].display(),
-        paths[1].display()
-    );
+fn both_files_unusable(paths: &[PathBuf; 2], one: &NodeFileError, two: &NodeFileError) -> StartError {
+    let error = format!("{}: {one}; {}: {two}", paths[0].display(), paths[1].display());
     let hint = match (one, two) {
         (NodeFileError::Invalid(checksummed::InvalidFile::Newer { .. }), _)
         | (_, NodeFileError::Invalid(checksummed::InvalidFile::Newer { .. })) => {
             "use a newer kvstore for this directory; it is left as it is"
         }
-        (NodeFileError::Unreadable(kind, _), _) | (_, NodeFileError::Unreadable(kind, _)) => {
-            remedy(*kind)
-        }
+        (NodeFileError::Unreadable(kind, _), _) | (_, NodeFileError::Unreadable(kind, _)) => remedy(*kind),
         _ => "restore NODE or NODE.bak of this directory from a backup",
     };
     StartError::new(error, hint)
@@ -388,11 +325,7 @@ fn io_error(path: &Path, error: &io::Error) -> StartError {
     StartError::new(format!("{}: {error}", path.display()), remedy(error.kind()))
 }
 
-fn check_shard_count(
-    dir: &Path,
-    identity: NodeIdentity,
-    requested: Option<(u16, Source)>,
-) -> Result<(), StartError> {
+fn check_shard_count(dir: &Path, identity: NodeIdentity, requested: Option<(u16, Source)>) -> Result<(), StartError> {
     let shards = identity.shards;
     match requested {
         Some((requested, source)) if requested != shards => Err(StartError::new(
@@ -439,14 +372,12 @@ fn encode(identity: NodeIdentity, created_ms: u64) -> Vec<u8> {
 }
 
 fn decode(bytes: &[u8]) -> Result<NodeIdentity, NodeFileError> {
-    let record: NodeRecord =
-        checksummed::decode(bytes, NODE_FORMAT).map_err(NodeFileError::Invalid)?;
+    let record: NodeRecord = checksummed::decode(bytes, NODE_FORMAT).map_err(NodeFileError::Invalid)?;
     let damaged = |why: String| NodeFileError::Invalid(checksummed::InvalidFile::Damaged(why));
     if record.shards == 0 || record.shards > SHARDS_MAX {
         return Err(damaged(format!("{} shards are impossible", record.shards)));
     }
-    let node_uuid =
-        u128::from_str_radix(&record.node_uuid, 16).map_err(|error| damaged(error.to_string()))?;
+    let node_uuid = u128::from_str_radix(&record.node_uuid, 16).map_err(|error| damaged(error.to_string()))?;
     Ok(NodeIdentity {
         node_uuid,
         shards: record.shards,
@@ -480,20 +411,10 @@ mod tests {
         let made = open_or_create(dir.path(), None, None, 1, 7).unwrap();
         assert_eq!((made.identity.shards, made.created), (1, true));
         let again = open_or_create(dir.path(), Some((1, Source::Environment)), None, 8, 8).unwrap();
-        assert_eq!(
-            (again.identity, again.created, again.warning),
-            (made.identity, false, None)
-        );
-        let refused =
-            open_or_create(dir.path(), Some((3, Source::Environment)), None, 1, 8).unwrap_err();
-        assert!(
-            refused.error.starts_with("KVSTORE_SHARDS (environment): "),
-            "{refused:?}"
-        );
-        assert!(
-            refused.error.contains("created with 1 shard, not 3"),
-            "{refused:?}"
-        );
+        assert_eq!((again.identity, again.created, again.warning), (made.identity, false, None));
+        let refused = open_or_create(dir.path(), Some((3, Source::Environment)), None, 1, 8).unwrap_err();
+        assert!(refused.error.starts_with("KVSTORE_SHARDS (environment): "), "{refused:?}");
+        assert!(refused.error.contains("created with 1 shard, not 3"), "{refused:?}");
     }
 
     #[test]
@@ -503,27 +424,17 @@ mod tests {
         let made = open_or_create(dir.path(), Some((5, Source::Default)), None, 2, 7).unwrap();
         let paths = ["NODE", "NODE.bak"].map(|name| dir.path().join(name));
         let bytes = std::fs::read(&paths[0]).unwrap();
-        let damages: [fn(&Path); 2] = [
-            |path| std::fs::write(path, b"").unwrap(),
-            |path| std::fs::remove_file(path).unwrap(),
-        ];
+        let damages: [fn(&Path); 2] =
+            [|path| std::fs::write(path, b"").unwrap(), |path| std::fs::remove_file(path).unwrap()];
         for file in &paths {
             for damage in damages {
                 damage(file);
                 let found = open_or_create(dir.path(), None, None, 2, 7).unwrap();
                 assert_eq!(found.identity, made.identity);
                 let warning = found.warning.expect("the repair is reported");
-                assert!(
-                    warning.starts_with(&format!("{}: ", file.display())),
-                    "{warning}"
-                );
+                assert!(warning.starts_with(&format!("{}: ", file.display())), "{warning}");
                 assert_eq!(std::fs::read(file).unwrap(), bytes, "{warning}");
-                assert_eq!(
-                    open_or_create(dir.path(), None, None, 2, 7)
-                        .unwrap()
-                        .warning,
-                    None
-                );
+                assert_eq!(open_or_create(dir.path(), None, None, 2, 7).unwrap().warning, None);
             }
         }
     }
@@ -533,8 +444,7 @@ mod tests {
     fn two_bad_files_are_both_named_with_a_fitting_hint() {
         let dir = tempfile::tempdir().unwrap();
         let paths = ["NODE", "NODE.bak"].map(|name| dir.path().join(name));
-        let sealed =
-            |record: &str| format!("{record}crc32:{:08x}\n", crc32fast::hash(record.as_bytes()));
+        let sealed = |record: &str| format!("{record}crc32:{:08x}\n", crc32fast::hash(record.as_bytes()));
         let newer = sealed("{\"format\":5,\"name\":\"x\"}\n");
         for (one, two, error, hint) in [
             ("{}\n", "", "checksum does not match", "from a backup"),
@@ -552,16 +462,7 @@ mod tests {
             assert!(refused.hint.contains(hint), "{refused:?}");
             assert_eq!(std::fs::read(&paths[0]).unwrap(), one.as_bytes());
         }
-        let other = |node_uuid| {
-            encode(
-                NodeIdentity {
-                    node_uuid,
-                    shards: 2,
-                    partitioner: Partitioner::UNGROUPED,
-                },
-                7,
-            )
-        };
+        let other = |node_uuid| encode(NodeIdentity { node_uuid, shards: 2, partitioner: Partitioner::UNGROUPED }, 7);
         for (path, node_uuid) in paths.iter().zip([1, 2]) {
             std::fs::write(path, other(node_uuid)).unwrap();
         }
@@ -575,15 +476,7 @@ mod tests {
         let reopen = || open_or_create(dir.path(), None, None, 1, 7).unwrap();
         let made = reopen().identity;
         let partitioner = "::".parse().unwrap();
-        write(
-            &[dir.path().join("NODE.bak")],
-            NodeIdentity {
-                partitioner,
-                ..made
-            },
-            7,
-        )
-        .unwrap();
+        write(&[dir.path().join("NODE.bak")], NodeIdentity { partitioner, ..made }, 7).unwrap();
         let found = reopen();
         assert!(found.identity == made && found.warning.is_some());
         assert_eq!(reopen().warning, None);
@@ -610,10 +503,7 @@ mod tests {
         open_or_create(dir.path(), Some((3, Source::Default)), None, 2, 7).unwrap();
         let current = |shard| dir.path().join(initial_current(shard).0);
         for shard in 0..3 {
-            assert_eq!(
-                std::fs::read(current(shard)).unwrap(),
-                initial_current(shard).1
-            );
+            assert_eq!(std::fs::read(current(shard)).unwrap(), initial_current(shard).1);
         }
         // Simulate a crash before `NODE` is written: one shard is complete, one partly created, and one missing.
         for name in ["NODE", "NODE.bak"] {

@@ -52,8 +52,7 @@ impl Log {
     /// Logs the error that ends the process. It goes only to the file, because `main` prints it to the terminal.
     pub fn failure(&self, failure: &StartError) {
         for text in [&failure.error, &failure.hint] {
-            self.sink
-                .send(Echo::FileOnly, format_line(wall_ms(), Level::Error, text));
+            self.sink.send(Echo::FileOnly, format_line(wall_ms(), Level::Error, text));
         }
     }
 

@@ -10,19 +10,13 @@ use crate::node::api::monitor::{LoggedRequests, MonitorConfig};
 use crate::rt::log::rotating::{RotatingLog, WriterThread};
 
 /// Returns the configuration for the cores, and the thread that writes `requests.log` if that is wanted.
-pub(super) fn start(
-    settings: &Settings,
-    log: &Log,
-) -> Result<(MonitorConfig, Option<WriterThread>), StartError> {
+pub(super) fn start(settings: &Settings, log: &Log) -> Result<(MonitorConfig, Option<WriterThread>), StartError> {
     let (path, log) = (Path::new(&settings.dir).join("requests.log"), log.clone());
     let warn = move |error: &io::Error| log.warn(&format!("requests.log is losing lines: {error}"));
     let started = (settings.logged_requests != LoggedRequests::Off)
         .then(|| RotatingLog::start(path, settings.request_log_bytes, warn));
     let started = started.transpose().map_err(|error| {
-        StartError::new(
-            format!("cannot start the request log: {error}"),
-            "check the limit of threads (ulimit -u)",
-        )
+        StartError::new(format!("cannot start the request log: {error}"), "check the limit of threads (ulimit -u)")
     })?;
     let (request_log, writer) = started.unzip();
     let config = MonitorConfig {

@@ -51,31 +51,17 @@ struct FileGroup {
 
 impl Reloader {
     pub(super) fn new(settings: &Settings, member: Option<&str>) -> Result<Reloader, StartError> {
-        let Settings {
-            token,
-            read_token,
-            admin_token,
-            tls,
-            ..
-        } = settings;
+        let Settings { token, read_token, admin_token, tls, .. } = settings;
         let tokens = FileGroup::new(&[&token.file, &read_token.file, &admin_token.file]);
         let certificates = FileGroup::new(&[&tls.certificate, &tls.key, &tls.authorities]);
         let rules = FileGroup::new(&[&settings.prefix_rules_file]);
         let (first_tokens, token_warnings) = tokens::load_for_node(settings)?;
-        let first = Credentials {
-            tokens: first_tokens,
-            tls: tls::load_for_node(tls, member)?,
-            is_stale: false,
-        };
+        let first = Credentials { tokens: first_tokens, tls: tls::load_for_node(tls, member)?, is_stale: false };
         Ok(Reloader {
             settings: settings.clone(),
             member: member.map(str::to_owned),
             tokens,
-            certificates: if first.tls.is_some() {
-                certificates
-            } else {
-                FileGroup::new(&[])
-            },
+            certificates: if first.tls.is_some() { certificates } else { FileGroup::new(&[]) },
             rules,
             latest: Reloaded {
                 credentials: Latest::new(first),
@@ -118,9 +104,7 @@ impl Reloader {
     fn poll(&mut self, log: &Log) {
         let mut next = self.latest.credentials.get();
         let tokens = self.tokens.poll(|| tokens::load_for_node(&self.settings));
-        let tls = self
-            .certificates
-            .poll(|| tls::load_for_node(&self.settings.tls, self.member.as_deref()));
+        let tls = self.certificates.poll(|| tls::load_for_node(&self.settings.tls, self.member.as_deref()));
         let tokens = tokens.map(|read| read.map(|it| (next.tokens, self.token_warnings) = it));
         let rules = self.rules.poll(|| prefix_rules::load(&self.settings));
         if let (Some(Ok(Some(new))), Some(latest)) = (&rules, &self.latest.prefix_rules) {
@@ -142,13 +126,8 @@ impl Reloader {
             }
         }
         self.log_token_warnings(log);
-        let expiry_warning = next
-            .tls
-            .and_then(|it| tls::expiry_warning(it.expiry(), wall_ms() / 1000));
-        if let Some(warning) = expiry_warning
-            .as_ref()
-            .filter(|_| expiry_warning != self.expiry_warning)
-        {
+        let expiry_warning = next.tls.and_then(|it| tls::expiry_warning(it.expiry(), wall_ms() / 1000));
+        if let Some(warning) = expiry_warning.as_ref().filter(|_| expiry_warning != self.expiry_warning) {
             log.warn(warning);
         }
         self.expiry_warning = expiry_warning;
@@ -160,24 +139,14 @@ impl FileGroup {
     fn new(paths: &[&Option<String>]) -> FileGroup {
         let paths: Vec<String> = paths.iter().copied().flatten().cloned().collect();
         let last_polled = metadata_of(&paths);
-        FileGroup {
-            last_read: last_polled.clone(),
-            last_polled,
-            paths,
-            last_error: None,
-        }
+        FileGroup { last_read: last_polled.clone(), last_polled, paths, last_error: None }
     }
 
     /// Calls `read` if the files have changed and are stable again, or if the last read failed. Returns the new
     /// content, or an error that differs from the previous one; otherwise `None`.
-    fn poll<T>(
-        &mut self,
-        read: impl FnOnce() -> Result<T, StartError>,
-    ) -> Option<Result<T, String>> {
+    fn poll<T>(&mut self, read: impl FnOnce() -> Result<T, StartError>) -> Option<Result<T, String>> {
         let before = std::mem::replace(&mut self.last_polled, metadata_of(&self.paths));
-        if self.last_polled != before
-            || self.last_polled == self.last_read && self.last_error.is_none()
-        {
+        if self.last_polled != before || self.last_polled == self.last_read && self.last_error.is_none() {
             return None;
         }
         let outcome = read().map_err(|bad| format!("{}; {}", bad.error, bad.hint));
@@ -185,8 +154,7 @@ impl FileGroup {
             return None;
         }
         self.last_read = before;
-        let previous_error =
-            std::mem::replace(&mut self.last_error, outcome.as_ref().err().cloned());
+        let previous_error = std::mem::replace(&mut self.last_error, outcome.as_ref().err().cloned());
         (previous_error.is_none() || previous_error != self.last_error).then_some(outcome)
     }
 }
@@ -211,11 +179,7 @@ mod tests {
         assert_eq!(files.poll(good), None);
         write();
         assert_eq!(files.poll(good), None, "it may be half written");
-        assert_eq!(
-            files.poll(|| good().inspect(|()| write())),
-            None,
-            "it was written meanwhile"
-        );
+        assert_eq!(files.poll(|| good().inspect(|()| write())), None, "it was written meanwhile");
         assert_eq!(files.poll(good), None);
         assert_eq!(files.poll(bad), Some(Err("bad; fix it".to_owned())));
         assert_eq!(files.poll(bad), None);

@@ -65,10 +65,7 @@ pub(crate) fn run_node(settings: &Settings, warnings: &[String]) -> Result<ExitC
     let dir = Path::new(&settings.dir);
     let has_voted = identity::has_voted(dir);
     let setup = cluster::validate_member(settings, has_voted)?;
-    let reloader = Reloader::new(
-        settings,
-        setup.cluster.as_ref().map(ClusterConfig::own_name),
-    )?;
+    let reloader = Reloader::new(settings, setup.cluster.as_ref().map(ClusterConfig::own_name))?;
     linux::prepare_process();
     if settings.io_backend == Some(Backend::IoUring) {
         linux::check_io_uring()?;
@@ -76,11 +73,8 @@ pub(crate) fn run_node(settings: &Settings, warnings: &[String]) -> Result<ExitC
     let member = setup.cluster.as_ref().map_or(0, |it| it.me.index());
     let plan = plan_cores(settings, member)?;
     let cores = plan.cores;
-    let listen_addrs: Vec<SocketAddr> = settings
-        .listen
-        .iter()
-        .map(|&address| SocketAddr::new(address, settings.port))
-        .collect();
+    let listen_addrs: Vec<SocketAddr> =
+        settings.listen.iter().map(|&address| SocketAddr::new(address, settings.port)).collect();
     // Check the memory early with a lower bound for the shard count. `run` repeats the check with the real count.
     plan_memory(settings, cores, settings.shards.unwrap_or(1))?;
     let descriptors = linux::check_descriptors(cores)?;
@@ -96,10 +90,7 @@ pub(crate) fn run_node(settings: &Settings, warnings: &[String]) -> Result<ExitC
     });
 
     let (sink, writer) = log::start(&dir.join("node.log")).map_err(|error| {
-        StartError::new(
-            format!("cannot keep {}/node.log: {error}", settings.dir),
-            linux::remedy(error.kind()),
-        )
+        StartError::new(format!("cannot keep {}/node.log: {error}", settings.dir), linux::remedy(error.kind()))
     })?;
     let log = Log::new(sink);
     let host_warnings = environment_warnings(dir, descriptors);
@@ -137,28 +128,16 @@ fn plan_cores(settings: &Settings, member: usize) -> Result<cpus::CpuPlan, Start
     cpus::plan(settings, machine, member, shards)
 }
 
-fn plan_memory(
-    settings: &Settings,
-    cores: usize,
-    shards: u16,
-) -> Result<memory::MemoryPlan, StartError> {
+fn plan_memory(settings: &Settings, cores: usize, shards: u16) -> Result<memory::MemoryPlan, StartError> {
     let plan = memory::plan_memory(settings, &linux::memory(), cores, shards)?;
     Ok(plan.below_high(settings, linux::memory_high()))
 }
 
 /// Returns the host names under which clients may address this node: those in `-host-names`, and its advertised name.
 fn host_names(settings: &Settings) -> Vec<String> {
-    let advertised = settings
-        .advertise
-        .iter()
-        .filter_map(|it| it.rsplit_once(':'));
+    let advertised = settings.advertise.iter().filter_map(|it| it.rsplit_once(':'));
     let advertised = advertised.map(|(host, _)| host.to_owned());
-    settings
-        .host_names
-        .iter()
-        .cloned()
-        .chain(advertised)
-        .collect()
+    settings.host_names.iter().cloned().chain(advertised).collect()
 }
 
 /// Returns warnings about the data directory and the limit on open files.
@@ -166,10 +145,7 @@ fn environment_warnings(dir: &Path, descriptors: u64) -> Vec<String> {
     let mut warnings = Vec::new();
     let file_system = linux::file_system(dir);
     if IN_MEMORY.contains(&file_system.as_str()) {
-        warnings.push(format!(
-            "{} is in memory ({file_system}): nothing in it survives a reboot",
-            dir.display()
-        ));
+        warnings.push(format!("{} is in memory ({file_system}): nothing in it survives a reboot", dir.display()));
     }
     if blocking_fs::is_open_to_all(dir) {
         warnings.push(format!(
@@ -230,24 +206,10 @@ fn run(
         identity.shards,
         cpus.len()
     ));
-    for note in [
-        identity::describe_origin(dir),
-        identity.describe_groups(dir),
-    ]
-    .iter()
-    .flatten()
-    {
+    for note in [identity::describe_origin(dir), identity.describe_groups(dir)].iter().flatten() {
         log.notice(note);
     }
-    let config = config(
-        settings,
-        identity,
-        memory.storage,
-        listen,
-        reloader.start(log)?,
-        setup.cluster,
-        monitor,
-    );
+    let config = config(settings, identity, memory.storage, listen, reloader.start(log)?, setup.cluster, monitor);
     let listen_text: Vec<String> = listen.iter().map(SocketAddr::to_string).collect();
     log.plain(banner::starting_on(
         Some(cores.backend),
@@ -272,21 +234,10 @@ fn run(
     serve_on(cores, &stop, settings, (config, &memory), log)
 }
 
-fn open_identity(
-    settings: &Settings,
-    cores: usize,
-) -> Result<identity::OpenedIdentity, StartError> {
+fn open_identity(settings: &Settings, cores: usize) -> Result<identity::OpenedIdentity, StartError> {
     let shards = settings.shards.zip(Some(settings.source("KVSTORE_SHARDS")));
-    let separator = settings
-        .group_separator
-        .zip(Some(settings.source("KEY_GROUP_SEPARATOR")));
-    identity::open_or_create(
-        Path::new(&settings.dir),
-        shards,
-        separator,
-        cores,
-        wall_ms(),
-    )
+    let separator = settings.group_separator.zip(Some(settings.source("KEY_GROUP_SEPARATOR")));
+    identity::open_or_create(Path::new(&settings.dir), shards, separator, cores, wall_ms())
 }
 
 /// Warns if io_uring or direct I/O is unavailable, and names the fallback.
@@ -322,8 +273,7 @@ fn serve_on(
     let shared_log = log.clone();
     let _watchdog = cores.start_watchdog()?;
     let outcome = cores.run(stop, mesh::mesh(budget.cores), move |rt, mesh_end| {
-        let (log, warn_log, info_log) =
-            (shared_log.clone(), shared_log.clone(), shared_log.clone());
+        let (log, warn_log, info_log) = (shared_log.clone(), shared_log.clone(), shared_log.clone());
         warn_of_slow_writes(&rt, &log);
         rt.memory_pool().resize(budget.request_bytes());
         let announce = move |started: &node::Started| {
@@ -334,13 +284,7 @@ fn serve_on(
             warn: Rc::new(move |text: &str| warn_log.warn(text)),
             info: Rc::new(move |text: &str| info_log.notice(text)),
         };
-        node::run_core(
-            rt,
-            mesh_end,
-            config.clone(),
-            Box::new(announce),
-            log_handler,
-        )
+        node::run_core(rt, mesh_end, config.clone(), Box::new(announce), log_handler)
     });
     outcome.map_err(|failure| match failure {
         RunError::Start(error) => error.into(),
@@ -352,22 +296,19 @@ fn serve_on(
 fn install_signal_handlers(log: Log) -> Result<Stop, StartError> {
     let stop = Stop::default();
     let signal_log = log.clone();
-    let ignore =
-        move |name: &str| signal_log.notice(&format!("{name} is ignored; SIGTERM stops the node"));
+    let ignore = move |name: &str| signal_log.notice(&format!("{name} is ignored; SIGTERM stops the node"));
     let announce = move || {
         let grace = SHUTDOWN_GRACE.as_secs();
         log.notice(&format!(
             "stopping: requests in flight have {grace} s to finish; another Ctrl-C or SIGTERM ends the node at once"
         ));
     };
-    linux::handle_signals(&stop, announce, SECOND_SIGNAL_MESSAGE, Some(ignore)).map_err(
-        |error| {
-            StartError::new(
-                format!("cannot watch for signals: {error}"),
-                "check the limits of threads and open files (ulimit -a)",
-            )
-        },
-    )?;
+    linux::handle_signals(&stop, announce, SECOND_SIGNAL_MESSAGE, Some(ignore)).map_err(|error| {
+        StartError::new(
+            format!("cannot watch for signals: {error}"),
+            "check the limits of threads and open files (ulimit -a)",
+        )
+    })?;
     Ok(stop)
 }
 
@@ -386,14 +327,9 @@ fn start_peer_resolver(cluster: &ClusterConfig, log: &Log) -> Result<(), StartEr
     let members = cluster.topology.members().iter().enumerate();
     let names = members.map(|(at, member)| (at != cluster.me.index()).then(|| member.name.clone()));
     let log = log.clone();
-    let started = resolve::start(&cluster.addresses, names.collect(), move |line| {
-        log.warn(line)
-    });
+    let started = resolve::start(&cluster.addresses, names.collect(), move |line| log.warn(line));
     started.map_err(|error| {
-        StartError::new(
-            format!("cannot start the name resolver: {error}"),
-            "check the limit of threads (ulimit -u)",
-        )
+        StartError::new(format!("cannot start the name resolver: {error}"), "check the limit of threads (ulimit -u)")
     })
 }
 
@@ -445,37 +381,27 @@ impl From<linux::StartError> for StartError {
     fn from(error: linux::StartError) -> StartError {
         use crate::rt::linux::StartError as E;
         let exit = match error {
-            E::IoUringMissing { .. }
-            | E::IoUringDisabled { .. }
-            | E::IoUringForbidden { .. }
-            | E::IoUringFailed(_) => EXIT_NO_IO_URING,
+            E::IoUringMissing { .. } | E::IoUringDisabled { .. } | E::IoUringForbidden { .. } | E::IoUringFailed(_) => {
+                EXIT_NO_IO_URING
+            }
             _ => 1,
         };
-        StartError {
-            exit,
-            ..StartError::new(error.to_string(), error.hint())
-        }
+        StartError { exit, ..StartError::new(error.to_string(), error.hint()) }
     }
 }
 
 /// Converts the failure of a running core into an error message, a hint and an exit code.
 fn describe_node_error(core: usize, error: &NodeError) -> StartError {
     let (exit, error, hint) = match error {
-        NodeError::Open { shard, why, kind } => (
-            1,
-            format!("shard {shard} cannot be opened: {why}"),
-            open_hint(*kind),
-        ),
+        NodeError::Open { shard, why, kind } => (1, format!("shard {shard} cannot be opened: {why}"), open_hint(*kind)),
         NodeError::File { why, .. } if why.starts_with(members_file::OTHER_MEMBERS) => (
             1,
             why.clone(),
             "start it with -peers naming those; or with -reform, giving up the keys that only omitted members have",
         ),
-        NodeError::File { why, kind: None } if why.contains(epoch_file::FILE) => (
-            1,
-            why.clone(),
-            "start this node with an empty -dir, then: kvstore cluster replace with its name",
-        ),
+        NodeError::File { why, kind: None } if why.contains(epoch_file::FILE) => {
+            (1, why.clone(), "start this node with an empty -dir, then: kvstore cluster replace with its name")
+        }
         NodeError::File { why, kind } => (1, why.clone(), file_hint(*kind)),
         NodeError::Listen(why) => (
             1,
@@ -489,16 +415,11 @@ fn describe_node_error(core: usize, error: &NodeError) -> StartError {
         ),
         NodeError::Log(why) => (
             EXIT_IO,
-            format!(
-                "a shard cannot go on ({why}); writes without an answer may or may not be stored"
-            ),
+            format!("a shard cannot go on ({why}); writes without an answer may or may not be stored"),
             "check free space and the kernel log, then start again; everything answered OK is on disk",
         ),
     };
-    StartError {
-        exit,
-        ..StartError::new(error, hint)
-    }
+    StartError { exit, ..StartError::new(error, hint) }
 }
 
 /// Returns the hint for an unusable metadata file. `kind` is the I/O error, or `None` if the content is invalid.
@@ -520,9 +441,7 @@ fn open_hint(kind: Option<io::ErrorKind>) -> &'static str {
         None | Some(Kind::NotFound | Kind::UnexpectedEof | Kind::InvalidData) => {
             "the files are left as they are; kvstore check names all that is damaged, and kvstore salvage copies the rest; or restore a backup"
         }
-        Some(Kind::Unsupported) => {
-            "the files are left as they are: start the version that wrote them, or a later one"
-        }
+        Some(Kind::Unsupported) => "the files are left as they are: start the version that wrote them, or a later one",
         Some(kind) => linux::remedy(kind),
     }
 }
@@ -568,11 +487,7 @@ mod tests {
     fn missing_io_uring_has_its_own_exit_code() {
         let missing: StartError = linux::StartError::IoUringForbidden { seccomp: 2 }.into();
         assert_eq!(missing.exit, 78);
-        let taken: StartError = linux::StartError::PortTaken {
-            port: 1,
-            holder: None,
-        }
-        .into();
+        let taken: StartError = linux::StartError::PortTaken { port: 1, holder: None }.into();
         assert_eq!(taken.exit, 1);
     }
 }

@@ -25,12 +25,7 @@ pub(super) struct Blocked<A> {
 
 impl<A> Blocked<A> {
     pub(super) fn new(intent: Option<TransactionId>) -> Blocked<A> {
-        Blocked {
-            requests: Vec::new(),
-            intent,
-            since: None,
-            was_overdue: false,
-        }
+        Blocked { requests: Vec::new(), intent, since: None, was_overdue: false }
     }
 
     /// Takes note of the intent of a newly chosen row, and returns the requests to be evaluated on that row.
@@ -44,22 +39,13 @@ impl<A> Blocked<A> {
 
     /// Removes the requests that have waited too long. They end before `timeout`, because a member that has forwarded
     /// one would otherwise not learn that it had no effect.
-    pub(super) fn take_expired(
-        &mut self,
-        now: Instant,
-        timeout: Duration,
-    ) -> impl Iterator<Item = Request<A>> {
-        self.requests.extract_if(.., move |request| {
-            now.since(*request.blocked_since.get_or_insert(now)) >= timeout / 4 * 3
-        })
+    pub(super) fn take_expired(&mut self, now: Instant, timeout: Duration) -> impl Iterator<Item = Request<A>> {
+        self.requests
+            .extract_if(.., move |request| now.since(*request.blocked_since.get_or_insert(now)) >= timeout / 4 * 3)
     }
 
     /// Returns the intent if it is time to resolve it without its owner.
-    pub(super) fn take_overdue(
-        &mut self,
-        now: Instant,
-        timeout: Duration,
-    ) -> Option<TransactionId> {
+    pub(super) fn take_overdue(&mut self, now: Instant, timeout: Duration) -> Option<TransactionId> {
         let intent = self.intent.filter(|_| !self.requests.is_empty())?;
         let mut lockers = self.requests.iter().filter_map(Request::locks_for);
         let wait = match !self.was_overdue && lockers.any(|id| id < intent) {

@@ -9,10 +9,7 @@ use crate::base::row_meta::{Lineage, Metadata, TransactionId};
 use crate::base::version::Version;
 
 /// The row that stands in for a key that was never written: a tombstone with version zero.
-const NEVER_WRITTEN: Entry<'static> = Entry {
-    version: Version::ZERO,
-    state: State::Deleted,
-};
+const NEVER_WRITTEN: Entry<'static> = Entry { version: Version::ZERO, state: State::Deleted };
 
 /// The parts of a key's current row that requests are evaluated against.
 pub(crate) struct CurrentRow<'a> {
@@ -60,12 +57,7 @@ impl<'a> CurrentRow<'a> {
     }
 
     /// Fails if a write with this condition and effect cannot be applied to the row.
-    pub(crate) fn check(
-        &self,
-        condition: Condition,
-        if_present: bool,
-        effect: Effect,
-    ) -> Result<(), Rejection> {
+    pub(crate) fn check(&self, condition: Condition, if_present: bool, effect: Effect) -> Result<(), Rejection> {
         let holds = match condition {
             Condition::Any | Condition::Missed(_) => true,
             Condition::Absent => !self.is_present(),
@@ -85,17 +77,12 @@ impl<'a> CurrentRow<'a> {
     /// increment.
     pub(crate) fn new_content(&self, effect: Effect, change: Entry<'a>) -> (Metadata, State<'a>) {
         let (meta, state) = change.metadata();
-        let with_current_expiry = Metadata {
-            ends_ms: self.ends_ms,
-            ..meta
-        };
+        let with_current_expiry = Metadata { ends_ms: self.ends_ms, ..meta };
         match effect {
             // An expiry time in the past has turned the request into a deletion.
             _ if state == State::Deleted => (meta, state),
             Effect::KeepExpiry => (with_current_expiry, state),
-            Effect::KeepValue if bugs::is_active(Bug::ExpiryUnchanged) => {
-                (with_current_expiry, self.visible.state)
-            }
+            Effect::KeepValue if bugs::is_active(Bug::ExpiryUnchanged) => (with_current_expiry, self.visible.state),
             Effect::KeepValue => (meta, self.visible.state),
             _ => (meta, state),
         }

@@ -54,18 +54,12 @@ impl SharedIncrements {
                 continue;
             };
             if !is_present || bugs::is_active(Bug::ExpiryReplaced) {
-                ends_ms = increment
-                    .and_then(|it| it.expiry_from(now_ms))
-                    .or(request.proposed_meta().ends_ms);
+                ends_ms = increment.and_then(|it| it.expiry_from(now_ms)).or(request.proposed_meta().ends_ms);
             }
             // An `ends` in the past creates an expired value. The next increment then starts from 0 again.
             is_present = ends_ms.is_none_or(|ends_ms| ends_ms > now_ms);
             count = Some(if is_present { sum } else { 0 });
-            results.push(Applied {
-                at,
-                count: sum,
-                ends_ms,
-            });
+            results.push(Applied { at, count: sum, ends_ms });
             if results.len() as u64 >= count_max {
                 break;
             }
@@ -85,27 +79,17 @@ impl SharedIncrements {
             false => self.results.last(),
         };
         let stored = stored.map_or(0, |it| it.count);
-        let meta = Metadata {
-            ends_ms: self.results.last().and_then(|it| it.ends_ms),
-            lineage,
-            ..Metadata::default()
-        };
+        let meta = Metadata { ends_ms: self.results.last().and_then(|it| it.ends_ms), lineage, ..Metadata::default() };
         let row = meta.wrap(ballot, State::text(&stored.to_string()));
         let ballot = row.version;
         // A request in doubt that this row leaves out has certainly had no effect if this row is chosen.
         for request in requests.iter_mut().filter(|it| it.is_proposed()) {
-            request.attempts.push(Attempt {
-                ballot,
-                applied: None,
-            });
+            request.attempts.push(Attempt { ballot, applied: None });
         }
         for (later, Applied { at, count, ends_ms }) in (0..).zip(self.results.into_iter().rev()) {
             let is_repeated = bugs::is_active(Bug::IncrementResultRepeated);
             let applied = Some(Verdict {
-                version: Version {
-                    hlc: ballot.hlc - later,
-                    ..ballot
-                },
+                version: Version { hlc: ballot.hlc - later, ..ballot },
                 result: Ok(Output::Integer(if is_repeated { stored } else { count })),
                 ends_ms: ends_ms.filter(|_| requests[at].proposal.wants_expiry),
             });

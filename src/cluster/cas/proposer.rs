@@ -98,10 +98,7 @@ pub(crate) enum Action<'a> {
     /// Assign `count` versions with consecutive timestamps.
     ReserveVersions { above: Version, count: u64 },
     /// Ask a majority to promise the ballot. A replica with a full disk refuses if the round `only_adds_data`.
-    Prepare {
-        ballot: Version,
-        only_adds_data: bool,
-    },
+    Prepare { ballot: Version, only_adds_data: bool },
     /// Store the row, whose version is the ballot, on a majority and on at least `needed` replicas.
     Accept { row: &'a OwnedEntry, needed: u16 },
     /// Every request has its result, or waits for an intent to be resolved.
@@ -122,9 +119,7 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
 
     /// Queues a request for the next attempt. Returns false if the queue is full.
     pub(crate) fn enqueue(&mut self, waiter: A, proposal: Proposal, deadline: Instant) -> bool {
-        let has_capacity = self
-            .queue
-            .has_capacity_for(proposal.condition, proposal.effect);
+        let has_capacity = self.queue.has_capacity_for(proposal.condition, proposal.effect);
         if has_capacity {
             self.queue.enqueue(waiter, proposal, deadline);
         }
@@ -152,11 +147,7 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
 
     /// Returns the intent that blocks requests, if it is time to resolve it. An idle proposer must then be started, to
     /// read the key again.
-    pub(crate) fn check_blocked(
-        &mut self,
-        now: Instant,
-        timeout: Duration,
-    ) -> Option<TransactionId> {
+    pub(crate) fn check_blocked(&mut self, now: Instant, timeout: Duration) -> Option<TransactionId> {
         let overdue = self.queue.check_blocked(now, timeout);
         if self.is_idle() {
             self.queue.retry_blocked();
@@ -182,9 +173,7 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
             }
             (Event::Done, _) => self.begin_attempt(self.queue.is_in_doubt(), now),
             (Event::Found(state), _) => self.on_found(state, now),
-            (Event::Reserved(version), _) if self.uses_paxos => {
-                self.prepare(version.with_meta(true), now.epoch)
-            }
+            (Event::Reserved(version), _) if self.uses_paxos => self.prepare(version.with_meta(true), now.epoch),
             (Event::Reserved(version), _) => self.accept(row.as_ref(), version, now),
             (Event::Preempted(by), phase) => {
                 self.seen = self.seen.max(by);
@@ -239,28 +228,18 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
 
     fn reserve_versions(&mut self) -> Action<'static> {
         self.phase = Phase::ReserveVersions;
-        Action::ReserveVersions {
-            above: self.seen,
-            count: self.queue.versions_needed(),
-        }
+        Action::ReserveVersions { above: self.seen, count: self.queue.versions_needed() }
     }
 
     fn prepare(&mut self, ballot: Version, epoch: u64) -> Action<'static> {
         self.seen = ballot;
         self.phase = Phase::Prepare { ballot, epoch };
-        Action::Prepare {
-            ballot,
-            only_adds_data: self.queue.only_adds_data(),
-        }
+        Action::Prepare { ballot, only_adds_data: self.queue.only_adds_data() }
     }
 
     fn accept(&mut self, state: Option<&OwnedEntry>, ballot: Version, now: Now) -> Action<'_> {
-        let ProposedRow { row, needed } =
-            self.queue
-                .build_proposal(state, ballot, now.wall_ms, self.uses_paxos);
-        self.phase = Phase::Accept {
-            ballot: row.version,
-        };
+        let ProposedRow { row, needed } = self.queue.build_proposal(state, ballot, now.wall_ms, self.uses_paxos);
+        self.phase = Phase::Accept { ballot: row.version };
         let row = self.row.insert(row);
         Action::Accept { row, needed }
     }

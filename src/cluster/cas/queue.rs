@@ -56,12 +56,7 @@ pub(crate) struct ProposedRow {
 
 impl<A, F> Default for CasQueue<A, F> {
     fn default() -> CasQueue<A, F> {
-        CasQueue {
-            active: Vec::new(),
-            waiting: Vec::new(),
-            blocked: Blocked::new(None),
-            results: VecDeque::new(),
-        }
+        CasQueue { active: Vec::new(), waiting: Vec::new(), blocked: Blocked::new(None), results: VecDeque::new() }
     }
 }
 
@@ -73,28 +68,16 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         if effect.increment().is_some() {
             return queued < INCREMENTS_PER_KEY_MAX;
         }
-        let others = self
-            .active
-            .iter()
-            .chain(&self.waiting)
-            .chain(&self.blocked.requests);
+        let others = self.active.iter().chain(&self.waiting).chain(&self.blocked.requests);
         matches!(condition, Condition::Never | Condition::Missed(_))
-            || effect
-                .step()
-                .is_some_and(|step| step != TransactionStep::Lock)
+            || effect.step().is_some_and(|step| step != TransactionStep::Lock)
             || queued < WAITING_PER_KEY_MAX
             || others.filter(|it| !it.is_increment()).count() < WAITING_PER_KEY_MAX
     }
 
     /// Queues a request. It takes part from the next call of [`CasQueue::begin`].
     pub(crate) fn enqueue(&mut self, waiter: A, proposal: Proposal, deadline: Instant) {
-        self.waiting.push(Request {
-            waiter,
-            proposal,
-            deadline,
-            attempts: Vec::new(),
-            blocked_since: None,
-        });
+        self.waiting.push(Request { waiter, proposal, deadline, attempts: Vec::new(), blocked_since: None });
     }
 
     /// Removes and returns the next result, together with its waiter.
@@ -124,14 +107,9 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     }
 
     /// Ends the blocked requests that have waited too long. Returns the intent if it is time to resolve it.
-    pub(crate) fn check_blocked(
-        &mut self,
-        now: Instant,
-        timeout: Duration,
-    ) -> Option<TransactionId> {
+    pub(crate) fn check_blocked(&mut self, now: Instant, timeout: Duration) -> Option<TransactionId> {
         let expired = self.blocked.take_expired(now, timeout);
-        self.results
-            .extend(expired.map(|it| (it.waiter, CasResult::Contended)));
+        self.results.extend(expired.map(|it| (it.waiter, CasResult::Contended)));
         self.blocked.take_overdue(now, timeout)
     }
 
@@ -143,9 +121,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     /// True if a request of this step will almost certainly write, so that a read before its round would only delay it.
     pub(crate) fn expects_write(&self) -> bool {
         use TransactionStep::{Apply, Commit, Unlock};
-        self.active
-            .iter()
-            .any(|it| matches!(it.proposal.effect.step(), Some(Apply | Commit | Unlock)))
+        self.active.iter().any(|it| matches!(it.proposal.effect.step(), Some(Apply | Commit | Unlock)))
     }
 
     /// True if a proposal was sent and its outcome is unknown. A quorum read cannot settle that; a full Paxos round is
@@ -164,8 +140,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     /// before their round would only delay them.
     pub(crate) fn is_counting(&self) -> bool {
         let is_proposed_increment = |it: &Request<A>| it.is_proposed() && it.is_increment();
-        self.active.iter().any(is_proposed_increment)
-            && self.waiting.iter().any(Request::is_increment)
+        self.active.iter().any(is_proposed_increment) && self.waiting.iter().any(Request::is_increment)
     }
 
     /// The number of consecutive timestamps that the proposer must reserve for this step. The last one is the ballot.
@@ -177,9 +152,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     /// True if every request of this step writes a value and none has a proposal in doubt. A round is then useful only
     /// if the replicas have free disk space.
     pub(crate) fn only_adds_data(&self) -> bool {
-        self.active
-            .iter()
-            .all(|request| request.adds_data() && !request.is_proposed())
+        self.active.iter().all(|request| request.adds_data() && !request.is_proposed())
     }
 
     /// Answers every request that the chosen row `state` decides. The row comes from a majority read or from a
@@ -234,16 +207,14 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
                 // Only the reserved timestamps above the current row can be versions of its successors.
                 let count_max = ballot.hlc.saturating_sub(newest.version.hlc).max(1);
                 let needed = self.active[at].proposal.needed;
-                let increments =
-                    SharedIncrements::collect(&self.active, &current, needed, count_max, now_ms);
+                let increments = SharedIncrements::collect(&self.active, &current, needed, count_max, now_ms);
                 increments.propose(&mut self.active, ballot, lineage_from(ballot))
             }
             Some(at) => {
                 let row = self.active[at].new_row(&current, ballot, lineage_from(ballot));
-                self.active[at].attempts.push(Attempt {
-                    ballot: row.version,
-                    applied: Some(Verdict::written(row.version)),
-                });
+                self.active[at]
+                    .attempts
+                    .push(Attempt { ballot: row.version, applied: Some(Verdict::written(row.version)) });
                 row
             }
             None => {
@@ -263,11 +234,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     fn next_writer(&self, current: &CurrentRow<'_>) -> Option<usize> {
         // If a request has already taken effect, the current row must be chosen first: a new row of another request
         // would hide that outcome.
-        if self
-            .active
-            .iter()
-            .any(|it| matches!(it.evaluate(current), Evaluation::Done(_)))
-        {
+        if self.active.iter().any(|it| matches!(it.evaluate(current), Evaluation::Done(_))) {
             return None;
         }
         let is_in_doubt = self.is_in_doubt();
@@ -276,10 +243,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         });
         match writers.clone().next()? {
             (at, first) if first.locks_for().is_none() => Some(at),
-            _ => writers
-                .filter_map(|(at, it)| Some((it.locks_for()?, at)))
-                .min()
-                .map(|(_, at)| at),
+            _ => writers.filter_map(|(at, it)| Some((it.locks_for()?, at))).min().map(|(_, at)| at),
         }
     }
 

@@ -50,18 +50,11 @@ pub(super) enum Evaluation {
 impl<A> Request<A> {
     /// Evaluates this request against the key's current row.
     pub(super) fn evaluate(&self, current: &CurrentRow<'_>) -> Evaluation {
-        let Proposal {
-            condition,
-            if_present,
-            effect,
-            ..
-        } = self.proposal;
+        let Proposal { condition, if_present, effect, .. } = self.proposal;
         if let Effect::Step(step, id) = effect {
             return match step::is_done(step, id, self.proposal.change.as_entry(), current) {
                 true => Evaluation::Done(Verdict::written(current.stored.version)),
-                false if step == TransactionStep::Lock && current.intent.is_some() => {
-                    Evaluation::Blocked
-                }
+                false if step == TransactionStep::Lock && current.intent.is_some() => Evaluation::Blocked,
                 false => Evaluation::Write,
             };
         }
@@ -70,17 +63,13 @@ impl<A> Request<A> {
         }
         match condition {
             // The preempted plain write is done: a round has built on it, or a concurrent plain write has replaced it.
-            Condition::Missed(version)
-                if current.lineage.base >= version && !bugs::is_active(Bug::BaseIgnored) =>
-            {
+            Condition::Missed(version) if current.lineage.base >= version && !bugs::is_active(Bug::BaseIgnored) => {
                 Evaluation::Done(Verdict::written(version))
             }
             // Like any plain write, it replaces an intent.
             Condition::Missed(_) => Evaluation::Write,
             _ if current.intent.is_some() && effect != Effect::Peek => Evaluation::Blocked,
-            _ => current
-                .check(condition, if_present, effect)
-                .map_or_else(Evaluation::Rejected, |()| Evaluation::Write),
+            _ => current.check(condition, if_present, effect).map_or_else(Evaluation::Rejected, |()| Evaluation::Write),
         }
     }
 
@@ -100,18 +89,12 @@ impl<A> Request<A> {
             return Some(Evaluation::Done(Verdict::written(first)));
         }
         let is_superseded = self.attempts.first().is_some_and(|it| it.ballot < first);
-        (is_superseded && !bugs::is_active(Bug::ReevaluatedAfterPreemption))
-            .then_some(Evaluation::Superseded)
+        (is_superseded && !bugs::is_active(Bug::ReevaluatedAfterPreemption)).then_some(Evaluation::Superseded)
     }
 
     /// Returns the row that this request writes over `current`. Increments are handled by [`super::increments`]
     /// instead.
-    pub(super) fn new_row(
-        &self,
-        current: &CurrentRow<'_>,
-        ballot: Version,
-        lineage: Option<Lineage>,
-    ) -> OwnedEntry {
+    pub(super) fn new_row(&self, current: &CurrentRow<'_>, ballot: Version, lineage: Option<Lineage>) -> OwnedEntry {
         let change = self.proposal.change.as_entry();
         if let Effect::Step(step, id) = self.proposal.effect {
             return step::new_row(step, id, change, current, ballot);
@@ -131,10 +114,7 @@ impl<A> Request<A> {
     /// True if the request is answered with the chosen row instead of a verdict.
     pub(super) fn returns_row(&self) -> bool {
         self.proposal.condition == Condition::Never
-            || matches!(
-                self.proposal.effect.step(),
-                Some(TransactionStep::Commit | TransactionStep::Abort)
-            )
+            || matches!(self.proposal.effect.step(), Some(TransactionStep::Commit | TransactionStep::Abort))
     }
 
     pub(super) fn proposed_meta(&self) -> Metadata {
@@ -153,7 +133,6 @@ impl<A> Request<A> {
     /// True if the request writes a value rather than a tombstone. A committed value does not count, because a full
     /// disk must not refuse it.
     pub(super) fn adds_data(&self) -> bool {
-        !self.proposal.change.as_entry().is_deletion()
-            && self.proposal.effect.step() != Some(TransactionStep::Apply)
+        !self.proposal.change.as_entry().is_deletion() && self.proposal.effect.step() != Some(TransactionStep::Apply)
     }
 }

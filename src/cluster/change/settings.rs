@@ -49,10 +49,7 @@ fn apply_one(
     value: &str,
 ) -> Result<(), ChangeError> {
     let number = |max: u32| {
-        let number = value
-            .parse()
-            .ok()
-            .filter(|number| (1..=max).contains(number));
+        let number = value.parse().ok().filter(|number| (1..=max).contains(number));
         number.ok_or_else(|| ChangeError::Bad(format!("{name} is a whole number from 1 to {max}")))
     };
     match (name, name.strip_prefix("zone:").map(ring_name)) {

@@ -12,16 +12,8 @@ fn node(name: &str) -> u128 {
 
 /// Returns a stable cluster of three members with 12 GB each, and the node `d:1`, which is waiting to join.
 fn stable_cluster() -> (Epoch, Reports) {
-    let members = ["a:1", "b:1", "c:1"].map(|name| Member {
-        name: name.to_owned(),
-        zone: String::new(),
-    });
-    let epoch = Epoch::first(
-        7,
-        &Topology::new(members.into(), 3, 10).unwrap(),
-        3,
-        |name| Some(node(name)),
-    );
+    let members = ["a:1", "b:1", "c:1"].map(|name| Member { name: name.to_owned(), zone: String::new() });
+    let epoch = Epoch::first(7, &Topology::new(members.into(), 3, 10).unwrap(), 3, |name| Some(node(name)));
     let report = |name: &str| {
         let is_member = name != "d:1";
         let data_bytes = u64::from(is_member) * 12 * GB;
@@ -40,13 +32,7 @@ fn stable_cluster() -> (Epoch, Reports) {
 }
 
 fn planned((epoch, reports): &(Epoch, Reports), request: &str) -> Result<Plan, ChangeError> {
-    plan(
-        epoch,
-        &serde_json::from_str::<ChangeRequest>(request)
-            .unwrap()
-            .normalized()?,
-        reports,
-    )
+    plan(epoch, &serde_json::from_str::<ChangeRequest>(request).unwrap().normalized()?, reports)
 }
 
 fn with(name: &str, change: impl FnOnce(&mut Report)) -> (Epoch, Reports) {
@@ -58,13 +44,7 @@ fn with(name: &str, change: impl FnOnce(&mut Report)) -> (Epoch, Reports) {
 fn without(names: &[&str], may_be_old: bool) -> (Epoch, Reports) {
     let (epoch, mut reports) = stable_cluster();
     for name in names {
-        reports.insert(
-            (*name).to_owned(),
-            Err(ReportFailure {
-                why: "it does not answer".to_owned(),
-                may_be_old,
-            }),
-        );
+        reports.insert((*name).to_owned(), Err(ReportFailure { why: "it does not answer".to_owned(), may_be_old }));
     }
     (epoch, reports)
 }
@@ -73,61 +53,18 @@ const ADD: &str = r#"{"add":["D:1"]}"#;
 
 #[test]
 fn refusals_say_what_to_do() {
-    let joint = (
-        planned(&stable_cluster(), ADD).unwrap().epoch,
-        stable_cluster().1,
-    );
+    let joint = (planned(&stable_cluster(), ADD).unwrap().epoch, stable_cluster().1);
     for (cluster, request, words) in [
-        (
-            joint,
-            ADD,
-            "epoch 1 is moving: add d:1; wait for it or cancel it",
-        ),
-        (
-            without(&["b:1", "c:1"], false),
-            ADD,
-            "nothing was changed: 1 of 3 members answers, 2 are needed",
-        ),
-        (
-            without(&["c:1"], false),
-            ADD,
-            "c:1 is down and may have writes that no other has. Start it",
-        ),
-        (
-            without(&["c:1"], true),
-            ADD,
-            "c:1 cannot be reached (it does not answer); start it",
-        ),
-        (
-            without(&["d:1"], true),
-            ADD,
-            "d:1 cannot be taken in: it does not answer",
-        ),
-        (
-            without(&["b:1"], false),
-            r#"{"remove":["c:1"]}"#,
-            "b:1 is down and would get rows",
-        ),
-        (
-            with("c:1", |it| it.is_partial = true),
-            ADD,
-            "c:1 is still sending or receiving missing rows",
-        ),
-        (
-            with("d:1", |it| it.data_bytes = 12 * GB),
-            ADD,
-            "d:1 has 12.0 GB of its own: start it with an empty -dir",
-        ),
-        (
-            with("d:1", |it| it.is_free = false),
-            ADD,
-            "d:1 serves in another cluster",
-        ),
-        (
-            with("d:1", |it| it.free_bytes = Some(GB)),
-            ADD,
-            "d:1 has 1.0 GB free and would get ",
-        ),
+        (joint, ADD, "epoch 1 is moving: add d:1; wait for it or cancel it"),
+        (without(&["b:1", "c:1"], false), ADD, "nothing was changed: 1 of 3 members answers, 2 are needed"),
+        (without(&["c:1"], false), ADD, "c:1 is down and may have writes that no other has. Start it"),
+        (without(&["c:1"], true), ADD, "c:1 cannot be reached (it does not answer); start it"),
+        (without(&["d:1"], true), ADD, "d:1 cannot be taken in: it does not answer"),
+        (without(&["b:1"], false), r#"{"remove":["c:1"]}"#, "b:1 is down and would get rows"),
+        (with("c:1", |it| it.is_partial = true), ADD, "c:1 is still sending or receiving missing rows"),
+        (with("d:1", |it| it.data_bytes = 12 * GB), ADD, "d:1 has 12.0 GB of its own: start it with an empty -dir"),
+        (with("d:1", |it| it.is_free = false), ADD, "d:1 serves in another cluster"),
+        (with("d:1", |it| it.free_bytes = Some(GB)), ADD, "d:1 has 1.0 GB free and would get "),
         (
             with("a:1", |it| it.quorums = (3, 1)),
             r#"{"set":{"n":2}}"#,
@@ -144,112 +81,54 @@ fn refusals_say_what_to_do() {
 #[test]
 fn invalid_requests_are_refused() {
     for (request, words) in [
-        (
-            r#"{"replace":{"c:1":"c:1"}}"#,
-            "c:1 answers with the data directory that it had",
-        ),
-        (
-            r#"{"add":["c:1"]}"#,
-            "c:1 is a member; if it has a new disk: kvstore cluster replace c:1",
-        ),
+        (r#"{"replace":{"c:1":"c:1"}}"#, "c:1 answers with the data directory that it had"),
+        (r#"{"add":["c:1"]}"#, "c:1 is a member; if it has a new disk: kvstore cluster replace c:1"),
         (r#"{"remove":["d:1"]}"#, "d:1 is no member"),
-        (
-            r#"{"remove":["a:1","b:1","c:1"]}"#,
-            "a cluster has 1 to 256 members, not 0",
-        ),
+        (r#"{"remove":["a:1","b:1","c:1"]}"#, "a cluster has 1 to 256 members, not 0"),
         (r#"{"set":{"n":3}}"#, "set n=3: that is so already"),
         (r#"{"set":{"n":9}}"#, "n is a whole number from 1 to 8"),
         (r#"{"set":{"w":2}}"#, "cannot be set"),
-        (
-            r#"{"set":{"zone:a:1":"a b"}}"#,
-            "allowed are visible ASCII characters",
-        ),
+        (r#"{"set":{"zone:a:1":"a b"}}"#, "allowed are visible ASCII characters"),
         (r#"{"add":["d"]}"#, "is no member's name: write host:port"),
         (r#"{"add":["d\r\n:1"]}"#, "is no member's name"),
         (r#"{"add":["d:1","d:01"]}"#, "d:1 is named twice"),
-        (
-            r#"{"add":["d:1"],"lost":["c:1"]}"#,
-            "c:1 is marked as lost, but is neither removed nor replaced",
-        ),
+        (r#"{"add":["d:1"],"lost":["c:1"]}"#, "c:1 is marked as lost, but is neither removed nor replaced"),
         ("{}", "nothing to do"),
     ] {
-        let error = format!(
-            "{:?}",
-            planned(&stable_cluster(), request).expect_err(request)
-        );
+        let error = format!("{:?}", planned(&stable_cluster(), request).expect_err(request));
         assert!(error.contains(words), "{request}: {error}");
     }
 }
 
 #[test]
 fn a_replacement_gets_only_the_rows_of_its_predecessor() {
-    let Plan {
-        epoch, transfers, ..
-    } = planned(&stable_cluster(), r#"{"replace":{"c:1":"d:1"}}"#).unwrap();
+    let Plan { epoch, transfers, .. } = planned(&stable_cluster(), r#"{"replace":{"c:1":"d:1"}}"#).unwrap();
     let (from, to) = ("c:1".to_owned(), "d:1".to_owned());
-    assert_eq!(
-        transfers,
-        [Transfer {
-            from,
-            to,
-            slices: SLICES,
-            bytes: 12 * GB
-        }]
-    );
-    let [old, new] =
-        [&epoch.list, epoch.next.as_ref().unwrap()].map(|list| list.topology().unwrap());
+    assert_eq!(transfers, [Transfer { from, to, slices: SLICES, bytes: 12 * GB }]);
+    let [old, new] = [&epoch.list, epoch.next.as_ref().unwrap()].map(|list| list.topology().unwrap());
     assert_eq!(Ring::new(&old), Ring::new(&new));
     assert_eq!(Topology::of_fields(&new.fields()), Some(new));
-    assert_eq!(
-        epoch
-            .members()
-            .map(|member| member.number)
-            .collect::<Vec<_>>(),
-        [0, 1, 2, 3]
-    );
+    assert_eq!(epoch.members().map(|member| member.number).collect::<Vec<_>>(), [0, 1, 2, 3]);
 }
 
 #[test]
 fn a_slice_is_regained_only_after_its_cleanup() {
     let (_, mut reports) = stable_cluster();
-    let mut four = planned(&stable_cluster(), ADD)
-        .unwrap()
-        .epoch
-        .next_stable(true);
+    let mut four = planned(&stable_cluster(), ADD).unwrap().epoch.next_stable(true);
     for report in reports.values_mut().flatten() {
         (report.number, report.is_member) = (four.number, true);
     }
     let remove = r#"{"remove":["d:1"]}"#;
-    assert_eq!(
-        planned(&(four.clone(), reports.clone()), remove)
-            .unwrap()
-            .prelude,
-        None
-    );
+    assert_eq!(planned(&(four.clone(), reports.clone()), remove).unwrap().prelude, None);
     let mut unclean = reports.clone();
     unclean.get_mut("a:1").unwrap().as_mut().unwrap().unclean = Slices::ALL;
-    assert!(matches!(
-        planned(&(four.clone(), unclean), remove),
-        Err(ChangeError::NotYet(_))
-    ));
+    assert!(matches!(planned(&(four.clone(), unclean), remove), Err(ChangeError::NotYet(_))));
     // In epoch 0, no node knows which leftover rows the others have.
     four.number = 0;
-    four.list
-        .seats
-        .iter_mut()
-        .for_each(|member| member.since = 0);
-    reports
-        .values_mut()
-        .flatten()
-        .for_each(|report| report.number = 0);
-    let prelude = planned(&(four.clone(), reports), remove)
-        .unwrap()
-        .prelude
-        .unwrap();
-    assert_eq!(
-        (prelude.number, prelude.list, prelude.next),
-        (1, four.list, None)
-    );
+    four.list.seats.iter_mut().for_each(|member| member.since = 0);
+    reports.values_mut().flatten().for_each(|report| report.number = 0);
+    let prelude = planned(&(four.clone(), reports), remove).unwrap().prelude.unwrap();
+    assert_eq!((prelude.number, prelude.list, prelude.next), (1, four.list, None));
 }
 
 #[test]
@@ -258,17 +137,11 @@ fn a_node_that_is_too_old_for_replicas_per_zone_is_named_as_such() {
     let cluster = with("d:1", |it| it.zone = "w".to_owned());
     assert!(planned(&cluster, request).is_ok());
     for name in ["c:1", "d:1"] {
-        let failure = ReportFailure {
-            why: NO_ZONE_REPLICAS.to_owned(),
-            may_be_old: true,
-        };
+        let failure = ReportFailure { why: NO_ZONE_REPLICAS.to_owned(), may_be_old: true };
         let mut cluster = cluster.clone();
         cluster.1.insert(name.to_owned(), Err(failure));
         let refusal = planned(&cluster, request);
         let names_it = |why: &str| why.starts_with(name) && why.ends_with(NO_ZONE_REPLICAS);
-        assert!(
-            matches!(&refusal, Err(ChangeError::Refused(why)) if names_it(why)),
-            "{refusal:?}"
-        );
+        assert!(matches!(&refusal, Err(ChangeError::Refused(why)) if names_it(why)), "{refusal:?}");
     }
 }

@@ -35,20 +35,9 @@ impl Scenario {
 
     fn tick(&mut self) {
         for change in self.detector.tick(ms(self.now)) {
-            let Change {
-                node,
-                from,
-                to,
-                cause,
-                lasted,
-            } = change;
-            writeln!(
-                self.transcript,
-                "{} {node} {from:?} -> {to:?}, {cause:?} {}",
-                self.now,
-                lasted.as_millis()
-            )
-            .expect("a string takes all");
+            let Change { node, from, to, cause, lasted } = change;
+            writeln!(self.transcript, "{} {node} {from:?} -> {to:?}, {cause:?} {}", self.now, lasted.as_millis())
+                .expect("a string takes all");
         }
     }
 
@@ -99,8 +88,7 @@ impl Scenario {
     fn end(mut self) -> String {
         write!(self.transcript, "{}:", self.now).expect("a string takes all");
         for node in (1..self.members).map(NodeId) {
-            write!(self.transcript, " {node} {:?},", self.detector.state(node))
-                .expect("a string takes all");
+            write!(self.transcript, " {node} {:?},", self.detector.state(node)).expect("a string takes all");
         }
         let due = in_ms(self.detector.wake_at());
         writeln!(self.transcript, " tick due at {due}").expect("a string takes all");
@@ -145,8 +133,7 @@ impl PeerHistory {
     fn is_dead_by_failures(&self) -> bool {
         let refused = self.failures.iter().filter(|e| **e == Event::Refused);
         let lost_at = self.failures.iter().position(|e| *e == Event::Lost);
-        refused.count() >= 2
-            || lost_at.is_some_and(|at| self.failures[at..].contains(&Event::Refused))
+        refused.count() >= 2 || lost_at.is_some_and(|at| self.failures[at..].contains(&Event::Refused))
     }
 
     /// Checks one transition. `silent_from` is the start of the current silence: the peer's last message, the end of a
@@ -160,14 +147,7 @@ impl PeerHistory {
         match (from, to) {
             (PeerState::Up, PeerState::Up) => {
                 assert!(!self.is_dead_by_failures());
-                assert!(
-                    silent
-                        < if self.last_message.is_some() {
-                            1500
-                        } else {
-                            3000
-                        }
-                );
+                assert!(silent < if self.last_message.is_some() { 1500 } else { 3000 });
             }
             (PeerState::Suspect, PeerState::Suspect) => {
                 assert!(!self.is_dead_by_failures() && silent < 3000);
@@ -257,18 +237,13 @@ fn random_events_cause_only_allowed_transitions() {
     for (from, row) in transitions.iter().enumerate() {
         for (to, count) in row.iter().enumerate() {
             let forbidden = (from, to) == (2, 1);
-            assert!(
-                forbidden || *count > 100,
-                "{from} -> {to} happened {count} times"
-            );
+            assert!(forbidden || *count > 100, "{from} -> {to} happened {count} times");
         }
     }
 }
 
 fn states(detector: &FailureDetector, members: usize) -> Vec<PeerState> {
-    (0..members as u16)
-        .map(|node| detector.state(NodeId(node)))
-        .collect()
+    (0..members as u16).map(|node| detector.state(NodeId(node))).collect()
 }
 
 /// After any history, silence makes all peers Down, and two to four pongs make them Up again.
@@ -279,9 +254,7 @@ fn any_peer_can_go_down_and_come_back() {
         let mut scenario = Scenario::new(4);
         for _ in 0..rng.u32(..60) {
             let event = [Event::Heard, Event::Pong, Event::Refused, Event::Lost][rng.usize(..4)];
-            scenario
-                .detector
-                .on(ms(scenario.now), NodeId(rng.u16(..4)), event);
+            scenario.detector.on(ms(scenario.now), NodeId(rng.u16(..4)), event);
             let until = scenario.now + rng.u64(..900);
             scenario.run(until, &[]);
         }
@@ -289,11 +262,7 @@ fn any_peer_can_go_down_and_come_back() {
         scenario.run(silence, &[]);
         let peers = [1, 2, 3].map(NodeId);
         for node in peers {
-            assert_eq!(
-                scenario.detector.state(node),
-                PeerState::Down,
-                "seed {seed}"
-            );
+            assert_eq!(scenario.detector.state(node), PeerState::Down, "seed {seed}");
         }
         scenario.run(silence + 2000, &peers);
         for node in peers {

@@ -49,13 +49,8 @@ fn apply_line(handoff: &mut Handoff, line: &str) -> String {
         "acked" => Event::Acked { bytes: number(2) },
         "failed" => Event::Failed,
         "empty" => Event::Empty,
-        "page" | "end" => Event::PageDone {
-            empty: words.get(2) == Some(&"empty"),
-            last: words[1] == "end",
-        },
-        "damage" => Event::Unreadable {
-            last: words.get(2) == Some(&"end"),
-        },
+        "page" | "end" => Event::PageDone { empty: words.get(2) == Some(&"empty"), last: words[1] == "end" },
+        "damage" => Event::Unreadable { last: words.get(2) == Some(&"end") },
         "tick" => Event::Tick,
         other => panic!("no such event: {other}"),
     };
@@ -69,11 +64,7 @@ fn run_scenario(lines: &[&str]) -> String {
         let result = apply_line(&mut handoff, line);
         let numbers = |slices: &Slices| slices.iter().map(Slice::index).collect::<Vec<_>>();
         let (pending, dirty) = (handoff.pending(), numbers(handoff.dirty_slices()));
-        write!(
-            out,
-            "{line:<20} {result:<20} pending {pending} dirty {dirty:?}"
-        )
-        .expect("a string takes all");
+        write!(out, "{line:<20} {result:<20} pending {pending} dirty {dirty:?}").expect("a string takes all");
         if let Some(pass) = handoff.pass() {
             write!(out, " pass {:?}", numbers(pass)).expect("a string takes all");
         }
@@ -121,11 +112,7 @@ struct Hint {
 
 enum ModelRequest {
     Batch(Vec<Hint>),
-    Page {
-        rows: Vec<(u16, u32)>,
-        resume: Option<u16>,
-        damaged: bool,
-    },
+    Page { rows: Vec<(u16, u32)>, resume: Option<u16>, damaged: bool },
 }
 
 fn slice_of(key: u16) -> Slice {
@@ -170,11 +157,7 @@ impl Model {
         match self.handoff.offer(self.now, slice_of(key), bytes, held) {
             HintDecision::Keep => {
                 assert!(fits && !gone);
-                self.log.push_back(Hint {
-                    key,
-                    version,
-                    bytes,
-                });
+                self.log.push_back(Hint { key, version, bytes });
             }
             HintDecision::Overflow => assert!(gone || !fits),
         }
@@ -217,11 +200,7 @@ impl Model {
         if damaged {
             rows.clear();
         }
-        self.in_flight = Some(ModelRequest::Page {
-            rows,
-            resume,
-            damaged,
-        });
+        self.in_flight = Some(ModelRequest::Page { rows, resume, damaged });
     }
 
     /// Returns the target's reply to the request in flight.
@@ -241,16 +220,10 @@ impl Model {
                 }
                 match hints.is_empty() {
                     true => Event::Empty,
-                    false => Event::Acked {
-                        bytes: self.log.drain(..hints.len()).map(|h| h.bytes).sum(),
-                    },
+                    false => Event::Acked { bytes: self.log.drain(..hints.len()).map(|h| h.bytes).sum() },
                 }
             }
-            Some(ModelRequest::Page {
-                rows,
-                resume,
-                damaged,
-            }) => {
+            Some(ModelRequest::Page { rows, resume, damaged }) => {
                 // Unreadable rows are not sent, so there is no request that could fail.
                 let fails = fails && !damaged;
                 for &(key, version) in &rows {
@@ -268,10 +241,7 @@ impl Model {
                 let last = resume.is_none();
                 match damaged {
                     true => Event::Unreadable { last },
-                    false => Event::PageDone {
-                        empty: rows.is_empty(),
-                        last,
-                    },
+                    false => Event::PageDone { empty: rows.is_empty(), last },
                 }
             }
         }
@@ -327,13 +297,9 @@ impl Model {
         for (&key, &version) in &self.rows {
             let held = self.target.get(&key).copied().unwrap_or(0);
             let hinted = |hint: &Hint| hint.key == key && hint.version == version;
-            let known = held == version
-                || self.log.iter().any(hinted)
-                || self.handoff.dirty_slices().contains(slice_of(key));
-            assert!(
-                known,
-                "seed {seed}: key {key} version {version} is forgotten"
-            );
+            let known =
+                held == version || self.log.iter().any(hinted) || self.handoff.dirty_slices().contains(slice_of(key));
+            assert!(known, "seed {seed}: key {key} version {version} is forgotten");
         }
     }
 
@@ -363,18 +329,14 @@ fn no_missed_write_is_forgotten_and_all_work_completes() {
     let runs = sized(60, 2000);
     let counts = run_model(0..runs as u64);
     let (overflows, passes, resumed) = counts;
-    assert!(
-        overflows > runs / 2 && passes > runs / 2 && resumed > runs / 20,
-        "{counts:?}"
-    );
+    assert!(overflows > runs / 2 && passes > runs / 2 && resumed > runs / 20, "{counts:?}");
 }
 
 #[test]
 fn injected_bugs_are_caught() {
     for bug in [Bug::DirtySliceOverlooked, Bug::DirtySliceClearedEarly] {
         bugs::inject(Some(bug));
-        let seen =
-            (0..2000).find(|seed| std::panic::catch_unwind(|| run_model(*seed..seed + 1)).is_err());
+        let seen = (0..2000).find(|seed| std::panic::catch_unwind(|| run_model(*seed..seed + 1)).is_err());
         bugs::inject(None);
         assert!(seen.is_some(), "nobody sees {bug:?}");
     }
@@ -426,11 +388,7 @@ fn a_pass_examines_each_row_once_however_many_slices_are_dirty() {
     model.handoff.restore(0, &Slices::ALL);
     model.on(Event::Up);
     while model.in_flight.is_some() {
-        assert_eq!(
-            model.handoff.dirty_slices(),
-            &Slices::ALL,
-            "none before the end"
-        );
+        assert_eq!(model.handoff.dirty_slices(), &Slices::ALL, "none before the end");
         let event = model.reply(false);
         model.on(event);
     }
@@ -461,17 +419,10 @@ fn a_pass_resumes_after_an_outage_of_the_target() {
     model.check(2);
     model.finish(2);
     assert_eq!((done > 40, model.passes), (true, 2));
-    let again = model
-        .rows
-        .keys()
-        .filter(|key| slice_of(**key) == slice_of(0));
+    let again = model.rows.keys().filter(|key| slice_of(**key) == slice_of(0));
     // The second pass scans all rows again, and each interruption costs a page.
     let expected = 1000 + 1000;
-    assert!(
-        (expected..expected + 10).contains(&model.examined),
-        "{}",
-        model.examined
-    );
+    assert!((expected..expected + 10).contains(&model.examined), "{}", model.examined);
     assert!(again.count() > 100);
     assert_eq!(model.target, model.rows);
 }

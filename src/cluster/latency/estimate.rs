@@ -80,12 +80,7 @@ impl Estimate {
             return;
         };
         let (distance, exceptions) = (fastest + MARGIN, self.windows / WINDOWS_KEPT);
-        let above = |limit| {
-            self.means[..self.windows]
-                .iter()
-                .filter(|mean| **mean > limit)
-                .count()
-        };
+        let above = |limit| self.means[..self.windows].iter().filter(|mean| **mean > limit).count();
         self.is_slow = match self.is_slow {
             true => above(fastest + distance / 2) > exceptions,
             false => above(fastest + distance) + exceptions >= self.windows,

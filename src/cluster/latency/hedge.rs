@@ -42,9 +42,7 @@ impl Tail {
     /// Bounds the percentile by the peer's typical latency, so that a past stall does not delay hedging for long.
     pub(super) fn limit(&mut self, typical: Option<Duration>) {
         if let (Some(tail), Some(typical)) = (&mut self.0, typical) {
-            *tail = (TAIL_PER_TYPICAL_MAX * nanos(typical))
-                .max(2 * DELAY_LONG_NS)
-                .min(*tail);
+            *tail = (TAIL_PER_TYPICAL_MAX * nanos(typical)).max(2 * DELAY_LONG_NS).min(*tail);
         }
     }
 

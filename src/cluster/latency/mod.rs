@@ -114,13 +114,7 @@ impl Latencies {
 
     /// Records the time from a request to its response.
     #[inline]
-    pub(crate) fn on_response(
-        &mut self,
-        now: Instant,
-        node: NodeId,
-        kind: Measured,
-        took: Duration,
-    ) {
+    pub(crate) fn on_response(&mut self, now: Instant, node: NodeId, kind: Measured, took: Duration) {
         self.tick(now);
         self.add_sample(node, kind, took);
         if matches!(kind, Measured::Read | Measured::Query) {
@@ -215,10 +209,7 @@ impl Latencies {
     }
 
     pub(crate) fn distance_of(&self, node: NodeId) -> Distance {
-        self.peers
-            .get(node.index())
-            .map(PeerLatency::distance)
-            .unwrap_or_default()
+        self.peers.get(node.index()).map(PeerLatency::distance).unwrap_or_default()
     }
 
     /// True if one of these replicas is slow, and could be asked.
@@ -246,9 +237,7 @@ impl Latencies {
     #[inline]
     pub(crate) fn start_request(&mut self, asked: impl Iterator<Item = NodeId>) -> Duration {
         let peers = asked.filter(|node| *node != self.me);
-        let delay_ns = peers
-            .map(|node| self.peers[node.index()].tail.delay_ns())
-            .max();
+        let delay_ns = peers.map(|node| self.peers[node.index()].tail.delay_ns()).max();
         let delay_ns = delay_ns.unwrap_or(Tail::default().delay_ns());
         Duration::from_nanos(self.budget.admit(delay_ns))
     }

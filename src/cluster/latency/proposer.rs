@@ -52,16 +52,10 @@ pub(crate) fn choose(replicas: &[Candidate], me: NodeId, from: usize) -> Propose
     let fast = replicas.iter().filter(|it| it.is_up && !it.is_slow).count();
     let skips_slow = 2 * fast > replicas.len();
     let is_usable = |it: &Candidate| it.is_up && !(skips_slow && it.is_slow);
-    let mut usable = replicas
-        .iter()
-        .enumerate()
-        .skip(from)
-        .filter(|(_, it)| is_usable(it));
+    let mut usable = replicas.iter().enumerate().skip(from).filter(|(_, it)| is_usable(it));
     match usable.next() {
         Some((at, first)) if first.node != me => Proposer::Peer(at),
-        _ => usable
-            .find(|(_, it)| it.is_successor)
-            .map_or(Proposer::Local, |(at, _)| Proposer::Successor(at)),
+        _ => usable.find(|(_, it)| it.is_successor).map_or(Proposer::Local, |(at, _)| Proposer::Successor(at)),
     }
 }
 
@@ -71,8 +65,7 @@ pub(crate) fn choose_for_forwarded(replicas: &[Candidate], me: NodeId, sender: N
     let own = replicas.iter().take_while(|it| it.node != me).count();
     // A sender that precedes this node relies on this node having taken over. Any other sender has found the earlier
     // replicas unusable, so this node does not consider them either.
-    let sender_precedes =
-        own < replicas.len() && replicas[..own].iter().any(|it| it.node == sender);
+    let sender_precedes = own < replicas.len() && replicas[..own].iter().any(|it| it.node == sender);
     choose(replicas, me, if sender_precedes { 0 } else { own })
 }
 
@@ -82,10 +75,7 @@ pub(crate) struct ReplicaOrder(pub u64);
 
 impl ReplicaOrder {
     pub(crate) fn of(replicas: &[NodeId]) -> ReplicaOrder {
-        let append = |hash: u64, node: &NodeId| {
-            hash.wrapping_mul(65_537)
-                .wrapping_add(u64::from(node.0) + 1)
-        };
+        let append = |hash: u64, node: &NodeId| hash.wrapping_mul(65_537).wrapping_add(u64::from(node.0) + 1);
         ReplicaOrder(replicas.iter().fold(0, append))
     }
 }
@@ -234,9 +224,7 @@ mod tests {
             };
             let proposer_of = |me: NodeId, successors: &[(NodeId, NodeId)]| {
                 let mut from = 0;
-                while let Proposer::Peer(at) | Proposer::Successor(at) =
-                    choose(&view(me, successors), me, from)
-                {
+                while let Proposer::Peer(at) | Proposer::Successor(at) = choose(&view(me, successors), me, from) {
                     if accepts(&view(ring[at], successors), ring[at], me) {
                         return ring[at];
                     }
@@ -247,8 +235,7 @@ mod tests {
             let mut successors = Vec::new();
             for round in 0.. {
                 let nodes = (0..NODES).map(NodeId);
-                let mut proposers: Vec<NodeId> =
-                    nodes.map(|me| proposer_of(me, &successors)).collect();
+                let mut proposers: Vec<NodeId> = nodes.map(|me| proposer_of(me, &successors)).collect();
                 proposers.sort_unstable();
                 proposers.dedup();
                 if proposers.len() == 1 {

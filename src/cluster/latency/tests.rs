@@ -15,16 +15,12 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Fixture {
-        Fixture {
-            latencies: Latencies::new(4, ME),
-            now: Instant(0),
-        }
+        Fixture { latencies: Latencies::new(4, ME), now: Instant(0) }
     }
 
     fn respond(&mut self, node: u16, kind: Measured, micros: u64) {
         let took = Duration::from_micros(micros);
-        self.latencies
-            .on_response(self.now, NodeId(node), kind, took);
+        self.latencies.on_response(self.now, NodeId(node), kind, took);
     }
 
     fn wait(&mut self, span: Duration) {
@@ -72,37 +68,20 @@ fn equal_peers_are_asked_by_zone_and_then_in_a_fixed_order() {
     fixture.latencies.set_member(NodeId(2), true);
     assert_eq!(fixture.order(), [1, 3, 0, 2]);
     fixture.run(5, Measured::Ping, [FAR, FAST, 4 * FAR]);
-    assert_eq!(
-        fixture.order(),
-        [1, 2, 0, 3],
-        "latency counts before the zone"
-    );
+    assert_eq!(fixture.order(), [1, 2, 0, 3], "latency counts before the zone");
 }
 
 #[test]
 fn a_peer_is_avoided_while_any_kind_of_request_is_slow() {
-    for kind in [
-        Measured::Ping,
-        Measured::Read,
-        Measured::Write,
-        Measured::Query,
-    ] {
+    for kind in [Measured::Ping, Measured::Read, Measured::Write, Measured::Query] {
         let mut fixture = Fixture::new();
         fixture.run(5, kind, [FAST; 3]);
         fixture.run(3, kind, [FAST, FAR, FAST]);
-        assert_eq!(
-            fixture.order(),
-            [1, 2, 3, 0],
-            "a short stall changes nothing"
-        );
+        assert_eq!(fixture.order(), [1, 2, 3, 0], "a short stall changes nothing");
         fixture.run(1, kind, [FAST, FAR, FAST]);
         assert_eq!(fixture.order(), [1, 3, 0, 2], "{kind:?}");
         fixture.run(9, kind, [FAST, 4 * FAST, FAST]);
-        assert_eq!(
-            fixture.order(),
-            [1, 3, 0, 2],
-            "it is still near the threshold"
-        );
+        assert_eq!(fixture.order(), [1, 3, 0, 2], "it is still near the threshold");
         fixture.run(4, kind, [FAST; 3]);
         assert_eq!(fixture.order(), [1, 2, 3, 0], "{kind:?}");
     }
@@ -133,10 +112,7 @@ fn the_busiest_of_equal_peers_stays_a_proposer() {
             fixture.respond(node, Measured::Write, micros);
         }
         fixture.wait(WINDOW);
-        assert!(
-            !fixture.latencies.is_persistently_slow(NodeId(2)),
-            "{window}"
-        );
+        assert!(!fixture.latencies.is_persistently_slow(NodeId(2)), "{window}");
     }
 }
 
@@ -202,10 +178,7 @@ fn the_hedge_delay_follows_the_latency_up_and_down() {
             fixture.request(micros);
         }
         let (delay, micros) = (fixture.delay().as_micros() as u64, micros.max(1_000));
-        assert!(
-            (micros * 9 / 10..micros * 3 / 2).contains(&delay),
-            "{micros}: {delay}"
-        );
+        assert!((micros * 9 / 10..micros * 3 / 2).contains(&delay), "{micros}: {delay}");
     }
 }
 

@@ -31,10 +31,7 @@ fn entry(hlc: u64) -> OwnedEntry {
         3 => (Some(NOW_MS + 1), State::text("expiring")),
         _ => (None, State::text("plain")),
     };
-    let meta = Metadata {
-        ends_ms,
-        ..Metadata::default()
-    };
+    let meta = Metadata { ends_ms, ..Metadata::default() };
     meta.wrap(Version { hlc, origin: 0 }, state)
 }
 
@@ -56,12 +53,7 @@ fn replicas(rng: &mut Rng, missed_percent: u8) -> Vec<Replica> {
 
 fn sources_of<'a>(rng: &mut Rng, replica: &'a Replica) -> Vec<Source<'a>> {
     let (shards, is_older) = (rng.u16(1..4), rng.u8(..5) == 0);
-    let source = |shard| Source {
-        replica,
-        shard,
-        shards,
-        is_older,
-    };
+    let source = |shard| Source { replica, shard, shards, is_older };
     (0..shards).map(source).collect()
 }
 
@@ -73,10 +65,7 @@ impl Source<'_> {
         (start, direction): (Option<&[u8]>, Direction),
         examined: usize,
     ) -> (Rows, Option<Box<[u8]>>, bool) {
-        let rows = self.replica.iter().map(|(key, entry)| Row {
-            key,
-            entry: entry.as_entry(),
-        });
+        let rows = self.replica.iter().map(|(key, entry)| Row { key, entry: entry.as_entry() });
         let mut rows: Vec<Row<'_>> = rows.collect();
         rows.retain(|row| {
             let order = |bound| direction.order(row.key, bound);
@@ -87,8 +76,7 @@ impl Source<'_> {
         rows.sort_by(|one, other| direction.order(one.key, other.key));
         let resume = rows.get(examined - 1).map(|row| row.key.into());
         rows.truncate(examined);
-        let is_sent =
-            |row: &&Row<'_>| wanted.with_tombstones || self.is_older || row.entry.is_live(NOW_MS);
+        let is_sent = |row: &&Row<'_>| wanted.with_tombstones || self.is_older || row.entry.is_live(NOW_MS);
         let sent: Rows = rows.iter().filter(is_sent).copied().collect();
         let omits = sent.len() < rows.len();
         (sent, resume, omits)
@@ -104,29 +92,19 @@ struct Scanned {
 
 /// Scans all replicas, with pages of random length that arrive in random order. Some requests fail, and a new stream of
 /// the same source then continues. If `reports_omissions` is false, the replicas do not say that they omit rows.
-fn scan(
-    rng: &mut Rng,
-    replicas: &[Replica],
-    direction: Direction,
-    reports_omissions: bool,
-) -> Scanned {
+fn scan(rng: &mut Rng, replicas: &[Replica], direction: Direction, reports_omissions: bool) -> Scanned {
     let sources: Vec<Source<'_>> = replicas.iter().flat_map(|it| sources_of(rng, it)).collect();
     let mut merge = LiveMerge::new(Partitioner::UNGROUPED, direction, NOW_MS);
     let mut streams: Vec<&Source<'_>> = sources.iter().collect();
     merge.extend(streams.len(), None);
     let (mut scanned, mut start, mut in_flight) = (Scanned::default(), None, Vec::new());
     loop {
-        let covers =
-            |at: usize, hash: PlacementHash| hash.shard(streams[at].shards) == streams[at].shard;
+        let covers = |at: usize, hash: PlacementHash| hash.shard(streams[at].shards) == streams[at].shard;
         match merge.next(covers) {
             Step::Row(row) => scanned.rows.push((row.key.to_vec(), row.entry.to_owned())),
             Step::Done => return scanned,
             Step::Disputed(key) => {
-                assert_ne!(
-                    start.replace(key.to_vec()).as_deref(),
-                    Some(key),
-                    "disputed twice"
-                );
+                assert_ne!(start.replace(key.to_vec()).as_deref(), Some(key), "disputed twice");
                 (merge, streams) = (merge.after_dispute(), sources.iter().collect());
                 merge.extend(streams.len(), None);
                 in_flight.clear();
@@ -142,12 +120,8 @@ fn scan(
                     streams.push(source);
                     continue;
                 }
-                let (rows, resume, omits) =
-                    source.page(&wanted, (start.as_deref(), direction), rng.usize(1..12));
-                assert_eq!(
-                    merge.add(at, rows, resume, omits && reports_omissions),
-                    Ok(())
-                );
+                let (rows, resume, omits) = source.page(&wanted, (start.as_deref(), direction), rng.usize(1..12));
+                assert_eq!(merge.add(at, rows, resume, omits && reports_omissions), Ok(()));
             }
         }
     }
@@ -168,25 +142,16 @@ fn run(seed: u64, missed_percent: u8, reports_omissions: bool) -> (bool, usize) 
     let direction = [Direction::Forward, Direction::Reverse][rng.usize(..2)];
     let replicas = replicas(&mut rng, missed_percent);
     let scanned = scan(&mut rng, &replicas, direction, reports_omissions);
-    (
-        scanned.rows == model(&replicas, direction),
-        scanned.disputes,
-    )
+    (scanned.rows == model(&replicas, direction), scanned.disputes)
 }
 
 #[test]
 fn a_deleted_key_never_reappears_although_replicas_omit_tombstones() {
     for seed in 0..600 {
-        assert!(
-            run(seed, [2, 20, 60][seed as usize % 3], true).0,
-            "SEED={seed}"
-        );
+        assert!(run(seed, [2, 20, 60][seed as usize % 3], true).0, "SEED={seed}");
     }
     let is_wrong = |seed| !run(seed, 20, false).0;
-    assert!(
-        (0..20).any(is_wrong),
-        "an unreported omission must be noticed"
-    );
+    assert!((0..20).any(is_wrong), "an unreported omission must be noticed");
 }
 
 #[test]
@@ -203,8 +168,7 @@ fn tombstones_are_requested_for_as_long_as_replicas_disagree() {
         let entry = entry.as_entry();
         keys.into_iter().map(|key| Row { key, entry }).collect()
     };
-    let mut merge =
-        LiveMerge::new(Partitioner::UNGROUPED, Direction::Forward, NOW_MS).after_dispute();
+    let mut merge = LiveMerge::new(Partitioner::UNGROUPED, Direction::Forward, NOW_MS).after_dispute();
     merge.extend(2, None);
     let rounds: [([&[u8]; 2], _); 3] = [([b"a", b"b"], 4), ([b"c", b"d"], 4), ([b"e", b"f"], 5)];
     for (keys, second_version) in rounds {
@@ -212,15 +176,9 @@ fn tombstones_are_requested_for_as_long_as_replicas_disagree() {
             assert!(merge.next_page_request().unwrap().with_tombstones);
         }
         let resume = || Some(keys[1].into());
-        assert_eq!(
-            merge.add(0, page(keys, 5), resume(), true),
-            Err(InvalidPage)
-        );
+        assert_eq!(merge.add(0, page(keys, 5), resume(), true), Err(InvalidPage));
         assert_eq!(merge.add(0, page(keys, 5), resume(), false), Ok(()));
-        assert_eq!(
-            merge.add(1, page(keys, second_version), resume(), false),
-            Ok(())
-        );
+        assert_eq!(merge.add(1, page(keys, second_version), resume(), false), Ok(()));
         assert_eq!(merge.next(|_, _| true), Step::Blocked);
     }
     assert!(!merge.next_page_request().unwrap().with_tombstones);

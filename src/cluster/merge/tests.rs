@@ -16,10 +16,7 @@ fn rows(text: &str) -> Rows {
         let (key, rest) = word.split_at(1);
         let version = rest.trim_end_matches('!');
         let live = (version == rest).then_some(version);
-        rows.push(Row {
-            key: key.as_bytes(),
-            entry: entry(version.parse().expect("a version"), live).as_entry(),
-        });
+        rows.push(Row { key: key.as_bytes(), entry: entry(version.parse().expect("a version"), live).as_entry() });
     }
     rows
 }
@@ -30,17 +27,12 @@ fn key(text: &str) -> Option<Box<[u8]>> {
 
 fn merge_of(streams: usize) -> Merge {
     let mut merge = Merge::new(streams);
-    assert_eq!(
-        requested_streams(&mut merge),
-        (0..streams).collect::<Vec<_>>()
-    );
+    assert_eq!(requested_streams(&mut merge), (0..streams).collect::<Vec<_>>());
     merge
 }
 
 fn requested_streams(merge: &mut Merge) -> Vec<usize> {
-    let mut streams: Vec<usize> = std::iter::from_fn(|| merge.next_page_request())
-        .map(|(stream, _)| stream)
-        .collect();
+    let mut streams: Vec<usize> = std::iter::from_fn(|| merge.next_page_request()).map(|(stream, _)| stream).collect();
     streams.sort_unstable();
     streams
 }
@@ -128,28 +120,16 @@ fn a_page_is_requested_when_the_last_row_enters_the_merge() {
 #[test]
 fn unrequested_and_invalid_pages_are_rejected() {
     let mut merge = Merge::new(1);
-    assert_eq!(
-        merge.add(0, rows("a1"), None),
-        Err(InvalidPage),
-        "not taken"
-    );
+    assert_eq!(merge.add(0, rows("a1"), None), Err(InvalidPage), "not taken");
     assert_eq!(requested_streams(&mut merge), [0]);
-    assert_eq!(
-        merge.add(1, rows(""), None),
-        Err(InvalidPage),
-        "no stream 1"
-    );
+    assert_eq!(merge.add(1, rows(""), None), Err(InvalidPage), "no stream 1");
     assert_eq!(merge.add(0, rows("b1 a1"), None), Err(InvalidPage));
     assert_eq!(merge.add(0, rows("a1 a2"), None), Err(InvalidPage));
     assert_eq!(merge.add(0, rows("a1 c1"), key("b")), Err(InvalidPage));
     assert_eq!(merge.add(0, rows("a1"), key("b")), Ok(()));
     assert_eq!(requested_streams(&mut merge), [0]);
     assert_eq!(merge.add(0, rows("b1"), None), Err(InvalidPage), "shown");
-    assert_eq!(
-        merge.add(0, rows(""), key("b")),
-        Err(InvalidPage),
-        "no step"
-    );
+    assert_eq!(merge.add(0, rows(""), key("b")), Err(InvalidPage), "no step");
     assert_eq!(merge.add(0, rows(""), key("c")), Ok(()));
     assert_eq!(requested_streams(&mut merge), [0]);
     assert_eq!(merge.add(0, rows(""), None), Ok(()));
@@ -179,23 +159,11 @@ fn random_streams(rng: &mut fastrand::Rng) -> Vec<StreamRows> {
 }
 
 /// Returns the next page of a stream: zero or more rows, and a resume key that lies before the next row.
-fn random_page(
-    rng: &mut fastrand::Rng,
-    stored: &StreamRows,
-    after: Option<&[u8]>,
-) -> (Rows, Option<Box<[u8]>>) {
-    let left: Vec<(&Vec<u8>, &OwnedEntry)> = stored
-        .iter()
-        .filter(|(key, _)| after.is_none_or(|after| key.as_slice() > after))
-        .collect();
+fn random_page(rng: &mut fastrand::Rng, stored: &StreamRows, after: Option<&[u8]>) -> (Rows, Option<Box<[u8]>>) {
+    let left: Vec<(&Vec<u8>, &OwnedEntry)> =
+        stored.iter().filter(|(key, _)| after.is_none_or(|after| key.as_slice() > after)).collect();
     let (now, later) = left.split_at(rng.usize(0..=left.len().min(6)));
-    let rows = now
-        .iter()
-        .map(|(key, entry)| Row {
-            key: key.as_slice(),
-            entry: entry.as_entry(),
-        })
-        .collect();
+    let rows = now.iter().map(|(key, entry)| Row { key: key.as_slice(), entry: entry.as_entry() }).collect();
     if later.is_empty() && rng.bool() {
         return (rows, None);
     }
@@ -218,10 +186,7 @@ fn model(streams: &[StreamRows]) -> Vec<OwnedRow> {
         }
     }
     newest.retain(|_, entry| entry.as_entry().value().is_some());
-    let rows = newest.into_iter().map(|(key, entry)| OwnedRow {
-        key: key.into(),
-        entry,
-    });
+    let rows = newest.into_iter().map(|(key, entry)| OwnedRow { key: key.into(), entry });
     rows.collect()
 }
 
@@ -270,16 +235,9 @@ fn merges_to_the_model_in_any_order_of_arrival() {
                         assert!(!in_flight.is_empty(), "seed {seed}: for ever");
                     }
                     Next::Row(row) => {
-                        let known =
-                            |at: usize| ended[at] || examined[at].as_deref() >= Some(row.key);
-                        assert!(
-                            (0..streams.len()).all(known),
-                            "seed {seed}: {row:?} too early"
-                        );
-                        got.push(OwnedRow {
-                            key: row.key.into(),
-                            entry: row.entry.to_owned(),
-                        });
+                        let known = |at: usize| ended[at] || examined[at].as_deref() >= Some(row.key);
+                        assert!((0..streams.len()).all(known), "seed {seed}: {row:?} too early");
+                        got.push(OwnedRow { key: row.key.into(), entry: row.entry.to_owned() });
                     }
                 }
                 continue;

@@ -8,33 +8,14 @@ use crate::cluster::epoch::MemberConfig;
 use crate::cluster::{PeerState, majority, read, write};
 
 fn configuration(names: &[usize], n: u16) -> Configuration {
-    let member = |name: &usize| MemberConfig {
-        name: format!("n{name}"),
-        place: format!("n{name}"),
-        ..MemberConfig::default()
-    };
-    Configuration {
-        seats: names.iter().map(member).collect(),
-        n,
-        virtual_nodes: 2,
-    }
+    let member =
+        |name: &usize| MemberConfig { name: format!("n{name}"), place: format!("n{name}"), ..MemberConfig::default() };
+    Configuration { seats: names.iter().map(member).collect(), n, virtual_nodes: 2 }
 }
 
-fn joint_placement(
-    old: Configuration,
-    new: Configuration,
-    lost: &[usize],
-) -> Result<Placement, String> {
+fn joint_placement(old: Configuration, new: Configuration, lost: &[usize]) -> Result<Placement, String> {
     let lost = lost.iter().map(|name| format!("n{name}")).collect();
-    let epoch = Epoch {
-        era: 0,
-        number: 1,
-        list: old,
-        next: Some(new),
-        lost,
-        what: String::new(),
-        last_number: 0,
-    };
+    let epoch = Epoch { era: 0, number: 1, list: old, next: Some(new), lost, what: String::new(), last_number: 0 };
     Placement::new(&epoch, |name| NodeId(name[1..].parse().unwrap()), 8)
 }
 
@@ -43,44 +24,26 @@ fn joint_placement(
 fn loses_rows() -> Option<u64> {
     (0..150).find(|seed| {
         let mut rng = fastrand::Rng::with_seed(*seed);
-        let mut some = || {
-            (0..7)
-                .filter(|name| *name == 0 || rng.u8(..3) > 0)
-                .collect::<Vec<_>>()
-        };
+        let mut some = || (0..7).filter(|name| *name == 0 || rng.u8(..3) > 0).collect::<Vec<_>>();
         let (old, new) = (some(), some());
         let lost: Vec<usize> = old.iter().copied().filter(|_| rng.u8(..6) == 0).collect();
-        let placement = joint_placement(
-            configuration(&old, rng.u16(1..=5)),
-            configuration(&new, rng.u16(1..=5)),
-            &lost,
-        )
-        .unwrap();
+        let placement =
+            joint_placement(configuration(&old, rng.u16(1..=5)), configuration(&new, rng.u16(1..=5)), &lost).unwrap();
         Slice::all().step_by(64).any(|slice| {
-            let (old, new) = (
-                placement.ring.replicas(slice),
-                placement.next.as_ref().unwrap().replicas(slice),
-            );
+            let (old, new) = (placement.ring.replicas(slice), placement.next.as_ref().unwrap().replicas(slice));
             let sends = placement.stream_pairs(slice);
-            (1..1u8 << old.len())
-                .filter(|holders| 2 * holders.count_ones() as usize >= old.len())
-                .any(|holders| {
-                    let holds = |node: &NodeId| {
-                        !placement.lost.contains(node)
-                            && (0..)
-                                .zip(old)
-                                .any(|(at, it)| it == node && holders >> at & 1 == 1)
-                    };
-                    let gets = |node: &&NodeId| {
-                        holds(node) || sends.iter().any(|(from, to)| to == *node && holds(from))
-                    };
-                    // The number of replicas that lack the row must not grow.
-                    let lacking = new.len() - new.iter().filter(gets).count();
-                    let is_majority = holders.count_ones() as u16 >= majority(old.len() as u16);
-                    old.iter().any(holds)
-                        && (lacking > old.len() - holders.count_ones() as usize
-                            || is_majority && 2 * lacking > new.len())
-                })
+            (1..1u8 << old.len()).filter(|holders| 2 * holders.count_ones() as usize >= old.len()).any(|holders| {
+                let holds = |node: &NodeId| {
+                    !placement.lost.contains(node)
+                        && (0..).zip(old).any(|(at, it)| it == node && holders >> at & 1 == 1)
+                };
+                let gets = |node: &&NodeId| holds(node) || sends.iter().any(|(from, to)| to == *node && holds(from));
+                // The number of replicas that lack the row must not grow.
+                let lacking = new.len() - new.iter().filter(gets).count();
+                let is_majority = holders.count_ones() as u16 >= majority(old.len() as u16);
+                old.iter().any(holds)
+                    && (lacking > old.len() - holders.count_ones() as usize || is_majority && 2 * lacking > new.len())
+            })
         })
     })
 }
@@ -96,12 +59,7 @@ fn streaming_leaves_every_row_on_enough_replicas() {
 
 #[test]
 fn a_joining_member_is_sent_each_row_once() {
-    let placement = joint_placement(
-        configuration(&[0, 1, 2], 3),
-        configuration(&[0, 1, 2, 3], 3),
-        &[],
-    )
-    .unwrap();
+    let placement = joint_placement(configuration(&[0, 1, 2], 3), configuration(&[0, 1, 2, 3], 3), &[]).unwrap();
     let sent: usize = placement.transfers().iter().map(|it| it.slices.len()).sum();
     assert_eq!(sent, placement.slices_of(NodeId(3)).len());
     assert!(placement.transfers().iter().all(|it| it.to == NodeId(3)));
@@ -112,30 +70,15 @@ fn a_joining_member_is_sent_each_row_once() {
 /// - a read is answered without the joining replica;
 /// - a read returns a row that only old replicas hold.
 fn is_answered_by_old_replicas_alone() -> [bool; 3] {
-    let placement = joint_placement(
-        configuration(&[0, 1, 2], 3),
-        configuration(&[0, 1, 3], 3),
-        &[],
-    )
-    .unwrap();
+    let placement = joint_placement(configuration(&[0, 1, 2], 3), configuration(&[0, 1, 3], 3), &[]).unwrap();
     let slice = Slice::of(0);
-    let targets = [0, 1, 2, 3].map(|node| Target {
-        node: NodeId(node),
-        state: if node == 0 {
-            PeerState::Down
-        } else {
-            PeerState::Up
-        },
-    });
+    let targets = [0, 1, 2, 3]
+        .map(|node| Target { node: NodeId(node), state: if node == 0 { PeerState::Down } else { PeerState::Up } });
     let quorum = placement.quorum(slice, &targets, RequiredAcks::majority(3));
     let mut out = Vec::new();
     let mut request = write::Write::with_quorum(&targets, quorum, None, &mut out);
-    [1, 2]
-        .into_iter()
-        .for_each(|node| request.on(write::Event::Applied(NodeId(node)), &mut out));
-    let is_written = out
-        .iter()
-        .any(|action| matches!(action, write::Action::Answer(_)));
+    [1, 2].into_iter().for_each(|node| request.on(write::Event::Applied(NodeId(node)), &mut out));
+    let is_written = out.iter().any(|action| matches!(action, write::Action::Answer(_)));
 
     let plan = read::ReadPlan {
         targets: &targets,
@@ -146,22 +89,14 @@ fn is_answered_by_old_replicas_alone() -> [bool; 3] {
         partial: false,
         check_all: false,
     };
-    let row = Some(OwnedEntry {
-        version: Version::at_ms(1),
-        state: OwnedState::Deleted,
-    });
+    let row = Some(OwnedEntry { version: Version::at_ms(1), state: OwnedState::Deleted });
     let mut out = Vec::new();
     let mut request = read::Read::with_quorum(&plan, quorum, &mut out);
     let mut is_answered = |node, row| {
         request.on(read::Event::Full(NodeId(node), row), &mut out);
-        out.iter()
-            .any(|action| matches!(action, read::Action::Answer(_)))
+        out.iter().any(|action| matches!(action, read::Action::Answer(_)))
     };
-    [
-        is_written,
-        is_answered(1, row.clone()) | is_answered(2, row),
-        is_answered(3, None),
-    ]
+    [is_written, is_answered(1, row.clone()) | is_answered(2, row), is_answered(3, None)]
 }
 
 #[test]

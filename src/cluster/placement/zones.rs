@@ -58,10 +58,7 @@ impl Zones {
             }
             zones
         };
-        Zones {
-            of_node: lists.map(of_node),
-            has_zone_replicas: epoch.has_zone_replicas(),
-        }
+        Zones { of_node: lists.map(of_node), has_zone_replicas: epoch.has_zone_replicas() }
     }
 
     fn of(&self, configuration: usize, node: NodeId) -> Option<Zone> {
@@ -89,12 +86,7 @@ impl Placement {
     }
 
     /// Returns the replicas of a slice in one configuration that are in the zone of the coordinator `me`.
-    fn local_replicas(
-        &self,
-        configuration: usize,
-        slice: Slice,
-        me: NodeId,
-    ) -> impl Iterator<Item = NodeId> + Clone {
+    fn local_replicas(&self, configuration: usize, slice: Slice, me: NodeId) -> impl Iterator<Item = NodeId> + Clone {
         let all = self.replicas_in(configuration, slice).iter().copied();
         all.filter(move |node| self.is_local(configuration, *node, me))
     }
@@ -116,10 +108,8 @@ impl Placement {
 
     /// Returns whether the zone of `me` has replicas. This may examine every slice.
     pub(crate) fn zone_coverage(&self, me: NodeId) -> ZoneCoverage {
-        let is_arriving = |slice| {
-            !self.has_local_replica(slice, me)
-                && self.local_replicas(NEW, slice, me).next().is_some()
-        };
+        let is_arriving =
+            |slice| !self.has_local_replica(slice, me) && self.local_replicas(NEW, slice, me).next().is_some();
         if self.zone_of(me).is_none() {
             ZoneCoverage::Absent
         } else if self.next.is_some() && Slice::all().any(is_arriving) {
@@ -132,11 +122,7 @@ impl Placement {
     }
 
     /// True if the replicas for which `can_serve` holds can serve `local_quorum` requests for all keys through `me`.
-    pub(crate) fn has_local_quorums(
-        &self,
-        me: NodeId,
-        can_serve: impl Fn(Slice, NodeId) -> bool,
-    ) -> bool {
+    pub(crate) fn has_local_quorums(&self, me: NodeId, can_serve: impl Fn(Slice, NodeId) -> bool) -> bool {
         let has_quorum = |configuration, slice| {
             let up = self.local_replicas(configuration, slice, me);
             let up = up.filter(|node| can_serve(slice, *node)).count();
@@ -152,8 +138,7 @@ impl Placement {
             0 => has_new_replicas(slice),
             _ => has_quorum(NEW, slice),
         };
-        Slice::all()
-            .all(|slice| has_quorum(OLD, slice) && (self.next.is_none() || has_new_quorum(slice)))
+        Slice::all().all(|slice| has_quorum(OLD, slice) && (self.next.is_none() || has_new_quorum(slice)))
     }
 
     /// Like [`Placement::quorum`], for a request that `me` coordinates. Returns `None` if the request needs replicas in

@@ -2,11 +2,8 @@
 
 use super::*;
 
-const TIMING: Timing = Timing {
-    grace: Duration::from_secs(100),
-    interval: Duration::from_secs(10),
-    settle: Duration::from_secs(1),
-};
+const TIMING: Timing =
+    Timing { grace: Duration::from_secs(100), interval: Duration::from_secs(10), settle: Duration::from_secs(1) };
 const STARTED: u64 = 1_000;
 
 fn at(seconds: u64) -> Instant {
@@ -15,11 +12,7 @@ fn at(seconds: u64) -> Instant {
 
 /// Returns a pass of epoch 1 that began at the given second.
 fn pass(began: u64) -> Option<Pass> {
-    Some(Pass {
-        epoch: 1,
-        began: at(began),
-        sent_ms: began * 1000,
-    })
+    Some(Pass { epoch: 1, began: at(began), sent_ms: began * 1000 })
 }
 
 fn report(pass: Option<Pass>, received_seconds: u64) -> Option<Report> {
@@ -39,11 +32,7 @@ struct Node {
 
 impl Node {
     fn new(stored: Watermarks, started_empty: bool) -> Node {
-        let peer = |node| Peer {
-            node: NodeId(node),
-            is_down: false,
-            report: None,
-        };
+        let peer = |node| Peer { node: NodeId(node), is_down: false, report: None };
         Node {
             tracker: Tracker::new(TIMING, at(STARTED), stored, started_empty),
             stored,
@@ -87,12 +76,7 @@ impl Node {
 }
 
 fn all_at(seconds: u64) -> Watermarks {
-    Watermarks {
-        baseline_ms: 1,
-        received_ms: seconds * 1000,
-        purgeable_ms: seconds * 1000,
-        ..Watermarks::default()
-    }
+    Watermarks { baseline_ms: 1, received_ms: seconds * 1000, purgeable_ms: seconds * 1000, ..Watermarks::default() }
 }
 
 #[test]
@@ -154,10 +138,7 @@ fn a_restarted_node_does_not_purge_before_all_live_members_report() {
 
 #[test]
 fn an_unconfirmed_clock_does_not_change_the_watermarks() {
-    let stored = Watermarks {
-        baseline_ms: 0,
-        ..all_at(990)
-    };
+    let stored = Watermarks { baseline_ms: 0, ..all_at(990) };
     let mut node = Node::new(stored, false);
     node.is_clock_confirmed = false;
     node.peers[0].report = report(None, 990);
@@ -192,11 +173,7 @@ fn a_member_that_is_down_or_completes_no_pass_is_named() {
     let mut node = Node::new(all_at(990), false);
     assert_eq!(node.step(1_001), None);
     node.peers[1].is_down = true;
-    let mut expected = Blockage {
-        members: vec![NodeId(2)],
-        are_down: true,
-        since_ms: 990_000,
-    };
+    let mut expected = Blockage { members: vec![NodeId(2)], are_down: true, since_ms: 990_000 };
     assert_eq!(node.step(1_002).as_ref(), Some(&expected));
     node.peers[1].is_down = false;
     assert_eq!(node.step(1_100), None, "no tombstone is overdue yet");
@@ -232,10 +209,7 @@ fn the_pass_of_a_node_is_the_oldest_of_its_cores() {
 fn backups_of_one_run_accept_each_other_but_not_one_from_long_before() {
     let backup = |seconds: u64| {
         let purged_ms = seconds * 1000;
-        let stored = Watermarks {
-            purged_ms,
-            ..all_at(seconds)
-        };
+        let stored = Watermarks { purged_ms, ..all_at(seconds) };
         stored.for_backup().expect("it has a record")
     };
     assert!(backup(100_000).age_ms() >= backup(103_600).purged_ms);

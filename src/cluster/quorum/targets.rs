@@ -27,12 +27,7 @@ impl Targets {
                 PeerState::Down => down |= 1 << at,
             }
         }
-        Targets {
-            nodes,
-            all,
-            down,
-            suspect,
-        }
+        Targets { nodes, all, down, suspect }
     }
 
     /// Returns the bit of a node, or 0 if it is not a target.
@@ -51,12 +46,8 @@ impl Targets {
 
     /// Like [`Targets::first`], but takes a suspect replica only if there is no other.
     #[inline]
-    pub(in crate::cluster) fn preferred(
-        &self,
-        among: ReplicaMask,
-    ) -> Option<(ReplicaMask, NodeId)> {
-        self.first(among & !self.suspect)
-            .or_else(|| self.first(among))
+    pub(in crate::cluster) fn preferred(&self, among: ReplicaMask) -> Option<(ReplicaMask, NodeId)> {
+        self.first(among & !self.suspect).or_else(|| self.first(among))
     }
 
     /// Returns the nodes in `among`, in order.
@@ -81,11 +72,7 @@ mod tests {
             let list: Vec<Target> = nodes.clone().map(|node| Target { node, state }).collect();
             let targets = Targets::new(&list);
             assert!(targets.nodes(targets.all).eq(nodes.clone()));
-            assert!(
-                nodes
-                    .map(|node| targets.bit_of(node))
-                    .eq((0..count).map(|at| 1 << at))
-            );
+            assert!(nodes.map(|node| targets.bit_of(node)).eq((0..count).map(|at| 1 << at)));
             assert_eq!([0, count + 1].map(|id| targets.bit_of(NodeId(id))), [0, 0]);
         }
     }

@@ -16,11 +16,7 @@ pub(super) struct Digests {
 }
 
 impl Digests {
-    pub(super) const NONE: Digests = Digests {
-        newest: Digest::ABSENT,
-        current: 0,
-        others: Vec::new(),
-    };
+    pub(super) const NONE: Digests = Digests { newest: Digest::ABSENT, current: 0, others: Vec::new() };
 
     pub(super) fn newest(&self) -> Digest {
         self.newest
@@ -33,11 +29,7 @@ impl Digests {
 
     /// Returns the digest of one replica.
     pub(super) fn of(&self, replica: ReplicaMask) -> Option<Digest> {
-        let mut all = self
-            .others
-            .iter()
-            .copied()
-            .chain([(self.current, self.newest)]);
+        let mut all = self.others.iter().copied().chain([(self.current, self.newest)]);
         all.find_map(|(holders, digest)| (holders & replica != 0).then_some(digest))
     }
 

@@ -43,10 +43,7 @@ pub(crate) fn entry(hlc: u64, value: Option<&str>) -> OwnedEntry {
         version: Version { hlc, origin: 0 },
         state: match value {
             None => OwnedState::Deleted,
-            Some(value) => OwnedState::Live {
-                value: value.as_bytes().into(),
-                text: true,
-            },
+            Some(value) => OwnedState::Live { value: value.as_bytes().into(), text: true },
         },
     }
 }
@@ -128,10 +125,7 @@ fn a_locked_row_does_not_satisfy_a_client_that_has_seen_the_transaction() {
     let [old, new, applied] = [1, 2, 3].map(Version::at_ms);
     let locked = Metadata::locked(old).wrap(new, State::text("old"));
     let applied = Metadata::rewritten(new).wrap(applied, State::text("new"));
-    let list = [0, 1].map(|at| Target {
-        node: NodeId(at),
-        state: PeerState::Up,
-    });
+    let list = [0, 1].map(|at| Target { node: NodeId(at), state: PeerState::Up });
     for (second, outcome) in [(&applied, Outcome::Found), (&locked, Outcome::Stale)] {
         let plan = ReadPlan {
             targets: &list,
@@ -147,9 +141,6 @@ fn a_locked_row_does_not_satisfy_a_client_that_has_seen_the_transaction() {
         read.on(Event::Full(NodeId(0), Some(locked.clone())), &mut out);
         assert_eq!(out, [0, 1].map(|at| Action::Full(NodeId(at))));
         read.on(Event::Full(NodeId(1), Some(second.clone())), &mut out);
-        assert_eq!(
-            (out[2], read.newest()),
-            (Action::Answer(outcome), Some(second))
-        );
+        assert_eq!((out[2], read.newest()), (Action::Answer(outcome), Some(second)));
     }
 }

@@ -9,10 +9,7 @@ fn members(text: &str) -> Vec<Member> {
     text.split_whitespace()
         .map(|word| {
             let (name, zone) = word.split_once('/').unwrap_or((word, ""));
-            Member {
-                name: name.to_string(),
-                zone: zone.to_string(),
-            }
+            Member { name: name.to_string(), zone: zone.to_string() }
         })
         .collect()
 }
@@ -32,19 +29,13 @@ fn many(stem: &str, count: usize, zones: usize) -> String {
 }
 
 fn names<'a>(topology: &'a Topology, nodes: &[NodeId]) -> Vec<&'a str> {
-    nodes
-        .iter()
-        .map(|node| topology.members()[node.index()].name.as_str())
-        .collect()
+    nodes.iter().map(|node| topology.members()[node.index()].name.as_str()).collect()
 }
 
 /// Returns the value of the named part of [`Topology::fields`].
 fn value<'a>(fields: &'a str, name: &str) -> &'a str {
     let mut pairs = fields.split(';').filter_map(|pair| pair.split_once('='));
-    pairs
-        .find(|(found, _)| *found == name)
-        .expect("four fields")
-        .1
+    pairs.find(|(found, _)| *found == name).expect("four fields").1
 }
 
 /// Returns the topology that a text of [`Topology::fields`] describes, built from its members in reverse order.
@@ -86,11 +77,7 @@ fn tokens_digests_and_replicas_match_the_golden_file() {
                 3
             }
             "table" => {
-                let bytes: Vec<u8> = ring
-                    .replicas
-                    .iter()
-                    .flat_map(|node| node.0.to_le_bytes())
-                    .collect();
+                let bytes: Vec<u8> = ring.replicas.iter().flat_map(|node| node.0.to_le_bytes()).collect();
                 assert_eq!(xxh3_64(&bytes), hex(words[1]), "{}", now.fields());
                 4
             }
@@ -98,23 +85,14 @@ fn tokens_digests_and_replicas_match_the_golden_file() {
         };
         seen[kind] += 1;
     }
-    assert!(
-        seen[0] >= 10 && seen[1..].iter().all(|&n| n >= 5),
-        "{seen:?}"
-    );
+    assert!(seen[0] >= 10 && seen[1..].iter().all(|&n| n >= 5), "{seen:?}");
 }
 
 #[test]
 fn malformed_topology_texts_are_rejected() {
     let good = topology("a b", 2, 10).fields();
     assert_eq!(Topology::of_fields(&good).expect("good").fields(), good);
-    for bad in [
-        "",
-        "members=a",
-        &good[1..],
-        &good.replace("a,b", "b,a"),
-        &good.replace("=2", "=3"),
-    ] {
+    for bad in ["", "members=a", &good[1..], &good.replace("a,b", "b,a"), &good.replace("=2", "=3")] {
         assert_eq!(Topology::of_fields(bad), None, "{bad}");
     }
 }
@@ -125,17 +103,9 @@ fn equal_tokens_go_to_the_smaller_name_and_the_walk_wraps() {
     let [a, b, c] = ["a", "b", "c"].map(|name| topology.find(name).expect("a member"));
     let ring = Ring::from_tokens(&topology, vec![(7 << 52, c), (7 << 52, a), (1 << 52, b)]);
     let at = |slice: usize| ring.replicas(Slice::all().nth(slice).expect("a slice"));
-    assert_eq!(
-        (at(0), at(1)),
-        (&[b, a][..], &[b, a][..]),
-        "up to its token"
-    );
+    assert_eq!((at(0), at(1)), (&[b, a][..], &[b, a][..]), "up to its token");
     assert_eq!((at(2), at(7)), (&[a, c][..], &[a, c][..]));
-    assert_eq!(
-        (at(8), at(4095)),
-        (&[b, a][..], &[b, a][..]),
-        "past the end"
-    );
+    assert_eq!((at(8), at(4095)), (&[b, a][..], &[b, a][..]), "past the end");
 }
 
 #[test]
@@ -160,16 +130,9 @@ fn invalid_topologies_are_rejected_with_a_reason() {
         let error = refused.expect_err(why);
         assert!(error.contains(why), "{error}");
     }
-    let most = topology(
-        &many("node-with-a-long-name.example", MEMBERS_MAX, 3),
-        3,
-        10,
-    );
+    let most = topology(&many("node-with-a-long-name.example", MEMBERS_MAX, 3), 3, 10);
     assert_eq!(most.members().len(), MEMBERS_MAX);
-    assert_eq!(
-        topology("[::1]:8081 a:1/rack-2", 3, 1024).replication_factor(),
-        2
-    );
+    assert_eq!(topology("[::1]:8081 a:1/rack-2", 3, 1024).replication_factor(), 2);
 }
 
 #[test]
@@ -205,14 +168,7 @@ fn the_digest_ignores_member_order_and_covers_every_field() {
 
 #[test]
 fn every_slice_has_n_distinct_replicas_or_all_members() {
-    for (count, zones, replication_factor) in [
-        (1, 0, 3),
-        (3, 0, 3),
-        (3, 2, 3),
-        (5, 0, 3),
-        (9, 4, 5),
-        (6, 3, 1),
-    ] {
+    for (count, zones, replication_factor) in [(1, 0, 3), (3, 0, 3), (3, 2, 3), (5, 0, 3), (9, 4, 5), (6, 3, 1)] {
         let topology = topology(&many("n", count, zones), replication_factor, 10);
         let ring = Ring::new(&topology);
         for slice in Slice::all() {
@@ -222,10 +178,7 @@ fn every_slice_has_n_distinct_replicas_or_all_members() {
             assert_eq!(replicas.len(), distinct.len());
             for node in (0..count).map(node) {
                 let listed = distinct.contains(&node);
-                assert_eq!(
-                    ring.is_replica(slice, node),
-                    listed || replication_factor >= count
-                );
+                assert_eq!(ring.is_replica(slice, node), listed || replication_factor >= count);
             }
         }
     }
@@ -254,9 +207,7 @@ fn replicas_are_spread_over_as_many_zones_as_possible() {
 /// In reverse, this also shows what changes when a member leaves.
 #[test]
 fn a_member_that_joins_takes_slices_and_moves_nothing_else() {
-    for (count, zones, virtual_nodes) in
-        [(3, 0, 10), (5, 0, 128), (8, 3, 10), (6, 2, 16), (9, 4, 64)]
-    {
+    for (count, zones, virtual_nodes) in [(3, 0, 10), (5, 0, 128), (8, 3, 10), (6, 2, 16), (9, 4, 64)] {
         let before = topology(&many("n", count, zones), 3, virtual_nodes);
         let zone = if zones == 0 { "" } else { "/z1" };
         let joined = format!("{} m:8081{zone}", many("n", count, zones));
@@ -284,15 +235,9 @@ fn a_member_that_joins_takes_slices_and_moves_nothing_else() {
 /// names.
 #[test]
 fn load_is_as_uneven_as_simulated() {
-    for (count, virtual_nodes, simulated) in [
-        (3, 10, 1.0),
-        (5, 10, 1.23),
-        (5, 128, 1.06),
-        (10, 10, 1.29),
-        (10, 128, 1.08),
-        (30, 10, 1.42),
-        (30, 128, 1.11),
-    ] {
+    for (count, virtual_nodes, simulated) in
+        [(3, 10, 1.0), (5, 10, 1.23), (5, 128, 1.06), (10, 10, 1.29), (10, 128, 1.08), (30, 10, 1.42), (30, 128, 1.11)]
+    {
         let clusters = ["node", "10.0.0.", "kv-", "localhost:80", "s", "host"];
         let sum: f64 = clusters
             .iter()

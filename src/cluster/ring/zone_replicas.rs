@@ -26,9 +26,7 @@ impl ZoneReplicas {
     }
 
     /// Returns `None` if a zone is unnamed or listed twice, or if a count or their sum is out of range.
-    pub(in crate::cluster) fn new<'a>(
-        pairs: impl IntoIterator<Item = (&'a str, u16)>,
-    ) -> Option<ZoneReplicas> {
+    pub(in crate::cluster) fn new<'a>(pairs: impl IntoIterator<Item = (&'a str, u16)>) -> Option<ZoneReplicas> {
         let (mut counts, mut total) = (BTreeMap::new(), 0);
         for (zone, count) in pairs {
             let is_named = !zone.is_empty() && zone.bytes().all(|byte| byte.is_ascii_graphic());
@@ -37,9 +35,7 @@ impl ZoneReplicas {
             }
             total += usize::from(count);
         }
-        (1..=REPLICAS_MAX)
-            .contains(&total)
-            .then_some(ZoneReplicas(counts))
+        (1..=REPLICAS_MAX).contains(&total).then_some(ZoneReplicas(counts))
     }
 
     /// Returns the replication factor N.
@@ -58,17 +54,13 @@ impl ZoneReplicas {
         members: impl Iterator<Item = (&'a str, &'a str)> + Clone,
     ) -> Result<(), String> {
         if let Some((name, _)) = members.clone().find(|(_, zone)| zone.is_empty()) {
-            return Err(format!(
-                "{name} has no zone, which every member needs with replicas={self}"
-            ));
+            return Err(format!("{name} has no zone, which every member needs with replicas={self}"));
         }
         for (zone, count) in &self.0 {
             let size = members.clone().filter(|(_, of)| of == zone).count();
             if size < usize::from(*count) {
                 let noun = if size == 1 { "member" } else { "members" };
-                return Err(format!(
-                    "replicas={self} cannot be placed with {size} {noun} in the zone {zone}"
-                ));
+                return Err(format!("replicas={self} cannot be placed with {size} {noun} in the zone {zone}"));
             }
         }
         Ok(())

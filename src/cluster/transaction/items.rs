@@ -30,17 +30,12 @@ pub(crate) struct Evaluated {
 
 impl Expected {
     pub(crate) fn unchanged(row: &CurrentRow<'_>) -> Expected {
-        Expected::Unchanged {
-            version: row.lineage.first,
-            is_present: row.is_present(),
-        }
+        Expected::Unchanged { version: row.lineage.first, is_present: row.is_present() }
     }
 
     pub(crate) fn is_met_by(self, row: &CurrentRow<'_>) -> bool {
         match self {
-            Expected::Intent(id) => {
-                row.intent == Some(id) || bugs::is_active(Bug::LocksNotValidated)
-            }
+            Expected::Intent(id) => row.intent == Some(id) || bugs::is_active(Bug::LocksNotValidated),
             Expected::Unchanged { .. } => {
                 self == Expected::unchanged(row)
                     && (row.intent.is_none() || bugs::is_active(Bug::OtherIntentsNotValidated))
@@ -53,22 +48,12 @@ impl Expected {
 ///
 /// A written key gets the stored version of its locked row. That is above the version which clients have seen, and
 /// below that of any write which replaces the intent.
-pub(crate) fn evaluate(
-    item: &Item,
-    row: &CurrentRow<'_>,
-    now_ms: u64,
-) -> Result<Evaluated, Rejection> {
+pub(crate) fn evaluate(item: &Item, row: &CurrentRow<'_>, now_ms: u64) -> Result<Evaluated, Rejection> {
     let effect = item.write.as_ref().map_or(Effect::Replace, |it| it.effect);
     row.check(item.condition, item.if_present, effect)?;
     let Some(write) = &item.write else {
-        let result = ItemResult {
-            version: row.lineage.first,
-            value: row.value().map(Box::from),
-        };
-        return Ok(Evaluated {
-            result,
-            new_row: None,
-        });
+        let result = ItemResult { version: row.lineage.first, value: row.value().map(Box::from) };
+        return Ok(Evaluated { result, new_row: None });
     };
     let (mut meta, mut state) = row.new_content(effect, write.change.as_entry());
     let mut sum = None;
@@ -80,10 +65,7 @@ pub(crate) fn evaluate(
         };
     }
     let version = row.stored.version;
-    let lineage = Some(Lineage {
-        first: version,
-        ..row.lineage
-    });
+    let lineage = Some(Lineage { first: version, ..row.lineage });
     let new_row = Some(Metadata { lineage, ..meta }.wrap(Version::ZERO, state));
     let value = sum.map(|sum| sum.into_bytes().into());
     let result = ItemResult { version, value };

@@ -57,10 +57,8 @@ impl<'a> Record<'a> {
         let (id, mut locks) = (TransactionId::read(&mut cursor).ok()?, Vec::new());
         while !cursor.is_empty() {
             let (key, value) = (cursor.prefixed().ok()?, cursor.prefixed().ok()?);
-            let new_row = (!value.is_empty()).then_some(Entry {
-                version: Version::ZERO.with_meta(true),
-                state: State::Live { value, text: false },
-            });
+            let new_row = (!value.is_empty())
+                .then_some(Entry { version: Version::ZERO.with_meta(true), state: State::Live { value, text: false } });
             locks.push(Lock { key, new_row });
         }
         Some(Record { id, state, locks })
@@ -78,19 +76,12 @@ impl<'a> Record<'a> {
         self.id.put(&mut bytes);
         for Lock { key, new_row } in &self.locks {
             put_prefixed(&mut bytes, key);
-            put_prefixed(
-                &mut bytes,
-                new_row.and_then(|it| it.value()).unwrap_or_default(),
-            );
+            put_prefixed(&mut bytes, new_row.and_then(|it| it.value()).unwrap_or_default());
         }
         // A committed record may be longer than a client's value, which messages allow only for rows with metadata.
         let lineage = (self.state == RecordState::Committed).then(Lineage::default);
         let (value, text) = (&bytes[..], false);
-        Metadata {
-            lineage,
-            ..Metadata::default()
-        }
-        .wrap(Version::ZERO, State::Live { value, text })
+        Metadata { lineage, ..Metadata::default() }.wrap(Version::ZERO, State::Live { value, text })
     }
 
     /// Returns the row that replaces this transaction's intent on `key`, or `None` if the key keeps its value.

@@ -56,11 +56,7 @@ pub(in crate::cluster) fn new_row(
             let (meta, state) = change.metadata();
             row(meta.lineage.map_or(ballot, |it| it.first), meta, state)
         }
-        TransactionStep::Commit => row(
-            ballot.with_meta(true),
-            Metadata::default(),
-            change.metadata().1,
-        ),
+        TransactionStep::Commit => row(ballot.with_meta(true), Metadata::default(), change.metadata().1),
         // An abort keeps `first`, so that a full disk accepts it as a row that is written again.
         TransactionStep::Abort => {
             let locks = Record::of_row(current.stored).map_or(Vec::new(), |record| record.locks);
@@ -68,8 +64,6 @@ pub(in crate::cluster) fn new_row(
             let aborted = Record { id, state, locks }.to_row();
             row(first, Metadata::default(), aborted.as_entry().state)
         }
-        TransactionStep::Release => {
-            row(ballot.with_meta(true), Metadata::default(), State::Deleted)
-        }
+        TransactionStep::Release => row(ballot.with_meta(true), Metadata::default(), State::Deleted),
     }
 }

@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use super::record::{Lock, Record, RecordState};
 use crate::base::condition::Condition;
-use crate::base::condition::proposal::TransactionStep::{
-    self, Abort, Apply, Commit, Release, Unlock,
-};
+use crate::base::condition::proposal::TransactionStep::{self, Abort, Apply, Commit, Release, Unlock};
 use crate::base::condition::proposal::{Effect, Proposal};
 use crate::base::record::{OwnedEntry, State};
 use crate::base::row_meta::{Lineage, Metadata, TransactionId};
@@ -33,46 +31,24 @@ impl Key {
         effect: Effect,
         change: OwnedEntry,
     ) -> Vec<&'static str> {
-        let proposal = Proposal {
-            effect,
-            ..Proposal::replace(condition, 2, change)
-        };
+        let proposal = Proposal { effect, ..Proposal::replace(condition, 2, change) };
         self.queue.enqueue(name, proposal, Instant(u64::MAX));
         self.queue.begin(Instant(0));
         self.queue.on_chosen(self.row.as_ref(), 0);
         while self.queue.has_active() {
             self.rounds += 1;
-            let proposed =
-                self.queue
-                    .build_proposal(self.row.as_ref(), ballot(self.rounds), 0, true);
+            let proposed = self.queue.build_proposal(self.row.as_ref(), ballot(self.rounds), 0, true);
             self.queue.on_chosen(Some(self.row.insert(proposed.row)), 0);
         }
-        std::iter::from_fn(|| self.queue.next_result())
-            .map(|it| it.0)
-            .collect()
+        std::iter::from_fn(|| self.queue.next_result()).map(|it| it.0).collect()
     }
 
-    fn step(
-        &mut self,
-        step: TransactionStep,
-        started_ms: u64,
-        change: OwnedEntry,
-    ) -> Vec<&'static str> {
-        self.send(
-            "step",
-            Condition::Any,
-            Effect::Step(step, id(started_ms)),
-            change,
-        )
+    fn step(&mut self, step: TransactionStep, started_ms: u64, change: OwnedEntry) -> Vec<&'static str> {
+        self.send("step", Condition::Any, Effect::Step(step, id(started_ms)), change)
     }
 
     fn lock(&mut self, name: &'static str, started_ms: u64) -> Vec<&'static str> {
-        self.send(
-            name,
-            Condition::Any,
-            Effect::Step(TransactionStep::Lock, id(started_ms)),
-            text(""),
-        )
+        self.send(name, Condition::Any, Effect::Step(TransactionStep::Lock, id(started_ms)), text(""))
     }
 
     fn visible(&self) -> (Version, State<'_>) {
@@ -81,17 +57,12 @@ impl Key {
     }
 
     fn check_at(&mut self, ms: u64) -> Option<TransactionId> {
-        self.queue
-            .check_blocked(Instant(0) + Duration::from_millis(ms), TIMEOUT)
+        self.queue.check_blocked(Instant(0) + Duration::from_millis(ms), TIMEOUT)
     }
 }
 
 fn id(started_ms: u64) -> TransactionId {
-    TransactionId {
-        started_ms,
-        record: 2,
-        attempt: 3,
-    }
+    TransactionId { started_ms, record: 2, attempt: 3 }
 }
 
 fn ballot(hlc: u64) -> Version {
@@ -103,15 +74,8 @@ fn text(value: &str) -> OwnedEntry {
 }
 
 fn committed(value: &str, first: Version) -> OwnedEntry {
-    let lineage = Some(Lineage {
-        first,
-        base: Version::ZERO,
-    });
-    Metadata {
-        lineage,
-        ..Metadata::default()
-    }
-    .wrap(Version::ZERO, State::text(value))
+    let lineage = Some(Lineage { first, base: Version::ZERO });
+    Metadata { lineage, ..Metadata::default() }.wrap(Version::ZERO, State::text(value))
 }
 
 #[test]
@@ -120,23 +84,11 @@ fn an_intent_blocks_reads_and_conditions_until_it_is_applied() {
     key.send("put", Condition::Any, Effect::Replace, text("old"));
     assert_eq!(key.lock("lock", 1), ["lock"]);
     assert_eq!(key.visible(), (ballot(1), State::text("old")));
-    assert!(
-        key.send("read", Condition::Never, Effect::Replace, text(""))
-            .is_empty()
-    );
-    assert!(
-        key.send("false", Condition::Absent, Effect::Replace, text(""))
-            .is_empty()
-    );
-    assert_eq!(
-        key.send("peek", Condition::Never, Effect::Peek, text("")),
-        ["peek"]
-    );
+    assert!(key.send("read", Condition::Never, Effect::Replace, text("")).is_empty());
+    assert!(key.send("false", Condition::Absent, Effect::Replace, text("")).is_empty());
+    assert_eq!(key.send("peek", Condition::Never, Effect::Peek, text("")), ["peek"]);
     assert_eq!(key.step(Unlock, 9, text("")), ["step"]);
-    assert_eq!(
-        key.step(Apply, 1, committed("new", ballot(2))),
-        ["read", "false", "step"]
-    );
+    assert_eq!(key.step(Apply, 1, committed("new", ballot(2))), ["read", "false", "step"]);
     assert_eq!(key.visible(), (ballot(2), State::text("new")));
 }
 
@@ -144,15 +96,7 @@ fn an_intent_blocks_reads_and_conditions_until_it_is_applied() {
 fn a_plain_write_replaces_an_intent_for_good() {
     let mut key = Key::default();
     key.lock("lock", 1);
-    assert_eq!(
-        key.send(
-            "put",
-            Condition::Missed(ballot(0)),
-            Effect::Replace,
-            text("plain")
-        ),
-        ["put"]
-    );
+    assert_eq!(key.send("put", Condition::Missed(ballot(0)), Effect::Replace, text("plain")), ["put"]);
     assert_eq!(key.step(Apply, 1, committed("new", ballot(1))), ["step"]);
     assert_eq!(key.visible(), (ballot(2), State::text("plain")));
 }
@@ -166,36 +110,17 @@ fn the_oldest_transaction_gets_a_key_first_and_aborts_a_younger_owner_soon() {
     key.lock("older", 3);
     assert_eq!([40, 60].map(|ms| key.check_at(ms)), [Some(id(5)), None]);
     assert_eq!(key.step(Unlock, 5, text("")), ["step", "older"]);
-    assert_eq!(
-        [80, 560, 580].map(|ms| key.check_at(ms)),
-        [None, None, Some(id(3))]
-    );
+    assert_eq!([80, 560, 580].map(|ms| key.check_at(ms)), [None, None, Some(id(3))]);
     assert_eq!(key.check_at(1500), None);
-    assert_eq!(
-        key.queue.next_result(),
-        Some(("younger", CasResult::Contended))
-    );
+    assert_eq!(key.queue.next_result(), Some(("younger", CasResult::Contended)));
 }
 
 #[test]
 fn a_record_is_decided_once_and_only_under_its_own_id() {
-    let locks = vec![Lock {
-        key: b"k",
-        new_row: None,
-    }];
-    let record = |state| Record {
-        id: id(1),
-        state,
-        locks: locks.clone(),
-    };
-    for (steps, outcome) in [
-        ([Commit, Abort], RecordState::Committed),
-        ([Abort, Commit], RecordState::Aborted),
-    ] {
-        let mut key = Key {
-            row: Some(record(RecordState::Pending).to_row()),
-            ..Key::default()
-        };
+    let locks = vec![Lock { key: b"k", new_row: None }];
+    let record = |state| Record { id: id(1), state, locks: locks.clone() };
+    for (steps, outcome) in [([Commit, Abort], RecordState::Committed), ([Abort, Commit], RecordState::Aborted)] {
+        let mut key = Key { row: Some(record(RecordState::Pending).to_row()), ..Key::default() };
         for (step, owner) in [(steps[1], 9), (Release, 9), (steps[0], 1), (steps[1], 1)] {
             key.step(step, owner, record(RecordState::Committed).to_row());
         }
@@ -210,21 +135,8 @@ fn a_record_is_decided_once_and_only_under_its_own_id() {
 #[test]
 fn a_record_has_fixed_bytes() {
     let new = committed("v", ballot(5));
-    let locks = vec![
-        Lock {
-            key: b"a",
-            new_row: None,
-        },
-        Lock {
-            key: b"b",
-            new_row: Some(new.as_entry()),
-        },
-    ];
-    let record = Record {
-        id: id(1),
-        state: RecordState::Committed,
-        locks,
-    };
+    let locks = vec![Lock { key: b"a", new_row: None }, Lock { key: b"b", new_row: Some(new.as_entry()) }];
+    let record = Record { id: id(1), state: RecordState::Committed, locks };
     let expected = b"\x02\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\x01a\0\x01b\
                      \x1a\x0c\x05\0\0\0\0\0\0\0\x01\0\0\x80\0\0\0\0\0\0\0\0\0\0\0\0v";
     let row = record.to_row();

@@ -26,8 +26,8 @@ pub(crate) mod in_root {
 
         pub mod live {
             pub use crate::checker::live::{
-                Observations as Watched, find_cluster_mismatch as strangers,
-                is_checkable as is_telling, replication_factor_of as copies_of, *,
+                Observations as Watched, find_cluster_mismatch as strangers, is_checkable as is_telling,
+                replication_factor_of as copies_of, *,
             };
         }
 

@@ -5,9 +5,7 @@ pub mod catchup {
 }
 
 pub mod cover {
-    pub use crate::cluster::scan_plan::{
-        NoScanPlan as NoCover, NodeSlices as Stream, ScanPlanner as Covers,
-    };
+    pub use crate::cluster::scan_plan::{NoScanPlan as NoCover, NodeSlices as Stream, ScanPlanner as Covers};
 }
 
 pub mod decide {
@@ -28,8 +26,8 @@ pub mod moves {
 
 pub mod repair {
     pub use crate::cluster::anti_entropy::{
-        AntiEntropy as Repair, LocalRow as Own, PAUSE_MAX as REST_MAX,
-        PAUSE_PER_WORK as REST_PER_WORK, rows_to_send as lacking, *,
+        AntiEntropy as Repair, LocalRow as Own, PAUSE_MAX as REST_MAX, PAUSE_PER_WORK as REST_PER_WORK,
+        rows_to_send as lacking, *,
     };
 }
 
@@ -42,9 +40,7 @@ pub mod tally {
 }
 
 pub(crate) mod in_change {
-    pub use crate::cluster::change::{
-        ChangeError as Declined, ChangeRequest as Order, ReportFailure as Silence,
-    };
+    pub use crate::cluster::change::{ChangeError as Declined, ChangeRequest as Order, ReportFailure as Silence};
 }
 
 pub(crate) mod in_clock {
@@ -52,9 +48,7 @@ pub(crate) mod in_clock {
 }
 
 pub(crate) mod in_epoch {
-    pub use crate::cluster::epoch::{
-        Configuration as List, MemberConfig as Seat, format_node_id as spelt,
-    };
+    pub use crate::cluster::epoch::{Configuration as List, MemberConfig as Seat, format_node_id as spelt};
 }
 
 pub(crate) mod in_hints {
@@ -436,11 +430,7 @@ mod methods {
 
     impl ScanPlanner {
         #[doc(hidden)]
-        pub fn instead(
-            &self,
-            slices: &Slices,
-            members: &[(PeerState, Slices)],
-        ) -> Result<Vec<NodeSlices>, NoScanPlan> {
+        pub fn instead(&self, slices: &Slices, members: &[(PeerState, Slices)]) -> Result<Vec<NodeSlices>, NoScanPlan> {
             self.plan_replacements(slices, members)
         }
 

@@ -8,9 +8,7 @@ pub mod source {
 }
 
 pub mod tally {
-    pub use crate::load::stats::{
-        OpStats as OpTally, RequestStats as Tally, ResponseResult as Ending, *,
-    };
+    pub use crate::load::stats::{OpStats as OpTally, RequestStats as Tally, ResponseResult as Ending, *};
 }
 
 pub mod clients {
@@ -29,9 +27,7 @@ pub mod verify {
 
 pub mod history {
     pub use crate::checker::history::*;
-    pub use crate::checker::record::{
-        Anomaly as Unexplained, ReadKind as How, ReadResult as Seen, RecordedOp as Act,
-    };
+    pub use crate::checker::record::{Anomaly as Unexplained, ReadKind as How, ReadResult as Seen, RecordedOp as Act};
 }
 
 pub(crate) mod in_drive {
@@ -47,9 +43,7 @@ pub(crate) mod in_plan {
 }
 
 pub(crate) mod in_report_fail_if {
-    pub use crate::load::report::fail_if::{
-        ConditionParseError as Refused, TriggeredCondition as Held,
-    };
+    pub use crate::load::report::fail_if::{ConditionParseError as Refused, TriggeredCondition as Held};
 }
 
 pub(crate) mod in_report_json {

@@ -16,18 +16,14 @@ pub mod client {
 }
 
 pub(crate) mod in_peer_config {
-    pub use crate::node::peer::config::{
-        AntiEntropyConfig as Comparing, ReconfigOptions as Changes,
-    };
+    pub use crate::node::peer::config::{AntiEntropyConfig as Comparing, ReconfigOptions as Changes};
 }
 
 pub(crate) mod in_peer {
 
     pub mod cluster {
         pub use crate::base::consistency::GlobalLevel as Level;
-        pub use crate::node::peer::config::{
-            AntiEntropyConfig as Comparing, ClusterConfig as Cluster,
-        };
+        pub use crate::node::peer::config::{AntiEntropyConfig as Comparing, ClusterConfig as Cluster};
     }
 }
 
@@ -40,11 +36,7 @@ mod methods {
 
     impl HintLog {
         #[doc(hidden)]
-        pub async fn forget(
-            self: &Rc<Self>,
-            target: NodeId,
-            hints: &[Hint],
-        ) -> Result<(), WriteRejected> {
+        pub async fn forget(self: &Rc<Self>, target: NodeId, hints: &[Hint]) -> Result<(), WriteRejected> {
             self.remove(target, hints).await
         }
 

@@ -3,9 +3,7 @@
 pub use crate::remote::RESPONSE_BYTES_MAX as ANSWER_BYTES_MAX;
 
 pub mod line {
-    pub use crate::remote::connection::{
-        ClientError as Trouble, Connection as Line, Response as Answered,
-    };
+    pub use crate::remote::connection::{ClientError as Trouble, Connection as Line, Response as Answered};
 }
 
 mod methods {
@@ -16,12 +14,7 @@ mod methods {
 
     impl Connection {
         #[doc(hidden)]
-        pub fn ask(
-            &mut self,
-            server: &Server,
-            request: &Request,
-            timeout: Duration,
-        ) -> Result<Response, ClientError> {
+        pub fn ask(&mut self, server: &Server, request: &Request, timeout: Duration) -> Result<Response, ClientError> {
             self.send(server, request, timeout)
         }
 

@@ -119,12 +119,7 @@ mod methods {
 
     impl Sockets {
         #[doc(hidden)]
-        pub fn open_secured(
-            &mut self,
-            number: usize,
-            to: SocketAddr,
-            authority: &str,
-        ) -> io::Result<()> {
+        pub fn open_secured(&mut self, number: usize, to: SocketAddr, authority: &str) -> io::Result<()> {
             self.open_tls(number, to, authority)
         }
     }

@@ -9,8 +9,7 @@ pub mod anew {
 
 pub mod rescue {
     pub use crate::store::offline::{
-        CheckStats as Seen, KeyRange as Keys, LostWrites as Writes, ShardFiles as Tree,
-        writer_uuid as writer, *,
+        CheckStats as Seen, KeyRange as Keys, LostWrites as Writes, ShardFiles as Tree, writer_uuid as writer, *,
     };
 }
 

@@ -1,9 +1,7 @@
 //! The released names of `wire` that have since changed.
 
 pub mod compare {
-    pub use crate::wire::anti_entropy::{
-        KeyVersion as Head, RangeDigest as Sum, RepairFilter as Window, *,
-    };
+    pub use crate::wire::anti_entropy::{KeyVersion as Head, RangeDigest as Sum, RepairFilter as Window, *};
 }
 
 pub mod observe {
@@ -23,8 +21,7 @@ pub(crate) mod in_epochs {
 
 pub(crate) mod in_frame {
     pub use crate::wire::frame::{
-        FrameError as Broken, GOAWAY as FAREWELL, UNSOLICITED_ID as UNASKED,
-        next_unauthenticated as next_unproven,
+        FrameError as Broken, GOAWAY as FAREWELL, UNSOLICITED_ID as UNASKED, next_unauthenticated as next_unproven,
     };
 }
 
@@ -32,9 +29,9 @@ pub(crate) mod in_hello {
     pub use crate::wire::hello::{
         BadHandshake as Bad, HelloResponse as Answer, MAJORITY_LIST_SUFFIX as BACKED,
         PROTOCOL_VERSION_CURRENT as SPEAKS_CURRENT, PROTOCOL_VERSION_PAXOS as SPEAKS_ORDER,
-        PROTOCOL_VERSION_WATCH as SPEAKS_OBSERVE, TOPOLOGY_MISMATCH_PREFIX as DIFFERS,
-        check_compatible as judge, initiator_core as dialler, protocol_version as speaks,
-        put_initiator_core as put_dialler, put_protocol_version as put_speaks,
+        PROTOCOL_VERSION_WATCH as SPEAKS_OBSERVE, TOPOLOGY_MISMATCH_PREFIX as DIFFERS, check_compatible as judge,
+        initiator_core as dialler, protocol_version as speaks, put_initiator_core as put_dialler,
+        put_protocol_version as put_speaks,
     };
 }
 

@@ -17,12 +17,8 @@ pub struct Frame<'a> {
 
 /// The last frame of a responder that shuts down gracefully, from release 0.7.1 on. It guarantees that no `Decide`
 /// request that is still unanswered was started.
-pub const GOAWAY: Frame<'static> = Frame {
-    id: UNSOLICITED_ID,
-    message: Message::Refused {
-        why: RefusalReason::Closed,
-    },
-};
+pub const GOAWAY: Frame<'static> =
+    Frame { id: UNSOLICITED_ID, message: Message::Refused { why: RefusalReason::Closed } };
 
 /// Appends one frame.
 ///
@@ -42,10 +38,7 @@ pub fn next_unauthenticated(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, 
     next_within(bytes, frame::UNAUTHENTICATED_BODY_BYTES_MAX)
 }
 
-fn next_within(
-    bytes: &[u8],
-    body_bytes_max: usize,
-) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
+fn next_within(bytes: &[u8], body_bytes_max: usize) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
     let Some(raw) = frame::next_raw(bytes, body_bytes_max)? else {
         return Ok(None);
     };

@@ -18,43 +18,19 @@ pub use crate::wire::protocol::{Malformed, sum};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message<'a> {
     Ping,
-    Write {
-        rows: Vec<Row<'a>>,
-    },
-    Read {
-        key: &'a [u8],
-        digest_only: bool,
-    },
+    Write { rows: Vec<Row<'a>> },
+    Read { key: &'a [u8], digest_only: bool },
     Scan(Scan<'a>),
-    Proof {
-        mac: Mac,
-    },
+    Proof { mac: Mac },
     Compare(Compare<'a>),
-    Pong {
-        wall_ms: u64,
-        owes: Option<bool>,
-        lacks: Option<Box<Slices>>,
-    },
+    Pong { wall_ms: u64, owes: Option<bool>, lacks: Option<Box<Slices>> },
     Written,
-    Refused {
-        why: RefusalReason,
-    },
-    Got {
-        entry: Option<Entry<'a>>,
-    },
-    Digest {
-        version: Version,
-        sum: u32,
-    },
-    Page {
-        rows: Vec<Row<'a>>,
-        resume: Option<&'a [u8]>,
-    },
+    Refused { why: RefusalReason },
+    Got { entry: Option<Entry<'a>> },
+    Digest { version: Version, sum: u32 },
+    Page { rows: Vec<Row<'a>>, resume: Option<&'a [u8]> },
     Same,
-    Heads {
-        heads: Vec<KeyVersion>,
-        resume: Option<&'a [u8]>,
-    },
+    Heads { heads: Vec<KeyVersion>, resume: Option<&'a [u8]> },
     Order(PaxosMessage<'a>),
     Observe(WatchMessage<'a>),
     Epochs(EpochMessage<'a>),
@@ -142,24 +118,9 @@ impl<'a> Message<'a> {
             Self::Got { entry } => Current::Got { entry },
             Self::Digest { version, sum } => Current::Digest { version, sum },
             Self::Same => Current::Same,
-            Self::Pong {
-                wall_ms,
-                owes,
-                lacks,
-            } => Current::Pong {
-                wall_ms,
-                has_pending: owes,
-                missing_slices: lacks,
-            },
-            Self::Page { rows, resume } => Current::Page {
-                rows: rows.into(),
-                resume,
-                omits_dead_rows: false,
-            },
-            Self::Heads { heads, resume } => Current::KeyVersions {
-                key_versions: heads,
-                resume,
-            },
+            Self::Pong { wall_ms, owes, lacks } => Current::Pong { wall_ms, has_pending: owes, missing_slices: lacks },
+            Self::Page { rows, resume } => Current::Page { rows: rows.into(), resume, omits_dead_rows: false },
+            Self::Heads { heads, resume } => Current::KeyVersions { key_versions: heads, resume },
             Self::Scan(scan) => Current::Scan(scan::Scan {
                 shard: scan.shard,
                 rows_max: scan.rows_max,
@@ -169,9 +130,7 @@ impl<'a> Message<'a> {
                 slices: scan.slices,
                 options: None,
             }),
-            Self::Refused { why } => Current::Refused {
-                why: protocol::RefusalReason::from_code(why as u8),
-            },
+            Self::Refused { why } => Current::Refused { why: protocol::RefusalReason::from_code(why as u8) },
             Self::Order(paxos) => Current::Paxos(paxos.to_current()),
             Self::Observe(watch) => Current::Watch(watch.to_current()),
             Self::Epochs(epoch) => Current::Epoch(epoch.to_current()),
@@ -182,9 +141,7 @@ impl<'a> Message<'a> {
     pub(super) fn from_current(message: Current<'a>) -> Option<Self> {
         Some(match message {
             Current::Ping => Self::Ping,
-            Current::Write { rows } => Self::Write {
-                rows: rows.into_vec(),
-            },
+            Current::Write { rows } => Self::Write { rows: rows.into_vec() },
             Current::Read { key, digest_only } => Self::Read { key, digest_only },
             Current::Proof { mac } => Self::Proof { mac },
             Current::Compare(compare) => Self::Compare(compare),
@@ -192,27 +149,9 @@ impl<'a> Message<'a> {
             Current::Got { entry } => Self::Got { entry },
             Current::Digest { version, sum } => Self::Digest { version, sum },
             Current::Same => Self::Same,
-            Current::Pong {
-                wall_ms,
-                has_pending: owes,
-                missing_slices: lacks,
-            } => Self::Pong {
-                wall_ms,
-                owes,
-                lacks,
-            },
-            Current::Page {
-                rows,
-                resume,
-                omits_dead_rows: false,
-            } => Self::Page {
-                rows: rows.into_vec(),
-                resume,
-            },
-            Current::KeyVersions {
-                key_versions: heads,
-                resume,
-            } => Self::Heads { heads, resume },
+            Current::Pong { wall_ms, has_pending: owes, missing_slices: lacks } => Self::Pong { wall_ms, owes, lacks },
+            Current::Page { rows, resume, omits_dead_rows: false } => Self::Page { rows: rows.into_vec(), resume },
+            Current::KeyVersions { key_versions: heads, resume } => Self::Heads { heads, resume },
             Current::Scan(scan) if scan.options.is_none() => Self::Scan(Scan {
                 shard: scan.shard,
                 rows_max: scan.rows_max,
@@ -221,9 +160,9 @@ impl<'a> Message<'a> {
                 to: scan.to,
                 slices: scan.slices,
             }),
-            Current::Refused { why } => Self::Refused {
-                why: RefusalReason::from_current(why).unwrap_or(RefusalReason::Unknown),
-            },
+            Current::Refused { why } => {
+                Self::Refused { why: RefusalReason::from_current(why).unwrap_or(RefusalReason::Unknown) }
+            }
             Current::Paxos(paxos) => Self::Order(PaxosMessage::from_current(paxos)?),
             Current::Watch(watch) => Self::Observe(WatchMessage::from_current(watch)?),
             Current::Epoch(epoch) => Self::Epochs(EpochMessage::from_current(epoch)),

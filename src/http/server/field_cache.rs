@@ -25,10 +25,7 @@ const MISSES_PER_TEMPLATE: u32 = 16;
 #[derive(Default)]
 pub(crate) struct FieldCache {
     /// The most recently used template comes first.
-    #[expect(
-        clippy::vec_box,
-        reason = "templates are large, and change places often"
-    )]
+    #[expect(clippy::vec_box, reason = "templates are large, and change places often")]
     templates: Vec<Box<Template>>,
     misses: u32,
 }

@@ -13,10 +13,8 @@ use crate::http::byte_search::{find, find_below_or};
 /// error for a longer line is chosen from its start alone.
 pub(crate) const LINE_BYTES_MAX: usize = TARGET_BYTES_MAX + 32;
 
-pub(super) const UNKNOWN_METHOD: Reject = Reject::new(
-    Status::NotImplemented,
-    "unknown method (methods are upper case)",
-);
+pub(super) const UNKNOWN_METHOD: Reject =
+    Reject::new(Status::NotImplemented, "unknown method (methods are upper case)");
 
 /// How the end of the body is found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,18 +65,13 @@ pub(crate) fn parse_line(line: &[u8]) -> Result<RequestLine<'_>, Reject> {
         // A pattern would compare byte by byte.
         _ if version == b"HTTP/1.1" => false,
         b"HTTP/1.0" => true,
-        [b'H', b'T', b'T', b'P', b'/', major, b'.', minor]
-            if major.is_ascii_digit() && minor.is_ascii_digit() =>
-        {
+        [b'H', b'T', b'T', b'P', b'/', major, b'.', minor] if major.is_ascii_digit() && minor.is_ascii_digit() => {
             match major {
                 // A higher minor version speaks 1.1 to us (RFC 9110 2.5).
                 b'1' => false,
                 b'0' => return Err(SHAPE),
                 _ => {
-                    return Err(Reject::new(
-                        Status::VersionNotSupported,
-                        "this server speaks HTTP/1.1",
-                    ));
+                    return Err(Reject::new(Status::VersionNotSupported, "this server speaks HTTP/1.1"));
                 }
             }
         }
@@ -90,27 +83,9 @@ pub(crate) fn parse_line(line: &[u8]) -> Result<RequestLine<'_>, Reject> {
     // The method first: CONNECT has a target of its own form.
     let method = method?;
     match parse_target(target)? {
-        Target::Asterisk if method != Method::Options => {
-            Err(Reject::bad("the target * is for OPTIONS only"))
-        }
-        Target::Asterisk => Ok(RequestLine {
-            method,
-            path: b"*",
-            query: None,
-            authority: None,
-            http10,
-        }),
-        Target::Path {
-            path,
-            query,
-            authority,
-        } => Ok(RequestLine {
-            method,
-            path,
-            query,
-            authority,
-            http10,
-        }),
+        Target::Asterisk if method != Method::Options => Err(Reject::bad("the target * is for OPTIONS only")),
+        Target::Asterisk => Ok(RequestLine { method, path: b"*", query: None, authority: None, http10 }),
+        Target::Path { path, query, authority } => Ok(RequestLine { method, path, query, authority, http10 }),
     }
 }
 
@@ -147,11 +122,7 @@ fn parse_method(name: &[u8]) -> Result<Method, Reject> {
 /// What a request line points at.
 enum Target<'a> {
     Asterisk,
-    Path {
-        path: &'a [u8],
-        query: Option<&'a [u8]>,
-        authority: Option<&'a [u8]>,
-    },
+    Path { path: &'a [u8], query: Option<&'a [u8]>, authority: Option<&'a [u8]> },
 }
 
 #[inline(always)]
@@ -175,31 +146,20 @@ fn parse_target(target: &[u8]) -> Result<Target<'_>, Reject> {
         return Err(Reject::bad("bad percent-encoding in the path"));
     }
     match path.first() {
-        Some(b'/') => Ok(Target::Path {
-            path,
-            query,
-            authority: None,
-        }),
+        Some(b'/') => Ok(Target::Path { path, query, authority: None }),
         Some(b'*') if target == b"*" => Ok(Target::Asterisk),
         _ => {
             let (scheme, rest) = path.split_at_checked(7).ok_or(FORM)?;
             if !scheme.eq_ignore_ascii_case(b"http://") {
                 return Err(FORM);
             }
-            let slash = rest
-                .iter()
-                .position(|&byte| byte == b'/')
-                .unwrap_or(rest.len());
+            let slash = rest.iter().position(|&byte| byte == b'/').unwrap_or(rest.len());
             let (authority, path) = rest.split_at(slash);
             if authority.is_empty() || !is_host(authority) {
                 return Err(Reject::bad("bad host in the request target"));
             }
             let path = if path.is_empty() { b"/" } else { path };
-            Ok(Target::Path {
-                path,
-                query,
-                authority: Some(authority),
-            })
+            Ok(Target::Path { path, query, authority: Some(authority) })
         }
     }
 }
@@ -211,10 +171,7 @@ fn has_valid_percent_encoding(path: &[u8]) -> bool {
 }
 
 /// Parses and validates the header fields. `fields` begins after the request line and ends with the blank line.
-pub(crate) fn parse_fields<'a>(
-    line: RequestLine<'a>,
-    fields: &'a [u8],
-) -> Result<Head<'a>, Reject> {
+pub(crate) fn parse_fields<'a>(line: RequestLine<'a>, fields: &'a [u8]) -> Result<Head<'a>, Reject> {
     // Real requests have a handful: clearing room for a hundred would cost more than parsing them.
     let mut few = [httparse::EMPTY_HEADER; 16];
     let mut many;
@@ -235,10 +192,7 @@ pub(crate) fn parse_fields<'a>(
             seen.finish(line, fields)
         }
         Ok(_) => Err(Reject::bad("bad header field")),
-        Err(httparse::Error::TooManyHeaders) => Err(Reject::new(
-            Status::FieldsTooLarge,
-            "too many header fields",
-        )),
+        Err(httparse::Error::TooManyHeaders) => Err(Reject::new(Status::FieldsTooLarge, "too many header fields")),
         Err(_) => Err(Reject::bad("bad header field")),
     }
 }
@@ -301,14 +255,7 @@ impl Field {
 
     /// True if the value is no secret, and a client rarely changes it.
     pub(super) fn is_constant(self) -> bool {
-        matches!(
-            self,
-            Field::Accept
-                | Field::ClientDescription
-                | Field::Connection
-                | Field::ContentType
-                | Field::Host
-        )
+        matches!(self, Field::Accept | Field::ClientDescription | Field::Connection | Field::ContentType | Field::Host)
     }
 }
 
@@ -356,9 +303,7 @@ impl<'a> KnownHeaders<'a> {
         };
         match single.replace(value) {
             None => Ok(()),
-            Some(_) => Err(Reject::bad(
-                "a header field that may appear only once appears twice",
-            )),
+            Some(_) => Err(Reject::bad("a header field that may appear only once appears twice")),
         }
     }
 
@@ -404,18 +349,11 @@ impl<'a> KnownHeaders<'a> {
 
     /// Returns the head, whose `Host` must have been checked. `fields` is the text of all its fields.
     #[inline(always)] // Lets the head be built where it is used.
-    pub(super) fn finish(
-        &self,
-        line: RequestLine<'a>,
-        fields: &'a [u8],
-    ) -> Result<Head<'a>, Reject> {
+    pub(super) fn finish(&self, line: RequestLine<'a>, fields: &'a [u8]) -> Result<Head<'a>, Reject> {
         let framing = self.framing(line.http10)?;
         // HTTP/1.0 knows no Expect (RFC 9110 10.1.1: ignore it).
         if self.expects_other && !line.http10 {
-            return Err(Reject::new(
-                Status::ExpectationFailed,
-                "the only supported expectation is 100-continue",
-            ));
+            return Err(Reject::new(Status::ExpectationFailed, "the only supported expectation is 100-continue"));
         }
         Ok(Head {
             framing,
@@ -468,9 +406,7 @@ fn parse_length(value: &[u8]) -> Result<u64, Reject> {
     }
     value
         .iter()
-        .try_fold(0u64, |length, digit| {
-            length.checked_mul(10)?.checked_add(u64::from(digit - b'0'))
-        })
+        .try_fold(0u64, |length, digit| length.checked_mul(10)?.checked_add(u64::from(digit - b'0')))
         .ok_or(Reject::new(Status::ContentTooLarge, "body too large"))
 }
 
@@ -482,10 +418,7 @@ fn reject_coding(value: &[u8]) -> Reject {
     if value.is_empty() || codings.any(|coding| coding.eq_ignore_ascii_case(b"chunked")) {
         return Reject::bad("bad Transfer-Encoding");
     }
-    Reject::new(
-        Status::NotImplemented,
-        "the only supported transfer coding is chunked",
-    )
+    Reject::new(Status::NotImplemented, "the only supported transfer coding is chunked")
 }
 
 /// `name`, `1.2.3.4` or `[v6]`, and an optional `:port`. Stricter than the URI grammar, whose sub-delims (`,` `;` `=`
@@ -504,10 +437,7 @@ fn is_host(value: &[u8]) -> bool {
         }
         None => {
             let name = |byte: &u8| HOST_NAME_BYTES[usize::from(*byte)];
-            let end = value
-                .iter()
-                .position(|byte| !name(byte))
-                .unwrap_or(value.len());
+            let end = value.iter().position(|byte| !name(byte)).unwrap_or(value.len());
             if end == 0 {
                 return false;
             }

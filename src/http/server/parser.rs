@@ -16,8 +16,7 @@
 
 use super::field_cache::FieldCache;
 use super::head::{
-    Framing, Head, LINE_BYTES_MAX, RequestLine, UNKNOWN_METHOD, is_token, parse_fields, parse_line,
-    reject_overlong,
+    Framing, Head, LINE_BYTES_MAX, RequestLine, UNKNOWN_METHOD, is_token, parse_fields, parse_line, reject_overlong,
 };
 use super::request::Request;
 use super::status::{Reject, Status};
@@ -62,10 +61,7 @@ pub(crate) enum Next<'a> {
     Continue { consumed: usize },
     /// A request without `keep_alive` is the last. If a request is refused for its head, and its body is long or held
     /// back, it is returned without the body and as the last of its connection: the client need not send all of it.
-    Request {
-        request: Request<'a>,
-        consumed: usize,
-    },
+    Request { request: Request<'a>, consumed: usize },
     /// The caller must send the error and close the connection. Further calls return the same error without reading
     /// input.
     Reject { reject: Reject },
@@ -117,18 +113,12 @@ impl Parser {
     /// calling the [`BodyLimitFn`] callback, which must allow at least that length for any head.
     #[must_use]
     pub(crate) fn new(short_body_bytes: u32) -> Parser {
-        Parser {
-            short_body_bytes,
-            ..Parser::default()
-        }
+        Parser { short_body_bytes, ..Parser::default() }
     }
 
     /// Makes the parser treat the methods of WebDAV as unknown.
     pub(crate) fn without_webdav(self) -> Parser {
-        Parser {
-            refuses_webdav: true,
-            ..self
-        }
+        Parser { refuses_webdav: true, ..self }
     }
 
     /// Takes the next request off `input`: the bytes not consumed so far, with new ones behind them. Call it until it
@@ -144,9 +134,7 @@ impl Parser {
             return self.next_pending(0, input);
         }
         if self.closed {
-            return Next::NeedMore {
-                consumed: input.len(),
-            };
+            return Next::NeedMore { consumed: input.len() };
         }
         let blank_bytes = match self.take_blank(input) {
             Ok(Some(blank_bytes)) => blank_bytes,
@@ -157,9 +145,7 @@ impl Parser {
         let found = match self.search(input) {
             Ok(Some(found)) => found,
             Ok(None) => {
-                return Next::NeedMore {
-                    consumed: blank_bytes,
-                };
+                return Next::NeedMore { consumed: blank_bytes };
             }
             Err(reject) => return self.reject(reject),
         };
@@ -221,27 +207,19 @@ impl Parser {
         let consumed = blank_bytes + head_bytes.len();
         let hold = head.expects_continue && after.is_empty();
         match (head.framing, limit) {
-            (Framing::Length(length), Some(limit)) if length > limit as u64 => {
-                self.reject(Reject {
-                    json: head.request.accept.json,
-                    ..Reject::new(Status::ContentTooLarge, "body too large")
-                })
-            }
+            (Framing::Length(length), Some(limit)) if length > limit as u64 => self.reject(Reject {
+                json: head.request.accept.json,
+                ..Reject::new(Status::ContentTooLarge, "body too large")
+            }),
             (Framing::Length(length), _) if length <= after.len() as u64 => {
                 let length = length as usize;
                 head.request.body = &after[..length];
-                Next::Request {
-                    request: head.request,
-                    consumed: consumed + length,
-                }
+                Next::Request { request: head.request, consumed: consumed + length }
             }
             (framing, None) if hold || framing.is_longer_than(UNWANTED_BODY_BYTES_MAX) => {
                 self.closed = true;
                 head.request.keep_alive = false;
-                Next::Request {
-                    request: head.request,
-                    consumed,
-                }
+                Next::Request { request: head.request, consumed }
             }
             (_, limit) => {
                 self.pending = Some(Pending::new(&head, head_bytes, limit));
@@ -266,9 +244,7 @@ impl Parser {
     /// Body bytes received so far of the current request, by which the caller sees whether the body still grows.
     #[must_use]
     pub(crate) fn body_bytes(&self) -> usize {
-        self.pending
-            .as_ref()
-            .map_or(0, |pending| pending.body.len())
+        self.pending.as_ref().map_or(0, |pending| pending.body.len())
     }
 
     /// Returns the length of the body in progress: the announced length, the bytes so far if it is chunked, or 0 if
@@ -287,9 +263,9 @@ impl Parser {
     /// Heap bytes held; zero between requests that came whole.
     #[must_use]
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.pending.as_ref().map_or(0, |pending| {
-            size_of::<Pending>() + pending.head.capacity() + pending.body.capacity()
-        })
+        self.pending
+            .as_ref()
+            .map_or(0, |pending| size_of::<Pending>() + pending.head.capacity() + pending.body.capacity())
     }
 
     fn reject<'a>(&mut self, reject: Reject) -> Next<'a> {
@@ -317,9 +293,7 @@ impl Parser {
     /// Searches for the end of the head, and validates each line ending on the way.
     fn search<'a>(&mut self, input: &'a [u8]) -> Result<Option<CompleteHead<'a>>, Reject> {
         let mut line = None;
-        while let Some(found) =
-            memchr::memchr(b'\n', input.get(self.searched..).unwrap_or_default())
-        {
+        while let Some(found) = memchr::memchr(b'\n', input.get(self.searched..).unwrap_or_default()) {
             let line_feed = self.searched + found;
             let end = line_feed + 1;
             if self.line_start == 0 && end > LINE_BYTES_MAX {
@@ -343,11 +317,7 @@ impl Parser {
                     Some(line) => line,
                     None => reparse_line(input)?,
                 };
-                return Ok(Some(CompleteHead {
-                    line,
-                    line_bytes,
-                    head_bytes: end,
-                }));
+                return Ok(Some(CompleteHead { line, line_bytes, head_bytes: end }));
             }
             self.line_start = end;
             self.searched = end;
@@ -356,10 +326,7 @@ impl Parser {
             return Err(reject_overlong(&input[..LINE_BYTES_MAX]));
         }
         if input.len() >= HEAD_BYTES_MAX {
-            return Err(Reject::new(
-                Status::FieldsTooLarge,
-                "request head too large",
-            ));
+            return Err(Reject::new(Status::FieldsTooLarge, "request head too large"));
         }
         check_blank_line(&input[self.line_start..], self.line_start)?;
         self.searched = input.len();
@@ -376,20 +343,13 @@ impl Parser {
                 let json = pending.json;
                 self.reject(Reject { json, ..reject })
             }
-            Ok(used) if !pending.done => Next::NeedMore {
-                consumed: before + used,
-            },
+            Ok(used) if !pending.done => Next::NeedMore { consumed: before + used },
             Ok(used) => {
                 self.closed |= pending.dropped;
                 match self.pending.as_ref().map(|pending| pending.request()) {
-                    Some(Ok(request)) => Next::Request {
-                        request,
-                        consumed: before + used,
-                    },
+                    Some(Ok(request)) => Next::Request { request, consumed: before + used },
                     Some(Err(reject)) => Next::Reject { reject },
-                    None => Next::NeedMore {
-                        consumed: before + used,
-                    },
+                    None => Next::NeedMore { consumed: before + used },
                 }
             }
         }
@@ -447,11 +407,7 @@ impl Pending {
     fn request(&self) -> Result<Request<'_>, Reject> {
         let (line, line_bytes) = reparse_line(&self.head)?;
         let head = parse_fields(line, &self.head[line_bytes..])?;
-        Ok(Request {
-            body: &self.body,
-            keep_alive: head.request.keep_alive && !self.dropped,
-            ..head.request
-        })
+        Ok(Request { body: &self.body, keep_alive: head.request.keep_alive && !self.dropped, ..head.request })
     }
 }
 
@@ -476,9 +432,7 @@ fn reparse_line(head: &[u8]) -> Result<(RequestLine<'_>, usize), Reject> {
 /// the end of its head would otherwise wait until the head timeout.
 fn check_blank_line(line: &[u8], line_start: usize) -> Result<(), Reject> {
     match line {
-        [b'\r', next, ..] if line_start > 0 && *next != b'\n' => {
-            Err(Reject::bad("bad header field"))
-        }
+        [b'\r', next, ..] if line_start > 0 && *next != b'\n' => Err(Reject::bad("bad header field")),
         _ => Ok(()),
     }
 }
@@ -504,19 +458,11 @@ mod tests {
     fn complete_request_is_borrowed_and_idle_parser_is_small() {
         let mut parser = Parser::default();
         let input = b"GET /get?key=a HTTP/1.1\r\nHost: h\r\n\r\nGET";
-        let Next::Request { request, consumed } = parser.next(input, &limit) else {
-            panic!("whole")
-        };
-        assert_eq!(
-            (request.path, request.query, consumed),
-            (&b"/get"[..], Some(&b"key=a"[..]), 36)
-        );
+        let Next::Request { request, consumed } = parser.next(input, &limit) else { panic!("whole") };
+        assert_eq!((request.path, request.query, consumed), (&b"/get"[..], Some(&b"key=a"[..]), 36));
         assert!(std::ptr::eq(request.path.as_ptr(), &raw const input[4]));
         assert_eq!(parser.phase(), Phase::Idle);
-        assert!(matches!(
-            parser.next(&input[36..], &limit),
-            Next::NeedMore { consumed: 0 }
-        ));
+        assert!(matches!(parser.next(&input[36..], &limit), Next::NeedMore { consumed: 0 }));
         assert_eq!((parser.phase(), parser.memory_bytes()), (Phase::Head, 0));
         assert!(size_of::<Parser>() <= 72);
     }
@@ -533,17 +479,11 @@ mod tests {
 
     #[test]
     fn a_head_that_is_refused_is_given_out_without_its_body() {
-        let head =
-            b"POST /nope HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\nExpect: 100-continue\r\n\r\n";
+        let head = b"POST /nope HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\nExpect: 100-continue\r\n\r\n";
         let mut parser = Parser::default();
         let next = parser.next(head, &|_| None);
-        let Next::Request { request, consumed } = next else {
-            panic!("{next:?}")
-        };
-        assert_eq!(
-            (request.body, request.keep_alive, consumed),
-            (&b""[..], false, head.len())
-        );
+        let Next::Request { request, consumed } = next else { panic!("{next:?}") };
+        assert_eq!((request.body, request.keep_alive, consumed), (&b""[..], false, head.len()));
         let rest = b"helloGET / HTTP/1.1\r\nHost: h\r\n\r\n";
         assert!(
             matches!(parser.next(rest, &limit), Next::NeedMore { consumed } if consumed == rest.len()),
@@ -552,13 +492,8 @@ mod tests {
         let total_len = [&head[..], b"hello"].concat();
         let mut parser = Parser::default();
         let next = parser.next(&total_len, &|_| None);
-        let Next::Request { request, .. } = next else {
-            panic!("{next:?}")
-        };
-        assert!(
-            request.keep_alive && request.body == b"hello",
-            "the body is here: the connection goes on"
-        );
+        let Next::Request { request, .. } = next else { panic!("{next:?}") };
+        assert!(request.keep_alive && request.body == b"hello", "the body is here: the connection goes on");
     }
 
     #[test]
@@ -592,11 +527,7 @@ mod tests {
             judged.set(judged.get() + 1);
             Some(100)
         };
-        for (short, input, times) in [
-            (2, &input[..], 0),
-            (1, &input[..], 1),
-            (2, &input[..input.len() - 1], 1),
-        ] {
+        for (short, input, times) in [(2, &input[..], 0), (1, &input[..], 1), (2, &input[..input.len() - 1], 1)] {
             judged.set(0);
             Parser::new(short).next(input, &body_limit);
             assert_eq!(judged.get(), times, "{short} {}", input.len());
@@ -613,35 +544,19 @@ mod tests {
 
     #[test]
     fn continue_is_said_once_and_only_when_the_body_is_held_back() {
-        let head =
-            b"POST /put HTTP/1.1\r\nHost: h\r\nExpect: 100-Continue\r\nContent-Length: 2\r\n\r\n";
+        let head = b"POST /put HTTP/1.1\r\nHost: h\r\nExpect: 100-Continue\r\nContent-Length: 2\r\n\r\n";
         let mut parser = Parser::default();
-        assert!(
-            matches!(parser.next(head, &limit), Next::Continue { consumed } if consumed == head.len())
-        );
-        assert!(matches!(
-            parser.next(b"", &limit),
-            Next::NeedMore { consumed: 0 }
-        ));
-        assert!(matches!(
-            parser.next(b"h", &limit),
-            Next::NeedMore { consumed: 1 }
-        ));
+        assert!(matches!(parser.next(head, &limit), Next::Continue { consumed } if consumed == head.len()));
+        assert!(matches!(parser.next(b"", &limit), Next::NeedMore { consumed: 0 }));
+        assert!(matches!(parser.next(b"h", &limit), Next::NeedMore { consumed: 1 }));
         let next = parser.next(b"iG", &limit);
         assert!(matches!(next, Next::Request { request, consumed: 1 } if request.body == b"hi"));
         let with_body = [head.as_slice(), b"h"].concat();
         let mut parser = Parser::default();
-        assert!(
-            matches!(parser.next(&with_body, &limit), Next::NeedMore { consumed } if consumed == with_body.len())
-        );
+        assert!(matches!(parser.next(&with_body, &limit), Next::NeedMore { consumed } if consumed == with_body.len()));
         let mut parser = Parser::default();
         let next = parser.next(head, &|_| Some(1));
-        assert!(
-            matches!(next, Next::Reject { reject } if reject.status == Status::ContentTooLarge)
-        );
-        assert!(matches!(
-            parser.next(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n", &limit),
-            Next::Reject { .. }
-        ));
+        assert!(matches!(next, Next::Reject { reject } if reject.status == Status::ContentTooLarge));
+        assert!(matches!(parser.next(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n", &limit), Next::Reject { .. }));
     }
 }

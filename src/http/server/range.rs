@@ -17,13 +17,8 @@ impl ByteRange {
     /// Returns the range that the header fields ask for. Several ranges, other units and malformed fields are ignored.
     pub(crate) fn of(fields: &[u8]) -> Option<ByteRange> {
         let field = str::from_utf8(only(fields::values(fields, "Range"))?).ok()?;
-        let (_, list) = field
-            .split_once('=')
-            .filter(|(unit, _)| unit.eq_ignore_ascii_case("bytes"))?;
-        let ranges = list
-            .split(',')
-            .map(str::trim_ascii)
-            .filter(|it| !it.is_empty());
+        let (_, list) = field.split_once('=').filter(|(unit, _)| unit.eq_ignore_ascii_case("bytes"))?;
+        let ranges = list.split(',').map(str::trim_ascii).filter(|it| !it.is_empty());
         let (first, last) = match only(ranges)?.split_once('-')? {
             ("", length) => return number(length).map(ByteRange::Suffix),
             (first, "") => (number(first)?, u32::MAX),
@@ -37,8 +32,7 @@ impl ByteRange {
     pub(crate) fn within(self, length: usize) -> Option<Range<usize>> {
         match self {
             ByteRange::Between { first, last } => {
-                Some(first as usize..length.min(last.saturating_add(1) as usize))
-                    .filter(|it| !it.is_empty())
+                Some(first as usize..length.min(last.saturating_add(1) as usize)).filter(|it| !it.is_empty())
             }
             ByteRange::Suffix(0) => None,
             ByteRange::Suffix(bytes) => Some(length.saturating_sub(bytes as usize)..length),
@@ -84,16 +78,7 @@ mod tests {
 
     #[test]
     fn anything_but_one_valid_range_of_bytes_is_ignored() {
-        for list in [
-            "",
-            "-",
-            "1",
-            "3-2",
-            "+1-2",
-            "1-2-3",
-            "0-0,2-3",
-            "0-0\r\nRange: bytes=2-3",
-        ] {
+        for list in ["", "-", "1", "3-2", "+1-2", "1-2-3", "0-0,2-3", "0-0\r\nRange: bytes=2-3"] {
             assert_eq!(parse(&format!("bytes={list}")), None, "{list}");
         }
         assert_eq!(parse("items=0-1"), None);

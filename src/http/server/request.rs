@@ -82,13 +82,8 @@ impl Request<'_> {
     #[must_use]
     pub(crate) fn is_cross_site(&self) -> bool {
         let origin_differs = self.origin.is_some_and(|origin| {
-            let authority = origin
-                .strip_prefix(b"http://")
-                .or_else(|| origin.strip_prefix(b"https://"));
-            authority.is_none()
-                || !authority
-                    .zip(self.host)
-                    .is_some_and(|(a, b)| a.eq_ignore_ascii_case(b))
+            let authority = origin.strip_prefix(b"http://").or_else(|| origin.strip_prefix(b"https://"));
+            authority.is_none() || !authority.zip(self.host).is_some_and(|(a, b)| a.eq_ignore_ascii_case(b))
         });
         let is_read = matches!(self.method, Method::Get | Method::Head);
         origin_differs
@@ -129,9 +124,7 @@ impl Accept {
             let bit = match name {
                 name if name.eq_ignore_ascii_case(b"application/json") => &mut self.json,
                 name if name.eq_ignore_ascii_case(b"text/plain") => &mut self.text_plain,
-                name if name.eq_ignore_ascii_case(b"application/openmetrics-text") => {
-                    &mut self.openmetrics
-                }
+                name if name.eq_ignore_ascii_case(b"application/openmetrics-text") => &mut self.openmetrics,
                 _ => continue,
             };
             *bit = true;
@@ -141,9 +134,8 @@ impl Accept {
     /// True if the `Accept` headers in `fields` name `media_type`. This serves types without a flag, which few requests
     /// need.
     pub(crate) fn names(fields: &[u8], media_type: &str) -> bool {
-        let accepts = crate::http::fields::pairs(fields)
-            .into_iter()
-            .filter(|(name, _)| name.eq_ignore_ascii_case("Accept"));
+        let accepts =
+            crate::http::fields::pairs(fields).into_iter().filter(|(name, _)| name.eq_ignore_ascii_case("Accept"));
         accepts
             .flat_map(|(_, value)| accepted_types(value))
             .any(|name| name.eq_ignore_ascii_case(media_type.as_bytes()))
@@ -159,10 +151,7 @@ fn accepted_types(accept: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 /// `q=0`, `q=0.0`, `q=0.000`.
 fn is_zero_quality(parameter: &[u8]) -> bool {
-    let Some(value) = parameter
-        .strip_prefix(b"q=")
-        .or_else(|| parameter.strip_prefix(b"Q="))
-    else {
+    let Some(value) = parameter.strip_prefix(b"q=").or_else(|| parameter.strip_prefix(b"Q=")) else {
         return false;
     };
     !value.is_empty() && value.iter().all(|byte| matches!(byte, b'0' | b'.'))
@@ -185,18 +174,13 @@ mod tests {
         assert!(!accept("application/json;q=0").json);
         assert!(!accept("application/json; q=0.000").json);
         assert!(accept("application/json;q=0.5").json);
-        let prometheus = accept(
-            "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.3,*/*;q=0.1",
-        );
+        let prometheus =
+            accept("application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.3,*/*;q=0.1");
         assert!(prometheus.openmetrics && prometheus.text_plain && !prometheus.json);
         assert_eq!(accept(",;,=;"), Accept::default());
     }
 
-    fn request<'a>(
-        host: Option<&'a str>,
-        origin: Option<&'a str>,
-        fetch_site: FetchSite,
-    ) -> Request<'a> {
+    fn request<'a>(host: Option<&'a str>, origin: Option<&'a str>, fetch_site: FetchSite) -> Request<'a> {
         Request {
             method: Method::Post,
             path: b"/put",

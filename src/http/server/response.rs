@@ -46,12 +46,7 @@ impl Frame {
     }
 
     /// The framing of the last response on a connection whose request could not be parsed.
-    pub(crate) const CLOSE: Frame = Frame {
-        keep_alive: false,
-        http10: false,
-        head_only: false,
-        cors: None,
-    };
+    pub(crate) const CLOSE: Frame = Frame { keep_alive: false, http10: false, head_only: false, cors: None };
 
     /// Appends a whole answer. `extra`: further fields; the names are ours, the values may come from anywhere.
     pub(crate) fn answer(
@@ -84,14 +79,7 @@ impl Frame {
     }
 
     /// Appends an error as text with a line end.
-    pub(crate) fn error(
-        self,
-        out: &mut Vec<u8>,
-        date: &Date,
-        status: Status,
-        extra: &[(&str, &[u8])],
-        text: &str,
-    ) {
+    pub(crate) fn error(self, out: &mut Vec<u8>, date: &Date, status: Status, extra: &[(&str, &[u8])], text: &str) {
         let mut body = Vec::with_capacity(text.len() + 1);
         body.extend_from_slice(text.as_bytes());
         body.push(b'\n');
@@ -117,21 +105,12 @@ impl Frame {
             out.extend_from_slice(b"Transfer-Encoding: chunked\r\n");
         }
         out.extend_from_slice(b"\r\n");
-        Stream {
-            chunked,
-            frame: self,
-        }
+        Stream { chunked, frame: self }
     }
 
     /// Appends the status line and the common fields. The caller adds its own, and calls [`Frame::end_answer`].
     #[inline(always)] // Text of a constant length is copied without a call.
-    pub(crate) fn begin_answer(
-        self,
-        out: &mut Vec<u8>,
-        date: &Date,
-        status: Status,
-        kind: ContentType,
-    ) {
+    pub(crate) fn begin_answer(self, out: &mut Vec<u8>, date: &Date, status: Status, kind: ContentType) {
         out.reserve(256);
         out.extend_from_slice(status.line().as_bytes());
         if status.has_body() {
@@ -228,11 +207,7 @@ impl ContentType {
 /// Appends header fields, with `?` in place of the control and non-ASCII bytes of their values.
 pub(crate) fn put_fields(out: &mut Vec<u8>, fields: &[(&str, &[u8])]) {
     let printable = |&byte: &u8| {
-        if matches!(byte, 0x20..=0x7e) {
-            byte
-        } else {
-            b'?'
-        }
+        if matches!(byte, 0x20..=0x7e) { byte } else { b'?' }
     };
     for (name, value) in fields {
         out.extend_from_slice(name.as_bytes());
@@ -279,20 +254,13 @@ fn put_hex(out: &mut Vec<u8>, value: u64) {
 mod tests {
     use super::*;
 
-    const KEEP: Frame = Frame {
-        keep_alive: true,
-        http10: false,
-        head_only: false,
-        cors: None,
-    };
+    const KEEP: Frame = Frame { keep_alive: true, http10: false, head_only: false, cors: None };
     const COMMON: &str = "Server: kvstore\r\nX-Content-Type-Options: nosniff\r\nCache-Control: no-cache\r\nDate: Thu, 01 Jan 1970 00:00:00 GMT\r\n";
 
     fn text(fill: impl FnOnce(&mut Vec<u8>, &Date)) -> String {
         let mut out = Vec::new();
         fill(&mut out, &Date::new(0));
-        String::from_utf8(out)
-            .expect("ascii")
-            .replace(COMMON, "<common>\r\n")
+        String::from_utf8(out).expect("ascii").replace(COMMON, "<common>\r\n")
     }
 
     #[test]
@@ -309,67 +277,30 @@ mod tests {
 
     #[test]
     fn complete_responses() {
-        let ok = |frame: Frame| {
-            text(|out, date| frame.answer(out, date, Status::Ok, ContentType::Text, &[], b"hi"))
-        };
+        let ok = |frame: Frame| text(|out, date| frame.answer(out, date, Status::Ok, ContentType::Text, &[], b"hi"));
         let head = "HTTP/1.1 200 OK\r\nContent-Type: text/plain; charset=utf-8\r\n<common>\r\n";
         assert_eq!(ok(KEEP), format!("{head}Content-Length: 2\r\n\r\nhi"));
+        assert_eq!(ok(Frame { head_only: true, ..KEEP }), format!("{head}Content-Length: 2\r\n\r\n"));
         assert_eq!(
-            ok(Frame {
-                head_only: true,
-                ..KEEP
-            }),
-            format!("{head}Content-Length: 2\r\n\r\n")
-        );
-        assert_eq!(
-            ok(Frame {
-                http10: true,
-                ..KEEP
-            }),
+            ok(Frame { http10: true, ..KEEP }),
             format!("{head}Connection: keep-alive\r\nContent-Length: 2\r\n\r\nhi")
         );
-        assert_eq!(
-            ok(Frame::CLOSE),
-            format!("{head}Connection: close\r\nContent-Length: 2\r\n\r\nhi")
-        );
-        let none = text(|out, date| {
-            KEEP.answer(
-                out,
-                date,
-                Status::NoContent,
-                ContentType::Text,
-                &[("Allow", b"GET")],
-                b"",
-            )
-        });
-        assert_eq!(
-            none,
-            "HTTP/1.1 204 No Content\r\n<common>\r\nAllow: GET\r\n\r\n"
-        );
+        assert_eq!(ok(Frame::CLOSE), format!("{head}Connection: close\r\nContent-Length: 2\r\n\r\nhi"));
+        let none =
+            text(|out, date| KEEP.answer(out, date, Status::NoContent, ContentType::Text, &[("Allow", b"GET")], b""));
+        assert_eq!(none, "HTTP/1.1 204 No Content\r\n<common>\r\nAllow: GET\r\n\r\n");
         let error = text(|out, date| {
             Frame::CLOSE.error(out, date, Status::BadRequest, &[], "no");
         });
-        assert!(
-            error.starts_with("HTTP/1.1 400 ") && error.ends_with("Content-Length: 3\r\n\r\nno\n")
-        );
+        assert!(error.starts_with("HTTP/1.1 400 ") && error.ends_with("Content-Length: 3\r\n\r\nno\n"));
     }
 
     #[test]
     fn extra_values_cannot_start_a_line() {
         let out = text(|out, date| {
-            KEEP.answer(
-                out,
-                date,
-                Status::Ok,
-                ContentType::Json,
-                &[("X-Kv-Next", b"a\r\nSet-Cookie: b\xff")],
-                b"",
-            )
+            KEEP.answer(out, date, Status::Ok, ContentType::Json, &[("X-Kv-Next", b"a\r\nSet-Cookie: b\xff")], b"")
         });
-        assert!(
-            out.contains("\r\nX-Kv-Next: a??Set-Cookie: b?\r\n"),
-            "{out}"
-        );
+        assert!(out.contains("\r\nX-Kv-Next: a??Set-Cookie: b?\r\n"), "{out}");
     }
 
     #[test]
@@ -384,43 +315,14 @@ mod tests {
         };
         let head = "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\n<common>\r\n";
         let body = "x".repeat(26);
-        assert_eq!(
-            stream(KEEP),
-            format!("{head}Transfer-Encoding: chunked\r\n\r\n1a\r\n{body}\r\n0\r\n\r\n")
-        );
-        assert_eq!(
-            stream(Frame {
-                http10: true,
-                ..KEEP
-            }),
-            format!("{head}Connection: close\r\n\r\n{body}")
-        );
-        assert_eq!(
-            stream(Frame {
-                head_only: true,
-                ..KEEP
-            }),
-            format!("{head}Transfer-Encoding: chunked\r\n\r\n")
-        );
+        assert_eq!(stream(KEEP), format!("{head}Transfer-Encoding: chunked\r\n\r\n1a\r\n{body}\r\n0\r\n\r\n"));
+        assert_eq!(stream(Frame { http10: true, ..KEEP }), format!("{head}Connection: close\r\n\r\n{body}"));
+        assert_eq!(stream(Frame { head_only: true, ..KEEP }), format!("{head}Transfer-Encoding: chunked\r\n\r\n"));
     }
 
     #[test]
     fn numbers_are_spelled_as_format_would() {
-        for value in [
-            0,
-            1,
-            9,
-            10,
-            15,
-            16,
-            99,
-            100,
-            255,
-            256,
-            65_535,
-            1 << 32,
-            u64::MAX,
-        ] {
+        for value in [0, 1, 9, 10, 15, 16, 99, 100, 255, 256, 65_535, 1 << 32, u64::MAX] {
             let (mut decimal, mut hex) = (Vec::new(), Vec::new());
             put_decimal(&mut decimal, value);
             put_hex(&mut hex, value);

@@ -94,11 +94,7 @@ pub(crate) struct Reject {
 impl Reject {
     #[must_use]
     pub(crate) const fn new(status: Status, text: &'static str) -> Reject {
-        Reject {
-            status,
-            text,
-            json: false,
-        }
+        Reject { status, text, json: false }
     }
 
     pub(crate) const fn bad(text: &'static str) -> Reject {
@@ -112,12 +108,7 @@ mod tests {
 
     #[test]
     fn the_line_spells_the_code() {
-        for status in [
-            Status::Ok,
-            Status::BadRequest,
-            Status::FieldsTooLarge,
-            Status::InsufficientStorage,
-        ] {
+        for status in [Status::Ok, Status::BadRequest, Status::FieldsTooLarge, Status::InsufficientStorage] {
             assert_eq!(&status.line()[9..12], status.code().to_string());
             assert!(status.line().ends_with("\r\n"));
         }

@@ -35,17 +35,9 @@ pub(super) struct Encoder {
 impl Encoder {
     pub(super) fn new(plan: &LoadPlan, thread: Thread) -> Encoder {
         let heads = plan.targets.iter().map(|target| {
-            let connection = if plan.keep_alive {
-                ""
-            } else {
-                "Connection: close\r\n"
-            };
+            let connection = if plan.keep_alive { "" } else { "Connection: close\r\n" };
             let fields = &plan.fields;
-            format!(
-                " HTTP/1.1\r\nHost: {}\r\n{connection}{fields}",
-                split_scheme(&target.host).1
-            )
-            .into_bytes()
+            format!(" HTTP/1.1\r\nHost: {}\r\n{connection}{fields}", split_scheme(&target.host).1).into_bytes()
         });
         let space = plan.work.space();
         let (number, step) = match thread.first {
@@ -154,31 +146,15 @@ impl Encoder {
         self.keys.draw(&mut self.rng, self.in_flight)
     }
 
-    pub(super) fn custom_request(
-        &mut self,
-        plan: &LoadPlan,
-        target: usize,
-        out: &mut Vec<u8>,
-    ) -> RequestInfo {
-        let Workload::Custom {
-            method,
-            fields,
-            body,
-            space,
-        } = &plan.work
-        else {
+    pub(super) fn custom_request(&mut self, plan: &LoadPlan, target: usize, out: &mut Vec<u8>) -> RequestInfo {
+        let Workload::Custom { method, fields, body, space } = &plan.work else {
             unreachable!("only called for custom requests")
         };
         let path = &plan.targets[target].path;
-        let keyed =
-            path.has_keys() || fields.has_keys() || body.as_ref().is_some_and(Template::has_keys);
+        let keyed = path.has_keys() || fields.has_keys() || body.as_ref().is_some_and(Template::has_keys);
         let mut values = PlaceholderValues {
             number: self.number,
-            key: if keyed {
-                self.keys.draw(&mut self.rng, self.in_flight)
-            } else {
-                0
-            },
+            key: if keyed { self.keys.draw(&mut self.rng, self.in_flight) } else { 0 },
             keys: &space.format,
             rng: &mut self.rng,
         };
@@ -193,11 +169,7 @@ impl Encoder {
         out.extend_from_slice(&self.heads[target]);
         fields.put(out, &mut values);
         self.end_fields(body.is_some(), out);
-        RequestInfo {
-            op: Op::Request,
-            key: 0,
-            items: 1,
-        }
+        RequestInfo { op: Op::Request, key: 0, items: 1 }
     }
 
     fn get(&mut self, target: usize, space: &KeySpace, out: &mut Vec<u8>) -> RequestInfo {
@@ -206,11 +178,7 @@ impl Encoder {
         space.format.put(out, key);
         self.end_query(b'&', out);
         self.finish_request(target, false, out);
-        RequestInfo {
-            op: Op::Get,
-            key,
-            items: 1,
-        }
+        RequestInfo { op: Op::Get, key, items: 1 }
     }
 
     fn put(&mut self, target: usize, space: &KeySpace, key: u64, out: &mut Vec<u8>) -> RequestInfo {
@@ -219,11 +187,7 @@ impl Encoder {
         out.extend_from_slice(b"POST /put");
         self.end_query(b'?', out);
         self.finish_request(target, true, out);
-        RequestInfo {
-            op: Op::Put,
-            key,
-            items: 1,
-        }
+        RequestInfo { op: Op::Put, key, items: 1 }
     }
 
     fn batch(&mut self, target: usize, space: &KeySpace, out: &mut Vec<u8>) -> RequestInfo {
@@ -240,19 +204,10 @@ impl Encoder {
         out.extend_from_slice(b"POST /batch");
         self.end_query(b'?', out);
         self.finish_request(target, true, out);
-        RequestInfo {
-            op: Op::Batch,
-            key: 0,
-            items: space.batch_items as u64,
-        }
+        RequestInfo { op: Op::Batch, key: 0, items: space.batch_items as u64 }
     }
 
-    pub(super) fn transfer(
-        &mut self,
-        target: usize,
-        space: &KeySpace,
-        out: &mut Vec<u8>,
-    ) -> RequestInfo {
+    pub(super) fn transfer(&mut self, target: usize, space: &KeySpace, out: &mut Vec<u8>) -> RequestInfo {
         let (from, mut to, count) = (self.draw(), self.draw(), space.keys.count());
         if to == from {
             to = (from + self.rng.u64(1..count)) % count;
@@ -266,41 +221,25 @@ impl Encoder {
         out.extend_from_slice(b"POST /txn");
         self.end_query(b'?', out);
         self.finish_request(target, true, out);
-        RequestInfo {
-            op: Op::Request,
-            key: from,
-            items: 1,
-        }
+        RequestInfo { op: Op::Request, key: from, items: 1 }
     }
 
     fn item(&mut self, space: &KeySpace, key: u64) {
         self.body.extend_from_slice(b"{\"key\":\"");
         space.format.put(&mut self.body, key);
         self.body.extend_from_slice(b"\",\"value\":\"");
-        space
-            .values
-            .put(&mut self.body, &mut self.rng, key, self.write);
+        space.values.put(&mut self.body, &mut self.rng, key, self.write);
         self.write += 1;
         self.body.extend_from_slice(b"\"}");
     }
 
-    fn delete(
-        &mut self,
-        target: usize,
-        space: &KeySpace,
-        key: u64,
-        out: &mut Vec<u8>,
-    ) -> RequestInfo {
+    fn delete(&mut self, target: usize, space: &KeySpace, key: u64, out: &mut Vec<u8>) -> RequestInfo {
         out.extend_from_slice(b"POST /delete?key=");
         space.format.put(out, key);
         self.end_query(b'&', out);
         self.body.clear();
         self.finish_request(target, true, out);
-        RequestInfo {
-            op: Op::Delete,
-            key,
-            items: 1,
-        }
+        RequestInfo { op: Op::Delete, key, items: 1 }
     }
 
     fn scan(
@@ -328,11 +267,7 @@ impl Encoder {
         put_decimal(out, rows as u64);
         self.end_query(b'&', out);
         self.finish_request(target, false, out);
-        RequestInfo {
-            op: Op::Scan,
-            key,
-            items: rows as u64,
-        }
+        RequestInfo { op: Op::Scan, key, items: rows as u64 }
     }
 
     fn end_query(&self, separator: u8, out: &mut Vec<u8>) {

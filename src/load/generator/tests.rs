@@ -21,35 +21,17 @@ fn space(format: &str) -> KeySpace {
 }
 
 fn plan(workload: &str, format: &str, loaded: bool) -> LoadPlan {
-    let work = Workload::Mix {
-        ops: acts(workload, 50).unwrap(),
-        space: space(format),
-    };
-    LoadPlan {
-        verify: true,
-        loaded,
-        ..crate::load::worker::tests::plan_of(work)
-    }
+    let work = Workload::Mix { ops: acts(workload, 50).unwrap(), space: space(format) };
+    LoadPlan { verify: true, loaded, ..crate::load::worker::tests::plan_of(work) }
 }
 
 /// Validates this response to a request for key number `key`.
 fn validated(plan: &LoadPlan, op: Op, key: u64, status: &str, body: &str) -> ResponseResult {
-    let thread = Thread {
-        index: 0,
-        count: 1,
-        connections: 1,
-        first: None,
-    };
+    let thread = Thread { index: 0, count: 1, connections: 1, first: None };
     let generator = RequestGenerator::for_thread(Cow::Borrowed(plan), thread);
-    let bytes = format!(
-        "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
+    let bytes = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     let mut parser = ResponseParser::new(1 << 20);
-    let ParsedResponse::Answer {
-        answer: response, ..
-    } = parser.next(bytes.as_bytes(), Method::Get)
-    else {
+    let ParsedResponse::Answer { answer: response, .. } = parser.next(bytes.as_bytes(), Method::Get) else {
         panic!("a whole answer")
     };
     let items = 3;
@@ -59,13 +41,7 @@ fn validated(plan: &LoadPlan, op: Op, key: u64, status: &str, body: &str) -> Res
 #[test]
 fn loaded_keys_must_exist_unless_the_workload_deletes() {
     let lost = |workload: &str, loaded: bool, key: u64| {
-        let result = validated(
-            &plan(workload, "{seq:2}", loaded),
-            Op::Get,
-            key,
-            "404 X",
-            "",
-        );
+        let result = validated(&plan(workload, "{seq:2}", loaded), Op::Get, key, "404 X", "");
         (result.failure, result.missing)
     };
     let vanished = (Some(Failure::Vanished), false);
@@ -73,14 +49,8 @@ fn loaded_keys_must_exist_unless_the_workload_deletes() {
     assert_eq!(lost("get", false, 1), (None, true));
     assert_eq!(lost("delete", true, 1), (None, true));
     assert_eq!(lost("ycsb-d", true, KEYS), (None, true), "added by the run");
-    let one = LoadPlan {
-        query: "consistency=one".to_string(),
-        ..plan("get", "{seq:2}", true)
-    };
-    assert!(
-        validated(&one, Op::Get, 1, "404 X", "").missing,
-        "a copy may lag"
-    );
+    let one = LoadPlan { query: "consistency=one".to_string(), ..plan("get", "{seq:2}", true) };
+    assert!(validated(&one, Op::Get, 1, "404 X", "").missing, "a copy may lag");
 }
 
 #[test]

@@ -89,18 +89,9 @@ mod tests {
     /// Adds `count` requests, each sent `late` and answered after `service`, in nanoseconds.
     fn add(stats: &mut RequestStats, count: u64, held_up: bool, late: u64, service: u64) {
         for _ in 0..count {
-            let times = Times {
-                intended: Some(Instant(0)),
-                sent: Instant(late),
-                ended: Instant(late + service),
-                held_up,
-            };
-            let result = ResponseResult {
-                status: 200,
-                failure: None,
-                missing: false,
-                items: 1,
-            };
+            let times =
+                Times { intended: Some(Instant(0)), sent: Instant(late), ended: Instant(late + service), held_up };
+            let result = ResponseResult { status: 200, failure: None, missing: false, items: 1 };
             stats.answered(Op::Get, times, result);
         }
     }
@@ -115,18 +106,11 @@ mod tests {
         };
         assert!(warned(true, 300, 900 * MS, MS).starts_with("the load generator was held up"));
         let waited = warned(false, 300, 900 * MS, MS);
-        assert!(
-            waited.contains("because no connection was free"),
-            "{waited}"
-        );
+        assert!(waited.contains("because no connection was free"), "{waited}");
         assert!(!waited.contains("held up"), "{waited}");
         assert_eq!(warned(true, 5, 900 * MS, MS), "", "one in 200");
         assert_eq!(warned(false, 300, 2 * MS, 90 * MS), "", "nobody sees it");
-        assert_eq!(
-            warned(true, 300, MS / 2, MS),
-            "",
-            "that is how threads wake"
-        );
+        assert_eq!(warned(true, 300, MS / 2, MS), "", "that is how threads wake");
     }
 
     #[test]

@@ -19,13 +19,7 @@ pub fn compare(a: &Report, b: &Report) -> String {
     for difference in differences(a, b) {
         put(&mut out, format_args!("warning: {difference}\n"));
     }
-    put(
-        &mut out,
-        format_args!(
-            "\n{:<22}{:>13}{:>13}{:>11}  seconds differ\n",
-            "", "a", "b", "change"
-        ),
-    );
+    put(&mut out, format_args!("\n{:<22}{:>13}{:>13}{:>11}  seconds differ\n", "", "a", "b", "change"));
     for metric in Metric::ALL {
         let verdict = match test_significance(metric, a, b) {
             Significance::NotTested => String::new(),
@@ -88,10 +82,7 @@ fn run_settings(report: &Report) -> Vec<(String, String)> {
         ("pipeline", run.pipeline.to_string()),
         ("threads", run.threads.to_string()),
         ("rate", run.rate_per_s.map_or("none".to_owned(), rate)),
-        (
-            "warmup",
-            format!("{:?}", Duration::from_nanos(run.warmup_ns)),
-        ),
+        ("warmup", format!("{:?}", Duration::from_nanos(run.warmup_ns))),
         ("CPU", machine.cpu.clone()),
         ("CPUs", machine.cpus.to_string()),
         ("kernel", machine.kernel.clone()),
@@ -195,10 +186,7 @@ mod tests {
     fn a_run_and_itself_are_equal() {
         let a = long(600, 900_000);
         let text = compare(&a, &a);
-        assert!(
-            !text.contains("yes (") && !text.contains("warning"),
-            "{text}"
-        );
+        assert!(!text.contains("yes (") && !text.contains("warning"), "{text}");
         assert!(text.contains("noise (p = 1.00)"), "{text}");
     }
 

@@ -68,10 +68,7 @@ pub fn parse(text: &str) -> Result<Vec<FailIf>, ConditionParseError> {
 }
 
 fn condition(text: &str, before: usize) -> Result<FailIf, ConditionParseError> {
-    let refused = |offset: usize, why: String| ConditionParseError {
-        offset: before + offset,
-        why,
-    };
+    let refused = |offset: usize, why: String| ConditionParseError { offset: before + offset, why };
     let start = text.len() - text.trim_start().len();
     let Some(sign) = text.find(['>', '<']) else {
         return Err(refused(text.len(), "> or < is missing".to_owned()));
@@ -102,13 +99,7 @@ fn condition(text: &str, before: usize) -> Result<FailIf, ConditionParseError> {
         let why = "latencies are compared in percent, such as +10%";
         return Err(refused(at + number.len(), why.to_owned()));
     }
-    Ok(FailIf {
-        metric,
-        above: text[sign..].starts_with('>'),
-        bound,
-        percent,
-        text: text.trim().to_owned(),
-    })
+    Ok(FailIf { metric, above: text[sign..].starts_with('>'), bound, percent, text: text.trim().to_owned() })
 }
 
 impl FailIf {
@@ -118,8 +109,7 @@ impl FailIf {
     pub fn holds(&self, a: &Report, b: &Report) -> Option<TriggeredCondition> {
         let (text, name) = (&self.text, self.metric.name());
         let fails = |why: String| Some(TriggeredCondition { fails: true, why });
-        let (Some(first), Some(second)) = (self.metric.of(&a.totals), self.metric.of(&b.totals))
-        else {
+        let (Some(first), Some(second)) = (self.metric.of(&a.totals), self.metric.of(&b.totals)) else {
             return fails(format!("{text}: there is no {name}, nothing was answered"));
         };
         let change = change(first, second);
@@ -141,13 +131,12 @@ impl FailIf {
         match test_significance(self.metric, a, b) {
             Significance::NotTested => fails(why),
             Significance::PValue(p) if p < SIGNIFICANCE_LEVEL => fails(why),
-            Significance::PValue(p) => Some(TriggeredCondition {
-                fails: false,
-                why: format!("{why}, which may be noise (p = {p:.2})"),
-            }),
-            Significance::TooFew => fails(format!(
-                "{why}; the runs are too short to rule out noise, {SECONDS_MIN} s or more are needed"
-            )),
+            Significance::PValue(p) => {
+                Some(TriggeredCondition { fails: false, why: format!("{why}, which may be noise (p = {p:.2})") })
+            }
+            Significance::TooFew => {
+                fails(format!("{why}; the runs are too short to rule out noise, {SECONDS_MIN} s or more are needed"))
+            }
         }
     }
 }
@@ -161,9 +150,7 @@ mod tests {
     fn messages(text: &str, a: &Report, b: &Report) -> Vec<String> {
         let conditions = parse(text).expect("conditions");
         let held = conditions.iter().filter_map(|of| of.holds(a, b));
-        held.filter(|held| held.fails)
-            .map(|held| held.why)
-            .collect()
+        held.filter(|held| held.fails).map(|held| held.why).collect()
     }
 
     /// A run of ten seconds, each like the first one of the report except for what `vary` changes.
@@ -174,11 +161,7 @@ mod tests {
             vary(u64::from(at * 7 % 5), &mut second);
             second
         };
-        Report {
-            elapsed_ns: 10_000_000_000,
-            seconds: (0..10).map(second).collect(),
-            ..report.clone()
-        }
+        Report { elapsed_ns: 10_000_000_000, seconds: (0..10).map(second).collect(), ..report.clone() }
     }
 
     /// Two runs of which the second is slower by every figure, in each of its seconds.
@@ -203,19 +186,12 @@ mod tests {
         let (a, b) = slower();
         assert_eq!(
             messages("p99>+10%, rate < -5%,failed>0", &a, &b),
-            [
-                "p99>+10%: p99 changed by +25.0%",
-                "rate < -5%: rate changed by -10.0%",
-                "failed>0: failed is 3.0"
-            ]
+            ["p99>+10%: p99 changed by +25.0%", "rate < -5%: rate changed by -10.0%", "failed>0: failed is 3.0"]
         );
         assert!(messages("p99>30%,rate<-15%,failed>3,p50>0%,max<-0.1%", &a, &b).is_empty());
         assert_eq!(messages("rate<901", &a, &b), ["rate<901: rate is 900.0"]);
         assert!(messages("rate<900", &a, &b).is_empty());
-        assert_eq!(
-            messages("failed>+5%", &a, &b),
-            ["failed>+5%: failed changed by +inf%"]
-        );
+        assert_eq!(messages("failed>+5%", &a, &b), ["failed>+5%: failed changed by +inf%"]);
         assert!(messages("p99>+10%,rate<-5%,failed>0,failed>0%", &a, &a).is_empty());
     }
 
@@ -224,21 +200,11 @@ mod tests {
         let (a, mut b) = slower();
         b.seconds.clone_from(&a.seconds);
         let conditions = parse("p99>+10%,rate<-5%,failed>0%,p90>0%").expect("conditions");
-        let held: Vec<TriggeredCondition> = conditions
-            .iter()
-            .filter_map(|of| of.holds(&a, &b))
-            .collect();
+        let held: Vec<TriggeredCondition> = conditions.iter().filter_map(|of| of.holds(&a, &b)).collect();
         let fails: Vec<bool> = held.iter().map(|held| held.fails).collect();
         assert_eq!(fails, [false, false, true], "failures are no noise");
-        assert_eq!(
-            held[0].why,
-            "p99>+10%: p99 changed by +25.0%, which may be noise (p = 1.00)"
-        );
-        assert_eq!(
-            messages("p99>-10%", &a, &a).len(),
-            1,
-            "no better, which was asked"
-        );
+        assert_eq!(held[0].why, "p99>+10%: p99 changed by +25.0%, which may be noise (p = 1.00)");
+        assert_eq!(messages("p99>-10%", &a, &a).len(), 1, "no better, which was asked");
         b.seconds.truncate(3);
         assert_eq!(
             messages("p99>+10%,rate<-5%,rate<901", &a, &b),
@@ -265,10 +231,7 @@ mod tests {
         let (a, mut b) = slower();
         b.totals.service.answers = 0;
         b.totals.service.p99_ns = 0;
-        assert_eq!(
-            messages("p99>+10%", &a, &b),
-            ["p99>+10%: there is no p99, nothing was answered"]
-        );
+        assert_eq!(messages("p99>+10%", &a, &b), ["p99>+10%: there is no p99, nothing was answered"]);
     }
 
     #[test]
@@ -276,11 +239,7 @@ mod tests {
         for (text, offset, why) in [
             ("", 0, "> or < is missing"),
             ("p99", 3, "> or < is missing"),
-            (
-                "p98>1%",
-                0,
-                "\"p98\" is none of rate, p50, p90, p99, p99.9, max, failed",
-            ),
+            ("p98>1%", 0, "\"p98\" is none of rate, p50, p90, p99, p99.9, max, failed"),
             ("failed>0, p98>1%", 10, "\"p98\" is none of"),
             ("p99>", 4, "a number is missing"),
             ("p99> x%", 5, "a number is missing"),

@@ -67,8 +67,7 @@ impl Hlog {
         if of.is_empty() {
             return;
         }
-        let tag =
-            tag.map(|tag| Tag::new(tag).expect("names of requests have neither commas nor blanks"));
+        let tag = tag.map(|tag| Tag::new(tag).expect("names of requests have neither commas nor blanks"));
         let start = Duration::from_secs(u64::from(second));
         IntervalLogWriterBuilder::new()
             .begin_log_with(out, &mut self.serializer)
@@ -105,9 +104,8 @@ mod tests {
                     assert_eq!(interval.start_timestamp(), Duration::from_secs(7));
                     assert_eq!(interval.duration(), Duration::from_secs(1));
                     let bytes = STANDARD.decode(interval.encoded_histogram());
-                    let histogram: Histogram<u64> = Deserializer::new()
-                        .deserialize(&mut &bytes.expect("base64")[..])
-                        .expect("a histogram");
+                    let histogram: Histogram<u64> =
+                        Deserializer::new().deserialize(&mut &bytes.expect("base64")[..]).expect("a histogram");
                     let tag = interval.tag().map(|tag| tag.as_str().to_owned());
                     read.push((tag, histogram));
                 }
@@ -136,9 +134,7 @@ mod tests {
                 hlog.second(second, &outcome.total, &mut log);
             }
             let text = String::from_utf8(log).expect("text");
-            let untagged = text
-                .lines()
-                .filter(|line| line.starts_with(char::is_numeric));
+            let untagged = text.lines().filter(|line| line.starts_with(char::is_numeric));
             let starts = untagged.map(|line| line.split(',').next().expect("a start"));
             assert_eq!(starts.collect::<Vec<_>>(), ["0.000", "1.000", "2.000"]);
         }
@@ -150,15 +146,9 @@ mod tests {
         let mut log = Vec::new();
         Hlog::begin(&outcome.run, &mut log).second(0, &outcome.total, &mut log);
         let text = String::from_utf8(log).expect("text");
-        let intervals: Vec<&str> = text
-            .lines()
-            .filter(|line| line.starts_with("Tag"))
-            .collect();
+        let intervals: Vec<&str> = text.lines().filter(|line| line.starts_with("Tag")).collect();
         assert_eq!(intervals.len(), 1);
-        assert!(
-            intervals[0].starts_with("Tag=request,0.000,1.000,"),
-            "{text}"
-        );
+        assert!(intervals[0].starts_with("Tag=request,0.000,1.000,"), "{text}");
         assert!(intervals[0].contains(",HISTFAAAA"), "{text}");
     }
 }

@@ -128,17 +128,9 @@ fn headline(outcome: &Outcome) -> String {
         ("p99", at(0.99), ""),
         ("p99.9", at(0.999), ""),
         ("max", at(1.0), ""),
-        (
-            "failed",
-            failures,
-            if failed > 0 { " bad" } else { " good" },
-        ),
+        ("failed", failures, if failed > 0 { " bad" } else { " good" }),
         ("requests", outcome.total.ended().to_string(), ""),
-        (
-            "seconds",
-            format!("{:.2}", outcome.elapsed.as_secs_f64()),
-            "",
-        ),
+        ("seconds", format!("{:.2}", outcome.elapsed.as_secs_f64()), ""),
         ("received", rounded(outcome.total.bytes_in as f64, "B"), ""),
         ("sent", rounded(outcome.total.bytes_out as f64, "B"), ""),
     ];
@@ -175,10 +167,7 @@ fn warnings(warnings: &[String]) -> String {
     let mut out = String::new();
     for warning in warnings {
         let warning = escaped(warning);
-        put(
-            &mut out,
-            format_args!("<p class=\"card warn\">{warning}</p>"),
-        );
+        put(&mut out, format_args!("<p class=\"card warn\">{warning}</p>"));
     }
     out
 }
@@ -186,19 +175,9 @@ fn warnings(warnings: &[String]) -> String {
 fn charts(outcome: &Outcome) -> String {
     let points = points(outcome);
     let mut out = String::from("<div class=\"charts\">");
-    card(
-        &mut out,
-        "Requests per second",
-        &rate_chart(&points),
-        &[("a", "rate")],
-    );
+    card(&mut out, "Requests per second", &rate_chart(&points), &[("a", "rate")]);
     let names = [("a", "p50"), ("b", "p99"), ("c", "max")];
-    card(
-        &mut out,
-        "Latency over time",
-        &latency_chart(&points),
-        &names,
-    );
+    card(&mut out, "Latency over time", &latency_chart(&points), &names);
     let total = &outcome.total;
     let (service, response) = (total.service(), total.response());
     let names: &[(&str, &str)] = match &response {
@@ -212,10 +191,7 @@ fn charts(outcome: &Outcome) -> String {
 }
 
 fn card(out: &mut String, title: &str, chart: &str, lines: &[(&str, &str)]) {
-    put(
-        out,
-        format_args!("<div class=\"card\"><h2>{title}</h2>{chart}<p class=\"key\">"),
-    );
+    put(out, format_args!("<div class=\"card\"><h2>{title}</h2>{chart}<p class=\"key\">"));
     for (class, name) in lines {
         put(
             out,
@@ -257,13 +233,10 @@ fn points(outcome: &Outcome) -> Vec<Point> {
             Point {
                 second: f64::from(some[0].second),
                 rate: requests as f64 / some.iter().map(length).sum::<f64>().max(1e-9),
-                latencies: some.iter().any(|of| of.is_answered()).then(|| {
-                    [
-                        most(|of| of.p50_ns),
-                        most(|of| of.p99_ns),
-                        most(|of| of.max_ns),
-                    ]
-                }),
+                latencies: some
+                    .iter()
+                    .any(|of| of.is_answered())
+                    .then(|| [most(|of| of.p50_ns), most(|of| of.p99_ns), most(|of| of.max_ns)]),
             }
         })
         .collect()
@@ -273,8 +246,7 @@ fn time_axis(points: &[Point]) -> Axis {
     let last = points.last().map_or(1.0, |point| point.second);
     let mut axis = Axis::linear("seconds", last.max(1.0));
     axis.high = last.max(1.0);
-    axis.ticks
-        .retain(|(at, text)| *at <= last.max(1.0) && !text.contains('.'));
+    axis.ticks.retain(|(at, text)| *at <= last.max(1.0) && !text.contains('.'));
     axis
 }
 
@@ -285,38 +257,22 @@ fn rate_chart(points: &[Point]) -> String {
         description: format!("requests per second over time, at most {most:.0}"),
         x: time_axis(points),
         y: Axis::linear("requests/s", most),
-        lines: vec![Series {
-            class: "a",
-            points: line.collect(),
-        }],
+        lines: vec![Series { class: "a", points: line.collect() }],
     }
     .draw()
 }
 
 fn latency_chart(points: &[Point]) -> String {
-    let known = || {
-        points
-            .iter()
-            .filter_map(|point| Some((point.second, point.latencies?)))
-    };
-    let all = || {
-        known()
-            .flat_map(|(_, latencies)| latencies)
-            .filter(|of| *of > 0.0)
-    };
+    let known = || points.iter().filter_map(|point| Some((point.second, point.latencies?)));
+    let all = || known().flat_map(|(_, latencies)| latencies).filter(|of| *of > 0.0);
     let (least, most) = (all().fold(f64::MAX, f64::min), all().fold(0.0, f64::max));
     let y = match most > 0.0 {
         true => Axis::log("milliseconds", least, most),
         false => Axis::log("milliseconds", 1.0, 10.0),
     };
-    let line = |at: usize, class| Series {
-        class,
-        points: known().map(|(second, of)| (second, of[at])).collect(),
-    };
+    let line = |at: usize, class| Series { class, points: known().map(|(second, of)| (second, of[at])).collect() };
     Chart {
-        description: format!(
-            "p50, p99 and greatest latency over time, at most {most:.3} milliseconds"
-        ),
+        description: format!("p50, p99 and greatest latency over time, at most {most:.3} milliseconds"),
         x: time_axis(points),
         y,
         lines: vec![line(0, "a"), line(1, "b"), line(2, "c")],
@@ -337,16 +293,7 @@ fn percentile_chart(service: &Histogram<u64>, response: Option<&Histogram<u64>>)
     if response.is_some() {
         lines.push(curve("b", service));
     }
-    Chart {
-        description: format!(
-            "latency by percentile, at most {:.3} milliseconds",
-            ms(most)
-        ),
-        x,
-        y,
-        lines,
-    }
-    .draw()
+    Chart { description: format!("latency by percentile, at most {:.3} milliseconds", ms(most)), x, y, lines }.draw()
 }
 
 fn curve(class: &'static str, of: &Histogram<u64>) -> Series {
@@ -354,11 +301,7 @@ fn curve(class: &'static str, of: &Histogram<u64>) -> Series {
     let points = of.iter_quantiles(STEPS_PER_HALF).map(|step| {
         let above = 1.0 - step.quantile_iterated_to();
         // The slowest of n requests is drawn at n.
-        let at = if above * count <= 1.0 {
-            count
-        } else {
-            1.0 / above
-        };
+        let at = if above * count <= 1.0 { count } else { 1.0 / above };
         (at, ms(step.value_iterated_to()))
     });
     Series {
@@ -371,25 +314,18 @@ fn curve(class: &'static str, of: &Histogram<u64>) -> Series {
 }
 
 fn kinds(outcome: &Outcome) -> String {
-    let mut out = String::from(
-        "<div class=\"card\"><h2>Operations</h2><div class=\"wide\"><table><tr><th>operation</th>",
-    );
-    for name in [
-        "requests", "failed", "missing", "req/s", "items/s", "p50 ms", "p90 ms", "p99 ms",
-        "p99.9 ms", "max ms",
-    ] {
+    let mut out =
+        String::from("<div class=\"card\"><h2>Operations</h2><div class=\"wide\"><table><tr><th>operation</th>");
+    for name in
+        ["requests", "failed", "missing", "req/s", "items/s", "p50 ms", "p90 ms", "p99 ms", "p99.9 ms", "max ms"]
+    {
         put(&mut out, format_args!("<th class=\"num\">{name}</th>"));
     }
     out.push_str("</tr>");
     for (op, of) in outcome.total.ops() {
         let rate = |count: u64| format!("{:.1}", per_second(count, outcome.elapsed));
-        let counts = [
-            of.ended.to_string(),
-            of.failed.to_string(),
-            of.missing.to_string(),
-            rate(of.ended),
-            rate(of.items),
-        ];
+        let counts =
+            [of.ended.to_string(), of.failed.to_string(), of.missing.to_string(), rate(of.ended), rate(of.items)];
         kind(&mut out, op.name(), &counts, op_headline_latencies(of));
         if of.response.is_some() {
             let none = [const { String::new() }; 5];
@@ -416,8 +352,7 @@ fn kind(out: &mut String, name: &str, counts: &[String; 5], latencies: &Histogra
 }
 
 fn answers(total: &RequestStats) -> String {
-    let mut out =
-        String::from("<div class=\"charts\"><div class=\"card\"><h2>Statuses</h2><table>");
+    let mut out = String::from("<div class=\"charts\"><div class=\"card\"><h2>Statuses</h2><table>");
     for (status, count) in &total.statuses {
         row(&mut out, &status.to_string(), *count);
     }
@@ -433,10 +368,7 @@ fn answers(total: &RequestStats) -> String {
 }
 
 fn row(out: &mut String, name: &str, count: u64) {
-    put(
-        out,
-        format_args!("<tr><td>{name}</td><td class=\"num\">{count}</td></tr>"),
-    );
+    put(out, format_args!("<tr><td>{name}</td><td class=\"num\">{count}</td></tr>"));
 }
 
 fn facts(outcome: &Outcome) -> String {
@@ -446,11 +378,7 @@ fn facts(outcome: &Outcome) -> String {
         ("Connections", run.connections.to_string()),
         ("Threads", run.threads.to_string()),
         ("Pipeline", run.pipeline.to_string()),
-        (
-            "Rate",
-            run.rate_per_s
-                .map_or("as fast as answers come".to_owned(), rate),
-        ),
+        ("Rate", run.rate_per_s.map_or("as fast as answers come".to_owned(), rate)),
         ("Warmup", format!("{} s", run.warmup_ns as f64 / 1e9)),
         ("CPU", format!("{} × {}", machine.cpus, machine.cpu)),
         ("Kernel", machine.kernel.clone()),
@@ -465,10 +393,7 @@ fn facts(outcome: &Outcome) -> String {
     );
     for (name, fact) in facts.iter().filter(|(_, fact)| !fact.is_empty()) {
         let fact = escaped(fact);
-        put(
-            &mut out,
-            format_args!("<tr><th>{name}</th><td>{fact}</td></tr>"),
-        );
+        put(&mut out, format_args!("<tr><th>{name}</th><td>{fact}</td></tr>"));
     }
     out.push_str("</table></div>");
     out
@@ -489,10 +414,7 @@ mod tests {
     #[test]
     fn long_latencies_fit_on_their_cards() {
         let labels = [0.5, 99.99, 9_999.9, 21_575.5, 600_000.0].map(short);
-        assert_eq!(
-            labels,
-            ["0.500 ms", "99.99 ms", "9999.9 ms", "21.6 s", "600.0 s"]
-        );
+        assert_eq!(labels, ["0.500 ms", "99.99 ms", "9999.9 ms", "21.6 s", "600.0 s"]);
     }
 
     #[test]
@@ -517,34 +439,17 @@ mod tests {
         let page = html(&outcome);
         assert!(!page.contains("<img") && !page.contains("\">'"), "{page}");
         let safe = "&quot;&gt;&lt;img src=x onerror=alert(1)&gt;&#39;&amp;\u{fffd}";
-        assert_eq!(
-            page.matches(safe).count(),
-            11,
-            "title and head are two of them"
-        );
+        assert_eq!(page.matches(safe).count(), 11, "title and head are two of them");
     }
 
     #[test]
     fn the_page_needs_nothing_else() {
         let page = html(&example::paced());
-        for word in [
-            "http-equiv=\"refresh\"",
-            "<script",
-            "<link",
-            "src=",
-            "url(",
-            "@import",
-            "NaN",
-            "inf",
-        ] {
+        for word in ["http-equiv=\"refresh\"", "<script", "<link", "src=", "url(", "@import", "NaN", "inf"] {
             assert!(!page.contains(word), "{word}");
         }
         // The only address is the target, as text.
-        assert_eq!(
-            page.matches("http://").count(),
-            2,
-            "in the head and in the command"
-        );
+        assert_eq!(page.matches("http://").count(), 2, "in the head and in the command");
         assert!(html(&Outcome::default()).ends_with("</html>\n"));
     }
 
@@ -565,10 +470,7 @@ mod tests {
         outcome.seconds[777].max_ns = 500_000_000;
         let points = points(&outcome);
         assert!(points.len() <= POINTS_MAX, "{}", points.len());
-        let peak = points
-            .iter()
-            .filter_map(|point| point.latencies)
-            .map(|of| of[2]);
+        let peak = points.iter().filter_map(|point| point.latencies).map(|of| of[2]);
         assert_eq!(peak.fold(0.0, f64::max), 500.0);
         assert!(points.iter().all(|point| point.rate == 1_000.0));
     }

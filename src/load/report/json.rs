@@ -96,15 +96,10 @@ pub fn read(text: &[u8]) -> Result<Report, String> {
     struct Versioned {
         schema: Option<u32>,
     }
-    let versioned: Versioned =
-        serde_json::from_slice(text).map_err(|error| format!("not a report: {error}"))?;
+    let versioned: Versioned = serde_json::from_slice(text).map_err(|error| format!("not a report: {error}"))?;
     match versioned.schema {
-        Some(SCHEMA) => {
-            serde_json::from_slice(text).map_err(|error| format!("a broken report: {error}"))
-        }
-        Some(other) => Err(format!(
-            "a report of schema {other}, this program reads {SCHEMA}"
-        )),
+        Some(SCHEMA) => serde_json::from_slice(text).map_err(|error| format!("a broken report: {error}")),
+        Some(other) => Err(format!("a report of schema {other}, this program reads {SCHEMA}")),
         None => Err("not a report: it has no schema".to_owned()),
     }
 }
@@ -139,15 +134,7 @@ impl Latencies {
 impl Report {
     #[must_use]
     pub fn of(outcome: &Outcome) -> Report {
-        let Outcome {
-            run,
-            machine,
-            elapsed,
-            total,
-            seconds,
-            interrupted,
-            warnings,
-        } = outcome;
+        let Outcome { run, machine, elapsed, total, seconds, interrupted, warnings } = outcome;
         // With so few digits a number reads back exactly.
         let per_s = |count: u64| (per_second(count, *elapsed) * 1e3).round() / 1e3;
         Report {
@@ -161,15 +148,9 @@ impl Report {
             body_bytes: total.body_bytes,
             lag: total.lag().as_ref().map(Latencies::of),
             lag_of_client: total.held_up.as_deref().map(Latencies::of),
-            ops: total
-                .ops()
-                .map(|(op, of)| kind(op.name(), of, per_s))
-                .collect(),
+            ops: total.ops().map(|(op, of)| kind(op.name(), of, per_s)).collect(),
             statuses: total.statuses.clone(),
-            failures: total
-                .reasons()
-                .map(|(why, count)| Failures { why, count })
-                .collect(),
+            failures: total.reasons().map(|(why, count)| Failures { why, count }).collect(),
             seconds: seconds.clone(),
             interrupted: *interrupted,
             warnings: warnings.clone(),
@@ -226,16 +207,9 @@ mod tests {
     #[test]
     fn invalid_reports_are_rejected_with_a_message() {
         let later = br#"{"schema":2}"#;
-        assert_eq!(
-            read(later),
-            Err("a report of schema 2, this program reads 1".to_owned())
-        );
+        assert_eq!(read(later), Err("a report of schema 2, this program reads 1".to_owned()));
         assert!(read(b"{}").expect_err("empty").contains("no schema"));
-        assert!(
-            read(b"<html>")
-                .expect_err("no JSON")
-                .starts_with("not a report")
-        );
+        assert!(read(b"<html>").expect_err("no JSON").starts_with("not a report"));
         let cut = br#"{"schema":1}"#;
         assert!(read(cut).expect_err("cut").starts_with("a broken report"));
     }

@@ -10,11 +10,7 @@ pub fn line(of: &Second, failed: u64) -> String {
         false => "no answers".to_owned(),
         true => format!("p50 {:.3} ms  p99 {:.3} ms", ms(of.p50_ns), ms(of.p99_ns)),
     };
-    format!(
-        "{:>4}s  {:>7} req/s  {latencies}  failed {failed}",
-        of.second + 1,
-        of.requests
-    )
+    format!("{:>4}s  {:>7} req/s  {latencies}  failed {failed}", of.second + 1, of.requests)
 }
 
 #[cfg(test)]
@@ -31,22 +27,9 @@ mod tests {
             max_ns: 9_000_000,
             ..Second::default()
         };
-        assert_eq!(
-            line(&second, 3),
-            "  12s    48210 req/s  p50 0.812 ms  p99 2.400 ms  failed 3"
-        );
-        assert_eq!(
-            line(&Second::default(), 0),
-            "   1s        0 req/s  no answers  failed 0"
-        );
-        let failed = Second {
-            requests: 5,
-            failed: 5,
-            ..Second::default()
-        };
-        assert_eq!(
-            line(&failed, 5),
-            "   1s        5 req/s  no answers  failed 5"
-        );
+        assert_eq!(line(&second, 3), "  12s    48210 req/s  p50 0.812 ms  p99 2.400 ms  failed 3");
+        assert_eq!(line(&Second::default(), 0), "   1s        0 req/s  no answers  failed 0");
+        let failed = Second { requests: 5, failed: 5, ..Second::default() };
+        assert_eq!(line(&failed, 5), "   1s        5 req/s  no answers  failed 5");
     }
 }

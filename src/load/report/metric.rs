@@ -15,15 +15,8 @@ pub(super) enum Metric {
 }
 
 impl Metric {
-    pub(super) const ALL: [Metric; 7] = [
-        Metric::Rate,
-        Metric::P50,
-        Metric::P90,
-        Metric::P99,
-        Metric::P999,
-        Metric::Max,
-        Metric::Failed,
-    ];
+    pub(super) const ALL: [Metric; 7] =
+        [Metric::Rate, Metric::P50, Metric::P90, Metric::P99, Metric::P999, Metric::Max, Metric::Failed];
 
     pub(super) fn name(self) -> &'static str {
         match self {

@@ -93,12 +93,7 @@ pub(crate) mod example {
     }
 
     fn good(items: u64) -> ResponseResult {
-        ResponseResult {
-            status: 200,
-            failure: None,
-            missing: false,
-            items,
-        }
+        ResponseResult { status: 200, failure: None, missing: false, items }
     }
 
     fn run(command: &str, workload: &str) -> Run {
@@ -127,12 +122,7 @@ pub(crate) mod example {
             let mut stats = RequestStats::default();
             for n in 0..1_000 {
                 let took = 80_000 + 200 * n + 10_000 * u64::from(second);
-                let times = Times {
-                    intended: None,
-                    sent: Instant(0),
-                    ended: Instant(took),
-                    held_up: false,
-                };
+                let times = Times { intended: None, sent: Instant(0), ended: Instant(took), held_up: false };
                 stats.answered(Op::Request, times, good(1));
                 let marks = PhaseTimes {
                     begun: Some(Instant(if n == 0 { 20_000 } else { 0 })),
@@ -147,10 +137,7 @@ pub(crate) mod example {
             seconds.push(Second::of(second, &stats));
             total.merge(&stats);
         }
-        let mut run = run(
-            "kvstore bench -n 3000 http://localhost:8081/get?key=1",
-            "GET /get?key=1",
-        );
+        let mut run = run("kvstore bench -n 3000 http://localhost:8081/get?key=1", "GET /get?key=1");
         run.requests = Some(3_000);
         run.duration_ns = None;
         Outcome {
@@ -173,10 +160,7 @@ pub(crate) mod example {
             seconds.push(Second::of(second, &stats));
             total.merge(&stats);
         }
-        let mut run = run(
-            "kvstore bench -z 3s -rate 600 -workload mixed http://localhost:8081",
-            "mixed",
-        );
+        let mut run = run("kvstore bench -z 3s -rate 600 -workload mixed http://localhost:8081", "mixed");
         run.rate_per_s = Some(600.0);
         Outcome {
             run,
@@ -195,11 +179,7 @@ pub(crate) mod example {
         for n in 0..600_u64 {
             let sent = late * (600 - n) / 600;
             let op = [Op::Get, Op::Get, Op::Put, Op::Scan, Op::Batch][n as usize % 5];
-            let items = if matches!(op, Op::Scan | Op::Batch) {
-                50
-            } else {
-                1
-            };
+            let items = if matches!(op, Op::Scan | Op::Batch) { 50 } else { 1 };
             let times = Times {
                 intended: Some(Instant(0)),
                 sent: Instant(sent),
@@ -216,9 +196,7 @@ pub(crate) mod example {
                 result.failure = Some(Failure::Status(503));
             }
             stats.answered(op, times, result);
-            stats
-                .phases
-                .add(times.sent, PhaseTimes::default(), times.ended);
+            stats.phases.add(times.sent, PhaseTimes::default(), times.ended);
         }
         if second == 1 {
             stats.lost(Op::Put, Failure::TimedOut);

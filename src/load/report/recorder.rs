@@ -53,32 +53,19 @@ impl Recorder {
 
     /// Takes one second of a thread. Each thread reports each second once, even if nothing happened.
     /// Returns the seconds that are complete now, in order.
-    pub fn take(
-        &mut self,
-        thread: usize,
-        second: u32,
-        stats: &RequestStats,
-    ) -> Vec<(u32, RequestStats)> {
+    pub fn take(&mut self, thread: usize, second: u32, stats: &RequestStats) -> Vec<(u32, RequestStats)> {
         let open = self.open.entry(second).or_insert_with(|| PendingSecond {
             stats: RequestStats::default(),
             reported: vec![false; self.ended.len()],
         });
-        assert!(
-            !open.reported[thread],
-            "thread {thread} reported second {second} twice"
-        );
+        assert!(!open.reported[thread], "thread {thread} reported second {second} twice");
         open.reported[thread] = true;
         open.stats.merge(stats);
         self.complete()
     }
 
     /// Takes the last second of a thread. Returns the seconds that are complete now, in order.
-    pub fn end(
-        &mut self,
-        thread: usize,
-        second: u32,
-        stats: &RequestStats,
-    ) -> Vec<(u32, RequestStats)> {
+    pub fn end(&mut self, thread: usize, second: u32, stats: &RequestStats) -> Vec<(u32, RequestStats)> {
         let mut complete = self.take(thread, second, stats);
         self.ended[thread] = true;
         complete.extend(self.complete());
@@ -104,10 +91,7 @@ impl Recorder {
     #[must_use]
     pub fn finish(self) -> Recorded {
         assert!(self.open.is_empty(), "a thread has not ended");
-        Recorded {
-            total: self.total,
-            seconds: self.seconds,
-        }
+        Recorded { total: self.total, seconds: self.seconds }
     }
 }
 
@@ -125,10 +109,7 @@ mod tests {
     }
 
     fn summary(complete: &[(u32, RequestStats)]) -> Vec<(u32, u64)> {
-        complete
-            .iter()
-            .map(|(second, stats)| (*second, stats.ended()))
-            .collect()
+        complete.iter().map(|(second, stats)| (*second, stats.ended())).collect()
     }
 
     #[test]
@@ -136,10 +117,7 @@ mod tests {
         let mut recorder = Recorder::new(2);
         assert!(recorder.take(0, 0, &lost(1)).is_empty());
         assert!(recorder.take(0, 1, &lost(2)).is_empty());
-        assert!(
-            recorder.take(1, 1, &lost(4)).is_empty(),
-            "second 0 comes first"
-        );
+        assert!(recorder.take(1, 1, &lost(4)).is_empty(), "second 0 comes first");
         assert!(recorder.take(0, 2, &lost(8)).is_empty());
         let complete = recorder.take(1, 0, &RequestStats::default());
         assert_eq!(summary(&complete), [(0, 1), (1, 6)]);

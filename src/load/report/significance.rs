@@ -42,11 +42,7 @@ fn complete_seconds(report: &Report) -> &[Second] {
     let planned = report.run.duration_ns.unwrap_or(u64::MAX);
     let end = report.elapsed_ns.min(planned);
     let is_complete = |of: &Second| (u64::from(of.second) + 1) * 1_000_000_000 <= end;
-    let count = report
-        .seconds
-        .iter()
-        .take_while(|of| is_complete(of))
-        .count();
+    let count = report.seconds.iter().take_while(|of| is_complete(of)).count();
     &report.seconds[..count]
 }
 

@@ -137,10 +137,7 @@ impl Chart {
         let mut out = String::new();
         put(
             &mut out,
-            format_args!(
-                "<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" aria-label=\"{}\">",
-                self.description
-            ),
+            format_args!("<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" aria-label=\"{}\">", self.description),
         );
         let (left, right) = (MARGIN_LEFT, WIDTH - MARGIN_RIGHT);
         let (top, bottom) = (MARGIN_TOP, HEIGHT - MARGIN_BOTTOM);
@@ -158,19 +155,10 @@ impl Chart {
         }
         for (at, _) in &self.x.ticks {
             let x = self.x_of(*at);
-            put(
-                &mut out,
-                format_args!("<path class=\"grid\" d=\"M{x:.1} {top}V{bottom}\"/>"),
-            );
+            put(&mut out, format_args!("<path class=\"grid\" d=\"M{x:.1} {top}V{bottom}\"/>"));
         }
         for (x, text) in self.x_labels() {
-            put(
-                &mut out,
-                format_args!(
-                    "<text class=\"x\" x=\"{x:.1}\" y=\"{:.1}\">{text}</text>",
-                    bottom + 15.0
-                ),
-            );
+            put(&mut out, format_args!("<text class=\"x\" x=\"{x:.1}\" y=\"{:.1}\">{text}</text>", bottom + 15.0));
         }
         put(
             &mut out,
@@ -192,30 +180,19 @@ impl Chart {
     }
 
     fn draw_line(&self, line: &Series, out: &mut String) {
-        let points: Vec<String> = line
-            .points
-            .iter()
-            .map(|(x, y)| format!("{:.1},{:.1}", self.x_of(*x), self.y_of(*y)))
-            .collect();
+        let points: Vec<String> =
+            line.points.iter().map(|(x, y)| format!("{:.1},{:.1}", self.x_of(*x), self.y_of(*y))).collect();
         match &points[..] {
             [] => {}
             // A line of one point would not be seen.
             [only] => {
                 let (x, y) = only.split_once(',').expect("made above");
                 let class = line.class;
-                put(
-                    out,
-                    format_args!("<circle class=\"dot {class}\" cx=\"{x}\" cy=\"{y}\" r=\"3\"/>"),
-                );
+                put(out, format_args!("<circle class=\"dot {class}\" cx=\"{x}\" cy=\"{y}\" r=\"3\"/>"));
             }
-            points => put(
-                out,
-                format_args!(
-                    "<polyline class=\"line {}\" points=\"{}\"/>",
-                    line.class,
-                    points.join(" ")
-                ),
-            ),
+            points => {
+                put(out, format_args!("<polyline class=\"line {}\" points=\"{}\"/>", line.class, points.join(" ")))
+            }
         }
     }
 
@@ -255,30 +232,16 @@ mod tests {
 
     #[test]
     fn ticks_are_round_and_enclose_what_is_shown() {
-        assert_eq!(
-            ticks(&Axis::linear("", 48_210.0)),
-            ["0", "10k", "20k", "30k", "40k", "50k"]
-        );
-        assert_eq!(
-            ticks(&Axis::linear("", 1.0)),
-            ["0", "0.2", "0.4", "0.6", "0.8", "1"]
-        );
+        assert_eq!(ticks(&Axis::linear("", 48_210.0)), ["0", "10k", "20k", "30k", "40k", "50k"]);
+        assert_eq!(ticks(&Axis::linear("", 1.0)), ["0", "0.2", "0.4", "0.6", "0.8", "1"]);
         assert_eq!(ticks(&Axis::linear("", 0.0)).len(), 6);
-        assert_eq!(
-            ticks(&Axis::log("", 0.08, 310.0)),
-            ["0.01", "0.1", "1", "10", "100", "1k"]
-        );
+        assert_eq!(ticks(&Axis::log("", 0.08, 310.0)), ["0.01", "0.1", "1", "10", "100", "1k"]);
         assert_eq!(ticks(&Axis::log("", 1.0, 1.0)), ["1", "10"]);
     }
 
     #[test]
     fn the_last_percentiles_of_a_long_run_can_be_read() {
-        for (requests, last) in [
-            (1.0, "90"),
-            (3e3, "99.99"),
-            (1e6, "99.9999"),
-            (9e8, "99.9999999"),
-        ] {
+        for (requests, last) in [(1.0, "90"), (3e3, "99.99"), (1e6, "99.9999"), (9e8, "99.9999999")] {
             let chart = Chart {
                 description: String::new(),
                 x: Axis::percentile(requests),
@@ -303,10 +266,7 @@ mod tests {
             description: "a chart".to_owned(),
             x: Axis::linear("s", 10.0),
             y: Axis::log("ms", 1.0, 100.0),
-            lines: vec![Series {
-                class: "a",
-                points: vec![(0.0, 1.0), (5.0, 10.0), (10.0, 100.0), (10.0, 1e9)],
-            }],
+            lines: vec![Series { class: "a", points: vec![(0.0, 1.0), (5.0, 10.0), (10.0, 100.0), (10.0, 1e9)] }],
         };
         let svg = chart.draw();
         let middle = format!("{:.1},{:.1}", (56.0 + 378.0) / 2.0, (10.0 + 194.0) / 2.0);

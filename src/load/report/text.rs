@@ -45,10 +45,7 @@ pub fn text(outcome: &Outcome) -> String {
         errors(&outcome.total),
         warnings(&outcome.warnings),
     ];
-    let blocks: Vec<String> = blocks
-        .into_iter()
-        .filter(|block| !block.is_empty())
-        .collect();
+    let blocks: Vec<String> = blocks.into_iter().filter(|block| !block.is_empty()).collect();
     format!("\n{}\n", blocks.join("\n"))
 }
 
@@ -58,29 +55,17 @@ fn seconds(nanos: f64) -> String {
 
 fn summary(outcome: &Outcome, latencies: &Histogram<u64>) -> String {
     let total = &outcome.total;
-    let mut lines = format!(
-        "Summary:\n  Total:\t{:.4} secs\n",
-        outcome.elapsed.as_secs_f64()
-    );
+    let mut lines = format!("Summary:\n  Total:\t{:.4} secs\n", outcome.elapsed.as_secs_f64());
     if !latencies.is_empty() {
-        let rows = [
-            ("Slowest", latencies.max() as f64),
-            ("Fastest", latencies.min() as f64),
-            ("Average", latencies.mean()),
-        ];
+        let rows =
+            [("Slowest", latencies.max() as f64), ("Fastest", latencies.min() as f64), ("Average", latencies.mean())];
         for (name, nanos) in rows {
             put(&mut lines, format_args!("  {name}:\t{}\n", seconds(nanos)));
         }
     }
-    put(
-        &mut lines,
-        format_args!("  Requests/sec:\t{:.4}\n", outcome.rate()),
-    );
+    put(&mut lines, format_args!("  Requests/sec:\t{:.4}\n", outcome.rate()));
     if let Some(rate) = outcome.run.rate_per_s {
-        put(
-            &mut lines,
-            format_args!("  Asked for:\t{rate:.4} requests/sec\n"),
-        );
+        put(&mut lines, format_args!("  Asked for:\t{rate:.4} requests/sec\n"));
     }
     let answers: u64 = total.statuses.values().sum();
     if total.body_bytes > 0 {
@@ -103,16 +88,11 @@ fn bars(latencies: &Histogram<u64>) -> String {
     }
     let (fastest, slowest) = (latencies.min(), latencies.max());
     let step = (slowest - fastest) as f64 / BARS as f64;
-    let upper_bounds: Vec<f64> = (0..=BARS)
-        .map(|bar| fastest as f64 + step * bar as f64)
-        .collect();
+    let upper_bounds: Vec<f64> = (0..=BARS).map(|bar| fastest as f64 + step * bar as f64).collect();
     let mut counts = [0_u64; BARS + 1];
     for value in latencies.iter_recorded() {
         let at = latencies.lowest_equivalent(value.value_iterated_to()) as f64;
-        let bar = upper_bounds
-            .iter()
-            .position(|end| at <= *end)
-            .unwrap_or(BARS);
+        let bar = upper_bounds.iter().position(|end| at <= *end).unwrap_or(BARS);
         counts[bar] += value.count_since_last_iteration();
     }
     let most = counts.iter().copied().max().unwrap_or(0).max(1);
@@ -120,10 +100,7 @@ fn bars(latencies: &Histogram<u64>) -> String {
     for (end, count) in upper_bounds.iter().zip(counts) {
         let len = (count * BAR_LEN_MAX + most / 2) / most;
         let bar = "■".repeat(usize::try_from(len).unwrap_or(0));
-        put(
-            &mut lines,
-            format_args!("  {:.4} [{count}]\t|{bar}\n", end / 1e9),
-        );
+        put(&mut lines, format_args!("  {:.4} [{count}]\t|{bar}\n", end / 1e9));
     }
     lines
 }
@@ -136,9 +113,7 @@ fn distribution(total: &RequestStats, latencies: &Histogram<u64>) -> String {
     let paced = total.response().is_some();
     let mut lines = String::from("Latency distribution:\n");
     if paced {
-        lines.push_str(
-            "  Response time (from the intended start)  Service time (from the sending)\n",
-        );
+        lines.push_str("  Response time (from the intended start)  Service time (from the sending)\n");
     }
     let quantile = |share: f64| {
         let of = |histogram: &Histogram<u64>| seconds(histogram.value_at_quantile(share) as f64);
@@ -158,11 +133,7 @@ fn distribution(total: &RequestStats, latencies: &Histogram<u64>) -> String {
 /// Formats the "Details" block. DNS time is always zero, because names are resolved once, before the run.
 fn details(total: &RequestStats) -> String {
     let mut lines = String::from("Details (average, fastest, slowest):\n");
-    let nothing = Span {
-        average: Duration::ZERO,
-        least: Duration::ZERO,
-        most: Duration::ZERO,
-    };
+    let nothing = Span { average: Duration::ZERO, least: Duration::ZERO, most: Duration::ZERO };
     for (name, span) in [
         ("DNS+dialup", total.phases.span(Phase::Connect)),
         ("DNS-lookup", Some(nothing)),
@@ -173,12 +144,8 @@ fn details(total: &RequestStats) -> String {
         let Some(span) = span else {
             return String::new();
         };
-        let [average, least, most] =
-            [span.average, span.least, span.most].map(|of| seconds(of.as_nanos() as f64));
-        put(
-            &mut lines,
-            format_args!("  {name}:\t{average}, {least}, {most}\n"),
-        );
+        let [average, least, most] = [span.average, span.least, span.most].map(|of| seconds(of.as_nanos() as f64));
+        put(&mut lines, format_args!("  {name}:\t{average}, {least}, {most}\n"));
     }
     lines
 }
@@ -188,9 +155,7 @@ fn kinds(outcome: &Outcome) -> String {
     if kinds.is_empty() {
         return String::new();
     }
-    let many = kinds
-        .iter()
-        .any(|(op, _)| matches!(op, Op::Scan | Op::Batch));
+    let many = kinds.iter().any(|(op, _)| matches!(op, Op::Scan | Op::Batch));
     let mut lines = String::from("Operations (latencies in milliseconds):\n");
     put(
         &mut lines,
@@ -210,23 +175,9 @@ fn kinds(outcome: &Outcome) -> String {
     );
     for (op, of) in kinds {
         let first = op_headline_latencies(of);
-        row(
-            &mut lines,
-            op.name(),
-            Some(of),
-            first,
-            outcome.elapsed,
-            many,
-        );
+        row(&mut lines, op.name(), Some(of), first, outcome.elapsed, many);
         if of.response.is_some() {
-            row(
-                &mut lines,
-                "  service time",
-                None,
-                &of.service,
-                outcome.elapsed,
-                many,
-            );
+            row(&mut lines, "  service time", None, &of.service, outcome.elapsed, many);
         }
     }
     lines
@@ -242,24 +193,13 @@ fn row(
 ) {
     let rate = |count: u64| format!("{:.1}", per_second(count, elapsed));
     let [count, failed, missing, rate, items] = match counts {
-        Some(of) => [
-            of.ended.to_string(),
-            of.failed.to_string(),
-            of.missing.to_string(),
-            rate(of.ended),
-            rate(of.items),
-        ],
+        Some(of) => {
+            [of.ended.to_string(), of.failed.to_string(), of.missing.to_string(), rate(of.ended), rate(of.items)]
+        }
         None => [const { String::new() }; 5],
     };
-    let items = if many {
-        format!("{items:>12}")
-    } else {
-        String::new()
-    };
-    put(
-        lines,
-        format_args!("  {name:<18}{count:>10}{failed:>8}{missing:>9}{rate:>11}{items}"),
-    );
+    let items = if many { format!("{items:>12}") } else { String::new() };
+    put(lines, format_args!("  {name:<18}{count:>10}{failed:>8}{missing:>9}{rate:>11}{items}"));
     for share in [0.5, 0.99, 0.999, 1.0] {
         let cell = match latencies.is_empty() {
             true => "-".to_owned(),
@@ -276,10 +216,7 @@ fn statuses(total: &RequestStats) -> String {
     }
     let mut lines = String::from("Status code distribution:\n");
     for (status, count) in &total.statuses {
-        put(
-            &mut lines,
-            format_args!("  [{status}]\t{count} responses\n"),
-        );
+        put(&mut lines, format_args!("  [{status}]\t{count} responses\n"));
     }
     lines
 }
@@ -296,10 +233,7 @@ fn errors(total: &RequestStats) -> String {
 }
 
 fn warnings(warnings: &[String]) -> String {
-    let lines: Vec<String> = warnings
-        .iter()
-        .map(|warning| format!("warning: {warning}\n"))
-        .collect();
+    let lines: Vec<String> = warnings.iter().map(|warning| format!("warning: {warning}\n")).collect();
     lines.concat()
 }
 
@@ -321,14 +255,7 @@ mod tests {
         let latencies = headline_latencies(&outcome.total);
         let counted: u64 = bars(&latencies)
             .lines()
-            .filter_map(|line| {
-                line.split_once('[')?
-                    .1
-                    .split_once(']')?
-                    .0
-                    .parse::<u64>()
-                    .ok()
-            })
+            .filter_map(|line| line.split_once('[')?.1.split_once(']')?.0.parse::<u64>().ok())
             .sum();
         assert_eq!(counted, latencies.len());
     }
@@ -336,18 +263,10 @@ mod tests {
     #[test]
     fn a_run_without_responses_has_a_summary() {
         let mut outcome = Outcome::default();
-        outcome
-            .total
-            .lost(Op::Get, crate::load::stats::Failure::Connect);
+        outcome.total.lost(Op::Get, crate::load::stats::Failure::Connect);
         let text = text(&outcome);
         assert!(text.contains("Requests/sec:\t0.0000\n"), "{text}");
-        assert!(
-            !text.contains("histogram") && !text.contains("NaN"),
-            "{text}"
-        );
-        assert!(
-            text.contains("Error distribution:\n  [1]\tconnection refused"),
-            "{text}"
-        );
+        assert!(!text.contains("histogram") && !text.contains("NaN"), "{text}");
+        assert!(text.contains("Error distribution:\n  [1]\tconnection refused"), "{text}");
     }
 }

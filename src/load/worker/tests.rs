@@ -65,12 +65,7 @@ struct MockServer {
 
 impl MockServer {
     fn new() -> MockServer {
-        MockServer {
-            sent: Vec::new(),
-            opened: 0,
-            silent: false,
-            refuse: false,
-        }
+        MockServer { sent: Vec::new(), opened: 0, silent: false, refuse: false }
     }
 
     /// Performs all socket actions that are pending at `now`.
@@ -78,9 +73,7 @@ impl MockServer {
         worker.tick(now);
         while let Some(todo) = worker.todo.pop_front() {
             match todo {
-                SocketAction::Open(at, _) if self.refuse => {
-                    worker.broken(at, now, Failure::Connect)
-                }
+                SocketAction::Open(at, _) if self.refuse => worker.broken(at, now, Failure::Connect),
                 SocketAction::Open(at, _) => {
                     self.opened += 1;
                     worker.opened(at, now);
@@ -121,12 +114,7 @@ fn numbers(sent: &[String]) -> Vec<u64> {
 #[test]
 fn exactly_the_requested_number_is_sent_and_each_is_numbered() {
     for (connections, pipeline, keep_alive) in [(1, 1, true), (2, 3, true), (7, 1, false)] {
-        let plan = LoadPlan {
-            connections,
-            pipeline,
-            keep_alive,
-            ..plan()
-        };
+        let plan = LoadPlan { connections, pipeline, keep_alive, ..plan() };
         let mut worker = Worker::for_thread(Cow::Borrowed(&plan), 0, ms(20));
         let mut server = MockServer::new();
         server.step(&mut worker, ms(1));
@@ -136,21 +124,14 @@ fn exactly_the_requested_number_is_sent_and_each_is_numbered() {
         assert!(worker.is_done(ms(20)));
         assert_eq!(numbers(&server.sent), [0, 1, 2, 3, 4, 5, 6]);
         let (_, stats, last, unsent) = worker.finish(ms(21));
-        assert_eq!(
-            (stats.ended(), stats.failed(), last, unsent),
-            (7, 0, ms(20), 0)
-        );
+        assert_eq!((stats.ended(), stats.failed(), last, unsent), (7, 0, ms(20), 0));
         assert_eq!(stats.bytes_in, 7 * OK.len() as u64);
     }
 }
 
 #[test]
 fn thread_shares_add_up_to_the_request_count() {
-    let plan = LoadPlan {
-        threads: 2,
-        connections: 3,
-        ..plan()
-    };
+    let plan = LoadPlan { threads: 2, connections: 3, ..plan() };
     let mut server = MockServer::new();
     for index in 0..2 {
         let mut worker = Worker::for_thread(Cow::Borrowed(&plan), index, ms(0));
@@ -163,29 +144,16 @@ fn thread_shares_add_up_to_the_request_count() {
 /// As many for each connection, so that all threads are done at about the same time.
 #[test]
 fn threads_with_more_connections_send_more() {
-    let plan = LoadPlan {
-        threads: 32,
-        connections: 50,
-        requests: Some(1_000),
-        ..plan()
-    };
+    let plan = LoadPlan { threads: 32, connections: 50, requests: Some(1_000), ..plan() };
     for index in 0..32 {
         let worker = Worker::for_thread(Cow::Borrowed(&plan), index, ms(0));
-        assert_eq!(
-            worker.schedule.left,
-            Some(20 * worker.sessions.len() as u64)
-        );
+        assert_eq!(worker.schedule.left, Some(20 * worker.sessions.len() as u64));
     }
 }
 
 #[test]
 fn a_request_that_is_lost_after_the_end_does_not_make_the_run_longer() {
-    let plan = LoadPlan {
-        connections: 1,
-        requests: None,
-        duration: Some(Duration::from_millis(100)),
-        ..plan()
-    };
+    let plan = LoadPlan { connections: 1, requests: None, duration: Some(Duration::from_millis(100)), ..plan() };
     let (mut worker, mut server) = unanswered(&plan);
     worker.received(0, ms(90), OK);
     server.step(&mut worker, ms(90));
@@ -197,12 +165,7 @@ fn a_request_that_is_lost_after_the_end_does_not_make_the_run_longer() {
 
 #[test]
 fn a_new_connection_for_each_request_is_part_of_its_latency() {
-    let mut plan = LoadPlan {
-        connections: 1,
-        keep_alive: false,
-        requests: Some(1),
-        ..plan()
-    };
+    let mut plan = LoadPlan { connections: 1, keep_alive: false, requests: Some(1), ..plan() };
     for (rate, latency) in [(None, 30), (Some(1.0), 5)] {
         plan.rate = rate;
         let mut worker = Worker::for_thread(Cow::Borrowed(&plan), 0, ms(20));
@@ -219,11 +182,7 @@ fn a_new_connection_for_each_request_is_part_of_its_latency() {
 
 #[test]
 fn the_time_of_a_request_is_divided_among_its_phases() {
-    let plan = LoadPlan {
-        connections: 1,
-        requests: Some(1),
-        ..plan()
-    };
+    let plan = LoadPlan { connections: 1, requests: Some(1), ..plan() };
     let mut worker = Worker::for_thread(Cow::Borrowed(&plan), 0, ms(0));
     worker.tick(ms(0));
     worker.opened(0, ms(3));
@@ -249,10 +208,7 @@ fn the_put_that_follows_a_get_outlives_the_connection() {
     let mut server = MockServer::new();
     server.step(&mut worker, ms(0));
     let methods = server.sent.iter().map(|head| &head[..4]);
-    assert_eq!(
-        methods.collect::<Vec<_>>(),
-        ["GET ", "POST", "GET ", "POST"]
-    );
+    assert_eq!(methods.collect::<Vec<_>>(), ["GET ", "POST", "GET ", "POST"]);
 }
 
 #[test]
@@ -323,11 +279,7 @@ fn client_stall_is_not_attributed_to_the_server() {
 
 #[test]
 fn unanswered_requests_fail_and_the_connection_reopens() {
-    let plan = LoadPlan {
-        connections: 1,
-        pipeline: 3,
-        ..plan()
-    };
+    let plan = LoadPlan { connections: 1, pipeline: 3, ..plan() };
     let (mut worker, mut server) = unanswered(&plan);
     server.step(&mut worker, ms(900));
     assert_eq!((server.sent.len(), server.opened), (3, 1));
@@ -346,11 +298,7 @@ fn unanswered_requests_fail_and_the_connection_reopens() {
 
 #[test]
 fn a_closing_connection_gets_no_further_request() {
-    let plan = LoadPlan {
-        connections: 1,
-        pipeline: 2,
-        ..plan()
-    };
+    let plan = LoadPlan { connections: 1, pipeline: 2, ..plan() };
     let (mut worker, mut server) = unanswered(&plan);
     let last = b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\nhi";
     worker.received(0, ms(1), last);
@@ -362,10 +310,7 @@ fn a_closing_connection_gets_no_further_request() {
     server.step(&mut worker, ms(2));
     assert_eq!((server.sent.len(), server.opened), (4, 2), "opened once");
     // A server that closes a connection before any request is reconnected only after a pause.
-    let plan = LoadPlan {
-        rate: Some(1.0),
-        ..plan
-    };
+    let plan = LoadPlan { rate: Some(1.0), ..plan };
     let mut worker = Worker::for_thread(Cow::Borrowed(&plan), 0, ms(1000));
     let mut server = MockServer::new();
     server.step(&mut worker, ms(0));
@@ -387,10 +332,7 @@ fn a_refused_connection_costs_a_request_and_a_pause() {
         server.step(&mut worker, ms(at * 100));
     }
     assert!(worker.is_done(ms(2000)));
-    let failures: u64 = worker
-        .complete()
-        .map(|(_, stats)| stats.failures[&Failure::Connect])
-        .sum();
+    let failures: u64 = worker.complete().map(|(_, stats)| stats.failures[&Failure::Connect]).sum();
     assert_eq!(failures, 7);
 }
 
@@ -426,9 +368,7 @@ fn idempotent_request_is_retried_after_a_close() {
         let mut plan = plan();
         plan.connections = 1;
         plan.requests = Some(3);
-        let Workload::Custom { method: of, .. } = &mut plan.work else {
-            panic!("a request that is spelt out")
-        };
+        let Workload::Custom { method: of, .. } = &mut plan.work else { panic!("a request that is spelt out") };
         *of = method.to_string();
         let (mut worker, mut server) = unanswered(&plan);
         worker.received(0, ms(1), OK);
@@ -454,10 +394,7 @@ fn idempotent_request_is_retried_after_a_close() {
 
 #[test]
 fn no_request_is_resent_once_its_response_has_begun() {
-    let plan = LoadPlan {
-        connections: 1,
-        ..plan()
-    };
+    let plan = LoadPlan { connections: 1, ..plan() };
     let (mut worker, mut server) = unanswered(&plan);
     worker.received(0, ms(1), OK);
     server.step(&mut worker, ms(1));

@@ -24,8 +24,8 @@ use crate::node::peer::membership::members_file;
 use crate::node::peer::purge_file;
 use crate::node::shared::backup_files;
 use crate::node::shared::backup_files::{
-    Archive, BackupError, BackupName, BackupPlan, BackupReply, BackupRequest, BackupResult,
-    HoldStep, Holder, Replication,
+    Archive, BackupError, BackupName, BackupPlan, BackupReply, BackupRequest, BackupResult, HoldStep, Holder,
+    Replication,
 };
 use crate::node::shared::counters::{Counters, Metric};
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
@@ -66,11 +66,7 @@ enum BackupStep {
 
 impl Backups {
     pub(super) fn new() -> Backups {
-        Backups {
-            job: None,
-            holds: Holds::default(),
-            hold_steps: Slab::new(),
-        }
+        Backups { job: None, holds: Holds::default(), hold_steps: Slab::new() }
     }
 
     pub(super) fn is_busy(&self) -> bool {
@@ -94,28 +90,15 @@ impl Backups {
     }
 
     /// Passes a request to core number `to`, which may be this core.
-    fn send(
-        &mut self,
-        core: &mut AdminContext<'_>,
-        to: usize,
-        reply_to: ReplyTo,
-        request: BackupRequest,
-    ) {
+    fn send(&mut self, core: &mut AdminContext<'_>, to: usize, reply_to: ReplyTo, request: BackupRequest) {
         match to == core.shards.rt.core() {
             true => self.execute(core, reply_to, request),
-            false => core
-                .shards
-                .send_request(to, reply_to, CoreRequest::Backup(Box::new(request))),
+            false => core.shards.send_request(to, reply_to, CoreRequest::Backup(Box::new(request))),
         }
     }
 
     /// Executes a backup request on this core.
-    pub(crate) fn execute(
-        &mut self,
-        core: &mut AdminContext<'_>,
-        reply_to: ReplyTo,
-        request: BackupRequest,
-    ) {
+    pub(crate) fn execute(&mut self, core: &mut AdminContext<'_>, reply_to: ReplyTo, request: BackupRequest) {
         match request {
             BackupRequest::Create(_) | BackupRequest::Remove(_) if self.job.is_some() => {
                 reply_backup(core, reply_to, Err(BackupError::Busy));
@@ -137,72 +120,38 @@ impl Backups {
             BackupRequest::List => spawn_task(core, reply_to, async |rt, data_dir| {
                 Ok(BackupReply::Listed(backup_files::list(rt, data_dir).await?))
             }),
-            BackupRequest::Download(name, part) => {
-                spawn_task(core, reply_to, async move |rt, data_dir| {
-                    Archive::open(rt, name.path_in(data_dir), part)
-                        .await?
-                        .next(rt)
-                        .await
-                })
-            }
-            BackupRequest::DownloadMore(rest) => {
-                spawn_task(core, reply_to, async |rt, _| rest.next(rt).await)
-            }
-            BackupRequest::Checkpoint(dir, node_uuid) => {
-                checkpoint_shards(core, reply_to, dir, node_uuid)
-            }
+            BackupRequest::Download(name, part) => spawn_task(core, reply_to, async move |rt, data_dir| {
+                Archive::open(rt, name.path_in(data_dir), part).await?.next(rt).await
+            }),
+            BackupRequest::DownloadMore(rest) => spawn_task(core, reply_to, async |rt, _| rest.next(rt).await),
+            BackupRequest::Checkpoint(dir, node_uuid) => checkpoint_shards(core, reply_to, dir, node_uuid),
             BackupRequest::Hold(holder, step) => self.hold(core, reply_to, &holder, step),
-            BackupRequest::HoldOnCore(holder, step) => {
-                self.hold_on_core(core, reply_to, holder, step)
-            }
+            BackupRequest::HoldOnCore(holder, step) => self.hold_on_core(core, reply_to, holder, step),
         }
     }
 
     /// Takes a step of a hold on all cores.
-    fn hold(
-        &mut self,
-        core: &mut AdminContext<'_>,
-        reply_to: ReplyTo,
-        holder: &Holder,
-        step: HoldStep,
-    ) {
+    fn hold(&mut self, core: &mut AdminContext<'_>, reply_to: ReplyTo, holder: &Holder, step: HoldStep) {
         let cores = core.shards.owners.cores();
-        let ticket = self.hold_steps.insert(PendingHoldStep {
-            reply_to,
-            cores_left: cores,
-            heard: Ok(BTreeSet::new()),
-        });
+        let ticket =
+            self.hold_steps.insert(PendingHoldStep { reply_to, cores_left: cores, heard: Ok(BTreeSet::new()) });
         for to in 0..cores {
             let request = BackupRequest::HoldOnCore(holder.clone(), step);
             self.send(core, to, ReplyTo::BackupHold(ticket), request);
         }
     }
 
-    fn hold_on_core(
-        &mut self,
-        core: &mut AdminContext<'_>,
-        reply_to: ReplyTo,
-        holder: Holder,
-        step: HoldStep,
-    ) {
+    fn hold_on_core(&mut self, core: &mut AdminContext<'_>, reply_to: ReplyTo, holder: Holder, step: HoldStep) {
         let heard = self.holds.step(holder, step, core.shards.rt.now());
-        core.answers
-            .push(Answer::HoldTransactions(self.holds.until()));
+        core.answers.push(Answer::HoldTransactions(self.holds.until()));
         match heard.map(BackupReply::Held) {
-            Ok(reply) if step == HoldStep::Abort => core
-                .answers
-                .push(Answer::AbortTransactions(reply_to, reply)),
+            Ok(reply) if step == HoldStep::Abort => core.answers.push(Answer::AbortTransactions(reply_to, reply)),
             result => reply_backup(core, reply_to, result),
         }
     }
 
     /// Handles one core's result for the step of a hold with this ticket.
-    pub(crate) fn on_core_held(
-        &mut self,
-        core: &mut AdminContext<'_>,
-        ticket: u64,
-        result: BackupResult,
-    ) {
+    pub(crate) fn on_core_held(&mut self, core: &mut AdminContext<'_>, ticket: u64, result: BackupResult) {
         let Some(pending) = self.hold_steps.get_mut(ticket) else {
             return;
         };
@@ -241,17 +190,13 @@ impl Backups {
             (BackupStep::Preparing(plan) | BackupStep::Aborting(plan), Ok(_)) => {
                 let cores = core.shards.owners.cores();
                 for to in 0..cores {
-                    let request =
-                        BackupRequest::Checkpoint(plan.name.path_in(core.data_dir), plan.node_uuid);
+                    let request = BackupRequest::Checkpoint(plan.name.path_in(core.data_dir), plan.node_uuid);
                     self.send(core, to, ReplyTo::Backup, request);
                 }
                 self.set_step(client, BackupStep::Checkpointing(plan, cores, None));
             }
             (BackupStep::Checkpointing(plan, left @ 2.., error), result) => {
-                self.set_step(
-                    client,
-                    BackupStep::Checkpointing(plan, left - 1, error.or(result.err())),
-                );
+                self.set_step(client, BackupStep::Checkpointing(plan, left - 1, error.or(result.err())));
             }
             (BackupStep::Checkpointing(plan, _, error), result) => {
                 if plan.is_whole_store {
@@ -269,9 +214,7 @@ impl Backups {
                     made
                 })
             }
-            (BackupStep::Preparing(_) | BackupStep::Finishing, result) => {
-                reply_backup(core, client, result)
-            }
+            (BackupStep::Preparing(_) | BackupStep::Finishing, result) => reply_backup(core, client, result),
         }
     }
 
@@ -348,9 +291,7 @@ fn spawn_task(
     work: impl AsyncFnOnce(&Rt, &Path) -> BackupResult + 'static,
 ) {
     let (rt, data_dir) = (core.shards.rt.clone(), core.data_dir.to_owned());
-    core.shards.reply_later(reply_to, async move {
-        Reply::Backup(Box::new(work(&rt, &data_dir).await))
-    });
+    core.shards.reply_later(reply_to, async move { Reply::Backup(Box::new(work(&rt, &data_dir).await)) });
 }
 
 fn reply_backup(core: &mut AdminContext<'_>, reply_to: ReplyTo, result: BackupResult) {

@@ -50,35 +50,21 @@ pub(crate) struct ClusterStatusQuery {
 
 impl ClusterStatusQuery {
     /// Continues a cluster status query once this node's own status has been collected.
-    pub(super) fn query_members(
-        &mut self,
-        core: &mut AdminContext<'_>,
-        client: ReplyTo,
-        local: &NodeStatus,
-    ) {
+    pub(super) fn query_members(&mut self, core: &mut AdminContext<'_>, client: ReplyTo, local: &NodeStatus) {
         let now = core.shards.rt.now();
         self.local = status_report(local);
         self.latencies.clone_from(&local.sum.peers);
         self.clients.push(client);
         if let (Some(cluster), Some(others)) = (&mut core.cluster, &local.members)
-            && self
-                .queried_at
-                .is_none_or(|at| now.since(at) >= QUERY_INTERVAL)
+            && self.queried_at.is_none_or(|at| now.since(at) >= QUERY_INTERVAL)
         {
-            let (peers, message) = (
-                &mut cluster.members.peers,
-                Message::Watch(WatchMessage::StatusRequest),
-            );
+            let (peers, message) = (&mut cluster.members.peers, Message::Watch(WatchMessage::StatusRequest));
             self.queried_at = Some(now);
             self.awaited = others.names.iter().map(|(node, _)| *node).collect();
             self.awaited.retain(|&node| {
-                peers.supports_watch(node)
-                    && peers
-                        .send(node, None, RequestKind::NodeStatus.tag(0), &message)
-                        .is_ok()
+                peers.supports_watch(node) && peers.send(node, None, RequestKind::NodeStatus.tag(0), &message).is_ok()
             });
-            core.shards
-                .wake_after(QUERY_TIMEOUT, ReplyTo::ClusterStatus);
+            core.shards.wake_after(QUERY_TIMEOUT, ReplyTo::ClusterStatus);
         }
         if self.awaited.is_empty() {
             self.finish(core);
@@ -86,12 +72,7 @@ impl ClusterStatusQuery {
     }
 
     /// Records a member's response, and answers the clients after the last one.
-    pub(crate) fn on_member_status(
-        &mut self,
-        core: &mut AdminContext<'_>,
-        node: NodeId,
-        response: PeerResponse,
-    ) {
+    pub(crate) fn on_member_status(&mut self, core: &mut AdminContext<'_>, node: NodeId, response: PeerResponse) {
         if let PeerResponse::NodeStatus(json) = response
             && let Ok(report @ Value::Object(_)) = serde_json::from_slice(&json)
         {
@@ -127,8 +108,7 @@ impl ClusterStatusQuery {
     }
 
     fn of_cluster(&self, members: &Membership, now: Instant) -> Value {
-        let (config, view, member_table) =
-            (&members.config, members.view(), &members.peers.member_table);
+        let (config, view, member_table) = (&members.config, members.view(), &members.peers.member_table);
         let epoch = &member_table.epoch;
         // Requests are routed by a new epoch only once the joining nodes are connected, so the placement in use may
         // lag.
@@ -139,15 +119,9 @@ impl ClusterStatusQuery {
         let is_me = |node| node == config.me && member_table.own_member().is_some();
         let report_of = |node| match is_me(node) {
             true => Some((Duration::ZERO, &self.local)),
-            false => self
-                .reports
-                .get(&node)
-                .map(|(at, report)| (now.since(*at), report)),
+            false => self.reports.get(&node).map(|(at, report)| (now.since(*at), report)),
         };
-        let mut configs: Vec<&MemberConfig> = epoch
-            .members()
-            .filter(|_| member_table.role != Role::Waiting)
-            .collect();
+        let mut configs: Vec<&MemberConfig> = epoch.members().filter(|_| member_table.role != Role::Waiting).collect();
         configs.sort_by_key(|member| &member.name);
         let all = configs.into_iter().filter_map(|member| {
             let node = member_table.find(&member.name)?;
@@ -156,10 +130,7 @@ impl ClusterStatusQuery {
                 Some(next) if next.member(&member.name).is_none() => "leaving",
                 _ => "member",
             };
-            let round_trip = self
-                .latencies
-                .get(node.index())
-                .and_then(|it| it.round_trip);
+            let round_trip = self.latencies.get(node.index()).and_then(|it| it.round_trip);
             let seen = json!({
                 "name": member.name,
                 "role": role,
@@ -203,10 +174,7 @@ fn local_quorum_status(members: &Membership, view: &ClusterView) -> Value {
 }
 
 /// Warns of members from different backups. A member that `kvstore cluster` has added or replaced does not count.
-fn restore_warning<'a>(
-    member_table: &MemberTable,
-    report_of: impl Fn(NodeId) -> Option<&'a Value>,
-) -> Option<String> {
+fn restore_warning<'a>(member_table: &MemberTable, report_of: impl Fn(NodeId) -> Option<&'a Value>) -> Option<String> {
     let initial = member_table.epoch.members().filter(|it| it.since == 0);
     let reports = initial.filter_map(|member| {
         let report = report_of(member_table.find(&member.name)?)?["restored"].clone();
@@ -221,26 +189,15 @@ fn change_progress<'a>(
     placement: &Placement,
     report_of: impl Fn(NodeId) -> Option<&'a Value>,
 ) -> Value {
-    let (mut slices, mut slices_left, mut bytes, mut bytes_left, mut waits_for) =
-        (0, 0, 0, 0, Vec::new());
+    let (mut slices, mut slices_left, mut bytes, mut bytes_left, mut waits_for) = (0, 0, 0, 0, Vec::new());
     for moves in placement.transfers().chunk_by(|a, b| a.from == b.from) {
-        let (from, count) = (
-            moves[0].from,
-            moves.iter().map(|it| it.slices.len() as u64).sum::<u64>(),
-        );
+        let (from, count) = (moves[0].from, moves.iter().map(|it| it.slices.len() as u64).sum::<u64>());
         let report = report_of(from).filter(|report| report["epoch"] == placement.number);
         let field = |name: &str| report.and_then(|report| report[name].as_u64());
-        let (moved, left) = (
-            field("moved_bytes").unwrap_or(0),
-            field("moving_bytes").unwrap_or(1),
-        );
+        let (moved, left) = (field("moved_bytes").unwrap_or(0), field("moving_bytes").unwrap_or(1));
         slices += count;
-        slices_left +=
-            (count as f64 * left as f64 / moved.saturating_add(left).max(1) as f64).ceil() as u64;
-        (bytes, bytes_left) = (
-            moved.saturating_add(left).saturating_add(bytes),
-            left.saturating_add(bytes_left),
-        );
+        slices_left += (count as f64 * left as f64 / moved.saturating_add(left).max(1) as f64).ceil() as u64;
+        (bytes, bytes_left) = (moved.saturating_add(left).saturating_add(bytes), left.saturating_add(bytes_left));
         waits_for.extend((left > 0).then(|| member_table.name(from)));
     }
     json!({

@@ -40,12 +40,7 @@ impl Holds {
                 Ok(self.0[at].heard.clone())
             }
             (None, HoldStep::Begin) if has_room => {
-                self.0.push(Hold {
-                    holder,
-                    began: now,
-                    until,
-                    heard: BTreeSet::new(),
-                });
+                self.0.push(Hold { holder, began: now, until, heard: BTreeSet::new() });
                 Ok(BTreeSet::new())
             }
             (None, HoldStep::Begin) => Err(BackupError::Busy),
@@ -87,10 +82,7 @@ mod tests {
         let lapsed = renewed + BACKUP_HOLD_LEASE;
         assert_eq!(holds.until(), Some(lapsed));
         for step in [Renew, End] {
-            assert_eq!(
-                holds.step(client(1), step, lapsed),
-                Err(BackupError::NotHeld)
-            );
+            assert_eq!(holds.step(client(1), step, lapsed), Err(BackupError::NotHeld));
         }
     }
 
@@ -102,10 +94,7 @@ mod tests {
         holds.on_request("a", Instant(2));
         assert_eq!(holds.step(client(2), End, Instant(4)), Ok([].into()));
         assert_eq!(holds.until(), Some(Instant(1) + BACKUP_HOLD_LEASE));
-        assert_eq!(
-            holds.step(client(1), End, Instant(5)),
-            Ok(["a".to_owned()].into())
-        );
+        assert_eq!(holds.step(client(1), End, Instant(5)), Ok(["a".to_owned()].into()));
         assert_eq!(holds.until(), None);
     }
 
@@ -117,10 +106,6 @@ mod tests {
             assert_eq!(begun.is_ok(), number < BACKUP_HOLDS_MAX);
         }
         holds.step(Holder::Node, Begin, Instant(0)).unwrap();
-        assert!(
-            holds
-                .step(Holder::Node, End, Instant(0) + BACKUP_HOLD_LEASE * 100)
-                .is_ok()
-        );
+        assert!(holds.step(Holder::Node, End, Instant(0) + BACKUP_HOLD_LEASE * 100).is_ok());
     }
 }

@@ -26,8 +26,7 @@ pub(super) fn warning(reports: &[(&str, RestoreReport)]) -> Option<String> {
     together.sort_by_key(|(_, backup)| backup.began_ms);
     // Backups that were made node by node may each have a name of their own.
     let names: BTreeSet<&str> = together.iter().map(|(_, it)| &*it.name).collect();
-    let do_names_tell =
-        names.len() < together.len() || names.iter().any(|it| it.starts_with(DOWNLOAD_PREFIX));
+    let do_names_tell = names.len() < together.len() || names.iter().any(|it| it.starts_with(DOWNLOAD_PREFIX));
     let (one, older) = together.first()?;
     let (other, newer) = together.iter().rfind(|(_, it)| {
         let is_later = u128::from(it.began_ms - older.began_ms) > BACKUP_SPREAD_MAX.as_millis();
@@ -49,14 +48,7 @@ mod tests {
     fn reports(names: [&str; 3], minutes: u64) -> [(&'static str, RestoreReport); 3] {
         [0, 1, 2].map(|at| {
             let (name, began_ms) = (names[at].to_owned(), at as u64 * minutes * 60_000);
-            let (backup, accepted) = (
-                Origin {
-                    name,
-                    began_ms,
-                    missing: Vec::new(),
-                },
-                BTreeSet::new(),
-            );
+            let (backup, accepted) = (Origin { name, began_ms, missing: Vec::new() }, BTreeSet::new());
             (["a", "b", "c"][at], RestoreReport { backup, accepted })
         })
     }
@@ -70,11 +62,7 @@ mod tests {
             (["monday", "monday", "tuesday"], 0, true),
             (["download-1", "download-2", "download-3"], 0, true),
         ] {
-            assert_eq!(
-                warning(&reports(names, minutes)).is_some(),
-                is_mixed,
-                "{names:?}"
-            );
+            assert_eq!(warning(&reports(names, minutes)).is_some(), is_mixed, "{names:?}");
         }
     }
 

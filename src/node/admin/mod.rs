@@ -74,11 +74,7 @@ impl Admin {
     }
 
     /// Answers another member's request for the status of this node.
-    pub(super) fn send_status_to_peer(
-        &mut self,
-        core: &mut AdminContext<'_>,
-        peer_request: PeerRequestId,
-    ) {
+    pub(super) fn send_status_to_peer(&mut self, core: &mut AdminContext<'_>, peer_request: PeerRequestId) {
         self.collect_status(core, StatusRecipient::Member(peer_request));
     }
 
@@ -86,19 +82,12 @@ impl Admin {
     pub(super) fn query_cluster_status(&mut self, core: &mut AdminContext<'_>, reply_to: ReplyTo) {
         match core.shards.rt.core() {
             0 => self.collect_status(core, StatusRecipient::ClusterStatus(reply_to)),
-            _ => core
-                .shards
-                .send_request(0, reply_to, CoreRequest::ClusterStatus),
+            _ => core.shards.send_request(0, reply_to, CoreRequest::ClusterStatus),
         }
     }
 
     /// Handles the counters that another core has sent for the status request with this ticket.
-    pub(super) fn on_snapshot(
-        &mut self,
-        core: &mut AdminContext<'_>,
-        ticket: u64,
-        snapshot: &Snapshot,
-    ) {
+    pub(super) fn on_snapshot(&mut self, core: &mut AdminContext<'_>, ticket: u64, snapshot: &Snapshot) {
         if let Some(collected) = self.node_status.on_snapshot(core, ticket, snapshot) {
             self.deliver_status(core, collected);
         }
@@ -113,12 +102,9 @@ impl Admin {
     fn deliver_status(&mut self, core: &mut AdminContext<'_>, (recipient, status): Collected) {
         match recipient {
             StatusRecipient::Client(request_id, purpose) => {
-                core.answers
-                    .push(Answer::Status(request_id, purpose, Box::new(status)));
+                core.answers.push(Answer::Status(request_id, purpose, Box::new(status)));
             }
-            StatusRecipient::ClusterStatus(client) => {
-                self.cluster_status.query_members(core, client, &status)
-            }
+            StatusRecipient::ClusterStatus(client) => self.cluster_status.query_members(core, client, &status),
             StatusRecipient::Member(peer_request) => {
                 let report = status_report(&status).to_string();
                 core.reply(ReplyTo::Peer(peer_request), Reply::Json(report));
@@ -128,24 +114,15 @@ impl Admin {
 }
 
 /// Passes a request for a membership change to `node::reconfig` on core 0. `None` cancels the change in progress.
-pub(super) fn change_membership(
-    core: &mut AdminContext<'_>,
-    reply_to: ReplyTo,
-    request: Option<Box<ChangeRequest>>,
-) {
-    const STANDALONE: &str =
-        "this node runs alone: start it once with -join, and -peers naming itself";
+pub(super) fn change_membership(core: &mut AdminContext<'_>, reply_to: ReplyTo, request: Option<Box<ChangeRequest>>) {
+    const STANDALONE: &str = "this node runs alone: start it once with -join, and -peers naming itself";
     if core.shards.rt.core() != 0 {
-        return core
-            .shards
-            .send_request(0, reply_to, CoreRequest::Change(request));
+        return core.shards.send_request(0, reply_to, CoreRequest::Change(request));
     }
     match &core.cluster {
         Some(cluster) => {
             let request = request.map(|request| *request);
-            cluster
-                .reconfig
-                .request_change(core.shards, reply_to, request);
+            cluster.reconfig.request_change(core.shards, reply_to, request);
         }
         None => {
             let refused = ChangeError::Refused(STANDALONE.to_owned());

@@ -58,11 +58,7 @@ pub(super) type Collected = (StatusRecipient, NodeStatus);
 
 impl StatusCollector {
     pub(super) fn new(started: Instant) -> StatusCollector {
-        StatusCollector {
-            pending: Slab::new(),
-            deadlines: VecDeque::new(),
-            started,
-        }
+        StatusCollector { pending: Slab::new(), deadlines: VecDeque::new(), started }
     }
 
     pub(super) fn is_busy(&self) -> bool {
@@ -75,29 +71,20 @@ impl StatusCollector {
     }
 
     /// Asks the other cores for their counters. Returns the status if it is known at once.
-    pub(super) fn start(
-        &mut self,
-        core: &mut AdminContext<'_>,
-        recipient: StatusRecipient,
-    ) -> Option<Collected> {
+    pub(super) fn start(&mut self, core: &mut AdminContext<'_>, recipient: StatusRecipient) -> Option<Collected> {
         let sum = Box::new(core.snapshot());
         let cores_left = other_cores(core.shards).count();
         // A busy node must not look broken, so if another core is overloaded, the status is what this core knows.
         if cores_left == 0 || check_other_cores(core.shards).is_err() {
             return Some(self.assemble(core, recipient, *sum));
         }
-        let ticket = self.pending.insert(PendingStatus {
-            recipient,
-            cores_left,
-            sum,
-        });
+        let ticket = self.pending.insert(PendingStatus { recipient, cores_left, sum });
         if recipient.purpose().is_none_or(StatusPurpose::is_health) {
             let deadline = core.shards.rt.now() + HEALTH_TIMEOUT;
             self.deadlines.push_back((deadline, ticket));
         }
         for other in other_cores(core.shards) {
-            core.shards
-                .send_request(other, ReplyTo::NodeStatus(ticket), CoreRequest::Snapshot);
+            core.shards.send_request(other, ReplyTo::NodeStatus(ticket), CoreRequest::Snapshot);
         }
         None
     }
@@ -120,11 +107,7 @@ impl StatusCollector {
     }
 
     /// Ends one request that has timed out, with the counters collected so far.
-    pub(super) fn next_overdue(
-        &mut self,
-        core: &AdminContext<'_>,
-        now: Instant,
-    ) -> Option<Collected> {
+    pub(super) fn next_overdue(&mut self, core: &AdminContext<'_>, now: Instant) -> Option<Collected> {
         while let Some(ticket) = pop_due(&mut self.deadlines, now) {
             if let Some(pending) = self.pending.remove(ticket) {
                 return Some(self.assemble(core, pending.recipient, *pending.sum));
@@ -133,29 +116,20 @@ impl StatusCollector {
         None
     }
 
-    fn assemble(
-        &self,
-        core: &AdminContext<'_>,
-        recipient: StatusRecipient,
-        sum: Snapshot,
-    ) -> Collected {
+    fn assemble(&self, core: &AdminContext<'_>, recipient: StatusRecipient, sum: Snapshot) -> Collected {
         let rt = &core.shards.rt;
         let members = core.cluster.as_ref().map(|cluster| {
             let (members, table) = (&cluster.members, &cluster.members.peers.member_table);
             MembersStatus {
                 replication_factor: members.replication_factor(),
-                restored: members.origin.clone().map(|backup| RestoreReport {
-                    backup,
-                    accepted: members.known_members.replaced.clone(),
-                }),
+                restored: members
+                    .origin
+                    .clone()
+                    .map(|backup| RestoreReport { backup, accepted: members.known_members.replaced.clone() }),
                 view: members.view(),
                 purge_report: members.purge_report(),
                 purge_warning: members.purge().warning.clone(),
-                names: table
-                    .others
-                    .iter()
-                    .map(|node| (*node, table.name(*node).to_owned()))
-                    .collect(),
+                names: table.others.iter().map(|node| (*node, table.name(*node).to_owned())).collect(),
             }
         });
         let status = NodeStatus {

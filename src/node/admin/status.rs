@@ -28,10 +28,7 @@ pub(crate) enum StatusPurpose {
 impl StatusPurpose {
     /// True if the response must come soon, regardless of what the other cores are doing.
     pub(super) fn is_health(self) -> bool {
-        matches!(
-            self,
-            StatusPurpose::Health | StatusPurpose::FrontPage { .. }
-        )
+        matches!(self, StatusPurpose::Health | StatusPurpose::FrontPage { .. })
     }
 }
 
@@ -79,9 +76,7 @@ impl NodeStatus {
             _ if self.stopping => "stopping",
             "ok" | "degraded" if full => "disk_full",
             // Other replicas can send the missing rows.
-            "ok" if damaged && members.is_some_and(|members| members.replication_factor > 1) => {
-                "degraded"
-            }
+            "ok" if damaged && members.is_some_and(|members| members.replication_factor > 1) => "degraded",
             "ok" if damaged => "damaged",
             "ok" if low => "disk_low",
             seen => seen,

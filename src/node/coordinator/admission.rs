@@ -26,8 +26,7 @@ pub(crate) struct DefaultLevels {
 
 impl Admission<'_> {
     pub(crate) fn default_levels(self) -> DefaultLevels {
-        let named = |configured| match self.required_replicas(ConsistencyLevel::Default, configured)
-        {
+        let named = |configured| match self.required_replicas(ConsistencyLevel::Default, configured) {
             Ok(Required::LocalQuorum) => ConsistencyLevel::LocalQuorum,
             Ok(Required::Global(acks)) if acks.count == acks.of => ConsistencyLevel::All,
             Ok(needed) if needed.is_majority() => ConsistencyLevel::Quorum,
@@ -35,11 +34,7 @@ impl Admission<'_> {
         };
         let members = self.replicas.members;
         let (write, read) = members.map_or((1, 1), |members| members.quorums);
-        DefaultLevels {
-            read: named(read),
-            write: named(write),
-            has_zone: members.is_some_and(Membership::has_zone),
-        }
+        DefaultLevels { read: named(read), write: named(write), has_zone: members.is_some_and(Membership::has_zone) }
     }
 
     /// Returns R for a read that asks for `level`.
@@ -61,11 +56,7 @@ impl Admission<'_> {
 
     /// Returns W or R for a conditional write or a transaction, which need at least a majority of all replicas even if
     /// the node's default is `local_quorum`.
-    pub(crate) fn majority_quorum(
-        self,
-        level: ConsistencyLevel,
-        write: bool,
-    ) -> Result<u16, Denied> {
+    pub(crate) fn majority_quorum(self, level: ConsistencyLevel, write: bool) -> Result<u16, Denied> {
         if level == ConsistencyLevel::LocalQuorum {
             return Err(Denied::LocalCondition);
         }
@@ -112,10 +103,7 @@ impl Admission<'_> {
         }
     }
 
-    fn may_write(
-        self,
-        check: impl FnOnce(&Membership) -> Result<(), NotServing>,
-    ) -> Result<(), Denied> {
+    fn may_write(self, check: impl FnOnce(&Membership) -> Result<(), NotServing>) -> Result<(), Denied> {
         let may = self.replicas.members.map_or(Ok(()), check);
         may.map_err(|why| Denied::NotServing { why, write: true })
     }
@@ -141,9 +129,7 @@ impl Admission<'_> {
             _ => level,
         };
         match level {
-            ConsistencyLevel::LocalQuorum if members.is_some_and(Membership::has_zone) => {
-                Ok(Required::LocalQuorum)
-            }
+            ConsistencyLevel::LocalQuorum if members.is_some_and(Membership::has_zone) => Ok(Required::LocalQuorum),
             ConsistencyLevel::LocalQuorum => Err(Denied::NoZone),
             _ => self.required_acks(level, default).map(Required::Global),
         }
@@ -153,10 +139,7 @@ impl Admission<'_> {
     fn required_acks(self, level: ConsistencyLevel, default: u16) -> Result<RequiredAcks, Denied> {
         let replication_factor = self.replicas.replication_factor();
         match level.needed(default, replication_factor) {
-            Some(count) => Ok(RequiredAcks {
-                count,
-                of: replication_factor,
-            }),
+            Some(count) => Ok(RequiredAcks { count, of: replication_factor }),
             None => Err(Denied::Level { replication_factor }),
         }
     }

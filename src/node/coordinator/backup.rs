@@ -18,9 +18,7 @@ impl Coordinator {
             let result = match aborted {
                 Ok(()) => Ok(reply),
                 Err(Failure::Full(_)) => Err(BackupError::Full(text("a disk is full"))),
-                Err(_) => Err(BackupError::Failed(text(
-                    "too few replicas of their records serve",
-                ))),
+                Err(_) => Err(BackupError::Failed(text("too few replicas of their records serve"))),
             };
             coordinator.reply(reply_to, Reply::Backup(Box::new(result)));
         }));

@@ -40,11 +40,7 @@ pub(crate) enum Content<'a> {
 
 impl BatchItem<'_> {
     pub(crate) fn into_owned(self) -> BatchItem<'static> {
-        BatchItem {
-            key: Cow::Owned(self.key.into_owned()),
-            expiry: self.expiry,
-            content: self.content.into_owned(),
-        }
+        BatchItem { key: Cow::Owned(self.key.into_owned()), expiry: self.expiry, content: self.content.into_owned() }
     }
 }
 
@@ -106,18 +102,8 @@ const PART_BYTES_MAX: usize = 4 << 20;
 
 impl Coordinator {
     /// Writes many keys, each part as one atomic record. The outcome is delivered to the request later.
-    pub(crate) fn write_batch(
-        &mut self,
-        items: &[BatchItem<'_>],
-        needed: Required,
-        request_id: RequestId,
-    ) {
-        let kept = group_into_parts(
-            items,
-            self.shards.partitioner(),
-            self.shards.owners.shards(),
-            self.replicas(),
-        );
+    pub(crate) fn write_batch(&mut self, items: &[BatchItem<'_>], needed: Required, request_id: RequestId) {
+        let kept = group_into_parts(items, self.shards.partitioner(), self.shards.owners.shards(), self.replicas());
         let batch = self.pending.insert(Pending::Batch(Batch {
             request_id,
             // This function counts as one part, so that the batch cannot finish before the last part has been sent.
@@ -136,10 +122,7 @@ impl Coordinator {
             }
             let rows = part.iter().map(|&(_, at)| Row {
                 key: items[at].key.as_bytes(),
-                entry: Entry {
-                    version: Version::ZERO,
-                    state: items[at].content.state(),
-                },
+                entry: Entry { version: Version::ZERO, state: items[at].content.state() },
             });
             let mut rows: Vec<Row<'_>> = rows.collect();
             let expiring = (0..).zip(part).filter_map(|(row, &(_, at))| {
@@ -151,10 +134,7 @@ impl Coordinator {
             for (row, entry) in &expiring {
                 rows[*row].entry = entry.as_entry();
             }
-            let reply_to = ReplyTo::BatchPart {
-                batch,
-                items: range,
-            };
+            let reply_to = ReplyTo::BatchPart { batch, items: range };
             let sent = self.route_write(part[0].0.shard, needed, &mut rows, reply_to);
             if let Err(failure) = sent {
                 self.finish_batch_part(batch, range, Err(failure));
@@ -164,12 +144,7 @@ impl Coordinator {
     }
 
     /// Records the outcome of one part, and answers the client after the last one.
-    pub(super) fn finish_batch_part(
-        &mut self,
-        ticket: u64,
-        range: ItemRange,
-        outcome: Result<(), Failure>,
-    ) {
+    pub(super) fn finish_batch_part(&mut self, ticket: u64, range: ItemRange, outcome: Result<(), Failure>) {
         let Some(Pending::Batch(batch)) = self.pending.get_mut(ticket) else {
             return;
         };
@@ -192,11 +167,7 @@ impl Coordinator {
         } else {
             let mut failed = std::mem::take(&mut batch.failed);
             failed.sort_unstable();
-            Outcome::PartialBatch(Box::new(PartialBatch {
-                failed,
-                items: batch.items.len(),
-                failure: batch.failure,
-            }))
+            Outcome::PartialBatch(Box::new(PartialBatch { failed, items: batch.items.len(), failure: batch.failure }))
         };
         let request_id = batch.request_id;
         self.pending.remove(ticket);
@@ -214,21 +185,13 @@ fn group_into_parts(
 ) -> Vec<(PartKey, usize)> {
     let part_of = |item: &BatchItem<'_>| {
         let hash = partitioner.hash(item.key.as_bytes());
-        PartKey {
-            shard: hash.shard(shards),
-            replicas: replicas.signature(hash),
-            piece: 0,
-        }
+        PartKey { shard: hash.shard(shards), replicas: replicas.signature(hash), piece: 0 }
     };
-    let mut kept: Vec<(PartKey, usize)> = last_of_each_key(items)
-        .map(|at| (part_of(&items[at]), at))
-        .collect();
+    let mut kept: Vec<(PartKey, usize)> = last_of_each_key(items).map(|at| (part_of(&items[at]), at)).collect();
     // The sort is stable, so the keys of each part stay in the order that is fastest for the memtable.
     kept.sort_by_key(|(part, _)| *part);
     if replicas.members.is_some() {
-        split_large_parts(&mut kept, |at| {
-            items[at].key.len() + items[at].content.bytes()
-        });
+        split_large_parts(&mut kept, |at| items[at].key.len() + items[at].content.bytes());
     }
     kept
 }
@@ -282,11 +245,7 @@ mod tests {
     #[test]
     fn only_an_oversized_part_is_split() {
         const MIB: usize = 1 << 20;
-        let part = |shard| PartKey {
-            shard,
-            replicas: [0; REPLICAS_MAX],
-            piece: 0,
-        };
+        let part = |shard| PartKey { shard, replicas: [0; REPLICAS_MAX], piece: 0 };
         let sizes = [3 * MIB, MIB, MIB, 2 * MIB, 2 * MIB, PART_BYTES_MAX + 1, 1];
         let shards = [0, 1, 1, 1, 1, 2, 2];
         let mut kept: Vec<_> = shards.into_iter().map(part).zip(0..).collect();

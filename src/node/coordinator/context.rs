@@ -33,11 +33,7 @@ impl<'a> RequestContext<'a> {
     #[inline]
     pub(super) fn new(shards: &'a mut Shards, cluster: &'a mut Option<Box<ClusterState>>) -> Self {
         let cluster = cluster.as_deref_mut();
-        RequestContext {
-            shards,
-            cluster,
-            now: None,
-        }
+        RequestContext { shards, cluster, now: None }
     }
 
     /// Makes the deadline and the messages of one step share one reading of the clock.
@@ -74,20 +70,13 @@ impl<'a> RequestContext<'a> {
     pub(super) fn set_deadline(&mut self, timer: Timer) {
         let now = self.now();
         if let Some(cluster) = &mut self.cluster {
-            cluster
-                .deadlines
-                .push_back((now + cluster.members.config.timeout, timer));
+            cluster.deadlines.push_back((now + cluster.members.config.timeout, timer));
         }
     }
 
     /// Like [`RequestContext::set_deadline`], and also schedules a hedged request for when the replicas `asked` are
     /// late.
-    pub(super) fn set_hedged_deadline(
-        &mut self,
-        timer: Timer,
-        now: Instant,
-        asked: impl Iterator<Item = NodeId>,
-    ) {
+    pub(super) fn set_hedged_deadline(&mut self, timer: Timer, now: Instant, asked: impl Iterator<Item = NodeId>) {
         let Some(cluster) = &mut self.cluster else {
             return;
         };

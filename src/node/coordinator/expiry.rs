@@ -28,9 +28,7 @@ impl Expiry {
         let ttl = match self {
             Expiry::Never => return (Default::default(), state),
             Expiry::After(ttl) | Expiry::ByRule(ttl) => ttl,
-            Expiry::At(expires_at_ms) if expires_at_ms > now_ms => {
-                Duration::from_millis(expires_at_ms - now_ms)
-            }
+            Expiry::At(expires_at_ms) if expires_at_ms > now_ms => Duration::from_millis(expires_at_ms - now_ms),
             Expiry::At(_) => return (Metadata::default(), State::Deleted),
         };
         (Metadata::with_ttl(Some(ttl), state, now_ms), state)

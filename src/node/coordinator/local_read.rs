@@ -21,30 +21,17 @@ pub(super) struct LocalRead {
 
 impl Coordinator {
     /// Answers a read from the local replica.
-    pub(super) fn read_local(
-        &mut self,
-        client: ReplyTo,
-        key: Box<[u8]>,
-        hash: PlacementHash,
-        after: Version,
-    ) {
+    pub(super) fn read_local(&mut self, client: ReplyTo, key: Box<[u8]>, hash: PlacementHash, after: Version) {
         let shard = hash.shard(self.shards.owners.shards());
         let Some(store) = self.shards.local(shard).map(Rc::clone) else {
             let failure = self.shards.not_open_failure(shard);
             return self.reply(client, Reply::Got(Err(failure)));
         };
-        let got = store.get(&key, hash.whole_key(), |entry| {
-            entry.map(|entry| entry.to_owned())
-        });
+        let got = store.get(&key, hash.whole_key(), |entry| entry.map(|entry| entry.to_owned()));
         match got {
             Ok(Lookup::Answer(entry)) => self.finish_local_read(client, &key, entry, after),
             Ok(Lookup::Disk(miss)) => {
-                let read = LocalRead {
-                    client,
-                    key,
-                    hash,
-                    after,
-                };
+                let read = LocalRead { client, key, hash, after };
                 self.read_local_from_disk(read, store, miss.bytes())
             }
             Err(error) => {
@@ -58,14 +45,7 @@ impl Coordinator {
     pub(super) fn read_local_from_disk(&mut self, read: LocalRead, store: Rc<Store>, bytes: usize) {
         let (key, hash) = (read.key.clone(), read.hash);
         let ticket = self.pending.insert(Pending::LocalRead(read));
-        self.shards.read_later(
-            store,
-            bytes,
-            key,
-            hash,
-            PromiseCheck::Ignore,
-            ReplyTo::Request(ticket),
-        );
+        self.shards.read_later(store, bytes, key, hash, PromiseCheck::Ignore, ReplyTo::Request(ticket));
     }
 
     /// Handles the result of [`Coordinator::read_local_from_disk`].
@@ -73,25 +53,14 @@ impl Coordinator {
         let Some(Pending::LocalRead(read)) = self.pending.remove(ticket) else {
             return;
         };
-        let LocalRead {
-            client,
-            key,
-            hash,
-            after,
-        } = read;
+        let LocalRead { client, key, hash, after } = read;
         match got {
             Err(failure) => self.read_from_other_replicas(client, &key, hash, failure),
             Ok(entry) => self.finish_local_read(client, &key, entry, after),
         }
     }
 
-    fn finish_local_read(
-        &mut self,
-        client: ReplyTo,
-        key: &[u8],
-        entry: Option<OwnedEntry>,
-        after: Version,
-    ) {
+    fn finish_local_read(&mut self, client: ReplyTo, key: &[u8], entry: Option<OwnedEntry>, after: Version) {
         let version = entry.as_ref().map(|entry| entry.version);
         self.shards.observe(version.unwrap_or(Version::ZERO));
         let found = match is_stale(version, after) {

@@ -151,11 +151,7 @@ impl ClusterState {
 }
 
 impl Coordinator {
-    pub(crate) fn new(
-        shards: Shards,
-        cluster: Option<Box<ClusterState>>,
-        data_dir: PathBuf,
-    ) -> Coordinator {
+    pub(crate) fn new(shards: Shards, cluster: Option<Box<ClusterState>>, data_dir: PathBuf) -> Coordinator {
         Coordinator {
             transactions: Transactions::new(&shards, cluster.as_deref()),
             admin: Admin::new(shards.rt.now()),
@@ -234,10 +230,7 @@ impl Coordinator {
     }
 
     /// Runs `work` on the operator's requests, and delivers the answers that it leaves.
-    pub(crate) fn with_admin<R>(
-        &mut self,
-        work: impl FnOnce(&mut Admin, &mut AdminContext<'_>) -> R,
-    ) -> R {
+    pub(crate) fn with_admin<R>(&mut self, work: impl FnOnce(&mut Admin, &mut AdminContext<'_>) -> R) -> R {
         let mut core = AdminContext {
             shards: &mut self.shards,
             cluster: self.cluster.as_deref_mut().map(|cluster| ClusterParts {
@@ -253,12 +246,9 @@ impl Coordinator {
             match answer {
                 Answer::Reply(reply_to, reply) => self.reply(reply_to, reply),
                 Answer::HoldTransactions(until) => self.hold_transactions(until),
-                Answer::AbortTransactions(reply_to, reply) => {
-                    self.abort_for_backup(reply_to, reply)
-                }
+                Answer::AbortTransactions(reply_to, reply) => self.abort_for_backup(reply_to, reply),
                 Answer::Status(request_id, purpose, status) => {
-                    self.outcomes
-                        .push((request_id, Outcome::Status(purpose, status)));
+                    self.outcomes.push((request_id, Outcome::Status(purpose, status)));
                 }
             }
         }
@@ -290,9 +280,7 @@ impl Coordinator {
     /// Adds detail to `failure` if a local shard is its cause: the shard's corrupt file, or the free space on its disk.
     fn add_failure_detail(&self, failure: Failure, shard: u16) -> Failure {
         match (failure, self.shards.not_open_failure(shard)) {
-            (Failure::Closed | Failure::Unavailable { alive: 0, .. }, it @ Failure::Damaged(_)) => {
-                it
-            }
+            (Failure::Closed | Failure::Unavailable { alive: 0, .. }, it @ Failure::Damaged(_)) => it,
             (Failure::Full(FreeSpace::Unknown), _) => self.shards.disk_full_failure(shard),
             _ => failure,
         }

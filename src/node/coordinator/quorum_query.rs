@@ -92,10 +92,7 @@ impl QueryReplies {
             let all = std::mem::replace(&mut targets, [NO_TARGET; REPLICAS_MAX]);
             let local = (0..count).filter(|at| quorum.counts(*at));
             count = local.clone().count();
-            targets
-                .iter_mut()
-                .zip(local)
-                .for_each(|(target, at)| *target = all[at]);
+            targets.iter_mut().zip(local).for_each(|(target, at)| *target = all[at]);
             quorum = placement.quorum_through(me, slice, &targets[..count], needed)?;
         }
         Some(QueryReplies {
@@ -112,36 +109,18 @@ impl QueryReplies {
         })
     }
 
-    fn send_version_query(
-        &mut self,
-        core: &mut RequestContext<'_>,
-        ticket: u64,
-        request: &WriteRequest,
-        all: bool,
-    ) {
+    fn send_version_query(&mut self, core: &mut RequestContext<'_>, ticket: u64, request: &WriteRequest, all: bool) {
         let keys = SmallList::map_of(&request.rows, |row| &*row.key);
         let horizon = core.shards.horizon();
-        self.send(
-            core,
-            ticket,
-            &Message::Paxos(PaxosMessage::VersionQuery { horizon, keys }),
-            all,
-        );
+        self.send(core, ticket, &Message::Paxos(PaxosMessage::VersionQuery { horizon, keys }), all);
     }
 
     /// Sends the query to replicas that have not had it yet. A majority is enough, unless `all` is set, a replica is
     /// not up, or a replica has failed or is bootstrapping.
-    fn send(
-        &mut self,
-        core: &mut RequestContext<'_>,
-        ticket: u64,
-        message: &Message<'_>,
-        all: bool,
-    ) {
+    fn send(&mut self, core: &mut RequestContext<'_>, ticket: u64, message: &Message<'_>, all: bool) {
         let all = all || self.targets().iter().any(|it| it.state != PeerState::Up);
         for at in 0..self.count {
-            let is_needed =
-                all || !self.tracker.are_all_complete() || self.tracker.needs(at, self.queried);
+            let is_needed = all || !self.tracker.are_all_complete() || self.tracker.needs(at, self.queried);
             if self.queried >> at & 1 != 0 || !is_needed {
                 continue;
             }
@@ -149,9 +128,7 @@ impl QueryReplies {
             let Target { node, state } = self.targets[at];
             let reply = match state {
                 PeerState::Down => Some(Reply::Got(Err(Failure::Closed))),
-                _ if core.replicas().is_me(node) => {
-                    query_local_replica(core, ticket, self.hash, message)
-                }
+                _ if core.replicas().is_me(node) => query_local_replica(core, ticket, self.hash, message),
                 _ => query_peer(core, node, ticket, self.hash, message),
             };
             if let Some(reply) = reply {
@@ -169,16 +146,9 @@ impl QueryReplies {
             return;
         };
         let vote = match reply {
-            Reply::VersionBound(Ok(VersionBound {
-                version,
-                bootstrapping,
-            })) => {
+            Reply::VersionBound(Ok(VersionBound { version, bootstrapping })) => {
                 self.version = self.version.max(version);
-                if bootstrapping {
-                    Vote::Partial
-                } else {
-                    Vote::Whole
-                }
+                if bootstrapping { Vote::Partial } else { Vote::Whole }
             }
             Reply::Got(Ok(row)) => {
                 let rows = self.row.take().into_iter().chain(row);
@@ -186,11 +156,7 @@ impl QueryReplies {
                 Vote::Whole
             }
             Reply::VersionBound(Err(failure)) | Reply::Got(Err(failure)) => {
-                if let Failure::Preempted(_)
-                | Failure::Busy
-                | Failure::Full(_)
-                | Failure::Damaged(_) = failure
-                {
+                if let Failure::Preempted(_) | Failure::Busy | Failure::Full(_) | Failure::Damaged(_) = failure {
                     self.refusal = Some(failure);
                 }
                 Vote::Missing
@@ -208,9 +174,7 @@ impl QueryReplies {
 
 impl QuorumQueries {
     pub(super) fn new() -> QuorumQueries {
-        QuorumQueries {
-            pending: Slab::new(),
-        }
+        QuorumQueries { pending: Slab::new() }
     }
 
     pub(super) fn is_busy(&self) -> bool {
@@ -243,8 +207,7 @@ impl QuorumQuery {
 impl Coordinator {
     /// Asks a majority for the newest version of a write's keys, then assigns a higher version and sends the write.
     pub(super) fn query_newest_version(&mut self, request: WriteRequest) {
-        let Some(mut replies) = QueryReplies::new(self.replicas(), request.hash, request.needed)
-        else {
+        let Some(mut replies) = QueryReplies::new(self.replicas(), request.hash, request.needed) else {
             let failure = self.replicas().missing_local_replica();
             return self.reply(request.client, Reply::Written(Err(failure)));
         };
@@ -257,48 +220,28 @@ impl Coordinator {
     }
 
     /// Runs the Paxos prepare phase for `ballot`. The reply carries the newest row of the majority that promised.
-    pub(super) fn send_prepare(
-        &mut self,
-        reply_to: ReplyTo,
-        key: &[u8],
-        ballot: Version,
-        only_adds_data: bool,
-    ) {
+    pub(super) fn send_prepare(&mut self, reply_to: ReplyTo, key: &[u8], ballot: Version, only_adds_data: bool) {
         let hash = self.shards.partitioner().hash(key);
         let needed = Required::majority(self.replicas().replication_factor());
         let Some(mut replies) = QueryReplies::new(self.replicas(), hash, needed) else {
             return self.reply(reply_to, Reply::Got(Err(Failure::Closed)));
         };
         let ticket = self.queries.pending.reserve();
-        let prepare = PaxosMessage::Prepare {
-            key,
-            ballot,
-            only_adds_data,
-        };
+        let prepare = PaxosMessage::Prepare { key, ballot, only_adds_data };
         replies.send(&mut self.context(), ticket, &Message::Paxos(prepare), true);
         self.await_quorum(ticket, self.now(), replies, QueryPurpose::Prepare(reply_to));
     }
 
     /// Keeps a query that has been sent under a reserved ticket, or finishes it if it is decided already.
     #[inline]
-    fn await_quorum(
-        &mut self,
-        ticket: u64,
-        now: Instant,
-        replies: QueryReplies,
-        purpose: QueryPurpose,
-    ) {
+    fn await_quorum(&mut self, ticket: u64, now: Instant, replies: QueryReplies, purpose: QueryPurpose) {
         let is_decided = replies.is_decided();
         if !is_decided {
             let all = replies.targets().iter().enumerate();
-            let asked =
-                all.filter_map(|(at, it)| (replies.queried >> at & 1 == 1).then_some(it.node));
-            self.context()
-                .set_hedged_deadline(Timer::Query(ticket), now, asked);
+            let asked = all.filter_map(|(at, it)| (replies.queried >> at & 1 == 1).then_some(it.node));
+            self.context().set_hedged_deadline(Timer::Query(ticket), now, asked);
         }
-        self.queries
-            .pending
-            .put_back(ticket, QuorumQuery { replies, purpose });
+        self.queries.pending.put_back(ticket, QuorumQuery { replies, purpose });
         if is_decided {
             self.finish_query(ticket);
         }
@@ -312,10 +255,7 @@ impl Coordinator {
         };
         query.replies.add(node, reply);
         if !query.replies.tracker.are_all_complete() && !query.replies.is_decided() {
-            query.widen(
-                &mut RequestContext::new(&mut self.shards, &mut self.cluster),
-                ticket,
-            );
+            query.widen(&mut RequestContext::new(&mut self.shards, &mut self.cluster), ticket);
         }
         if query.replies.is_decided() {
             self.finish_query(ticket);
@@ -345,13 +285,9 @@ impl Coordinator {
             return;
         };
         let (alive, needed) = replies.tracker.complete_count();
-        let failure = replies
-            .refusal
-            .unwrap_or(Failure::NotApplied { alive, needed });
+        let failure = replies.refusal.unwrap_or(Failure::NotApplied { alive, needed });
         match (purpose, replies.tracker.is_enough() == Some(true)) {
-            (QueryPurpose::Write(request), true)
-                if replies.placement.number != self.replicas().epoch() =>
-            {
+            (QueryPurpose::Write(request), true) if replies.placement.number != self.replicas().epoch() => {
                 self.coordinate_write(request)
             }
             (QueryPurpose::Write(request), true) => {
@@ -363,15 +299,9 @@ impl Coordinator {
             {
                 self.retry_later(|coordinator| coordinator.coordinate_write(request));
             }
-            (QueryPurpose::Write(request), false) => {
-                self.reply(request.client, Reply::Written(Err(failure)))
-            }
-            (QueryPurpose::Prepare(reply_to), true) => {
-                self.reply(reply_to, Reply::Got(Ok(replies.row)))
-            }
-            (QueryPurpose::Prepare(reply_to), false) => {
-                self.reply(reply_to, Reply::Got(Err(failure)))
-            }
+            (QueryPurpose::Write(request), false) => self.reply(request.client, Reply::Written(Err(failure))),
+            (QueryPurpose::Prepare(reply_to), true) => self.reply(reply_to, Reply::Got(Ok(replies.row))),
+            (QueryPurpose::Prepare(reply_to), false) => self.reply(reply_to, Reply::Got(Err(failure))),
         }
     }
 }
@@ -384,27 +314,15 @@ fn query_local_replica(
     message: &Message<'_>,
 ) -> Option<Reply> {
     let (members, reply_to) = (&core.cluster.as_ref()?.members, ReplyTo::Query(ticket));
-    let is_bootstrapping =
-        |hash: PlacementHash| members.is_incomplete(hash.slice(), members.config.me);
+    let is_bootstrapping = |hash: PlacementHash| members.is_incomplete(hash.slice(), members.config.me);
     match message {
         Message::Paxos(PaxosMessage::VersionQuery { horizon, keys }) => {
-            let mut others = keys
-                .iter()
-                .skip(1)
-                .map(|key| core.shards.partitioner().hash(key));
+            let mut others = keys.iter().skip(1).map(|key| core.shards.partitioner().hash(key));
             let bootstrapping = is_bootstrapping(hash) || others.any(is_bootstrapping);
-            core.shards
-                .newest_version(keys, *horizon, bootstrapping, reply_to)
-                .map(Reply::VersionBound)
+            core.shards.newest_version(keys, *horizon, bootstrapping, reply_to).map(Reply::VersionBound)
         }
-        Message::Paxos(PaxosMessage::Prepare {
-            key,
-            ballot,
-            only_adds_data,
-        }) if !is_bootstrapping(hash) => {
-            let made = core
-                .shards
-                .promise(Box::from(*key), *ballot, *only_adds_data, reply_to);
+        Message::Paxos(PaxosMessage::Prepare { key, ballot, only_adds_data }) if !is_bootstrapping(hash) => {
+            let made = core.shards.promise(Box::from(*key), *ballot, *only_adds_data, reply_to);
             made.err().map(|failure| Reply::Got(Err(failure)))
         }
         _ => Some(Reply::Got(Err(Failure::Closed))),
@@ -419,22 +337,12 @@ fn query_peer(
     hash: PlacementHash,
     message: &Message<'_>,
 ) -> Option<Reply> {
-    if core.replicas().is_legacy_peer(node)
-        && matches!(message, Message::Paxos(PaxosMessage::VersionQuery { .. }))
-    {
+    if core.replicas().is_legacy_peer(node) && matches!(message, Message::Paxos(PaxosMessage::VersionQuery { .. })) {
         // A peer before 0.5.0 cannot answer this query. Until it is upgraded, writes are ordered by the clocks
         // alone.
         return Some(Reply::VersionBound(Ok(VersionBound::default())));
     }
-    let failure = match core
-        .send(
-            node,
-            Some(hash),
-            RequestKind::QuorumQuery.tag(ticket),
-            message,
-        )
-        .err()?
-    {
+    let failure = match core.send(node, Some(hash), RequestKind::QuorumQuery.tag(ticket), message).err()? {
         NotSent::Down => Failure::Closed,
         NotSent::Busy => Failure::Busy,
     };
@@ -444,14 +352,8 @@ fn query_peer(
 /// Converts a peer's response into the reply that a local shard would give.
 pub(super) fn reply_of(response: PeerResponse) -> Reply {
     Reply::Got(match response {
-        PeerResponse::Bound {
-            version,
-            is_incomplete: bootstrapping,
-        } => {
-            return Reply::VersionBound(Ok(VersionBound {
-                version,
-                bootstrapping,
-            }));
+        PeerResponse::Bound { version, is_incomplete: bootstrapping } => {
+            return Reply::VersionBound(Ok(VersionBound { version, bootstrapping }));
         }
         PeerResponse::Got(row) => Ok(row),
         PeerResponse::Preempted(by) => Err(Failure::Preempted(by)),

@@ -102,9 +102,7 @@ impl PendingRead {
         kind: RequestKind,
     ) -> Option<read::Event> {
         let (key, digest_only) = (&self.key[..], kind == RequestKind::Digest);
-        let message = match self.promise_check == PromiseCheck::Ignore
-            || core.replicas().is_legacy_peer(node)
-        {
+        let message = match self.promise_check == PromiseCheck::Ignore || core.replicas().is_legacy_peer(node) {
             true => Message::Read { key, digest_only },
             false => Message::Paxos(PaxosMessage::Read { key, digest_only }),
         };
@@ -113,12 +111,7 @@ impl PendingRead {
     }
 
     /// Read repair: sends the newest row to a stale replica. Returns an event if that fails at once.
-    fn send_repair(
-        &self,
-        core: &mut RequestContext<'_>,
-        node: NodeId,
-        ticket: u64,
-    ) -> Option<read::Event> {
+    fn send_repair(&self, core: &mut RequestContext<'_>, node: NodeId, ticket: u64) -> Option<read::Event> {
         let Some(newest) = self.state_machine.newest() else {
             return Some(read::Event::RepairFailed(node));
         };
@@ -128,15 +121,9 @@ impl PendingRead {
             let shard = self.hash.shard(core.shards.owners.shards());
             let reply_to = ReplyTo::ReadRepair(ticket);
             let row = Row { key, entry };
-            core.shards
-                .apply(shard, &[row], self.promise_check, reply_to)
-                .is_ok()
+            core.shards.apply(shard, &[row], self.promise_check, reply_to).is_ok()
         } else {
-            let message = core.replicas().write_message(
-                node,
-                SmallList::One(Row { key, entry }),
-                self.promise_check,
-            );
+            let message = core.replicas().write_message(node, SmallList::One(Row { key, entry }), self.promise_check);
             let request = RequestKind::ReadRepair.tag(ticket);
             core.send(node, Some(self.hash), request, &message).is_ok()
         };
@@ -144,15 +131,9 @@ impl PendingRead {
     }
 
     #[inline]
-    fn apply(
-        &mut self,
-        replicas: Replicas<'_>,
-        event: read::Event,
-        actions: &mut Vec<read::Action>,
-    ) {
+    fn apply(&mut self, replicas: Replicas<'_>, event: read::Event, actions: &mut Vec<read::Action>) {
         if let read::Event::Failed(node) = event {
-            let needs_one =
-                matches!(self.options.needed, Required::Global(acks) if acks.count == 1);
+            let needs_one = matches!(self.options.needed, Required::Global(acks) if acks.count == 1);
             self.local_unreadable |= needs_one && self.has_rows && replicas.is_me(node);
         }
         self.state_machine.on(event, actions);
@@ -163,9 +144,7 @@ impl PendingRead {
         if let Err(Failure::Preempted(by)) = got {
             self.preempted_by = Some(by);
         }
-        got.map_or(read::Event::Failed(me), |entry| {
-            read::Event::Full(me, entry)
-        })
+        got.map_or(read::Event::Failed(me), |entry| read::Event::Full(me, entry))
     }
 }
 
@@ -178,22 +157,14 @@ impl ReadOptions {
 
 impl ReadRequest {
     fn of_client(options: ReadOptions) -> ReadRequest {
-        ReadRequest {
-            options,
-            local_unreadable: false,
-            repeats: 0,
-        }
+        ReadRequest { options, local_unreadable: false, repeats: 0 }
     }
 }
 
 impl Coordinator {
     /// Fails if too many reads are pending, because each may return a value of the maximum length.
     fn check_pending_reads(&self) -> Result<(), Failure> {
-        if self.pending_reads < READS_WAITING_MAX {
-            Ok(())
-        } else {
-            Err(Failure::Busy)
-        }
+        if self.pending_reads < READS_WAITING_MAX { Ok(()) } else { Err(Failure::Busy) }
     }
 
     /// Reads a key for a client of this core. Returns `Some` if the result is known at once: either `read` has run on
@@ -223,9 +194,7 @@ impl Coordinator {
                 match is_stale(version, options.after) {
                     _ if entry.is_some_and(|it| it.intent().is_some()) => Err(value.len()),
                     true => Ok(Err(Failure::Stale)),
-                    false if value.len() > SMALL_REQUEST_BYTES_MAX && shards.memory.is_full() => {
-                        Err(value.len())
-                    }
+                    false if value.len() > SMALL_REQUEST_BYTES_MAX && shards.memory.is_full() => Err(value.len()),
                     false => Ok(Ok(read(entry))),
                 }
             })
@@ -244,12 +213,7 @@ impl Coordinator {
         self.pending_reads += 1;
         match got {
             Some(Ok(bytes)) => {
-                let read = LocalRead {
-                    client,
-                    key: key.into(),
-                    hash,
-                    after: options.after,
-                };
+                let read = LocalRead { client, key: key.into(), hash, after: options.after };
                 self.read_local_from_disk(read, store, bytes);
             }
             Some(Err(error)) => {
@@ -279,12 +243,7 @@ impl Coordinator {
         let core = self.shards.remote_owner(shard)?;
         self.check_pending_reads()?;
         self.pending_reads += 1;
-        let core_request = CoreRequest::Get {
-            key: key.into(),
-            hash,
-            needed: options.needed,
-            after: options.after,
-        };
+        let core_request = CoreRequest::Get { key: key.into(), hash, needed: options.needed, after: options.after };
         self.shards.send_request(core, client, core_request);
         Ok(())
     }
@@ -336,10 +295,7 @@ impl Coordinator {
             return self.reply(client, Reply::Got(Err(failure)));
         }
         let read_request = ReadRequest {
-            options: ReadOptions::any_version(Required::Global(RequiredAcks {
-                count: others,
-                of: others + 1,
-            })),
+            options: ReadOptions::any_version(Required::Global(RequiredAcks { count: others, of: others + 1 })),
             local_unreadable: true,
             repeats: 0,
         };
@@ -398,8 +354,7 @@ impl Coordinator {
 
         let ticket = self.pending.reserve();
         let asked = steps.actions.iter().filter_map(replica_read_by);
-        self.context()
-            .set_hedged_deadline(Timer::Request(ticket), now, asked);
+        self.context().set_hedged_deadline(Timer::Request(ticket), now, asked);
         let pending = Pending::Read(PendingRead {
             state_machine,
             _placement: placement,
@@ -422,13 +377,7 @@ impl Coordinator {
     }
 
     /// Handles a peer's response to a request of a read.
-    pub(super) fn on_peer_read(
-        &mut self,
-        ticket: u64,
-        node: NodeId,
-        kind: RequestKind,
-        response: PeerResponse,
-    ) {
+    pub(super) fn on_peer_read(&mut self, ticket: u64, node: NodeId, kind: RequestKind, response: PeerResponse) {
         if let PeerResponse::Refused(RefusalReason::Partial) = response
             && let Some(Pending::Read(pending)) = self.pending.get_mut(ticket)
         {
@@ -438,11 +387,8 @@ impl Coordinator {
     }
 
     fn restart_read(&mut self, pending: &PendingRead, repeats: usize) {
-        let read_request = ReadRequest {
-            local_unreadable: pending.local_unreadable,
-            repeats,
-            options: pending.options,
-        };
+        let read_request =
+            ReadRequest { local_unreadable: pending.local_unreadable, repeats, options: pending.options };
         self.start_read(pending.client, &pending.key, pending.hash, read_request);
     }
 
@@ -462,12 +408,7 @@ impl Coordinator {
     }
 
     /// Executes the actions of a read's state machine, and feeds back the events that they cause immediately.
-    fn run_read_actions(
-        &mut self,
-        ticket: u64,
-        steps: &mut Steps<read::Action, read::Event>,
-        now: Option<Instant>,
-    ) {
+    fn run_read_actions(&mut self, ticket: u64, steps: &mut Steps<read::Action, read::Event>, now: Option<Instant>) {
         while let Some(Pending::Read(pending)) = self.pending.get_mut(ticket) {
             let core = &mut RequestContext::new(&mut self.shards, &mut self.cluster).at(now);
             let action = steps.next(|event, out| pending.apply(core.replicas(), event, out));
@@ -478,23 +419,13 @@ impl Coordinator {
             }
             let Some(action) = action else { return };
             let event = match action {
-                read::Action::Full(node) | read::Action::Digest(node)
-                    if core.replicas().is_me(node) =>
-                {
-                    let got = core.shards.fetch(
-                        &pending.key,
-                        pending.hash,
-                        pending.promise_check,
-                        ReplyTo::Request(ticket),
-                    );
+                read::Action::Full(node) | read::Action::Digest(node) if core.replicas().is_me(node) => {
+                    let got =
+                        core.shards.fetch(&pending.key, pending.hash, pending.promise_check, ReplyTo::Request(ticket));
                     got.map(|got| pending.local_event(node, got))
                 }
-                read::Action::Full(node) => {
-                    pending.read_from_peer(core, node, ticket, RequestKind::FullRow)
-                }
-                read::Action::Digest(node) => {
-                    pending.read_from_peer(core, node, ticket, RequestKind::Digest)
-                }
+                read::Action::Full(node) => pending.read_from_peer(core, node, ticket, RequestKind::FullRow),
+                read::Action::Digest(node) => pending.read_from_peer(core, node, ticket, RequestKind::Digest),
                 read::Action::Repair(node) => pending.send_repair(core, node, ticket),
                 read::Action::Answer(read::Outcome::Unavailable { .. })
                     if pending.saw_bootstrapping && core.replicas().has_just_started() =>
@@ -532,9 +463,7 @@ impl Coordinator {
         let (client, hash) = (pending.client, pending.hash);
         match found {
             // Only a row with metadata can have an intent.
-            Ok(Some(row))
-                if row.version.has_meta() && pending.promise_check == PromiseCheck::Enforce =>
-            {
+            Ok(Some(row)) if row.version.has_meta() && pending.promise_check == PromiseCheck::Enforce => {
                 let key = SmallKey::from(&*pending.key);
                 self.answer_majority_read(client, &key, Some(row))
             }
@@ -556,10 +485,7 @@ impl Coordinator {
         match client {
             _ if pending.must_repeat => self.restart_read(&pending, pending.repeats + 1),
             ReplyTo::Cas(_) => self.reply(client, Reply::Got(Err(Failure::Preempted(by)))),
-            _ => self.start_cas(
-                client,
-                CasRequest::read(pending.key[..].into(), self.replicas().replication_factor()),
-            ),
+            _ => self.start_cas(client, CasRequest::read(pending.key[..].into(), self.replicas().replication_factor())),
         }
     }
 

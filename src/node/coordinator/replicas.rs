@@ -32,8 +32,7 @@ impl Replicas<'_> {
 
     /// `NETWORK_TIMEOUT`, or its counterpart on a standalone node.
     pub(super) fn timeout(self) -> Duration {
-        self.members
-            .map_or(STANDALONE_TIMEOUT, |it| it.config.timeout)
+        self.members.map_or(STANDALONE_TIMEOUT, |it| it.config.timeout)
     }
 
     /// True if this node may write rows of its own accord.
@@ -71,11 +70,7 @@ impl Replicas<'_> {
     }
 
     /// The replicas of a key with their current states, this node first. Empty on a standalone node.
-    pub(super) fn targets(
-        self,
-        hash: PlacementHash,
-        out: &mut [Target; REPLICAS_MAX],
-    ) -> &[Target] {
+    pub(super) fn targets(self, hash: PlacementHash, out: &mut [Target; REPLICAS_MAX]) -> &[Target] {
         let slice = hash.slice();
         let count = self.members.map_or(0, |it| it.targets(slice, out));
         &out[..count]
@@ -101,10 +96,7 @@ impl Replicas<'_> {
         let (Required::LocalQuorum, Some(members)) = (needed, self.members) else {
             return Ok(());
         };
-        let (slice, me) = (
-            members.peers.partitioner().hash(key).slice(),
-            members.config.me,
-        );
+        let (slice, me) = (members.peers.partitioner().hash(key).slice(), members.config.me);
         match members.placement.has_local_replica(slice, me) {
             true => Ok(()),
             false => Err(members.missing_local_replica()),
@@ -113,25 +105,17 @@ impl Replicas<'_> {
 
     /// The failure of a request that finds no replica in this node's zone.
     pub(super) fn missing_local_replica(self) -> Failure {
-        self.members
-            .map_or(Failure::Closed, Membership::missing_local_replica)
+        self.members.map_or(Failure::Closed, Membership::missing_local_replica)
     }
 
     /// The acknowledgements that a Paxos round needs: a majority, or `count` if that is more.
     pub(super) fn at_least_majority(self, count: u16) -> RequiredAcks {
         let RequiredAcks { count: least, of } = RequiredAcks::majority(self.replication_factor());
-        RequiredAcks {
-            count: count.clamp(least, of),
-            of,
-        }
+        RequiredAcks { count: count.clamp(least, of), of }
     }
 
     /// Fails with `Failure::NotApplied` if too few replicas of the key are reachable for the quorum.
-    pub(super) fn check_quorum_alive(
-        self,
-        hash: PlacementHash,
-        needed: Required,
-    ) -> Result<(), Failure> {
+    pub(super) fn check_quorum_alive(self, hash: PlacementHash, needed: Required) -> Result<(), Failure> {
         let Some(members) = self.members else {
             return Ok(());
         };

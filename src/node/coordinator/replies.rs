@@ -28,18 +28,10 @@ impl Coordinator {
     pub(crate) fn on_core_request(&mut self, core: usize, ticket: u64, request: CoreRequest) {
         let reply_to = ReplyTo::Core { core, ticket };
         match request {
-            CoreRequest::Get {
-                key,
-                hash,
-                needed,
-                after,
-            } => self.coordinate_read(reply_to, key, hash, ReadOptions { needed, after }),
-            CoreRequest::Write {
-                shard,
-                rows,
-                needed,
-                epoch,
-            } => self.coordinate_write(WriteRequest::new(
+            CoreRequest::Get { key, hash, needed, after } => {
+                self.coordinate_read(reply_to, key, hash, ReadOptions { needed, after })
+            }
+            CoreRequest::Write { shard, rows, needed, epoch } => self.coordinate_write(WriteRequest::new(
                 self.shards.partitioner(),
                 reply_to,
                 shard,
@@ -52,15 +44,9 @@ impl Coordinator {
             CoreRequest::Backup(backup) => {
                 self.with_admin(|admin, core| admin.backups.execute(core, reply_to, *backup))
             }
-            CoreRequest::ClusterStatus => {
-                self.with_admin(|admin, core| admin.query_cluster_status(core, reply_to))
-            }
-            CoreRequest::Change(change) => {
-                self.with_admin(|_, core| change_membership(core, reply_to, change))
-            }
-            CoreRequest::Top => {
-                self.with_admin(|admin, core| admin.top.answer_core(core, reply_to))
-            }
+            CoreRequest::ClusterStatus => self.with_admin(|admin, core| admin.query_cluster_status(core, reply_to)),
+            CoreRequest::Change(change) => self.with_admin(|_, core| change_membership(core, reply_to, change)),
+            CoreRequest::Top => self.with_admin(|admin, core| admin.top.answer_core(core, reply_to)),
             CoreRequest::Snapshot => {
                 let snapshot = Box::new(self.with_admin(|_, core| core.snapshot()));
                 self.reply(reply_to, Reply::Snapshot(snapshot));
@@ -90,11 +76,7 @@ impl Coordinator {
         let repair = cluster.map_or(Poll::Pending, |cluster| cluster.repair.poll_any(cx));
         let reconfig = cluster.map_or(Poll::Pending, |cluster| cluster.reconfig.poll_any(cx));
         let transactions = self.transactions.poll_any(cx);
-        match shards.is_ready()
-            || transactions.is_ready()
-            || repair.is_ready()
-            || reconfig.is_ready()
-        {
+        match shards.is_ready() || transactions.is_ready() || repair.is_ready() || reconfig.is_ready() {
             true => Poll::Ready(()),
             false => Poll::Pending,
         }
@@ -119,9 +101,7 @@ impl Coordinator {
             {
                 self.reply(reply_to, reply);
             } else if let Some(cluster) = &mut self.cluster {
-                let ClusterState {
-                    members, repair, ..
-                } = &mut **cluster;
+                let ClusterState { members, repair, .. } = &mut **cluster;
                 repair.handle_task_result(&mut self.shards, members);
             }
             taken += 1;
@@ -136,26 +116,12 @@ impl Coordinator {
     pub(super) fn reply(&mut self, reply_to: ReplyTo, reply: Reply) {
         match (reply_to, reply) {
             (ReplyTo::Client(request_id), reply) => self.reply_to_client(request_id, reply),
-            (
-                ReplyTo::WritingClient {
-                    request_id,
-                    written,
-                },
-                Reply::Written(result),
-            ) => {
+            (ReplyTo::WritingClient { request_id, written }, Reply::Written(result)) => {
                 let succeeded = |version| Outcome::Written(written, Some(version));
-                self.outcomes
-                    .push((request_id, result.map_or_else(Outcome::Failed, succeeded)));
+                self.outcomes.push((request_id, result.map_or_else(Outcome::Failed, succeeded)));
             }
-            (
-                ReplyTo::WritingClient {
-                    request_id,
-                    written,
-                },
-                Reply::Verdict(verdict),
-            ) => {
-                self.outcomes
-                    .push((request_id, Outcome::Verdict(written, verdict)));
+            (ReplyTo::WritingClient { request_id, written }, Reply::Verdict(verdict)) => {
+                self.outcomes.push((request_id, Outcome::Verdict(written, verdict)));
             }
             (ReplyTo::BatchPart { batch, items }, Reply::Written(outcome)) => {
                 self.finish_batch_part(batch, items, outcome.map(drop));
@@ -165,9 +131,7 @@ impl Coordinator {
                 let (scans, mut core) = self.scans();
                 scans.on_local_page(&mut core, scan, source, page)
             }
-            (ReplyTo::ReadRepair(ticket), Reply::Applied(outcome)) => {
-                self.on_local_repair(ticket, outcome)
-            }
+            (ReplyTo::ReadRepair(ticket), Reply::Applied(outcome)) => self.on_local_repair(ticket, outcome),
             (ReplyTo::Query(ticket), reply) => self.on_query_reply(ticket, None, reply),
             (ReplyTo::Split(ticket), reply) => self.on_split_reply(ticket, &reply),
             (ReplyTo::Discard, _) => {}
@@ -188,19 +152,13 @@ impl Coordinator {
     fn pass_reply_on(&mut self, reply_to: ReplyTo, reply: Reply) {
         let is_applied = matches!(reply, Reply::Applied(Ok(())));
         match (reply_to, reply, &mut self.cluster) {
-            (ReplyTo::Cas(ticket), reply, _) => {
-                self.with_cas(|cas, core| cas.on_step(core, ticket, reply))
-            }
-            (ReplyTo::BlockedCas(ticket), ..) => {
-                self.with_cas(|cas, core| cas.check_blocked(core, ticket))
-            }
+            (ReplyTo::Cas(ticket), reply, _) => self.with_cas(|cas, core| cas.on_step(core, ticket, reply)),
+            (ReplyTo::BlockedCas(ticket), ..) => self.with_cas(|cas, core| cas.check_blocked(core, ticket)),
             (ReplyTo::Transaction(ticket), reply, _) => self.transactions.on_reply(ticket, reply),
             (ReplyTo::PreemptedWrite(ticket), reply, _) => {
                 self.with_cas(|cas, core| cas.on_row_resolved(core, ticket, &reply))
             }
-            (ReplyTo::AnyOf(ticket), reply, _) => {
-                self.with_cas(|cas, core| cas.on_any_of(core, ticket, reply))
-            }
+            (ReplyTo::AnyOf(ticket), reply, _) => self.with_cas(|cas, core| cas.on_any_of(core, ticket, reply)),
             (ReplyTo::Watch(ticket), reply, _) => {
                 let (watches, mut core) = self.watches();
                 watches.on_reply(&mut core, ticket, reply);
@@ -208,12 +166,8 @@ impl Coordinator {
             (ReplyTo::NodeStatus(ticket), Reply::Snapshot(snapshot), _) => {
                 self.with_admin(|admin, core| admin.on_snapshot(core, ticket, &snapshot));
             }
-            (ReplyTo::Top(ticket), reply, _) => {
-                self.with_admin(|admin, core| admin.top.on_reply(core, ticket, reply))
-            }
-            (ReplyTo::ClusterStatus, ..) => {
-                self.with_admin(|admin, core| admin.cluster_status.finish(core))
-            }
+            (ReplyTo::Top(ticket), reply, _) => self.with_admin(|admin, core| admin.top.on_reply(core, ticket, reply)),
+            (ReplyTo::ClusterStatus, ..) => self.with_admin(|admin, core| admin.cluster_status.finish(core)),
             (ReplyTo::Backup, Reply::Backup(result), _) => {
                 self.with_admin(|admin, core| admin.backups.on_step(core, *result));
             }
@@ -285,29 +239,20 @@ impl Coordinator {
     }
 
     fn on_peer_response(&mut self, arrived: ReceivedResponse) {
-        let ReceivedResponse {
-            ticket,
-            node,
-            kind,
-            response,
-        } = arrived;
+        let ReceivedResponse { ticket, node, kind, response } = arrived;
         if let PeerResponse::Preempted(by) = response {
             self.note_preempted(ticket, node, by, kind);
         }
         match kind {
             RequestKind::Ping => {}
-            RequestKind::NodeStatus => self.with_admin(|admin, core| {
-                admin.cluster_status.on_member_status(core, node, response)
-            }),
-            RequestKind::Top => self.with_admin(|admin, core| {
-                admin.top.on_member_response(core, ticket, node, &response)
-            }),
-            RequestKind::QuorumQuery => {
-                self.on_query_reply(ticket, Some(node), quorum_query::reply_of(response))
+            RequestKind::NodeStatus => {
+                self.with_admin(|admin, core| admin.cluster_status.on_member_status(core, node, response))
             }
-            RequestKind::Cas => {
-                self.with_cas(|cas, core| cas.on_forwarded_response(core, ticket, response))
+            RequestKind::Top => {
+                self.with_admin(|admin, core| admin.top.on_member_response(core, ticket, node, &response))
             }
+            RequestKind::QuorumQuery => self.on_query_reply(ticket, Some(node), quorum_query::reply_of(response)),
+            RequestKind::Cas => self.with_cas(|cas, core| cas.on_forwarded_response(core, ticket, response)),
             RequestKind::SuccessorSearch => {
                 let (order, now) = (ReplicaOrder(ticket), self.now());
                 self.cas.on_successor_response(order, node, &response, now)
@@ -334,47 +279,28 @@ impl Coordinator {
     }
 
     /// Records that the response which a read or write is about to get reported a higher Paxos promise.
-    pub(super) fn note_preempted(
-        &mut self,
-        ticket: u64,
-        node: NodeId,
-        by: Version,
-        kind: RequestKind,
-    ) {
+    pub(super) fn note_preempted(&mut self, ticket: u64, node: NodeId, by: Version, kind: RequestKind) {
         // The ticket of any other kind of request does not refer to `pending`.
         match (kind, self.pending.get_mut(ticket)) {
-            (
-                RequestKind::FullRow | RequestKind::Digest | RequestKind::ReadRepair,
-                Some(Pending::Read(read)),
-            ) => read.note_preempted(by, kind),
+            (RequestKind::FullRow | RequestKind::Digest | RequestKind::ReadRepair, Some(Pending::Read(read))) => {
+                read.note_preempted(by, kind)
+            }
             (RequestKind::Write, Some(Pending::Write(write))) => write.note_preempted(node, by),
             _ => {}
         }
     }
 
     /// Passes a peer's response to the repair, streaming or purge task that sent the request.
-    fn on_background_response(
-        &mut self,
-        ticket: u64,
-        node: NodeId,
-        kind: RequestKind,
-        response: PeerResponse,
-    ) {
+    fn on_background_response(&mut self, ticket: u64, node: NodeId, kind: RequestKind, response: PeerResponse) {
         let Some(cluster) = &mut self.cluster else {
             return;
         };
         let (members, repair) = (&mut cluster.members, &mut cluster.repair);
         match kind {
-            RequestKind::Handoff(at) => {
-                repair.on_handoff_response(&self.shards, (at, node), ticket, &response)
-            }
+            RequestKind::Handoff(at) => repair.on_handoff_response(&self.shards, (at, node), ticket, &response),
             RequestKind::Streaming => cluster.reconfig.on_response(ticket, response),
-            RequestKind::RangeRepair => {
-                repair.on_gap_page(&mut self.shards, members, ticket, response)
-            }
-            RequestKind::IntegrityCheck => {
-                repair.on_integrity_response(&self.shards, members, ticket, &response)
-            }
+            RequestKind::RangeRepair => repair.on_gap_page(&mut self.shards, members, ticket, response),
+            RequestKind::IntegrityCheck => repair.on_integrity_response(&self.shards, members, ticket, &response),
             RequestKind::PurgeReport => {
                 if let Some(purging) = &mut repair.purging {
                     purging.on_report(node, Instant(ticket), &response);

@@ -6,10 +6,7 @@ use std::ops::Deref;
 const INLINE_BYTES_MAX: usize = 46;
 
 pub(super) enum SmallKey {
-    Inline {
-        len: u8,
-        bytes: [u8; INLINE_BYTES_MAX],
-    },
+    Inline { len: u8, bytes: [u8; INLINE_BYTES_MAX] },
     Boxed(Box<[u8]>),
 }
 

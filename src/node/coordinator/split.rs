@@ -23,18 +23,13 @@ impl Coordinator {
     /// Returns the write if all its rows have the same replicas. Otherwise starts one write for each set of replicas,
     /// and returns `None`.
     pub(super) fn split_if_needed(&mut self, request: WriteRequest) -> Option<WriteRequest> {
-        let placement = self
-            .cluster
-            .as_ref()
-            .map(|cluster| &cluster.members.placement);
-        let Some(placement) = placement
-            .filter(|placement| placement.number != request.epoch && request.rows.len() > 1)
+        let placement = self.cluster.as_ref().map(|cluster| &cluster.members.placement);
+        let Some(placement) = placement.filter(|placement| placement.number != request.epoch && request.rows.len() > 1)
         else {
             return Some(request);
         };
-        let replicas_of = |row: &OwnedRow| {
-            placement.replica_signature(self.shards.partitioner().hash(&row.key).slice())
-        };
+        let replicas_of =
+            |row: &OwnedRow| placement.replica_signature(self.shards.partitioner().hash(&row.key).slice());
         let first = replicas_of(&request.rows[0]);
         if request.rows.iter().all(|row| replicas_of(row) == first) {
             return Some(request);
@@ -44,21 +39,11 @@ impl Coordinator {
             parts.entry(replicas_of(&row)).or_default().push(row);
         }
         let epoch = placement.number;
-        let split = SplitWrite {
-            client: request.client,
-            parts_left: parts.len(),
-            outcome: None,
-        };
+        let split = SplitWrite { client: request.client, parts_left: parts.len(), outcome: None };
         let reply_to = ReplyTo::Split(self.pending.insert(Pending::Split(Box::new(split))));
         for rows in parts.into_values() {
-            let part = WriteRequest::new(
-                self.shards.partitioner(),
-                reply_to,
-                request.shard,
-                rows,
-                request.needed,
-                epoch,
-            );
+            let part =
+                WriteRequest::new(self.shards.partitioner(), reply_to, request.shard, rows, request.needed, epoch);
             self.coordinate_write(part);
         }
         None
@@ -66,18 +51,12 @@ impl Coordinator {
 
     /// Handles the reply of one part, and replies to the client after the last one.
     pub(super) fn on_split_reply(&mut self, ticket: u64, reply: &Reply) {
-        let (Some(Pending::Split(split)), Reply::Written(part)) =
-            (self.pending.get_mut(ticket), reply)
-        else {
+        let (Some(Pending::Split(split)), Reply::Written(part)) = (self.pending.get_mut(ticket), reply) else {
             return;
         };
         let outcome = match (split.outcome, *part) {
             (None, part) | (Some(Ok(_)), part @ Ok(_)) => part,
-            (Some(Err(one)), Err(other))
-                if !one.may_have_applied() && !other.may_have_applied() =>
-            {
-                Err(one)
-            }
+            (Some(Err(one)), Err(other)) if !one.may_have_applied() && !other.may_have_applied() => Err(one),
             _ => Err(Failure::Undecided),
         };
         (split.outcome, split.parts_left) = (Some(outcome), split.parts_left - 1);

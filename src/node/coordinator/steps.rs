@@ -32,13 +32,7 @@ impl<A, E> SpareSteps<A, E> {
     /// Returns an empty queue. It is a new one if the spare is in use, as when an answer starts another request.
     #[inline]
     pub(super) fn take(&mut self) -> Box<Steps<A, E>> {
-        self.0.take().unwrap_or_else(|| {
-            Box::new(Steps {
-                actions: Vec::new(),
-                executed: 0,
-                events: Vec::new(),
-            })
-        })
+        self.0.take().unwrap_or_else(|| Box::new(Steps { actions: Vec::new(), executed: 0, events: Vec::new() }))
     }
 
     #[inline]
@@ -56,9 +50,7 @@ mod tests {
 
     #[test]
     fn events_follow_the_actions_and_never_reach_the_next_request() {
-        let (mut spare, echo) = (SpareSteps::NONE, |event: u8, out: &mut Vec<u8>| {
-            out.push(event)
-        });
+        let (mut spare, echo) = (SpareSteps::NONE, |event: u8, out: &mut Vec<u8>| out.push(event));
         let mut steps = spare.take();
         steps.actions.push(1);
         steps.events.extend([2, 3]);

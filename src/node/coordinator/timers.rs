@@ -17,8 +17,7 @@ impl Coordinator {
     /// Calls `begin` after `STARTUP_RETRY_DELAY`, to restart a request.
     pub(super) fn retry_later(&mut self, begin: impl FnOnce(&mut Coordinator) + 'static) {
         let ticket = self.pending.insert(Pending::Delayed(Box::new(begin)));
-        self.shards
-            .wake_after(STARTUP_RETRY_DELAY, ReplyTo::Request(ticket));
+        self.shards.wake_after(STARTUP_RETRY_DELAY, ReplyTo::Request(ticket));
     }
 
     pub(super) fn run_delayed(&mut self, ticket: u64) {
@@ -74,22 +73,14 @@ impl Coordinator {
         watches.poll(&mut core, now);
         self.shards.poll_subscribers(now);
         self.poll_transactions(now);
-        while let Some(timer) = self
-            .cluster
-            .as_mut()
-            .and_then(|cluster| pop_due(&mut cluster.hedges, now))
-        {
+        while let Some(timer) = self.cluster.as_mut().and_then(|cluster| pop_due(&mut cluster.hedges, now)) {
             match timer {
                 Timer::Query(ticket) => self.hedge_query(ticket),
                 Timer::Request(ticket) => self.on_read_event(ticket, read::Event::Hedge),
                 Timer::ForwardedCas(_) | Timer::Scan(_) => {}
             }
         }
-        while let Some(timer) = self
-            .cluster
-            .as_mut()
-            .and_then(|cluster| pop_due(&mut cluster.deadlines, now))
-        {
+        while let Some(timer) = self.cluster.as_mut().and_then(|cluster| pop_due(&mut cluster.deadlines, now)) {
             match timer {
                 Timer::Request(ticket) => match self.pending.get(ticket) {
                     Some(Pending::Write(_)) => self.on_write_event(ticket, write::Event::Deadline),
@@ -97,9 +88,9 @@ impl Coordinator {
                     _ => {}
                 },
                 Timer::Query(ticket) => self.finish_query(ticket),
-                Timer::ForwardedCas(ticket) => self.with_cas(|cas, core| {
-                    cas.on_forwarded_response(core, ticket, PeerResponse::Lost)
-                }),
+                Timer::ForwardedCas(ticket) => {
+                    self.with_cas(|cas, core| cas.on_forwarded_response(core, ticket, PeerResponse::Lost))
+                }
                 Timer::Scan(ticket) => {
                     let (scans, mut core) = self.scans();
                     scans.on_deadline(&mut core, ticket);

@@ -13,35 +13,22 @@ impl Coordinator {
         waits.has_blocked = self.cas.has_blocked();
         waits.holds_commits = self.transactions.is_held();
         waits.proposals = self.cas.proposed_keys().map(KeyHash::fingerprint).collect();
-        let reads = self
-            .pending
-            .values()
-            .filter(|it| !matches!(it, Pending::Write(_)));
-        waits.reads = reads
-            .filter_map(unanswered_key)
-            .map(KeyHash::fingerprint)
-            .collect();
+        let reads = self.pending.values().filter(|it| !matches!(it, Pending::Write(_)));
+        waits.reads = reads.filter_map(unanswered_key).map(KeyHash::fingerprint).collect();
         let Some(cluster) = &self.cluster else {
             return waits;
         };
         let (peers, now) = (&cluster.members.peers, self.now());
         for (node, tag, sent) in peers.outstanding() {
             let key = self.key_waiting_for(tag);
-            let is_scan =
-                matches!(tag.kind, RequestKind::Page(_)) && self.scans.is_open(tag.ticket);
+            let is_scan = matches!(tag.kind, RequestKind::Page(_)) && self.scans.is_open(tag.ticket);
             if key.is_some() || is_scan {
                 let name = peers.member_table.name(node).to_owned();
                 let cause = match tag.kind {
                     RequestKind::Cas => Cause::Proposer(name),
                     _ => Cause::Member(name),
                 };
-                waits.add_member(
-                    key.map(KeyHash::fingerprint),
-                    &Wait {
-                        cause,
-                        age: now.since(sent),
-                    },
-                );
+                waits.add_member(key.map(KeyHash::fingerprint), &Wait { cause, age: now.since(sent) });
             }
         }
         waits
@@ -50,10 +37,9 @@ impl Coordinator {
     /// Returns the key of the request that still needs a member's response.
     fn key_waiting_for(&self, RequestTag { ticket, kind }: RequestTag) -> Option<KeyHash> {
         match kind {
-            RequestKind::Write
-            | RequestKind::FullRow
-            | RequestKind::Digest
-            | RequestKind::ReadRepair => unanswered_key(self.pending.get(ticket)?),
+            RequestKind::Write | RequestKind::FullRow | RequestKind::Digest | RequestKind::ReadRepair => {
+                unanswered_key(self.pending.get(ticket)?)
+            }
             RequestKind::QuorumQuery => self.queries.key_of(ticket),
             RequestKind::Cas => self.cas.forwarded_key(ticket),
             _ => None,

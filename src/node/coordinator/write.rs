@@ -87,14 +87,7 @@ impl WriteRequest {
         epoch: u64,
     ) -> WriteRequest {
         let hash = partitioner.hash(rows.first().map_or(&[], |row| &row.key));
-        WriteRequest {
-            client,
-            rows,
-            hash,
-            shard,
-            needed,
-            epoch,
-        }
+        WriteRequest { client, rows, hash, shard, needed, epoch }
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = &[u8]> {
@@ -109,19 +102,12 @@ impl WriteRequest {
 }
 
 impl PendingWrite {
-    fn send(
-        &self,
-        core: &mut RequestContext<'_>,
-        node: NodeId,
-        ticket: u64,
-    ) -> Result<(), write::Refusal> {
+    fn send(&self, core: &mut RequestContext<'_>, node: NodeId, ticket: u64) -> Result<(), write::Refusal> {
         let rows = SmallList::map_of(&self.request.rows, OwnedRow::as_row);
         let promise_check = core.replicas().promise_check_for(self.request.needed);
         if core.replicas().is_me(node) {
             let reply_to = ReplyTo::Request(ticket);
-            let sent = core
-                .shards
-                .apply(self.request.shard, &rows, promise_check, reply_to);
+            let sent = core.shards.apply(self.request.shard, &rows, promise_check, reply_to);
             return sent.map_err(|failure| match failure {
                 Failure::Full(_) => write::Refusal::Full,
                 Failure::Closed => write::Refusal::Closed,
@@ -131,24 +117,17 @@ impl PendingWrite {
         let message = core.replicas().write_message(node, rows, promise_check);
         let hash = Some(self.request.hash);
         let tag = RequestKind::Write.tag(ticket);
-        core.send(node, hash, tag, &message)
-            .map_err(|not_sent| match not_sent {
-                NotSent::Down => write::Refusal::Closed,
-                NotSent::Busy => write::Refusal::Busy,
-            })
+        core.send(node, hash, tag, &message).map_err(|not_sent| match not_sent {
+            NotSent::Down => write::Refusal::Closed,
+            NotSent::Busy => write::Refusal::Busy,
+        })
     }
 
     /// Stores a hint for a replica that has missed the write.
     fn store_hint(&self, core: &mut RequestContext<'_>, node: NodeId) {
         if let Some(cluster) = &mut core.cluster {
             let (members, repair) = (&cluster.members, &mut cluster.repair);
-            repair.store_hints(
-                core.shards,
-                members,
-                node,
-                self.request.shard,
-                &self.request.rows,
-            );
+            repair.store_hints(core.shards, members, node, self.request.shard, &self.request.rows);
         }
     }
 
@@ -175,10 +154,7 @@ impl Coordinator {
     ) -> Result<(), Failure> {
         let hash = self.shards.partitioner().hash(row.key);
         let shard = hash.shard(self.shards.owners.shards());
-        let reply_to = ReplyTo::WritingClient {
-            request_id,
-            written,
-        };
+        let reply_to = ReplyTo::WritingClient { request_id, written };
         if self.cluster.is_none() || !self.shards.owns(shard) {
             return self.route_write(shard, needed, &mut [row], reply_to);
         }
@@ -207,10 +183,7 @@ impl Coordinator {
         // This core coordinates the writes of its shard even if the shard is closed, because other replicas can store
         // them.
         let is_local = self.shards.owns(shard);
-        if is_local
-            && self.cluster.is_none()
-            && !self.cas.must_hold_write(rows.iter().map(|row| row.key))
-        {
+        if is_local && self.cluster.is_none() && !self.cas.must_hold_write(rows.iter().map(|row| row.key)) {
             return assign_version_and_log(&mut self.shards, shard, rows, reply_to);
         }
         if is_local {
@@ -251,8 +224,7 @@ impl Coordinator {
         let Some(request) = self.split_if_needed(request) else {
             return;
         };
-        if !self.replicas().is_version_deferred(needed) || bugs::is_active(Bug::VersionWithoutQuery)
-        {
+        if !self.replicas().is_version_deferred(needed) || bugs::is_active(Bug::VersionWithoutQuery) {
             let version = self.shards.next_version();
             return self.start_replication(request, version, self.replicas().me());
         }
@@ -268,18 +240,14 @@ impl Coordinator {
         version: Version,
         client_nodes: impl IntoIterator<Item = NodeId>,
     ) {
-        let version = set_versions(
-            request.rows.iter_mut().map(|row| &mut row.entry.version),
-            version,
-        );
+        let version = set_versions(request.rows.iter_mut().map(|row| &mut row.entry.version), version);
         let mut targets = [NO_TARGET; REPLICAS_MAX];
         let targets = self.replicas().targets(request.hash, &mut targets);
         let Some((placement, me)) = self.replicas().placement().zip(self.replicas().me()) else {
             return self.reply(request.client, Reply::Written(Err(Failure::Closed)));
         };
         let slice = request.hash.slice();
-        let Some(quorum) = placement.write_quorum_through(me, slice, targets, request.needed)
-        else {
+        let Some(quorum) = placement.write_quorum_through(me, slice, targets, request.needed) else {
             let failure = self.replicas().missing_local_replica();
             return self.reply(request.client, Reply::Written(Err(failure)));
         };
@@ -337,12 +305,7 @@ impl Coordinator {
     }
 
     /// Executes the actions of a write's state machine, and feeds back the events that they cause immediately.
-    fn run_write_actions(
-        &mut self,
-        ticket: u64,
-        steps: &mut Steps<write::Action, write::Event>,
-        now: Option<Instant>,
-    ) {
+    fn run_write_actions(&mut self, ticket: u64, steps: &mut Steps<write::Action, write::Event>, now: Option<Instant>) {
         while let Some(Pending::Write(pending)) = self.pending.get_mut(ticket)
             && let Some(action) = steps.next(|event, out| pending.state_machine.on(event, out))
         {
@@ -378,10 +341,7 @@ impl Coordinator {
         let WriteRequest { client, shard, .. } = pending.request;
         let outcome = match outcome {
             write::Outcome::Stored { .. }
-                if !pending.preempted.is_empty()
-                    && !pending
-                        .state_machine
-                        .has_majority_without(&pending.preempted) =>
+                if !pending.preempted.is_empty() && !pending.state_machine.has_majority_without(&pending.preempted) =>
             {
                 match client {
                     ReplyTo::Cas(_) => Err(Failure::Preempted(pending.promised)),
@@ -411,10 +371,7 @@ fn assign_version_and_log(
     rows: &mut [Row<'_>],
     reply_to: ReplyTo,
 ) -> Result<(), Failure> {
-    let version = set_versions(
-        rows.iter_mut().map(|row| &mut row.entry.version),
-        shards.next_version(),
-    );
+    let version = set_versions(rows.iter_mut().map(|row| &mut row.entry.version), shards.next_version());
     shards.append_to_log(shard, rows, reply_to, OnCommit::Versioned(version))
 }
 
@@ -433,9 +390,7 @@ pub(super) fn event_of(node: NodeId, response: &PeerResponse) -> write::Event {
         PeerResponse::Refused(RefusalReason::Busy | RefusalReason::Outdated) => {
             write::Event::Refused(node, write::Refusal::Busy)
         }
-        PeerResponse::Refused(RefusalReason::Full) => {
-            write::Event::Refused(node, write::Refusal::Full)
-        }
+        PeerResponse::Refused(RefusalReason::Full) => write::Event::Refused(node, write::Refusal::Full),
         PeerResponse::Refused(RefusalReason::Closed | RefusalReason::Unsupported) => {
             write::Event::Refused(node, write::Refusal::Closed)
         }
@@ -444,21 +399,12 @@ pub(super) fn event_of(node: NodeId, response: &PeerResponse) -> write::Event {
 }
 
 /// Converts the state machine's outcome into the result for the client.
-fn client_result(
-    outcome: write::Outcome,
-    version: Version,
-    write: &Write,
-) -> Result<Version, Failure> {
+fn client_result(outcome: write::Outcome, version: Version, write: &Write) -> Result<Version, Failure> {
     match outcome {
         write::Outcome::Stored { .. } => Ok(version),
-        write::Outcome::Unknown { acks } => Err(Failure::Uncertain {
-            acks,
-            needed: write.needed(),
-        }),
+        write::Outcome::Unknown { acks } => Err(Failure::Uncertain { acks, needed: write.needed() }),
         write::Outcome::NotApplied { why } => Err(match why {
-            write::NotApplied::Unavailable { alive, needed } => {
-                Failure::NotApplied { alive, needed }
-            }
+            write::NotApplied::Unavailable { alive, needed } => Failure::NotApplied { alive, needed },
             write::NotApplied::Refused(write::Refusal::Busy) => Failure::Busy,
             write::NotApplied::Refused(write::Refusal::Full) => Failure::Full(FreeSpace::Unknown),
             write::NotApplied::Refused(write::Refusal::Closed) => Failure::Closed,

@@ -4,9 +4,7 @@ use std::io;
 use std::net::IpAddr;
 
 use super::EventLoop;
-use crate::base::limits::{
-    ACCEPT_PAUSE, ACCEPT_WARN_INTERVAL, CONNECTIONS_PER_CORE_MAX, LOOP_ITERATION_BUDGET,
-};
+use crate::base::limits::{ACCEPT_PAUSE, ACCEPT_WARN_INTERVAL, CONNECTIONS_PER_CORE_MAX, LOOP_ITERATION_BUDGET};
 use crate::base::time::Instant;
 use crate::node::api::conn::Conn;
 use crate::node::api::response::encode::ResponseOptions;
@@ -75,17 +73,13 @@ impl EventLoop<'_> {
             let conn = Conn::new(token, client, now);
             self.clients.conns.insert(token, Box::new(conn));
             self.count_connections();
-            self.serve_connection(token, |conn, context, input| {
-                conn.on_ready(context, input, true, false)
-            });
+            self.serve_connection(token, |conn, context, input| conn.on_ready(context, input, true, false));
             return;
         }
         self.counters.count(Metric::ConnectionsRefused);
         let mut response = Vec::new();
         let why = Failure::Busy.into();
-        self.clients
-            .encoder
-            .error(&mut response, ResponseOptions::CLOSE, &why);
+        self.clients.encoder.error(&mut response, ResponseOptions::CLOSE, &why);
         // Best effort, without waiting: a client that cannot take these few bytes gets a plain close.
         if self.net.write(token, &response).is_ok() {
             self.net.shutdown_write(token);

@@ -68,12 +68,7 @@ impl Clients {
             monitor: Monitor::new(monitor, logger.clone()),
             cores_asked_for_waits: BTreeSet::new(),
             field_cache: FieldCache::default(),
-            encoder: Encoder {
-                date: Date::new(wall_ms),
-                now_ms: wall_ms,
-                counters: Rc::clone(counters),
-                logger,
-            },
+            encoder: Encoder { date: Date::new(wall_ms), now_ms: wall_ms, counters: Rc::clone(counters), logger },
             scan_queue: ScanQueue::default(),
             sweep_at: None,
             out: Vec::new(),
@@ -118,8 +113,7 @@ impl EventLoop<'_> {
                         }
                         (Outcome::Transaction(Ok(_)), Some(since)) => {
                             has_written = true;
-                            self.counters
-                                .add_write(WriteKind::Transaction, self.now.since(since));
+                            self.counters.add_write(WriteKind::Transaction, self.now.since(since));
                         }
                         (Outcome::Found(_), Some(since)) => {
                             self.counters.add_read(self.rt.now().since(since));
@@ -155,9 +149,7 @@ impl EventLoop<'_> {
             }
             let late = served < touched.len();
             self.clients.next_touched = touched.get(served).copied();
-            self.coordinator
-                .writable
-                .extend(touched.drain(..).skip(served));
+            self.coordinator.writable.extend(touched.drain(..).skip(served));
             self.clients.touched = touched;
             if late {
                 return;
@@ -211,11 +203,7 @@ impl EventLoop<'_> {
                 action = conn.on_overload(&mut context);
             }
         }
-        conn.counted = if action == ConnAction::Keep {
-            conn.held_bytes()
-        } else {
-            0
-        };
+        conn.counted = if action == ConnAction::Keep { conn.held_bytes() } else { 0 };
         let held = others + conn.counted;
         memory.connections.set(held);
         self.counters.set(Metric::HeldBytes, held as u64);
@@ -224,8 +212,7 @@ impl EventLoop<'_> {
                 let soon = context.now + SWEEP_INTERVAL;
                 if let Some(deadline) = conn.deadline() {
                     let at = deadline.max(soon);
-                    self.clients.sweep_at =
-                        Some(self.clients.sweep_at.map_or(at, |sweep| sweep.min(at)));
+                    self.clients.sweep_at = Some(self.clients.sweep_at.map_or(at, |sweep| sweep.min(at)));
                 }
             }
             ConnAction::Close => {

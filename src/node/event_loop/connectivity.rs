@@ -18,11 +18,7 @@ pub(super) struct Startup {
 
 impl Startup {
     pub(super) fn new(cores: usize, announce: Option<(Announce, Started)>) -> Startup {
-        Startup {
-            of_core: vec![Connectivity::default(); cores],
-            connectivity: Connectivity::default(),
-            announce,
-        }
+        Startup { of_core: vec![Connectivity::default(); cores], connectivity: Connectivity::default(), announce }
     }
 }
 
@@ -37,20 +33,14 @@ impl EventLoop<'_> {
             self.become_ready().await;
         }
         let shards = &mut self.coordinator.shards;
-        broadcast(&shards.rt, &mut shards.port, || {
-            MsgKind::Connectivity(connectivity)
-        });
+        broadcast(&shards.rt, &mut shards.port, || MsgKind::Connectivity(connectivity));
         self.on_connectivity(self.rt.core(), connectivity);
     }
 
     async fn become_ready(&mut self) {
-        if let (Some((_, started)), Some(cluster)) =
-            (&self.startup.announce, &mut self.coordinator.cluster)
-        {
+        if let (Some((_, started)), Some(cluster)) = (&self.startup.announce, &mut self.coordinator.cluster) {
             if let Some(purging) = &mut cluster.repair.purging {
-                purging
-                    .record_age_if_clock_is_behind(&cluster.members)
-                    .await;
+                purging.record_age_if_clock_is_behind(&cluster.members).await;
             }
             cluster.members.init_clock_bound(started.newest).await;
         }
@@ -61,13 +51,7 @@ impl EventLoop<'_> {
     /// Records that a core has reached more of the other members.
     pub(super) fn on_connectivity(&mut self, core: usize, connectivity: Connectivity) {
         self.startup.of_core[core] = connectivity;
-        let all = self
-            .startup
-            .of_core
-            .iter()
-            .min()
-            .copied()
-            .unwrap_or_default();
+        let all = self.startup.of_core.iter().min().copied().unwrap_or_default();
         if all == self.startup.connectivity {
             return;
         }

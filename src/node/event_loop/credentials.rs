@@ -22,8 +22,7 @@ impl EventLoop<'_> {
             return;
         };
         if self.rt.core() == 0 {
-            self.counters
-                .set(Metric::PrefixRulesHash, new.fingerprint().into());
+            self.counters.set(Metric::PrefixRulesHash, new.fingerprint().into());
         }
         self.clients.prefix_rules = (!new.is_empty()).then_some(new);
     }
@@ -38,10 +37,7 @@ impl EventLoop<'_> {
         self.coordinator.writable.extend(self.clients.conns.keys());
         // The counters of all cores are summed, so only core 0 sets these gauges.
         if self.rt.core() == 0 {
-            self.counters.set(
-                Metric::CertificateExpiry,
-                new.tls.as_ref().map_or(0, Tls::expiry),
-            );
+            self.counters.set(Metric::CertificateExpiry, new.tls.as_ref().map_or(0, Tls::expiry));
             self.counters.set(Metric::ReloadFailed, new.is_stale.into());
         }
         if let Some(tls) = new.tls {

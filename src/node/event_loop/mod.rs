@@ -148,9 +148,7 @@ impl<'r> EventLoop<'r> {
                 return Ok(());
             }
             if worked {
-                self.rt
-                    .yield_event_loop(self.items_served >= BUSY_ITEMS_MIN)
-                    .await;
+                self.rt.yield_event_loop(self.items_served >= BUSY_ITEMS_MIN).await;
             } else {
                 self.park().await?;
             }
@@ -202,10 +200,7 @@ impl<'r> EventLoop<'r> {
         self.reload_credentials();
         self.reload_prefix_rules();
         self.poll_monitor();
-        self.clients
-            .encoder
-            .date
-            .refresh(self.coordinator.shards.wall_ms);
+        self.clients.encoder.date.refresh(self.coordinator.shards.wall_ms);
         self.clients.encoder.now_ms = self.coordinator.shards.now_ms();
         let mut worked = self.handle_messages();
         self.deliver_outcomes();
@@ -218,11 +213,7 @@ impl<'r> EventLoop<'r> {
         for event in events.drain(..) {
             match event {
                 Event::Accept => self.accept()?,
-                Event::Ready {
-                    token,
-                    readable,
-                    writable,
-                } => self.on_ready(token, readable, writable),
+                Event::Ready { token, readable, writable } => self.on_ready(token, readable, writable),
             }
             // The remaining events will be reported again. `Accept` comes first, so a busy core gets to it too.
             if self.is_out_of_time(&mut items) {
@@ -253,26 +244,17 @@ impl<'r> EventLoop<'r> {
     /// Handles messages from other cores, finished writes and finished tasks. Returns true if there were any.
     fn handle_messages(&mut self) -> bool {
         self.coordinator.shards.port.receive(&mut self.messages);
-        self.coordinator
-            .shards
-            .shared
-            .completions()
-            .take(&mut self.completions);
+        self.coordinator.shards.shared.completions().take(&mut self.completions);
         self.items_served += self.messages.len() + self.completions.len();
         let worked = self.items_served > 0;
         let mut items = 0;
         while let Some((from, message)) = self.messages.pop_front() {
             match message.0 {
-                MsgKind::Request { ticket, request } => {
-                    self.coordinator.on_core_request(from, ticket, request)
+                MsgKind::Request { ticket, request } => self.coordinator.on_core_request(from, ticket, request),
+                MsgKind::Reply { ticket, reply: page @ Reply::Page(_) } => {
+                    self.bulk.arrived_pages.push_back((from, ticket, page))
                 }
-                MsgKind::Reply {
-                    ticket,
-                    reply: page @ Reply::Page(_),
-                } => self.bulk.arrived_pages.push_back((from, ticket, page)),
-                MsgKind::Reply { ticket, reply } => {
-                    self.coordinator.on_core_reply(from, ticket, reply)
-                }
+                MsgKind::Reply { ticket, reply } => self.coordinator.on_core_reply(from, ticket, reply),
                 MsgKind::Connectivity(connectivity) => self.on_connectivity(from, connectivity),
                 MsgKind::Drained(reached) => {
                     self.shutdown.cores_drained += 1;
@@ -293,9 +275,7 @@ impl<'r> EventLoop<'r> {
                 | MsgKind::Purge(_)
                 | MsgKind::ViewChanged(_)
                 | MsgKind::Epoch(_)) => self.on_membership_message(from, kind),
-                kind @ (MsgKind::WaitsRequest | MsgKind::Waits(_)) => {
-                    self.on_waits_message(from, kind)
-                }
+                kind @ (MsgKind::WaitsRequest | MsgKind::Waits(_)) => self.on_waits_message(from, kind),
                 // Both belong to startup, which is over.
                 MsgKind::Opened(..) | MsgKind::Listen => {}
             }
@@ -326,8 +306,7 @@ impl<'r> EventLoop<'r> {
     /// arrive together. The rest then wait for the next iteration, and other tasks run in between.
     fn is_out_of_time(&self, items: &mut usize) -> bool {
         *items += 1;
-        items.is_multiple_of(ITEMS_PER_CLOCK_READ)
-            && self.rt.now().since(self.now) >= LOOP_ITERATION_BUDGET
+        items.is_multiple_of(ITEMS_PER_CLOCK_READ) && self.rt.now().since(self.now) >= LOOP_ITERATION_BUDGET
     }
 
     fn poll_timers(&mut self) -> io::Result<()> {

@@ -22,9 +22,7 @@ impl EventLoop<'_> {
     }
 
     fn sample_waits(&mut self) {
-        self.clients
-            .monitor
-            .on_waits(self.now, &self.coordinator.waits());
+        self.clients.monitor.on_waits(self.now, &self.coordinator.waits());
         let port = &mut self.coordinator.shards.port;
         for core in (0..port.cores()).filter(|core| *core != self.rt.core()) {
             if self.clients.cores_asked_for_waits.insert(core) {
@@ -39,9 +37,6 @@ impl EventLoop<'_> {
             return self.clients.monitor.on_waits(self.now, &waits);
         }
         let waits = Box::new(self.coordinator.waits());
-        self.coordinator
-            .shards
-            .port
-            .send(from, Msg(MsgKind::Waits(waits)));
+        self.coordinator.shards.port.send(from, Msg(MsgKind::Waits(waits)));
     }
 }

@@ -29,16 +29,13 @@ impl EventLoop<'_> {
             if conn.has_bulk_work() {
                 return self.bulk.connections.push_back((token, readable, writable));
             }
-            return self.serve_connection(token, |conn, context, input| {
-                conn.on_ready(context, input, readable, writable)
-            });
+            return self
+                .serve_connection(token, |conn, context, input| conn.on_ready(context, input, readable, writable));
         }
         if self.inbound_links.contains_key(&token) {
             self.serve_peer(token, readable);
         } else if let Some(cluster) = &mut self.coordinator.cluster
-            && !cluster
-                .reconfig
-                .on_ready(&mut self.net, &cluster.members, token, &mut self.input)
+            && !cluster.reconfig.on_ready(&mut self.net, &cluster.members, token, &mut self.input)
         {
             let members = &mut cluster.members;
             members.on_link_ready(&mut self.net, token, &mut self.input, readable, writable);
@@ -46,9 +43,7 @@ impl EventLoop<'_> {
     }
 
     fn serve_peer(&mut self, token: Token, readable: bool) {
-        self.with_inbound_link(token, |link, context, input| {
-            link.on_ready(context, input, readable)
-        });
+        self.with_inbound_link(token, |link, context, input| link.on_ready(context, input, readable));
     }
 
     /// Starts to serve a peer's connection as an inbound link.
@@ -69,15 +64,11 @@ impl EventLoop<'_> {
         token: Token,
         serve: impl FnOnce(&mut InboundLink, &mut LinkContext<'_>, &mut [u8]) -> Result<(), LinkClosed>,
     ) {
-        let (link, cluster) = (
-            self.inbound_links.get_mut(&token),
-            &self.coordinator.cluster,
-        );
+        let (link, cluster) = (self.inbound_links.get_mut(&token), &self.coordinator.cluster);
         let Some((link, cluster)) = link.zip(cluster.as_ref()) else {
             return;
         };
-        let (mut cas_requests, mut status_requests, mut epoch_rpcs) =
-            (Vec::new(), Vec::new(), Vec::new());
+        let (mut cas_requests, mut status_requests, mut epoch_rpcs) = (Vec::new(), Vec::new(), Vec::new());
         let mut context = LinkContext {
             epoch_rpcs: &mut epoch_rpcs,
             min_epoch: cluster.reconfig.lowest_epoch(),
@@ -90,12 +81,7 @@ impl EventLoop<'_> {
         };
         let result = serve(link, &mut context, &mut self.input);
         for (request_id, partitioner, rpc) in epoch_rpcs {
-            cluster.reconfig.answer_rpc(
-                &self.coordinator.shards,
-                ReplyTo::Peer(request_id),
-                partitioner,
-                rpc,
-            );
+            cluster.reconfig.answer_rpc(&self.coordinator.shards, ReplyTo::Peer(request_id), partitioner, rpc);
         }
         if link.is_link() {
             let holds = self.coordinator.backup_holds();
@@ -160,10 +146,7 @@ impl EventLoop<'_> {
         touched.sort_unstable();
         touched.dedup();
         for token in touched {
-            let sent = self
-                .inbound_links
-                .get_mut(&token)
-                .map(|link| link.flush(&mut self.net));
+            let sent = self.inbound_links.get_mut(&token).map(|link| link.flush(&mut self.net));
             if let Some(Err(reason)) = sent {
                 self.close_inbound_link(token, &reason);
             }
@@ -176,18 +159,13 @@ impl EventLoop<'_> {
             // must not use up the memory that clients need, so at most a quarter of the budget for requests is counted.
             let cores = self.coordinator.shards.owners.cores();
             let most = self.rt.memory_pool().size() as usize / 4 / cores;
-            memory
-                .peer_requests
-                .set(most.min(2 * peers.in_flight_bytes()));
+            memory.peer_requests.set(most.min(2 * peers.in_flight_bytes()));
         }
     }
 
     /// Closes the inbound links gracefully. Returns true once all peers have disconnected, or have had time to.
     pub(super) fn close_links_gracefully(&mut self) -> bool {
-        let until = *self
-            .shutdown
-            .peer_wait_until
-            .get_or_insert(self.now + GRACEFUL_CLOSE_TIMEOUT);
+        let until = *self.shutdown.peer_wait_until.get_or_insert(self.now + GRACEFUL_CLOSE_TIMEOUT);
         self.inbound_links.retain(|token, link| {
             let stays = link.close_gracefully(&mut self.net).is_ok();
             if !stays {
@@ -216,9 +194,7 @@ impl EventLoop<'_> {
         let Some(cluster) = &mut self.coordinator.cluster else {
             return;
         };
-        let ClusterState {
-            members, repair, ..
-        } = &mut **cluster;
+        let ClusterState { members, repair, .. } = &mut **cluster;
         repair.poll_anti_entropy(shards, members, self.now);
         repair.poll_range_repair(shards, members, self.now);
         repair.poll_shard_rebuild(shards, members, self.now);
@@ -249,31 +225,17 @@ impl EventLoop<'_> {
     }
 
     /// Runs `work` on this core's state for membership changes. Returns `None` on a standalone node.
-    fn with_reconfig<R>(
-        &mut self,
-        work: impl FnOnce(&mut Reconfig, &mut CoreParts<'_>) -> R,
-    ) -> Option<R> {
-        let ClusterState {
-            members,
-            repair,
-            reconfig,
-            ..
-        } = &mut **self.coordinator.cluster.as_mut()?;
+    fn with_reconfig<R>(&mut self, work: impl FnOnce(&mut Reconfig, &mut CoreParts<'_>) -> R) -> Option<R> {
+        let ClusterState { members, repair, reconfig, .. } = &mut **self.coordinator.cluster.as_mut()?;
         Some(work(
             reconfig,
-            &mut CoreParts {
-                net: &mut self.net,
-                shards: &mut self.coordinator.shards,
-                members,
-                repair,
-            },
+            &mut CoreParts { net: &mut self.net, shards: &mut self.coordinator.shards, members, repair },
         ))
     }
 
     /// Executes the requests of the membership tasks. Returns true if there were any.
     pub(super) fn run_loop_requests(&mut self) -> bool {
-        self.with_reconfig(Reconfig::run_loop_requests)
-            .unwrap_or(false)
+        self.with_reconfig(Reconfig::run_loop_requests).unwrap_or(false)
     }
 
     /// Handles another core's message about the members.
@@ -293,38 +255,20 @@ impl EventLoop<'_> {
         let Some(cluster) = &self.coordinator.cluster else {
             return;
         };
-        let (member_list, min_epoch) = (
-            &cluster.members.peers.member_table,
-            cluster.reconfig.lowest_epoch(),
-        );
+        let (member_list, min_epoch) = (&cluster.members.peers.member_table, cluster.reconfig.lowest_epoch());
         let links = || self.inbound_links.iter().filter(|(_, link)| link.is_link());
-        let oldest_inbound_epoch = links()
-            .map(|(_, link)| link.watermark.oldest)
-            .min()
-            .unwrap_or(u64::MAX);
+        let oldest_inbound_epoch = links().map(|(_, link)| link.watermark.oldest).min().unwrap_or(u64::MAX);
         let ahead = links().filter(|(_, link)| link.watermark.newest > member_list.epoch.number);
         let ahead = ahead.map(|(_, link)| link.name().to_owned()).collect();
         // A former member that has not learned of its removal reconnects after its link is closed, and is then told.
-        let has_left = |link: &InboundLink| {
-            member_list
-                .own_member()
-                .and(member_list.epoch.member(link.name()))
-                .is_none()
-        };
+        let has_left =
+            |link: &InboundLink| member_list.own_member().and(member_list.epoch.member(link.name())).is_none();
         let is_over = |link: &InboundLink| {
-            min_epoch == member_list.epoch.number
-                && link.watermark.newest <= min_epoch
-                && has_left(link)
+            min_epoch == member_list.epoch.number && link.watermark.newest <= min_epoch && has_left(link)
         };
-        let gone: Vec<Token> = links()
-            .filter(|(_, link)| is_over(link))
-            .map(|(token, _)| *token)
-            .collect();
-        gone.into_iter()
-            .for_each(|token| self.close_inbound_link(token, &LinkClosed::Disconnected));
-        if self.with_reconfig(|reconfig, parts| reconfig.poll(parts, oldest_inbound_epoch, ahead))
-            == Some(true)
-        {
+        let gone: Vec<Token> = links().filter(|(_, link)| is_over(link)).map(|(token, _)| *token).collect();
+        gone.into_iter().for_each(|token| self.close_inbound_link(token, &LinkClosed::Disconnected));
+        if self.with_reconfig(|reconfig, parts| reconfig.poll(parts, oldest_inbound_epoch, ahead)) == Some(true) {
             self.coordinator.watches().0.reset_sources();
             self.share_view();
         }
@@ -341,9 +285,7 @@ impl EventLoop<'_> {
     pub(super) fn probe_peers(&mut self) -> Connectivity {
         let now = self.rt.now();
         let cluster = self.coordinator.cluster.as_mut();
-        cluster.map_or(Connectivity::All, |cluster| {
-            cluster.members.probe_peers(now)
-        })
+        cluster.map_or(Connectivity::All, |cluster| cluster.members.probe_peers(now))
     }
 
     /// Sends this core's view of the cluster to the other cores, if it has changed.
@@ -351,12 +293,9 @@ impl EventLoop<'_> {
         if let Some(cluster) = &mut self.coordinator.cluster {
             let has_dirty_slices = cluster.repair.dirty_slice_targets(&cluster.members);
             let links = self.inbound_links.values();
-            let linked_cores =
-                links.filter_map(|link| Some((link.name(), link.established_peer_core()?)));
+            let linked_cores = links.filter_map(|link| Some((link.name(), link.established_peer_core()?)));
             let port = &mut self.coordinator.shards.port;
-            cluster
-                .members
-                .share_view(has_dirty_slices, linked_cores, port);
+            cluster.members.share_view(has_dirty_slices, linked_cores, port);
         }
     }
 
@@ -375,10 +314,7 @@ impl EventLoop<'_> {
             Some((core, peer)) => match self.net.detach(token) {
                 Ok(connection) => {
                     let transfer = ConnectionTransfer { connection, peer };
-                    self.coordinator
-                        .shards
-                        .port
-                        .send(core, Msg(MsgKind::ConnectionTransfer(transfer)));
+                    self.coordinator.shards.port.send(core, Msg(MsgKind::ConnectionTransfer(transfer)));
                 }
                 Err(_) => self.net.close(token),
             },

@@ -24,12 +24,8 @@ pub(super) enum BulkQueue {
     Connections,
 }
 
-const QUEUES: [BulkQueue; 4] = [
-    BulkQueue::ShortPages,
-    BulkQueue::ArrivedPages,
-    BulkQueue::LongPages,
-    BulkQueue::Connections,
-];
+const QUEUES: [BulkQueue; 4] =
+    [BulkQueue::ShortPages, BulkQueue::ArrivedPages, BulkQueue::LongPages, BulkQueue::Connections];
 
 /// The scheduler for the bulk work of one core.
 #[derive(Default)]
@@ -96,11 +92,7 @@ mod tests {
     #[test]
     fn a_quantum_ends_with_its_time_or_its_steps_but_has_at_least_one_step() {
         let mut scheduler = BulkScheduler::default();
-        for (time, steps) in [
-            (100 * TIME_QUANTUM, 1),
-            (TIME_QUANTUM / 4, 4),
-            (Duration::ZERO, BULK_STEPS_MAX),
-        ] {
+        for (time, steps) in [(100 * TIME_QUANTUM, 1), (TIME_QUANTUM / 4, 4), (Duration::ZERO, BULK_STEPS_MAX)] {
             for queue in QUEUES {
                 assert_eq!(quantum(&mut scheduler, only(queue, time)).len(), steps);
             }
@@ -120,8 +112,7 @@ mod tests {
             let mut used = [Duration::ZERO; QUEUES.len()];
             for queue in (0..500).flat_map(|_| quantum(&mut scheduler, times.map(Some))) {
                 used[queue as usize] += times[queue as usize];
-                let is_close =
-                    |it: &Duration| it.abs_diff(used[queue as usize]) <= 2 * longest_step;
+                let is_close = |it: &Duration| it.abs_diff(used[queue as usize]) <= 2 * longest_step;
                 assert!(used.iter().all(is_close), "{used:?}");
             }
             assert!(!used.contains(&Duration::ZERO));

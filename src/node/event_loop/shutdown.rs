@@ -106,12 +106,8 @@ impl EventLoop<'_> {
     /// are settled with the other members. `SHUTDOWN_GRACE` limits the wait for this.
     pub(super) fn is_finished(&mut self) -> bool {
         let all_drained = self.shutdown.cores_drained >= self.coordinator.shards.owners.cores();
-        let is_overdue = self
-            .shutdown
-            .force_close_at
-            .is_some_and(|force_close_at| self.now >= force_close_at);
+        let is_overdue = self.shutdown.force_close_at.is_some_and(|force_close_at| self.now >= force_close_at);
         let is_idle = all_drained && !self.coordinator.is_busy();
-        self.shutdown.drained
-            && (is_overdue || is_idle && self.save_dirty_slices() && self.close_links_gracefully())
+        self.shutdown.drained && (is_overdue || is_idle && self.save_dirty_slices() && self.close_links_gracefully())
     }
 }

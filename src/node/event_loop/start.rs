@@ -52,10 +52,7 @@ type OpenResult = Result<Result<(Rc<Store>, Opened), String>, NodeError>;
 
 /// Loads the cluster state that an earlier run has persisted: the members, the epoch and the clock bound. Returns the
 /// version at which all clocks of this node begin.
-pub(in crate::node) async fn load_cluster_state(
-    rt: &Rt,
-    coordinator: &mut Coordinator,
-) -> Result<Version, NodeError> {
+pub(in crate::node) async fn load_cluster_state(rt: &Rt, coordinator: &mut Coordinator) -> Result<Version, NodeError> {
     let Some(cluster) = &mut coordinator.cluster else {
         return Ok(Version::ZERO);
     };
@@ -72,24 +69,17 @@ pub(in crate::node) async fn load_cluster_state(
         stored_members.check_backup(&members.config.topology)?;
     }
     let epoch_file = members.restore(stored_members, EpochFile::open(rt, &members.dir).await?);
-    cluster
-        .reconfig
-        .begin(&mut coordinator.shards, members, epoch_file);
+    cluster.reconfig.begin(&mut coordinator.shards, members, epoch_file);
     Ok(clock_floor)
 }
 
 /// Makes the metadata files durable as they were read, and records a `-reform`. Runs on core 0, once all shards have
 /// persisted their dirty slices. `EPOCH` is written last, so that an interrupted start is repeated in full.
-pub(in crate::node) async fn persist_startup_state(
-    coordinator: &mut Coordinator,
-) -> Result<(), NodeError> {
+pub(in crate::node) async fn persist_startup_state(coordinator: &mut Coordinator) -> Result<(), NodeError> {
     let Some(cluster) = &mut coordinator.cluster else {
         return Ok(());
     };
-    let failed = |why| NodeError::File {
-        why,
-        kind: Some(std::io::ErrorKind::Other),
-    };
+    let failed = |why| NodeError::File { why, kind: Some(std::io::ErrorKind::Other) };
     // The previous process may have replaced a file and ended before it synced the directory. If this process sent the
     // content of such a file to peers, a power loss would make the directory look rolled back.
     let (rt, dir) = (&coordinator.shards.rt, &cluster.members.dir);
@@ -153,9 +143,7 @@ pub(in crate::node) async fn open_shards(
             }
             Err(why) => {
                 let remedy = match has_other_replicas {
-                    true => {
-                        "other replicas answer for it, and rebuild it once all report that they are intact"
-                    }
+                    true => "other replicas answer for it, and rebuild it once all report that they are intact",
                     false => "stop the node and run kvstore check",
                 };
                 shards.logger.warn(&format!(
@@ -190,10 +178,7 @@ async fn open_in_batches(
     let mut openings: Vec<(Options, OpenResult)> = Vec::new();
     for batch in numbers.chunks(batch_size) {
         let begin = |&shard: &u16| {
-            let shard_options = Options {
-                shard,
-                ..options.clone()
-            };
+            let shard_options = Options { shard, ..options.clone() };
             let (task_rt, shared) = (rt.clone(), Rc::clone(&shards.shared));
             InFlight::start(rt, async move {
                 let opening = open(&task_rt, &shard_options, &shared).await;
@@ -289,11 +274,7 @@ pub(in crate::node) fn no_open_shard_error(shards: &Shards) -> NodeError {
 }
 
 fn cannot_open(shard: u16, error: OpenError) -> NodeError {
-    NodeError::Open {
-        shard,
-        why: error.0,
-        kind: error.1,
-    }
+    NodeError::Open { shard, why: error.0, kind: error.1 }
 }
 
 /// What a core knows once all cores have opened their shards.
@@ -342,20 +323,12 @@ pub(crate) async fn wait_for_all_cores(
             poll_fn(|cx| {
                 let stopped = rt.stop().poll_raised(cx).is_ready();
                 let arrived = port.poll_arrived(cx).is_ready();
-                if stopped || arrived {
-                    Poll::Ready(())
-                } else {
-                    Poll::Pending
-                }
+                if stopped || arrived { Poll::Ready(()) } else { Poll::Pending }
             })
             .await;
         }
     }
-    Some(StartupSummary {
-        started,
-        open,
-        early,
-    })
+    Some(StartupSummary { started, open, early })
 }
 
 /// Tells the other cores that this one will send them no more requests.

@@ -7,9 +7,7 @@
 
 use std::time::Duration;
 
-use crate::base::limits::{
-    ANTI_ENTROPY_AGE_MIN, ANTI_ENTROPY_PAGE_ROWS, ANTI_ENTROPY_VERSIONS_MAX,
-};
+use crate::base::limits::{ANTI_ENTROPY_AGE_MIN, ANTI_ENTROPY_PAGE_ROWS, ANTI_ENTROPY_VERSIONS_MAX};
 use crate::base::member::NodeId;
 use crate::cluster::epoch::Epoch;
 use crate::cluster::quorum::scale_quorums;
@@ -117,29 +115,18 @@ impl ClusterConfig {
 
     /// Returns W and R for keys with the given number of replicas.
     pub(crate) fn quorums(&self, replication_factor: u16) -> (u16, u16) {
-        scale_quorums(
-            (self.write_quorum, self.read_quorum),
-            self.configured_replication_factor(),
-            replication_factor,
-        )
+        scale_quorums((self.write_quorum, self.read_quorum), self.configured_replication_factor(), replication_factor)
     }
 
     /// Returns the configured replication factor, which may exceed the number of members.
     fn configured_replication_factor(&self) -> u16 {
-        self.changes
-            .copies
-            .max(self.topology.replication_factor() as u16)
+        self.changes.copies.max(self.topology.replication_factor() as u16)
     }
 
     /// Builds epoch 0 from the settings. `salt` is mixed into the cluster id (see `membership::epoch_file`). `node`
     /// returns the identity of a member, if it has been met.
     pub(crate) fn first_epoch(&self, salt: u64, node: impl Fn(&str) -> Option<u128>) -> Epoch {
-        Epoch::first(
-            self.topology.digest() ^ salt,
-            &self.topology,
-            self.configured_replication_factor(),
-            node,
-        )
+        Epoch::first(self.topology.digest() ^ salt, &self.topology, self.configured_replication_factor(), node)
     }
 
     /// Returns the ring name of this node.

@@ -25,18 +25,13 @@ pub(super) fn peer_state_message(change: &Change, name: &str, last_error: &str) 
             }
             (_, last_error) => format!("peer {name} is down: {last_error}"),
         })),
-        (PeerState::Down, _) => Some(LogLine::Info(format!(
-            "peer {name} is back after {seconds:.1} s"
-        ))),
+        (PeerState::Down, _) => Some(LogLine::Info(format!("peer {name} is back after {seconds:.1} s"))),
         (PeerState::Up | PeerState::Suspect, _) => None,
     }
 }
 
 /// Returns the message for clocks that have drifted apart or agree again.
-pub(super) fn clock_message<'a>(
-    event: clock::SkewEvent,
-    name: impl Fn(NodeId) -> &'a str,
-) -> LogLine {
+pub(super) fn clock_message<'a>(event: clock::SkewEvent, name: impl Fn(NodeId) -> &'a str) -> LogLine {
     match event {
         clock::SkewEvent::Apart(node, offset_ms) => LogLine::Warn(format!(
             "the clock of peer {} is {} this node's; of two writes the one with the later clock wins: keep clocks \
@@ -44,18 +39,16 @@ pub(super) fn clock_message<'a>(
             name(node),
             format_offset(offset_ms)
         )),
-        clock::SkewEvent::Together(node) => LogLine::Info(format!(
-            "the clock of peer {} and this node agree again",
-            name(node)
-        )),
+        clock::SkewEvent::Together(node) => {
+            LogLine::Info(format!("the clock of peer {} and this node agree again", name(node)))
+        }
         clock::SkewEvent::Fenced(offset_ms) => LogLine::Warn(format!(
             "this node's clock is {} most members': it takes no writes from clients until that is corrected (NTP, chrony)",
             format_offset(-offset_ms)
         )),
-        clock::SkewEvent::Freed => LogLine::Info(
-            "this node's clock and most members' agree again: it takes writes from clients"
-                .to_owned(),
-        ),
+        clock::SkewEvent::Freed => {
+            LogLine::Info("this node's clock and most members' agree again: it takes writes from clients".to_owned())
+        }
     }
 }
 
@@ -83,9 +76,7 @@ mod tests {
                 Cause::Silent,
                 3049,
                 "it has closed the connection",
-                Some(LogLine::Warn(
-                    "peer b:1 is down: no answer for 3.0 s".into(),
-                )),
+                Some(LogLine::Warn("peer b:1 is down: no answer for 3.0 s".into())),
             ),
             (
                 Up,
@@ -93,9 +84,7 @@ mod tests {
                 Cause::Lost,
                 40,
                 "Connection refused (os error 111)",
-                Some(LogLine::Warn(
-                    "peer b:1 is down: Connection refused (os error 111)".into(),
-                )),
+                Some(LogLine::Warn("peer b:1 is down: Connection refused (os error 111)".into())),
             ),
             (
                 Up,
@@ -103,31 +92,12 @@ mod tests {
                 Cause::NeverHeard,
                 3000,
                 "",
-                Some(LogLine::Warn(
-                    "peer b:1 is down: nothing has been heard from it since the start".into(),
-                )),
+                Some(LogLine::Warn("peer b:1 is down: nothing has been heard from it since the start".into())),
             ),
-            (
-                Down,
-                Up,
-                Cause::Pongs,
-                12_040,
-                "",
-                Some(LogLine::Info("peer b:1 is back after 12.0 s".into())),
-            ),
+            (Down, Up, Cause::Pongs, 12_040, "", Some(LogLine::Info("peer b:1 is back after 12.0 s".into()))),
         ] {
-            let change = Change {
-                node: NodeId(1),
-                from,
-                to,
-                cause,
-                lasted: Duration::from_millis(lasted_ms),
-            };
-            assert_eq!(
-                peer_state_message(&change, "b:1", last_error),
-                expected,
-                "{change:?}"
-            );
+            let change = Change { node: NodeId(1), from, to, cause, lasted: Duration::from_millis(lasted_ms) };
+            assert_eq!(peer_state_message(&change, "b:1", last_error), expected, "{change:?}");
         }
     }
 
@@ -137,17 +107,12 @@ mod tests {
         let LogLine::Warn(skew_warning) = message(clock::SkewEvent::Apart(NodeId(1), 230)) else {
             panic!("a warning");
         };
-        assert!(
-            skew_warning.starts_with("the clock of peer b:1 is 0.2 s ahead of this node's;"),
-            "{skew_warning}"
-        );
+        assert!(skew_warning.starts_with("the clock of peer b:1 is 0.2 s ahead of this node's;"), "{skew_warning}");
         let LogLine::Warn(refusal_warning) = message(clock::SkewEvent::Fenced(-3_600_000)) else {
             panic!("a warning");
         };
         assert!(
-            refusal_warning.starts_with(
-                "this node's clock is 3600.0 s ahead of most members': it takes no writes"
-            ),
+            refusal_warning.starts_with("this node's clock is 3600.0 s ahead of most members': it takes no writes"),
             "{refusal_warning}"
         );
         assert!(matches!(message(clock::SkewEvent::Freed), LogLine::Info(_)));

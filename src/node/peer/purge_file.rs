@@ -31,10 +31,7 @@ struct Content {
 }
 
 pub(crate) fn encode(watermarks: Watermarks) -> Vec<u8> {
-    checksummed::encode(&Content {
-        format: FORMAT,
-        watermarks,
-    })
+    checksummed::encode(&Content { format: FORMAT, watermarks })
 }
 
 pub(crate) fn decode(bytes: &[u8]) -> Result<Option<Watermarks>, InvalidFile> {
@@ -52,13 +49,7 @@ mod tests {
 
     #[test]
     fn field_names_are_stable_and_round_trip() {
-        let watermarks = Watermarks {
-            baseline_ms: 1,
-            received_ms: 4,
-            purgeable_ms: 3,
-            purged_ms: 2,
-            outdated: true,
-        };
+        let watermarks = Watermarks { baseline_ms: 1, received_ms: 4, purgeable_ms: 3, purged_ms: 2, outdated: true };
         let bytes = encode(watermarks);
         let line = r#"{"format":1,"baseline_ms":1,"received_ms":4,"purgeable_ms":3,"purged_ms":2,"outdated":true}"#;
         assert!(bytes.starts_with(line.as_bytes()));

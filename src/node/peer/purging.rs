@@ -23,14 +23,10 @@ use crate::base::limits::CLOCK_SKEW_MAX;
 use crate::base::member::NodeId;
 use crate::base::time::{Instant, millis, nanos};
 use crate::cluster::PeerState;
-use crate::cluster::purge::{
-    Blockage, Observation, Pass, Peer, Report, Timing, Tracker, Watermarks,
-};
+use crate::cluster::purge::{Blockage, Observation, Pass, Peer, Report, Timing, Tracker, Watermarks};
 use crate::cluster::vote::votes_needed;
 use crate::node::shared::mesh::{Msg, MsgKind, broadcast};
-use crate::node::shared::purge_status::{
-    PurgeMessage, PurgeReport, PurgeState, PurgeWarning, Reason, ReportedPass,
-};
+use crate::node::shared::purge_status::{PurgeMessage, PurgeReport, PurgeState, PurgeWarning, Reason, ReportedPass};
 use crate::rt::mesh::Port;
 use crate::wire::protocol::Message;
 use crate::wire::protocol::watch::WatchMessage;
@@ -84,10 +80,8 @@ impl PurgeController {
         port: &mut Port<Msg>,
     ) -> PurgeController {
         let mut file = SmallFile::new(members.dir.join(purge_file::FILE));
-        let watermarks = stored.unwrap_or(Watermarks {
-            baseline_ms: age_ms.unwrap_or_default(),
-            ..Watermarks::default()
-        });
+        let watermarks =
+            stored.unwrap_or(Watermarks { baseline_ms: age_ms.unwrap_or_default(), ..Watermarks::default() });
         // The age is recorded at once, because the directory looks newer after it has run.
         if stored.is_none() && age_ms.is_some() {
             let bytes = purge_file::encode(watermarks);
@@ -137,8 +131,7 @@ impl PurgeController {
     /// each heartbeat.
     pub(crate) fn advance(&mut self, members: &mut Membership, port: &mut Port<Msg>) {
         // With a replication factor of 1 there is no other replica to wait for, except in a joint epoch.
-        let is_unreplicated =
-            members.replication_factor() == 1 && members.peers.member_table.epoch.next.is_none();
+        let is_unreplicated = members.replication_factor() == 1 && members.peers.member_table.epoch.next.is_none();
         if members.peers.member_table.role != Role::Member {
             members.purge.warning = None;
         } else if is_unreplicated {
@@ -176,14 +169,9 @@ impl PurgeController {
                 (poll.sent_at, poll.exemption) = (None, None);
             } else if !peers.supports_watch(node) {
                 poll.exemption = Some(Reason::OlderVersion);
-            } else if poll
-                .sent_at
-                .is_none_or(|sent_at| now.since(sent_at) >= pause)
-            {
-                let (request, message) = (
-                    RequestKind::PurgeReport.tag(now.0),
-                    Message::Watch(WatchMessage::StatusRequest),
-                );
+            } else if poll.sent_at.is_none_or(|sent_at| now.since(sent_at) >= pause) {
+                let (request, message) =
+                    (RequestKind::PurgeReport.tag(now.0), Message::Watch(WatchMessage::StatusRequest));
                 poll.sent_at = peers.send(node, None, request, &message).ok().map(|()| now);
             }
         }
@@ -212,11 +200,7 @@ impl PurgeController {
         // than it did. That errs on the safe side.
         let pass = report.pass.map(|pass| Pass {
             epoch: pass.epoch,
-            began: Instant(
-                sent_at
-                    .0
-                    .saturating_sub(nanos(Duration::from_millis(pass.age_ms))),
-            ),
+            began: Instant(sent_at.0.saturating_sub(nanos(Duration::from_millis(pass.age_ms)))),
             sent_ms: pass.sent_ms,
         });
         let watermarks = report.watermarks;
@@ -269,10 +253,7 @@ impl PurgeController {
         };
         let members = || [me].into_iter().chain(peers.others());
         let reason = members().find_map(exemption)?;
-        let names = names_of(
-            peers,
-            members().filter(|node| exemption(*node) == Some(reason)),
-        );
+        let names = names_of(peers, members().filter(|node| exemption(*node) == Some(reason)));
         Some(PurgeWarning::new(reason, names, None))
     }
 
@@ -286,10 +267,7 @@ impl PurgeController {
         }
         let latest = self.tracker.watermarks();
         if let Some(written) = self.unwritten.take_if(|_| self.file.is_idle()) {
-            *stored = Watermarks {
-                outdated: latest.outdated,
-                ..written
-            };
+            *stored = Watermarks { outdated: latest.outdated, ..written };
         }
         if latest != *stored && self.unwritten.is_none() && self.file.is_unscheduled() {
             self.file.schedule_write(peers.rt.now());
@@ -313,8 +291,7 @@ impl Membership {
         };
         let names = names_of(&self.peers, blockage.members.iter().copied());
         let mut warning = PurgeWarning::new(reason, names, Some(blockage.since_ms));
-        warning.needs_attention =
-            wall_ms.saturating_sub(blockage.since_ms) > millis(self.config.gc_grace);
+        warning.needs_attention = wall_ms.saturating_sub(blockage.since_ms) > millis(self.config.gc_grace);
         // Several members that are down together are more likely cut off than lost.
         if let [down] = blockage.members[..]
             && blockage.are_down

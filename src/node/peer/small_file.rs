@@ -67,11 +67,7 @@ enum WriteState {
 
 impl SmallFile {
     pub(crate) fn new(path: PathBuf) -> SmallFile {
-        SmallFile {
-            path,
-            due: None,
-            write: Rc::new(RefCell::new(WriteState::Idle)),
-        }
+        SmallFile { path, due: None, write: Rc::new(RefCell::new(WriteState::Idle)) }
     }
 
     /// Schedules a write of new content, to begin at the given time or later.
@@ -91,18 +87,13 @@ impl SmallFile {
 
     /// Starts a background write if one is due and none is in flight. An error is that of the previous write, which is
     /// then scheduled for a retry.
-    pub(crate) fn write_if_due(
-        &mut self,
-        rt: &Rt,
-        bytes: impl FnOnce() -> Vec<u8>,
-    ) -> Result<(), String> {
+    pub(crate) fn write_if_due(&mut self, rt: &Rt, bytes: impl FnOnce() -> Vec<u8>) -> Result<(), String> {
         let mut write = self.write.borrow_mut();
         match &*write {
             WriteState::InFlight => return Ok(()),
             WriteState::Failed(_) => {
                 self.due = Some(rt.now() + RETRY_DELAY);
-                let WriteState::Failed(why) = std::mem::replace(&mut *write, WriteState::Idle)
-                else {
+                let WriteState::Failed(why) = std::mem::replace(&mut *write, WriteState::Idle) else {
                     return Ok(());
                 };
                 return Err(format!("{} cannot be written: {why}", self.path.display()));

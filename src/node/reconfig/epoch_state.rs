@@ -149,10 +149,7 @@ impl EpochState {
     /// Writes `EPOCH` at startup, unless the file already has the current content.
     pub(super) async fn record_start(&self) -> Result<(), String> {
         let file = self.file.borrow().clone();
-        if EpochFile::open(&self.rt, &self.dir)
-            .await
-            .is_ok_and(|stored| stored == file)
-        {
+        if EpochFile::open(&self.rt, &self.dir).await.is_ok_and(|stored| stored == file) {
             return Ok(());
         }
         self.write(&file).await
@@ -162,10 +159,7 @@ impl EpochState {
         let written = file.write(&self.rt, &self.dir).await;
         self.last_write_failed.set(written.is_err());
         written.map_err(|error| {
-            let why = format!(
-                "{} cannot be written: {error}",
-                self.dir.join(FILE).display()
-            );
+            let why = format!("{} cannot be written: {error}", self.dir.join(FILE).display());
             self.logger.warn_once_a_minute(FILE, &why);
             why
         })
@@ -209,19 +203,12 @@ impl EpochState {
             true => Some(self.node_uuid),
             false => self.peer_summary.borrow().identities.get(name),
         };
-        file.epoch
-            .clone()
-            .unwrap_or_else(|| self.config.first_epoch(file.salt, node))
+        file.epoch.clone().unwrap_or_else(|| self.config.first_epoch(file.salt, node))
     }
 
     fn role_of(&self, file: &EpochFile) -> Role {
         let is_rolled_back = file.is_rolled_back || self.peer_summary.borrow().is_rolled_back;
-        Role::of(
-            &self.config,
-            &self.epoch_of(file),
-            self.node_uuid,
-            is_rolled_back,
-        )
+        Role::of(&self.config, &self.epoch_of(file), self.node_uuid, is_rolled_back)
     }
 
     pub(super) fn role(&self) -> Role {
@@ -243,8 +230,7 @@ impl EpochState {
         is_alone
             && epoch.number > 0
             && epoch.era != self.epoch().era
-            && member
-                .is_some_and(|member| !member.matches_directory(&format_node_id(self.node_uuid)))
+            && member.is_some_and(|member| !member.matches_directory(&format_node_id(self.node_uuid)))
             && self.rt.read_file(&self.dir.join(LABEL)).await.is_ok()
     }
 
@@ -260,12 +246,7 @@ impl EpochState {
             match own.era == epoch.era && self.role_of(file) != Role::Waiting {
                 true => epoch.number > own.number,
                 false if is_lone_backup && own.number == 0 => true,
-                false => {
-                    epoch.number > 0
-                        && is_listed
-                        && self.is_unattached()
-                        && self.sum(|it| it.data_bytes) == 0
-                }
+                false => epoch.number > 0 && is_listed && self.is_unattached() && self.sum(|it| it.data_bytes) == 0,
             }
         };
         if !should_adopt(&self.file.borrow()) {
@@ -285,9 +266,7 @@ impl EpochState {
     fn apply_epoch(&self, file: &mut EpochFile, epoch: &Epoch) {
         let (before, me) = (self.epoch_of(file), self.config.own_name());
         let was_member = self.role_of(file) == Role::Member && before.era == epoch.era;
-        let own = epoch
-            .member(me)
-            .filter(|member| member.matches_directory(&format_node_id(self.node_uuid)));
+        let own = epoch.member(me).filter(|member| member.matches_directory(&format_node_id(self.node_uuid)));
         // The directory is rolled back if the member is known to have stored a later epoch than the directory has. A
         // joining node passes this check, because it is not known to have stored any earlier epoch.
         file.is_rolled_back |= own.is_some_and(|member| member.had > before.number);
@@ -304,20 +283,10 @@ impl EpochState {
             _ => Slices::ALL,
         });
         // A removed node cleans up nothing, because its rows may be all that is left of some write.
-        file.to_clean.subtract(
-            &slices(epoch)
-                .filter(|_| own.is_some())
-                .unwrap_or(Slices::ALL),
-        );
-        file.former.extend(
-            before
-                .members()
-                .map(|member| member.name.clone())
-                .filter(|_| was_member),
-        );
+        file.to_clean.subtract(&slices(epoch).filter(|_| own.is_some()).unwrap_or(Slices::ALL));
+        file.former.extend(before.members().map(|member| member.name.clone()).filter(|_| was_member));
         file.former.retain(|name| epoch.member(name).is_none());
-        file.former
-            .drain(..file.former.len().saturating_sub(MEMBERS_MAX));
+        file.former.drain(..file.former.len().saturating_sub(MEMBERS_MAX));
         (file.epoch, file.vote) = (Some(epoch.clone()), Default::default());
         file.streamed.clear();
     }
@@ -326,39 +295,20 @@ impl EpochState {
     /// content of the file.
     fn notify_cores(&self, before: &EpochFile) {
         let (epoch, now) = (self.epoch(), self.rt.now());
-        let state = if epoch.next.is_some() {
-            "moving"
-        } else {
-            "calm"
-        };
-        self.logger
-            .info(&format!("epoch {}: {state}: {}", epoch.number, epoch.what));
-        let first = if self.role_of(before) == Role::Member {
-            now
-        } else {
-            now + JOINER_FENCE_DELAY
-        };
+        let state = if epoch.next.is_some() { "moving" } else { "calm" };
+        self.logger.info(&format!("epoch {}: {state}: {}", epoch.number, epoch.what));
+        let first = if self.role_of(before) == Role::Member { now } else { now + JOINER_FENCE_DELAY };
         let mut core_progress = self.core_progress.borrow_mut();
         core_progress.fence_window = (first, now + WATERMARK_TIMEOUT + self.config.timeout);
         (core_progress.is_fenced, core_progress.is_streaming_started) = (false, false);
-        let own = placement_with_id(&epoch, self.config.own_name())
-            .filter(|_| self.role() == Role::Member);
-        core_progress.slice_counts =
-            own.map_or((0, 0), |(placement, me)| slice_counts(&placement, me));
-        self.loop_requests
-            .push(LoopRequest::Broadcast(EpochMsg::Adopt(
-                epoch,
-                self.file.borrow().is_rolled_back,
-            )));
+        let own = placement_with_id(&epoch, self.config.own_name()).filter(|_| self.role() == Role::Member);
+        core_progress.slice_counts = own.map_or((0, 0), |(placement, me)| slice_counts(&placement, me));
+        self.loop_requests.push(LoopRequest::Broadcast(EpochMsg::Adopt(epoch, self.file.borrow().is_rolled_back)));
     }
 
     /// Answers a membership RPC, with the request and the response as JSON. Returns `None` if the request is invalid,
     /// the sender's partitioner `theirs` is unacceptable, or `EPOCH` cannot be written.
-    pub(super) async fn answer_rpc(
-        self: &Rc<Self>,
-        theirs: Partitioner,
-        request: &[u8],
-    ) -> Option<Vec<u8>> {
+    pub(super) async fn answer_rpc(self: &Rc<Self>, theirs: Partitioner, request: &[u8]) -> Option<Vec<u8>> {
         let request = serde_json::from_slice(request).ok()?;
         if let Err(why) = self.agree_on_partitioner(theirs, &request).await {
             self.logger.warn_once_a_minute(&why, &why);
@@ -372,10 +322,7 @@ impl EpochState {
     /// news, then performs the operation, and returns this node's report.
     pub(super) async fn handle_request(
         self: &Rc<Self>,
-        EpochRequest {
-            epoch,
-            wish: operation,
-        }: EpochRequest,
+        EpochRequest { epoch, wish: operation }: EpochRequest,
     ) -> Result<Report, String> {
         self.wait_for_core_reports().await;
         self.learn(&epoch).await?;
@@ -388,9 +335,7 @@ impl EpochState {
             EpochOp::Vote(ballot, value) => {
                 let vote = |file: &mut EpochFile| {
                     let own = self.epoch_of(file);
-                    let is_voter = own
-                        .voters()
-                        .any(|member| member.name == self.config.own_name());
+                    let is_voter = own.voters().any(|member| member.name == self.config.own_name());
                     if (own.era, own.number) != (epoch.era, epoch.number)
                         || !is_voter
                         || self.role_of(file) != Role::Member
@@ -401,9 +346,7 @@ impl EpochState {
                     // contradict those that this node knows.
                     let is_known = |member: &MemberConfig| {
                         member.node.is_empty()
-                            || own
-                                .member(&member.name)
-                                .is_some_and(|it| it.matches_directory(&member.node))
+                            || own.member(&member.name).is_some_and(|it| it.matches_directory(&member.node))
                     };
                     if own.number == 0 && !epoch.voters().all(is_known) {
                         return None;
@@ -417,10 +360,7 @@ impl EpochState {
                 self.update(vote).await?
             }
         };
-        Ok(Report {
-            vote,
-            ..self.report(&epoch)
-        })
+        Ok(Report { vote, ..self.report(&epoch) })
     }
 
     async fn wait_for_core_reports(&self) {
@@ -452,33 +392,20 @@ impl EpochState {
 
     /// Sums a value over the cores that have reported.
     fn sum(&self, of: impl Fn(&CoreEpochStatus) -> u64) -> u64 {
-        self.core_progress
-            .borrow()
-            .statuses
-            .iter()
-            .flatten()
-            .map(of)
-            .sum()
+        self.core_progress.borrow().statuses.iter().flatten().map(of).sum()
     }
 
     /// True if every core has reported, and all reports satisfy the predicate.
     fn all_cores(&self, predicate: impl Fn(&CoreEpochStatus) -> bool) -> bool {
-        self.core_progress
-            .borrow()
-            .statuses
-            .iter()
-            .all(|status| status.as_ref().is_some_and(&predicate))
+        self.core_progress.borrow().statuses.iter().all(|status| status.as_ref().is_some_and(&predicate))
     }
 
     /// Returns the streaming progress of each shard: as its core has reported it in this epoch, or else as it is
     /// stored.
     fn streamed(&self) -> BTreeMap<u16, StreamProgress> {
         let (file, core_progress) = (self.file.borrow(), self.core_progress.borrow());
-        let statuses = core_progress
-            .statuses
-            .iter()
-            .flatten()
-            .filter(|status| status.streaming_epoch == Some(file.number()));
+        let statuses =
+            core_progress.statuses.iter().flatten().filter(|status| status.streaming_epoch == Some(file.number()));
         let mut streamed = file.streamed.clone();
         streamed.extend(statuses.flat_map(|status| status.streamed.clone()));
         streamed
@@ -486,11 +413,7 @@ impl EpochState {
 
     /// True if this node has nothing to stream in this epoch, or all its shards have finished.
     fn has_finished_streaming(&self) -> bool {
-        let done = self
-            .streamed()
-            .values()
-            .filter(|shard| shard.is_done)
-            .count();
+        let done = self.streamed().values().filter(|shard| shard.is_done).count();
         self.core_progress.borrow().slice_counts.1 == 0 || done == usize::from(self.shards)
     }
 
@@ -518,58 +441,33 @@ impl EpochState {
     /// persists the end of the cleanup and the progress of streaming.
     fn advance_cores(self: &Rc<Self>) {
         let (number, now) = (self.file.borrow().number(), self.rt.now());
-        let CoreProgress {
-            fence_window: (first, last),
-            is_fenced,
-            is_streaming_started,
-            ..
-        } = *self.core_progress.borrow();
+        let CoreProgress { fence_window: (first, last), is_fenced, is_streaming_started, .. } =
+            *self.core_progress.borrow();
         let may_fence = |status: &CoreEpochStatus| {
             status.outbound_epoch >= number && (status.inbound_epoch >= number || now >= last)
         };
         if !is_fenced && now >= first && self.all_cores(may_fence) {
             self.core_progress.borrow_mut().is_fenced = true;
-            self.loop_requests
-                .push(LoopRequest::Broadcast(EpochMsg::Fence(number)));
+            self.loop_requests.push(LoopRequest::Broadcast(EpochMsg::Fence(number)));
         }
-        let is_joint = self
-            .file
-            .borrow()
-            .epoch
-            .as_ref()
-            .is_some_and(|epoch| epoch.next.is_some());
-        let skips_fence = bugs::is_active(if is_joint {
-            Bug::StreamsBeforeFence
-        } else {
-            Bug::CleanupWhileServing
-        });
+        let is_joint = self.file.borrow().epoch.as_ref().is_some_and(|epoch| epoch.next.is_some());
+        let skips_fence = bugs::is_active(if is_joint { Bug::StreamsBeforeFence } else { Bug::CleanupWhileServing });
         if !is_streaming_started
-            && self.all_cores(|status| {
-                status.drained_epoch >= number || skips_fence && status.outbound_epoch >= number
-            })
+            && self.all_cores(|status| status.drained_epoch >= number || skips_fence && status.outbound_epoch >= number)
         {
             self.core_progress.borrow_mut().is_streaming_started = true;
-            let EpochFile {
-                streamed, to_clean, ..
-            } = self.file.borrow().clone();
-            self.loop_requests
-                .push(LoopRequest::Broadcast(EpochMsg::StartStreaming {
-                    number,
-                    streamed,
-                    to_clean: Box::new(to_clean),
-                }));
+            let EpochFile { streamed, to_clean, .. } = self.file.borrow().clone();
+            self.loop_requests.push(LoopRequest::Broadcast(EpochMsg::StartStreaming {
+                number,
+                streamed,
+                to_clean: Box::new(to_clean),
+            }));
         }
-        let is_clean = self.all_cores(|status| {
-            status.streaming_epoch == Some(number) && status.cleanup_bytes == 0
-        });
+        let is_clean = self.all_cores(|status| status.streaming_epoch == Some(number) && status.cleanup_bytes == 0);
         if is_clean && !self.file.borrow().to_clean.is_empty() {
             self.spawn_task("clean".to_owned(), POLL_INTERVAL, async move |state| {
                 let forget = |file: &mut EpochFile| {
-                    file.to_clean.subtract(if file.number() == number {
-                        &Slices::ALL
-                    } else {
-                        &Slices::NONE
-                    })
+                    file.to_clean.subtract(if file.number() == number { &Slices::ALL } else { &Slices::NONE })
                 };
                 if state.update(forget).await.is_err() {
                     state.rt.sleep(SAVE_EVERY).await;
@@ -579,10 +477,7 @@ impl EpochState {
         if self.streamed() != self.file.borrow().streamed {
             self.spawn_task("save".to_owned(), SAVE_EVERY, async |state| {
                 // A failure has been logged, and only means that some rows are sent again after a restart.
-                state
-                    .update(|file| file.streamed = state.streamed())
-                    .await
-                    .ok();
+                state.update(|file| file.streamed = state.streamed()).await.ok();
             });
         }
     }
@@ -610,8 +505,7 @@ impl EpochState {
     pub(super) fn add_to(&self, snapshot: &mut Snapshot) {
         let moved: u64 = self.streamed().values().map(|shard| shard.bytes).sum();
         let (replicated, sent) = self.core_progress.borrow().slice_counts;
-        let expected =
-            self.sum(|status| status.data_bytes) / replicated.max(1) as u64 * sent as u64;
+        let expected = self.sum(|status| status.data_bytes) / replicated.max(1) as u64 * sent as u64;
         snapshot.add(Metric::Epoch, self.file.borrow().number());
         snapshot.add(Metric::MovedBytes, moved);
         if !self.has_finished_streaming() {
@@ -619,23 +513,14 @@ impl EpochState {
         }
         // Keep the gauge above 0 while a cleanup is pending, even if the cores have not yet counted the affected
         // tables.
-        snapshot.add(
-            Metric::CleaningBytes,
-            u64::from(!self.file.borrow().to_clean.is_empty()),
-        );
+        snapshot.add(Metric::CleaningBytes, u64::from(!self.file.borrow().to_clean.is_empty()));
     }
 }
 
 /// Returns the placement of an epoch, and the id that the member called `name` has in it, if any.
 fn placement_with_id(epoch: &Epoch, name: &str) -> Option<(Placement, Option<NodeId>)> {
     let (placement, names) = Placement::of(epoch).ok()?;
-    Some((
-        placement,
-        names
-            .iter()
-            .position(|it| *it == name)
-            .map(|at| NodeId(at as u16)),
-    ))
+    Some((placement, names.iter().position(|it| *it == name).map(|at| NodeId(at as u16))))
 }
 
 /// Computes the value of [`CoreProgress::slice_counts`] for the member `me`.
@@ -644,8 +529,5 @@ fn slice_counts(placement: &Placement, me: Option<NodeId>) -> (usize, usize) {
         return (0, 0);
     };
     let sent = placement.transfers().into_iter().filter(|it| it.from == me);
-    (
-        placement.slices_of(me).len(),
-        sent.map(|it| it.slices.len()).sum(),
-    )
+    (placement.slices_of(me).len(), sent.map(|it| it.slices.len()).sum())
 }

@@ -22,12 +22,7 @@ impl JoinerWait {
 
     /// `epochs_behind` is the age of the oldest request in flight. A joining node refuses everything on a link whose
     /// watermark is more than one epoch behind.
-    pub(super) fn is_over(
-        &self,
-        now: Instant,
-        epochs_behind: u64,
-        is_connected: impl Fn(NodeId) -> bool,
-    ) -> bool {
+    pub(super) fn is_over(&self, now: Instant, epochs_behind: u64, is_connected: impl Fn(NodeId) -> bool) -> bool {
         let accepts = |node: &NodeId| epochs_behind <= 1 && is_connected(*node);
         self.until <= now || self.joiners.iter().all(accepts)
     }

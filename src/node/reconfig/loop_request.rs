@@ -47,10 +47,7 @@ pub(super) struct Oneshot<T> {
 
 impl<T> Oneshot<T> {
     pub(super) fn new() -> Rc<Oneshot<T>> {
-        Rc::new(Oneshot {
-            outcome: Cell::new(None),
-            notify: Notify::default(),
-        })
+        Rc::new(Oneshot { outcome: Cell::new(None), notify: Notify::default() })
     }
 
     pub(super) fn set(&self, outcome: T) {

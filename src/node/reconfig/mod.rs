@@ -122,22 +122,12 @@ impl Reconfig {
     }
 
     /// Initialises the state from the content of `EPOCH` at startup. The stored epoch is fenced at once.
-    pub(crate) fn begin(
-        &mut self,
-        shards: &mut Shards,
-        members: &Membership,
-        epoch_file: EpochFile,
-    ) {
+    pub(crate) fn begin(&mut self, shards: &mut Shards, members: &Membership, epoch_file: EpochFile) {
         self.min_epoch = epoch_file.number();
         self.status.drained_epoch = self.min_epoch;
         set_clock_origin(shards, members);
         if shards.rt.core() == 0 {
-            self.epoch_state = Some(EpochState::new(
-                shards,
-                members,
-                epoch_file,
-                &self.loop_requests,
-            ));
+            self.epoch_state = Some(EpochState::new(shards, members, epoch_file, &self.loop_requests));
         }
     }
 
@@ -175,20 +165,10 @@ impl Reconfig {
                     store.set(parts.shards.store_at(at).filter(|_| is_complete).cloned());
                 }
                 Some(LoopRequest::SendRows(node, rows, response)) => {
-                    let (ticket, hash) = (
-                        self.pages.insert(response),
-                        rows.get(0)
-                            .map(|row| parts.shards.partitioner().hash(row.key)),
-                    );
-                    let write = Message::Write {
-                        rows: rows.iter().collect(),
-                    };
-                    if parts
-                        .members
-                        .peers
-                        .send(node, hash, RequestKind::Streaming.tag(ticket), &write)
-                        .is_err()
-                    {
+                    let (ticket, hash) =
+                        (self.pages.insert(response), rows.get(0).map(|row| parts.shards.partitioner().hash(row.key)));
+                    let write = Message::Write { rows: rows.iter().collect() };
+                    if parts.members.peers.send(node, hash, RequestKind::Streaming.tag(ticket), &write).is_err() {
                         self.on_response(ticket, PeerResponse::Lost);
                     }
                 }
@@ -206,22 +186,14 @@ impl Reconfig {
     }
 
     /// Handles readiness of a socket if it belongs to a membership RPC. Returns false if it does not.
-    pub(crate) fn on_ready(
-        &mut self,
-        net: &mut Net,
-        members: &Membership,
-        token: Token,
-        buffer: &mut [u8],
-    ) -> bool {
+    pub(crate) fn on_ready(&mut self, net: &mut Net, members: &Membership, token: Token, buffer: &mut [u8]) -> bool {
         self.rpcs.on_ready(net, &members.peers, token, buffer)
     }
 
     /// Sends a message from core 0 to all cores, including itself.
     fn broadcast(&mut self, parts: &mut CoreParts<'_>, message: &EpochMsg) {
         let shards = &mut *parts.shards;
-        broadcast(&shards.rt, &mut shards.port, || {
-            MsgKind::Epoch(Box::new(message.clone()))
-        });
+        broadcast(&shards.rt, &mut shards.port, || MsgKind::Epoch(Box::new(message.clone())));
         self.on_epoch_msg(parts, 0, message.clone());
     }
 
@@ -229,20 +201,12 @@ impl Reconfig {
     fn send_to_core_zero(&mut self, parts: &mut CoreParts<'_>, message: EpochMsg) {
         match self.epoch_state {
             Some(_) => self.on_epoch_msg(parts, 0, message),
-            None => parts
-                .shards
-                .port
-                .send(0, Msg(MsgKind::Epoch(Box::new(message)))),
+            None => parts.shards.port.send(0, Msg(MsgKind::Epoch(Box::new(message)))),
         }
     }
 
     /// Handles an epoch message from core `from`, which may be this core.
-    pub(crate) fn on_epoch_msg(
-        &mut self,
-        parts: &mut CoreParts<'_>,
-        from: usize,
-        message: EpochMsg,
-    ) {
+    pub(crate) fn on_epoch_msg(&mut self, parts: &mut CoreParts<'_>, from: usize, message: EpochMsg) {
         match (message, &self.epoch_state) {
             (EpochMsg::CoreEpochStatus(status), Some(epoch_state)) => {
                 return epoch_state.on_core_progress(from, status);
@@ -251,9 +215,7 @@ impl Reconfig {
                 return epoch_state.sync_epoch_with(name);
             }
             (EpochMsg::CoreEpochStatus(_) | EpochMsg::EpochMismatch(_), None) => return,
-            (EpochMsg::Adopt(epoch, is_rolled_back), _) => {
-                self.adopt(parts, Rc::new(epoch), is_rolled_back)
-            }
+            (EpochMsg::Adopt(epoch, is_rolled_back), _) => self.adopt(parts, Rc::new(epoch), is_rolled_back),
             (EpochMsg::SetPartitioner(partitioner), _) => {
                 parts.shards.shared.set_partitioner(partitioner);
                 parts.members.peers.set_partitioner(partitioner);
@@ -262,18 +224,12 @@ impl Reconfig {
                 self.min_epoch = self.min_epoch.max(number);
                 self.fence = Some(parts.shards.barrier(self.fence.take()));
             }
-            (
-                EpochMsg::StartStreaming {
-                    number,
-                    streamed,
-                    to_clean,
-                },
-                _,
-            ) if number == parts.members.peers.member_table.epoch.number => {
+            (EpochMsg::StartStreaming { number, streamed, to_clean }, _)
+                if number == parts.members.peers.member_table.epoch.number =>
+            {
                 self.status.streaming_epoch = Some(number);
                 self.to_clean = Some(to_clean).filter(|it| !it.is_empty());
-                self.streaming =
-                    Streaming::start(parts.shards, parts.members, &streamed, &self.loop_requests);
+                self.streaming = Streaming::start(parts.shards, parts.members, &streamed, &self.loop_requests);
             }
             (EpochMsg::StartStreaming { .. }, _) => {}
         }
@@ -284,17 +240,10 @@ impl Reconfig {
     /// epoch, and begins to connect to the joining nodes.
     fn adopt(&mut self, parts: &mut CoreParts<'_>, epoch: Rc<Epoch>, is_rolled_back: bool) {
         let members = &mut *parts.members;
-        let (role, was_member) = (
-            members.role_in(&epoch, is_rolled_back),
-            members.peers.member_table.role == Role::Member,
-        );
+        let (role, was_member) =
+            (members.role_in(&epoch, is_rolled_back), members.peers.member_table.role == Role::Member);
         let joiners = members.on_epoch_change(parts.net, &epoch, role);
-        if let Some(member) = members
-            .peers
-            .member_table
-            .own_member()
-            .filter(|_| !was_member)
-        {
+        if let Some(member) = members.peers.member_table.own_member().filter(|_| !was_member) {
             // This node has just become a member. If it replaces a lost member, or has joined in an earlier epoch,
             // requests of older epochs may be meant for another disk with the same name, so they are fenced at once.
             let is_replacement = epoch.lost.contains(&member.name) || member.since < epoch.number;
@@ -311,21 +260,12 @@ impl Reconfig {
     /// Advances this core through the steps of the latest epoch as far as possible, and reports its progress to core 0.
     /// `inbound_watermark` is the oldest epoch watermark on the inbound links. `ahead` names the members that know a
     /// later epoch. Returns true if requests are routed by another placement from now on.
-    pub(crate) fn poll(
-        &mut self,
-        parts: &mut CoreParts<'_>,
-        inbound_watermark: u64,
-        ahead: Vec<String>,
-    ) -> bool {
+    pub(crate) fn poll(&mut self, parts: &mut CoreParts<'_>, inbound_watermark: u64, ahead: Vec<String>) -> bool {
         let now = parts.shards.rt.now();
         let is_switched = self.switch_placement(parts, now);
         let (members, shards) = (&mut *parts.members, &*parts.shards);
-        self.old_placements
-            .retain(|(_, placement)| placement.strong_count() > 0);
-        let oldest_in_flight = self
-            .old_placements
-            .first()
-            .map_or(members.placement.number, |(number, _)| *number);
+        self.old_placements.retain(|(_, placement)| placement.strong_count() > 0);
+        let oldest_in_flight = self.old_placements.first().map_or(members.placement.number, |(number, _)| *number);
         if oldest_in_flight != members.peers.oldest_epoch {
             members.peers.announce_watermark(oldest_in_flight);
         }
@@ -335,21 +275,13 @@ impl Reconfig {
             inbound_epoch: inbound_watermark.min(number),
             ..self.status.clone()
         };
-        if self
-            .fence
-            .take_if(|fence| shards.has_passed(fence))
-            .is_some()
-        {
+        if self.fence.take_if(|fence| shards.has_passed(fence)).is_some() {
             status.drained_epoch = self.min_epoch;
             if self.min_epoch == number {
                 members.peers.disconnect_former_members(parts.net);
             }
         }
-        status.streamed = self
-            .streaming
-            .as_ref()
-            .map(|it| it.progress())
-            .unwrap_or_default();
+        status.streamed = self.streaming.as_ref().map(|it| it.progress()).unwrap_or_default();
         if let Some(to_clean) = self.to_clean.take_if(|_| shards.closed().next().is_none()) {
             shards.shared.start_cleanup(&to_clean);
         }
@@ -367,9 +299,7 @@ impl Reconfig {
             self.reported_status = Some(status.clone());
             self.send_to_core_zero(parts, EpochMsg::CoreEpochStatus(status));
         }
-        epoch_mismatch
-            .into_iter()
-            .for_each(|name| self.send_to_core_zero(parts, EpochMsg::EpochMismatch(name)));
+        epoch_mismatch.into_iter().for_each(|name| self.send_to_core_zero(parts, EpochMsg::EpochMismatch(name)));
         self.due = (!is_settled).then_some(now + TICK);
         is_switched
     }
@@ -379,17 +309,13 @@ impl Reconfig {
     fn switch_placement(&mut self, parts: &mut CoreParts<'_>, now: Instant) -> bool {
         let members = &mut *parts.members;
         let latest = members.peers.member_table.epoch.number;
-        let epochs_behind = self
-            .old_placements
-            .first()
-            .map_or(0, |(oldest, _)| latest.saturating_sub(*oldest));
+        let epochs_behind = self.old_placements.first().map_or(0, |(oldest, _)| latest.saturating_sub(*oldest));
         let is_connected = |node| members.peers.is_connected_or_rejected(node);
         let is_over = |wait: &mut JoinerWait| wait.is_over(now, epochs_behind, is_connected);
         if self.connecting.take_if(is_over).is_none() {
             return false;
         }
-        self.old_placements
-            .push((members.placement.number, Rc::downgrade(&members.placement)));
+        self.old_placements.push((members.placement.number, Rc::downgrade(&members.placement)));
         members.switch_placement();
         set_clock_origin(parts.shards, members);
         parts.repair.on_placement_change(members);
@@ -399,36 +325,20 @@ impl Reconfig {
     /// Returns the oldest epoch whose requests this core serves.
     #[inline]
     pub(crate) fn lowest_epoch(&self) -> u64 {
-        if bugs::is_active(Bug::FenceNeverRaised) {
-            0
-        } else {
-            self.min_epoch
-        }
+        if bugs::is_active(Bug::FenceNeverRaised) { 0 } else { self.min_epoch }
     }
 
     /// On core 0, answers a membership RPC from another node, which has the partitioner `theirs`.
-    pub(crate) fn answer_rpc(
-        &self,
-        shards: &Shards,
-        reply_to: ReplyTo,
-        theirs: Partitioner,
-        request: Box<[u8]>,
-    ) {
+    pub(crate) fn answer_rpc(&self, shards: &Shards, reply_to: ReplyTo, theirs: Partitioner, request: Box<[u8]>) {
         if let Some(epoch_state) = self.epoch_state.clone() {
-            shards.reply_later(reply_to, async move {
-                Reply::EpochRpc(epoch_state.answer_rpc(theirs, &request).await)
-            });
+            shards
+                .reply_later(reply_to, async move { Reply::EpochRpc(epoch_state.answer_rpc(theirs, &request).await) });
         }
     }
 
     /// On core 0, executes an operator's request for a membership change. `None` cancels the change that is in
     /// progress.
-    pub(crate) fn request_change(
-        &self,
-        shards: &Shards,
-        reply_to: ReplyTo,
-        change: Option<ChangeRequest>,
-    ) {
+    pub(crate) fn request_change(&self, shards: &Shards, reply_to: ReplyTo, change: Option<ChangeRequest>) {
         if let Some(epoch_state) = self.epoch_state.clone() {
             shards.reply_later(reply_to, async move {
                 Reply::Changed(Box::new(match change {
@@ -452,9 +362,7 @@ impl Reconfig {
 fn set_clock_origin(shards: &mut Shards, members: &Membership) {
     if let Some(member) = members.peers.member_table.own_member() {
         let core = shards.rt.core() as u32;
-        shards
-            .clock
-            .set_origin(u32::from(member.number) << ORIGIN_CORE_BITS | core);
+        shards.clock.set_origin(u32::from(member.number) << ORIGIN_CORE_BITS | core);
     }
 }
 

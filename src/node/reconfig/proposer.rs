@@ -43,12 +43,7 @@ const EPOCH_SYNC_INTERVAL: Duration = Duration::from_millis(200);
 impl EpochState {
     /// Sends a membership RPC to all these nodes concurrently, and returns their reports. If this node is among them,
     /// it handles the request locally. A later epoch in a response is adopted.
-    async fn send_rpcs(
-        self: &Rc<Self>,
-        names: BTreeSet<&String>,
-        epoch: &Epoch,
-        operation: EpochOp,
-    ) -> Reports {
+    async fn send_rpcs(self: &Rc<Self>, names: BTreeSet<&String>, epoch: &Epoch, operation: EpochOp) -> Reports {
         self.send_rpcs_for(names, epoch, operation, false).await
     }
 
@@ -60,10 +55,7 @@ impl EpochState {
         operation: EpochOp,
         sets_zone_replicas: bool,
     ) -> Reports {
-        let request = EpochRequest {
-            epoch: epoch.clone(),
-            wish: operation,
-        };
+        let request = EpochRequest { epoch: epoch.clone(), wish: operation };
         let json: Rc<[u8]> = serde_json::to_vec(&request).unwrap_or_default().into();
         let rpc = |name: &String| {
             let (name, request, response) = (name.clone(), Rc::clone(&json), Oneshot::new());
@@ -80,17 +72,12 @@ impl EpochState {
         let rpcs: Vec<_> = names.into_iter().map(|name| (name, rpc(name))).collect();
         let mut reports = Reports::new();
         for (name, rpc) in rpcs {
-            let parsed = |json: Vec<u8>| {
-                serde_json::from_slice::<Report>(&json).map_err(|error| error.to_string())
-            };
+            let parsed = |json: Vec<u8>| serde_json::from_slice::<Report>(&json).map_err(|error| error.to_string());
             let report = match rpc {
                 Some(response) => response.get().await.and_then(parsed),
                 None => self.handle_request(request.clone()).await,
             };
-            if let Ok(Report {
-                later: Some(later), ..
-            }) = &report
-            {
+            if let Ok(Report { later: Some(later), .. }) = &report {
                 // A failure to write has been logged, and the next RPC returns the epoch again.
                 self.learn(later).await.ok();
             }
@@ -102,10 +89,7 @@ impl EpochState {
             let is_known = name == self.config.own_name() || supporting.contains(name);
             reports.insert(
                 name.clone(),
-                report.map_err(|why| ReportFailure {
-                    may_be_old: !is_known || why == NO_ZONE_REPLICAS,
-                    why,
-                }),
+                report.map_err(|why| ReportFailure { may_be_old: !is_known || why == NO_ZONE_REPLICAS, why }),
             );
         }
         reports
@@ -113,15 +97,9 @@ impl EpochState {
 
     /// Exchanges epochs with the node called `name` in the background, so that both end up with the later one.
     pub(super) fn sync_epoch_with(self: &Rc<Self>, name: String) {
-        self.spawn_task(
-            format!("compare {name}"),
-            EPOCH_SYNC_INTERVAL,
-            async move |state| {
-                state
-                    .send_rpcs(BTreeSet::from([&name]), &state.epoch(), EpochOp::Report)
-                    .await;
-            },
-        );
+        self.spawn_task(format!("compare {name}"), EPOCH_SYNC_INTERVAL, async move |state| {
+            state.send_rpcs(BTreeSet::from([&name]), &state.epoch(), EpochOp::Report).await;
+        });
     }
 
     /// Returns the current epoch if this node may propose changes: it must be a member and, in epoch 0, must be
@@ -132,19 +110,13 @@ impl EpochState {
                 Err(ChangeError::Refused(format!("ask another member: {why}")))
             }
             (Role::Member, _) => Ok(self.epoch()),
-            _ => Err(ChangeError::Refused(format!(
-                "{} is no member: ask one that is",
-                self.config.own_name()
-            ))),
+            _ => Err(ChangeError::Refused(format!("{} is no member: ask one that is", self.config.own_name()))),
         }
     }
 
     /// Plans a membership change and, unless it is a dry run, has its joint epoch decided. Returns whether the change
     /// was started, and the plan as JSON.
-    pub(super) async fn execute_change(
-        self: &Rc<Self>,
-        change: ChangeRequest,
-    ) -> Result<(bool, String), ChangeError> {
+    pub(super) async fn execute_change(self: &Rc<Self>, change: ChangeRequest) -> Result<(bool, String), ChangeError> {
         let change = change.normalized()?;
         let (current, reports) = loop {
             let current = self.epoch_for_proposal()?;
@@ -155,35 +127,21 @@ impl EpochState {
                 .chain(change.joining_nodes())
                 .filter(|_| current.next.is_none());
             let sets_zone_replicas = change.sets_zone_replicas();
-            let reports = self
-                .send_rpcs_for(
-                    names.collect(),
-                    &current,
-                    EpochOp::Report,
-                    sets_zone_replicas,
-                )
-                .await;
+            let reports = self.send_rpcs_for(names.collect(), &current, EpochOp::Report, sets_zone_replicas).await;
             if self.epoch().number == current.number {
                 break (current, reports);
             }
         };
-        let Plan {
-            epoch,
-            transfers,
-            prelude,
-        } = plan(&current, &change, &reports)?;
+        let Plan { epoch, transfers, prelude } = plan(&current, &change, &reports)?;
         if let Some(prelude) = prelude.filter(|_| !change.dry_run) {
             self.run_paxos(&current, Some(&prelude)).await?;
             return Err(ChangeError::NotYet(
-                "the members must first clean up rows left over from earlier member lists"
-                    .to_owned(),
+                "the members must first clean up rows left over from earlier member lists".to_owned(),
             ));
         }
         if !change.dry_run {
             let decided = self.run_paxos(&current, Some(&epoch)).await?;
-            if (&decided.next, &decided.lost) != (&epoch.next, &epoch.lost)
-                && decided.what != epoch.what
-            {
+            if (&decided.next, &decided.lost) != (&epoch.next, &epoch.lost) && decided.what != epoch.what {
                 return Err(superseded_error(&epoch.what, &decided));
             }
         }
@@ -197,55 +155,31 @@ impl EpochState {
     pub(super) async fn cancel(self: &Rc<Self>) -> Result<(bool, String), ChangeError> {
         let current = self.epoch_for_proposal()?;
         if current.next.is_none() {
-            return Err(ChangeError::Refused(format!(
-                "epoch {}: nothing moves",
-                current.number
-            )));
+            return Err(ChangeError::Refused(format!("epoch {}: nothing moves", current.number)));
         }
         let proposal = current.next_stable(false);
         match self.run_paxos(&current, Some(&proposal)).await? {
             decided if (decided.number, &decided.what) != (proposal.number, &proposal.what) => {
                 Err(superseded_error(&proposal.what, &decided))
             }
-            _ => Ok((
-                true,
-                format!(
-                    "{}\n",
-                    json!({"epoch": proposal.number, "what": proposal.what})
-                ),
-            )),
+            _ => Ok((true, format!("{}\n", json!({"epoch": proposal.number, "what": proposal.what})))),
         }
     }
 
     /// Runs Paxos for the epoch after `current`, and returns the decided epoch, or a later one if this node learns of
     /// it meanwhile. `proposal` is the value to propose if no acceptor has accepted another. If it is `None`, only a
     /// value that has already been accepted is completed.
-    async fn run_paxos(
-        self: &Rc<Self>,
-        current: &Epoch,
-        proposal: Option<&Epoch>,
-    ) -> Result<Epoch, ChangeError> {
+    async fn run_paxos(self: &Rc<Self>, current: &Epoch, proposal: Option<&Epoch>) -> Result<Epoch, ChangeError> {
         let all = current.list.seats.len();
         let needed = votes_needed(
             all,
-            current.has_in_place_replacement()
-                || proposal.is_some_and(Epoch::has_in_place_replacement),
+            current.has_in_place_replacement() || proposal.is_some_and(Epoch::has_in_place_replacement),
         );
-        let (mut highest, mut failure) = (
-            self.file.borrow().vote.1.promised,
-            no_majority(0, all, needed),
-        );
+        let (mut highest, mut failure) = (self.file.borrow().vote.1.promised, no_majority(0, all, needed));
         for _ in 0..BALLOTS_MAX {
-            let ballot = Ballot {
-                round: highest.round + 1,
-                chance: self.rt.entropy(),
-            };
+            let ballot = Ballot { round: highest.round + 1, chance: self.rt.entropy() };
             let (mut result, mut responses) = self.run_phase(current, ballot, None).await;
-            let value = result
-                .accepted
-                .take()
-                .map(|(_, value)| value)
-                .or(proposal.cloned());
+            let value = result.accepted.take().map(|(_, value)| value).or(proposal.cloned());
             if let Some(value) = value.filter(|_| result.ayes >= needed) {
                 failure = ChangeError::Unknown;
                 (result, responses) = self.run_phase(current, ballot, Some(&value)).await;
@@ -265,11 +199,7 @@ impl EpochState {
                 });
             }
             highest = result.highest;
-            self.rt
-                .sleep(Duration::from_millis(
-                    1 + self.rt.entropy() % BALLOT_PAUSE_MS_MAX,
-                ))
-                .await;
+            self.rt.sleep(Duration::from_millis(1 + self.rt.entropy() % BALLOT_PAUSE_MS_MAX)).await;
         }
         Err(if failure == ChangeError::Unknown {
             failure
@@ -287,19 +217,10 @@ impl EpochState {
         value: Option<&Epoch>,
     ) -> (PhaseResult<Epoch>, usize) {
         let operation = EpochOp::Vote(ballot, value.cloned().map(Box::new));
-        let reports = self
-            .send_rpcs(
-                current.voters().map(|member| &member.name).collect(),
-                current,
-                operation,
-            )
-            .await;
-        let votes = reports.into_iter().filter_map(|(name, report)| {
-            report
-                .ok()
-                .filter(|it| it.is_from_member(current, &name))?
-                .vote
-        });
+        let reports = self.send_rpcs(current.voters().map(|member| &member.name).collect(), current, operation).await;
+        let votes = reports
+            .into_iter()
+            .filter_map(|(name, report)| report.ok().filter(|it| it.is_from_member(current, &name))?.vote);
         let (mut result, mut responses) = (PhaseResult::new(ballot), 0);
         for vote in votes {
             result.add(vote);
@@ -311,16 +232,8 @@ impl EpochState {
     /// Announces a decided epoch. The joining nodes are told first, because the other members will connect to them. A
     /// node that is not reached learns of the epoch through a handshake.
     async fn announce(self: &Rc<Self>, before: &Epoch, epoch: &Epoch) {
-        self.send_rpcs(
-            epoch.joining_members().map(|member| &member.name).collect(),
-            epoch,
-            EpochOp::Report,
-        )
-        .await;
-        let all = before
-            .members()
-            .chain(epoch.voters())
-            .map(|member| &member.name);
+        self.send_rpcs(epoch.joining_members().map(|member| &member.name).collect(), epoch, EpochOp::Report).await;
+        let all = before.members().chain(epoch.voters()).map(|member| &member.name);
         // A failure to write has been logged, and the other members will report the epoch again.
         self.learn(epoch).await.ok();
         self.send_rpcs(all.collect(), epoch, EpochOp::Report).await;
@@ -332,26 +245,13 @@ impl EpochState {
         let options = &self.config.changes;
         let (is_joint, has_open_vote) = {
             let file = self.file.borrow();
-            (
-                file.epoch
-                    .as_ref()
-                    .is_some_and(|epoch| epoch.next.is_some()),
-                file.vote.1.accepted.is_some(),
-            )
+            (file.epoch.as_ref().is_some_and(|epoch| epoch.next.is_some()), file.vote.1.accepted.is_some())
         };
         if is_joint {
-            self.spawn_task(
-                "end".to_owned(),
-                POLL_INTERVAL_MIN,
-                EpochState::finish_joint_epoch,
-            );
+            self.spawn_task("end".to_owned(), POLL_INTERVAL_MIN, EpochState::finish_joint_epoch);
         }
         if has_open_vote {
-            self.spawn_task(
-                "vote".to_owned(),
-                POLL_INTERVAL_MIN,
-                EpochState::complete_vote,
-            );
+            self.spawn_task("vote".to_owned(), POLL_INTERVAL_MIN, EpochState::complete_vote);
         }
         if !options.asks.is_empty() && self.role() == Role::Waiting {
             self.spawn_task("join".to_owned(), STANDBY_DELAY, async |state| {
@@ -367,10 +267,7 @@ impl EpochState {
             });
         }
         if self.file.borrow().number() > 0 {
-            options
-                .accept
-                .iter()
-                .for_each(|name| self.replace_if_down(name.clone()));
+            options.accept.iter().for_each(|name| self.replace_if_down(name.clone()));
         }
     }
 
@@ -383,46 +280,26 @@ impl EpochState {
         let Ok((placement, names)) = Placement::of(&current) else {
             return;
         };
-        let senders: BTreeSet<String> = placement
-            .transfers()
-            .iter()
-            .map(|it| names[it.from.index()].to_owned())
-            .collect();
+        let senders: BTreeSet<String> =
+            placement.transfers().iter().map(|it| names[it.from.index()].to_owned()).collect();
         let mut waited = Duration::ZERO;
-        while self.file.borrow().number() == current.number
-            && current.next.is_some()
-            && !self.rt.stop().is_raised()
-        {
-            let before_me = current
-                .members()
-                .take_while(|member| member.name != self.config.own_name());
-            let rank = before_me
-                .filter(|member| self.peer_summary.borrow().up.contains(&member.name))
-                .count();
+        while self.file.borrow().number() == current.number && current.next.is_some() && !self.rt.stop().is_raised() {
+            let before_me = current.members().take_while(|member| member.name != self.config.own_name());
+            let rank = before_me.filter(|member| self.peer_summary.borrow().up.contains(&member.name)).count();
             // The interval grows with the time waited, because a short delay matters less in a long transfer.
-            let pause = if rank == 0 {
-                (waited / 10).clamp(POLL_INTERVAL_MIN, STANDBY_DELAY)
-            } else {
-                STANDBY_DELAY
-            };
+            let pause = if rank == 0 { (waited / 10).clamp(POLL_INTERVAL_MIN, STANDBY_DELAY) } else { STANDBY_DELAY };
             self.rt.sleep(pause).await;
             waited += pause;
             if rank > STANDBYS || self.file.borrow().number() != current.number {
                 continue;
             }
-            let reports = self
-                .send_rpcs(senders.iter().collect(), &current, EpochOp::Report)
-                .await;
+            let reports = self.send_rpcs(senders.iter().collect(), &current, EpochOp::Report).await;
             let is_done = |name: &String| {
-                reports[name]
-                    .as_ref()
-                    .is_ok_and(|it| it.is_from_member(&current, name) && it.has_handed_over)
+                reports[name].as_ref().is_ok_and(|it| it.is_from_member(&current, name) && it.has_handed_over)
             };
             if senders.iter().all(is_done) {
                 let mut stable = current.next_stable(true);
-                senders
-                    .iter()
-                    .for_each(|name| stable.record_persisted_epoch(name));
+                senders.iter().for_each(|name| stable.record_persisted_epoch(name));
                 // If the vote fails, the next iteration tries again.
                 self.run_paxos(&current, Some(&stable)).await.ok();
             }
@@ -433,9 +310,7 @@ impl EpochState {
     /// The value may have been chosen without any node knowing it.
     async fn complete_vote(self: &Rc<Self>) {
         let number = self.file.borrow().number();
-        self.rt
-            .sleep(STANDBY_DELAY + Duration::from_millis(self.rt.entropy() % 1000))
-            .await;
+        self.rt.sleep(STANDBY_DELAY + Duration::from_millis(self.rt.entropy() % 1000)).await;
         if let Ok(current) = self.epoch_for_proposal()
             && current.number == number
         {
@@ -445,10 +320,7 @@ impl EpochState {
 
     /// Starts a membership change that adds a node which has asked to join.
     pub(super) fn add_joiner(self: &Rc<Self>, name: String) {
-        self.spawn_change(ChangeRequest {
-            add: vec![name],
-            ..ChangeRequest::default()
-        });
+        self.spawn_change(ChangeRequest { add: vec![name], ..ChangeRequest::default() });
     }
 
     /// Applies `-accept-member` after epoch 0: while the member is down, tries to replace it, which succeeds if it has
@@ -467,13 +339,10 @@ impl EpochState {
     fn spawn_change(self: &Rc<Self>, change: ChangeRequest) {
         let what = change.description();
         self.spawn_task(what.clone(), STANDBY_DELAY, async move |state| {
-            if let Err(
-                ChangeError::Bad(why) | ChangeError::Refused(why) | ChangeError::NotApplied(why),
-            ) = state.execute_change(change).await
+            if let Err(ChangeError::Bad(why) | ChangeError::Refused(why) | ChangeError::NotApplied(why)) =
+                state.execute_change(change).await
             {
-                state
-                    .logger
-                    .warn_once_a_minute(&what, &format!("{what}: {why}"));
+                state.logger.warn_once_a_minute(&what, &format!("{what}: {why}"));
             }
         });
     }

@@ -22,8 +22,7 @@ use crate::node::shared::send_buffer::SendBuffer;
 use crate::rt::net::{Net, Token};
 use crate::wire::epochs::put_rpc;
 use crate::wire::hello::{
-    HelloResponse, PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_ZONE_REPLICAS, protocol_version,
-    put_protocol_version,
+    HelloResponse, PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_ZONE_REPLICAS, protocol_version, put_protocol_version,
 };
 use crate::wire::key_groups;
 use crate::wire::protocol::Message;
@@ -80,10 +79,7 @@ impl OpenRpcs {
             let outcome = match (open.token, open.deadline <= now) {
                 (Some(_), false) => Ok(None),
                 (Some(_), true) => Err("it does not answer".to_owned()),
-                (None, false) => open
-                    .connect(net, peers)
-                    .map(|()| None)
-                    .map_err(|error| error.to_string()),
+                (None, false) => open.connect(net, peers).map(|()| None).map_err(|error| error.to_string()),
                 (None, true) => Err("its name has no address".to_owned()),
             };
             open.keep_or_finish(net, outcome)
@@ -91,20 +87,13 @@ impl OpenRpcs {
     }
 
     /// Handles readiness of a socket. Returns false if the socket does not belong to an RPC.
-    pub(super) fn on_ready(
-        &mut self,
-        net: &mut Net,
-        peers: &Peers,
-        token: Token,
-        buffer: &mut [u8],
-    ) -> bool {
+    pub(super) fn on_ready(&mut self, net: &mut Net, peers: &Peers, token: Token, buffer: &mut [u8]) -> bool {
         let Some(at) = self.0.iter().position(|open| open.token == Some(token)) else {
             return false;
         };
         let open = &mut self.0[at];
-        let outcome = open
-            .exchange(net, peers, token, buffer)
-            .unwrap_or_else(|error| open.on_socket_error(net, peers, &error));
+        let outcome =
+            open.exchange(net, peers, token, buffer).unwrap_or_else(|error| open.on_socket_error(net, peers, &error));
         if !open.keep_or_finish(net, outcome) {
             self.0.swap_remove(at);
         }
@@ -118,10 +107,7 @@ impl OpenRpc {
         let Some(outcome) = outcome.transpose() else {
             return true;
         };
-        self.token
-            .take()
-            .into_iter()
-            .for_each(|token| net.close(token));
+        self.token.take().into_iter().for_each(|token| net.close(token));
         self.rpc.response.set(outcome);
         false
     }
@@ -133,9 +119,7 @@ impl OpenRpc {
             return Ok(());
         };
         let (token, nonce) = (net.dial(address, name)?, peers.rt.entropy());
-        let mut head = peers
-            .hello(name, 0, nonce)
-            .request_head(&address.to_string());
+        let mut head = peers.hello(name, 0, nonce).request_head(&address.to_string());
         put_protocol_version(&mut head);
         put_rpc(&mut head);
         key_groups::put_partitioner(&mut head, peers.partitioner());
@@ -153,36 +137,21 @@ impl OpenRpc {
         if self.nonce.is_none() || addresses.nth(at, self.tried) == addresses.nth(at, 0) {
             return Err(error.to_string());
         }
-        self.token
-            .take()
-            .into_iter()
-            .for_each(|token| net.close(token));
+        self.token.take().into_iter().for_each(|token| net.close(token));
         self.input.clear();
-        self.connect(net, peers)
-            .map(|()| None)
-            .map_err(|error| error.to_string())
+        self.connect(net, peers).map(|()| None).map_err(|error| error.to_string())
     }
 
     /// Writes the pending output, and processes what has been received.
-    fn exchange(
-        &mut self,
-        net: &mut Net,
-        peers: &Peers,
-        token: Token,
-        buffer: &mut [u8],
-    ) -> io::Result<Outcome> {
+    fn exchange(&mut self, net: &mut Net, peers: &Peers, token: Token, buffer: &mut [u8]) -> io::Result<Outcome> {
         self.out.send(net, token)?;
         let outcome = match net.read(token, buffer) {
             Ok(0) => Err("it has closed the connection".to_owned()),
-            Ok(_) if self.input.len() > 2 * EPOCH_RPC_BYTES_MAX => {
-                Err("it speaks something else".to_owned())
-            }
+            Ok(_) if self.input.len() > 2 * EPOCH_RPC_BYTES_MAX => Err("it speaks something else".to_owned()),
             Ok(count) => {
                 self.input.extend_from_slice(&buffer[..count]);
                 match self.nonce {
-                    Some(nonce) => self
-                        .on_handshake_response(net, peers, token, nonce)
-                        .map(|()| None),
+                    Some(nonce) => self.on_handshake_response(net, peers, token, nonce).map(|()| None),
                     None => self.parse_response(),
                 }
             }
@@ -194,13 +163,7 @@ impl OpenRpc {
     }
 
     /// Processes the handshake response. Once that is complete and valid, queues the request.
-    fn on_handshake_response(
-        &mut self,
-        net: &Net,
-        peers: &Peers,
-        token: Token,
-        nonce: u64,
-    ) -> Result<(), String> {
+    fn on_handshake_response(&mut self, net: &Net, peers: &Peers, token: Token, nonce: u64) -> Result<(), String> {
         let mut answers = ResponseParser::new(HEAD_BYTES_MAX);
         let head = match answers.next(&self.input, Method::Get) {
             ParsedResponse::Answer { answer, .. } => answer,
@@ -224,26 +187,18 @@ impl OpenRpc {
         if version < PROTOCOL_VERSION_EPOCHS {
             return Err(EARLIER_VERSION.to_owned());
         }
-        let (own, theirs) = (
-            peers.partitioner(),
-            key_groups::partitioner(pairs.iter().copied())?,
-        );
+        let (own, theirs) = (peers.partitioner(), key_groups::partitioner(pairs.iter().copied())?);
         // A waiting node only asks to be added. The separators are compared when the member calls back.
         if own != theirs && peers.member_table.role != Role::Waiting {
             return Err(format!("it has {theirs}, and this cluster has {own}"));
         }
-        let answer = HelloResponse::read(pairs)
-            .map_err(|bad| format!("bad answer to the handshake: {bad}"))?;
+        let answer = HelloResponse::read(pairs).map_err(|bad| format!("bad answer to the handshake: {bad}"))?;
         let secret = peers.config.secret_for(net.binding(token));
         let proof = answer.accept(&peers.hello(&self.rpc.name, 0, nonce), secret.as_ref());
         if let Some(mac) = proof.map_err(|refusal| refusal.to_string())? {
             frame::put(self.out.tail(), 0, &Message::Proof { mac });
         }
-        frame::put(
-            self.out.tail(),
-            0,
-            &Message::Epoch(EpochMessage::RpcRequest(&self.rpc.request)),
-        );
+        frame::put(self.out.tail(), 0, &Message::Epoch(EpochMessage::RpcRequest(&self.rpc.request)));
         (self.nonce, self.input) = (None, Vec::new());
         Ok(())
     }

@@ -74,20 +74,14 @@ impl Streaming {
     ) -> Option<Rc<Streaming>> {
         let (placement, member_table) = (&members.placement, &members.peers.member_table);
         placement.next.as_ref().and(member_table.own_member())?;
-        let transfers = placement
-            .transfers()
-            .into_iter()
-            .filter(|it| it.from == members.config.me);
+        let transfers = placement.transfers().into_iter().filter(|it| it.from == members.config.me);
         let transfers: Vec<_> = transfers
             .map(|it| {
                 let name = member_table.name(it.to).to_owned();
                 (it, name)
             })
             .collect();
-        let slices: Slices = transfers
-            .iter()
-            .flat_map(|(it, _)| it.slices.iter())
-            .collect();
+        let slices: Slices = transfers.iter().flat_map(|(it, _)| it.slices.iter()).collect();
         if slices.is_empty() {
             return None;
         }
@@ -97,18 +91,12 @@ impl Streaming {
             partitioner: shards.partitioner(),
             logger: shards.logger.clone(),
             loop_requests: Rc::clone(loop_requests),
-            paxos_slices: slices
-                .iter()
-                .filter(|slice| placement.has_old_majority(*slice))
-                .collect(),
+            paxos_slices: slices.iter().filter(|slice| placement.has_old_majority(*slice)).collect(),
             slices,
             transfers,
-            bytes_per_second: (members.config.changes.move_rate / shards.owners.cores() as u64)
-                .max(1),
+            bytes_per_second: (members.config.changes.move_rate / shards.owners.cores() as u64).max(1),
             progress: RefCell::new(
-                own.clone()
-                    .map(|shard| (shard, streamed.get(&shard).cloned().unwrap_or_default()))
-                    .collect(),
+                own.clone().map(|shard| (shard, streamed.get(&shard).cloned().unwrap_or_default())).collect(),
             ),
             is_stopped: Cell::new(false),
         });
@@ -152,23 +140,14 @@ impl Streaming {
     /// Gets the store of the shard with index `shard_index` on this core from the event loop.
     async fn store(&self, shard_index: usize) -> Result<Rc<Store>, String> {
         let store = Oneshot::new();
-        self.loop_requests
-            .push(LoopRequest::GetStore(shard_index, Rc::clone(&store)));
-        store
-            .get()
-            .await
-            .ok_or_else(|| "the local replica is incomplete".to_owned())
+        self.loop_requests.push(LoopRequest::GetStore(shard_index, Rc::clone(&store)));
+        store.get().await.ok_or_else(|| "the local replica is incomplete".to_owned())
     }
 
     /// Streams one shard, starting from its saved progress. Returns `None` if the shard was already finished or the
     /// streaming was stopped.
     async fn stream_shard(&self, shard_index: usize, shard: u16) -> Option<()> {
-        let mut progress = self
-            .progress
-            .borrow()
-            .get(&shard)
-            .cloned()
-            .filter(|it| !it.is_done)?;
+        let mut progress = self.progress.borrow().get(&shard).cloned().filter(|it| !it.is_done)?;
         self.wait_for_open_promises(shard_index).await?;
         let mut range = ScanRange {
             after: (!progress.after.is_empty()).then(|| progress.after.clone().into()),
@@ -181,11 +160,7 @@ impl Streaming {
         while !progress.is_done {
             let began = self.rt.now();
             let read = async || {
-                let page = self
-                    .store(shard_index)
-                    .await?
-                    .scan_page(&range, PAGE_ROWS, page_bytes)
-                    .await;
+                let page = self.store(shard_index).await?.scan_page(&range, PAGE_ROWS, page_bytes).await;
                 page.map_err(|error| {
                     self.logger.unreadable(&error);
                     format!("part of shard {shard} cannot be read")
@@ -195,19 +170,12 @@ impl Streaming {
             let bytes = self.send(&rows).await?;
             progress.bytes += bytes;
             progress.is_done = resume.is_none();
-            progress.after = resume
-                .iter()
-                .flat_map(|key| key.iter().take(KEY_BYTES_KEPT).copied())
-                .collect();
+            progress.after = resume.iter().flat_map(|key| key.iter().take(KEY_BYTES_KEPT).copied()).collect();
             range.after = resume;
             self.progress.borrow_mut().insert(shard, progress.clone());
             // Pause at least as long as the page took, so that clients get at least half of this core and of the
             // receivers' cores. Pause longer if the rate limit requires it.
-            let took = self
-                .rt
-                .now()
-                .since(began)
-                .clamp(Duration::from_micros(1), RETRY_MAX);
+            let took = self.rt.now().since(began).clamp(Duration::from_micros(1), RETRY_MAX);
             let allowed = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
             self.rt.sleep(took.max(allowed.saturating_sub(took))).await;
         }
@@ -219,11 +187,7 @@ impl Streaming {
     /// ballot.
     async fn wait_for_open_promises(&self, shard_index: usize) -> Option<()> {
         let store = self.retry(async || self.store(shard_index).await).await?;
-        for (key, ballot) in store
-            .acceptor
-            .open_promises()
-            .into_iter()
-            .filter(|_| !bugs::is_active(Bug::PromisesLeft))
+        for (key, ballot) in store.acceptor.open_promises().into_iter().filter(|_| !bugs::is_active(Bug::PromisesLeft))
         {
             let hash = self.partitioner.hash(&key);
             let is_settled = async || match store.version_from_disk(&key, hash.whole_key()).await {
@@ -243,47 +207,25 @@ impl Streaming {
     async fn send(&self, rows: &Rows) -> Option<u64> {
         // A page that was read before the change was cancelled must not arrive after the fence of the next epoch.
         (!self.is_stopped.get()).then_some(())?;
-        let slices: Vec<Slice> = rows
-            .iter()
-            .map(|row| self.partitioner.hash(row.key).slice())
-            .collect();
+        let slices: Vec<Slice> = rows.iter().map(|row| self.partitioner.hash(row.key).slice()).collect();
         let bytes = Cell::new(0);
         let start_send = |it: &SliceTransfer| {
-            let theirs = rows
-                .iter()
-                .zip(&slices)
-                .filter(|(_, slice)| it.slices.contains(**slice));
-            let (theirs, response): (Rows, _) =
-                (theirs.map(|(row, _)| row).collect(), Oneshot::new());
+            let theirs = rows.iter().zip(&slices).filter(|(_, slice)| it.slices.contains(**slice));
+            let (theirs, response): (Rows, _) = (theirs.map(|(row, _)| row).collect(), Oneshot::new());
             bytes.update(|bytes| bytes + theirs.byte_len() as u64);
             match theirs.is_empty() {
                 true => response.set(PeerResponse::Written),
-                false => self.loop_requests.push(LoopRequest::SendRows(
-                    it.to,
-                    theirs,
-                    Rc::clone(&response),
-                )),
+                false => self.loop_requests.push(LoopRequest::SendRows(it.to, theirs, Rc::clone(&response))),
             }
             response
         };
-        let in_flight: Vec<_> = self
-            .transfers
-            .iter()
-            .map(|(it, _)| Some(start_send(it)))
-            .collect();
+        let in_flight: Vec<_> = self.transfers.iter().map(|(it, _)| Some(start_send(it))).collect();
         let bytes = bytes.get();
         for ((it, name), mut response) in self.transfers.iter().zip(in_flight) {
-            self.retry(async || {
-                match response
-                    .take()
-                    .unwrap_or_else(|| start_send(it))
-                    .get()
-                    .await
-                {
-                    PeerResponse::Written => Ok(()),
-                    PeerResponse::Refused(why) => Err(format!("{name} refuses rows: {why:?}")),
-                    _ => Err(format!("{name} cannot be reached")),
-                }
+            self.retry(async || match response.take().unwrap_or_else(|| start_send(it)).get().await {
+                PeerResponse::Written => Ok(()),
+                PeerResponse::Refused(why) => Err(format!("{name} refuses rows: {why:?}")),
+                _ => Err(format!("{name} cannot be reached")),
             })
             .await?;
         }

@@ -29,8 +29,8 @@ use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{
-    ANTI_ENTROPY_PAGE_BYTES_MAX, ANTI_ENTROPY_PAGE_ROWS, CLOCK_SKEW_MAX, FRAME_BODY_BYTES_MAX,
-    KEY_BYTES_MAX, ROW_VALUE_BYTES_MAX,
+    ANTI_ENTROPY_PAGE_BYTES_MAX, ANTI_ENTROPY_PAGE_ROWS, CLOCK_SKEW_MAX, FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX,
+    ROW_VALUE_BYTES_MAX,
 };
 use crate::base::member::NodeId;
 use crate::base::record::Row;
@@ -143,10 +143,7 @@ impl AntiEntropyDriver {
 
     /// Returns when [`ReplicaRepair::poll_anti_entropy`] is next due.
     pub(crate) fn due(&self) -> Instant {
-        let overdue = self
-            .in_flight
-            .request_sent_at()
-            .map(|since| since + REQUEST_TIMEOUT);
+        let overdue = self.in_flight.request_sent_at().map(|since| since + REQUEST_TIMEOUT);
         let due = overdue.or(self.state.due());
         due.unwrap_or(Instant(u64::MAX))
     }
@@ -154,16 +151,8 @@ impl AntiEntropyDriver {
 
 impl ReplicaRepair {
     /// Advances anti-entropy if a timer is due or a request has timed out.
-    pub(crate) fn poll_anti_entropy(
-        &mut self,
-        shards: &Shards,
-        members: &mut Membership,
-        now: Instant,
-    ) {
-        let due = self
-            .anti_entropy
-            .as_ref()
-            .filter(|driver| driver.due() <= now);
+    pub(crate) fn poll_anti_entropy(&mut self, shards: &Shards, members: &mut Membership, now: Instant) {
+        let due = self.anti_entropy.as_ref().filter(|driver| driver.due() <= now);
         let event = match due.map(|driver| driver.in_flight.request_sent_at()) {
             None => return,
             Some(None) => Event::Tick,
@@ -184,22 +173,13 @@ impl ReplicaRepair {
             let (jobs, is_complete) = plan_jobs(shards, members);
             // After a change of `-peers`, this node may hold rows for other members that no comparison covers. The pass
             // then proves nothing about tombstones.
-            let is_rebalancing = self
-                .hints
-                .iter()
-                .any(|it| it.has_unshared_dirty_slices(members));
+            let is_rebalancing = self.hints.iter().any(|it| it.has_unshared_dirty_slices(members));
             driver.pass = pass_from_now(shards, members).filter(|_| is_complete && !is_rebalancing);
             if jobs.is_empty() {
                 // This core shares no keys with other members, so it has nothing to send.
                 driver.completed = driver.pass.take().or(driver.completed);
             }
-            step = driver.state.on(
-                now,
-                Event::Planned {
-                    jobs,
-                    whole: is_complete,
-                },
-            );
+            step = driver.state.on(now, Event::Planned { jobs, whole: is_complete });
         }
         match step {
             Step::Idle | Step::Plan => {}
@@ -209,13 +189,7 @@ impl ReplicaRepair {
     }
 
     /// Reads the next local page of `job` in a background task.
-    fn read_page(
-        &mut self,
-        shards: &Shards,
-        members: &mut Membership,
-        job: Job,
-        after: Option<Box<[u8]>>,
-    ) {
+    fn read_page(&mut self, shards: &Shards, members: &mut Membership, job: Job, after: Option<Box<[u8]>>) {
         let Some(store) = shards.store_at(job.at).map(Rc::clone) else {
             return self.drive_anti_entropy(shards, members, Event::Unreadable { upto: None });
         };
@@ -232,9 +206,7 @@ impl ReplicaRepair {
         }
         let (mailbox, logger) = (Rc::clone(&self.mailbox), shards.logger.clone());
         shards.rt.spawn(async move {
-            let page = store
-                .scan_without_blobs(&scanned, rows_max, ANTI_ENTROPY_PAGE_BYTES_MAX)
-                .await;
+            let page = store.scan_without_blobs(&scanned, rows_max, ANTI_ENTROPY_PAGE_BYTES_MAX).await;
             let page = page.map_err(|error| {
                 logger.unreadable(&error);
                 error.upto
@@ -293,21 +265,10 @@ impl ReplicaRepair {
             to: last.key,
             slices,
         });
-        if !driver.send_request(
-            members,
-            job.node,
-            shards.partitioner().hash(last.key),
-            &message,
-        ) {
+        if !driver.send_request(members, job.node, shards.partitioner().hash(last.key), &message) {
             return self.drive_anti_entropy(shards, members, Event::Failed);
         }
-        let page = ComparedPage {
-            job,
-            rows,
-            after: range.after,
-            resume,
-            filter,
-        };
+        let page = ComparedPage { job, rows, after: range.after, resume, filter };
         let since = shards.rt.now();
         driver.in_flight = InFlight::Comparing { page, since };
     }
@@ -321,35 +282,21 @@ impl ReplicaRepair {
         response: PeerResponse,
     ) {
         let running = self.anti_entropy.as_mut();
-        let Some(driver) = running.filter(|driver| {
-            driver.request_id == request_id && driver.in_flight.request_sent_at().is_some()
-        }) else {
+        let Some(driver) =
+            running.filter(|driver| driver.request_id == request_id && driver.in_flight.request_sent_at().is_some())
+        else {
             // This response is late, and says nothing about what is in flight now.
             return;
         };
-        let event = match (
-            std::mem::replace(&mut driver.in_flight, InFlight::Nothing),
-            response,
-        ) {
-            (InFlight::Comparing { page, .. }, PeerResponse::Same) => {
-                Event::Done { upto: page.resume }
+        let event = match (std::mem::replace(&mut driver.in_flight, InFlight::Nothing), response) {
+            (InFlight::Comparing { page, .. }, PeerResponse::Same) => Event::Done { upto: page.resume },
+            (InFlight::Comparing { page, .. }, PeerResponse::Refused(RefusalReason::Unreadable)) => {
+                Event::Unreadable { upto: page.resume }
             }
-            (
-                InFlight::Comparing { page, .. },
-                PeerResponse::Refused(RefusalReason::Unreadable),
-            ) => Event::Unreadable { upto: page.resume },
-            (_, PeerResponse::Refused(RefusalReason::Busy))
-                if driver.state.retry_when_less_busy(shards.rt.now()) =>
-            {
+            (_, PeerResponse::Refused(RefusalReason::Busy)) if driver.state.retry_when_less_busy(shards.rt.now()) => {
                 return;
             }
-            (
-                InFlight::Comparing { page, .. },
-                PeerResponse::KeyVersions {
-                    key_versions,
-                    resume,
-                },
-            ) => {
+            (InFlight::Comparing { page, .. }, PeerResponse::KeyVersions { key_versions, resume }) => {
                 return self.send_missing_rows(shards, members, page, (key_versions, resume));
             }
             (InFlight::Writing { rows, upto, .. }, PeerResponse::Written) => {
@@ -369,10 +316,7 @@ impl AntiEntropyDriver {
     fn check_pass(&mut self, shards: &Shards, members: &Membership) {
         let both = self.pass.zip(pass_from_now(shards, members));
         let both = both.filter(|(pass, now)| pass.epoch == now.epoch);
-        self.pass = both.map(|(pass, now)| Pass {
-            sent_ms: pass.sent_ms.min(now.sent_ms),
-            ..pass
-        });
+        self.pass = both.map(|(pass, now)| Pass { sent_ms: pass.sent_ms.min(now.sent_ms), ..pass });
     }
 
     /// Counts a finished pass and, if it was complete, keeps it for the report to core 0.
@@ -382,11 +326,7 @@ impl AntiEntropyDriver {
         if let Some(pass) = self.pass.take().filter(|_| counts) {
             self.completed = Some(pass);
         }
-        let metric = if is_complete {
-            Metric::RepairPasses
-        } else {
-            Metric::RepairPassesIncomplete
-        };
+        let metric = if is_complete { Metric::RepairPasses } else { Metric::RepairPassesIncomplete };
         shards.counters.count(metric);
         let sent = std::mem::take(&mut self.sent);
         if sent > 0 {
@@ -428,11 +368,7 @@ fn plan_jobs(shards: &Shards, members: &Membership) -> (Vec<Job>, bool) {
     for (at, ours) in shards.owners.shards_of(shards.rt.core()).enumerate() {
         for node in &others {
             let theirs = overlapping_shards(ours, shard_count, members.peers.shards(*node));
-            jobs.extend(theirs.map(|shard| Job {
-                at,
-                node: *node,
-                shard,
-            }));
+            jobs.extend(theirs.map(|shard| Job { at, node: *node, shard }));
         }
     }
     (jobs, unavailable.is_empty())
@@ -465,10 +401,7 @@ fn repair_filter(shards: &Shards, members: &Membership) -> RepairFilter {
 
 /// Returns the part of the hash range that the other member's shard in `job` holds.
 fn peer_shard_of(members: &Membership, job: Job) -> ShardFilter {
-    ShardFilter {
-        shard_count: members.peers.shards(job.node).max(1),
-        shard: job.shard,
-    }
+    ShardFilter { shard_count: members.peers.shards(job.node).max(1), shard: job.shard }
 }
 
 /// Returns the shards of another member that share keys with the local shard `ours`. This node has `shard_count`
@@ -491,9 +424,8 @@ mod tests {
         for _ in 0..2_000 {
             let (shard_count, theirs) = (rng.u16(1..20), rng.u16(1..20));
             let hash = Partitioner::UNGROUPED.hash(&rng.u64(..).to_le_bytes());
-            let pairs = (0..shard_count).flat_map(|ours| {
-                overlapping_shards(ours, shard_count, theirs).map(move |shard| (ours, shard))
-            });
+            let pairs = (0..shard_count)
+                .flat_map(|ours| overlapping_shards(ours, shard_count, theirs).map(move |shard| (ours, shard)));
             let pair = (hash.shard(shard_count), hash.shard(theirs));
             let holding = pairs.filter(|found| *found == pair).count();
             assert_eq!(holding, 1, "{shard_count} {theirs} {pair:?}");

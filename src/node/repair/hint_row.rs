@@ -64,10 +64,7 @@ impl Hint {
             _ => return None,
         };
         let entry = OwnedEntry { version, state };
-        (1..=KEY_BYTES_MAX).contains(&key.len()).then(|| Hint {
-            key: key.into(),
-            entry,
-        })
+        (1..=KEY_BYTES_MAX).contains(&key.len()).then(|| Hint { key: key.into(), entry })
     }
 
     /// Returns the key of this hint's row for the target with this tag.
@@ -117,10 +114,7 @@ fn split_version(row: &[u8]) -> Option<(Version, &[u8])> {
     let (_tag_and_section, rest) = row.split_at_checked(9)?;
     let (hlc, rest) = rest.split_first_chunk()?;
     let (origin, rest) = rest.split_first_chunk()?;
-    let version = Version {
-        hlc: u64::from_be_bytes(*hlc),
-        origin: u32::from_be_bytes(*origin),
-    };
+    let version = Version { hlc: u64::from_be_bytes(*hlc), origin: u32::from_be_bytes(*origin) };
     Some((version, rest))
 }
 
@@ -132,10 +126,7 @@ pub(crate) fn client_key(row: &[u8]) -> &[u8] {
 /// Returns the state with which a hint row stores the client's state. A deletion becomes an empty live value.
 pub(crate) fn row_state<'a>(state: &State<'a>) -> State<'a> {
     match *state {
-        State::Deleted => State::Live {
-            value: &[],
-            text: false,
-        },
+        State::Deleted => State::Live { value: &[], text: false },
         live @ State::Live { .. } => live,
     }
 }
@@ -149,20 +140,13 @@ mod tests {
     fn stored(tag: u64, key: &[u8], entry: &Entry<'_>) -> OwnedRow {
         let state = row_state(&entry.state);
         let version = Version { hlc: 99, origin: 0 };
-        OwnedRow {
-            key: hint_row(tag, key, entry).into(),
-            entry: Entry { version, state }.to_owned(),
-        }
+        OwnedRow { key: hint_row(tag, key, entry).into(), entry: Entry { version, state }.to_owned() }
     }
 
     #[test]
     fn encoding_is_stable_and_round_trips() {
-        let version = Version {
-            hlc: 0x0102_0304_0506_0708,
-            origin: 0x0a0b_0c0d,
-        };
-        let head =
-            b"\x11\x22\x33\x44\x55\x66\x77\x88\x01\x01\x02\x03\x04\x05\x06\x07\x08\x0a\x0b\x0c\x0d";
+        let version = Version { hlc: 0x0102_0304_0506_0708, origin: 0x0a0b_0c0d };
+        let head = b"\x11\x22\x33\x44\x55\x66\x77\x88\x01\x01\x02\x03\x04\x05\x06\x07\x08\x0a\x0b\x0c\x0d";
         let live = |text| State::Live { value: b"v", text };
         for (state, kind) in [(State::Deleted, 0), (live(false), 1), (live(true), 1)] {
             let entry = Entry { version, state };
@@ -179,10 +163,7 @@ mod tests {
 
     #[test]
     fn malformed_rows_are_not_decoded_as_hints() {
-        let entry = Entry {
-            version: Version::ZERO,
-            state: State::Deleted,
-        };
+        let entry = Entry { version: Version::ZERO, state: State::Deleted };
         let good = stored(1, b"k", &entry);
         assert!(Hint::decode(good.as_row()).is_some());
         for len in 0..good.key.len() {

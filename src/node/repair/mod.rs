@@ -69,10 +69,7 @@ enum TaskResult {
     /// Whether a gap could be closed. `request_id` is the number of the range repair request.
     GapClosed { request_id: u64, closed: bool },
     /// The result of an attempt to open the shard with index `shard_index` on this core.
-    OpenAttempt {
-        shard_index: usize,
-        result: OpenResult,
-    },
+    OpenAttempt { shard_index: usize, result: OpenResult },
 }
 
 impl ReplicaRepair {
@@ -107,24 +104,13 @@ impl ReplicaRepair {
     }
 
     /// Handles the oldest task result. Returns false if there is none.
-    pub(crate) fn handle_task_result(
-        &mut self,
-        shards: &mut Shards,
-        members: &mut Membership,
-    ) -> bool {
+    pub(crate) fn handle_task_result(&mut self, shards: &mut Shards, members: &mut Membership) -> bool {
         match self.mailbox.pop() {
-            Some(TaskResult::Handoff(pair, result)) => {
-                self.on_handoff_result(shards, members, pair, result)
-            }
+            Some(TaskResult::Handoff(pair, result)) => self.on_handoff_result(shards, members, pair, result),
             Some(TaskResult::LocalPage(page)) => self.on_local_page(shards, members, page),
             Some(TaskResult::MissingRows(rows)) => self.on_missing_rows(shards, members, rows),
-            Some(TaskResult::GapClosed { request_id, closed }) => {
-                self.on_gap_closed(shards, request_id, closed)
-            }
-            Some(TaskResult::OpenAttempt {
-                shard_index,
-                result,
-            }) => self.on_open_attempt(shards, shard_index, result),
+            Some(TaskResult::GapClosed { request_id, closed }) => self.on_gap_closed(shards, request_id, closed),
+            Some(TaskResult::OpenAttempt { shard_index, result }) => self.on_open_attempt(shards, shard_index, result),
             None => return false,
         }
         true
@@ -132,10 +118,7 @@ impl ReplicaRepair {
 
     /// Reports a complete anti-entropy pass to core 0 and, on core 0, advances the purge limit.
     pub(crate) fn poll_purging(&mut self, shards: &mut Shards, members: &mut Membership) {
-        let pass = self
-            .anti_entropy
-            .as_mut()
-            .and_then(AntiEntropyDriver::take_pass);
+        let pass = self.anti_entropy.as_mut().and_then(AntiEntropyDriver::take_pass);
         match (&mut self.purging, pass) {
             (Some(purging), Some(pass)) => purging.on_pass(0, pass),
             (None, Some(pass)) => {
@@ -150,12 +133,7 @@ impl ReplicaRepair {
     }
 
     /// Handles a message from another core about the purging of tombstones.
-    pub(crate) fn on_purge_message(
-        &mut self,
-        members: &mut Membership,
-        core: usize,
-        message: PurgeMessage,
-    ) {
+    pub(crate) fn on_purge_message(&mut self, members: &mut Membership, core: usize, message: PurgeMessage) {
         match (message, &mut self.purging) {
             (PurgeMessage::Pass(pass), Some(purging)) => purging.on_pass(core, pass),
             (PurgeMessage::Pass(_), None) => {}
@@ -180,9 +158,7 @@ impl ReplicaRepair {
     /// Adapts to a new placement, in which this node shares other slices with the other members: drops obsolete dirty
     /// slices and restarts range repair.
     pub(crate) fn on_placement_change(&mut self, members: &Membership) {
-        self.hints
-            .iter_mut()
-            .for_each(|hints| hints.retain_shared_slices(members));
+        self.hints.iter_mut().for_each(|hints| hints.retain_shared_slices(members));
         self.range_repair.reset();
     }
 

@@ -69,13 +69,7 @@ struct GapJob {
 
 impl RangeRepair {
     pub(crate) fn new(now: Instant) -> RangeRepair {
-        RangeRepair {
-            due: now + CHECK_INTERVAL,
-            failures: 0,
-            request_id: 0,
-            job: None,
-            suspended: Vec::new(),
-        }
+        RangeRepair { due: now + CHECK_INTERVAL, failures: 0, request_id: 0, job: None, suspended: Vec::new() }
     }
 
     /// Returns when [`ReplicaRepair::poll_range_repair`] is next due.
@@ -86,8 +80,7 @@ impl RangeRepair {
     /// Starts the repair of a gap, or resumes a failed one. `sources` lists all members and shards that must send rows.
     fn begin(&mut self, shard_index: usize, gap: TableMeta, sources: VecDeque<(NodeId, u16)>) {
         let mut suspended = self.suspended.iter();
-        let known =
-            suspended.position(|job| job.shard_index == shard_index && job.gap.id == gap.id);
+        let known = suspended.position(|job| job.shard_index == shard_index && job.gap.id == gap.id);
         let known = known.map(|known| self.suspended.remove(known));
         // Resume only if the remaining sources are still the end of the list. If a member now has another number of
         // shards, all sources are scanned again.
@@ -95,12 +88,7 @@ impl RangeRepair {
             let sent = sources.len().checked_sub(job.sources.len());
             sent.is_some_and(|sent| sources.iter().skip(sent).eq(&job.sources))
         };
-        self.job = known.filter(can_resume).or(Some(GapJob {
-            shard_index,
-            gap,
-            sources,
-            after: None,
-        }));
+        self.job = known.filter(can_resume).or(Some(GapJob { shard_index, gap, sources, after: None }));
     }
 
     /// Discards all progress, so that every repair starts from the beginning.
@@ -140,12 +128,7 @@ impl RangeRepair {
 
 impl ReplicaRepair {
     /// Starts the repair of the next gap if that is due, or suspends a repair whose request has timed out.
-    pub(crate) fn poll_range_repair(
-        &mut self,
-        shards: &Shards,
-        members: &mut Membership,
-        now: Instant,
-    ) {
+    pub(crate) fn poll_range_repair(&mut self, shards: &Shards, members: &mut Membership, now: Instant) {
         if self.range_repair.due > now {
             return;
         }
@@ -218,11 +201,7 @@ impl ReplicaRepair {
     ) {
         let now = shards.rt.now();
         let range_repair = &mut self.range_repair;
-        let Some(job) = range_repair
-            .job
-            .as_mut()
-            .filter(|_| range_repair.request_id == request_id)
-        else {
+        let Some(job) = range_repair.job.as_mut().filter(|_| range_repair.request_id == request_id) else {
             return;
         };
         let PeerResponse::Page(Page { rows, resume, .. }) = response else {
@@ -235,10 +214,7 @@ impl ReplicaRepair {
             job.sources.clear();
         }
         job.after = resume;
-        let (shard, shard_count) = (
-            shards.first() + job.shard_index as u16,
-            shards.owners.shards(),
-        );
+        let (shard, shard_count) = (shards.first() + job.shard_index as u16, shards.owners.shards());
         let ours = |row: &Row<'_>| shards.partitioner().hash(row.key).shard(shard_count) == shard;
         let rows: Vec<Row<'_>> = rows.iter().filter(ours).collect();
         if rows.is_empty() {
@@ -270,10 +246,7 @@ impl ReplicaRepair {
 
     /// Handles the result of closing a gap.
     pub(super) fn on_gap_closed(&mut self, shards: &Shards, request_id: u64, closed: bool) {
-        let Some(job) = self
-            .range_repair
-            .finish(shards.rt.now(), request_id, closed)
-        else {
+        let Some(job) = self.range_repair.finish(shards.rt.now(), request_id, closed) else {
             return;
         };
         let line = format!(

@@ -100,12 +100,7 @@ impl ShardRebuild {
 
 impl ReplicaRepair {
     /// Takes the next step for the next closed shard, if one is due.
-    pub(crate) fn poll_shard_rebuild(
-        &mut self,
-        shards: &Shards,
-        members: &mut Membership,
-        now: Instant,
-    ) {
+    pub(crate) fn poll_shard_rebuild(&mut self, shards: &Shards, members: &mut Membership, now: Instant) {
         if self.shard_rebuild.due > now {
             return;
         }
@@ -137,10 +132,7 @@ impl ReplicaRepair {
         self.shard_rebuild.due = Instant(u64::MAX);
         shards.rt.spawn(async move {
             let result = Store::open_again(&rt, options, &shared).await;
-            mailbox.push(TaskResult::OpenAttempt {
-                shard_index,
-                result,
-            });
+            mailbox.push(TaskResult::OpenAttempt { shard_index, result });
         });
     }
 
@@ -228,12 +220,7 @@ impl ReplicaRepair {
     }
 
     /// Handles the result of an attempt to open a shard.
-    pub(super) fn on_open_attempt(
-        &mut self,
-        shards: &mut Shards,
-        shard_index: usize,
-        result: OpenResult,
-    ) {
+    pub(super) fn on_open_attempt(&mut self, shards: &mut Shards, shard_index: usize, result: OpenResult) {
         self.shard_rebuild.back_off(shards.rt.now());
         let failures = self.shard_rebuild.failures_of(shard_index);
         match result {
@@ -244,12 +231,8 @@ impl ReplicaRepair {
                 shards.logger.warn(&format!("shard {shard} is open again"));
             }
             Err(ReopenError { sign: None, .. }) => *failures = (0, 0),
-            Err(ReopenError {
-                sign: Some(sum), ..
-            }) if failures.0 == sum => failures.1 += 1,
-            Err(ReopenError {
-                sign: Some(sum), ..
-            }) => *failures = (sum, 1),
+            Err(ReopenError { sign: Some(sum), .. }) if failures.0 == sum => failures.1 += 1,
+            Err(ReopenError { sign: Some(sum), .. }) => *failures = (sum, 1),
         }
         let is_lost = failures.1 >= IDENTICAL_FAILURES_MIN;
         if let Some((_, failed)) = shards.closed().find(|(index, _)| *index == shard_index) {
@@ -273,10 +256,7 @@ mod tests {
 
     #[test]
     fn only_an_empty_final_page_confirms_an_intact_replica() {
-        let entry = Entry {
-            version: Version::ZERO,
-            state: State::Deleted,
-        };
+        let entry = Entry { version: Version::ZERO, state: State::Deleted };
         let page = |rows: &[Row<'_>], resume: Option<&[u8]>| {
             PeerResponse::Page(Page {
                 rows: rows.iter().copied().collect(),
@@ -289,8 +269,6 @@ mod tests {
         assert!(!confirms_intact(&page(&[row], Some(b"a"))));
         assert!(!confirms_intact(&page(&[row], None)));
         assert!(!confirms_intact(&page(&[], Some(b"a"))));
-        assert!(!confirms_intact(&PeerResponse::Refused(
-            RefusalReason::Unreadable
-        )));
+        assert!(!confirms_intact(&PeerResponse::Refused(RefusalReason::Unreadable)));
     }
 }

@@ -51,11 +51,7 @@ pub(crate) enum StatusKind {
 
 impl LinkContext<'_> {
     /// Serves a request for changes, or queues one for the status.
-    fn serve_watch(
-        &mut self,
-        request_id: PeerRequestId,
-        message: &WatchMessage<'_>,
-    ) -> Result<(), RefusalReason> {
+    fn serve_watch(&mut self, request_id: PeerRequestId, message: &WatchMessage<'_>) -> Result<(), RefusalReason> {
         let kind = match message {
             WatchMessage::FeedRequest(request) => {
                 return self.read_changes(request_id, request.clone());
@@ -131,15 +127,9 @@ impl ReplyWriter<'_> {
     /// Appends the reply. A peer that would misread it gets a refusal instead.
     #[inline]
     pub(super) fn send(&mut self, message: &Message<'_>) {
-        const REFUSED: &Message<'_> = &Message::Refused {
-            why: RefusalReason::Unreadable,
-        };
+        const REFUSED: &Message<'_> = &Message::Refused { why: RefusalReason::Unreadable };
         let is_misread = message.is_too_new_for(self.protocol_version);
-        frame::put(
-            self.out,
-            self.request_id.id,
-            if is_misread { REFUSED } else { message },
-        );
+        frame::put(self.out, self.request_id.id, if is_misread { REFUSED } else { message });
     }
 }
 
@@ -167,10 +157,7 @@ impl InboundLink {
             peer_has_reported: false,
             state: LinkState::Serving,
             peer,
-            interest: Interest {
-                read: true,
-                write: false,
-            },
+            interest: Interest { read: true, write: false },
             unsent_bytes_max: PEER_UNSENT_BYTES_MAX.min(memory_budget as usize / 8),
             uncounted_bytes: 0,
             last_frame_at: now,
@@ -250,10 +237,7 @@ impl InboundLink {
 
     fn reply_writer(&mut self, id: u64) -> ReplyWriter<'_> {
         ReplyWriter {
-            request_id: PeerRequestId {
-                token: self.token,
-                id,
-            },
+            request_id: PeerRequestId { token: self.token, id },
             name: &self.peer.name,
             out: self.peer.unsent.tail(),
             protocol_version: self.peer.protocol_version,
@@ -264,54 +248,37 @@ impl InboundLink {
     pub(crate) fn flush(&mut self, net: &mut Net) -> Result<(), LinkClosed> {
         let out = &mut self.peer.unsent;
         let queued = out.len();
-        out.send(net, self.token)
-            .map_err(|_| LinkClosed::Disconnected)?;
+        out.send(net, self.token).map_err(|_| LinkClosed::Disconnected)?;
         self.uncounted_bytes += queued - out.len();
         if self.state == LinkState::Closing && out.is_empty() {
             self.state = LinkState::Closed;
             net.shutdown_write(self.token);
         }
-        let interest = Interest {
-            read: out.len() < self.unsent_bytes_max,
-            write: !out.is_empty(),
-        };
+        let interest = Interest { read: out.len() < self.unsent_bytes_max, write: !out.is_empty() };
         if interest != self.interest {
             self.interest = interest;
-            net.set_interest(self.token, interest.read, interest.write)
-                .map_err(|_| LinkClosed::Disconnected)?;
+            net.set_interest(self.token, interest.read, interest.write).map_err(|_| LinkClosed::Disconnected)?;
         }
         Ok(())
     }
 
-    fn process_input(
-        &mut self,
-        context: &mut LinkContext<'_>,
-        bytes: &[u8],
-    ) -> Result<(), LinkClosed> {
+    fn process_input(&mut self, context: &mut LinkContext<'_>, bytes: &[u8]) -> Result<(), LinkClosed> {
         let mut input = std::mem::take(&mut self.peer.input);
-        frame::offer(&mut input, bytes, |bytes| {
-            self.process_frames(context, bytes)
-        })?;
+        frame::offer(&mut input, bytes, |bytes| self.process_frames(context, bytes))?;
         self.peer.input = input;
         Ok(())
     }
 
     /// Serves the complete frames at the start of `bytes`, and returns their total length.
-    fn process_frames(
-        &mut self,
-        context: &mut LinkContext<'_>,
-        bytes: &[u8],
-    ) -> Result<usize, LinkClosed> {
-        let broken =
-            |broken| LinkClosed::ProtocolError(format!("it sent an invalid frame: {broken:?}"));
+    fn process_frames(&mut self, context: &mut LinkContext<'_>, bytes: &[u8]) -> Result<usize, LinkClosed> {
+        let broken = |broken| LinkClosed::ProtocolError(format!("it sent an invalid frame: {broken:?}"));
         let (mut used, now) = (0, context.shards.rt.now());
         loop {
             let body_bytes_max = match self.is_authenticated {
                 true => FRAME_BODY_BYTES_MAX,
                 false => frame::UNAUTHENTICATED_BODY_BYTES_MAX,
             };
-            let Some(frame) = frame::next_raw(&bytes[used..], body_bytes_max).map_err(broken)?
-            else {
+            let Some(frame) = frame::next_raw(&bytes[used..], body_bytes_max).map_err(broken)? else {
                 return Ok(used);
             };
             let Ok(message) = &frame.message() else {
@@ -323,19 +290,10 @@ impl InboundLink {
         }
     }
 
-    fn serve(
-        &mut self,
-        context: &mut LinkContext<'_>,
-        id: u64,
-        message: &Message<'_>,
-    ) -> Result<(), LinkClosed> {
+    fn serve(&mut self, context: &mut LinkContext<'_>, id: u64, message: &Message<'_>) -> Result<(), LinkClosed> {
         if let Message::Proof { mac } = message {
-            let secret = context
-                .members
-                .config
-                .secret_for(context.net.binding(self.token));
-            let known = secret
-                .is_some_and(|secret| secret.verify(Role::Dialler, &self.peer.handshake, mac));
+            let secret = context.members.config.secret_for(context.net.binding(self.token));
+            let known = secret.is_some_and(|secret| secret.verify(Role::Dialler, &self.peer.handshake, mac));
             self.is_authenticated = known;
         }
         if !self.is_authenticated {
@@ -343,9 +301,7 @@ impl InboundLink {
             return Err(LinkClosed::ProtocolError(why));
         }
         if message.is_reply() {
-            return Err(LinkClosed::ProtocolError(
-                "it sent a response instead of a request".to_owned(),
-            ));
+            return Err(LinkClosed::ProtocolError("it sent a response instead of a request".to_owned()));
         }
         if let Err(why) = self.execute(context, id, message) {
             self.reply(id, &Message::Refused { why });
@@ -356,21 +312,13 @@ impl InboundLink {
     fn pong(&mut self, context: &LinkContext<'_>, id: u64) {
         let members = context.members;
         if let Some(generation) = members.generation() {
-            self.reply(
-                frame::UNSOLICITED_ID,
-                &Message::Epoch(EpochMessage::Generation(generation)),
-            );
+            self.reply(frame::UNSOLICITED_ID, &Message::Epoch(EpochMessage::Generation(generation)));
         }
         self.reply(id, &members.pong(&self.peer.name, context.shards.wall_ms));
         self.pongs = PONGS_TO_RETURN_FLAPPING.min(self.pongs + 1);
     }
 
-    fn execute(
-        &mut self,
-        context: &mut LinkContext<'_>,
-        id: u64,
-        message: &Message<'_>,
-    ) -> Result<(), RefusalReason> {
+    fn execute(&mut self, context: &mut LinkContext<'_>, id: u64, message: &Message<'_>) -> Result<(), RefusalReason> {
         match *message {
             Message::Epoch(EpochMessage::Watermark { oldest, newest }) => {
                 self.watermark = Watermark { oldest, newest };
@@ -378,9 +326,7 @@ impl InboundLink {
             }
             Message::Epoch(EpochMessage::RpcRequest(rpc)) if self.peer.is_rpc => {
                 let request_id = self.reply_writer(id).request_id;
-                context
-                    .epoch_rpcs
-                    .push((request_id, self.peer.partitioner, rpc.into()));
+                context.epoch_rpcs.push((request_id, self.peer.partitioner, rpc.into()));
                 return Ok(());
             }
             Message::Proof { .. } => return Ok(()),
@@ -393,8 +339,9 @@ impl InboundLink {
             _ => {}
         }
         let (reads, wants_values) = match message {
-            Message::Read { digest_only, .. }
-            | Message::Paxos(PaxosMessage::Read { digest_only, .. }) => (true, !digest_only),
+            Message::Read { digest_only, .. } | Message::Paxos(PaxosMessage::Read { digest_only, .. }) => {
+                (true, !digest_only)
+            }
             Message::Scan(_) | Message::Paxos(PaxosMessage::Prepare { .. }) => (true, true),
             Message::Watch(WatchMessage::FeedRequest(_)) => (true, true),
             _ => (false, false),
@@ -403,8 +350,7 @@ impl InboundLink {
         if wants_values && self.peer.unsent.len() >= self.unsent_bytes_max {
             return Err(RefusalReason::Busy);
         }
-        self.peer_has_reported =
-            self.peer_has_reported || context.members.may_answer_reads_from(&self.peer.name);
+        self.peer_has_reported = self.peer_has_reported || context.members.may_answer_reads_from(&self.peer.name);
         if let Message::Ping = message {
             self.pong(context, id);
             return Ok(());
@@ -414,9 +360,7 @@ impl InboundLink {
             _ if reads && !peer_has_reported => Err(RefusalReason::Partial),
             _ if context.is_stopping => Err(RefusalReason::Closed),
             Message::Write { rows } => context.write(writer.request_id, rows, PromiseCheck::Ignore),
-            Message::Read { key, digest_only } => {
-                context.read(writer, key, *digest_only, PromiseCheck::Ignore)
-            }
+            Message::Read { key, digest_only } => context.read(writer, key, *digest_only, PromiseCheck::Ignore),
             Message::Scan(scan) => context.scan(writer.request_id, scan.clone()),
             Message::Compare(compare) => context.compare(writer.request_id, compare.clone()),
             Message::Watch(message) => context.serve_watch(writer.request_id, message),

@@ -8,9 +8,7 @@ use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::changefeed::FeedRequest;
 use crate::base::hash::partitioner::PlacementHash;
-use crate::base::limits::{
-    FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, ROW_VALUE_BYTES_MAX, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS,
-};
+use crate::base::limits::{FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, ROW_VALUE_BYTES_MAX, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS};
 use crate::base::record::{OwnedEntry, Row};
 use crate::base::scan::ScanRange;
 use crate::base::slices::Slices;
@@ -18,8 +16,8 @@ use crate::cluster::majority;
 use crate::node::shards::keep_newest_per_key;
 use crate::node::shared::mailbox::{PeerRequestId, ReplyTo};
 use crate::node::shared::mesh::{
-    CasRequest, CompareRequest, CompareResult, CoreRequest, Failure, LocalRequest, PromiseCheck,
-    Reply, ShardFilter, VersionBound,
+    CasRequest, CompareRequest, CompareResult, CoreRequest, Failure, LocalRequest, PromiseCheck, Reply, ShardFilter,
+    VersionBound,
 };
 use crate::store::Lookup;
 use crate::wire::anti_entropy::Compare;
@@ -44,10 +42,8 @@ impl LinkContext<'_> {
             let shard = self.shards.partitioner().hash(row.key).shard(shards);
             return Ok(self.shards.apply(shard, rows, promise_check, reply_to)?);
         }
-        let mut rows: Vec<(u16, Row<'_>)> = rows
-            .iter()
-            .map(|row| (self.shards.partitioner().hash(row.key).shard(shards), *row))
-            .collect();
+        let mut rows: Vec<(u16, Row<'_>)> =
+            rows.iter().map(|row| (self.shards.partitioner().hash(row.key).shard(shards), *row)).collect();
         if bugs::is_active(Bug::ReplicaAssignsVersion) {
             for (_, row) in &mut rows {
                 row.entry.version = self.shards.next_version();
@@ -68,11 +64,8 @@ impl LinkContext<'_> {
     ) -> Result<(), RefusalReason> {
         let hash = self.shards.partitioner().hash(key);
         let shard = hash.shard(self.shards.owners.shards());
-        let reply_to = if digest_only {
-            ReplyTo::PeerDigest(writer.request_id)
-        } else {
-            ReplyTo::Peer(writer.request_id)
-        };
+        let reply_to =
+            if digest_only { ReplyTo::PeerDigest(writer.request_id) } else { ReplyTo::Peer(writer.request_id) };
         if self.is_bootstrapping(hash) {
             return Err(RefusalReason::Partial);
         }
@@ -81,32 +74,19 @@ impl LinkContext<'_> {
             self.shards.send_request(
                 core,
                 reply_to,
-                CoreRequest::Local(LocalRequest::Fetch {
-                    key,
-                    hash,
-                    promise_check,
-                }),
+                CoreRequest::Local(LocalRequest::Fetch { key, hash, promise_check }),
             );
             return Ok(());
         };
         let got = store.get(key, hash.whole_key(), |entry| {
-            writer.send(
-                &match promise_check.check(&store, key, entry.map(|entry| entry.version)) {
-                    Ok(()) if digest_only => Message::digest_of(entry.as_ref()),
-                    Ok(()) => Message::Got { entry },
-                    Err(failure) => failure_message(failure),
-                },
-            );
+            writer.send(&match promise_check.check(&store, key, entry.map(|entry| entry.version)) {
+                Ok(()) if digest_only => Message::digest_of(entry.as_ref()),
+                Ok(()) => Message::Got { entry },
+                Err(failure) => failure_message(failure),
+            });
         });
         if let Lookup::Disk(miss) = got.map_err(|error| self.shards.logger.unreadable(&error))? {
-            self.shards.read_later(
-                store,
-                miss.bytes(),
-                key.into(),
-                hash,
-                promise_check,
-                reply_to,
-            );
+            self.shards.read_later(store, miss.bytes(), key.into(), hash, promise_check, reply_to);
         }
         Ok(())
     }
@@ -123,37 +103,20 @@ impl LinkContext<'_> {
         match *message {
             PaxosMessage::VersionQuery { horizon, ref keys } => {
                 let bootstrapping = !peer_has_reported
-                    || keys
-                        .iter()
-                        .any(|key| self.is_bootstrapping(self.shards.partitioner().hash(key)));
-                if let Some(bound) =
-                    self.shards
-                        .newest_version(keys, horizon, bootstrapping, reply_to)
-                {
-                    with_message(&Reply::VersionBound(bound), false, |message| {
-                        writer.send(message)
-                    });
+                    || keys.iter().any(|key| self.is_bootstrapping(self.shards.partitioner().hash(key)));
+                if let Some(bound) = self.shards.newest_version(keys, horizon, bootstrapping, reply_to) {
+                    with_message(&Reply::VersionBound(bound), false, |message| writer.send(message));
                 }
                 Ok(())
             }
-            PaxosMessage::Accept { ref rows } => {
-                self.write(writer.request_id, rows, PromiseCheck::Enforce)
-            }
-            PaxosMessage::Read { key, digest_only } => {
-                self.read(writer, key, digest_only, PromiseCheck::Enforce)
-            }
-            PaxosMessage::Prepare { key, .. }
-                if self.is_bootstrapping(self.shards.partitioner().hash(key)) =>
-            {
+            PaxosMessage::Accept { ref rows } => self.write(writer.request_id, rows, PromiseCheck::Enforce),
+            PaxosMessage::Read { key, digest_only } => self.read(writer, key, digest_only, PromiseCheck::Enforce),
+            PaxosMessage::Prepare { key, .. } if self.is_bootstrapping(self.shards.partitioner().hash(key)) => {
                 Err(RefusalReason::Partial)
             }
-            PaxosMessage::Prepare {
-                key,
-                ballot,
-                only_adds_data,
-            } => Ok(self
-                .shards
-                .promise(key.into(), ballot, only_adds_data, reply_to)?),
+            PaxosMessage::Prepare { key, ballot, only_adds_data } => {
+                Ok(self.shards.promise(key.into(), ballot, only_adds_data, reply_to)?)
+            }
             PaxosMessage::Cas { .. } if !self.members.may_propose() => Err(RefusalReason::Closed),
             PaxosMessage::Cas { key, ref proposal } => {
                 let mut proposal = proposal.clone().into_owned();
@@ -167,30 +130,23 @@ impl LinkContext<'_> {
                 self.cas_requests.push((writer.request_id, request));
                 Ok(())
             }
-            PaxosMessage::VersionBound { .. }
-            | PaxosMessage::Preempted { .. }
-            | PaxosMessage::CasResult(_) => Err(RefusalReason::Unsupported),
+            PaxosMessage::VersionBound { .. } | PaxosMessage::Preempted { .. } | PaxosMessage::CasResult(_) => {
+                Err(RefusalReason::Unsupported)
+            }
         }
     }
 
     fn is_bootstrapping(&self, hash: PlacementHash) -> bool {
-        self.members
-            .is_incomplete(hash.slice(), self.members.config.me)
+        self.members.is_incomplete(hash.slice(), self.members.config.me)
     }
 
     /// Reads one page of a shard for a peer. The reply is sent later.
-    pub(super) fn scan(
-        &mut self,
-        request_id: PeerRequestId,
-        scan: Scan<'_>,
-    ) -> Result<(), RefusalReason> {
+    pub(super) fn scan(&mut self, request_id: PeerRequestId, scan: Scan<'_>) -> Result<(), RefusalReason> {
         self.check_shard(scan.shard)?;
         let slices = scan.slices.as_deref().unwrap_or(&Slices::ALL);
         let skips_gaps = scan.rows_max == Scan::SKIP_GAPS;
         // A member that repairs a gap cannot finish sending its rows to this node before it has had this node's rows.
-        if self.members.is_incomplete_in_any(slices)
-            && !(skips_gaps && self.members.may_serve_gap_repair(slices))
-        {
+        if self.members.is_incomplete_in_any(slices) && !(skips_gaps && self.members.may_serve_gap_repair(slices)) {
             return Err(RefusalReason::Partial);
         }
         let options = scan.options.unwrap_or_default();
@@ -209,8 +165,7 @@ impl LinkContext<'_> {
             projection: options.projection,
         };
         let rows_max = (scan.rows_max as usize).min(SCAN_PAGE_ROWS);
-        self.shards
-            .scan(scan.shard, range, rows_max, ReplyTo::Peer(request_id));
+        self.shards.scan(scan.shard, range, rows_max, ReplyTo::Peer(request_id));
         Ok(())
     }
 
@@ -221,10 +176,7 @@ impl LinkContext<'_> {
         request: Box<FeedRequest>,
     ) -> Result<(), RefusalReason> {
         self.check_shard(request.shard)?;
-        if self
-            .members
-            .is_incomplete_in_any(request.slices.as_deref().unwrap_or(&Slices::ALL))
-        {
+        if self.members.is_incomplete_in_any(request.slices.as_deref().unwrap_or(&Slices::ALL)) {
             return Err(RefusalReason::Partial);
         }
         self.shards.read_changes(request, ReplyTo::Peer(request_id));
@@ -232,19 +184,12 @@ impl LinkContext<'_> {
     }
 
     /// Compares a key range for a peer's anti-entropy pass. The reply is sent later.
-    pub(super) fn compare(
-        &mut self,
-        request_id: PeerRequestId,
-        compare: Compare<'_>,
-    ) -> Result<(), RefusalReason> {
+    pub(super) fn compare(&mut self, request_id: PeerRequestId, compare: Compare<'_>) -> Result<(), RefusalReason> {
         self.check_shard(compare.shard)?;
         let config = &self.members.config.comparing;
         let request = CompareRequest {
             shard: compare.shard,
-            shard_filter: ShardFilter {
-                shard_count: compare.of,
-                shard: compare.part,
-            },
+            shard_filter: ShardFilter { shard_count: compare.of, shard: compare.part },
             row_filter: compare.window,
             digest: compare.sum,
             range: ScanRange {
@@ -270,10 +215,7 @@ impl LinkContext<'_> {
         }
         match owners.core_of(shard) {
             core if core == self.shards.rt.core() => Ok(()),
-            core => self
-                .shards
-                .check_capacity(core)
-                .map_err(RefusalReason::from),
+            core => self.shards.check_capacity(core).map_err(RefusalReason::from),
         }
     }
 }
@@ -298,30 +240,17 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
                 omits_dead_rows: page.omits_dead_rows,
             });
         }
-        Reply::Changes(Ok(it)) => send(&Message::Watch(WatchMessage::FeedResponse(Cow::Borrowed(
-            it,
-        )))),
-        Reply::Json(json) => send(&Message::Watch(WatchMessage::Status {
-            json: json.as_bytes(),
-        })),
-        Reply::Top(top) => send(&Message::Watch(WatchMessage::Top {
-            json: top.to_json().as_bytes(),
-        })),
+        Reply::Changes(Ok(it)) => send(&Message::Watch(WatchMessage::FeedResponse(Cow::Borrowed(it)))),
+        Reply::Json(json) => send(&Message::Watch(WatchMessage::Status { json: json.as_bytes() })),
+        Reply::Top(top) => send(&Message::Watch(WatchMessage::Top { json: top.to_json().as_bytes() })),
         Reply::EpochRpc(Some(json)) => send(&Message::Epoch(EpochMessage::RpcResponse(json))),
         Reply::Compared(Ok(CompareResult::Same)) => send(&Message::Same),
         Reply::Compared(Ok(CompareResult::Differs { versions, resume })) => {
-            send(&Message::KeyVersions {
-                key_versions: versions.clone(),
-                resume: resume.as_deref(),
-            })
+            send(&Message::KeyVersions { key_versions: versions.clone(), resume: resume.as_deref() })
         }
-        &Reply::VersionBound(Ok(VersionBound {
-            version,
-            bootstrapping,
-        })) => send(&Message::Paxos(PaxosMessage::VersionBound {
-            version,
-            is_incomplete: bootstrapping,
-        })),
+        &Reply::VersionBound(Ok(VersionBound { version, bootstrapping })) => {
+            send(&Message::Paxos(PaxosMessage::VersionBound { version, is_incomplete: bootstrapping }))
+        }
         Reply::Verdict(verdict) => send(&Message::Paxos(PaxosMessage::CasResult(*verdict))),
         Reply::Applied(Err(failure))
         | Reply::VersionBound(Err(failure))
@@ -337,18 +266,14 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
         | Reply::Snapshot(_)
         | Reply::Backup(_)
         | Reply::Compaction(_)
-        | Reply::Memory(_) => send(&Message::Refused {
-            why: RefusalReason::Unknown,
-        }),
+        | Reply::Memory(_) => send(&Message::Refused { why: RefusalReason::Unknown }),
     }
 }
 
 fn failure_message(failure: Failure) -> Message<'static> {
     match failure {
         Failure::Preempted(by) => Message::Paxos(PaxosMessage::Preempted { by }),
-        _ => Message::Refused {
-            why: failure.into(),
-        },
+        _ => Message::Refused { why: failure.into() },
     }
 }
 
@@ -377,7 +302,5 @@ impl From<Failure> for RefusalReason {
 }
 
 /// A page always fits into a frame, because it ends with the row that fills it.
-const _: () = assert!(
-    SCAN_PAGE_BYTES + ROW_VALUE_BYTES_MAX + KEY_BYTES_MAX + 64 * SCAN_PAGE_ROWS
-        <= FRAME_BODY_BYTES_MAX
-);
+const _: () =
+    assert!(SCAN_PAGE_BYTES + ROW_VALUE_BYTES_MAX + KEY_BYTES_MAX + 64 * SCAN_PAGE_ROWS <= FRAME_BODY_BYTES_MAX);

@@ -18,17 +18,13 @@ impl Shards {
     /// The time against which expiry is tested: the wall clock of this loop iteration or, if that is skewed, the clock
     /// of most members.
     pub(crate) fn now_ms(&self) -> u64 {
-        self.wall_ms
-            .saturating_add_signed(self.skew_ms.unwrap_or(0))
+        self.wall_ms.saturating_add_signed(self.skew_ms.unwrap_or(0))
     }
 
     /// The highest version that this core's clock is willing to follow.
     pub(crate) fn horizon(&self) -> Version {
         let ahead = Version::at_ms(self.wall_ms + CLOCK_SKEW_MAX.as_millis() as u64);
-        Version {
-            origin: u32::MAX,
-            ..ahead.max(self.clock.current())
-        }
+        Version { origin: u32::MAX, ..ahead.max(self.clock.current()) }
     }
 
     /// Assigns a version above `seen`, regardless of the clocks.
@@ -44,10 +40,7 @@ impl Shards {
     /// Assigns `count` versions above `seen` that have consecutive timestamps, and returns the highest.
     pub(crate) fn reserve_versions_above(&mut self, seen: Version, count: u64) -> Version {
         let lowest = self.next_version_above(seen);
-        let highest = Version {
-            hlc: lowest.hlc + (count - 1),
-            ..lowest
-        };
+        let highest = Version { hlc: lowest.hlc + (count - 1), ..lowest };
         // The clock does not follow a version that was assigned far ahead of it.
         if lowest == self.clock.current() {
             self.clock.observe(highest);
@@ -74,15 +67,9 @@ impl Shards {
         let mut keys = keys.to_vec();
         keys.sort_by_cached_key(|key| shard_of(key));
         let parts = keys.chunk_by(|a, b| shard_of(a) == shard_of(b));
-        let reply_to = self.gather(
-            reply_to,
-            parts.clone().count(),
-            Reply::VersionBound(Ok(VersionBound::default())),
-        );
+        let reply_to = self.gather(reply_to, parts.clone().count(), Reply::VersionBound(Ok(VersionBound::default())));
         for part in parts {
-            if let Some(bound) =
-                self.newest_version_in(shard_of(part[0]), part, horizon, bootstrapping, reply_to)
-            {
+            if let Some(bound) = self.newest_version_in(shard_of(part[0]), part, horizon, bootstrapping, reply_to) {
                 self.reply_soon(reply_to, Reply::VersionBound(bound));
             }
         }
@@ -101,31 +88,14 @@ impl Shards {
         bootstrapping: bool,
         reply_to: ReplyTo,
     ) -> Option<Result<VersionBound, Failure>> {
-        let owned = || {
-            keys.iter()
-                .map(|key| Box::from(key.as_ref()))
-                .collect::<Vec<_>>()
-        };
+        let owned = || keys.iter().map(|key| Box::from(key.as_ref())).collect::<Vec<_>>();
         let Some(store) = self.local(shard) else {
-            let request = CoreRequest::Local(LocalRequest::Newest {
-                shard,
-                keys: owned(),
-                horizon,
-                bootstrapping,
-            });
-            return self
-                .remote_owner(shard)
-                .map(|core| self.send_request(core, reply_to, request))
-                .err()
-                .map(Err);
+            let request = CoreRequest::Local(LocalRequest::Newest { shard, keys: owned(), horizon, bootstrapping });
+            return self.remote_owner(shard).map(|core| self.send_request(core, reply_to, request)).err().map(Err);
         };
-        let (shard_newest, bootstrapping) =
-            (store.newest_version(), bootstrapping || store.is_wiped());
+        let (shard_newest, bootstrapping) = (store.newest_version(), bootstrapping || store.is_wiped());
         if shard_newest <= horizon {
-            return Some(Ok(VersionBound {
-                version: shard_newest,
-                bootstrapping,
-            }));
+            return Some(Ok(VersionBound { version: shard_newest, bootstrapping }));
         }
         self.look_up_newest(Rc::clone(store), owned(), bootstrapping, reply_to);
         None
@@ -133,13 +103,7 @@ impl Shards {
 
     /// Finds the newest version of `keys` in a task, and delivers it as a reply.
     #[cold]
-    fn look_up_newest(
-        &self,
-        store: Rc<Store>,
-        keys: Vec<Box<[u8]>>,
-        bootstrapping: bool,
-        reply_to: ReplyTo,
-    ) {
+    fn look_up_newest(&self, store: Rc<Store>, keys: Vec<Box<[u8]>>, bootstrapping: bool, reply_to: ReplyTo) {
         let shard_newest = store.newest_version();
         let (rt, mailbox) = (self.rt.clone(), Rc::clone(&self.mailbox));
         let generation = Rc::clone(&self.generation);
@@ -155,13 +119,7 @@ impl Shards {
                     rt.yield_now().await;
                 }
             }
-            mailbox.push((
-                reply_to,
-                Reply::VersionBound(Ok(VersionBound {
-                    version,
-                    bootstrapping,
-                })),
-            ));
+            mailbox.push((reply_to, Reply::VersionBound(Ok(VersionBound { version, bootstrapping }))));
         });
     }
 
@@ -180,11 +138,7 @@ impl Shards {
             self.send_request(
                 core,
                 reply_to,
-                CoreRequest::Local(LocalRequest::Promise {
-                    key,
-                    ballot,
-                    only_adds_data,
-                }),
+                CoreRequest::Local(LocalRequest::Promise { key, ballot, only_adds_data }),
             );
             return Ok(());
         };
@@ -194,15 +148,7 @@ impl Shards {
         self.observe(ballot);
         let ticket = self.tickets.reserve();
         let taken = store.acceptor.promise(&store, &key, ballot, ticket);
-        self.tickets.put_back(
-            ticket,
-            PendingOp::Promised {
-                reply_to,
-                key,
-                ballot,
-                since_ms: self.wall_ms,
-            },
-        );
+        self.tickets.put_back(ticket, PendingOp::Promised { reply_to, key, ballot, since_ms: self.wall_ms });
         taken.map_err(|refused| self.on_log_refused(shard, ticket, refused))
     }
 }

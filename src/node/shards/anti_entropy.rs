@@ -14,9 +14,7 @@ use super::Shards;
 use crate::base::limits::{ANTI_ENTROPY_PAGE_BYTES_MAX, ANTI_ENTROPY_PAGES_MAX, TIME_QUANTUM};
 use crate::node::shared::logging::Logger;
 use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{
-    CompareRequest, CompareResult, CoreRequest, Failure, LocalRequest, Reply,
-};
+use crate::node::shared::mesh::{CompareRequest, CompareResult, CoreRequest, Failure, LocalRequest, Reply};
 use crate::rt::Rt;
 use crate::store::Store;
 use crate::wire::anti_entropy::{KeyVersion, RangeDigest};
@@ -37,11 +35,7 @@ impl Shards {
         let Some(permit) = ComparePermit::take(&self.is_comparing) else {
             return refuse(Failure::Busy);
         };
-        let comparer = RangeComparer {
-            rt: self.rt.clone(),
-            store,
-            logger: self.logger.clone(),
-        };
+        let comparer = RangeComparer { rt: self.rt.clone(), store, logger: self.logger.clone() };
         self.rt.spawn(async move {
             let compared = comparer.compare(request).await;
             drop(permit);
@@ -74,21 +68,11 @@ struct RangeComparer {
 
 impl RangeComparer {
     async fn compare(&self, request: CompareRequest) -> Result<CompareResult, Failure> {
-        let CompareRequest {
-            mut range,
-            shard_filter,
-            row_filter,
-            page_rows,
-            versions_max,
-            ..
-        } = request;
+        let CompareRequest { mut range, shard_filter, row_filter, page_rows, versions_max, .. } = request;
         let to = range.to.clone();
         let (mut digest, mut versions) = (RangeDigest::default(), Vec::new());
         for _ in 0..ANTI_ENTROPY_PAGES_MAX {
-            let page = self
-                .store
-                .scan_without_blobs(&range, page_rows, ANTI_ENTROPY_PAGE_BYTES_MAX)
-                .await;
+            let page = self.store.scan_without_blobs(&range, page_rows, ANTI_ENTROPY_PAGE_BYTES_MAX).await;
             let page = page.map_err(|error| self.logger.unreadable(&error))?;
             for row in page.rows.iter() {
                 let hash = self.store.partitioner().hash(row.key);
@@ -159,16 +143,8 @@ mod tests {
             for key in [b"a", b"b", b"c"] {
                 digest.add(KeyVersion::of(KeyHash::of(key), version));
             }
-            let comparer = RangeComparer {
-                rt: rt.clone(),
-                store,
-                logger: Logger::new(&rt, log_handler),
-            };
-            let row_filter = RepairFilter {
-                young_from: u64::MAX,
-                young_to: u64::MAX,
-                graves_from: 0,
-            };
+            let comparer = RangeComparer { rt: rt.clone(), store, logger: Logger::new(&rt, log_handler) };
+            let row_filter = RepairFilter { young_from: u64::MAX, young_to: u64::MAX, graves_from: 0 };
             let range = ScanRange {
                 to: Some((*b"c").into()),
                 with_tombstones: true,
@@ -178,10 +154,7 @@ mod tests {
             };
             let request = CompareRequest {
                 shard: 0,
-                shard_filter: ShardFilter {
-                    shard_count: 1,
-                    shard: 0,
-                },
+                shard_filter: ShardFilter { shard_count: 1, shard: 0 },
                 row_filter,
                 digest,
                 range,

@@ -3,9 +3,7 @@
 use super::{OnCommit, PendingOp, Shards};
 use crate::base::record::{OwnedRow, Row};
 use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{
-    CoreRequest, Failure, LocalRequest, PromiseCheck, Reply, VersionBound,
-};
+use crate::node::shared::mesh::{CoreRequest, Failure, LocalRequest, PromiseCheck, Reply, VersionBound};
 
 /// A request that was divided among several shards.
 pub(super) struct Gather {
@@ -32,9 +30,7 @@ impl Shards {
         let count = parts.clone().count();
         if count <= 1 {
             return match rows.first() {
-                Some((shard, _)) => {
-                    self.apply(*shard, &without_shards(rows), promise_check, reply_to)
-                }
+                Some((shard, _)) => self.apply(*shard, &without_shards(rows), promise_check, reply_to),
                 None => {
                     self.mailbox.push((reply_to, Reply::Applied(Ok(()))));
                     Ok(())
@@ -43,9 +39,7 @@ impl Shards {
         }
         let reply_to = self.gather(reply_to, count, Reply::Applied(Ok(())));
         for part in parts {
-            if let Err(failure) =
-                self.apply(part[0].0, &without_shards(part), promise_check, reply_to)
-            {
+            if let Err(failure) = self.apply(part[0].0, &without_shards(part), promise_check, reply_to) {
                 self.mailbox.push((reply_to, Reply::Applied(Err(failure))));
             }
         }
@@ -62,11 +56,8 @@ impl Shards {
         reply_to: ReplyTo,
     ) -> Result<(), Failure> {
         if let Some(store) = self.local(shard) {
-            let promised = (promise_check != PromiseCheck::Ignore)
-                .then(|| store.acceptor.promised_against(rows));
-            let on_commit = promised
-                .flatten()
-                .map_or(OnCommit::Applied, OnCommit::Preempted);
+            let promised = (promise_check != PromiseCheck::Ignore).then(|| store.acceptor.promised_against(rows));
+            let on_commit = promised.flatten().map_or(OnCommit::Applied, OnCommit::Preempted);
             // The next write to any of these keys gets its version on this core, and that version must be higher.
             for row in rows {
                 self.observe(row.entry.version);
@@ -79,56 +70,28 @@ impl Shards {
             other => other,
         })?;
         let rows = rows.iter().map(OwnedRow::of).collect();
-        self.send_request(
-            core,
-            reply_to,
-            CoreRequest::Local(LocalRequest::Apply {
-                shard,
-                rows,
-                promise_check,
-            }),
-        );
+        self.send_request(core, reply_to, CoreRequest::Local(LocalRequest::Apply { shard, rows, promise_check }));
         Ok(())
     }
 
     /// Returns an address that collects the given number of replies, combines them and passes the result on. The last
     /// argument is the initial value of the result.
-    pub(super) fn gather(
-        &mut self,
-        reply_to: ReplyTo,
-        parts_left: usize,
-        combined: Reply,
-    ) -> ReplyTo {
-        ReplyTo::Gather(self.tickets.insert(PendingOp::Gather(Gather {
-            reply_to,
-            parts_left,
-            combined,
-        })))
+    pub(super) fn gather(&mut self, reply_to: ReplyTo, parts_left: usize, combined: Reply) -> ReplyTo {
+        ReplyTo::Gather(self.tickets.insert(PendingOp::Gather(Gather { reply_to, parts_left, combined })))
     }
 
     /// Handles the reply to one part of a request to several shards. After the last part, returns the combined reply.
-    pub(crate) fn on_gather_reply(
-        &mut self,
-        ticket: u64,
-        reply: Reply,
-    ) -> Option<(ReplyTo, Reply)> {
+    pub(crate) fn on_gather_reply(&mut self, ticket: u64, reply: Reply) -> Option<(ReplyTo, Reply)> {
         let Some(PendingOp::Gather(gather)) = self.tickets.get_mut(ticket) else {
             return None;
         };
         match (&mut gather.combined, reply) {
-            (
-                Reply::Applied(combined),
-                Reply::Applied(part @ (Ok(()) | Err(Failure::Preempted(_)))),
-            ) => *combined = combined.and(part),
+            (Reply::Applied(combined), Reply::Applied(part @ (Ok(()) | Err(Failure::Preempted(_))))) => {
+                *combined = combined.and(part)
+            }
             // The other parts may have been written.
             (Reply::Applied(combined), _) => *combined = Err(Failure::Unknown),
-            (
-                Reply::VersionBound(Ok(combined)),
-                Reply::VersionBound(Ok(VersionBound {
-                    version,
-                    bootstrapping,
-                })),
-            ) => {
+            (Reply::VersionBound(Ok(combined)), Reply::VersionBound(Ok(VersionBound { version, bootstrapping }))) => {
                 combined.version = combined.version.max(version);
                 combined.bootstrapping |= bootstrapping;
             }
@@ -138,9 +101,7 @@ impl Shards {
         }
         gather.parts_left -= 1;
         match (gather.parts_left == 0).then(|| self.tickets.remove(ticket))?? {
-            PendingOp::Gather(Gather {
-                reply_to, combined, ..
-            }) => Some((reply_to, combined)),
+            PendingOp::Gather(Gather { reply_to, combined, .. }) => Some((reply_to, combined)),
             _ => None,
         }
     }
@@ -149,11 +110,7 @@ impl Shards {
 /// Sorts rows by shard and key, and keeps only the newest row of each key, because a record may hold each key only
 /// once.
 pub(crate) fn keep_newest_per_key(rows: &mut Vec<(u16, Row<'_>)>) {
-    rows.sort_by(|a, b| {
-        (a.0, a.1.key)
-            .cmp(&(b.0, b.1.key))
-            .then(b.1.entry.order(&a.1.entry))
-    });
+    rows.sort_by(|a, b| (a.0, a.1.key).cmp(&(b.0, b.1.key)).then(b.1.entry.order(&a.1.entry)));
     rows.dedup_by(|later, first| later.1.key == first.1.key);
 }
 

@@ -16,16 +16,13 @@ impl Shards {
     pub(crate) fn barrier(&mut self, earlier: Option<Barrier>) -> Barrier {
         let mut reads = earlier.map(|barrier| barrier.reads).unwrap_or_default();
         reads.push(Rc::downgrade(&std::mem::take(&mut self.generation)));
-        let tickets = self
-            .tickets
-            .tickets(|ticket| !matches!(ticket, PendingOp::CoreRequest(_, false)));
+        let tickets = self.tickets.tickets(|ticket| !matches!(ticket, PendingOp::CoreRequest(_, false)));
         Barrier { tickets, reads }
     }
 
     /// True if all operations of the barrier have finished.
     pub(crate) fn has_passed(&self, barrier: &Barrier) -> bool {
         let is_open = |ticket: &u64| self.tickets.get(*ticket).is_some();
-        barrier.reads.iter().all(|reads| reads.strong_count() == 0)
-            && !barrier.tickets.iter().any(is_open)
+        barrier.reads.iter().all(|reads| reads.strong_count() == 0) && !barrier.tickets.iter().any(is_open)
     }
 }

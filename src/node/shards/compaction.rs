@@ -8,11 +8,7 @@ use crate::store::compaction::manual::CompactionStatus;
 impl Shards {
     /// Asks every core for the status of its manual compaction, after starting one if `starts` is true. The sum is
     /// delivered later as a reply.
-    pub(crate) fn request_compaction(
-        &mut self,
-        starts: bool,
-        reply_to: ReplyTo,
-    ) -> Result<(), Failure> {
+    pub(crate) fn request_compaction(&mut self, starts: bool, reply_to: ReplyTo) -> Result<(), Failure> {
         let cores = self.owners.cores();
         (0..cores).try_for_each(|core| self.check_capacity(core))?;
         let reply_to = self.gather(reply_to, cores, Reply::Compaction(Box::default()));

@@ -7,44 +7,27 @@ use crate::base::hash::partitioner::PlacementHash;
 use crate::base::record::{OwnedEntry, OwnedRow, Row};
 use crate::node::shared::counters::Metric;
 use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{
-    CoreRequest, Failure, LocalRequest, Msg, MsgKind, PromiseCheck, Reply,
-};
+use crate::node::shared::mesh::{CoreRequest, Failure, LocalRequest, Msg, MsgKind, PromiseCheck, Reply};
 use crate::store::Lookup;
 
 impl Shards {
     /// Fails if this core has too many unanswered requests to `core`.
     pub(crate) fn check_capacity(&self, core: usize) -> Result<(), Failure> {
-        if self.in_flight[core] < self.shared.tunables.mesh_in_flight_max {
-            Ok(())
-        } else {
-            Err(Failure::Busy)
-        }
+        if self.in_flight[core] < self.shared.tunables.mesh_in_flight_max { Ok(()) } else { Err(Failure::Busy) }
     }
 
     /// Sends a request to another core. The reply is delivered later.
     pub(crate) fn send_request(&mut self, core: usize, reply_to: ReplyTo, request: CoreRequest) {
-        let is_page = matches!(
-            request,
-            CoreRequest::Local(LocalRequest::Scan { .. } | LocalRequest::Changes(_))
-        );
+        let is_page = matches!(request, CoreRequest::Local(LocalRequest::Scan { .. } | LocalRequest::Changes(_)));
         self.in_flight[core] += usize::from(!is_page);
         self.counters.count(Metric::Forwarded);
         let touches_rows = matches!(&request, CoreRequest::Local(local) if !matches!(local, LocalRequest::Changes(_)));
-        let ticket = self
-            .tickets
-            .insert(PendingOp::CoreRequest(reply_to, touches_rows));
-        self.port
-            .send(core, Msg(MsgKind::Request { ticket, request }));
+        let ticket = self.tickets.insert(PendingOp::CoreRequest(reply_to, touches_rows));
+        self.port.send(core, Msg(MsgKind::Request { ticket, request }));
     }
 
     /// Handles a reply from another core, and returns it with its recipient.
-    pub(crate) fn on_reply(
-        &mut self,
-        from: usize,
-        ticket: u64,
-        reply: Reply,
-    ) -> Option<(ReplyTo, Reply)> {
+    pub(crate) fn on_reply(&mut self, from: usize, ticket: u64, reply: Reply) -> Option<(ReplyTo, Reply)> {
         let is_page = matches!(reply, Reply::Page(_) | Reply::Changes(_));
         self.in_flight[from] = self.in_flight[from].saturating_sub(usize::from(!is_page));
         match self.tickets.remove(ticket) {
@@ -59,64 +42,36 @@ impl Shards {
     }
 
     /// Spawns a task, and delivers its result as a reply.
-    pub(crate) fn reply_later(
-        &self,
-        reply_to: ReplyTo,
-        task: impl Future<Output = Reply> + 'static,
-    ) {
+    pub(crate) fn reply_later(&self, reply_to: ReplyTo, task: impl Future<Output = Reply> + 'static) {
         let mailbox = Rc::clone(&self.mailbox);
-        self.rt
-            .spawn(async move { mailbox.push((reply_to, task.await)) });
+        self.rt.spawn(async move { mailbox.push((reply_to, task.await)) });
     }
 
     /// Executes another core's request for a local shard. The reply is delivered when it is ready.
     pub(crate) fn serve(&mut self, reply_to: ReplyTo, request: LocalRequest) {
         match request {
-            LocalRequest::Fetch {
-                key,
-                hash,
-                promise_check,
-            } => {
+            LocalRequest::Fetch { key, hash, promise_check } => {
                 if let Some(got) = self.fetch(&key, hash, promise_check, reply_to) {
                     self.mailbox.push((reply_to, Reply::Got(got)));
                 }
             }
-            LocalRequest::Newest {
-                shard,
-                keys,
-                horizon,
-                bootstrapping,
-            } => {
-                if let Some(bound) =
-                    self.newest_version_in(shard, &keys, horizon, bootstrapping, reply_to)
-                {
+            LocalRequest::Newest { shard, keys, horizon, bootstrapping } => {
+                if let Some(bound) = self.newest_version_in(shard, &keys, horizon, bootstrapping, reply_to) {
                     self.mailbox.push((reply_to, Reply::VersionBound(bound)));
                 }
             }
-            LocalRequest::Promise {
-                key,
-                ballot,
-                only_adds_data,
-            } => {
+            LocalRequest::Promise { key, ballot, only_adds_data } => {
                 if let Err(failure) = self.promise(key, ballot, only_adds_data, reply_to) {
                     self.mailbox.push((reply_to, Reply::Got(Err(failure))));
                 }
             }
-            LocalRequest::Apply {
-                shard,
-                rows,
-                promise_check,
-            } => {
+            LocalRequest::Apply { shard, rows, promise_check } => {
                 let rows: Vec<Row<'_>> = rows.iter().map(OwnedRow::as_row).collect();
                 if let Err(failure) = self.apply(shard, &rows, promise_check, reply_to) {
                     self.mailbox.push((reply_to, Reply::Applied(Err(failure))));
                 }
             }
-            LocalRequest::Scan {
-                shard,
-                range,
-                rows_max,
-            } => self.scan(shard, range, rows_max, reply_to),
+            LocalRequest::Scan { shard, range, rows_max } => self.scan(shard, range, rows_max, reply_to),
             LocalRequest::Changes(follow) => self.read_changes(follow, reply_to),
             LocalRequest::Compaction { starts } => self.serve_compaction(starts, reply_to),
             LocalRequest::Compare(compare) => self.compare(*compare, reply_to),
@@ -136,22 +91,13 @@ impl Shards {
         let Some(store) = self.local(shard) else {
             return Some(Err(self.not_open_failure(shard)));
         };
-        match store.get(key, hash.whole_key(), |entry| {
-            entry.map(|entry| entry.to_owned())
-        }) {
+        match store.get(key, hash.whole_key(), |entry| entry.map(|entry| entry.to_owned())) {
             Ok(Lookup::Answer(entry)) => {
                 let version = entry.as_ref().map(|entry| entry.version);
                 Some(promise_check.check(store, key, version).map(|()| entry))
             }
             Ok(Lookup::Disk(miss)) => {
-                self.read_later(
-                    Rc::clone(store),
-                    miss.bytes(),
-                    key.into(),
-                    hash,
-                    promise_check,
-                    reply_to,
-                );
+                self.read_later(Rc::clone(store), miss.bytes(), key.into(), hash, promise_check, reply_to);
                 None
             }
             Err(error) => Some(Err(self.logger.unreadable(&error))),

@@ -25,11 +25,7 @@ impl ReadMemory {
         if !is_large {
             usage.disk_reads.update(|sum| sum + bytes);
         }
-        ReadMemory {
-            usage: Rc::clone(usage),
-            bytes,
-            is_large,
-        }
+        ReadMemory { usage: Rc::clone(usage), bytes, is_large }
     }
 }
 
@@ -63,27 +59,17 @@ impl Shards {
             let (got, _grant) = loop {
                 let reserved_bytes = (memory.bytes * BODY_COPIES) as u64;
                 let grant = match memory.is_large {
-                    true => {
-                        rt.memory_pool()
-                            .wait(&rt, reserved_bytes, MEMORY_WAIT_TIMEOUT)
-                            .await
-                    }
+                    true => rt.memory_pool().wait(&rt, reserved_bytes, MEMORY_WAIT_TIMEOUT).await,
                     false => None,
                 };
                 if memory.is_large && grant.is_none() {
                     break (Err(Failure::Busy), None);
                 }
-                match store
-                    .get_within(&key, hash.whole_key(), &mut loaded, memory.bytes)
-                    .await
-                {
+                match store.get_within(&key, hash.whole_key(), &mut loaded, memory.bytes).await {
                     Ok(Lookup::Disk(miss)) => memory = ReadMemory::new(&memory.usage, miss.bytes()),
                     Ok(Lookup::Answer(entry)) => {
                         let version = entry.as_ref().map(|entry| entry.version);
-                        break (
-                            promise_check.check(&store, &key, version).map(|()| entry),
-                            grant,
-                        );
+                        break (promise_check.check(&store, &key, version).map(|()| entry), grant);
                     }
                     Err(error) => break (Err(logger.unreadable(&error)), grant),
                 }

@@ -192,11 +192,7 @@ impl Shards {
         // This leaks only once for each corrupt shard of a process.
         let why = why.leak();
         let is_lost = Cell::new(false);
-        self.slots.push(ShardSlot::Failed(FailedShard {
-            why,
-            options,
-            is_lost,
-        }));
+        self.slots.push(ShardSlot::Failed(FailedShard { why, options, is_lost }));
     }
 
     /// Replaces a failed shard with the store that has now been opened.
@@ -259,14 +255,10 @@ impl Shards {
     /// How long the oldest write to a log of this core has been waiting to become durable.
     pub(crate) fn oldest_log_write(&self) -> Option<Duration> {
         let starts = self.tickets.values().filter_map(|op| match op {
-            PendingOp::Logged { since_ms, .. } | PendingOp::Promised { since_ms, .. } => {
-                Some(*since_ms)
-            }
+            PendingOp::Logged { since_ms, .. } | PendingOp::Promised { since_ms, .. } => Some(*since_ms),
             _ => None,
         });
-        Some(Duration::from_millis(
-            self.wall_ms.saturating_sub(starts.min()?),
-        ))
+        Some(Duration::from_millis(self.wall_ms.saturating_sub(starts.min()?)))
     }
 
     /// True if this core owns the shard, whether or not it is open.
@@ -337,11 +329,7 @@ impl Shards {
         if is_from_peer && store.is_queue_half_full() {
             return Err(Failure::Busy);
         }
-        let ticket = self.tickets.insert(PendingOp::Logged {
-            reply_to,
-            on_commit,
-            since_ms: self.wall_ms,
-        });
+        let ticket = self.tickets.insert(PendingOp::Logged { reply_to, on_commit, since_ms: self.wall_ms });
         let taken = store.write(rows, ticket);
         taken.map_err(|refused| self.on_log_refused(shard, ticket, refused))?;
         if let OnCommit::Versioned(_) = on_commit {
@@ -375,12 +363,10 @@ impl Shards {
     pub(crate) fn disk_full_failure(&self, shard: u16) -> Failure {
         let full = self.local(shard).filter(|store| store.refuses_puts());
         let space = full.and_then(|store| store.disk_space());
-        Failure::Full(
-            space.map_or(FreeSpace::Unknown, |space| match space.free_inodes {
-                0 => FreeSpace::NoInodes,
-                _ => FreeSpace::Bytes(space.free_bytes),
-            }),
-        )
+        Failure::Full(space.map_or(FreeSpace::Unknown, |space| match space.free_inodes {
+            0 => FreeSpace::NoInodes,
+            _ => FreeSpace::Bytes(space.free_bytes),
+        }))
     }
 
     /// Handles the completion of a log write. Returns the reply and its recipient, if the reply is ready.
@@ -392,33 +378,19 @@ impl Shards {
         }
         let outcome = done.result.map_err(Failure::from);
         match self.tickets.remove(done.ticket)? {
-            PendingOp::Logged {
-                reply_to,
-                on_commit,
-                ..
-            } => {
+            PendingOp::Logged { reply_to, on_commit, .. } => {
                 let reply = match on_commit {
                     OnCommit::Applied => Reply::Applied(outcome),
                     OnCommit::Versioned(version) => Reply::Written(outcome.map(|()| version)),
-                    OnCommit::Preempted(by) => {
-                        Reply::Applied(outcome.and(Err(Failure::Preempted(by))))
-                    }
+                    OnCommit::Preempted(by) => Reply::Applied(outcome.and(Err(Failure::Preempted(by)))),
                 };
                 Some((reply_to, reply))
             }
-            PendingOp::Promised {
-                reply_to,
-                key,
-                ballot,
-                ..
-            } => {
+            PendingOp::Promised { reply_to, key, ballot, .. } => {
                 let got = match outcome {
-                    Ok(()) => self.fetch(
-                        &key,
-                        self.partitioner().hash(&key),
-                        PromiseCheck::OwnBallot(ballot),
-                        reply_to,
-                    )?,
+                    Ok(()) => {
+                        self.fetch(&key, self.partitioner().hash(&key), PromiseCheck::OwnBallot(ballot), reply_to)?
+                    }
                     Err(failure) => Err(failure),
                 };
                 Some((reply_to, Reply::Got(got)))
@@ -476,16 +448,12 @@ impl Shards {
     /// Returns the bytes of all rows of this core, and the bytes of the tables that await cleanup. A closed shard
     /// counts as one byte of rows, so that it does not look empty.
     pub(crate) fn data_bytes(&self) -> (u64, u64) {
-        self.open()
-            .fold((self.closed().count() as u64, 0), |sum, (_, store)| {
-                let stats = store.stats();
-                let rows = if store.newest_version() == Version::ZERO {
-                    0
-                } else {
-                    stats.table_bytes + stats.memtable_bytes
-                };
-                (sum.0 + rows, sum.1 + store.cleanup.pending_bytes(store))
-            })
+        self.open().fold((self.closed().count() as u64, 0), |sum, (_, store)| {
+            let stats = store.stats();
+            let rows =
+                if store.newest_version() == Version::ZERO { 0 } else { stats.table_bytes + stats.memtable_bytes };
+            (sum.0 + rows, sum.1 + store.cleanup.pending_bytes(store))
+        })
     }
 
     /// This core's counters with those of its shards and its cache.

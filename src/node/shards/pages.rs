@@ -36,20 +36,10 @@ struct PageRequest {
 impl Shards {
     /// Queues the read of one page of a shard, on the core that owns it. The event loop of that core starts it as bulk
     /// work, and the reply goes through the mailbox.
-    pub(crate) fn scan(
-        &mut self,
-        shard: u16,
-        range: ScanRange,
-        rows_max: usize,
-        reply_to: ReplyTo,
-    ) {
+    pub(crate) fn scan(&mut self, shard: u16, range: ScanRange, rows_max: usize, reply_to: ReplyTo) {
         let core = self.owners.core_of(shard);
         if core != self.rt.core() {
-            let request = LocalRequest::Scan {
-                shard,
-                range,
-                rows_max,
-            };
+            let request = LocalRequest::Scan { shard, range, rows_max };
             return self.send_request(core, reply_to, CoreRequest::Local(request));
         }
         let length = match rows_max <= SHORT_PAGE_ROWS_MAX {
@@ -72,8 +62,7 @@ impl Shards {
 
     /// True if a page of this length is queued, and the limit of concurrent reads lets it start.
     pub(crate) fn can_read_page(&self, length: PageLength) -> bool {
-        !self.pages.queued[length as usize].is_empty()
-            && self.pages.reading.get() < self.memory.pages_reading_max()
+        !self.pages.queued[length as usize].is_empty() && self.pages.reading.get() < self.memory.pages_reading_max()
     }
 
     /// Reads the oldest queued page of this length: at once if it is in memory, and otherwise in a task.
@@ -83,9 +72,7 @@ impl Shards {
         };
         let (shard, reply_to) = (request.shard, request.reply_to);
         let Some(store) = self.local(shard).map(Rc::clone) else {
-            let is_lost = self
-                .closed()
-                .any(|(at, failed)| failed.is_lost.get() && self.first() + at as u16 == shard);
+            let is_lost = self.closed().any(|(at, failed)| failed.is_lost.get() && self.first() + at as u16 == shard);
             let page = match request.range.skips_gaps && is_lost {
                 // The shard's rows are lost, so the requester need not wait for more.
                 true => Ok(Page::default()),

@@ -15,10 +15,7 @@ type RecordKeys = Vec<(Box<[u8]>, Version)>;
 impl Shards {
     /// Reads the keys of the live records in a shard of this core. Returns `None` if the shard is closed or has never
     /// taken part in a transaction.
-    pub(crate) fn record_keys(
-        &self,
-        shard: u16,
-    ) -> Option<impl Future<Output = Result<RecordKeys, Failure>> + use<>> {
+    pub(crate) fn record_keys(&self, shard: u16) -> Option<impl Future<Output = Result<RecordKeys, Failure>> + use<>> {
         let store = Rc::clone(self.local(shard).filter(|it| it.has_transactions())?);
         let logger = self.logger.clone();
         let mut range = ScanRange {
@@ -33,11 +30,7 @@ impl Shards {
             loop {
                 let page = store.scan_page(&range, SCAN_PAGE_ROWS, SCAN_PAGE_BYTES);
                 let page = page.await.map_err(|error| logger.unreadable(&error))?;
-                keys.extend(
-                    page.rows
-                        .iter()
-                        .map(|row| (row.key.into(), row.entry.version)),
-                );
+                keys.extend(page.rows.iter().map(|row| (row.key.into(), row.entry.version)));
                 range.after = page.resume;
                 if range.after.is_none() {
                     return Ok(keys);

@@ -83,19 +83,11 @@ impl ShardQueue {
         if !request.keys.exact {
             self.lengths.insert(request.keys.prefix.len());
         }
-        self.by_prefix
-            .entry(request.keys.prefix.clone())
-            .or_default()
-            .push(subscriber);
+        self.by_prefix.entry(request.keys.prefix.clone()).or_default().push(subscriber);
     }
 
     /// Removes and returns the requests that have a matching change, or all requests if `all` is set.
-    fn take(
-        &mut self,
-        partitioner: Partitioner,
-        feed: Option<&Feed>,
-        all: bool,
-    ) -> Vec<Subscriber> {
+    fn take(&mut self, partitioner: Partitioner, feed: Option<&Feed>, all: bool) -> Vec<Subscriber> {
         let (mut taken, from) = (Vec::new(), self.seen);
         match feed.and_then(|feed| feed.since(from)).filter(|_| !all) {
             Some(keys) => {
@@ -117,18 +109,12 @@ impl ShardQueue {
         taken
     }
 
-    fn take_for(
-        &mut self,
-        partitioner: Partitioner,
-        number: u64,
-        key: &[u8],
-        taken: &mut Vec<Subscriber>,
-    ) {
+    fn take_for(&mut self, partitioner: Partitioner, number: u64, key: &[u8], taken: &mut Vec<Subscriber>) {
         for length in self.lengths.range(..key.len()).chain([&key.len()]) {
             if let Some(some) = self.by_prefix.get_mut(&key[..*length]) {
-                taken.extend(some.extract_if(.., |it| {
-                    it.request.from.number <= number && it.request.selects(partitioner, key)
-                }));
+                taken.extend(
+                    some.extract_if(.., |it| it.request.from.number <= number && it.request.selects(partitioner, key)),
+                );
             }
         }
     }
@@ -139,47 +125,23 @@ impl Shards {
     pub(crate) fn read_changes(&mut self, mut request: Box<FeedRequest>, reply_to: ReplyTo) {
         if !self.owns(request.shard) {
             let core = self.owners.core_of(request.shard);
-            return self.send_request(
-                core,
-                reply_to,
-                CoreRequest::Local(LocalRequest::Changes(request)),
-            );
+            return self.send_request(core, reply_to, CoreRequest::Local(LocalRequest::Changes(request)));
         }
         let now = self.rt.now();
-        self.subscribers
-            .queues
-            .entry(request.shard)
-            .or_default()
-            .last_request_at = now;
+        self.subscribers.queues.entry(request.shard).or_default().last_request_at = now;
         self.subscribers.release_at.get_or_insert(now + FEED_WAIT);
         let (may_wait, subscribes) = (request.waits, request.from.take_subscription());
-        self.serve_subscriber(
-            Subscriber {
-                reply_to,
-                request,
-                subscribes,
-            },
-            may_wait,
-        );
+        self.serve_subscriber(Subscriber { reply_to, request, subscribes }, may_wait);
     }
 
     fn serve_subscriber(&mut self, mut subscriber: Subscriber, may_wait: bool) {
-        let (reply_to, request, now) =
-            (subscriber.reply_to, &mut subscriber.request, self.rt.now());
-        let store = self
-            .local(request.shard)
-            .filter(|_| !self.rt.stop().is_raised());
+        let (reply_to, request, now) = (subscriber.reply_to, &mut subscriber.request, self.rt.now());
+        let store = self.local(request.shard).filter(|_| !self.rt.stop().is_raised());
         let Some(store) = store.map(Rc::clone) else {
-            return self.reply_soon(
-                reply_to,
-                Reply::Changes(Err(self.not_open_failure(request.shard))),
-            );
+            return self.reply_soon(reply_to, Reply::Changes(Err(self.not_open_failure(request.shard))));
         };
         let mut feed = self.feed_of(&store);
-        let clock_ms = subscriber
-            .subscribes
-            .then(|| feed.subscribe(request, now))
-            .flatten();
+        let clock_ms = subscriber.subscribes.then(|| feed.subscribe(request, now)).flatten();
         let page = feed.page(self.partitioner(), request);
         drop(feed);
         if clock_ms.is_some() && page.response.lost {
@@ -201,9 +163,7 @@ impl Shards {
         let is_small = request.waits;
         self.rt.start(async move {
             let answer = store.feed.fill_page(&store, page, is_small, clock_ms).await;
-            let answer = answer
-                .map(Box::new)
-                .map_err(|error| logger.unreadable(&error));
+            let answer = answer.map(Box::new).map_err(|error| logger.unreadable(&error));
             mailbox.push((reply_to, Reply::Changes(answer)));
         });
     }
@@ -212,10 +172,8 @@ impl Shards {
     fn feed_of<'s>(&self, store: &'s Store) -> RefMut<'s, Feed> {
         let per_core = self.rt.memory_pool().size() as usize / 8 / self.owners.cores();
         let memory = FeedMemory {
-            ring_bytes: per_core.min(self.shared.tunables.feed_bytes_per_core_max)
-                / self.slots.len(),
-            expiry_bytes: per_core.min(self.shared.tunables.expiry_index_bytes_per_core_max)
-                / self.slots.len(),
+            ring_bytes: per_core.min(self.shared.tunables.feed_bytes_per_core_max) / self.slots.len(),
+            expiry_bytes: per_core.min(self.shared.tunables.expiry_index_bytes_per_core_max) / self.slots.len(),
         };
         store.complete_record();
         store.feed.get_or_start(&self.rt, memory, self.now_ms())

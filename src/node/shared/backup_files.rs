@@ -211,8 +211,7 @@ pub(crate) struct Archive {
 }
 
 impl BackupName {
-    pub(crate) const RULE: &str =
-        "the name of a backup has 1 to 64 of A-Z a-z 0-9 . _ - and no dot in front";
+    pub(crate) const RULE: &str = "the name of a backup has 1 to 64 of A-Z a-z 0-9 . _ - and no dot in front";
 
     pub(crate) fn new(name: &[u8]) -> Option<BackupName> {
         let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"._-".contains(byte);
@@ -285,9 +284,7 @@ impl BackupError {
 impl From<io::Error> for BackupError {
     fn from(error: io::Error) -> BackupError {
         match error.kind() {
-            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
-                BackupError::Full(error.to_string())
-            }
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => BackupError::Full(error.to_string()),
             _ => BackupError::Failed(error.to_string()),
         }
     }
@@ -299,12 +296,7 @@ impl BackupLabel {
     }
 
     /// Lists the files of the shards in `dir` in place of those that the backup was made with.
-    pub(crate) async fn relist_shards(
-        &mut self,
-        rt: &Rt,
-        dir: &Path,
-        shards: u16,
-    ) -> io::Result<()> {
+    pub(crate) async fn relist_shards(&mut self, rt: &Rt, dir: &Path, shards: u16) -> io::Result<()> {
         let paths = shard_paths(rt, dir, shards).await?;
         self.files.retain(|(path, _)| !path.starts_with("shards/"));
         self.files.extend(with_lengths(rt, dir, paths).await?);
@@ -330,11 +322,7 @@ impl Origin {
 
 impl Restored {
     pub(crate) fn new(topology: String, replication: Option<Replication>) -> Restored {
-        Restored {
-            format: FORMAT,
-            topology,
-            replication,
-        }
+        Restored { format: FORMAT, topology, replication }
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Restored, checksummed::InvalidFile> {
@@ -428,27 +416,18 @@ pub(crate) async fn complete(rt: &Rt, data_dir: &Path, plan: &BackupPlan) -> Bac
         missing: Vec::new(),
         files,
     };
-    rt.replace(&dir.join(LABEL), &checksummed::encode(&label))
-        .await?;
+    rt.replace(&dir.join(LABEL), &checksummed::encode(&label)).await?;
     // The backup inherits the rest of this node's `NODE` file, except for the format number that marks a directory with
     // votes.
     let node_file = data_dir.join(IDENTITY[0]);
     let read = checksummed::decode(&rt.read_file(&node_file).await?, u32::MAX);
     let mut identity: serde_json::Map<_, _> = read.map_err(|bad| corrupt_file(&node_file, &bad))?;
-    identity.insert(
-        "node_uuid".to_owned(),
-        format!("{:032x}", plan.node_uuid).into(),
-    );
+    identity.insert("node_uuid".to_owned(), format!("{:032x}", plan.node_uuid).into());
     node_format::set_voted(&mut identity, false);
     for name in IDENTITY {
-        rt.replace(&dir.join(name), &checksummed::encode(&identity))
-            .await?;
+        rt.replace(&dir.join(name), &checksummed::encode(&identity)).await?;
     }
-    Ok(BackupReply::Created(BackupInfo::new(
-        data_dir,
-        &plan.name,
-        Some(label),
-    )))
+    Ok(BackupReply::Created(BackupInfo::new(data_dir, &plan.name, Some(label))))
 }
 
 /// Returns the paths of the shards' files in the backup `dir`, relative to it.
@@ -457,11 +436,7 @@ async fn shard_paths(rt: &Rt, dir: &Path, shards: u16) -> io::Result<Vec<String>
     for shard in (0..shards).map(shard_dir) {
         for folder in [format!("{shard}/sst"), shard] {
             let names = rt.list(&dir.join(&folder)).await?.into_iter();
-            paths.extend(
-                names
-                    .filter(|name| name != "sst")
-                    .map(|name| format!("{folder}/{name}")),
-            );
+            paths.extend(names.filter(|name| name != "sst").map(|name| format!("{folder}/{name}")));
         }
     }
     Ok(paths)
@@ -478,19 +453,14 @@ async fn with_lengths(rt: &Rt, dir: &Path, paths: Vec<String>) -> io::Result<Vec
 
 /// Returns the `MEMBERS` of a backup, marked as decided if its list is the one in this node's `RESTORED`. A restored
 /// cluster has not voted yet, and its own backups must override the flags all the same.
-async fn inherit_decision(
-    rt: &Rt,
-    data_dir: &Path,
-    members: &[u8],
-) -> Result<Vec<u8>, BackupError> {
+async fn inherit_decision(rt: &Rt, data_dir: &Path, members: &[u8]) -> Result<Vec<u8>, BackupError> {
     if !has(rt, data_dir, RESTORED).await? {
         return Ok(members.to_vec());
     }
     let path = data_dir.join(RESTORED);
     let bytes = rt.read_file(&path).await?;
     let restored = Restored::decode(&bytes).map_err(|bad| corrupt_file(&path, &bad))?;
-    let mut fields: serde_json::Value =
-        checksummed::decode(members, u32::MAX).expect("this process has encoded it");
+    let mut fields: serde_json::Value = checksummed::decode(members, u32::MAX).expect("this process has encoded it");
     if fields["topology"] == restored.topology {
         fields["decided"] = true.into();
     }
@@ -529,11 +499,7 @@ async fn remove_all(rt: &Rt, path: &Path) -> io::Result<()> {
 }
 
 impl Archive {
-    pub(crate) async fn open(
-        rt: &Rt,
-        dir: PathBuf,
-        part: BackupPart,
-    ) -> Result<Archive, BackupError> {
+    pub(crate) async fn open(rt: &Rt, dir: PathBuf, part: BackupPart) -> Result<Archive, BackupError> {
         let label = BackupLabel::read(rt, &dir).await?;
         check_not_in_use(rt, &dir).await?;
         let listed = label.files.iter().map(|(path, _)| &**path);
@@ -544,14 +510,7 @@ impl Archive {
         if files.is_empty() && matches!(part, BackupPart::File(_)) {
             return Err(BackupError::NoSuchFile);
         }
-        Ok(Archive {
-            dir,
-            label,
-            part,
-            files,
-            sent: 0,
-            withheld: Vec::new(),
-        })
+        Ok(Archive { dir, label, part, files, sent: 0, withheld: Vec::new() })
     }
 
     /// Returns the line with the checksum of the next file.

@@ -7,10 +7,7 @@ use crate::cluster::{self, Target};
 use crate::wire::epochs::Generation;
 
 /// Fills the unused entries of a fixed-size array of targets.
-pub(crate) const NO_TARGET: Target = Target {
-    node: NodeId(0),
-    state: cluster::PeerState::Down,
-};
+pub(crate) const NO_TARGET: Target = Target { node: NodeId(0), state: cluster::PeerState::Down };
 
 /// The persisted state with which a rollback of the data directory is detected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,15 +115,8 @@ impl ClusterView {
     /// peer that is down, or has a wrong member list, must not take healthy nodes out of service. But a node that
     /// disagrees with most of the others is itself the one that is wrong.
     pub(crate) fn not_ready_reasons(&self) -> Vec<&'static str> {
-        let mismatched = self
-            .peers
-            .iter()
-            .filter(|&&peer| peer == PeerStatus::Mismatch);
-        let others = self
-            .peers
-            .iter()
-            .filter(|&&peer| peer != PeerStatus::Gone)
-            .count();
+        let mismatched = self.peers.iter().filter(|&&peer| peer == PeerStatus::Mismatch);
+        let others = self.peers.iter().filter(|&&peer| peer != PeerStatus::Gone).count();
         let reasons = [
             ("not_member", self.not_member),
             ("leaving", self.leaving),
@@ -163,10 +153,7 @@ mod tests {
 
     #[test]
     fn the_merged_view_is_the_worst_of_all_cores() {
-        let view = |peers: &[PeerStatus]| ClusterView {
-            peers: peers.to_vec(),
-            ..ClusterView::default()
-        };
+        let view = |peers: &[PeerStatus]| ClusterView { peers: peers.to_vec(), ..ClusterView::default() };
         let mut node = view(&[Up, Up, Suspect]);
         assert_eq!(node.status(), "ok");
         // A core that has no view yet changes nothing.
@@ -175,20 +162,10 @@ mod tests {
         node.merge_worst(&view(&[Up, Down, Up]));
         assert_eq!(node, view(&[Up, Down, Suspect]));
         assert_eq!(node.status(), "degraded");
-        node.merge_worst(&ClusterView {
-            skewed: true,
-            ahead_tenths: -7,
-            ..view(&[Up, Up, Up])
-        });
-        node.merge_worst(&ClusterView {
-            ahead_tenths: 5,
-            ..view(&[Up, Up, Up])
-        });
+        node.merge_worst(&ClusterView { skewed: true, ahead_tenths: -7, ..view(&[Up, Up, Up]) });
+        node.merge_worst(&ClusterView { ahead_tenths: 5, ..view(&[Up, Up, Up]) });
         assert_eq!((node.status(), node.ahead_tenths), ("clock_skew", -7));
-        node.merge_worst(&ClusterView {
-            joining: true,
-            ..view(&[Up, Up, Up])
-        });
+        node.merge_worst(&ClusterView { joining: true, ..view(&[Up, Up, Up]) });
         assert_eq!(node.status(), "joining");
         node.merge_worst(&view(&[Up, Up, Mismatch]));
         assert_eq!(node.status(), "mismatch");
@@ -196,25 +173,15 @@ mod tests {
 
     #[test]
     fn a_node_stays_ready_unless_most_peers_mismatch_or_it_is_at_fault() {
-        let view = |peers: &[PeerStatus]| ClusterView {
-            peers: peers.to_vec(),
-            ..ClusterView::default()
-        };
+        let view = |peers: &[PeerStatus]| ClusterView { peers: peers.to_vec(), ..ClusterView::default() };
         assert!(view(&[Up, Down, Down]).not_ready_reasons().is_empty());
         assert!(view(&[Up, Up, Mismatch]).not_ready_reasons().is_empty());
         let odd = view(&[Up, Mismatch, Mismatch]);
         assert_eq!(odd.not_ready_reasons(), ["mismatch"]);
-        let lost = ClusterView {
-            refused: true,
-            skewed: true,
-            ..view(&[Up, Up, Mismatch])
-        };
+        let lost = ClusterView { refused: true, skewed: true, ..view(&[Up, Up, Mismatch]) };
         assert_eq!(lost.not_ready_reasons(), ["mismatch", "clock_skew"]);
         // The node has no view yet.
-        let new = ClusterView {
-            joining: true,
-            ..ClusterView::default()
-        };
+        let new = ClusterView { joining: true, ..ClusterView::default() };
         assert_eq!(new.not_ready_reasons(), ["joining"]);
     }
 }

@@ -89,9 +89,7 @@ impl Counters {
 
     /// True if the next read is sampled for its latency, which costs two clock reads.
     pub(crate) fn should_time_read(&self) -> bool {
-        self.values[Metric::Reads as usize]
-            .get()
-            .is_multiple_of(READS_PER_TIMED)
+        self.values[Metric::Reads as usize].get().is_multiple_of(READS_PER_TIMED)
     }
 
     /// Records the latency of a sampled read that was answered, whether or not it found a value.

@@ -19,11 +19,7 @@ pub(crate) enum EpochMsg {
     Fence(u64),
     /// From core 0: no core has a request of an older epoch in flight. Stream each shard from its position in
     /// `streamed`, and clean up the slices in `to_clean`.
-    StartStreaming {
-        number: u64,
-        streamed: BTreeMap<u16, StreamProgress>,
-        to_clean: Box<Slices>,
-    },
+    StartStreaming { number: u64, streamed: BTreeMap<u16, StreamProgress>, to_clean: Box<Slices> },
     /// To core 0: the sender's progress.
     CoreEpochStatus(CoreEpochStatus),
     /// To core 0: the node with this name seems to be in another epoch.

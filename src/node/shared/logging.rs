@@ -29,10 +29,7 @@ pub struct LogHandler {
 /// Uses one function for both kinds of message.
 impl<F: Fn(&str) + 'static> From<Rc<F>> for LogHandler {
     fn from(callback: Rc<F>) -> LogHandler {
-        LogHandler {
-            warn: Rc::<F>::clone(&callback),
-            info: callback,
-        }
+        LogHandler { warn: Rc::<F>::clone(&callback), info: callback }
     }
 }
 
@@ -47,11 +44,7 @@ pub(crate) struct Logger {
 
 impl Logger {
     pub(crate) fn new(rt: &Rt, handler: LogHandler) -> Logger {
-        Logger {
-            rt: rt.clone(),
-            handler,
-            recent: Rc::default(),
-        }
+        Logger { rt: rt.clone(), handler, recent: Rc::default() }
     }
 
     pub(crate) fn warn(&self, line: &str) {

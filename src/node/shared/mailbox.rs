@@ -16,10 +16,7 @@ pub(crate) enum ReplyTo {
     /// A client of this core, for any request but a write.
     Client(RequestId),
     /// A client of this core that writes one key. `written` selects the response to a success.
-    WritingClient {
-        request_id: RequestId,
-        written: WriteKind,
-    },
+    WritingClient { request_id: RequestId, written: WriteKind },
     /// One part of the batch with this ticket.
     BatchPart { batch: u64, items: ItemRange },
     /// A client request that is pending in the coordinator.
@@ -102,10 +99,7 @@ pub(crate) struct Mailbox<T> {
 
 impl<T> Default for Mailbox<T> {
     fn default() -> Mailbox<T> {
-        Mailbox {
-            items: RefCell::default(),
-            arrival: Notify::default(),
-        }
+        Mailbox { items: RefCell::default(), arrival: Notify::default() }
     }
 }
 

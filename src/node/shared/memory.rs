@@ -5,9 +5,7 @@
 
 use std::cell::Cell;
 
-use crate::base::limits::{
-    SCAN_BYTES_PER_CORE_MAX, SCAN_PAGES_READING_MAX, SMALL_REQUEST_BYTES_MAX, VALUE_BYTES_MAX,
-};
+use crate::base::limits::{SCAN_BYTES_PER_CORE_MAX, SCAN_PAGES_READING_MAX, SMALL_REQUEST_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::rt::memory_pool::MemoryPool;
 
 /// The worst-case memory for reading one page: a block with a long value from each of several tables.

@@ -78,12 +78,7 @@ pub(crate) enum MsgKind {
 /// A request to another core, usually because that core owns the shard.
 pub(crate) enum CoreRequest {
     /// Coordinate a read of this key.
-    Get {
-        key: Box<[u8]>,
-        hash: PlacementHash,
-        needed: Required,
-        after: Version,
-    },
+    Get { key: Box<[u8]>, hash: PlacementHash, needed: Required, after: Version },
     /// Coordinate a write: one atomic record of distinct keys that share one shard and one set of replicas. The owning
     /// core assigns the version.
     Write {
@@ -112,36 +107,15 @@ pub(crate) enum CoreRequest {
 /// An operation on the local replica that involves no other replica.
 pub(crate) enum LocalRequest {
     /// Read one key.
-    Fetch {
-        key: Box<[u8]>,
-        hash: PlacementHash,
-        promise_check: PromiseCheck,
-    },
+    Fetch { key: Box<[u8]>, hash: PlacementHash, promise_check: PromiseCheck },
     /// Return a version that none of these keys exceeds.
-    Newest {
-        shard: u16,
-        keys: Vec<Box<[u8]>>,
-        horizon: Version,
-        bootstrapping: bool,
-    },
+    Newest { shard: u16, keys: Vec<Box<[u8]>>, horizon: Version, bootstrapping: bool },
     /// Paxos prepare: promise `ballot`, and return the key's row.
-    Promise {
-        key: Box<[u8]>,
-        ballot: Version,
-        only_adds_data: bool,
-    },
+    Promise { key: Box<[u8]>, ballot: Version, only_adds_data: bool },
     /// Store rows that already have their versions.
-    Apply {
-        promise_check: PromiseCheck,
-        shard: u16,
-        rows: Vec<OwnedRow>,
-    },
+    Apply { promise_check: PromiseCheck, shard: u16, rows: Vec<OwnedRow> },
     /// Read one page of a scan.
-    Scan {
-        shard: u16,
-        range: ScanRange,
-        rows_max: usize,
-    },
+    Scan { shard: u16, range: ScanRange, rows_max: usize },
     /// Compare a key range with a peer's, for anti-entropy.
     Compare(Box<CompareRequest>),
     /// Read a shard's change feed.
@@ -161,19 +135,12 @@ pub(crate) struct CasRequest {
 
 impl CasRequest {
     pub(crate) fn new(key: Box<[u8]>, proposal: Proposal) -> CasRequest {
-        CasRequest {
-            key,
-            proposal,
-            forwarded_by: None,
-        }
+        CasRequest { key, proposal, forwarded_by: None }
     }
 
     /// Returns a request that only reads a key through its proposer, which also closes the key's open promises.
     pub(crate) fn read(key: Box<[u8]>, replication_factor: u16) -> CasRequest {
-        let unused = OwnedEntry {
-            version: Version::ZERO,
-            state: OwnedState::Deleted,
-        };
+        let unused = OwnedEntry { version: Version::ZERO, state: OwnedState::Deleted };
         let needed = majority(replication_factor);
         CasRequest::new(key, Proposal::replace(Condition::Never, needed, unused))
     }
@@ -192,12 +159,7 @@ pub(crate) enum PromiseCheck {
 
 impl PromiseCheck {
     /// Fails if a promise invalidates the row that was just read for `key`. `newest` is the version of that row.
-    pub(crate) fn check(
-        self,
-        store: &Store,
-        key: &[u8],
-        newest: Option<Version>,
-    ) -> Result<(), Failure> {
+    pub(crate) fn check(self, store: &Store, key: &[u8], newest: Option<Version>) -> Result<(), Failure> {
         let own = match self {
             PromiseCheck::Ignore => return Ok(()),
             PromiseCheck::Enforce if bugs::is_active(Bug::ReadIgnoresPromise) => {
@@ -305,10 +267,7 @@ pub(crate) enum FreeSpace {
 impl Failure {
     /// Whether a write that failed in this way may have been applied nevertheless.
     pub(crate) fn may_have_applied(self) -> bool {
-        matches!(
-            self,
-            Failure::Unknown | Failure::Uncertain { .. } | Failure::Undecided | Failure::Lost
-        )
+        matches!(self, Failure::Unknown | Failure::Uncertain { .. } | Failure::Undecided | Failure::Lost)
     }
 }
 

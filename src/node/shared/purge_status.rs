@@ -100,9 +100,9 @@ impl PurgeWarning {
         let by_age = "tombstones are purged by age alone, so a member that is away for longer than GC_GRACE can bring \
                       deleted keys back";
         let message = match reason {
-            Reason::MemberDown => format!(
-                "{blocked} and waits for {names}; start a member that is down, or check the network"
-            ),
+            Reason::MemberDown => {
+                format!("{blocked} and waits for {names}; start a member that is down, or check the network")
+            }
             Reason::RepairIncomplete => format!(
                 "{blocked}, because anti-entropy is slow or does not complete on {names}; look for damaged files, a full \
                  disk, a wrong clock or frequent restarts"
@@ -110,18 +110,13 @@ impl PurgeWarning {
             Reason::RepairDisabled => format!("{by_age}; REPAIR_INTERVAL is 0s on {names}"),
             Reason::OlderVersion => format!("{by_age}; upgrade {names} to 0.9.0 or later"),
         };
-        PurgeWarning {
-            reason,
-            members,
-            since_ms,
-            needs_attention: true,
-            message,
-        }
+        PurgeWarning { reason, members, since_ms, needs_attention: true, message }
     }
 
     /// Adds the command that removes the members, and what it costs.
     pub(crate) fn suggest_removal(&mut self) {
-        self.message += "; if its disk is gone for good, give up the writes that only it has with kvstore cluster remove -lost ";
+        self.message +=
+            "; if its disk is gone for good, give up the writes that only it has with kvstore cluster remove -lost ";
         self.message += &self.members.join(" ");
     }
 

@@ -24,11 +24,7 @@ pub(crate) struct Quota {
 
 impl Quota {
     pub(crate) fn new(limits: QuotaLimits) -> Quota {
-        Quota {
-            limits,
-            total: 0,
-            held: BTreeMap::new(),
-        }
+        Quota { limits, total: 0, held: BTreeMap::new() }
     }
 
     pub(crate) fn admits(&self, tenant: Tenant) -> bool {
@@ -39,10 +35,7 @@ impl Quota {
     pub(crate) fn admits_to_reserve(&self, tenant: Tenant) -> bool {
         let limits = self.limits;
         (limits.shared..limits.shared + limits.reserved).contains(&self.total)
-            && self
-                .held
-                .get(&tenant)
-                .is_none_or(|held| *held < limits.per_tenant)
+            && self.held.get(&tenant).is_none_or(|held| *held < limits.per_tenant)
     }
 
     pub(crate) fn acquire(&mut self, tenant: Tenant) {
@@ -67,11 +60,7 @@ mod tests {
 
     #[test]
     fn the_reserve_is_bounded_for_each_tenant_and_in_total() {
-        let mut quota = Quota::new(QuotaLimits {
-            shared: 5,
-            reserved: 3,
-            per_tenant: 2,
-        });
+        let mut quota = Quota::new(QuotaLimits { shared: 5, reserved: 3, per_tenant: 2 });
         let places = [(1, 5), (2, 2), (3, 1), (4, 0)].map(|(id, count)| (Tenant(id), count));
         for (tenant, count) in places {
             for _ in 0..count {

@@ -32,10 +32,7 @@ struct FullChunks {
 
 impl SendBuffer {
     pub(crate) fn new(bytes: Vec<u8>) -> SendBuffer {
-        SendBuffer {
-            last: bytes,
-            ..SendBuffer::default()
-        }
+        SendBuffer { last: bytes, ..SendBuffer::default() }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -61,10 +58,7 @@ impl SendBuffer {
         self.drain_with(|bytes| net.write(token, bytes))
     }
 
-    fn drain_with(
-        &mut self,
-        mut write: impl FnMut(&[u8]) -> io::Result<usize>,
-    ) -> io::Result<bool> {
+    fn drain_with(&mut self, mut write: impl FnMut(&[u8]) -> io::Result<usize>) -> io::Result<bool> {
         let before = self.len();
         while !self.is_empty() {
             let chunk = self.full.as_ref().and_then(|full| full.chunks.front());
@@ -113,9 +107,7 @@ mod tests {
                 let count = bytes.len().min(capacity);
                 socket.extend_from_slice(&bytes[..count]);
                 capacity -= count;
-                (count > 0)
-                    .then_some(count)
-                    .ok_or(io::ErrorKind::WouldBlock.into())
+                (count > 0).then_some(count).ok_or(io::ErrorKind::WouldBlock.into())
             };
             self.drain_with(write).unwrap()
         }
@@ -133,11 +125,7 @@ mod tests {
                 put.extend(more);
                 let sent = capacity.min(out.len());
                 let expected = out.len() - sent;
-                assert_eq!(
-                    out.drain_into(&mut socket, capacity),
-                    sent > 0,
-                    "SEED={seed}"
-                );
+                assert_eq!(out.drain_into(&mut socket, capacity), sent > 0, "SEED={seed}");
                 assert_eq!(out.len(), expected, "SEED={seed}");
             }
             out.drain_into(&mut socket, usize::MAX);

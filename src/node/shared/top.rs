@@ -85,10 +85,7 @@ fn add_entries<T: Ord>(entries: &mut Vec<Counted<T>>, others: Vec<Counted<T>>) {
     for Counted { item, accesses } in entries.drain(..).chain(others) {
         *sums.entry(item).or_default() += accesses;
     }
-    entries.extend(
-        sums.into_iter()
-            .map(|(item, accesses)| Counted { item, accesses }),
-    );
+    entries.extend(sums.into_iter().map(|(item, accesses)| Counted { item, accesses }));
     entries.sort_by_key(|it| Reverse(it.accesses.sum()));
     entries.truncate(TOP_ENTRIES_MAX);
 }

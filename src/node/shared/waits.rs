@@ -71,20 +71,12 @@ impl Waits {
     pub(crate) fn longest(&self, key: Option<u64>, writes: bool, age: Duration) -> Option<Wait> {
         let member = self.members.get(&key).cloned();
         let mut wait = if writes {
-            let disk = self.oldest_log_write.map(|age| Wait {
-                cause: Cause::Disk,
-                age,
-            });
+            let disk = self.oldest_log_write.map(|age| Wait { cause: Cause::Disk, age });
             member.into_iter().chain(disk).max_by_key(|it| it.age)?
         } else {
-            let is_reading = key.map_or(!self.reads.is_empty(), |key| {
-                self.reads.contains(&key) && !self.proposals.contains(&key)
-            });
-            let cause = if self.lacks_memory {
-                Cause::Memory
-            } else {
-                Cause::Disk
-            };
+            let is_reading =
+                key.map_or(!self.reads.is_empty(), |key| self.reads.contains(&key) && !self.proposals.contains(&key));
+            let cause = if self.lacks_memory { Cause::Memory } else { Cause::Disk };
             member.or(is_reading.then_some(Wait { cause, age }))?
         };
         wait.age = wait.age.min(age);

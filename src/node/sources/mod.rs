@@ -25,18 +25,12 @@ pub(crate) struct ScanSource {
 
 /// Returns the shards to read, out of `shards`. If `only` places all wanted keys, that is a single one.
 fn shards_to_read(shards: u16, only: Option<PlacementHash>) -> Range<u16> {
-    only.map(|hash| hash.shard(shards))
-        .map_or(0..shards, |shard| shard..shard + 1)
+    only.map(|hash| hash.shard(shards)).map_or(0..shards, |shard| shard..shard + 1)
 }
 
 /// The sources of a standalone node: all of its shards, or that of `only`.
 pub(super) fn standalone_sources(shards: u16, only: Option<PlacementHash>) -> Vec<ScanSource> {
-    let source = |shard| ScanSource {
-        node: None,
-        shard,
-        shards,
-        slices: None,
-    };
+    let source = |shard| ScanSource { node: None, shard, shards, slices: None };
     shards_to_read(shards, only).map(source).collect()
 }
 
@@ -55,24 +49,14 @@ pub(super) fn sources_of_plan(
         };
         let node = (!is_local).then_some(part.node);
         let slices = (part.slices != Slices::ALL).then(|| Box::new(part.slices.clone()));
-        shards_to_read(shards, only).map(move |shard| ScanSource {
-            node,
-            shard,
-            shards,
-            slices: slices.clone(),
-        })
+        shards_to_read(shards, only).map(move |shard| ScanSource { node, shard, shards, slices: slices.clone() })
     };
     plan.iter().flat_map(of_part).collect()
 }
 
 /// The message that asks a peer for one page of its shard. Without `with_options`, every release understands it, but
 /// the peer scans forward and returns all rows with their values.
-pub(super) fn page_request(
-    shard: u16,
-    range: &ScanRange,
-    rows_max: usize,
-    with_options: bool,
-) -> Message<'_> {
+pub(super) fn page_request(shard: u16, range: &ScanRange, rows_max: usize, with_options: bool) -> Message<'_> {
     Message::Scan(Scan {
         shard,
         rows_max: rows_max as u32,

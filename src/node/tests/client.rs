@@ -34,16 +34,7 @@ impl Client {
     pub(super) fn connect(rt: &Rt, server: SocketAddr, seed: u64) -> Client {
         let mut net = rt.net(&[]).expect("a client");
         let token = net.connect(server).expect("a socket");
-        Client {
-            rt: rt.clone(),
-            net,
-            token,
-            seed,
-            input: Vec::new(),
-            closed: None,
-            next: None,
-            version: None,
-        }
+        Client { rt: rt.clone(), net, token, seed, input: Vec::new(), closed: None, next: None, version: None }
     }
 
     /// Writes all of `bytes`, in as many calls as that takes.
@@ -132,15 +123,11 @@ impl Client {
                     self.input.drain(..consumed);
                     return "100".to_owned();
                 }
-                ParsedResponse::Answer {
-                    answer: response,
-                    consumed,
-                } => {
+                ParsedResponse::Answer { answer: response, consumed } => {
                     let body = String::from_utf8_lossy(response.body);
                     let close = if response.keep_alive { "" } else { " close" };
                     let text = format!("{}{close} {body}", response.status);
-                    let field =
-                        |name| Some(String::from_utf8_lossy(response.field(name)?).into_owned());
+                    let field = |name| Some(String::from_utf8_lossy(response.field(name)?).into_owned());
                     (self.next, self.version) = (field("X-Kv-Next"), field("X-KV-Version"));
                     self.input.drain(..consumed);
                     return text;
@@ -160,11 +147,7 @@ impl Client {
     /// Sends a request, and returns its response in the format of [`Client::read_response`].
     pub(super) async fn request(&mut self, request: &str) -> String {
         self.send(request.as_bytes()).await;
-        let method = if request.starts_with("HEAD") {
-            Method::Head
-        } else {
-            Method::Get
-        };
+        let method = if request.starts_with("HEAD") { Method::Head } else { Method::Get };
         self.read_response(method).await
     }
 }
@@ -193,16 +176,11 @@ pub(super) fn post(target: &str, body: &str) -> String {
 
 /// A batch that writes the value `v` to each key. `query` is empty, or begins with `?`.
 pub(super) fn put_all(query: &str, keys: impl IntoIterator<Item = impl AsRef<str>>) -> String {
-    let items = keys
-        .into_iter()
-        .map(|key| serde_json::json!({"key": key.as_ref(), "value": "v"}));
+    let items = keys.into_iter().map(|key| serde_json::json!({"key": key.as_ref(), "value": "v"}));
     let body = serde_json::json!({"items": items.collect::<Vec<_>>()});
     post(&format!("/batch{query}"), &body.to_string())
 }
 
 pub(super) fn put(key: &str, value: &str) -> String {
-    post(
-        "/put",
-        &format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}"),
-    )
+    post("/put", &format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}"))
 }

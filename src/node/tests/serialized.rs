@@ -48,9 +48,7 @@ fn the_epoch_file_keeps_its_field_names() {
 
 #[test]
 fn the_clock_file_keeps_its_field_names() {
-    assert_round_trip::<ClockFile>(
-        &json!({"format": 1, "ceiling_ms": 2, "beat": 3, "outrun": true}),
-    );
+    assert_round_trip::<ClockFile>(&json!({"format": 1, "ceiling_ms": 2, "beat": 3, "outrun": true}));
 }
 
 #[test]
@@ -60,9 +58,7 @@ fn the_files_of_backups_keep_their_field_names() {
         "format": 1, "name": "daily", "member": "a:1", "began_ms": 2, "files": [["NODE", 3]],
         "replication": replication,
     }));
-    assert_round_trip::<Restored>(
-        &json!({"format": 1, "topology": "t", "replication": replication}),
-    );
+    assert_round_trip::<Restored>(&json!({"format": 1, "topology": "t", "replication": replication}));
     assert_round_trip::<BackupInfo>(&json!({
         "name": "daily", "path": "/p", "complete": true, "began_ms": 1, "files": 2, "bytes": 3,
     }));
@@ -70,11 +66,7 @@ fn the_files_of_backups_keep_their_field_names() {
 
 #[test]
 fn the_membership_rpc_keeps_its_field_names() {
-    let operations = [
-        json!("report"),
-        json!({"vote": [ballot(), epoch()]}),
-        json!({"join": "a:1"}),
-    ];
+    let operations = [json!("report"), json!({"vote": [ballot(), epoch()]}), json!({"join": "a:1"})];
     for operation in operations {
         assert_round_trip::<EpochRequest>(&json!({"epoch": epoch(), "wish": operation}));
     }

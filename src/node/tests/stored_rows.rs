@@ -8,12 +8,7 @@ use crate::store::options::Options;
 use crate::store::shared::Shared;
 
 /// Kills the node on `host`, and runs `body` on one of its shards.
-pub(super) fn with_store(
-    world: &World,
-    host: u16,
-    options: Options,
-    body: impl AsyncFnOnce(&Store),
-) {
+pub(super) fn with_store(world: &World, host: u16, options: Options, body: impl AsyncFnOnce(&Store)) {
     world.kill(host);
     let rt = world.boot(host, 1).remove(0);
     world.run(&rt, async {

@@ -50,11 +50,7 @@ impl ExpiryQueue {
 
     /// Advances `passed_ms` if the row has expired, so that the client does not see its value.
     pub(super) fn record_if_expired(&mut self, row: Row<'_>, now_ms: u64) {
-        let passed = row
-            .entry
-            .client_view(0)
-            .1
-            .filter(|expires_at_ms| *expires_at_ms <= now_ms);
+        let passed = row.entry.client_view(0).1.filter(|expires_at_ms| *expires_at_ms <= now_ms);
         self.passed_ms = self.passed_ms.max(passed.unwrap_or(0));
     }
 
@@ -76,13 +72,7 @@ impl ExpiryQueue {
         {
             let key = Rc::clone(key);
             self.passed_ms = self.passed_ms.max(*expires_at_ms);
-            rows.push(Row {
-                key: &key,
-                entry: Entry {
-                    version,
-                    state: State::Deleted,
-                },
-            });
+            rows.push(Row { key: &key, entry: Entry { version, state: State::Deleted } });
             self.forget(&key);
         }
         rows
@@ -104,31 +94,12 @@ mod tests {
             (b"b", None, true),
             (b"c", Some(10), false),
         ] {
-            let entry = Metadata {
-                ends_ms: expires_at_ms,
-                ..Metadata::default()
-            }
-            .wrap(Version::ZERO, State::text("v"));
-            expiries.track(
-                Row {
-                    key,
-                    entry: entry.as_entry(),
-                },
-                1,
-                has_memory,
-            );
+            let entry =
+                Metadata { ends_ms: expires_at_ms, ..Metadata::default() }.wrap(Version::ZERO, State::text("v"));
+            expiries.track(Row { key, entry: entry.as_entry() }, 1, has_memory);
         }
         assert!(expiries.take_expired(19).is_empty());
-        assert!(
-            expiries
-                .take_expired(20)
-                .iter()
-                .map(|row| row.key)
-                .eq([b"a"])
-        );
-        assert_eq!(
-            (expiries.bytes, expiries.resend_state_ms),
-            (0, Some(60_001))
-        );
+        assert!(expiries.take_expired(20).iter().map(|row| row.key).eq([b"a"]));
+        assert_eq!((expiries.bytes, expiries.resend_state_ms), (0, Some(60_001)));
     }
 }

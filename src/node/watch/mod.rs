@@ -30,8 +30,8 @@ use super::sources::page_request;
 use crate::base::changefeed::WatchedKeys;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{
-    FEED_WAIT, RESERVED_WATCHES_PER_CORE, RESERVED_WATCHES_PER_TOKEN, SCAN_PAGE_ROWS,
-    WATCH_HEARTBEAT, WATCHES_PER_CORE_MAX,
+    FEED_WAIT, RESERVED_WATCHES_PER_CORE, RESERVED_WATCHES_PER_TOKEN, SCAN_PAGE_ROWS, WATCH_HEARTBEAT,
+    WATCHES_PER_CORE_MAX,
 };
 use crate::base::member::NodeId;
 use crate::base::slab::Slab;
@@ -68,9 +68,7 @@ impl WatchContext<'_> {
         message: &Message<'_>,
     ) -> Result<(), NotSent> {
         let members = self.members.as_mut().ok_or(NotSent::Down)?;
-        members
-            .peers
-            .send(node, hash, RequestKind::Watch.tag(ticket), message)
+        members.peers.send(node, hash, RequestKind::Watch.tag(ticket), message)
     }
 }
 
@@ -166,9 +164,7 @@ impl Watches {
         };
         self.all.insert(id, Box::new(watch));
         self.tick_at.get_or_insert(now + TICK);
-        core.shards
-            .counters
-            .set(Metric::Watches, self.all.len() as u64);
+        core.shards.counters.set(Metric::Watches, self.all.len() as u64);
         self.advance(core, id);
         Some(id)
     }
@@ -178,23 +174,14 @@ impl Watches {
         if let Some(watch) = self.all.remove(&id) {
             self.quota.release(watch.tenant);
             let (events, expiries) = watch.accounted_bytes;
-            core.shards
-                .memory
-                .scans
-                .update(|sum| sum - events - expiries);
+            core.shards.memory.scans.update(|sum| sum - events - expiries);
             self.expiry_bytes -= expiries;
-            core.shards
-                .counters
-                .set(Metric::Watches, self.all.len() as u64);
+            core.shards.counters.set(Metric::Watches, self.all.len() as u64);
         }
     }
 
     /// Takes the oldest event of a watch. If there is none, more data is requested.
-    pub(crate) fn next_event(
-        &mut self,
-        core: &mut WatchContext<'_>,
-        id: u64,
-    ) -> Option<WatchEvent> {
+    pub(crate) fn next_event(&mut self, core: &mut WatchContext<'_>, id: u64) -> Option<WatchEvent> {
         let state = &mut self.all.get_mut(&id)?.state;
         let event = state.next_event(core.shards.now_ms());
         if event.is_none() {
@@ -232,14 +219,8 @@ impl Watches {
                 Err(failure) => state.fail(failure),
             }
         }
-        let (events, expiries) = std::mem::replace(
-            &mut watch.accounted_bytes,
-            (state.bytes, state.expiries.bytes),
-        );
-        core.shards
-            .memory
-            .scans
-            .update(|sum| sum + state.bytes + state.expiries.bytes - events - expiries);
+        let (events, expiries) = std::mem::replace(&mut watch.accounted_bytes, (state.bytes, state.expiries.bytes));
+        core.shards.memory.scans.update(|sum| sum + state.bytes + state.expiries.bytes - events - expiries);
         self.expiry_bytes = self.expiry_bytes + state.expiries.bytes - expiries;
         if state.has_events() {
             core.writable.push(watch.connection);
@@ -274,34 +255,21 @@ impl Watches {
             return;
         }
         self.large_requests += usize::from(is_large);
-        let ticket = self.requests.insert(SourceRequest {
-            watch: id,
-            cursor: at,
-            is_large,
-        });
+        let ticket = self.requests.insert(SourceRequest { watch: id, cursor: at, is_large });
         cursor.in_flight = Some((ticket, core.shards.rt.now()));
         let (node, shard, step) = (cursor.source.node, cursor.source.shard, cursor.step);
         let (state, reply_to) = (&watch.state, ReplyTo::Watch(ticket));
         let hash = node.and_then(|_| state.keys.placement(core.shards.partitioner()));
         let sent = match (node, step) {
             (None, CursorStep::Page) => {
-                return core
-                    .shards
-                    .scan(shard, state.range(at), SCAN_PAGE_ROWS, reply_to);
+                return core.shards.scan(shard, state.range(at), SCAN_PAGE_ROWS, reply_to);
             }
             (None, _) => {
-                return core
-                    .shards
-                    .read_changes(state.changes_request(at), reply_to);
+                return core.shards.read_changes(state.changes_request(at), reply_to);
             }
             (Some(node), CursorStep::Page) => {
                 let range = state.range(at);
-                core.send(
-                    node,
-                    hash,
-                    ticket,
-                    &page_request(shard, &range, SCAN_PAGE_ROWS, false),
-                )
+                core.send(node, hash, ticket, &page_request(shard, &range, SCAN_PAGE_ROWS, false))
             }
             (Some(node), _) => {
                 let message = Message::Watch(WatchMessage::FeedRequest(state.changes_request(at)));
@@ -313,16 +281,10 @@ impl Watches {
             Err(NotSent::Busy) => Failure::Busy,
             Err(NotSent::Down) => Failure::Lost,
         };
-        core.shards
-            .reply_soon(reply_to, Reply::Changes(Err(failure)));
+        core.shards.reply_soon(reply_to, Reply::Changes(Err(failure)));
     }
 
-    pub(super) fn on_peer_response(
-        &mut self,
-        core: &mut WatchContext<'_>,
-        ticket: u64,
-        response: PeerResponse,
-    ) {
+    pub(super) fn on_peer_response(&mut self, core: &mut WatchContext<'_>, ticket: u64, response: PeerResponse) {
         let reply = match response {
             PeerResponse::Page(page) => Reply::Page(Ok(page)),
             PeerResponse::Changes(answer) => Reply::Changes(Ok(answer)),
@@ -341,17 +303,12 @@ impl Watches {
         let (context, at) = (self.expiry_context(core.shards), request.cursor);
         if let Some(watch) = self.all.get_mut(&request.watch)
             && let Some(cursor) = watch.state.cursors.get_mut(at)
-            && cursor
-                .in_flight
-                .take_if(|in_flight| in_flight.0 == ticket)
-                .is_some()
+            && cursor.in_flight.take_if(|in_flight| in_flight.0 == ticket).is_some()
         {
             match reply {
                 Reply::Page(Ok(page)) => watch.state.on_page(at, page, context),
                 Reply::Changes(Ok(answer)) => watch.state.on_changes(at, *answer, context),
-                Reply::Page(Err(failure)) | Reply::Changes(Err(failure)) => {
-                    watch.on_failure(at, failure)
-                }
+                Reply::Page(Err(failure)) | Reply::Changes(Err(failure)) => watch.on_failure(at, failure),
                 _ => {}
             }
         }
@@ -363,19 +320,14 @@ impl Watches {
         while self.may_request_page(core.shards)
             && let Some(id) = self.queue.pop_front()
         {
-            self.all
-                .entry(id)
-                .and_modify(|watch| watch.is_queued = false);
+            self.all.entry(id).and_modify(|watch| watch.is_queued = false);
             self.advance(core, id);
         }
     }
 
     fn expiry_context(&self, shards: &Shards) -> ExpiryContext {
         let bytes_max = shards.rt.memory_pool().size() as usize / 8 / shards.owners.cores();
-        ExpiryContext {
-            now_ms: shards.now_ms(),
-            has_memory: self.expiry_bytes < bytes_max,
-        }
+        ExpiryContext { now_ms: shards.now_ms(), has_memory: self.expiry_bytes < bytes_max }
     }
 
     /// Handles the timers of all watches. Called once per loop iteration.
@@ -412,11 +364,7 @@ impl Watches {
             let is_late = now.since(since) > FEED_WAIT + members.config.timeout;
             (is_late || members.peers.state(node) == PeerState::Down).then_some(ticket)
         };
-        self.all
-            .values()
-            .flat_map(|watch| &watch.state.cursors)
-            .filter_map(lost)
-            .collect()
+        self.all.values().flat_map(|watch| &watch.state.cursors).filter_map(lost).collect()
     }
 }
 
@@ -427,9 +375,7 @@ impl Watch {
             Failure::Busy => return,
             // The link may be back at once.
             Failure::Lost => {}
-            _ => self
-                .excluded
-                .push((self.state.cursors[at].source.node, failure)),
+            _ => self.excluded.push((self.state.cursors[at].source.node, failure)),
         }
         self.state.close();
     }

@@ -26,22 +26,13 @@ impl ResumeToken {
     pub(crate) fn parse(text: &[u8]) -> ResumeToken {
         let read = |bytes: Vec<u8>| {
             let mut cursor = Cursor::new(&bytes);
-            let (fingerprint, passed_ms, mut numbers) =
-                (cursor.u64().ok()?, cursor.varint().ok()?, Vec::new());
+            let (fingerprint, passed_ms, mut numbers) = (cursor.u64().ok()?, cursor.varint().ok()?, Vec::new());
             while !cursor.is_empty() {
                 numbers.push(cursor.varint().ok()?);
             }
-            Some(ResumeToken {
-                fingerprint,
-                passed_ms,
-                numbers,
-            })
+            Some(ResumeToken { fingerprint, passed_ms, numbers })
         };
-        URL_SAFE_NO_PAD
-            .decode(text.strip_prefix(b"1").unwrap_or_default())
-            .ok()
-            .and_then(read)
-            .unwrap_or_default()
+        URL_SAFE_NO_PAD.decode(text.strip_prefix(b"1").unwrap_or_default()).ok().and_then(read).unwrap_or_default()
     }
 }
 
@@ -52,9 +43,7 @@ impl fmt::Display for ResumeToken {
         }
         let mut bytes = self.fingerprint.to_le_bytes().to_vec();
         put_varint(&mut bytes, self.passed_ms);
-        self.numbers
-            .iter()
-            .for_each(|number| put_varint(&mut bytes, *number));
+        self.numbers.iter().for_each(|number| put_varint(&mut bytes, *number));
         // The leading digit also keeps the token from looking like a command line flag.
         write!(out, "1{}", URL_SAFE_NO_PAD.encode(bytes))
     }

@@ -20,14 +20,9 @@ pub(super) fn choose(
 ) -> Result<Vec<ScanSource>, Failure> {
     let Some(members) = members else {
         let all = standalone_sources(local_shards, only);
-        return excluded
-            .last()
-            .map_or(Ok(all), |(_, failure)| Err(*failure));
+        return excluded.last().map_or(Ok(all), |(_, failure)| Err(*failure));
     };
-    let unavailable = Failure::Unavailable {
-        alive: 0,
-        needed: 1,
-    };
+    let unavailable = Failure::Unavailable { alive: 0, needed: 1 };
     let (me, peers, placement) = (members.config.me, &members.peers, &members.placement);
     let is_usable = |node: NodeId| {
         (node == me || peers.supports_watch(node))
@@ -43,10 +38,7 @@ pub(super) fn choose(
                 && !(is_local_bootstrapping && it.node == me)
                 && placement.ring.is_replica(slice, it.node)
         });
-        let node = replicas
-            .min_by_key(|it| it.state != PeerState::Up)
-            .ok_or(unavailable)?
-            .node;
+        let node = replicas.min_by_key(|it| it.state != PeerState::Up).ok_or(unavailable)?.node;
         let (node, mut slices) = ((node != me).then_some(node), Slices::NONE);
         slices.insert(slice);
         let shards = node.map_or(local_shards, |node| peers.shards(node));

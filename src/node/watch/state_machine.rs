@@ -106,11 +106,7 @@ pub(super) struct WatchState {
 }
 
 impl WatchState {
-    pub(super) fn new(
-        keys: WatchedKeys,
-        after: Option<ResumeToken>,
-        subscribes: bool,
-    ) -> WatchState {
+    pub(super) fn new(keys: WatchedKeys, after: Option<ResumeToken>, subscribes: bool) -> WatchState {
         WatchState {
             keys,
             cursors: Vec::new(),
@@ -177,8 +173,7 @@ impl WatchState {
             WatchEvent::Rows(rows, as_of_ms) => {
                 self.bytes -= rows.memory_bytes();
                 *as_of_ms = now_ms;
-                rows.iter()
-                    .for_each(|row| self.expiries.record_if_expired(row, now_ms));
+                rows.iter().for_each(|row| self.expiries.record_if_expired(row, now_ms));
             }
             WatchEvent::End(next) | WatchEvent::Next(next) if !next.numbers.is_empty() => {
                 next.passed_ms = next.passed_ms.max(self.expiries.passed_ms);
@@ -240,11 +235,7 @@ impl WatchState {
             self.emit_from_source(at, live, context);
         }
         let cursor = &mut self.cursors[at];
-        cursor.step = if page.resume.is_some() {
-            CursorStep::CatchUp
-        } else {
-            CursorStep::Wait
-        };
+        cursor.step = if page.resume.is_some() { CursorStep::CatchUp } else { CursorStep::Wait };
         cursor.after = page.resume;
         match (cursor.step, &mut self.phase) {
             (CursorStep::Wait, Phase::State(1)) => {
@@ -257,18 +248,12 @@ impl WatchState {
         }
     }
 
-    pub(super) fn on_changes(
-        &mut self,
-        at: usize,
-        mut reply: FeedResponse,
-        context: ExpiryContext,
-    ) {
+    pub(super) fn on_changes(&mut self, at: usize, mut reply: FeedResponse, context: ExpiryContext) {
         let subscribes = self.subscribes_at(at);
         let cursor = &mut self.cursors[at];
         cursor.clock_ms = subscribes.then(|| reply.pop_clock()).flatten();
         if !reply.lost {
-            self.changes_since_heartbeat +=
-                reply.next.number.saturating_sub(cursor.position.number);
+            self.changes_since_heartbeat += reply.next.number.saturating_sub(cursor.position.number);
         }
         cursor.position = reply.next;
         cursor.step = match cursor.step {
@@ -284,38 +269,26 @@ impl WatchState {
         if self.phase == Phase::Changes && self.changes_since_heartbeat >= WATCH_HEARTBEAT_CHANGES {
             self.heartbeat();
         }
-        if self
-            .cursors
-            .iter()
-            .all(|cursor| cursor.step == CursorStep::Idle)
-        {
+        if self.cursors.iter().all(|cursor| cursor.step == CursorStep::Idle) {
             self.begin(context.now_ms);
         }
     }
 
     /// Starts to deliver events, once all sources have reported their feed positions.
     fn begin(&mut self, now_ms: u64) {
-        self.cursors
-            .iter_mut()
-            .for_each(|cursor| cursor.step = CursorStep::Wait);
+        self.cursors.iter_mut().for_each(|cursor| cursor.step = CursorStep::Wait);
         if let Phase::Locating(Some(after)) = std::mem::replace(&mut self.phase, Phase::Changes) {
-            if (after.fingerprint, after.numbers.len())
-                != (self.current_position().fingerprint, self.cursors.len())
+            if (after.fingerprint, after.numbers.len()) != (self.current_position().fingerprint, self.cursors.len())
                 || now_ms < after.passed_ms
             {
-                (self.phase, self.expiries) =
-                    (Phase::State(self.cursors.len()), ExpiryQueue::default());
-                self.cursors
-                    .iter_mut()
-                    .for_each(|cursor| cursor.step = CursorStep::Page);
+                (self.phase, self.expiries) = (Phase::State(self.cursors.len()), ExpiryQueue::default());
+                self.cursors.iter_mut().for_each(|cursor| cursor.step = CursorStep::Page);
                 return self.events.push_back(WatchEvent::Begin);
             }
             self.expiries.passed_ms = self.expiries.passed_ms.max(after.passed_ms);
             for (cursor, number) in self.cursors.iter_mut().zip(after.numbers) {
-                cursor.position.number = number
-                    + u64::from(
-                        bugs::is_active(Bug::ResumedLate) && number < cursor.position.number,
-                    );
+                cursor.position.number =
+                    number + u64::from(bugs::is_active(Bug::ResumedLate) && number < cursor.position.number);
             }
         } else {
             for cursor in self.cursors.iter_mut().filter(|it| it.clock_ms.is_none()) {
@@ -328,8 +301,7 @@ impl WatchState {
     /// Queues the rows of a source for the client, and tracks their expiries unless the source reports them.
     fn emit_from_source(&mut self, at: usize, rows: Rows, context: ExpiryContext) {
         if self.cursors[at].clock_ms.is_none() {
-            rows.iter()
-                .for_each(|row| self.expiries.track(row, context.now_ms, context.has_memory));
+            rows.iter().for_each(|row| self.expiries.track(row, context.now_ms, context.has_memory));
         }
         self.emit(rows);
     }
@@ -351,18 +323,14 @@ impl WatchState {
     /// have been renewed.
     pub(super) fn poll_expiries(&mut self, context: ExpiryContext) {
         let is_current = |cursor: &SourceCursor| {
-            cursor.clock_ms.is_some()
-                || cursor.step == CursorStep::Wait && cursor.in_flight.is_some()
+            cursor.clock_ms.is_some() || cursor.step == CursorStep::Wait && cursor.in_flight.is_some()
         };
         if self.phase != Phase::Changes || self.is_full() || !self.cursors.iter().all(is_current) {
             return;
         }
         let expired = self.expiries.take_expired(context.now_ms);
         self.emit(expired);
-        if self
-            .expiries
-            .resend_state_ms
-            .is_some_and(|at| at <= context.now_ms)
+        if self.expiries.resend_state_ms.is_some_and(|at| at <= context.now_ms)
             || context.now_ms < self.expiries.passed_ms
         {
             self.resend_state();
@@ -395,11 +363,7 @@ impl WatchState {
         ResumeToken {
             fingerprint: KeyHash::of(&all).fingerprint(),
             passed_ms: self.expiries.passed_ms,
-            numbers: self
-                .cursors
-                .iter()
-                .map(|cursor| cursor.position.number)
-                .collect(),
+            numbers: self.cursors.iter().map(|cursor| cursor.position.number).collect(),
         }
     }
 }

@@ -38,10 +38,7 @@ pub(crate) struct CpuQuota {
 /// Returns what the kernel grants this process.
 #[must_use]
 pub fn memory() -> Memory {
-    let host = Memory {
-        bytes: host_memory_bytes(),
-        group: None,
-    };
+    let host = Memory { bytes: host_memory_bytes(), group: None };
     let limit = lowest_memory(&own_groups("memory"), &HARD_LIMIT_FILES);
     limit.filter(|it| it.bytes < host.bytes).unwrap_or(host)
 }
@@ -57,14 +54,10 @@ pub(crate) fn cpu_quota() -> Option<CpuQuota> {
 }
 
 fn lowest_memory(groups: &[PathBuf], names: &[&str]) -> Option<Memory> {
-    let files = names
-        .iter()
-        .flat_map(|name| groups.iter().map(move |group| group.join(name)));
+    let files = names.iter().flat_map(|name| groups.iter().map(move |group| group.join(name)));
     let limits = files.filter_map(|file| {
         let text = read(&file)?;
-        let inherited = text
-            .lines()
-            .find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
+        let inherited = text.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
         // A group without a limit says `max`, or in version 1 a number beyond any machine.
         let bytes = inherited.unwrap_or(&text).trim().parse().ok()?;
         let group = Some(file);
@@ -144,9 +137,7 @@ fn mounted<'a>(line: &'a str, kind: &str, controller: &str) -> Option<(&'a str, 
     if system.next() != Some(kind) {
         return None;
     }
-    let has_controller = system
-        .nth(1)
-        .is_some_and(|options| options.split(',').any(|it| it == controller));
+    let has_controller = system.nth(1).is_some_and(|options| options.split(',').any(|it| it == controller));
     let mut mount = mount.split(' ').skip(3);
     (kind == "cgroup2" || has_controller).then_some((mount.next()?, mount.next()?))
 }
@@ -166,11 +157,7 @@ mod tests {
             "memory",
             "0::/system.slice/kv.service\n",
             "31 23 0:26 / /sys/fs/cgroup rw,nosuid shared:4 - cgroup2 cgroup2 rw,nsdelegate\n",
-            &[
-                "/sys/fs/cgroup/system.slice/kv.service",
-                "/sys/fs/cgroup/system.slice",
-                "/sys/fs/cgroup",
-            ],
+            &["/sys/fs/cgroup/system.slice/kv.service", "/sys/fs/cgroup/system.slice", "/sys/fs/cgroup"],
         );
     }
 
@@ -191,10 +178,7 @@ mod tests {
     /// Creates a folder for each group, with these files in it.
     #[expect(clippy::disallowed_methods, reason = "the test makes groups")]
     fn with_groups<T>(groups: &[&[(&str, &str)]], query: impl Fn(&[PathBuf]) -> T) -> T {
-        let dirs: Vec<_> = groups
-            .iter()
-            .map(|_| tempfile::tempdir().unwrap())
-            .collect();
+        let dirs: Vec<_> = groups.iter().map(|_| tempfile::tempdir().unwrap()).collect();
         for (dir, files) in dirs.iter().zip(groups) {
             for (name, text) in *files {
                 std::fs::write(dir.path().join(name), text).unwrap();
@@ -231,10 +215,7 @@ mod tests {
             let files = [("memory.limit_in_bytes", "8192\n"), ("memory.stat", stat)];
             with_groups(&[&files], |it| lowest_memory(it, &HARD_LIMIT_FILES)).map(|it| it.bytes)
         };
-        assert_eq!(
-            limit("rss 1\nhierarchical_memory_limit 4096\ntotal_rss 2\n"),
-            Some(4096)
-        );
+        assert_eq!(limit("rss 1\nhierarchical_memory_limit 4096\ntotal_rss 2\n"), Some(4096));
         assert_eq!(limit("anon 1\nfile 2\n"), Some(8192));
     }
 

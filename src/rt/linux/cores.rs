@@ -121,27 +121,17 @@ pub(super) struct Resources {
 impl Cores {
     /// Starts an executor on each of `cpus`. Without a `backend`, io_uring is used if it works and epoll otherwise.
     /// Creates `data_dir` if need be, and writes `data_dir/tmp/probe`.
-    pub(crate) fn start(
-        backend: Option<Backend>,
-        cpus: &[usize],
-        data_dir: &Path,
-    ) -> Result<Cores, StartError> {
+    pub(crate) fn start(backend: Option<Backend>, cpus: &[usize], data_dir: &Path) -> Result<Cores, StartError> {
         let mut cores = Cores::start_with(backend, cpus, &[Probe::create(data_dir)?])?;
         cores.uses_rings = cores.backend == Backend::IoUring || ring::may_try_aio();
         Ok(cores)
     }
 
-    fn start_with(
-        backend: Option<Backend>,
-        cpus: &[usize],
-        probes: &[Probe],
-    ) -> Result<Cores, StartError> {
+    fn start_with(backend: Option<Backend>, cpus: &[usize], probes: &[Probe]) -> Result<Cores, StartError> {
         let first_choice = backend.unwrap_or(Backend::IoUring);
         let started = match backend {
             Some(backend) => start_threads(backend, cpus),
-            None => {
-                check_io_uring_threads(cpus.len()).and_then(|()| start_threads(first_choice, cpus))
-            }
+            None => check_io_uring_threads(cpus.len()).and_then(|()| start_threads(first_choice, cpus)),
         };
         let (backend, io_uring_refusal, threads) = match started {
             Err(why) if backend.is_none() => {
@@ -172,12 +162,7 @@ impl Cores {
 
     /// Runs `body` on every core, and returns when all have returned. Core `i` gets `seeds[i]`. If a body returns an
     /// error, `stop` is raised for the others. A panic in any task aborts the process.
-    pub(crate) fn run<S, E, B, F>(
-        self,
-        stop: &Stop,
-        seeds: Vec<S>,
-        body: B,
-    ) -> Result<(), RunError<E>>
+    pub(crate) fn run<S, E, B, F>(self, stop: &Stop, seeds: Vec<S>, body: B) -> Result<(), RunError<E>>
     where
         S: Send + 'static,
         E: Send + 'static,
@@ -189,8 +174,7 @@ impl Cores {
             move |rt| async move { body(rt, seed).await.inspect_err(|_| stop.raise()) }
         });
         let mut results = self.run_each(stop, bodies.collect()).into_iter().zip(0..);
-        results
-            .try_for_each(|(result, core)| result.map_err(|error| RunError::Body { core, error }))
+        results.try_for_each(|(result, core)| result.map_err(|error| RunError::Body { core, error }))
     }
 
     /// Runs one body on each core, and returns their results in the order of the cores.
@@ -212,13 +196,8 @@ impl Cores {
         let mut running = Vec::new();
         for (thread, body) in self.threads.into_iter().zip(bodies) {
             let (sender, result) = mpsc::sync_channel(1);
-            let task = move |rt| -> Task {
-                Box::pin(async move { sender.send(body(rt).await).unwrap_or_default() })
-            };
-            let assigned = thread.assign.send(Assignment {
-                shared: shared.clone(),
-                body: Box::new(task),
-            });
+            let task = move |rt| -> Task { Box::pin(async move { sender.send(body(rt).await).unwrap_or_default() }) };
+            let assigned = thread.assign.send(Assignment { shared: shared.clone(), body: Box::new(task) });
             assert!(assigned.is_ok(), "a started core waits for its body");
             running.push((thread.handle, result));
         }
@@ -234,8 +213,7 @@ impl Cores {
 /// back to epoll, which needs fewer threads.
 fn check_io_uring_threads(cores: usize) -> Result<(), StartError> {
     let count = IO_URING_THREADS_PER_CORE * cores + SERVICE_THREADS;
-    preflight::check_threads(count)
-        .map_err(|why| cannot_start(0, &format!("{count} more threads are needed: {why}")))
+    preflight::check_threads(count).map_err(|why| cannot_start(0, &format!("{count} more threads are needed: {why}")))
 }
 
 /// Starts a thread with an executor on each CPU. After an error, all of these threads have ended.
@@ -260,15 +238,9 @@ fn start_threads(backend: Backend, cpus: &[usize]) -> Result<Vec<CoreThread>, St
             Err(error) => report.send(Err(error)).unwrap_or_default(),
         };
         let thread = std::thread::Builder::new().name(format!("kvstore-{index}"));
-        let handle = thread
-            .spawn(main)
-            .map_err(|why| cannot_start(index, &why))?;
+        let handle = thread.spawn(main).map_err(|why| cannot_start(index, &why))?;
         reports.push(reported);
-        threads.push(CoreThread {
-            heartbeat,
-            assign,
-            handle,
-        });
+        threads.push(CoreThread { heartbeat, assign, handle });
         Ok(())
     });
     for (index, reported) in reports.into_iter().enumerate() {
@@ -297,12 +269,7 @@ fn prepare_core(
     let create = || {
         let executor = backend.executor()?;
         let alarm = Arc::new(Alarm::new()?);
-        let resources = Resources {
-            index,
-            heartbeat,
-            io_threads: IoThreads::start(Arc::clone(&alarm))?,
-            alarm,
-        };
+        let resources = Resources { index, heartbeat, io_threads: IoThreads::start(Arc::clone(&alarm))?, alarm };
         Ok((executor, resources))
     };
     create().map_err(|error: io::Error| cannot_start(index, &error))

@@ -136,10 +136,7 @@ impl Probe {
             probe.write_all(&PROBE)?;
             probe.sync_all()
         };
-        write().map_err(|why| StartError::DirUnusable {
-            dir: dir.to_owned(),
-            why,
-        })?;
+        write().map_err(|why| StartError::DirUnusable { dir: dir.to_owned(), why })?;
         let is_ours = true;
         Ok(Probe { path, is_ours })
     }
@@ -152,9 +149,7 @@ impl Probe {
             let mut page = [0; DISK_PAGE_BYTES];
             if kind.is_dir() {
                 folders.push(path);
-            } else if kind.is_file()
-                && File::open(&path).is_ok_and(|mut file| file.read_exact(&mut page).is_ok())
-            {
+            } else if kind.is_file() && File::open(&path).is_ok_and(|mut file| file.read_exact(&mut page).is_ok()) {
                 let is_ours = false;
                 return Some(Probe { path, is_ours });
             }
@@ -175,15 +170,8 @@ impl Probe {
                 false => Ok(()),
             }
         };
-        let is_refusal = |error: &io::Error| {
-            matches!(
-                error.kind(),
-                ErrorKind::InvalidInput | ErrorKind::Unsupported
-            )
-        };
-        enable(&file)
-            .err()
-            .or_else(|| transfer().err().filter(is_refusal))
+        let is_refusal = |error: &io::Error| matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported);
+        enable(&file).err().or_else(|| transfer().err().filter(is_refusal))
     }
 }
 

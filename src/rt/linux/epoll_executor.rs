@@ -105,10 +105,7 @@ pub(super) struct Executor {
 impl Executor {
     pub(super) fn new() -> io::Result<Executor> {
         Ok(Executor {
-            inbox: Arc::new(Inbox {
-                woken: Mutex::default(),
-                alarm: Alarm::new()?,
-            }),
+            inbox: Arc::new(Inbox { woken: Mutex::default(), alarm: Alarm::new()? }),
             due: Vec::new(),
             polled: Vec::new(),
         })
@@ -170,10 +167,7 @@ impl Executor {
         polled.clear();
         polled.push(poll_entry(alarm.fd.as_raw_fd()));
         with_state(|state| polled.extend(state.watches.values().map(|(fd, _)| poll_entry(*fd))));
-        if alarm
-            .sleep_unless_triggered(|| ppoll(polled, timeout))
-            .is_none()
-        {
+        if alarm.sleep_unless_triggered(|| ppoll(polled, timeout)).is_none() {
             // The descriptors must be checked even if other threads never let this one sleep.
             ppoll(polled, Some(Duration::ZERO));
         }
@@ -193,19 +187,13 @@ impl Executor {
 
 /// The entry with which [`ppoll`] waits until `fd` is readable.
 pub(super) fn poll_entry(fd: RawFd) -> libc::pollfd {
-    libc::pollfd {
-        fd,
-        events: libc::POLLIN,
-        revents: 0,
-    }
+    libc::pollfd { fd, events: libc::POLLIN, revents: 0 }
 }
 
 /// Polls the descriptors. After a signal or a memory shortage no descriptor is marked, and the caller retries.
 pub(super) fn ppoll(entries: &mut [libc::pollfd], timeout: Option<Duration>) {
     let timeout = timeout.map(crate::rt::epoll::timespec);
-    let timeout = timeout
-        .as_ref()
-        .map_or(std::ptr::null(), std::ptr::from_ref);
+    let timeout = timeout.as_ref().map_or(std::ptr::null(), std::ptr::from_ref);
     let (count, no_mask) = (entries.len() as libc::nfds_t, std::ptr::null());
     // SAFETY: the entries and the timeout live across the call, and `count` is the number of entries.
     unsafe { libc::ppoll(entries.as_mut_ptr(), count, timeout, no_mask) };
@@ -247,11 +235,7 @@ pub(super) async fn wait_readable(
     let began = with_state(|state| state.reactor_runs);
     let (mut timer, mut watch) = (timeout.map(Timer::new), Watch::new(fd));
     poll_fn(|cx| {
-        ready_if(
-            ready(cx)
-                || timer.as_mut().is_some_and(|it| it.poll(cx).is_ready())
-                || watch.poll(cx).is_ready(),
-        )
+        ready_if(ready(cx) || timer.as_mut().is_some_and(|it| it.poll(cx).is_ready()) || watch.poll(cx).is_ready())
     })
     .await;
     with_state(|state| state.reactor_runs != began)
@@ -306,10 +290,7 @@ impl Drop for Watch {
 }
 
 /// Pending for as long as `entry` finds a waker, which is then replaced by the waker of the calling task.
-fn pending_while(
-    cx: &Context<'_>,
-    entry: impl FnOnce(&mut State) -> Option<&mut Waker>,
-) -> Poll<()> {
+fn pending_while(cx: &Context<'_>, entry: impl FnOnce(&mut State) -> Option<&mut Waker>) -> Poll<()> {
     // Dropping the last waker of a task schedules that task, so the old waker is dropped after the borrow.
     let replaced = with_state(|state| Some(std::mem::replace(entry(state)?, cx.waker().clone())));
     ready_if(replaced.is_none())

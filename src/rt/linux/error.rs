@@ -30,18 +30,11 @@ pub enum StartError {
     /// Only privileged processes may listen on this port.
     PortPrivileged { addr: String, why: io::Error },
     /// Another process uses this data directory.
-    DirLocked {
-        dir: PathBuf,
-        holder: Option<Holder>,
-    },
+    DirLocked { dir: PathBuf, holder: Option<Holder> },
     /// The data directory cannot be created or written.
     DirUnusable { dir: PathBuf, why: io::Error },
     /// No longer returned: a node falls back to buffered I/O. The variant stays because it was released.
-    NoDirectIo {
-        dir: PathBuf,
-        file_system: String,
-        why: String,
-    },
+    NoDirectIo { dir: PathBuf, file_system: String, why: String },
     /// A thread could not be started, or an executor in it.
     Executor { core: usize, why: String },
 }
@@ -88,19 +81,13 @@ impl fmt::Display for StartError {
                 "io_uring_setup: Operation not permitted. kernel.io_uring_disabled=0, seccomp={seccomp}: a container seccomp profile blocks io_uring"
             ),
             Self::IoUringFailed(why) => write!(f, "io_uring_setup: {why}"),
-            Self::Memlock { limit, need } => write!(
-                f,
-                "locked-memory limit is {} KiB, need at least {} KiB",
-                limit / 1024,
-                need / 1024
-            ),
+            Self::Memlock { limit, need } => {
+                write!(f, "locked-memory limit is {} KiB, need at least {} KiB", limit / 1024, need / 1024)
+            }
             Self::Descriptors { limit, need } => {
                 write!(f, "open-file limit is {limit}, need at least {need}")
             }
-            Self::NoSysfs => write!(
-                f,
-                "/sys is not mounted; disk properties are read from there"
-            ),
+            Self::NoSysfs => write!(f, "/sys is not mounted; disk properties are read from there"),
             Self::Cpu { cpu, why } => write!(f, "cannot use CPU {cpu}: {why}"),
             Self::PortTaken { port, holder } => {
                 write!(f, "port {port} is in use{}", by(holder.as_ref()))
@@ -117,15 +104,9 @@ impl fmt::Display for StartError {
             Self::DirUnusable { dir, why } => {
                 write!(f, "cannot use data directory {}: {why}", dir.display())
             }
-            Self::NoDirectIo {
-                dir,
-                file_system,
-                why,
-            } => write!(
-                f,
-                "data dir {} is on {file_system}: no direct I/O ({why})",
-                dir.display()
-            ),
+            Self::NoDirectIo { dir, file_system, why } => {
+                write!(f, "data dir {} is on {file_system}: no direct I/O ({why})", dir.display())
+            }
             Self::Executor { core, why } => write!(f, "cannot start core {core}: {why}"),
         }
     }
@@ -145,9 +126,7 @@ impl StartError {
                 "sysctl -w kernel.io_uring_disabled=0, or put the user's group into kernel.io_uring_group"
             }
             Self::IoUringDisabled { .. } => "sysctl -w kernel.io_uring_disabled=0",
-            Self::IoUringForbidden { seccomp: 0 } => {
-                "look for a denial in the audit log (SELinux, AppArmor)"
-            }
+            Self::IoUringForbidden { seccomp: 0 } => "look for a denial in the audit log (SELinux, AppArmor)",
             Self::IoUringForbidden { .. } => {
                 "allow io_uring_setup, io_uring_enter and io_uring_register in the container's seccomp profile (docker run --security-opt seccomp=<profile>)"
             }
@@ -155,9 +134,7 @@ impl StartError {
             Self::IoUringFailed(why) if why.kind() == io::ErrorKind::OutOfMemory => {
                 "other processes of this user may have used up the limit of locked memory: ulimit -l unlimited | LimitMEMLOCK=infinity (systemd; for pods of Kubernetes in the unit of containerd) | docker run --ulimit memlock=-1; otherwise the machine or container is short of memory"
             }
-            Self::IoUringFailed(_) => {
-                "check the limits of open files and memory (ulimit -a) and the kernel log"
-            }
+            Self::IoUringFailed(_) => "check the limits of open files and memory (ulimit -a) and the kernel log",
             Self::Memlock { .. } => {
                 "ulimit -l unlimited | LimitMEMLOCK=infinity (systemd; for pods of Kubernetes in the unit of containerd) | docker run --ulimit memlock=-1"
             }
@@ -166,9 +143,7 @@ impl StartError {
             }
             Self::NoSysfs => "mount -t sysfs sysfs /sys, or pass /sys into the container read-only",
             Self::Cpu { .. } => "check taskset, cpuset and the number of cores asked for",
-            Self::PortTaken {
-                holder: Some(_), ..
-            } => "stop that process or choose another -port",
+            Self::PortTaken { holder: Some(_), .. } => "stop that process or choose another -port",
             Self::PortTaken { holder: None, .. } => {
                 "choose another -port; ss -ltnp, run as root, shows what listens there"
             }
@@ -176,9 +151,7 @@ impl StartError {
             Self::PortPrivileged { .. } => {
                 "ports below 1024 need CAP_NET_BIND_SERVICE (AmbientCapabilities= of systemd, setcap); or choose a -port of 1024 or higher"
             }
-            Self::DirLocked {
-                holder: Some(_), ..
-            } => "stop that process or choose another -dir",
+            Self::DirLocked { holder: Some(_), .. } => "stop that process or choose another -dir",
             Self::DirLocked { holder: None, .. } => {
                 "choose another -dir; lsof on its LOCK file, run as root, shows which process holds it"
             }
@@ -200,21 +173,15 @@ pub fn remedy(kind: io::ErrorKind) -> &'static str {
         Kind::StorageFull | Kind::QuotaExceeded => {
             "make room on its file system (df -h, df -i, quota), raise ulimit -f if it is set, or choose another -dir"
         }
-        Kind::PermissionDenied => {
-            "make it readable and writable for this user (chown, chmod), or choose another -dir"
-        }
+        Kind::PermissionDenied => "make it readable and writable for this user (chown, chmod), or choose another -dir",
         Kind::ReadOnlyFilesystem => "mount it writable, or choose another -dir",
         Kind::NotADirectory | Kind::NotFound => "use -dir to name a directory that can be created",
         Kind::FileTooLarge => "ulimit -f unlimited | LimitFSIZE=infinity (systemd)",
-        Kind::OutOfMemory => {
-            "give the process more memory: the machine's, the container's, ulimit -v and ulimit -l"
-        }
+        Kind::OutOfMemory => "give the process more memory: the machine's, the container's, ulimit -v and ulimit -l",
         Kind::ResourceBusy => {
             "raise the limit of open files: ulimit -n 65536 | LimitNOFILE=65536 (systemd) | docker run --ulimit nofile=65536"
         }
-        Kind::WouldBlock => {
-            "raise the limit of threads: ulimit -u | TasksMax= (systemd) | docker run --pids-limit"
-        }
+        Kind::WouldBlock => "raise the limit of threads: ulimit -u | TasksMax= (systemd) | docker run --pids-limit",
         _ => {
             "check mount, limits of open files and threads (ulimit -n, ulimit -u) and kernel log (dmesg), or choose another -dir"
         }
@@ -227,29 +194,14 @@ mod tests {
 
     #[test]
     fn messages_name_the_cause() {
-        let holder = Some(Holder {
-            pid: 12345,
-            command: "kvstore -port 8081".into(),
-        });
+        let holder = Some(Holder { pid: 12345, command: "kvstore -port 8081".into() });
         let taken = StartError::PortTaken { port: 8081, holder };
-        assert_eq!(
-            taken.to_string(),
-            "port 8081 is in use by pid 12345 (kvstore -port 8081)"
-        );
-        let unknown = StartError::DirLocked {
-            dir: "/data/node1".into(),
-            holder: None,
-        };
+        assert_eq!(taken.to_string(), "port 8081 is in use by pid 12345 (kvstore -port 8081)");
+        let unknown = StartError::DirLocked { dir: "/data/node1".into(), holder: None };
         assert_eq!(unknown.to_string(), "/data/node1 is locked");
         // No process is known, so the hint must not mention one.
         assert!(!unknown.hint().contains("that process"));
-        let memlock = StartError::Memlock {
-            limit: 64 << 10,
-            need: 512 << 10,
-        };
-        assert_eq!(
-            memlock.to_string(),
-            "locked-memory limit is 64 KiB, need at least 512 KiB"
-        );
+        let memlock = StartError::Memlock { limit: 64 << 10, need: 512 << 10 };
+        assert_eq!(memlock.to_string(), "locked-memory limit is 64 KiB, need at least 512 KiB");
     }
 }

@@ -72,17 +72,11 @@ impl File {
         let (path, tries_direct_io) = (path.to_owned(), core.has_direct_io());
         let closer = Arc::clone(core.io_threads().pool(Queue::Data));
         let open = move || {
-            let (file, durability) =
-                open_blocking(&path, mode).map_err(|error| with_context("open", &path, &error))?;
+            let (file, durability) = open_blocking(&path, mode).map_err(|error| with_context("open", &path, &error))?;
             let len = file.metadata()?.len();
             let sector = tries_direct_io.then(|| direct_io::enable(&file).ok());
             let file = Some(file);
-            Ok((
-                Descriptor { file, closer },
-                len,
-                sector.flatten(),
-                durability,
-            ))
+            Ok((Descriptor { file, closer }, len, sector.flatten(), durability))
         };
         let (descriptor, len, sector, durability) = core.blocking(Queue::Data, open).await?;
         Ok(File {
@@ -159,8 +153,7 @@ impl File {
         match ring.run(Operation::Read, &self.descriptor, buf, pos).await {
             Ok((buf, count)) => (count == len).then_some(buf),
             Err(error) => {
-                self.has_aio_failed
-                    .set(error.kind() != ErrorKind::WouldBlock);
+                self.has_aio_failed.set(error.kind() != ErrorKind::WouldBlock);
                 None
             }
         }
@@ -205,12 +198,10 @@ impl File {
         let len = libc::off_t::try_from(bytes).map_err(|_| ErrorKind::FileTooLarge)?;
         let allocate = move |file: &std::fs::File| {
             // SAFETY: no pointers, and the descriptor is open.
-            retry_if_interrupted(
-                || match unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, len) } {
-                    0 => Ok(()),
-                    _ => Err(io::Error::last_os_error()),
-                },
-            )
+            retry_if_interrupted(|| match unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, len) } {
+                0 => Ok(()),
+                _ => Err(io::Error::last_os_error()),
+            })
         };
         self.blocking(Queue::Data, allocate).await?;
         self.len.set(self.len.get().max(bytes));
@@ -252,9 +243,7 @@ fn evict_on_error<T>(file: &std::fs::File, call: impl FnOnce() -> io::Result<T>)
 fn open_blocking(path: &Path, mode: Mode) -> io::Result<(std::fs::File, Durability)> {
     let mut options = std::fs::File::options();
     options.read(true).write(mode != Mode::Read);
-    options
-        .create(mode == Mode::Create)
-        .truncate(mode == Mode::Create);
+    options.create(mode == Mode::Create).truncate(mode == Mode::Create);
     let durability = match mode {
         Mode::Read | Mode::Create => Durability::None,
         Mode::WriteDurable if preflight::writes_through(path.metadata()?.dev()) => {

@@ -106,9 +106,7 @@ impl SpinPolicy {
         match (self.spin_time().is_zero(), is_wasted) {
             (true, _) if waited <= SHORT_SLEEP_MAX => self.short_sleeps += 1,
             (true, _) => self.short_sleeps = 0,
-            (false, false) => {
-                self.spin_threshold = (self.spin_threshold / 2).max(SPIN_THRESHOLD_MIN)
-            }
+            (false, false) => self.spin_threshold = (self.spin_threshold / 2).max(SPIN_THRESHOLD_MIN),
             (false, true) => {
                 self.short_sleeps = 0;
                 self.spin_threshold = (self.spin_threshold * 2).min(SPIN_THRESHOLD_MAX);
@@ -141,12 +139,7 @@ pub(super) enum WaitOutcome {
 
 /// Waits until the set has events. Busy-polls for up to `spin_time`, and then sleeps for up to `sleep_time`.
 #[expect(clippy::disallowed_methods, reason = "rt owns the clock")]
-pub(super) fn idle_wait(
-    alarm: &Alarm,
-    set: &mut Epoll,
-    spin_time: Duration,
-    sleep_time: Duration,
-) -> WaitOutcome {
+pub(super) fn idle_wait(alarm: &Alarm, set: &mut Epoll, spin_time: Duration, sleep_time: Duration) -> WaitOutcome {
     if !spin_time.is_zero() {
         let began = Instant::now();
         while began.elapsed() < spin_time {
@@ -183,8 +176,7 @@ mod tests {
 
     fn set_with(alarm: &Alarm) -> Epoll {
         let set = Epoll::new().expect("a set");
-        set.watch(libc::EPOLL_CTL_ADD, &alarm.fd, READABLE | EDGE, 7)
-            .expect("watched");
+        set.watch(libc::EPOLL_CTL_ADD, &alarm.fd, READABLE | EDGE, 7).expect("watched");
         set
     }
 
@@ -195,12 +187,8 @@ mod tests {
         let alarm = Arc::new(Alarm::new().expect("a descriptor"));
         let waker = Waker::from(Arc::clone(&alarm));
         let mut set = set_with(&alarm);
-        let mut idle_wait =
-            |spin_time, sleep_time| idle_wait(&alarm, &mut set, spin_time, sleep_time);
-        if matches!(
-            idle_wait(Duration::ZERO, Duration::ZERO),
-            WaitOutcome::Unsupported
-        ) {
+        let mut idle_wait = |spin_time, sleep_time| idle_wait(&alarm, &mut set, spin_time, sleep_time);
+        if matches!(idle_wait(Duration::ZERO, Duration::ZERO), WaitOutcome::Unsupported) {
             eprintln!("skipped: this kernel has no epoll_pwait2");
             return;
         }
@@ -209,10 +197,7 @@ mod tests {
             waker.wake_by_ref();
             alarm.reset();
             let outcome = idle_wait(spin_time.min(SPIN_FOR_DISK_MAX), Duration::ZERO);
-            assert!(
-                matches!(outcome, WaitOutcome::TimedOut),
-                "{case}: {outcome:?}"
-            );
+            assert!(matches!(outcome, WaitOutcome::TimedOut), "{case}: {outcome:?}");
             waker.wake_by_ref();
             let outcome = idle_wait(spin_time, sleep_time);
             assert!(matches!(outcome, WaitOutcome::Woken), "{case}: {outcome:?}");
@@ -236,10 +221,7 @@ mod tests {
         alarm.reset();
         let outcome = idle_wait(&alarm, &mut set, Duration::ZERO, LONG);
         // `Woken`: the alarm came between setting `sleep_time` and the sleep.
-        let woken = matches!(
-            outcome,
-            WaitOutcome::Events(1) | WaitOutcome::Woken | WaitOutcome::Unsupported
-        );
+        let woken = matches!(outcome, WaitOutcome::Events(1) | WaitOutcome::Woken | WaitOutcome::Unsupported);
         assert!(woken, "{outcome:?}");
         ringer.join().expect("it rang");
     }
@@ -291,18 +273,9 @@ mod tests {
             (64, 40, 25, false),
             (RECENT_CLIENTS as u64, 8, 5, true),
         ] {
-            let spin_time =
-                spins_with_clients(&mut SpinPolicy::new(), clients, work, [micros; 10_000]);
-            assert_eq!(
-                spin_time > 9_000,
-                most,
-                "{clients} {micros} µs apart: {spin_time}"
-            );
-            assert_eq!(
-                spin_time < 20,
-                !most,
-                "{clients} {micros} µs apart: {spin_time}"
-            );
+            let spin_time = spins_with_clients(&mut SpinPolicy::new(), clients, work, [micros; 10_000]);
+            assert_eq!(spin_time > 9_000, most, "{clients} {micros} µs apart: {spin_time}");
+            assert_eq!(spin_time < 20, !most, "{clients} {micros} µs apart: {spin_time}");
         }
     }
 }

@@ -27,10 +27,7 @@ impl InFlight {
     /// Counts an operation that needs another thread on this CPU.
     pub(super) fn on_thread(&self) -> Counted<'_> {
         self.on_threads.update(|count| count + 1);
-        Counted {
-            counts: self,
-            durable: None,
-        }
+        Counted { counts: self, durable: None }
     }
 
     pub(super) fn durable_write(&self, bytes: usize) -> Counted<'_> {

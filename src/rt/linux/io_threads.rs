@@ -60,15 +60,8 @@ impl IoThreads {
     pub(super) fn start(alarm: Arc<Alarm>) -> io::Result<IoThreads> {
         let data = Pool::new("io-data", THREADS_MAX, None);
         let threads = IoThreads {
-            pools: [
-                Pool::new("io-paths", 1, None),
-                Pool::new("io-log", THREADS_MAX, Some(Arc::clone(&data))),
-                data,
-            ],
-            completions: Arc::new(Completions {
-                any: AtomicBool::new(false),
-                alarm,
-            }),
+            pools: [Pool::new("io-paths", 1, None), Pool::new("io-log", THREADS_MAX, Some(Arc::clone(&data))), data],
+            completions: Arc::new(Completions { any: AtomicBool::new(false), alarm }),
         };
         for pool in [Queue::Paths, Queue::Data].map(|queue| threads.pool(queue)) {
             pool.add_thread(&mut lock(&pool.state))?;
@@ -78,15 +71,8 @@ impl IoThreads {
 
     /// Runs `call` on a thread of `queue`. Once begun, the call runs to its end even if the future is dropped. After
     /// [`IoThreads::stop`] the future stays pending.
-    pub(super) async fn run<T: Send + 'static>(
-        &self,
-        queue: Queue,
-        call: impl FnOnce() -> T + Send + 'static,
-    ) -> T {
-        let reply = Arc::new(Mutex::new(Reply {
-            result: None,
-            waker: None,
-        }));
+    pub(super) async fn run<T: Send + 'static>(&self, queue: Queue, call: impl FnOnce() -> T + Send + 'static) -> T {
+        let reply = Arc::new(Mutex::new(Reply { result: None, waker: None }));
         let (sender, completions) = (Arc::clone(&reply), Arc::clone(&self.completions));
         let mut job: Option<Job> = Some(Box::new(move || {
             let result = call();
@@ -253,9 +239,7 @@ mod tests {
     #[test]
     fn a_durable_write_does_not_wait_for_a_pool_that_is_full() {
         let threads = threads();
-        let (running, release) = [(); 2]
-            .map(|()| Arc::new(Barrier::new(THREADS_MAX + 1)))
-            .into();
+        let (running, release) = [(); 2].map(|()| Arc::new(Barrier::new(THREADS_MAX + 1))).into();
         for _ in 0..THREADS_MAX {
             let (running, release) = (Arc::clone(&running), Arc::clone(&release));
             threads.pool(Queue::Data).push(Box::new(move || {

@@ -7,10 +7,7 @@
 //! each address: an abstract Unix socket such as `@kvstore-127.0.0.1:8081`. The kernel releases all of these when the
 //! process ends for any reason.
 
-#![expect(
-    clippy::disallowed_methods,
-    reason = "files and /proc are rt's business"
-)]
+#![expect(clippy::disallowed_methods, reason = "files and /proc are rt's business")]
 
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions, TryLockError};
@@ -68,10 +65,7 @@ const RETRY: Duration = Duration::from_millis(50);
 /// Like [`claim_port`], but waits up to `timeout` for a port that is in use, because a killed process holds its port
 /// until the kernel has cleaned it up. Also returns the first error that made it wait.
 #[expect(clippy::disallowed_methods, reason = "rt owns the clock")]
-pub fn await_port(
-    addrs: &[SocketAddr],
-    timeout: Duration,
-) -> Result<(PortClaim, Option<StartError>), StartError> {
+pub fn await_port(addrs: &[SocketAddr], timeout: Duration) -> Result<(PortClaim, Option<StartError>), StartError> {
     let since = Instant::now();
     let mut first = None;
     loop {
@@ -108,21 +102,14 @@ pub fn claim_port(addrs: &[SocketAddr]) -> Result<PortClaim, StartError> {
     }
     match unsupported {
         Some((addr, why)) if usable.is_empty() => Err(cannot_listen(addr, why)),
-        _ => Ok(PortClaim {
-            addrs: usable,
-            _lock_sockets: lock_sockets,
-        }),
+        _ => Ok(PortClaim { addrs: usable, _lock_sockets: lock_sockets }),
     }
 }
 
 fn cannot_listen(addr: SocketAddr, why: io::Error) -> StartError {
     let privileged = why.kind() == io::ErrorKind::PermissionDenied && addr.port() < 1024;
     let addr = addr.to_string();
-    if privileged {
-        StartError::PortPrivileged { addr, why }
-    } else {
-        StartError::Address { addr, why }
-    }
+    if privileged { StartError::PortPrivileged { addr, why } } else { StartError::Address { addr, why } }
 }
 
 /// True if `why` means that IPv6 is unavailable: the kernel lacks the address family, or IPv6 is disabled on `lo`
@@ -171,22 +158,13 @@ fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
 
 /// Returns the error for an address whose lock socket another process holds.
 fn port_taken_error(addr: SocketAddr) -> StartError {
-    let held = bound_lock_sockets()
-        .into_iter()
-        .find(|(lock, _)| *lock == addr);
-    StartError::PortTaken {
-        port: addr.port(),
-        holder: held.and_then(|(_, inode)| holder(&inode)),
-    }
+    let held = bound_lock_sockets().into_iter().find(|(lock, _)| *lock == addr);
+    StartError::PortTaken { port: addr.port(), holder: held.and_then(|(_, inode)| holder(&inode)) }
 }
 
 /// SO_REUSEADDR tolerates connections of a former process in TIME_WAIT; a listener still conflicts.
 fn try_bind(addr: SocketAddr) -> io::Result<()> {
-    let socket = Socket::new(
-        Domain::for_address(addr),
-        Type::STREAM.cloexec(),
-        Some(Protocol::TCP),
-    )?;
+    let socket = Socket::new(Domain::for_address(addr), Type::STREAM.cloexec(), Some(Protocol::TCP))?;
     if addr.is_ipv6() {
         socket.set_only_v6(true)?;
     }
@@ -203,10 +181,7 @@ pub struct DirLock {
 /// Takes `dir/LOCK`, creating the directory if need be. The lock is the kernel's (flock); the text in the file (pid,
 /// host, start time) is for people, and for the error of a process that comes second.
 pub fn lock_dir(dir: &Path) -> Result<DirLock, StartError> {
-    let unusable = |why| StartError::DirUnusable {
-        dir: dir.to_owned(),
-        why,
-    };
+    let unusable = |why| StartError::DirUnusable { dir: dir.to_owned(), why };
     paths::create_dir(dir).map_err(unusable)?;
     let path = dir.join("LOCK");
     let mut options = OpenOptions::new();
@@ -226,10 +201,7 @@ pub fn lock_dir(dir: &Path) -> Result<DirLock, StartError> {
             if file.try_lock_shared().is_err() {
                 file.read_to_string(&mut text).unwrap_or_default();
             }
-            return Err(StartError::DirLocked {
-                dir: dir.to_owned(),
-                holder: parse_holder(&text),
-            });
+            return Err(StartError::DirLocked { dir: dir.to_owned(), holder: parse_holder(&text) });
         }
         Err(TryLockError::Error(why)) => return Err(unusable(why)),
     }
@@ -254,10 +226,7 @@ pub fn lock_dir(dir: &Path) -> Result<DirLock, StartError> {
 /// Takes a shared lock on the directory of a stopped node, so that no node can start there. It changes nothing, so a
 /// directory without a LOCK file, such as a copy, is not locked.
 pub fn hold_stopped(dir: &Path) -> Result<Option<DirLock>, StartError> {
-    let unusable = |why| StartError::DirUnusable {
-        dir: dir.to_owned(),
-        why,
-    };
+    let unusable = |why| StartError::DirUnusable { dir: dir.to_owned(), why };
     std::fs::read_dir(dir).map_err(unusable)?;
     let mut file = match File::open(dir.join("LOCK")) {
         Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -268,10 +237,7 @@ pub fn hold_stopped(dir: &Path) -> Result<Option<DirLock>, StartError> {
         Err(TryLockError::WouldBlock) => {
             let mut text = String::new();
             file.read_to_string(&mut text).unwrap_or_default();
-            Err(StartError::DirLocked {
-                dir: dir.to_owned(),
-                holder: parse_holder(&text),
-            })
+            Err(StartError::DirLocked { dir: dir.to_owned(), holder: parse_holder(&text) })
         }
         Err(TryLockError::Error(why)) => Err(unusable(why)),
     }
@@ -279,29 +245,17 @@ pub fn hold_stopped(dir: &Path) -> Result<Option<DirLock>, StartError> {
 
 /// Whether an error says that the disk is full or read-only. (Or, `EBADF`, that the file was opened for reading.)
 fn is_unwritable(error: &io::Error) -> bool {
-    let kinds = [
-        io::ErrorKind::ReadOnlyFilesystem,
-        io::ErrorKind::StorageFull,
-        io::ErrorKind::QuotaExceeded,
-    ];
-    kinds.contains(&error.kind())
-        || matches!(error.raw_os_error(), Some(libc::EBADF | libc::EINVAL))
+    let kinds = [io::ErrorKind::ReadOnlyFilesystem, io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded];
+    kinds.contains(&error.kind()) || matches!(error.raw_os_error(), Some(libc::EBADF | libc::EINVAL))
 }
 
 /// Parses the holder from a LOCK file. Its command line can be looked up only on the same host. A container counts as a
 /// separate host, because it has its own pids.
 fn parse_holder(text: &str) -> Option<Holder> {
-    let field = |name: &str| {
-        text.lines()
-            .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
-    };
+    let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     let pid = field("pid")?.parse().ok()?;
     let holder_host = field("host")?;
-    let command = if holder_host == host() {
-        command(pid)
-    } else {
-        clip(format!("on {holder_host}"))
-    };
+    let command = if holder_host == host() { command(pid) } else { clip(format!("on {holder_host}")) };
     Some(Holder { pid, command })
 }
 
@@ -364,10 +318,7 @@ fn holder(inode: &str) -> Option<Holder> {
         let pid: u32 = process.ok()?.file_name().to_str()?.parse().ok()?;
         let mut open = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
         open.any(|fd| fd.is_ok_and(|fd| std::fs::read_link(fd.path()).is_ok_and(|to| to == link)))
-            .then(|| Holder {
-                pid,
-                command: command(pid),
-            })
+            .then(|| Holder { pid, command: command(pid) })
     })
 }
 
@@ -385,9 +336,7 @@ fn clip(text: String) -> String {
 }
 
 fn text_of(path: &str) -> String {
-    std::fs::read(path)
-        .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
-        .unwrap_or_default()
+    std::fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -398,11 +347,7 @@ mod tests {
     fn privileged_port_is_distinguished_from_a_foreign_address() {
         for (addr, errno, hint) in [
             ("127.0.0.1:84", libc::EACCES, "CAP_NET_BIND_SERVICE"),
-            (
-                "192.0.2.1:8081",
-                libc::EADDRNOTAVAIL,
-                "address of this machine",
-            ),
+            ("192.0.2.1:8081", libc::EADDRNOTAVAIL, "address of this machine"),
         ] {
             let addr = addr.parse().expect("an address");
             let error = cannot_listen(addr, io::Error::from_raw_os_error(errno));
@@ -425,14 +370,10 @@ mod tests {
         let here = format!("pid {}\nhost {}\nstarted now\n", std::process::id(), host());
         let holder = parse_holder(&here).expect("well formed");
         assert_eq!(holder.pid, std::process::id());
-        assert!(
-            !holder.command.is_empty(),
-            "our own command line is readable"
-        );
+        assert!(!holder.command.is_empty(), "our own command line is readable");
         let away = parse_holder("pid 7\nhost elsewhere.invalid\n").expect("well formed");
         assert_eq!(away.to_string(), "pid 7 (on elsewhere.invalid)");
-        let endless =
-            parse_holder(&format!("pid 7\nhost {}\n", "é".repeat(5000))).expect("well formed");
+        let endless = parse_holder(&format!("pid 7\nhost {}\n", "é".repeat(5000))).expect("well formed");
         assert_eq!(endless.command, format!("on {}…", "é".repeat(197)));
         assert_eq!(parse_holder("garbage"), None);
         assert_eq!(parse_holder(""), None);

@@ -3,10 +3,7 @@
 //! The allocator keeps freed memory for later allocations, which after a burst of large values can be a gigabyte.
 //! Returning it takes milliseconds, so no serving core does it.
 
-#![cfg_attr(
-    target_env = "gnu",
-    expect(unsafe_code, reason = "calls of the allocator")
-)]
+#![cfg_attr(target_env = "gnu", expect(unsafe_code, reason = "calls of the allocator"))]
 
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;

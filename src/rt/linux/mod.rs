@@ -57,9 +57,7 @@ pub(super) use direct_io::Buf;
 pub use error::{Holder, StartError, remedy};
 pub(super) use file::File;
 pub(crate) use locks::host;
-pub use locks::{
-    CpuClaim, DirLock, PortClaim, await_port, claim_cpu, claim_port, hold_stopped, lock_dir,
-};
+pub use locks::{CpuClaim, DirLock, PortClaim, await_port, claim_cpu, claim_port, hold_stopped, lock_dir};
 pub(super) use mapped::Mapped;
 pub(super) use net::{Detached, Net};
 pub(crate) use preflight::prepare_process;
@@ -118,8 +116,7 @@ impl Core {
             reactor_ran_at: Cell::new(Instant(0)),
             submitted: Cell::new(Instant(0)),
         }));
-        core.backend()
-            .spawn(Arc::clone(&core.0.own.heartbeat).beat());
+        core.backend().spawn(Arc::clone(&core.0.own.heartbeat).beat());
         let reaper = core.clone();
         core.spawn(async move {
             if let Some(ring) = reaper.ring() {
@@ -145,8 +142,7 @@ impl Core {
     pub(super) fn ring_error(&self) -> Option<String> {
         static REPORTED: AtomicBool = AtomicBool::new(false);
         let error = self.0.ring.as_ref()?.as_ref().err()?;
-        (self.backend() == Backend::IoUring && !REPORTED.swap(true, Ordering::Relaxed))
-            .then(|| error.to_string())
+        (self.backend() == Backend::IoUring && !REPORTED.swap(true, Ordering::Relaxed)).then(|| error.to_string())
     }
 
     pub(super) fn memory_pool(&self) -> &MemoryPool {
@@ -223,8 +219,7 @@ impl Core {
     }
 
     fn is_overdue_at(&self, now: Instant) -> bool {
-        now.since(self.0.reactor_ran_at.get()) >= reactor_yield::interval_max()
-            || self.io_threads().has_completions()
+        now.since(self.0.reactor_ran_at.get()) >= reactor_yield::interval_max() || self.io_threads().has_completions()
     }
 
     /// Records that the reactor has just run.

@@ -79,9 +79,7 @@ impl Net {
         let listeners = listen
             .iter()
             .map(|addr| {
-                listener(*addr).map_err(|error| {
-                    io::Error::new(error.kind(), format!("listen {addr}: {error}"))
-                })
+                listener(*addr).map_err(|error| io::Error::new(error.kind(), format!("listen {addr}: {error}")))
             })
             .collect::<io::Result<Vec<_>>>()?;
         let alarm = Arc::clone(core.alarm());
@@ -104,8 +102,7 @@ impl Net {
         };
         net.watch_listeners(libc::EPOLL_CTL_ADD, true)?;
         if let Some(ring) = net.core.ring() {
-            net.set
-                .watch(libc::EPOLL_CTL_ADD, &ring.as_fd(), ring.interest(), RING)?;
+            net.set.watch(libc::EPOLL_CTL_ADD, &ring.as_fd(), ring.interest(), RING)?;
         }
         net.core.heartbeat().mark_serving();
         Ok(net)
@@ -148,11 +145,7 @@ impl Net {
             readable: it.interest == READ_EDGE || it.flags & (READABLE | BROKEN) != 0,
             writable: it.flags & (WRITABLE | BROKEN) != 0,
         };
-        events.extend(
-            self.ready_queue
-                .rotate_served(&mut self.connections)
-                .map(ready),
-        );
+        events.extend(self.ready_queue.rotate_served(&mut self.connections).map(ready));
         Ok(())
     }
 
@@ -245,9 +238,7 @@ impl Net {
         match &read {
             // The kernel reports it again if there is more.
             _ if connection.interest != READ_EDGE => connection.pending = false,
-            Ok(read) if *read < buf.len() && !connection.must_read_until_blocked => {
-                connection.pending = false
-            }
+            Ok(read) if *read < buf.len() && !connection.must_read_until_blocked => connection.pending = false,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => connection.pending = false,
             _ => {}
         }
@@ -264,12 +255,7 @@ impl Net {
         retry_if_interrupted(|| tcp::send(&connection.socket, bytes))
     }
 
-    pub(in crate::rt) fn set_interest(
-        &mut self,
-        token: Token,
-        readable: bool,
-        writable: bool,
-    ) -> io::Result<()> {
+    pub(in crate::rt) fn set_interest(&mut self, token: Token, readable: bool, writable: bool) -> io::Result<()> {
         let found = self.connections.get_mut(token.0);
         let connection = found.ok_or(io::ErrorKind::NotConnected)?;
         let interest = match (readable, writable) {
@@ -284,8 +270,7 @@ impl Net {
             (_, 0) => libc::EPOLL_CTL_DEL,
             _ => libc::EPOLL_CTL_MOD,
         };
-        self.set
-            .watch(change, &connection.socket, interest, token.0)?;
+        self.set.watch(change, &connection.socket, interest, token.0)?;
         connection.interest = interest;
         // `epoll_ctl` has rechecked the socket, so the kernel will report its current readiness.
         connection.pending = false;
@@ -295,19 +280,14 @@ impl Net {
     pub(in crate::rt) fn shutdown_write(&mut self, token: Token) {
         if let Ok(connection) = self.connection(token) {
             // Fails only when the peer is gone already, which the next read reports.
-            connection
-                .socket
-                .shutdown(Shutdown::Write)
-                .unwrap_or_default();
+            connection.socket.shutdown(Shutdown::Write).unwrap_or_default();
         }
     }
 
     pub(in crate::rt) fn detach(&mut self, token: Token) -> io::Result<Detached> {
         self.set_interest(token, false, false)?;
         let detached = self.connections.remove(token.0);
-        Ok(Detached(
-            detached.ok_or(io::ErrorKind::NotConnected)?.socket,
-        ))
+        Ok(Detached(detached.ok_or(io::ErrorKind::NotConnected)?.socket))
     }
 
     pub(in crate::rt) fn adopt(&mut self, connection: Detached) -> io::Result<Token> {
@@ -365,11 +345,7 @@ impl Net {
         Ok(())
     }
 
-    fn idle_wait(
-        &mut self,
-        deadline: Option<Instant>,
-        ready: &mut dyn FnMut(&mut Context<'_>) -> bool,
-    ) -> WaitOutcome {
+    fn idle_wait(&mut self, deadline: Option<Instant>, ready: &mut dyn FnMut(&mut Context<'_>) -> bool) -> WaitOutcome {
         let Some(waker) = &self.waker else {
             return WaitOutcome::Unsupported;
         };
@@ -400,9 +376,7 @@ impl Net {
         };
         let any_completed = self.core.ring().is_some_and(|ring| ring.reap());
         if let WaitOutcome::Events(1..) = outcome {
-            self.set
-                .ready_events
-                .retain(|event| !matches!(event.u64, ALARM | RING));
+            self.set.ready_events.retain(|event| !matches!(event.u64, ALARM | RING));
             self.fetched = !self.set.ready_events.is_empty();
             if !self.fetched {
                 return WaitOutcome::Woken;
@@ -411,9 +385,7 @@ impl Net {
         match outcome {
             // The interruption came from a completion that the kernel processed on this thread, or from the start of a
             // linked flush.
-            WaitOutcome::Interrupted if self.core.ring().is_some_and(|ring| ring.is_busy()) => {
-                WaitOutcome::Woken
-            }
+            WaitOutcome::Interrupted if self.core.ring().is_some_and(|ring| ring.is_busy()) => WaitOutcome::Woken,
             WaitOutcome::Interrupted | WaitOutcome::TimedOut if any_completed => WaitOutcome::Woken,
             outcome => outcome,
         }
@@ -421,9 +393,7 @@ impl Net {
 
     fn insert(&mut self, socket: TcpStream, interest: u32) -> io::Result<Token> {
         let token = Token(self.connections.reserve());
-        let added = self
-            .set
-            .watch(libc::EPOLL_CTL_ADD, &socket, interest, token.0);
+        let added = self.set.watch(libc::EPOLL_CTL_ADD, &socket, interest, token.0);
         if let Err(error) = added {
             self.connections.free(token.0);
             return Err(error);

@@ -18,8 +18,7 @@ pub(super) fn with_context(operation: &str, path: &Path, error: &io::Error) -> i
         Some(libc::EMFILE | libc::ENFILE) => ErrorKind::ResourceBusy,
         _ => error.kind(),
     };
-    let lacks_inodes = kind == ErrorKind::StorageFull
-        && space(parent(path)).is_ok_and(|space| space.free_inodes == 0);
+    let lacks_inodes = kind == ErrorKind::StorageFull && space(parent(path)).is_ok_and(|space| space.free_inodes == 0);
     let why = match lacks_inodes {
         true => "no inodes are left on its file system (df -i)".to_owned(),
         false => error.to_string(),
@@ -60,9 +59,7 @@ pub(super) fn create_dir(dir: &Path) -> io::Result<()> {
             let error = io::ErrorKind::NotADirectory.into();
             Err(with_context("create", dir, &error))
         }
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-            Err(with_context("create", dir, &error))
-        }
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(with_context("create", dir, &error)),
         _ => sync_dir(parent_dir),
     }
 }
@@ -78,16 +75,8 @@ pub(super) fn exchange(one: &Path, other: &Path) -> io::Result<()> {
     let (from, to) = (name(one)?, name(other)?);
     let here = libc::AT_FDCWD;
     // SAFETY: both names end in a zero, live until the call returns, and are only read.
-    let done = unsafe {
-        libc::syscall(
-            libc::SYS_renameat2,
-            here,
-            from.as_ptr(),
-            here,
-            to.as_ptr(),
-            libc::RENAME_EXCHANGE,
-        )
-    };
+    let done =
+        unsafe { libc::syscall(libc::SYS_renameat2, here, from.as_ptr(), here, to.as_ptr(), libc::RENAME_EXCHANGE) };
     match done {
         0 => Ok(()),
         _ => Err(with_context("exchange", one, &io::Error::last_os_error())),
@@ -101,13 +90,7 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
 
 /// Gives a file a second name, or copies it where the file system has no hard links or `to` is on another one.
 pub(super) fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
-    const NO_LINK: [i32; 5] = [
-        libc::EPERM,
-        libc::EOPNOTSUPP,
-        libc::ENOSYS,
-        libc::EMLINK,
-        libc::EXDEV,
-    ];
+    const NO_LINK: [i32; 5] = [libc::EPERM, libc::EOPNOTSUPP, libc::ENOSYS, libc::EMLINK, libc::EXDEV];
     match std::fs::hard_link(from, to) {
         Err(error) if NO_LINK.contains(&error.raw_os_error().unwrap_or(0)) => {
             copy(from, to).map_err(|error| with_context("copy to", to, &error))
@@ -132,9 +115,7 @@ pub(super) fn remove_dir(dir: &Path) -> io::Result<()> {
 /// fsync, not fdatasync: POSIX does not promise that the latter makes directory entries durable.
 #[expect(clippy::disallowed_methods, reason = "files are rt's business")]
 pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
-    std::fs::File::open(dir)
-        .and_then(|dir| dir.sync_all())
-        .map_err(|error| with_context("sync", dir, &error))
+    std::fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| with_context("sync", dir, &error))
 }
 
 fn parent(path: &Path) -> &Path {

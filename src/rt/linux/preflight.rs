@@ -1,9 +1,6 @@
 //! Resource limits and properties of the host, which are checked and set before the first core starts.
 
-#![expect(
-    unsafe_code,
-    reason = "limits, signals and probes are plain system calls"
-)]
+#![expect(unsafe_code, reason = "limits, signals and probes are plain system calls")]
 
 use std::io;
 use std::os::fd::RawFd;
@@ -106,10 +103,7 @@ pub fn available_cpus() -> Result<Vec<usize>, StartError> {
         (libc::sched_getaffinity(0, size, &raw mut set), set)
     };
     if result != 0 {
-        return Err(StartError::Cpu {
-            cpu: 0,
-            why: io::Error::last_os_error().to_string(),
-        });
+        return Err(StartError::Cpu { cpu: 0, why: io::Error::last_os_error().to_string() });
     }
     Ok((0..libc::CPU_SETSIZE as usize)
         // SAFETY: the index is below CPU_SETSIZE.
@@ -178,10 +172,7 @@ pub fn file_system(path: &Path) -> String {
         })
         // The deepest mount point wins, and of several mounted on one point the last.
         .max_by_key(|(depth, _)| *depth)
-        .map_or_else(
-            || "an unknown file system".to_owned(),
-            |(_, name)| name.to_owned(),
-        )
+        .map_or_else(|| "an unknown file system".to_owned(), |(_, name)| name.to_owned())
 }
 
 /// True if a write with O_DSYNC is durable on this device without a cache flush, because the device has no volatile
@@ -196,10 +187,7 @@ pub(super) fn writes_through(device: u64) -> bool {
 }
 
 pub(super) fn limit(which: libc::__rlimit_resource_t) -> libc::rlimit {
-    let mut limit = libc::rlimit {
-        rlim_cur: 0,
-        rlim_max: 0,
-    };
+    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the struct lives across the call. It fails for unknown resources only and leaves zeroes then.
     unsafe { libc::getrlimit(which, &raw mut limit) };
     limit
@@ -215,9 +203,7 @@ fn raise_limit(which: libc::__rlimit_resource_t) {
 
 #[expect(clippy::disallowed_methods, reason = "files are rt's business")]
 pub(super) fn read_trimmed(path: &str) -> String {
-    std::fs::read(path)
-        .map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned())
-        .unwrap_or_default()
+    std::fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned()).unwrap_or_default()
 }
 
 #[cfg(test)]

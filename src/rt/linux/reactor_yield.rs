@@ -79,9 +79,7 @@ pub(super) struct YieldedTask {
 impl YieldedTask {
     pub(super) fn new() -> YieldedTask {
         YIELDED_TASKS.set(YIELDED_TASKS.get() + 1);
-        YieldedTask {
-            _urgent: UrgentWait::new(),
-        }
+        YieldedTask { _urgent: UrgentWait::new() }
     }
 
     pub(super) fn exists() -> bool {

@@ -27,14 +27,7 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) fn new(socket: TcpStream, interest: u32) -> Connection {
-        Connection {
-            socket,
-            interest,
-            flags: 0,
-            pending: false,
-            was_served: false,
-            must_read_until_blocked: false,
-        }
+        Connection { socket, interest, flags: 0, pending: false, was_served: false, must_read_until_blocked: false }
     }
 }
 
@@ -77,6 +70,5 @@ impl ReadyQueue {
 }
 
 fn is_pending(all: &Slab<Connection>, token: Token) -> bool {
-    all.get(token.0)
-        .is_some_and(|connection| connection.pending)
+    all.get(token.0).is_some_and(|connection| connection.pending)
 }

@@ -46,30 +46,26 @@ pub(crate) fn handle_signals(
         signals.add_signal(SIGHUP)?;
     }
     let stop = stop.clone();
-    std::thread::Builder::new()
-        .name("signals".into())
-        .spawn(move || {
-            // Remembered here and not read from `stop`, which a failed core may have raised before.
-            let mut first_signal_at: Option<Instant> = None;
-            for signal in &mut signals {
-                if let (SIGUSR1 | SIGUSR2, Some(report)) = (signal, &on_user_signal) {
-                    report(signal_hook::low_level::signal_name(signal).unwrap_or_default());
-                    continue;
-                }
-                match first_signal_at {
-                    Some(first_signal_at) if first_signal_at.elapsed() > DEBOUNCE => {
-                        force_exit(exit_message)
-                    }
-                    Some(_) => {}
-                    None => {
-                        first_signal_at = Some(Instant::now());
-                        announce();
-                        notify(ServiceState::Stopping);
-                        stop.raise();
-                    }
+    std::thread::Builder::new().name("signals".into()).spawn(move || {
+        // Remembered here and not read from `stop`, which a failed core may have raised before.
+        let mut first_signal_at: Option<Instant> = None;
+        for signal in &mut signals {
+            if let (SIGUSR1 | SIGUSR2, Some(report)) = (signal, &on_user_signal) {
+                report(signal_hook::low_level::signal_name(signal).unwrap_or_default());
+                continue;
+            }
+            match first_signal_at {
+                Some(first_signal_at) if first_signal_at.elapsed() > DEBOUNCE => force_exit(exit_message),
+                Some(_) => {}
+                None => {
+                    first_signal_at = Some(Instant::now());
+                    announce();
+                    notify(ServiceState::Stopping);
+                    stop.raise();
                 }
             }
-        })?;
+        }
+    })?;
     Ok(())
 }
 
@@ -84,8 +80,6 @@ fn is_hangup_ignored() -> bool {
 
 fn force_exit(exit_message: &str) -> ! {
     // A terminal that is gone must not prevent the exit.
-    io::stderr()
-        .write_all(exit_message.as_bytes())
-        .unwrap_or_default();
+    io::stderr().write_all(exit_message.as_bytes()).unwrap_or_default();
     std::process::exit(INTERRUPTED)
 }

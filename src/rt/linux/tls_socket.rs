@@ -51,13 +51,7 @@ struct Socket<'a>(&'a mut Net, Token);
 
 impl TlsNet {
     pub(in crate::rt) fn new(net: Net, tls: Tls) -> TlsNet {
-        TlsNet {
-            net,
-            tls,
-            states: Map::default(),
-            readable: Vec::new(),
-            scratch: vec![0; SCRATCH_BYTES].into(),
-        }
+        TlsNet { net, tls, states: Map::default(), readable: Vec::new(), scratch: vec![0; SCRATCH_BYTES].into() }
     }
 
     pub(in crate::rt) fn session(&self, token: Token) -> Option<&Session> {
@@ -75,24 +69,17 @@ impl TlsNet {
     pub(in crate::rt) fn poll(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
         if self.has_readable() {
             let should_report_readable = |token: &Token| matches!(self.states.get(token), Some(State::TlsConnection(it)) if it.should_report_readable());
-            self.net
-                .report(self.readable.drain(..).filter(should_report_readable));
+            self.net.report(self.readable.drain(..).filter(should_report_readable));
         }
         let from = events.len();
         self.net.poll(events)?;
         for event in &mut events[from..] {
-            if let Event::Ready {
-                token,
-                readable,
-                writable: true,
-            } = event
-            {
+            if let Event::Ready { token, readable, writable: true } = event {
                 let flushed = self.with(*token, |it, socket, _| {
                     it.session.flush(socket);
                     Ok(it.should_report_readable())
                 });
-                *readable |= flushed
-                    .is_some_and(|should_report_readable| should_report_readable.unwrap_or(true));
+                *readable |= flushed.is_some_and(|should_report_readable| should_report_readable.unwrap_or(true));
             }
         }
         Ok(())
@@ -116,12 +103,8 @@ impl TlsNet {
     }
 
     pub(in crate::rt) fn read(&mut self, token: Token, buf: &mut [u8]) -> io::Result<usize> {
-        match self.with(token, |it, socket, scratch| {
-            it.session.read(socket, scratch, buf)
-        }) {
-            Some(Err(error)) if error.kind() == ErrorKind::Unsupported => {
-                self.fall_back(token, error)
-            }
+        match self.with(token, |it, socket, scratch| it.session.read(socket, scratch, buf)) {
+            Some(Err(error)) if error.kind() == ErrorKind::Unsupported => self.fall_back(token, error),
             Some(read) => read,
             None if self.states.contains_key(&token) => self.read_first(token, buf),
             None => self.net.read(token, buf),
@@ -134,11 +117,7 @@ impl TlsNet {
             None => Ok(0),
             Some(&FIRST_BYTE) => {
                 let mut it = TlsConnection::new(self.tls.accept()?);
-                it.session.process_records(
-                    &mut Socket(&mut self.net, token),
-                    &buf[..count],
-                    &mut [],
-                );
+                it.session.process_records(&mut Socket(&mut self.net, token), &buf[..count], &mut []);
                 self.states.insert(token, State::TlsConnection(it));
                 self.read(token, buf)
             }
@@ -169,12 +148,7 @@ impl TlsNet {
             .unwrap_or_else(|| self.net.write(token, bytes))
     }
 
-    pub(in crate::rt) fn set_interest(
-        &mut self,
-        token: Token,
-        readable: bool,
-        writable: bool,
-    ) -> io::Result<()> {
+    pub(in crate::rt) fn set_interest(&mut self, token: Token, readable: bool, writable: bool) -> io::Result<()> {
         let set = self.with(token, |it, _, _| {
             it.interest = (readable, writable);
             Ok(())
@@ -194,10 +168,7 @@ impl TlsNet {
     }
 
     /// Removes a connection with its TLS state. The connection must have been read from.
-    pub(in crate::rt) fn detach(
-        &mut self,
-        token: Token,
-    ) -> io::Result<(Detached, Option<Box<TlsConnection>>)> {
+    pub(in crate::rt) fn detach(&mut self, token: Token) -> io::Result<(Detached, Option<Box<TlsConnection>>)> {
         let socket = self.net.detach(token)?;
         match self.states.remove(&token) {
             Some(State::TlsConnection(it)) => Ok((socket, Some(it))),
@@ -212,10 +183,8 @@ impl TlsNet {
         encrypted: Option<Box<TlsConnection>>,
     ) -> io::Result<Token> {
         let token = self.net.adopt(socket)?;
-        self.states
-            .extend(encrypted.map(|it| (token, State::TlsConnection(it))));
-        self.set_interest(token, true, false)
-            .inspect_err(|_| self.close(token))?;
+        self.states.extend(encrypted.map(|it| (token, State::TlsConnection(it))));
+        self.set_interest(token, true, false).inspect_err(|_| self.close(token))?;
         Ok(token)
     }
 
@@ -245,22 +214,13 @@ impl TlsNet {
             self.readable.push(token);
         }
         let writable = has_unsent || it.interest.1 && !is_handshaking;
-        Some(
-            self.net
-                .set_interest(token, it.interest.0, writable)
-                .and(outcome),
-        )
+        Some(self.net.set_interest(token, it.interest.0, writable).and(outcome))
     }
 }
 
 impl TlsConnection {
     fn new(session: Session) -> Box<TlsConnection> {
-        Box::new(TlsConnection {
-            session,
-            interest: (true, false),
-            fin_pending: false,
-            fallback: None,
-        })
+        Box::new(TlsConnection { session, interest: (true, false), fin_pending: false, fallback: None })
     }
 
     fn should_report_readable(&self) -> bool {

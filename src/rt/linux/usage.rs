@@ -60,8 +60,7 @@ fn cpu() -> Duration {
         used
     };
     let time = |part: libc::timeval| {
-        Duration::from_secs(part.tv_sec.unsigned_abs())
-            + Duration::from_micros(part.tv_usec.unsigned_abs())
+        Duration::from_secs(part.tv_sec.unsigned_abs()) + Duration::from_micros(part.tv_usec.unsigned_abs())
     };
     time(used.ru_utime) + time(used.ru_stime)
 }
@@ -94,15 +93,8 @@ mod tests {
     #[test]
     fn running_process_reports_nonzero_usage() {
         let found = usage(Path::new("/"));
-        assert!(
-            found.cpu > Duration::ZERO && found.resident_bytes > 1 << 20,
-            "{found:?}"
-        );
-        assert!(
-            found
-                .descriptors
-                .is_none_or(|count| count >= 3 && count <= found.descriptors_max)
-        );
+        assert!(found.cpu > Duration::ZERO && found.resident_bytes > 1 << 20, "{found:?}");
+        assert!(found.descriptors.is_none_or(|count| count >= 3 && count <= found.descriptors_max));
         assert!(found.disk.total_bytes > found.disk.free_bytes && found.disk.free_bytes > 0);
         assert!(space(Path::new("/nowhere")).is_err());
     }

@@ -19,10 +19,7 @@
 //! stuck, and an abort would make that worse. The same applies to a core in an uninterruptible disk wait (state D),
 //! during which the process could not end anyway.
 
-#![expect(
-    clippy::disallowed_types,
-    reason = "the heartbeat's waker crosses threads"
-)]
+#![expect(clippy::disallowed_types, reason = "the heartbeat's waker crosses threads")]
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
@@ -65,14 +62,8 @@ impl Heartbeat {
     pub(super) async fn beat(self: Arc<Self>) {
         poll_fn(|cx| {
             self.beats.fetch_add(1, Ordering::Release);
-            let mut task_waker = self
-                .task_waker
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
-            if !task_waker
-                .as_ref()
-                .is_some_and(|waker| waker.will_wake(cx.waker()))
-            {
+            let mut task_waker = self.task_waker.lock().unwrap_or_else(PoisonError::into_inner);
+            if !task_waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
                 *task_waker = Some(cx.waker().clone());
             }
             Poll::Pending
@@ -90,10 +81,7 @@ impl Heartbeat {
 
     pub(super) fn finish(&self) {
         self.done.store(true, Ordering::Relaxed);
-        self.task_waker
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        self.task_waker.lock().unwrap_or_else(PoisonError::into_inner).take();
     }
 
     pub(super) fn park(&self) -> Parked<'_> {
@@ -102,10 +90,7 @@ impl Heartbeat {
     }
 
     fn ping(&self) {
-        let task_waker = self
-            .task_waker
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let task_waker = self.task_waker.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(waker) = &*task_waker {
             waker.wake_by_ref();
         }
@@ -151,11 +136,7 @@ impl WatchedCore {
         let serving = self.heartbeat.serving.load(Ordering::Relaxed);
         let answered = beats != self.beats;
         self.since_ping += passed;
-        self.silent = if serving && !answered {
-            self.silent + self.responsive_time(passed)
-        } else {
-            Duration::ZERO
-        };
+        self.silent = if serving && !answered { self.silent + self.responsive_time(passed) } else { Duration::ZERO };
         // A ping queued at a stuck core holds a reference to its waker, and glommio counts references in 16 bits. The
         // disk may block a core for hours. At one ping per second, the counter lasts for nine hours.
         let quick = if answered {
@@ -163,13 +144,7 @@ impl WatchedCore {
         } else {
             serving && self.silent < SUSPECT_AFTER
         };
-        if self.since_ping
-            >= if quick {
-                BUSY_PING_INTERVAL
-            } else {
-                PARKED_PING_INTERVAL
-            }
-        {
+        if self.since_ping >= if quick { BUSY_PING_INTERVAL } else { PARKED_PING_INTERVAL } {
             self.beats = beats;
             self.since_ping = Duration::ZERO;
             self.heartbeat.ping();
@@ -200,26 +175,19 @@ fn running_time(thread: i32) -> Option<Duration> {
     let (_, state) = state.rsplit_once(") ")?;
     let used = task_file(thread, "schedstat");
     let nanoseconds = used.split_whitespace().next()?.parse().ok()?;
-    state
-        .starts_with(['R', 'D'])
-        .then(|| Duration::from_nanos(nanoseconds))
+    state.starts_with(['R', 'D']).then(|| Duration::from_nanos(nanoseconds))
 }
 
 /// Watches until `end` is dropped.
 #[expect(clippy::disallowed_methods, reason = "rt owns the clock")]
 pub(super) fn watch(heartbeats: Vec<Arc<Heartbeat>>, end: &Receiver<()>) {
-    let mut watched_cores: Vec<WatchedCore> =
-        heartbeats.into_iter().map(WatchedCore::new).collect();
+    let mut watched_cores: Vec<WatchedCore> = heartbeats.into_iter().map(WatchedCore::new).collect();
     let mut checked_at = Instant::now();
     loop {
-        let idle = watched_cores.iter().all(|watched| {
-            watched.heartbeat.parked.load(Ordering::Relaxed) && watched.silent.is_zero()
-        });
-        let pause = if idle {
-            IDLE_CHECK_INTERVAL
-        } else {
-            BUSY_PING_INTERVAL
-        };
+        let idle = watched_cores
+            .iter()
+            .all(|watched| watched.heartbeat.parked.load(Ordering::Relaxed) && watched.silent.is_zero());
+        let pause = if idle { IDLE_CHECK_INTERVAL } else { BUSY_PING_INTERVAL };
         if end.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
             return;
         }
@@ -235,14 +203,8 @@ pub(super) fn watch(heartbeats: Vec<Arc<Heartbeat>>, end: &Receiver<()>) {
 }
 
 /// Aborts the process because a core is unresponsive. All acknowledged writes are in the WAL.
-#[expect(
-    clippy::print_stderr,
-    reason = "the process aborts, so the log writer would not print this"
-)]
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the one thread that must not wait"
-)]
+#[expect(clippy::print_stderr, reason = "the process aborts, so the log writer would not print this")]
+#[expect(clippy::disallowed_methods, reason = "the one thread that must not wait")]
 fn abort_process(core: usize, thread: i32) -> ! {
     // The message may never get out: if the reader of our standard error has stopped, the write blocks.
     let spawned = std::thread::Builder::new().spawn(|| {
@@ -264,14 +226,8 @@ fn abort_process(core: usize, thread: i32) -> ! {
 /// Describes the thread's state and the kernel function in which it waits, for the abort message.
 fn describe_thread(thread: i32) -> String {
     let status = task_file(thread, "status");
-    let state = status
-        .lines()
-        .find_map(|line| line.strip_prefix("State:"))
-        .map_or("unknown", str::trim);
-    format!(
-        " (thread {thread}: {state}, in kernel function {:?})",
-        task_file(thread, "wchan")
-    )
+    let state = status.lines().find_map(|line| line.strip_prefix("State:")).map_or("unknown", str::trim);
+    format!(" (thread {thread}: {state}, in kernel function {:?})", task_file(thread, "wchan"))
 }
 
 /// Reads a file of the thread from `/proc`. Returns an empty string on failure.
@@ -344,11 +300,7 @@ mod tests {
         let heartbeat = Arc::<Heartbeat>::default();
         let cpu = super::super::available_cpus().expect("a mask")[0];
         let executor = {
-            let (count, over, heartbeat) = (
-                Arc::clone(&count),
-                Arc::clone(&over),
-                Arc::clone(&heartbeat),
-            );
+            let (count, over, heartbeat) = (Arc::clone(&count), Arc::clone(&over), Arc::clone(&heartbeat));
             LocalExecutorBuilder::new(Placement::Fixed(cpu))
                 .preempt_timer(Duration::from_micros(100))
                 .spawn(move || async move {
@@ -365,9 +317,7 @@ mod tests {
                             glommio::yield_if_needed().await;
                         }
                     };
-                    glommio::spawn_local_into(busy, hasty)
-                        .expect("the queue exists")
-                        .await;
+                    glommio::spawn_local_into(busy, hasty).expect("the queue exists").await;
                     heartbeat.finish();
                 })
                 .expect("preflight has passed")

@@ -63,12 +63,7 @@ impl RotatingLog {
     fn new(path: PathBuf, bytes_max: u64) -> (RotatingLog, Receiver<Vec<u8>>, Writer) {
         let (chunks, waiting) = sync_channel(CHUNKS_WAITING_MAX);
         let dropped = Arc::default();
-        let writer = Writer {
-            path,
-            bytes_max,
-            dropped: Arc::clone(&dropped),
-            reported: 0,
-        };
+        let writer = Writer { path, bytes_max, dropped: Arc::clone(&dropped), reported: 0 };
         (RotatingLog { chunks, dropped }, waiting, writer)
     }
 
@@ -109,10 +104,7 @@ impl Writer {
         let count = self.dropped.load(Relaxed) - self.reported;
         if count > 0 {
             let time = timestamp(wall_ms());
-            self.append(
-                format!("{{\"time\":\"{time:.3}\",\"dropped\":{count}}}\n").as_bytes(),
-                space,
-            )?;
+            self.append(format!("{{\"time\":\"{time:.3}\",\"dropped\":{count}}}\n").as_bytes(), space)?;
             self.reported += count;
         }
         Ok(())
@@ -131,16 +123,12 @@ impl Writer {
             std::fs::rename(&self.path, older)?;
             (file, length) = self.open()?;
         }
-        file.write_all(lines)
-            .or_else(|error| file.set_len(length).and(Err(error)))
+        file.write_all(lines).or_else(|error| file.set_len(length).and(Err(error)))
     }
 
     /// Opens the file and returns its length. Doing so for each chunk lets an operator move or delete the file.
     fn open(&self) -> io::Result<(File, u64)> {
-        let file = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(&self.path)?;
+        let file = OpenOptions::new().create(true).append(true).open(&self.path)?;
         let length = file.metadata()?.len();
         Ok((file, length))
     }
@@ -155,11 +143,7 @@ mod tests {
     use super::*;
 
     fn disk(total_bytes: u64, free_bytes: u64) -> Option<Space> {
-        Some(Space {
-            total_bytes,
-            free_bytes,
-            free_inodes: 1,
-        })
+        Some(Space { total_bytes, free_bytes, free_inodes: 1 })
     }
 
     #[test]
@@ -168,9 +152,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let (_, _, mut writer) = RotatingLog::new(dir.path().join("log"), bytes_max);
             for number in 0..8 {
-                writer
-                    .write(format!("{number}\n").as_bytes(), space)
-                    .unwrap();
+                writer.write(format!("{number}\n").as_bytes(), space).unwrap();
             }
             let read = |name| std::fs::read_to_string(dir.path().join(name)).unwrap();
             assert_eq!(["log.1", "log"].map(read), ["3\n4\n5\n", "6\n7\n"]);
@@ -189,9 +171,6 @@ mod tests {
         writer.write(b"4\n", None).unwrap();
         writer.write(b"5\n", None).unwrap();
         let text = std::fs::read_to_string(&writer.path).unwrap();
-        assert!(
-            text.starts_with("4\n{\"time\":") && text.ends_with(",\"dropped\":3}\n5\n"),
-            "{text}"
-        );
+        assert!(text.starts_with("4\n{\"time\":") && text.ends_with(",\"dropped\":3}\n5\n"), "{text}");
     }
 }

@@ -172,9 +172,7 @@ impl Disk {
     #[must_use]
     pub fn files(&self) -> Vec<(PathBuf, u64)> {
         self.with(|drive| {
-            let sized = |(path, link): (&PathBuf, &Link)| {
-                (path.clone(), link.borrow().visible().len() as u64)
-            };
+            let sized = |(path, link): (&PathBuf, &Link)| (path.clone(), link.borrow().visible().len() as u64);
             drive.names.iter().map(sized).collect()
         })
     }
@@ -275,23 +273,10 @@ struct Change {
 }
 
 enum NameChange {
-    Link {
-        path: PathBuf,
-        link: Link,
-    },
-    Unlink {
-        path: PathBuf,
-        link: Link,
-    },
-    Rename {
-        from: PathBuf,
-        to: PathBuf,
-        link: Link,
-    },
-    ExchangeDirs {
-        one: PathBuf,
-        other: PathBuf,
-    },
+    Link { path: PathBuf, link: Link },
+    Unlink { path: PathBuf, link: Link },
+    Rename { from: PathBuf, to: PathBuf, link: Link },
+    ExchangeDirs { one: PathBuf, other: PathBuf },
 }
 
 pub(super) fn parent(path: &Path) -> &Path {
@@ -382,9 +367,7 @@ impl Drive {
         }
         let paths = self.names.keys().chain(self.dirs.iter());
         let inside = paths.filter(|path| path.parent() == Some(dir));
-        let names: BTreeSet<String> = inside
-            .filter_map(|path| Some(path.file_name()?.to_str()?.to_owned()))
-            .collect();
+        let names: BTreeSet<String> = inside.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect();
         Ok(names.into_iter().collect())
     }
 
@@ -409,13 +392,7 @@ impl Drive {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         self.names.insert(path.to_path_buf(), Rc::clone(&link));
-        self.change(
-            parent(path),
-            NameChange::Link {
-                path: path.to_path_buf(),
-                link: Rc::clone(&link),
-            },
-        );
+        self.change(parent(path), NameChange::Link { path: path.to_path_buf(), link: Rc::clone(&link) });
         Ok(link)
     }
 
@@ -425,14 +402,7 @@ impl Drive {
         }
         let link = self.names.remove(from).ok_or_else(not_found)?;
         self.names.insert(to.to_path_buf(), Rc::clone(&link));
-        self.change(
-            parent(to),
-            NameChange::Rename {
-                from: from.to_path_buf(),
-                to: to.to_path_buf(),
-                link,
-            },
-        );
+        self.change(parent(to), NameChange::Rename { from: from.to_path_buf(), to: to.to_path_buf(), link });
         Ok(())
     }
 
@@ -452,10 +422,7 @@ impl Drive {
         let moved = names.map(|(path, link)| (exchanged(&path, one, other), link));
         self.names = moved.collect();
         let (one, other) = (one.to_path_buf(), other.to_path_buf());
-        self.change(
-            parent(&one.clone()),
-            NameChange::ExchangeDirs { one, other },
-        );
+        self.change(parent(&one.clone()), NameChange::ExchangeDirs { one, other });
         Ok(())
     }
 
@@ -479,30 +446,18 @@ impl Drive {
             return Err(io::ErrorKind::IsADirectory.into());
         }
         let link = self.names.remove(path).ok_or_else(not_found)?;
-        self.change(
-            parent(path),
-            NameChange::Unlink {
-                path: path.to_path_buf(),
-                link,
-            },
-        );
+        self.change(parent(path), NameChange::Unlink { path: path.to_path_buf(), link });
         Ok(())
     }
 
     fn change(&mut self, dir: &Path, act: NameChange) {
         self.sequence += 1;
-        self.changes.push(Change {
-            dir: dir.to_path_buf(),
-            sequence: self.sequence,
-            act,
-        });
+        self.changes.push(Change { dir: dir.to_path_buf(), sequence: self.sequence, act });
     }
 
     /// Returns the sequence number up to which a directory sync that begins now makes changes durable.
     pub(super) fn dir_sync_point(&self, dir: &Path) -> io::Result<u64> {
-        self.has_dir(dir)
-            .then_some(self.sequence)
-            .ok_or_else(not_found)
+        self.has_dir(dir).then_some(self.sequence).ok_or_else(not_found)
     }
 
     pub(super) fn sync_dir(&mut self, dir: &Path, sync_point: u64) {
@@ -535,11 +490,7 @@ impl Drive {
     }
 
     fn persist_unlink(&mut self, path: &Path, link: &Link) {
-        if self
-            .durable
-            .get(path)
-            .is_some_and(|stored| Rc::ptr_eq(stored, link))
-        {
+        if self.durable.get(path).is_some_and(|stored| Rc::ptr_eq(stored, link)) {
             self.durable.remove(path);
         }
     }

@@ -158,29 +158,17 @@ impl Exec {
 
     /// Adds a task and polls it at once, inside the spawning task, as glommio does. This exposes a `RefCell` that both
     /// tasks borrow.
-    pub(super) fn spawn(
-        &self,
-        incarnation: &Rc<Incarnation>,
-        future: impl Future<Output = ()> + 'static,
-    ) {
+    pub(super) fn spawn(&self, incarnation: &Rc<Incarnation>, future: impl Future<Output = ()> + 'static) {
         let waker = self.waker();
         let id = waker.id;
-        let task = Task {
-            incarnation: Rc::clone(incarnation),
-            future: Some(Box::pin(future)),
-            waker,
-        };
+        let task = Task { incarnation: Rc::clone(incarnation), future: Some(Box::pin(future)), waker };
         self.tasks.borrow_mut().insert(id, task);
         self.poll_task(id);
     }
 
     /// A waker for a task that the caller keeps and polls itself.
     pub(super) fn waker(&self) -> Arc<TaskWaker> {
-        Arc::new(TaskWaker {
-            id: self.serial(),
-            queued: AtomicBool::new(false),
-            ready: Arc::clone(&self.ready),
-        })
+        Arc::new(TaskWaker { id: self.serial(), queued: AtomicBool::new(false), ready: Arc::clone(&self.ready) })
     }
 
     /// Finds the next thing to do, without jumping past `until`.
@@ -314,11 +302,7 @@ pub(super) struct Sleep {
 
 impl Sleep {
     pub(super) fn until(exec: &Rc<Exec>, at: Instant) -> Sleep {
-        Sleep {
-            exec: Rc::clone(exec),
-            at,
-            key: None,
-        }
+        Sleep { exec: Rc::clone(exec), at, key: None }
     }
 
     pub(super) fn lasting(exec: &Rc<Exec>, pause: Duration) -> Sleep {
@@ -332,13 +316,9 @@ impl Future for Sleep {
         if self.exec.now() >= self.at {
             return Poll::Ready(());
         }
-        let pending = self
-            .key
-            .is_some_and(|key| self.exec.refresh_alarm(key, cx.waker()));
+        let pending = self.key.is_some_and(|key| self.exec.refresh_alarm(key, cx.waker()));
         if !pending {
-            let key = self
-                .exec
-                .set_alarm(self.at, Alarm::Wake(cx.waker().clone()));
+            let key = self.exec.set_alarm(self.at, Alarm::Wake(cx.waker().clone()));
             self.key = Some(key);
         }
         Poll::Pending

@@ -37,8 +37,7 @@ struct InFlight<'a> {
 
 impl InFlight<'_> {
     fn take_pending(&self) -> Option<PendingWrite> {
-        self.process
-            .drive(|drive| drive.pending_writes.remove(&self.id))
+        self.process.drive(|drive| drive.pending_writes.remove(&self.id))
     }
 }
 
@@ -49,10 +48,7 @@ impl Drop for InFlight<'_> {
             return;
         };
         if self.process.shared.exec.with_rng(fastrand::Rng::bool) {
-            pending_write
-                .link
-                .borrow_mut()
-                .write(pending_write.pos, &pending_write.bytes);
+            pending_write.link.borrow_mut().write(pending_write.pos, &pending_write.bytes);
         }
     }
 }
@@ -121,13 +117,7 @@ impl Process {
             })
             .await?;
         let len = link.borrow().visible().len() as u64;
-        Ok(File {
-            process: self.clone(),
-            link,
-            path: path.to_path_buf(),
-            mode,
-            len: Cell::new(len),
-        })
+        Ok(File { process: self.clone(), link, path: path.to_path_buf(), mode, len: Cell::new(len) })
     }
 
     pub(in crate::rt) async fn read_file(&self, path: &Path) -> io::Result<Vec<u8>> {
@@ -172,29 +162,23 @@ impl Process {
     }
 
     pub(in crate::rt) async fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.name_op(Op::Rename, false, |drive| drive.rename(from, to))
-            .await
+        self.name_op(Op::Rename, false, |drive| drive.rename(from, to)).await
     }
 
     pub(in crate::rt) async fn exchange_dirs(&self, one: &Path, other: &Path) -> io::Result<()> {
-        self.name_op(Op::Rename, false, |drive| drive.exchange_dirs(one, other))
-            .await
+        self.name_op(Op::Rename, false, |drive| drive.exchange_dirs(one, other)).await
     }
 
     pub(in crate::rt) async fn remove(&self, path: &Path) -> io::Result<()> {
-        self.name_op(Op::Remove, false, |drive| drive.remove(path))
-            .await
+        self.name_op(Op::Remove, false, |drive| drive.remove(path)).await
     }
 
     pub(in crate::rt) async fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.name_op(Op::Rename, true, |drive| drive.name(to, drive.find(from)?))
-            .await
-            .map(drop)
+        self.name_op(Op::Rename, true, |drive| drive.name(to, drive.find(from)?)).await.map(drop)
     }
 
     pub(in crate::rt) async fn remove_dir(&self, dir: &Path) -> io::Result<()> {
-        self.name_op(Op::Remove, false, |drive| drive.remove_dir(dir))
-            .await
+        self.name_op(Op::Remove, false, |drive| drive.remove_dir(dir)).await
     }
 
     pub(in crate::rt) async fn sync_dir(&self, dir: &Path) -> io::Result<()> {
@@ -216,10 +200,7 @@ impl Process {
 
     fn damaged(&self, mut bytes: Vec<u8>, fault: Option<Fault>) -> Vec<u8> {
         if fault == Some(Fault::FlipRead) && !bytes.is_empty() {
-            let bit = self
-                .shared
-                .exec
-                .with_rng(|rng| rng.usize(..bytes.len() * 8));
+            let bit = self.shared.exec.with_rng(|rng| rng.usize(..bytes.len() * 8));
             bytes[bit / 8] ^= 1 << (bit % 8);
         }
         bytes
@@ -237,24 +218,11 @@ impl File {
         if let Some(error) = fault.and_then(|fault| fault.error(false)) {
             return Err(error);
         }
-        let found = usize::try_from(pos)
-            .ok()
-            .and_then(|pos| self.link.borrow().visible().read(pos, len));
+        let found = usize::try_from(pos).ok().and_then(|pos| self.link.borrow().visible().read(pos, len));
         let bytes = found.ok_or(io::ErrorKind::UnexpectedEof)?;
-        let chance = |one_in| {
-            self.process
-                .shared
-                .exec
-                .with_rng(|rng| rng.u32(..one_in) == 0)
-        };
-        let is_corrupt = self
-            .process
-            .drive(|drive| drive.corrupts_read(&self.path, chance));
-        let fault = if is_corrupt {
-            Some(Fault::FlipRead)
-        } else {
-            fault
-        };
+        let chance = |one_in| self.process.shared.exec.with_rng(|rng| rng.u32(..one_in) == 0);
+        let is_corrupt = self.process.drive(|drive| drive.corrupts_read(&self.path, chance));
+        let fault = if is_corrupt { Some(Fault::FlipRead) } else { fault };
         Ok(self.process.damaged(bytes, fault))
     }
 
@@ -266,11 +234,7 @@ impl File {
         let len = bytes.len();
         let end = pos + len as u64;
         let pos = usize::try_from(pos).map_err(|_| io::ErrorKind::FileTooLarge)?;
-        let pending_write = PendingWrite {
-            link: self.link.clone(),
-            pos,
-            bytes,
-        };
+        let pending_write = PendingWrite { link: self.link.clone(), pos, bytes };
         let id = self.process.shared.exec.serial();
         let half = Cell::new(Some(pending_write));
         let register = |drive: &mut Drive| {
@@ -280,10 +244,7 @@ impl File {
         };
         let fault = self.process.begin(Op::Write, register).await;
         self.process.drive(register);
-        let in_flight = InFlight {
-            process: &self.process,
-            id,
-        };
+        let in_flight = InFlight { process: &self.process, id };
         self.process.device_latency().await;
         let Some(pending_write) = in_flight.take_pending() else {
             unreachable!("a living process finds its write where it left it")
@@ -311,8 +272,7 @@ impl File {
     }
 
     fn ignores_sync(&self, kind: Op) -> bool {
-        self.process
-            .drive(|drive| drive.ignores_sync(kind, &self.path))
+        self.process.drive(|drive| drive.ignores_sync(kind, &self.path))
     }
 
     /// Returns how many bytes of a write the device accepts.
@@ -320,18 +280,13 @@ impl File {
         let len = pending_write.bytes.len();
         let cut = || {
             let sectors = len.div_ceil(SECTOR_BYTES);
-            let taken = self
-                .process
-                .shared
-                .exec
-                .with_rng(|rng| rng.usize(..sectors));
+            let taken = self.process.shared.exec.with_rng(|rng| rng.usize(..sectors));
             taken * SECTOR_BYTES
         };
         if fault.is_some_and(|fault| fault.error(true).is_some()) {
             return cut();
         }
-        let grown =
-            (pending_write.pos + len).saturating_sub(pending_write.link.borrow().visible().len());
+        let grown = (pending_write.pos + len).saturating_sub(pending_write.link.borrow().visible().len());
         if grown as u64 > self.process.drive(|drive| drive.free_bytes()) {
             return cut();
         }

@@ -91,11 +91,7 @@ impl Inode {
     /// A file whose bytes are on stable storage already.
     pub(super) fn stored(bytes: &[u8]) -> Inode {
         let bytes = Pages::of(bytes);
-        Inode {
-            visible: bytes.clone(),
-            durable: bytes,
-            ..Inode::default()
-        }
+        Inode { visible: bytes.clone(), durable: bytes, ..Inode::default() }
     }
 
     pub(super) fn visible(&self) -> &Pages {
@@ -117,12 +113,7 @@ impl Inode {
         let bytes = Pages::of(bytes);
         self.sequence += 1;
         self.visible.put(pos, &bytes);
-        self.pending.push(Write {
-            sequence: self.sequence,
-            pos,
-            bytes,
-            abandoned: false,
-        });
+        self.pending.push(Write { sequence: self.sequence, pos, bytes, abandoned: false });
     }
 
     /// A write that is on stable storage at once.
@@ -131,22 +122,14 @@ impl Inode {
         self.persist_truncation();
         self.visible.put(pos, &bytes);
         self.durable.put(pos, &bytes);
-        let write = Write {
-            sequence: self.sequence,
-            pos,
-            bytes,
-            abandoned: false,
-        };
+        let write = Write { sequence: self.sequence, pos, bytes, abandoned: false };
         for older in &mut self.pending {
             older.overlay(&write);
         }
     }
 
     pub(super) fn sync_point(&self) -> SyncPoint {
-        SyncPoint {
-            sequence: self.sequence,
-            len: self.visible.len(),
-        }
+        SyncPoint { sequence: self.sequence, len: self.visible.len() }
     }
 
     /// Persists everything that was written up to the sync point.
@@ -157,10 +140,7 @@ impl Inode {
             .partition(|write| write.sequence <= sync_point.sequence && !write.abandoned);
         for write in &covered {
             self.durable.put(write.pos, &write.bytes);
-            for older in rest
-                .iter_mut()
-                .filter(|other| other.sequence < write.sequence)
-            {
+            for older in rest.iter_mut().filter(|other| other.sequence < write.sequence) {
                 older.overlay(write);
             }
         }
@@ -249,11 +229,7 @@ fn between(low: usize, high: usize, rng: &mut fastrand::Rng) -> usize {
 }
 
 /// What a sector holds after the crash; `None`: its old bytes.
-fn survivor<'a>(
-    versions: &'a [Vec<u8>],
-    loss: Loss,
-    rng: &mut fastrand::Rng,
-) -> Option<Cow<'a, [u8]>> {
+fn survivor<'a>(versions: &'a [Vec<u8>], loss: Loss, rng: &mut fastrand::Rng) -> Option<Cow<'a, [u8]>> {
     let newest = versions.last()?;
     match loss {
         Loss::All => return None,

@@ -164,10 +164,7 @@ impl World {
     pub fn boot(&self, node: u16, cores: usize) -> Vec<Rt> {
         self.kill(node);
         let incarnation = Rc::new(Incarnation::new());
-        self.shared
-            .incarnations
-            .borrow_mut()
-            .insert(node, Rc::clone(&incarnation));
+        self.shared.incarnations.borrow_mut().insert(node, Rc::clone(&incarnation));
         self.shared.drives.borrow_mut().entry(node).or_default();
         (0..cores)
             .map(|core| {
@@ -192,9 +189,7 @@ impl World {
 
     /// Like [`World::run`], for futures that a crash of their node may end.
     pub fn try_run<T>(&self, rt: &Rt, future: impl Future<Output = T>) -> Result<T, Crashed> {
-        let Inner::Sim(process) = &rt.0 else {
-            unreachable!("a world runs simulated runtimes only")
-        };
+        let Inner::Sim(process) = &rt.0 else { unreachable!("a world runs simulated runtimes only") };
         let incarnation = Rc::clone(&process.incarnation);
         let task = self.shared.exec.waker();
         let waker = Waker::from(Arc::clone(&task));
@@ -223,10 +218,7 @@ impl World {
                 other => self.shared.act(other),
             }
         }
-        panic!(
-            "SEED={}: livelock: {STEPS_MAX} steps without an end",
-            self.shared.seed
-        );
+        panic!("SEED={}: livelock: {STEPS_MAX} steps without an end", self.shared.seed);
     }
 
     /// Drives everything for this much virtual time.
@@ -301,11 +293,7 @@ impl World {
 
     /// Delays everything that `from` sends to `to` from now on. [`World::heal`] does not end the delay.
     pub(crate) fn delay_link(&self, from: u16, to: u16, delay: Duration) {
-        self.shared
-            .net
-            .borrow_mut()
-            .delays
-            .insert((from, to), delay);
+        self.shared.net.borrow_mut().delays.insert((from, to), delay);
     }
 
     /// Sets or removes a replacement in everything that the node sends or is sent.

@@ -186,12 +186,7 @@ impl Network {
 
     /// Closes the sockets of a node.
     pub(super) fn end_node(&mut self, node: u16, exec: &Exec) {
-        let hosts: Vec<u64> = self
-            .hosts
-            .iter()
-            .filter(|(_, host)| host.node == node)
-            .map(|(id, _)| *id)
-            .collect();
+        let hosts: Vec<u64> = self.hosts.iter().filter(|(_, host)| host.node == node).map(|(id, _)| *id).collect();
         for host in hosts {
             self.close_host(host, exec);
         }
@@ -239,17 +234,10 @@ impl Network {
     /// Applies a [`Rewrite`] to bytes for the endpoint `to`. Returns the number of bytes up to the end of the first
     /// match, and what is sent in their place.
     pub(super) fn rewrite(&self, to: u64, bytes: &[u8]) -> Option<(usize, Vec<u8>)> {
-        let is_end = |node| {
-            self.pipes
-                .get(&to)
-                .is_some_and(|it| it.from == node || it.to == node)
-        };
+        let is_end = |node| self.pipes.get(&to).is_some_and(|it| it.from == node || it.to == node);
         let (_, rewrite) = self.rewrites.iter().find(|(node, _)| is_end(**node))?;
         let at = memchr::memmem::find(bytes, &rewrite.from)?;
-        Some((
-            at + rewrite.from.len(),
-            [&bytes[..at], &rewrite.to].concat(),
-        ))
+        Some((at + rewrite.from.len(), [&bytes[..at], &rewrite.to].concat()))
     }
 
     /// Queues a packet in the pipe towards `to`.
@@ -261,8 +249,7 @@ impl Network {
             pipe.bytes += bytes.len();
         }
         let delay = self.delays.get(&(pipe.from, pipe.to)).copied();
-        pipe.queue
-            .push_back((exec.now() + delay.unwrap_or_default(), packet));
+        pipe.queue.push_back((exec.now() + delay.unwrap_or_default(), packet));
         self.start(to, exec);
     }
 
@@ -361,11 +348,7 @@ impl Network {
             .hosts
             .iter()
             .filter(|(_, host)| {
-                host.node == node
-                    && host
-                        .listen
-                        .iter()
-                        .any(|at| listener_matches(*at, host.node, to, caller))
+                host.node == node && host.listen.iter().any(|at| listener_matches(*at, host.node, to, caller))
             })
             .map(|(host, _)| *host)
             .collect();
@@ -386,10 +369,8 @@ impl Network {
 
     /// Drops the pipes of a pair that nobody will use again.
     pub(super) fn forget_pipes(&mut self, id: u64) {
-        let idle = |id: u64| {
-            !self.endpoints.contains_key(&id)
-                && self.pipes.get(&id).is_none_or(|pipe| pipe.queue.is_empty())
-        };
+        let idle =
+            |id: u64| !self.endpoints.contains_key(&id) && self.pipes.get(&id).is_none_or(|pipe| pipe.queue.is_empty());
         if idle(id) && idle(id ^ 1) {
             self.pipes.remove(&id);
             self.pipes.remove(&(id ^ 1));
@@ -405,10 +386,7 @@ impl Network {
 
     /// How many more bytes this end may send to its peer.
     pub(super) fn send_capacity(&self, end: u64) -> usize {
-        let waiting = self
-            .endpoints
-            .get(&(end ^ 1))
-            .map_or(0, |peer| peer.inbox.len());
+        let waiting = self.endpoints.get(&(end ^ 1)).map_or(0, |peer| peer.inbox.len());
         let in_flight = self.pipes.get(&(end ^ 1)).map_or(0, |pipe| pipe.bytes);
         let size = self.socket_bytes.unwrap_or(SOCKET_BYTES);
         let free = size.saturating_sub(waiting + in_flight);
@@ -423,19 +401,14 @@ impl Network {
         let over = end.error.is_some();
         let readable = end.is_readable();
         let writable = end.wants_write && (over || (end.connected && self.send_capacity(id) > 0));
-        (readable || writable).then_some(Event::Ready {
-            token: Token(id),
-            readable,
-            writable,
-        })
+        (readable || writable).then_some(Event::Ready { token: Token(id), readable, writable })
     }
 
     /// What is ready for this host, in the order of connections.
     pub(super) fn ready(&mut self, host: u64) -> impl Iterator<Item = Event> {
         if let Some(host) = self.hosts.get_mut(&host) {
             let is_active = |end: &Endpoint| end.wants_write || end.is_readable();
-            host.active
-                .retain(|id| self.endpoints.get(id).is_some_and(is_active));
+            host.active.retain(|id| self.endpoints.get(id).is_some_and(is_active));
         }
         let host = self.hosts.get(&host);
         let accepts = host.is_some_and(|host| host.accepting && !host.backlog.is_empty());
@@ -469,9 +442,7 @@ impl Endpoint {
 /// The node an address belongs to, seen from `caller`.
 pub(super) fn node_of(address: SocketAddr, caller: u16) -> u16 {
     match address.ip() {
-        std::net::IpAddr::V4(ip) if ip.octets()[0] == 10 => {
-            u16::from_be_bytes([ip.octets()[2], ip.octets()[3]])
-        }
+        std::net::IpAddr::V4(ip) if ip.octets()[0] == 10 => u16::from_be_bytes([ip.octets()[2], ip.octets()[3]]),
         _ => caller,
     }
 }
@@ -485,12 +456,6 @@ fn listener_matches(at: SocketAddr, node: u16, to: SocketAddr, caller: u16) -> b
 
 impl Pipe {
     pub(super) fn new(from: u16, to: u16) -> Pipe {
-        Pipe {
-            from,
-            to,
-            queue: VecDeque::new(),
-            bytes: 0,
-            is_scheduled: false,
-        }
+        Pipe { from, to, queue: VecDeque::new(), bytes: 0, is_scheduled: false }
     }
 }

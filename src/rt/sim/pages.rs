@@ -26,10 +26,7 @@ impl Pages {
                 Rc::new(page)
             })
         };
-        Pages {
-            pages: bytes.chunks(PAGE).map(page).collect(),
-            len: bytes.len(),
-        }
+        Pages { pages: bytes.chunks(PAGE).map(page).collect(), len: bytes.len() }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -58,10 +55,7 @@ impl Pages {
 
     /// Everything from page boundary `pos` on.
     pub(super) fn after(&self, pos: usize) -> Pages {
-        Pages {
-            pages: self.pages.get(pos / PAGE..).unwrap_or(&[]).to_vec(),
-            len: self.len.saturating_sub(pos),
-        }
+        Pages { pages: self.pages.get(pos / PAGE..).unwrap_or(&[]).to_vec(), len: self.len.saturating_sub(pos) }
     }
 
     /// Truncates, or adds zeroes.
@@ -161,10 +155,7 @@ mod tests {
             }
             let at = rng.usize(..=plain.len());
             let part = rng.usize(..=plain.len() - at);
-            assert!(
-                pages.read(at, part).unwrap() == plain[at..at + part],
-                "seed {seed}"
-            );
+            assert!(pages.read(at, part).unwrap() == plain[at..at + part], "seed {seed}");
             assert!(pages.read(at, plain.len() - at + 1).is_none());
         }
     }

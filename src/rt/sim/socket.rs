@@ -45,10 +45,7 @@ impl Process {
         if self.incarnation.is_alive() {
             self.shared.net.borrow_mut().hosts.insert(host, fresh);
         }
-        Ok(Net {
-            process: self.clone(),
-            host,
-        })
+        Ok(Net { process: self.clone(), host })
     }
 }
 
@@ -65,21 +62,10 @@ impl Net {
     }
 
     /// Acts on a connection of this core; any other token is `NotConnected`.
-    fn with_endpoint<T>(
-        &self,
-        token: Token,
-        act: impl FnOnce(&mut Network, &Exec) -> io::Result<T>,
-    ) -> io::Result<T> {
+    fn with_endpoint<T>(&self, token: Token, act: impl FnOnce(&mut Network, &Exec) -> io::Result<T>) -> io::Result<T> {
         self.with(|network, exec, host| {
-            let known = network
-                .endpoints
-                .get(&token.0)
-                .is_some_and(|end| end.host == host);
-            if known {
-                act(network, exec)
-            } else {
-                Err(io::ErrorKind::NotConnected.into())
-            }
+            let known = network.endpoints.get(&token.0).is_some_and(|end| end.host == host);
+            if known { act(network, exec) } else { Err(io::ErrorKind::NotConnected.into()) }
         })
     }
 
@@ -134,11 +120,7 @@ impl Net {
             let callee = node_of(to, caller);
             network.ports_used = network.ports_used.wrapping_add(1);
             let port = 32_768 | network.ports_used;
-            let ip = if to.ip().is_loopback() {
-                to.ip()
-            } else {
-                World::ip(caller)
-            };
+            let ip = if to.ip().is_loopback() { to.ip() } else { World::ip(caller) };
             network.endpoints.insert(id, Endpoint::new(host, to, false));
             network.own(host, id);
             network.pipes.insert(id, Pipe::new(callee, caller));
@@ -206,12 +188,7 @@ impl Net {
         })
     }
 
-    pub(in crate::rt) fn set_interest(
-        &mut self,
-        token: Token,
-        readable: bool,
-        writable: bool,
-    ) -> io::Result<()> {
+    pub(in crate::rt) fn set_interest(&mut self, token: Token, readable: bool, writable: bool) -> io::Result<()> {
         self.with_endpoint(token, |network, _| {
             if let Some(end) = network.endpoints.get_mut(&token.0) {
                 end.wants_read = readable;
@@ -229,27 +206,22 @@ impl Net {
 
     pub(in crate::rt) fn adopt(&mut self, connection: Detached) -> io::Result<Token> {
         let token = Token(connection.0);
-        self.with(
-            |network, _, host| match network.endpoints.get_mut(&token.0) {
-                Some(end) => {
-                    let before = std::mem::replace(&mut end.host, host);
-                    network.disown(before, token.0);
-                    network.own(host, token.0);
-                    Ok(())
-                }
-                None => Err(io::Error::from(io::ErrorKind::NotConnected)),
-            },
-        )?;
+        self.with(|network, _, host| match network.endpoints.get_mut(&token.0) {
+            Some(end) => {
+                let before = std::mem::replace(&mut end.host, host);
+                network.disown(before, token.0);
+                network.own(host, token.0);
+                Ok(())
+            }
+            None => Err(io::Error::from(io::ErrorKind::NotConnected)),
+        })?;
         self.set_interest(token, true, false)?;
         Ok(token)
     }
 
     pub(in crate::rt) fn shutdown_write(&mut self, token: Token) {
         let shut = self.with_endpoint(token, |network, exec| {
-            let first = network
-                .endpoints
-                .get_mut(&token.0)
-                .is_some_and(|end| !std::mem::replace(&mut end.shut, true));
+            let first = network.endpoints.get_mut(&token.0).is_some_and(|end| !std::mem::replace(&mut end.shut, true));
             if first {
                 network.send(token.0 ^ 1, Packet::Fin, exec);
             }
@@ -284,9 +256,7 @@ impl Net {
         self.process.halt_if_dead().await;
         let mut deadline = until.map(|at| Sleep::until(&self.process.shared.exec, at));
         poll_fn(|cx| {
-            let due = deadline
-                .as_mut()
-                .is_some_and(|sleep| Pin::new(sleep).poll(cx).is_ready());
+            let due = deadline.as_mut().is_some_and(|sleep| Pin::new(sleep).poll(cx).is_ready());
             let live = self.with(|network, _, host| {
                 let live = network.ready(host).next().is_some();
                 if let Some(host) = network.hosts.get_mut(&host) {

@@ -14,10 +14,7 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns the time since the host has booted, including suspension. All processes of a host read the same time.
 pub(crate) fn boot_time() -> Instant {
-    let mut time = libc::timespec {
-        tv_sec: 0,
-        tv_nsec: 0,
-    };
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the kernel writes one timespec during the call.
     let outcome = unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut time) };
     assert_eq!(outcome, 0, "Linux has CLOCK_BOOTTIME since 2.6.39");

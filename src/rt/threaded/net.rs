@@ -50,12 +50,7 @@ struct Slot {
 
 impl Sockets {
     pub fn new() -> io::Result<Sockets> {
-        Ok(Sockets {
-            set: Epoll::new()?,
-            slots: Vec::new(),
-            coarse: false,
-            scratch: Vec::new(),
-        })
+        Ok(Sockets { set: Epoll::new()?, slots: Vec::new(), coarse: false, scratch: Vec::new() })
     }
 
     /// Begins to connect socket `number`, closing it first if it was open. It becomes writable when the attempt has
@@ -69,8 +64,7 @@ impl Sockets {
         let slot = &mut self.slots[number];
         let token = u64::from(slot.generation) << 32 | number as u64;
         let interest = READABLE | WRITABLE | PEER_CLOSED | EDGE;
-        self.set
-            .watch(libc::EPOLL_CTL_ADD, &socket, interest, token)?;
+        self.set.watch(libc::EPOLL_CTL_ADD, &socket, interest, token)?;
         slot.socket = Some(TcpStream::from(OwnedFd::from(socket)));
         Ok(())
     }
@@ -88,8 +82,7 @@ impl Sockets {
     /// Closes the socket, which leaves the set; events on their way are ignored.
     pub fn close(&mut self, number: usize) {
         if let Some(slot) = self.slots.get_mut(number) {
-            if let (Some(mut socket), Some(mut session)) = (slot.socket.take(), slot.session.take())
-            {
+            if let (Some(mut socket), Some(mut session)) = (slot.socket.take(), slot.session.take()) {
                 session.finish(&mut socket);
             }
             slot.generation = slot.generation.wrapping_add(1);
@@ -176,10 +169,7 @@ fn opened(slots: &mut [Slot], number: usize) -> io::Result<(&mut TcpStream, Opti
 /// Whether opening a connection failed because this machine is short of descriptors or memory.
 #[must_use]
 pub fn is_exhaustion(error: &io::Error) -> bool {
-    matches!(
-        error.raw_os_error(),
-        Some(libc::EMFILE | libc::ENFILE | libc::ENOBUFS | libc::ENOMEM)
-    )
+    matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOBUFS | libc::ENOMEM))
 }
 
 #[cfg(test)]
@@ -226,10 +216,7 @@ mod tests {
 
     #[test]
     fn refusal_is_reported_and_a_reopened_socket_gets_no_stale_events() {
-        let closed = TcpListener::bind("127.0.0.1:0")
-            .unwrap()
-            .local_addr()
-            .unwrap();
+        let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let mut sockets = Sockets::new().unwrap();
         sockets.open(0, closed).unwrap();
         until(&mut sockets, |ready| ready.writable);
@@ -246,8 +233,6 @@ mod tests {
     fn old_kernels_wait_in_milliseconds() {
         let mut sockets = Sockets::new().unwrap();
         sockets.coarse = true;
-        sockets
-            .wait(Duration::from_micros(10), &mut Vec::new())
-            .unwrap();
+        sockets.wait(Duration::from_micros(10), &mut Vec::new()).unwrap();
     }
 }

@@ -23,12 +23,7 @@ pub(crate) struct Pool<'a, M> {
 impl<'a, M: Send + 'static> Pool<'a, M> {
     pub(crate) fn start(inbox: &'a Inbox<M>, threads: usize) -> io::Result<Pool<'a, M>> {
         let (jobs, queue) = channel();
-        let pool = Pool {
-            inbox,
-            jobs,
-            queue: Arc::new(Mutex::new(queue)),
-            spare: Arc::default(),
-        };
+        let pool = Pool { inbox, jobs, queue: Arc::new(Mutex::new(queue)), spare: Arc::default() };
         (0..threads).try_for_each(|_| pool.add_thread())?;
         Ok(pool)
     }
@@ -38,9 +33,7 @@ impl<'a, M: Send + 'static> Pool<'a, M> {
         if self.spare.fetch_sub(1, Ordering::Relaxed) <= 0 {
             self.add_thread().unwrap_or_default();
         }
-        self.jobs
-            .send(Box::new(job))
-            .expect("the pool holds the queue");
+        self.jobs.send(Box::new(job)).expect("the pool holds the queue");
     }
 
     fn add_thread(&self) -> io::Result<()> {

@@ -3,10 +3,7 @@
 //! A process that is a subreaper adopts its orphaned descendants. They therefore stay below it in the process tree,
 //! whatever process group or session they move to, and it has no descendants once it has no children.
 
-#![expect(
-    unsafe_code,
-    reason = "prctl, kill, raise, setpgid, waitpid and sigaction have no safe wrapper"
-)]
+#![expect(unsafe_code, reason = "prctl, kill, raise, setpgid, waitpid and sigaction have no safe wrapper")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{CStr, OsStr, OsString};
@@ -45,14 +42,7 @@ impl Signal {
 /// Catches SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1 and SIGUSR2 from now on, and returns a function that waits for the
 /// next one. A signal that is ignored, as under `nohup`, stays ignored, also in child processes.
 pub(crate) fn catch_signals() -> io::Result<impl FnMut() -> Option<Signal> + Send> {
-    let numbers = [
-        libc::SIGHUP,
-        SIGINT,
-        libc::SIGQUIT,
-        SIGTERM,
-        libc::SIGUSR1,
-        libc::SIGUSR2,
-    ];
+    let numbers = [libc::SIGHUP, SIGINT, libc::SIGQUIT, SIGTERM, libc::SIGUSR1, libc::SIGUSR2];
     let numbers = numbers.into_iter().filter(|number| !is_ignored(*number));
     let mut signals = SignalsInfo::<WithRawSiginfo>::new(numbers)?;
     Ok(move || {
@@ -87,9 +77,7 @@ fn is_ignored(signal: i32) -> bool {
 pub(crate) fn become_subreaper() -> io::Result<()> {
     let own_id = std::process::id().to_string();
     if !std::fs::read_link("/proc/self").is_ok_and(|link| link == Path::new(&own_id)) {
-        return Err(io::Error::other(
-            "/proc is not mounted for this PID namespace",
-        ));
+        return Err(io::Error::other("/proc is not mounted for this PID namespace"));
     }
     // SAFETY: neither call takes a pointer. An inherited SIG_IGN for SIGCHLD would discard the children's exit codes.
     check(unsafe {
@@ -129,10 +117,7 @@ pub(crate) fn spawn(argv: &[OsString], variable: (&str, &str), group: i32) -> io
     // SAFETY: between fork and exec, the closure only makes system calls and allocates nothing.
     unsafe {
         command.pre_exec(move || {
-            check(libc::prctl(
-                libc::PR_SET_PDEATHSIG,
-                SIGKILL as libc::c_ulong,
-            ))?;
+            check(libc::prctl(libc::PR_SET_PDEATHSIG, SIGKILL as libc::c_ulong))?;
             match parent_id() == parent {
                 true => Ok(()),
                 false => Err(ErrorKind::BrokenPipe.into()),
@@ -198,25 +183,17 @@ pub(crate) fn signal_descendants(child: Option<u32>, signals: &[i32], except_gro
 /// Describes each descendant of this process that has not ended, as in `process 12 (gzip)`.
 pub(crate) fn describe_descendants() -> Vec<String> {
     let describe = |Process { id, .. }| match std::fs::read(format!("/proc/{id}/comm")) {
-        Ok(name) => format!(
-            "process {id} ({})",
-            String::from_utf8_lossy(&name).trim_end()
-        ),
+        Ok(name) => format!("process {id} ({})", String::from_utf8_lossy(&name).trim_end()),
         Err(_) => format!("process {id}"),
     };
     let descendants = descendants(None, &[]).into_iter();
-    descendants
-        .filter(|it| !it.is_zombie)
-        .map(describe)
-        .collect()
+    descendants.filter(|it| !it.is_zombie).map(describe).collect()
 }
 
 /// Returns the ids of the children of this process. An id is not reused until this process has waited for the child.
 pub(crate) fn children() -> Vec<i32> {
     let own_id = std::process::id().cast_signed();
-    let children = descendants(None, &[])
-        .into_iter()
-        .filter(|it| it.parent == own_id);
+    let children = descendants(None, &[]).into_iter().filter(|it| it.parent == own_id);
     children.map(|it| it.id).collect()
 }
 
@@ -257,24 +234,14 @@ impl Process {
         let is_zombie = fields.next()? == "Z";
         let parent = fields.next()?.parse().ok()?;
         let group = fields.next()?.parse().ok()?;
-        Some(Process {
-            id,
-            parent,
-            group,
-            is_zombie,
-        })
+        Some(Process { id, parent, group, is_zombie })
     }
 
     /// Describes a process without its entry in `/proc`.
     fn unlisted(id: i32, parent: i32) -> Process {
         // SAFETY: the call takes no pointer.
         let group = unsafe { libc::getpgid(id) };
-        Process {
-            id,
-            parent,
-            group,
-            is_zombie: false,
-        }
+        Process { id, parent, group, is_zombie: false }
     }
 
     fn own_child(id: u32) -> Process {
@@ -290,16 +257,11 @@ impl Process {
 /// Returns the children that the threads of `parent` list. These lists include the processes that `hidepid` hides, but
 /// can miss a child while another one ends, and need a kernel with `CONFIG_PROC_CHILDREN`.
 fn children_of_threads(parent: i32) -> Vec<Process> {
-    let threads = std::fs::read_dir(format!("/proc/{parent}/task"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    let lists: Vec<String> = threads
-        .filter_map(|it| std::fs::read_to_string(it.path().join("children")).ok())
-        .collect();
+    let threads = std::fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten();
+    let lists: Vec<String> =
+        threads.filter_map(|it| std::fs::read_to_string(it.path().join("children")).ok()).collect();
     let ids = lists.iter().flat_map(|list| list.split_whitespace());
-    ids.filter_map(|id| Some(Process::unlisted(id.parse().ok()?, parent)))
-        .collect()
+    ids.filter_map(|id| Some(Process::unlisted(id.parse().ok()?, parent))).collect()
 }
 
 /// Returns the descendants of this process, parents first, with `child`, and without the processes in `spared` and

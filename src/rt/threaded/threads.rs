@@ -1,9 +1,6 @@
 //! Scoped threads that send messages to the thread that started them.
 
-#![expect(
-    unsafe_code,
-    reason = "the processor time of a thread is a system call"
-)]
+#![expect(unsafe_code, reason = "the processor time of a thread is a system call")]
 
 use std::cell::RefCell;
 use std::io;
@@ -15,11 +12,7 @@ use std::time::Duration;
 /// of its thread and a function to send with. A panic in a thread is passed on.
 ///
 /// If the system does not grant all threads, the bodies run on the calling thread, one after the other.
-pub fn run<M: Send>(
-    count: usize,
-    body: impl Fn(usize, &dyn Fn(M)) + Sync,
-    mut on_message: impl FnMut(M),
-) {
+pub fn run<M: Send>(count: usize, body: impl Fn(usize, &dyn Fn(M)) + Sync, mut on_message: impl FnMut(M)) {
     if try_run(count, &body, &mut on_message).is_err() {
         let on_message = RefCell::new(on_message);
         (0..count).for_each(|index| body(index, &|message| (*on_message.borrow_mut())(message)));
@@ -80,9 +73,7 @@ pub fn each<T: Send, R: Send>(
         let started: Vec<_> = items.into_iter().map(start).collect();
         meanwhile();
         let results = started.into_iter().map(|started| match started {
-            Ok(thread) => thread
-                .join()
-                .unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
             Err(item) => work(item),
         });
         results.collect()
@@ -123,10 +114,7 @@ pub fn yield_cpu() {
 /// Processor time the calling thread has used.
 #[must_use]
 pub fn processor_time() -> Duration {
-    let mut used = libc::timespec {
-        tv_sec: 0,
-        tv_nsec: 0,
-    };
+    let mut used = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the kernel writes one timespec during the call.
     let outcome = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut used) };
     assert_eq!(outcome, 0, "every Linux has a clock per thread");
@@ -155,10 +143,7 @@ mod tests {
         let (sender, ticks) = mpsc::channel();
         let tick = |item: &u8| sender.send(*item).unwrap();
         let work = || ticks.iter().take(3).collect::<Vec<_>>();
-        assert_eq!(
-            tick_during([7], Duration::from_millis(1), tick, work),
-            [7; 3]
-        );
+        assert_eq!(tick_during([7], Duration::from_millis(1), tick, work), [7; 3]);
     }
 
     #[test]

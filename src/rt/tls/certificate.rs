@@ -26,9 +26,7 @@ impl Certificates {
     pub fn parse(pem: &str) -> Result<Certificates, &'static str> {
         let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
         match all {
-            Ok(all) if all.is_empty() => {
-                Err("holds no certificate in PEM (-----BEGIN CERTIFICATE-----)")
-            }
+            Ok(all) if all.is_empty() => Err("holds no certificate in PEM (-----BEGIN CERTIFICATE-----)"),
             Ok(all) if all.iter().all(|it| validity(it).is_some()) => Ok(Certificates(all)),
             _ => Err("is damaged or cut off"),
         }
@@ -39,9 +37,7 @@ impl Certificates {
         let chain = Certificates::parse(pem)?;
         match ParsedCertificate::try_from(&chain.0[0]) {
             Ok(_) => Ok(chain),
-            Err(_) => {
-                Err("cannot be used: it must be X.509 version 3, with its names in subjectAltName")
-            }
+            Err(_) => Err("cannot be used: it must be X.509 version 3, with its names in subjectAltName"),
         }
     }
 
@@ -57,10 +53,7 @@ impl Certificates {
         let chain: Vec<_> = self.0.iter().filter_map(|der| Summary::of(der)).collect();
         let issuer = chain.last().map(|last| last.issuer);
         let roots = authorities.iter().filter_map(|der| Summary::of(der));
-        let root = roots
-            .filter(|root| Some(root.subject) == issuer)
-            .map(|root| *root.validity.end())
-            .max();
+        let root = roots.filter(|root| Some(root.subject) == issuer).map(|root| *root.validity.end()).max();
         let expiries = chain.iter().map(|it| *it.validity.end()).chain(root);
         expiries.min().expect("parse has read at least one")
     }
@@ -70,9 +63,9 @@ impl Certificates {
         let key = PROVIDER.key_provider.load_private_key(key.0.clone_key());
         let key = key.ok()?;
         let public = key.public_key()?;
-        self.0.iter().position(|der| {
-            ParsedCertificate::try_from(der).is_ok_and(|it| it.subject_public_key_info() == public)
-        })
+        self.0
+            .iter()
+            .position(|der| ParsedCertificate::try_from(der).is_ok_and(|it| it.subject_public_key_info() == public))
     }
 }
 
@@ -154,10 +147,7 @@ mod tests {
             [wanted.not_before, wanted.not_after] = times;
             let made = wanted.self_signed(&KeyPair::generate().unwrap()).unwrap();
             let [from, to] = times.map(|time| time.unix_timestamp() as u64);
-            assert_eq!(
-                Certificates::parse(&made.pem()).unwrap().validity(),
-                from..=to
-            );
+            assert_eq!(Certificates::parse(&made.pem()).unwrap().validity(), from..=to);
             for cut in 0..made.der().len() {
                 assert_eq!(validity(&made.der()[..cut]), None);
             }

@@ -63,22 +63,15 @@ pub(super) fn explain(error: &Error) -> String {
     let why = match bad {
         Bad::Expired => "has expired",
         Bad::ExpiredContext { .. } => "has expired, or an intermediate certificate has",
-        Bad::NotValidYet | Bad::NotValidYetContext { .. } => {
-            "is not valid yet, by this machine's clock"
-        }
+        Bad::NotValidYet | Bad::NotValidYetContext { .. } => "is not valid yet, by this machine's clock",
         Bad::UnknownIssuer | Bad::BadSignature => "is not signed by an authority in TLS_CA_FILE",
-        Bad::NotValidForNameContext {
-            expected,
-            presented,
-        } => &explain_name(expected, presented),
-        Bad::UnsupportedSignatureAlgorithmContext {
-            signature_algorithm_id,
-            ..
-        } => &explain_signature(signature_algorithm_id, &[]),
-        Bad::UnsupportedSignatureAlgorithmForPublicKeyContext {
-            signature_algorithm_id,
-            public_key_algorithm_id,
-        } => &explain_signature(signature_algorithm_id, public_key_algorithm_id),
+        Bad::NotValidForNameContext { expected, presented } => &explain_name(expected, presented),
+        Bad::UnsupportedSignatureAlgorithmContext { signature_algorithm_id, .. } => {
+            &explain_signature(signature_algorithm_id, &[])
+        }
+        Bad::UnsupportedSignatureAlgorithmForPublicKeyContext { signature_algorithm_id, public_key_algorithm_id } => {
+            &explain_signature(signature_algorithm_id, public_key_algorithm_id)
+        }
         Bad::Other(other) if other.to_string().contains("CaUsedAsEndEntity") => {
             "is self-signed or an authority's own, and is not in TLS_CA_FILE"
         }
@@ -99,9 +92,9 @@ fn explain_name(expected: &ServerName<'_>, presented: &[String]) -> String {
         _ if matches!(expected, ServerName::IpAddress(_)) && has(&name) => {
             format!(": an address must be listed as IP:{name}, not as DNS:{name}")
         }
-        Some(parent) if !parent[1..].contains('.') => format!(
-            ": *{parent} is invalid, because two labels must follow the star; list each name instead"
-        ),
+        Some(parent) if !parent[1..].contains('.') => {
+            format!(": *{parent} is invalid, because two labels must follow the star; list each name instead")
+        }
         Some(parent) => {
             format!(": the star in *{parent} stands for one label only; add the name")
         }

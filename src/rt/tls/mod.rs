@@ -27,12 +27,8 @@ pub use self::certificate::{Certificates, Key};
 use self::session::Session;
 pub use self::trust::Trust;
 
-#[expect(
-    deprecated,
-    reason = "ring has no post-quantum key exchange; docs/tls.md says so"
-)]
-static PROVIDER: LazyLock<Arc<CryptoProvider>> =
-    LazyLock::new(|| Arc::new(ring::default_provider()));
+#[expect(deprecated, reason = "ring has no post-quantum key exchange; docs/tls.md says so")]
+static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(ring::default_provider()));
 
 /// A TLS channel binding: bytes that only the two endpoints of one connection know (RFC 9266).
 pub type Binding = [u8; 32];
@@ -41,11 +37,7 @@ pub type Binding = [u8; 32];
 #[must_use]
 pub fn is_tls_failure(error: &io::Error) -> bool {
     let is_ours = error.raw_os_error().is_none();
-    is_ours
-        && matches!(
-            error.kind(),
-            io::ErrorKind::InvalidData | io::ErrorKind::Unsupported
-        )
+    is_ours && matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::Unsupported)
 }
 
 /// The value of the setting `TLS_MODE`.
@@ -74,16 +66,12 @@ impl Tls {
     pub fn new(chain: &Certificates, key: Key, members: Trust, mode: Mode) -> Result<Tls, String> {
         let mut server = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
             .with_safe_default_protocol_versions()
-            .and_then(|it| {
-                it.with_no_client_auth()
-                    .with_single_cert(chain.0.clone(), key.0.clone_key())
-            })
+            .and_then(|it| it.with_no_client_auth().with_single_cert(chain.0.clone(), key.0.clone_key()))
             .map_err(|error| diagnosis::explain_key(&key.0, &error))?;
         server.alpn_protocols = vec![b"http/1.1".to_vec(), b"http/1.0".to_vec()];
         // Sessions are resumed with tickets that the clients keep, so the cores need no shared cache.
         server.session_storage = Arc::new(NoServerSessionStorage {});
-        server.ticketer =
-            ring::Ticketer::new().map_err(|error| format!("cannot be used: {error}"))?;
+        server.ticketer = ring::Ticketer::new().map_err(|error| format!("cannot be used: {error}"))?;
         let expiry = chain.earliest_expiry(members.authorities());
         Ok(Tls {
             server: Arc::new(server),

@@ -78,9 +78,7 @@ impl Session {
     /// Returns the channel binding, or `None` during the handshake.
     pub(in crate::rt) fn binding(&self) -> Option<Binding> {
         let label = b"EXPORTER-Channel-Binding";
-        self.connection
-            .export_keying_material(Binding::default(), label, Some(&[]))
-            .ok()
+        self.connection.export_keying_material(Binding::default(), label, Some(&[])).ok()
     }
 
     /// Returns the session's error, if any. `InvalidData` means that TLS has failed, and `Unsupported` that the peer
@@ -129,11 +127,7 @@ impl Session {
     }
 
     /// Takes the handshake as far as the socket allows.
-    pub(in crate::rt) fn drive_handshake(
-        &mut self,
-        socket: &mut (impl Read + Write),
-        scratch: &mut [u8],
-    ) {
+    pub(in crate::rt) fn drive_handshake(&mut self, socket: &mut (impl Read + Write), scratch: &mut [u8]) {
         self.flush(socket);
         while self.is_handshaking() && self.receive(socket, scratch, &mut []).0 > 0 {}
     }
@@ -143,9 +137,7 @@ impl Session {
             return 0;
         }
         let count = buf.len().min(self.unread.len());
-        self.unread
-            .read_exact(&mut buf[..count])
-            .expect("so many are there");
+        self.unread.read_exact(&mut buf[..count]).expect("so many are there");
         if self.unread.is_empty() {
             self.unread = VecDeque::new();
         }
@@ -165,12 +157,7 @@ impl Session {
     }
 
     /// Reads the socket once. Returns how many bytes came from it, and how many were put into `buf`.
-    fn receive(
-        &mut self,
-        socket: &mut (impl Read + Write),
-        scratch: &mut [u8],
-        buf: &mut [u8],
-    ) -> (usize, usize) {
+    fn receive(&mut self, socket: &mut (impl Read + Write), scratch: &mut [u8], buf: &mut [u8]) -> (usize, usize) {
         if self.has_ended || self.failure.is_some() {
             return (0, 0);
         }
@@ -186,10 +173,7 @@ impl Session {
     fn end(&mut self) {
         self.has_ended = true;
         if self.is_handshaking() {
-            self.fail(
-                ErrorKind::UnexpectedEof,
-                "the connection was closed during the TLS handshake",
-            );
+            self.fail(ErrorKind::UnexpectedEof, "the connection was closed during the TLS handshake");
         }
     }
 
@@ -229,10 +213,7 @@ impl Session {
     }
 
     fn decrypt(&mut self, records: &mut &[u8]) -> Result<(), String> {
-        self.unfinished += self
-            .connection
-            .read_tls(records)
-            .map_err(|error| error.to_string())?;
+        self.unfinished += self.connection.read_tls(records).map_err(|error| error.to_string())?;
         let state = self.connection.process_new_packets();
         if state.map_err(|error| explain(&error))?.peer_has_closed() {
             self.end();
@@ -241,11 +222,7 @@ impl Session {
     }
 
     /// Encrypts and sends `bytes`, and returns how many were accepted. Accepts nothing during the handshake.
-    pub(in crate::rt) fn write(
-        &mut self,
-        socket: &mut impl Write,
-        bytes: &[u8],
-    ) -> io::Result<usize> {
+    pub(in crate::rt) fn write(&mut self, socket: &mut impl Write, bytes: &[u8]) -> io::Result<usize> {
         self.flush(socket);
         self.check()?;
         if self.is_handshaking() || self.has_unsent() {

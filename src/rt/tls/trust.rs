@@ -10,8 +10,8 @@ use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{
-    CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, Error, RootCertStore,
-    SignatureScheme, SupportedProtocolVersion,
+    CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    SupportedProtocolVersion,
 };
 
 use super::PROVIDER;
@@ -21,8 +21,7 @@ use super::session::Session;
 use crate::rt::reload::Latest;
 
 /// The TLS client configuration of the commands in this process.
-static COMMAND_CONFIG: LazyLock<Latest<Option<Arc<ClientConfig>>>> =
-    LazyLock::new(|| Latest::new(None));
+static COMMAND_CONFIG: LazyLock<Latest<Option<Arc<ClientConfig>>>> = LazyLock::new(|| Latest::new(None));
 
 /// A trust store. It accepts the certificates that its authorities have signed, and the authorities' own certificates,
 /// so a self-signed certificate can be its own authority.
@@ -39,11 +38,7 @@ impl Trust {
         let listed: Vec<_> = authorities.into_iter().flat_map(|it| it.0).collect();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(listed.iter().cloned());
-        Trust {
-            roots,
-            listed,
-            own: None,
-        }
+        Trust { roots, listed, own: None }
     }
 
     /// Skips the name check for the node at `authority`, and trusts the first certificate of `chain` regardless of its
@@ -75,24 +70,17 @@ impl Trust {
     /// Starts a client session of a command with the server at `authority`.
     pub(in crate::rt) fn dial(authority: &str) -> io::Result<Session> {
         let config = COMMAND_CONFIG.get();
-        dial(
-            &config.ok_or_else(|| io::Error::other("TLS: no authority is trusted"))?,
-            authority,
-        )
+        dial(&config.ok_or_else(|| io::Error::other("TLS: no authority is trusted"))?, authority)
     }
 
     /// Verifies a chain as if the server at `authority` had presented it.
     pub fn check(&self, chain: &Certificates, authority: &str) -> Result<(), String> {
         let name = name(authority).map_err(|error| error.to_string())?;
-        let verified =
-            self.verify_server_cert(&chain.0[0], &chain.0[1..], &name, &[], UnixTime::now());
+        let verified = self.verify_server_cert(&chain.0[0], &chain.0[1..], &name, &[], UnixTime::now());
         verified.map(drop).map_err(|error| explain(&error))
     }
 
-    pub(super) fn config(
-        self,
-        versions: &[&'static SupportedProtocolVersion],
-    ) -> Arc<ClientConfig> {
+    pub(super) fn config(self, versions: &[&'static SupportedProtocolVersion]) -> Arc<ClientConfig> {
         let mut config = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
             .with_protocol_versions(versions)
             .expect("ring has ciphers for both versions")
@@ -124,13 +112,7 @@ impl ServerCertVerifier for Trust {
             }
         } else {
             let algorithms = PROVIDER.signature_verification_algorithms.all;
-            verify_server_cert_signed_by_trust_anchor(
-                &parsed,
-                &self.roots,
-                intermediates,
-                now,
-                algorithms,
-            )?;
+            verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms)?;
         }
         if self.own.as_ref() != Some(name) {
             verify_name(&parsed, name)?;
@@ -144,12 +126,7 @@ impl ServerCertVerifier for Trust {
         end_entity: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(
-            message,
-            end_entity,
-            signed,
-            &PROVIDER.signature_verification_algorithms,
-        )
+        verify_tls12_signature(message, end_entity, signed, &PROVIDER.signature_verification_algorithms)
     }
 
     fn verify_tls13_signature(
@@ -158,18 +135,11 @@ impl ServerCertVerifier for Trust {
         end_entity: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(
-            message,
-            end_entity,
-            signed,
-            &PROVIDER.signature_verification_algorithms,
-        )
+        verify_tls13_signature(message, end_entity, signed, &PROVIDER.signature_verification_algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        PROVIDER
-            .signature_verification_algorithms
-            .supported_schemes()
+        PROVIDER.signature_verification_algorithms.supported_schemes()
     }
 }
 
@@ -192,10 +162,7 @@ fn name(authority: &str) -> io::Result<ServerName<'static>> {
 /// so a certificate for a loopback address is valid for `localhost` too.
 fn verify_name(certificate: &ParsedCertificate<'_>, name: &ServerName<'_>) -> Result<(), Error> {
     let result = verify_server_name(certificate, name);
-    let Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
-        presented, ..
-    })) = &result
-    else {
+    let Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext { presented, .. })) = &result else {
         return result;
     };
     let mut addresses = presented.iter().filter_map(|printed| {
@@ -203,7 +170,6 @@ fn verify_name(certificate: &ParsedCertificate<'_>, name: &ServerName<'_>) -> Re
         address.parse::<IpAddr>().ok()
     });
     let is_accepted = name.to_str().eq_ignore_ascii_case("localhost")
-        && addresses
-            .any(|it| it.is_loopback() && verify_server_name(certificate, &it.into()).is_ok());
+        && addresses.any(|it| it.is_loopback() && verify_server_name(certificate, &it.into()).is_ok());
     if is_accepted { Ok(()) } else { result }
 }

@@ -7,8 +7,7 @@ use crate::base::limits::DISK_PAGE_BYTES as PAGE;
 use crate::node::peer::membership::epoch_file;
 use crate::store::format::frame::{BadHeader, Header, Log};
 use crate::store::format::{
-    CURRENT, NO_MANIFEST, Owner, RESERVE, current_line, manifest_id, segment_id, segment_name,
-    shard_dir, table_id,
+    CURRENT, NO_MANIFEST, Owner, RESERVE, current_line, manifest_id, segment_id, segment_name, shard_dir, table_id,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,9 +47,7 @@ impl FileKind {
         use Damage::{Flip, Remove, RepeatPage, Replace, Reset, Truncate};
         match self {
             FileKind::Current => &[Reset],
-            FileKind::Manifest | FileKind::Segment => {
-                &[Flip, Flip, Truncate, RepeatPage, Replace, Remove]
-            }
+            FileKind::Manifest | FileKind::Segment => &[Flip, Flip, Truncate, RepeatPage, Replace, Remove],
             FileKind::Table => &[Truncate, Replace],
         }
     }
@@ -60,9 +57,7 @@ impl SimCluster {
     /// Damages a random file below `dir`, on a node that is not running.
     pub(in crate::sim) fn damage_file(&mut self, node: u16, dir: &Path) {
         use FileKind::{Current, Manifest, Segment, Table};
-        let kind = [
-            Current, Manifest, Manifest, Segment, Segment, Segment, Table,
-        ][self.rng.usize(..7)];
+        let kind = [Current, Manifest, Manifest, Segment, Segment, Segment, Table][self.rng.usize(..7)];
         let damage = kind.damages()[self.rng.usize(..kind.damages().len())];
         let mut files = self.used_files(node, dir, kind);
         if let (Segment, Damage::Remove) = (kind, damage) {
@@ -90,10 +85,7 @@ impl SimCluster {
             Damage::Remove => _ = self.disk(node).remove(&path),
             _ => self.disk(node).write(&path, &bytes),
         }
-        self.step(&format!(
-            "node {node}: {damage:?} {} at {page}",
-            path.display()
-        ));
+        self.step(&format!("node {node}: {damage:?} {} at {page}", path.display()));
     }
 
     /// Returns the files of one kind with their content. Segments that await their first or next use are left out.
@@ -112,10 +104,7 @@ impl SimCluster {
 
     fn has_own_header(&self, node: u16, path: &Path, segment: &[u8]) -> bool {
         let decode = |owner| Header::decode(Log::Wal, owner, segment);
-        let header = match decode(Owner {
-            node: self.uuid(node),
-            shard: 0,
-        }) {
+        let header = match decode(Owner { node: self.uuid(node), shard: 0 }) {
             Err(BadHeader::Foreign(owner)) => decode(owner),
             header => header,
         };
@@ -127,10 +116,7 @@ impl SimCluster {
         let disk = self.disk(node);
         let files = disk.files().into_iter().map(|(path, _)| path);
         let data = |path: &PathBuf| {
-            path.starts_with("/data/shards")
-                && path
-                    .extension()
-                    .is_some_and(|it| it == "sst" || it == "blob")
+            path.starts_with("/data/shards") && path.extension().is_some_and(|it| it == "sst" || it == "blob")
         };
         let table = rng.choice(files.filter(data).collect::<Vec<_>>());
         table.is_some_and(|table| disk.flip(&table, rng.u64(..20), 1 << rng.u8(..8)))
@@ -147,11 +133,7 @@ impl SimCluster {
         let disk = self.disk(node);
         let mut files = disk.files();
         // A node that has not joined yet is spared, because no other node would refill its shard.
-        if self.is_joining(node)
-            && !files
-                .iter()
-                .any(|(path, _)| path.ends_with(epoch_file::FILE))
-        {
+        if self.is_joining(node) && !files.iter().any(|(path, _)| path.ends_with(epoch_file::FILE)) {
             return;
         }
         if self.variation().damages_files {

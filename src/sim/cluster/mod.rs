@@ -157,9 +157,7 @@ impl SimCluster {
             is_healed: false,
             declared_lost: None,
         };
-        cluster
-            .world
-            .resize_sockets(cluster.variation().socket_bytes(false));
+        cluster.world.resize_sockets(cluster.variation().socket_bytes(false));
         for node in cluster.node_ids() {
             cluster.init_disk(node);
             cluster.boot(node);
@@ -170,8 +168,7 @@ impl SimCluster {
     /// Initialises a new disk with the files that the command line would create.
     fn init_disk(&self, node: u16) {
         for (path, bytes) in (0..self.plan.shards).map(initial_current) {
-            self.disk(node)
-                .write(&self.plan.options.dir.join(path), &bytes);
+            self.disk(node).write(&self.plan.options.dir.join(path), &bytes);
         }
     }
 
@@ -188,10 +185,7 @@ impl SimCluster {
     pub(super) fn lose_disk(&mut self, node: u16) {
         self.wipe(node);
         let is_replaced = self.plan.changes.is_some();
-        for other in self
-            .node_ids()
-            .filter(|other| *other != node && !is_replaced)
-        {
+        for other in self.node_ids().filter(|other| *other != node && !is_replaced) {
             self.node_mut(other).accepts = Some(node);
             if self.is_running(other) {
                 self.terminate(other, false);
@@ -215,9 +209,7 @@ impl SimCluster {
         if let Some(uuid) = self.node(node).restored_uuid {
             return uuid;
         }
-        u128::from(self.plan.seed) << 32
-            | u128::from(self.node(node).disks_lost) << 16
-            | u128::from(node)
+        u128::from(self.plan.seed) << 32 | u128::from(self.node(node).disks_lost) << 16 | u128::from(node)
     }
 
     /// True if `node` has stored the UUID of the new disk of `accepted`. Until then, the flag that accepts the disk
@@ -243,8 +235,7 @@ impl SimCluster {
 
     /// True if every node runs and accepts connections.
     pub(super) fn all_serve(&self) -> bool {
-        self.node_ids()
-            .all(|node| self.is_running(node) && self.node(node).announced.get())
+        self.node_ids().all(|node| self.is_running(node) && self.node(node).announced.get())
     }
 
     /// Returns the largest amount of memory that the requests of any one node hold.
@@ -294,14 +285,11 @@ impl SimCluster {
             let (recorder, clock) = (Rc::clone(&self.recorder), rt.clone());
             let has_failed_shard = Rc::clone(&has_failed_shard);
             let log = move |text: &str| {
-                has_failed_shard.set(
-                    has_failed_shard.get() || text.contains("is closed and the others are served"),
-                );
+                has_failed_shard.set(has_failed_shard.get() || text.contains("is closed and the others are served"));
                 recorder.step(clock.now(), &format!("node {node}: {text}"));
             };
             let mut config = self.config(node, cores);
-            self.variation()
-                .apply(&mut config, self.node(node).starts, self.is_healed);
+            self.variation().apply(&mut config, self.node(node).starts, self.is_healed);
             let served = node::run_core(rt.clone(), port, config, Box::new(announce), Rc::new(log));
             rt.spawn(async move {
                 let exit = served.await.map_err(|error| format!("{error:?}"));
@@ -323,10 +311,7 @@ impl SimCluster {
     fn config(&self, node: u16, cores: usize) -> NodeConfig {
         let plan = &self.plan;
         NodeConfig {
-            store: Options {
-                node_uuid: self.uuid(node),
-                ..plan.store_options()
-            },
+            store: Options { node_uuid: self.uuid(node), ..plan.store_options() },
             shards: plan.shards,
             partitioner: self.partitioner,
             cache_bytes: plan.cache_bytes,
@@ -355,11 +340,7 @@ impl SimCluster {
             return Err(Violation("a node spins".to_owned()));
         }
         for node in self.node_ids() {
-            if self
-                .node(node)
-                .paused_until
-                .is_some_and(|until| until <= now)
-            {
+            if self.node(node).paused_until.is_some_and(|until| until <= now) {
                 self.resume(node);
             }
             match self.node(node).down_until {
@@ -405,8 +386,7 @@ impl SimCluster {
             if fault.is_none() && std::mem::take(&mut self.node_mut(node).has_pending_flip) {
                 self.flip_at_rest(node);
             }
-            self.recorder
-                .count(|counts| counts.failures += u64::from(fault.is_some()));
+            self.recorder.count(|counts| counts.failures += u64::from(fault.is_some()));
             self.terminate(node, false);
         } else if let Some(since) = of.stopping_since
             && now.since(since) > SHUTDOWN_GRACE + EXIT_TIMEOUT
@@ -456,10 +436,7 @@ impl SimCluster {
         for node in self.node_ids() {
             self.stop(node);
         }
-        while self
-            .node_ids()
-            .any(|node| self.node(node).down_until != Some(never))
-        {
+        while self.node_ids().any(|node| self.node(node).down_until != Some(never)) {
             self.world.run_for(TICK);
             for node in self.node_ids() {
                 match self.node(node).down_until {
@@ -528,9 +505,7 @@ impl SimCluster {
     }
 
     pub(super) fn rotten_reads(&self) -> u64 {
-        self.node_ids()
-            .map(|node| self.disk(node).rotten_reads())
-            .sum()
+        self.node_ids().map(|node| self.disk(node).rotten_reads()).sum()
     }
 
     /// Removes the capacity limit of every disk.
@@ -547,16 +522,14 @@ impl SimCluster {
         self.declared_lost = None;
         self.is_healed = true;
         if self.variation().overloads() {
-            self.world
-                .resize_sockets(self.variation().socket_bytes(true));
+            self.world.resize_sockets(self.variation().socket_bytes(true));
         }
         for node in self.node_ids() {
             self.resume(node);
             self.world.set_skew_ms(node, 0);
             self.disk(node).heal();
             // An operator would restart a node that has a closed shard or too low a limit.
-            let needs_restart =
-                self.node(node).has_failed_shard.get() || self.variation().overloads();
+            let needs_restart = self.node(node).has_failed_shard.get() || self.variation().overloads();
             if needs_restart && self.is_running(node) {
                 self.terminate(node, false);
             }

@@ -61,13 +61,9 @@ impl SimCluster {
         let mut rng = fastrand::Rng::with_seed(self.plan.seed ^ 0x7265_706c);
         let zones = members.iter().map(|member| member.zone.as_str()).collect();
         let replicas = draw_replicas(&mut rng, self.plan.copies, zones).filter(|_| rng.bool());
-        Topology::new(
-            members,
-            usize::from(self.plan.copies),
-            self.plan.virtual_nodes,
-        )
-        .and_then(|topology| topology.with_zone_replicas(replicas))
-        .expect("plans are possible")
+        Topology::new(members, usize::from(self.plan.copies), self.plan.virtual_nodes)
+            .and_then(|topology| topology.with_zone_replicas(replicas))
+            .expect("plans are possible")
     }
 
     fn initial_members(&self) -> Vec<u16> {
@@ -75,42 +71,24 @@ impl SimCluster {
     }
 
     pub(in crate::sim) fn first_epoch(&self) -> Epoch {
-        let node = |name: &str| {
-            self.node_ids()
-                .find(|node| self.name(*node) == name)
-                .map(|node| self.uuid(node))
-        };
-        Epoch::first(
-            0,
-            &self.topology(&self.initial_members()),
-            self.plan.copies,
-            node,
-        )
+        let node = |name: &str| self.node_ids().find(|node| self.name(*node) == name).map(|node| self.uuid(node));
+        Epoch::first(0, &self.topology(&self.initial_members()), self.plan.copies, node)
     }
 
     pub(super) fn cluster_config(&self, node: u16) -> ClusterConfig {
         let (plan, is_joining) = (&self.plan, self.is_joining(node));
-        let listed = if is_joining {
-            vec![node]
-        } else {
-            self.initial_members()
-        };
+        let listed = if is_joining { vec![node] } else { self.initial_members() };
         let topology = self.topology(&listed);
         let addresses: AddressCache = listed.iter().map(|other| vec![address(*other)]).collect();
         for other in self.node_ids() {
             addresses.set(addresses.enter(&self.name(other)), vec![address(other)]);
         }
-        let accepted = self
-            .node(node)
-            .accepts
-            .and_then(|node| topology.find(&self.name(node)));
+        let accepted = self.node(node).accepts.and_then(|node| topology.find(&self.name(node)));
         // A short `GC_GRACE` needs anti-entropy passes that complete between two faults, although these plans have more
         // keys.
         let page_rows = plan.short_grace().map_or(3, |_| 16);
         ClusterConfig {
-            me: topology
-                .find(&self.name(node))
-                .expect("it is in its own list"),
+            me: topology.find(&self.name(node)).expect("it is in its own list"),
             topology,
             addresses,
             write_quorum: plan.write_quorum,
@@ -123,9 +101,7 @@ impl SimCluster {
                 heads_max: page_rows + 1,
             },
             gc_grace: plan.store_options().gc_grace,
-            secret: plan
-                .secret
-                .then(|| Secret::new(b"known to all members").expect("long enough")),
+            secret: plan.secret.then(|| Secret::new(b"known to all members").expect("long enough")),
             accept: accepted.into_iter().collect(),
             changes: ReconfigOptions {
                 copies: plan.copies,

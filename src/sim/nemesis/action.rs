@@ -58,21 +58,14 @@ impl AddedFault {
         let faults = plan.faults;
         let has_bad_disks = faults.failing_disks || faults.full_disks;
         let all = [
-            (
-                AddedFault::LosePowerEverywhere,
-                faults.crashes && plan.victim.is_none(),
-            ),
+            (AddedFault::LosePowerEverywhere, faults.crashes && plan.victim.is_none()),
             (AddedFault::LosePowerAtStart, faults.crashes),
             (AddedFault::FailDiskAtStart, has_bad_disks),
             (AddedFault::RefuseWrites, has_bad_disks),
-            (
-                AddedFault::DamageHints,
-                faults.kills && plan.victim.is_none(),
-            ),
+            (AddedFault::DamageHints, faults.kills && plan.victim.is_none()),
             (AddedFault::Compact, !faults.are_none()),
         ];
-        all.into_iter()
-            .filter_map(|(fault, is_tolerated)| is_tolerated.then_some(fault))
+        all.into_iter().filter_map(|(fault, is_tolerated)| is_tolerated.then_some(fault))
     }
 }
 
@@ -80,10 +73,7 @@ impl FaultAction {
     /// False for the actions that end faults, and for those around which a whole plan is built.
     pub(in crate::sim) fn is_optional(self) -> bool {
         use FaultAction::{EndRot, Flip, HealNet, LoseDisk, MakeRoom, Quiet, StayAway};
-        !matches!(
-            self,
-            HealNet | MakeRoom | EndRot | Quiet | LoseDisk | Flip | StayAway
-        )
+        !matches!(self, HealNet | MakeRoom | EndRot | Quiet | LoseDisk | Flip | StayAway)
     }
 }
 
@@ -103,28 +93,16 @@ pub(in crate::sim) fn allowed(plan: &Plan) -> Vec<FaultAction> {
         ),
         (faults.resets, &[FaultAction::Sever]),
         (faults.kills, &[FaultAction::Kill]),
-        (
-            faults.crashes,
-            &[FaultAction::LosePower, FaultAction::LosePowerSoon],
-        ),
+        (faults.crashes, &[FaultAction::LosePower, FaultAction::LosePowerSoon]),
         (faults.stops, &[FaultAction::Stop]),
         (faults.pauses, &[FaultAction::Pause]),
         (faults.skews, &[FaultAction::SetClock]),
-        (
-            faults.full_disks,
-            &[FaultAction::FillDisk, FaultAction::MakeRoom],
-        ),
+        (faults.full_disks, &[FaultAction::FillDisk, FaultAction::MakeRoom]),
         (faults.failing_disks, &[FaultAction::FailDisk]),
-        (
-            faults.rot,
-            &[FaultAction::Rot, FaultAction::Rot, FaultAction::EndRot],
-        ),
+        (faults.rot, &[FaultAction::Rot, FaultAction::Rot, FaultAction::EndRot]),
         (faults.new_disk, &[FaultAction::LoseDisk; 3]),
         (faults.flip, &[FaultAction::Flip; 3]),
-        (
-            plan.short_grace().is_some(),
-            &[FaultAction::StayAway, FaultAction::Quiet],
-        ),
+        (plan.short_grace().is_some(), &[FaultAction::StayAway, FaultAction::Quiet]),
     ];
     let actions = kinds.iter().filter(|kind| kind.0);
     actions.flat_map(|kind| kind.1.iter().copied()).collect()

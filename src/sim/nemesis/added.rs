@@ -16,12 +16,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const START_OPERATIONS: u64 = 150;
 
 /// Injects a fault into a running node.
-pub(super) fn inject(
-    fault: AddedFault,
-    node: u16,
-    cluster: &mut SimCluster,
-    rng: &mut fastrand::Rng,
-) {
+pub(super) fn inject(fault: AddedFault, node: u16, cluster: &mut SimCluster, rng: &mut fastrand::Rng) {
     match fault {
         AddedFault::LosePowerEverywhere => {
             for node in cluster.node_ids() {
@@ -55,14 +50,8 @@ pub(super) fn inject(
 /// Asks the node for a compaction, and for its state meanwhile. The other clients check that no row changes.
 fn compact(node: u16, cluster: &SimCluster) {
     let rt = cluster.world.boot(client_host(ID), 1).remove(0);
-    let requests = [
-        "POST /compact",
-        "GET /metrics",
-        "GET /cluster",
-        "GET /top?cluster=true",
-        "GET /compact",
-    ]
-    .map(|line| format!("{line} HTTP/1.1\r\nHost: node\r\n\r\n").into_bytes());
+    let requests = ["POST /compact", "GET /metrics", "GET /cluster", "GET /top?cluster=true", "GET /compact"]
+        .map(|line| format!("{line} HTTP/1.1\r\nHost: node\r\n\r\n").into_bytes());
     let mut connection = Connection::new(&rt);
     rt.spawn(async move {
         connection.send(node, &requests, REQUEST_TIMEOUT).await;

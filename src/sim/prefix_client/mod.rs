@@ -44,11 +44,7 @@ pub(super) struct Workload {
 }
 
 impl Workload {
-    pub(super) const SMALL: Workload = Workload {
-        number: 0,
-        scale: 1,
-        only_puts: false,
-    };
+    pub(super) const SMALL: Workload = Workload { number: 0, scale: 1, only_puts: false };
 }
 
 struct PrefixClient {
@@ -63,12 +59,7 @@ struct Failed {
     may_have_written: bool,
 }
 
-pub(super) fn start(
-    cluster: &SimCluster,
-    plan: &Rc<Plan>,
-    recorder: &Rc<Recorder>,
-    workload: Workload,
-) -> Directories {
+pub(super) fn start(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>, workload: Workload) -> Directories {
     let it = PrefixClient::new(cluster, plan, recorder, workload, plan.faults.are_none());
     let directories = Directories::default();
     it.client.rt.clone().spawn(it.work(Rc::clone(&directories)));
@@ -103,9 +94,7 @@ impl PrefixClient {
         PrefixClient {
             workload,
             client: ConditionalClient::new(cluster, FIRST_ID + workload.number, plan, recorder),
-            rng: fastrand::Rng::with_seed(
-                plan.seed ^ 0x7072_6566 ^ u64::from(workload.number) << 32,
-            ),
+            rng: fastrand::Rng::with_seed(plan.seed ^ 0x7072_6566 ^ u64::from(workload.number) << 32),
             must_succeed,
         }
     }
@@ -116,9 +105,7 @@ impl PrefixClient {
         for number in 1..=DIRECTORIES_MAX {
             // With the group separator `k`, all directories are in one group.
             let mut directory = Directory::new(format!("pk{}/", first + number));
-            while (number == DIRECTORIES_MAX || !directory.is_mostly_in_doubt())
-                && bursts.next().is_some()
-            {
+            while (number == DIRECTORIES_MAX || !directory.is_mostly_in_doubt()) && bursts.next().is_some() {
                 let prefix = directory.path.clone() + self.pick(&PREFIXES);
                 let delimiter = self.pick(&["/", "/", "/b", ""]);
                 let result = match self.rng.u8(..10) {
@@ -161,12 +148,8 @@ impl PrefixClient {
     async fn put(&mut self, directory: &mut Directory) -> Result<(), Failed> {
         let (keys, value) = (self.draw_keys(directory), self.client.recorder.next_value());
         let text = value_text(value, self.client.plan.value_bytes_max);
-        let expires =
-            self.rng.u8(..5) == 0 && !self.client.plan.faults.skews && !self.workload.only_puts;
-        let items: Value = keys
-            .iter()
-            .map(|key| json!({ "key": key, "value": text }))
-            .collect();
+        let expires = self.rng.u8(..5) == 0 && !self.client.plan.faults.skews && !self.workload.only_puts;
+        let items: Value = keys.iter().map(|key| json!({ "key": key, "value": text })).collect();
         let result = self
             .send(
                 Method::Post,
@@ -197,53 +180,32 @@ impl PrefixClient {
         let expected = directory.delete(prefix, result.is_ok());
         let deleted: u64 = result?.iter().filter_map(|it| it["deleted"].as_u64()).sum();
         if !expected.contains(&(deleted as usize)) {
-            self.report(
-                &target,
-                &format!("it counts {deleted} keys instead of {expected:?}"),
-            );
+            self.report(&target, &format!("it counts {deleted} keys instead of {expected:?}"));
         }
-        self.client
-            .recorder
-            .count(|counts| counts.prefix_deletions += 1);
+        self.client.recorder.count(|counts| counts.prefix_deletions += 1);
         Ok(())
     }
 
-    async fn list(
-        &mut self,
-        directory: &Directory,
-        prefix: &str,
-        delimiter: &str,
-    ) -> Result<(), Failed> {
-        let (reverse, projection) = (
-            self.rng.bool(),
-            self.pick(&["", "", "&keys=true", "&sizes=true"]),
-        );
+    async fn list(&mut self, directory: &Directory, prefix: &str, delimiter: &str) -> Result<(), Failed> {
+        let (reverse, projection) = (self.rng.bool(), self.pick(&["", "", "&keys=true", "&sizes=true"]));
         let is_object = projection.is_empty() && !delimiter.is_empty() && self.rng.bool();
         let format = if is_object { "" } else { "&format=ndjson" };
-        let target = format!(
-            "/scan?prefix={prefix}&delimiter={delimiter}&reverse={reverse}{projection}{format}"
-        );
+        let target = format!("/scan?prefix={prefix}&delimiter={delimiter}&reverse={reverse}{projection}{format}");
         let mut lines = self.send_paged(Method::Get, &target).await?;
         if is_object {
             lines = lines_of_objects(&lines);
         } else if reverse {
             lines.reverse();
         }
-        self.check(&target, directory, &lines, |key| {
-            listed_as(key, prefix, delimiter)
-        });
+        self.check(&target, directory, &lines, |key| listed_as(key, prefix, delimiter));
         self.client.recorder.count(|counts| counts.listings += 1);
         Ok(())
     }
 
     async fn multi_get(&mut self, directory: &Directory) -> Result<(), Failed> {
         let (target, keys) = ("/mget?format=ndjson", self.draw_keys(directory));
-        let lines = self
-            .send(Method::Post, target, Some(json!({ "keys": keys })))
-            .await?;
-        self.check(target, directory, &lines, |key| {
-            keys.iter().any(|it| it == key).then_some((key, false))
-        });
+        let lines = self.send(Method::Post, target, Some(json!({ "keys": keys }))).await?;
+        self.check(target, directory, &lines, |key| keys.iter().any(|it| it == key).then_some((key, false)));
         self.client.recorder.count(|counts| counts.multi_gets += 1);
         Ok(())
     }
@@ -272,9 +234,7 @@ impl PrefixClient {
     }
 
     fn report(&self, target: &str, what: &str) {
-        self.client
-            .recorder
-            .report_violation(format!("{target}: {what}"));
+        self.client.recorder.report_violation(format!("{target}: {what}"));
     }
 
     /// Sends a request with a random limit, follows its cursors, and returns the lines of all responses.
@@ -285,12 +245,8 @@ impl PrefixClient {
         };
         let (mut lines, mut cursor) = (Vec::new(), String::new());
         for page in 0..PAGES_MAX {
-            let result = self
-                .send(method, &format!("{target}{limit}{cursor}"), None)
-                .await;
-            lines.extend(result.map_err(|it| Failed {
-                may_have_written: it.may_have_written || page > 0,
-            })?);
+            let result = self.send(method, &format!("{target}{limit}{cursor}"), None).await;
+            lines.extend(result.map_err(|it| Failed { may_have_written: it.may_have_written || page > 0 })?);
             match self.client.cursor() {
                 Some(next) => cursor = format!("&cursor={next}"),
                 None => return Ok(lines),
@@ -301,46 +257,26 @@ impl PrefixClient {
     }
 
     /// Sends a `quorum` request to a random node, and returns the lines of JSON in the response.
-    async fn send(
-        &mut self,
-        method: Method,
-        target: &str,
-        body: Option<Value>,
-    ) -> Result<Vec<Value>, Failed> {
+    async fn send(&mut self, method: Method, target: &str, body: Option<Value>) -> Result<Vec<Value>, Failed> {
         let (plan, recorder) = (&self.client.plan, Rc::clone(&self.client.recorder));
         let node = recorder.target_node(plan, self.rng.u16(1..=plan.nodes));
         let body = body.map(|it| it.to_string().into_bytes());
-        let request = json_request(
-            method,
-            &format!("{target}&consistency=quorum"),
-            body.as_deref(),
-        );
+        let request = json_request(method, &format!("{target}&consistency=quorum"), body.as_deref());
         let interpret = |(_, complete), reply: &Reply| {
             let shown = reply.show().replace('\n', " ");
             recorder.step(complete, &format!("node {node}, {target}: {shown:.200}"));
             lines_of(reply).map(Some)
         };
-        let (_, result) = self
-            .client
-            .execute(node, (&target, request), self.must_succeed, interpret)
-            .await;
-        result.unwrap_or(Err(Failed {
-            may_have_written: true,
-        }))
+        let (_, result) = self.client.execute(node, (&target, request), self.must_succeed, interpret).await;
+        result.unwrap_or(Err(Failed { may_have_written: true }))
     }
 }
 
 /// Turns the pages of a listing in JSON into the lines of NDJSON, in ascending order.
 fn lines_of_objects(pages: &[Value]) -> Vec<Value> {
-    let prefixes = pages
-        .iter()
-        .filter_map(|it| it["prefixes"].as_array())
-        .flatten();
+    let prefixes = pages.iter().filter_map(|it| it["prefixes"].as_array()).flatten();
     let prefixes = prefixes.map(|prefix| (prefix.as_str(), json!({ "prefix": prefix })));
-    let rows = pages
-        .iter()
-        .filter_map(|it| it["rows"].as_object())
-        .flatten();
+    let rows = pages.iter().filter_map(|it| it["rows"].as_object()).flatten();
     let rows = rows.map(|(key, value)| (Some(key.as_str()), json!({ "key": key, "value": value })));
     let mut lines: Vec<_> = prefixes.chain(rows).collect();
     lines.sort_by_key(|(name, _)| *name);
@@ -350,20 +286,13 @@ fn lines_of_objects(pages: &[Value]) -> Vec<Value> {
 /// Returns the result of a request. Fails if no correct server can give this reply.
 fn lines_of(reply: &Reply) -> Result<Result<Vec<Value>, Failed>, String> {
     let may_have_written = match reply {
-        Reply::Answer {
-            status: 200, body, ..
-        } => {
+        Reply::Answer { status: 200, body, .. } => {
             let lines = serde_json::Deserializer::from_slice(body).into_iter();
             return Ok(Ok(lines.map_while(Result::ok).collect()));
         }
-        Reply::Answer {
-            status: 500..,
-            body,
-            ..
-        } => {
+        Reply::Answer { status: 500.., body, .. } => {
             let error: Value = serde_json::from_slice(body).unwrap_or_default();
-            let is_partial =
-                error["deleted"].as_u64() > Some(0) || error["failed_items"].is_array();
+            let is_partial = error["deleted"].as_u64() > Some(0) || error["failed_items"].is_array();
             is_partial || error["outcome"] != "not_applied"
         }
         Reply::Lost => true,

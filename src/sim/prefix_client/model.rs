@@ -50,12 +50,7 @@ impl Directory {
 
     /// True if most keys have a write with an unknown outcome, so that little can be checked.
     pub(super) fn is_mostly_in_doubt(&self) -> bool {
-        2 * self
-            .keys
-            .values()
-            .filter(|it| !it.in_doubt.is_empty())
-            .count()
-            > self.keys.len().max(KEYS.len())
+        2 * self.keys.values().filter(|it| !it.in_doubt.is_empty()).count() > self.keys.len().max(KEYS.len())
     }
 
     /// True if no key has an acknowledged value, so that a read could leave nothing out.
@@ -123,11 +118,7 @@ impl Directory {
 }
 
 /// Returns the name under which a scan lists `key`, and whether that is a common prefix.
-pub(super) fn listed_as<'k>(
-    key: &'k str,
-    prefix: &str,
-    delimiter: &str,
-) -> Option<(&'k str, bool)> {
+pub(super) fn listed_as<'k>(key: &'k str, prefix: &str, delimiter: &str) -> Option<(&'k str, bool)> {
     let found = key.strip_prefix(prefix)?.find(delimiter);
     Some(match found.filter(|_| !delimiter.is_empty()) {
         Some(at) => (&key[..prefix.len() + at + delimiter.len()], true),
@@ -147,9 +138,7 @@ mod tests {
             value: (!name.ends_with('/')).then_some(1),
         });
         let entries: Vec<Entry> = entries.collect();
-        directory
-            .check(&entries, |key| listed_as(key, "", "/"))
-            .is_ok()
+        directory.check(&entries, |key| listed_as(key, "", "/")).is_ok()
     }
 
     #[test]

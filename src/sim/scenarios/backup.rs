@@ -52,17 +52,11 @@ struct BackupClient {
     name: String,
 }
 
-pub(in crate::sim) fn start(
-    cluster: &SimCluster,
-    plan: &Rc<Plan>,
-    recorder: &Rc<Recorder>,
-) -> Made {
+pub(in crate::sim) fn start(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>) -> Made {
     // A backup inherits this file, which the command line would have created.
     let identity = checksummed::encode(&serde_json::json!({ "format": 1 }));
     for node in cluster.node_ids() {
-        cluster
-            .disk(node)
-            .write(&plan.options.dir.join(IDENTITY[0]), &identity);
+        cluster.disk(node).write(&plan.options.dir.join(IDENTITY[0]), &identity);
     }
     let made = Made::default();
     BackupClient::spawn(cluster, plan, recorder, &made);
@@ -80,8 +74,7 @@ pub(in crate::sim) fn finish(
         BackupClient::spawn(cluster, plan, recorder, made);
         until_idle(cluster, recorder, |_| {})?;
     }
-    made.take()
-        .ok_or_else(|| Violation("no backup succeeds although all is healed".to_owned()))
+    made.take().ok_or_else(|| Violation("no backup succeeds although all is healed".to_owned()))
 }
 
 impl BackupClient {
@@ -103,9 +96,7 @@ impl BackupClient {
         let mut rng = fastrand::Rng::with_seed(self.plan.seed ^ 0x6261_636b);
         let pause_ms_max = self.plan.bursts as u64 * (self.plan.think_ms_max / 4 + 20);
         for _ in 0..ATTEMPTS_MAX {
-            self.rt
-                .sleep(Duration::from_millis(rng.u64(1..pause_ms_max)))
-                .await;
+            self.rt.sleep(Duration::from_millis(rng.u64(1..pause_ms_max))).await;
             self.name = format!("b{}", self.rt.now().0);
             let set = self.make().await;
             if let Some(set) = self.hold(HoldStep::End).await.and(set) {
@@ -137,22 +128,16 @@ impl BackupClient {
             members.push(self.durable_files(node));
         }
         let ended = self.rt.now();
-        Some(BackupSet {
-            began,
-            ended,
-            members,
-        })
+        Some(BackupSet { began, ended, members })
     }
 
     fn durable_files(&self, node: u16) -> Files {
         let disk = &self.disks[usize::from(node) - 1];
         let dir = self.plan.options.dir.join("backups").join(&self.name);
-        let files = disk.files().into_iter().filter_map(|(path, _)| {
-            Some((
-                path.strip_prefix(&dir).ok()?.to_owned(),
-                disk.read_durable(&path)?,
-            ))
-        });
+        let files = disk
+            .files()
+            .into_iter()
+            .filter_map(|(path, _)| Some((path.strip_prefix(&dir).ok()?.to_owned(), disk.read_durable(&path)?)));
         files.collect()
     }
 
@@ -160,9 +145,7 @@ impl BackupClient {
     async fn check_download(&mut self, node: u16, files: &Files) {
         let archive = self.send(node, Method::Get, "/backup?").await;
         if let Some(archive) = archive.filter(|_| !self.plan.faults.rot)
-            && let Some((path, _)) = files
-                .iter()
-                .find(|it| memchr::memmem::find(&archive, &it.1).is_none())
+            && let Some((path, _)) = files.iter().find(|it| memchr::memmem::find(&archive, &it.1).is_none())
         {
             let text = format!("the download from node {node} lacks {}", path.display());
             self.recorder.report_violation(text);
@@ -182,18 +165,8 @@ impl BackupClient {
     async fn send(&mut self, node: u16, method: Method, target: &str) -> Option<Vec<u8>> {
         let target = format!("{target}name={}", self.name);
         let requests = [json_request(method, &target, None)];
-        match self
-            .connection
-            .send(node, &requests, REQUEST_TIMEOUT)
-            .await
-            .remove(0)
-        {
-            (
-                Reply::Answer {
-                    status: 200, body, ..
-                },
-                _,
-            ) => Some(body),
+        match self.connection.send(node, &requests, REQUEST_TIMEOUT).await.remove(0) {
+            (Reply::Answer { status: 200, body, .. }, _) => Some(body),
             (reply, now) => {
                 let text = format!("node {node}, {method:?} {target}: {}", reply.show());
                 self.recorder.step(now, &text);

@@ -87,8 +87,7 @@ fn run_clients<F: Future<Output = Result<(), String>> + 'static>(
         });
         let recorder = Rc::clone(recorder);
         rt.spawn(async move {
-            work.await
-                .unwrap_or_else(|what| recorder.report_violation(what));
+            work.await.unwrap_or_else(|what| recorder.report_violation(what));
             recorder.busy.update(|busy| busy - 1);
         });
     }
@@ -117,8 +116,7 @@ impl Client {
             // If only some replicas are full, the outcome is unknown.
             let (status, _) = self.send(Method::Put, &key, &[200, 503, 507]).await?;
             self.keys.borrow_mut().push((key, status == 200));
-            self.recorder
-                .count(|counts| counts.full += u64::from(status == 507));
+            self.recorder.count(|counts| counts.full += u64::from(status == 507));
             if status != 200 {
                 refusals += 1;
                 if refusals == REFUSALS {
@@ -149,21 +147,12 @@ impl Client {
 
     /// Sends a request with consistency `all`, and retries transient failures until the response has a status in
     /// `expected`.
-    async fn send(
-        &mut self,
-        method: Method,
-        key: &str,
-        expected: &[u16],
-    ) -> Result<(u16, Vec<u8>), String> {
+    async fn send(&mut self, method: Method, key: &str, expected: &[u16]) -> Result<(u16, Vec<u8>), String> {
         let request = plain_request(method, &format!("{key}?consistency=all"), || value_of(key));
         let (requests, node) = ([request], self.node);
         let until = self.rt.now() + RETRY_TIMEOUT;
         loop {
-            let (reply, now) = self
-                .connection
-                .send(node, &requests, RETRY_TIMEOUT)
-                .await
-                .remove(0);
+            let (reply, now) = self.connection.send(node, &requests, RETRY_TIMEOUT).await.remove(0);
             let is_transient = match reply {
                 Reply::Answer { status, body, .. } if expected.contains(&status) => {
                     return Ok((status, body));

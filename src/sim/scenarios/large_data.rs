@@ -11,8 +11,7 @@ use crate::sim::prefix_client::{self, Workload};
 use crate::sim::recorder::Recorder;
 use crate::sim::variation::Variation;
 use crate::sim::{
-    CONNECT_WAIT, CONVERGENCE_WAIT, Violation, advance, check_run, run_faults, until_all_serve,
-    until_idle, watcher,
+    CONNECT_WAIT, CONVERGENCE_WAIT, Violation, advance, check_run, run_faults, until_all_serve, until_idle, watcher,
 };
 
 /// The clients with hundreds of keys. The others send small batches back to back.
@@ -27,12 +26,8 @@ pub(in crate::sim) fn is_selected(seed: u64) -> bool {
 /// Runs the scenario in a new cluster, with the storage settings of the plan.
 pub(in crate::sim) fn run(plan: &Plan) -> Result<(), Violation> {
     let (plan, recorder) = (Rc::new(enlarged(plan)), Rc::default());
-    let host = HostResources {
-        cores: 2..=2,
-        request_bytes: None,
-        disk_bytes: None,
-        variation: Variation::for_large_data(),
-    };
+    let host =
+        HostResources { cores: 2..=2, request_bytes: None, disk_bytes: None, variation: Variation::for_large_data() };
     let mut cluster = SimCluster::new(&plan, Partitioner::UNGROUPED, host, &recorder);
     // A simulated connection whose buffer stays full carries ever smaller packets.
     cluster.world.widen_sockets();
@@ -57,43 +52,24 @@ fn enlarged(plan: &Plan) -> Plan {
         bursts: 12,
         think_ms_max: 600,
         value_bytes_max: 6_000,
-        faults: Faults {
-            crashes: true,
-            ..Faults::default()
-        },
+        faults: Faults { crashes: true, ..Faults::default() },
         victim: None,
         fault_ms: 2_000,
-        changes: Some(Changes {
-            founders: 2,
-            varies_copies: false,
-            pause_ms: 1_000,
-            move_rate: 64 << 20,
-        }),
+        changes: Some(Changes { founders: 2, varies_copies: false, pause_ms: 1_000, move_rate: 64 << 20 }),
         options,
         ..plan.clone()
     }
 }
 
-fn run_phases(
-    cluster: &mut SimCluster,
-    plan: &Rc<Plan>,
-    recorder: &Rc<Recorder>,
-) -> Result<(), Violation> {
+fn run_phases(cluster: &mut SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>) -> Result<(), Violation> {
     until_all_serve(cluster)?;
     let watcher = watcher::start(cluster, plan, recorder);
     advance(cluster, CONNECT_WAIT)?;
     let start = |number| {
         let only_puts = number >= LARGE_CLIENTS;
         let scale = if only_puts { 1 } else { 60 };
-        let workload = Workload {
-            number,
-            scale,
-            only_puts,
-        };
-        (
-            workload,
-            prefix_client::start(cluster, plan, recorder, workload),
-        )
+        let workload = Workload { number, scale, only_puts };
+        (workload, prefix_client::start(cluster, plan, recorder, workload))
     };
     let clients: Vec<_> = (0..CLIENTS).map(start).collect();
     run_faults(cluster, plan, None, recorder)?;

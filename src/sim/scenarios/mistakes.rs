@@ -38,16 +38,12 @@ pub(in crate::sim) fn start(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc
         for mistake @ (target, body) in rng.choose_multiple(MISTAKES, REQUESTS) {
             let request = json_request(Method::Post, target, Some(body.as_bytes()));
             let interpret = |_, reply: &Reply| match reply {
-                _ if reply.show().contains(r#""outcome":"unknown""#) => {
-                    Err("it may have taken effect".to_owned())
-                }
+                _ if reply.show().contains(r#""outcome":"unknown""#) => Err("it may have taken effect".to_owned()),
                 Reply::Answer { status: 400.., .. } | Reply::Lost | Reply::Unasked => Ok(Some(())),
                 _ => Err("it is not refused".to_owned()),
             };
             let node = rng.u16(1..=client.plan.nodes);
-            client
-                .execute(node, (&mistake, request), false, interpret)
-                .await;
+            client.execute(node, (&mistake, request), false, interpret).await;
             client.await_next_burst().await;
         }
         client.finish();

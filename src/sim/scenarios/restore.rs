@@ -55,21 +55,13 @@ fn audit(
     until_all_serve(cluster)?;
     advance(cluster, RECOVERY_WAIT)?;
     // A backup has no hints, so the audit is that of a plan which loses them, and has no anti-entropy.
-    let mut audited = Plan {
-        repair_every: None,
-        victim: None,
-        contenders: 0,
-        ..plan.clone()
-    };
+    let mut audited = Plan { repair_every: None, victim: None, contenders: 0, ..plan.clone() };
     audited.faults.kills = true;
     audit_keys(cluster, &Rc::new(audited), transaction_clients, restored)?;
-    restored.transaction_calls.borrow_mut().retain(|_, calls| {
-        calls
-            .iter()
-            .filter(|it| it.result == CallResult::Unknown)
-            .count()
-            <= UNKNOWN_MAX
-    });
+    restored
+        .transaction_calls
+        .borrow_mut()
+        .retain(|_, calls| calls.iter().filter(|it| it.result == CallResult::Unknown).count() <= UNKNOWN_MAX);
     history::check(&restored.records(), &plan.rules())
         .and_then(|()| transaction_client::check(restored))
         .map_err(|found| Violation(format!("key {}: {}", found.key, found.text)))

@@ -41,23 +41,15 @@ impl Client {
     /// Returns `None` if failures have left nothing more to check.
     async fn replace(&mut self, key: &str) -> Option<()> {
         let target = format!("/kv/{key}?consistency=quorum");
-        let put =
-            |value: &str, fields: &[(&str, &str)]| encode(Method::Put, &target, fields, value);
+        let put = |value: &str, fields: &[(&str, &str)]| encode(Method::Put, &target, fields, value);
         let (old, _) = self.send(&put("old", &[]), 200).await?;
         let tags = |offsets: &[i64]| {
-            let version = |offset: &i64| Version {
-                hlc: old.hlc.saturating_add_signed(*offset),
-                ..old
-            };
+            let version = |offset: &i64| Version { hlc: old.hlc.saturating_add_signed(*offset), ..old };
             let tags = offsets.iter().map(|it| format!("\"{}\"", version(it)));
             tags.collect::<Vec<_>>().join(", ")
         };
-        self.send(&put("wrong", &[("If-Match", &tags(&[-2, -1]))]), 412)
-            .await;
-        let request = put(
-            "new",
-            &[("If-Match", &tags(&[-2, 0, -1])), ("Idempotency-Key", key)],
-        );
+        self.send(&put("wrong", &[("If-Match", &tags(&[-2, -1]))]), 412).await;
+        let request = put("new", &[("If-Match", &tags(&[-2, 0, -1])), ("Idempotency-Key", key)]);
         let mut versions = Vec::new();
         for _ in 0..ATTEMPTS {
             versions.extend(self.send(&request, 200).await.map(|it| it.0.to_string()));
@@ -71,26 +63,17 @@ impl Client {
             let text = format!("{item} was read after one write had the versions {versions:?}");
             self.client.recorder.report_violation(text);
         }
-        self.client
-            .recorder
-            .count(|counts| counts.deduplicated += 1);
+        self.client.recorder.count(|counts| counts.deduplicated += 1);
         Some(())
     }
 
     /// Sends a request that must either fail or get the status `expected`. Returns the version and any JSON.
     async fn send(&mut self, request: &[u8], expected: u16) -> Option<(Version, Value)> {
         let plan = &self.client.plan;
-        let (node, pause_ms) = (
-            self.rng.u16(1..=plan.nodes),
-            self.rng.u64(1..=plan.think_ms_max),
-        );
+        let (node, pause_ms) = (self.rng.u16(1..=plan.nodes), self.rng.u64(1..=plan.think_ms_max));
         self.client.rt.sleep(Duration::from_millis(pause_ms)).await;
         let interpret = |_, reply: &Reply| match reply {
-            Reply::Answer {
-                status,
-                version,
-                body,
-            } if *status == expected => {
+            Reply::Answer { status, version, body } if *status == expected => {
                 let body = serde_json::from_slice(body).unwrap_or_default();
                 Ok(Some((version.unwrap_or_default(), body)))
             }
@@ -104,13 +87,6 @@ impl Client {
 
 fn encode(method: Method, target: &str, fields: &[(&str, &str)], body: &str) -> Vec<u8> {
     let mut out = Vec::new();
-    client::request(
-        &mut out,
-        method,
-        target,
-        "node",
-        fields,
-        Some(body.as_bytes()),
-    );
+    client::request(&mut out, method, target, "node", fields, Some(body.as_bytes()));
     out
 }

@@ -32,11 +32,7 @@ pub(in crate::sim) async fn is_ready(connection: &mut Connection, node: u16) -> 
 }
 
 /// Restarts all nodes at once and then one by one, while clients check that no request fails.
-pub(in crate::sim) fn run(
-    cluster: &mut SimCluster,
-    plan: &Plan,
-    recorder: &Rc<Recorder>,
-) -> Result<(), Violation> {
+pub(in crate::sim) fn run(cluster: &mut SimCluster, plan: &Plan, recorder: &Rc<Recorder>) -> Result<(), Violation> {
     let mut fault_free = Plan {
         // In a plan without faults, a refused request is a violation.
         faults: Faults::default(),
@@ -74,10 +70,7 @@ pub(in crate::sim) fn run(
 /// Waits until all nodes run and report themselves ready.
 fn until_ready(cluster: &mut SimCluster, recorder: &Recorder) -> Result<(), Violation> {
     let until = cluster.world.now() + START_TIMEOUT;
-    let rt = cluster
-        .world
-        .boot(client_host(u16::from(u8::MAX)), 1)
-        .remove(0);
+    let rt = cluster.world.boot(client_host(u16::from(u8::MAX)), 1).remove(0);
     let mut connection = Connection::new(&rt);
     let mut ready = false;
     while !ready {

@@ -56,18 +56,10 @@ impl ScaleCluster {
         };
         plan.options.memtable_bytes = 1 << 20;
         plan.options.wal_records_per_group_max = 512;
-        let large = HostResources {
-            cores: cores.into()..=cores.into(),
-            request_bytes: None,
-            ..HostResources::of(&plan)
-        };
+        let large =
+            HostResources { cores: cores.into()..=cores.into(), request_bytes: None, ..HostResources::of(&plan) };
         let recorder = Rc::default();
-        let cluster = SimCluster::new(
-            &Rc::new(plan),
-            "::".parse().expect("a valid separator"),
-            large,
-            &recorder,
-        );
+        let cluster = SimCluster::new(&Rc::new(plan), "::".parse().expect("a valid separator"), large, &recorder);
         cluster.world.run_for(CONNECT_WAIT);
         ScaleCluster { cluster, recorder }
     }
@@ -79,18 +71,12 @@ impl ScaleCluster {
     }
 
     fn traffic(&self) -> impl Iterator<Item = Traffic> {
-        self.cluster
-            .node_ids()
-            .map(|node| self.cluster.world.traffic(node))
+        self.cluster.node_ids().map(|node| self.cluster.world.traffic(node))
     }
 
     fn traffic_totals(&self) -> [u64; 3] {
         self.traffic().fold([0; 3], |[sends, receives, bytes], it| {
-            [
-                sends + it.sends,
-                receives + it.receives,
-                bytes + it.bytes_sent,
-            ]
+            [sends + it.sends, receives + it.receives, bytes + it.bytes_sent]
         })
     }
 
@@ -105,24 +91,16 @@ impl ScaleCluster {
     /// Fills one key group for each connection, and returns the cost of scanning them. Each client connects to a
     /// replica of its group, as it cannot help doing with three members.
     pub fn scan_groups(&self, connections: usize) -> Result<Cost, Violation> {
-        let ring = Ring::new(
-            &self
-                .cluster
-                .topology(&Vec::from_iter(self.cluster.node_ids())),
-        );
+        let ring = Ring::new(&self.cluster.topology(&Vec::from_iter(self.cluster.node_ids())));
         let client = |id| {
             let hash = self.cluster.partitioner.hash(format!("{id}::").as_bytes());
             (id, ring.replicas(hash.slice())[0].0 + 1)
         };
         let clients: Vec<(usize, u16)> = (0..connections).map(client).collect();
         self.measure(clients.clone(), |id, index| {
-            plain_request(Method::Put, &format!("{id}::{index}"), || {
-                vec![b'v'; VALUE_BYTES]
-            })
+            plain_request(Method::Put, &format!("{id}::{index}"), || vec![b'v'; VALUE_BYTES])
         })?;
-        self.measure(clients, |id, _| {
-            format!("GET /scan?prefix={id}:: HTTP/1.1\r\nHost: node\r\n\r\n").into_bytes()
-        })
+        self.measure(clients, |id, _| format!("GET /scan?prefix={id}:: HTTP/1.1\r\nHost: node\r\n\r\n").into_bytes())
     }
 
     /// Runs clients, each with its id and its node. `request` makes a request from the id and a running number.
@@ -133,9 +111,7 @@ impl ScaleCluster {
     ) -> Result<Cost, Violation> {
         let connections = clients.len();
         let (world, before) = (&self.cluster.world, self.traffic_totals());
-        let rt = world
-            .boot(client_host(*self.cluster.node_ids().end()), 1)
-            .remove(0);
+        let rt = world.boot(client_host(*self.cluster.node_ids().end()), 1).remove(0);
         self.recorder.busy.set(connections);
         for (id, node) in clients {
             rt.spawn(run_client(
@@ -152,23 +128,12 @@ impl ScaleCluster {
         // Gives the nodes time to close their ends of the connections.
         world.run_for(100 * STEP);
         self.recorder.check()?;
-        let each = |at: usize| {
-            (after[at] - before[at]) as f64 / (connections * REQUESTS_PER_CONNECTION) as f64
-        };
-        Ok(Cost {
-            sends: each(0),
-            receives: each(1),
-            bytes_sent: each(2),
-        })
+        let each = |at: usize| (after[at] - before[at]) as f64 / (connections * REQUESTS_PER_CONNECTION) as f64;
+        Ok(Cost { sends: each(0), receives: each(1), bytes_sent: each(2) })
     }
 }
 
-async fn run_client(
-    mut connection: Connection,
-    node: u16,
-    request: impl Fn(usize) -> Vec<u8>,
-    recorder: Rc<Recorder>,
-) {
+async fn run_client(mut connection: Connection, node: u16, request: impl Fn(usize) -> Vec<u8>, recorder: Rc<Recorder>) {
     for index in 0..REQUESTS_PER_CONNECTION {
         let requests = [request(index)];
         let (reply, _) = connection.send(node, &requests, TIMEOUT).await.remove(0);
@@ -187,12 +152,9 @@ mod tests {
     #[test]
     #[ignore = "long run"]
     fn a_scan_of_a_group_sends_as_much_in_a_large_cluster_as_in_a_small_one() {
-        let [small, large] = [(3, 1), (9, 4)]
-            .map(|(nodes, cores)| ScaleCluster::start(nodes, cores).scan_groups(48).unwrap());
-        assert!(
-            large.sends <= 1.3 * small.sends && large.bytes_sent <= 1.1 * small.bytes_sent,
-            "{small:?} {large:?}"
-        );
+        let [small, large] =
+            [(3, 1), (9, 4)].map(|(nodes, cores)| ScaleCluster::start(nodes, cores).scan_groups(48).unwrap());
+        assert!(large.sends <= 1.3 * small.sends && large.bytes_sent <= 1.1 * small.bytes_sent, "{small:?} {large:?}");
     }
 
     #[test]
@@ -201,14 +163,8 @@ mod tests {
         let [one, many] = [1, 8].map(|cores| {
             let cluster = ScaleCluster::start(3, cores);
             let load = |method| cluster.load(method, 24 * usize::from(cores)).unwrap();
-            (
-                load(Method::Put).sends + load(Method::Get).sends,
-                cluster.links(),
-            )
+            (load(Method::Put).sends + load(Method::Get).sends, cluster.links())
         });
-        assert!(
-            many.0 <= 1.5 * one.0 && many.1 <= 8 * one.1,
-            "{one:?} {many:?}"
-        );
+        assert!(many.0 <= 1.5 * one.0 && many.1 <= 8 * one.1, "{one:?} {many:?}");
     }
 }

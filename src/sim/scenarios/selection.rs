@@ -34,8 +34,7 @@ impl Scenarios {
             return Scenarios::default();
         }
         // Only the command line verifies a backup, detects an empty member, and restores a changed membership.
-        let may_back_up =
-            !faults.are_none() && !faults.flip && !faults.new_disk && plan.changes.is_none();
+        let may_back_up = !faults.are_none() && !faults.flip && !faults.new_disk && plan.changes.is_none();
         // An upgrade ends processes, and with them their hints.
         let may_upgrade = plan.nodes > 1 && faults.end_nodes() && plan.victim.is_none();
         let has_upgrade = may_upgrade && is_drawn(plan, 0x6f6c_6465, 5);

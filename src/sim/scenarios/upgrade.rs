@@ -30,9 +30,7 @@ impl Upgrade {
         let mut old: Vec<u16> = cluster.node_ids().collect();
         rng.shuffle(&mut old);
         old.truncate(rng.usize(1..=old.len()));
-        cluster.step(&format!(
-            "the nodes {old:?} have protocol version {version}"
-        ));
+        cluster.step(&format!("the nodes {old:?} have protocol version {version}"));
         let field = |version| format!("{PROTOCOL_VERSION_FIELD}: {version}\r\n").into_bytes();
         for node in &old {
             let (from, to) = (field(PROTOCOL_VERSION_CURRENT), field(version));
@@ -71,9 +69,7 @@ impl Upgrade {
 
     fn upgrade(&mut self, node: u16, cluster: &SimCluster, recorder: &Recorder) {
         if self.excludes_transactions && recorder.counts().committed > 0 {
-            recorder.report_violation(format!(
-                "a transaction has committed before node {node} was upgraded"
-            ));
+            recorder.report_violation(format!("a transaction has committed before node {node} was upgraded"));
         }
         cluster.step(&format!("node {node} is upgraded"));
         cluster.world.set_rewrite(node, None);

@@ -76,9 +76,7 @@ fn follow(script: &'static str) -> impl FnMut(&mut Workload, Range<u16>, u64) ->
         };
         match requests.next().expect("a cycle does not end") {
             "?" => workload.next(keys, unique),
-            words if words.contains('+') => {
-                Operation::Transaction(words.split(' ').map(item).collect())
-            }
+            words if words.contains('+') => Operation::Transaction(words.split(' ').map(item).collect()),
             word => Operation::Single(item(word)),
         }
     }
@@ -97,11 +95,7 @@ fn plan(seed: u64, nodes: u16) -> Plan {
         timeout: Duration::from_millis(300),
         repair_every: None,
         bursts: 25,
-        faults: Faults {
-            pauses: true,
-            crashes: true,
-            ..Faults::default()
-        },
+        faults: Faults { pauses: true, crashes: true, ..Faults::default() },
         ..Plan::draw(seed, 1)
     };
     plan.options.memtable_bytes = 1 << 20;
@@ -110,12 +104,8 @@ fn plan(seed: u64, nodes: u16) -> Plan {
 
 fn run(plan: &Plan, fault: Fault, scripts: &[&'static str]) -> Result<Report, Violation> {
     let recorder = Rc::default();
-    let mut cluster = SimCluster::new(
-        &Rc::new(plan.clone()),
-        Partitioner::UNGROUPED,
-        HostResources::of(plan),
-        &recorder,
-    );
+    let mut cluster =
+        SimCluster::new(&Rc::new(plan.clone()), Partitioner::UNGROUPED, HostResources::of(plan), &recorder);
     // The clients wait for a paused node, because its late answers are of interest.
     let plan = Rc::new(Plan {
         timeout: FINISH_WAIT,
@@ -154,9 +144,7 @@ fn run_phases(
         // Pauses and crashes come at a random step of working clients.
         let is_due = match fault {
             Fault::Delay => true,
-            Fault::Pause => {
-                (20..100).contains(&(now.0 / 1_000_000 % PAUSE_PERIOD_MS)) && rng.u8(..3) == 0
-            }
+            Fault::Pause => (20..100).contains(&(now.0 / 1_000_000 % PAUSE_PERIOD_MS)) && rng.u8(..3) == 0,
             Fault::Crash => recorder.counts().committed > committed && rng.u8(..4) == 0,
         };
         if now < next_at || !cluster.all_serve() {
@@ -176,18 +164,9 @@ fn run_phases(
 #[test]
 fn transactions_are_serializable_and_are_finished_without_their_coordinators() {
     for seed in 0..sized(1, 3) {
-        for (nodes, fault) in [
-            (1, Fault::Crash),
-            (3, Fault::Crash),
-            (3, Fault::Pause),
-            (3, Fault::Delay),
-        ] {
-            let plan = Plan {
-                bursts: sized(5, 25),
-                ..plan(seed, nodes)
-            };
-            let report =
-                run(&plan, fault, &["?"; 4]).unwrap_or_else(|it| panic!("{fault:?}: {}", it.0));
+        for (nodes, fault) in [(1, Fault::Crash), (3, Fault::Crash), (3, Fault::Pause), (3, Fault::Delay)] {
+            let plan = Plan { bursts: sized(5, 25), ..plan(seed, nodes) };
+            let report = run(&plan, fault, &["?"; 4]).unwrap_or_else(|it| panic!("{fault:?}: {}", it.0));
             assert!(report.committed > 1, "{fault:?}: {report:?}");
         }
     }
@@ -195,19 +174,9 @@ fn transactions_are_serializable_and_are_finished_without_their_coordinators() {
 
 /// Searches for a seed whose history is not serializable with the bug, and checks that it passes without.
 fn assert_caught(bug: Bug, copies: u16, fault: Fault, scripts: &[&'static str]) {
-    let run_seed = |seed| {
-        run(
-            &Plan {
-                copies,
-                ..plan(seed, 3)
-            },
-            fault,
-            scripts,
-        )
-    };
+    let run_seed = |seed| run(&Plan { copies, ..plan(seed, 3) }, fault, scripts);
     bugs::inject(Some(bug));
-    let caught =
-        (0..200).find(|seed| run_seed(*seed).is_err_and(|it| it.0.contains("no serial order")));
+    let caught = (0..200).find(|seed| run_seed(*seed).is_err_and(|it| it.0.contains("no serial order")));
     bugs::inject(None);
     let seed = caught.unwrap_or_else(|| panic!("no client sees {bug:?}"));
     eprintln!("{bug:?} is caught by seed {seed}");
@@ -230,10 +199,5 @@ fn injected_bugs_in_transactions_are_caught() {
         // With one replica, a slow link holds up one key of a transaction and not the other.
         assert_caught(bug, 1, Fault::Delay, scripts);
     }
-    assert_caught(
-        Bug::ReleaseTakenForAbort,
-        3,
-        Fault::Pause,
-        &["+a", "+b", "+c"],
-    );
+    assert_caught(Bug::ReleaseTakenForAbort, 3, Fault::Pause, &["+a", "+b", "+c"]);
 }

@@ -68,9 +68,7 @@ impl LiveBlobs {
 
     /// Closes the obsolete files that no table holds any more, and returns their ids.
     pub(crate) fn close_unused(&mut self) -> Vec<u64> {
-        let unused = self
-            .obsolete
-            .extract_if(.., |file| Rc::strong_count(file) == 1);
+        let unused = self.obsolete.extract_if(.., |file| Rc::strong_count(file) == 1);
         unused.map(|file| file.id()).collect()
     }
 

@@ -44,22 +44,13 @@ pub(crate) struct BlobFile {
 
 impl BlobDir {
     pub(crate) fn new(rt: &Rt, path: &Path, shard: u16) -> Rc<BlobDir> {
-        Rc::new(BlobDir {
-            rt: rt.clone(),
-            path: path.to_owned(),
-            shard,
-            files: RefCell::default(),
-        })
+        Rc::new(BlobDir { rt: rt.clone(), path: path.to_owned(), shard, files: RefCell::default() })
     }
 
     pub(crate) fn file(self: &Rc<Self>, id: u64) -> Rc<BlobFile> {
         let known = self.files.borrow().get(&id).and_then(Weak::upgrade);
         known.unwrap_or_else(|| {
-            let file = Rc::new(BlobFile {
-                dir: Rc::clone(self),
-                id,
-                handle: OnceCell::new(),
-            });
+            let file = Rc::new(BlobFile { dir: Rc::clone(self), id, handle: OnceCell::new() });
             self.files.borrow_mut().insert(id, Rc::downgrade(&file));
             file
         })
@@ -96,10 +87,7 @@ impl BlobFile {
             return Err(self.damaged(blob, Corrupt("the file ends before this value does")));
         }
         let read = handle.read_at(blob.offset, blob.blob_bytes as usize).await;
-        read.map_err(|error| FileError {
-            offset: blob.offset,
-            ..FileError::io(&self.name())(error)
-        })
+        read.map_err(|error| FileError { offset: blob.offset, ..FileError::io(&self.name())(error) })
     }
 
     /// Reads and verifies a value.
@@ -114,9 +102,7 @@ impl BlobFile {
 
     /// Returns the path relative to the data directory, for use in messages.
     fn name(&self) -> PathBuf {
-        [&shard_dir(self.dir.shard), "sst", &blob_name(self.id)]
-            .iter()
-            .collect()
+        [&shard_dir(self.dir.shard), "sst", &blob_name(self.id)].iter().collect()
     }
 }
 

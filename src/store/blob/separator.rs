@@ -25,9 +25,7 @@ pub(crate) struct Separator<'a> {
 
 impl<'a> Separator<'a> {
     pub(crate) fn new(job: &'a Job<'a>) -> Separator<'a> {
-        let Job {
-            store, new_tables, ..
-        } = job;
+        let Job { store, new_tables, .. } = job;
         let compresses = store.shared.compression() == Compression::Lz4;
         Separator {
             store,
@@ -54,28 +52,20 @@ impl<'a> Separator<'a> {
     ) -> io::Result<u64> {
         // The margin above the size of a table lets a memtable, which is a little larger than that, fit in one file.
         let bytes_max = self.store.table_bytes_target() * 5 / 4;
-        if self
-            .file
-            .as_ref()
-            .is_some_and(|(_, out)| out.bytes() >= bytes_max)
-        {
+        if self.file.as_ref().is_some_and(|(_, out)| out.bytes() >= bytes_max) {
             self.finish().await?;
         }
         let (id, out) = match &mut self.file {
             Some(file) => file,
             none => {
                 let (rt, id) = (&self.store.rt, self.new_tables.new_blob_id());
-                let file = rt
-                    .open(&self.store.blob_dir.path_of(id), Mode::Create)
-                    .await?;
+                let file = rt.open(&self.store.blob_dir.path_of(id), Mode::Create).await?;
                 none.insert((id, Extents::new(rt, file)))
             }
         };
         let value = entry.value().unwrap_or_default();
         let compressed = self.compressor.as_mut().and_then(|it| it.compressed(value));
-        let blob = compressed
-            .filter(|it| it.len() < value.len())
-            .unwrap_or(value);
+        let blob = compressed.filter(|it| it.len() < value.len()).unwrap_or(value);
         let to_u32 = |len| u32::try_from(len).expect("values are bounded by base::limits");
         let reference = BlobRef {
             file: *id,

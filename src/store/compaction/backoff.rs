@@ -42,12 +42,7 @@ impl Backoff {
     }
 
     /// Records a failure. Returns the delay before the next attempt, and whether the reason differs from the last one.
-    pub(crate) fn record_failure(
-        &mut self,
-        now: Instant,
-        why: &str,
-        delay_max: Duration,
-    ) -> (Duration, bool) {
+    pub(crate) fn record_failure(&mut self, now: Instant, why: &str, delay_max: Duration) -> (Duration, bool) {
         self.delay = (self.delay * 2).clamp(INITIAL_DELAY, delay_max);
         self.until = now + self.delay;
         let before = self.failure.replace(why.to_owned());
@@ -77,9 +72,6 @@ mod tests {
         assert!(backoff.is_exhausted());
         assert_eq!(logged, ["a", "b", "a"]);
         assert!(backoff.record_success() && !backoff.record_success() && !backoff.is_failing());
-        assert_eq!(
-            backoff.record_failure(now, "a", limit),
-            (INITIAL_DELAY, true)
-        );
+        assert_eq!(backoff.record_failure(now, "a", limit), (INITIAL_DELAY, true));
     }
 }

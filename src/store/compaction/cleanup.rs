@@ -35,46 +35,20 @@ impl Cleanup {
     /// Starts to remove the rows of these slices, unless the running cleanup already covers them all.
     pub(in crate::store) fn start(&self, store: &Store, slices: &Slices) {
         let mut new_slices = slices.clone();
-        new_slices.subtract(
-            self.running
-                .borrow()
-                .as_ref()
-                .map_or(&Slices::NONE, |it| &it.slices),
-        );
+        new_slices.subtract(self.running.borrow().as_ref().map_or(&Slices::NONE, |it| &it.slices));
         if !new_slices.is_empty() {
             store.freeze();
-            let memtable = store
-                .state
-                .borrow()
-                .frozen
-                .back()
-                .map(Rc::downgrade)
-                .unwrap_or_default();
+            let memtable = store.state.borrow().frozen.back().map(Rc::downgrade).unwrap_or_default();
             let slices = Rc::new(slices.clone());
-            self.running.replace(Some(Running {
-                slices,
-                memtable,
-                clean_from: None,
-            }));
+            self.running.replace(Some(Running { slices, memtable, clean_from: None }));
         }
     }
 
     /// Returns a function that says whether the row of a key is to be removed. Every job that rewrites a table must
     /// omit those rows, because a cleanup takes new tables for clean.
-    pub(in crate::store) fn filter(
-        &self,
-        partitioner: Partitioner,
-    ) -> impl Fn(&[u8]) -> bool + use<> {
-        let slices = self
-            .running
-            .borrow()
-            .as_ref()
-            .map(|it| Rc::clone(&it.slices));
-        move |key| {
-            slices
-                .as_ref()
-                .is_some_and(|it| it.contains(partitioner.hash(key).slice()))
-        }
+    pub(in crate::store) fn filter(&self, partitioner: Partitioner) -> impl Fn(&[u8]) -> bool + use<> {
+        let slices = self.running.borrow().as_ref().map(|it| Rc::clone(&it.slices));
+        move |key| slices.as_ref().is_some_and(|it| it.contains(partitioner.hash(key).slice()))
     }
 
     /// Returns the size of the tables that still await cleanup. It is at least 1 until the cleanup has finished.
@@ -83,35 +57,16 @@ impl Cleanup {
             return 0;
         };
         let levels = store.levels();
-        let tables = levels
-            .with_levels()
-            .map(|(_, table)| table.meta_with_blobs());
-        tables
-            .filter(|table| clean_from.is_none_or(|id| table.id < id))
-            .map(|table| table.bytes)
-            .sum::<u64>()
-            .max(1)
+        let tables = levels.with_levels().map(|(_, table)| table.meta_with_blobs());
+        tables.filter(|table| clean_from.is_none_or(|id| table.id < id)).map(|table| table.bytes).sum::<u64>().max(1)
     }
 
     /// Returns the next compaction of the cleanup, and ends the cleanup if none is left. It may be called only while no
     /// compaction of this shard runs.
-    pub(super) fn next_job(
-        &self,
-        store: &Store,
-        state: &State,
-        policy: &PickerPolicy,
-    ) -> Option<Compaction> {
+    pub(super) fn next_job(&self, store: &Store, state: &State, policy: &PickerPolicy) -> Option<Compaction> {
         let mut cleanup = self.running.borrow_mut();
-        let Running {
-            memtable,
-            clean_from,
-            ..
-        } = cleanup.as_mut()?;
-        if state
-            .frozen
-            .iter()
-            .any(|frozen| Rc::as_ptr(frozen) == memtable.as_ptr())
-        {
+        let Running { memtable, clean_from, .. } = cleanup.as_mut()?;
+        if state.frozen.iter().any(|frozen| Rc::as_ptr(frozen) == memtable.as_ptr()) {
             return None;
         }
         let clean_from = *clean_from.get_or_insert(store.next_table_id.get());

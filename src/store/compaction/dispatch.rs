@@ -77,17 +77,15 @@ async fn compact(job: &Job<'_>, plan: &Compaction, superseded: Superseded) -> Re
     let store = job.store;
     store.scheduler.is_turn_of_compaction.set(false);
     if plan.from == 0 {
-        store
-            .admission
-            .update_throttle(|throttle| throttle.compaction_started(store.rt.now()));
+        store.admission.update_throttle(|throttle| throttle.compaction_started(store.rt.now()));
     }
     let done = Compactor::new(job, plan, superseded).run().await;
     store.admission.compaction_pending_bytes.set(0);
     if plan.from == 0 && done.is_ok() {
         let more = store.levels().level(0).len() >= store.options.l0_files_max;
-        store.admission.update_throttle(|throttle| {
-            throttle.compaction_finished(store.rt.now(), plan.upper.len(), more)
-        });
+        store
+            .admission
+            .update_throttle(|throttle| throttle.compaction_finished(store.rt.now(), plan.upper.len(), more));
     }
     done
 }

@@ -16,11 +16,7 @@ pub(crate) struct ExpiryStats {
 
 impl Default for ExpiryStats {
     fn default() -> ExpiryStats {
-        ExpiryStats {
-            bytes: 0,
-            has_row_meta: false,
-            buckets: [(0, 0); 64],
-        }
+        ExpiryStats { bytes: 0, has_row_meta: false, buckets: [(0, 0); 64] }
     }
 }
 
@@ -28,8 +24,7 @@ impl ExpiryStats {
     /// Counts a row. `blob_bytes` is the length of its blob, or 0 if its value is in the table.
     #[inline]
     pub(crate) fn add(&mut self, key: &[u8], entry: &Entry<'_>, blob_bytes: u32) {
-        let bytes =
-            (key.len() + entry.value().map_or(0, <[u8]>::len)) as u64 + u64::from(blob_bytes);
+        let bytes = (key.len() + entry.value().map_or(0, <[u8]>::len)) as u64 + u64::from(blob_bytes);
         self.bytes += bytes;
         self.has_row_meta |= entry.version.has_meta();
         if let Some(expires_at_ms) = entry.metadata().0.ends_ms {
@@ -48,7 +43,6 @@ impl ExpiryStats {
             expired += bytes;
             expired * BYTES_PER_EXPIRED_BYTE >= self.bytes
         });
-        self.has_row_meta
-            .then(|| enough.map_or(u64::MAX, |(last_ms, _)| *last_ms))
+        self.has_row_meta.then(|| enough.map_or(u64::MAX, |(last_ms, _)| *last_ms))
     }
 }

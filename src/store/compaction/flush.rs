@@ -32,8 +32,7 @@ pub(super) async fn flush_oldest(job: &Job<'_>) -> Result<(), JobError> {
     let store = job.store;
     let memtables: Vec<Rc<RefCell<Memtable>>> = {
         let state = store.state.borrow();
-        let all = store.admission.space_state() == DiskSpace::Full
-            || store.scheduler.flush_is_blocked.get();
+        let all = store.admission.space_state() == DiskSpace::Full || store.scheduler.flush_is_blocked.get();
         let count = if all { state.frozen.len() } else { 1 };
         state.frozen.iter().take(count).cloned().collect()
     };
@@ -69,10 +68,7 @@ pub(super) async fn flush_oldest(job: &Job<'_>) -> Result<(), JobError> {
 }
 
 /// Merges `memtables`, which are given oldest first, into one new table.
-async fn write_level_0(
-    job: &Job<'_>,
-    memtables: &[Rc<RefCell<Memtable>>],
-) -> Result<TableMeta, JobError> {
+async fn write_level_0(job: &Job<'_>, memtables: &[Rc<RefCell<Memtable>>]) -> Result<TableMeta, JobError> {
     let mut writer = job.new_tables.create(0).await?;
     let newest_first = memtables.iter().rev();
     let sources = newest_first.map(|it| Source::Memtable(MemtableCursor::new(it, STEP_ENTRIES)));
@@ -80,14 +76,7 @@ async fn write_level_0(
     let (mut separator, mut steps) = (Separator::new(job), 0);
     while let Some((key, stored)) = merge.head() {
         if separator.takes(&stored.entry) {
-            let added = separator.add(
-                &mut writer,
-                Row {
-                    key,
-                    entry: stored.entry,
-                },
-                stored.late,
-            );
+            let added = separator.add(&mut writer, Row { key, entry: stored.entry }, stored.late);
             added.await.map_err(JobError::Disk)?;
         } else {
             writer.add(key, stored.entry, stored.late);
@@ -104,11 +93,7 @@ async fn write_level_0(
         }
     }
     separator.finish().await.map_err(JobError::Disk)?;
-    job.new_tables
-        .finish(writer)
-        .join()
-        .await
-        .map_err(JobError::Disk)
+    job.new_tables.finish(writer).join().await.map_err(JobError::Disk)
 }
 
 /// Frees flushed memtables, except those that a reader still holds. Freeing a tree of 100 000 keys in one step would
@@ -136,10 +121,7 @@ mod tests {
     #[test]
     fn a_flushed_memtable_is_freed_in_steps_unless_a_reader_holds_it() {
         const STEPS: usize = 3;
-        let entry = Entry {
-            version: Version { hlc: 1, origin: 0 },
-            state: State::text("v"),
-        };
+        let entry = Entry { version: Version { hlc: 1, origin: 0 }, state: State::text("v") };
         let filled = || {
             let mut memtable = Memtable::default();
             for key in 0..STEPS * FREE_STEP_ENTRIES {

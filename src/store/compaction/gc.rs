@@ -78,12 +78,7 @@ pub(super) struct Collector<'a> {
 
 impl<'a> Collector<'a> {
     pub(super) fn new(job: &'a Job<'a>, plan: &'a Collection) -> Collector<'a> {
-        Collector {
-            store: job.store,
-            job,
-            plan,
-            separator: Separator::new(job),
-        }
+        Collector { store: job.store, job, plan, separator: Separator::new(job) }
     }
 
     /// Runs the collection until it ends or pauses.
@@ -96,19 +91,13 @@ impl<'a> Collector<'a> {
             .filter(|(_, table)| self.plan.bytes_in(table) > 0)
             .map(|(level, table)| (level, Rc::clone(table)))
             .collect();
-        self.store
-            .admission
-            .compaction_pending_bytes
-            .set(self.plan.live_bytes);
+        self.store.admission.compaction_pending_bytes.set(self.plan.live_bytes);
         let mut step = Step::default();
         for (level, table) in inputs {
             if step.bytes >= self.store.table_bytes_target() {
                 self.install_copies(std::mem::take(&mut step)).await?;
                 if self.store.is_level_0_long() {
-                    self.store
-                        .scheduler
-                        .paused_collection
-                        .replace(self.plan.files.clone());
+                    self.store.scheduler.paused_collection.replace(self.plan.files.clone());
                     return Ok(());
                 }
                 self.store.unlink_obsolete().await;
@@ -128,10 +117,7 @@ impl<'a> Collector<'a> {
 
     /// Returns the blobs of `table` that the job moves, in key order.
     async fn blobs_to_move(&self, table: &Rc<Table>) -> Result<Vec<Blob>, JobError> {
-        let (mut cursor, mut blobs) = (
-            table.cursor(None).with_expected_rows(usize::MAX),
-            Vec::new(),
-        );
+        let (mut cursor, mut blobs) = (table.cursor(None).with_expected_rows(usize::MAX), Vec::new());
         cursor.seek(b"").await?;
         while cursor.head().is_some() {
             blobs.extend(cursor.blob().filter(|blob| self.plan.moves(blob)));
@@ -144,11 +130,7 @@ impl<'a> Collector<'a> {
     }
 
     /// Writes a copy of `table` that refers to none of the job's files. Returns `None` if a cleanup has left no row.
-    async fn copy_table(
-        &mut self,
-        level: u8,
-        table: &Rc<Table>,
-    ) -> Result<Option<TableMeta>, JobError> {
+    async fn copy_table(&mut self, level: u8, table: &Rc<Table>) -> Result<Option<TableMeta>, JobError> {
         let mut values = BlobReader::new(self.blobs_to_move(table).await?, None);
         let is_cleaned_up = self.store.cleanup.filter(self.store.partitioner());
         let mut cursor = table.cursor(None).with_expected_rows(usize::MAX);
@@ -167,10 +149,7 @@ impl<'a> Collector<'a> {
                 };
                 match moved.as_ref().map(|value| with_value(stored.entry, value)) {
                     Some(entry) if self.separator.takes(&entry) => {
-                        let added = self
-                            .separator
-                            .add(writer, Row { key, entry }, stored.late)
-                            .await;
+                        let added = self.separator.add(writer, Row { key, entry }, stored.late).await;
                         written = added.map_err(JobError::Disk)?;
                     }
                     Some(entry) => writer.add(key, entry, stored.late),
@@ -201,11 +180,7 @@ impl<'a> Collector<'a> {
             tables.push((*level, self.job.new_tables.open(meta.clone()).await?));
         }
         let removed: Vec<u64> = step.removed.iter().map(|(_, id)| *id).collect();
-        let edit = Edit {
-            added: step.added,
-            removed: step.removed,
-            ..self.store.empty_edit()
-        };
+        let edit = Edit { added: step.added, removed: step.removed, ..self.store.empty_edit() };
         self.store.commit_edit(edit).await?;
         self.store.install_tables(&removed, tables, |_| {});
         Ok(())

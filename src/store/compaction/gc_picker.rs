@@ -35,18 +35,12 @@ pub(crate) struct FileUsage {
 
 impl FileUsage {
     pub(crate) fn unused(id: u64, bytes: u64) -> FileUsage {
-        FileUsage {
-            id,
-            bytes,
-            live_bytes: 0,
-            table_bytes: 0,
-        }
+        FileUsage { id, bytes, live_bytes: 0, table_bytes: 0 }
     }
 
     /// Returns the space that rewriting the file would free.
     pub(crate) fn garbage_bytes(self) -> u64 {
-        self.bytes
-            .saturating_sub(self.live_bytes.next_multiple_of(DISK_PAGE_BYTES as u64))
+        self.bytes.saturating_sub(self.live_bytes.next_multiple_of(DISK_PAGE_BYTES as u64))
     }
 }
 
@@ -80,11 +74,7 @@ impl Collection {
     fn of(chosen: &[FileUsage], is_urgent: bool) -> Option<Collection> {
         let mut files: Vec<u64> = chosen.iter().map(|file| file.id).collect();
         files.sort_unstable();
-        (!files.is_empty()).then(|| Collection {
-            files,
-            live_bytes: sum(chosen, |file| file.live_bytes),
-            is_urgent,
-        })
+        (!files.is_empty()).then(|| Collection { files, live_bytes: sum(chosen, |file| file.live_bytes), is_urgent })
     }
 }
 
@@ -219,10 +209,7 @@ mod tests {
 
     #[test]
     fn collection_starts_early_once_garbage_exceeds_the_spare_space() {
-        let with_spare = |mib: u64| GcPolicy {
-            spare_bytes: mib * MIB / 2,
-            ..POLICY
-        };
+        let with_spare = |mib: u64| GcPolicy { spare_bytes: mib * MIB / 2, ..POLICY };
         assert!(picked(64, &[64, 20, 64], with_spare(44)).is_empty());
         assert_eq!(picked(64, &[64, 20, 64], with_spare(43)), [1]);
     }
@@ -230,24 +217,11 @@ mod tests {
     #[test]
     fn large_tables_are_rewritten_only_for_much_garbage_and_within_the_spare_space() {
         let table_bytes = 1000 * MIB;
-        let policy = GcPolicy {
-            table_bytes,
-            ..POLICY
-        };
+        let policy = GcPolicy { table_bytes, ..POLICY };
         assert!(picked(64, &[10; 4], policy).is_empty());
         assert_eq!(picked(64, &[10; 5], policy).len(), 5);
         let spare_bytes = 0;
-        assert_eq!(
-            picked(
-                64,
-                &[10; 5],
-                GcPolicy {
-                    spare_bytes,
-                    ..policy
-                }
-            ),
-            [0]
-        );
+        assert_eq!(picked(64, &[10; 5], GcPolicy { spare_bytes, ..policy }), [0]);
     }
 
     #[test]

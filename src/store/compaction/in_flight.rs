@@ -20,10 +20,7 @@ struct ResultSlot<T> {
 impl<T: 'static> InFlight<T> {
     /// Spawns `work`. It starts to run when the caller next awaits something.
     pub(crate) fn start(rt: &Rt, work: impl Future<Output = T> + 'static) -> InFlight<T> {
-        let slot = Rc::new(ResultSlot {
-            result: Cell::new(None),
-            done: Notify::default(),
-        });
+        let slot = Rc::new(ResultSlot { result: Cell::new(None), done: Notify::default() });
         let task = Rc::clone(&slot);
         rt.spawn(async move {
             task.result.set(Some(work.await));

@@ -40,32 +40,20 @@ impl Store {
 
     /// Returns a manifest edit that changes no table, but records the next file id and the highest sealed version.
     pub(crate) fn empty_edit(&self) -> Edit {
-        Edit {
-            next_file_id: self.next_table_id.get(),
-            sealed_max: self.state.borrow().sealed_max,
-            ..Edit::default()
-        }
+        Edit { next_file_id: self.next_table_id.get(), sealed_max: self.state.borrow().sealed_max, ..Edit::default() }
     }
 
     /// Appends an edit to the manifest, and converts its error into that of a job.
     pub(crate) async fn commit_edit(&self, edit: Edit) -> Result<(), JobError> {
-        self.manifest
-            .append(&edit)
-            .await
-            .map_err(|error| match error {
-                AppendError::Unwritten(error) => JobError::Disk(error),
-                AppendError::Unknown(error) => JobError::Manifest(format!("manifest: {error}")),
-            })
+        self.manifest.append(&edit).await.map_err(|error| match error {
+            AppendError::Unwritten(error) => JobError::Disk(error),
+            AppendError::Unknown(error) => JobError::Manifest(format!("manifest: {error}")),
+        })
     }
 
     /// Replaces the set of tables that readers see. `also` runs in the same atomic step, so no reader sees half a
     /// change.
-    pub(crate) fn install_tables(
-        &self,
-        removed: &[u64],
-        added: Vec<(u8, Rc<Table>)>,
-        also: impl FnOnce(&mut State),
-    ) {
+    pub(crate) fn install_tables(&self, removed: &[u64], added: Vec<(u8, Rc<Table>)>, also: impl FnOnce(&mut State)) {
         let mut state = self.state.borrow_mut();
         let moved: Vec<u64> = added.iter().map(|(_, table)| table.meta().id).collect();
         let gone = state.levels.with_levels().map(|(_, table)| table);
@@ -73,10 +61,7 @@ impl Store {
             .filter(|table| removed.contains(&table.meta().id) && !moved.contains(&table.meta().id))
             .cloned()
             .collect();
-        for (_, table) in added
-            .iter()
-            .filter(|(_, it)| !removed.contains(&it.meta().id))
-        {
+        for (_, table) in added.iter().filter(|(_, it)| !removed.contains(&it.meta().id)) {
             state.blobs.add(table);
         }
         for table in &gone {
@@ -114,10 +99,7 @@ impl Store {
     pub(crate) async fn unlink_obsolete(&self) {
         let free: Vec<Rc<Table>> = {
             let mut state = self.state.borrow_mut();
-            let (free, held) = state
-                .obsolete
-                .drain(..)
-                .partition(|table| Rc::strong_count(table) == 1);
+            let (free, held) = state.obsolete.drain(..).partition(|table| Rc::strong_count(table) == 1);
             state.obsolete = held;
             free
         };

@@ -97,35 +97,20 @@ pub(crate) struct Job<'a> {
 
 impl<'a> Job<'a> {
     pub(super) fn new(store: &'a Store, pace: &'a Pace) -> Job<'a> {
-        Job {
-            store,
-            new_tables: NewTables::new(store),
-            pace,
-        }
+        Job { store, new_tables: NewTables::new(store), pace }
     }
 
     /// Yields if the job has used up its time quantum. Returns `Closing` if the store is closing.
     pub(crate) async fn yield_if_due(&self) -> Result<(), JobError> {
-        self.pace
-            .yield_if_due(|| self.store.shared.has_stalled_writers())
-            .await;
-        if self.store.closing.get() {
-            Err(JobError::Closing)
-        } else {
-            Ok(())
-        }
+        self.pace.yield_if_due(|| self.store.shared.has_stalled_writers()).await;
+        if self.store.closing.get() { Err(JobError::Closing) } else { Ok(()) }
     }
 
     /// Accounts for bytes that a job of the compaction lane has written. Fails if the job endangers flushes.
     pub(super) fn on_output_written(&self, bytes: u64) -> Result<(), JobError> {
         let pending = &self.store.admission.compaction_pending_bytes;
         pending.update(|left| left.saturating_sub(bytes));
-        match bytes == 0
-            || self
-                .store
-                .admission
-                .has_space_for_flushes(&self.store.state.borrow())
-        {
+        match bytes == 0 || self.store.admission.has_space_for_flushes(&self.store.state.borrow()) {
             true => Ok(()),
             false => Err(JobError::Disk(io::ErrorKind::StorageFull.into())),
         }

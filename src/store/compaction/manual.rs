@@ -74,17 +74,10 @@ impl ManualCompaction {
     /// Starts a compaction. One that is running returns to its first phase, so that it covers the latest writes.
     pub(crate) fn start(&self, store: &Store) {
         store.freeze();
-        let last_seq = store
-            .state
-            .borrow()
-            .frozen
-            .back()
-            .map(|it| it.borrow().last_seq());
+        let last_seq = store.state.borrow().frozen.back().map(|it| it.borrow().last_seq());
         let earlier = self.run.take();
         self.run.replace(Some(Run {
-            began_ms: earlier
-                .as_ref()
-                .map_or(store.rt.wall_ms(), |it| it.began_ms),
+            began_ms: earlier.as_ref().map_or(store.rt.wall_ms(), |it| it.began_ms),
             input_bytes: earlier.map_or(store.stats().table_bytes, |it| it.input_bytes),
             first_new_id: u64::MAX,
             phase: Phase::Flush(last_seq),
@@ -138,12 +131,7 @@ impl ManualCompaction {
 
     /// Returns the next job, and ends the compaction if none is left. It may be called only while no compaction of this
     /// shard runs.
-    pub(super) fn next_work(
-        &self,
-        store: &Store,
-        state: &State,
-        policy: &PickerPolicy,
-    ) -> Option<Work> {
+    pub(super) fn next_work(&self, store: &Store, state: &State, policy: &PickerPolicy) -> Option<Work> {
         let mut slot = self.run.borrow_mut();
         let run = slot.as_mut()?;
         if let Phase::Flush(last_seq) = run.phase {
@@ -190,11 +178,7 @@ impl Run {
                 return work;
             }
             let next = (level + 1..LEVELS).find_map(|level| {
-                Some(Phase::Level {
-                    level,
-                    after: None,
-                    last: levels[level].last()?.largest.clone(),
-                })
+                Some(Phase::Level { level, after: None, last: levels[level].last()?.largest.clone() })
             });
             self.phase = next.unwrap_or(Phase::Blobs(store.next_table_id.get()));
         }
@@ -221,10 +205,7 @@ impl Run {
         match &self.phase {
             Phase::Flush(_) | Phase::Level0 => true,
             Phase::Level { level, after, last } if *level == at => {
-                after
-                    .as_ref()
-                    .is_none_or(|key| *key < table.largest && key < last)
-                    && table.smallest <= *last
+                after.as_ref().is_none_or(|key| *key < table.largest && key < last) && table.smallest <= *last
             }
             Phase::Level { level, .. } => *level < at,
             Phase::Blobs(_) => false,
@@ -235,9 +216,6 @@ impl Run {
         let tables = state.levels.with_levels();
         let tables = tables.filter(|(level, it)| self.is_ahead((*level).into(), it.meta()));
         let files = state.blobs.usage().filter(|file| file.garbage_bytes() > 0);
-        tables
-            .map(|(_, it)| it.meta().bytes)
-            .chain(files.map(|it| it.live_bytes))
-            .sum()
+        tables.map(|(_, it)| it.meta().bytes).chain(files.map(|it| it.live_bytes)).sum()
     }
 }

@@ -42,12 +42,7 @@ struct Finishing {
 
 impl<'a> NewTables<'a> {
     pub(super) fn new(store: &'a Store) -> NewTables<'a> {
-        NewTables {
-            store,
-            ids: RefCell::default(),
-            blob_ids: RefCell::default(),
-            finishing: Rc::default(),
-        }
+        NewTables { store, ids: RefCell::default(), blob_ids: RefCell::default(), finishing: Rc::default() }
     }
 
     /// Waits until none of the job's files is being written or renamed.
@@ -67,10 +62,7 @@ impl<'a> NewTables<'a> {
         let sst = self.store.dir.join("sst");
         self.wait_until_finished().await;
         let ids = self.ids.take();
-        for id in ids
-            .into_iter()
-            .filter(|id| !self.store.state.borrow().references_table(*id))
-        {
+        for id in ids.into_iter().filter(|id| !self.store.state.borrow().references_table(*id)) {
             let name = table_name(id);
             for name in [name.clone() + TMP_SUFFIX, name] {
                 // Usually only one of the two exists. A file that stays is removed at the next open.
@@ -79,21 +71,14 @@ impl<'a> NewTables<'a> {
         }
         for id in self.blob_ids.take() {
             if !self.store.state.borrow().blobs.contains(id) {
-                self.store
-                    .rt
-                    .remove(&self.store.blob_dir.path_of(id))
-                    .await
-                    .ok();
+                self.store.rt.remove(&self.store.blob_dir.path_of(id)).await.ok();
             }
         }
     }
 
     /// Returns the id for a new blob file of a job.
     pub(crate) fn new_blob_id(&self) -> u64 {
-        let id = self
-            .store
-            .next_table_id
-            .replace(self.store.next_table_id.get() + 1);
+        let id = self.store.next_table_id.replace(self.store.next_table_id.get() + 1);
         self.blob_ids.borrow_mut().push(id);
         id
     }
@@ -103,41 +88,27 @@ impl<'a> NewTables<'a> {
         let id = self.store.next_table_id.get();
         self.ids.borrow_mut().push(id);
         self.store.next_table_id.set(id + 1);
-        let bloom = if level == 0 {
-            self.store.options.bloom_l0
-        } else {
-            self.store.options.bloom_l1
-        };
+        let bloom = if level == 0 { self.store.options.bloom_l0 } else { self.store.options.bloom_l1 };
         let bloom = BloomSize::new(bloom);
         let levels = self.store.levels();
         let is_last = (level + 1..LEVELS).all(|below| levels.level(below).is_empty());
         let policy = TablePolicy {
             keys_per_block_max: self.store.options.keys_per_block_max,
             block_bytes_max: BLOCK_BYTES_MAX,
-            bloom: if is_last {
-                bloom
-            } else {
-                bloom.for_upper_level()
-            },
+            bloom: if is_last { bloom } else { bloom.for_upper_level() },
             compression: match level >= COMPRESSED_FROM {
                 true => self.store.shared.compression(),
                 false => Compression::Off,
             },
         };
         let path = self.store.dir.join("sst").join(table_name(id) + TMP_SUFFIX);
-        TableWriter::create(&self.store.rt, &path, id, policy)
-            .await
-            .map_err(JobError::Disk)
+        TableWriter::create(&self.store.rt, &path, id, policy).await.map_err(JobError::Disk)
     }
 
     /// Finishes a table in a separate task, and durably renames it to its final name. The table becomes part of the
     /// tree when the manifest lists it.
     pub(crate) fn finish(&self, writer: TableWriter) -> InFlight<io::Result<TableMeta>> {
-        let (rt, sst, finishing) = (
-            self.store.rt.clone(),
-            self.store.dir.join("sst"),
-            Rc::clone(&self.finishing),
-        );
+        let (rt, sst, finishing) = (self.store.rt.clone(), self.store.dir.join("sst"), Rc::clone(&self.finishing));
         finishing.count.update(|count| count + 1);
         InFlight::start(&self.store.rt, async move {
             let finished = finish(&rt, &sst, writer).await;

@@ -28,11 +28,7 @@ pub(crate) struct Pace {
 
 impl Pace {
     pub(crate) fn new(rt: &Rt, quantum: Duration) -> Pace {
-        Pace {
-            rt: rt.clone(),
-            quantum,
-            resumed: Cell::new(rt.now()),
-        }
+        Pace { rt: rt.clone(), quantum, resumed: Cell::new(rt.now()) }
     }
 
     /// Runs a job that calls `yield_if_due` on this pace.
@@ -52,11 +48,7 @@ impl Pace {
         let worked = self.rt.now() - self.resumed.get();
         match worked >= self.quantum {
             true if is_urgent() => self.rt.yield_now().await,
-            true => {
-                self.rt
-                    .sleep(worked.clamp(TIME_QUANTUM, 5 * TIME_QUANTUM))
-                    .await
-            }
+            true => self.rt.sleep(worked.clamp(TIME_QUANTUM, 5 * TIME_QUANTUM)).await,
             false => {}
         }
     }
@@ -77,19 +69,13 @@ mod tests {
                 rt.sleep(Duration::from_millis(10)).await;
                 let idle = rt.now();
                 pace.yield_if_due(|| false).await;
-                assert_eq!(
-                    rt.now(),
-                    idle,
-                    "waiting for the disk does not count as work"
-                );
+                assert_eq!(rt.now(), idle, "waiting for the disk does not count as work");
                 // Simulated work takes no time, so pretend that the job was resumed two quanta ago.
-                pace.resumed
-                    .set(Instant(idle.0 - 2 * TIME_QUANTUM.as_nanos() as u64));
+                pace.resumed.set(Instant(idle.0 - 2 * TIME_QUANTUM.as_nanos() as u64));
                 pace.yield_if_due(|| true).await;
                 assert!(rt.now() - idle < TIME_QUANTUM, "an urgent job only yields");
                 let before = rt.now();
-                pace.resumed
-                    .set(Instant(before.0 - 2 * TIME_QUANTUM.as_nanos() as u64));
+                pace.resumed.set(Instant(before.0 - 2 * TIME_QUANTUM.as_nanos() as u64));
                 pace.yield_if_due(|| false).await;
                 assert!(rt.now() - before >= 2 * TIME_QUANTUM);
             };

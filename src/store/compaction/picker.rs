@@ -60,8 +60,7 @@ pub(crate) struct PickerPolicy {
 impl PickerPolicy {
     /// Size above which a level is compacted into the next.
     fn target_bytes(&self, level: usize) -> u64 {
-        self.base_bytes
-            .saturating_mul(FANOUT.saturating_pow(level.saturating_sub(1) as u32))
+        self.base_bytes.saturating_mul(FANOUT.saturating_pow(level.saturating_sub(1) as u32))
     }
 }
 
@@ -89,19 +88,12 @@ pub(crate) fn pick(levels: &[Vec<&TableMeta>], policy: &PickerPolicy) -> Option<
     match fullest {
         Some((0, score)) => Some((score, oldest_of_level_0(levels, policy)?)),
         Some((from, score)) => Some((score, least_overlapping(levels, from)?)),
-        None => Some((
-            0.0,
-            for_tombstones(levels, policy).or_else(|| for_expired_values(levels, policy))?,
-        )),
+        None => Some((0.0, for_tombstones(levels, policy).or_else(|| for_expired_values(levels, policy))?)),
     }
 }
 
 /// Returns true if the tombstones of a memtable alone justify flushing it and then compacting level 0.
-pub(crate) fn is_worth_flushing(
-    levels: &[Vec<&TableMeta>],
-    memtable: &TableMeta,
-    policy: &PickerPolicy,
-) -> bool {
+pub(crate) fn is_worth_flushing(levels: &[Vec<&TableMeta>], memtable: &TableMeta, policy: &PickerPolicy) -> bool {
     let mut levels = levels.to_vec();
     let Some(newest_first) = levels.first_mut() else {
         return false;
@@ -127,10 +119,7 @@ fn score(levels: &[Vec<&TableMeta>], level: usize, policy: &PickerPolicy) -> f64
 ///
 /// These tables overlap each other, so taking a contiguous run of the oldest keeps newer data above older data. The
 /// more are taken at a time, the less often level 1 is rewritten.
-pub(super) fn oldest_of_level_0(
-    levels: &[Vec<&TableMeta>],
-    policy: &PickerPolicy,
-) -> Option<Compaction> {
+pub(super) fn oldest_of_level_0(levels: &[Vec<&TableMeta>], policy: &PickerPolicy) -> Option<Compaction> {
     let newest_first = levels.first()?;
     let mut bytes = 0u64;
     let base = policy.base_bytes;
@@ -146,13 +135,7 @@ pub(super) fn oldest_of_level_0(
     });
     let upper = newest_first.get(newest_first.len() - oldest.count()..)?;
     let range = KeyRange::of(upper)?;
-    Some(Compaction {
-        from: 0,
-        to: 1,
-        upper: ids(upper),
-        lower: ids(range.within(levels, 1)),
-        is_trivial_move: false,
-    })
+    Some(Compaction { from: 0, to: 1, upper: ids(upper), lower: ids(range.within(levels, 1)), is_trivial_move: false })
 }
 
 /// Returns a compaction of the table of level `from` with the least overlap in the next level, relative to its size.
@@ -173,19 +156,9 @@ fn least_overlapping(levels: &[Vec<&TableMeta>], from: usize) -> Option<Compacti
 }
 
 /// Merges one table of `from` into the next level, or moves it there if it overlaps nothing.
-pub(super) fn into_next_level(
-    levels: &[Vec<&TableMeta>],
-    from: usize,
-    table: &TableMeta,
-) -> Compaction {
+pub(super) fn into_next_level(levels: &[Vec<&TableMeta>], from: usize, table: &TableMeta) -> Compaction {
     let lower = ids(KeyRange::of_one(table).within(levels, from + 1));
-    Compaction {
-        from,
-        to: from + 1,
-        upper: vec![table.id],
-        is_trivial_move: lower.is_empty(),
-        lower,
-    }
+    Compaction { from, to: from + 1, upper: vec![table.id], is_trivial_move: lower.is_empty(), lower }
 }
 
 /// Returns the first compaction, from level 0 downwards, that is worthwhile for its tombstones alone.
@@ -203,8 +176,7 @@ fn for_tombstones(levels: &[Vec<&TableMeta>], policy: &PickerPolicy) -> Option<C
             return Some(into_next_level(levels, level, table));
         }
         // Older versions in higher levels would prevent purging the tombstones, so those tables must move down first.
-        let blocks =
-            |above: &&&TableMeta| range.overlaps(above) && above.min_version < table.max_version;
+        let blocks = |above: &&&TableMeta| range.overlaps(above) && above.min_version < table.max_version;
         if levels.first()?.iter().any(|above| blocks(&above)) {
             return oldest_of_level_0(levels, policy);
         }
@@ -218,9 +190,7 @@ fn for_tombstones(levels: &[Vec<&TableMeta>], policy: &PickerPolicy) -> Option<C
 
 /// Returns the first compaction, from level 0 downwards, that drops enough expired values.
 fn for_expired_values(levels: &[Vec<&TableMeta>], policy: &PickerPolicy) -> Option<Compaction> {
-    rewrite(levels, policy, |table| {
-        table.thins_ms.is_some_and(|ms| ms <= policy.expired_ms)
-    })
+    rewrite(levels, policy, |table| table.thins_ms.is_some_and(|ms| ms <= policy.expired_ms))
 }
 
 /// Returns a compaction for the first table, from level 0 downwards, for which `is_due` is true. It rewrites that table
@@ -240,23 +210,12 @@ pub(crate) fn rewrite(
 }
 
 pub(super) fn in_place(level: usize, table: &TableMeta) -> Compaction {
-    Compaction {
-        from: level,
-        to: level,
-        upper: vec![table.id],
-        lower: Vec::new(),
-        is_trivial_move: false,
-    }
+    Compaction { from: level, to: level, upper: vec![table.id], lower: Vec::new(), is_trivial_move: false }
 }
 
 /// Returns true if merging `upper`, tables of `level` given newest first, with the tables below them would remove
 /// enough entries or bytes.
-fn is_worth_compacting(
-    levels: &[Vec<&TableMeta>],
-    level: usize,
-    upper: &[&TableMeta],
-    policy: &PickerPolicy,
-) -> bool {
+fn is_worth_compacting(levels: &[Vec<&TableMeta>], level: usize, upper: &[&TableMeta], policy: &PickerPolicy) -> bool {
     let tombstones: u64 = upper.iter().map(|table| table.tombstones).sum();
     if tombstones == 0 {
         return false;
@@ -277,11 +236,8 @@ fn is_worth_compacting(
     if last_change < policy.purge_before {
         gain.entries = tombstones;
     }
-    let rewritten_per_gain = if last_change < policy.cold_before {
-        REWRITTEN_PER_GAIN_COLD
-    } else {
-        REWRITTEN_PER_GAIN
-    };
+    let rewritten_per_gain =
+        if last_change < policy.cold_before { REWRITTEN_PER_GAIN_COLD } else { REWRITTEN_PER_GAIN };
     let rewritten = || upper.iter().chain(below);
     let entries: u64 = rewritten().map(|table| table.entries).sum();
     let bytes: u64 = rewritten().map(|table| table.bytes).sum();
@@ -350,10 +306,7 @@ impl<'a> KeyRange<'a> {
     }
 
     fn of_one(table: &'a TableMeta) -> KeyRange<'a> {
-        KeyRange {
-            smallest: &table.smallest,
-            largest: &table.largest,
-        }
+        KeyRange { smallest: &table.smallest, largest: &table.largest }
     }
 
     fn overlaps(self, table: &TableMeta) -> bool {
@@ -369,11 +322,7 @@ impl<'a> KeyRange<'a> {
     }
 
     /// The tables that overlap this range in the first level below `level` that has any.
-    fn below<'b>(
-        self,
-        levels: &'b [Vec<&'b TableMeta>],
-        level: usize,
-    ) -> Option<&'b [&'b TableMeta]> {
+    fn below<'b>(self, levels: &'b [Vec<&'b TableMeta>], level: usize) -> Option<&'b [&'b TableMeta]> {
         let below = (level + 1..LEVELS).map(|level| self.within(levels, level));
         below.into_iter().find(|tables| !tables.is_empty())
     }
@@ -431,8 +380,7 @@ mod tests {
             let (level, tables) = line.split_once(' ').expect("L0 tables");
             levels[level[1..].parse::<usize>().expect("level")] = parse(tables);
         }
-        let view: Vec<Vec<&TableMeta>> =
-            levels.iter().map(|level| level.iter().collect()).collect();
+        let view: Vec<Vec<&TableMeta>> = levels.iter().map(|level| level.iter().collect()).collect();
         let mut out = String::new();
         match pick(&view, &policy()) {
             None => out.push_str("nothing\n"),
@@ -453,10 +401,7 @@ mod tests {
     #[test]
     fn with_little_space_older_tables_are_compacted_before_tombstones() {
         let tables = parse("3:a-z:5!100 2:a-k:50 1:l-z:50");
-        let policy = PickerPolicy {
-            upper_bytes_max: 0,
-            ..policy()
-        };
+        let policy = PickerPolicy { upper_bytes_max: 0, ..policy() };
         let picked = pick(&[tables.iter().collect()], &policy);
         assert_eq!(picked.map(|(_, job)| job.upper), Some(vec![1]));
     }

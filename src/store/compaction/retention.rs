@@ -21,10 +21,7 @@ impl Store {
     /// Returns the time up to which expired values may be dropped. No member with a correct clock still returns them.
     pub(crate) fn expired_ms(&self) -> u64 {
         match self.shared.clock_is_trusted() {
-            true => self
-                .version_at_age(2 * CLOCK_SKEW_MAX)
-                .wall_ms()
-                .min(self.feed.erasable_expiry_ms()),
+            true => self.version_at_age(2 * CLOCK_SKEW_MAX).wall_ms().min(self.feed.erasable_expiry_ms()),
             false => 0,
         }
     }

@@ -59,18 +59,9 @@ pub(super) struct Compactor<'a> {
 }
 
 impl<'a> Compactor<'a> {
-    pub(super) fn new(
-        job: &'a Job<'a>,
-        plan: &'a Compaction,
-        superseded: Superseded,
-    ) -> Compactor<'a> {
+    pub(super) fn new(job: &'a Job<'a>, plan: &'a Compaction, superseded: Superseded) -> Compactor<'a> {
         let store = job.store;
-        Compactor {
-            store,
-            job,
-            plan,
-            superseded,
-        }
+        Compactor { store, job, plan, superseded }
     }
 
     /// Runs the compaction to completion. After a failure the tree is unchanged, except for the incremental steps that
@@ -95,20 +86,12 @@ impl<'a> Compactor<'a> {
     }
 
     /// Replaces the tables `upper` and `lower` with `added`, first in the manifest and then for readers.
-    async fn replace_tables(
-        &self,
-        upper: &[u64],
-        lower: &[u64],
-        added: Vec<Rc<Table>>,
-    ) -> Result<(), JobError> {
+    async fn replace_tables(&self, upper: &[u64], lower: &[u64], added: Vec<Rc<Table>>) -> Result<(), JobError> {
         let to = u8::try_from(self.plan.to).expect("a tree has five levels");
         let from = u8::try_from(self.plan.from).expect("a tree has five levels");
         let removed = upper.iter().map(|id| (from, *id));
         let edit = Edit {
-            added: added
-                .iter()
-                .map(|table| (to, table.meta().clone()))
-                .collect(),
+            added: added.iter().map(|table| (to, table.meta().clone())).collect(),
             removed: removed.chain(lower.iter().map(|id| (to, *id))).collect(),
             ..self.store.empty_edit()
         };
@@ -123,10 +106,7 @@ impl<'a> Compactor<'a> {
     fn tables_of(&self, ids: &[u64]) -> Vec<Rc<Table>> {
         let levels = self.store.levels();
         let chosen = levels.with_levels().map(|(_, table)| table);
-        chosen
-            .filter(|table| ids.contains(&table.meta().id))
-            .cloned()
-            .collect()
+        chosen.filter(|table| ids.contains(&table.meta().id)).cloned().collect()
     }
 
     async fn merge_tables(&self) -> Result<(), JobError> {
@@ -140,16 +120,10 @@ impl<'a> Compactor<'a> {
         let mut merge = Merge::seek(self.inputs(), b"").await?;
         let (mut steps, mut newer_rows) = (0u32, NewerRows::default());
         while let Some((key, stored)) = merge.head() {
-            let is_low_on_space =
-                may_not_fit || self.store.admission.space_state() > DiskSpace::Ample;
-            if may_install_steps
-                && is_low_on_space
-                && outputs.is_worth_a_step()
-                && lower.is_between(key)
-            {
+            let is_low_on_space = may_not_fit || self.store.admission.space_state() > DiskSpace::Ample;
+            if may_install_steps && is_low_on_space && outputs.is_worth_a_step() && lower.is_between(key) {
                 let tables = outputs.take().await?;
-                self.replace_tables(&[], &lower.take_passed(key), tables)
-                    .await?;
+                self.replace_tables(&[], &lower.take_passed(key), tables).await?;
                 self.store.unlink_obsolete().await;
             }
             let expired = stored.entry.expiry_tombstone(expired_ms);
@@ -161,9 +135,7 @@ impl<'a> Compactor<'a> {
                 may_install_steps &= !needed;
             } else if !is_cleaned_up(key)
                 && (self.superseded == Superseded::Keep
-                    || !self
-                        .is_superseded(&mut newer_rows, key, stored.entry.version)
-                        .await?)
+                    || !self.is_superseded(&mut newer_rows, key, stored.entry.version).await?)
             {
                 let is_reference = expired.is_none() && merge.blob().is_some();
                 outputs.add(key, entry, stored.late, is_reference).await?;
@@ -178,8 +150,7 @@ impl<'a> Compactor<'a> {
         }
         drop(merge);
         let tables = outputs.take().await?;
-        self.replace_tables(&self.plan.upper, &lower.take_all(), tables)
-            .await
+        self.replace_tables(&self.plan.upper, &lower.take_all(), tables).await
     }
 
     /// Accounts for the disk space that the output needs. Returns true if the whole output may not fit beside
@@ -190,28 +161,17 @@ impl<'a> Compactor<'a> {
             tables.iter().map(|table| table.meta().bytes).sum()
         };
         let (upper, lower) = (bytes(&self.plan.upper), bytes(&self.plan.lower));
-        let may_not_fit =
-            upper + lower > self.store.admission.spare_bytes(&self.store.state.borrow());
-        self.store
-            .admission
-            .compaction_pending_bytes
-            .set(if may_not_fit { upper } else { upper + lower });
+        let may_not_fit = upper + lower > self.store.admission.spare_bytes(&self.store.state.borrow());
+        self.store.admission.compaction_pending_bytes.set(if may_not_fit { upper } else { upper + lower });
         may_not_fit
     }
 
     fn inputs(&self) -> Vec<Source> {
         let levels = self.store.levels();
-        let upper = levels
-            .level(self.plan.from)
-            .iter()
-            .filter(|table| self.plan.upper.contains(&table.meta().id));
-        let mut sources: Vec<Source> = upper
-            .map(|table| Source::Table(table.cursor(None).with_expected_rows(usize::MAX)))
-            .collect();
-        let lower = levels
-            .level(self.plan.to)
-            .iter()
-            .filter(|table| self.plan.lower.contains(&table.meta().id));
+        let upper = levels.level(self.plan.from).iter().filter(|table| self.plan.upper.contains(&table.meta().id));
+        let mut sources: Vec<Source> =
+            upper.map(|table| Source::Table(table.cursor(None).with_expected_rows(usize::MAX))).collect();
+        let lower = levels.level(self.plan.to).iter().filter(|table| self.plan.lower.contains(&table.meta().id));
         sources.push(Source::Level(LevelCursor::new(lower.cloned().collect())));
         sources
     }
@@ -221,17 +181,10 @@ impl<'a> Compactor<'a> {
     }
 
     /// Returns true if a table outside the inputs has a row of `key` above `version`.
-    async fn is_superseded(
-        &self,
-        newer_rows: &mut NewerRows,
-        key: &[u8],
-        version: Version,
-    ) -> Result<bool, JobError> {
+    async fn is_superseded(&self, newer_rows: &mut NewerRows, key: &[u8], version: Version) -> Result<bool, JobError> {
         let levels = self.store.levels();
         for table in levels.candidates(key, KeyHash::of(key)) {
-            if !self.is_input(table.meta().id)
-                && newer_rows.find(table, key, version).await?.is_some()
-            {
+            if !self.is_input(table.meta().id) && newer_rows.find(table, key, version).await?.is_some() {
                 return Ok(true);
             }
         }
@@ -307,13 +260,7 @@ impl<'a> Outputs<'a> {
         }
     }
 
-    async fn add(
-        &mut self,
-        key: &[u8],
-        entry: Entry<'_>,
-        late: bool,
-        is_reference: bool,
-    ) -> Result<(), JobError> {
+    async fn add(&mut self, key: &[u8], entry: Entry<'_>, late: bool, is_reference: bool) -> Result<(), JobError> {
         let target = self.job.store.table_bytes_target();
         let passed_before = self.passed;
         while let Some(table) = self.below.get(self.passed)
@@ -323,14 +270,8 @@ impl<'a> Outputs<'a> {
             self.passed += 1;
         }
         let is_aligned = self.passed > passed_before;
-        let enough = if is_aligned {
-            target / ALIGN_SIZE_DIVISOR
-        } else {
-            target
-        };
-        let should_cut = |writer: &TableWriter| {
-            writer.bytes() >= enough || self.overlap_bytes > OVERLAP_MAX * target
-        };
+        let enough = if is_aligned { target / ALIGN_SIZE_DIVISOR } else { target };
+        let should_cut = |writer: &TableWriter| writer.bytes() >= enough || self.overlap_bytes > OVERLAP_MAX * target;
         if self.writer.as_ref().is_some_and(should_cut) {
             self.cut().await?;
         }
@@ -343,8 +284,7 @@ impl<'a> Outputs<'a> {
             writer.add_reference(key, entry, late);
         } else if self.separates && self.separator.takes(&entry) {
             let written = self.separator.add(writer, Row { key, entry }, late).await;
-            self.job
-                .on_output_written(written.map_err(JobError::Disk)?)?;
+            self.job.on_output_written(written.map_err(JobError::Disk)?)?;
         } else {
             writer.add(key, entry, late);
         }
@@ -374,8 +314,7 @@ impl<'a> Outputs<'a> {
     /// Waits for the table that is being finished.
     async fn await_finishing(&mut self) -> Result<(), JobError> {
         if let Some(finishing) = self.finishing.take() {
-            self.done
-                .push(finishing.join().await.map_err(JobError::Disk)?);
+            self.done.push(finishing.join().await.map_err(JobError::Disk)?);
         }
         Ok(())
     }
@@ -403,8 +342,7 @@ impl LowerInputs {
 
     /// Returns the number of tables that end before `key`.
     fn passed(&self, key: &[u8]) -> usize {
-        self.0
-            .partition_point(|table| table.largest.as_slice() < key)
+        self.0.partition_point(|table| table.largest.as_slice() < key)
     }
 
     /// Returns true if a merge at `key` has passed at least one table, and is not in the middle of the next one.

@@ -70,13 +70,11 @@ impl Scheduler {
         let policy = picker_policy(store, &state);
         let cleanup = store.cleanup.next_job(store, &state, &policy);
         let compaction = next_compaction(store, &state).or(cleanup.map(|job| (0.0, job)));
-        let compaction = compaction
-            .map(|(score, job)| (score, Work::Compact(job)))
-            .or_else(|| {
-                let reclaim = store.reclaimer.next_work(store, &state, &policy);
-                let manual = || store.manual_compaction.next_work(store, &state, &policy);
-                Some((0.0, reclaim.or_else(manual)?))
-            });
+        let compaction = compaction.map(|(score, job)| (score, Work::Compact(job))).or_else(|| {
+            let reclaim = store.reclaimer.next_work(store, &state, &policy);
+            let manual = || store.manual_compaction.next_work(store, &state, &policy);
+            Some((0.0, reclaim.or_else(manual)?))
+        });
         // Compactions go first, because they may free whole blob files without moving a value. Urgent
         // collections alternate with them.
         match (compaction, next_collection(store, &state)) {
@@ -95,12 +93,7 @@ impl Scheduler {
             (None, Some(job)) => Some((0.0, Work::Collect(job))),
             (None, None) => {
                 let verification = self.verification_due.get().map(Work::Verify);
-                Some((
-                    0.0,
-                    next_to_drain(store, &state)
-                        .map(Work::Compact)
-                        .or(verification)?,
-                ))
+                Some((0.0, next_to_drain(store, &state).map(Work::Compact).or(verification)?))
             }
         }
     }
@@ -113,13 +106,10 @@ impl Scheduler {
         let is_due = now - since >= store.shared.tunables.verification_interval;
         self.verified_at.set(Some(if is_due { now } else { since }));
         let levels = store.levels();
-        let tables = levels
-            .with_levels()
-            .filter(|(_, table)| is_due && !table.blob_files().is_empty());
+        let tables = levels.with_levels().filter(|(_, table)| is_due && !table.blob_files().is_empty());
         let ids: Vec<u64> = tables.map(|(_, table)| table.meta().id).collect();
         if !ids.is_empty() {
-            self.verification_due
-                .set(Some(ids[store.rt.entropy() as usize % ids.len()]));
+            self.verification_due.set(Some(ids[store.rt.entropy() as usize % ids.len()]));
         }
     }
 
@@ -210,42 +200,27 @@ pub(crate) fn next_compaction(store: &Store, state: &State) -> Option<(f64, Comp
 /// in blob files, a compaction, which finds the values that have been overwritten.
 pub(crate) fn may_free_blobs(store: &Store, state: &State) -> bool {
     let tables = state.levels.with_levels().map(|(_, table)| table);
-    blob_factor(tables) > 1 && next_compaction(store, state).is_some()
-        || next_collection(store, state).is_some()
+    blob_factor(tables) > 1 && next_compaction(store, state).is_some() || next_collection(store, state).is_some()
 }
 
 /// Returns how many times larger these tables are with their blobs than without them, rounded down.
 fn blob_factor<'a>(tables: impl Iterator<Item = &'a Rc<Table>>) -> u64 {
-    let (with, without) = tables.fold((0, 0), |(with, without), table| {
-        (
-            with + table.meta_with_blobs().bytes,
-            without + table.meta().bytes,
-        )
-    });
+    let (with, without) = tables
+        .fold((0, 0), |(with, without), table| (with + table.meta_with_blobs().bytes, without + table.meta().bytes));
     with.checked_div(without).unwrap_or(1)
 }
 
 /// If separation is turned off, returns a compaction that moves references out of level 0, where garbage collection
 /// cannot replace them with their values.
 fn next_to_drain(store: &Store, state: &State) -> Option<Compaction> {
-    let has_blobs = state
-        .levels
-        .level(0)
-        .iter()
-        .any(|table| !table.blob_files().is_empty());
+    let has_blobs = state.levels.level(0).iter().any(|table| !table.blob_files().is_empty());
     let is_due = has_blobs && store.shared.blob_threshold().is_none();
-    is_due.then(|| {
-        picker::rewrite(&state.levels.metas(), &picker_policy(store, state), |_| {
-            true
-        })
-    })?
+    is_due.then(|| picker::rewrite(&state.levels.metas(), &picker_policy(store, state), |_| true))?
 }
 
 /// Returns the inputs of the compaction picker other than the tables.
 fn picker_policy(store: &Store, state: &State) -> PickerPolicy {
-    let in_memory = state
-        .memtables()
-        .filter_map(|memtable| memtable.borrow().min_version());
+    let in_memory = state.memtables().filter_map(|memtable| memtable.borrow().min_version());
     let is_full = store.admission.space_state() == DiskSpace::Full;
     PickerPolicy {
         // An older write that is still in memory may need the tombstones.
@@ -253,9 +228,7 @@ fn picker_policy(store: &Store, state: &State) -> PickerPolicy {
         // On a full disk, even a compaction that frees little is worthwhile.
         cold_before: match is_full {
             true => Version::at_ms(u64::MAX),
-            false => {
-                store.version_at_age(store.options.gc_grace.max(store.shared.tunables.cold_after))
-            }
+            false => store.version_at_age(store.options.gc_grace.max(store.shared.tunables.cold_after)),
         },
         l0_files_max: match is_full {
             true => 1,
@@ -265,10 +238,7 @@ fn picker_policy(store: &Store, state: &State) -> PickerPolicy {
         // The picker counts tables with their blobs, but a compaction needs no space for those.
         upper_bytes_max: (store.admission.spare_bytes(state) / 2)
             .saturating_mul(blob_factor(state.levels.level(0).iter())),
-        base_bytes: store
-            .options
-            .memtable_bytes
-            .saturating_mul(store.options.l0_files_max.max(1) as u64),
+        base_bytes: store.options.memtable_bytes.saturating_mul(store.options.l0_files_max.max(1) as u64),
     }
 }
 
@@ -278,6 +248,5 @@ fn is_flush_worthwhile(store: &Store, state: &State, active: &Memtable) -> bool 
         return false;
     };
     let frees_log = store.wal.retained_bytes() > 0 && 2 * table.tombstones >= table.entries;
-    frees_log
-        || picker::is_worth_flushing(&state.levels.metas(), &table, &picker_policy(store, state))
+    frees_log || picker::is_worth_flushing(&state.levels.metas(), &table, &picker_policy(store, state))
 }

@@ -49,18 +49,12 @@ impl IdleDetector {
 
     /// Records a poll, and returns true if the active memtable, which has these numbers of tombstones and entries,
     /// should be flushed so that scans can skip its tombstones.
-    pub(crate) fn poll_mass_deletion(
-        &mut self,
-        now: Instant,
-        tombstones: u64,
-        entries: u64,
-    ) -> bool {
+    pub(crate) fn poll_mass_deletion(&mut self, now: Instant, tombstones: u64, entries: u64) -> bool {
         let since = self.mass_deletion_since.take();
         if tombstones >= MASS_DELETION_TOMBSTONES.max(entries / 2) {
             self.mass_deletion_since = since.or(Some(now));
         }
-        self.mass_deletion_since
-            .is_some_and(|since| now - since >= AFTER_MASS_DELETION)
+        self.mass_deletion_since.is_some_and(|since| now - since >= AFTER_MASS_DELETION)
     }
 
     /// Whether the shard had no writes between the last two calls of [`IdleDetector::poll`].

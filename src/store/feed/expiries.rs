@@ -99,9 +99,7 @@ impl SubscribedRange {
 
     fn is_before_horizon(&self, expires_at_ms: u64, key: &[u8]) -> bool {
         let horizon = self.horizon.borrow();
-        horizon
-            .as_ref()
-            .is_none_or(|it| (expires_at_ms, key) < (it.0, &it.1))
+        horizon.as_ref().is_none_or(|it| (expires_at_ms, key) < (it.0, &it.1))
     }
 
     /// Returns the running scan, unless it is waiting to retry after a failure.
@@ -113,10 +111,7 @@ impl SubscribedRange {
 
 impl ExpiryIndex {
     pub(super) fn new(bytes_max: usize) -> ExpiryIndex {
-        ExpiryIndex {
-            bytes_max,
-            ..ExpiryIndex::default()
-        }
+        ExpiryIndex { bytes_max, ..ExpiryIndex::default() }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -133,12 +128,7 @@ impl ExpiryIndex {
 
     /// Starts or renews the subscription to a range. `next_number` is the current position of the feed. Returns the
     /// sequence number from which the feed has the range's expiries, or `None` if there is no memory for another range.
-    pub(super) fn subscribe(
-        &mut self,
-        keys: &WatchedKeys,
-        next_number: u64,
-        now: Instant,
-    ) -> Option<u64> {
+    pub(super) fn subscribe(&mut self, keys: &WatchedKeys, next_number: u64, now: Instant) -> Option<u64> {
         let ranges = &mut self.ranges[usize::from(keys.exact)];
         if let Some(range) = ranges.get(&keys.prefix) {
             range.renewed_at.set(now);
@@ -156,8 +146,7 @@ impl ExpiryIndex {
         });
         self.range_bytes += SubscribedRange::bytes(keys);
         self.incomplete.push_back(Rc::downgrade(&range));
-        self.prefix_lengths
-            .extend((!keys.exact).then_some(keys.prefix.len()));
+        self.prefix_lengths.extend((!keys.exact).then_some(keys.prefix.len()));
         ranges.insert(keys.prefix.clone(), range);
         Some(next_number)
     }
@@ -183,10 +172,7 @@ impl ExpiryIndex {
         has_dropped
     }
 
-    fn ranges_containing<'a>(
-        &'a self,
-        key: &'a [u8],
-    ) -> impl Iterator<Item = &'a Rc<SubscribedRange>> {
+    fn ranges_containing<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a Rc<SubscribedRange>> {
         let lengths = self.prefix_lengths.range(..=key.len());
         let prefixes = lengths.filter_map(|length| self.ranges[0].get(&key[..*length]));
         prefixes.chain(self.ranges[1].get(key))
@@ -250,9 +236,7 @@ impl ExpiryIndex {
 
     /// The time of the earliest expiry in the index.
     pub(super) fn next_ms(&self) -> Option<u64> {
-        self.by_time
-            .first()
-            .map(|(expires_at_ms, _)| *expires_at_ms)
+        self.by_time.first().map(|(expires_at_ms, _)| *expires_at_ms)
     }
 
     /// Removes and returns a key that has expired.
@@ -287,11 +271,7 @@ impl ExpiryIndex {
             }
             if self.expiry_bytes <= half {
                 range.horizon.take();
-                range.scan.replace(Some(Scan {
-                    from: horizon,
-                    after: None,
-                    paused_until_ms: 0,
-                }));
+                range.scan.replace(Some(Scan { from: horizon, after: None, paused_until_ms: 0 }));
             }
         }
         let mut ranges = ranges.iter();
@@ -326,19 +306,13 @@ impl ExpiryIndex {
         };
         let Some(page) = page else {
             let paused_until_ms = self.clock_ms + RETRY_DELAY_MS;
-            range.scan.replace(Some(Scan {
-                paused_until_ms,
-                ..scan
-            }));
+            range.scan.replace(Some(Scan { paused_until_ms, ..scan }));
             return;
         };
         for ((expires_at_ms, key), version) in page.rows.iter().filter(|row| row.0 >= scan.from) {
             self.update(key, *version, Some(*expires_at_ms));
         }
-        range.scan.replace(page.resume.map(|after| Scan {
-            after: Some(after),
-            ..scan
-        }));
+        range.scan.replace(page.resume.map(|after| Scan { after: Some(after), ..scan }));
         if range.is_complete() {
             self.incomplete.retain(|it| !it.ptr_eq(&request.range));
         }

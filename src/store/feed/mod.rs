@@ -18,19 +18,14 @@ use crate::base::bugs::Bug;
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse};
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::hash::{KeyHash, Map};
-use crate::base::limits::{
-    CLOCK_SKEW_MAX, FEED_KEYS_MAX, FEED_WAIT_RESPONSE_BYTES, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS,
-};
+use crate::base::limits::{CLOCK_SKEW_MAX, FEED_KEYS_MAX, FEED_WAIT_RESPONSE_BYTES, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS};
 use crate::base::record::{Entry, OwnedEntry, Row, State, is_reserved_key};
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::rt::Rt;
 
 /// The entry that is sent for a key that has no row, because its tombstone has been purged.
-const PURGED: Entry<'static> = Entry {
-    version: Version::ZERO,
-    state: State::Deleted,
-};
+const PURGED: Entry<'static> = Entry { version: Version::ZERO, state: State::Deleted };
 
 /// A feed ends when the clock is set back by more than this, because values that it has reported as expired become
 /// visible again. A smaller step is within the clock skew that is allowed between members.
@@ -69,8 +64,7 @@ impl Feed {
 
     fn push(&mut self, row: Row<'_>) {
         if bugs::is_active(Bug::LateRowShown) {
-            self.last_written
-                .insert(row.key.into(), row.entry.to_owned());
+            self.last_written.insert(row.key.into(), row.entry.to_owned());
         }
         if self.expiries.bytes() > 0 {
             self.expiries.on_write(row);
@@ -80,9 +74,8 @@ impl Feed {
 
     fn push_key(&mut self, key: &[u8]) {
         // Half of the memory is left for evicted keys, whose bytes are removed only occasionally.
-        let needed = |feed: &Feed| {
-            feed.bytes.len() - feed.start(0) + key.len() + feed.starts.len() * size_of::<usize>()
-        };
+        let needed =
+            |feed: &Feed| feed.bytes.len() - feed.start(0) + key.len() + feed.starts.len() * size_of::<usize>();
         while (self.starts.len() >= FEED_KEYS_MAX || needed(self) > self.bytes_max / 2)
             && self.starts.pop_front().is_some()
         {
@@ -143,17 +136,12 @@ impl Feed {
     }
 
     fn start(&self, at: usize) -> usize {
-        self.starts
-            .get(at)
-            .map_or(self.bytes.len(), |start| start - self.dropped)
+        self.starts.get(at).map_or(self.bytes.len(), |start| start - self.dropped)
     }
 
     /// Returns the position after the last change.
     pub(crate) fn end(&self) -> FeedPosition {
-        FeedPosition {
-            number: self.first.number + self.starts.len() as u64,
-            ..self.first
-        }
+        FeedPosition { number: self.first.number + self.starts.len() as u64, ..self.first }
     }
 
     /// Returns the keys from position `from` on, with their numbers, or `None` if the position is unknown or has been
@@ -172,25 +160,16 @@ impl Feed {
     pub(crate) fn page(&self, partitioner: Partitioner, follow: &FeedRequest) -> FeedPage {
         let (mut keys, mut seen, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
         let since = self.since(follow.from);
-        let mut response = FeedResponse {
-            next: self.end(),
-            lost: since.is_none(),
-            ..FeedResponse::default()
-        };
-        for (number, key) in since
-            .into_iter()
-            .flatten()
-            .filter(|(_, key)| follow.selects(partitioner, key) && seen.insert(*key))
+        let mut response = FeedResponse { next: self.end(), lost: since.is_none(), ..FeedResponse::default() };
+        for (number, key) in
+            since.into_iter().flatten().filter(|(_, key)| follow.selects(partitioner, key) && seen.insert(*key))
         {
             if keys.len() >= SCAN_PAGE_ROWS || bytes >= SCAN_PAGE_BYTES {
                 (response.next.number, response.more) = (number, true);
                 break;
             }
             bytes += key.len();
-            keys.push(ChangedKey {
-                number,
-                key: key.into(),
-            });
+            keys.push(ChangedKey { number, key: key.into() });
         }
         FeedPage { keys, response }
     }
@@ -229,21 +208,12 @@ impl ChangeFeed {
 
     /// Returns the change feed, and creates it if there is none. `now_ms` is the time against which expiry is
     /// evaluated.
-    pub(crate) fn get_or_start(
-        &self,
-        rt: &Rt,
-        memory: FeedMemory,
-        now_ms: u64,
-    ) -> RefMut<'_, Feed> {
+    pub(crate) fn get_or_start(&self, rt: &Rt, memory: FeedMemory, now_ms: u64) -> RefMut<'_, Feed> {
         RefMut::map(self.current.borrow_mut(), |feed| {
-            let is_set_back =
-                |feed: &Feed| now_ms + CLOCK_STEP_BACK_MAX_MS < feed.expiries.clock_ms;
+            let is_set_back = |feed: &Feed| now_ms + CLOCK_STEP_BACK_MAX_MS < feed.expiries.clock_ms;
             feed.take_if(|feed| feed.expiries.has_ranges() && is_set_back(feed));
             let feed = feed.get_or_insert_with(|| Feed {
-                first: FeedPosition {
-                    feed: rt.entropy() | 1,
-                    number: 0,
-                },
+                first: FeedPosition { feed: rt.entropy() | 1, number: 0 },
                 bytes_max: memory.ring_bytes,
                 expiries: ExpiryIndex::new(memory.expiry_bytes),
                 ..Feed::default()
@@ -301,11 +271,7 @@ impl ChangeFeed {
             let is_added = match got {
                 Lookup::Answer(is_added) => is_added,
                 Lookup::Disk(_) if is_small => false,
-                Lookup::Disk(_) => add(store
-                    .get_from_disk(key, hash)
-                    .await?
-                    .as_ref()
-                    .map(OwnedEntry::as_entry)),
+                Lookup::Disk(_) => add(store.get_from_disk(key, hash).await?.as_ref().map(OwnedEntry::as_entry)),
             };
             if !is_added {
                 (response.next.number, response.more) = (*number, true);
@@ -326,32 +292,15 @@ mod tests {
     #[test]
     fn a_feed_stays_within_its_limits_and_rejects_evicted_positions() {
         for (bytes_max, kept) in [(1300, 50), (usize::MAX, FEED_KEYS_MAX as u64)] {
-            let mut feed = Feed {
-                bytes_max,
-                ..Feed::default()
-            };
+            let mut feed = Feed { bytes_max, ..Feed::default() };
             for number in 0..70_000 {
-                feed.push(Row {
-                    key: number.to_string().as_bytes(),
-                    entry: PURGED,
-                });
+                feed.push(Row { key: number.to_string().as_bytes(), entry: PURGED });
                 assert!(feed.bytes.len() <= bytes_max);
             }
-            let since = |feed_id, number| {
-                feed.since(FeedPosition {
-                    feed: feed_id,
-                    number,
-                })
-            };
-            let right = since(0, 70_000 - kept)
-                .unwrap()
-                .filter(|(number, key)| number.to_string().as_bytes() == *key);
+            let since = |feed_id, number| feed.since(FeedPosition { feed: feed_id, number });
+            let right = since(0, 70_000 - kept).unwrap().filter(|(number, key)| number.to_string().as_bytes() == *key);
             assert_eq!(right.count() as u64, kept);
-            assert!(
-                since(0, 69_999 - kept).is_none()
-                    && since(0, 70_001).is_none()
-                    && since(1, 70_000).is_none()
-            );
+            assert!(since(0, 69_999 - kept).is_none() && since(0, 70_001).is_none() && since(1, 70_000).is_none());
         }
     }
 }

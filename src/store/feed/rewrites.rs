@@ -13,18 +13,13 @@ pub(super) fn is_invisible(store: &Store, row: Row<'_>, now_ms: u64) -> bool {
         return false;
     }
     let compare = |stored: Option<Entry<'_>>| changes_nothing(stored, row.entry, now_ms);
-    matches!(
-        store.get_without_blob(row.key, compare),
-        Ok(Lookup::Answer(true))
-    )
+    matches!(store.get_without_blob(row.key, compare), Ok(Lookup::Answer(true)))
 }
 
 fn changes_nothing(stored: Option<Entry<'_>>, new: Entry<'_>, now_ms: u64) -> bool {
     let expiry = |entry: Entry<'_>| entry.metadata().0.ends_ms;
     match stored {
-        None => {
-            new.is_deletion() && (new.intent().is_some() || new.visible_version() == Version::ZERO)
-        }
+        None => new.is_deletion() && (new.intent().is_some() || new.visible_version() == Version::ZERO),
         Some(stored) if stored.version > new.version => true,
         Some(stored) if stored.visible_version() != new.visible_version() => false,
         // A compaction may have replaced an expired value that other replicas still have.

@@ -43,9 +43,7 @@ pub(crate) type FileList = BTreeMap<u64, u64>;
 impl BlobRef {
     /// Decodes the reference of an entry that has the flag BLOB.
     pub(crate) fn of(entry: &Entry<'_>) -> BlobRef {
-        let bytes = entry
-            .value()
-            .and_then(<[u8]>::last_chunk::<REFERENCE_BYTES>);
+        let bytes = entry.value().and_then(<[u8]>::last_chunk::<REFERENCE_BYTES>);
         let decoded = bytes.and_then(|bytes| BlobRef::decode(&mut Cursor::new(bytes)).ok());
         decoded.expect("a block checks the length of its references")
     }
@@ -110,10 +108,7 @@ pub(crate) fn client_value_len(entry: &Entry<'_>) -> usize {
 /// Returns `entry` with other stored bytes: a reference in place of its value, or the value in place of its reference.
 pub(crate) fn with_value<'a>(entry: Entry<'_>, value: &'a [u8]) -> Entry<'a> {
     let text = matches!(entry.state, State::Live { text: true, .. });
-    Entry {
-        version: entry.version,
-        state: State::Live { value, text },
-    }
+    Entry { version: entry.version, state: State::Live { value, text } }
 }
 
 pub(crate) fn encode_file_list(files: &FileList) -> Vec<u8> {
@@ -133,9 +128,7 @@ pub(crate) fn decode_file_list(payload: &[u8]) -> Result<FileList, Corrupt> {
         if files.last_key_value().is_some_and(|(last, _)| *last >= id) {
             return Err(Corrupt("the blob files of a table do not ascend"));
         }
-        bytes_left = bytes_left
-            .checked_sub(bytes)
-            .ok_or(Corrupt("a table lists impossibly large blob files"))?;
+        bytes_left = bytes_left.checked_sub(bytes).ok_or(Corrupt("a table lists impossibly large blob files"))?;
         files.insert(id, bytes);
     }
     Ok(files)

@@ -89,11 +89,7 @@ impl Block {
         if restarts == 0 || table.is_none_or(|table| table >= available) {
             return Err(Corrupt("restart points do not fit the block"));
         }
-        let block = Block {
-            payload,
-            base,
-            restarts,
-        };
+        let block = Block { payload, base, restarts };
         if block.restart(0) != PROLOGUE_BYTES {
             return Err(Corrupt("the first restart point is not the first entry"));
         }
@@ -115,11 +111,7 @@ impl Block {
     /// Returns the block's entry for `key`, if any, and whether it is a reference to a blob.
     pub(crate) fn lookup(&self, key: &[u8]) -> Result<Option<(StoredEntry<'_>, bool)>, Corrupt> {
         match self.find(key)? {
-            Some(SearchResult {
-                raw,
-                is_equal: true,
-                ..
-            }) => Ok(Some((raw.decode(self.base)?, raw.meta & BLOB != 0))),
+            Some(SearchResult { raw, is_equal: true, .. }) => Ok(Some((raw.decode(self.base)?, raw.meta & BLOB != 0))),
             _ => Ok(None),
         }
     }
@@ -140,9 +132,7 @@ impl Block {
             let remaining = cursor.rest().len();
             let raw = RawEntry::read(&mut cursor)?;
             if raw.shared > previous_key_len {
-                return Err(Corrupt(
-                    "an entry's shared prefix is longer than the previous key",
-                ));
+                return Err(Corrupt("an entry's shared prefix is longer than the previous key"));
             }
             previous_key_len = raw.shared + raw.suffix.len();
             if raw.shared > matched {
@@ -203,9 +193,7 @@ impl Block {
     }
 
     fn entries_from(&self, offset: usize) -> &[u8] {
-        self.payload
-            .get(offset..self.entries_end())
-            .unwrap_or_default()
+        self.payload.get(offset..self.entries_end()).unwrap_or_default()
     }
 }
 
@@ -248,13 +236,7 @@ impl<'a> RawEntry<'a> {
         if meta & ORIGIN != 0 {
             cursor.skip_varint()?;
         }
-        Ok(RawEntry {
-            shared,
-            suffix: cursor.bytes(unshared)?,
-            value: cursor.bytes(value_len)?,
-            meta,
-            version,
-        })
+        Ok(RawEntry { shared, suffix: cursor.bytes(unshared)?, value: cursor.bytes(value_len)?, meta, version })
     }
 
     /// Validates the flags, and decodes the version relative to the block's `base`.
@@ -262,10 +244,7 @@ impl<'a> RawEntry<'a> {
     fn decode(&self, base: Version) -> Result<StoredEntry<'a>, Corrupt> {
         let state = match self.meta & (VALUE | TEXT) {
             0 if self.value.is_empty() => State::Deleted,
-            kind if kind & VALUE != 0 => State::Live {
-                value: self.value,
-                text: kind & TEXT != 0,
-            },
+            kind if kind & VALUE != 0 => State::Live { value: self.value, text: kind & TEXT != 0 },
             _ => return Err(Corrupt("a tombstone with a value")),
         };
         if self.meta & !(VALUE | TEXT | LATE | ORIGIN) != 0 {
@@ -283,14 +262,8 @@ impl<'a> RawEntry<'a> {
             0 => base.origin,
             _ => u32::try_from(version.varint()?).map_err(|_| Corrupt("an origin too large"))?,
         };
-        let version = Version {
-            hlc: base.hlc.wrapping_add(delta),
-            origin,
-        };
-        Ok(StoredEntry {
-            entry: Entry { version, state },
-            late: self.meta & LATE != 0,
-        })
+        let version = Version { hlc: base.hlc.wrapping_add(delta), origin };
+        Ok(StoredEntry { entry: Entry { version, state }, late: self.meta & LATE != 0 })
     }
 }
 
@@ -327,12 +300,7 @@ impl BlockCursor {
         // A search begins with the restart points, which are at the end of the payload.
         prefetch(&block.payload[block.entries_end()..], 1);
         prefetch(&block.payload, PREFETCH_BYTES);
-        BlockCursor {
-            block,
-            key: Vec::new(),
-            current: None,
-            next: PROLOGUE_BYTES,
-        }
+        BlockCursor { block, key: Vec::new(), current: None, next: PROLOGUE_BYTES }
     }
 
     pub(crate) fn block(&self) -> &Rc<Block> {
@@ -353,8 +321,7 @@ impl BlockCursor {
         let (at, shared) = found.unwrap_or((self.block.entries_end(), 0));
         self.rewind(at);
         self.key.reserve(key.len());
-        self.key
-            .extend_from_slice(key.get(..shared).unwrap_or_default());
+        self.key.extend_from_slice(key.get(..shared).unwrap_or_default());
         match self.step()? {
             // The search trusts the order of the entries that it skips.
             true if *self.key < *key => Err(Corrupt("keys of a block do not ascend")),
@@ -398,15 +365,9 @@ impl BlockCursor {
         let current = self.current.as_ref()?;
         let state = match current.value.clone() {
             None => State::Deleted,
-            Some(range) => State::Live {
-                value: self.block.payload.get(range).unwrap_or_default(),
-                text: current.text,
-            },
+            Some(range) => State::Live { value: self.block.payload.get(range).unwrap_or_default(), text: current.text },
         };
-        let entry = Entry {
-            version: current.version,
-            state,
-        };
+        let entry = Entry { version: current.version, state };
         let late = current.late;
         Some((&self.key, StoredEntry { entry, late }))
     }
@@ -463,10 +424,7 @@ impl BlockBuilder {
 
     /// Like [`BlockBuilder::add`], but the entry may hold a reference to a blob in place of its value.
     pub(crate) fn add_stored(&mut self, key: &[u8], stored: StoredEntry<'_>, is_reference: bool) {
-        assert!(
-            key.len() <= STORED_KEY_BYTES_MAX,
-            "the key exceeds the maximum length"
-        );
+        assert!(key.len() <= STORED_KEY_BYTES_MAX, "the key exceeds the maximum length");
         let common = match &self.last_key {
             None => 0,
             Some(last) => {
@@ -482,8 +440,7 @@ impl BlockBuilder {
         }
         let shared = if self.entries.is_multiple_of(RESTART_INTERVAL) {
             let offset = u32::try_from(self.payload.len());
-            self.restarts
-                .push(offset.expect("blocks are finished long before 4 GiB"));
+            self.restarts.push(offset.expect("blocks are finished long before 4 GiB"));
             0
         } else {
             common
@@ -516,10 +473,7 @@ impl BlockBuilder {
         put_varint(&mut self.payload, suffix.len() as u64);
         put_varint(&mut self.payload, value.len() as u64);
         self.payload.push(meta);
-        put_varint(
-            &mut self.payload,
-            (delta << 1) ^ (delta >> 63).wrapping_neg(),
-        );
+        put_varint(&mut self.payload, (delta << 1) ^ (delta >> 63).wrapping_neg());
         if meta & ORIGIN != 0 {
             put_varint(&mut self.payload, u64::from(entry.version.origin));
         }

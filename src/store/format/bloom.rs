@@ -42,19 +42,13 @@ impl BloomSize {
     /// setting), which is raised to 10 bits per key if that is more.
     #[must_use]
     pub const fn new(setting: u64) -> BloomSize {
-        BloomSize {
-            setting,
-            per_key: BITS_PER_KEY,
-        }
+        BloomSize { setting, per_key: BITS_PER_KEY }
     }
 
     /// Returns the rule for a table that is not in the last level.
     #[must_use]
     pub(crate) const fn for_upper_level(self) -> BloomSize {
-        BloomSize {
-            per_key: BITS_PER_KEY_UPPER_LEVELS,
-            ..self
-        }
+        BloomSize { per_key: BITS_PER_KEY_UPPER_LEVELS, ..self }
     }
 
     /// Returns the number of cache lines in the filter of a table with this many keys.
@@ -85,9 +79,7 @@ impl Filter {
     /// Returns an empty filter sized for this many keys.
     #[must_use]
     pub fn new(size: BloomSize, keys: usize) -> Filter {
-        Filter {
-            lines: vec![CacheLine([0; 8]); size.lines(keys)],
-        }
+        Filter { lines: vec![CacheLine([0; 8]); size.lines(keys)] }
     }
 
     /// Returns false if the key is certainly not in the table.
@@ -138,9 +130,7 @@ impl Filter {
             let (words, _) = bytes.as_chunks::<8>();
             CacheLine(std::array::from_fn(|i| u64::from_le_bytes(words[i])))
         });
-        Ok(Filter {
-            lines: lines.collect(),
-        })
+        Ok(Filter { lines: lines.collect() })
     }
 
     /// Returns the memory that the filter occupies, in bytes.
@@ -181,24 +171,14 @@ mod tests {
     fn upper_levels_get_more_bits_unless_bits_per_key_is_set() {
         let lines = |size: BloomSize| size.lines(32_000);
         let by_table = BloomSize::new(65);
-        assert_eq!(
-            (lines(by_table), lines(by_table.for_upper_level())),
-            (625, 1000)
-        );
+        assert_eq!((lines(by_table), lines(by_table.for_upper_level())), (625, 1000));
         let by_key = BloomSize::new(8);
         assert_eq!((lines(by_key), lines(by_key.for_upper_level())), (500, 500));
     }
 
     #[test]
     fn golden_bytes() {
-        let keys = [
-            &b""[..],
-            b"a",
-            b"user:1001",
-            b"\xff\x00",
-            b"key-4",
-            b"key-5",
-        ];
+        let keys = [&b""[..], b"a", b"user:1001", b"\xff\x00", b"key-4", b"key-5"];
         let mut out = Vec::new();
         let mut filter = Filter::new(BloomSize::new(64), 24);
         for key in keys {
@@ -231,14 +211,8 @@ mod tests {
             let filter = filter_of(BloomSize::new(bits), present.iter().copied());
             assert!(present.iter().all(|&hash| filter.may_hold(hash)));
             let false_positives = absent.iter().filter(|&&hash| filter.may_hold(hash)).count();
-            assert!(
-                false_positives <= false_positives_max,
-                "{false_positives} of 20000 at {bits} bits"
-            );
-            assert!(
-                false_positives > 20,
-                "{false_positives}: the test measures nothing"
-            );
+            assert!(false_positives <= false_positives_max, "{false_positives} of 20000 at {bits} bits");
+            assert!(false_positives > 20, "{false_positives}: the test measures nothing");
         }
     }
 
@@ -247,11 +221,7 @@ mod tests {
         let bits = |setting, keys| BloomSize::new(setting).lines(keys) * 512;
         assert_eq!(bits(0, 1000), 0);
         assert_eq!(bits(10, 512), 5120);
-        assert_eq!(
-            bits(650_000, 100_000),
-            1_000_448,
-            "10 bits per key at least"
-        );
+        assert_eq!(bits(650_000, 100_000), 1_000_448, "10 bits per key at least");
         assert_eq!(bits(650_000, 20_000), 650_240);
         assert_eq!(bits(650_000, 10), 1024, "a few keys need no 80 KB");
         let none = filter_of(BloomSize::new(0), [KeyHash::of(b"a")].into_iter());

@@ -10,9 +10,7 @@
 
 use std::fmt;
 
-use lz4_flex::block::{
-    CompressTable, compress_into_with_table, decompress_into, get_maximum_output_size,
-};
+use lz4_flex::block::{CompressTable, compress_into_with_table, decompress_into, get_maximum_output_size};
 
 use super::Corrupt;
 use crate::base::limits::COMPRESSED_PAYLOAD_BYTES_MAX;
@@ -75,9 +73,7 @@ impl Compressor {
 
 /// Decompresses the payload of a data block.
 pub(super) fn decompress(compressed: &[u8]) -> Result<Vec<u8>, Corrupt> {
-    let (length, body) = compressed
-        .split_first_chunk::<4>()
-        .ok_or(Corrupt("a compressed block without a length"))?;
+    let (length, body) = compressed.split_first_chunk::<4>().ok_or(Corrupt("a compressed block without a length"))?;
     let length = u32::from_le_bytes(*length) as usize;
     if length > COMPRESSED_PAYLOAD_BYTES_MAX {
         return Err(Corrupt("a compressed block longer than the maximum"));
@@ -111,9 +107,7 @@ mod tests {
         let mut compressor = Compressor::default();
         let mut shrunk = 0;
         for round in 0..500 {
-            let len = *rng
-                .choice([0, 1, 20, 4096, 70_000, COMPRESSED_PAYLOAD_BYTES_MAX].iter())
-                .unwrap();
+            let len = *rng.choice([0, 1, 20, 4096, 70_000, COMPRESSED_PAYLOAD_BYTES_MAX].iter()).unwrap();
             let len = if round < 6 { len } else { len.min(5000) };
             let noise = rng.u8(..=8);
             let plain = payload(&mut rng, len, noise);

@@ -225,11 +225,7 @@ fn put_field(out: &mut Vec<u8>, tag: u8, field: &mut Vec<u8>) {
 
 fn level(field: &mut Cursor<'_>) -> Result<u8, Corrupt> {
     let level = field.u8()?;
-    if level <= GAPS {
-        Ok(level)
-    } else {
-        Err(Corrupt("an edit names a level that does not exist"))
-    }
+    if level <= GAPS { Ok(level) } else { Err(Corrupt("an edit names a level that does not exist")) }
 }
 
 #[cfg(test)]
@@ -267,10 +263,7 @@ mod tests {
         let mut out = Vec::new();
         example().encode(0x0102_0304_0506_0708, &mut out);
         assert_eq!(out, golden);
-        assert_eq!(
-            Edit::decode(&golden),
-            Ok((example(), 0x0102_0304_0506_0708))
-        );
+        assert_eq!(Edit::decode(&golden), Ok((example(), 0x0102_0304_0506_0708)));
         // The expected value comes from python-xxhash, not from this code.
         assert_eq!(state_term(0, 1), 0x0221_bd99_cddf_feb5);
     }

@@ -131,11 +131,7 @@ impl Header {
     }
 
     /// Like [`Header::decode`], but also returns the format version.
-    pub(crate) fn decode_with_format(
-        log: Log,
-        owner: Owner,
-        page: &[u8],
-    ) -> Result<(Header, u16), BadHeader> {
+    pub(crate) fn decode_with_format(log: Log, owner: Owner, page: &[u8]) -> Result<(Header, u16), BadHeader> {
         let bytes = page.get(..HEADER_BYTES).ok_or(BadHeader::Damaged)?;
         if bytes.iter().all(|&byte| byte == 0) {
             return Err(BadHeader::Blank);
@@ -144,12 +140,8 @@ impl Header {
         if crc32fast::hash(covered).to_le_bytes() != crc || !covered.starts_with(&log.magic()) {
             return Err(BadHeader::Damaged);
         }
-        let (format, found, header) =
-            Header::read(log, covered).map_err(|Short| BadHeader::Damaged)?;
-        if !matches!(
-            (log, format),
-            (_, FORMAT) | (Log::Manifest, FORMAT_WITH_GAPS..=FORMAT_WITH_TRANSACTIONS)
-        ) {
+        let (format, found, header) = Header::read(log, covered).map_err(|Short| BadHeader::Damaged)?;
+        if !matches!((log, format), (_, FORMAT) | (Log::Manifest, FORMAT_WITH_GAPS..=FORMAT_WITH_TRANSACTIONS)) {
             return Err(BadHeader::UnknownFormat(format));
         }
         if !(1..=COUNTER_MAX).contains(&header.first_seq) {
@@ -235,29 +227,18 @@ pub fn claims_group(page: &[u8], id: u64) -> bool {
 impl GroupHead {
     /// Decodes and verifies the group head at the start of `page`, in the file that has this `header`.
     pub fn decode(page: &[u8], header: &Header) -> Result<GroupHead, NoGroup> {
-        let head = page
-            .first_chunk::<GROUP_HEAD_BYTES>()
-            .ok_or(NoGroup::Damaged)?;
+        let head = page.first_chunk::<GROUP_HEAD_BYTES>().ok_or(NoGroup::Damaged)?;
         if head.iter().all(|&byte| byte == 0) {
             return Err(NoGroup::Unwritten);
         }
         let (before, covered) = head.split_at(CRC_FROM);
         let crc = seeded_crc(header.salt, covered).to_le_bytes();
         if !before.starts_with(&GROUP_MAGIC.to_le_bytes()) || !before.ends_with(&crc) {
-            let stale =
-                before.starts_with(&GROUP_MAGIC.to_le_bytes()) && !claims_group(page, header.id);
-            return Err(if stale {
-                NoGroup::Unwritten
-            } else {
-                NoGroup::Damaged
-            });
+            let stale = before.starts_with(&GROUP_MAGIC.to_le_bytes()) && !claims_group(page, header.id);
+            return Err(if stale { NoGroup::Unwritten } else { NoGroup::Damaged });
         }
         let (id, head) = GroupHead::read(covered).ok_or(NoGroup::Damaged)?;
-        if id == header.id {
-            Ok(head)
-        } else {
-            Err(NoGroup::Damaged)
-        }
+        if id == header.id { Ok(head) } else { Err(NoGroup::Damaged) }
     }
 
     fn read(covered: &[u8]) -> Option<(u64, GroupHead)> {
@@ -275,14 +256,7 @@ impl GroupHead {
             3 => Kind::Roll,
             _ => return None,
         };
-        let head = GroupHead {
-            kind,
-            seq,
-            durable_seq,
-            prev_body_crc,
-            body_len,
-            body_crc,
-        };
+        let head = GroupHead { kind, seq, durable_seq, prev_body_crc, body_len, body_crc };
         // DATA groups are numbered from 1.
         let is_possible = seq.max(durable_seq) <= COUNTER_MAX && (seq > 0 || kind != Kind::Data);
         is_possible.then_some((id, head))
@@ -312,12 +286,7 @@ impl Chain {
     /// Starts the chain of groups that follows this header.
     #[must_use]
     pub fn new(header: &Header) -> Chain {
-        Chain {
-            salt: header.salt,
-            id: header.id,
-            seq: header.first_seq - 1,
-            prev_body_crc: 0,
-        }
+        Chain { salt: header.salt, id: header.id, seq: header.first_seq - 1, prev_body_crc: 0 }
     }
 
     /// Returns the sequence number of the last DATA group that was written.
@@ -434,10 +403,7 @@ mod tests {
             &pages[2][..GROUP_HEAD_BYTES],
         ];
         assert_eq!(wrote.concat(), golden);
-        assert_eq!(
-            Header::decode(Log::Wal, header().owner, &header_page),
-            Ok(header())
-        );
+        assert_eq!(Header::decode(Log::Wal, header().owner, &header_page), Ok(header()));
         let first = GroupHead::decode(&pages[0], &header()).unwrap();
         assert_eq!((first.seq, first.durable_seq), (8, 7));
         assert_eq!(first.body(&pages[0], &header()), Some(&b"abc"[..]));
@@ -488,26 +454,14 @@ mod tests {
         for bit in 0..(GROUP_HEAD_BYTES + 3) * 8 {
             let mut flipped = page;
             flipped[bit / 8] ^= 1 << (bit % 8);
-            let body = GroupHead::decode(&flipped, &header())
-                .ok()
-                .and_then(|head| head.body(&flipped, &header()));
+            let body = GroupHead::decode(&flipped, &header()).ok().and_then(|head| head.body(&flipped, &header()));
             assert_eq!(body, None, "bit {bit}");
         }
-        let reused = Header {
-            id: 5,
-            salt: 1,
-            ..header()
-        };
+        let reused = Header { id: 5, salt: 1, ..header() };
         assert_eq!(GroupHead::decode(&page, &reused), Err(NoGroup::Unwritten));
-        let same_id = Header {
-            salt: 1,
-            ..header()
-        };
+        let same_id = Header { salt: 1, ..header() };
         assert_eq!(GroupHead::decode(&page, &same_id), Err(NoGroup::Damaged));
-        assert_eq!(
-            GroupHead::decode(&page[..55], &header()),
-            Err(NoGroup::Damaged)
-        );
+        assert_eq!(GroupHead::decode(&page[..55], &header()), Err(NoGroup::Damaged));
         assert!(claims_group(&page, 2) && !claims_group(&page, 5));
     }
 }

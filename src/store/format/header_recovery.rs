@@ -7,9 +7,7 @@
 //! the group's body confirms the solution.
 
 use super::Owner;
-use super::frame::{
-    CRC_FROM, GROUP_HEAD_BYTES, GroupHead, Header, Kind, Log, claims_group, seeded_crc,
-};
+use super::frame::{CRC_FROM, GROUP_HEAD_BYTES, GroupHead, Header, Kind, Log, claims_group, seeded_crc};
 use crate::base::limits::DISK_PAGE_BYTES;
 
 /// Reconstructs a header with which the groups of `file` can be read. `id` is the id in the file's name. Returns `None`
@@ -103,21 +101,16 @@ mod tests {
                 }
                 file.resize(file.len() + 2 * PAGE, 0);
                 chain.mark(Kind::Seal, &mut file[5 * PAGE..6 * PAGE]);
-                let found =
-                    recover_header(log, header.owner, header.id, &file).expect("intact groups");
+                let found = recover_header(log, header.owner, header.id, &file).expect("intact groups");
                 assert_eq!(found.first_seq, header.first_seq);
                 let mut walk = LogReader::new(&file, found, 0, u64::MAX);
                 assert!(walk.by_ref().map(|group| group.body).eq(bodies));
                 assert_eq!(walk.end(), End::Clean);
                 // If the first group is corrupt too, the second group determines the first readable sequence number.
                 file[PAGE + 60] ^= 1;
-                let found =
-                    recover_header(log, header.owner, header.id, &file).expect("intact groups");
+                let found = recover_header(log, header.owner, header.id, &file).expect("intact groups");
                 assert_eq!(found.first_seq, header.first_seq + 1);
-                assert_eq!(
-                    recover_header(log, header.owner, header.id ^ 1, &file),
-                    None
-                );
+                assert_eq!(recover_header(log, header.owner, header.id ^ 1, &file), None);
             }
         }
     }

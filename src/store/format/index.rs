@@ -67,9 +67,7 @@ impl SparseIndex {
             if block == 0 {
                 continue;
             }
-            if prefix.len() + separator.len() > STORED_KEY_BYTES_MAX
-                || last.is_some_and(|l| l >= separator)
-            {
+            if prefix.len() + separator.len() > STORED_KEY_BYTES_MAX || last.is_some_and(|l| l >= separator) {
                 return Err(Corrupt("separators of the index do not ascend"));
             }
             last = Some(separator);
@@ -110,11 +108,7 @@ impl SparseIndex {
     #[must_use]
     pub fn find(&self, key: &[u8]) -> usize {
         let Some(rest) = key.strip_prefix(&*self.prefix) else {
-            return if key < &*self.prefix {
-                0
-            } else {
-                self.separator_heads.len()
-            };
+            return if key < &*self.prefix { 0 } else { self.separator_heads.len() };
         };
         let want = separator_head(rest);
         let mut low = self.separator_heads.partition_point(|&head| head < want);
@@ -137,8 +131,7 @@ impl SparseIndex {
     /// Returns the number of the last block that may contain a key less than `key`, or 0 if there is none.
     pub(crate) fn find_below(&self, key: &[u8]) -> usize {
         let number = self.find(key);
-        let starts_at_key =
-            number > 0 && key.strip_prefix(&*self.prefix) == Some(self.separator(number - 1));
+        let starts_at_key = number > 0 && key.strip_prefix(&*self.prefix) == Some(self.separator(number - 1));
         number - usize::from(starts_at_key)
     }
 
@@ -146,10 +139,7 @@ impl SparseIndex {
     #[must_use]
     pub fn handle(&self, number: usize) -> Option<BlockHandle> {
         let (start, end) = (self.offsets.get(number)?, self.offsets.get(number + 1)?);
-        Some(BlockHandle {
-            offset: *start,
-            bytes: (end - start) as u32,
-        })
+        Some(BlockHandle { offset: *start, bytes: (end - start) as u32 })
     }
 
     /// Returns the lower key bounds of the block at `offset` and of the next block. A bound is `None` where there is no
@@ -190,8 +180,7 @@ impl SparseIndex {
     pub fn memory_bytes(&self) -> u64 {
         let words = self.offsets.capacity() + self.separator_heads.capacity();
         let arrays = 8 * (words + self.tombstone_blocks.capacity());
-        (arrays + 4 * self.separator_ends.capacity() + self.slab.capacity() + self.prefix.len())
-            as u64
+        (arrays + 4 * self.separator_ends.capacity() + self.slab.capacity() + self.prefix.len()) as u64
     }
 
     fn separator(&self, i: usize) -> &[u8] {
@@ -199,9 +188,7 @@ impl SparseIndex {
             0 => 0,
             _ => self.separator_ends[i - 1] as usize,
         };
-        self.slab
-            .get(start..self.separator_ends[i] as usize)
-            .unwrap_or_default()
+        self.slab.get(start..self.separator_ends[i] as usize).unwrap_or_default()
     }
 }
 
@@ -236,12 +223,7 @@ impl IndexBuilder {
             let separator = &first_key[..=common_prefix(before, first_key)];
             self.separators.extend_from_slice(separator);
         }
-        self.rows.push(IndexRow {
-            separator_end: self.separators.len(),
-            bytes: 0,
-            entries: 0,
-            tombstones: 0,
-        });
+        self.rows.push(IndexRow { separator_end: self.separators.len(), bytes: 0, entries: 0, tombstones: 0 });
     }
 
     /// Completes the row of the most recently opened block, which has `bytes` bytes on disk.
@@ -295,11 +277,7 @@ mod tests {
         let mut before: Option<&[u8]> = None;
         for keys in blocks {
             builder.open_block(before, &keys[0]);
-            let block = BuiltBlock {
-                payload: Vec::new(),
-                entries: keys.len(),
-                tombstones: 1,
-            };
+            let block = BuiltBlock { payload: Vec::new(), entries: keys.len(), tombstones: 1 };
             builder.close_block(&block, BLOCK_BYTES);
             before = keys.last().map(Vec::as_slice);
         }
@@ -331,10 +309,7 @@ mod tests {
                 let number = index.find(&key);
                 let successor_block = blocks.iter().position(|keys| keys.last() >= Some(&key));
                 let successor_block = successor_block.unwrap_or(blocks.len());
-                assert!(
-                    number == successor_block || number + 1 == successor_block,
-                    "SEED={seed} {key:?}"
-                );
+                assert!(number == successor_block || number + 1 == successor_block, "SEED={seed} {key:?}");
             }
             assert!(index.handle(blocks.len()).is_none());
             assert_eq!(index.offsets().count(), blocks.len());
@@ -343,12 +318,8 @@ mod tests {
 
     #[test]
     fn separators_are_short_and_their_common_prefix_is_kept_once() {
-        let blocks = [
-            ["user:0001x", "user:0002x"],
-            ["user:0100y", "user:0101y"],
-            ["user:0200", "user:0201"],
-        ]
-        .map(|keys| keys.map(|key| key.as_bytes().to_vec()).to_vec());
+        let blocks = [["user:0001x", "user:0002x"], ["user:0100y", "user:0101y"], ["user:0200", "user:0201"]]
+            .map(|keys| keys.map(|key| key.as_bytes().to_vec()).to_vec());
         let out = build(&blocks);
         let mut want = vec![3, 0, 0, 0, 6];
         want.extend_from_slice(b"user:0");
@@ -374,10 +345,7 @@ mod tests {
                 assert!(handle.end().unwrap() <= data_end, "SEED={seed}");
             }
             let cut = rng.usize(..good.len());
-            assert!(
-                SparseIndex::parse(&good[..cut], data_end).is_err(),
-                "SEED={seed}"
-            );
+            assert!(SparseIndex::parse(&good[..cut], data_end).is_err(), "SEED={seed}");
             assert!(SparseIndex::parse(&good, data_end + 1).is_err());
         }
     }

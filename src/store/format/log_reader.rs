@@ -123,14 +123,8 @@ impl<'a> LogReader<'a> {
             return Err(NoGroup::Unwritten);
         }
         let head = GroupHead::decode(rest_of_file, &self.header)?;
-        let body = head
-            .body(rest_of_file, &self.header)
-            .ok_or(NoGroup::Damaged)?;
-        if self.continues(&head) {
-            Ok((head, body))
-        } else {
-            Err(NoGroup::Damaged)
-        }
+        let body = head.body(rest_of_file, &self.header).ok_or(NoGroup::Damaged)?;
+        if self.continues(&head) { Ok((head, body)) } else { Err(NoGroup::Damaged) }
     }
 
     /// Returns true if `head` has the expected sequence number, and links to the last DATA group that was read.
@@ -195,10 +189,7 @@ impl<'a> Iterator for LogReader<'a> {
                         Kind::Data => {
                             self.next_seq += 1;
                             self.prev_body_crc = head.body_crc;
-                            return Some(Group {
-                                seq: head.seq,
-                                body,
-                            });
+                            return Some(Group { seq: head.seq, body });
                         }
                     }
                 }
@@ -260,10 +251,7 @@ mod tests {
     #[test]
     fn intact_files_end_clean_or_rolled() {
         assert_eq!(read_log(&file(&[]), 12), (vec![10, 11, 12], End::Clean));
-        assert_eq!(
-            read_log(&file(&[Kind::Seal]), 0),
-            (vec![10, 11, 12], End::Clean)
-        );
+        assert_eq!(read_log(&file(&[Kind::Seal]), 0), (vec![10, 11, 12], End::Clean));
         let rolled = file(&[Kind::Seal, Kind::Roll]);
         assert_eq!(read_log(&rolled, 0), (vec![10, 11, 12], End::Rolled));
         assert_eq!(read_log(&file(&[])[..PAGE], 0), (vec![], End::Clean));
@@ -277,10 +265,7 @@ mod tests {
             let (seqs, end) = read_log(&bytes, 0);
             assert_eq!(seqs.len() as u64, group - 10);
             let offset = (group - 9) * PAGE as u64;
-            assert!(
-                matches!(end, End::Broken { offset: at, .. } if at == offset),
-                "group {group}: {end:?}"
-            );
+            assert!(matches!(end, End::Broken { offset: at, .. } if at == offset), "group {group}: {end:?}");
         }
         let mut bytes = file(&[]);
         bytes[4 * PAGE + 60] ^= 1;
@@ -294,11 +279,7 @@ mod tests {
 
     #[test]
     fn reading_resumes_after_a_damaged_group() {
-        for (page, lost, read) in [
-            (1, 10, &[11, 12][..]),
-            (2, 11, &[10, 12]),
-            (4, 12, &[10, 11]),
-        ] {
+        for (page, lost, read) in [(1, 10, &[11, 12][..]), (2, 11, &[10, 12]), (4, 12, &[10, 11])] {
             for byte in [5, 60] {
                 let mut bytes = file(&[Kind::Seal]);
                 bytes[page * PAGE + byte] ^= 1;
@@ -307,10 +288,7 @@ mod tests {
                 assert!(matches!(reader.end(), End::Broken { .. }));
                 assert_eq!(reader.skip_damage(), lost);
                 seqs.extend(reader.by_ref().map(|group| group.seq));
-                assert_eq!(
-                    (&seqs[..], reader.end(), reader.next_seq()),
-                    (read, End::Clean, 13)
-                );
+                assert_eq!((&seqs[..], reader.end(), reader.next_seq()), (read, End::Clean, 13));
             }
         }
         // No intact group follows, so all remaining groups that were known to be durable are lost.
@@ -319,10 +297,7 @@ mod tests {
         let mut reader = LogReader::new(&bytes, header(), 12, u64::MAX);
         assert_eq!(reader.by_ref().count(), 1);
         assert_eq!(reader.skip_damage(), 12);
-        assert_eq!(
-            (reader.next(), reader.end(), reader.next_seq()),
-            (None, End::Clean, 13)
-        );
+        assert_eq!((reader.next(), reader.end(), reader.next_seq()), (None, End::Clean, 13));
     }
 
     #[test]
@@ -362,10 +337,7 @@ mod tests {
             read += 1;
         }
         let broken = matches!(reader.end(), End::Broken { .. });
-        assert!(
-            broken || read == 3 || (read == 2 && !sealed),
-            "{context}: {read} read"
-        );
+        assert!(broken || read == 3 || (read == 2 && !sealed), "{context}: {read} read");
     }
 
     #[test]
@@ -397,25 +369,14 @@ mod tests {
     #[test]
     fn leftovers_in_a_recycled_segment_are_ignored() {
         let old = file(&[]);
-        let new = Header {
-            id: 9,
-            salt: 78,
-            first_seq: 10,
-            ..header()
-        };
+        let new = Header { id: 9, salt: 78, first_seq: 10, ..header() };
         let mut reader = LogReader::new(&old, new, 9, u64::MAX);
         assert_eq!((reader.next(), reader.end()), (None, End::Clean));
         let mut mixed = old.clone();
         mixed[PAGE..2 * PAGE].fill(0);
         Chain::new(&new).data(b"new", &mut mixed[PAGE..2 * PAGE]);
         let mut reader = LogReader::new(&mixed, new, 0, u64::MAX);
-        assert_eq!(
-            reader
-                .by_ref()
-                .map(|group| group.body.to_vec())
-                .collect::<Vec<_>>(),
-            [b"new"]
-        );
+        assert_eq!(reader.by_ref().map(|group| group.body.to_vec()).collect::<Vec<_>>(), [b"new"]);
         assert_eq!(reader.end(), End::Clean);
     }
 }

@@ -170,20 +170,10 @@ mod tests {
             assert_eq!(table_id(&table_name(id)), Some(id));
             assert_eq!(manifest_id(&manifest_name(id)), Some(id));
         }
-        for name in [
-            "a1.wal",
-            "+0000000000000a1.wal",
-            "00000000000000A1.wal",
-            "x.sst",
-        ] {
+        for name in ["a1.wal", "+0000000000000a1.wal", "00000000000000A1.wal", "x.sst"] {
             assert_eq!((segment_id(name), table_id(name)), (None, None), "{name}");
         }
-        for name in [
-            "MANIFEST-7",
-            "MANIFEST-0000007",
-            "MANIFEST-",
-            "MANIFEST-000007.tmp",
-        ] {
+        for name in ["MANIFEST-7", "MANIFEST-0000007", "MANIFEST-", "MANIFEST-000007.tmp"] {
             assert_eq!(manifest_id(name), None, "{name}");
         }
         assert_eq!(shard_dir(12), "shards/0012");

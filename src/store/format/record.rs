@@ -67,10 +67,7 @@ pub struct Ops<'a> {
 impl<'a> Ops<'a> {
     #[must_use]
     pub fn new(body: &'a [u8]) -> Ops<'a> {
-        Ops {
-            cursor: Cursor::new(body),
-            more: false,
-        }
+        Ops { cursor: Cursor::new(body), more: false }
     }
 
     /// Returns the length of the rest of the body.
@@ -98,10 +95,7 @@ impl<'a> Ops<'a> {
             kind if kind == LIVE | TEXT => self.live(true)?,
             _ => return Err(Corrupt("unknown bits in a record")),
         };
-        Ok(Row {
-            key,
-            entry: Entry { version, state },
-        })
+        Ok(Row { key, entry: Entry { version, state } })
     }
 
     #[inline(always)]
@@ -138,10 +132,7 @@ mod tests {
 
     fn op<'a>(key: &'a [u8], hlc: u64, state: State<'a>) -> Row<'a> {
         let version = Version { hlc, origin: 7 };
-        Row {
-            key,
-            entry: Entry { version, state },
-        }
+        Row { key, entry: Entry { version, state } }
     }
 
     fn text(value: &[u8]) -> State<'_> {
@@ -180,10 +171,7 @@ mod tests {
         for record in ops.chunks(7) {
             encode(record, &mut body);
         }
-        let read: Vec<_> = Ops::new(&body)
-            .map(Result::unwrap)
-            .map(|op| (op.key, op.entry))
-            .collect();
+        let read: Vec<_> = Ops::new(&body).map(Result::unwrap).map(|op| (op.key, op.entry)).collect();
         let wrote: Vec<_> = ops.iter().map(|op| (op.key, op.entry)).collect();
         assert_eq!(read, wrote);
     }

@@ -68,12 +68,7 @@ pub fn seal(payload: &mut Vec<u8>, kind: BlockType, table: u64, offset: u64) {
 
 /// Turns `payload` into a data block of `table` at `offset`, and compresses it if that is worthwhile. Returns true if
 /// it was compressed.
-pub(crate) fn seal_compressed(
-    payload: &mut Vec<u8>,
-    compressor: &mut Compressor,
-    table: u64,
-    offset: u64,
-) -> bool {
+pub(crate) fn seal_compressed(payload: &mut Vec<u8>, compressor: &mut Compressor, table: u64, offset: u64) -> bool {
     let is_compressed = compressor.compress(payload);
     let compression = match is_compressed {
         true => COMPRESSION_LZ4,
@@ -110,12 +105,7 @@ pub fn unseal_data(block: &[u8], table: u64, offset: u64) -> Result<Cow<'_, [u8]
 }
 
 /// Verifies a block's checksum, type and length. Returns the stored payload and its compression byte.
-pub(crate) fn verify(
-    block: &[u8],
-    kind: BlockType,
-    table: u64,
-    offset: u64,
-) -> Result<(&[u8], u8), Corrupt> {
+pub(crate) fn verify(block: &[u8], kind: BlockType, table: u64, offset: u64) -> Result<(&[u8], u8), Corrupt> {
     let short = Corrupt("a block shorter than its trailer");
     let (covered, crc) = block.split_last_chunk::<4>().ok_or(short)?;
     let is_intact = block_crc(covered, table, offset) == u32::from_le_bytes(*crc);
@@ -141,8 +131,7 @@ fn block_crc(covered: &[u8], table: u64, offset: u64) -> u32 {
     hasher.finalize()
 }
 
-const UNKNOWN_COMPRESSION: Corrupt =
-    Corrupt("a block compressed in a way this version does not know");
+const UNKNOWN_COMPRESSION: Corrupt = Corrupt("a block compressed in a way this version does not know");
 
 /// The last page of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,12 +150,8 @@ pub struct Footer {
 pub const FOOTER_BYTES: usize = DISK_PAGE_BYTES;
 const MAGIC: &[u8; 8] = b"KVTABLE\0";
 /// Each format version, with whether its tables have compressed blocks and whether they have rows with row metadata.
-const FORMATS: [(u64, (bool, bool)); 4] = [
-    (1, (false, false)),
-    (2, (true, false)),
-    (3, (false, true)),
-    (4, (true, true)),
-];
+const FORMATS: [(u64, (bool, bool)); 4] =
+    [(1, (false, false)), (2, (true, false)), (3, (false, true)), (4, (true, true))];
 /// This is added to the format version of a table that refers to blob files.
 const WITH_BLOBS: u64 = 4;
 /// The error for a table that a newer release wrote. It does not indicate corruption.
@@ -182,18 +167,13 @@ impl Footer {
     pub(crate) fn encode_with(&self, file_list: Option<BlockHandle>) -> Vec<u8> {
         let mut out = Vec::with_capacity(FOOTER_BYTES);
         out.extend_from_slice(MAGIC);
-        let format = FORMATS
-            .iter()
-            .find(|(_, has)| *has == (self.compressed, self.has_fields));
+        let format = FORMATS.iter().find(|(_, has)| *has == (self.compressed, self.has_fields));
         let (format, _) = format.expect("all four are listed");
         let format = format + file_list.map_or(0, |_| WITH_BLOBS);
         out.extend_from_slice(&format.to_le_bytes());
         out.extend_from_slice(&self.table.to_le_bytes());
         out.extend_from_slice(&self.file_bytes.to_le_bytes());
-        for handle in [self.index, self.filter, self.props]
-            .into_iter()
-            .chain(file_list)
-        {
+        for handle in [self.index, self.filter, self.props].into_iter().chain(file_list) {
             out.extend_from_slice(&handle.offset.to_le_bytes());
             out.extend_from_slice(&handle.bytes.to_le_bytes());
         }
@@ -254,10 +234,7 @@ impl Footer {
         let is_contiguous = footer.index.end() == Some(footer.filter.offset)
             && footer.filter.end() == Some(footer.props.offset)
             && file_list.is_none_or(|list| footer.props.end() == Some(list.offset))
-            && file_list
-                .unwrap_or(footer.props)
-                .end()
-                .is_some_and(|end| Some(end) <= body_end);
+            && file_list.unwrap_or(footer.props).end().is_some_and(|end| Some(end) <= body_end);
         if !is_contiguous {
             return Err(Corrupt("the footer points outside the file"));
         }
@@ -266,10 +243,7 @@ impl Footer {
 }
 
 fn handle(cursor: &mut Cursor<'_>) -> Result<BlockHandle, Corrupt> {
-    Ok(BlockHandle {
-        offset: cursor.u64()?,
-        bytes: cursor.u32()?,
-    })
+    Ok(BlockHandle { offset: cursor.u64()?, bytes: cursor.u32()? })
 }
 
 /// Decodes the props block; the id and the length of the file come from `footer`.
@@ -304,11 +278,7 @@ mod tests {
         let mut good = footer();
         assert_eq!(Footer::decode(&good.encode(), 7, 8192), Ok(good));
         good.compressed = true;
-        assert_eq!(
-            good.encode()[8],
-            2,
-            "a program that knows only 1 refuses it"
-        );
+        assert_eq!(good.encode()[8], 2, "a program that knows only 1 refuses it");
         assert_eq!(Footer::decode(&good.encode(), 7, 8192), Ok(good));
         assert!(Footer::decode(&good.encode(), 8, 8192).is_err());
         assert!(Footer::decode(&good.encode(), 7, 12288).is_err());
@@ -338,10 +308,7 @@ mod tests {
         let mut later = b"payload".to_vec();
         seal_as(&mut later, BlockType::Data, 2, 7, 0);
         assert_eq!(unseal_data(&later, 7, 0), Err(UNKNOWN_COMPRESSION));
-        assert_eq!(
-            unseal(&block, BlockType::Data, 7, 0),
-            Err(UNKNOWN_COMPRESSION)
-        );
+        assert_eq!(unseal(&block, BlockType::Data, 7, 0), Err(UNKNOWN_COMPRESSION));
     }
 
     #[test]

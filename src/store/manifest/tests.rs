@@ -105,11 +105,7 @@ fn a_start_that_fails_twice_keeps_the_current_manifest() {
                 }
             }
             let found = read().await.ok().map(|it| it.contents);
-            assert_eq!(
-                found,
-                Some(expected(1, 3)),
-                "operations {first} and {second}"
-            );
+            assert_eq!(found, Some(expected(1, 3)), "operations {first} and {second}");
         });
     }
 }
@@ -198,20 +194,9 @@ fn edits_that_contradict_the_state_are_refused_and_change_nothing() {
     world.run(&rt, async {
         let (manifest, _) = open(&rt).await.unwrap();
         manifest.append(&edit(1, 3)).await.unwrap();
-        let removed = |removed| Edit {
-            removed,
-            ..Edit::default()
-        };
-        let twice = Edit {
-            added: vec![(1, table(1, 3))],
-            ..Edit::default()
-        };
-        let wrong = [
-            removed(vec![(1, 1)]),
-            removed(vec![(0, 1), (0, 1)]),
-            removed(vec![(0, 9)]),
-            twice,
-        ];
+        let removed = |removed| Edit { removed, ..Edit::default() };
+        let twice = Edit { added: vec![(1, table(1, 3))], ..Edit::default() };
+        let wrong = [removed(vec![(1, 1)]), removed(vec![(0, 1), (0, 1)]), removed(vec![(0, 9)]), twice];
         for edit in wrong {
             let refused = manifest.append(&edit).await;
             assert!(matches!(
@@ -236,10 +221,7 @@ fn overlapping_appends_are_serialised() {
             let (manifest, done) = (Rc::clone(&manifest), Rc::clone(&done));
             rt.spawn(async move {
                 let added = vec![(0, table(id, 3))];
-                let edit = Edit {
-                    added,
-                    ..Edit::default()
-                };
+                let edit = Edit { added, ..Edit::default() };
                 manifest.append(&edit).await.unwrap();
                 done.set(done.get() + 1);
             });
@@ -287,10 +269,7 @@ fn a_failed_write_causes_a_rollover_or_an_error_but_no_corruption() {
 async fn process_run(rt: &Rt, acked: &Cell<u64>) {
     let (manifest, recovered) = open(rt).await.unwrap();
     let committed = recovered.next_file_id.saturating_sub(1);
-    assert!(
-        [0, 1].contains(&(committed - acked.get())),
-        "lost or invented"
-    );
+    assert!([0, 1].contains(&(committed - acked.get())), "lost or invented");
     acked.set(committed);
     for n in committed + 1..=committed + 12 {
         manifest.append(&edit(n, 30_000)).await.unwrap();
@@ -312,21 +291,13 @@ fn a_crash_at_any_operation_loses_no_edit() {
         for boot in 0..2 {
             disk.crash_at(if boot == 0 { at } else { disk.ops() + at % 20 });
             let rt = world.boot(NODE, 1).remove(0);
-            assert!(
-                world.try_run(&rt, process_run(&rt, &acked)).is_err(),
-                "{at}"
-            );
+            assert!(world.try_run(&rt, process_run(&rt, &acked)).is_err(), "{at}");
             disk.heal();
         }
         let rt = world.boot(NODE, 1).remove(0);
-        let (_, recovered) = world
-            .run(&rt, open(&rt))
-            .unwrap_or_else(|why| panic!("crash at {at}: {why}"));
+        let (_, recovered) = world.run(&rt, open(&rt)).unwrap_or_else(|why| panic!("crash at {at}: {why}"));
         let n = recovered.next_file_id.saturating_sub(1);
-        assert!(
-            n == acked.get() || n == acked.get() + 1,
-            "crash at {at}: {n}"
-        );
+        assert!(n == acked.get() || n == acked.get() + 1, "crash at {at}: {n}");
         assert_eq!(recovered, expected(n, 30_000), "crash at {at}");
     }
 }
@@ -345,12 +316,11 @@ fn corruption_is_detected_or_harmless() {
     let names = [CURRENT, "MANIFEST-000001"].map(|name| Path::new(DIR).join(name));
     let intact = names.clone().map(|path| disk.read(&path).unwrap());
     let rt = world.boot(NODE, 1).remove(0);
-    let check =
-        |what: &str| match world.run(&rt, RecoveredManifest::read(&rt, Path::new(DIR), OWNER)) {
-            Ok(found) => assert_eq!(found.contents, expected(3, 3), "{what}"),
-            Err(failed) if failed.error.io.is_none() => {}
-            Err(failed) => panic!("{what}: {}", failed.error),
-        };
+    let check = |what: &str| match world.run(&rt, RecoveredManifest::read(&rt, Path::new(DIR), OWNER)) {
+        Ok(found) => assert_eq!(found.contents, expected(3, 3), "{what}"),
+        Err(failed) if failed.error.io.is_none() => {}
+        Err(failed) => panic!("{what}: {}", failed.error),
+    };
     for (path, intact) in names.iter().zip(&intact) {
         let bytes = (0..intact.len().min(10 * PAGE)).filter(|byte| byte % PAGE < 160);
         for byte in bytes {

@@ -5,10 +5,7 @@ use crate::base::record::OwnedEntry;
 use crate::base::test_size::seeds;
 
 fn live(hlc: u64, value: &[u8]) -> Entry<'_> {
-    Entry {
-        version: Version { hlc, origin: 1 },
-        state: State::Live { value, text: false },
-    }
+    Entry { version: Version { hlc, origin: 1 }, state: State::Live { value, text: false } }
 }
 
 #[test]
@@ -16,22 +13,10 @@ fn the_greatest_version_stays_whatever_the_order_of_arrival() {
     let mut table = Memtable::default();
     table.insert(b"k", live(5, b"five"), false, 1);
     table.insert(b"k", live(3, b"three"), true, 2);
-    assert_eq!(
-        table.get(b"k").map(|stored| stored.entry),
-        Some(live(5, b"five"))
-    );
-    let tombstone = Entry {
-        version: Version { hlc: 6, origin: 1 },
-        state: State::Deleted,
-    };
+    assert_eq!(table.get(b"k").map(|stored| stored.entry), Some(live(5, b"five")));
+    let tombstone = Entry { version: Version { hlc: 6, origin: 1 }, state: State::Deleted };
     table.insert(b"k", tombstone, false, 4);
-    assert_eq!(
-        table.get(b"k"),
-        Some(StoredEntry {
-            entry: tombstone,
-            late: false
-        })
-    );
+    assert_eq!(table.get(b"k"), Some(StoredEntry { entry: tombstone, late: false }));
     assert_eq!((table.last_seq(), table.max_version().hlc), (4, 6));
     assert_eq!(table.tombstones(), 1);
     table.insert(b"k", live(7, b"seven"), false, 5);
@@ -63,10 +48,7 @@ fn keys_with_equal_prefixes_are_distinguished() {
     let seen: Vec<&[u8]> = table.range(Bound::Unbounded).map(|(key, _)| key).collect();
     assert_eq!(seen, keys);
     for key in keys {
-        assert_eq!(
-            table.get(key).and_then(|stored| stored.entry.value()),
-            Some(key)
-        );
+        assert_eq!(table.get(key).and_then(|stored| stored.entry.value()), Some(key));
     }
 }
 
@@ -98,16 +80,10 @@ fn a_cursor_outlives_writes_and_the_table_itself() {
             drop(table.take());
         }
     }
-    let mut want: Vec<_> = (1..20)
-        .map(|n| (key(2 * n), live(1, &[n as u8; 100]).to_owned()))
-        .collect();
+    let mut want: Vec<_> = (1..20).map(|n| (key(2 * n), live(1, &[n as u8; 100]).to_owned())).collect();
     want.insert(10, (key(21), live(1, b"in time").to_owned()));
     assert_eq!(seen, want[..seen.len()]);
-    assert_eq!(
-        seen.len(),
-        16,
-        "the table was emptied when the third refill came"
-    );
+    assert_eq!(seen.len(), 16, "the table was emptied when the third refill came");
 }
 
 #[test]
@@ -129,14 +105,9 @@ fn agrees_with_a_map_of_owned_bytes() {
             }
         }
         let from: Vec<u8> = vec![b'a'; rng.usize(0..4)];
-        let got: Vec<_> = table
-            .range(Bound::Excluded(&from))
-            .map(|(k, h)| (k.to_vec(), h.entry.to_owned()))
-            .collect();
-        let want: Vec<_> = model
-            .range((Bound::Excluded(from), Bound::Unbounded))
-            .map(|(k, e)| (k.clone(), e.clone()))
-            .collect();
+        let got: Vec<_> = table.range(Bound::Excluded(&from)).map(|(k, h)| (k.to_vec(), h.entry.to_owned())).collect();
+        let want: Vec<_> =
+            model.range((Bound::Excluded(from), Bound::Unbounded)).map(|(k, e)| (k.clone(), e.clone())).collect();
         assert!(got == want, "seed {seed}");
     }
 }

@@ -29,12 +29,7 @@ enum RemainingTables {
     Owned(VecDeque<Rc<Table>>),
     /// The tables of a snapshot that pass the filter, from index `at` on or, in reverse, below that index. Nothing is
     /// copied, however many there are.
-    Snapshot {
-        levels: Rc<Levels>,
-        level: usize,
-        at: usize,
-        filter: Rc<TableFilter>,
-    },
+    Snapshot { levels: Rc<Levels>, level: usize, at: usize, filter: Rc<TableFilter> },
 }
 
 /// The filter that selects the tables of a scan.
@@ -85,9 +80,7 @@ impl RemainingTables {
                 let passed = tables.partition_point(|table| *table.meta().largest < *from);
                 tables.drain(..passed);
             }
-            RemainingTables::Snapshot {
-                levels, level, at, ..
-            } => {
+            RemainingTables::Snapshot { levels, level, at, .. } => {
                 *at = levels.ending_before(*level, from);
                 let starts_below = |table: &Rc<Table>| *table.meta().smallest < *from;
                 if is_reverse && levels.level(*level).get(*at).is_some_and(starts_below) {
@@ -101,9 +94,7 @@ impl RemainingTables {
     fn peek(&self, ahead: usize) -> Option<&Rc<Table>> {
         match self {
             RemainingTables::Owned(tables) => tables.get(ahead),
-            RemainingTables::Snapshot {
-                levels, level, at, ..
-            } => levels.level(*level).get(match self.direction() {
+            RemainingTables::Snapshot { levels, level, at, .. } => levels.level(*level).get(match self.direction() {
                 Direction::Forward => at + ahead,
                 Direction::Reverse => at.checked_sub(ahead + 1)?,
             }),
@@ -135,12 +126,7 @@ impl RemainingTables {
 impl LevelCursor {
     /// Creates a cursor for a compaction that replaces these tables of a level.
     pub(crate) fn new(tables: Vec<Rc<Table>>) -> LevelCursor {
-        LevelCursor {
-            next: RemainingTables::Owned(tables.into()),
-            open: None,
-            cache: None,
-            rows: usize::MAX,
-        }
+        LevelCursor { next: RemainingTables::Owned(tables.into()), open: None, cache: None, rows: usize::MAX }
     }
 
     /// Creates a cursor for a scan of one level of a snapshot.
@@ -151,18 +137,8 @@ impl LevelCursor {
         rows: usize,
         cache: Option<Rc<Cache>>,
     ) -> LevelCursor {
-        let next = RemainingTables::Snapshot {
-            levels: Rc::clone(levels),
-            level,
-            at: 0,
-            filter: Rc::clone(filter),
-        };
-        LevelCursor {
-            next,
-            open: None,
-            cache,
-            rows,
-        }
+        let next = RemainingTables::Snapshot { levels: Rc::clone(levels), level, at: 0, filter: Rc::clone(filter) };
+        LevelCursor { next, open: None, cache, rows }
     }
 
     pub(super) fn start_seek(&mut self, from: &[u8]) {
@@ -214,11 +190,6 @@ impl LevelCursor {
 
     fn next_cursor(&mut self) -> Option<TableCursor> {
         let table = self.next.take()?;
-        Some(
-            table
-                .cursor(self.cache.clone())
-                .with_direction(self.next.direction())
-                .with_expected_rows(self.rows),
-        )
+        Some(table.cursor(self.cache.clone()).with_direction(self.next.direction()).with_expected_rows(self.rows))
     }
 }

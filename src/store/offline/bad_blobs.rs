@@ -20,46 +20,24 @@ pub(super) struct BadBlob {
 
 impl BadBlob {
     pub(super) fn new(key: &[u8], version: Version, error: FileError) -> BadBlob {
-        BadBlob {
-            key: key.to_vec(),
-            version,
-            error,
-            is_superseded: false,
-        }
+        BadBlob { key: key.to_vec(), version, error, is_superseded: false }
     }
 
     fn into_damage(self, tree: &ShardFiles) -> Damage {
-        let FileError {
-            file,
-            offset,
-            mut why,
-            ..
-        } = self.error;
+        let FileError { file, offset, mut why, .. } = self.error;
         let lost = if self.is_superseded {
             let key = quoted(&self.key);
             why += &format!("; harmless, because {key} has since been overwritten or deleted");
             Lost::Nothing
         } else {
-            Lost::Entries {
-                keys: KeyRange::one(&self.key),
-                count: Some(1),
-            }
+            Lost::Entries { keys: KeyRange::one(&self.key), count: Some(1) }
         };
-        Damage {
-            file: tree.below.join(file),
-            offset,
-            why,
-            lost,
-        }
+        Damage { file: tree.below.join(file), offset, why, lost }
     }
 }
 
 /// Describes the bad blobs of one table, which are in key order.
-pub(super) async fn describe(
-    rt: &Rt,
-    tree: &ShardFiles,
-    mut blobs: Vec<BadBlob>,
-) -> Result<Vec<Damage>, FileError> {
+pub(super) async fn describe(rt: &Rt, tree: &ShardFiles, mut blobs: Vec<BadBlob>) -> Result<Vec<Damage>, FileError> {
     if !blobs.is_empty() {
         mark_superseded(rt, tree, &mut blobs).await?;
     }
@@ -67,11 +45,7 @@ pub(super) async fn describe(
 }
 
 /// Looks for newer rows in the tables and the WAL. It skips other corruption, which the caller meets by itself.
-async fn mark_superseded(
-    rt: &Rt,
-    tree: &ShardFiles,
-    blobs: &mut [BadBlob],
-) -> Result<(), FileError> {
+async fn mark_superseded(rt: &Rt, tree: &ShardFiles, blobs: &mut [BadBlob]) -> Result<(), FileError> {
     let (skipped, mut newer_rows) = (&mut Vec::new(), NewerRows::default());
     let listing = listing::read(rt, tree, skipped).await?;
     for meta in listing.tables.iter().filter_map(|it| it.meta.as_ref()) {
@@ -88,8 +62,7 @@ async fn mark_superseded(
     }
     let mut on_row = |_, row: Row<'_>| {
         if let Ok(at) = blobs.binary_search_by(|blob| blob.key[..].cmp(row.key)) {
-            blobs[at].is_superseded |=
-                !row.entry.is_promise() && row.entry.version > blobs[at].version;
+            blobs[at].is_superseded |= !row.entry.is_promise() && row.entry.version > blobs[at].version;
         }
     };
     let mut log = WalScanner::open(rt, tree, &listing, skipped).await?;

@@ -23,12 +23,7 @@ pub(super) fn any(piece: &[u8], table: u64, offset: u64) -> Option<FoundBlock> {
     search(piece, table, offset, |_| true)
 }
 
-fn search(
-    piece: &[u8],
-    table: u64,
-    offset: u64,
-    may_begin: impl Fn(usize) -> bool,
-) -> Option<FoundBlock> {
+fn search(piece: &[u8], table: u64, offset: u64, may_begin: impl Fn(usize) -> bool) -> Option<FoundBlock> {
     let trailers = piece.windows(BLOCK_TRAILER_BYTES).enumerate();
     trailers
         .filter_map(|(at, trailer)| {

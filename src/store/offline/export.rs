@@ -49,29 +49,17 @@ pub async fn rows(
         }
         let mut candidates = Vec::new();
         for at in &holders {
-            let value = merges[*at]
-                .read_blob()
-                .await
-                .map_err(with_data_dir(&trees[*at]))?;
+            let value = merges[*at].read_blob().await.map_err(with_data_dir(&trees[*at]))?;
             candidates.extend(merges[*at].head().map(|(_, stored)| (stored.entry, value)));
         }
-        let entries = candidates
-            .iter()
-            .map(|(entry, value)| resolved(*entry, value.as_ref()));
+        let entries = candidates.iter().map(|(entry, value)| resolved(*entry, value.as_ref()));
         let winner = entries.max_by(|a, b| a.order(b));
         if winner.is_some_and(|entry| !on_row(Row { key: &key, entry })) {
             break;
         }
         for at in holders.drain(..) {
-            merges[at]
-                .advance()
-                .await
-                .map_err(with_data_dir(&trees[at]))?;
-            heads.extend(
-                merges[at]
-                    .head()
-                    .map(|(key, _)| Reverse((key.to_vec(), at))),
-            );
+            merges[at].advance().await.map_err(with_data_dir(&trees[at]))?;
+            heads.extend(merges[at].head().map(|(key, _)| Reverse((key.to_vec(), at))));
         }
     }
     Ok(())
@@ -80,24 +68,15 @@ pub async fn rows(
 /// Prefixes the path in an error with the data directory. A table reports a relative path, which is ambiguous when
 /// several directories are read.
 fn with_data_dir(tree: &ShardFiles) -> impl FnOnce(FileError) -> FileError {
-    |error| FileError {
-        file: tree.dir.join(&error.file),
-        ..error
-    }
+    |error| FileError { file: tree.dir.join(&error.file), ..error }
 }
 
 /// Opens the tables of a shard and replays its WAL. Returns them as the sources of a merge.
 async fn sources(rt: &Rt, tree: &ShardFiles) -> Result<Vec<Source>, FileError> {
-    let contents = RecoveredManifest::read(rt, &tree.path(""), tree.owner)
-        .await?
-        .contents;
+    let contents = RecoveredManifest::read(rt, &tree.path(""), tree.owner).await?.contents;
     let (gaps, listed) = contents.split_gaps_and_tables();
     if !gaps.is_empty() {
-        return Err(FileError::corrupt(
-            &tree.path(""),
-            0,
-            "rows were lost here to damage",
-        ));
+        return Err(FileError::corrupt(&tree.path(""), 0, "rows were lost here to damage"));
     }
     check_levels_disjoint(&tree.path(""), &listed)?;
     let (mut tables, shard) = (Vec::new(), tree.owner.shard);
@@ -114,27 +93,10 @@ async fn sources(rt: &Rt, tree: &ShardFiles) -> Result<Vec<Source>, FileError> {
             log.insert(row.key, row.entry, true, seq);
         }
     };
-    replay(
-        rt,
-        &tree.path("wal"),
-        tree.owner,
-        contents.flushed_seq,
-        &mut apply,
-    )
-    .await?;
+    replay(rt, &tree.path("wal"), tree.owner, contents.flushed_seq, &mut apply).await?;
     let (log, levels) = (Rc::new(RefCell::new(log)), Levels::new(tables));
-    let mut sources = vec![Source::Memtable(MemtableCursor::new(
-        &log,
-        READ_AHEAD_ENTRIES,
-    ))];
-    sources.extend(
-        levels
-            .level(0)
-            .iter()
-            .map(|table| Source::Table(table.cursor(None))),
-    );
-    sources.extend(
-        (1..LEVELS).map(|level| Source::Level(LevelCursor::new(levels.level(level).to_vec()))),
-    );
+    let mut sources = vec![Source::Memtable(MemtableCursor::new(&log, READ_AHEAD_ENTRIES))];
+    sources.extend(levels.level(0).iter().map(|table| Source::Table(table.cursor(None))));
+    sources.extend((1..LEVELS).map(|level| Source::Level(LevelCursor::new(levels.level(level).to_vec()))));
     Ok(sources)
 }

@@ -48,21 +48,12 @@ pub(super) struct ListedTable {
 
 impl Listing {
     /// Builds the listing from an intact manifest, and reports the gaps that the manifest records.
-    pub(super) fn certain(
-        tree: &ShardFiles,
-        contents: &Contents,
-        damages: &mut Vec<Damage>,
-    ) -> Listing {
+    pub(super) fn certain(tree: &ShardFiles, contents: &Contents, damages: &mut Vec<Damage>) -> Listing {
         let (gaps, tables) = contents.split_gaps_and_tables();
         damages.extend(gaps.iter().map(|gap| known_gap(tree, gap)));
         let tables = tables.into_iter();
         Listing {
-            tables: tables
-                .map(|(id, (_, meta))| ListedTable {
-                    id,
-                    meta: Some(meta),
-                })
-                .collect(),
+            tables: tables.map(|(id, (_, meta))| ListedTable { id, meta: Some(meta) }).collect(),
             flushed_seq: contents.flushed_seq,
             is_certain: true,
         }
@@ -77,10 +68,7 @@ fn known_gap(tree: &ShardFiles, gap: &TableMeta) -> Damage {
         STORED_KEY_BYTES_MAX => Bound::Excluded(successor_key(&gap.largest)),
         _ => Bound::Included(gap.largest.clone()),
     };
-    let keys = KeyRange {
-        from: gap.smallest.clone(),
-        to,
-    };
+    let keys = KeyRange { from: gap.smallest.clone(), to };
     let why = "a block or a large value of this table was lost while the node ran";
     let count = (gap.smallest == gap.largest).then_some(1);
     let lost = Lost::Entries { keys, count };
@@ -88,11 +76,7 @@ fn known_gap(tree: &ShardFiles, gap: &TableMeta) -> Damage {
 }
 
 /// Lists the live files of a shard, and adds any corruption of its manifest to `damages`.
-pub(super) async fn read(
-    rt: &Rt,
-    tree: &ShardFiles,
-    damages: &mut Vec<Damage>,
-) -> Result<Listing, FileError> {
+pub(super) async fn read(rt: &Rt, tree: &ShardFiles, damages: &mut Vec<Damage>) -> Result<Listing, FileError> {
     let dir = tree.path("");
     let found = RecoveredManifest::read(rt, &dir, tree.owner).await;
     let error = match found.map_err(FileError::from) {
@@ -101,12 +85,7 @@ pub(super) async fn read(
         Err(error) => error.relative_to(&tree.dir),
     };
     let has_current = error.io.is_none() && rt.read_file(&dir.join(CURRENT)).await.is_ok();
-    damages.push(Damage {
-        file: error.file,
-        offset: error.offset,
-        why: error.why,
-        lost: Lost::Nothing,
-    });
+    damages.push(Damage { file: error.file, offset: error.offset, why: error.why, lost: Lost::Nothing });
     let sst = list_names(rt, &dir.join("sst")).await?;
     let on_disk: BTreeSet<u64> = sst.iter().filter_map(|name| table_id(name)).collect();
     let manifests = list_names(rt, &dir).await?;
@@ -129,25 +108,15 @@ pub(super) async fn read(
     };
     let header = match Header::decode(Log::Manifest, tree.owner, &file) {
         Err(BadHeader::UnknownFormat(format)) => {
-            return Err(FileError::from_newer_version(
-                &path,
-                &format!("format {format}"),
-            ));
+            return Err(FileError::from_newer_version(&path, &format!("format {format}")));
         }
         header => header.ok(),
     };
-    let Some(header) = header.or_else(|| recover_header(Log::Manifest, tree.owner, newest, &file))
-    else {
+    let Some(header) = header.or_else(|| recover_header(Log::Manifest, tree.owner, newest, &file)) else {
         return Ok(ReadableEdits::default().listing(&on_disk, false));
     };
     match manifest::replay(&path, &file, header) {
-        Ok(contents)
-            if contents
-                .split_gaps_and_tables()
-                .1
-                .keys()
-                .all(|id| on_disk.contains(id)) =>
-        {
+        Ok(contents) if contents.split_gaps_and_tables().1.keys().all(|id| on_disk.contains(id)) => {
             Ok(Listing::certain(tree, &contents, damages))
         }
         _ => {
@@ -206,19 +175,8 @@ impl ReadableEdits {
     }
 
     fn listing(mut self, on_disk: &BTreeSet<u64>, is_certain: bool) -> Listing {
-        let ids: BTreeSet<u64> = on_disk
-            .difference(&self.removed)
-            .chain(self.tables.keys())
-            .copied()
-            .collect();
-        let tables = ids.into_iter().map(|id| ListedTable {
-            id,
-            meta: self.tables.remove(&id),
-        });
-        Listing {
-            tables: tables.collect(),
-            flushed_seq: self.flushed_seq,
-            is_certain,
-        }
+        let ids: BTreeSet<u64> = on_disk.difference(&self.removed).chain(self.tables.keys()).copied().collect();
+        let tables = ids.into_iter().map(|id| ListedTable { id, meta: self.tables.remove(&id) });
+        Listing { tables: tables.collect(), flushed_seq: self.flushed_seq, is_certain }
     }
 }

@@ -4,10 +4,7 @@
 //! A segment with a corrupt header is still read, by reconstructing the header (`format/header_recovery.rs`).
 
 use super::listing::Listing;
-use super::{
-    Damage, Lost, LostWrites, READ_BYTES, ShardFiles, is_access_error, list_names, read_all,
-    read_or_zero,
-};
+use super::{Damage, Lost, LostWrites, READ_BYTES, ShardFiles, is_access_error, list_names, read_all, read_or_zero};
 use crate::base::limits::DISK_PAGE_BYTES;
 use crate::base::record::Row;
 use crate::rt::Rt;
@@ -50,11 +47,7 @@ impl<'a> WalScanner<'a> {
         damages: &mut Vec<Damage>,
     ) -> Result<WalScanner<'a>, FileError> {
         let dir = tree.path("wal");
-        let mut ids: Vec<u64> = list_names(rt, &dir)
-            .await?
-            .iter()
-            .filter_map(|name| segment_id(name))
-            .collect();
+        let mut ids: Vec<u64> = list_names(rt, &dir).await?.iter().filter_map(|name| segment_id(name)).collect();
         ids.sort_unstable();
         let mut segments = Vec::new();
         for id in ids {
@@ -101,8 +94,7 @@ impl<'a> WalScanner<'a> {
                     Some(next) if next.first_seq <= self.next_seq => Lost::Nothing,
                     next => self.lost(next.map(|next| next.first_seq - 1)),
                 };
-                self.next_seq =
-                    next.map_or(self.next_seq, |next| next.first_seq.max(self.next_seq));
+                self.next_seq = next.map_or(self.next_seq, |next| next.first_seq.max(self.next_seq));
                 damages.push(self.damage(&name, 0, why, lost));
                 return Ok(true);
             }
@@ -134,9 +126,7 @@ impl<'a> WalScanner<'a> {
         self.read_groups(&mut reader, &name, on_row, damages);
         let missing_tail = match (reader.end(), next) {
             (End::Rolled, None) => Some("another segment followed this one"),
-            (_, Some(_)) if reader.next_seq() <= limit => {
-                Some("the end of this segment is missing")
-            }
+            (_, Some(_)) if reader.next_seq() <= limit => Some("the end of this segment is missing"),
             _ => None,
         };
         if let Some(why) = missing_tail {
@@ -165,10 +155,8 @@ impl<'a> WalScanner<'a> {
                 }
                 self.next_seq = self.next_seq.max(group.seq + 1);
                 // This group's timestamp is the upper time bound for lost groups that directly precede it.
-                if let Some(Lost::Writes(writes)) = last_damage
-                    .take()
-                    .and_then(|at| damages.get_mut(at))
-                    .map(|damage| &mut damage.lost)
+                if let Some(Lost::Writes(writes)) =
+                    last_damage.take().and_then(|at| damages.get_mut(at)).map(|damage| &mut damage.lost)
                 {
                     writes.until_ms = self.last_ms;
                 }
@@ -185,11 +173,7 @@ impl<'a> WalScanner<'a> {
     }
 
     /// Passes the rows of `group` to the callback, unless the group has been flushed.
-    fn decode_group(
-        &mut self,
-        group: Group<'_>,
-        on_row: &mut dyn FnMut(u64, Row<'_>),
-    ) -> Result<(), Corrupt> {
+    fn decode_group(&mut self, group: Group<'_>, on_row: &mut dyn FnMut(u64, Row<'_>)) -> Result<(), Corrupt> {
         if group.seq <= self.flushed_seq {
             return Ok(());
         }
@@ -205,12 +189,7 @@ impl<'a> WalScanner<'a> {
     fn lost(&self, last: Option<u64>) -> Lost {
         match last {
             Some(last) if last < self.next_seq => Lost::Nothing,
-            last => Lost::Writes(LostWrites {
-                first: self.next_seq,
-                last,
-                since_ms: self.last_ms,
-                until_ms: None,
-            }),
+            last => Lost::Writes(LostWrites { first: self.next_seq, last, since_ms: self.last_ms, until_ms: None }),
         }
     }
 
@@ -220,12 +199,7 @@ impl<'a> WalScanner<'a> {
 }
 
 /// Checks a segment's header against the file's length and the next segment's header, and describes any contradiction.
-fn contradiction(
-    header: &Header,
-    bytes: u64,
-    next: Option<&Header>,
-    flushed_seq: u64,
-) -> Option<&'static str> {
+fn contradiction(header: &Header, bytes: u64, next: Option<&Header>, flushed_seq: u64) -> Option<&'static str> {
     if header.bytes > bytes {
         return Some("the file is shorter than its header says");
     }
@@ -245,12 +219,7 @@ impl Segment {
         let file = match opened.map_err(FileError::io(&path)) {
             Err(error) if is_access_error(&error) => return Err(error),
             Err(error) => {
-                return Ok(Some(Segment {
-                    id,
-                    bytes: 0,
-                    has_corrupt_header: false,
-                    header: Err(error.why),
-                }));
+                return Ok(Some(Segment { id, bytes: 0, has_corrupt_header: false, header: Err(error.why) }));
             }
             Ok(file) => file,
         };
@@ -263,15 +232,11 @@ impl Segment {
                 Ok(header) if header.id != id => return Ok(None),
                 Ok(header) => Ok(header),
                 Err(BadHeader::UnknownFormat(format)) => {
-                    return Err(FileError::from_newer_version(
-                        &path,
-                        &format!("format {format}"),
-                    ));
+                    return Err(FileError::from_newer_version(&path, &format!("format {format}")));
                 }
-                Err(BadHeader::Foreign(owner)) => Err(format!(
-                    "the segment belongs to shard {} of node {:032x}",
-                    owner.shard, owner.node
-                )),
+                Err(BadHeader::Foreign(owner)) => {
+                    Err(format!("the segment belongs to shard {} of node {:032x}", owner.shard, owner.node))
+                }
                 Err(BadHeader::Blank | BadHeader::Damaged) if has_groups(&file, id).await => {
                     has_corrupt_header = true;
                     let header = recover_header(Kind::Wal, tree.owner, id, &read_all(&file).await);
@@ -280,12 +245,7 @@ impl Segment {
                 Err(BadHeader::Blank | BadHeader::Damaged) => return Ok(None),
             }
         };
-        Ok(Some(Segment {
-            id,
-            bytes,
-            has_corrupt_header,
-            header,
-        }))
+        Ok(Some(Segment { id, bytes, has_corrupt_header, header }))
     }
 }
 
@@ -295,10 +255,7 @@ async fn has_groups(file: &File, id: u64) -> bool {
     while at < file.len() {
         let len = READ_BYTES.min((file.len() - at) as usize);
         let piece = read_or_zero(file, at, len).await;
-        if piece
-            .chunks(DISK_PAGE_BYTES)
-            .any(|page| claims_group(page, id))
-        {
+        if piece.chunks(DISK_PAGE_BYTES).any(|page| claims_group(page, id)) {
             return true;
         }
         at += len as u64;

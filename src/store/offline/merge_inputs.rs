@@ -71,10 +71,7 @@ pub(super) struct MergeOutput {
 impl TableFactory {
     /// Starts a table whose file name ends in `suffix`. A table that is only an input of the merge gets the temporary
     /// suffix, so that the next open of the shard ignores and removes it.
-    pub(super) async fn table(
-        &mut self,
-        suffix: &str,
-    ) -> Result<(PathBuf, TableWriter), FileError> {
+    pub(super) async fn table(&mut self, suffix: &str) -> Result<(PathBuf, TableWriter), FileError> {
         let id = self.next_id;
         self.next_id += 1;
         let path = self.sst.join(table_name(id) + suffix);
@@ -92,14 +89,7 @@ impl MergeInput {
 
     /// Describes a temporary table that was written only for a merge.
     pub(super) fn temporary(path: PathBuf, shard: u16, meta: TableMeta) -> MergeInput {
-        MergeInput {
-            source: String::new(),
-            path,
-            shard,
-            is_temporary: true,
-            meta,
-            table: None,
-        }
+        MergeInput { source: String::new(), path, shard, is_temporary: true, meta, table: None }
     }
 }
 
@@ -110,11 +100,7 @@ pub(super) fn window_end(inputs: &[MergeInput], key: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Opens the tables that may hold `key`, and closes all others.
-pub(super) async fn open_window(
-    rt: &Rt,
-    inputs: &mut [MergeInput],
-    key: &[u8],
-) -> Result<Vec<Source>, FileError> {
+pub(super) async fn open_window(rt: &Rt, inputs: &mut [MergeInput], key: &[u8]) -> Result<Vec<Source>, FileError> {
     let mut sources = Vec::new();
     for input in inputs {
         if input.meta.smallest.as_slice() > key || input.meta.largest.as_slice() < key {
@@ -134,19 +120,11 @@ pub(super) async fn open_window(
 impl<'a> MergeInputs<'a> {
     pub(super) fn new(tree: &'a ShardFiles, new: TableFactory) -> MergeInputs<'a> {
         let inputs = Vec::new();
-        MergeInputs {
-            tree,
-            factory: new,
-            inputs,
-        }
+        MergeInputs { tree, factory: new, inputs }
     }
 
     /// Adds a table of the old shard.
-    pub(super) async fn add(
-        &mut self,
-        listed: &ListedTable,
-        damages: &mut Vec<Damage>,
-    ) -> Result<(), FileError> {
+    pub(super) async fn add(&mut self, listed: &ListedTable, damages: &mut Vec<Damage>) -> Result<(), FileError> {
         let source = self.tree.table(listed.id);
         let path = self.tree.path(&source);
         let meta = match &listed.meta {
@@ -171,17 +149,12 @@ impl<'a> MergeInputs<'a> {
     }
 
     /// Copies the readable entries of a table of the old shard into a temporary table, and adds that table.
-    async fn add_readable_entries(
-        &mut self,
-        listed: &ListedTable,
-        damages: &mut Vec<Damage>,
-    ) -> Result<(), FileError> {
+    async fn add_readable_entries(&mut self, listed: &ListedTable, damages: &mut Vec<Damage>) -> Result<(), FileError> {
         let (path, mut writer) = self.factory.table(TMP_SUFFIX).await?;
         let rt = self.factory.rt.clone();
         let read = tables::read(&rt, self.tree, listed, Some(&mut writer), damages).await?;
         let source = self.tree.table(listed.id);
-        self.add_written(source, path, (read.entries > 0).then_some(writer))
-            .await
+        self.add_written(source, path, (read.entries > 0).then_some(writer)).await
     }
 
     /// Finishes and adds a temporary table. A `writer` of `None` means that the table got no entries, and its file is
@@ -206,10 +179,7 @@ impl<'a> MergeInputs<'a> {
     /// which tables were still live.
     pub(super) fn possibly_obsolete_tables(&self) -> impl Iterator<Item = Damage> {
         let inputs = self.inputs.iter();
-        inputs.map(|input| {
-            self.tree
-                .possibly_obsolete(&input.source, KeyRange::of(&input.meta))
-        })
+        inputs.map(|input| self.tree.possibly_obsolete(&input.source, KeyRange::of(&input.meta)))
     }
 
     /// Writes the newest entry of each key, in order, and passes it to `on_row`.
@@ -222,11 +192,7 @@ impl<'a> MergeInputs<'a> {
         loop {
             let end = window_end(&self.inputs, &output.next);
             let merged = match open_window(&self.factory.rt, &mut self.inputs, &output.next).await {
-                Ok(sources) => {
-                    output
-                        .merge_window(&mut self.factory, sources, end.as_deref(), on_row)
-                        .await?
-                }
+                Ok(sources) => output.merge_window(&mut self.factory, sources, end.as_deref(), on_row).await?,
                 Err(error) => Err(error),
             };
             match (merged, end) {
@@ -243,11 +209,7 @@ impl<'a> MergeInputs<'a> {
     }
 
     /// Replaces the table that `error` names with a copy of its readable entries.
-    async fn replace(
-        &mut self,
-        error: FileError,
-        damages: &mut Vec<Damage>,
-    ) -> Result<(), FileError> {
+    async fn replace(&mut self, error: FileError, damages: &mut Vec<Damage>) -> Result<(), FileError> {
         let name = error.file.file_name().and_then(|name| name.to_str());
         let is_bad = |input: &MergeInput| {
             !input.is_temporary && (input.has_failed() || Some(&*table_name(input.meta.id)) == name)
@@ -257,10 +219,7 @@ impl<'a> MergeInputs<'a> {
             return Err(error);
         };
         let input = self.inputs.swap_remove(at);
-        let listed = ListedTable {
-            id: input.meta.id,
-            meta: Some(input.meta),
-        };
+        let listed = ListedTable { id: input.meta.id, meta: Some(input.meta) };
         self.add_readable_entries(&listed, damages).await
     }
 
@@ -338,8 +297,7 @@ impl MergeOutput {
     pub(super) async fn finish_table(&mut self) -> Result<(), FileError> {
         if let Some(writer) = self.writer.take() {
             let meta = writer.finish().await;
-            self.done
-                .push(meta.map_err(FileError::io(Path::new("a new table")))?);
+            self.done.push(meta.map_err(FileError::io(Path::new("a new table")))?);
         }
         Ok(())
     }

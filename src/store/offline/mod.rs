@@ -118,23 +118,14 @@ impl AddAssign for CheckStats {
 }
 
 impl KeyRange {
-    const ALL: KeyRange = KeyRange {
-        from: Vec::new(),
-        to: Bound::Unbounded,
-    };
+    const ALL: KeyRange = KeyRange { from: Vec::new(), to: Bound::Unbounded };
 
     fn one(key: &[u8]) -> KeyRange {
-        KeyRange {
-            from: key.to_vec(),
-            to: Bound::Included(key.to_vec()),
-        }
+        KeyRange { from: key.to_vec(), to: Bound::Included(key.to_vec()) }
     }
 
     fn of(meta: &TableMeta) -> KeyRange {
-        KeyRange {
-            from: meta.smallest.clone(),
-            to: Bound::Included(meta.largest.clone()),
-        }
+        KeyRange { from: meta.smallest.clone(), to: Bound::Included(meta.largest.clone()) }
     }
 
     #[must_use]
@@ -169,12 +160,7 @@ impl ShardFiles {
     }
 
     fn damage(&self, name: &str, offset: u64, why: impl Into<String>, lost: Lost) -> Damage {
-        Damage {
-            file: self.name(name),
-            offset,
-            why: why.into(),
-            lost,
-        }
+        Damage { file: self.name(name), offset, why: why.into(), lost }
     }
 }
 
@@ -201,11 +187,7 @@ pub async fn writer_uuid(rt: &Rt, dir: &Path, shard: u16) -> Option<u128> {
 
 /// Reads every live file of the shard, and passes each instance of corruption to `on_damage`. An error means that this
 /// process cannot read a file, although the file may be intact.
-pub async fn check(
-    rt: &Rt,
-    tree: &ShardFiles,
-    on_damage: &mut dyn FnMut(Damage),
-) -> Result<CheckStats, FileError> {
+pub async fn check(rt: &Rt, tree: &ShardFiles, on_damage: &mut dyn FnMut(Damage)) -> Result<CheckStats, FileError> {
     let mut damages = Vec::new();
     let listing = listing::read(rt, tree, &mut damages).await?;
     let mut seen = CheckStats::default();
@@ -229,10 +211,7 @@ pub async fn check(
         damages.drain(..).for_each(&mut *on_damage);
     }
     let possibly_obsolete = logged.keys.map(|keys| tree.possibly_obsolete("wal", keys));
-    damages
-        .into_iter()
-        .chain(possibly_obsolete)
-        .for_each(on_damage);
+    damages.into_iter().chain(possibly_obsolete).for_each(on_damage);
     seen.logged = logged.count;
     Ok(seen)
 }
@@ -272,10 +251,7 @@ impl ShardFiles {
 /// file's content. All other errors are treated as data that the disk has lost.
 fn is_access_error(error: &FileError) -> bool {
     use io::ErrorKind as Kind;
-    matches!(
-        error.io,
-        Some(Kind::PermissionDenied | Kind::OutOfMemory | Kind::InvalidInput | Kind::Unsupported)
-    )
+    matches!(error.io, Some(Kind::PermissionDenied | Kind::OutOfMemory | Kind::InvalidInput | Kind::Unsupported))
 }
 
 /// Reads part of a file. If that fails, it retries page by page, and returns zeros for unreadable pages.

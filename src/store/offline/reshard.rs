@@ -93,9 +93,7 @@ impl OldShards {
         layout: Layout,
         scratch: &Path,
     ) -> Result<OldShards, FileError> {
-        rt.create_dir(scratch)
-            .await
-            .map_err(FileError::io(scratch))?;
+        rt.create_dir(scratch).await.map_err(FileError::io(scratch))?;
         Ok(OldShards {
             partitioner,
             shards: (0..count).map(|_| OldShard::default()).collect(),
@@ -112,9 +110,7 @@ impl OldShards {
     /// Reads the manifest and the log of one shard. If any of its tables is compressed, all new tables will be.
     pub(crate) async fn load(&mut self, tree: &ShardFiles) -> Result<(), FileError> {
         let (rt, folder) = (&self.scratch.rt.clone(), tree.path(""));
-        let contents = RecoveredManifest::read(rt, &folder, tree.owner)
-            .await?
-            .contents;
+        let contents = RecoveredManifest::read(rt, &folder, tree.owner).await?.contents;
         let mut damages = Vec::new();
         let listing = Listing::certain(tree, &contents, &mut damages);
         fail_on_damage(tree, &damages)?;
@@ -208,13 +204,9 @@ impl OldShards {
         let entries = runs::entries(&inputs);
         let runs = runs::runs_of(inputs);
         meter.rows_expected = entries * if runs.len() > FAN_IN_MAX { 2 } else { 1 };
-        let inputs =
-            runs::reduce(&mut self.scratch, runs, &mut |row| meter.count(row, false)).await?;
+        let inputs = runs::reduce(&mut self.scratch, runs, &mut |row| meter.count(row, false)).await?;
 
-        let mut writers: Vec<_> = pass
-            .iter()
-            .map(|shard| ShardWriter::new(shard, &self.scratch))
-            .collect();
+        let mut writers: Vec<_> = pass.iter().map(|shard| ShardWriter::new(shard, &self.scratch)).collect();
         let (old_count, new_count) = (self.shards.len() as u16, meter.shards as u16);
         let on_row = async |row: Row<'_>| {
             let Some(hash) = placement(row).map(|key| self.partitioner.hash(key)) else {
@@ -224,11 +216,7 @@ impl OldShards {
             // A row that is stored in the wrong shard would not be copied by any other pass either.
             if !sources.contains(&hash.shard(old_count)) {
                 let why = format!("the key {} is in the wrong shard", row.key.escape_ascii());
-                return Err(FileError::corrupt(
-                    &self.sources(&sources)[0].folder,
-                    0,
-                    why,
-                ));
+                return Err(FileError::corrupt(&self.sources(&sources)[0].folder, 0, why));
             }
             let at = hash.shard(new_count).checked_sub(pass[0].tree.owner.shard);
             let writer = at.and_then(|at| writers.get_mut(usize::from(at)));
@@ -252,8 +240,7 @@ impl OldShards {
         for old in self.sources(&shard.sources) {
             edit.sealed_max = edit.sealed_max.max(old.max_version);
             if let Some(promises) = &old.promises {
-                let is_own =
-                    |key: &[u8]| self.partitioner.hash(key).shard(count) == shard.tree.owner.shard;
+                let is_own = |key: &[u8]| self.partitioner.hash(key).shard(count) == shard.tree.owner.shard;
                 let own = promises.iter().filter(|(key, _)| is_own(key)).cloned();
                 edit.promises.get_or_insert_default().extend(own);
             }
@@ -286,11 +273,7 @@ impl<'a> ShardWriter<'a> {
         ShardWriter {
             shard,
             pending: &shard.added_rows,
-            tables: TableFactory {
-                sst: shard.tree.path("sst"),
-                next_id: 1,
-                ..template.clone()
-            },
+            tables: TableFactory { sst: shard.tree.path("sst"), next_id: 1, ..template.clone() },
             output: MergeOutput::default(),
             manifest: None,
         }
@@ -336,26 +319,12 @@ impl<'a> ShardWriter<'a> {
 
     /// Writes the manifest, with the `inherited` state and the new tables.
     async fn commit(self, inherited: Edit, format: RowFormat) -> Result<(), FileError> {
-        let (
-            Some(manifest),
-            TableFactory {
-                rt, sst, next_id, ..
-            },
-        ) = (self.manifest, self.tables)
-        else {
+        let (Some(manifest), TableFactory { rt, sst, next_id, .. }) = (self.manifest, self.tables) else {
             return Ok(());
         };
         rt.sync_dir(&sst).await.map_err(FileError::io(&sst))?;
-        let added = self
-            .output
-            .done
-            .into_iter()
-            .map(|meta| (OUTPUT_LEVEL, meta));
-        let edit = Edit {
-            added: added.collect(),
-            next_file_id: next_id,
-            ..inherited
-        };
+        let added = self.output.done.into_iter().map(|meta| (OUTPUT_LEVEL, meta));
+        let edit = Edit { added: added.collect(), next_file_id: next_id, ..inherited };
         // The manifest needs no space for further edits, because the first start begins a new manifest.
         let manifest = manifest.into_manifest(&rt, 0);
         match manifest.append_with_format(&edit, format).await {
@@ -381,12 +350,7 @@ struct ProgressMeter<'a> {
 }
 
 impl<'a> ProgressMeter<'a> {
-    fn new(
-        done: usize,
-        in_pass: usize,
-        all: usize,
-        report: &'a mut dyn FnMut(ProgressReport),
-    ) -> ProgressMeter<'a> {
+    fn new(done: usize, in_pass: usize, all: usize, report: &'a mut dyn FnMut(ProgressReport)) -> ProgressMeter<'a> {
         ProgressMeter {
             shards_done: done as u64,
             shards_in_pass: in_pass as u64,
@@ -417,9 +381,6 @@ impl<'a> ProgressMeter<'a> {
         let of_pass = (100 * self.rows_read / self.rows_expected.max(1)).min(100);
         let percent = (100 * self.shards_done + of_pass * self.shards_in_pass) / self.shards;
         self.bytes_unreported = 0;
-        (self.report)(ProgressReport {
-            percent,
-            ..std::mem::take(&mut self.unreported)
-        });
+        (self.report)(ProgressReport { percent, ..std::mem::take(&mut self.unreported) });
     }
 }

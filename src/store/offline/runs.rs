@@ -22,10 +22,7 @@ pub(super) fn runs_of(mut tables: Vec<MergeInput>) -> Vec<Vec<MergeInput>> {
     let mut runs: Vec<Vec<MergeInput>> = Vec::new();
     for table in tables {
         let ends_before = |last: &MergeInput| last.meta.largest < table.meta.smallest;
-        match runs
-            .iter_mut()
-            .find(|run| run.last().is_some_and(ends_before))
-        {
+        match runs.iter_mut().find(|run| run.last().is_some_and(ends_before)) {
             Some(run) => run.push(table),
             None => runs.push(vec![table]),
         }
@@ -59,8 +56,7 @@ pub(super) async fn reduce(
         .await?;
         output.finish_table().await?;
         let written = output.done.into_iter();
-        let written = written
-            .map(|meta| MergeInput::temporary(scratch.sst.join(table_name(meta.id)), 0, meta));
+        let written = written.map(|meta| MergeInput::temporary(scratch.sst.join(table_name(meta.id)), 0, meta));
         runs.push(written.collect());
         remove_temporary(&rt, &inputs, first_id).await?;
     }
@@ -68,16 +64,10 @@ pub(super) async fn reduce(
 }
 
 /// Removes the temporary tables among `tables` whose id is at least `first_id`.
-pub(super) async fn remove_temporary(
-    rt: &Rt,
-    tables: &[MergeInput],
-    first_id: u64,
-) -> Result<(), FileError> {
+pub(super) async fn remove_temporary(rt: &Rt, tables: &[MergeInput], first_id: u64) -> Result<(), FileError> {
     for table in tables {
         if table.is_temporary && table.meta.id >= first_id {
-            rt.remove(&table.path)
-                .await
-                .map_err(FileError::io(&table.path))?;
+            rt.remove(&table.path).await.map_err(FileError::io(&table.path))?;
         }
     }
     Ok(())
@@ -120,12 +110,9 @@ fn with_full_path(error: FileError, tables: &[MergeInput]) -> FileError {
         table.has_failed() || error.file == sst.join(table_name(table.meta.id))
     };
     match tables.iter().find(is_named) {
-        Some(table) => FileError {
-            file: table
-                .path
-                .with_file_name(error.file.file_name().unwrap_or_default()),
-            ..error
-        },
+        Some(table) => {
+            FileError { file: table.path.with_file_name(error.file.file_name().unwrap_or_default()), ..error }
+        }
         None => error,
     }
 }

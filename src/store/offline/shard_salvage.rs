@@ -73,10 +73,7 @@ pub(crate) async fn salvage_shard(
     rt.create_dir(&sst).await.map_err(FileError::io(&sst))?;
     let written = rt.replace(&current, &current_line(NO_MANIFEST)).await;
     written.map_err(FileError::io(&current))?;
-    let manifest = RecoveredManifest::read(rt, &dir, to.owner)
-        .await?
-        .begin(rt)
-        .await?;
+    let manifest = RecoveredManifest::read(rt, &dir, to.owner).await?.begin(rt).await?;
 
     let mut damages = Vec::new();
     let listing = listing::read(rt, tree, &mut damages).await?;
@@ -107,20 +104,14 @@ pub(crate) async fn salvage_shard(
     rt.sync_dir(&sst).await.map_err(FileError::io(&sst))?;
     let newest = output.done.iter().map(|meta| meta.max_version).max();
     let edit = Edit {
-        added: output
-            .done
-            .into_iter()
-            .map(|meta| (OUTPUT_LEVEL, meta))
-            .collect(),
+        added: output.done.into_iter().map(|meta| (OUTPUT_LEVEL, meta)).collect(),
         next_file_id,
         sealed_max: newest.unwrap_or(Version::ZERO),
         ..Edit::default()
     };
     match manifest.append_with_format(&edit, format).await {
         Ok(()) => Ok(output.entries),
-        Err(AppendError::Unwritten(error) | AppendError::Unknown(error)) => {
-            Err(FileError::io(&dir)(error))
-        }
+        Err(AppendError::Unwritten(error) | AppendError::Unknown(error)) => Err(FileError::io(&dir)(error)),
     }
 }
 
@@ -152,9 +143,7 @@ pub(super) async fn add_log(
                     writer.drain().await.map_err(FileError::io(&path))?;
                 }
             }
-            inputs
-                .add_written("wal".to_owned(), path, Some(writer))
-                .await?;
+            inputs.add_written("wal".to_owned(), path, Some(writer)).await?;
             memtable = Memtable::default();
         }
         if !has_more {

@@ -25,9 +25,7 @@ use crate::store::format::Corrupt;
 use crate::store::format::blob::{BlobRef, with_value};
 use crate::store::format::block::{Block, BlockCursor, StoredEntry};
 use crate::store::format::edit::TableMeta;
-use crate::store::format::table::{
-    BlockType, FOOTER_BYTES, Footer, decode_props, unseal, unseal_data,
-};
+use crate::store::format::table::{BlockType, FOOTER_BYTES, Footer, decode_props, unseal, unseal_data};
 use crate::store::table::writer::TableWriter;
 use crate::store::table::{Table, damaged_file, successor_key};
 
@@ -59,19 +57,10 @@ pub(super) async fn read(
     let mut meta = meta_result.as_ref().ok().cloned();
     let blob_dir = BlobDir::new(rt, &tree.path("sst"), tree.owner.shard);
     let opened = match meta_result {
-        Ok(meta) => Table::open_sharing(rt, &path, &blob_dir, meta)
-            .await
-            .map_err(FileError::from),
+        Ok(meta) => Table::open_sharing(rt, &path, &blob_dir, meta).await.map_err(FileError::from),
         Err(error) => Err(error),
     };
-    let mut sink = EntrySink {
-        writer,
-        blob_dir,
-        bad_blobs: Vec::new(),
-        count: 0,
-        first: None,
-        last: Vec::new(),
-    };
+    let mut sink = EntrySink { writer, blob_dir, bad_blobs: Vec::new(), count: 0, first: None, last: Vec::new() };
     let mut gaps = Vec::new();
     match opened {
         Ok(table) => read_by_index(&table, &mut sink, &mut gaps).await?,
@@ -86,9 +75,7 @@ pub(super) async fn read(
             Err(_) => gaps.push(Gap::new(0, error.why, KeyRange::ALL)),
         },
     }
-    let missing = meta
-        .as_ref()
-        .map(|meta| meta.entries - sink.count.min(meta.entries));
+    let missing = meta.as_ref().map(|meta| meta.entries - sink.count.min(meta.entries));
     let should_report = missing != Some(0) && !bugs::is_active(Bug::LossUnreported);
     for gap in gaps.into_iter().filter(|_| should_report) {
         let keys = gap.keys.within(meta.as_ref());
@@ -98,14 +85,8 @@ pub(super) async fn read(
     }
     let entries = sink.count - sink.bad_blobs.len() as u64;
     damages.extend(bad_blobs::describe(rt, tree, sink.bad_blobs).await?);
-    let seen = sink.first.map(|from| KeyRange {
-        from,
-        to: Bound::Included(sink.last),
-    });
-    Ok(TableSummary {
-        entries,
-        keys: meta.as_ref().map(KeyRange::of).or(seen),
-    })
+    let seen = sink.first.map(|from| KeyRange { from, to: Bound::Included(sink.last) });
+    Ok(TableSummary { entries, keys: meta.as_ref().map(KeyRange::of).or(seen) })
 }
 
 /// Reads a table's metadata from its own footer and properties block.
@@ -129,10 +110,7 @@ pub(super) async fn footer(rt: &Rt, path: &Path, id: u64) -> Result<(File, Foote
     let page = file.read_at(footer_at, FOOTER_BYTES).await;
     let page = page.map_err(FileError::io(path))?;
     let footer = Footer::decode_any(&page, id, file.len()).map(|(footer, _)| footer);
-    Ok((
-        file,
-        footer.map_err(|why| damaged_file(path, footer_at, why))?,
-    ))
+    Ok((file, footer.map_err(|why| damaged_file(path, footer_at, why))?))
 }
 
 /// An unreadable part of a table, and the keys that it may have held.
@@ -193,12 +171,7 @@ impl EntrySink<'_> {
     }
 
     /// Passes an entry to the writer, with its value in place of a reference.
-    async fn push(
-        &mut self,
-        key: &[u8],
-        stored: StoredEntry<'_>,
-        is_reference: bool,
-    ) -> Result<(), FileError> {
+    async fn push(&mut self, key: &[u8], stored: StoredEntry<'_>, is_reference: bool) -> Result<(), FileError> {
         let value;
         let mut entry = stored.entry;
         if is_reference {
@@ -223,9 +196,7 @@ impl EntrySink<'_> {
         match &mut self.writer {
             Some(writer) if writer.is_full() => {
                 let drained = writer.drain().await;
-                drained
-                    .map(drop)
-                    .map_err(FileError::io(Path::new("a new table")))
+                drained.map(drop).map_err(FileError::io(Path::new("a new table")))
             }
             _ => Ok(()),
         }
@@ -242,11 +213,7 @@ impl EntrySink<'_> {
 
 /// Reads a table whose index is intact. An unreadable block is retried once on its own, because a single bad page fails
 /// an entire longer read.
-async fn read_by_index(
-    table: &Rc<Table>,
-    sink: &mut EntrySink<'_>,
-    gaps: &mut Vec<Gap>,
-) -> Result<(), FileError> {
+async fn read_by_index(table: &Rc<Table>, sink: &mut EntrySink<'_>, gaps: &mut Vec<Gap>) -> Result<(), FileError> {
     let mut from = Vec::new();
     let mut tried = None;
     while let Err(error) = read_from(table, &from, sink).await? {
@@ -303,12 +270,7 @@ async fn read_block_by_block(
     sink: &mut EntrySink<'_>,
     gaps: &mut Vec<Gap>,
 ) -> Result<Option<TableMeta>, FileError> {
-    let mut window = Window {
-        file,
-        table,
-        at: 0,
-        bytes: Vec::new(),
-    };
+    let mut window = Window { file, table, at: 0, bytes: Vec::new() };
     let why = "this part of the table is damaged, and so is its index";
     // `expected_offset` is the offset at which the next block is expected. `gap` is the start offset of the current
     // gap, and the smallest key that it may hold.
@@ -363,8 +325,7 @@ async fn read_block(
     sink: &mut EntrySink<'_>,
     mut on_key: impl FnMut(&[u8]),
 ) -> Result<bool, FileError> {
-    let Ok(block) = unseal_data(block, table, at).and_then(|payload| Block::new(payload.into()))
-    else {
+    let Ok(block) = unseal_data(block, table, at).and_then(|payload| Block::new(payload.into())) else {
         return Ok(false);
     };
     let mut cursor = BlockCursor::new(Rc::new(block));
@@ -422,9 +383,7 @@ impl Window<'_> {
     }
 
     fn block(&self, found_block: FoundBlock) -> &[u8] {
-        self.bytes
-            .get(found_block.from..found_block.to)
-            .unwrap_or_default()
+        self.bytes.get(found_block.from..found_block.to).unwrap_or_default()
     }
 
     /// Drops the first `bytes` bytes from the window.

@@ -16,9 +16,7 @@ pub(crate) struct Acceptor {
 
 impl Acceptor {
     pub(in crate::store) fn new(recovered: Promises) -> Acceptor {
-        Acceptor {
-            promises: RefCell::new(recovered),
-        }
+        Acceptor { promises: RefCell::new(recovered) }
     }
 
     pub(in crate::store) fn promises(&self) -> RefMut<'_, Promises> {
@@ -32,13 +30,7 @@ impl Acceptor {
 
     /// Promises that no row of this key with a version below `ballot` counts on this replica any more. The promise
     /// takes effect at once. `ticket` is completed as for a write when the promise and all earlier writes are durable.
-    pub(crate) fn promise(
-        &self,
-        store: &Store,
-        key: &[u8],
-        ballot: Version,
-        ticket: u64,
-    ) -> Result<(), WriteRejected> {
+    pub(crate) fn promise(&self, store: &Store, key: &[u8], ballot: Version, ticket: u64) -> Result<(), WriteRejected> {
         if !self.promises().has_capacity_for(key) {
             return Err(WriteRejected::Busy);
         }
@@ -52,9 +44,7 @@ impl Acceptor {
     #[inline]
     pub(crate) fn promised_against(&self, rows: &[Row<'_>]) -> Option<Version> {
         let promises = self.promises.borrow();
-        rows.iter()
-            .filter_map(|row| promises.preempting_ballot(row.key, row.entry.version))
-            .max()
+        rows.iter().filter_map(|row| promises.preempting_ballot(row.key, row.entry.version)).max()
     }
 
     /// Returns the ballot that is promised above `newest`, the version of the key's newest row, which has just been

@@ -54,10 +54,7 @@ fn key_token(key: &[u8]) -> u64 {
 
 impl Promises {
     pub(crate) fn new(tunables: Tunables) -> Promises {
-        Promises {
-            tunables,
-            ..Promises::default()
-        }
+        Promises { tunables, ..Promises::default() }
     }
 
     /// Initialises the bounds after a restart, when only the open promises are known. All other promises were fulfilled
@@ -86,25 +83,14 @@ impl Promises {
     pub(crate) fn record(&mut self, key: &[u8], ballot: Version) {
         if self.open.get(key).is_none_or(|open| open.ballot < ballot) {
             let (max_promised, is_old) = (ballot.max(self.max_promised(key)), false);
-            self.open.insert(
-                key.into(),
-                OpenPromise {
-                    ballot,
-                    max_promised,
-                    is_old,
-                },
-            );
+            self.open.insert(key.into(), OpenPromise { ballot, max_promised, is_old });
             self.highest = self.highest.max(ballot);
         }
     }
 
     /// Returns an upper bound on the ballots that were ever promised for `key`.
     fn max_promised(&self, key: &[u8]) -> Version {
-        let fulfilled = || {
-            self.fulfilled
-                .iter()
-                .find_map(|fulfilled| fulfilled.get(&key_token(key)).copied())
-        };
+        let fulfilled = || self.fulfilled.iter().find_map(|fulfilled| fulfilled.get(&key_token(key)).copied());
         let open = self.open.get(key).map(|open| open.max_promised);
         open.or_else(fulfilled).unwrap_or(self.floor)
     }
@@ -171,10 +157,7 @@ impl Promises {
     }
 
     pub(crate) fn list_open(&self) -> OpenPromises {
-        self.open
-            .iter()
-            .map(|(key, open)| (key.clone(), open.ballot))
-            .collect()
+        self.open.iter().map(|(key, open)| (key.clone(), open.ballot)).collect()
     }
 }
 
@@ -205,11 +188,7 @@ mod tests {
                     }
                     6..8 => {
                         let open = Some(promised[at]).filter(|it| *it > rows[at]);
-                        assert_eq!(
-                            promises.open_ballot_above(key, rows[at]),
-                            open,
-                            "seed {seed}"
-                        );
+                        assert_eq!(promises.open_ballot_above(key, rows[at]), open, "seed {seed}");
                     }
                     8 => drop(promises.sweep()),
                     _ => {

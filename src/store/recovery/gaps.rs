@@ -90,15 +90,8 @@ impl Gaps {
 
     /// Returns the last key that a scan from `from` (inclusive) can reach before a gap, or `None` if no gap starts up
     /// to `to`. If `from` is inside a gap, the error holds the last key of that gap.
-    pub(crate) fn readable_end(
-        &self,
-        from: &[u8],
-        to: Option<&[u8]>,
-    ) -> Result<Option<Box<[u8]>>, Box<[u8]>> {
-        let ahead = self
-            .0
-            .iter()
-            .filter(|gap| &gap.largest[..] >= from && to.is_none_or(|to| &gap.smallest[..] <= to));
+    pub(crate) fn readable_end(&self, from: &[u8], to: Option<&[u8]>) -> Result<Option<Box<[u8]>>, Box<[u8]>> {
+        let ahead = self.0.iter().filter(|gap| &gap.largest[..] >= from && to.is_none_or(|to| &gap.smallest[..] <= to));
         match ahead.min_by_key(|gap| &gap.smallest) {
             None => Ok(None),
             Some(gap) if &gap.smallest[..] <= from => Err(gap.largest.as_slice().into()),
@@ -144,14 +137,8 @@ mod tests {
     fn a_lookup_in_a_gap_needs_a_row_at_least_as_new_as_the_gap() {
         let gaps = Gaps::new([gap(1, "b", "d", [3, 7]), gap(2, "d", "f", [1, 2])]);
         assert!(gaps.may_hide_newest(b"b", None) && gaps.may_hide_newest(b"c", Some(version(6))));
-        assert!(
-            !gaps.may_hide_newest(b"c", Some(version(7))),
-            "no lost row was newer"
-        );
-        assert!(
-            gaps.may_hide_newest(b"d", Some(version(6)))
-                && !gaps.may_hide_newest(b"e", Some(version(6)))
-        );
+        assert!(!gaps.may_hide_newest(b"c", Some(version(7))), "no lost row was newer");
+        assert!(gaps.may_hide_newest(b"d", Some(version(6))) && !gaps.may_hide_newest(b"e", Some(version(6))));
         assert!(!gaps.may_hide_newest(b"a", None) && !gaps.may_hide_newest(b"f\0", None));
         assert!(gaps.may_hold_older(b"c", version(4)) && !gaps.may_hold_older(b"c", version(3)));
     }
@@ -165,10 +152,7 @@ mod tests {
         assert_eq!(gaps.readable_end(b"a", Some(b"b")), Ok(None));
         assert_eq!(gaps.readable_end(b"c", None), Err((*b"d").into()));
         assert_eq!(gaps.readable_end(b"d", Some(b"d")), Err((*b"d").into()));
-        assert_eq!(
-            gaps.readable_end(b"d\0", None),
-            Ok(Some(predecessor_key(b"m")))
-        );
+        assert_eq!(gaps.readable_end(b"d\0", None), Ok(Some(predecessor_key(b"m"))));
         assert!(gaps.remove(1) && !gaps.remove(1));
         assert_eq!(gaps.readable_end(b"c", Some(b"l")), Ok(None));
         assert!(gaps.remove(2) && gaps.is_empty());

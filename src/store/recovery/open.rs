@@ -41,11 +41,7 @@ use crate::store::{Counters, OpenError, Opened, State, Store};
 
 impl Store {
     /// Recovers the shard and starts its commit loop. `shared.completions()` gets the outcomes of its writes.
-    pub async fn open(
-        rt: &Rt,
-        options: Options,
-        shared: &Rc<Shared>,
-    ) -> Result<(Rc<Store>, Opened), OpenError> {
+    pub async fn open(rt: &Rt, options: Options, shared: &Rc<Shared>) -> Result<(Rc<Store>, Opened), OpenError> {
         let data_dir = options.dir.clone();
         let opened = Store::recover(rt, options, shared).await;
         opened.map_err(|failed| failed.error.relative_to(&data_dir).into())
@@ -125,10 +121,7 @@ impl Store {
 
 impl State {
     fn recovered(levels: Levels, gaps: Gaps, contents: &Contents) -> State {
-        let in_tables = levels
-            .with_levels()
-            .map(|(_, table)| table.meta().max_version)
-            .max();
+        let in_tables = levels.with_levels().map(|(_, table)| table.meta().max_version).max();
         let mut blobs = LiveBlobs::default();
         levels.with_levels().for_each(|(_, table)| blobs.add(table));
         State {
@@ -149,10 +142,7 @@ impl State {
 
     /// Returns true if the table is in the tree, or has been replaced and still awaits its unlinking.
     pub(crate) fn references_table(&self, id: u64) -> bool {
-        let in_levels = self
-            .levels
-            .with_levels()
-            .any(|(_, table)| table.meta().id == id);
+        let in_levels = self.levels.with_levels().any(|(_, table)| table.meta().id == id);
         in_levels || self.obsolete.iter().any(|table| table.meta().id == id)
     }
 }
@@ -189,9 +179,7 @@ pub(in crate::store) fn check_levels_disjoint(
     listed: &BTreeMap<u64, (u8, TableMeta)>,
 ) -> Result<(), FileError> {
     let below_0 = listed.values().filter(|(level, _)| *level > 0);
-    let mut ranges: Vec<_> = below_0
-        .map(|(level, meta)| (level, &meta.smallest, &meta.largest))
-        .collect();
+    let mut ranges: Vec<_> = below_0.map(|(level, meta)| (level, &meta.smallest, &meta.largest)).collect();
     ranges.sort_unstable();
     let disjoint = ranges.is_sorted_by(|a, b| a.0 < b.0 || a.2 < b.1);
     match disjoint {
@@ -209,7 +197,6 @@ async fn largest_file_id(rt: &Rt, dir: &Path) -> Result<u64, FileError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         names => names.map_err(FileError::io(&sst))?,
     };
-    let id =
-        |name: &String| table_id(name.strip_suffix(TMP_SUFFIX).unwrap_or(name)).or(blob_id(name));
+    let id = |name: &String| table_id(name.strip_suffix(TMP_SUFFIX).unwrap_or(name)).or(blob_id(name));
     Ok(names.iter().filter_map(id).max().unwrap_or(0))
 }

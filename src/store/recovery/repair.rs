@@ -38,9 +38,7 @@ impl Store {
         for gap in gaps.filter(|gap| gap.smallest == gap.largest && self.is_writable.get()) {
             let key = &gap.smallest;
             let found = self.version_from_disk(key, KeyHash::of(key)).await;
-            if found.is_ok_and(|version| version > Some(gap.max_version))
-                && self.close_gap(gap.id).await.is_ok()
-            {
+            if found.is_ok_and(|version| version > Some(gap.max_version)) && self.close_gap(gap.id).await.is_ok() {
                 let (shard, key) = (self.options.shard, quoted(key));
                 self.shared.log()(&format!(
                     "shard {shard}: the damaged value of {key} is harmless: the key has been overwritten or deleted"
@@ -59,10 +57,7 @@ impl Store {
             return Err("a gap is already being closed".to_owned());
         }
         self.scheduler.job_started();
-        let edit = Edit {
-            removed: vec![(GAPS, id)],
-            ..self.empty_edit()
-        };
+        let edit = Edit { removed: vec![(GAPS, id)], ..self.empty_edit() };
         let committed = self.commit_edit(edit).await;
         if committed.is_ok() {
             self.state.borrow_mut().gaps.remove(id);

@@ -45,31 +45,22 @@ impl Store {
         let data_dir = options.dir.clone();
         match Store::recover(rt, options, shared).await {
             Ok(opened) => Ok(opened),
-            Err(failed) => Err(ReopenError {
-                sign: failed.fingerprint(),
-                why: failed.error.relative_to(&data_dir).to_string(),
-            }),
+            Err(failed) => {
+                Err(ReopenError { sign: failed.fingerprint(), why: failed.error.relative_to(&data_dir).to_string() })
+            }
         }
     }
 }
 
 /// Replaces a shard that cannot be opened with an empty one. `max_lost_version` is an upper bound on the versions of
 /// its rows. Returns the directory in which the old shard is kept, relative to the data directory.
-pub async fn reset_shard(
-    rt: &Rt,
-    options: &Options,
-    max_lost_version: Version,
-) -> Result<PathBuf, OpenError> {
+pub async fn reset_shard(rt: &Rt, options: &Options, max_lost_version: Version) -> Result<PathBuf, OpenError> {
     let result = exchange(rt, options, max_lost_version).await;
     result.map_err(|error| OpenError::from(error.relative_to(&options.dir)))
 }
 
 /// Prepares an empty shard in an unused directory, and exchanges that directory with the corrupt shard's.
-async fn exchange(
-    rt: &Rt,
-    options: &Options,
-    max_lost_version: Version,
-) -> Result<PathBuf, FileError> {
+async fn exchange(rt: &Rt, options: &Options, max_lost_version: Version) -> Result<PathBuf, FileError> {
     let dir = options.dir.join(shard_dir(options.shard));
     let (quarantine, name) = unused_quarantine_dir(rt, options).await?;
     let failed = FileError::io(&quarantine);
@@ -84,10 +75,7 @@ async fn exchange(
 
 /// Returns the first directory for corrupt shards that does not hold one yet, as a full path and relative to the data
 /// directory.
-async fn unused_quarantine_dir(
-    rt: &Rt,
-    options: &Options,
-) -> Result<(PathBuf, PathBuf), FileError> {
+async fn unused_quarantine_dir(rt: &Rt, options: &Options) -> Result<(PathBuf, PathBuf), FileError> {
     for number in 1.. {
         let mut name = shard_dir(options.shard) + DAMAGED_SUFFIX;
         if number > 1 {
@@ -109,12 +97,7 @@ async fn unused_quarantine_dir(
 }
 
 /// Creates the directory of an empty shard whose manifest has one gap over all keys.
-async fn prepare(
-    rt: &Rt,
-    dir: &Path,
-    options: &Options,
-    max_lost_version: Version,
-) -> Result<(), FileError> {
+async fn prepare(rt: &Rt, dir: &Path, options: &Options, max_lost_version: Version) -> Result<(), FileError> {
     let failed = |error| FileError::io(dir)(error);
     let result = async {
         rt.create_dir(dir).await?;
@@ -125,20 +108,10 @@ async fn prepare(
         rt.replace(&current, &current_line(NO_MANIFEST)).await
     };
     result.await.map_err(failed)?;
-    let owner = Owner {
-        node: options.node_uuid,
-        shard: options.shard,
-    };
-    let manifest = RecoveredManifest::read(rt, dir, owner)
-        .await?
-        .begin(rt)
-        .await?;
+    let owner = Owner { node: options.node_uuid, shard: options.shard };
+    let manifest = RecoveredManifest::read(rt, dir, owner).await?.begin(rt).await?;
     let gap = Gaps::covering_all_keys(max_lost_version);
-    let edit = Edit {
-        next_file_id: gap.id + 1,
-        added: vec![(GAPS, gap)],
-        ..Edit::default()
-    };
+    let edit = Edit { next_file_id: gap.id + 1, added: vec![(GAPS, gap)], ..Edit::default() };
     let written = manifest.append(&edit).await;
     written.map_err(|error| match error {
         AppendError::Unwritten(error) | AppendError::Unknown(error) => failed(error),

@@ -87,9 +87,7 @@ pub(in crate::store) async fn verify(job: &Job<'_>, id: u64) -> Result<(), JobEr
     job.store.scheduler.verification_due.set(None);
     let levels = job.store.levels();
     if let Some(scrub) = Scrub::of(job, &levels, id) {
-        scrub
-            .find_bad_parts(|| !job.store.is_level_0_long())
-            .await?;
+        scrub.find_bad_parts(|| !job.store.is_level_0_long()).await?;
     }
     Ok(())
 }
@@ -106,12 +104,7 @@ impl<'a> Scrub<'a> {
     /// Returns `None` if the table has left the tree.
     fn of(job: &'a Job<'a>, levels: &'a Levels, id: u64) -> Option<Scrub<'a>> {
         let (level, table) = levels.with_levels().find(|(_, it)| it.meta().id == id)?;
-        Some(Scrub {
-            store: job.store,
-            job,
-            table,
-            level,
-        })
+        Some(Scrub { store: job.store, job, table, level })
     }
 
     async fn run(&self) -> Result<(), JobError> {
@@ -143,11 +136,7 @@ impl<'a> Scrub<'a> {
             for bad in damage.iter().filter(|bad| bad.checksum.is_some()) {
                 let read = match &bad.blob_row {
                     Some(row) => row.blob.read_raw().await,
-                    None => {
-                        self.table
-                            .read(bad.block.offset, bad.block.bytes as usize)
-                            .await
-                    }
+                    None => self.table.read(bad.block.offset, bad.block.bytes as usize).await,
                 };
                 if checksum_of(&read) != bad.checksum {
                     return Ok(false);
@@ -164,9 +153,7 @@ impl<'a> Scrub<'a> {
         let blocks = (0..).map_while(|number| self.table.index().handle(number));
         for handle in blocks.take_while(|_| goes_on()) {
             let read = self.table.read(handle.offset, handle.bytes as usize).await;
-            match check(handle, read, |bytes| {
-                self.table.parse_and_verify(&bytes, handle)
-            }) {
+            match check(handle, read, |bytes| self.table.parse_and_verify(&bytes, handle)) {
                 Ok(_) if self.table.blob_files().is_empty() => {}
                 Ok(block) => self.find_bad_blobs(handle, block, &mut damage).await?,
                 Err(bad) => damage.push(*bad),
@@ -193,11 +180,7 @@ impl<'a> Scrub<'a> {
             let blob = self.table.blob(&stored.entry);
             let read = blob.read_raw().await;
             if let Err(bad) = check(handle, read, |bytes| blob.unpack(bytes)) {
-                let blob_row = Some(BlobRow {
-                    key: key.to_vec(),
-                    version: stored.entry.version,
-                    blob,
-                });
+                let blob_row = Some(BlobRow { key: key.to_vec(), version: stored.entry.version, blob });
                 damage.push(BadPart { blob_row, ..*bad });
             }
             self.job.yield_if_due().await?;
@@ -207,21 +190,14 @@ impl<'a> Scrub<'a> {
 
     /// Writes a copy of the table without the corrupt blocks and the rows of corrupt blobs.
     async fn copy_intact_blocks(&self, damage: &[BadPart]) -> Result<IntactPart, JobError> {
-        let is_damaged = |handle: &BlockHandle| {
-            damage
-                .iter()
-                .any(|bad| bad.blob_row.is_none() && bad.error.offset == handle.offset)
-        };
+        let is_damaged =
+            |handle: &BlockHandle| damage.iter().any(|bad| bad.blob_row.is_none() && bad.error.offset == handle.offset);
         let lost_rows = damage.iter().filter_map(|bad| bad.blob_row.as_ref());
         let lost_keys: BTreeSet<&[u8]> = lost_rows.map(|row| &row.key[..]).collect();
         let blocks = (0..).map_while(|number| self.table.index().handle(number));
-        let (mut writer, mut rows, is_cleaned_up) =
-            (None, 0, self.store.cleanup.filter(self.store.partitioner()));
+        let (mut writer, mut rows, is_cleaned_up) = (None, 0, self.store.cleanup.filter(self.store.partitioner()));
         for handle in blocks.filter(|handle| !is_damaged(handle)) {
-            let bytes = self
-                .table
-                .read(handle.offset, handle.bytes as usize)
-                .await?;
+            let bytes = self.table.read(handle.offset, handle.bytes as usize).await?;
             let mut entries = BlockCursor::new(self.table.parse_and_verify(&bytes, handle)?);
             while entries.step().unwrap_or(false)
                 && let Some((key, stored)) = entries.head()
@@ -253,13 +229,7 @@ impl<'a> Scrub<'a> {
         let Some(writer) = writer else {
             return Ok(IntactPart { copy: None, rows });
         };
-        let meta = self
-            .job
-            .new_tables
-            .finish(writer)
-            .join()
-            .await
-            .map_err(JobError::Disk)?;
+        let meta = self.job.new_tables.finish(writer).join().await.map_err(JobError::Disk)?;
         let copy = Some(self.job.new_tables.open(meta).await?);
         Ok(IntactPart { copy, rows })
     }
@@ -281,9 +251,7 @@ impl<'a> Scrub<'a> {
         }
         let copied = copy.iter().map(|copy| (self.level, copy.meta().clone()));
         let edit = Edit {
-            added: copied
-                .chain(gaps.iter().map(|gap| (GAPS, gap.clone())))
-                .collect(),
+            added: copied.chain(gaps.iter().map(|gap| (GAPS, gap.clone()))).collect(),
             removed: vec![(self.level, meta.id)],
             ..self.store.empty_edit()
         };
@@ -313,12 +281,7 @@ impl<'a> Scrub<'a> {
             lost,
             meta.entries,
             damage[0].error,
-            damage[0]
-                .blob_row
-                .as_ref()
-                .map_or(table_name(meta.id), |row| blob_name(
-                    row.blob.reference.file
-                )),
+            damage[0].blob_row.as_ref().map_or(table_name(meta.id), |row| blob_name(row.blob.reference.file)),
         ));
         Ok(())
     }
@@ -336,28 +299,13 @@ impl BadPart {
     fn gap(&self, table: &Table) -> Option<TableMeta> {
         let meta = table.meta();
         let ((smallest, largest), (min_version, max_version)) = match &self.blob_row {
-            Some(row) => (
-                (row.key.clone(), row.key.clone()),
-                (row.version, row.version),
-            ),
+            Some(row) => ((row.key.clone(), row.key.clone()), (row.version, row.version)),
             None => {
                 let range = table.corrupt_range(&self.error)?;
-                (
-                    (range.from, range.upto.into()),
-                    (meta.min_version, meta.max_version),
-                )
+                ((range.from, range.upto.into()), (meta.min_version, meta.max_version))
             }
         };
-        Some(TableMeta {
-            bytes: 0,
-            smallest,
-            largest,
-            entries: 0,
-            tombstones: 0,
-            min_version,
-            max_version,
-            ..*meta
-        })
+        Some(TableMeta { bytes: 0, smallest, largest, entries: 0, tombstones: 0, min_version, max_version, ..*meta })
     }
 }
 
@@ -382,12 +330,7 @@ fn check<T>(
 ) -> Result<T, Box<BadPart>> {
     let checksum = checksum_of(&read);
     read.and_then(parse).map_err(|error| {
-        Box::new(BadPart {
-            checksum: checksum.filter(|_| error.io.is_none()),
-            error,
-            block,
-            blob_row: None,
-        })
+        Box::new(BadPart { checksum: checksum.filter(|_| error.io.is_none()), error, block, blob_row: None })
     })
 }
 

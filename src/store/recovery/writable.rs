@@ -30,10 +30,7 @@ impl Store {
         // A limit on file sizes looks like a full disk, but only a restart lifts it, so retrying would be useless.
         let needed = first_bytes(self.options.wal_segment_bytes);
         if self.rt.file_bytes_max() < needed {
-            let why = format!(
-                "the limit on file sizes is below {} KiB, the size of a log segment",
-                needed >> 10
-            );
+            let why = format!("the limit on file sizes is below {} KiB, the size of a log segment", needed >> 10);
             let error = io::Error::new(io::ErrorKind::FileTooLarge, why);
             return Err(FileError::io(&self.dir.join("wal"))(error));
         }
@@ -50,9 +47,7 @@ impl Store {
         {
             // The shard may be opened again, so no job may outlive this attempt.
             self.closing.set(true);
-            self.scheduler
-                .wait_until(|| !self.scheduler.has_running_jobs())
-                .await;
+            self.scheduler.wait_until(|| !self.scheduler.has_running_jobs()).await;
             return Err(error);
         }
         let Some(refused) = refused else {
@@ -60,9 +55,7 @@ impl Store {
             return Ok(());
         };
         let (log, shard) = (self.shared.log(), self.options.shard);
-        log(&format!(
-            "shard {shard}: opened for reading only, because its disk rejects writes: {refused}"
-        ));
+        log(&format!("shard {shard}: opened for reading only, because its disk rejects writes: {refused}"));
         let store = Rc::clone(self);
         self.scheduler.job_started();
         self.rt.spawn(async move {
@@ -118,11 +111,7 @@ impl Store {
         }
         self.update_admission();
         let store = Rc::downgrade(self);
-        self.wal.set_reclaim_hook(Rc::new(move || {
-            store
-                .upgrade()
-                .is_some_and(|store| store.try_reclaim_space())
-        }));
+        self.wal.set_reclaim_hook(Rc::new(move || store.upgrade().is_some_and(|store| store.try_reclaim_space())));
         let store = Rc::downgrade(self);
         self.wal.set_pre_write_hook(Box::new(move || {
             let store = store.upgrade().expect("the commit loop holds its store");
@@ -134,17 +123,11 @@ impl Store {
     async fn start_manifest_and_wal(&self, resume: &mut Resume) -> Result<(), FileError> {
         // Free space first, because on a full disk the new files must fit where the unused ones were.
         let wal = self.dir.join("wal");
-        resume
-            .remove_unused_files(&self.rt, &wal)
-            .await
-            .map_err(FileError::io(&wal))?;
+        resume.remove_unused_files(&self.rt, &wal).await.map_err(FileError::io(&wal))?;
         if !self.gaps().is_empty() {
             // The shard may have been reset by a process that ended before it had synced the exchange.
             let shards = self.options.dir.join("shards");
-            self.rt
-                .sync_dir(&shards)
-                .await
-                .map_err(FileError::io(&shards))?;
+            self.rt.sync_dir(&shards).await.map_err(FileError::io(&shards))?;
         }
         let manifest = self.manifest.begin_small().await;
         manifest.map_err(FileError::io(&self.dir))?;

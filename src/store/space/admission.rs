@@ -104,8 +104,7 @@ impl Admission {
     /// Classifies the free space, and adapts the reserve and the limits of the WAL to it. Returns the amounts of data
     /// that the shard must be able to write.
     pub(crate) fn check_space(&self, state: &State, is_writable: bool) -> SpaceNeeds {
-        self.last_space_check
-            .set((self.rt.now(), self.wal.stats().bytes));
+        self.last_space_check.set((self.rt.now(), self.wal.stats().bytes));
         let needs = self.space_needs(state);
         let free = self.free_bytes();
         let space_state = match free {
@@ -121,18 +120,14 @@ impl Admission {
         let puts = free.map_or(u64::MAX, |free| needs.put_bytes_max(free + queued));
         // A shard that has never held a row preallocates no segment. Its reserve holds the space for the next start.
         let is_unused = state.max_version() == Version::ZERO && needs.reserve > 0;
-        self.wal
-            .set_space_limits(puts, space_state == DiskSpace::Full || is_unused);
+        self.wal.set_space_limits(puts, space_state == DiskSpace::Full || is_unused);
         needs
     }
 
     /// Returns the sizes of the WAL and the reserve that suit the amount of data in the shard.
     pub(crate) fn footprint(&self, state: &State) -> Footprint {
         let memtables = state.memtables().map(|memtable| memtable.borrow().bytes());
-        let tables = state
-            .levels
-            .with_levels()
-            .map(|(_, it)| it.meta_with_blobs().bytes);
+        let tables = state.levels.with_levels().map(|(_, it)| it.meta_with_blobs().bytes);
         let data_bytes = memtables.chain(tables).sum();
         Footprint::of(data_bytes, self.options.wal_segment_bytes)
     }
@@ -140,11 +135,9 @@ impl Admission {
     /// Adapts the base size of segments to the data, and enlarges the reserve in the background if the data has grown.
     fn grow_with_data(&self, state: &State, is_writable: bool) {
         let footprint = self.footprint(state);
-        self.wal
-            .set_base_segment_bytes(footprint.base_segment_bytes);
+        self.wal.set_base_segment_bytes(footprint.base_segment_bytes);
         if is_writable && self.space_state.get() == DiskSpace::Ample {
-            self.reserve
-                .grow(footprint.reserve_bytes(self.reserve.bytes()));
+            self.reserve.grow(footprint.reserve_bytes(self.reserve.bytes()));
         }
     }
 
@@ -194,32 +187,22 @@ impl Admission {
         if memtables_full && stuck {
             // Deletions may shrink the pending flush so much that it fits on the disk.
             let memory_max = (FROZEN_MAX as u64 + 2) * self.options.memtable_bytes;
-            return if needs.in_memory < memory_max {
-                WriteStall::DeletesOnly
-            } else {
-                WriteStall::RejectAll
-            };
+            return if needs.in_memory < memory_max { WriteStall::DeletesOnly } else { WriteStall::RejectAll };
         }
-        let l0_full = scheduler.is_compaction_working()
-            && state.levels.level(0).len() >= self.l0_stall_threshold();
+        let l0_full = scheduler.is_compaction_working() && state.levels.level(0).len() >= self.l0_stall_threshold();
         let is_full = self.space_state.get() == DiskSpace::Full;
         // Records that have waited are written in the end. If each flush let more puts wait, they would use up the
         // space that must stay free. So puts wait again only if enough space is about to be freed.
-        let suffices =
-            |free| DiskSpace::Full.next_state(free + reclaimable, needs) != DiskSpace::Full;
-        let expects_space = || {
-            reclaimable > 0
-                && scheduler.is_compaction_working()
-                && self.free_bytes().is_some_and(suffices)
-        };
+        let suffices = |free| DiskSpace::Full.next_state(free + reclaimable, needs) != DiskSpace::Full;
+        let expects_space =
+            || reclaimable > 0 && scheduler.is_compaction_working() && self.free_bytes().is_some_and(suffices);
         let wait = match is_full && self.wal.stall().rejects_puts() && !expects_space() {
             true => WriteStall::DeletesOnlyWait,
             false => WriteStall::Wait,
         };
         // Writers can make garbage faster than it is collected, and a collection itself needs space.
-        let awaits_space = self.space_state.get() == DiskSpace::Low
-            && scheduler.is_compaction_working()
-            && may_free_blobs();
+        let awaits_space =
+            self.space_state.get() == DiskSpace::Low && scheduler.is_compaction_working() && may_free_blobs();
         if memtables_full || l0_full || awaits_space {
             return wait;
         }
@@ -232,11 +215,7 @@ impl Admission {
         if flushes || may_compact && (has_compaction() || may_free_blobs()) {
             return wait;
         }
-        if is_full {
-            WriteStall::DeletesOnly
-        } else {
-            WriteStall::Off
-        }
+        if is_full { WriteStall::DeletesOnly } else { WriteStall::Off }
     }
 
     /// Logs the disk space state for the operator, if it has changed.
@@ -248,9 +227,9 @@ impl Admission {
         let (shard, free) = (self.options.shard, self.free_bytes().unwrap_or(0) >> 20);
         let text = match space_state {
             DiskSpace::Ample => "there is enough room on the disk again".to_owned(),
-            DiskSpace::Low => format!(
-                "disk_low: this shard's share of the disk has {free} MiB left, and puts will soon be refused"
-            ),
+            DiskSpace::Low => {
+                format!("disk_low: this shard's share of the disk has {free} MiB left, and puts will soon be refused")
+            }
             DiskSpace::Full => format!(
                 "disk_full: the {free} MiB left of this shard's share of the disk are kept for deletions, and puts are \
                  refused; delete something or make room"
@@ -262,10 +241,7 @@ impl Admission {
     /// Returns the amounts of data that this shard must be able to write.
     pub(crate) fn space_needs(&self, state: &State) -> SpaceNeeds {
         let memtables = state.memtables().map(|memtable| memtable.borrow().bytes());
-        let tables = state
-            .levels
-            .with_levels()
-            .map(|(_, it)| it.meta_with_blobs().bytes);
+        let tables = state.levels.with_levels().map(|(_, it)| it.meta_with_blobs().bytes);
         SpaceNeeds {
             in_memory: memtables.sum::<u64>() + self.wal.queued_bytes() as u64,
             compaction_pending: self.compaction_pending_bytes.get(),

@@ -56,11 +56,7 @@ pub(crate) struct SpaceNeeds {
 impl SpaceNeeds {
     /// Returns the space that must stay free while puts are accepted.
     pub(crate) fn bytes(&self) -> u64 {
-        self.in_memory
-            + self.in_memory / DATA_PER_INDEX
-            + self.compaction_pending
-            + 2 * self.table
-            + self.reserve
+        self.in_memory + self.in_memory / DATA_PER_INDEX + self.compaction_pending + 2 * self.table + self.reserve
     }
 
     /// Returns how many bytes of puts may wait in the WAL queue. They count twice, because for a while they are both in
@@ -72,9 +68,7 @@ impl SpaceNeeds {
     /// Returns how much of `free` the reserve may occupy. It leaves space for background jobs, but not for the small
     /// files of the node.
     pub(crate) fn available_for_reserve(&self, free: u64) -> u64 {
-        round_down_to_pages(
-            free.saturating_sub(self.in_memory + self.compaction_pending + self.table),
-        )
+        round_down_to_pages(free.saturating_sub(self.in_memory + self.compaction_pending + self.table))
     }
 }
 
@@ -83,11 +77,7 @@ impl DiskSpace {
     /// size more than entering it, so that the state does not flap with every write.
     pub(crate) fn next_state(self, free: u64, needs: &SpaceNeeds) -> DiskSpace {
         let needed = needs.bytes();
-        let hysteresis = if self == DiskSpace::Full {
-            needs.table
-        } else {
-            0
-        };
+        let hysteresis = if self == DiskSpace::Full { needs.table } else { 0 };
         if free < needed + hysteresis {
             DiskSpace::Full
         } else if free < 2 * needed {
@@ -115,9 +105,7 @@ pub(crate) fn fit_to_disk(options: Options, disk: Option<Space>, shards: u64) ->
 /// table. It is less on a small disk, and 0 if the size of the disk is unknown.
 pub(crate) fn reserve_bytes(options: &Options, disk: Option<Space>, shards: u64) -> u64 {
     let ideal = 2 * first_bytes(options.wal_segment_bytes) + MANIFEST_BYTES + table_bytes(options);
-    disk.map_or(0, |disk| {
-        round_down_to_pages(ideal.min(disk.total_bytes / shards.max(1) / RESERVES_PER_DISK))
-    })
+    disk.map_or(0, |disk| round_down_to_pages(ideal.min(disk.total_bytes / shards.max(1) / RESERVES_PER_DISK)))
 }
 
 /// Returns the minimum length of a manifest file.

@@ -39,11 +39,7 @@ impl Footprint {
         let table_bytes = (TABLE_BYTES_PER_DATA_BYTE * data_bytes).max(TABLE_BYTES_MIN);
         let table_bytes = table_bytes.next_power_of_two();
         let base = (table_bytes / SEGMENTS_PER_TABLE).max(BASE_SEGMENT_BYTES_MIN);
-        Footprint {
-            base_segment_bytes: base.min(first_bytes(segment_bytes)),
-            table_bytes,
-            segment_bytes,
-        }
+        Footprint { base_segment_bytes: base.min(first_bytes(segment_bytes)), table_bytes, segment_bytes }
     }
 
     /// The size of the reserve, where a shard with much data has `full_bytes`.

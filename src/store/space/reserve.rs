@@ -115,8 +115,7 @@ impl Reserve {
 
     /// Enlarges the reserve to `bytes_max`, but not beyond its full length.
     pub(crate) async fn enlarge(&self, bytes_max: u64) {
-        self.resize(bytes_max.max(self.held()).min(self.bytes))
-            .await;
+        self.resize(bytes_max.max(self.held()).min(self.bytes)).await;
     }
 
     /// Allocates the file anew. A failure leaves no file.
@@ -132,8 +131,7 @@ impl Reserve {
             Ok(()) => self.held.set(bytes),
             Err(error) => {
                 self.held.set(0);
-                self.is_disabled
-                    .set(error.kind() == io::ErrorKind::Unsupported);
+                self.is_disabled.set(error.kind() == io::ErrorKind::Unsupported);
                 self.rt.remove(&self.path).await.ok();
             }
         }
@@ -143,8 +141,5 @@ impl Reserve {
 
 /// Returns true if an operation failed for lack of disk space or quota.
 pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
-    )
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -18,16 +18,13 @@ use crate::store::format::edit::Edit;
 impl Store {
     /// Enlarges the reserve to the size that it should have, unless a running job may depend on that space.
     pub(in crate::store) async fn replenish_reserve(&self) {
-        let may_take_space =
-            !self.scheduler.has_running_jobs() || self.admission.space_state() == DiskSpace::Ample;
+        let may_take_space = !self.scheduler.has_running_jobs() || self.admission.space_state() == DiskSpace::Ample;
         if self.is_writable.get() && may_take_space {
-            let (footprint, needs) = (
-                self.admission.footprint(&self.state.borrow()),
-                self.admission.space_needs(&self.state.borrow()),
-            );
+            let (footprint, needs) =
+                (self.admission.footprint(&self.state.borrow()), self.admission.space_needs(&self.state.borrow()));
             let table = needs.table.min(footprint.table_bytes);
-            let available = SpaceNeeds { table, ..needs }
-                .available_for_reserve(self.admission.free_bytes().unwrap_or(0));
+            let available =
+                SpaceNeeds { table, ..needs }.available_for_reserve(self.admission.free_bytes().unwrap_or(0));
             let target = footprint.reserve_bytes(self.admission.reserve.bytes());
             self.admission.reserve.enlarge(target.min(available)).await;
         }
@@ -37,17 +34,14 @@ impl Store {
     /// deletions need that space and another program would take it.
     pub(in crate::store) async fn shrink_if_idle(self: &Rc<Self>) {
         let is_writable = self.is_writable.get() && !self.closing.get();
-        let is_full =
-            self.admission.space_state() == DiskSpace::Full || self.wal.is_rejecting_puts();
+        let is_full = self.admission.space_state() == DiskSpace::Full || self.wal.is_rejecting_puts();
         let is_idle = self.scheduler.is_shard_idle(self.rt.now()) && self.wal.queued_bytes() == 0;
         if !is_writable || is_full || !is_idle {
             return;
         }
         let footprint = self.admission.footprint(&self.state.borrow());
         // Every shrink adds a segment, so none starts while the release of the last one's segments is pending.
-        if self.wal.disk_bytes() > footprint.idle_log_bytes_max()
-            && self.scheduler.release_due.get().is_none()
-        {
+        if self.wal.disk_bytes() > footprint.idle_log_bytes_max() && self.scheduler.release_due.get().is_none() {
             let store = Rc::downgrade(self);
             self.wal.shrink(Box::new(move |last_seq| {
                 if let Some(store) = store.upgrade() {

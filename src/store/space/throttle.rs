@@ -68,8 +68,7 @@ impl Throttle {
     /// Records that a compaction has removed `tables` from level 0. `more` is true if another compaction is due.
     pub(crate) fn compaction_finished(&mut self, now: Instant, tables: usize, more: bool) {
         if let Some(since) = self.since.take() {
-            self.compaction_rate
-                .add(tables as f64, now.since(since).as_secs_f64());
+            self.compaction_rate.add(tables as f64, now.since(since).as_secs_f64());
         }
         self.since = more.then_some(now);
     }

@@ -30,10 +30,7 @@ const READ_BYTES_MAX: usize = 512 << 10;
 impl Table {
     /// Returns the blob of an entry of this table that is a reference.
     pub(crate) fn blob(self: &Rc<Self>, entry: &Entry<'_>) -> Blob {
-        Blob {
-            table: Rc::clone(self),
-            reference: BlobRef::of(entry),
-        }
+        Blob { table: Rc::clone(self), reference: BlobRef::of(entry) }
     }
 
     /// Returns the blob files that this table refers to, by ascending id, each with the number of bytes referred to.
@@ -47,9 +44,7 @@ impl Table {
     }
 
     pub(crate) fn blob_file(&self, id: u64) -> Option<&Rc<BlobFile>> {
-        let at = self
-            .blob_files
-            .binary_search_by_key(&id, |(file, _)| file.id());
+        let at = self.blob_files.binary_search_by_key(&id, |(file, _)| file.id());
         at.ok().map(|at| &self.blob_files[at].0)
     }
 
@@ -103,11 +98,7 @@ impl Blob {
 
     /// Blob files and tables take their ids from one counter, so a blob cannot be mistaken for a block.
     fn cache_id(&self) -> BlockId {
-        BlockId {
-            shard: self.table.shard,
-            table: self.reference.file,
-            offset: self.reference.offset,
-        }
+        BlockId { shard: self.table.shard, table: self.reference.file, offset: self.reference.offset }
     }
 }
 
@@ -126,11 +117,7 @@ enum StartedRead {
 
 impl BlobReader {
     pub(crate) fn new(blobs: Vec<Blob>, cache: Option<Rc<Cache>>) -> BlobReader {
-        BlobReader {
-            waiting: blobs.into(),
-            started: VecDeque::new(),
-            cache,
-        }
+        BlobReader { waiting: blobs.into(), started: VecDeque::new(), cache }
     }
 
     /// Returns the next value. Panics if all have been returned.

@@ -139,23 +139,13 @@ mod tests {
     fn block(value_len: usize) -> Rc<Block> {
         let mut builder = BlockBuilder::default();
         let value = vec![0; value_len];
-        let entry = Entry {
-            version: Version::ZERO,
-            state: State::Live {
-                value: &value,
-                text: false,
-            },
-        };
+        let entry = Entry { version: Version::ZERO, state: State::Live { value: &value, text: false } };
         builder.add(b"key", entry, false);
         Rc::new(Block::parse(&builder.finish().payload).unwrap())
     }
 
     fn id(shard: u16, table: u64, offset: u64) -> BlockId {
-        BlockId {
-            shard,
-            table,
-            offset,
-        }
+        BlockId { shard, table, offset }
     }
 
     #[test]

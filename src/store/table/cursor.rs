@@ -72,12 +72,7 @@ impl TableCursor {
             preceding: None,
             number: 0,
             first_bytes: 0,
-            ahead: ReadAhead {
-                start: 0,
-                bytes: Vec::new(),
-                next_bytes: 0,
-                has_read_max: false,
-            },
+            ahead: ReadAhead { start: 0, bytes: Vec::new(), next_bytes: 0, has_read_max: false },
             next: None,
             verifies_blocks: false,
         }
@@ -292,12 +287,7 @@ impl TableCursor {
         let is_long = self.ahead.has_read_max && self.preceding.is_none();
         let has_read_max = self.ahead.next_bytes >= AHEAD_BYTES_MAX;
         let next_bytes = (self.ahead.next_bytes * 2).clamp(AHEAD_BYTES_MIN, AHEAD_BYTES_MAX);
-        self.ahead = ReadAhead {
-            start,
-            bytes,
-            next_bytes,
-            has_read_max,
-        };
+        self.ahead = ReadAhead { start, bytes, next_bytes, has_read_max };
         if is_long {
             self.begin_next(end);
         }
@@ -309,10 +299,7 @@ impl TableCursor {
     fn begin_next(&mut self, start: u64) {
         let index = self.table.index();
         let mut number = self.number;
-        while index
-            .handle(number)
-            .is_some_and(|block| block.offset < start)
-        {
+        while index.handle(number).is_some_and(|block| block.offset < start) {
             number += 1;
         }
         let next = index.handle(number);
@@ -338,16 +325,14 @@ impl TableCursor {
 
     fn damaged(&self, why: Corrupt) -> FileError {
         let block = self.table.index().handle(self.number);
-        self.table
-            .damaged(block.expect("`at` is in a block of the table"), why)
+        self.table.damaged(block.expect("`at` is in a block of the table"), why)
     }
 }
 
 impl ReadAhead {
     fn get(&self, block: BlockHandle) -> Option<&[u8]> {
         let from = usize::try_from(block.offset.checked_sub(self.start)?).ok()?;
-        self.bytes
-            .get(from..from.checked_add(block.bytes as usize)?)
+        self.bytes.get(from..from.checked_add(block.bytes as usize)?)
     }
 }
 
@@ -374,21 +359,10 @@ mod tests {
     /// Reads a table from start to end. Returns the numbers of rows and of file operations.
     fn read_all(world: &World, cache: Option<&Rc<Cache>>) -> (usize, u64) {
         let rt = world.boot(0, 1).remove(0);
-        let entry = Entry {
-            version: Version { hlc: 9, origin: 1 },
-            state: State::Live {
-                value: &[7; 100],
-                text: false,
-            },
-        };
-        let rows: Rows = (0..20_000)
-            .map(|i| {
-                (
-                    format!("user:{i:08}").into_bytes(),
-                    (entry.to_owned(), false),
-                )
-            })
-            .collect();
+        let entry =
+            Entry { version: Version { hlc: 9, origin: 1 }, state: State::Live { value: &[7; 100], text: false } };
+        let rows: Rows =
+            (0..20_000).map(|i| (format!("user:{i:08}").into_bytes(), (entry.to_owned(), false))).collect();
         let path = Path::new("/t.sst");
         world.run(&rt, async {
             let meta = write(&rt, path, 1, POLICY, &rows).await.unwrap();
@@ -421,9 +395,7 @@ mod tests {
         let (version, value) = (Version { hlc: 9, origin: 1 }, &[7; 400 << 10][..]);
         let state = State::Live { value, text: false };
         let entry = Entry { version, state };
-        let rows: Rows = (0..8)
-            .map(|key| (vec![key], (entry.to_owned(), false)))
-            .collect();
+        let rows: Rows = (0..8).map(|key| (vec![key], (entry.to_owned(), false))).collect();
         let path = Path::new("/t.sst");
         world.run(&rt, async {
             let meta = write(&rt, path, 1, POLICY, &rows).await.unwrap();
@@ -447,13 +419,8 @@ mod tests {
         let (version, value) = (Version { hlc: 9, origin: 1 }, &[7; 100][..]);
         let state = State::Live { value, text: false };
         let entry = Entry { version, state };
-        let rows: Rows = (0..1000u32)
-            .map(|key| (key.to_be_bytes().into(), (entry.to_owned(), false)))
-            .collect();
-        let policy = TablePolicy {
-            block_bytes_max: BLOCK_BYTES_TYPICAL as _,
-            ..POLICY
-        };
+        let rows: Rows = (0..1000u32).map(|key| (key.to_be_bytes().into(), (entry.to_owned(), false))).collect();
+        let policy = TablePolicy { block_bytes_max: BLOCK_BYTES_TYPICAL as _, ..POLICY };
         let path = Path::new("/t.sst");
         world.run(&rt, async {
             let meta = write(&rt, path, 1, policy, &rows).await.unwrap();
@@ -477,9 +444,7 @@ mod tests {
         let (version, value) = (Version { hlc: 9, origin: 1 }, &[7; 100][..]);
         let state = State::Live { value, text: false };
         let entry = Entry { version, state };
-        let rows: Rows = (0..10_000u32)
-            .map(|key| (key.to_be_bytes().into(), (entry.to_owned(), false)))
-            .collect();
+        let rows: Rows = (0..10_000u32).map(|key| (key.to_be_bytes().into(), (entry.to_owned(), false))).collect();
         let path = Path::new("/t.sst");
         world.run(&rt, async {
             let meta = write(&rt, path, 1, POLICY, &rows).await.unwrap();
@@ -502,10 +467,7 @@ mod tests {
         let bytes = world.disk(0).files()[0].1;
         let fewest = bytes.div_ceil(AHEAD_BYTES_MAX);
         assert!(rows == 20_000 && fewest >= 8);
-        assert!(
-            (fewest..fewest + 6).contains(&reads),
-            "{reads} reads of {bytes}"
-        );
+        assert!((fewest..fewest + 6).contains(&reads), "{reads} reads of {bytes}");
         let cache = Rc::new(Cache::new(64 << 20));
         assert_eq!(read_all(&world, Some(&cache)), (rows, reads));
         assert_eq!(read_all(&world, Some(&cache)), (rows, 0));

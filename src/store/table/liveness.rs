@@ -61,16 +61,15 @@ impl Table {
         let may_be_live = |number: &usize| self.may_be_live(*number, now_ms);
         let found = match target.direction {
             Direction::Forward => (start.unwrap_or(0)..=end).find(may_be_live),
-            Direction::Reverse => {
-                (end..=start.unwrap_or(self.index.blocks() - 1)).rfind(may_be_live)
-            }
+            Direction::Reverse => (end..=start.unwrap_or(self.index.blocks() - 1)).rfind(may_be_live),
         };
         let Some(block) = found.and_then(|number| self.index.handle(number)) else {
             return;
         };
         match (target.direction, self.index.bounds(block.offset)) {
-            (Direction::Forward, [Some(boundary), _])
-            | (Direction::Reverse, [_, Some(boundary)]) => target.stop_at(boundary),
+            (Direction::Forward, [Some(boundary), _]) | (Direction::Reverse, [_, Some(boundary)]) => {
+                target.stop_at(boundary)
+            }
             (Direction::Forward, [None, _]) => target.stop_before(&self.meta.smallest),
             (Direction::Reverse, [_, None]) => target.stop_before(&self.meta.largest),
         }

@@ -53,9 +53,7 @@ pub(super) struct CorruptRange {
 
 /// Returns the path of a table relative to the data directory, for use in messages.
 fn relative_path(shard: u16, table: u64) -> PathBuf {
-    [&shard_dir(shard), "sst", &table_name(table)]
-        .iter()
-        .collect()
+    [&shard_dir(shard), "sst", &table_name(table)].iter().collect()
 }
 
 /// The block that would hold a key, if the table has that key.
@@ -112,8 +110,8 @@ impl Tail {
         let tail = file.read_at(tail_at, (bytes - tail_at) as usize).await;
         let mut tail = tail.map_err(failed)?;
         let page = tail.split_off((footer_at - tail_at) as usize);
-        let (footer, file_list) = Footer::decode_any(&page, meta.id, bytes)
-            .map_err(|why| damaged(footer_at, why).found_in(&page))?;
+        let (footer, file_list) =
+            Footer::decode_any(&page, meta.id, bytes).map_err(|why| damaged(footer_at, why).found_in(&page))?;
         let start = footer.index.offset.min(tail_at);
         if start < tail_at {
             let head = file.read_at(start, (tail_at - start) as usize).await;
@@ -121,12 +119,7 @@ impl Tail {
             head.append(&mut tail);
             tail = head;
         }
-        Ok(Tail {
-            footer,
-            file_list,
-            start,
-            bytes: tail,
-        })
+        Ok(Tail { footer, file_list, start, bytes: tail })
     }
 }
 
@@ -141,12 +134,7 @@ pub(super) fn damaged_file(file: &Path, offset: u64, why: Corrupt) -> FileError 
 impl Table {
     /// Opens `path`, which must be the file that `meta` describes. `shard` distinguishes the shards of a core in the
     /// block cache.
-    pub(crate) async fn open(
-        rt: &Rt,
-        path: &Path,
-        shard: u16,
-        meta: TableMeta,
-    ) -> Result<Rc<Table>, FileError> {
+    pub(crate) async fn open(rt: &Rt, path: &Path, shard: u16, meta: TableMeta) -> Result<Rc<Table>, FileError> {
         let blob_dir = BlobDir::new(rt, path.parent().unwrap_or(path), shard);
         Ok(Table::open_sharing(rt, path, &blob_dir, meta).await?)
     }
@@ -161,12 +149,7 @@ impl Table {
         let shard = blob_dir.shard;
         let name = relative_path(shard, meta.id);
         let file = rt.open_reader(path).await.map_err(FileError::io(&name))?;
-        let Tail {
-            footer,
-            file_list,
-            start,
-            bytes: tail,
-        } = Tail::read(&file, &meta, &name).await?;
+        let Tail { footer, file_list, start, bytes: tail } = Tail::read(&file, &meta, &name).await?;
         let damaged = |offset, why| damaged_file(&name, offset, why).found_in(&tail);
         let payload = |handle: BlockHandle, kind| {
             let from = (handle.offset - start) as usize;
@@ -174,11 +157,8 @@ impl Table {
             table::unseal(block.unwrap_or_default(), kind, meta.id, handle.offset)
                 .map_err(|why| damaged(handle.offset, why))
         };
-        let index = SparseIndex::parse(
-            payload(footer.index, BlockType::Index)?,
-            footer.index.offset,
-        )
-        .map_err(|why| damaged(footer.index.offset, why))?;
+        let index = SparseIndex::parse(payload(footer.index, BlockType::Index)?, footer.index.offset)
+            .map_err(|why| damaged(footer.index.offset, why))?;
         let filter = Filter::parse(payload(footer.filter, BlockType::Filter)?)
             .map_err(|why| damaged(footer.filter.offset, why))?;
         let props = table::decode_props(payload(footer.props, BlockType::Props)?, &footer)
@@ -189,22 +169,12 @@ impl Table {
         }
         let mut blob_files = Vec::new();
         if let Some(list) = file_list {
-            let files = decode_file_list(payload(list, BlockType::Index)?)
-                .map_err(|why| damaged(list.offset, why))?;
-            blob_files.extend(
-                files
-                    .into_iter()
-                    .map(|(id, bytes)| (blob_dir.file(id), bytes)),
-            );
+            let files = decode_file_list(payload(list, BlockType::Index)?).map_err(|why| damaged(list.offset, why))?;
+            blob_files.extend(files.into_iter().map(|(id, bytes)| (blob_dir.file(id), bytes)));
         }
         let bytes = meta.bytes + blob_files.iter().map(|(_, bytes)| bytes).sum::<u64>();
         Ok(Rc::new(Table {
-            meta_with_blobs: file_list.map(|_| {
-                Box::new(TableMeta {
-                    bytes,
-                    ..meta.clone()
-                })
-            }),
+            meta_with_blobs: file_list.map(|_| Box::new(TableMeta { bytes, ..meta.clone() })),
             blob_files,
             rt: rt.clone(),
             file,
@@ -231,10 +201,7 @@ impl Table {
 
     /// Records the fingerprint of the bad blocks, and returns the time since which it has been the same.
     pub(super) fn suspect_since(&self, fingerprint: u32, now: Instant) -> Instant {
-        let known = self
-            .corruption
-            .get()
-            .filter(|(known, _)| *known == fingerprint);
+        let known = self.corruption.get().filter(|(known, _)| *known == fingerprint);
         let (_, since) = known.unwrap_or((fingerprint, now));
         self.corruption.set(Some((fingerprint, since)));
         since
@@ -267,11 +234,7 @@ impl Table {
     }
 
     /// Reads a block and puts it into the cache.
-    pub(crate) async fn load(
-        &self,
-        cache: &Cache,
-        block: BlockHandle,
-    ) -> Result<Rc<Block>, FileError> {
+    pub(crate) async fn load(&self, cache: &Cache, block: BlockHandle) -> Result<Rc<Block>, FileError> {
         let bytes = self.read(block.offset, block.bytes as usize).await?;
         let parsed = self.parse(&bytes, block)?;
         cache.insert(self.block_id(block.offset), parsed.clone());
@@ -309,19 +272,11 @@ impl Table {
     }
 
     pub(super) fn block_id(&self, offset: u64) -> BlockId {
-        BlockId {
-            shard: self.shard,
-            table: self.meta.id,
-            offset,
-        }
+        BlockId { shard: self.shard, table: self.meta.id, offset }
     }
 
     /// Starts to read part of the file in a separate task.
-    pub(super) fn begin_read(
-        self: &Rc<Self>,
-        offset: u64,
-        len: usize,
-    ) -> InFlight<Result<Vec<u8>, FileError>> {
+    pub(super) fn begin_read(self: &Rc<Self>, offset: u64, len: usize) -> InFlight<Result<Vec<u8>, FileError>> {
         let table = Rc::clone(self);
         InFlight::start(&self.rt, async move { table.read(offset, len).await })
     }
@@ -331,10 +286,7 @@ impl Table {
         let read = self.file.read_at(offset, len).await;
         read.map_err(|error| {
             self.suspect.set(true);
-            FileError {
-                offset,
-                ..FileError::io(&relative_path(self.shard, self.meta.id))(error)
-            }
+            FileError { offset, ..FileError::io(&relative_path(self.shard, self.meta.id))(error) }
         })
     }
 
@@ -363,11 +315,7 @@ impl Table {
     }
 
     /// Parses a data block and checks all its entries, so that none is used if one is malformed.
-    pub(super) fn parse_and_verify(
-        &self,
-        bytes: &[u8],
-        handle: BlockHandle,
-    ) -> Result<Rc<Block>, FileError> {
+    pub(super) fn parse_and_verify(&self, bytes: &[u8], handle: BlockHandle) -> Result<Rc<Block>, FileError> {
         let block = self.parse(bytes, handle)?;
         let mut entries = BlockCursor::new(Rc::clone(&block));
         let damaged = |why| self.damaged(handle, why);
@@ -450,11 +398,7 @@ mod tests {
     }
 
     /// Looks up a key in the table in the same way as a store does.
-    async fn get(
-        table: &Table,
-        cache: &Cache,
-        key: &[u8],
-    ) -> Result<Option<(OwnedEntry, bool)>, FileError> {
+    async fn get(table: &Table, cache: &Cache, key: &[u8]) -> Result<Option<(OwnedEntry, bool)>, FileError> {
         if !table.may_hold(KeyHash::of(key)) {
             return Ok(None);
         }
@@ -529,9 +473,7 @@ mod tests {
                     assert_eq!(got.as_ref(), rows.get(key), "SEED={seed} {key:?}");
                 }
                 for key in keys.iter().take(100) {
-                    let want = rows
-                        .range(key.clone()..)
-                        .map(|(k, v)| (k.clone(), v.clone()));
+                    let want = rows.range(key.clone()..).map(|(k, v)| (k.clone(), v.clone()));
                     let cache = rng.bool().then(|| cache.clone());
                     let got = rows_from(&table, cache, key).await.unwrap();
                     assert!(got.into_iter().eq(want), "SEED={seed} from {key:?}");
@@ -542,9 +484,7 @@ mod tests {
 
     fn check_meta(meta: &TableMeta, rows: &Rows, seed: u64) {
         let versions = || rows.values().map(|(entry, _)| entry.version);
-        let tombstones = rows
-            .values()
-            .filter(|(e, _)| e.as_entry().value().is_none());
+        let tombstones = rows.values().filter(|(e, _)| e.as_entry().value().is_none());
         let want = TableMeta {
             thins_ms: None,
             id: seed,
@@ -617,10 +557,7 @@ mod tests {
         let footer = Footer::decode(&bytes[footer_at..], 77, meta.bytes).unwrap();
         assert_eq!(footer.compressed, compression == Compression::Lz4);
         let body = footer.props.end().unwrap() as usize;
-        for pos in (0..body)
-            .chain(footer_at..bytes.len())
-            .step_by(sized(31, 1))
-        {
+        for pos in (0..body).chain(footer_at..bytes.len()).step_by(sized(31, 1)) {
             // One checksum covers the whole footer, so it is enough to sample its zero padding.
             if pos > footer_at + 100 && !pos.is_multiple_of(97) {
                 continue;
@@ -633,10 +570,7 @@ mod tests {
         }
         let mut padding = bytes.clone();
         padding[body] ^= 1;
-        assert!(
-            reads_back_intact(&padding, &meta, &rows),
-            "padding is never read"
-        );
+        assert!(reads_back_intact(&padding, &meta, &rows), "padding is never read");
     }
 
     #[test]
@@ -644,24 +578,12 @@ mod tests {
         let (bytes, meta, rows) = small_table(Compression::Off);
         for len in 0..bytes.len() {
             assert!(!reads_back_intact(&bytes[..len], &meta, &rows), "{len}");
-            let shorter = TableMeta {
-                bytes: len as u64,
-                ..meta.clone()
-            };
+            let shorter = TableMeta { bytes: len as u64, ..meta.clone() };
             assert!(!reads_back_intact(&bytes[..len], &shorter, &rows), "{len}");
         }
-        let other_id = TableMeta {
-            id: 78,
-            ..meta.clone()
-        };
-        let other_count = TableMeta {
-            entries: meta.entries + 1,
-            ..meta.clone()
-        };
-        let other_key = TableMeta {
-            largest: b"zz".to_vec(),
-            ..meta.clone()
-        };
+        let other_id = TableMeta { id: 78, ..meta.clone() };
+        let other_count = TableMeta { entries: meta.entries + 1, ..meta.clone() };
+        let other_key = TableMeta { largest: b"zz".to_vec(), ..meta.clone() };
         for other in [other_id, other_count, other_key] {
             assert!(!reads_back_intact(&bytes, &other, &rows), "{other:?}");
         }
@@ -678,11 +600,7 @@ mod tests {
         let first = index.handle(0).unwrap();
         let end = first.bytes as usize;
         assert!(table::unseal(&bytes[..end], BlockType::Data, 77, 0).is_ok());
-        for (kind, id, offset) in [
-            (BlockType::Data, 78, 0),
-            (BlockType::Data, 77, 4096),
-            (BlockType::Index, 77, 0),
-        ] {
+        for (kind, id, offset) in [(BlockType::Data, 78, 0), (BlockType::Data, 77, 4096), (BlockType::Index, 77, 0)] {
             assert!(table::unseal(&bytes[..end], kind, id, offset).is_err());
         }
     }

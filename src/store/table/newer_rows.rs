@@ -36,9 +36,7 @@ impl NewerRows {
             return Ok(None);
         }
         let block = self.block_of(table, key).await?;
-        let found = block
-            .lookup(key)
-            .map_err(|why| table.damaged_at(key, why))?;
+        let found = block.lookup(key).map_err(|why| table.damaged_at(key, why))?;
         let newer = found.filter(|(stored, _)| stored.entry.version > version);
         Ok(newer.map(|(stored, is_reference)| match is_reference {
             true => BlobRef::of(&stored.entry).value_bytes as usize,
@@ -56,11 +54,7 @@ impl NewerRows {
         self.blocks.retain(|it| it.table != id);
         self.blocks.truncate(BLOCKS_MAX - 1);
         let block = table.read_block(handle).await?;
-        let last = LastBlock {
-            table: id,
-            handle,
-            block: Rc::clone(&block),
-        };
+        let last = LastBlock { table: id, handle, block: Rc::clone(&block) };
         self.blocks.insert(0, last);
         Ok(block)
     }

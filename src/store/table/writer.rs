@@ -67,12 +67,7 @@ const FILTER_KEYS_PER_YIELD: usize = 8192;
 
 impl TableWriter {
     /// Creates the file; an existing one is truncated.
-    pub(crate) async fn create(
-        rt: &Rt,
-        path: &Path,
-        id: u64,
-        policy: TablePolicy,
-    ) -> io::Result<TableWriter> {
+    pub(crate) async fn create(rt: &Rt, path: &Path, id: u64, policy: TablePolicy) -> io::Result<TableWriter> {
         let file = rt.open(path, Mode::Create).await?;
         Ok(TableWriter {
             rt: rt.clone(),
@@ -123,8 +118,7 @@ impl TableWriter {
         if self.block.entries() == 0 {
             self.index.open_block(self.block.last_key(), key);
         }
-        self.block
-            .add_stored(key, StoredEntry { entry, late }, blob_bytes.is_some());
+        self.block.add_stored(key, StoredEntry { entry, late }, blob_bytes.is_some());
         self.hashes.push(KeyHash::of(key));
         self.expiry_stats.add(key, &entry, blob_bytes.unwrap_or(0));
         let meta = &mut self.meta;
@@ -169,8 +163,8 @@ impl TableWriter {
         let mut payload = Vec::new();
         self.meta.encode(&mut payload);
         let props = self.append(payload, BlockType::Props);
-        let file_list = (!self.blob_files.is_empty())
-            .then(|| self.append(encode_file_list(&self.blob_files), BlockType::Index));
+        let file_list =
+            (!self.blob_files.is_empty()).then(|| self.append(encode_file_list(&self.blob_files), BlockType::Index));
         self.out.pad_to_page();
         self.meta.bytes = self.out.bytes() + FOOTER_BYTES as u64;
         let footer = Footer {
@@ -209,9 +203,7 @@ impl TableWriter {
         let (payload, table) = (&mut block.payload, self.meta.id);
         match &mut self.compressor {
             None => table::seal(payload, BlockType::Data, table, offset),
-            Some(compressor) => {
-                self.compressed |= table::seal_compressed(payload, compressor, table, offset)
-            }
+            Some(compressor) => self.compressed |= table::seal_compressed(payload, compressor, table, offset),
         }
         self.index.close_block(&block, block.payload.len() as u64);
         self.out.append(&block.payload);
@@ -222,10 +214,7 @@ impl TableWriter {
         let offset = self.out.bytes();
         table::seal(&mut payload, kind, self.meta.id, offset);
         self.out.append(&payload);
-        BlockHandle {
-            offset,
-            bytes: u32::try_from(payload.len()).expect("seal has checked the length"),
-        }
+        BlockHandle { offset, bytes: u32::try_from(payload.len()).expect("seal has checked the length") }
     }
 }
 
@@ -294,25 +283,15 @@ pub(in crate::store) mod fixture {
                     2 => rng.usize(..2000),
                     _ => rng.usize(..40),
                 };
-                OwnedState::Live {
-                    value: (0..len).map(|_| rng.u8(..=last)).collect(),
-                    text: rng.bool(),
-                }
+                OwnedState::Live { value: (0..len).map(|_| rng.u8(..=last)).collect(), text: rng.bool() }
             }
         };
         let hlc = match rng.u8(..4) {
             0 => rng.u64(..),
             _ => (1 << 58) + rng.u64(..1 << 24),
         };
-        let origin = if rng.u8(..3) == 0 {
-            rng.u32(..) >> 1
-        } else {
-            7
-        };
-        OwnedEntry {
-            version: Version { hlc, origin },
-            state,
-        }
+        let origin = if rng.u8(..3) == 0 { rng.u32(..) >> 1 } else { 7 };
+        OwnedEntry { version: Version { hlc, origin }, state }
     }
 }
 
@@ -415,9 +394,7 @@ mod tests {
         let rt = world.boot(0, 1).remove(0);
         let path = PathBuf::from("/t.sst");
         let meta = world.run(&rt, async {
-            let mut writer = TableWriter::create(&rt, &path, 5, SMALL_BLOCKS)
-                .await
-                .unwrap();
+            let mut writer = TableWriter::create(&rt, &path, 5, SMALL_BLOCKS).await.unwrap();
             put(&mut writer, b"a", &[1; EXTENT_BYTES - 100]);
             assert!(!writer.is_full(), "the block is not cut yet");
             put(&mut writer, b"b", &[2; 3 * EXTENT_BYTES]);
@@ -432,10 +409,7 @@ mod tests {
         });
         let durable = world.disk(0).read_durable(&path).unwrap();
         assert_eq!(durable.len() as u64, meta.bytes);
-        assert_eq!(
-            (meta.id, meta.entries, meta.smallest, meta.largest),
-            (5, 3, b"a".to_vec(), b"c".to_vec())
-        );
+        assert_eq!((meta.id, meta.entries, meta.smallest, meta.largest), (5, 3, b"a".to_vec(), b"c".to_vec()));
     }
 
     #[test]

@@ -19,10 +19,7 @@ const KEYS: usize = 100;
 fn with_long_log(seed: u64) -> World {
     let world = world(seed);
     let rt = world.boot(1, 1).remove(0);
-    let large_memtable = Options {
-        memtable_bytes: 1 << 20,
-        ..options()
-    };
+    let large_memtable = Options { memtable_bytes: 1 << 20, ..options() };
     world.run(&rt, async {
         let mut shard = TestShard::open(&rt, large_memtable, 0).await;
         for bytes in [10, 1000] {
@@ -62,10 +59,7 @@ fn a_long_log_is_replayed_in_chunks_even_if_replay_is_interrupted() {
             // Replay does not split groups, and `put_pipelined` has up to 21 records in flight.
             let group = 21 * 1200;
             let bytes_max = 5 * options().memtable_bytes + 2 * group;
-            assert!(
-                memtable_bytes <= bytes_max,
-                "SEED={seed}: {memtable_bytes} bytes of {bytes_max}"
-            );
+            assert!(memtable_bytes <= bytes_max, "SEED={seed}: {memtable_bytes} bytes of {bytes_max}");
             for n in 0..KEYS {
                 let key = format!("{n:03}").into_bytes();
                 let found = shard.store.get_from_disk(&key, KeyHash::of(&key)).await;
@@ -108,9 +102,7 @@ fn operations_of_replay(kind: Op) -> Vec<u64> {
     let (rt, first) = (world.boot(1, 1).remove(0), world.disk(1).ops());
     world.run(&rt, TestShard::open(&rt, options(), 0));
     let operations = (0..).zip(world.disk(1).log());
-    operations
-        .filter_map(|(number, op)| (number >= first && op == kind).then_some(number))
-        .collect()
+    operations.filter_map(|(number, op)| (number >= first && op == kind).then_some(number)).collect()
 }
 
 #[test]
@@ -136,11 +128,7 @@ fn a_failed_replay_leaves_no_job_running() {
         disk.fail_at(op, Fault::Io);
         let shared = Shared::new(&rt, 64 << 10, Rc::new(|_: &str| {}));
         shared.divide_disk(1);
-        assert!(
-            world
-                .run(&rt, Store::open(&rt, options(), &shared))
-                .is_err()
-        );
+        assert!(world.run(&rt, Store::open(&rt, options(), &shared)).is_err());
         let tables = || {
             let mut files = disk.files();
             files.retain(|(path, _)| path.starts_with("/data/shards/0000/sst"));

@@ -12,11 +12,8 @@ use crate::store::format::table_name;
 
 #[test]
 fn cleanup_removes_exactly_the_rows_of_dropped_slices() {
-    let dropped_slices: Slices = Slice::all()
-        .filter(|slice| slice.index() % 2 == 0)
-        .collect();
-    let is_kept =
-        |key: &str| !dropped_slices.contains(Partitioner::UNGROUPED.hash(key.as_bytes()).slice());
+    let dropped_slices: Slices = Slice::all().filter(|slice| slice.index() % 2 == 0).collect();
+    let is_kept = |key: &str| !dropped_slices.contains(Partitioner::UNGROUPED.hash(key.as_bytes()).slice());
     let keys = || (0..600).map(|n| format!("{:04}", n * 7 % 600));
     for seed in seeds(6) {
         let world = world(seed);
@@ -40,11 +37,7 @@ fn cleanup_removes_exactly_the_rows_of_dropped_slices() {
         world.run(&rt, async {
             let shard = TestShard::open(&rt, options(), 1000).await;
             for key in keys() {
-                assert_eq!(
-                    shard.get(&key).await.is_some(),
-                    is_kept(&key),
-                    "seed {seed}, key {key}"
-                );
+                assert_eq!(shard.get(&key).await.is_some(), is_kept(&key), "seed {seed}, key {key}");
             }
         });
     }

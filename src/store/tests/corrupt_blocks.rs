@@ -45,9 +45,7 @@ async fn read(shard: &TestShard, key: &str) -> Result<Option<String>, ReadError>
     let found = shard.store.get_from_disk(key.as_bytes(), hash).await?;
     Ok(match found.map(|entry| entry.state) {
         None | Some(OwnedState::Deleted) => None,
-        Some(OwnedState::Live { value, .. }) => {
-            Some(String::from_utf8(value.into()).expect("text"))
-        }
+        Some(OwnedState::Live { value, .. }) => Some(String::from_utf8(value.into()).expect("text")),
     })
 }
 
@@ -85,10 +83,7 @@ fn injected_bug_of_a_forgotten_gap_is_detected() {
 
 /// Scans all keys, and skips the ranges that are unreadable.
 async fn scan_past_gaps(shard: &TestShard) -> Vec<String> {
-    let mut range = ScanRange {
-        is_background: true,
-        ..ScanRange::default()
-    };
+    let mut range = ScanRange { is_background: true, ..ScanRange::default() };
     let mut keys = Vec::new();
     loop {
         range.after = match shard.store.scan_page(&range, 5, 1 << 20).await {
@@ -110,16 +105,10 @@ async fn repair_gap(shard: &mut TestShard, model: &Model, gap: &TableMeta) {
     for (key, (version, value)) in model {
         if gap.smallest[..] <= *key.as_bytes() && *key.as_bytes() <= gap.largest[..] {
             let state = match value {
-                Some(value) => State::Live {
-                    value: value.as_bytes(),
-                    text: true,
-                },
+                Some(value) => State::Live { value: value.as_bytes(), text: true },
                 None => State::Deleted,
             };
-            let entry = Entry {
-                version: *version,
-                state,
-            };
+            let entry = Entry { version: *version, state };
             let key = key.as_bytes();
             let ticket = version.hlc;
             while shard.store.write(&[Row { key, entry }], ticket).is_err() {
@@ -155,9 +144,7 @@ fn a_corrupt_block_loses_only_its_own_rows_until_they_are_repaired() {
                 let tables = files(&world, "sst");
                 let (path, bytes) = &tables[rng.usize(..tables.len())];
                 // Data blocks come first, and are most of the file.
-                world
-                    .disk(1)
-                    .flip(path, rng.u64(..bytes / 4), 1 << rng.u8(..8));
+                world.disk(1).flip(path, rng.u64(..bytes / 4), 1 << rng.u8(..8));
             }
             let context = format!("SEED={seed}");
             check(&shard, &model, &context).await;
@@ -170,21 +157,13 @@ fn a_corrupt_block_loses_only_its_own_rows_until_they_are_repaired() {
             let unreadable = check(&shard, &model, &context).await;
             let gaps = shard.store.gaps();
             assert!(unreadable == 0 || !gaps.is_empty(), "{context}");
-            assert_eq!(
-                files(&world, &DAMAGED_SUFFIX[1..]).is_empty(),
-                gaps.is_empty()
-            );
+            assert_eq!(files(&world, &DAMAGED_SUFFIX[1..]).is_empty(), gaps.is_empty());
             let scanned = scan_past_gaps(&shard).await;
             let live = model.iter().filter(|(_, (_, value))| value.is_some());
             for (key, _) in live.clone() {
                 let key_bytes = key.as_bytes();
-                let lost = |gap: &TableMeta| {
-                    &gap.smallest[..] <= key_bytes && key_bytes <= &gap.largest[..]
-                };
-                assert!(
-                    scanned.contains(key) || gaps.iter().any(lost),
-                    "{context}: {key}"
-                );
+                let lost = |gap: &TableMeta| &gap.smallest[..] <= key_bytes && key_bytes <= &gap.largest[..];
+                assert!(scanned.contains(key) || gaps.iter().any(lost), "{context}: {key}");
             }
             for gap in &gaps {
                 repair_gap(&mut shard, &model, gap).await;
@@ -192,18 +171,11 @@ fn a_corrupt_block_loses_only_its_own_rows_until_they_are_repaired() {
             assert_eq!(check(&shard, &model, &context).await, 0, "{context}");
             let shard = reopen(&rt, shard).await;
             assert_eq!(check(&shard, &model, &context).await, 0, "{context}");
-            assert_eq!(
-                scan_past_gaps(&shard).await.len(),
-                live.count(),
-                "{context}"
-            );
+            assert_eq!(scan_past_gaps(&shard).await.len(), live.count(), "{context}");
             assert!(files(&world, &DAMAGED_SUFFIX[1..]).is_empty(), "{context}");
         });
     }
-    assert!(
-        (1..=16).contains(&unreadable_max),
-        "{unreadable_max} of 60 keys"
-    );
+    assert!((1..=16).contains(&unreadable_max), "{unreadable_max} of 60 keys");
 }
 
 /// Otherwise this replica would never report itself as intact, and a corrupt replica would wait for that forever.

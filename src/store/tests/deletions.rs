@@ -29,11 +29,7 @@ fn assert_deleted_space_is_reclaimed(seed: u64, deleted: u64, disorder: u64) {
     let context = format!("seed {seed}, {deleted} of 10 deleted");
     let world = world(seed);
     let rt = world.boot(1, 1).remove(0);
-    let options = Options {
-        gc_grace: 10 * DAY,
-        l0_files_max: 4,
-        ..options()
-    };
+    let options = Options { gc_grace: 10 * DAY, l0_files_max: 4, ..options() };
     world.run(&rt, async {
         let mut shard = TestShard::open(&rt, options, 0).await;
         let mut rng = fastrand::Rng::with_seed(seed);
@@ -44,10 +40,7 @@ fn assert_deleted_space_is_reclaimed(seed: u64, deleted: u64, disorder: u64) {
             for (n, key) in (0..).zip(&keys) {
                 shard.hlc = now + round * 2 * KEYS + n + rng.u64(..=disorder);
                 if round == 1 {
-                    shard
-                        .put_pipelined(&format!("{key:04}"), 300)
-                        .await
-                        .unwrap();
+                    shard.put_pipelined(&format!("{key:04}"), 300).await.unwrap();
                 } else if key % 10 < deleted {
                     shard.write(&[(&format!("{key:04}"), None)]).await;
                 }
@@ -59,37 +52,22 @@ fn assert_deleted_space_is_reclaimed(seed: u64, deleted: u64, disorder: u64) {
         let count = || {
             let levels = shard.store.levels();
             let metas = levels.with_levels().map(|(_, table)| table.meta());
-            metas.fold((0, 0), |(entries, tombstones), meta| {
-                (entries + meta.entries, tombstones + meta.tombstones)
-            })
+            metas.fold((0, 0), |(entries, tombstones), meta| (entries + meta.entries, tombstones + meta.tombstones))
         };
         if deleted == 10 {
             let (entries, tombstones) = count();
-            assert!(
-                entries - tombstones < KEYS / 2,
-                "{context}: most space is reclaimed soon"
-            );
+            assert!(entries - tombstones < KEYS / 2, "{context}: most space is reclaimed soon");
         }
         sleep_with_compaction_limit(&rt, &shard.store, 12 * DAY, 1000).await;
         let live = KEYS * (10 - deleted) / 10;
         let (entries, _) = count();
-        assert!(
-            entries <= live + live / 20,
-            "{context}: {entries} entries for {live} keys"
-        );
+        assert!(entries <= live + live / 20, "{context}: {entries} entries for {live} keys");
         let after = shard.store.stats();
         assert_eq!(after.memtable_bytes, 0, "{context}");
         sleep_with_compaction_limit(&rt, &shard.store, 12 * DAY, 1000).await;
         let idle = shard.store.stats();
-        assert_eq!(
-            idle.compactions, after.compactions,
-            "{context}: rewritten for nothing"
-        );
-        assert_eq!(
-            shard.keys(ScanRange::default(), 500).await.len() as u64,
-            live,
-            "{context}"
-        );
+        assert_eq!(idle.compactions, after.compactions, "{context}: rewritten for nothing");
+        assert_eq!(shard.keys(ScanRange::default(), 500).await.len() as u64, live, "{context}");
         shard.store.close().await;
     });
 }
@@ -111,12 +89,8 @@ fn deleted_space_is_reclaimed_while_the_shard_is_idle() {
     for (seed, memtable_bytes) in (16..).zip([1 << 20, 64 << 10, 16 << 10]) {
         let world = world(seed);
         let rt = world.boot(1, 1).remove(0);
-        let options = Options {
-            memtable_bytes,
-            l0_files_max: 4,
-            gc_grace: Duration::from_secs(10 * 24 * 3600),
-            ..options()
-        };
+        let options =
+            Options { memtable_bytes, l0_files_max: 4, gc_grace: Duration::from_secs(10 * 24 * 3600), ..options() };
         world.run(&rt, async {
             let now = Version::at_ms(rt.wall_ms()).hlc;
             let mut shard = TestShard::open(&rt, options, now).await;
@@ -164,10 +138,7 @@ fn few_deletions_among_much_data_flush_no_memtable() {
             rt.sleep(LONG_WAIT).await;
         }
         let after = shard.store.stats();
-        assert_eq!(
-            (after.flushes, after.compactions),
-            (before.flushes, before.compactions)
-        );
+        assert_eq!((after.flushes, after.compactions), (before.flushes, before.compactions));
         shard.store.close().await;
     });
 }

@@ -40,10 +40,7 @@ fn a_corrupt_table_blocks_neither_compactions_nor_writes() {
             assert_ne!(result, Err(WriteRejected::Full), "write {n}");
         }
         bad.wait_for_writes(0).await;
-        let other = Options {
-            shard: 1,
-            ..options()
-        };
+        let other = Options { shard: 1, ..options() };
         let mut good = TestShard::open_on(&shared, &rt, other, 0).await;
         for n in 0..100 {
             good.put_pipelined(&format!("{n:02}"), 200).await.unwrap();
@@ -69,10 +66,7 @@ fn writes_succeed_without_space_for_another_manifest() {
         // The free space is less than a manifest of the usual size, but more than all tables need.
         disk.set_capacity(used + (700 << 10));
         for n in 0..300 {
-            shard
-                .put_pipelined(&format!("{:01}", n % 7), 4 << 10)
-                .await
-                .unwrap();
+            shard.put_pipelined(&format!("{:01}", n % 7), 4 << 10).await.unwrap();
             shard.wait_for_writes(0).await;
             rt.sleep(Duration::from_millis(20)).await;
         }
@@ -85,11 +79,7 @@ fn small_writes_succeed_with_space_for_tables_but_not_for_more_log() {
     let world = world(14);
     let rt = world.boot(1, 1).remove(0);
     let disk = world.disk(1);
-    let options = Options {
-        memtable_bytes: 64 << 10,
-        wal_segment_bytes: 128 << 10,
-        ..options()
-    };
+    let options = Options { memtable_bytes: 64 << 10, wal_segment_bytes: 128 << 10, ..options() };
     world.run(&rt, async {
         let mut shard = TestShard::open(&rt, options, 0).await;
         // Each write takes a page of the log: 4 KiB for a few bytes.
@@ -132,22 +122,11 @@ fn flushes_that_read_back_corrupt_reject_writes_and_are_logged_once() {
         // Sometimes the flipped bit is harmless, and a flush succeeds. Each attempt names a different file, which alone
         // must not cause a new log line.
         let log_lines = log_lines.take();
-        let flushes: Vec<_> = log_lines
-            .iter()
-            .filter(|line| line.contains("flushing"))
-            .collect();
+        let flushes: Vec<_> = log_lines.iter().filter(|line| line.contains("flushing")).collect();
         let is_recovery = |line: &String| line.contains("works again");
-        assert!(
-            flushes
-                .windows(2)
-                .all(|pair| is_recovery(pair[0]) != is_recovery(pair[1])),
-            "{log_lines:?}"
-        );
+        assert!(flushes.windows(2).all(|pair| is_recovery(pair[0]) != is_recovery(pair[1])), "{log_lines:?}");
         let failure_lines = log_lines.iter().filter(|line| !is_recovery(line)).count();
-        assert!(
-            shared.job_failures() > failure_lines as u64,
-            "{log_lines:?}"
-        );
+        assert!(shared.job_failures() > failure_lines as u64, "{log_lines:?}");
         disk.end_rot();
         rt.sleep(LONG_WAIT).await;
         shard.wait_for_writes(0).await;
@@ -160,10 +139,7 @@ fn flushes_that_read_back_corrupt_reject_writes_and_are_logged_once() {
 fn a_node_on_a_full_disk_starts_again() {
     let world = world(11);
     let disk = world.disk(1);
-    let options = Options {
-        wal_segment_bytes: 4 << 20,
-        ..options()
-    };
+    let options = Options { wal_segment_bytes: 4 << 20, ..options() };
     for boot in 0..2 {
         let rt = world.boot(1, 1).remove(0);
         world.run(&rt, async {
@@ -185,9 +161,7 @@ fn a_job_that_fails_leaves_no_files() {
     let disk = world.disk(1);
     let in_sst = || {
         let files = disk.files();
-        let inside = files
-            .iter()
-            .filter(|(path, _)| path.starts_with("/data/shards/0000/sst"));
+        let inside = files.iter().filter(|(path, _)| path.starts_with("/data/shards/0000/sst"));
         inside.count()
     };
     world.run(&rt, async {
@@ -221,27 +195,16 @@ fn a_failed_open_changes_no_file_and_names_the_corrupt_one() {
         });
         let has_extension = |path: &PathBuf| path.extension() == Some(damaged.as_ref());
         for (path, bytes) in disk.files().iter().filter(|(path, _)| has_extension(path)) {
-            let at = if damaged == "sst" {
-                bytes - 100
-            } else {
-                2 * 4096 + 60
-            };
+            let at = if damaged == "sst" { bytes - 100 } else { 2 * 4096 + 60 };
             assert!(disk.flip(path, at, 1));
         }
-        let content = || {
-            disk.files()
-                .into_iter()
-                .map(|(path, _)| (disk.read(&path), path))
-        };
+        let content = || disk.files().into_iter().map(|(path, _)| (disk.read(&path), path));
         let before: Vec<_> = content().collect();
         let rt = world.boot(1, 1).remove(0);
         let shared = Shared::new(&rt, 0, Rc::new(|_: &str| {}));
         let refused = world.run(&rt, Store::open(&rt, options(), &shared));
         let why = refused.map(|_| ()).unwrap_err().to_string();
-        assert!(
-            why.starts_with(&format!("shards/0000/{damaged}/00000000000000")),
-            "{why}"
-        );
+        assert!(why.starts_with(&format!("shards/0000/{damaged}/00000000000000")), "{why}");
         assert!(content().eq(before), "{why}");
     }
 }

@@ -216,11 +216,7 @@ fn a_large_log_and_reserve_of_an_earlier_start_shrink() {
 fn deletions_work_when_others_fill_the_disk_of_a_small_or_shrunk_shard() {
     let shapes = [(0, 0), (1, 10), (1500, 100), (600, 3000), (300, 100 << 10)];
     for (seed, (count, value_bytes)) in (44..).zip(shapes) {
-        for (pause, restarts) in [
-            (Duration::ZERO, false),
-            (LONG_WAIT, false),
-            (LONG_WAIT, true),
-        ] {
+        for (pause, restarts) in [(Duration::ZERO, false), (LONG_WAIT, false), (LONG_WAIT, true)] {
             let context = format!("{count} of {value_bytes} bytes, {pause:?}, restart: {restarts}");
             let (world, _) = large_disk(seed);
             let empty = async |rt: &Rt, shard: &mut TestShard| {
@@ -230,11 +226,7 @@ fn deletions_work_when_others_fill_the_disk_of_a_small_or_shrunk_shard() {
                 let bytes_max = (count * value_bytes / 10).max(256 << 10) as u64;
                 assert!(stats.table_bytes < bytes_max, "{context}: {stats:?}");
                 assert_eq!(shard.count().await, 0, "{context}");
-                assert_eq!(
-                    shard.put_pipelined("a", 1).await,
-                    Err(WriteRejected::Full),
-                    "{context}"
-                );
+                assert_eq!(shard.put_pipelined("a", 1).await, Err(WriteRejected::Full), "{context}");
                 shard.delete_each(0..1).await;
             };
             boot(&world, async |rt, shard| {
@@ -285,11 +277,7 @@ fn inject_fault_at_each_step_of_a_shrink(inject_fault: impl Fn(&Disk, u64)) {
             shard.put_pipelined(&key(KEYS), 900 << 10).await.unwrap();
             ballot.hlc = shard.hlc + 1;
             shard.wait_for_writes(0).await;
-            shard
-                .store
-                .acceptor
-                .promise(&shard.store, b"promised", ballot, 0)
-                .unwrap();
+            shard.store.acceptor.promise(&shard.store, b"promised", ballot, 0).unwrap();
             shard.in_flight += 1;
             shard.wait_for_writes(0).await;
             ballot = shard.store.acceptor.open_promises()[0].1;
@@ -300,11 +288,7 @@ fn inject_fault_at_each_step_of_a_shrink(inject_fault: impl Fn(&Disk, u64)) {
             rt.sleep(LONG_WAIT).await;
             // A failed write to the WAL or the manifest stops the node. After any other failure the shrink is retried.
             let has_failed = shard.shared.completions().failure().is_some();
-            let bytes_max = shard
-                .store
-                .admission
-                .footprint(&shard.store.state.borrow())
-                .idle_log_bytes_max();
+            let bytes_max = shard.store.admission.footprint(&shard.store.state.borrow()).idle_log_bytes_max();
             let has_shrunk = shard.store.wal.disk_bytes() <= bytes_max;
             assert!(has_failed || has_shrunk, "operation {op}");
         });
@@ -315,11 +299,7 @@ fn inject_fault_at_each_step_of_a_shrink(inject_fault: impl Fn(&Disk, u64)) {
             let keys = shard.keys(ScanRange::default(), 500).await;
             assert!(keys.into_iter().eq((1..=KEYS).map(key)), "operation {op}");
             let promised = (b"promised"[..].into(), ballot);
-            assert_eq!(
-                shard.store.acceptor.open_promises(),
-                [promised],
-                "operation {op}"
-            );
+            assert_eq!(shard.store.acceptor.open_promises(), [promised], "operation {op}");
             shard.write(&[("after", Some("1"))]).await;
             rt.sleep(HALF_A_MINUTE).await;
             assert!(log_bytes(&disk) < 4 * MIB, "operation {op}");
@@ -373,15 +353,8 @@ fn a_log_that_holds_only_promises_shrinks_without_losing_them() {
     let (world, disk) = large_disk(7);
     let promised = boot(&world, async |rt, shard| {
         for n in 0..1000 {
-            let ballot = Version {
-                hlc: shard.hlc + 1,
-                ..Version::ZERO
-            };
-            shard
-                .store
-                .acceptor
-                .promise(&shard.store, key(n).as_bytes(), ballot, 0)
-                .unwrap();
+            let ballot = Version { hlc: shard.hlc + 1, ..Version::ZERO };
+            shard.store.acceptor.promise(&shard.store, key(n).as_bytes(), ballot, 0).unwrap();
             shard.in_flight += 1;
             shard.wait_for_writes(0).await;
         }
@@ -393,8 +366,6 @@ fn a_log_that_holds_only_promises_shrinks_without_losing_them() {
         promised
     });
     world.crash(1);
-    let found = boot(&world, async |_, shard| {
-        shard.store.acceptor.open_promises()
-    });
+    let found = boot(&world, async |_, shard| shard.store.acceptor.open_promises());
     assert!(found.is_some() && found == promised);
 }

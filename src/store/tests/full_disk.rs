@@ -17,12 +17,7 @@ const DISK: u64 = 12 << 20;
 const VALUE: usize = 4000;
 
 fn larger_options() -> Options {
-    Options {
-        memtable_bytes: 128 << 10,
-        l0_files_max: 4,
-        gc_grace: Duration::from_secs(10 * 24 * 3600),
-        ..options()
-    }
+    Options { memtable_bytes: 128 << 10, l0_files_max: 4, gc_grace: Duration::from_secs(10 * 24 * 3600), ..options() }
 }
 
 fn used(disk: &Disk) -> u64 {
@@ -136,10 +131,7 @@ fn concurrent_retrying_writers_do_not_use_the_reserved_space() {
         let mut shard = open(&rt, &larger_options(), 0).await;
         for round in 0..40 {
             for n in 0..20 {
-                shard
-                    .put_pipelined(&key(n * 40 + round), 100_000)
-                    .await
-                    .ok();
+                shard.put_pipelined(&key(n * 40 + round), 100_000).await.ok();
             }
             shard.wait_for_writes(0).await;
             shard.write(&[("other", None)]).await;
@@ -162,10 +154,7 @@ fn assert_restarts_work(world: &World, mut hlc: u64, count: usize) {
             let mut shard = open(&rt, &larger_options(), hlc).await;
             let keys = shard.keys(ScanRange::default(), 500).await;
             assert_eq!(keys.len(), count - boot, "boot {boot}");
-            assert_eq!(
-                shard.get(&key(count - 1)).await.map(|it| it.len()),
-                Some(VALUE)
-            );
+            assert_eq!(shard.get(&key(count - 1)).await.map(|it| it.len()), Some(VALUE));
             shard.delete(boot..boot + 1).await;
             shard.store.close().await;
             shard.hlc
@@ -188,10 +177,7 @@ fn a_shard_on_a_full_disk_restarts_repeatedly() {
             (shard.hlc, count)
         });
         let reserve_bytes = reserve(&disk).map_or(0, |(_, bytes)| bytes);
-        assert!(
-            reserve_bytes > larger_options().wal_segment_bytes,
-            "a reserve of {reserve_bytes}"
-        );
+        assert!(reserve_bytes > larger_options().wal_segment_bytes, "a reserve of {reserve_bytes}");
         if filled_by_others {
             disk.set_capacity(used(&disk));
         }
@@ -281,10 +267,7 @@ fn overwriting_the_same_keys_never_fills_the_disk() {
             peak_used = peak_used.max(used(&disk));
         }
         shard.wait_for_writes(0).await;
-        assert!(
-            peak_used > size / 2,
-            "the disk was never short: {peak_used}"
-        );
+        assert!(peak_used > size / 2, "the disk was never short: {peak_used}");
         shard.store.close().await;
     });
 }
@@ -296,11 +279,7 @@ fn overwriting_the_same_keys_never_fills_the_disk() {
 fn a_crash_during_incremental_compaction_resurrects_no_key() {
     const KEYS: usize = 80;
     let is_deleted = |n: usize| n % 7 == 3;
-    let mut options = Options {
-        memtable_bytes: 8 << 10,
-        l0_files_max: 4,
-        ..larger_options()
-    };
+    let mut options = Options { memtable_bytes: 8 << 10, l0_files_max: 4, ..larger_options() };
     let mut crashes = 0;
     for op in 0.. {
         let world = world(35);

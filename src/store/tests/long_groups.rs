@@ -12,12 +12,7 @@ const ROWS_PER_RECORD: usize = ROWS_PER_APPLY_STEP * 2 / 3;
 const ROWS: usize = RECORDS * ROWS_PER_RECORD;
 
 fn large_memtable() -> Options {
-    Options {
-        memtable_bytes: 4 << 20,
-        wal_segment_bytes: 1 << 20,
-        keys_per_block_max: 128,
-        ..options()
-    }
+    Options { memtable_bytes: 4 << 20, wal_segment_bytes: 1 << 20, keys_per_block_max: 128, ..options() }
 }
 
 /// Queues batches that form one group, and returns as soon as the first rows are visible.
@@ -27,18 +22,9 @@ async fn write_until_visible(shard: &mut TestShard, rt: &Rt) {
 
 async fn write_records_until_visible(shard: &mut TestShard, rt: &Rt, rows_per_record: usize) {
     let keys: Vec<String> = (0..ROWS).map(|n| format!("k{n:05}")).collect();
-    let entry = Entry {
-        version: Version { hlc: 1, origin: 0 },
-        state: State::text("v"),
-    };
+    let entry = Entry { version: Version { hlc: 1, origin: 0 }, state: State::text("v") };
     for (ticket, keys) in (0..).zip(keys.chunks(rows_per_record)) {
-        let rows: Vec<_> = keys
-            .iter()
-            .map(|key| Row {
-                key: key.as_bytes(),
-                entry,
-            })
-            .collect();
+        let rows: Vec<_> = keys.iter().map(|key| Row { key: key.as_bytes(), entry }).collect();
         shard.store.write(&rows, ticket).expect("accepted");
     }
     shard.in_flight = ROWS / rows_per_record;
@@ -107,10 +93,7 @@ fn rows_seen_of_a_long_batch(seed: u64, bytes_behind: usize) -> Vec<usize> {
         let mut shard = TestShard::open(&rt, large_memtable(), 0).await;
         write_records_until_visible(&mut shard, &rt, ROWS).await;
         let value = "v".repeat(bytes_behind);
-        let entry = Entry {
-            version: Version { hlc: 2, origin: 0 },
-            state: State::text(&value),
-        };
+        let entry = Entry { version: Version { hlc: 2, origin: 0 }, state: State::text(&value) };
         let row = Row { key: b"z", entry };
         shard.store.write(&[row], 1).expect("accepted");
         let (mut seen, mut done) = (Vec::new(), Vec::new());
@@ -148,16 +131,10 @@ fn a_reader_of_a_long_batch_sees_all_of_it_or_nothing() {
             let mut shard = TestShard::open(&rt, large_memtable(), 0).await;
             write_records_until_visible(&mut shard, &rt, ROWS).await;
             let last = format!("k{:05}", ROWS - 1);
-            assert_eq!(
-                shard.get(&last).await,
-                None,
-                "only a reader of an inserted row ends the steps"
-            );
+            assert_eq!(shard.get(&last).await, None, "only a reader of an inserted row ends the steps");
             let sees_batch = match reader {
                 "get" => {
-                    let found = shard
-                        .store
-                        .get(b"k00000", KeyHash::of(b"k00000"), |it| it.is_some());
+                    let found = shard.store.get(b"k00000", KeyHash::of(b"k00000"), |it| it.is_some());
                     matches!(found, Ok(Lookup::Answer(true)))
                 }
                 "get from disk" => shard.get("k00000").await.is_some(),

@@ -21,17 +21,10 @@ use crate::store::table::writer::{TablePolicy, fixture};
 
 const SHARD: &str = "/data/shards/0000";
 const OWNER: Owner = Owner { node: 7, shard: 0 };
-const ENTRY: Entry<'_> = Entry {
-    version: Version::ZERO,
-    state: State::Deleted,
-};
+const ENTRY: Entry<'_> = Entry { version: Version::ZERO, state: State::Deleted };
 
 fn files(dir: &str) -> ShardFiles {
-    ShardFiles {
-        dir: dir.into(),
-        below: PathBuf::new(),
-        owner: OWNER,
-    }
+    ShardFiles { dir: dir.into(), below: PathBuf::new(), owner: OWNER }
 }
 
 fn table_path(id: u64) -> PathBuf {
@@ -41,8 +34,7 @@ fn table_path(id: u64) -> PathBuf {
 /// Builds a block with one key for each byte.
 fn payload(keys: &[u8]) -> Vec<u8> {
     let mut builder = BlockBuilder::default();
-    keys.chunks(1)
-        .for_each(|key| builder.add(key, ENTRY, false));
+    keys.chunks(1).for_each(|key| builder.add(key, ENTRY, false));
     builder.finish().payload
 }
 
@@ -51,10 +43,7 @@ async fn create_tables(rt: &Rt, ids: &[u64]) {
     let found = RecoveredManifest::read(rt, Path::new(SHARD), OWNER).await;
     let manifest = found.unwrap().begin(rt).await.unwrap();
     rt.create_dir(&Path::new(SHARD).join("sst")).await.unwrap();
-    let policy = TablePolicy {
-        keys_per_block_max: 2,
-        ..fixture::SMALL_BLOCKS
-    };
+    let policy = TablePolicy { keys_per_block_max: 2, ..fixture::SMALL_BLOCKS };
     let rows = fixture::Rows::from(b"bcdefg".map(|key| (vec![key], (ENTRY.to_owned(), false))));
     let mut edit = Edit::default();
     for &id in ids {
@@ -66,21 +55,13 @@ async fn create_tables(rt: &Rt, ids: &[u64]) {
 
 /// Returns the number of entries that were saved.
 async fn salvage(rt: &Rt) -> u64 {
-    let layout = Layout {
-        keys_per_block_max: 4,
-        bloom: 10,
-    };
+    let layout = Layout { keys_per_block_max: 4, bloom: 10 };
     let (from, to) = (files("/data"), files("/salvaged"));
-    offline::salvage_shard(rt, &from, &to, layout, RowFormat::of, &mut drop)
-        .await
-        .unwrap()
+    offline::salvage_shard(rt, &from, &to, layout, RowFormat::of, &mut drop).await.unwrap()
 }
 
 async fn export_error(rt: &Rt) -> String {
-    offline::rows(rt, &[files("/data")], b"", &mut |_| true)
-        .await
-        .unwrap_err()
-        .why
+    offline::rows(rt, &[files("/data")], b"", &mut |_| true).await.unwrap_err().why
 }
 
 #[test]
@@ -90,8 +71,7 @@ fn a_key_in_the_wrong_block_costs_only_that_block() {
         let rt = world.boot(1, 1).remove(0);
         world.run(&rt, async {
             create_tables(&rt, &[1]).await;
-            let (mut file, mut block) =
-                (world.disk(1).read(&table_path(1)).unwrap(), payload(keys));
+            let (mut file, mut block) = (world.disk(1).read(&table_path(1)).unwrap(), payload(keys));
             let offset = number * (block.len() + BLOCK_TRAILER_BYTES);
             seal(&mut block, BlockType::Data, 1, offset as u64);
             file[offset..][..block.len()].copy_from_slice(&block);
@@ -132,32 +112,16 @@ fn a_table_with_the_greatest_id_is_salvaged() {
 
 #[test]
 fn numbers_that_would_overflow_are_refused() {
-    let header = Header {
-        log: Log::Wal,
-        owner: OWNER,
-        id: 1,
-        bytes: 0,
-        salt: 1,
-        first_seq: u64::MAX,
-        prev_id: 0,
-    };
+    let header = Header { log: Log::Wal, owner: OWNER, id: 1, bytes: 0, salt: 1, first_seq: u64::MAX, prev_id: 0 };
     let mut page = [0; DISK_PAGE_BYTES];
     header.encode(&mut page);
-    assert_eq!(
-        Header::decode(Log::Wal, OWNER, &page),
-        Err(BadHeader::Damaged)
-    );
+    assert_eq!(Header::decode(Log::Wal, OWNER, &page), Err(BadHeader::Damaged));
     Chain::new(&header).mark(Kind::Seal, &mut page);
     assert_eq!(GroupHead::decode(&page, &header), Err(NoGroup::Damaged));
 
     for (flushed_seq, next_file_id) in [(Some(u64::MAX), 1), (None, u64::MAX)] {
         let mut bytes = Vec::new();
-        Edit {
-            flushed_seq,
-            next_file_id,
-            ..Edit::default()
-        }
-        .encode(0, &mut bytes);
+        Edit { flushed_seq, next_file_id, ..Edit::default() }.encode(0, &mut bytes);
         assert!(Edit::decode(&bytes).is_err());
     }
     assert!(decode_file_list(&encode_file_list(&[(1, u64::MAX)].into())).is_err());

@@ -77,24 +77,14 @@ impl TestShard {
 
     /// Opens one of several shards on a core.
     async fn open_on(shared: &Rc<Shared>, rt: &Rt, options: Options, hlc: u64) -> TestShard {
-        let (store, _) = Store::open(rt, options, shared)
-            .await
-            .expect("the shard opens");
-        TestShard {
-            store,
-            shared: Rc::clone(shared),
-            hlc,
-            in_flight: 0,
-        }
+        let (store, _) = Store::open(rt, options, shared).await.expect("the shard opens");
+        TestShard { store, shared: Rc::clone(shared), hlc, in_flight: 0 }
     }
 
     /// Writes a value of `bytes` bytes. It waits for completions only while more than 20 writes are in flight.
     async fn put_pipelined(&mut self, key: &str, bytes: usize) -> Result<(), WriteRejected> {
         self.hlc += 1;
-        let version = Version {
-            hlc: self.hlc,
-            origin: 0,
-        };
+        let version = Version { hlc: self.hlc, origin: 0 };
         let value = &vec![b'x'; bytes][..];
         let state = State::Live { value, text: true };
         let entry = Entry { version, state };
@@ -123,21 +113,12 @@ impl TestShard {
             .iter()
             .map(|(key, value)| {
                 self.hlc += 1;
-                let version = Version {
-                    hlc: self.hlc,
-                    origin: 0,
-                };
+                let version = Version { hlc: self.hlc, origin: 0 };
                 let state = match value {
-                    Some(value) => State::Live {
-                        value: value.as_bytes(),
-                        text: true,
-                    },
+                    Some(value) => State::Live { value: value.as_bytes(), text: true },
                     None => State::Deleted,
                 };
-                Row {
-                    key: key.as_bytes(),
-                    entry: Entry { version, state },
-                }
+                Row { key: key.as_bytes(), entry: Entry { version, state } }
             })
             .collect();
         while self.store.write(&ops, self.hlc).is_err() {
@@ -148,18 +129,11 @@ impl TestShard {
             std::future::poll_fn(|cx| self.shared.completions().poll_any(cx)).await;
             self.shared.completions().take(&mut done);
         }
-        assert!(
-            done.iter()
-                .all(|done| done.ticket == self.hlc && done.result.is_ok()),
-            "{done:?}"
-        );
+        assert!(done.iter().all(|done| done.ticket == self.hlc && done.result.is_ok()), "{done:?}");
     }
 
     async fn get(&self, key: &str) -> Option<String> {
-        let entry = self
-            .store
-            .get_from_disk(key.as_bytes(), KeyHash::of(key.as_bytes()))
-            .await;
+        let entry = self.store.get_from_disk(key.as_bytes(), KeyHash::of(key.as_bytes())).await;
         match entry.expect("readable")?.state {
             OwnedState::Deleted => None,
             OwnedState::Live { value, .. } => Some(String::from_utf8(value.into()).expect("text")),
@@ -170,16 +144,8 @@ impl TestShard {
         let mut keys = Vec::new();
         let mut range = range;
         loop {
-            let page = self
-                .store
-                .scan_page(&range, rows_max, 1 << 20)
-                .await
-                .expect("readable");
-            keys.extend(
-                page.rows
-                    .iter()
-                    .map(|row| String::from_utf8(row.key.to_vec()).expect("text")),
-            );
+            let page = self.store.scan_page(&range, rows_max, 1 << 20).await.expect("readable");
+            keys.extend(page.rows.iter().map(|row| String::from_utf8(row.key.to_vec()).expect("text")));
             match page.resume {
                 Some(after) => range.after = Some(after),
                 None => return keys,
@@ -196,9 +162,7 @@ fn writes_survive_flush_compaction_and_reopening() {
         let mut shard = TestShard::open(&rt, options(), 0).await;
         for n in 0..400 {
             let key = format!("k{:03}", n % 100);
-            shard
-                .write(&[(&key, Some(&format!("value {n} {}", "x".repeat(40))))])
-                .await;
+            shard.write(&[(&key, Some(&format!("value {n} {}", "x".repeat(40))))]).await;
         }
         shard.write(&[("k000", None), ("new", Some(""))]).await;
         shard.store.flush().await;
@@ -211,11 +175,7 @@ fn writes_survive_flush_compaction_and_reopening() {
             assert_eq!(shard.get("k999").await, None);
             for n in 1..100 {
                 let got = shard.get(&format!("k{n:03}")).await;
-                assert_eq!(
-                    got,
-                    Some(format!("value {} {}", 300 + n, "x".repeat(40))),
-                    "round {round}"
-                );
+                assert_eq!(got, Some(format!("value {} {}", 300 + n, "x".repeat(40))), "round {round}");
             }
             let all = shard.keys(ScanRange::default(), 7).await;
             assert_eq!(all.len(), 100);
@@ -226,11 +186,7 @@ fn writes_survive_flush_compaction_and_reopening() {
                 to: Some(b"k019".as_slice().into()),
                 ..ScanRange::default()
             };
-            assert_eq!(
-                shard.keys(range, 3).await.len(),
-                10,
-                "both bounds are inclusive"
-            );
+            assert_eq!(shard.keys(range, 3).await.len(), 10, "both bounds are inclusive");
             shard.store.close().await;
             let hlc = shard.hlc;
             drop(shard);
@@ -248,30 +204,13 @@ fn an_older_version_arriving_late_never_hides_a_newer_one() {
         shard.write(&[("a", Some("new"))]).await;
         shard.store.flush().await;
         shard.hlc = 10;
-        shard
-            .write(&[("a", Some("old")), ("b", Some("only"))])
-            .await;
-        assert_eq!(
-            shard.get("a").await.as_deref(),
-            Some("new"),
-            "late in the memtable"
-        );
+        shard.write(&[("a", Some("old")), ("b", Some("only"))]).await;
+        assert_eq!(shard.get("a").await.as_deref(), Some("new"), "late in the memtable");
         shard.store.flush().await;
-        assert_eq!(
-            shard.get("a").await.as_deref(),
-            Some("new"),
-            "late in a newer table"
-        );
+        assert_eq!(shard.get("a").await.as_deref(), Some("new"), "late in a newer table");
         assert_eq!(shard.get("b").await.as_deref(), Some("only"));
-        let page = shard
-            .store
-            .scan_page(&ScanRange::default(), 10, 1 << 20)
-            .await
-            .expect("readable");
-        assert_eq!(
-            page.rows.get(0).and_then(|row| row.entry.value()),
-            Some(b"new".as_slice())
-        );
+        let page = shard.store.scan_page(&ScanRange::default(), 10, 1 << 20).await.expect("readable");
+        assert_eq!(page.rows.get(0).and_then(|row| row.entry.value()), Some(b"new".as_slice()));
         shard.store.close().await;
     });
 }
@@ -282,18 +221,11 @@ fn an_older_version_arriving_late_never_hides_a_newer_one() {
 #[test]
 fn overwritten_values_are_never_returned_from_any_level() {
     async fn assert_reads(shard: &TestShard, value: Option<&str>) {
-        let page = shard
-            .store
-            .scan_page(&ScanRange::default(), 10, 1 << 20)
-            .await;
+        let page = shard.store.scan_page(&ScanRange::default(), 10, 1 << 20).await;
         let page = page.expect("readable");
         let live = page.rows.iter().filter_map(|row| row.entry.value());
         let live: Vec<&[u8]> = live.collect();
-        let expected: Vec<&[u8]> = value
-            .iter()
-            .map(|value| value.as_bytes())
-            .chain([&b"n"[..]])
-            .collect();
+        let expected: Vec<&[u8]> = value.iter().map(|value| value.as_bytes()).chain([&b"n"[..]]).collect();
         assert_eq!(live, expected);
         for _ in 0..2 {
             assert_eq!(shard.get("a").await.as_deref(), value);
@@ -302,10 +234,7 @@ fn overwritten_values_are_never_returned_from_any_level() {
     }
     let world = world(13);
     let rt = world.boot(1, 1).remove(0);
-    let options = Options {
-        l0_files_max: 3,
-        ..options()
-    };
+    let options = Options { l0_files_max: 3, ..options() };
     world.run(&rt, async {
         let mut shard = TestShard::open(&rt, options.clone(), 0).await;
         shard.write(&[("neighbour", Some("n"))]).await;
@@ -350,15 +279,9 @@ fn tombstones_outlive_the_grace_period_only_while_they_hide_a_value() {
         assert_eq!(shard.store.stats().tombstones, 0);
         assert_eq!(shard.get("a").await, None);
         let metas = shard.store.levels();
-        let (entries, tombstones) =
-            metas
-                .with_levels()
-                .fold((0, 0), |(entries, tombstones), (_, table)| {
-                    (
-                        entries + table.meta().entries,
-                        tombstones + table.meta().tombstones,
-                    )
-                });
+        let (entries, tombstones) = metas.with_levels().fold((0, 0), |(entries, tombstones), (_, table)| {
+            (entries + table.meta().entries, tombstones + table.meta().tombstones)
+        });
         // This test's versions date from 1970, so the grace period is over and the tombstone is purged with its value.
         assert_eq!((entries, tombstones), (1, 0));
         shard.store.close().await;
@@ -370,9 +293,7 @@ const LONG_WAIT: Duration = Duration::from_secs(60);
 
 fn tables_on_disk(world: &World) -> u64 {
     let files = world.disk(1).files();
-    let tables = files
-        .iter()
-        .filter(|(path, _)| path.extension() == Some("sst".as_ref()));
+    let tables = files.iter().filter(|(path, _)| path.extension() == Some("sst".as_ref()));
     tables.count() as u64
 }
 
@@ -380,36 +301,21 @@ fn tables_on_disk(world: &World) -> u64 {
 fn a_flush_does_not_wait_for_a_compaction() {
     let world = world(4);
     let rt = world.boot(1, 1).remove(0);
-    let options = Options {
-        memtable_bytes: 64 << 10,
-        l0_files_max: 8,
-        ..options()
-    };
+    let options = Options { memtable_bytes: 64 << 10, l0_files_max: 8, ..options() };
     world.run(&rt, async {
         let mut shard = TestShard::open(&rt, options, 0).await;
         for round in 1..=8 {
             for key in 0..50 {
-                shard
-                    .put_pipelined(&format!("{key:02}"), 1000)
-                    .await
-                    .unwrap();
+                shard.put_pipelined(&format!("{key:02}"), 1000).await.unwrap();
             }
             shard.wait_for_writes(0).await;
             shard.store.flush().await;
             assert_eq!(shard.store.stats().flushes, round);
         }
         shard.write(&[("a", Some("1"))]).await;
-        assert_eq!(
-            shard.store.stats().compactions,
-            0,
-            "the compaction is running"
-        );
+        assert_eq!(shard.store.stats().compactions, 0, "the compaction is running");
         shard.store.flush().await;
-        assert_eq!(
-            shard.store.stats().compactions,
-            0,
-            "the compaction is still running"
-        );
+        assert_eq!(shard.store.stats().compactions, 0, "the compaction is still running");
         assert_eq!(shard.store.stats().flushes, 9);
         rt.sleep(LONG_WAIT).await;
         assert!(shard.store.stats().compactions > 0);
@@ -423,19 +329,12 @@ fn a_flush_does_not_wait_for_a_compaction() {
 fn writers_wait_for_compaction_before_level_0_grows_without_bound() {
     let world = world(5);
     let rt = world.boot(1, 1).remove(0);
-    let options = Options {
-        memtable_bytes: 1 << 10,
-        ..options()
-    };
+    let options = Options { memtable_bytes: 1 << 10, ..options() };
     world.run(&rt, async {
         let mut shard = TestShard::open(&rt, options, 0).await;
         let mut peak = 0;
         for n in 0..4000 {
-            while shard
-                .put_pipelined(&format!("{:03}", n % 500), 300)
-                .await
-                .is_err()
-            {
+            while shard.put_pipelined(&format!("{:03}", n % 500), 300).await.is_err() {
                 shard.wait_for_writes(0).await;
             }
             peak = peak.max(shard.store.stats().l0_files);
@@ -469,9 +368,7 @@ fn restarts_do_not_accumulate_log_segments() {
                 }
             });
             let files = world.disk(1).files();
-            let segments = files
-                .iter()
-                .filter(|(path, _)| path.extension() == Some("wal".as_ref()));
+            let segments = files.iter().filter(|(path, _)| path.extension() == Some("wal".as_ref()));
             peak = peak.max(segments.count());
         }
         assert!(peak < 15, "{peak} segments");

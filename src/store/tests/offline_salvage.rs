@@ -66,17 +66,11 @@ fn filled(seed: u64) -> FilledShard {
     let files = disk.files().into_iter();
     let files = files.filter(|(_, bytes)| *bytes > 0);
     let files = files.map(|(path, _)| (path.clone(), disk.read(&path).expect("it is listed")));
-    FilledShard {
-        files: files.collect(),
-        entries,
-    }
+    FilledShard { files: files.collect(), entries }
 }
 
 async fn entries(shard: &TestShard) -> Result<Entries, ReadError> {
-    let mut range = ScanRange {
-        with_tombstones: true,
-        ..ScanRange::default()
-    };
+    let mut range = ScanRange { with_tombstones: true, ..ScanRange::default() };
     let mut found = Entries::new();
     loop {
         let page = shard.store.scan_page(&range, 100, 1 << 20).await?;
@@ -140,20 +134,13 @@ fn tree() -> ShardFiles {
     ShardFiles {
         dir: options.dir,
         below: PathBuf::new(),
-        owner: Owner {
-            node: options.node_uuid,
-            shard: options.shard,
-        },
+        owner: Owner { node: options.node_uuid, shard: options.shard },
     }
 }
 
 /// Returns the options of the salvaged shard, which is in another directory and belongs to another node.
 fn salvaged_options() -> Options {
-    Options {
-        dir: "/salvaged".into(),
-        node_uuid: 8,
-        ..options()
-    }
+    Options { dir: "/salvaged".into(), node_uuid: 8, ..options() }
 }
 
 async fn run_check(rt: &Rt) -> Vec<Damage> {
@@ -165,29 +152,16 @@ async fn run_check(rt: &Rt) -> Vec<Damage> {
 
 async fn run_salvage(rt: &Rt) -> Vec<Damage> {
     let mut found = Vec::new();
-    let to = ShardFiles {
-        dir: salvaged_options().dir,
-        below: PathBuf::new(),
-        owner: Owner { node: 8, shard: 0 },
-    };
-    let layout = Layout {
-        keys_per_block_max: 4,
-        bloom: 10,
-    };
-    let kept = salvage_shard(rt, &tree(), &to, layout, RowFormat::of, &mut |damage| {
-        found.push(damage)
-    })
-    .await;
+    let to = ShardFiles { dir: salvaged_options().dir, below: PathBuf::new(), owner: Owner { node: 8, shard: 0 } };
+    let layout = Layout { keys_per_block_max: 4, bloom: 10 };
+    let kept = salvage_shard(rt, &tree(), &to, layout, RowFormat::of, &mut |damage| found.push(damage)).await;
     kept.expect("there is room");
     found
 }
 
 async fn open_and_scan(rt: &Rt, options: Options) -> Result<Entries, ReadError> {
     // The long grace period keeps compactions from purging tombstones during the scan.
-    let options = Options {
-        gc_grace: Duration::from_secs(u64::MAX),
-        ..options
-    };
+    let options = Options { gc_grace: Duration::from_secs(u64::MAX), ..options };
     let shard = TestShard::open(rt, options, 1 << 20).await;
     entries(&shard).await
 }
@@ -201,9 +175,7 @@ fn explains(lost: &Lost, key: &[u8], entry: Option<&OwnedEntry>) -> bool {
             let group = entry.version.hlc;
             writes.first <= group && writes.last.is_none_or(|last| group <= last)
         }),
-        Lost::Deletions(keys) => {
-            keys.holds(key) && entry.is_none_or(|entry| entry.state == OwnedState::Deleted)
-        }
+        Lost::Deletions(keys) => keys.holds(key) && entry.is_none_or(|entry| entry.state == OwnedState::Deleted),
     }
 }
 
@@ -217,10 +189,7 @@ fn unreported_loss(expected: &Entries, found: &Entries, damages: &[Damage]) -> O
     });
     wrong.next().map(|key| {
         let (expected, found) = (expected.get(key), found.get(key));
-        format!(
-            "{}: {found:?}, not {expected:?}; {damages:?}",
-            key.escape_ascii()
-        )
+        format!("{}: {found:?}, not {expected:?}; {damages:?}", key.escape_ascii())
     })
 }
 
@@ -235,14 +204,8 @@ fn first_unreported_loss(corruption: Corruption, shards: u64, damages_each: u32)
         let rt = world.boot(1, 1).remove(0);
         world.run(&rt, async {
             assert_eq!(run_salvage(&rt).await, []);
-            let found = open_and_scan(&rt, salvaged_options())
-                .await
-                .expect("it is new");
-            assert_eq!(
-                unreported_loss(&filled.entries, &found, &[]),
-                None,
-                "SEED={seed}"
-            );
+            let found = open_and_scan(&rt, salvaged_options()).await.expect("it is new");
+            assert_eq!(unreported_loss(&filled.entries, &found, &[]), None, "SEED={seed}");
         });
         for _ in 0..damages_each {
             let (world, location) = filled.damaged(corruption, &mut rng);
@@ -250,11 +213,7 @@ fn first_unreported_loss(corruption: Corruption, shards: u64, damages_each: u32)
             let wrong = world.run(&rt, async {
                 let damages = run_salvage(&rt).await;
                 let checked = run_check(&rt).await;
-                assert_eq!(
-                    checked.is_empty(),
-                    damages.is_empty(),
-                    "SEED={seed} {location}"
-                );
+                assert_eq!(checked.is_empty(), damages.is_empty(), "SEED={seed} {location}");
                 if damages.is_empty() {
                     harmless += 1;
                     match open_and_scan(&rt, options()).await {
@@ -279,18 +238,12 @@ fn first_unreported_loss(corruption: Corruption, shards: u64, damages_each: u32)
 
 #[test]
 fn after_one_wrong_byte_every_row_is_salvaged_or_reported_lost() {
-    assert_eq!(
-        first_unreported_loss(Corruption::Byte, sized(2, 20), sized(10, 50)),
-        None
-    );
+    assert_eq!(first_unreported_loss(Corruption::Byte, sized(2, 20), sized(10, 50)), None);
 }
 
 #[test]
 fn after_a_lost_page_every_row_is_salvaged_or_reported_lost() {
-    assert_eq!(
-        first_unreported_loss(Corruption::Page, sized(2, 10), sized(5, 30)),
-        None
-    );
+    assert_eq!(first_unreported_loss(Corruption::Page, sized(2, 10), sized(5, 30)), None);
 }
 
 #[test]
@@ -308,30 +261,15 @@ fn gaps_in_the_manifest_are_reported_as_lost() {
         let files = world.disk(1).files();
         let is_table = |path: &PathBuf| path.extension().is_some_and(|it| it == "sst");
         let table = files.iter().find(|(path, _)| is_table(path));
-        assert!(
-            world
-                .disk(1)
-                .flip(&table.expect("it was flushed").0, 200, 1)
-        );
+        assert!(world.disk(1).flip(&table.expect("it was flushed").0, 200, 1));
         assert!(entries(&shard).await.is_err());
         // Wait until the table has been replaced by a scrubbed copy and a gap.
         rt.sleep(Duration::from_secs(30)).await;
         shard.store.close().await;
         let damages = run_salvage(&rt).await;
-        assert!(
-            matches!(
-                &damages[..],
-                [Damage {
-                    lost: Lost::Entries { .. },
-                    ..
-                }]
-            ),
-            "{damages:?}"
-        );
+        assert!(matches!(&damages[..], [Damage { lost: Lost::Entries { .. }, .. }]), "{damages:?}");
         assert_eq!(run_check(&rt).await, damages);
-        let found = open_and_scan(&rt, salvaged_options())
-            .await
-            .expect("it is new");
+        let found = open_and_scan(&rt, salvaged_options()).await.expect("it is new");
         assert!((1..5).contains(&(expected.len() - found.len())));
         assert_eq!(unreported_loss(&expected, &found, &damages), None);
     });

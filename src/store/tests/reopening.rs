@@ -153,8 +153,6 @@ fn a_reset_is_durable_before_the_shard_accepts_writes() {
     assert!(result.is_err());
     assert_eq!(attempt(&world), None);
     let moved = world.disk(1).files().into_iter().map(|(path, _)| path);
-    let moved: Vec<_> = moved
-        .filter(|path| path.extension() == Some("sst".as_ref()))
-        .collect();
+    let moved: Vec<_> = moved.filter(|path| path.extension() == Some("sst".as_ref())).collect();
     assert!(world.disk(1).read_durable(&moved[0]).is_some());
 }

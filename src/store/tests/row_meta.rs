@@ -22,8 +22,7 @@ impl TestShard {
     async fn write_expiring(&mut self, rt: &Rt, key: &str, ttl: Duration) {
         let value = "x".repeat(2000);
         let state = State::text(&value);
-        let entry = Metadata::with_ttl(Some(ttl), state, rt.wall_ms())
-            .wrap(Version::at_ms(rt.wall_ms()), state);
+        let entry = Metadata::with_ttl(Some(ttl), state, rt.wall_ms()).wrap(Version::at_ms(rt.wall_ms()), state);
         let (key, entry) = (key.as_bytes(), entry.as_entry());
         self.store.write(&[Row { key, entry }], 0).unwrap();
         self.in_flight += 1;
@@ -31,21 +30,15 @@ impl TestShard {
     }
 
     async fn is_live(&self, rt: &Rt, key: &str) -> bool {
-        let found = self
-            .store
-            .get_from_disk(key.as_bytes(), KeyHash::of(key.as_bytes()))
-            .await;
-        found
-            .unwrap()
-            .is_some_and(|it| it.as_entry().is_live(rt.wall_ms()))
+        let found = self.store.get_from_disk(key.as_bytes(), KeyHash::of(key.as_bytes())).await;
+        found.unwrap().is_some_and(|it| it.as_entry().is_live(rt.wall_ms()))
     }
 }
 
 pub(super) fn manifest_format(world: &World) -> u8 {
     let (disk, dir) = (world.disk(1), options().dir.join("shards/0000"));
     let current = String::from_utf8(disk.read(&dir.join("CURRENT")).unwrap()).unwrap();
-    disk.read(&dir.join(current.split(' ').next().unwrap()))
-        .unwrap()[8]
+    disk.read(&dir.join(current.split(' ').next().unwrap())).unwrap()[8]
 }
 
 #[test]
@@ -64,12 +57,7 @@ fn the_manifest_is_upgraded_before_row_metadata_reaches_the_disk() {
         world.crash(1);
         world.disk(1).heal();
         let (format, rt) = (manifest_format(&world), world.boot(1, 1).remove(0));
-        let is_visible = world.run(&rt, async {
-            TestShard::open(&rt, options(), 0)
-                .await
-                .is_live(&rt, "a")
-                .await
-        });
+        let is_visible = world.run(&rt, async { TestShard::open(&rt, options(), 0).await.is_live(&rt, "a").await });
         assert!(format == 3 || !is_visible, "operation {op}");
         if result.is_ok() {
             return assert!(is_visible && op > 3 && manifest_format(&world) == 3);
@@ -102,10 +90,7 @@ fn expired_values_free_their_space_and_resurrect_no_older_value() {
             assert_eq!(shard.is_live(&rt, "7").await, bug.is_some());
             shard.store.flush().await;
             rt.sleep(61 * MINUTE + LONG_WAIT).await;
-            let all = ScanRange {
-                with_tombstones: true,
-                ..ScanRange::default()
-            };
+            let all = ScanRange { with_tombstones: true, ..ScanRange::default() };
             assert!(bug.is_some() || shard.keys(all, 9).await == ["lasting"]);
         });
     }
@@ -125,22 +110,11 @@ fn a_subscriber_gets_the_expiries_in_tables_however_late_they_are_scanned() {
             shard.write_expiring(&rt, &n.to_string(), MINUTE).await;
         }
         shard.store.flush().await;
-        let memory = FeedMemory {
-            ring_bytes: 1 << 20,
-            expiry_bytes: 1 << 20,
-        };
-        let feed = || {
-            shard
-                .store
-                .feed
-                .get_or_start(&shard.store.rt, memory, rt.wall_ms())
-        };
+        let memory = FeedMemory { ring_bytes: 1 << 20, expiry_bytes: 1 << 20 };
+        let feed = || shard.store.feed.get_or_start(&shard.store.rt, memory, rt.wall_ms());
         let mut subscription = FeedRequest {
             shard: 0,
-            keys: WatchedKeys {
-                prefix: Box::default(),
-                exact: false,
-            },
+            keys: WatchedKeys { prefix: Box::default(), exact: false },
             slices: None,
             from: FeedPosition::default(),
             waits: false,
@@ -152,13 +126,7 @@ fn a_subscriber_gets_the_expiries_in_tables_however_late_they_are_scanned() {
             shard.store.feed.scan_for_expiries(&shard.store).await;
         }
         assert_eq!(feed().push_expired(1000), None);
-        assert_eq!(
-            feed()
-                .page(Partitioner::UNGROUPED, &subscription)
-                .keys
-                .len(),
-            200
-        );
+        assert_eq!(feed().page(Partitioner::UNGROUPED, &subscription).keys.len(), 200);
         let before = shard.store.stats().table_bytes;
         rt.sleep(MINUTE).await;
         let after = shard.store.stats().table_bytes;
@@ -169,21 +137,13 @@ fn a_subscriber_gets_the_expiries_in_tables_however_late_they_are_scanned() {
 #[test]
 fn a_paxos_promise_survives_power_loss_and_a_flush() {
     let ballot = Version::at_ms(9).with_meta(true);
-    for (flushes, bug) in [
-        (false, None),
-        (true, None),
-        (true, Some(Bug::PromiseInMemory)),
-    ] {
+    for (flushes, bug) in [(false, None), (true, None), (true, Some(Bug::PromiseInMemory))] {
         bugs::inject(bug);
         let world = world(2);
         let rt = world.boot(1, 1).remove(0);
         world.run(&rt, async {
             let mut shard = TestShard::open(&rt, options(), 0).await;
-            shard
-                .store
-                .acceptor
-                .promise(&shard.store, b"a", ballot, 0)
-                .unwrap();
+            shard.store.acceptor.promise(&shard.store, b"a", ballot, 0).unwrap();
             shard.in_flight += 1;
             shard.wait_for_writes(0).await;
             shard.write(&[("a", Some("below"))]).await;

@@ -26,39 +26,23 @@ type Model = BTreeMap<Vec<u8>, OwnedEntry>;
 type Scanned = (Vec<(Vec<u8>, OwnedEntry)>, usize);
 
 fn entry(rt: &Rt, sequence: u64, value: Option<&str>, ends_ms: Option<u64>) -> OwnedEntry {
-    let version = Version {
-        hlc: Version::at_ms(rt.wall_ms() / (1 << 30) * (1 << 30)).hlc + sequence,
-        origin: 0,
-    };
-    let meta = Metadata {
-        ends_ms: ends_ms.filter(|_| value.is_some()),
-        ..Metadata::default()
-    };
+    let version = Version { hlc: Version::at_ms(rt.wall_ms() / (1 << 30) * (1 << 30)).hlc + sequence, origin: 0 };
+    let meta = Metadata { ends_ms: ends_ms.filter(|_| value.is_some()), ..Metadata::default() };
     meta.wrap(version, value.map_or(State::Deleted, State::text))
 }
 
 /// Options with which no tombstone is purged, as in a cluster that has a member down.
 fn without_purging() -> Options {
-    Options {
-        gc_grace: Duration::from_secs(1 << 32),
-        ..options()
-    }
+    Options { gc_grace: Duration::from_secs(1 << 32), ..options() }
 }
 
 fn live_rows(direction: Direction) -> ScanRange {
-    ScanRange {
-        direction,
-        live_at_ms: Some(EXPIRY_MS),
-        ..ScanRange::default()
-    }
+    ScanRange { direction, live_at_ms: Some(EXPIRY_MS), ..ScanRange::default() }
 }
 
 impl TestShard {
     async fn write_entries(&mut self, rows: &[(Vec<u8>, OwnedEntry)]) {
-        let rows = rows.iter().map(|(key, entry)| Row {
-            key,
-            entry: entry.as_entry(),
-        });
+        let rows = rows.iter().map(|(key, entry)| Row { key, entry: entry.as_entry() });
         let rows: Vec<Row<'_>> = rows.collect();
         while self.store.write(&rows, 0).is_err() {
             self.store.flush().await;
@@ -80,11 +64,7 @@ impl TestShard {
         loop {
             let scanned = self.store.scan_page(&range, rows_max, 1 << 20);
             let page = scanned.await?;
-            rows.extend(
-                page.rows
-                    .iter()
-                    .map(|it| (it.key.to_vec(), it.entry.to_owned())),
-            );
+            rows.extend(page.rows.iter().map(|it| (it.key.to_vec(), it.entry.to_owned())));
             pages += 1;
             range.after = page.resume;
             if range.after.is_none() {
@@ -118,8 +98,7 @@ async fn check_random_scan(shard: &TestShard, model: &Model, rng: &mut Rng, seed
     };
     let mut within = model.clone();
     within.retain(|key, _| {
-        range.from.as_ref().is_none_or(|from| **key >= **from)
-            && range.to.as_ref().is_none_or(|to| **key <= **to)
+        range.from.as_ref().is_none_or(|from| **key >= **from) && range.to.as_ref().is_none_or(|to| **key <= **to)
     });
     let mut want = Vec::new();
     for (key, entry) in &within {
@@ -139,11 +118,7 @@ async fn check_random_scan(shard: &TestShard, model: &Model, rng: &mut Rng, seed
     let whole = shard.store.scan_page(&range, 1000, 1 << 20).await;
     let whole = whole.expect("readable");
     if whole.resume.is_none() {
-        assert_eq!(
-            whole.omits_dead_rows,
-            want.len() < within.len(),
-            "{context}"
-        );
+        assert_eq!(whole.omits_dead_rows, want.len() < within.len(), "{context}");
     }
     let scanned = shard.scan_all(range, rng.usize(1..100)).await;
     assert_eq!(scanned.expect("readable").0, want, "{context}");
@@ -201,17 +176,11 @@ fn half_a_minute_after_a_mass_deletion_a_scan_skips_it_although_writes_continue(
     };
     world.run(&rt, async {
         let mut shard = TestShard::open(&rt, options, 0).await;
-        shard
-            .write_run(0..KEYS, entry(&rt, 1, Some("v"), None))
-            .await;
+        shard.write_run(0..KEYS, entry(&rt, 1, Some("v"), None)).await;
         shard.store.flush().await;
-        shard
-            .write_run(1..KEYS - 1, entry(&rt, 2, None, None))
-            .await;
+        shard.write_run(1..KEYS - 1, entry(&rt, 2, None, None)).await;
         for second in 0..35 {
-            shard
-                .write_run(0..1, entry(&rt, 3 + second, Some("v"), None))
-                .await;
+            shard.write_run(0..1, entry(&rt, 3 + second, Some("v"), None)).await;
             rt.sleep(Duration::from_secs(1)).await;
         }
         assert_eq!(shard.store.stats().tombstones, u64::from(KEYS) - 2);
@@ -230,12 +199,8 @@ fn half_a_minute_after_a_mass_deletion_a_scan_skips_it_although_writes_continue(
 fn expired_values_are_read_once_and_then_skipped() {
     let world = world(2);
     let rt = world.boot(1, 1).remove(0);
-    let options = Options {
-        memtable_bytes: 4 << 20,
-        wal_segment_bytes: 4 << 20,
-        keys_per_block_max: 16,
-        ..without_purging()
-    };
+    let options =
+        Options { memtable_bytes: 4 << 20, wal_segment_bytes: 4 << 20, keys_per_block_max: 16, ..without_purging() };
     world.run(&rt, async {
         let mut shard = TestShard::open(&rt, options, 0).await;
         let expiring = entry(&rt, 1, Some("v"), Some(EXPIRY_MS));
@@ -246,16 +211,10 @@ fn expired_values_are_read_once_and_then_skipped() {
             let (rows, pages) = scanned.expect("readable");
             (rows.len(), pages)
         };
-        assert!(matches!(
-            scan(live_rows(Direction::Forward)).await,
-            (0, 2..)
-        ));
+        assert!(matches!(scan(live_rows(Direction::Forward)).await, (0, 2..)));
         assert_eq!(scan(live_rows(Direction::Forward)).await, (0, 1));
         assert_eq!(scan(live_rows(Direction::Reverse)).await, (0, 1));
-        let before_expiry = ScanRange {
-            live_at_ms: Some(EXPIRY_MS - 1),
-            ..ScanRange::default()
-        };
+        let before_expiry = ScanRange { live_at_ms: Some(EXPIRY_MS - 1), ..ScanRange::default() };
         assert_eq!(scan(before_expiry).await.0, 6000);
         shard.store.close().await;
     });
@@ -266,11 +225,7 @@ fn expired_values_are_read_once_and_then_skipped() {
 fn a_live_value_among_expired_ones_is_never_skipped() {
     let world = world(4);
     let rt = world.boot(1, 1).remove(0);
-    let options = Options {
-        memtable_bytes: 1 << 20,
-        keys_per_block_max: 40,
-        ..without_purging()
-    };
+    let options = Options { memtable_bytes: 1 << 20, keys_per_block_max: 40, ..without_purging() };
     world.run(&rt, async {
         let mut shard = TestShard::open(&rt, options, 0).await;
         let expiring = entry(&rt, 1, Some("v"), Some(EXPIRY_MS));
@@ -283,11 +238,7 @@ fn a_live_value_among_expired_ones_is_never_skipped() {
         shard.store.flush().await;
         for direction in DIRECTIONS.repeat(2) {
             let scanned = shard.scan_all(live_rows(direction), 100);
-            assert_eq!(
-                scanned.await.expect("readable").0.len(),
-                10,
-                "{direction:?}"
-            );
+            assert_eq!(scanned.await.expect("readable").0.len(), 10, "{direction:?}");
         }
         shard.store.close().await;
     });
@@ -297,15 +248,10 @@ fn a_live_value_among_expired_ones_is_never_skipped() {
 fn a_scan_in_either_direction_fails_at_a_corrupt_block_and_at_its_gap() {
     let world = world(3);
     let rt = world.boot(1, 1).remove(0);
-    let options = Options {
-        memtable_bytes: 1 << 20,
-        ..without_purging()
-    };
+    let options = Options { memtable_bytes: 1 << 20, ..without_purging() };
     world.run(&rt, async {
         let mut shard = TestShard::open(&rt, options, 0).await;
-        shard
-            .write_run(0..100, entry(&rt, 1, Some("v"), None))
-            .await;
+        shard.write_run(0..100, entry(&rt, 1, Some("v"), None)).await;
         shard.store.flush().await;
         let files = world.disk(1).files();
         let is_table = |path: &std::path::Path| path.extension().is_some_and(|it| it == "sst");

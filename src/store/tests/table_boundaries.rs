@@ -9,11 +9,7 @@ use crate::store::options::Options;
 fn most_table_boundaries_align_with_the_next_level() {
     let world = world(1);
     let rt = world.boot(1, 1).remove(0);
-    let options = Options {
-        memtable_bytes: 64 << 10,
-        l0_files_max: 4,
-        ..options()
-    };
+    let options = Options { memtable_bytes: 64 << 10, l0_files_max: 4, ..options() };
     let mut rng = fastrand::Rng::with_seed(1);
     let (aligned, all) = world.run(&rt, async {
         let mut shard = TestShard::open(&rt, options, 0).await;

@@ -6,9 +6,7 @@ use std::time::Duration;
 use super::row_meta::manifest_format;
 use super::{TestShard, options, world};
 use crate::base::hash::KeyHash;
-use crate::base::limits::{
-    TOMBSTONE_AGE_MIN, TRANSACTION_ATTEMPT_MAX, TRANSACTION_RECORD_BYTES_MAX,
-};
+use crate::base::limits::{TOMBSTONE_AGE_MIN, TRANSACTION_ATTEMPT_MAX, TRANSACTION_RECORD_BYTES_MAX};
 use crate::base::record::{OwnedEntry, Row, State};
 use crate::base::row_meta::Metadata;
 use crate::base::version::Version;
@@ -51,11 +49,7 @@ fn rewritten(first_ms: u64, ms: u64, state: State<'_>) -> OwnedEntry {
 
 /// Opens the shard in `dir` with blob files and without `GC_GRACE`.
 async fn open_in(rt: &Rt, dir: &str) -> TestShard {
-    let options = Options {
-        dir: dir.into(),
-        gc_grace: Duration::ZERO,
-        ..options()
-    };
+    let options = Options { dir: dir.into(), gc_grace: Duration::ZERO, ..options() };
     let shard = TestShard::open(rt, options, 0).await;
     shard.shared.separate_values(Some(128));
     shard
@@ -70,11 +64,7 @@ fn with_shard(world: &World, body: impl AsyncFnOnce(&Rt, TestShard)) {
 
 fn files_in(dir: &str) -> ShardFiles {
     let (node, shard) = (options().node_uuid, 0);
-    ShardFiles {
-        dir: dir.into(),
-        below: PathBuf::new(),
-        owner: Owner { node, shard },
-    }
+    ShardFiles { dir: dir.into(), below: PathBuf::new(), owner: Owner { node, shard } }
 }
 
 #[test]
@@ -128,20 +118,12 @@ fn checkpoint_and_salvage_keep_the_format_that_the_rows_need() {
             checkpoint.await.unwrap();
             shard.store.close().await;
             for (path, _) in world.disk(1).files() {
-                if path
-                    .to_string_lossy()
-                    .starts_with("/data/shards/0000/MANIFEST")
-                {
+                if path.to_string_lossy().starts_with("/data/shards/0000/MANIFEST") {
                     world.disk(1).remove(&path);
                 }
             }
-            let layout = Layout {
-                keys_per_block_max: 16,
-                bloom: 10,
-            };
-            salvage_shard(rt, &from, &to, layout, RowFormat::of, &mut drop)
-                .await
-                .unwrap();
+            let layout = Layout { keys_per_block_max: 16, bloom: 10 };
+            salvage_shard(rt, &from, &to, layout, RowFormat::of, &mut drop).await.unwrap();
             for dir in ["/copy", "/salvaged"] {
                 let copy = open_in(rt, dir).await;
                 assert_eq!(copy.store.has_transactions(), has_transactions, "{dir}");
@@ -154,10 +136,7 @@ fn checkpoint_and_salvage_keep_the_format_that_the_rows_need() {
 #[test]
 fn an_intent_outlives_expiry_and_purging_until_it_is_removed() {
     with_shard(&world(1), async |rt, mut shard| {
-        let meta = Metadata {
-            ends_ms: Some(rt.wall_ms() + 1000),
-            ..Metadata::locked(Version::at_ms(1))
-        };
+        let meta = Metadata { ends_ms: Some(rt.wall_ms() + 1000), ..Metadata::locked(Version::at_ms(1)) };
         let expiring = meta.wrap(Version::at_ms(2), State::text(&"v".repeat(500)));
         let tombstone = locked(1, 2, State::Deleted);
         shard.store_entry(b"a", &expiring).await;
@@ -169,9 +148,7 @@ fn an_intent_outlives_expiry_and_purging_until_it_is_removed() {
         assert!(shard.store.stats().compactions < 9, "compactions end");
         for key in [b"a", b"b"] {
             assert_eq!(shard.stored_entry(key).await.as_ref(), Some(&tombstone));
-            shard
-                .store_entry(key, &rewritten(1, 3, State::Deleted))
-                .await;
+            shard.store_entry(key, &rewritten(1, 3, State::Deleted)).await;
         }
         shard.store.flush().await;
         rt.sleep(MINUTE).await;
@@ -185,9 +162,7 @@ fn a_tombstone_outlasts_an_attempt_without_gc_grace() {
         shard.shared.keep_tombstones_for(TOMBSTONE_AGE_MIN);
         shard.store_entry(b"old", &plain(1, State::Deleted)).await;
         shard.store.flush().await;
-        shard
-            .store_entry(b"new", &plain(rt.wall_ms(), State::Deleted))
-            .await;
+        shard.store_entry(b"new", &plain(rt.wall_ms(), State::Deleted)).await;
         rt.sleep(TRANSACTION_ATTEMPT_MAX).await;
         shard.store.flush().await;
         rt.sleep(Duration::from_millis(500)).await;
@@ -214,18 +189,8 @@ fn the_feed_reports_only_rows_that_change_what_clients_see() {
         ("applied deletion", rewritten(10, 11, gone), 1),
     ];
     with_shard(&world(1), async |rt, mut shard| {
-        let memory = FeedMemory {
-            ring_bytes: 1 << 20,
-            expiry_bytes: 1 << 20,
-        };
-        let end = |shard: &TestShard| {
-            shard
-                .store
-                .feed
-                .get_or_start(rt, memory, rt.wall_ms())
-                .end()
-                .number
-        };
+        let memory = FeedMemory { ring_bytes: 1 << 20, expiry_bytes: 1 << 20 };
+        let end = |shard: &TestShard| shard.store.feed.get_or_start(rt, memory, rt.wall_ms()).end().number;
         for (step, entry, events) in steps {
             let before = end(&shard);
             shard.store_entry(b"a", &entry).await;
@@ -240,18 +205,14 @@ fn the_largest_record_passes_through_the_log_a_table_and_a_blob_file() {
     let record = rewritten(1, 2, State::text(&"r".repeat(TRANSACTION_RECORD_BYTES_MAX)));
     for threshold in [None, Some(128)] {
         let world = world(1);
-        with_shard(&world, async |_, mut shard| {
-            shard.store_entry(RECORD_KEY, &record).await
-        });
+        with_shard(&world, async |_, mut shard| shard.store_entry(RECORD_KEY, &record).await);
         with_shard(&world, async |rt, shard| {
             shard.shared.separate_values(threshold);
             shard.store.flush().await;
             assert!(shard.stored_entry(RECORD_KEY).await.as_ref() == Some(&record));
             assert_eq!(shard.store.blob_stats().bytes > 0, threshold.is_some());
             shard.store.close().await;
-            check(rt, &files_in("/data"), &mut |damage| panic!("{damage:?}"))
-                .await
-                .unwrap();
+            check(rt, &files_in("/data"), &mut |damage| panic!("{damage:?}")).await.unwrap();
         });
     }
 }

@@ -14,10 +14,7 @@ fn fast_writers_are_throttled_but_never_stall() {
     for seed in seeds(4) {
         let world = world(seed);
         let rt = world.boot(1, 1).remove(0);
-        let options = Options {
-            memtable_bytes: 16 << 10,
-            ..options()
-        };
+        let options = Options { memtable_bytes: 16 << 10, ..options() };
         world.disk(1).slow_down(Duration::from_millis(2));
         let mut rng = fastrand::Rng::with_seed(seed);
         let (longest, total) = world.run(&rt, async {
@@ -33,10 +30,7 @@ fn fast_writers_are_throttled_but_never_stall() {
             (longest, rt.now() - started_at)
         });
         eprintln!("SEED={seed}: longest {longest:?} of {total:?}");
-        assert!(
-            longest < total / 10,
-            "SEED={seed}: {longest:?} of {total:?}"
-        );
+        assert!(longest < total / 10, "SEED={seed}: {longest:?} of {total:?}");
     }
 }
 
@@ -54,9 +48,7 @@ fn writes_are_not_throttled_while_compactions_fail() {
         let backoff = store.scheduler.backoff(Lane::Compact);
         let long = Duration::from_secs(3600);
         for _ in 0..20 {
-            backoff
-                .borrow_mut()
-                .record_failure(rt.now(), "injected failure", long);
+            backoff.borrow_mut().record_failure(rt.now(), "injected failure", long);
         }
         for n in 0..6 {
             shard.write(&[(&format!("{n}"), Some("v"))]).await;
@@ -67,9 +59,6 @@ fn writes_are_not_throttled_while_compactions_fail() {
         assert!(!store.wal.delays_writes());
         backoff.borrow_mut().record_success();
         store.update_admission();
-        assert!(
-            store.wal.delays_writes(),
-            "throttling resumes after the backoff"
-        );
+        assert!(store.wal.delays_writes(), "throttling resumes after the backoff");
     });
 }

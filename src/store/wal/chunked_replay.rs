@@ -53,15 +53,10 @@ impl State {
         let mut unapplied: Option<UnappliedWal> = None;
         let mut apply = |seq, op: Row<'_>| {
             // Freeze only between groups, as `Store::apply_group` does.
-            if seq != group && unapplied.is_none() && self.active.borrow().bytes() >= memtable_bytes
-            {
+            if seq != group && unapplied.is_none() && self.active.borrow().bytes() >= memtable_bytes {
                 if self.is_frozen_limit_reached(memtable_bytes) {
-                    unapplied = Some(UnappliedWal {
-                        owner,
-                        after: group,
-                        max_version: Version::ZERO,
-                        files: Vec::new(),
-                    });
+                    unapplied =
+                        Some(UnappliedWal { owner, after: group, max_version: Version::ZERO, files: Vec::new() });
                 } else {
                     self.freeze();
                 }
@@ -76,9 +71,7 @@ impl State {
         if let Some(rest) = &mut unapplied {
             let files = replayed.resume.old_segments.iter();
             let files = files.filter(|file| file.last_seq > rest.after);
-            rest.files = files
-                .map(|file| (file.path.clone(), file.last_seq))
-                .collect();
+            rest.files = files.map(|file| (file.path.clone(), file.last_seq)).collect();
         }
         Ok((replayed, unapplied))
     }
@@ -93,10 +86,7 @@ impl State {
 
 impl Store {
     /// Applies the rest of the WAL. Must be called before the commit loop starts.
-    pub(in crate::store) async fn replay_unapplied(
-        &self,
-        unapplied: &UnappliedWal,
-    ) -> Result<(), FileError> {
+    pub(in crate::store) async fn replay_unapplied(&self, unapplied: &UnappliedWal) -> Result<(), FileError> {
         for (path, last_seq) in &unapplied.files {
             let bytes = self.rt.map(path).await;
             let bytes = bytes.map_err(FileError::io(path))?;
@@ -142,10 +132,7 @@ impl Store {
         let is_at_limit = || self.state.borrow().is_frozen_limit_reached(memtable_bytes);
         self.scheduler
             .wait_until(|| {
-                !is_at_limit()
-                    || self.scheduler.flush_is_blocked.get()
-                    || !self.is_writable.get()
-                    || self.closing.get()
+                !is_at_limit() || self.scheduler.flush_is_blocked.get() || !self.is_writable.get() || self.closing.get()
             })
             .await;
     }

@@ -70,15 +70,8 @@ impl LogWriter {
         first_seq: u64,
         prev_id: u64,
     ) -> io::Result<LogWriter> {
-        let header = Header {
-            log: Log::Wal,
-            owner,
-            id: ready.id,
-            bytes: ready.bytes,
-            salt: rt.entropy(),
-            first_seq,
-            prev_id,
-        };
+        let header =
+            Header { log: Log::Wal, owner, id: ready.id, bytes: ready.bytes, salt: rt.entropy(), first_seq, prev_id };
         let mut page = ready.file.alloc(DISK_PAGE_BYTES);
         header.encode(&mut page);
         ready.file.write_at(page, 0).await?;
@@ -110,27 +103,20 @@ impl LogWriter {
 
     /// Writes one DATA group, which must fit; returns its length on disk.
     pub(crate) async fn write(&mut self, body: &[u8]) -> io::Result<u64> {
-        let len = self
-            .write_group(body.len(), |chain, buf| chain.data(body, buf))
-            .await?;
+        let len = self.write_group(body.len(), |chain, buf| chain.data(body, buf)).await?;
         self.sealed = false;
         Ok(len)
     }
 
     /// Writes a SEAL or a ROLL.
     pub(crate) async fn write_marker(&mut self, kind: Kind) -> io::Result<()> {
-        self.write_group(0, |chain, buf| chain.mark(kind, buf))
-            .await?;
+        self.write_group(0, |chain, buf| chain.mark(kind, buf)).await?;
         self.sealed = true;
         Ok(())
     }
 
     /// Pads and writes a group, and returns its length on disk. `encode` must set every byte of the head and the body.
-    async fn write_group(
-        &mut self,
-        body_len: usize,
-        encode: impl FnOnce(&mut Chain, &mut [u8]),
-    ) -> io::Result<u64> {
+    async fn write_group(&mut self, body_len: usize, encode: impl FnOnce(&mut Chain, &mut [u8])) -> io::Result<u64> {
         let (used, len) = (GROUP_HEAD_BYTES + body_len, group_bytes(body_len));
         let mut buf = match self.spare.take().filter(|spare| spare.suits(len)) {
             Some(mut spare) => {
@@ -162,12 +148,7 @@ mod tests {
             let path = PathBuf::from("/data/log");
             let file = rt.open(&path, Mode::Create).await.unwrap();
             let (id, bytes, owner) = (1, 4 << 20, Owner { node: 7, shard: 1 });
-            let ready = ReadySegment {
-                id,
-                bytes,
-                path,
-                file,
-            };
+            let ready = ReadySegment { id, bytes, path, file };
             let mut writer = LogWriter::start(&rt, owner, ready, 1, 0).await.unwrap();
             let mut chain = writer.chain.clone();
             for len in [

@@ -81,11 +81,7 @@ pub struct Group<'a> {
 
 impl<'a> Group<'a> {
     fn of(group: &'a PendingGroup, seq: u64) -> Group<'a> {
-        Group {
-            seq,
-            body: &group.body,
-            tickets: &group.tickets,
-        }
+        Group { seq, body: &group.body, tickets: &group.tickets }
     }
 }
 
@@ -211,9 +207,7 @@ impl Wal {
             // costs space.
             self.rt.remove(path).await.ok();
         }
-        self.retained
-            .borrow_mut()
-            .extend(resume.old_segments.drain(..));
+        self.retained.borrow_mut().extend(resume.old_segments.drain(..));
         Ok(())
     }
 
@@ -226,18 +220,11 @@ impl Wal {
         if stall == WriteStall::RejectAll || stall.rejects_puts() && adds_data() {
             return Err(WriteRejected::Full);
         }
-        let (queued, values) = (
-            self.queued_bytes(),
-            rows.iter().map(|row| row.entry.value()),
-        );
+        let (queued, values) = (self.queued_bytes(), rows.iter().map(|row| row.entry.value()));
         let bytes: usize = values.flatten().map(<[u8]>::len).sum();
         if (queued + bytes) as u64 > self.put_bytes_max.get() && adds_data() {
             let may_fit = queued > 0 || stall.waits();
-            return Err(if may_fit {
-                WriteRejected::Busy
-            } else {
-                WriteRejected::Full
-            });
+            return Err(if may_fit { WriteRejected::Busy } else { WriteRejected::Full });
         }
         self.queue.borrow_mut().push(rows, ticket)?;
         self.work.notify();
@@ -257,11 +244,7 @@ impl Wal {
 
     /// Runs the pre-write hook, if there is one, and returns true if the group may be written.
     async fn run_pre_write_hook(&self) -> bool {
-        let running = self
-            .pre_write_hook
-            .borrow()
-            .as_ref()
-            .map(|pre_write_hook| pre_write_hook());
+        let running = self.pre_write_hook.borrow().as_ref().map(|pre_write_hook| pre_write_hook());
         match running {
             Some(running) => running.await,
             None => true,
@@ -361,22 +344,17 @@ impl Wal {
         loop {
             self.wait_for_rate_limit().await;
             match self.next_action(writer.is_sealed()).await {
-                CommitAction::Group(mut group)
-                    if !group.needs_hook || self.run_pre_write_hook().await =>
-                {
+                CommitAction::Group(mut group) if !group.needs_hook || self.run_pre_write_hook().await => {
                     let written = self.commit(&mut writer, &mut group, durable, failed).await;
                     self.queue.borrow_mut().done(group);
                     written?;
                 }
                 CommitAction::Group(group) | CommitAction::Reject(group) => {
-                    let error =
-                        io::Error::new(io::ErrorKind::StorageFull, "memtables cannot be flushed");
+                    let error = io::Error::new(io::ErrorKind::StorageFull, "memtables cannot be flushed");
                     failed(&group.tickets, &error);
                     self.queue.borrow_mut().done(group);
                 }
-                CommitAction::Shrink(on_shrunk) => {
-                    self.roll_to_base(&mut writer, on_shrunk).await?
-                }
+                CommitAction::Shrink(on_shrunk) => self.roll_to_base(&mut writer, on_shrunk).await?,
                 CommitAction::Idle => self.write_marker(&mut writer, Kind::Seal).await?,
                 CommitAction::Closed if writer.is_sealed() => return Ok(()),
                 CommitAction::Closed => return self.write_marker(&mut writer, Kind::Seal).await,
@@ -397,11 +375,7 @@ impl Wal {
             let mut queue = self.queue.borrow_mut();
             // A closing WAL writes everything that it has accepted, even if the memtables are full. Replay can apply it
             // later.
-            let stall = if queue.is_closed() {
-                WriteStall::Off
-            } else {
-                self.stall.get()
-            };
+            let stall = if queue.is_closed() { WriteStall::Off } else { self.stall.get() };
             // A request to shrink is dropped if a write has arrived since.
             let on_shrunk = self.on_shrunk.take().filter(|_| queue.bytes() == 0);
             if !stall.waits()
@@ -439,10 +413,7 @@ impl Wal {
                 Ok(ready) => ready,
                 Err(error) => {
                     let why = format!("no WAL segment could be made ready: {error}");
-                    failed(
-                        &group.tickets,
-                        &io::Error::new(io::ErrorKind::StorageFull, why),
-                    );
+                    failed(&group.tickets, &io::Error::new(io::ErrorKind::StorageFull, why));
                     return Ok(());
                 }
             };
@@ -515,10 +486,7 @@ impl Wal {
     }
 
     async fn write_marker(&self, writer: &mut LogWriter, kind: Kind) -> io::Result<()> {
-        writer
-            .write_marker(kind)
-            .await
-            .map_err(|error| poison(writer, &error))?;
+        writer.write_marker(kind).await.map_err(|error| poison(writer, &error))?;
         self.update_stats(|stats| stats.syncs += 1);
         Ok(())
     }
@@ -529,10 +497,7 @@ impl Wal {
         let mut removed = false;
         while let Some(retained) = self.next_released(seq) {
             if retained.ours && self.pool.can_recycle(retained.bytes) {
-                self.pool.recycle(SpareSegment {
-                    path: retained.path,
-                    bytes: retained.bytes,
-                });
+                self.pool.recycle(SpareSegment { path: retained.path, bytes: retained.bytes });
                 continue;
             }
             match self.rt.remove(&retained.path).await {
@@ -570,11 +535,7 @@ impl Wal {
 
     /// Returns the total size of the segments that wait for their release.
     pub(crate) fn retained_bytes(&self) -> u64 {
-        self.retained
-            .borrow()
-            .iter()
-            .map(|retained| retained.bytes)
-            .sum()
+        self.retained.borrow().iter().map(|retained| retained.bytes).sum()
     }
 
     fn next_released(&self, seq: u64) -> Option<OldSegment> {

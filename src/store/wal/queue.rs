@@ -97,11 +97,7 @@ impl Queue {
         if self.bytes > 0 && self.bytes + added > self.bytes_max {
             return Err(WriteRejected::Busy);
         }
-        if !self
-            .groups
-            .back()
-            .is_some_and(|last| self.fits(last, added))
-        {
+        if !self.groups.back().is_some_and(|last| self.fits(last, added)) {
             self.groups.push_back(self.idle.pop().unwrap_or_default());
         }
         let group = self.groups.back_mut().expect("a group has room");
@@ -155,8 +151,7 @@ impl Queue {
     }
 
     fn fits(&self, group: &PendingGroup, bytes: usize) -> bool {
-        group.tickets.len() < self.records_per_group_max
-            && group.body.len() + bytes <= GROUP_BYTES_MAX
+        group.tickets.len() < self.records_per_group_max && group.body.len() + bytes <= GROUP_BYTES_MAX
     }
 
     fn recycle(&mut self, mut group: PendingGroup) {
@@ -176,13 +171,7 @@ mod tests {
     use crate::base::version::Version;
 
     fn put(queue: &mut Queue, value: &[u8], ticket: u64) -> Result<(), WriteRejected> {
-        let op = Row {
-            key: b"k",
-            entry: Entry {
-                version: Version::ZERO,
-                state: State::Live { value, text: false },
-            },
-        };
+        let op = Row { key: b"k", entry: Entry { version: Version::ZERO, state: State::Live { value, text: false } } };
         queue.push(&[op], ticket)
     }
 
@@ -211,9 +200,7 @@ mod tests {
         for length in [0, 127, 128, 16_383, 16_384, 1_000_000, 2 << 20] {
             let mut queue = Queue::new(1000);
             (0..4).for_each(|ticket| put(&mut queue, &vec![0; length], ticket).unwrap());
-            let sum = |of: fn(&Vec<u8>) -> usize| -> usize {
-                queue.groups.iter().map(|it| of(&it.body)).sum()
-            };
+            let sum = |of: fn(&Vec<u8>) -> usize| -> usize { queue.groups.iter().map(|it| of(&it.body)).sum() };
             assert_eq!(queue.bytes, sum(Vec::len), "{length}");
             if length > GROUP_BYTES_MAX / 2 {
                 assert_eq!(queue.bytes, sum(Vec::capacity), "{length}");

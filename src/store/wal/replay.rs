@@ -144,10 +144,7 @@ pub(super) async fn load(
         last.file.sync().await.map_err(FileError::io(&last.path))?;
     }
     let unused = |n: &usize| !steps.iter().any(|step| step.file == *n);
-    replayed.resume.unused = (0..files.len())
-        .filter(unused)
-        .map(|n| files[n].path.clone())
-        .collect();
+    replayed.resume.unused = (0..files.len()).filter(unused).map(|n| files[n].path.clone()).collect();
     Ok(replayed)
 }
 
@@ -172,10 +169,7 @@ async fn open_segments(rt: &Rt, dir: &Path) -> Result<Vec<SegmentFile>, FileErro
         names => names.map_err(FileError::io(dir))?,
     };
     let mut files = Vec::new();
-    for (id, name) in names
-        .iter()
-        .filter_map(|name| Some((segment_id(name)?, name)))
-    {
+    for (id, name) in names.iter().filter_map(|name| Some((segment_id(name)?, name))) {
         let path = dir.join(name);
         let file = rt.open(&path, Mode::Read).await;
         let file = file.map_err(FileError::io(&path))?;
@@ -252,15 +246,9 @@ struct SegmentProbe {
 impl SegmentProbe {
     /// Reads the header page, and appends it to `header_pages`. If the page is not a valid header, the rest of the file
     /// is searched too, to distinguish an unused segment from a used one that has lost its header.
-    async fn read(
-        file: &SegmentFile,
-        owner: Owner,
-        header_pages: &mut Vec<u8>,
-    ) -> io::Result<SegmentProbe> {
+    async fn read(file: &SegmentFile, owner: Owner, header_pages: &mut Vec<u8>) -> io::Result<SegmentProbe> {
         let bytes = file.file.len();
-        let page = file
-            .read_chunk(0, bytes.min(DISK_PAGE_BYTES as u64))
-            .await?;
+        let page = file.read_chunk(0, bytes.min(DISK_PAGE_BYTES as u64)).await?;
         header_pages.extend_from_slice(&page);
         let header = Header::decode(Log::Wal, owner, &page);
         let (mut claims, mut at) = (false, 0);
@@ -270,12 +258,7 @@ impl SegmentProbe {
             claims = pages.any(|page| claims_group(page, file.id));
             at += chunk.len() as u64;
         }
-        Ok(SegmentProbe {
-            id: file.id,
-            bytes,
-            header,
-            claims_group: claims,
-        })
+        Ok(SegmentProbe { id: file.id, bytes, header, claims_group: claims })
     }
 }
 
@@ -301,9 +284,7 @@ impl PlannedSegment {
     fn end_error(&self, end: End, next_seq: u64) -> Option<&'static str> {
         match end {
             End::Broken { why, .. } => Some(why),
-            End::Rolled if self.is_last => {
-                Some("the segment says that another one follows, but there is none")
-            }
+            End::Rolled if self.is_last => Some("the segment says that another one follows, but there is none"),
             _ if !self.is_last && next_seq != self.limit + 1 => {
                 Some("groups are missing between this segment and the next")
             }
@@ -353,9 +334,7 @@ fn plan_replay(found: &[SegmentProbe], flushed_seq: u64) -> Result<Vec<PlannedSe
                 }
                 if ![0, header.id].contains(&next.prev_id) {
                     let prev = next.prev_id;
-                    return Err(bad(format!(
-                        "the next segment follows on segment {prev}, not on this one"
-                    )));
+                    return Err(bad(format!("the next segment follows on segment {prev}, not on this one")));
                 }
             }
         }
@@ -386,18 +365,16 @@ impl SegmentProbe {
         }
         match self.header {
             Ok(header) if header.id != self.id => Ok(None),
-            Ok(header) if header.bytes > self.bytes => Err(format!(
-                "the file has {} bytes, its header says {}",
-                self.bytes, header.bytes
-            )),
+            Ok(header) if header.bytes > self.bytes => {
+                Err(format!("the file has {} bytes, its header says {}", self.bytes, header.bytes))
+            }
             Ok(header) => Ok(Some(header)),
-            Err(BadHeader::UnknownFormat(format)) => Err(format!(
-                "format {format} is unknown; this program reads format 1"
-            )),
-            Err(BadHeader::Foreign(owner)) => Err(format!(
-                "the segment belongs to shard {} of node {:032x}",
-                owner.shard, owner.node
-            )),
+            Err(BadHeader::UnknownFormat(format)) => {
+                Err(format!("format {format} is unknown; this program reads format 1"))
+            }
+            Err(BadHeader::Foreign(owner)) => {
+                Err(format!("the segment belongs to shard {} of node {:032x}", owner.shard, owner.node))
+            }
             Err(_) if self.claims_group => Err("the header is damaged and groups follow".into()),
             Err(BadHeader::Blank | BadHeader::Damaged) => Ok(None),
         }
@@ -411,41 +388,18 @@ mod tests {
     const OWNER: Owner = Owner { node: 1, shard: 0 };
 
     fn segment(id: u64, first_seq: u64, prev_id: u64) -> SegmentProbe {
-        let header = Header {
-            log: Log::Wal,
-            owner: OWNER,
-            id,
-            bytes: SEGMENT_BYTES_MIN,
-            salt: id,
-            first_seq,
-            prev_id,
-        };
-        SegmentProbe {
-            id,
-            bytes: SEGMENT_BYTES_MIN,
-            header: Ok(header),
-            claims_group: false,
-        }
+        let header = Header { log: Log::Wal, owner: OWNER, id, bytes: SEGMENT_BYTES_MIN, salt: id, first_seq, prev_id };
+        SegmentProbe { id, bytes: SEGMENT_BYTES_MIN, header: Ok(header), claims_group: false }
     }
 
     fn bad(id: u64, header: BadHeader, claims_group: bool) -> SegmentProbe {
-        SegmentProbe {
-            header: Err(header),
-            claims_group,
-            ..segment(id, 1, 0)
-        }
+        SegmentProbe { header: Err(header), claims_group, ..segment(id, 1, 0) }
     }
 
     /// Returns the plan as (file, limit, is_flushed, is_last) for each segment.
-    fn plan(
-        found: &[SegmentProbe],
-        flushed_seq: u64,
-    ) -> Result<Vec<(usize, u64, bool, bool)>, String> {
+    fn plan(found: &[SegmentProbe], flushed_seq: u64) -> Result<Vec<(usize, u64, bool, bool)>, String> {
         let steps = plan_replay(found, flushed_seq).map_err(|bad| bad.why)?;
-        Ok(steps
-            .iter()
-            .map(|step| (step.file, step.limit, step.is_flushed, step.is_last))
-            .collect())
+        Ok(steps.iter().map(|step| (step.file, step.limit, step.is_flushed, step.is_last)).collect())
     }
 
     #[test]
@@ -469,11 +423,7 @@ mod tests {
             (vec![two, three], 5, "groups 6 to 9 are missing"),
             (vec![one, segment(5, 20, 4)], 0, "follows on segment 4"),
             (vec![], 7, "there is no log"),
-            (
-                vec![segment(3, 1, 0), segment(4, 10, 3), segment(5, 6, 4)],
-                0,
-                "begins before this one",
-            ),
+            (vec![segment(3, 1, 0), segment(4, 10, 3), segment(5, 6, 4)], 0, "begins before this one"),
         ] {
             let refused = plan(&found, flushed_seq).unwrap_err();
             assert!(refused.contains(why), "{refused}");
@@ -485,34 +435,17 @@ mod tests {
 
     #[test]
     fn files_without_their_own_header_are_unused_unless_they_contain_groups() {
-        let renamed = SegmentProbe {
-            id: 9,
-            ..segment(2, 1, 0)
-        };
-        let unused = [
-            segment(3, 1, 0),
-            bad(7, BadHeader::Blank, false),
-            bad(8, BadHeader::Damaged, false),
-            renamed,
-        ];
+        let renamed = SegmentProbe { id: 9, ..segment(2, 1, 0) };
+        let unused = [segment(3, 1, 0), bad(7, BadHeader::Blank, false), bad(8, BadHeader::Damaged, false), renamed];
         assert_eq!(plan(&unused, 0).map(|steps| steps.len()), Ok(1));
-        let short = SegmentProbe {
-            bytes: SEGMENT_BYTES_MIN - 1,
-            ..segment(3, 1, 0)
-        };
+        let short = SegmentProbe { bytes: SEGMENT_BYTES_MIN - 1, ..segment(3, 1, 0) };
         let mut cut = segment(3, 1, 0);
-        cut.header = cut.header.map(|header| Header {
-            bytes: 2 * SEGMENT_BYTES_MIN,
-            ..header
-        });
+        cut.header = cut.header.map(|header| Header { bytes: 2 * SEGMENT_BYTES_MIN, ..header });
         for (found, why) in [
             (bad(3, BadHeader::Blank, true), "groups follow"),
             (bad(3, BadHeader::Damaged, true), "groups follow"),
             (bad(3, BadHeader::UnknownFormat(2), false), "format 2"),
-            (
-                bad(3, BadHeader::Foreign(OWNER), false),
-                "belongs to shard 0",
-            ),
+            (bad(3, BadHeader::Foreign(OWNER), false), "belongs to shard 0"),
             (short, "too few"),
             (cut, "its header says"),
         ] {
@@ -531,10 +464,7 @@ mod tests {
         assert!(first.end_error(End::Rolled, 9).is_some());
         assert_eq!(last.end_error(torn, 15), None);
         assert!(last.end_error(End::Rolled, 15).is_some());
-        let broken = End::Broken {
-            offset: 0,
-            why: "x",
-        };
+        let broken = End::Broken { offset: 0, why: "x" };
         assert_eq!(last.end_error(broken, 15), Some("x"));
     }
 }

@@ -163,9 +163,7 @@ impl SegmentPool {
         let base = {
             let mut state = self.state.borrow_mut();
             let ready = std::mem::take(&mut state.ready);
-            state
-                .spare
-                .extend(ready.into_iter().map(SpareSegment::from));
+            state.spare.extend(ready.into_iter().map(SpareSegment::from));
             (state.is_shrunk, state.last_created_bytes) = (true, None);
             state.base
         };
@@ -240,9 +238,7 @@ impl SegmentPool {
     /// segment created in advance would take the space of the flush that frees the old segments, of which every start
     /// leaves one more.
     pub(crate) fn set_low_space(&self, is_low_space: bool) {
-        if std::mem::replace(&mut self.state.borrow_mut().is_low_space, is_low_space)
-            != is_low_space
-        {
+        if std::mem::replace(&mut self.state.borrow_mut().is_low_space, is_low_space) != is_low_space {
             self.work_available.notify();
         }
     }
@@ -301,9 +297,7 @@ impl SegmentPool {
                 "{dir}: no room for the next log segment, writes that need it are refused: {error}"
             )),
             (_, None) if before.is_some() => {
-                (self.log)(&format!(
-                    "{dir}: there is room for the log again, writes go on"
-                ));
+                (self.log)(&format!("{dir}: there is room for the log again, writes go on"));
             }
             _ => {}
         }
@@ -341,9 +335,7 @@ impl SegmentPool {
             let least = self.state.borrow().least_bytes();
             match &created {
                 Err(error) if error.kind() == io::ErrorKind::StorageFull && bytes > least => {
-                    bytes = (bytes / 4)
-                        .next_multiple_of(DISK_PAGE_BYTES as u64)
-                        .max(least);
+                    bytes = (bytes / 4).next_multiple_of(DISK_PAGE_BYTES as u64).max(least);
                 }
                 Err(error) if is_out_of_space(error) && self.reserve.release().await => {}
                 _ => return created,
@@ -384,9 +376,7 @@ impl SegmentPool {
             at += len;
             if self.state.borrow().requested_bytes == 0 {
                 // No task waits for the segment, so leave the disk to other I/O for as long as this write took.
-                self.rt
-                    .sleep(self.rt.now().since(started_at).max(TIME_QUANTUM))
-                    .await;
+                self.rt.sleep(self.rt.now().since(started_at).max(TIME_QUANTUM)).await;
             }
         }
         file.sync().await
@@ -408,12 +398,7 @@ impl SegmentPool {
             }
         }
         let file = opened?;
-        let ready = ReadySegment {
-            id,
-            bytes,
-            path,
-            file,
-        };
+        let ready = ReadySegment { id, bytes, path, file };
         self.state.borrow_mut().push_ready(ready);
         self.segment_ready.notify();
         Ok(())
@@ -450,13 +435,8 @@ impl PoolState {
             return Some(PoolJob::Create(self.requested_bytes));
         }
         if let Some(spare) = self.spare.pop() {
-            let recycle =
-                spare.bytes == segment_bytes && self.ready.len() < READY_MAX && !self.is_shrunk;
-            return Some(if recycle {
-                PoolJob::Recycle(spare)
-            } else {
-                PoolJob::Remove(spare)
-            });
+            let recycle = spare.bytes == segment_bytes && self.ready.len() < READY_MAX && !self.is_shrunk;
+            return Some(if recycle { PoolJob::Recycle(spare) } else { PoolJob::Remove(spare) });
         }
         if self.ready.len() < READY_MIN || !self.is_satisfied() {
             if self.is_low_space {
@@ -465,9 +445,7 @@ impl PoolState {
                 return is_needed.then(|| PoolJob::Create(self.least_bytes()));
             }
             let next = self.last_created_bytes.map_or(0, next_segment_bytes);
-            return Some(PoolJob::Create(
-                next.max(self.least_bytes()).min(segment_bytes),
-            ));
+            return Some(PoolJob::Create(next.max(self.least_bytes()).min(segment_bytes)));
         }
         None
     }
@@ -482,9 +460,8 @@ impl PoolState {
     /// used after it. They become spares, and are renamed later.
     fn push_ready(&mut self, ready: ReadySegment) {
         if ready.bytes >= self.requested_bytes {
-            let (small, usable) = std::mem::take(&mut self.ready)
-                .into_iter()
-                .partition(|old| old.bytes < self.requested_bytes);
+            let (small, usable) =
+                std::mem::take(&mut self.ready).into_iter().partition(|old| old.bytes < self.requested_bytes);
             self.ready = usable;
             let small: VecDeque<ReadySegment> = small;
             self.spare.extend(small.into_iter().map(SpareSegment::from));

@@ -27,11 +27,7 @@ impl Wal {
     }
 
     /// Carries out [`Wal::shrink`]. An error is a failed write, which poisons the log.
-    pub(super) async fn roll_to_base(
-        &self,
-        writer: &mut LogWriter,
-        on_shrunk: OnShrunk,
-    ) -> io::Result<()> {
+    pub(super) async fn roll_to_base(&self, writer: &mut LogWriter, on_shrunk: OnShrunk) -> io::Result<()> {
         let Ok(ready) = self.pool.shrink().await else {
             // The pool has logged the error and retries by itself.
             return Ok(());

@@ -17,10 +17,7 @@ const DIR: &str = "/data/wal";
 const NODE: u16 = 1;
 
 fn policy(segment_pages: usize) -> WalPolicy {
-    WalPolicy {
-        records_per_group_max: 4,
-        segment_bytes: (segment_pages * DISK_PAGE_BYTES) as u64,
-    }
+    WalPolicy { records_per_group_max: 4, segment_bytes: (segment_pages * DISK_PAGE_BYTES) as u64 }
 }
 
 /// Records what the commit task has reported, and up to which group the tables of a store would hold the data.
@@ -47,24 +44,16 @@ impl Observed {
     }
 
     async fn wait_for_outcomes(&self, count: usize) {
-        self.until(|observed| {
-            observed.durable.borrow().len() + observed.failed.borrow().len() >= count
-        })
-        .await;
+        self.until(|observed| observed.durable.borrow().len() + observed.failed.borrow().len() >= count).await;
     }
 
     async fn end(&self) -> Result<(), String> {
-        self.until(|observed| observed.ended.borrow().is_some())
-            .await;
+        self.until(|observed| observed.ended.borrow().is_some()).await;
         self.ended.borrow().clone().unwrap()
     }
 
     fn tickets(&self) -> Vec<u64> {
-        self.durable
-            .borrow()
-            .iter()
-            .map(|(_, ticket)| *ticket)
-            .collect()
+        self.durable.borrow().iter().map(|(_, ticket)| *ticket).collect()
     }
 }
 
@@ -94,13 +83,7 @@ fn start(rt: &Rt, wal: &Rc<Wal>, observed: &Rc<Observed>) {
 fn append(wal: &Wal, ticket: u64, value: &[u8]) -> Result<(), WriteRejected> {
     let op = Row {
         key: &ticket.to_be_bytes(),
-        entry: Entry {
-            version: Version {
-                hlc: ticket,
-                origin: 0,
-            },
-            state: State::Live { value, text: false },
-        },
+        entry: Entry { version: Version { hlc: ticket, origin: 0 }, state: State::Live { value, text: false } },
     };
     wal.append(&[op], ticket)
 }
@@ -119,12 +102,7 @@ async fn read(rt: &Rt, flushed_seq: u64) -> Result<(Replayed, Vec<u64>), FileErr
     Ok((replayed, tickets))
 }
 
-async fn open(
-    rt: &Rt,
-    policy: WalPolicy,
-    resume: Resume,
-    log: Rc<dyn Fn(&str)>,
-) -> io::Result<Rc<Wal>> {
+async fn open(rt: &Rt, policy: WalPolicy, resume: Resume, log: Rc<dyn Fn(&str)>) -> io::Result<Rc<Wal>> {
     Wal::open(rt.clone(), DIR.into(), OWNER, policy, resume, log).await
 }
 
@@ -168,10 +146,7 @@ fn many_waiters_share_one_sync() {
     let world = World::new(2);
     let rt = world.boot(NODE, 1).remove(0);
     world.run(&rt, async {
-        let policy = WalPolicy {
-            records_per_group_max: 512,
-            ..policy(1024)
-        };
+        let policy = WalPolicy { records_per_group_max: 512, ..policy(1024) };
         let (wal, _) = reopen(&rt, policy, 0).await;
         let observed = Rc::new(Observed::default());
         start(&rt, &wal, &observed);
@@ -246,11 +221,7 @@ fn a_write_error_fails_everything_that_waits_and_is_never_retried() {
                 observed.wait_for_outcomes(ticket as usize + 1).await;
             }
             rt.sleep(Duration::from_secs(1)).await;
-            let fault = if seed % 2 == 0 {
-                Fault::Io
-            } else {
-                Fault::Full
-            };
+            let fault = if seed % 2 == 0 { Fault::Io } else { Fault::Full };
             disk.fail_at(disk.ops(), fault);
             for ticket in 3..20 {
                 append(&wal, ticket, &[ticket as u8; 9000]).unwrap();
@@ -258,10 +229,7 @@ fn a_write_error_fails_everything_that_waits_and_is_never_retried() {
             let ended = observed.end().await;
             assert!(ended.is_err_and(|why| why.contains(".wal")), "seed {seed}");
             let failed = observed.failed.borrow();
-            assert!(
-                failed.iter().map(|(ticket, _)| *ticket).eq(3..20),
-                "seed {seed}"
-            );
+            assert!(failed.iter().map(|(ticket, _)| *ticket).eq(3..20), "seed {seed}");
             assert!(failed.iter().all(|(_, kind)| *kind == io::ErrorKind::Other));
             assert_eq!(append(&wal, 99, b""), Err(WriteRejected::Closed));
             observed.tickets()
@@ -271,10 +239,7 @@ fn a_write_error_fails_everything_that_waits_and_is_never_retried() {
         let rt = world.boot(NODE, 1).remove(0);
         let (_, tickets) = world.run(&rt, read(&rt, 0)).unwrap();
         let first = |count| (0..count).collect::<Vec<u64>>();
-        assert!(
-            (3..=7).any(|count| tickets == first(count)),
-            "seed {seed}: {tickets:?}"
-        );
+        assert!((3..=7).any(|count| tickets == first(count)), "seed {seed}: {tickets:?}");
     }
 }
 
@@ -301,11 +266,7 @@ fn a_full_disk_refuses_writes_until_space_comes_back() {
         let acked = observed.durable.borrow().len();
         let refused = observed.failed.borrow().clone();
         assert!(acked > 3 && acked + refused.len() == 100, "{acked}");
-        assert!(
-            refused
-                .iter()
-                .all(|(_, kind)| *kind == io::ErrorKind::StorageFull)
-        );
+        assert!(refused.iter().all(|(_, kind)| *kind == io::ErrorKind::StorageFull));
         disk.heal();
         rt.sleep(Duration::from_secs(10)).await;
         for ticket in 100..110 {
@@ -318,11 +279,7 @@ fn a_full_disk_refuses_writes_until_space_comes_back() {
         assert_eq!(tickets, observed.tickets());
     });
     let logged = logged.borrow();
-    assert_eq!(
-        logged.len(),
-        2,
-        "once per change, not per attempt: {logged:?}"
-    );
+    assert_eq!(logged.len(), 2, "once per change, not per attempt: {logged:?}");
     assert!(logged[0].contains("are refused") && logged[1].contains("writes go on"));
 }
 
@@ -412,10 +369,7 @@ fn check(tickets: &[u64], observed: &Observed, flushed_seq: u64, what: &str) {
     let acked = observed.durable.borrow();
     let kept = acked.iter().filter(|(seq, _)| *seq > flushed_seq);
     let kept: Vec<u64> = kept.map(|(_, ticket)| *ticket).collect();
-    assert!(
-        tickets.starts_with(&kept),
-        "{what}: {kept:?} in {tickets:?}"
-    );
+    assert!(tickets.starts_with(&kept), "{what}: {kept:?} in {tickets:?}");
     let follow = tickets.windows(2).all(|pair| pair[0] + 1 == pair[1]);
     assert!(follow, "{what}: {tickets:?}");
 }

@@ -69,16 +69,10 @@ fn golden_handshake_both_ways() {
     let head = answer_head();
     assert_eq!(String::from_utf8(head.clone()).unwrap(), golden[1]);
     let answer = HelloResponse::read(fields(&head)).unwrap();
-    let without_fields = Hello {
-        fields: "",
-        ..responder()
-    };
+    let without_fields = Hello { fields: "", ..responder() };
     assert_eq!(answer.hello, without_fields);
     assert_eq!((answer.cores, answer.shards), (8, 16));
-    let mac = answer
-        .accept(&initiator(), Some(&secret()))
-        .unwrap()
-        .unwrap();
+    let mac = answer.accept(&initiator(), Some(&secret())).unwrap().unwrap();
     let digits: String = mac.iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(format!("{digits}\r\n"), golden[2]);
     let context = HandshakeContext::of(&initiator(), &responder());
@@ -92,18 +86,12 @@ fn a_response_may_report_a_replaced_directory() {
     assert!(!says_replaced(&head));
     put_replaced(&mut head);
     assert!(says_replaced(&head));
-    assert_eq!(
-        HelloResponse::read(fields(&head)),
-        HelloResponse::read(fields(&answer_head()))
-    );
+    assert_eq!(HelloResponse::read(fields(&head)), HelloResponse::read(fields(&answer_head())));
 }
 
 #[test]
 fn without_a_secret_no_proof_is_sent() {
-    let open = |hello: Hello<'static>| Hello {
-        secret: false,
-        ..hello
-    };
+    let open = |hello: Hello<'static>| Hello { secret: false, ..hello };
     let head = open(responder()).answer_head(&open(initiator()), 1, 1, None);
     assert!(!String::from_utf8(head.clone()).unwrap().contains(PROOF));
     let answer = HelloResponse::read(fields(&head)).unwrap();
@@ -112,46 +100,25 @@ fn without_a_secret_no_proof_is_sent() {
 
 #[test]
 fn a_node_with_a_secret_refuses_one_without_and_says_so() {
-    let open = Hello {
-        secret: false,
-        ..initiator()
-    };
+    let open = Hello { secret: false, ..initiator() };
     let refused = check_compatible(&responder(), &open).unwrap_err();
     assert_eq!(refused.field, Field::Secret);
-    assert_eq!(
-        refused.to_string(),
-        "cluster secret: b:8081 has a secret, a:8081 has none"
-    );
+    assert_eq!(refused.to_string(), "cluster secret: b:8081 has a secret, a:8081 has none");
     let refused = check_compatible(&open, &responder()).unwrap_err();
-    assert_eq!(
-        refused.to_string(),
-        "cluster secret: a:8081 has none, b:8081 has a secret"
-    );
+    assert_eq!(refused.to_string(), "cluster secret: a:8081 has none, b:8081 has a secret");
 }
 
 #[test]
 fn the_initiator_sends_no_proof_to_an_unauthenticated_responder() {
-    let accept = |head: &[u8]| {
-        HelloResponse::read(fields(head))
-            .unwrap()
-            .accept(&initiator(), Some(&secret()))
-    };
+    let accept = |head: &[u8]| HelloResponse::read(fields(head)).unwrap().accept(&initiator(), Some(&secret()));
     assert!(accept(&answer_head()).is_ok());
     let other = Secret::new(b"incorrect horse battery").unwrap();
     let refusal = accept(&responder().answer_head(&initiator(), 8, 16, Some(&other)));
-    let unproven = Refusal::Unproven {
-        from: "b:8081".to_string(),
-    };
+    let unproven = Refusal::Unproven { from: "b:8081".to_string() };
     assert_eq!(refusal, Err(unproven.clone()));
-    assert_eq!(
-        unproven.to_string(),
-        "b:8081 does not know our cluster secret"
-    );
+    assert_eq!(unproven.to_string(), "b:8081 does not know our cluster secret");
     // Replay a proof from an earlier connection.
-    let earlier = Hello {
-        nonce: 1,
-        ..initiator()
-    };
+    let earlier = Hello { nonce: 1, ..initiator() };
     let replayed = responder().answer_head(&earlier, 8, 16, Some(&secret()));
     assert_eq!(accept(&replayed), Err(unproven));
 }
@@ -168,28 +135,16 @@ fn each_mismatch_is_described() {
     let text = |change| checked(change).unwrap_err();
     assert_eq!(checked(|_| {}), Ok(()));
     assert_eq!(checked(|theirs| theirs.core = 9), Ok(()));
-    assert_eq!(
-        text(|theirs| theirs.to = "c:8081"),
-        "a:8081 dialled c:8081 and reached b:8081"
-    );
-    assert_eq!(
-        text(|theirs| theirs.from = "c:8081"),
-        "b:8081 dialled a:8081 and reached c:8081"
-    );
+    assert_eq!(text(|theirs| theirs.to = "c:8081"), "a:8081 dialled c:8081 and reached b:8081");
+    assert_eq!(text(|theirs| theirs.from = "c:8081"), "b:8081 dialled a:8081 and reached c:8081");
     assert_eq!(
         text(|theirs| theirs.node = responder().node),
         "b:8081 and a:8081 are one node, 18c70000000000000000000000000002: \
          it dialled itself, or its data directory was copied"
     );
     let with = |fields| {
-        let theirs = Hello {
-            fields,
-            topology: 5,
-            ..initiator()
-        };
-        check_compatible(&responder(), &theirs)
-            .unwrap_err()
-            .to_string()
+        let theirs = Hello { fields, topology: 5, ..initiator() };
+        check_compatible(&responder(), &theirs).unwrap_err().to_string()
     };
     assert_eq!(
         with("n=3;vnodes=128;members=a:8081,b:8081,c:8081"),
@@ -222,12 +177,7 @@ fn each_mismatch_is_described() {
 
 #[test]
 fn the_secret_is_checked_before_the_topology_is_revealed() {
-    let theirs = Hello {
-        secret: false,
-        topology: 5,
-        fields: "",
-        ..initiator()
-    };
+    let theirs = Hello { secret: false, topology: 5, fields: "", ..initiator() };
     let refused = check_compatible(&responder(), &theirs).unwrap_err();
     assert_eq!(refused.field, Field::Secret);
     assert!(!refused.to_string().contains("c:8081"));
@@ -292,30 +242,18 @@ fn bad_fields_are_named() {
 
 #[test]
 fn a_truncated_topology_still_causes_a_mismatch() {
-    let members: Vec<String> = (0..256)
-        .map(|at| format!("{at:0>250}.example:8081"))
-        .collect();
+    let members: Vec<String> = (0..256).map(|at| format!("{at:0>250}.example:8081")).collect();
     let with = |n: u32| format!("n={n};vnodes=10;members={}", members.join(","));
     let (here, there) = (with(3), with(5));
-    let mine = Hello {
-        fields: &here,
-        ..responder()
-    };
-    let theirs = Hello {
-        fields: &there,
-        topology: 5,
-        ..initiator()
-    };
+    let mine = Hello { fields: &here, ..responder() };
+    let theirs = Hello { fields: &there, topology: 5, ..initiator() };
     let head = theirs.request_head("b:8081");
     assert!(head.len() < HEAD_BYTES_MAX, "{}", head.len());
     let read = Hello::read_request(fields(&head)).unwrap();
     let refused = check_compatible(&mine, &read).unwrap_err();
     assert_eq!(refused.field, Field::Topology("n".to_string()));
     // The topologies differ only in the truncated part.
-    let same_start = Hello {
-        fields: &here,
-        ..theirs
-    };
+    let same_start = Hello { fields: &here, ..theirs };
     let head = same_start.request_head("b:8081");
     let read = Hello::read_request(fields(&head)).unwrap();
     let refused = check_compatible(&mine, &read).unwrap_err();
@@ -333,14 +271,8 @@ fn refusals_are_short_whatever_a_peer_sends() {
         "a=;".repeat(5000),
     ];
     for fields in &junk {
-        let theirs = Hello {
-            fields,
-            topology: 5,
-            ..initiator()
-        };
-        let text = check_compatible(&responder(), &theirs)
-            .unwrap_err()
-            .to_string();
+        let theirs = Hello { fields, topology: 5, ..initiator() };
+        let text = check_compatible(&responder(), &theirs).unwrap_err().to_string();
         assert!(text.len() < 800, "{text}");
     }
 }

@@ -19,15 +19,11 @@ use std::num::NonZeroU64;
 
 use crate::base::codec::{Cursor, put_version};
 use crate::base::condition::Condition;
-use crate::base::condition::proposal::{
-    Effect, Increment, Output, Proposal, Rejection, TransactionStep, Verdict,
-};
+use crate::base::condition::proposal::{Effect, Increment, Output, Proposal, Rejection, TransactionStep, Verdict};
 use crate::base::record::Entry;
 use crate::base::row_meta::TransactionId;
 use crate::wire::codec::{Malformed, put_entry, read_entry, read_flags, read_version};
-use crate::wire::hello::{
-    PROTOCOL_VERSION_COUNTER_EXPIRY, PROTOCOL_VERSION_TRANSACTIONS, PROTOCOL_VERSION_UPDATES,
-};
+use crate::wire::hello::{PROTOCOL_VERSION_COUNTER_EXPIRY, PROTOCOL_VERSION_TRANSACTIONS, PROTOCOL_VERSION_UPDATES};
 
 pub(super) const REPLACE: u8 = 0x14;
 pub(super) const UPDATE: u8 = 0x2c;
@@ -62,12 +58,10 @@ impl Upgrade {
                 protocol_version: PROTOCOL_VERSION_COUNTER_EXPIRY,
                 requirement: "/incr with if=present needs a kvstore later than 0.9.0",
             }),
-            Effect::Replace | Effect::KeepExpiry | Effect::KeepValue | Effect::Increment(_) => {
-                Some(Upgrade {
-                    protocol_version: PROTOCOL_VERSION_UPDATES,
-                    requirement: "/incr, /expire, ttl=keep and if=present,VERSION need kvstore 0.9.0 or later",
-                })
-            }
+            Effect::Replace | Effect::KeepExpiry | Effect::KeepValue | Effect::Increment(_) => Some(Upgrade {
+                protocol_version: PROTOCOL_VERSION_UPDATES,
+                requirement: "/incr, /expire, ttl=keep and if=present,VERSION need kvstore 0.9.0 or later",
+            }),
         }
     }
 }
@@ -90,15 +84,9 @@ pub(super) fn put_proposal(out: &mut Vec<u8>, proposal: &Proposal<Entry<'_>>) {
     put_entry(out, &proposal.change);
 }
 
-pub(super) fn read_proposal<'a>(
-    kind: u8,
-    cursor: &mut Cursor<'a>,
-) -> Result<Proposal<Entry<'a>>, Malformed> {
+pub(super) fn read_proposal<'a>(kind: u8, cursor: &mut Cursor<'a>) -> Result<Proposal<Entry<'a>>, Malformed> {
     let (flags, effect) = match kind {
-        UPDATE => (
-            read_flags(cursor, IF_PRESENT | WANTS_EXPIRY)?,
-            read_effect(cursor)?,
-        ),
+        UPDATE => (read_flags(cursor, IF_PRESENT | WANTS_EXPIRY)?, read_effect(cursor)?),
         _ => (0, Effect::Replace),
     };
     Ok(Proposal {
@@ -158,11 +146,7 @@ pub(super) fn read_verdict(kind: u8, cursor: &mut Cursor<'_>) -> Result<Verdict,
         0 => Err(Rejection::ConditionFalse),
         _ => Ok(Output::None),
     };
-    Ok(Verdict {
-        result: of_update.unwrap_or(plain),
-        version: read_version(cursor)?,
-        ends_ms,
-    })
+    Ok(Verdict { result: of_update.unwrap_or(plain), version: read_version(cursor)?, ends_ms })
 }
 
 fn put_condition(out: &mut Vec<u8>, condition: Condition) {
@@ -197,12 +181,7 @@ fn put_effect(out: &mut Vec<u8>, effect: Effect) {
         Effect::Replace => out.push(0),
         Effect::KeepExpiry => out.push(1),
         Effect::KeepValue => out.push(2),
-        Effect::Increment(Increment {
-            by,
-            min,
-            max,
-            ttl_ms,
-        }) => {
+        Effect::Increment(Increment { by, min, max, ttl_ms }) => {
             out.push(3);
             out.extend([by, min, max].into_iter().flat_map(i64::to_le_bytes));
             out.extend(ttl_ms.map_or(0, NonZeroU64::get).to_le_bytes());
@@ -275,28 +254,16 @@ mod tests {
                     effect,
                     wants_expiry: false,
                     needed: 2,
-                    change: Entry {
-                        version,
-                        state: State::Deleted,
-                    },
+                    change: Entry { version, state: State::Deleted },
                 },
             })
         };
-        let result =
-            |result| Message::Paxos(PaxosMessage::CasResult(Verdict::new(version, result)));
+        let result = |result| Message::Paxos(PaxosMessage::CasResult(Verdict::new(version, result)));
         let rejected = |why| result(Err(why));
         let plain = cas(Effect::Replace, false);
-        let (written, unmet) = (
-            result(Ok(Output::None)),
-            rejected(Rejection::ConditionFalse),
-        );
+        let (written, unmet) = (result(Ok(Output::None)), rejected(Rejection::ConditionFalse));
         let (by, min, max, ttl_ms) = (-1, 2, 3, NonZeroU64::new(4));
-        let increment = Effect::Increment(Increment {
-            by,
-            min,
-            max,
-            ttl_ms,
-        });
+        let increment = Effect::Increment(Increment { by, min, max, ttl_ms });
         let numbers = b"\0\x03\xff\xff\xff\xff\xff\xff\xff\xff\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\
                         \x04\0\0\0\0\0\0\0";
         for (base, message, kind, fields) in [
@@ -304,12 +271,7 @@ mod tests {
             (&plain, cas(Effect::KeepExpiry, false), 0x2c, b"\0\x01"),
             (&plain, cas(Effect::KeepValue, true), 0x2c, b"\x01\x02"),
             (&plain, cas(increment, false), 0x2c, numbers),
-            (
-                &written,
-                result(Ok(Output::Integer(258))),
-                0xac,
-                b"\x02\x01\0\0\0\0\0\0",
-            ),
+            (&written, result(Ok(Output::Integer(258))), 0xac, b"\x02\x01\0\0\0\0\0\0"),
             (&unmet, rejected(Rejection::NoValue), 0xad, b"\0"),
             (&unmet, rejected(Rejection::NotAnInteger), 0xad, b"\x01"),
             (&unmet, rejected(Rejection::Overflow), 0xad, b"\x02"),
@@ -324,19 +286,10 @@ mod tests {
     #[test]
     fn the_steps_of_transactions_have_fixed_bytes() {
         use TransactionStep::{Abort, Apply, Commit, Lock, Release, Unlock};
-        let id = TransactionId {
-            started_ms: 1,
-            record: 2,
-            attempt: 3,
-        };
+        let id = TransactionId { started_ms: 1, record: 2, attempt: 3 };
         let id_bytes = b"\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0";
         let steps = (0..).zip([Lock, Apply, Unlock, Commit, Abort, Release]);
-        let steps = steps.map(|(number, step)| {
-            (
-                Effect::Step(step, id),
-                [&[5, number], &id_bytes[..]].concat(),
-            )
-        });
+        let steps = steps.map(|(number, step)| (Effect::Step(step, id), [&[5, number], &id_bytes[..]].concat()));
         for (effect, expected) in steps.chain([(Effect::Peek, vec![4])]) {
             let mut bytes = Vec::new();
             put_effect(&mut bytes, effect);
@@ -347,11 +300,7 @@ mod tests {
 
     #[test]
     fn an_expiry_precedes_any_other_verdict() {
-        for result in [
-            Ok(Output::None),
-            Ok(Output::Integer(3)),
-            Err(Rejection::OutOfBounds),
-        ] {
+        for result in [Ok(Output::None), Ok(Output::Integer(3)), Err(Rejection::OutOfBounds)] {
             let mut verdict = Verdict::new(Version { hlc: 5, origin: 7 }, result);
             let mut body = vec![2, 1, 0, 0, 0, 0, 0, 0, verdict_kind(&verdict)];
             put_verdict(&mut body, &verdict);

@@ -46,23 +46,15 @@ impl<'a> EpochMessage<'a> {
                 out.extend(oldest.to_le_bytes());
                 out.extend(newest.to_le_bytes());
             }
-            EpochMessage::RpcRequest(json) | EpochMessage::RpcResponse(json) => {
-                put_prefixed(out, json)
-            }
+            EpochMessage::RpcRequest(json) | EpochMessage::RpcResponse(json) => put_prefixed(out, json),
             EpochMessage::Generation(generation) => out.extend(generation.0.to_le_bytes()),
         }
     }
 
     /// Decodes the body of a message. Returns `None` if `kind` is not one of these messages.
-    pub(super) fn read(
-        kind: u8,
-        cursor: &mut Cursor<'a>,
-    ) -> Result<Option<EpochMessage<'a>>, Malformed> {
+    pub(super) fn read(kind: u8, cursor: &mut Cursor<'a>) -> Result<Option<EpochMessage<'a>>, Malformed> {
         Ok(Some(match kind {
-            WATERMARK => EpochMessage::Watermark {
-                oldest: cursor.u64()?,
-                newest: cursor.u64()?,
-            },
+            WATERMARK => EpochMessage::Watermark { oldest: cursor.u64()?, newest: cursor.u64()? },
             RPC_REQUEST => EpochMessage::RpcRequest(read_bytes(cursor, EPOCH_RPC_BYTES_MAX)?),
             RPC_RESPONSE => EpochMessage::RpcResponse(read_bytes(cursor, EPOCH_RPC_BYTES_MAX)?),
             GENERATION => EpochMessage::Generation(Generation(cursor.u64()?)),

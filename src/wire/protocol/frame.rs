@@ -80,12 +80,8 @@ pub const UNSOLICITED_ID: u64 = u64::MAX;
 
 /// The last frame of a responder that shuts down gracefully, from release 0.7.1 on. It guarantees that no `Cas`
 /// request that is still unanswered was started.
-pub(crate) const GOAWAY: Frame<'static> = Frame {
-    id: UNSOLICITED_ID,
-    message: Message::Refused {
-        why: RefusalReason::Closed,
-    },
-};
+pub(crate) const GOAWAY: Frame<'static> =
+    Frame { id: UNSOLICITED_ID, message: Message::Refused { why: RefusalReason::Closed } };
 
 /// The error that the received bytes are not a valid frame. The connection must be closed, and the outcome of all
 /// requests in flight on it is unknown.
@@ -140,10 +136,7 @@ pub(crate) fn next(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, FrameErro
 
 /// Like [`next`], but leaves the body undecoded, and has a limit for it.
 #[inline]
-pub(crate) fn next_raw(
-    bytes: &[u8],
-    body_bytes_max: usize,
-) -> Result<Option<RawFrame<'_>>, FrameError> {
+pub(crate) fn next_raw(bytes: &[u8], body_bytes_max: usize) -> Result<Option<RawFrame<'_>>, FrameError> {
     let mut cursor = Cursor::new(bytes);
     let Ok(head) = FrameHeader::read(&mut cursor) else {
         return Ok(None);
@@ -175,11 +168,7 @@ pub(crate) fn next_raw(
 ///
 /// Complete frames are decoded in place. A long frame arrives in many pieces, and is copied only once: moving all of it
 /// for each piece would take quadratic time.
-pub fn offer<E>(
-    buffered: &mut Vec<u8>,
-    bytes: &[u8],
-    take: impl FnOnce(&[u8]) -> Result<usize, E>,
-) -> Result<(), E> {
+pub fn offer<E>(buffered: &mut Vec<u8>, bytes: &[u8], take: impl FnOnce(&[u8]) -> Result<usize, E>) -> Result<(), E> {
     if buffered.is_empty() {
         let used = take(bytes)?;
         buffered.extend_from_slice(&bytes[used..]);
@@ -249,9 +238,7 @@ mod tests {
     #[test]
     fn frames_are_reassembled_from_pieces_of_any_size() {
         let messages = samples::all();
-        let sent: Vec<u8> = (0..messages.len())
-            .flat_map(|at| framed(at, &messages[at]))
-            .collect();
+        let sent: Vec<u8> = (0..messages.len()).flat_map(|at| framed(at, &messages[at])).collect();
         for cut in [1, 7, 100, 4096, sent.len()] {
             let (mut buffered, mut ids) = (Vec::new(), Vec::new());
             for piece in sent.chunks(cut) {
@@ -314,10 +301,7 @@ mod tests {
         assert_eq!(with(2, &[2]), Err(FrameError::Version(2)));
         let max = FRAME_BODY_BYTES_MAX as u32;
         assert_eq!(with(4, &max.to_le_bytes()), Ok(false));
-        assert_eq!(
-            with(4, &(max + 1).to_le_bytes()),
-            Err(FrameError::Length(max + 1))
-        );
+        assert_eq!(with(4, &(max + 1).to_le_bytes()), Err(FrameError::Length(max + 1)));
         assert_eq!(with(16, &[0; 4]), Err(FrameError::Checksum));
     }
 
@@ -328,10 +312,7 @@ mod tests {
     #[test]
     fn frames_before_authentication_are_limited_to_the_proof_size() {
         let proof = framed(0, &Message::Proof { mac: [7; 32] });
-        assert_eq!(
-            next_unauthenticated(&proof),
-            next_raw(&proof, FRAME_BODY_BYTES_MAX)
-        );
+        assert_eq!(next_unauthenticated(&proof), next_raw(&proof, FRAME_BODY_BYTES_MAX));
         assert!(next(&proof).is_ok_and(|frame| frame.is_some()));
         let mut head = proof[..FRAME_HEAD_BYTES].to_vec();
         assert_eq!(next_unauthenticated(&head), Ok(None));
@@ -342,12 +323,7 @@ mod tests {
     /// A correct checksum does not imply a valid body.
     #[test]
     fn a_body_of_another_kind_is_rejected() {
-        let mut bytes = framed(
-            0,
-            &Message::Refused {
-                why: RefusalReason::Busy,
-            },
-        );
+        let mut bytes = framed(0, &Message::Refused { why: RefusalReason::Busy });
         bytes[3] = Message::Written.kind();
         let crc = crc(&bytes[..COVERED_BYTES], &bytes[FRAME_HEAD_BYTES..]);
         bytes[COVERED_BYTES..FRAME_HEAD_BYTES].copy_from_slice(&crc.to_le_bytes());

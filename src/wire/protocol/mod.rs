@@ -42,8 +42,7 @@ use self::scan::{SCAN, SCAN_WITH_OPTIONS, Scan};
 use self::watch::WatchMessage;
 use crate::base::codec::{Cursor, put_prefixed, put_version};
 use crate::base::limits::{
-    FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_ROWS_MAX, ROW_VALUE_BYTES_MAX,
-    SCAN_BOUND_BYTES_MAX,
+    FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_ROWS_MAX, ROW_VALUE_BYTES_MAX, SCAN_BOUND_BYTES_MAX,
 };
 use crate::base::record::{Entry, Row};
 use crate::base::slices::Slices;
@@ -51,8 +50,8 @@ use crate::base::version::Version;
 use crate::wire::anti_entropy;
 use crate::wire::anti_entropy::{Compare, KeyVersion};
 use crate::wire::codec::{
-    ABSENT, ROW_BYTES_MIN, put_entry, put_rows, read_array, read_bound, read_entry, read_flags,
-    read_key, read_rows, read_slices, read_version,
+    ABSENT, ROW_BYTES_MIN, put_entry, put_rows, read_array, read_bound, read_entry, read_flags, read_key, read_rows,
+    read_slices, read_version,
 };
 use crate::wire::hello::{PROTOCOL_VERSION_PAXOS, PROTOCOL_VERSION_TRANSACTIONS};
 use crate::wire::proof::Mac;
@@ -105,10 +104,7 @@ pub(crate) enum Message<'a> {
     Same,
     /// The reply to `Compare` if the rows differ: the responder's key hashes and versions up to `resume` or, if that is
     /// `None`, in the entire range.
-    KeyVersions {
-        key_versions: Vec<KeyVersion>,
-        resume: Option<&'a [u8]>,
-    },
+    KeyVersions { key_versions: Vec<KeyVersion>, resume: Option<&'a [u8]> },
 
     /// A message of compare-and-set or of majority reads and writes.
     Paxos(PaxosMessage<'a>),
@@ -190,10 +186,8 @@ const INCOMPLETE: u8 = 4;
 /// The maximum size of a message without its rows: flags, a bound with its length, and a count.
 const ROWS_OVERHEAD_BYTES: usize = 1 + (3 + SCAN_BOUND_BYTES_MAX) + 3;
 // A single row always fits into a frame. Its two lengths take at most four bytes each.
-const _: () = assert!(
-    ROWS_OVERHEAD_BYTES + ROW_BYTES_MIN + 8 + KEY_BYTES_MAX + ROW_VALUE_BYTES_MAX
-        <= FRAME_BODY_BYTES_MAX
-);
+const _: () =
+    assert!(ROWS_OVERHEAD_BYTES + ROW_BYTES_MIN + 8 + KEY_BYTES_MAX + ROW_VALUE_BYTES_MAX <= FRAME_BODY_BYTES_MAX);
 const _: () = assert!(MESSAGE_ROWS_MAX < 1 << 21 && SCAN_BOUND_BYTES_MAX < 1 << 21);
 
 impl<'a> Message<'a> {
@@ -209,9 +203,7 @@ impl<'a> Message<'a> {
     #[cold]
     pub(crate) fn has_row_meta(&self) -> bool {
         match self {
-            Message::Write { rows } | Message::Page { rows, .. } => {
-                rows.iter().any(|row| row.entry.version.has_meta())
-            }
+            Message::Write { rows } | Message::Page { rows, .. } => rows.iter().any(|row| row.entry.version.has_meta()),
             Message::Got { entry } => entry.is_some_and(|entry| entry.version.has_meta()),
             _ => false,
         }
@@ -225,10 +217,7 @@ impl<'a> Message<'a> {
                 cas::Upgrade::needed_for(proposal).is_some_and(|it| version < it.protocol_version)
             }
             _ if version >= PROTOCOL_VERSION_TRANSACTIONS => false,
-            _ => {
-                self.has_transaction_rows()
-                    || version < PROTOCOL_VERSION_PAXOS && self.has_row_meta()
-            }
+            _ => self.has_transaction_rows() || version < PROTOCOL_VERSION_PAXOS && self.has_row_meta(),
         }
     }
 
@@ -237,9 +226,7 @@ impl<'a> Message<'a> {
     #[cold]
     fn has_transaction_rows(&self) -> bool {
         match self {
-            Message::Write { rows }
-            | Message::Page { rows, .. }
-            | Message::Paxos(PaxosMessage::Accept { rows }) => {
+            Message::Write { rows } | Message::Page { rows, .. } | Message::Paxos(PaxosMessage::Accept { rows }) => {
                 rows.iter().any(Row::is_transactional)
             }
             Message::Watch(WatchMessage::FeedResponse(changes)) => {
@@ -253,10 +240,7 @@ impl<'a> Message<'a> {
     /// Returns the reply to a `Read` that requests only the digest.
     #[must_use]
     pub(crate) fn digest_of(entry: Option<&Entry<'_>>) -> Message<'static> {
-        Message::Digest {
-            version: entry.map_or(Version::ZERO, |entry| entry.version),
-            sum: entry.map_or(0, sum),
-        }
+        Message::Digest { version: entry.map_or(Version::ZERO, |entry| entry.version), sum: entry.map_or(0, sum) }
     }
 
     #[inline]
@@ -272,10 +256,7 @@ impl<'a> Message<'a> {
             Message::Refused { .. } => REFUSED,
             Message::Got { .. } => GOT,
             Message::Digest { .. } => DIGEST,
-            Message::Page {
-                omits_dead_rows: true,
-                ..
-            } => LIVE_PAGE,
+            Message::Page { omits_dead_rows: true, .. } => LIVE_PAGE,
             Message::Page { .. } => PAGE,
             Message::Compare(_) => COMPARE,
             Message::Same => SAME,
@@ -289,25 +270,11 @@ impl<'a> Message<'a> {
 
     pub(crate) fn put_body(&self, out: &mut Vec<u8>) {
         match self {
-            Message::Pong {
-                wall_ms,
-                has_pending,
-                missing_slices,
-            } => {
+            Message::Pong { wall_ms, has_pending, missing_slices } => {
                 out.extend_from_slice(&wall_ms.to_le_bytes());
                 let has_pending =
-                    has_pending.map_or(
-                        PENDING_UNKNOWN,
-                        |has_pending| if has_pending { ROWS_PENDING } else { 0 },
-                    );
-                out.push(
-                    has_pending
-                        | if missing_slices.is_some() {
-                            INCOMPLETE
-                        } else {
-                            0
-                        },
-                );
+                    has_pending.map_or(PENDING_UNKNOWN, |has_pending| if has_pending { ROWS_PENDING } else { 0 });
+                out.push(has_pending | if missing_slices.is_some() { INCOMPLETE } else { 0 });
                 if let Some(missing_slices) = missing_slices {
                     out.extend_from_slice(&missing_slices.to_bytes());
                 }
@@ -324,10 +291,7 @@ impl<'a> Message<'a> {
             Message::Proof { mac } => out.extend_from_slice(mac),
             Message::Ping | Message::Written | Message::Same | Message::Unknown(_) => {}
             Message::Compare(compare) => compare.put(out),
-            Message::KeyVersions {
-                key_versions,
-                resume,
-            } => anti_entropy::put_key_versions(out, key_versions, *resume),
+            Message::KeyVersions { key_versions, resume } => anti_entropy::put_key_versions(out, key_versions, *resume),
             Message::Refused { why } => out.push(*why as u8),
             Message::Got { entry: None } => out.push(ABSENT),
             Message::Got { entry: Some(entry) } => put_entry(out, entry),
@@ -368,11 +332,7 @@ impl<'a> Message<'a> {
             SAME => Message::Same.ending_at(cursor),
             KEY_VERSIONS => {
                 let (key_versions, resume) = anti_entropy::read_key_versions(cursor)?;
-                Message::KeyVersions {
-                    key_versions,
-                    resume,
-                }
-                .ending_at(cursor)
+                Message::KeyVersions { key_versions, resume }.ending_at(cursor)
             }
             REFUSED => {
                 let why = RefusalReason::from_code(cursor.u8()?);

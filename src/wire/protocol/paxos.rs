@@ -26,10 +26,7 @@ use crate::wire::small_list::SmallList;
 pub(crate) enum PaxosMessage<'a> {
     /// Requests a version that none of the keys exceeds. Any such version up to `horizon` is acceptable, so the replica
     /// usually need not look the keys up. The reply is `VersionBound`.
-    VersionQuery {
-        horizon: Version,
-        keys: SmallList<&'a [u8]>,
-    },
+    VersionQuery { horizon: Version, keys: SmallList<&'a [u8]> },
     /// Paxos accept, and any write to a majority. The rows are stored as for `Write`. Once they are durable, the reply
     /// is `Preempted` if a higher ballot was promised for any of them.
     Accept { rows: SmallList<Row<'a>> },
@@ -38,22 +35,12 @@ pub(crate) enum PaxosMessage<'a> {
     Read { key: &'a [u8], digest_only: bool },
     /// Paxos prepare: the replica promises the ballot durably, and returns its row. `only_adds_data` says that a
     /// value will be proposed, so a replica with a full disk refuses.
-    Prepare {
-        key: &'a [u8],
-        ballot: Version,
-        only_adds_data: bool,
-    },
+    Prepare { key: &'a [u8], ballot: Version, only_adds_data: bool },
     /// Forwards a client's compare-and-set to the key's proposer.
-    Cas {
-        key: &'a [u8],
-        proposal: Proposal<Entry<'a>>,
-    },
+    Cas { key: &'a [u8], proposal: Proposal<Entry<'a>> },
 
     /// The reply to `VersionQuery`. `is_incomplete` is true if the replica is still bootstrapping.
-    VersionBound {
-        version: Version,
-        is_incomplete: bool,
-    },
+    VersionBound { version: Version, is_incomplete: bool },
     /// The reply that the request was preempted. `by` is the ballot that was promised or, for `Prepare`, possibly the
     /// version of a newer row.
     Preempted { by: Version },
@@ -95,11 +82,7 @@ impl<'a> PaxosMessage<'a> {
                 out.push(u8::from(*digest_only));
                 put_prefixed(out, key);
             }
-            PaxosMessage::Prepare {
-                key,
-                ballot,
-                only_adds_data,
-            } => {
+            PaxosMessage::Prepare { key, ballot, only_adds_data } => {
                 out.push(u8::from(*only_adds_data));
                 put_version(out, *ballot);
                 put_prefixed(out, key);
@@ -108,10 +91,7 @@ impl<'a> PaxosMessage<'a> {
                 cas::put_proposal(out, proposal);
                 put_prefixed(out, key);
             }
-            PaxosMessage::VersionBound {
-                version,
-                is_incomplete,
-            } => {
+            PaxosMessage::VersionBound { version, is_incomplete } => {
                 out.push(u8::from(*is_incomplete));
                 put_version(out, *version);
             }
@@ -147,11 +127,10 @@ impl<'a> PaxosMessage<'a> {
                 let (proposal, key) = (cas::read_proposal(kind, cursor)?, read_key(cursor)?);
                 Message::Paxos(Self::Cas { key, proposal }).ending_at(cursor)
             }
-            VERSION_BOUND => Message::Paxos(Self::VersionBound {
-                is_incomplete: flag(cursor)?,
-                version: read_version(cursor)?,
-            })
-            .ending_at(cursor),
+            VERSION_BOUND => {
+                Message::Paxos(Self::VersionBound { is_incomplete: flag(cursor)?, version: read_version(cursor)? })
+                    .ending_at(cursor)
+            }
             PREEMPTED => {
                 let by = read_version(cursor)?;
                 Message::Paxos(Self::Preempted { by }).ending_at(cursor)

@@ -18,10 +18,7 @@ fn version(hlc: u64) -> Version {
 
 fn row(key: &'static [u8], hlc: u64, state: State<'static>) -> Row<'static> {
     let version = version(hlc);
-    Row {
-        key,
-        entry: Entry { version, state },
-    }
+    Row { key, entry: Entry { version, state } }
 }
 
 fn live(value: &'static [u8], text: bool) -> State<'static> {
@@ -50,15 +47,8 @@ fn compare(after: Option<&'static [u8]>) -> Compare<'static> {
         shard: 258,
         of: 3,
         part: 2,
-        window: RepairFilter {
-            young_from: 0x0102_0304_0506_0708,
-            young_to: 1 << 63,
-            graves_from: 9,
-        },
-        sum: RangeDigest {
-            rows: 4,
-            sum: u64::MAX,
-        },
+        window: RepairFilter { young_from: 0x0102_0304_0506_0708, young_to: 1 << 63, graves_from: 9 },
+        sum: RangeDigest { rows: 4, sum: u64::MAX },
         after,
         to: b"z\xff",
         slices: Box::new(slices()),
@@ -66,44 +56,17 @@ fn compare(after: Option<&'static [u8]>) -> Compare<'static> {
 }
 
 fn requests() -> Vec<Message<'static>> {
-    let scan = Scan {
-        shard: 258,
-        rows_max: 256,
-        from: None,
-        after: None,
-        to: None,
-        slices: None,
-        options: None,
-    };
+    let scan = Scan { shard: 258, rows_max: 256, from: None, after: None, to: None, slices: None, options: None };
     vec![
         Message::Ping,
-        Message::Write {
-            rows: rows()[..1].to_vec().into(),
-        },
-        Message::Write {
-            rows: rows().into(),
-        },
-        Message::Read {
-            key: b"user:1001",
-            digest_only: false,
-        },
-        Message::Read {
-            key: b"\x00",
-            digest_only: true,
-        },
+        Message::Write { rows: rows()[..1].to_vec().into() },
+        Message::Write { rows: rows().into() },
+        Message::Read { key: b"user:1001", digest_only: false },
+        Message::Read { key: b"\x00", digest_only: true },
         Message::Scan(scan.clone()),
-        Message::Scan(Scan {
-            from: Some(b""),
-            ..scan.clone()
-        }),
-        Message::Scan(Scan {
-            after: Some(b"m"),
-            ..scan.clone()
-        }),
-        Message::Scan(Scan {
-            to: Some(b"z"),
-            ..scan.clone()
-        }),
+        Message::Scan(Scan { from: Some(b""), ..scan.clone() }),
+        Message::Scan(Scan { after: Some(b"m"), ..scan.clone() }),
+        Message::Scan(Scan { to: Some(b"z"), ..scan.clone() }),
         Message::Scan(Scan {
             from: Some(b"a"),
             after: Some(b"m\xff"),
@@ -111,23 +74,15 @@ fn requests() -> Vec<Message<'static>> {
             slices: Some(Box::new(slices())),
             ..scan
         }),
-        Message::Proof {
-            mac: std::array::from_fn(|at| at as u8),
-        },
+        Message::Proof { mac: std::array::from_fn(|at| at as u8) },
         Message::Compare(compare(None)),
         Message::Compare(compare(Some(b"m"))),
     ]
 }
 
 fn replies() -> Vec<Message<'static>> {
-    let got = |state| Message::Got {
-        entry: Some(row(b"", 5, state).entry),
-    };
-    let pong = |wall_ms, has_pending, missing_slices| Message::Pong {
-        wall_ms,
-        has_pending,
-        missing_slices,
-    };
+    let got = |state| Message::Got { entry: Some(row(b"", 5, state).entry) };
+    let pong = |wall_ms, has_pending, missing_slices| Message::Pong { wall_ms, has_pending, missing_slices };
     let mut replies = vec![
         pong(u64::MAX, Some(false), None),
         pong(258, None, None),
@@ -137,35 +92,16 @@ fn replies() -> Vec<Message<'static>> {
         got(State::Deleted),
         got(live(b"xy", true)),
         got(live(b"\xff", false)),
-        Message::Digest {
-            version: version(5),
-            sum: 0x0102_0304,
-        },
+        Message::Digest { version: version(5), sum: 0x0102_0304 },
         Message::digest_of(None),
-        Message::Page {
-            rows: rows().into(),
-            resume: Some(b"kkk"),
-            omits_dead_rows: false,
-        },
-        Message::Page {
-            rows: Vec::new().into(),
-            resume: None,
-            omits_dead_rows: false,
-        },
+        Message::Page { rows: rows().into(), resume: Some(b"kkk"), omits_dead_rows: false },
+        Message::Page { rows: Vec::new().into(), resume: None, omits_dead_rows: false },
         Message::Same,
         Message::KeyVersions {
-            key_versions: [5, 6]
-                .map(|hlc| KeyVersion {
-                    key: hlc << 40,
-                    version: version(hlc),
-                })
-                .to_vec(),
+            key_versions: [5, 6].map(|hlc| KeyVersion { key: hlc << 40, version: version(hlc) }).to_vec(),
             resume: Some(b"kkk"),
         },
-        Message::KeyVersions {
-            key_versions: Vec::new(),
-            resume: None,
-        },
+        Message::KeyVersions { key_versions: Vec::new(), resume: None },
     ];
     let reasons = [
         RefusalReason::Busy,
@@ -183,26 +119,11 @@ fn replies() -> Vec<Message<'static>> {
 fn paxos_messages() -> Vec<Message<'static>> {
     let (key, five) = (&b"a"[..], version(5));
     let messages = [
-        PaxosMessage::VersionQuery {
-            horizon: five,
-            keys: vec![key, b"bc"].into(),
-        },
-        PaxosMessage::Accept {
-            rows: rows().into(),
-        },
-        PaxosMessage::Read {
-            key,
-            digest_only: true,
-        },
-        PaxosMessage::Prepare {
-            key,
-            ballot: five,
-            only_adds_data: true,
-        },
-        PaxosMessage::VersionBound {
-            version: five,
-            is_incomplete: true,
-        },
+        PaxosMessage::VersionQuery { horizon: five, keys: vec![key, b"bc"].into() },
+        PaxosMessage::Accept { rows: rows().into() },
+        PaxosMessage::Read { key, digest_only: true },
+        PaxosMessage::Prepare { key, ballot: five, only_adds_data: true },
+        PaxosMessage::VersionBound { version: five, is_incomplete: true },
         PaxosMessage::Preempted { by: five },
         PaxosMessage::CasResult(Verdict::written(five)),
     ];
@@ -219,25 +140,15 @@ fn paxos_messages() -> Vec<Message<'static>> {
         proposal: Proposal::replace(condition, 2, row(key, 0, live(b"xy", true)).entry),
     });
     let messages = messages.into_iter().chain(decides).map(Message::Paxos);
-    messages
-        .chain([Message::Refused {
-            why: RefusalReason::Contended,
-        }])
-        .collect()
+    messages.chain([Message::Refused { why: RefusalReason::Contended }]).collect()
 }
 
 fn watch_messages() -> Vec<Message<'static>> {
-    let at = FeedPosition {
-        feed: 9,
-        number: 258,
-    };
+    let at = FeedPosition { feed: 9, number: 258 };
     let follow = |exact: bool| {
         WatchMessage::FeedRequest(Box::new(FeedRequest {
             shard: 3,
-            keys: WatchedKeys {
-                prefix: (*b"a").into(),
-                exact,
-            },
+            keys: WatchedKeys { prefix: (*b"a").into(), exact },
             slices: exact.then(|| Box::new(Slices::ALL)),
             from: at,
             waits: !exact,
@@ -271,21 +182,14 @@ pub(crate) fn all() -> Vec<Message<'static>> {
         paxos_messages(),
         watch_messages(),
         [
-            EpochMessage::Watermark {
-                oldest: 4,
-                newest: 258,
-            },
+            EpochMessage::Watermark { oldest: 4, newest: 258 },
             EpochMessage::RpcRequest(b"{}"),
             EpochMessage::RpcResponse(b"{}"),
         ]
         .map(Message::Epoch)
         .to_vec(),
-        vec![Message::Refused {
-            why: RefusalReason::Outdated,
-        }],
-        vec![Message::Epoch(EpochMessage::Generation(
-            Generation::first(7).next(),
-        ))],
+        vec![Message::Refused { why: RefusalReason::Outdated }],
+        vec![Message::Epoch(EpochMessage::Generation(Generation::first(7).next()))],
     ]
     .concat()
 }
@@ -303,11 +207,7 @@ pub(crate) fn since_version_5() -> Vec<Message<'static>> {
             slices: None,
             options: Some(ScanOptions::default()),
         }),
-        Message::Page {
-            rows: rows().into(),
-            resume: None,
-            omits_dead_rows: true,
-        },
+        Message::Page { rows: rows().into(), resume: None, omits_dead_rows: true },
         Message::Paxos(PaxosMessage::Cas {
             key: b"k",
             proposal: Proposal {

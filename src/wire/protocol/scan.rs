@@ -94,9 +94,7 @@ impl<'a> Scan<'a> {
     }
 
     pub(super) fn read(kind: u8, cursor: &mut Cursor<'a>) -> Result<Scan<'a>, Malformed> {
-        let options = (kind == SCAN_WITH_OPTIONS)
-            .then(|| read_options(cursor))
-            .transpose()?;
+        let options = (kind == SCAN_WITH_OPTIONS).then(|| read_options(cursor)).transpose()?;
         let flags = read_flags(cursor, FROM | AFTER | TO | SLICES)?;
         Ok(Scan {
             shard: cursor.u16()?,
@@ -147,36 +145,19 @@ mod tests {
 
     #[test]
     fn scan_options_and_live_pages_have_fixed_bytes() {
-        let page = Message::Page {
-            rows: Vec::new().into(),
-            resume: Some(b"k"),
-            omits_dead_rows: true,
-        };
-        let all = scan(ScanOptions {
-            direction: Direction::Reverse,
-            live_at_ms: Some(0x0102),
-            projection: Projection::Keys,
-        });
-        let sizes = scan(ScanOptions {
-            projection: Projection::Sizes,
-            ..ScanOptions::default()
-        });
+        let page = Message::Page { rows: Vec::new().into(), resume: Some(b"k"), omits_dead_rows: true };
+        let all =
+            scan(ScanOptions { direction: Direction::Reverse, live_at_ms: Some(0x0102), projection: Projection::Keys });
+        let sizes = scan(ScanOptions { projection: Projection::Sizes, ..ScanOptions::default() });
         let none = scan(ScanOptions::default());
         for (message, kind, body) in [
-            (
-                all,
-                0x07,
-                &b"\x07\x02\x01\0\0\0\0\0\0\x01\x02\0\x03\0\0\0\x01a"[..],
-            ),
+            (all, 0x07, &b"\x07\x02\x01\0\0\0\0\0\0\x01\x02\0\x03\0\0\0\x01a"[..]),
             (none, 0x07, b"\0\x01\x02\0\x03\0\0\0\x01a"),
             (sizes, 0x07, b"\x0a\x01\x02\0\x03\0\0\0\x01a"),
             (page, 0x89, b"\x01\x01k\0"),
         ] {
             assert_encoding(&message, kind, body);
-            assert_eq!(
-                Message::read(kind, &[&[8], &body[1..]].concat()),
-                Err(Malformed)
-            );
+            assert_eq!(Message::read(kind, &[&[8], &body[1..]].concat()), Err(Malformed));
         }
     }
 }

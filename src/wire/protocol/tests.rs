@@ -35,11 +35,7 @@ fn check(kind: u8, bytes: &[u8], context: &str) -> bool {
     };
     assert_eq!(message.kind(), kind, "{context}");
     let again = body(&message);
-    assert_eq!(
-        Message::read(kind, &again),
-        Ok(message.clone()),
-        "{context}"
-    );
+    assert_eq!(Message::read(kind, &again), Ok(message.clone()), "{context}");
     if let Message::Write { rows, .. } | Message::Page { rows, .. } = message {
         let rows = rows.into_vec();
         let memory = rows.capacity() * size_of::<Row<'_>>();
@@ -57,8 +53,7 @@ fn every_kind_round_trips_and_every_kind_has_a_sample() {
     for message in samples::all().into_iter().chain(samples::since_version_5()) {
         let kind = message.kind();
         assert_eq!(Message::read(kind, &body(&message)), Ok(message.clone()));
-        let is_request =
-            samples::all()[..13].contains(&message) || matches!(kind, 0x07 | 0x10..=0x2c | 0x7f);
+        let is_request = samples::all()[..13].contains(&message) || matches!(kind, 0x07 | 0x10..=0x2c | 0x7f);
         assert_eq!(message.is_reply(), !is_request, "{message:?}");
         sampled[usize::from(kind)] |= message != Message::Unknown(kind);
     }
@@ -96,11 +91,7 @@ fn flipped_bits_and_noise_never_panic() {
         for bit in 0..encoded.len() * 8 {
             let mut flipped = encoded.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            count(check(
-                message.kind(),
-                &flipped,
-                &format!("{message:?} {bit}"),
-            ));
+            count(check(message.kind(), &flipped, &format!("{message:?} {bit}")));
         }
     }
     let seed = 3;
@@ -110,9 +101,7 @@ fn flipped_bits_and_noise_never_panic() {
         let kind = kinds[rng.usize(0..kinds.len())];
         // Small bytes are likely to be valid states, flags and lengths.
         let small = rng.bool();
-        let noise: Vec<u8> = (0..rng.usize(0..70))
-            .map(|_| if small { rng.u8(0..4) } else { rng.u8(..) })
-            .collect();
+        let noise: Vec<u8> = (0..rng.usize(0..70)).map(|_| if small { rng.u8(0..4) } else { rng.u8(..) }).collect();
         count(check(kind, &noise, &format!("seed {seed} round {round}")));
     }
     assert!(valid > 3000 && invalid > 3000, "{valid} {invalid}");
@@ -137,14 +126,8 @@ fn row_counts_are_bounded_by_the_bytes_received() {
     assert_eq!(reserved(4, 3), None);
     assert_eq!(reserved(MESSAGE_ROWS_MAX as u64, 3), None);
     assert_eq!(reserved(u64::MAX, 3), None);
-    assert_eq!(
-        reserved(MESSAGE_ROWS_MAX as u64, MESSAGE_ROWS_MAX),
-        Some(MESSAGE_ROWS_MAX)
-    );
-    assert_eq!(
-        reserved(MESSAGE_ROWS_MAX as u64 + 1, MESSAGE_ROWS_MAX + 1),
-        None
-    );
+    assert_eq!(reserved(MESSAGE_ROWS_MAX as u64, MESSAGE_ROWS_MAX), Some(MESSAGE_ROWS_MAX));
+    assert_eq!(reserved(MESSAGE_ROWS_MAX as u64 + 1, MESSAGE_ROWS_MAX + 1), None);
 }
 
 #[test]
@@ -191,34 +174,15 @@ fn unknown_flags_and_states_are_rejected() {
     let absent = [&[1, ABSENT][..], &[0; 20]].concat();
     assert_eq!(Message::read(WRITE, &absent), Err(Malformed));
     let later = Message::read(REFUSED, &[200]);
-    assert_eq!(
-        later,
-        Ok(Message::Refused {
-            why: RefusalReason::Unknown
-        })
-    );
+    assert_eq!(later, Ok(Message::Refused { why: RefusalReason::Unknown }));
 }
 
 /// No write or deletion could ever replace a row with such a version.
 #[test]
 fn impossible_versions_are_rejected() {
-    for (wall_ms, good) in [
-        (0, true),
-        (WALL_MS_MAX, true),
-        (WALL_MS_MAX + 1, false),
-        ((1 << 48) - 1, false),
-    ] {
-        let version = Version {
-            hlc: wall_ms << 16 | 0xffff,
-            origin: u32::MAX,
-        };
-        for state in [
-            State::Deleted,
-            State::Live {
-                value: b"v",
-                text: true,
-            },
-        ] {
+    for (wall_ms, good) in [(0, true), (WALL_MS_MAX, true), (WALL_MS_MAX + 1, false), ((1 << 48) - 1, false)] {
+        let version = Version { hlc: wall_ms << 16 | 0xffff, origin: u32::MAX };
+        for state in [State::Deleted, State::Live { value: b"v", text: true }] {
             let entry = Entry { version, state };
             let row = Row { key: b"k", entry };
             let rows = SmallList::One(row);
@@ -226,11 +190,7 @@ fn impossible_versions_are_rejected() {
                 Message::Write { rows: rows.clone() },
                 Message::Got { entry: Some(entry) },
                 Message::digest_of(Some(&entry)),
-                Message::Page {
-                    rows,
-                    resume: None,
-                    omits_dead_rows: false,
-                },
+                Message::Page { rows, resume: None, omits_dead_rows: false },
             ] {
                 let read = check(message.kind(), &body(&message), "as it was written");
                 assert_eq!(read, good, "{message:?}");
@@ -241,25 +201,15 @@ fn impossible_versions_are_rejected() {
 
 #[test]
 fn checksums_distinguish_values_tombstones_and_absence() {
-    let entry = |state| Entry {
-        version: Version::ZERO,
-        state,
-    };
+    let entry = |state| Entry { version: Version::ZERO, state };
     let live = |value, text| entry(State::Live { value, text });
-    let sums = [
-        sum(&entry(State::Deleted)),
-        sum(&live(b"", false)),
-        sum(&live(b"\x00", false)),
-        sum(&live(b"a", false)),
-    ];
+    let sums =
+        [sum(&entry(State::Deleted)), sum(&live(b"", false)), sum(&live(b"\x00", false)), sum(&live(b"a", false))];
     for (at, sum) in sums.iter().enumerate() {
         assert!(!sums[..at].contains(sum), "{sums:?}");
     }
     assert_eq!(sum(&live(b"a", true)), sums[3]);
-    let zero = Message::Digest {
-        version: Version::ZERO,
-        sum: 0,
-    };
+    let zero = Message::Digest { version: Version::ZERO, sum: 0 };
     assert_eq!(Message::digest_of(None), zero);
     for state in [State::Deleted, live(b"", true).state] {
         assert_ne!(Message::digest_of(Some(&entry(state))), zero);
@@ -271,13 +221,7 @@ fn the_longest_row_fits_a_frame() {
     let value = vec![0; VALUE_BYTES_MAX];
     let longest = Row {
         key: &[b'k'; KEY_BYTES_MAX],
-        entry: Entry {
-            version: Version::ZERO,
-            state: State::Live {
-                value: &value,
-                text: false,
-            },
-        },
+        entry: Entry { version: Version::ZERO, state: State::Live { value: &value, text: false } },
     };
     let page = Message::Page {
         rows: SmallList::One(longest),
@@ -290,34 +234,14 @@ fn the_longest_row_fits_a_frame() {
 #[test]
 fn an_older_member_is_sent_no_intent_and_no_record() {
     let version = Version::at_ms(1);
-    let [plain, locked] = [Metadata::default(), Metadata::locked(version)]
-        .map(|it| it.wrap(version, State::text("v")));
-    for (key, entry, is_new) in [
-        (&b"k"[..], &plain, false),
-        (b"k", &locked, true),
-        (&[0xff; 9], &plain, true),
-    ] {
-        let rows = || {
-            vec![Row {
-                key,
-                entry: entry.as_entry(),
-            }]
-        };
-        for message in [
-            Message::Write {
-                rows: rows().into(),
-            },
-            Message::Paxos(PaxosMessage::Accept {
-                rows: rows().into(),
-            }),
-        ] {
+    let [plain, locked] = [Metadata::default(), Metadata::locked(version)].map(|it| it.wrap(version, State::text("v")));
+    for (key, entry, is_new) in [(&b"k"[..], &plain, false), (b"k", &locked, true), (&[0xff; 9], &plain, true)] {
+        let rows = || vec![Row { key, entry: entry.as_entry() }];
+        for message in
+            [Message::Write { rows: rows().into() }, Message::Paxos(PaxosMessage::Accept { rows: rows().into() })]
+        {
             assert_eq!([7, 8].map(|it| message.is_too_new_for(it)), [is_new, false]);
         }
     }
-    assert!(
-        Message::Got {
-            entry: Some(locked.as_entry())
-        }
-        .is_too_new_for(7)
-    );
+    assert!(Message::Got { entry: Some(locked.as_entry()) }.is_too_new_for(7));
 }

@@ -59,11 +59,7 @@ impl<'a> WatchMessage<'a> {
             WatchMessage::StatusRequest | WatchMessage::TopRequest => {}
             WatchMessage::Status { json } | WatchMessage::Top { json } => put_prefixed(out, json),
             WatchMessage::FeedRequest(it) => {
-                out.push(
-                    u8::from(it.keys.exact)
-                        | u8::from(it.waits) << 1
-                        | u8::from(it.slices.is_some()) << 2,
-                );
+                out.push(u8::from(it.keys.exact) | u8::from(it.waits) << 1 | u8::from(it.slices.is_some()) << 2);
                 out.extend(it.shard.to_le_bytes());
                 put_position(out, it.from);
                 put_prefixed(out, &it.keys.prefix);
@@ -80,28 +76,18 @@ impl<'a> WatchMessage<'a> {
     }
 
     /// Decodes the body of a message. Returns `None` if `kind` is not one of these messages.
-    pub(super) fn read(
-        kind: u8,
-        cursor: &mut Cursor<'a>,
-    ) -> Result<Option<WatchMessage<'a>>, Malformed> {
+    pub(super) fn read(kind: u8, cursor: &mut Cursor<'a>) -> Result<Option<WatchMessage<'a>>, Malformed> {
         Ok(Some(match kind {
             STATUS_REQUEST => WatchMessage::StatusRequest,
-            STATUS => WatchMessage::Status {
-                json: read_bytes(cursor, MEMBER_STATUS_BYTES_MAX)?,
-            },
+            STATUS => WatchMessage::Status { json: read_bytes(cursor, MEMBER_STATUS_BYTES_MAX)? },
             TOP_REQUEST => WatchMessage::TopRequest,
-            TOP => WatchMessage::Top {
-                json: read_bytes(cursor, TOP_BYTES_MAX)?,
-            },
+            TOP => WatchMessage::Top { json: read_bytes(cursor, TOP_BYTES_MAX)? },
             FEED_REQUEST => {
                 let flags = read_flags(cursor, 7)?;
                 WatchMessage::FeedRequest(Box::new(FeedRequest {
                     shard: cursor.u16()?,
                     from: read_position(cursor)?,
-                    keys: WatchedKeys {
-                        prefix: read_bytes(cursor, KEY_BYTES_MAX)?.into(),
-                        exact: flags & 1 != 0,
-                    },
+                    keys: WatchedKeys { prefix: read_bytes(cursor, KEY_BYTES_MAX)?.into(), exact: flags & 1 != 0 },
                     waits: flags & 2 != 0,
                     slices: read_slices(cursor, flags & 4 != 0)?,
                 }))
@@ -126,8 +112,5 @@ fn put_position(out: &mut Vec<u8>, position: FeedPosition) {
 }
 
 fn read_position(cursor: &mut Cursor<'_>) -> Result<FeedPosition, Malformed> {
-    Ok(FeedPosition {
-        feed: cursor.u64()?,
-        number: cursor.u64()?,
-    })
+    Ok(FeedPosition { feed: cursor.u64()?, number: cursor.u64()? })
 }

@@ -29,11 +29,8 @@ fn scrape_when_ready(nodes: &[&Node]) -> Vec<String> {
 /// Sends a request such as `PUT /kv/a`, checks its status, and returns the version in the answer.
 fn expect_status(node: &Node, request: &str, headers: &str, status: u16) -> String {
     let mut client = node.connect();
-    let head =
-        format!("{request} HTTP/1.1\r\nHost: localhost\r\n{headers}Content-Length: 0\r\n\r\n");
-    let answer = client
-        .send(head.as_bytes())
-        .and_then(|()| client.answer_head());
+    let head = format!("{request} HTTP/1.1\r\nHost: localhost\r\n{headers}Content-Length: 0\r\n\r\n");
+    let answer = client.send(head.as_bytes()).and_then(|()| client.answer_head());
     let answer = answer.expect("an answer");
     assert_eq!(answer.status, status, "{request}");
     answer.field("x-kv-version").unwrap_or_default().to_owned()
@@ -47,12 +44,7 @@ fn contend_for_a_lock(holder: &Node, other: &Node) {
     expect_status(other, &format!("DELETE /kv/lock?if={first}"), "", 412);
     let outdated = format!("If-Match: \"{first}\"\r\n");
     expect_status(other, "GET /kv/lock?r=2", &outdated, 412);
-    expect_status(
-        other,
-        "GET /kv/lock?r=3&wait=1s",
-        "If-None-Match: *\r\n",
-        304,
-    );
+    expect_status(other, "GET /kv/lock?r=3&wait=1s", "If-None-Match: *\r\n", 304);
     expect_status(other, "GET /watch?key=lock", "", 200);
     expect_status(holder, &format!("DELETE /kv/lock?if={second}"), "", 200);
     expect_status(other, "GET /kv/lock?r=2", "", 404);

@@ -34,12 +34,7 @@ pub(crate) struct Workload {
 impl Workload {
     /// A workload that must fire no alert.
     pub(crate) fn without_alerts(name: &str, before: Vec<String>, after: Vec<String>) -> Workload {
-        Workload {
-            name: name.to_owned(),
-            before,
-            after,
-            expected: Expected::default(),
-        }
+        Workload { name: name.to_owned(), before, after, expected: Expected::default() }
     }
 
     fn series(&self) -> Vec<Value> {
@@ -69,12 +64,8 @@ impl Workload {
     fn tests(&self) -> Value {
         let test = |query: &str, samples: Vec<Value>| json!({"expr": query, "eval_time": format!("{MINUTES}m"), "exp_samples": samples});
         let alert = |name| json!({"labels": format!("{{alertname=\"{name}\"}}"), "value": 1});
-        let alerts =
-            format!("group by (alertname) (ALERTS{{alertname!~\"{HOST_DEPENDENT_ALERTS}\"}})");
-        let mut tests = vec![test(
-            &alerts,
-            self.expected.alerts.iter().map(alert).collect(),
-        )];
+        let alerts = format!("group by (alertname) (ALERTS{{alertname!~\"{HOST_DEPENDENT_ALERTS}\"}})");
+        let mut tests = vec![test(&alerts, self.expected.alerts.iter().map(alert).collect())];
         for query in dashboard_queries() {
             tests.push(match query.contains("kvstore_failed_") {
                 true => {
@@ -93,17 +84,14 @@ impl Workload {
 fn samples(page: &str) -> BTreeMap<&str, f64> {
     let lines = page.lines().filter(|line| !line.starts_with('#'));
     let pairs = lines.filter_map(|line| line.rsplit_once(' '));
-    pairs
-        .map(|(series, value)| (series, value.parse().expect("a number")))
-        .collect()
+    pairs.map(|(series, value)| (series, value.parse().expect("a number"))).collect()
 }
 
 /// The queries of all panels, with values for Grafana's variables.
 fn dashboard_queries() -> Vec<String> {
     let text = include_str!("../../../deploy/grafana/kvstore.json");
     let text = text.replace("$instance", ".+");
-    let dashboard: Value =
-        serde_json::from_str(&text.replace("$__rate_interval", "5m")).expect("JSON");
+    let dashboard: Value = serde_json::from_str(&text.replace("$__rate_interval", "5m")).expect("JSON");
     let panels = dashboard["panels"].as_array().expect("panels");
     let targets = panels.iter().filter_map(|it| it["targets"].as_array());
     let queries = targets.flatten().filter_map(|it| it["expr"].as_str());
@@ -114,9 +102,7 @@ fn dashboard_queries() -> Vec<String> {
 }
 
 pub(super) fn shipped_file(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("deploy")
-        .join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy").join(name)
 }
 
 /// Panics unless the rules and the dashboard show what each workload expects.
@@ -140,11 +126,7 @@ pub(super) fn test_rules(file: &Path) {
         return println!("skipped: promtool is not installed");
     };
     let printed = [ran.stdout, ran.stderr].concat();
-    assert!(
-        ran.status.success(),
-        "{}",
-        String::from_utf8_lossy(&printed)
-    );
+    assert!(ran.status.success(), "{}", String::from_utf8_lossy(&printed));
 }
 
 #[test]
@@ -158,22 +140,14 @@ fn the_dashboard_shows_dead_members_and_the_stored_bytes() {
     ];
     let series = series.map(|(series, values)| json!({"series": series, "values": values}));
     let queries = dashboard_queries();
-    let lowest = [
-        ("kvstore_ready", 0),
-        ("max by (peer)", 0),
-        ("kvstore_sstable_bytes", 520),
-    ];
+    let lowest = [("kvstore_ready", 0), ("max by (peer)", 0), ("kvstore_sstable_bytes", 520)];
     let tests = lowest.map(|(start, value)| {
-        let query = queries
-            .iter()
-            .find(|it| it.starts_with(start))
-            .expect(start);
+        let query = queries.iter().find(|it| it.starts_with(start)).expect(start);
         json!({"expr": format!("min({query})"), "exp_samples": [{"labels": "{}", "value": value}]})
     });
     let group = json!({"interval": "1m", "input_series": series, "promql_expr_test": tests});
     let dir = scratch();
     let file = dir.path().join("dashboard");
-    std::fs::write(&file, json!({"tests": [group]}).to_string())
-        .expect("the scratch directory is writable");
+    std::fs::write(&file, json!({"tests": [group]}).to_string()).expect("the scratch directory is writable");
     test_rules(&file);
 }

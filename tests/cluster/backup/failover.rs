@@ -9,10 +9,7 @@ use crate::three_nodes::{ThreeNodes, wait_until};
 fn commands_fail_over_when_the_first_node_is_not_a_member() {
     let (mut six_members, scratch) = (SixNodes::start(&[]), scratch());
     six_members.start_node(3);
-    let (dir, urls) = (
-        scratch.path(),
-        format!("{},{}", six_members.name(3), six_members.name(0)),
-    );
+    let (dir, urls) = (scratch.path(), format!("{},{}", six_members.name(3), six_members.name(0)));
     for (line, wanted) in [
         ("put -if absent k 1", ""),
         ("get k", "1"),
@@ -23,17 +20,11 @@ fn commands_fail_over_when_the_first_node_is_not_a_member() {
         ("cluster", "3 members"),
         ("cluster -dry-run set virtual-nodes=16", "plan: "),
     ] {
-        assert!(
-            run(dir, &format!("{line} -url {urls}")).contains(wanted),
-            "{line}"
-        );
+        assert!(run(dir, &format!("{line} -url {urls}")).contains(wanted), "{line}");
     }
     six_members.kill(0);
     let alone = output(command(dir).args(["get", "k", "-url", &urls]));
-    assert!(
-        String::from_utf8_lossy(&alone.stderr).contains("waits to be taken in"),
-        "{alone:?}"
-    );
+    assert!(String::from_utf8_lossy(&alone.stderr).contains("waits to be taken in"), "{alone:?}");
 }
 
 #[test]
@@ -47,38 +38,20 @@ fn a_prefix_is_deleted_through_a_member_that_has_missed_its_keys() {
     // The hints are on the coordinator.
     cluster.kill(0);
     cluster.start_node(2);
-    let attempt = |line: &str| {
-        output(
-            command(dir)
-                .args(line.split(' '))
-                .args(["-url", &ports[1].to_string()]),
-        )
-    };
+    let attempt = |line: &str| output(command(dir).args(line.split(' ')).args(["-url", &ports[1].to_string()]));
     wait_until("a majority", || {
         let scan = attempt("scan -r 2 none");
-        scan.status
-            .success()
-            .then_some(())
-            .ok_or(format!("{scan:?}"))
+        scan.status.success().then_some(()).ok_or(format!("{scan:?}"))
     });
     assert_eq!(attempt("del -r 1 -prefix u/").stdout, b"0 keys deleted\n");
     assert_eq!(attempt("del -prefix u/").stdout, b"2 keys deleted\n");
     cluster.put(2, "u/3", "v");
     cluster.kill(1);
     let alone = attempt("del -prefix u/");
-    assert!(
-        alone.status.success() && alone.stdout == b"1 key deleted\n",
-        "{alone:?}"
-    );
-    assert!(
-        alone.stderr.starts_with(b"warning: no majority"),
-        "{alone:?}"
-    );
+    assert!(alone.status.success() && alone.stdout == b"1 key deleted\n", "{alone:?}");
+    assert!(alone.stderr.starts_with(b"warning: no majority"), "{alone:?}");
     let quiet = attempt("del -q -prefix u/");
-    assert!(
-        quiet.stderr.starts_with(b"warning: no majority"),
-        "{quiet:?}"
-    );
+    assert!(quiet.stderr.starts_with(b"warning: no majority"), "{quiet:?}");
     let strict = attempt("del -consistency quorum -prefix u/");
     assert_eq!(strict.status.code(), Some(3), "{strict:?}");
 }

@@ -3,14 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use super::restore::{
-    configuration, fill, reconfigured_cluster, restore, run_with_status, start_printed,
-};
+use super::restore::{configuration, fill, reconfigured_cluster, restore, run_with_status, start_printed};
 use super::{replace_data_dir, run};
 use crate::process::{Node, scratch};
-use crate::three_nodes::{
-    ThreeNodes, get, peer_list, ports, put, start_member, wait_for_health, wait_until,
-};
+use crate::three_nodes::{ThreeNodes, get, peer_list, ports, put, start_member, wait_for_health, wait_until};
 
 fn wait_for_status(dir: &Path, ports: &[u16]) {
     let line = format!("status {}", peer_list(ports).replace(',', " "));
@@ -41,22 +37,15 @@ fn five_members_are_restored_from_a_backup_of_four() {
     assert_eq!(rows.lines().count(), 100);
 
     assert_eq!(run_with_status(dir, &format!("backup -to b {first}")).0, 3);
-    let (code, summary, warning) =
-        run_with_status(dir, &format!("backup -allow-down -to b {last} {first}"));
-    assert!(
-        code == 0 && warning.contains(&format!("warning: {last} is down")),
-        "{warning}"
-    );
+    let (code, summary, warning) = run_with_status(dir, &format!("backup -allow-down -to b {last} {first}"));
+    assert!(code == 0 && warning.contains(&format!("warning: {last} is down")), "{warning}");
     assert!(summary.contains("4 of 5 members"), "{summary}");
     run(dir, "check b");
     drop(nodes);
     fs::remove_dir_all(dir.join("old")).expect("it is ours");
 
     let advice = run_with_status(dir, &format!("restore b spare -member localhost:{first}")).2;
-    assert!(
-        advice.contains(&format!("kvstore restore -member {last}")),
-        "{advice}"
-    );
+    assert!(advice.contains(&format!("kvstore restore -member {last}")), "{advice}");
     let start = |port: &u16| start_printed(dir, &restore(dir, "b", *port), *port);
     let empty = start(&ports[4]);
     for n in 0..10 {

@@ -11,27 +11,14 @@ use super::run;
 use crate::process::{Node, command, output, scratch};
 use crate::six_nodes::SixNodes;
 use crate::test_ca::{Authority, settings};
-use crate::three_nodes::{
-    ThreeNodes, get, peer_list, ports, start_member, wait_for_health, wait_until,
-};
+use crate::three_nodes::{ThreeNodes, get, peer_list, ports, start_member, wait_for_health, wait_until};
 
 const ONE_REPLICA: [(&str, &str); 1] = [("CLUSTER_REPLICATION_FACTOR", "1")];
 
 pub(super) fn run_with_status(dir: &Path, line: &str) -> (i32, String, String) {
-    let Output {
-        status,
-        stdout,
-        stderr,
-    } = command(dir)
-        .args(line.split(' '))
-        .output()
-        .expect("it starts");
+    let Output { status, stdout, stderr } = command(dir).args(line.split(' ')).output().expect("it starts");
     let text = |bytes| String::from_utf8(bytes).expect("text");
-    (
-        status.code().expect("an exit code"),
-        text(stdout),
-        text(stderr),
-    )
+    (status.code().expect("an exit code"), text(stdout), text(stderr))
 }
 
 /// Stores 200 keys with this value on a majority of their replicas, and returns them as `scan` prints them.
@@ -74,10 +61,7 @@ pub(super) fn configuration(node: &Node) -> Value {
 pub(super) fn reconfigured_cluster(dir: &Path) -> (ThreeNodes, Value) {
     let cluster = ThreeNodes::start(&ONE_REPLICA);
     let first = peer_list(&[cluster.port(0)]);
-    run(
-        dir,
-        &format!("cluster -at {first} set n=3 virtual-nodes=16 zone:{first}=east"),
-    );
+    run(dir, &format!("cluster -at {first} set n=3 virtual-nodes=16 zone:{first}=east"));
     let decided = configuration(cluster.node(0));
     assert!(decided.to_string().starts_with("[3,2,2,16,") && decided.to_string().contains("east"));
     (cluster, decided)
@@ -91,39 +75,24 @@ fn the_last_of_three_nightly_backups_is_restored_with_its_n_and_zones() {
     let ports = [0, 1, 2].map(|at| cluster.port(at));
     let mut manual = include_str!("../../../docs/backup.md").lines();
     let nightly = manual.find_map(|line| line.strip_prefix("15 3 * * * kvstore "));
-    let nightly = (nightly
-        .expect("the cron line")
-        .replace("/var/backups/kvstore", "nights"))
-    .replace("-keep 7", "-keep 2")
-    .replace(
-        "localhost:8081,localhost:8082,localhost:8083",
-        &peer_list(&[ports[1], ports[2], ports[0]]),
-    );
+    let nightly = (nightly.expect("the cron line").replace("/var/backups/kvstore", "nights"))
+        .replace("-keep 7", "-keep 2")
+        .replace("localhost:8081,localhost:8082,localhost:8083", &peer_list(&[ports[1], ports[2], ports[0]]));
     fs::create_dir_all(dir.join("nights/2020-01-01T000000.000Z")).expect("somebody's folder");
     let mut rows = String::new();
     for night in ["first", "second", "third"] {
         rows = fill(dir, ports[0], night);
         run(dir, &nightly);
     }
-    assert_eq!(
-        fs::read_dir(dir.join("nights"))
-            .expect("it is there")
-            .count(),
-        4
-    );
+    assert_eq!(fs::read_dir(dir.join("nights")).expect("it is there").count(), 4);
     assert_eq!(run(dir, &format!("backup -list {}", peer_list(&ports))), "");
     assert!(run(dir, "check nights/latest").contains("nights/latest is whole"));
     drop(cluster);
 
     let (code, _, error) = run_with_status(dir, "restore nights/latest data");
-    assert!(
-        code == 2 && error.contains(&peer_list(&ports[..1])),
-        "{error}"
-    );
+    assert!(code == 2 && error.contains(&peer_list(&ports[..1])), "{error}");
     let nodes = ports.map(|port| start_printed(dir, &restore(dir, "nights/latest", port), port));
-    nodes
-        .iter()
-        .for_each(|node| assert_eq!(configuration(node), decided));
+    nodes.iter().for_each(|node| assert_eq!(configuration(node), decided));
     assert_eq!(run(dir, &format!("scan -url {}", ports[2])), rows);
 }
 
@@ -135,19 +104,14 @@ fn members_from_different_backups_are_reported_unless_one_was_accepted_into_a_li
         run(dir, &format!("backup -to {day} {}", ports[0]));
     }
     let restore = |cluster: &mut ThreeNodes, at: usize, day: &str| {
-        run(
-            dir,
-            &format!("restore {day} copy -member localhost:{}", ports[at]),
-        );
+        run(dir, &format!("restore {day} copy -member localhost:{}", ports[at]));
         super::replace_data_dir(cluster, at, &dir.join("copy"));
     };
     let await_status = |line: &str, exit: i32, expected: &str| {
         for port in ports {
             wait_until(expected, || {
                 let (code, text, _) = run_with_status(dir, &format!("{line} {port}"));
-                (code == exit && text.contains(expected))
-                    .then_some(())
-                    .ok_or(text)
+                (code == exit && text.contains(expected)).then_some(()).ok_or(text)
             });
         }
     };
@@ -185,18 +149,13 @@ fn backups_copied_into_place_keep_the_decided_configuration_with_the_old_setting
             if is_of_83fb99f {
                 let label = fs::read(copy.join("BACKUP")).expect("it has one");
                 let mut label: Value = checksummed::decode(&label, 1).expect("it is intact");
-                label
-                    .as_object_mut()
-                    .and_then(|it| it.remove("replication"))
-                    .expect("it has one");
+                label.as_object_mut().and_then(|it| it.remove("replication")).expect("it has one");
                 fs::write(copy.join("BACKUP"), checksummed::encode(&label)).expect("it is ours");
             }
             super::replace_data_dir(&mut cluster, at, &copy);
         }
         (0..3).for_each(|at| cluster.start_node(at));
-        cluster
-            .running()
-            .for_each(|node| assert_eq!(configuration(node), decided));
+        cluster.running().for_each(|node| assert_eq!(configuration(node), decided));
     }
     let cwd = cluster.node(0).cwd.clone();
     cluster.kill(0);
@@ -210,15 +169,8 @@ fn backups_copied_into_place_keep_the_decided_configuration_with_the_old_setting
 #[test]
 fn a_cluster_is_restored_at_other_addresses() {
     let (cluster, scratch) = (ThreeNodes::start(&ONE_REPLICA), scratch());
-    let (dir, old, new) = (
-        scratch.path(),
-        [0, 1, 2].map(|at| cluster.port(at)),
-        ports::<3>(),
-    );
-    run(
-        dir,
-        &format!("cluster -at {0} set n=2 zone:localhost:{0}=east", old[0]),
-    );
+    let (dir, old, new) = (scratch.path(), [0, 1, 2].map(|at| cluster.port(at)), ports::<3>());
+    run(dir, &format!("cluster -at {0} set n=2 zone:localhost:{0}=east", old[0]));
     let rows = fill(dir, old[0], "v");
     run(dir, &format!("backup -to b {}", old[0]));
     drop(cluster);
@@ -232,23 +184,16 @@ fn a_cluster_is_restored_at_other_addresses() {
     for flag in [" -reform", ""] {
         let start = |at: usize| start_printed(dir, &(lines[at].trim().to_owned() + flag), new[at]);
         let nodes = [0, 1, 2].map(start);
-        wait_until("moved", || {
-            match run_with_status(dir, &format!("status {} {} {}", new[0], new[1], new[2])) {
-                (0, ..) => Ok(()),
-                (_, text, _) => Err(text),
-            }
+        wait_until("moved", || match run_with_status(dir, &format!("status {} {} {}", new[0], new[1], new[2])) {
+            (0, ..) => Ok(()),
+            (_, text, _) => Err(text),
         });
         let found = configuration(&nodes[0]).to_string();
-        assert!(
-            found.starts_with("[2,2,2,") && found.contains("east"),
-            "{found}"
-        );
+        assert!(found.starts_with("[2,2,2,") && found.contains("east"), "{found}");
         for port in new {
             assert_eq!(run(dir, &format!("scan -r 1 -url {port}")), rows);
         }
-        nodes
-            .into_iter()
-            .for_each(|node| assert!(node.stop().success()));
+        nodes.into_iter().for_each(|node| assert!(node.stop().success()));
     }
 }
 
@@ -261,25 +206,11 @@ fn one_or_all_added_members_are_restored_with_the_initial_peer_list() {
     six_members.assert_command(0, "add @3", 0, "done after ");
     // The node that waits to be added is passed over.
     six_members.start_node(4);
-    run(
-        dir,
-        &format!(
-            "backup -to b {} {}",
-            six_members.name(4),
-            six_members.name(0)
-        ),
-    );
+    run(dir, &format!("backup -to b {} {}", six_members.name(4), six_members.name(0)));
     six_members.kill(4);
     let restore = |six_members: &mut SixNodes, at| {
         six_members.kill_and_wipe(at);
-        run(
-            dir,
-            &format!(
-                "restore b {} -member {}",
-                six_members.data(at).display(),
-                six_members.name(at)
-            ),
-        );
+        run(dir, &format!("restore b {} -member {}", six_members.data(at).display(), six_members.name(at)));
     };
     restore(&mut six_members, 3);
     six_members.start_node(3);
@@ -299,64 +230,34 @@ fn too_few_members_are_never_reported_as_the_whole_cluster() {
     run(dir, &format!("backup -to b {}", ports[0]));
     assert!(run(dir, "export -dir b").ends_with("{\"end\":true,\"rows\":200}\n"));
 
-    let thrice = format!(
-        "export -dir b/localhost_{0} -dir b/localhost_{0} -dir b/localhost_{0}",
-        ports[0]
-    );
+    let thrice = format!("export -dir b/localhost_{0} -dir b/localhost_{0} -dir b/localhost_{0}", ports[0]);
     let (code, rows, error) = run_with_status(dir, &thrice);
-    assert!(
-        code == 3 && rows.is_empty() && error.contains("1 of 3 members"),
-        "{error}"
-    );
+    assert!(code == 3 && rows.is_empty() && error.contains("1 of 3 members"), "{error}");
     let (code, rows, warning) = run_with_status(dir, &format!("{thrice} -partial"));
-    assert!(
-        code == 0
-            && rows.contains("\"end\":true")
-            && warning.contains("warning: this reads 1 of 3")
-    );
+    assert!(code == 0 && rows.contains("\"end\":true") && warning.contains("warning: this reads 1 of 3"));
     for is_held in [true, false] {
         let mut keys = (0..200).map(|n| format!("k{n:03}"));
-        let key = keys
-            .find(|key| rows.contains(key) == is_held)
-            .expect("there are both");
+        let key = keys.find(|key| rows.contains(key) == is_held).expect("there are both");
         let code = run_with_status(dir, &format!("{thrice} -start {key} -end {key}")).0;
         assert_eq!(code, if is_held { 0 } else { 3 }, "{key}");
     }
     fs::remove_dir_all(dir.join(format!("b/localhost_{}", ports[1]))).expect("it is there");
-    assert_eq!(
-        [
-            run_with_status(dir, "check b").0,
-            run_with_status(dir, "export -dir b").0
-        ],
-        [1, 3]
-    );
+    assert_eq!([run_with_status(dir, "check b").0, run_with_status(dir, "export -dir b").0], [1, 3]);
 
-    let (_, _, warning) = run_with_status(
-        dir,
-        &format!("backup -list {0} {0} 127.0.0.1:{0}", ports[0]),
-    );
+    let (_, _, warning) = run_with_status(dir, &format!("backup -list {0} {0} 127.0.0.1:{0}", ports[0]));
     assert!(warning.contains("this covers 1 of 3 members"), "{warning}");
     cluster.kill(2);
     let (code, _, error) = run_with_status(dir, &format!("backup -to c {}", ports[0]));
-    assert!(
-        code == 3 && error.contains(&peer_list(&ports[2..])),
-        "{error}"
-    );
+    assert!(code == 3 && error.contains(&peer_list(&ports[2..])), "{error}");
     assert!(!dir.join("c").exists());
-    assert_eq!(
-        run(dir, &format!("backup -list {}", peer_list(&ports[..2]))),
-        ""
-    );
+    assert_eq!(run(dir, &format!("backup -list {}", peer_list(&ports[..2]))), "");
 
     let data = cluster.node(0).cwd.with_file_name("node3").join("data");
     fs::remove_dir_all(data).expect("it had data");
     cluster.start_node(2);
     wait_for_health(cluster.node(0), 503, "mismatch");
     let (code, _, error) = run_with_status(dir, &format!("backup -to c {}", ports[0]));
-    assert!(
-        code == 3 && error.contains("another data directory"),
-        "{error}"
-    );
+    assert!(code == 3 && error.contains("another data directory"), "{error}");
 }
 
 #[test]
@@ -364,40 +265,21 @@ fn a_cluster_with_tls_and_tokens_is_backed_up() {
     const TOKEN: &str = "the-token-of-the-backup";
     let (scratch, authority, ports) = (scratch(), Authority::new(), ports::<2>());
     let mut settings = settings("require");
-    settings.extend([
-        ("CLUSTER_SECRET", "the secret of these members"),
-        ("CLIENT_TOKEN", TOKEN),
-    ]);
+    settings.extend([("CLUSTER_SECRET", "the secret of these members"), ("CLIENT_TOKEN", TOKEN)]);
     let nodes = ports.map(|port| {
         let name = port.to_string();
         authority.issue(&scratch.path().join(&name), "localhost", 4000);
-        start_member(
-            scratch.path(),
-            &name,
-            port,
-            &settings,
-            &["-cores", "1", "-peers", &peer_list(&ports)],
-        )
+        start_member(scratch.path(), &name, port, &settings, &["-cores", "1", "-peers", &peer_list(&ports)])
     });
     let back_up = |token: &str| {
         let mut backup = command(&nodes[0].cwd);
         backup.envs([("TLS_CA_FILE", "ca.pem"), ("CLIENT_TOKEN", token)]);
-        output(backup.args([
-            "backup",
-            "-to",
-            "b",
-            &format!("https://localhost:{}", ports[0]),
-        ]))
+        output(backup.args(["backup", "-to", "b", &format!("https://localhost:{}", ports[0])]))
     };
     assert_eq!(back_up("a-token-that-is-wrong").status.code(), Some(3));
     wait_until("backed up", || {
         let run = back_up(TOKEN);
         run.status.success().then_some(()).ok_or(format!("{run:?}"))
     });
-    assert_eq!(
-        run(&nodes[0].cwd, "check b")
-            .matches("began as the backup")
-            .count(),
-        2
-    );
+    assert_eq!(run(&nodes[0].cwd, "check b").matches("began as the backup").count(), 2);
 }

@@ -19,29 +19,18 @@ const TELLERS: usize = 3;
 const ACCOUNTS: usize = 8;
 
 fn post(node: &Node, target: &str, body: &str) -> (u16, String) {
-    let answer = node
-        .connect()
-        .post(target, body.as_bytes())
-        .expect("an answer");
+    let answer = node.connect().post(target, body.as_bytes()).expect("an answer");
     (answer.status, answer.text())
 }
 
 fn transaction(node: &Node, items: impl Iterator<Item = Value>) -> (u16, String) {
-    post(
-        node,
-        "/txn",
-        &json!({"items": items.collect::<Value>()}).to_string(),
-    )
+    post(node, "/txn", &json!({"items": items.collect::<Value>()}).to_string())
 }
 
 /// Moves money from a teller's first account to its others. No part of the amounts adds up to 0.
 fn transfer(node: &Node, teller: usize) -> bool {
     let amount = |at| {
-        if at == 0 {
-            1 - (1 << (ACCOUNTS - 1))
-        } else {
-            1 << (at - 1)
-        }
+        if at == 0 { 1 - (1 << (ACCOUNTS - 1)) } else { 1 << (at - 1) }
     };
     let item = |at| json!({"key": format!("account{}", teller * ACCOUNTS + at), "by": amount(at)});
     transaction(node, (0..ACCOUNTS).map(item)).0 == 200
@@ -52,11 +41,7 @@ fn during_transfers(nodes: &[&Node], rounds: usize, back_up: impl Fn(usize)) {
     let (transfers, is_over) = (&AtomicUsize::new(0), &AtomicBool::new(false));
     let await_transfers = || {
         let enough = transfers.load(SeqCst) + 2 * TELLERS;
-        wait_until("transferring", || {
-            (transfers.load(SeqCst) >= enough)
-                .then_some(())
-                .ok_or_else(String::new)
-        });
+        wait_until("transferring", || (transfers.load(SeqCst) >= enough).then_some(()).ok_or_else(String::new));
     };
     std::thread::scope(|scope| {
         for (teller, node) in nodes.iter().cycle().take(TELLERS).enumerate() {
@@ -146,13 +131,7 @@ fn relayed(
 
 fn restore_all(cluster: &mut ThreeNodes, dir: &Path, backup: &str) {
     for at in 0..3 {
-        run(
-            dir,
-            &format!(
-                "restore {backup} copy -member localhost:{}",
-                cluster.port(at)
-            ),
-        );
+        run(dir, &format!("restore {backup} copy -member localhost:{}", cluster.port(at)));
         replace_data_dir(cluster, at, &dir.join("copy"));
     }
     (0..3).for_each(|at| cluster.start_node(at));
@@ -162,10 +141,7 @@ fn restore_all(cluster: &mut ThreeNodes, dir: &Path, backup: &str) {
 /// With one replica, no member can make up for what another's backup lacks.
 #[test]
 fn a_bank_keeps_its_total_although_the_members_are_copied_at_different_times() {
-    let (mut cluster, scratch) = (
-        ThreeNodes::start(&[("CLUSTER_REPLICATION_FACTOR", "1")]),
-        scratch(),
-    );
+    let (mut cluster, scratch) = (ThreeNodes::start(&[("CLUSTER_REPLICATION_FACTOR", "1")]), scratch());
     let dir = scratch.path();
     during_transfers(&cluster.running().collect::<Vec<_>>(), 1, |_| {
         let (code, _, error) = relayed(dir, "backup -to b", cluster.port(0), |request| {
@@ -190,10 +166,7 @@ fn a_bank_keeps_its_total_in_backups_without_a_member() {
     cluster.kill(2);
     cluster.wait_until_failure_detected();
     during_transfers(&cluster.running().collect::<Vec<_>>(), 4, |_| {
-        run(
-            dir,
-            &format!("backup -allow-down -into all {}", cluster.port(0)),
-        );
+        run(dir, &format!("backup -allow-down -into all {}", cluster.port(0)));
         exported(dir, "all/latest");
     });
     cluster.start_node(2);
@@ -209,10 +182,7 @@ fn a_single_node_keeps_the_total_in_its_own_backups() {
         assert_eq!(post(&node, &format!("/backup?name={round}"), "").0, 200);
     });
     let [.., last] = [0, 1, 2].map(|round| exported(old.path(), &format!("data/backups/{round}")));
-    run(
-        old.path(),
-        &format!("restore data/backups/2 {}/data", new.path().display()),
-    );
+    run(old.path(), &format!("restore data/backups/2 {}/data", new.path().display()));
     assert_eq!(snapshot(&Node::start(new.path(), &[], &[])), last);
 }
 
@@ -228,11 +198,7 @@ fn a_backup_starts_again_after_a_broken_hold_and_needs_none_of_an_older_node() {
             }
             None
         });
-        assert_eq!(
-            (code, error.matches("were not held").count()),
-            (exit, breaks),
-            "{error}"
-        );
+        assert_eq!((code, error.matches("were not held").count()), (exit, breaks), "{error}");
         assert_eq!(dir.join("b").exists(), exit == 0);
         assert_eq!(run(dir, &format!("backup -list {}", node.port)), "");
     }
@@ -265,18 +231,13 @@ fn a_member_that_returns_during_the_backup_is_included() {
     cluster.kill(2);
     cluster.wait_until_failure_detected();
     let (port, mut is_down) = (cluster.port(0), true);
-    let (code, summary, warnings) = relayed(
-        scratch.path(),
-        "backup -allow-down -to b",
-        port,
-        |request| {
-            if request.starts_with("POST /backup?") && std::mem::take(&mut is_down) {
-                cluster.start_node(2);
-                cluster.wait_until_healthy();
-            }
-            None
-        },
-    );
+    let (code, summary, warnings) = relayed(scratch.path(), "backup -allow-down -to b", port, |request| {
+        if request.starts_with("POST /backup?") && std::mem::take(&mut is_down) {
+            cluster.start_node(2);
+            cluster.wait_until_healthy();
+        }
+        None
+    });
     assert!(code == 0 && warnings.contains("starts again"), "{warnings}");
     assert!(summary.starts_with("b  3 members"), "{summary}");
 }

@@ -13,10 +13,7 @@ const AS_NOBODY: &str = "setpriv --reuid 65534 --regid 65534 --clear-groups --pd
 #[expect(clippy::print_stdout, reason = "the log must show what was skipped")]
 fn fixture() -> Option<Fixture> {
     let probe = format!("{IN_NAMESPACE} {AS_NOBODY} prlimit");
-    if !output(Command::new("sh").args(["-c", &probe]))
-        .status
-        .success()
-    {
+    if !output(Command::new("sh").args(["-c", &probe])).status.success() {
         println!("skipped: this needs root, PID namespaces and util-linux");
         return None;
     }
@@ -51,9 +48,7 @@ fn the_lock_is_released_when_no_more_threads_can_start() {
 #[test]
 fn a_command_reads_the_terminal_in_a_new_pid_namespace() {
     let Some(it) = fixture() else { return };
-    let line = format!(
-        r#"exec {IN_NAMESPACE} "$KVSTORE" lock -ttl 1h job -- sh -c 'read line; echo $line >started'"#
-    );
+    let line = format!(r#"exec {IN_NAMESPACE} "$KVSTORE" lock -ttl 1h job -- sh -c 'read line; echo $line >started'"#);
     let Some((mut terminal, mut keyboard)) = it.on_terminal(&line) else {
         return;
     };

@@ -22,8 +22,7 @@ struct User {
 
 impl User {
     fn post(&self, target: &str, body: &str) -> Answer {
-        let head =
-            format!("POST {target} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {TOKEN}");
+        let head = format!("POST {target} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {TOKEN}");
         let request = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
         let mut connection = self.node.connect();
         connection.send(request.as_bytes()).expect("it is open");
@@ -39,9 +38,7 @@ impl User {
 
     /// Returns the NDJSON line of a key, or the end line if it has no value.
     fn row(&self, key: &str) -> Value {
-        let text = self
-            .post("/mget?format=ndjson", &json!({"keys": [key]}).to_string())
-            .text();
+        let text = self.post("/mget?format=ndjson", &json!({"keys": [key]}).to_string()).text();
         serde_json::from_str(text.lines().next().expect("a line")).expect("JSON")
     }
 
@@ -50,13 +47,11 @@ impl User {
     }
 
     fn is_at(&mut self, words: &str) {
-        self.browser
-            .wait_for_text("document.querySelector('button:focus')?.innerText", words);
+        self.browser.wait_for_text("document.querySelector('button:focus')?.innerText", words);
     }
 
     fn on(&mut self, selector: &str, script: &str) -> Value {
-        self.browser
-            .run(&format!("document.querySelector('{selector}').{script}"))
+        self.browser.run(&format!("document.querySelector('{selector}').{script}"))
     }
 
     fn press(&mut self, keys: &str) {
@@ -66,8 +61,7 @@ impl User {
                 "Enter" => (13, "\r"),
                 _ => (0, ""),
             };
-            let event =
-                json!({"type": "keyDown", "key": key, "windowsVirtualKeyCode": code, "text": text});
+            let event = json!({"type": "keyDown", "key": key, "windowsVirtualKeyCode": code, "text": text});
             self.browser.call("Input.dispatchKeyEvent", event);
         }
     }
@@ -98,9 +92,7 @@ impl User {
 
     /// Makes the page's next poll fail as it does after its token has been revoked.
     fn lose_token(&mut self) {
-        self.browser.run(&format!(
-            "{{ const real = fetch; fetch = url => real(url); {POLL_NOW}; fetch = real }}"
-        ));
+        self.browser.run(&format!("{{ const real = fetch; fetch = url => real(url); {POLL_NOW}; fetch = real }}"));
         self.sees("#sentence", "does not know this token");
         assert_eq!(self.on("#browser", "textContent"), "");
         assert_eq!(self.on("#top", "textContent"), "");
@@ -186,10 +178,7 @@ fn an_edit_keeps_the_other_bytes_and_the_expiry(user: &mut User) {
         user.press("Tab Tab Enter");
         user.sees("#outcome", "Saved.");
         let after = user.row("edited");
-        assert_eq!(
-            (&after[field], &after["ends"]),
-            (&json!(want), &before["ends"])
-        );
+        assert_eq!((&after[field], &after["ends"]), (&json!(want), &before["ends"]));
     }
     user.fill("#value", "f f");
     user.click("#save", "two hexadecimal digits");
@@ -219,9 +208,7 @@ fn hot_keys_and_named_clients_are_shown_as_text(user: &mut User) {
         (0..100).for_each(|_| drop(user.row(MARKUP)));
         user.browser.run(POLL_NOW);
         let text = user.on("#top", "innerText").to_string();
-        (text.contains(MARKUP) && text.contains("billing ("))
-            .then_some(())
-            .ok_or(text)
+        (text.contains(MARKUP) && text.contains("billing (")).then_some(()).ok_or(text)
     });
     assert_no_overflow(&mut user.browser);
 }
@@ -232,13 +219,7 @@ fn tokens_get_only_their_rights(user: &mut User) {
     user.open("app/k");
     user.sees("#keys form", "This token may only read.");
     user.sees("#top", "Hot keys");
-    assert_eq!(
-        user.on(
-            "#keys",
-            "querySelectorAll('#create, #save, #delete, #value:read-write').length"
-        ),
-        0
-    );
+    assert_eq!(user.on("#keys", "querySelectorAll('#create, #save, #delete, #value:read-write').length"), 0);
     user.lose_token();
     user.log_in(PREFIX_TOKEN);
     user.sees("#entries", "app/ prefix b\"]/ prefix");
@@ -259,15 +240,10 @@ fn keys_are_listed_shown_created_edited_and_deleted() {
     let dir = scratch();
     let tokens = format!("{TOKEN} name=billing\n{PREFIX_TOKEN} prefix=app/ prefix=b%22%5D/\n");
     replace(&dir.path().join("tokens"), &tokens);
-    let settings = [
-        ("CLIENT_TOKEN_FILE", "tokens"),
-        ("CLIENT_READ_TOKEN", READ_TOKEN),
-    ];
+    let settings = [("CLIENT_TOKEN_FILE", "tokens"), ("CLIENT_READ_TOKEN", READ_TOKEN)];
     let node = Node::start(dir.path(), &settings, &["-cores", "1"]);
     let user = &mut User { browser, node };
-    let keys = (0..60)
-        .map(|n| format!("many/{n:02}"))
-        .chain(["app/k".into()]);
+    let keys = (0..60).map(|n| format!("many/{n:02}")).chain(["app/k".into()]);
     let items: Vec<_> = keys.map(|key| json!({"key": key, "value": "v"})).collect();
     user.post("/batch", &json!({"items": items}).to_string());
     user.browser.open(user.node.port, "/ui");

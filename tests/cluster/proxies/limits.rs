@@ -48,8 +48,7 @@ fn a_client_pages_through_the_longest_keys() {
         let first = send_expecting_response(proxy.port, "GET /scan?limit=1", "", b"");
         assert_eq!(first.status, 200, "{:?}", proxy.program);
         let next = first.field("x-kv-next").expect("there is a second page");
-        let second =
-            send_expecting_response(proxy.port, &format!("GET /scan?start={next}"), &cookie, b"");
+        let second = send_expecting_response(proxy.port, &format!("GET /scan?start={next}"), &cookie, b"");
         let text = second.text();
         assert!(text.ends_with("b\":\"1\"}\n"), "{:?}", proxy.program);
     }

@@ -51,8 +51,7 @@ fn wait_until_ready(node: &Node) {
 /// Sends a request on a new connection. Each of the `headers` ends with CRLF.
 fn send(port: u16, request: &str, headers: &str, body: &[u8]) -> io::Result<Connection> {
     let length = body.len();
-    let head =
-        format!("{request} HTTP/1.1\r\nHost: {HOST}\r\n{headers}Content-Length: {length}\r\n\r\n");
+    let head = format!("{request} HTTP/1.1\r\nHost: {HOST}\r\n{headers}Content-Length: {length}\r\n\r\n");
     let mut connection = Connection::open(port)?;
     connection.send(&[head.as_bytes(), body].concat())?;
     Ok(connection)

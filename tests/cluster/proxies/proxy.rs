@@ -115,12 +115,7 @@ impl Proxy {
             .stderr(log)
             .spawn()
             .expect("the proxy starts");
-        let mut proxy = Proxy {
-            program,
-            port,
-            child,
-            dir,
-        };
+        let mut proxy = Proxy { program, port, child, dir };
         wait_until("listening", || {
             let ended = proxy.child.try_wait().expect("it is our child");
             assert!(ended.is_none(), "{program:?} has ended");

@@ -16,12 +16,7 @@ fn start_dying_nodes(received: Sender<String>) -> [u16; 3] {
     for port in nodes {
         let listener = TcpListener::bind(("127.0.0.1", port)).expect("the port is free");
         let connections = connections.clone();
-        std::thread::spawn(move || {
-            listener
-                .incoming()
-                .flatten()
-                .try_for_each(|it| connections.send(it))
-        });
+        std::thread::spawn(move || listener.incoming().flatten().try_for_each(|it| connections.send(it)));
     }
     std::thread::spawn(move || {
         let mut seen = Vec::new();

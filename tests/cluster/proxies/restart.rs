@@ -17,14 +17,9 @@ const LAST_VALUE: &str = "restarted";
 fn watch_until_the_last_value(proxy: &Proxy) {
     let (mut resume, since) = (String::new(), Instant::now());
     loop {
-        assert!(
-            since.elapsed() < 3 * WAIT_TIMEOUT,
-            "the value never arrives"
-        );
+        assert!(since.elapsed() < 3 * WAIT_TIMEOUT, "the value never arrives");
         let mut stream = TcpStream::connect(("127.0.0.1", proxy.port)).expect("the proxy accepts");
-        stream
-            .set_read_timeout(Some(WAIT_TIMEOUT))
-            .expect("a timeout");
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout");
         let request = format!(
             "GET /watch?key=signal HTTP/1.1\r\nHost: {HOST}\r\nAccept: text/event-stream\r\n\
              Connection: close\r\n{resume}\r\n"

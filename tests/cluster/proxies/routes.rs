@@ -17,18 +17,8 @@ const fn get(request: &'static str, part: &'static str) -> Case {
     case(request, "", &[200], part)
 }
 
-const fn case(
-    request: &'static str,
-    body: &'static str,
-    statuses: &'static [u16],
-    part: &'static str,
-) -> Case {
-    Case {
-        request,
-        body,
-        statuses,
-        part,
-    }
+const fn case(request: &'static str, body: &'static str, statuses: &'static [u16], part: &'static str) -> Case {
+    Case { request, body, statuses, part }
 }
 
 const ITEM: &str = r#"{"key":"written","value":"1"}"#;
@@ -99,9 +89,7 @@ impl Case {
     /// The path as the route table spells it.
     fn route(&self) -> &'static str {
         let path = self.target().split('?').next().expect("a path");
-        let folder = ["/kv/", "/ui/", "/tfstate/"]
-            .into_iter()
-            .find(|it| path.starts_with(it));
+        let folder = ["/kv/", "/ui/", "/tfstate/"].into_iter().find(|it| path.starts_with(it));
         folder.unwrap_or(path)
     }
 
@@ -129,8 +117,7 @@ impl Case {
         let what = format!("{:?}: {request}", proxy.program);
         let answer = answer.unwrap_or_else(|error| panic!("{what}: {error}"));
         let text = answer.text();
-        let is_right = self.statuses.contains(&answer.status)
-            && (method == "HEAD" || text.contains(self.part));
+        let is_right = self.statuses.contains(&answer.status) && (method == "HEAD" || text.contains(self.part));
         assert!(
             is_right || (restarting && self.may_get_in_a_restart(&answer)),
             "{what}: {} {text:.300}",
@@ -141,10 +128,7 @@ impl Case {
     /// True if this response is acceptable during a restart. There is no such exception for reads of data.
     fn may_get_in_a_restart(&self, answer: &Answer) -> bool {
         let is_about_one_node = matches!(self.route(), "/health" | "/ready" | "/internal/peer")
-            || (matches!(
-                self.route(),
-                "/backup" | "/backup/hold" | "/cluster" | "/compact"
-            ) && self.method() != "GET");
+            || (matches!(self.route(), "/backup" | "/backup/hold" | "/cluster" | "/compact") && self.method() != "GET");
         let is_from_a_proxy = answer.field("content-type") == Some("text/html");
         match answer.status {
             // The node closed the connection just as the proxy sent a write, which the proxy must not repeat.
@@ -178,8 +162,7 @@ fn every_method_of_every_route_is_answered_through_each_proxy() {
     for proxy in Proxy::all(ports_of(&three_members)) {
         for case in CASES {
             case.check(&proxy, false);
-            let options =
-                send_expecting_response(proxy.port, &format!("OPTIONS {}", case.target()), "", b"");
+            let options = send_expecting_response(proxy.port, &format!("OPTIONS {}", case.target()), "", b"");
             let allowed = options.field("allow").expect("the node names its methods");
             for method in allowed.split(", ") {
                 let covers = |it: &Case| it.route() == case.route() && it.method() == method;
@@ -223,18 +206,10 @@ fn a_client_uses_conditions_and_versions_through_each_proxy() {
 fn a_range_passes_through_each_proxy() {
     let (_dir, node) = single_node();
     let put = send_expecting_response(node.port, "PUT /kv/k", "", b"0123456789");
-    let headers = format!(
-        "Range: bytes=2-4\r\nIf-Range: {}\r\n",
-        put.field("etag").expect("a tag")
-    );
+    let headers = format!("Range: bytes=2-4\r\nIf-Range: {}\r\n", put.field("etag").expect("a tag"));
     for proxy in Proxy::all([node.port; 3]) {
         let part = send_expecting_response(proxy.port, "GET /kv/k", &headers, b"");
         let got = (part.status, part.field("content-range"), &part.body[..]);
-        assert_eq!(
-            got,
-            (206, Some("bytes 2-4/10"), &b"234"[..]),
-            "{:?}",
-            proxy.program
-        );
+        assert_eq!(got, (206, Some("bytes 2-4/10"), &b"234"[..]), "{:?}", proxy.program);
     }
 }

@@ -47,13 +47,10 @@ pub(super) fn all() -> Vec<Block> {
 fn of_page(page: &str, text: &str) -> Vec<Block> {
     let (mut lines, mut blocks) = (text.lines().zip(1..), Vec::new());
     while let Some((fence, line)) = lines.next() {
-        let Some((indent, language)) = fence.split_once("```").filter(|it| it.0.trim().is_empty())
-        else {
+        let Some((indent, language)) = fence.split_once("```").filter(|it| it.0.trim().is_empty()) else {
             continue;
         };
-        let body = lines
-            .by_ref()
-            .map(|(it, _)| it.strip_prefix(indent).unwrap_or(it));
+        let body = lines.by_ref().map(|(it, _)| it.strip_prefix(indent).unwrap_or(it));
         let body: Vec<&str> = body.take_while(|it| it.trim() != "```").collect();
         let is_command = |line: &&str| COMMAND_STARTS.iter().any(|it| line.starts_with(it));
         let is_shell = match language.trim() {
@@ -74,9 +71,7 @@ fn commands(body: &[&str]) -> String {
     let is_transcript = body.iter().any(|line| line.starts_with("$ "));
     let mut script = String::new();
     for line in body {
-        let continues = ["\\\n", "&&\n", "|\n"]
-            .iter()
-            .any(|it| script.ends_with(it));
+        let continues = ["\\\n", "&&\n", "|\n"].iter().any(|it| script.ends_with(it));
         match line.strip_prefix("$ ") {
             Some(command) => script += command,
             None if is_transcript && !continues => continue,

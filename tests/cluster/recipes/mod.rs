@@ -46,11 +46,7 @@ impl Page {
         };
         let (blocks, sandbox, mut workloads) = (blocks::all(), &mut sandbox, Vec::new());
         for recipe in self.recipes {
-            let name = format!(
-                "{}:{}",
-                self.path,
-                find(&blocks, self.path, recipe.with).line
-            );
+            let name = format!("{}:{}", self.path, find(&blocks, self.path, recipe.with).line);
             let is_installed = format!("PATH=$REAL_PATH hash {}", recipe.needs);
             if !sandbox.run(&is_installed).succeeded {
                 println!("skipped: {name} needs {}", recipe.needs);
@@ -64,11 +60,7 @@ impl Page {
                 Kind::Stubbed(why) | Kind::NotRun(why) => println!("not run: {name} {why}"),
                 // A block that shows a failed write would rightly fire an alert if it ran every minute.
                 _ if self.nodes == 0 || recipe.errors.contains(&503) => {}
-                _ => workloads.push(Workload::without_alerts(
-                    &name,
-                    before,
-                    self.scrape(sandbox),
-                )),
+                _ => workloads.push(Workload::without_alerts(&name, before, self.scrape(sandbox))),
             }
             recipe.fail_each_step(sandbox, &script, steps);
         }
@@ -77,14 +69,8 @@ impl Page {
 }
 
 /// These pages have tests of their own, so that they run side by side.
-const SEPARATE: [&str; 6] = [
-    "docs/api.md",
-    "docs/backup.md",
-    "docs/cluster.md",
-    "docs/members.md",
-    "docs/commands.md",
-    "docs/conditions.md",
-];
+const SEPARATE: [&str; 6] =
+    ["docs/api.md", "docs/backup.md", "docs/cluster.md", "docs/members.md", "docs/commands.md", "docs/conditions.md"];
 
 fn run_pages(is_wanted: impl Fn(&str) -> bool) {
     let wanted = PAGES.iter().filter(|page| is_wanted(page.path));
@@ -145,17 +131,12 @@ fn a_reader_follows_the_other_pages() {
 #[test]
 #[ignore = "long run"]
 fn clients_compete_for_the_lock_the_counters_and_the_election_of_the_manual() {
-    let page = Page {
-        path: "docs/conditions.md",
-        nodes: 3,
-        recipes: &[],
-    };
+    let page = Page { path: "docs/conditions.md", nodes: 3, recipes: &[] };
     let Some(mut sandbox) = page.start() else {
         return;
     };
     let blocks = blocks::all();
-    let functions = ["allow() {", "write() {", "add() {", "stand() {"]
-        .map(|it| &*find(&blocks, page.path, it).script);
+    let functions = ["allow() {", "write() {", "add() {", "stand() {"].map(|it| &*find(&blocks, page.path, it).script);
     let before = page.scrape(&mut sandbox);
     let output = sandbox.run_ok(&format!(
         r#"{{ {} }} >/dev/null
@@ -171,10 +152,7 @@ fn clients_compete_for_the_lock_the_counters_and_the_election_of_the_manual() {
         stand ada && curl -fsS "$B/kv/leader?consistency=quorum""#,
         functions.concat()
     ));
-    assert_eq!(
-        output,
-        "busy 1\nfailed 2\n7\nlimited 1\nlimited 1\nfollows 1\nada"
-    );
+    assert_eq!(output, "busy 1\nfailed 2\n7\nlimited 1\nlimited 1\nfollows 1\nada");
     let after = page.scrape(&mut sandbox);
     promtool::check(&[Workload::without_alerts("competing clients", before, after)]);
 }

@@ -10,11 +10,7 @@ const KUBERNETES: &str = "needs Kubernetes; deploy/k8s-test tries the manifests"
 const STOPPED_NODE: &str = "start_node 1; kvstore put a 1; stop_port 8081";
 
 const fn page(path: &'static str, nodes: u16, recipes: &'static [Recipe]) -> Page {
-    Page {
-        path,
-        nodes,
-        recipes,
-    }
+    Page { path, nodes, recipes }
 }
 
 #[rustfmt::skip]
@@ -189,6 +185,5 @@ pub(super) const PAGES: &[Page] = &[
     ]),
 ];
 
-const WITHOUT_NODE_4: &str =
-    "if kvstore cluster | grep ^localhost:8084; then kvstore cluster remove localhost:8084; fi
+const WITHOUT_NODE_4: &str = "if kvstore cluster | grep ^localhost:8084; then kvstore cluster remove localhost:8084; fi
                               stop_started; rm -rf data/node4";

@@ -114,9 +114,7 @@ impl Recipe {
             let mut rest = &*output;
             for text in self.prints {
                 let found = rest.split_once(text);
-                rest = found
-                    .unwrap_or_else(|| panic!("{what}\nwithout {text:?}"))
-                    .1;
+                rest = found.unwrap_or_else(|| panic!("{what}\nwithout {text:?}")).1;
             }
             let errors = error_statuses(sandbox);
             assert!(errors.iter().eq(self.errors), "{what}\nand got {errors:?}");
@@ -138,8 +136,7 @@ impl Recipe {
         for step in 1..=steps {
             let ran = self.run(sandbox, &format!("FAILING={step} \"$BASH\" ~/recipe"));
             let call = std::fs::read_to_string(sandbox.home(&format!("calls/{step}")));
-            let call =
-                call.unwrap_or_else(|_| panic!("{script}has no step {step}:\n{}", ran.output));
+            let call = call.unwrap_or_else(|_| panic!("{script}has no step {step}:\n{}", ran.output));
             assert!(!ran.succeeded, "{script}hides a failure of {call}");
             sandbox.run_ok(self.repair);
         }
@@ -158,11 +155,6 @@ impl Recipe {
 
 /// The statuses from 400 on that curl has received in the last run.
 fn error_statuses(sandbox: &mut Sandbox) -> BTreeSet<u16> {
-    let found =
-        sandbox.run(r"sed -n 's|^0000: HTTP/1.1 \([45][0-9][0-9]\).*|\1|p' ~/calls/*.trace");
-    found
-        .output
-        .lines()
-        .filter_map(|it| it.parse().ok())
-        .collect()
+    let found = sandbox.run(r"sed -n 's|^0000: HTTP/1.1 \([45][0-9][0-9]\).*|\1|p' ~/calls/*.trace");
+    found.output.lines().filter_map(|it| it.parse().ok()).collect()
 }

@@ -36,22 +36,17 @@ impl Sandbox {
     pub(super) fn open() -> Option<Sandbox> {
         let unshare = |script: &str| {
             let mut unshare = Command::new("unshare");
-            unshare
-                .args(NAMESPACES.split(' '))
-                .args(["bash", "-c", script]);
+            unshare.args(NAMESPACES.split(' ')).args(["bash", "-c", script]);
             unshare
         };
         let tried = unshare("ip link set lo up && hash ss curl jq openssl").output();
         if !tried.as_ref().is_ok_and(|it| it.status.success()) {
-            println!(
-                "skipped: recipes need user namespaces, iproute2, curl, jq and openssl: {tried:?}"
-            );
+            println!("skipped: recipes need user namespaces, iproute2, curl, jq and openssl: {tried:?}");
             return None;
         }
         let dir = scratch();
         let kvstore = command(dir.path());
-        prepare_work_dir(dir.path(), Path::new(kvstore.get_program()))
-            .expect("the directory is writable");
+        prepare_work_dir(dir.path(), Path::new(kvstore.get_program())).expect("the directory is writable");
         let (place, root) = (dir.path().display(), env!("CARGO_MANIFEST_DIR"));
         let path = std::env::var("PATH").expect("there is a PATH");
         let real_path = format!("{place}/program:{root}/target/openapi-venv/bin:{path}");
@@ -60,11 +55,7 @@ impl Sandbox {
             .process_group(0)
             .current_dir(dir.path())
             .env_clear()
-            .envs(
-                kvstore
-                    .get_envs()
-                    .filter_map(|(name, it)| Some((name, it?))),
-            )
+            .envs(kvstore.get_envs().filter_map(|(name, it)| Some((name, it?))))
             .env("PATH", format!("{place}/steps:{real_path}"))
             .env("REAL_PATH", real_path)
             .env("HOME", dir.path())
@@ -75,11 +66,7 @@ impl Sandbox {
             .spawn()
             .expect("unshare starts");
         let exit_codes = BufReader::new(driver.stdout.take().expect("a pipe"));
-        Some(Sandbox {
-            driver,
-            exit_codes,
-            dir,
-        })
+        Some(Sandbox { driver, exit_codes, dir })
     }
 
     /// Returns the path of a file beside the working directory, which scripts call `~/name`.
@@ -89,10 +76,7 @@ impl Sandbox {
 
     /// Runs a script with the functions of `helpers.sh`. The script ends at its first error.
     pub(super) fn run(&mut self, script: &str) -> RunResult {
-        let script = format!(
-            "set -eo pipefail\n{}\n{script}\n",
-            include_str!("helpers.sh")
-        );
+        let script = format!("set -eo pipefail\n{}\n{script}\n", include_str!("helpers.sh"));
         std::fs::write(self.home("script"), script).expect("the directory is writable");
         // Servers that an earlier script has started keep writing to the old file.
         std::fs::remove_file(self.home("output")).unwrap_or_default();
@@ -100,10 +84,7 @@ impl Sandbox {
         writeln!(self.driver.stdin.as_mut().expect("a pipe")).expect("the driver runs");
         self.exit_codes.read_line(&mut code).expect("an exit code");
         let output = std::fs::read(self.home("output")).expect("the driver has written it");
-        RunResult {
-            succeeded: code == "0\n",
-            output: String::from_utf8_lossy(&output).into_owned(),
-        }
+        RunResult { succeeded: code == "0\n", output: String::from_utf8_lossy(&output).into_owned() }
     }
 
     /// Runs a script that must succeed, and returns its output.

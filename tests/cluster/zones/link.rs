@@ -37,9 +37,7 @@ impl Link {
     fn serve(&self, client: TcpStream, port: u16, far: &[String]) -> std::io::Result<()> {
         let (mut input, mut head) = (BufReader::new(&client), String::new());
         while !head.ends_with("\r\n\r\n") && input.read_line(&mut head)? > 0 {}
-        let crosses = far
-            .iter()
-            .any(|name| head.contains(&format!("X-KV-From: {name}\r\n")));
+        let crosses = far.iter().any(|name| head.contains(&format!("X-KV-From: {name}\r\n")));
         let server = TcpStream::connect(("127.0.0.1", port))?;
         client.set_nodelay(true)?;
         server.set_nodelay(true)?;

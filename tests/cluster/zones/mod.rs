@@ -1,8 +1,5 @@
 //! Clusters in two zones: a cut between the zones under load, and the settings and commands for zones.
-#![expect(
-    clippy::disallowed_types,
-    reason = "the threads of the clients share their answers"
-)]
+#![expect(clippy::disallowed_types, reason = "the threads of the clients share their answers")]
 
 mod link;
 
@@ -25,12 +22,7 @@ const WRITES_PER_PHASE: usize = 60;
 fn zones(ports: &[u16], in_east: usize) -> String {
     let zone = |at: usize| if at < in_east { "east" } else { "west" };
     let pair = |(at, port)| format!("localhost:{port}={}", zone(at));
-    ports
-        .iter()
-        .enumerate()
-        .map(pair)
-        .collect::<Vec<_>>()
-        .join(",")
+    ports.iter().enumerate().map(pair).collect::<Vec<_>>().join(",")
 }
 
 /// The clients of the cluster, one for each of its six nodes.
@@ -63,10 +55,7 @@ impl Load {
             let value = format!("{at}:{step}");
             let answer = Connection::open(port).and_then(|mut client| client.put(&key, &value));
             if let Some(answer) = answer.ok().filter(|answer| answer.status == 200) {
-                let write = (
-                    answer.field("x-kv-version").expect("a version").to_owned(),
-                    value,
-                );
+                let write = (answer.field("x-kv-version").expect("a version").to_owned(), value);
                 let mut newest = self.newest.lock().expect("no client panics");
                 let known = newest.entry(key).or_default();
                 *known = write.max(known.clone());
@@ -81,13 +70,8 @@ impl Load {
         let counts = || self.answered.each_ref().map(|it| it.load(Ordering::SeqCst));
         let before = counts();
         wait_until("answered by every node", || {
-            let is_enough = before
-                .iter()
-                .zip(counts())
-                .all(|(then, now)| now >= then + WRITES_PER_PHASE);
-            is_enough
-                .then_some(())
-                .ok_or_else(|| format!("{before:?}, then {:?}", counts()))
+            let is_enough = before.iter().zip(counts()).all(|(then, now)| now >= then + WRITES_PER_PHASE);
+            is_enough.then_some(()).ok_or_else(|| format!("{before:?}, then {:?}", counts()))
         });
     }
 }
@@ -127,9 +111,7 @@ fn both_zones_take_writes_during_a_cut_and_converge_afterwards() {
         link.relay(advertised[at], own[at], far.map(name).collect());
     }
     let mut nodes: Vec<Node> = (0..6).map(start).collect();
-    nodes
-        .iter()
-        .for_each(|node| wait_for_health(node, 200, "ok"));
+    nodes.iter().for_each(|node| wait_for_health(node, 200, "ok"));
     let load = &Load::default();
     std::thread::scope(|scope| {
         let _end = EndOfLoad(load);
@@ -138,9 +120,7 @@ fn both_zones_take_writes_during_a_cut_and_converge_afterwards() {
         }
         load.wait_for_writes_through_all();
         link.set_cut(true);
-        nodes
-            .iter()
-            .for_each(|node| wait_for_health(node, 200, "degraded"));
+        nodes.iter().for_each(|node| wait_for_health(node, 200, "degraded"));
         assert_eq!(get(&nodes[3], "/get?key=k&consistency=quorum").0, 503);
         nodes.remove(1).kill();
         nodes.insert(1, start(1));
@@ -150,43 +130,27 @@ fn both_zones_take_writes_during_a_cut_and_converge_afterwards() {
             (_, why) => Err(why),
         });
         link.set_cut(false);
-        nodes
-            .iter()
-            .for_each(|node| wait_for_health(node, 200, "ok"));
+        nodes.iter().for_each(|node| wait_for_health(node, 200, "ok"));
     });
     wait_until("equal on all replicas", || {
         let all: Vec<_> = nodes.iter().map(replica).collect();
         let sizes: Vec<usize> = all.iter().map(BTreeMap::len).collect();
-        all.iter()
-            .all(|it| *it == all[0])
-            .then_some(())
-            .ok_or(format!("{sizes:?}"))
+        all.iter().all(|it| *it == all[0]).then_some(()).ok_or(format!("{sizes:?}"))
     });
     let stored = replica(&nodes[0]);
     for (key, answered) in load.newest.lock().expect("no client panics").iter() {
         let found = stored.get(key);
         let is_kept = found.is_some_and(|found| found == answered || found.0 > answered.0);
-        assert!(
-            is_kept,
-            "{key}: {answered:?} was answered, and {found:?} is stored"
-        );
+        assert!(is_kept, "{key}: {answered:?} was answered, and {found:?} is stored");
     }
 }
 
 /// Runs the program, and asserts its exit code and a part of its output.
 #[track_caller]
 fn expect(dir: &Path, settings: &[(&str, &str)], words: &str, code: i32, part: &str) {
-    let ended = output(
-        command(dir)
-            .envs(settings.iter().copied())
-            .args(words.split(' ')),
-    );
+    let ended = output(command(dir).envs(settings.iter().copied()).args(words.split(' ')));
     let text = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
-    assert!(
-        ended.status.code() == Some(code) && text.contains(part),
-        "{words}: {:?} {text}",
-        ended.status
-    );
+    assert!(ended.status.code() == Some(code) && text.contains(part), "{words}: {:?} {text}", ended.status);
 }
 
 #[test]
@@ -196,23 +160,10 @@ fn settings_that_the_zones_cannot_meet_are_refused_at_the_start() {
     let zones = ("CLUSTER_ZONES", &*zones(&ports, 1));
     let replicas = |value| ("CLUSTER_REPLICAS", value);
     for (settings, why) in [
-        (
-            &[("CLUSTER_CONSISTENCY", "local_quorum")][..],
-            "local_quorum needs a zone",
-        ),
+        (&[("CLUSTER_CONSISTENCY", "local_quorum")][..], "local_quorum needs a zone"),
         (&[replicas("east:1")], "has no zone"),
-        (
-            &[zones, replicas("east:2,west:1")],
-            "with 1 member in the zone east",
-        ),
-        (
-            &[
-                zones,
-                replicas("east:1,west:1"),
-                ("CLUSTER_REPLICATION_FACTOR", "3"),
-            ],
-            "adds up to 2",
-        ),
+        (&[zones, replicas("east:2,west:1")], "with 1 member in the zone east"),
+        (&[zones, replicas("east:1,west:1"), ("CLUSTER_REPLICATION_FACTOR", "3")], "adds up to 2"),
     ] {
         expect(dir.path(), settings, &start, 1, why);
     }
@@ -222,19 +173,9 @@ fn settings_that_the_zones_cannot_meet_are_refused_at_the_start() {
 fn start_three(dir: &Path, folder: &str, ports: [u16; 3]) -> [Node; 3] {
     let (peers, zones) = (peer_list(&ports), zones(&ports, 2));
     let settings = [("KVSTORE_PEERS", &*peers), ("CLUSTER_ZONES", &*zones)];
-    let start = |at: usize| {
-        start_member(
-            dir,
-            &format!("{folder}{at}"),
-            ports[at],
-            &settings,
-            &["-cores", "1"],
-        )
-    };
+    let start = |at: usize| start_member(dir, &format!("{folder}{at}"), ports[at], &settings, &["-cores", "1"]);
     let nodes = [0, 1, 2].map(start);
-    nodes
-        .iter()
-        .for_each(|node| wait_for_health(node, 200, "ok"));
+    nodes.iter().for_each(|node| wait_for_health(node, 200, "ok"));
     nodes
 }
 
@@ -245,9 +186,7 @@ fn export_and_import_suggest_local_quorum_while_the_other_zone_is_down() {
     drop((first, second));
     wait_until("alone", || {
         let status = get(&west, "/cluster").1;
-        (status.matches(r#""state":"down""#).count() == 2)
-            .then_some(())
-            .ok_or(status)
+        (status.matches(r#""state":"down""#).count() == 2).then_some(()).ok_or(status)
     });
     std::fs::write(dir.path().join("rows.csv"), "key,value\nk,v\n").expect("a scratch file");
     let url = [("KVSTORE_URL", &*peer_list(&ports[2..]))];
@@ -272,12 +211,7 @@ fn verify_checks_local_quorum_in_each_zone_and_in_one_that_is_left_alone() {
     verify("-c 1", &ports, 2, "each of the 2 zones needs a client");
     // The zone east needs both of its replicas.
     drop(second);
-    verify(
-        "-c 2",
-        &[ports[0], ports[2]],
-        3,
-        "the zone east is not checked",
-    );
+    verify("-c 2", &[ports[0], ports[2]], 3, "the zone east is not checked");
     drop(first);
     verify("-c 2", &ports[2..], 0, "all promises kept");
 }
@@ -287,49 +221,24 @@ fn verify_checks_local_quorum_in_each_zone_and_in_one_that_is_left_alone() {
 fn replicas_per_zone_are_set_shown_backed_up_and_restored_with_the_commands() {
     let (dir, ports) = (scratch(), ports::<3>());
     let url = peer_list(&ports[..1]);
-    let run = |words: &str, code, part: &str| {
-        expect(dir.path(), &[("KVSTORE_URL", &url)], words, code, part)
-    };
+    let run = |words: &str, code, part: &str| expect(dir.path(), &[("KVSTORE_URL", &url)], words, code, part);
     let nodes = start_three(dir.path(), "old", ports);
     (0..30).for_each(|at| put(&nodes[0], "/put?w=3", &format!("k{at}"), "v"));
-    run(
-        "cluster set replicas=east:1,west:2",
-        1,
-        "with 1 member in the zone west",
-    );
+    run("cluster set replicas=east:1,west:2", 1, "with 1 member in the zone west");
     run("cluster set replicas=east:1,west:1", 0, "done after");
     run("cluster", 0, "2 copies of each key (east:1,west:1)");
-    run(
-        &format!(
-            "cluster remove {} replicas=east:2 -dry-run",
-            peer_list(&ports[2..])
-        ),
-        0,
-        "plan:",
-    );
+    run(&format!("cluster remove {} replicas=east:2 -dry-run", peer_list(&ports[2..])), 0, "plan:");
     run("put -consistency local_quorum k0 new", 0, "");
     run("get -consistency local_quorum k0", 0, "new");
-    run(
-        "put -consistency local_quorum -if absent k0 v",
-        3,
-        "a conditional write needs a majority",
-    );
-    run(
-        "get -consistency local_quorum -r 1 k0",
-        2,
-        "cannot be combined",
-    );
+    run("put -consistency local_quorum -if absent k0 v", 3, "a conditional write needs a majority");
+    run("get -consistency local_quorum -r 1 k0", 2, "cannot be combined");
     run("backup -to saved", 0, "");
     drop(nodes);
 
     run("export -dir old0/data", 3, "-partial");
     run("export -dir old2/data", 0, "\"k29\"");
     for (at, port) in ports.iter().enumerate() {
-        run(
-            &format!("restore saved new{at}/data -member localhost:{port}"),
-            0,
-            "CLUSTER_REPLICAS=east:1,west:1",
-        );
+        run(&format!("restore saved new{at}/data -member localhost:{port}"), 0, "CLUSTER_REPLICAS=east:1,west:1");
     }
     let nodes = start_three(dir.path(), "new", ports);
     run("cluster", 0, "2 copies of each key (east:1,west:1)");

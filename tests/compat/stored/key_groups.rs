@@ -34,17 +34,10 @@ fn released_programs_refuse_a_member_and_a_directory_with_a_separator() {
         let start_old = |dir, port| Node::try_run(command_of(&program, dir), dir, port, &flags);
         let _old = start_old(old_dir.path(), ports[0]).expect("it starts");
         let settings = [("KEY_GROUP_SEPARATOR", "::")];
-        let mut new =
-            Node::try_start(new_dir.path(), ports[1], &settings, &flags).expect("it starts");
-        assert!(
-            new.has_printed("differs in group-separator"),
-            "{}",
-            new.printed()
-        );
+        let mut new = Node::try_start(new_dir.path(), ports[1], &settings, &flags).expect("it starts");
+        assert!(new.has_printed("differs in group-separator"), "{}", new.printed());
         new.kill();
-        let refusal = start_old(new_dir.path(), ports[1])
-            .err()
-            .expect("it does not start");
+        let refusal = start_old(new_dir.path(), ports[1]).err().expect("it does not start");
         assert!(refusal.contains("written in format 3"), "{refusal}");
     }
 }

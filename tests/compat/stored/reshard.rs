@@ -3,8 +3,7 @@
 use std::path::Path;
 
 use super::{
-    INTACT_SINGLE_NODES, SETTINGS, assert_matches_listing, compare, for_each_format, lock_ports,
-    members, write_more,
+    INTACT_SINGLE_NODES, SETTINGS, assert_matches_listing, compare, for_each_format, lock_ports, members, write_more,
 };
 use crate::process::{Node, command, output};
 use crate::three_nodes::{get, wait_until};
@@ -12,11 +11,7 @@ use crate::three_nodes::{get, wait_until};
 /// Replaces `<cwd>/data` with a copy that has `shards` shards.
 pub(super) fn reshard(cwd: &Path, shards: &str) {
     let ended = output(command(cwd).args(["reshard", "-shards", shards, "data", "new"]));
-    assert!(
-        ended.status.success(),
-        "{}",
-        String::from_utf8_lossy(&ended.stderr)
-    );
+    assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
     std::fs::remove_dir_all(cwd.join("data")).expect("our folder");
     std::fs::rename(cwd.join("new"), cwd.join("data")).expect("our folder");
 }
@@ -47,10 +42,7 @@ fn a_manifest_with_a_gap_is_refused() {
     for_each_format("one-damaged", |dir, _| {
         let ended = output(command(dir).args(["reshard", "-shards", "2", "1/data", "new"]));
         let text = String::from_utf8_lossy(&ended.stderr);
-        assert!(
-            ended.status.code() == Some(1) && text.contains("was lost"),
-            "{text}"
-        );
+        assert!(ended.status.code() == Some(1) && text.contains("was lost"), "{text}");
     });
 }
 

@@ -17,11 +17,7 @@ const LABEL_LINE: &str = r#"{"format":1,"name":"b","member":"a:1","began_ms":1,"
 
 fn with_checksum(line: &[u8]) -> Vec<u8> {
     let line = [line, b"\n"].concat();
-    [
-        &line,
-        format!("crc32:{:08x}\n", crc32fast::hash(&line)).as_bytes(),
-    ]
-    .concat()
+    [&line, format!("crc32:{:08x}\n", crc32fast::hash(&line)).as_bytes()].concat()
 }
 
 fn label(line: &[u8]) {
@@ -32,12 +28,7 @@ fn label(line: &[u8]) {
 
 fn archive_seeds() -> Vec<Vec<u8>> {
     let (label, mut out) = (with_checksum(LABEL_LINE.as_bytes()), vec![200]);
-    let files = [
-        (LABEL, &label[..]),
-        ("shards/0000/CURRENT", b"x"),
-        (IDENTITY[0], b""),
-        (IDENTITY[1], b""),
-    ];
+    let files = [(LABEL, &label[..]), ("shards/0000/CURRENT", b"x"), (IDENTITY[0], b""), (IDENTITY[1], b"")];
     for (path, content) in files {
         let bytes = content.len() as u64;
         out.extend([&tar::header(path, bytes, 1), content, tar::padding(bytes)].concat());
@@ -50,14 +41,8 @@ fn archive_seeds() -> Vec<Vec<u8>> {
 /// Repairs the checksum of each header that still has its magic word, and unpacks the archive.
 fn archive(input: &[u8]) {
     let mut input = input.to_vec();
-    let (blocks, _) = input
-        .get_mut(1..)
-        .unwrap_or_default()
-        .as_chunks_mut::<{ tar::BLOCK_BYTES }>();
-    for header in blocks
-        .iter_mut()
-        .filter(|it| it[257..].starts_with(b"ustar"))
-    {
+    let (blocks, _) = input.get_mut(1..).unwrap_or_default().as_chunks_mut::<{ tar::BLOCK_BYTES }>();
+    for header in blocks.iter_mut().filter(|it| it[257..].starts_with(b"ustar")) {
         header[148..156].fill(b' ');
         let sum: u32 = header.iter().copied().map(u32::from).sum();
         header[148..154].copy_from_slice(format!("{sum:06o}").as_bytes());
@@ -69,9 +54,7 @@ fn unpack(mut pieces: Chunks<'_, u8>) -> Result<(), String> {
     let dir = scratch("archive");
     let mut unpacker = Unpacker::new(&dir);
     let fed = pieces.try_for_each(|piece| unpacker.feed(piece));
-    let result = fed
-        .and_then(|()| unpacker.end_archive())
-        .and_then(|()| unpacker.finish());
+    let result = fed.and_then(|()| unpacker.end_archive()).and_then(|()| unpacker.finish());
     tree::remove(&dir).expect("the scratch directory is writable");
     result.map_err(|error| error.to_string())
 }

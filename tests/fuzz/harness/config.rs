@@ -20,25 +20,18 @@ NET_LISTEN=localhost,[::1],127.0.0.1
 NET_HOST_NAMES=bücher.example,a.
 CORS_ORIGINS=https://bücher.example:443,http://[::1]:80
 NET_PROT=1"#;
-const TOKEN_LINES: &str = "0123456789abcdef0123456789abcdef name=billing prefix=a%20/ prefix=b\r\n\n'fedcba9876543210fedcba9876543210'\n";
-const RULE_LINES: &str =
-    "# comment\nprefix=a%25/ ttl=30d consistency=quorum\r\nprefix=a%25/b ttl=none # comment\n";
+const TOKEN_LINES: &str =
+    "0123456789abcdef0123456789abcdef name=billing prefix=a%20/ prefix=b\r\n\n'fedcba9876543210fedcba9876543210'\n";
+const RULE_LINES: &str = "# comment\nprefix=a%25/ ttl=30d consistency=quorum\r\nprefix=a%25/b ttl=none # comment\n";
 
 fn in_both_encodings(text: &str) -> Vec<Vec<u8>> {
-    vec![
-        text.into(),
-        text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-    ]
+    vec![text.into(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()]
 }
 
 fn setting_seeds() -> Vec<Vec<u8>> {
     let mut seeds = in_both_encodings(SETTING_LINES);
     seeds.extend(SETTING_LINES.lines().map(Vec::from));
-    seeds.extend(
-        SETTINGS
-            .iter()
-            .map(|it| format!("{}={}", it.env, it.default).into_bytes()),
-    );
+    seeds.extend(SETTINGS.iter().map(|it| format!("{}={}", it.env, it.default).into_bytes()));
     seeds
 }
 
@@ -69,9 +62,5 @@ fn token_file(input: &[u8]) {
 
 fn rule_file(input: &[u8]) {
     let prefix_rules_file = Some(private_file(input));
-    prefix_rules::load(&Settings {
-        prefix_rules_file,
-        ..Settings::default()
-    })
-    .ok();
+    prefix_rules::load(&Settings { prefix_rules_file, ..Settings::default() }).ok();
 }

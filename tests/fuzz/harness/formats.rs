@@ -20,20 +20,13 @@ pub(super) const BLOCK: Case = Case::new(block_seeds, block);
 /// Ascending rows of all kinds: tombstones, short values, long ones that compress well, and values with metadata.
 pub(super) fn rows(count: u8) -> Vec<OwnedRow> {
     let row = |n: u8| {
-        let version = Version {
-            hlc: u64::from(n) + 1,
-            origin: u32::from(n % 2),
-        };
+        let version = Version { hlc: u64::from(n) + 1, origin: u32::from(n % 2) };
         let plain = |state: State<'_>| Entry { version, state }.to_owned();
         let metadata = Metadata {
             ends_ms: Some(1 << 42),
             mark: Some(1),
             lineage: Some(Lineage::default()),
-            intent: (n > 4).then_some(TransactionId {
-                started_ms: 1,
-                record: 2,
-                attempt: 3,
-            }),
+            intent: (n > 4).then_some(TransactionId { started_ms: 1, record: 2, attempt: 3 }),
         };
         let entry = match n % 4 {
             0 => plain(State::text("v")),
@@ -41,31 +34,21 @@ pub(super) fn rows(count: u8) -> Vec<OwnedRow> {
             2 => plain(State::text(&"long".repeat(40))),
             _ => metadata.wrap(version, State::text("m")),
         };
-        OwnedRow {
-            key: [b'k', b'a' + n].into(),
-            entry,
-        }
+        OwnedRow { key: [b'k', b'a' + n].into(), entry }
     };
     (0..count).map(row).collect()
 }
 
 fn record_seeds() -> Vec<Vec<u8>> {
     let mut out = Vec::new();
-    record::encode(
-        &Vec::from_iter(rows(8).iter().map(OwnedRow::as_row)),
-        &mut out,
-    );
+    record::encode(&Vec::from_iter(rows(8).iter().map(OwnedRow::as_row)), &mut out);
     vec![out]
 }
 
 fn records(input: &[u8]) {
     let rows: Vec<Row<'_>> = Ops::new(input).map_while(Result::ok).collect();
     for row in &rows {
-        black_box((
-            row.entry.client_view(1),
-            row.entry.expiry_tombstone(u64::MAX),
-            Hint::decode(*row),
-        ));
+        black_box((row.entry.client_view(1), row.entry.expiry_tombstone(u64::MAX), Hint::decode(*row)));
     }
     let mut out = Vec::new();
     record::encode(&rows, &mut out);
@@ -143,10 +126,7 @@ fn block(input: &[u8]) {
         for _ in 0..entries {
             assert_eq!(original.step(), Ok(true));
             let (key, stored) = original.head().expect("it has stepped");
-            assert_eq!(
-                copy.lookup(key),
-                Ok(Some((stored, original.is_reference())))
-            );
+            assert_eq!(copy.lookup(key), Ok(Some((stored, original.is_reference()))));
         }
     }
 }

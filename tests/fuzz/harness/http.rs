@@ -69,8 +69,7 @@ const FIELDS: [&[(&str, &str)]; 7] = [
     &[("Connection", "keep-alive, close")],
 ];
 
-const CHUNKED: &str =
-    "Transfer-Encoding: chunked\r\n\r\n2;a=\"b\"\r\n{}\r\n1\r\n\n\r\n0\r\nName: value\r\n\r\n";
+const CHUNKED: &str = "Transfer-Encoding: chunked\r\n\r\n2;a=\"b\"\r\n{}\r\n1\r\n\n\r\n0\r\nName: value\r\n\r\n";
 
 /// Encodes a request from a method and a target. The client's encoder lacks some methods, so the method is replaced.
 fn encode(line: &str, fields: &[(&str, &str)], body: Option<&[u8]>) -> Vec<u8> {
@@ -93,25 +92,12 @@ fn request_seeds() -> Vec<Vec<u8>> {
 }
 
 fn body_seeds() -> Vec<Vec<u8>> {
-    (0..)
-        .zip(WITH_BODY)
-        .map(|(at, (_, body))| prepend(at, body))
-        .collect()
+    (0..).zip(WITH_BODY).map(|(at, (_, body))| prepend(at, body)).collect()
 }
 
 fn response_seeds() -> Vec<Vec<u8>> {
-    let ends = [
-        CHUNKED,
-        "Content-Length: 2\r\n\r\nOK",
-        "Connection: close\r\n\r\nOK",
-    ];
-    ends.map(|end| {
-        prepend(
-            3,
-            format!("HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\n{end}"),
-        )
-    })
-    .to_vec()
+    let ends = [CHUNKED, "Content-Length: 2\r\n\r\nOK", "Connection: close\r\n\r\nOK"];
+    ends.map(|end| prepend(3, format!("HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK\r\n{end}"))).to_vec()
 }
 
 /// Only a request with a token meets a node with tokens, so that the others get past the access check too.
@@ -120,9 +106,7 @@ fn policy(request: &Request<'_>) -> &'static AccessPolicy {
         let (mut guarded, prefixes) = (AccessPolicy::default(), vec!["a".to_owned()]);
         guarded.origins.push(Origin::new("http://app"));
         guarded.tokens.add("admin", Right::Admin);
-        guarded
-            .tokens
-            .add_with_scope("scoped", Right::Write, Some(Scope { prefixes }));
+        guarded.tokens.add_with_scope("scoped", Right::Write, Some(Scope { prefixes }));
         [AccessPolicy::default(), guarded]
     });
     &POLICIES[usize::from(request.authorization.is_some())]
@@ -154,27 +138,15 @@ fn body(input: &[u8]) {
 /// Returns all that the server learns from a request.
 fn interpret(request: &Request<'_>) -> impl PartialEq + Debug + use<> {
     let op = decode(request, policy(request), true, &mut Caller::default());
-    let op = op
-        .map(|op| op.into_owned())
-        .map_err(|error| format!("{:?}", error.problem()));
+    let op = op.map(|op| op.into_owned()).map_err(|error| format!("{:?}", error.problem()));
     let range = ByteRange::of(request.fields).and_then(|range| range.within(4));
     assert!(range.is_none_or(|range| range.start < range.end && range.end <= 4));
     let (fields, body) = (&[][..], &[][..]);
-    let head = format!(
-        "{:?}",
-        Request {
-            fields,
-            body,
-            ..*request
-        }
-    );
+    let head = format!("{:?}", Request { fields, body, ..*request });
     (head, request.fields.to_vec(), request.body.to_vec(), op)
 }
 
-fn parse_requests(
-    pieces: Chunks<'_, u8>,
-    mut cache: Option<FieldCache>,
-) -> Vec<impl PartialEq + Debug + use<>> {
+fn parse_requests(pieces: Chunks<'_, u8>, mut cache: Option<FieldCache>) -> Vec<impl PartialEq + Debug + use<>> {
     let limit = |request: &Request<'_>| {
         // A refused request with this field is answered before its body arrives, so the split would matter.
         let expects = crate::http::fields::values(request.fields, "Expect").next();
@@ -226,9 +198,5 @@ fn responses(input: &[u8]) {
             };
         }
     }
-    assert!(
-        parser
-            .closed()
-            .is_none_or(|last| stream.ends_with(last.body))
-    );
+    assert!(parser.closed().is_none_or(|last| stream.ends_with(last.body)));
 }

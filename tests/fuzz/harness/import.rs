@@ -10,26 +10,11 @@ const FORMATS: [&str; 6] = ["auto", "ndjson", "array", "batch", "object", "csv"]
 
 fn seeds() -> Vec<Vec<u8>> {
     let items = [
-        Item {
-            key: "a",
-            value: Some("é\n"),
-            ..Item::default()
-        },
-        Item {
-            key: "b",
-            base64: Some("/wA=".into()),
-            ttl: Some("90s".into()),
-            ..Item::default()
-        },
-        Item {
-            key: "c",
-            delete: true,
-            ..Item::default()
-        },
+        Item { key: "a", value: Some("é\n"), ..Item::default() },
+        Item { key: "b", base64: Some("/wA=".into()), ttl: Some("90s".into()), ..Item::default() },
+        Item { key: "c", delete: true, ..Item::default() },
     ];
-    let mut rows = items
-        .map(|it| serde_json::to_string(&it).expect("it has only strings"))
-        .to_vec();
+    let mut rows = items.map(|it| serde_json::to_string(&it).expect("it has only strings")).to_vec();
     rows.push(r#"{"key":"d","value":"","ends":1800000000000,"version":"1"}"#.into());
     rows.push(r#"{"end":true,"rows":4}"#.into());
     let files = [
@@ -39,10 +24,7 @@ fn seeds() -> Vec<Vec<u8>> {
         r#"{"a":"1","b":"\u00e9"} {}"#.into(),
         "\u{feff}sep=;\r\ntitle\r\nKey;value;base64;ttl;ends;other\r\na;\"x\n\"\"y\";;7d;;\r\nb;;/wA=;;1;z\r\n".into(),
     ];
-    (1..)
-        .zip(files)
-        .flat_map(|(at, file)| [prepend(0, &file), prepend(at, &file)])
-        .collect()
+    (1..).zip(files).flat_map(|(at, file)| [prepend(0, &file), prepend(at, &file)]).collect()
 }
 
 /// Returns the rows up to the first error, each with the `-skip` that resumes after it.

@@ -2,10 +2,7 @@
 //!
 //! A target is a list of cases, and the first byte of an input selects one. A case may refuse its input, but must not
 //! panic or allocate out of proportion to it. libFuzzer limits the time.
-#![expect(
-    clippy::disallowed_methods,
-    reason = "it writes the corpus and scratch files"
-)]
+#![expect(clippy::disallowed_methods, reason = "it writes the corpus and scratch files")]
 
 mod allocator;
 mod archive;
@@ -33,12 +30,7 @@ pub const STORED: Target = Target(&[
     archive::ARCHIVE,
     archive::LABEL_FILE,
 ]);
-pub const TEXT: Target = Target(&[
-    import::IMPORT,
-    config::SETTINGS_FILE,
-    config::TOKENS,
-    config::RULES,
-]);
+pub const TEXT: Target = Target(&[import::IMPORT, config::SETTINGS_FILE, config::TOKENS, config::RULES]);
 
 /// The memory that each byte of an input may cost. A tree of tiny JSON objects needs about half of it.
 const MEMORY_PER_BYTE_MAX: usize = 256;
@@ -56,18 +48,11 @@ pub(super) struct Case {
 
 impl Case {
     pub(super) const fn new(seeds: fn() -> Vec<Vec<u8>>, run: fn(&[u8])) -> Case {
-        Case {
-            seeds,
-            run,
-            fixed_memory: 128 << 10,
-        }
+        Case { seeds, run, fixed_memory: 128 << 10 }
     }
 
     const fn with_memory(self, fixed_memory: usize) -> Case {
-        Case {
-            fixed_memory,
-            ..self
-        }
+        Case { fixed_memory, ..self }
     }
 }
 
@@ -109,16 +94,12 @@ fn assert_split_independent<T: PartialEq + std::fmt::Debug>(
     parse: impl Fn(std::slice::Chunks<'_, u8>) -> T,
 ) {
     if let [length @ 1..=255, stream @ ..] = input {
-        assert_eq!(
-            parse(stream.chunks(usize::MAX)),
-            parse(stream.chunks(usize::from(*length)))
-        );
+        assert_eq!(parse(stream.chunks(usize::MAX)), parse(stream.chunks(usize::from(*length))));
     }
 }
 
 /// A path of this process's own, for parsers that work on real files.
 fn scratch(name: &str) -> PathBuf {
-    let dir =
-        std::env::var_os("FUZZ_SCRATCH").expect("run.sh sets FUZZ_SCRATCH to an empty directory");
+    let dir = std::env::var_os("FUZZ_SCRATCH").expect("run.sh sets FUZZ_SCRATCH to an empty directory");
     Path::new(&dir).join(format!("{name}-{}", std::process::id()))
 }

@@ -83,11 +83,7 @@ fn message_seeds() -> Vec<Vec<u8>> {
         message.put_body(&mut body);
         prepend(message.kind(), body)
     };
-    samples::all()
-        .into_iter()
-        .chain(samples::since_version_5())
-        .map(encode)
-        .collect()
+    samples::all().into_iter().chain(samples::since_version_5()).map(encode).collect()
 }
 
 fn message(input: &[u8]) {
@@ -98,10 +94,7 @@ fn message(input: &[u8]) {
         black_box(message.is_too_new_for(1));
         let mut out = Vec::new();
         frame::put(&mut out, 1, &message);
-        assert_eq!(
-            frame::next(&out),
-            Ok(Some((Frame { id: 1, message }, out.len())))
-        );
+        assert_eq!(frame::next(&out), Ok(Some((Frame { id: 1, message }, out.len()))));
     }
 }
 
@@ -110,16 +103,8 @@ fn without_first_line(head: &[u8]) -> &[u8] {
 }
 
 fn handshake_seeds() -> Vec<Vec<u8>> {
-    let theirs = Hello {
-        from: MINE.to,
-        to: MINE.from,
-        node: 2,
-        ..MINE
-    };
-    let heads = [
-        theirs.request_head("a:1"),
-        theirs.answer_head(&MINE, 2, 2, Some(&secret())),
-    ];
+    let theirs = Hello { from: MINE.to, to: MINE.from, node: 2, ..MINE };
+    let heads = [theirs.request_head("a:1"), theirs.answer_head(&MINE, 2, 2, Some(&secret()))];
     let complete = |mut head: Vec<u8>| {
         hello::put_protocol_version(&mut head);
         hello::put_initiator_core(&mut head, 1);
@@ -148,16 +133,9 @@ fn handshake(input: &[u8]) {
         key_groups::partitioner(pairs()).ok(),
     ));
     if let Ok(theirs) = Hello::read_request(pairs()) {
-        black_box(
-            hello::check_compatible(&MINE, &theirs)
-                .err()
-                .map(|it| it.to_string()),
-        );
+        black_box(hello::check_compatible(&MINE, &theirs).err().map(|it| it.to_string()));
         let head = theirs.request_head("a:1");
-        assert_eq!(
-            Hello::read_request(fields::pairs(without_first_line(&head))),
-            Ok(theirs)
-        );
+        assert_eq!(Hello::read_request(fields::pairs(without_first_line(&head))), Ok(theirs));
     }
     if let Ok(response) = HelloResponse::read(pairs())
         && response.accept(&MINE, Some(&secret())).is_ok()

@@ -22,8 +22,7 @@ use crate::store::shared::Shared;
 // The memory includes the simulated disk, on which opening and salvaging create files.
 pub(super) const READ: Case = Case::new(seeds, |image| on_disk(image, read)).with_memory(4 << 20);
 pub(super) const OPEN: Case = Case::new(seeds, |image| on_disk(image, open)).with_memory(16 << 20);
-pub(super) const SALVAGE: Case =
-    Case::new(seeds, |image| on_disk(image, salvage)).with_memory(16 << 20);
+pub(super) const SALVAGE: Case = Case::new(seeds, |image| on_disk(image, salvage)).with_memory(16 << 20);
 
 const DATA: &str = "/data";
 const SHARD: &str = "/data/shards/0000";
@@ -31,11 +30,7 @@ const OWNER: Owner = Owner { node: 7, shard: 0 };
 const ROWS: u8 = 12;
 
 fn files(dir: &str) -> ShardFiles {
-    ShardFiles {
-        dir: dir.into(),
-        below: PathBuf::new(),
-        owner: OWNER,
-    }
+    ShardFiles { dir: dir.into(), below: PathBuf::new(), owner: OWNER }
 }
 
 fn world_with(image: &[u8]) -> (World, Rt) {
@@ -77,8 +72,7 @@ async fn open_store(rt: &Rt) -> Option<(Rc<Store>, Rc<Shared>)> {
 }
 
 fn seeds() -> Vec<Vec<u8>> {
-    let layouts =
-        [Compression::Off, Compression::Lz4].map(|it| [seed(it, None), seed(it, Some(128))]);
+    let layouts = [Compression::Off, Compression::Lz4].map(|it| [seed(it, None), seed(it, Some(128))]);
     layouts.concat()
 }
 
@@ -104,11 +98,7 @@ fn seed(compression: Compression, blob_threshold: Option<usize>) -> Vec<u8> {
     for (path, _) in world.disk(1).files().iter().rev() {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if name != CURRENT && !name.ends_with(TMP_SUFFIX) {
-            shard_image::pack(
-                &name,
-                &world.disk(1).read(path).expect("it is listed"),
-                &mut image,
-            );
+            shard_image::pack(&name, &world.disk(1).read(path).expect("it is listed"), &mut image);
         }
     }
     // If the repair no longer fits the formats, all inputs would end at the first checksum.
@@ -126,10 +116,7 @@ async fn read(rt: &Rt) {
     offline::check(rt, &files(DATA), &mut drop).await.ok();
     let mut last: Option<Vec<u8>> = None;
     offline::rows(rt, &[files(DATA)], b"", &mut |row| {
-        assert!(
-            last.replace(row.key.to_vec()).as_deref() < Some(row.key),
-            "keys do not ascend"
-        );
+        assert!(last.replace(row.key.to_vec()).as_deref() < Some(row.key), "keys do not ascend");
         true
     })
     .await
@@ -141,10 +128,7 @@ async fn open(rt: &Rt) {
         return;
     };
     for direction in [Direction::Forward, Direction::Reverse] {
-        let range = ScanRange {
-            direction,
-            ..ScanRange::default()
-        };
+        let range = ScanRange { direction, ..ScanRange::default() };
         store.scan_page(&range, 100, 1 << 20).await.ok();
     }
     for OwnedRow { key, .. } in rows(ROWS) {
@@ -153,15 +137,9 @@ async fn open(rt: &Rt) {
 }
 
 async fn salvage(rt: &Rt) {
-    let layout = Layout {
-        keys_per_block_max: 2,
-        bloom: 10,
-    };
+    let layout = Layout { keys_per_block_max: 2, bloom: 10 };
     let (from, to) = (files(DATA), files("/salvaged"));
-    if offline::salvage_shard(rt, &from, &to, layout, RowFormat::of, &mut drop)
-        .await
-        .is_ok()
-    {
+    if offline::salvage_shard(rt, &from, &to, layout, RowFormat::of, &mut drop).await.is_ok() {
         assert_intact(rt, "/salvaged").await;
     }
 }

@@ -28,11 +28,7 @@ pub(super) fn pack(name: &str, file: &[u8], image: &mut Vec<u8>) {
     image.extend(name.as_bytes());
     for page in trim(file).chunks(DISK_PAGE_BYTES) {
         // The checksum at the end of a footer is left to the repair.
-        let page = if page.starts_with(b"KVTABLE") {
-            &page[..DISK_PAGE_BYTES / 2]
-        } else {
-            page
-        };
+        let page = if page.starts_with(b"KVTABLE") { &page[..DISK_PAGE_BYTES / 2] } else { page };
         image.extend([PAGE, &[1], trim(page)].concat());
     }
     image.extend(FILE);
@@ -64,9 +60,7 @@ pub(super) fn unpack(image: &[u8]) -> Vec<(String, Vec<u8>)> {
             "wal/"
         } else if manifest_id(&name).is_some() {
             let mut sum = 0;
-            repair_log(&mut bytes, starts, |body| {
-                repair_edit(body, &tables, &mut sum)
-            });
+            repair_log(&mut bytes, starts, |body| repair_edit(body, &tables, &mut sum));
             ""
         } else {
             continue;
@@ -106,11 +100,7 @@ fn repair_log(
     starts: impl Iterator<Item = usize>,
     mut rewrite: impl FnMut(&[u8]) -> Option<Vec<u8>>,
 ) {
-    file.extend(vec![
-        0;
-        (LOG_PAGES_MIN * DISK_PAGE_BYTES)
-            .saturating_sub(file.len())
-    ]);
+    file.extend(vec![0; (LOG_PAGES_MIN * DISK_PAGE_BYTES).saturating_sub(file.len())]);
     let (length, salt, mut previous_crc) = (file.len() as u64, number(&file[48..]), 0);
     for start in starts {
         let page = &mut file[start..];
@@ -153,18 +143,12 @@ fn repair_edit(body: &[u8], tables: &BTreeMap<u64, TableMeta>, sum: &mut u64) ->
 }
 
 fn split<'a>(bytes: &'a [u8], marker: &'static [u8]) -> impl Iterator<Item = &'a [u8]> {
-    let (ends, mut start) = (
-        memchr::memmem::find_iter(bytes, marker).chain([bytes.len()]),
-        0,
-    );
+    let (ends, mut start) = (memchr::memmem::find_iter(bytes, marker).chain([bytes.len()]), 0);
     ends.map(move |end| &bytes[std::mem::replace(&mut start, end + marker.len())..end])
 }
 
 fn trim(bytes: &[u8]) -> &[u8] {
-    &bytes[..bytes
-        .iter()
-        .rposition(|byte| *byte != 0)
-        .map_or(0, |last| last + 1)]
+    &bytes[..bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)]
 }
 
 fn number(bytes: &[u8]) -> u64 {
@@ -177,9 +161,7 @@ fn put_u32(bytes: &mut [u8], at: usize, number: u32) {
 
 fn crc(seeds: &[u64], bytes: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
-    seeds
-        .iter()
-        .for_each(|seed| hasher.update(&seed.to_le_bytes()));
+    seeds.iter().for_each(|seed| hasher.update(&seed.to_le_bytes()));
     hasher.update(bytes);
     hasher.finalize()
 }

@@ -8,10 +8,7 @@ use crate::process::{Node, command, output, scratch};
 
 /// Runs the workload, and returns the number of its puts, scans and deletes.
 fn queue(dir: &Path, node: &Node, flags: &str) -> [u64; 3] {
-    let line = format!(
-        "bench -workload queue -verify -o json {flags} localhost:{}",
-        node.port
-    );
+    let line = format!("bench -workload queue -verify -o json {flags} localhost:{}", node.port);
     let ended = output(command(dir).args(line.split(' ')));
     assert!(ended.status.success(), "{ended:?}");
     let report: Value = serde_json::from_slice(&ended.stdout).expect("JSON");

@@ -8,16 +8,8 @@ use crate::start::refused;
 
 fn node_with_keys(dir: &Path) -> Node {
     let node = Node::start(dir, &[], &["-cores", "2"]);
-    let sizes = [
-        ("a", 1),
-        ("a/", 10),
-        ("a/b/1", 10),
-        ("a/b/2", 10),
-        ("b::c", 2),
-        ("é\n\u{2028}/x", 2048),
-    ];
-    let items =
-        sizes.map(|(key, bytes)| serde_json::json!({"key": key, "value": "v".repeat(bytes)}));
+    let sizes = [("a", 1), ("a/", 10), ("a/b/1", 10), ("a/b/2", 10), ("b::c", 2), ("é\n\u{2028}/x", 2048)];
+    let items = sizes.map(|(key, bytes)| serde_json::json!({"key": key, "value": "v".repeat(bytes)}));
     let body = serde_json::json!({"items": items, "ttl": "1h"}).to_string();
     let answer = node.connect().post("/batch", body.as_bytes());
     assert_eq!(answer.expect("an answer").status, 200);

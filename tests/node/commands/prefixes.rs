@@ -12,38 +12,22 @@ use crate::test_ca::replace;
 fn ls_prints_one_level_and_del_has_the_node_delete_a_prefix() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "2"]);
-    let keys = (0..10_001)
-        .map(|n| format!("a/é {n:05}/k"))
-        .chain(["a/x".into(), "b:1".into()]);
-    let items: Vec<_> = keys
-        .map(|key| serde_json::json!({"key": key, "value": ""}))
-        .collect();
+    let keys = (0..10_001).map(|n| format!("a/é {n:05}/k")).chain(["a/x".into(), "b:1".into()]);
+    let items: Vec<_> = keys.map(|key| serde_json::json!({"key": key, "value": ""})).collect();
     let body = serde_json::json!({ "items": items }).to_string();
-    assert_eq!(
-        node.connect()
-            .post("/batch", body.as_bytes())
-            .expect("an answer")
-            .status,
-        200
-    );
+    assert_eq!(node.connect().post("/batch", body.as_bytes()).expect("an answer").status, 200);
     let run_cli = |line: &str| printed(&run(dir.path(), &url(&node), line), 0);
     assert_eq!(run_cli("ls"), "a/\nb:1\n");
     assert_eq!(run_cli("ls -delimiter : b"), "b:\n");
     assert_eq!(run_cli("ls -reverse -limit 1 a/"), "a/é 10000/\n");
     let all: String = (0..10_001).map(|n| format!("a/é {n:05}/\n")).collect();
     assert!(run_cli("ls a/") == format!("a/x\n{all}"));
-    assert_eq!(
-        run_cli("du -json a"),
-        "{\"prefix\":\"a/\",\"keys\":10002,\"bytes\":0}\n"
-    );
+    assert_eq!(run_cli("du -json a"), "{\"prefix\":\"a/\",\"keys\":10002,\"bytes\":0}\n");
     let batches = || {
         let metrics = node.connect().get("/metrics").expect("an answer");
         serde_json::from_slice::<serde_json::Value>(&metrics.body).expect("JSON")["batches"].clone()
     };
-    assert_eq!(
-        run_cli("del -timeout 60s -prefix a/"),
-        "10002 keys deleted\n"
-    );
+    assert_eq!(run_cli("del -timeout 60s -prefix a/"), "10002 keys deleted\n");
     assert_eq!((run_cli("ls"), batches()), ("b:1\n".to_owned(), 1.into()));
     assert_eq!(run_cli("del -r 1 -prefix b"), "1 key deleted\n");
     assert_eq!((run_cli("ls"), batches()), (String::new(), 2.into()));
@@ -55,10 +39,7 @@ fn delete_with_responses(script: &[(&str, u16, &str)]) -> std::process::Output {
 
 /// Runs a command against a server that expects these requests, and gives each its status and body.
 fn run_with_responses(line: &str, script: &[(&str, u16, &str)]) -> std::process::Output {
-    let (dir, listener) = (
-        scratch(),
-        TcpListener::bind("127.0.0.1:0").expect("a free port"),
-    );
+    let (dir, listener) = (scratch(), TcpListener::bind("127.0.0.1:0").expect("a free port"));
     let address = listener.local_addr().expect("it has one").to_string();
     std::thread::scope(|scope| {
         let command = scope.spawn(|| run(dir.path(), &address, line));
@@ -81,34 +62,18 @@ fn run_with_responses(line: &str, script: &[(&str, u16, &str)]) -> std::process:
 fn del_lists_the_rest_of_a_prefix_if_the_node_cannot_delete_it_and_counts_every_key() {
     let status = ("GET /cluster", 200, "{}");
     let first = ("POST /delete?", 200, r#"{"deleted":5,"more":true}"#);
-    let page = (
-        "GET /scan?",
-        200,
-        "{\"key\":\"p/1\"}\n{\"end\":true,\"rows\":1}\n",
-    );
+    let page = ("GET /scan?", 200, "{\"key\":\"p/1\"}\n{\"end\":true,\"rows\":1}\n");
     let batch = ("POST /batch", 200, "Batch Processed");
     for (code, error, want) in [
         (400, r#"{"error":"unknown_parameter"}"#, "6 keys deleted\n"),
-        (
-            503,
-            r#"{"error":"unavailable","outcome":"not_applied","deleted":2}"#,
-            "8 keys deleted\n",
-        ),
+        (503, r#"{"error":"unavailable","outcome":"not_applied","deleted":2}"#, "8 keys deleted\n"),
     ] {
-        let run =
-            delete_with_responses(&[status, first, ("POST /delete?", code, error), page, batch]);
+        let run = delete_with_responses(&[status, first, ("POST /delete?", code, error), page, batch]);
         assert_eq!(printed(&run, 0), want);
     }
-    let unknown = (
-        "POST /delete?",
-        503,
-        r#"{"error":"uncertain","outcome":"unknown","deleted":2}"#,
-    );
+    let unknown = ("POST /delete?", 503, r#"{"error":"uncertain","outcome":"unknown","deleted":2}"#);
     let (_, hint) = refused(&delete_with_responses(&[status, first, unknown]), 4);
-    assert!(
-        hint.starts_with("at least 7 keys deleted, and some may remain"),
-        "{hint}"
-    );
+    assert!(hint.starts_with("at least 7 keys deleted, and some may remain"), "{hint}");
 }
 
 #[test]
@@ -118,10 +83,7 @@ fn del_names_the_level_of_its_listing_so_that_no_rule_lowers_it() {
     for (status, scans) in [
         (r#"{"n":3,"r":2}"#, vec!["GET /scan?r=2&"]),
         (r#"{"n":3,"r":3}"#, vec!["GET /scan?r=3&"]),
-        (
-            zoned,
-            vec!["GET /scan?consistency=local_quorum&", "GET /scan?format="],
-        ),
+        (zoned, vec!["GET /scan?consistency=local_quorum&", "GET /scan?format="]),
     ] {
         let mut script = vec![("GET /cluster", 200, status)];
         script.extend(scans.into_iter().map(|scan| (scan, 200, page)));
@@ -138,40 +100,21 @@ fn import_overrides_no_prefix_rule_on_a_node_that_refuses_ttl_none() {
     let refusal = r#"{"error":"bad_parameter","message":"ttl is a whole number"}"#;
     let plain = ("PUT /kv/k?if=absent", 200, "OK");
     let line = format!("import -q -if absent {}", file.display());
-    printed(
-        &run_with_responses(
-            &line,
-            &[("PUT /kv/k?ttl=none&", 400, refusal), plain, plain],
-        ),
-        0,
-    );
+    printed(&run_with_responses(&line, &[("PUT /kv/k?ttl=none&", 400, refusal), plain, plain]), 0);
 }
 
 #[test]
 fn a_token_file_limits_the_commands_to_its_prefixes_and_is_reloaded() {
     let dir = scratch();
     let file = dir.path().join("tokens");
-    replace(
-        &file,
-        "the-token-of-an-application prefix=app1/ prefix=shared%2F\r\n",
-    );
-    let mut node = Node::start(
-        dir.path(),
-        &[("CLIENT_TOKEN_FILE", "tokens")],
-        &["-cores", "1"],
-    );
+    replace(&file, "the-token-of-an-application prefix=app1/ prefix=shared%2F\r\n");
+    let mut node = Node::start(dir.path(), &[("CLIENT_TOKEN_FILE", "tokens")], &["-cores", "1"]);
     let address = url(&node);
     let run_cli = |line: &str| {
         let settings = [("CLIENT_TOKEN_FILE", "tokens"), ("KVSTORE_URL", &address)];
         output(command(dir.path()).envs(settings).args(line.split(' ')))
     };
-    for line in [
-        "put app1/k 1",
-        "put shared/k 2",
-        "du app1/",
-        "export -q -prefix app1/",
-        "del -yes -prefix shared/",
-    ] {
+    for line in ["put app1/k 1", "put shared/k 2", "du app1/", "export -q -prefix app1/", "del -yes -prefix shared/"] {
         printed(&run_cli(line), 0);
     }
     assert_eq!(printed(&run_cli("ls app1/"), 0), "app1/k\n");
@@ -186,10 +129,7 @@ fn a_token_file_limits_the_commands_to_its_prefixes_and_is_reloaded() {
         "del -yes -prefix app",
         "backup b",
     ] {
-        assert!(
-            refused(&run_cli(line), 3).0.contains("limited to prefixes"),
-            "{line}"
-        );
+        assert!(refused(&run_cli(line), 3).0.contains("limited to prefixes"), "{line}");
     }
     replace(&file, "the-token-of-an-application prefix=app2/\n");
     assert!(node.has_printed("tokens were read again"));

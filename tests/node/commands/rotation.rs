@@ -35,17 +35,9 @@ fn await_text(file: &Path, text: &str) -> String {
 fn a_watch_resumes_after_token_and_ca_rotation_and_reports_why_it_waits() {
     let scratch = scratch();
     let (dir, printed) = (scratch.path(), scratch.path().join("watched"));
-    let client_files = [
-        ("TLS_CA_FILE", "client-ca.pem"),
-        ("CLIENT_TOKEN_FILE", "token"),
-    ];
+    let client_files = [("TLS_CA_FILE", "client-ca.pem"), ("CLIENT_TOKEN_FILE", "token")];
     let node_settings = [&settings("require")[..], &client_files[1..]].concat();
-    let share_authority = || {
-        replace(
-            &dir.join("client-ca.pem"),
-            fs::read(dir.join("ca.pem")).expect("it was issued"),
-        )
-    };
+    let share_authority = || replace(&dir.join("client-ca.pem"), fs::read(dir.join("ca.pem")).expect("it was issued"));
     Authority::new().issue(dir, "localhost", 4000);
     share_authority();
     replace(&dir.join("token"), "the-token-of-before");
@@ -54,9 +46,7 @@ fn a_watch_resumes_after_token_and_ca_rotation_and_reports_why_it_waits() {
     let file = File::create(&printed).expect("scratch is writable");
     let mut watch = command(dir);
     watch.envs(client_files).args(["watch", "-url", &url]);
-    watch
-        .stdout(file.try_clone().expect("it is open"))
-        .stderr(file);
+    watch.stdout(file.try_clone().expect("it is open")).stderr(file);
     let _watch = Running(watch.spawn().expect("it starts"));
     await_text(&printed, r#""state":"end""#);
 
@@ -64,15 +54,10 @@ fn a_watch_resumes_after_token_and_ca_rotation_and_reports_why_it_waits() {
     await_text(&printed, "refused");
     Authority::new().issue(dir, "localhost", 4000);
     replace(&dir.join("token"), "the-token-of-afterwards");
-    let _node =
-        Node::try_start(dir, port, &node_settings, &["-cores", "1"]).expect("it starts again");
+    let _node = Node::try_start(dir, port, &node_settings, &["-cores", "1"]).expect("it starts again");
     await_text(&printed, "TLS_CA_FILE");
     share_authority();
-    let put = output(
-        command(dir)
-            .envs(client_files)
-            .args(["put", "-url", &url, "later", "1"]),
-    );
+    let put = output(command(dir).envs(client_files).args(["put", "-url", &url, "later", "1"]));
     assert!(put.status.success(), "{put:?}");
     let all = await_text(&printed, r#"{"key":"later""#);
     assert_eq!(all.matches("refused").count(), 1, "{all}");

@@ -73,10 +73,7 @@ fn load_profile() -> bool {
         let load = transmute::<Symbol, Load>(symbol(c"seccomp_load"));
         let filter = init(libc::SECCOMP_RET_ERRNO | libc::EPERM.unsigned_abs());
         // A call that this architecture lacks has a negative number.
-        for call in names
-            .map(|name| resolve(name.as_ptr()))
-            .filter(|call| *call >= 0)
-        {
+        for call in names.map(|name| resolve(name.as_ptr())).filter(|call| *call >= 0) {
             assert_eq!(add_rule(filter, libc::SECCOMP_RET_ALLOW, call, 0), 0);
         }
         assert_eq!(load(filter), 0);
@@ -89,9 +86,7 @@ fn run_all_commands(dir: &Path) {
     let url = format!("http://localhost:{}", node.port);
     let program = |line: &str| {
         let mut program = command(dir);
-        program
-            .env("KVSTORE_URL", &url)
-            .args(line.replace("URL", &url).split(' '));
+        program.env("KVSTORE_URL", &url).args(line.replace("URL", &url).split(' '));
         program
     };
     let run = |line: &&str| {
@@ -105,13 +100,8 @@ fn run_all_commands(dir: &Path) {
     let input = std::fs::File::open(input).expect("it exists");
     let result = program("txn").stdin(input).output().expect("it starts");
     assert!(result.status.success(), "txn: {result:?}");
-    let mut watch = program("watch")
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("it starts");
-    let first = BufReader::new(watch.stdout.take().expect("a pipe"))
-        .lines()
-        .next();
+    let mut watch = program("watch").stdout(Stdio::piped()).spawn().expect("it starts");
+    let first = BufReader::new(watch.stdout.take().expect("a pipe")).lines().next();
     watch.kill().expect("it is our child");
     watch.wait().expect("it is our child");
     assert!(first.expect("a line").expect("text").contains("begin"));
@@ -142,9 +132,7 @@ fn every_command_runs_under_the_shipped_profile() {
 fn no_command_is_left_out() {
     let help = output(command(scratch().path()).arg("-help")).stdout;
     let help = String::from_utf8_lossy(&help);
-    let usages = help
-        .lines()
-        .filter_map(|line| line.strip_prefix("       kvstore "));
+    let usages = help.lines().filter_map(|line| line.strip_prefix("       kvstore "));
     let listed: BTreeSet<_> = usages.map(|line| line.split(' ').next()).collect();
     let tried = ONLINE.iter().chain(OFFLINE).chain(&["txn", "watch"]);
     assert_eq!(listed, tried.map(|line| line.split(' ').next()).collect());

@@ -20,58 +20,25 @@ fn imported(test_node: &TestNode, flags: &str, input: &str) -> String {
 #[test]
 fn arrays_batches_objects_and_csv_give_the_same_rows() {
     let test_node = TestNode::new();
-    let (one, two) = (
-        r#"{"key":"k1","value":"a,;\"b\"]}\né"}"#,
-        r#"{"key":"k2","value":""}"#,
-    );
+    let (one, two) = (r#"{"key":"k1","value":"a,;\"b\"]}\né"}"#, r#"{"key":"k2","value":""}"#);
     let quoted = "\"a,;\"\"b\"\"]}\né\"";
     for (flags, input) in [
         ("", format!("[{one},{two}]")),
-        (
-            "",
-            format!("\u{feff}[\r\n  {one},\r\n  {two},\r\n  {{\"end\":true,\"rows\":2}}\r\n]\r\n"),
-        ),
+        ("", format!("\u{feff}[\r\n  {one},\r\n  {two},\r\n  {{\"end\":true,\"rows\":2}}\r\n]\r\n")),
         ("", format!("{{\"items\":[{one},{two}]}}")),
-        (
-            "",
-            format!("{{ \"w\": 1,\n \"items\": [{one}] }}\n{{\"items\":[]}}{{\"items\":[{two}]}}"),
-        ),
-        (
-            "-format object",
-            "{\"k1\":\"a,;\\\"b\\\"]}\\né\", \"k2\" : \"\"}\n".to_owned(),
-        ),
+        ("", format!("{{ \"w\": 1,\n \"items\": [{one}] }}\n{{\"items\":[]}}{{\"items\":[{two}]}}")),
+        ("-format object", "{\"k1\":\"a,;\\\"b\\\"]}\\né\", \"k2\" : \"\"}\n".to_owned()),
         ("", format!("key,value\nk1,{quoted}\nk2,")),
-        (
-            "",
-            format!("\u{feff}Key;VALUE;\r\nk1;{quoted};\r\n;;\r\n\r\nk2;;\r\n"),
-        ),
-        (
-            "",
-            format!("sep=;\r\n\"Value\";\"Key\"\r\n{quoted};k1\r\n;k2\r\n"),
-        ),
-        (
-            "-format csv",
-            format!("key\tvalue \tbase64\rk1\t{quoted}\t\rk2\t\t\r"),
-        ),
+        ("", format!("\u{feff}Key;VALUE;\r\nk1;{quoted};\r\n;;\r\n\r\nk2;;\r\n")),
+        ("", format!("sep=;\r\n\"Value\";\"Key\"\r\n{quoted};k1\r\n;k2\r\n")),
+        ("-format csv", format!("key\tvalue \tbase64\rk1\t{quoted}\t\rk2\t\t\r")),
     ] {
-        assert_eq!(
-            imported(&test_node, flags, &input),
-            format!("{one}\n{two}\n"),
-            "{input}"
-        );
+        assert_eq!(imported(&test_node, flags, &input), format!("{one}\n{two}\n"), "{input}");
     }
     let noted = test_node.run_with_input("import", "key,note,value\nk2,unused,\n");
-    assert!(
-        noted.stderr.starts_with(b"warning: the column \"note\""),
-        "{noted:?}"
-    );
+    assert!(noted.stderr.starts_with(b"warning: the column \"note\""), "{noted:?}");
     assert_eq!(imported(&test_node, "", "[]"), format!("{two}\n"));
-    for (flags, empty) in [
-        ("", "[]"),
-        ("", "{\"items\":[]}"),
-        ("", "key,value\n"),
-        ("-format object", "{}"),
-    ] {
+    for (flags, empty) in [("", "[]"), ("", "{\"items\":[]}"), ("", "key,value\n"), ("-format object", "{}")] {
         assert_eq!(imported(&test_node, flags, empty), "");
     }
 }
@@ -86,33 +53,17 @@ fn a_batch_keeps_its_deletions_and_expiries() {
         "key,value,base64,ttl\nk1,,/w==,1h\n".to_owned(),
     ] {
         let rows = imported(&test_node, "", &input);
-        assert!(
-            rows.starts_with(r#"{"key":"k1","base64":"/w==","ends":"#) && rows.lines().count() == 1,
-            "{rows}"
-        );
+        assert!(rows.starts_with(r#"{"key":"k1","base64":"/w==","ends":"#) && rows.lines().count() == 1, "{rows}");
     }
-    let late = format!(
-        "{{\"items\":[{}],\"ttl\":60}}",
-        rows(1001).trim_end().replace('\n', ",")
-    );
-    assert!(
-        refused(&test_node.run_with_input("import", &late), 3)
-            .0
-            .contains("move it before items")
-    );
+    let late = format!("{{\"items\":[{}],\"ttl\":60}}", rows(1001).trim_end().replace('\n', ","));
+    assert!(refused(&test_node.run_with_input("import", &late), 3).0.contains("move it before items"));
 }
 
 /// Expects each input to end with exit code 3 and these words, and only the key `k` to be stored.
 fn assert_refused(test_node: &TestNode, cases: &[(&str, String, &str)]) {
     for (flags, input, expected) in cases {
-        let (error, hint) = refused(
-            &test_node.run_with_input(format!("import {flags}").trim_end(), input),
-            3,
-        );
-        assert!(
-            format!("{error} {hint}").contains(expected),
-            "{input}: {error}; {hint}"
-        );
+        let (error, hint) = refused(&test_node.run_with_input(format!("import {flags}").trim_end(), input), 3);
+        assert!(format!("{error} {hint}").contains(expected), "{input}: {error}; {hint}");
     }
     assert_eq!(test_node.run_ok("scan -keys"), "k\n");
 }
@@ -125,44 +76,16 @@ fn bad_json_is_named_by_line_and_column_and_is_never_taken_for_complete() {
         ("", format!("{row}\n"), "cut off after line 1"),
         ("", r#"{"a":"1"}"#.to_owned(), "-format object"),
         ("", "a,1\nb,2\n".to_owned(), "the columns key and value"),
-        (
-            "",
-            format!("[{row},\n {{\"key\":\"b\",\"value\":2}}]"),
-            "line 2, column 21: invalid type",
-        ),
-        (
-            "",
-            format!("[{row}"),
-            "line 1, column 25: the file is cut off",
-        ),
-        (
-            "",
-            format!("[{row}{row}]"),
-            "line 1, column 25: expected ','",
-        ),
+        ("", format!("[{row},\n {{\"key\":\"b\",\"value\":2}}]"), "line 2, column 21: invalid type"),
+        ("", format!("[{row}"), "line 1, column 25: the file is cut off"),
+        ("", format!("[{row}{row}]"), "line 1, column 25: expected ','"),
         ("", format!("[{row}] x"), "line 1, column 27: expected '['"),
-        (
-            "",
-            format!("[{row},[\"a\",\"b\"]]"),
-            "line 1, column 26: expected {",
-        ),
-        (
-            "",
-            format!("[{row},{{\"end\":true,\"rows\":2}}]"),
-            "had 2 rows",
-        ),
+        ("", format!("[{row},[\"a\",\"b\"]]"), "line 1, column 26: expected {"),
+        ("", format!("[{row},{{\"end\":true,\"rows\":2}}]"), "had 2 rows"),
         ("", format!("{{\"items\":[{row}]"), "cut off"),
-        (
-            "",
-            format!("{{\"items\":[{row}],\"if\":\"absent\"}}"),
-            "unknown field \"if\"",
-        ),
+        ("", format!("{{\"items\":[{row}],\"if\":\"absent\"}}"), "unknown field \"if\""),
         ("-format object", String::new(), "cut off"),
-        (
-            "-format object",
-            "{\"k\":\"1\",\n\"b\":null}".to_owned(),
-            "line 2, column 8: invalid type",
-        ),
+        ("-format object", "{\"k\":\"1\",\n\"b\":null}".to_owned(), "line 2, column 8: invalid type"),
     ];
     assert_refused(&TestNode::new(), &cases);
 }
@@ -173,20 +96,11 @@ fn the_lines_above_the_header_of_a_csv_file_are_skipped_and_named() {
     for (csv, warning) in [
         ("Prices,\n,\nkey,value\nk,1\n", "lines 1 to 2 are above"),
         ("Key, value pairs\nkey,value\nk,1\n", "line 1 is above"),
-        (
-            "sep=;\r\n\"Two\r\nlines\"\r\nBy;me\r\n\r\nValue;Key\r\n1;k",
-            "lines 1 to 5 are above",
-        ),
+        ("sep=;\r\n\"Two\r\nlines\"\r\nBy;me\r\n\r\nValue;Key\r\n1;k", "lines 1 to 5 are above"),
     ] {
         let run = test_node.run_with_input("import", csv);
-        assert!(
-            String::from_utf8_lossy(&run.stderr).contains(warning),
-            "{run:?}"
-        );
-        assert_eq!(
-            imported(&test_node, "", csv),
-            "{\"key\":\"k\",\"value\":\"1\"}\n"
-        );
+        assert!(String::from_utf8_lossy(&run.stderr).contains(warning), "{run:?}");
+        assert_eq!(imported(&test_node, "", csv), "{\"key\":\"k\",\"value\":\"1\"}\n");
     }
     let late = "a,1\n".repeat(10) + "key,value\nk,1\n";
     refused(&test_node.run_with_input("import", &late), 3);
@@ -197,44 +111,17 @@ fn a_bad_csv_row_is_named_and_can_be_skipped() {
     let test_node = TestNode::new();
     let cases = [
         ("-format csv", String::new(), "the file is empty"),
-        (
-            "",
-            "key,value,Expires\n".to_owned(),
-            "line 1, column 3: the column expires",
-        ),
-        (
-            "",
-            "key,value\r\n\r\nk,\"1\r\n\"\r\nb,1,5\r\n".to_owned(),
-            "line 5, column 3: ",
-        ),
-        (
-            "",
-            "key,value\nk,1\nb\n".to_owned(),
-            "line 3, column 2: the row has too few",
-        ),
-        (
-            "",
-            "key,value\nk,\"1\nb,2\n".to_owned(),
-            "line 2, column 2: a quote is not closed",
-        ),
-        (
-            "",
-            "key, value\nk, 1\n".to_owned(),
-            "line 2, column 2: it is unclear",
-        ),
+        ("", "key,value,Expires\n".to_owned(), "line 1, column 3: the column expires"),
+        ("", "key,value\r\n\r\nk,\"1\r\n\"\r\nb,1,5\r\n".to_owned(), "line 5, column 3: "),
+        ("", "key,value\nk,1\nb\n".to_owned(), "line 3, column 2: the row has too few"),
+        ("", "key,value\nk,\"1\nb,2\n".to_owned(), "line 2, column 2: a quote is not closed"),
+        ("", "key, value\nk, 1\n".to_owned(), "line 2, column 2: it is unclear"),
     ];
     assert_refused(&test_node, &cases);
     let csv = "key,value\nk1,1\nbad\nk3,3\n";
-    assert!(
-        refused(&test_node.run_with_input("import", csv), 3)
-            .1
-            .contains("-skip 2 goes on after it")
-    );
+    assert!(refused(&test_node.run_with_input("import", csv), 3).1.contains("-skip 2 goes on after it"));
     test_node.run_ok("del -prefix k");
-    assert_eq!(
-        imported(&test_node, "-skip 2", csv),
-        "{\"key\":\"k3\",\"value\":\"3\"}\n"
-    );
+    assert_eq!(imported(&test_node, "-skip 2", csv), "{\"key\":\"k3\",\"value\":\"3\"}\n");
 }
 
 #[test]
@@ -247,17 +134,12 @@ fn rows_are_stored_while_the_input_is_still_arriving() {
         ("-q", "key,value\n", "k#,\n"),
     ] {
         let mut import = command(test_node.1.path());
-        import
-            .args(["import", flags, &url(&test_node.0)])
-            .stdin(Stdio::piped())
-            .stderr(Stdio::null());
+        import.args(["import", flags, &url(&test_node.0)]).stdin(Stdio::piped()).stderr(Stdio::null());
         let mut child = import.spawn().expect("it starts");
         let mut input = child.stdin.take().expect("a pipe");
         input.write_all(opening.as_bytes()).expect("it reads");
         let is_stored = (0..200).any(|round| {
-            let rows: String = (0..2000)
-                .map(|n| row.replace('#', &format!("{round}-{n}")))
-                .collect();
+            let rows: String = (0..2000).map(|n| row.replace('#', &format!("{round}-{n}"))).collect();
             input.write_all(rows.as_bytes()).expect("it reads");
             !test_node.run_ok("scan -keys -limit 1").is_empty()
         });
@@ -274,11 +156,7 @@ fn a_file_name_is_not_taken_for_a_node() {
     let node = url(&test_node.0);
     for name in ["rows.CSV", "./dump", "dump"] {
         std::fs::write(test_node.1.path().join(name), "key,value\nk,1\n").expect("a scratch file");
-        assert_eq!(
-            imported(&test_node, &format!("{node} {name}"), ""),
-            one,
-            "{name}"
-        );
+        assert_eq!(imported(&test_node, &format!("{node} {name}"), ""), one, "{name}");
     }
     assert_eq!(imported(&test_node, "rows.CSV", ""), one);
     assert_eq!(imported(&test_node, "-", "key,value\nk,1\n"), one);
@@ -293,10 +171,7 @@ fn a_file_name_is_not_taken_for_a_node() {
         (format!("backup nightly {node} /mnt/safe"), "-to DIR"),
     ] {
         let (error, hint) = refused(&test_node.run_with_input(&line, ""), 2);
-        assert!(
-            format!("{error} {hint}").contains(expected),
-            "{line}: {error}; {hint}"
-        );
+        assert!(format!("{error} {hint}").contains(expected), "{line}: {error}; {hint}");
     }
     assert_eq!(printed(&test_node.run_with_input("scan", ""), 0), "");
 }

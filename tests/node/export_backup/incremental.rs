@@ -31,9 +31,7 @@ fn back_up(test_node: &TestNode) -> (PathBuf, usize) {
 }
 
 fn back_up_through(test_node: &TestNode, alter: impl Fn(Vec<u8>) -> Vec<u8> + Send) -> PathBuf {
-    let run = relayed(&test_node.0, alter, |port| {
-        test_node.run_with_input(&format!("backup -q -into all {port}"), "")
-    });
+    let run = relayed(&test_node.0, alter, |port| test_node.run_with_input(&format!("backup -q -into all {port}"), ""));
     printed(&run, 0);
     fs::canonicalize(test_node.1.path().join("all/latest")).expect("a link")
 }

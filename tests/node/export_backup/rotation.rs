@@ -11,10 +11,7 @@ fn back_up(test_node: &TestNode, into: &Path) -> (PathBuf, String) {
     let run = test_node.run_with_input(&format!("backup -into {} -keep 1", into.display()), "");
     assert!(run.status.success(), "{run:?}");
     let latest = fs::read_link(into.join("latest")).expect("a link");
-    (
-        into.join(latest),
-        String::from_utf8_lossy(&run.stderr).into_owned(),
-    )
+    (into.join(latest), String::from_utf8_lossy(&run.stderr).into_owned())
 }
 
 #[test]
@@ -24,10 +21,7 @@ fn keep_removes_only_the_backups_of_the_same_store() {
     let (older, _) = back_up(&other, all.path());
     let (newer, warnings) = back_up(&other, all.path());
     assert!(of_one.exists() && !older.exists());
-    let warning = format!(
-        "{}, because it is a backup of another store",
-        of_one.display()
-    );
+    let warning = format!("{}, because it is a backup of another store", of_one.display());
     assert!(warnings.contains(&warning), "{warnings}");
     back_up(&one, all.path());
     assert!(!of_one.exists() && newer.exists());
@@ -40,8 +34,5 @@ fn a_backup_from_the_future_is_not_the_latest() {
     fs::rename(back_up(&test_node, all.path()).0, &future).expect("it is ours");
     let (latest, warnings) = back_up(&test_node, all.path());
     assert!(latest != future && latest.exists() && future.exists());
-    assert!(
-        warnings.contains("000Z is dated in the future"),
-        "{warnings}"
-    );
+    assert!(warnings.contains("000Z is dated in the future"), "{warnings}");
 }

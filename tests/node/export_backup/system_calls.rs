@@ -24,9 +24,7 @@ fn backed_up_node() -> Option<TestNode> {
 fn traced(test_node: &TestNode, options: &str, line: &str) -> Output {
     let dir = test_node.1.path();
     let mut strace = Command::new("strace");
-    strace
-        .current_dir(dir)
-        .env("KVSTORE_URL", url(&test_node.0));
+    strace.current_dir(dir).env("KVSTORE_URL", url(&test_node.0));
     strace.args(["-o", "trace"]).args(options.split(' '));
     output(strace.arg(command(dir).get_program()).args(line.split(' ')))
 }
@@ -40,17 +38,9 @@ fn is_killed_at(test_node: &TestNode, call: &str, count: usize, line: &str) -> b
 }
 
 fn assert_no_node_starts(test_node: &TestNode, dir: &str, writer: &str) {
-    let started = Node::try_start(
-        test_node.1.path(),
-        free_port(),
-        &[("KVSTORE_DIR", dir)],
-        &[],
-    );
+    let started = Node::try_start(test_node.1.path(), free_port(), &[("KVSTORE_DIR", dir)], &[]);
     let text = started.err().unwrap_or_default();
-    assert!(
-        text.contains(&format!("kvstore {writer} has not finished")),
-        "{dir}: {text}"
-    );
+    assert!(text.contains(&format!("kvstore {writer} has not finished")), "{dir}: {text}");
 }
 
 #[test]
@@ -60,18 +50,10 @@ fn a_killed_restore_does_not_start_and_can_be_repeated() {
     };
     let all = test_node.run_ok("export -q");
     // The verification is the only step that starts a thread.
-    for (call, is_volume) in [
-        ("clone", true),
-        ("mkdir", true),
-        ("rename", false),
-        ("unlink", false),
-    ] {
+    for (call, is_volume) in [("clone", true), ("mkdir", true), ("rename", false), ("unlink", false)] {
         for count in 1.. {
             let name = format!("{call}{count}");
-            let (dir, line) = (
-                test_node.1.path().join(&name),
-                format!("restore -q b {name}"),
-            );
+            let (dir, line) = (test_node.1.path().join(&name), format!("restore -q b {name}"));
             if is_volume {
                 fs::create_dir(&dir).expect("scratch is writable");
             }
@@ -140,15 +122,8 @@ fn the_removal_of_the_markers_is_synced() {
     let Some(test_node) = backed_up_node() else {
         return;
     };
-    for (at, line) in ["restore b", "reshard -shards 1 b/node", "salvage b/node"]
-        .iter()
-        .enumerate()
-    {
-        let run = traced(
-            &test_node,
-            "-z -y -e trace=unlinkat,fsync",
-            &format!("{line} new{at}"),
-        );
+    for (at, line) in ["restore b", "reshard -shards 1 b/node", "salvage b/node"].iter().enumerate() {
+        let run = traced(&test_node, "-z -y -e trace=unlinkat,fsync", &format!("{line} new{at}"));
         assert!(run.status.success(), "{run:?}");
         let trace = fs::read_to_string(test_node.1.path().join("trace")).expect("it is written");
         let after = trace.rsplit_once("incomplete-").expect("a removal").1;
@@ -162,11 +137,7 @@ fn root_does_not_ignore_a_refused_change_of_owner() {
         return;
     };
     let refusal = "-e inject=/chown:error=EPERM";
-    assert!(
-        traced(&test_node, refusal, "restore b own")
-            .status
-            .success()
-    );
+    assert!(traced(&test_node, refusal, "restore b own").status.success());
     let volume = test_node.1.path().join("volume");
     fs::create_dir(&volume).expect("scratch is writable");
     if std::os::unix::fs::chown(&volume, Some(4242), None).is_err() {
@@ -189,21 +160,12 @@ fn no_command_panics_for_lack_of_a_thread() {
         ("backup kept", 0, 0, "backups/kept"),
         ("backup -to other", 1, 3, "nothing was stored"),
         ("lock job -- true", 1, 3, "ulimit -u"),
-        (
-            &format!("bench -workload put -n 100 {url}"),
-            1,
-            1,
-            "ulimit -u",
-        ),
+        (&format!("bench -workload put -n 100 {url}"), 1, 1, "ulimit -u"),
         (&format!("verify -duration 1s {url}"), 2, 3, "ulimit -u"),
     ] {
         let options = format!("-e inject=/^clone:error=EAGAIN:when={}+", granted + 1);
         let run = traced(&test_node, &options, line);
         let text = String::from_utf8_lossy(&[run.stdout, run.stderr].concat()).into_owned();
-        assert!(
-            run.status.code() == Some(exit) && text.contains(expected),
-            "{line}: {}: {text}",
-            run.status
-        );
+        assert!(run.status.code() == Some(exit) && text.contains(expected), "{line}: {}: {text}", run.status);
     }
 }

@@ -58,12 +58,7 @@ fn with_data(test: impl Fn(&[Disk], &Path) + Sync) {
             for (key, value) in rows() {
                 put(&node, "/put", &key, &value);
             }
-            expect(
-                cwd,
-                &format!("backup -to saved localhost:{}", node.port),
-                0,
-                "",
-            );
+            expect(cwd, &format!("backup -to saved localhost:{}", node.port), 0, "");
             node.kill();
             test(disks, cwd);
         });
@@ -73,12 +68,7 @@ fn with_data(test: impl Fn(&[Disk], &Path) + Sync) {
 /// Repeats `command`, and cuts the power before ever later `fsync` calls on paths that contain `part`. The last cut
 /// follows the command's end. After each, `check` is told whether the command had finished.
 #[expect(clippy::print_stdout, reason = "a failed or skipped test says why")]
-fn cut_at_syncs(
-    disks: &[Disk],
-    part: &str,
-    command: impl Fn() -> (Option<i32>, String) + Sync,
-    check: impl Fn(bool),
-) {
+fn cut_at_syncs(disks: &[Disk], part: &str, command: impl Fn() -> (Option<i32>, String) + Sync, check: impl Fn(bool)) {
     for cut_at in (fastrand::usize(1..=stride())..).step_by(stride()) {
         disks.iter().for_each(Disk::sync);
         let mut syncs = 0;
@@ -137,12 +127,7 @@ fn a_downloaded_backup_is_complete_or_missing() {
             remove(cwd, "other/sets/b");
             remove(cwd, "disk/data/backups");
         };
-        cut_at_syncs(
-            &disks[1..],
-            "/disk/sets",
-            || back_up(cwd, "-to other/sets/b"),
-            check,
-        );
+        cut_at_syncs(&disks[1..], "/disk/sets", || back_up(cwd, "-to other/sets/b"), check);
     });
 }
 
@@ -177,12 +162,7 @@ fn a_reshard_loses_nothing_and_never_leaves_two_directories_that_serve() {
             }
             remove(cwd, "other/new");
         };
-        cut_at_syncs(
-            disks,
-            "",
-            || run(cwd, "reshard -shards 2 disk/data other/new"),
-            check,
-        );
+        cut_at_syncs(disks, "", || run(cwd, "reshard -shards 2 disk/data other/new"), check);
         assert_eq!(serve(cwd, "disk/data"), Ok(()));
     });
 }

@@ -108,11 +108,7 @@ impl Ext4 {
         File::create_new(&image)?.set_len(IMAGE_BYTES)?;
         run("mkfs.ext4 -qF -b 4096 -E lazy_journal_init", &[&image])?;
         fs::create_dir(&root)?;
-        let created = Ext4 {
-            image,
-            root,
-            barrier,
-        };
+        let created = Ext4 { image, root, barrier };
         created.mount().map(|()| created)
     }
 
@@ -125,9 +121,7 @@ impl Ext4 {
 
     /// Retries while the file system is busy, because io_uring closes the files of a killed process late.
     fn unmount(&self) {
-        wait_until("unmounted", || {
-            run("umount", &[&self.root]).map_err(|it| it.to_string())
-        });
+        wait_until("unmounted", || run("umount", &[&self.root]).map_err(|it| it.to_string()));
     }
 
     /// Shuts the file system down without a flush of its journal. On any other, that would bring down the host.
@@ -158,10 +152,7 @@ fn open_in_image(dir: &Path, image: &Path) -> Option<File> {
 
 fn run(line: &str, paths: &[&Path]) -> io::Result<()> {
     let words: Vec<&str> = line.split(' ').collect();
-    let ended = Command::new(words[0])
-        .args(&words[1..])
-        .args(paths)
-        .output()?;
+    let ended = Command::new(words[0]).args(&words[1..]).args(paths).output()?;
     match ended.status.success() {
         true => Ok(()),
         false => Err(io::Error::other(format!("{line}: {ended:?}"))),

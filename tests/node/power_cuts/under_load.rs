@@ -13,14 +13,8 @@ use crate::seccomp;
 use crate::three_nodes::{peer_list, ports, wait_for_health, wait_until};
 
 /// The target of each client's requests, and the number of keys in one.
-const CLIENTS: [(&str, usize); 6] = [
-    ("/put", 1),
-    ("/put", 1),
-    ("/put?if=absent", 1),
-    ("/batch", 5),
-    ("/txn", 3),
-    ("/txn", 3),
-];
+const CLIENTS: [(&str, usize); 6] =
+    [("/put", 1), ("/put", 1), ("/put?if=absent", 1), ("/batch", 5), ("/txn", 3), ("/txn", 3)];
 /// The number of acknowledgements that each client gets before a cut, at least.
 const ACKS_MIN: usize = 5;
 
@@ -51,11 +45,7 @@ fn write(
         // A machine without power sends nothing, so later answers do not count.
         let answer = answer.ok().filter(|_| !is_cut.load(SeqCst));
         let is_acked = answer.as_ref().is_some_and(|it| it.status == 200);
-        writes.push(Write {
-            target,
-            keys,
-            is_acked,
-        });
+        writes.push(Write { target, keys, is_acked });
         let Some(answer) = answer else { return writes };
         assert!(is_acked || answer.status == 503, "{}", answer.text());
         acks.fetch_add(is_acked.into(), SeqCst);
@@ -63,10 +53,7 @@ fn write(
 }
 
 fn cut_during_writes(disks: &[Disk], nodes: Vec<Node>, round: usize) -> Vec<Write> {
-    let (acks, is_cut) = (
-        &CLIENTS.map(|_| AtomicUsize::new(0)),
-        &AtomicBool::new(false),
-    );
+    let (acks, is_cut) = (&CLIENTS.map(|_| AtomicUsize::new(0)), &AtomicBool::new(false));
     std::thread::scope(|scope| {
         let start = |client: usize| {
             let connection = nodes[client % nodes.len()].connect();
@@ -80,10 +67,7 @@ fn cut_during_writes(disks: &[Disk], nodes: Vec<Node>, round: usize) -> Vec<Writ
         is_cut.store(true, SeqCst);
         cut_power(disks);
         drop(nodes);
-        clients
-            .into_iter()
-            .flat_map(|it| it.join().expect("all answers are valid"))
-            .collect()
+        clients.into_iter().flat_map(|it| it.join().expect("all answers are valid")).collect()
     })
 }
 
@@ -92,28 +76,18 @@ fn count_in_snapshot(node: &Node, keys: &[String]) -> usize {
     let items: Value = keys.iter().map(|key| json!({"key": key})).collect();
     let (body, mut read) = (json!({"items": items}).to_string(), Value::Null);
     wait_until("read", || {
-        let answer = node
-            .connect()
-            .post("/txn", body.as_bytes())
-            .expect("an answer");
+        let answer = node.connect().post("/txn", body.as_bytes()).expect("an answer");
         read = answer.text().parse().unwrap_or_default();
         (answer.status == 200).then_some(()).ok_or(answer.text())
     });
-    (0..keys.len())
-        .filter(|&at| read["items"][at]["value"] == value(&keys[at]))
-        .count()
+    (0..keys.len()).filter(|&at| read["items"][at]["value"] == value(&keys[at])).count()
 }
 
 fn check(node: &Node, writes: &[Write]) -> Result<(), String> {
     let mut rows = Rows::new();
     wait_until("scanned", || scan(node).map(|found| rows = found));
     assert_eq!(rows.iter().find(|(key, found)| **found != value(key)), None);
-    for Write {
-        target,
-        keys,
-        is_acked,
-    } in writes
-    {
+    for Write { target, keys, is_acked } in writes {
         let mut count = keys.iter().filter_map(|key| rows.remove(key)).count();
         let is_atomic = *target == "/txn";
         // A scan does not wait for the recovery of a transaction.
@@ -121,9 +95,7 @@ fn check(node: &Node, writes: &[Write]) -> Result<(), String> {
             count = count_in_snapshot(node, keys);
         }
         if count < keys.len() && (*is_acked || is_atomic && count > 0) {
-            return Err(format!(
-                "{target} has lost keys: {count} of {keys:?} are left"
-            ));
+            return Err(format!("{target} has lost keys: {count} of {keys:?} are left"));
         }
     }
     assert_eq!(rows, Rows::new(), "nobody has written these");
@@ -138,26 +110,15 @@ fn start(disks: &[Disk], ports: &[u16], memtable: &str) -> Vec<Node> {
         ("MEMTABLE_SIZE", memtable),
         ("MAX_L0_FILES", "2"),
     ];
-    let flags = [
-        "-peers",
-        &peer_list(ports),
-        "-shards",
-        if disks.len() == 1 { "2" } else { "1" },
-    ];
+    let flags = ["-peers", &peer_list(ports), "-shards", if disks.len() == 1 { "2" } else { "1" }];
     let start = &|at: usize| {
-        let node = Node::try_start(disks[at].cwd(), ports[at], &settings, &flags)
-            .expect("the node starts");
+        let node = Node::try_start(disks[at].cwd(), ports[at], &settings, &flags).expect("the node starts");
         wait_for_health(&node, 200, "ok");
         node
     };
     std::thread::scope(|scope| {
-        let starting: Vec<_> = (0..disks.len())
-            .map(|at| scope.spawn(move || start(at)))
-            .collect();
-        starting
-            .into_iter()
-            .map(|it| it.join().expect("the node is healthy"))
-            .collect()
+        let starting: Vec<_> = (0..disks.len()).map(|at| scope.spawn(move || start(at))).collect();
+        starting.into_iter().map(|it| it.join().expect("the node is healthy")).collect()
     })
 }
 
@@ -177,9 +138,7 @@ fn cut_repeatedly(disks: &[Disk], rounds: usize, memtable: &str) -> Result<(), S
 /// The memtables are so small that the cuts interrupt flushes and compactions.
 fn assert_no_loss(nodes: usize, rounds: usize) {
     on_both_backends(|| {
-        with_disks(nodes, |disks| {
-            assert_eq!(cut_repeatedly(disks, rounds, "64KB"), Ok(()))
-        });
+        with_disks(nodes, |disks| assert_eq!(cut_repeatedly(disks, rounds, "64KB"), Ok(())));
     });
 }
 

@@ -32,10 +32,7 @@ impl Membership {
     pub(super) fn of(status: &Value) -> Membership {
         let members = status["members"].as_array().into_iter().flatten();
         let names = members.filter_map(|member| member["name"].as_str());
-        Membership {
-            epoch: status["epoch"].as_u64(),
-            names: names.map(str::to_owned).collect(),
-        }
+        Membership { epoch: status["epoch"].as_u64(), names: names.map(str::to_owned).collect() }
     }
 }
 
@@ -52,10 +49,7 @@ pub(super) fn discover(
         let error = format!("{first} does not list the members of its cluster");
         return refused(error, "-url or KVSTORE_URL names a node");
     }
-    let down = membership
-        .names
-        .iter()
-        .filter(|name| allow_down && is_down(&status, name));
+    let down = membership.names.iter().filter(|name| allow_down && is_down(&status, name));
     let mut probes = Probes {
         options: nodes.options().clone(),
         of_down_members: down.flat_map(|name| urls_of(name, &first)).collect(),
@@ -85,14 +79,9 @@ pub(super) fn discover(
         });
     }
     if !leaves_majorities(&status, &missing) {
-        let error = format!(
-            "without {}, the backup would lack a majority of the replicas of some keys",
-            missing.join(", ")
-        );
-        return refused(
-            error,
-            "no backup was made; start more members, or save what is left with kvstore backup NAME",
-        );
+        let error =
+            format!("without {}, the backup would lack a majority of the replicas of some keys", missing.join(", "));
+        return refused(error, "no backup was made; start more members, or save what is left with kvstore backup NAME");
     }
     Ok((membership, BackupSet::new(parts, missing)))
 }
@@ -107,8 +96,7 @@ fn check_stable(status: &Value, first: &str) -> Result<(), StartError> {
         return refused(why.to_owned(), "name a member of the cluster");
     }
     if let Some(what) = status["change"]["what"].as_str() {
-        let hint =
-            "kvstore cluster shows the change; make the backup after the change has finished";
+        let hint = "kvstore cluster shows the change; make the backup after the change has finished";
         return refused(format!("the members are changing: {what}"), hint);
     }
     // A member on a wrong or empty directory would deliver a backup without its rows.
@@ -180,9 +168,7 @@ fn locate(
     let mut failure = None;
     for url in candidates {
         let found = match probes.status(&url) {
-            Ok(status) if status["me"] != name => {
-                StartError::new(format!("{url} is another node"), "check its name")
-            }
+            Ok(status) if status["me"] != name => StartError::new(format!("{url} is another node"), "check its name"),
             Ok(status) if Membership::of(status) != *membership => StartError::new(
                 format!("{url} has another list of members"),
                 "kvstore status shows the state of the nodes",
@@ -211,9 +197,7 @@ fn urls_of(name: &str, first: &str) -> Vec<String> {
     let (is_secure, authority) = split_scheme(first);
     let scheme = if is_secure { HTTPS } else { "" };
     let by_name = format!("{scheme}{name}");
-    let (Some(port), Some((host, _))) =
-        (name.strip_prefix("localhost:"), authority.rsplit_once(':'))
-    else {
+    let (Some(port), Some((host, _))) = (name.strip_prefix("localhost:"), authority.rsplit_once(':')) else {
         return vec![by_name];
     };
     let by_host = format!("{scheme}{host}:{port}");
@@ -243,11 +227,7 @@ mod tests {
             (&json!({"n": 1}), "", true),
         ] {
             let missing: Vec<_> = missing.split_whitespace().map(str::to_owned).collect();
-            assert_eq!(
-                leaves_majorities(status, &missing),
-                is_enough,
-                "{status} {missing:?}"
-            );
+            assert_eq!(leaves_majorities(status, &missing), is_enough, "{status} {missing:?}");
         }
     }
 }

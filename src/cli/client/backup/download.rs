@@ -43,10 +43,7 @@ pub(in crate::cli::client) enum Target {
     /// In this new directory.
     New(PathBuf),
     /// In a subdirectory of `parent` that is named after the time. `keep` is the number of such backups to retain.
-    Dated {
-        parent: PathBuf,
-        keep: Option<usize>,
-    },
+    Dated { parent: PathBuf, keep: Option<usize> },
 }
 
 /// One backup of a cluster, from its creation on the nodes until its removal from them.
@@ -58,11 +55,7 @@ struct BackupRun {
     stop: Stop,
 }
 
-pub(super) fn download(
-    target: &Target,
-    allow_down: bool,
-    options: CommonOptions,
-) -> Result<(), StartError> {
+pub(super) fn download(target: &Target, allow_down: bool, options: CommonOptions) -> Result<(), StartError> {
     linux::prepare_process();
     let (quiet, dated) = (options.quiet, dated_name(wall_ms()));
     let (dir, rotation) = match target {
@@ -78,17 +71,11 @@ pub(super) fn download(
     let staging = Staging::begin(&dir)?;
     let (run, bytes) = BackupRun::make(&mut nodes, &dated, allow_down, &stop)?;
     let earlier = rotation.as_ref().map(|(rotation, _)| rotation.existing());
-    let reused = run
-        .store(staging, &dir, &earlier.unwrap_or_default(), bytes)
-        .map_err(|failure| run.with_leftovers(failure))?;
+    let reused =
+        run.store(staging, &dir, &earlier.unwrap_or_default(), bytes).map_err(|failure| run.with_leftovers(failure))?;
     run.remove_all(true);
     for name in &run.set.missing {
-        warn(
-            quiet,
-            &format!(
-                "{name} is down and missing from the backup, as are any writes that only it has"
-            ),
-        );
+        warn(quiet, &format!("{name} is down and missing from the backup, as are any writes that only it has"));
     }
     let mut lines = vec![format!("{}  {}", dir.display(), run.summary(bytes, reused))];
     if let Some((rotation, keep)) = rotation {
@@ -98,17 +85,10 @@ pub(super) fn download(
         }
         let removed = keep.map_or(Ok(Vec::new()), |keep| rotation.remove_old(keep, warn));
         let removed = removed.map_err(|failure| StartError {
-            error: format!(
-                "the backup is complete, but an old one stays: {}",
-                failure.error
-            ),
+            error: format!("the backup is complete, but an old one stays: {}", failure.error),
             ..failure
         })?;
-        lines.extend(
-            removed
-                .iter()
-                .map(|old| format!("{}  removed", old.display())),
-        );
+        lines.extend(removed.iter().map(|old| format!("{}  removed", old.display())));
     }
     for line in lines.iter().filter(|_| !quiet) {
         print(format!("{}\n", escape(line)).as_bytes())?;
@@ -122,44 +102,23 @@ impl BackupRun {
         &self,
         work: impl Fn(&mut Nodes) -> Result<T, StartError> + Sync,
     ) -> Vec<Result<T, StartError>> {
-        let nodes = self
-            .set
-            .members
-            .iter()
-            .map(|member| Nodes::for_node(&self.options, &member.url));
+        let nodes = self.set.members.iter().map(|member| Nodes::for_node(&self.options, &member.url));
         threads::each(nodes, |node| work(&mut node?), || ())
     }
 
     /// Makes every member create its backup, and returns the run with the total size. It starts again if transactions
     /// were not held throughout.
-    fn make(
-        nodes: &mut Nodes,
-        dated: &str,
-        allow_down: bool,
-        stop: &Stop,
-    ) -> Result<(BackupRun, u64), StartError> {
+    fn make(nodes: &mut Nodes, dated: &str, allow_down: bool, stop: &Stop) -> Result<(BackupRun, u64), StartError> {
         let mut attempts_left = ATTEMPTS_MAX;
         loop {
             attempts_left -= 1;
-            let name = format!(
-                "{DOWNLOAD_PREFIX}{dated}-{:04x}",
-                linux::random_u64() as u16
-            );
+            let name = format!("{DOWNLOAD_PREFIX}{dated}-{:04x}", linux::random_u64() as u16);
             let (membership, set) = discover(nodes, &name, allow_down)?;
-            let run = BackupRun {
-                options: nodes.options().clone(),
-                name,
-                set,
-                stop: stop.clone(),
-            };
+            let run = BackupRun { options: nodes.options().clone(), name, set, stop: stop.clone() };
             let (options, set) = (&run.options, &run.set);
-            match (Hold { options, set })
-                .during(|| run.on_each(|node| when_free(node, &run.name, make)))
-            {
+            match (Hold { options, set }).during(|| run.on_each(|node| when_free(node, &run.name, make))) {
                 Ok(made) => {
-                    let bytes = run
-                        .check_made(made, &membership)
-                        .inspect_err(|_| run.remove_all(false))?;
+                    let bytes = run.check_made(made, &membership).inspect_err(|_| run.remove_all(false))?;
                     return Ok((run, bytes));
                 }
                 Err(failure) => {
@@ -167,10 +126,7 @@ impl BackupRun {
                     if attempts_left == 0 || stop.is_raised() {
                         return Err(not_made(failure));
                     }
-                    warn(
-                        options.quiet,
-                        &format!("the backup starts again: {}", failure.error),
-                    );
+                    warn(options.quiet, &format!("the backup starts again: {}", failure.error));
                 }
             }
         }
@@ -202,13 +158,7 @@ impl BackupRun {
 
     /// Downloads and verifies the backups of all members, and publishes them as `dir`. Returns the number of bytes
     /// that it shares with the `earlier` sets.
-    fn store(
-        &self,
-        staging: Staging,
-        dir: &Path,
-        earlier: &[PathBuf],
-        bytes: u64,
-    ) -> Result<u64, StartError> {
+    fn store(&self, staging: Staging, dir: &Path, earlier: &[PathBuf], bytes: u64) -> Result<u64, StartError> {
         let root = staging.path();
         let mut progress = Progress::start(self.options.quiet);
         if !earlier.is_empty() {
@@ -216,11 +166,7 @@ impl BackupRun {
         }
         let reused = self.fetch_all(&root, earlier, bytes, &mut progress)?;
         for (done, member) in self.set.members.iter().enumerate() {
-            progress.step(&format!(
-                "verifying {} of {}",
-                done + 1,
-                self.set.members.len()
-            ));
+            progress.step(&format!("verifying {} of {}", done + 1, self.set.members.len()));
             let damage = match member.mismatch(&root) {
                 None => first_damage(&root.join(&member.folder))?,
                 mismatch => mismatch,
@@ -251,24 +197,13 @@ impl BackupRun {
             let member = &members[at];
             let dir = &root.join(&member.folder);
             let node = Nodes::for_node(options, &member.url);
-            let fetched = node.and_then(|node| {
-                Fetch {
-                    node,
-                    member,
-                    dir,
-                    stop,
-                    notify,
-                }
-                .run(earlier)
-            });
+            let fetched = node.and_then(|node| Fetch { node, member, dir, stop, notify }.run(earlier));
             if let Err(failure) = fetched {
                 notify(Event::Failed(failure));
             }
         };
         threads::run(members.len(), fetch_one, |event| match event {
-            Event::Received(bytes) => {
-                progress.transfer("downloaded", bytes, total.saturating_sub(reused))
-            }
+            Event::Received(bytes) => progress.transfer("downloaded", bytes, total.saturating_sub(reused)),
             Event::Reused(bytes) => reused += bytes,
             Event::Failed(failure) => {
                 first_failure.get_or_insert(not_done(failure));
@@ -304,10 +239,7 @@ impl BackupRun {
                 Ok(listed) => listed.into_iter().map(|it| it.name).collect(),
                 Err(_) => vec![name.clone()],
             };
-            for name in names
-                .iter()
-                .filter(|name| name.starts_with(DOWNLOAD_PREFIX))
-            {
+            for name in names.iter().filter(|name| name.starts_with(DOWNLOAD_PREFIX)) {
                 let url = &member.url;
                 warn(
                     self.options.quiet,
@@ -342,9 +274,7 @@ fn when_free<T>(
     let deadline = clock.now() + BUSY_WAIT_MAX;
     loop {
         match request(node, name) {
-            Err(failure)
-                if failure.error.ends_with(BackupError::BUSY_TEXT) && clock.now() < deadline =>
-            {
+            Err(failure) if failure.error.ends_with(BackupError::BUSY_TEXT) && clock.now() < deadline => {
                 node.sleep(BUSY_RETRY_PAUSE)
             }
             result => return result,

@@ -45,10 +45,7 @@ impl Fetch<'_> {
         let (mut unpacker, mut new) = (Unpacker::new(self.dir), Vec::new());
         for file in &files {
             check_not_stopped(self.stop)?;
-            match file
-                .reuse(&earlier, self.dir)
-                .map_err(io_failure(self.dir))?
-            {
+            match file.reuse(&earlier, self.dir).map_err(io_failure(self.dir))? {
                 Some(bytes) => {
                     (self.notify)(Event::Reused(bytes));
                     unpacker.add_linked(file.path.clone());
@@ -63,9 +60,7 @@ impl Fetch<'_> {
                 self.unpack(Some(part), &mut unpacker)?;
             }
         }
-        unpacker
-            .finish()
-            .map_err(unpack_failure(self.member, self.dir))
+        unpacker.finish().map_err(unpack_failure(self.member, self.dir))
     }
 
     /// Returns the backup's tables and blob files, or `None` if the node does not list them, as older ones do not.
@@ -81,11 +76,7 @@ impl Fetch<'_> {
         listed.ok().and_then(|()| DataFile::parse_list(&list))
     }
 
-    fn unpack(
-        &mut self,
-        part: Option<&str>,
-        unpacker: &mut Unpacker<'_>,
-    ) -> Result<(), StartError> {
+    fn unpack(&mut self, part: Option<&str>, unpacker: &mut Unpacker<'_>) -> Result<(), StartError> {
         let (target, failure) = (self.target(part), unpack_failure(self.member, self.dir));
         self.node.download(target, &mut |piece| {
             check_not_stopped(self.stop)?;
@@ -112,10 +103,7 @@ fn unpack_failure(member: &MemberBackup, dir: &Path) -> impl Fn(io::Error) -> St
 
 pub(super) fn check_not_stopped(stop: &Stop) -> Result<(), StartError> {
     match stop.is_raised() {
-        true => Err(not_done(StartError::new(
-            "the backup was interrupted",
-            "run it again",
-        ))),
+        true => Err(not_done(StartError::new("the backup was interrupted", "run it again"))),
         false => Ok(()),
     }
 }

@@ -31,9 +31,7 @@ impl Hold<'_> {
         let renew = |member: &&MemberBackup| self.step(member, HoldStep::Renew).unwrap_or_default();
         threads::tick_during(&self.set.members, RENEWAL_INTERVAL, renew, || {
             let begun = self.on_all(HoldStep::Begin);
-            let done = begun
-                .and_then(|()| self.on_all(HoldStep::Abort))
-                .map(|()| work());
+            let done = begun.and_then(|()| self.on_all(HoldStep::Abort)).map(|()| work());
             let confirmed = self.on_all(HoldStep::End);
             done.and_then(|done| confirmed.map(|()| done))
         })
@@ -51,8 +49,7 @@ impl Hold<'_> {
             options.timeout = options.timeout.min(BACKUP_HOLD_LEASE);
         }
         let target = format!("/backup/hold?name={}&step={}", member.backup, step.name());
-        let response =
-            Nodes::for_node(&options, url)?.send_once(Request::new(Method::Post, target))?;
+        let response = Nodes::for_node(&options, url)?.send_once(Request::new(Method::Post, target))?;
         let answer: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         // A cluster runs no transactions while it has such an old member.
         if answer["error"] == "no_such_endpoint" {
@@ -61,10 +58,7 @@ impl Hold<'_> {
         check_response(response, RequestKind::Read, url)?;
         // A member that is left out holds nothing, so it could commit.
         let heard = answer["heard"].as_array().into_iter().flatten();
-        match heard
-            .filter_map(Value::as_str)
-            .find(|name| self.set.missing.iter().any(|it| it == name))
-        {
+        match heard.filter_map(Value::as_str).find(|name| self.set.missing.iter().any(|it| it == name)) {
             Some(name) => Err(StartError::new(
                 format!("{name} was left out as down, but {url} has heard from it"),
                 "kvstore status shows the state of the nodes",

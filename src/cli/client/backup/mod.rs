@@ -36,9 +36,7 @@ pub(super) fn backup(backup: &Backup, options: CommonOptions) -> Result<(), Star
     match backup {
         Backup::Download { target, allow_down } => download::download(target, *allow_down, options),
         Backup::Make(name) => on_named_nodes(options, |node| Ok(vec![make(node, name)?])),
-        Backup::Remove(name) => {
-            on_named_nodes(options, |node| remove(node, name).map(|()| Vec::new()))
-        }
+        Backup::Remove(name) => on_named_nodes(options, |node| remove(node, name).map(|()| Vec::new())),
         Backup::List => on_named_nodes(options, list),
     }
 }
@@ -51,10 +49,7 @@ fn on_named_nodes(
     let quiet = options.quiet;
     let mut all = Nodes::per_node(options)?;
     let lines = |node: &mut Nodes| -> Result<String, StartError> {
-        Ok(work(node)?
-            .iter()
-            .map(|it| line(node.current(), it))
-            .collect())
+        Ok(work(node)?.iter().map(|it| line(node.current(), it)).collect())
     };
     let results = threads::each(&mut all, lines, || ());
     let mut failures = Vec::new();
@@ -67,15 +62,10 @@ fn on_named_nodes(
     if let Some(worst) = failures.iter().max_by_key(|failure| failure.exit) {
         let errors: Vec<&str> = failures.iter().map(|failure| &*failure.error).collect();
         let hint = match worst.exit {
-            UNKNOWN => {
-                "the node may still be working on the backup: kvstore backup -list shows what it has"
-            }
+            UNKNOWN => "the node may still be working on the backup: kvstore backup -list shows what it has",
             _ => &worst.hint,
         };
-        return Err(StartError {
-            exit: worst.exit,
-            ..StartError::new(errors.join("; "), hint)
-        });
+        return Err(StartError { exit: worst.exit, ..StartError::new(errors.join("; "), hint) });
     }
     warn_of_unnamed_members(&mut all, quiet);
     Ok(())
@@ -83,10 +73,7 @@ fn on_named_nodes(
 
 fn warn_of_unnamed_members(named: &mut [Nodes], quiet: bool) {
     let (mut members, mut reached) = (BTreeSet::new(), BTreeSet::new());
-    for status in threads::each(named, Nodes::cluster_status, || ())
-        .iter()
-        .flatten()
-    {
+    for status in threads::each(named, Nodes::cluster_status, || ()).iter().flatten() {
         let listed = status["members"].as_array().into_iter().flatten();
         members.extend(listed.filter_map(|it| it["name"].as_str().map(str::to_owned)));
         reached.extend(status["me"].as_str().map(str::to_owned));
@@ -115,24 +102,13 @@ fn remove(node: &mut Nodes, name: &str) -> Result<(), StartError> {
 }
 
 fn list(node: &mut Nodes) -> Result<Vec<BackupInfo>, StartError> {
-    request_json(
-        node,
-        Request::new(Method::Get, "/backup"),
-        RequestKind::Read,
-    )
+    request_json(node, Request::new(Method::Get, "/backup"), RequestKind::Read)
 }
 
-fn request_json<T: DeserializeOwned>(
-    node: &mut Nodes,
-    request: Request,
-    kind: RequestKind,
-) -> Result<T, StartError> {
+fn request_json<T: DeserializeOwned>(node: &mut Nodes, request: Request, kind: RequestKind) -> Result<T, StartError> {
     serde_json::from_slice(&node.call(request, kind)?.body).map_err(|error| {
         not_done(StartError::new(
-            format!(
-                "the response of {} does not describe a backup: {error}",
-                node.current()
-            ),
+            format!("the response of {} does not describe a backup: {error}", node.current()),
             "kvstore status shows its version",
         ))
     })
@@ -140,12 +116,7 @@ fn request_json<T: DeserializeOwned>(
 
 fn line(node: &str, backup: &BackupInfo) -> String {
     let what = match backup.complete {
-        true => format!(
-            "{} files, {}, {}",
-            backup.files,
-            megabytes(backup.bytes),
-            log::format_time(backup.began_ms)
-        ),
+        true => format!("{} files, {}, {}", backup.files, megabytes(backup.bytes), log::format_time(backup.began_ms)),
         false => "not complete".to_owned(),
     };
     format!("{node}  {}  {what}\n", log::escape(&backup.path))

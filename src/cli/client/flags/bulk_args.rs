@@ -22,12 +22,10 @@ fn path_of(word: &[u8]) -> &Path {
 
 /// True if the argument looks like a file name and cannot name a node.
 fn is_file_name(word: &[u8]) -> bool {
-    const EXTENSIONS: [&str; 8] = [
-        ".json", ".ndjson", ".jsonl", ".csv", ".tsv", ".txt", ".gz", ".xlsx",
-    ];
+    const EXTENSIONS: [&str; 8] = [".json", ".ndjson", ".jsonl", ".csv", ".tsv", ".txt", ".gz", ".xlsx"];
     let word = String::from_utf8_lossy(word).to_ascii_lowercase();
-    let is_path = word.starts_with(['/', '.'])
-        || word.trim_end_matches('/').contains('/') && !word.contains([':', ',']);
+    let is_path =
+        word.starts_with(['/', '.']) || word.trim_end_matches('/').contains('/') && !word.contains([':', ',']);
     !word.contains("://") && (is_path || EXTENSIONS.iter().any(|it| word.ends_with(it)))
 }
 
@@ -39,10 +37,7 @@ pub(super) fn is_input(word: &[u8], raw: &RawFlags) -> bool {
 /// Refuses a file name where a node is expected. `hint` says how the command takes a file.
 fn check_no_file(words: &[Vec<u8>], hint: &str) -> Result<(), StartError> {
     match words.iter().find(|word| is_file_name(word)) {
-        Some(word) => Err(StartError::usage(
-            format!("{:?} names a file, not a node", path_of(word)),
-            hint,
-        )),
+        Some(word) => Err(StartError::usage(format!("{:?} names a file, not a node", path_of(word)), hint)),
         None => Ok(()),
     }
 }
@@ -62,9 +57,7 @@ pub(super) fn import(raw: &RawFlags) -> Result<Import, StartError> {
     Ok(Import {
         file,
         format: raw.value("format", Format::from_name)?.flatten(),
-        skip: raw
-            .value("skip", |text| integer(text, 0..=u64::MAX))?
-            .unwrap_or(0),
+        skip: raw.value("skip", |text| integer(text, 0..=u64::MAX))?.unwrap_or(0),
         partial: raw.is_on("partial")?,
         if_absent: raw.value("if", absent)?.is_some(),
     })
@@ -80,9 +73,7 @@ pub(super) fn export(raw: &RawFlags) -> Result<Export, StartError> {
     };
     let names_nodes = raw.bytes("url").is_some() || !raw.positionals().is_empty();
     match export.dirs.is_empty() {
-        false if names_nodes => {
-            Err(raw.usage_error("export reads nodes or directories, each after a -dir of its own"))
-        }
+        false if names_nodes => Err(raw.usage_error("export reads nodes or directories, each after a -dir of its own")),
         true if export.partial || export.as_of_backup => {
             Err(raw.usage_error("-partial and -as-of-backup go with -dir"))
         }
@@ -95,17 +86,12 @@ pub(super) fn export(raw: &RawFlags) -> Result<Export, StartError> {
 
 pub(super) fn backup(name: Option<&Vec<u8>>, raw: &RawFlags) -> Result<Backup, StartError> {
     let name = match name {
-        Some(name) if BackupName::new(name).is_some() => {
-            Ok(String::from_utf8_lossy(name).into_owned())
-        }
+        Some(name) if BackupName::new(name).is_some() => Ok(String::from_utf8_lossy(name).into_owned()),
         Some(_) => Err(raw.usage_error(format!("{}; -to DIR names a directory", BackupName::RULE))),
         None => Err(raw.usage_error("backup needs a NAME, or -to DIR, or -list")),
     };
     let after_first = raw.positionals().into_iter().skip(1).collect::<Vec<_>>();
-    check_no_file(
-        &after_first,
-        "kvstore backup -to DIR URL stores a backup in a directory",
-    )?;
+    check_no_file(&after_first, "kvstore backup -to DIR URL stores a backup in a directory")?;
     let allow_down = raw.is_on("allow-down")?;
     match (raw.is_on("list")?, raw.is_on("rm")?, target(raw)?) {
         (true, true, _) => Err(raw.usage_error("backup takes -list or -rm, not both")),

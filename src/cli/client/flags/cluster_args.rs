@@ -19,34 +19,22 @@ fn names(words: &[String]) -> Vec<String> {
 }
 
 /// Parses words of the form NAME=VALUE.
-fn parse_settings(
-    words: &[String],
-    raw: &RawFlags,
-) -> Result<BTreeMap<String, Setting>, StartError> {
+fn parse_settings(words: &[String], raw: &RawFlags) -> Result<BTreeMap<String, Setting>, StartError> {
     let setting = |word: &String| {
         let pair = word.split_once('=');
-        let (name, value) =
-            pair.ok_or_else(|| raw.usage_error(format!("{word:?} is not NAME=VALUE")))?;
+        let (name, value) = pair.ok_or_else(|| raw.usage_error(format!("{word:?} is not NAME=VALUE")))?;
         Ok((name.to_ascii_lowercase(), Setting::Text(value.to_owned())))
     };
     words.iter().map(setting).collect()
 }
 
 pub(super) fn members(raw: &RawFlags) -> Result<ClusterAction, StartError> {
-    let words: Vec<String> = raw
-        .positionals()
-        .iter()
-        .map(|word| String::from_utf8_lossy(word).into_owned())
-        .collect();
+    let words: Vec<String> = raw.positionals().iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect();
     let Some((verb, rest)) = words.split_first() else {
-        return Ok(ClusterAction::Show {
-            json: raw.is_on("json")?,
-        });
+        return Ok(ClusterAction::Show { json: raw.is_on("json")? });
     };
-    let (settings, rest): (Vec<String>, Vec<String>) = rest
-        .iter()
-        .cloned()
-        .partition(|word| verb == "set" || verb != "cancel" && word.contains('='));
+    let (settings, rest): (Vec<String>, Vec<String>) =
+        rest.iter().cloned().partition(|word| verb == "set" || verb != "cancel" && word.contains('='));
     let names = names(&rest);
     let mut change = ChangeRequest {
         dry_run: raw.is_on("dry-run")?,
@@ -67,31 +55,18 @@ pub(super) fn members(raw: &RawFlags) -> Result<ClusterAction, StartError> {
             return Err(raw.usage_error(format!("{verb} needs a NAME, as host:port")));
         }
         ("replace", _) => {
-            return Err(raw.usage_error(
-                "replace needs a NAME and, if another node takes its place, a NEW one",
-            ));
+            return Err(raw.usage_error("replace needs a NAME and, if another node takes its place, a NEW one"));
         }
         ("set", _) => return Err(raw.usage_error("set needs NAME=VALUE, such as n=5")),
         _ => {
-            return Err(raw.usage_error(format!(
-                "{verb:?} is none of add, remove, replace, set and cancel"
-            )));
+            return Err(raw.usage_error(format!("{verb:?} is none of add, remove, replace, set and cancel")));
         }
     }
     if raw.is_on("lost")? {
-        change.lost = change
-            .remove
-            .iter()
-            .chain(change.replace.keys())
-            .cloned()
-            .collect();
+        change.lost = change.remove.iter().chain(change.replace.keys()).cloned().collect();
         if change.lost.is_empty() {
             return Err(raw.usage_error("-lost goes with remove or replace"));
         }
     }
-    Ok(ClusterAction::Change {
-        change: Box::new(change),
-        yes: raw.is_on("yes")?,
-        waits: !raw.is_on("detach")?,
-    })
+    Ok(ClusterAction::Change { change: Box::new(change), yes: raw.is_on("yes")?, waits: !raw.is_on("detach")? })
 }

@@ -114,11 +114,7 @@ pub(super) fn parse(
         Command::Lock => update_args::split_off_command(argv),
         _ => (argv, &[][..]),
     };
-    let raw = RawFlags {
-        program: program.to_vec(),
-        line: syntax(command).parse(argv, &hint)?,
-        is_input_file,
-    };
+    let raw = RawFlags { program: program.to_vec(), line: syntax(command).parse(argv, &hint)?, is_input_file };
     if raw.is_on("help")? {
         return Ok(Invocation::Help);
     }
@@ -146,11 +142,7 @@ impl RawFlags {
     }
 
     /// Parses the value of a flag with `read`, whose error text describes the allowed values.
-    fn value<T>(
-        &self,
-        name: &str,
-        read: impl Fn(&str) -> Result<T, String>,
-    ) -> Result<Option<T>, StartError> {
+    fn value<T>(&self, name: &str, read: impl Fn(&str) -> Result<T, String>) -> Result<Option<T>, StartError> {
         let Some(value) = self.line.value(name) else {
             return Ok(None);
         };
@@ -164,11 +156,7 @@ impl RawFlags {
     /// Returns the options of a write that has the condition in `-if`, if any, and no TTL.
     fn condition(&self) -> Result<WriteOptions, StartError> {
         let (condition, if_present) = self.value("if", condition)?.unzip();
-        Ok(WriteOptions {
-            condition,
-            if_present: if_present == Some(true),
-            ttl: None,
-        })
+        Ok(WriteOptions { condition, if_present: if_present == Some(true), ttl: None })
     }
 
     fn positionals(&self) -> Vec<Vec<u8>> {
@@ -187,10 +175,7 @@ impl RawFlags {
 
     /// Returns the range of `scan` or `ls`, whose only operand is the prefix.
     fn ordered_range(&self, operands: &[Vec<u8>]) -> Result<Range, StartError> {
-        Ok(Range {
-            reverse: self.is_on("reverse")?,
-            ..self.range(operands.first().cloned())
-        })
+        Ok(Range { reverse: self.is_on("reverse")?, ..self.range(operands.first().cloned()) })
     }
 
     fn usage_error(&self, error: impl Into<String>) -> StartError {
@@ -201,9 +186,7 @@ impl RawFlags {
         match key.len() {
             0 => Err(self.usage_error("the KEY is empty")),
             1..=KEY_BYTES_MAX => Ok(key.to_vec()),
-            length => Err(self.usage_error(format!(
-                "the KEY has {length} bytes, and {KEY_BYTES_MAX} is the limit"
-            ))),
+            length => Err(self.usage_error(format!("the KEY has {length} bytes, and {KEY_BYTES_MAX} is the limit"))),
         }
     }
 }
@@ -224,17 +207,13 @@ fn parse_action(command: Command, raw: &RawFlags) -> Result<Action, StartError> 
                 ttl: raw.value("ttl", |text| match text {
                     "keep" => Ok(Ttl::Keep),
                     "none" => Ok(Ttl::Remove),
-                    _ => ttl(text)
-                        .map(Ttl::After)
-                        .map_err(|allowed| allowed + "; or keep, or none"),
+                    _ => ttl(text).map(Ttl::After).map_err(|allowed| allowed + "; or keep, or none"),
                 })?,
                 ..raw.condition()?
             },
             version: raw.is_on("version")?,
         }),
-        (Command::Put, _) => {
-            Err(raw.usage_error("put needs a KEY and a VALUE, in quotes if it has spaces"))
-        }
+        (Command::Put, _) => Err(raw.usage_error("put needs a KEY and a VALUE, in quotes if it has spaces")),
         (Command::Del, keys) => delete(keys, raw),
         (Command::Scan, [] | [_]) => Ok(Action::Scan {
             range: raw.ordered_range(&words)?,
@@ -268,25 +247,16 @@ fn delete(keys: &[Vec<u8>], raw: &RawFlags) -> Result<Action, StartError> {
         (false, false) => DeleteMode::AskOnTerminal,
     };
     match (keys, raw.bytes("prefix")) {
-        _ if write_options.condition.is_some() && keys.len() != 1 => {
-            Err(raw.usage_error("del -if takes one KEY"))
-        }
+        _ if write_options.condition.is_some() && keys.len() != 1 => Err(raw.usage_error("del -if takes one KEY")),
         ([], None) => Err(raw.usage_error("del needs a KEY, or -prefix")),
         // An unset shell variable must not delete all data.
-        ([], Some(prefix)) if prefix.is_empty() => {
-            Err(raw.usage_error("-prefix is empty: that would be every key"))
-        }
+        ([], Some(prefix)) if prefix.is_empty() => Err(raw.usage_error("-prefix is empty: that would be every key")),
         ([], Some(prefix)) => Ok(Action::DeletePrefix(prefix, mode)),
         (_, Some(_)) => Err(raw.usage_error("del takes keys or -prefix, not both")),
-        (_, None) if mode == DeleteMode::DryRun => {
-            Err(raw.usage_error("-dry-run goes with -prefix"))
-        }
+        (_, None) if mode == DeleteMode::DryRun => Err(raw.usage_error("-dry-run goes with -prefix")),
         (keys, None) => {
             let keys = keys.iter().map(|key| raw.key(key));
-            Ok(Action::Delete(
-                keys.collect::<Result<_, _>>()?,
-                write_options,
-            ))
+            Ok(Action::Delete(keys.collect::<Result<_, _>>()?, write_options))
         }
     }
 }
@@ -306,9 +276,7 @@ fn list(words: &[Vec<u8>], raw: &RawFlags) -> Result<Action, StartError> {
 }
 
 fn du(words: &[Vec<u8>], raw: &RawFlags) -> Result<Du, StartError> {
-    let text = |bytes| {
-        String::from_utf8(bytes).map_err(|_| raw.usage_error("PREFIX and -delimiter must be UTF-8"))
-    };
+    let text = |bytes| String::from_utf8(bytes).map_err(|_| raw.usage_error("PREFIX and -delimiter must be UTF-8"));
     match (words, raw.bytes("delimiter").unwrap_or_default()) {
         ([_, _, ..], _) => Err(raw.usage_error("du takes one PREFIX")),
         (_, delimiter) if delimiter.is_empty() => Err(raw.usage_error("-delimiter is empty")),
@@ -323,10 +291,7 @@ fn du(words: &[Vec<u8>], raw: &RawFlags) -> Result<Du, StartError> {
 
 fn watch(words: &[Vec<u8>], raw: &RawFlags) -> Result<Watch, StartError> {
     let (prefix, exact) = match (words, raw.bytes("key")) {
-        _ if ["r", "w", "consistency"]
-            .iter()
-            .any(|name| raw.bytes(name).is_some()) =>
-        {
+        _ if ["r", "w", "consistency"].iter().any(|name| raw.bytes(name).is_some()) => {
             return Err(raw.usage_error(
                 "watch follows one replica of each key: it takes neither -r nor -w, and no -consistency",
             ));
@@ -340,21 +305,12 @@ fn watch(words: &[Vec<u8>], raw: &RawFlags) -> Result<Watch, StartError> {
         "no" | "false" => Ok(false),
         _ => Err("yes or no".to_owned()),
     })?;
-    Ok(Watch {
-        prefix,
-        exact,
-        with_state: with_state == Some(true),
-        after: raw.bytes("after").unwrap_or_default(),
-    })
+    Ok(Watch { prefix, exact, with_state: with_state == Some(true), after: raw.bytes("after").unwrap_or_default() })
 }
 
 fn top(raw: &RawFlags) -> Result<TopOptions, StartError> {
     let limit = raw.value("limit", |text| integer(text, 1..=TOP_ENTRIES_MAX as u64))?;
-    Ok(TopOptions {
-        once: raw.is_on("once")?,
-        json: raw.is_on("json")?,
-        limit: limit.expect("the flag has a default"),
-    })
+    Ok(TopOptions { once: raw.is_on("once")?, json: raw.is_on("json")?, limit: limit.expect("the flag has a default") })
 }
 
 fn condition(text: &str) -> Result<(Condition, bool), String> {
@@ -405,11 +361,7 @@ fn parse_common_options(action: &Action, raw: &RawFlags) -> Result<CommonOptions
         .skip(first)
         .filter(|word| !matches!(action, Action::Import(_)) || !bulk_args::is_input(word, raw))
         .chain(raw.bytes("url"))
-        .chain(
-            matches!(action, Action::Members(_))
-                .then(|| raw.bytes("at"))
-                .flatten(),
-        )
+        .chain(matches!(action, Action::Members(_)).then(|| raw.bytes("at")).flatten())
         .collect();
     Ok(CommonOptions {
         nodes: match urls.is_empty() {
@@ -419,9 +371,7 @@ fn parse_common_options(action: &Action, raw: &RawFlags) -> Result<CommonOptions
         w: raw.value("w", replica_count)?,
         r: raw.value("r", replica_count)?,
         consistency: parse_consistency(raw)?,
-        timeout: raw
-            .value("timeout", timeout)?
-            .expect("the flag has a default"),
+        timeout: raw.value("timeout", timeout)?.expect("the flag has a default"),
         quiet: raw.is_on("q")?,
     })
 }
@@ -449,10 +399,7 @@ mod tests {
     #[test]
     fn flags_may_appear_anywhere_before_a_double_dash() {
         let keys = |keys: &[&str]| {
-            Action::Delete(
-                keys.iter().map(|key| key.as_bytes().to_vec()).collect(),
-                WriteOptions::default(),
-            )
+            Action::Delete(keys.iter().map(|key| key.as_bytes().to_vec()).collect(), WriteOptions::default())
         };
         for (line, want) in [
             ("del a b", keys(&["a", "b"])),

@@ -47,10 +47,7 @@ pub(super) fn expire(words: &[Vec<u8>], raw: &RawFlags) -> Result<Action, StartE
     };
     Ok(Action::Expire {
         key: raw.key(key)?,
-        write_options: WriteOptions {
-            ttl: Some(ttl),
-            ..raw.condition()?
-        },
+        write_options: WriteOptions { ttl: Some(ttl), ..raw.condition()? },
         version: raw.is_on("version")?,
     })
 }

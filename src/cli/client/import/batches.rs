@@ -26,10 +26,7 @@ pub(super) struct BatchGroup {
 impl BatchGroup {
     /// Reads rows until one batch is full or the input ends.
     pub(super) fn read(rows: &mut dyn Rows) -> BatchGroup {
-        let mut group = BatchGroup {
-            resume_skip: rows.position(),
-            ..BatchGroup::default()
-        };
+        let mut group = BatchGroup { resume_skip: rows.position(), ..BatchGroup::default() };
         let mut bytes = [0; IMPORT_BATCHES];
         loop {
             let (row, length) = match rows.next() {
@@ -39,11 +36,7 @@ impl BatchGroup {
                     return group;
                 }
             };
-            let at = usize::from(
-                Partitioner::UNGROUPED
-                    .hash(row.key.as_bytes())
-                    .shard(IMPORT_BATCHES as u16),
-            );
+            let at = usize::from(Partitioner::UNGROUPED.hash(row.key.as_bytes()).shard(IMPORT_BATCHES as u16));
             bytes[at] += length;
             group.bytes += length;
             group.last_key.clone_from(&row.key);

@@ -13,14 +13,7 @@ const DELIMITERS: [u8; 4] = *b",;\t|";
 const COLUMNS: [&str; 6] = ["key", "value", "base64", "ttl", "ends", "version"];
 /// Columns that are rejected instead of ignored, because ignoring them would keep rows that were meant to expire or be
 /// deleted.
-const MISLEADING: [&str; 6] = [
-    "expires",
-    "expiry",
-    "expire",
-    "ttl_seconds",
-    "delete",
-    "deleted",
-];
+const MISLEADING: [&str; 6] = ["expires", "expiry", "expire", "ttl_seconds", "delete", "deleted"];
 
 /// A sentinel record that is appended to the input. The `csv` crate accepts a quote that is never closed, and the
 /// sentinel then ends up inside a field. It is not UTF-8, so no valid file contains it.
@@ -35,10 +28,7 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    pub(super) const PLAIN: Layout = Layout {
-        delimiter: b',',
-        preamble: 0,
-    };
+    pub(super) const PLAIN: Layout = Layout { delimiter: b',', preamble: 0 };
 
     /// Finds the first record with the columns that an import needs. If there is none, a first record with a column
     /// `key` is the header, so that the error can say what it lacks.
@@ -46,35 +36,23 @@ impl Layout {
         let has = |record: &ByteRecord, name: &str| record.iter().any(|it| column_name(it) == name);
         let find = |rows: usize, is_header: &dyn Fn(&ByteRecord) -> bool| {
             let layouts = DELIMITERS.into_iter().filter_map(|delimiter| {
-                let records = reader(sample, delimiter)
-                    .into_byte_records()
-                    .map_while(Result::ok);
+                let records = reader(sample, delimiter).into_byte_records().map_while(Result::ok);
                 let records = records.filter(|it| !is_blank(it) && !is_delimiter_line(it));
                 // A row of an export may contain what looks like a header.
                 let records = records.take_while(|it| !it.as_slice().starts_with(b"{\""));
-                let preamble = records
-                    .take(rows)
-                    .position(|it| has(&it, "key") && is_header(&it))?;
-                Some(Layout {
-                    delimiter,
-                    preamble,
-                })
+                let preamble = records.take(rows).position(|it| has(&it, "key") && is_header(&it))?;
+                Some(Layout { delimiter, preamble })
             });
             layouts.min_by_key(|it| it.preamble)
         };
-        find(IMPORT_HEADER_ROWS_MAX, &|it| {
-            has(it, "value") || has(it, "base64")
-        })
-        .or_else(|| find(1, &|it| it.len() > 1))
+        find(IMPORT_HEADER_ROWS_MAX, &|it| has(it, "value") || has(it, "base64"))
+            .or_else(|| find(1, &|it| it.len() > 1))
     }
 }
 
 fn reader<R: Read>(input: R, delimiter: u8) -> Reader<R> {
     let mut builder = ReaderBuilder::new();
-    builder
-        .delimiter(delimiter)
-        .has_headers(false)
-        .flexible(true);
+    builder.delimiter(delimiter).has_headers(false).flexible(true);
     builder.from_reader(input)
 }
 
@@ -88,10 +66,7 @@ fn is_delimiter_line(record: &ByteRecord) -> bool {
 }
 
 fn column_name(cell: &[u8]) -> String {
-    String::from_utf8_lossy(cell)
-        .trim()
-        .trim_matches('"')
-        .to_lowercase()
+    String::from_utf8_lossy(cell).trim().trim_matches('"').to_lowercase()
 }
 
 /// A reader that records the offsets of line breaks and limits the length of a record. It is needed because the line
@@ -114,9 +89,7 @@ fn begins_break(before: u8, byte: u8) -> bool {
 impl<R: Read> Read for LineTracker<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.offset - self.record_start > IMPORT_LINE_BYTES_MAX as u64 {
-            return Err(io::Error::other(
-                "it is longer than any row; is a quote not closed?",
-            ));
+            return Err(io::Error::other("it is longer than any row; is a quote not closed?"));
         }
         let read = self.input.read(buffer)?;
         for &byte in &buffer[..read] {
@@ -171,11 +144,7 @@ impl<R: Read> CsvParser<R> {
 
     /// Returns an error for the current record. `index` is the zero-based index of the field.
     fn parse_error(&self, index: usize, why: impl Into<String>) -> ParseError {
-        ParseError {
-            line: self.first_line,
-            column: index as u64 + 1,
-            why: why.into(),
-        }
+        ParseError { line: self.first_line, column: index as u64 + 1, why: why.into() }
     }
 
     /// Reads the next record, and returns whether there is one.
@@ -192,15 +161,10 @@ impl<R: Read> CsvParser<R> {
         self.last_line += tracker.breaks.drain(..passed).count() as u64;
         let content = self.record.as_slice();
         let pairs = std::iter::once(&0).chain(content).zip(content);
-        let inner = pairs
-            .filter(|(before, byte)| begins_break(**before, **byte))
-            .count() as u64;
+        let inner = pairs.filter(|(before, byte)| begins_break(**before, **byte)).count() as u64;
         if is_last && content.ends_with(END_RECORD) {
             self.first_line = (self.last_line + 1).saturating_sub(inner);
-            return Err(self.parse_error(
-                self.record.len() - 1,
-                "a quote is not closed, or the file is cut off",
-            ));
+            return Err(self.parse_error(self.record.len() - 1, "a quote is not closed, or the file is cut off"));
         }
         self.first_line = self.last_line.saturating_sub(inner);
         Ok(has_record && !is_last)
@@ -217,8 +181,7 @@ impl<R: Read> CsvParser<R> {
             let name = column_name(cell);
             let is_known = COLUMNS.contains(&&*name);
             if MISLEADING.contains(&&*name) {
-                let why =
-                    format!("the column {name} is not supported; an expiry is called ttl or ends");
+                let why = format!("the column {name} is not supported; an expiry is called ttl or ends");
                 return Err(self.parse_error(index, why));
             }
             if is_known && self.has_column(&name) {
@@ -227,10 +190,7 @@ impl<R: Read> CsvParser<R> {
             if !is_known && !name.is_empty() {
                 (self.warn)(&format!("the column {name:?} is not imported"));
             }
-            self.columns.push(Column {
-                name,
-                is_padded: cell.starts_with(b" "),
-            });
+            self.columns.push(Column { name, is_padded: cell.starts_with(b" ") });
         }
         match self.has_column("key") && (self.has_column("value") || self.has_column("base64")) {
             true => Ok(()),
@@ -258,8 +218,8 @@ impl<R: Read> CsvParser<R> {
             if !COLUMNS.contains(&&*column.name) {
                 continue;
             }
-            let text = str::from_utf8(cell)
-                .map_err(|_| self.parse_error(index, "not UTF-8; save the file as CSV UTF-8"))?;
+            let text =
+                str::from_utf8(cell).map_err(|_| self.parse_error(index, "not UTF-8; save the file as CSV UTF-8"))?;
             if column.is_padded && text.starts_with(' ') {
                 return Err(self.parse_error(index, "it is unclear whether the space in front belongs to the field; remove the spaces after the delimiters, or only those in the header to keep it"));
             }
@@ -270,12 +230,7 @@ impl<R: Read> CsvParser<R> {
                 (_, "") | ("version", _) => {}
                 ("ttl", text) => fields.ttl = Some(text.into()),
                 (_, text) => {
-                    let not_a_time = |_| {
-                        self.parse_error(
-                            index,
-                            format!("ends is in ms since 1970, not {text:.40?}"),
-                        )
-                    };
+                    let not_a_time = |_| self.parse_error(index, format!("ends is in ms since 1970, not {text:.40?}"));
                     fields.ends = Some(text.parse().map_err(not_a_time)?);
                 }
             }
@@ -304,10 +259,7 @@ impl<R: Read> Parser for CsvParser<R> {
             }
             if has_header {
                 let bytes = self.record.as_slice().len() + self.record.len();
-                return Ok(Some(Parsed {
-                    content: self.read_row(),
-                    bytes,
-                }));
+                return Ok(Some(Parsed { content: self.read_row(), bytes }));
             }
             if skipped < self.preamble {
                 skipped += 1;
@@ -316,11 +268,7 @@ impl<R: Read> Parser for CsvParser<R> {
             self.read_header()?;
         }
         match self.columns.is_empty() {
-            true => Err(ParseError {
-                line: 1,
-                column: 1,
-                why: "the file is empty".to_owned(),
-            }),
+            true => Err(ParseError { line: 1, column: 1, why: "the file is empty".to_owned() }),
             false => Ok(None),
         }
     }

@@ -71,16 +71,8 @@ pub(super) fn open<'a>(
     let input: Box<dyn BufRead> = Box::new(BufReader::new(Cursor::new(sample).chain(input)));
     Ok(match format {
         Format::Ndjson => Box::new(NdjsonRows::new(input, skip, partial)),
-        Format::Json(shape) => Box::new(CountedRows::new(
-            JsonParser::new(input, shape),
-            skip,
-            partial,
-        )),
-        Format::Csv => Box::new(CountedRows::new(
-            CsvParser::new(input, layout, warn),
-            skip,
-            partial,
-        )),
+        Format::Json(shape) => Box::new(CountedRows::new(JsonParser::new(input, shape), skip, partial)),
+        Format::Csv => Box::new(CountedRows::new(CsvParser::new(input, layout, warn), skip, partial)),
     })
 }
 
@@ -92,10 +84,7 @@ mod tests {
     fn an_export_whose_first_value_looks_like_a_csv_header_is_an_export() {
         let export = br#"{"key":"a","value":"id,key,value,note"}"#;
         assert_eq!(Format::detect(export), Format::Ndjson);
-        assert_eq!(
-            Format::detect(&[b"a bad line\n", &export[..]].concat()),
-            Format::Ndjson
-        );
+        assert_eq!(Format::detect(&[b"a bad line\n", &export[..]].concat()), Format::Ndjson);
         assert_eq!(Format::detect(b"id,key,value,note\n"), Format::Csv);
     }
 

@@ -62,19 +62,11 @@ struct Span {
 
 impl<R: BufRead> Scanner<R> {
     fn new(input: R) -> Scanner<R> {
-        Scanner {
-            input,
-            line: 1,
-            column: 1,
-        }
+        Scanner { input, line: 1, column: 1 }
     }
 
     fn parse_error(&self, why: impl Into<String>) -> ParseError {
-        ParseError {
-            line: self.line,
-            column: self.column,
-            why: why.into(),
-        }
+        ParseError { line: self.line, column: self.column, why: why.into() }
     }
 
     fn truncated_error(&self) -> ParseError {
@@ -118,11 +110,7 @@ impl<R: BufRead> Scanner<R> {
     /// Consumes the next value, which ends before the first `,`, `:` or closing bracket that is not inside it.
     fn value(&mut self) -> Result<Span, ParseError> {
         self.peek()?;
-        let mut span = Span {
-            text: Vec::new(),
-            line: self.line,
-            column: self.column,
-        };
+        let mut span = Span { text: Vec::new(), line: self.line, column: self.column };
         let (mut depth, mut is_in_string, mut is_escaped) = (0u64, false, false);
         loop {
             let byte = self.peek_byte()?.ok_or_else(|| self.truncated_error())?;
@@ -161,11 +149,7 @@ impl<R: BufRead> Scanner<R> {
 
 impl Span {
     fn parse_error(&self, why: impl Into<String>) -> ParseError {
-        ParseError {
-            line: self.line,
-            column: self.column,
-            why: why.into(),
-        }
+        ParseError { line: self.line, column: self.column, why: why.into() }
     }
 
     fn parse<T: DeserializeOwned>(&self) -> Result<T, ParseError> {
@@ -311,10 +295,7 @@ impl<R: BufRead> JsonParser<R> {
             "ttl" => (span.parse()?, None),
             _ => (None, span.parse()?),
         };
-        match (
-            self.expiry,
-            Expiry::of(ttl.as_ref(), expires_at_ms).map_err(|why| span.parse_error(why))?,
-        ) {
+        match (self.expiry, Expiry::of(ttl.as_ref(), expires_at_ms).map_err(|why| span.parse_error(why))?) {
             (_, Expiry::Unspecified) => {}
             (Expiry::Unspecified, expiry) => self.expiry = expiry,
             _ => return Err(span.parse_error("a batch has only one of ttl and ends")),
@@ -348,12 +329,9 @@ impl<R: BufRead> Parser for JsonParser<R> {
                 Ok(Some(parsed)) => {
                     self.held_bytes += parsed.bytes;
                     self.held.push_back(parsed);
-                    self.is_holding &= self.held.len() <= IMPORT_BATCH_ROWS
-                        && self.held_bytes <= IMPORT_BATCH_BYTES;
+                    self.is_holding &= self.held.len() <= IMPORT_BATCH_ROWS && self.held_bytes <= IMPORT_BATCH_BYTES;
                 }
-                Err(parse_error) => {
-                    (self.pending_error, self.is_holding) = (Some(parse_error), false)
-                }
+                Err(parse_error) => (self.pending_error, self.is_holding) = (Some(parse_error), false),
             }
         }
     }

@@ -79,15 +79,11 @@ fn open(import: &Import) -> Result<Box<dyn Read>, StartError> {
     match &import.file {
         Some(path) => match tree::open(path) {
             Ok(file) => Ok(Box::new(file)),
-            Err(error) => Err(StartError::usage(
-                format!("{}: {error}", path.display()),
-                USAGE,
-            )),
+            Err(error) => Err(StartError::usage(format!("{}: {error}", path.display()), USAGE)),
         },
-        None if std::io::stdin().is_terminal() => Err(StartError::usage(
-            "import reads a file or standard input",
-            USAGE,
-        )),
+        None if std::io::stdin().is_terminal() => {
+            Err(StartError::usage("import reads a file or standard input", USAGE))
+        }
         None => Ok(Box::new(std::io::stdin().lock())),
     }
 }
@@ -99,8 +95,7 @@ pub(super) fn import(import: &Import, options: &CommonOptions) -> Result<(), Sta
     let mut progress = Progress::start(options.quiet);
     let quiet = options.quiet;
     let warn = Box::new(move |text: &str| warn(quiet, text));
-    let mut rows =
-        format::open(input, import.format, import.skip, import.partial, warn).map_err(not_done)?;
+    let mut rows = format::open(input, import.format, import.skip, import.partial, warn).map_err(not_done)?;
     let mut next = Some(BatchGroup::read(&mut *rows));
     let (mut expired, mut present) = (0, 0);
     while let Some(group) = next.take() {
@@ -110,19 +105,12 @@ pub(super) fn import(import: &Import, options: &CommonOptions) -> Result<(), Sta
             || next = group.end.is_none().then(|| BatchGroup::read(&mut *rows)),
         );
         // An unknown outcome has a higher exit code than a refusal, and takes precedence.
-        if let Some(failure) = sent
-            .iter()
-            .filter_map(|it| it.as_ref().err())
-            .max_by_key(|it| it.exit)
-        {
+        if let Some(failure) = sent.iter().filter_map(|it| it.as_ref().err()).max_by_key(|it| it.exit) {
             let hint = format!(
                 "-skip {} resumes after the rows that are certainly stored; {}",
                 group.resume_skip, failure.hint
             );
-            return Err(StartError {
-                exit: failure.exit,
-                ..StartError::new(&failure.error, hint)
-            });
+            return Err(StartError { exit: failure.exit, ..StartError::new(&failure.error, hint) });
         }
         for skipped in sent.iter().flatten() {
             expired += skipped.expired;
@@ -150,10 +138,7 @@ struct Sender {
 
 impl Sender {
     fn new(options: &CommonOptions) -> Result<Sender, StartError> {
-        Ok(Sender {
-            nodes: Nodes::new(options.clone())?.for_bulk(),
-            old_node: None,
-        })
+        Ok(Sender { nodes: Nodes::new(options.clone())?.for_bulk(), old_node: None })
     }
 
     fn send(&mut self, rows: &[Row], if_absent: bool) -> Result<SkippedRows, StartError> {
@@ -166,10 +151,7 @@ impl Sender {
                 Err(failure) if sends_none && failure.error.contains(TTL_REFUSAL) => {
                     self.old_node = Some(self.nodes.current().to_owned());
                     let again = write_rows(&mut self.nodes, chunk, if_absent, false);
-                    again.map_err(|it| StartError {
-                        exit: it.exit.max(failure.exit),
-                        ..it
-                    })?
+                    again.map_err(|it| StartError { exit: it.exit.max(failure.exit), ..it })?
                 }
                 written => written?,
             };
@@ -181,31 +163,20 @@ impl Sender {
 }
 
 /// Writes rows. If `sends_none` is true, the permanent ones get `ttl=none`.
-fn write_rows(
-    nodes: &mut Nodes,
-    rows: &[Row],
-    if_absent: bool,
-    sends_none: bool,
-) -> Result<SkippedRows, StartError> {
+fn write_rows(nodes: &mut Nodes, rows: &[Row], if_absent: bool, sends_none: bool) -> Result<SkippedRows, StartError> {
     let (mut items, mut skipped) = (Vec::new(), SkippedRows::default());
     for row in rows {
         let Some(bytes) = &row.value else {
             match if_absent {
                 true => skipped.present += 1,
-                false => items.push(Item {
-                    key: &row.key,
-                    delete: true,
-                    ..Item::default()
-                }),
+                false => items.push(Item { key: &row.key, delete: true, ..Item::default() }),
             }
             continue;
         };
         // Nodes before 0.9.0 ignore `ends`, so every expiry is sent as `ttl`.
         let ttl = match row.expiry {
             Expiry::Unspecified | Expiry::Never => None,
-            Expiry::At(expires_at_ms) => Some(Duration::from_millis(
-                expires_at_ms.saturating_sub(wall_ms()),
-            )),
+            Expiry::At(expires_at_ms) => Some(Duration::from_millis(expires_at_ms.saturating_sub(wall_ms()))),
             Expiry::After(ttl) => Some(ttl),
         };
         let overrides_rule = sends_none && row.expiry == Expiry::Never;
@@ -215,9 +186,7 @@ fn write_rows(
             let write_options = WriteOptions {
                 condition: Some(Condition::Absent),
                 if_present: false,
-                ttl: ttl
-                    .map(Ttl::After)
-                    .or(overrides_rule.then_some(Ttl::Remove)),
+                ttl: ttl.map(Ttl::After).or(overrides_rule.then_some(Ttl::Remove)),
             };
             match nodes.put(row.key.as_bytes(), bytes.clone(), write_options) {
                 Err(failure) if failure.exit == NOT_FOUND => skipped.present += 1,
@@ -231,9 +200,7 @@ fn write_rows(
                 key: &row.key,
                 value,
                 base64: value.is_none().then(|| STANDARD.encode(bytes)),
-                ttl: ttl
-                    .map(format_ttl)
-                    .or_else(|| overrides_rule.then(|| "none".to_owned())),
+                ttl: ttl.map(format_ttl).or_else(|| overrides_rule.then(|| "none".to_owned())),
                 delete: false,
             });
         }

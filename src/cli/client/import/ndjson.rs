@@ -30,16 +30,7 @@ pub(super) struct NdjsonRows<R> {
 
 impl<R> NdjsonRows<R> {
     pub(super) fn new(input: R, skip: u64, partial: bool) -> NdjsonRows<R> {
-        NdjsonRows {
-            input,
-            line: Vec::new(),
-            skip,
-            partial,
-            lines: 0,
-            rows: 0,
-            unparsed: 0,
-            has_end_marker: false,
-        }
+        NdjsonRows { input, line: Vec::new(), skip, partial, lines: 0, rows: 0, unparsed: 0, has_end_marker: false }
     }
 }
 
@@ -57,9 +48,7 @@ impl<R: BufRead> Rows for NdjsonRows<R> {
                 );
                 StartError::new(format!("line {number}: {why}"), hint)
             };
-            if !ndjson::read(&mut self.input, &mut self.line)
-                .map_err(|error| bad(&error.to_string()))?
-            {
+            if !ndjson::read(&mut self.input, &mut self.line).map_err(|error| bad(&error.to_string()))? {
                 return self.end().map(|()| None);
             }
             let (parsed, is_skipped) = (ndjson::parse(&self.line), number <= self.skip);
@@ -78,10 +67,7 @@ impl<R: BufRead> Rows for NdjsonRows<R> {
                 Ok(ExportLine::End(rows)) => {
                     let is_count_correct = (self.rows..=self.rows + self.unparsed).contains(&rows);
                     if !(is_count_correct || self.partial || is_skipped) {
-                        let error = format!(
-                            "line {number}: the export had {rows} rows, and here are {}",
-                            self.rows
-                        );
+                        let error = format!("line {number}: the export had {rows} rows, and here are {}", self.rows);
                         return Err(StartError::new(
                             error,
                             "those are stored; -partial accepts a file that was changed",
@@ -143,10 +129,7 @@ mod tests {
         };
         let text: String = script.chars().map(line).collect();
         let group = BatchGroup::read(&mut NdjsonRows::new(text.as_bytes(), skip, partial));
-        let end = group
-            .end
-            .unwrap()
-            .map_or_else(|it| it.error, |()| "whole".to_owned());
+        let end = group.end.unwrap().map_or_else(|it| it.error, |()| "whole".to_owned());
         (group.batches.iter().map(Vec::len).max().unwrap(), end)
     }
 
@@ -166,10 +149,7 @@ mod tests {
             ("r1", 3, false, 0, "-skip 3, but"),
         ] {
             let found = read(script, skip, partial);
-            assert!(
-                found.0 == rows && found.1.starts_with(end),
-                "{script}: {found:?}"
-            );
+            assert!(found.0 == rows && found.1.starts_with(end), "{script}: {found:?}");
         }
     }
 }

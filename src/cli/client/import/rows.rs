@@ -50,13 +50,7 @@ impl ParseError {
 
 impl<P: Parser> CountedRows<P> {
     pub(super) fn new(parser: P, skip: u64, partial: bool) -> CountedRows<P> {
-        CountedRows {
-            parser,
-            skip,
-            partial,
-            rows: 0,
-            counted: 0,
-        }
+        CountedRows { parser, skip, partial, rows: 0, counted: 0 }
     }
 }
 
@@ -66,9 +60,7 @@ impl<P: Parser> Rows for CountedRows<P> {
             let before = self.rows;
             let stored = || match before {
                 0 => "nothing was stored".to_owned(),
-                _ => format!(
-                    "only the rows before it are stored; -skip {before} resumes at this row"
-                ),
+                _ => format!("only the rows before it are stored; -skip {before} resumes at this row"),
             };
             let Some(parsed) = self.parser.next().map_err(|it| it.with_hint(stored()))? else {
                 if self.rows < self.skip {

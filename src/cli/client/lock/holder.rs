@@ -122,12 +122,7 @@ impl Holder {
             config,
             stage: Stage::Acquiring,
             lease: None,
-            attempt: Attempt {
-                operation: Operation::Acquire,
-                sequence: 0,
-                retries: 0,
-                node: 0,
-            },
+            attempt: Attempt { operation: Operation::Acquire, sequence: 0, retries: 0, node: 0 },
             is_in_flight: false,
             attempt_due: Some(now),
             first_sent: None,
@@ -181,8 +176,7 @@ impl Holder {
                 self.finish(now, Ok(exit.code()), now);
             }
             Stage::Running if signal.is_from_keyboard => {
-                self.actions
-                    .push(Action::Order(Order::KeyboardSignal(number)));
+                self.actions.push(Action::Order(Order::KeyboardSignal(number)));
             }
             Stage::Running => self.actions.push(Action::Order(Order::Signal(number))),
             Stage::Finishing { .. } | Stage::Done => {}
@@ -196,8 +190,7 @@ impl Holder {
             let hint = "kvstore get with the lock's name prints its holder";
             self.finish(now, failed(NOT_ACQUIRED, error, hint), now);
         }
-        let is_waiting =
-            matches!(self.stage, Stage::Acquiring) && self.attempt.operation == Operation::Wait;
+        let is_waiting = matches!(self.stage, Stage::Acquiring) && self.attempt.operation == Operation::Wait;
         if is_waiting && self.config.explain_at.take_if(|at| *at <= now).is_some() {
             self.actions.push(Action::ExplainWait(self.attempt.node));
         }
@@ -220,16 +213,13 @@ impl Holder {
             // The request has a timeout of its own, which does not cover the lookup of the node's name.
             Operation::Acquire => timeout + PAUSE_MAX,
             Operation::Wait => POLL_WAIT + timeout,
-            Operation::Renew(_) | Operation::Release(_) => {
-                timeout.min(self.config.schedule.attempt_timeout())
-            }
+            Operation::Renew(_) | Operation::Release(_) => timeout.min(self.config.schedule.attempt_timeout()),
         }
     }
 
     /// True if the command has not been started and the time of `-wait` is over.
     fn is_wait_over(&self, now: Instant) -> bool {
-        matches!(self.stage, Stage::Acquiring)
-            && self.config.wait_until.is_some_and(|until| until <= now)
+        matches!(self.stage, Stage::Acquiring) && self.config.wait_until.is_some_and(|until| until <= now)
     }
 
     /// Makes `operation` the current one, to be sent at `send_at`.
@@ -303,9 +293,7 @@ impl Holder {
             (Stage::Acquiring, None) => {
                 // A long poll ends at once on a replica that has missed the other holder's write.
                 let pause = match self.other_holder {
-                    Some((seen, pause)) if seen == version => {
-                        (2 * pause).clamp(PAUSE_MIN, PAUSE_MAX)
-                    }
+                    Some((seen, pause)) if seen == version => (2 * pause).clamp(PAUSE_MIN, PAUSE_MAX),
                     _ => Duration::ZERO,
                 };
                 self.other_holder = Some((version, pause));
@@ -349,8 +337,7 @@ impl Holder {
         let pause = PAUSE_MAX.min(PAUSE_MIN * (1 << (rounds - 1).min(10)));
         self.attempt_due = Some(now + pause.min(self.attempt_timeout()));
         // If no request has ever reached a node, the address is probably wrong.
-        let is_permanent =
-            cause == Cause::Refused || self.refusal.is_some() || !self.has_reached_node;
+        let is_permanent = cause == Cause::Refused || self.refusal.is_some() || !self.has_reached_node;
         let failure = self.refusal.take().unwrap_or(failure);
         let error = &failure.error;
         match self.stage {
@@ -382,8 +369,7 @@ impl Holder {
             Ending::Terminated => {
                 let why = self.last_error.as_deref();
                 let why = why.unwrap_or("this process was stopped, or a node was slow");
-                let error =
-                    format!("the lease was not renewed in time, so the command was ended: {why}");
+                let error = format!("the lease was not renewed in time, so the command was ended: {why}");
                 failed(LEASE_LOST, error, INTERRUPTED_HINT)
             }
             Ending::WatchdogDied => {
@@ -395,10 +381,7 @@ impl Holder {
 
     /// Releases the lock if it is held, and then exits. A write whose outcome is still unknown is resolved first.
     fn finish(&mut self, now: Instant, outcome: Outcome, give_up_at: Instant) {
-        self.stage = Stage::Finishing {
-            outcome,
-            give_up_at,
-        };
+        self.stage = Stage::Finishing { outcome, give_up_at };
         if self.first_sent.is_some() && self.attempt.operation != Operation::Wait {
             return;
         }
@@ -411,8 +394,7 @@ impl Holder {
     fn exit(&mut self) {
         self.end_operation();
         if let Stage::Finishing { outcome, .. } = std::mem::replace(&mut self.stage, Stage::Done) {
-            let is_interrupted =
-                self.has_received_sigint && self.exit == Some(Exit::Signal(SIGINT));
+            let is_interrupted = self.has_received_sigint && self.exit == Some(Exit::Signal(SIGINT));
             if is_interrupted && outcome.is_ok() {
                 self.actions.push(Action::EndByInterrupt);
             }
@@ -422,10 +404,7 @@ impl Holder {
 }
 
 fn failed(exit: u8, error: impl Into<String>, hint: &str) -> Outcome {
-    Err(StartError {
-        exit,
-        ..StartError::new(error, hint)
-    })
+    Err(StartError { exit, ..StartError::new(error, hint) })
 }
 
 fn overwritten(name: &str) -> Outcome {

@@ -37,9 +37,7 @@ impl Schedule {
     /// The node that computes the expiry may be behind the other members by `CLOCK_SKEW_MAX`, and the node that grants
     /// the lock to the next holder may be ahead by as much. A hundredth of the `ttl` allows for a slow local clock.
     pub(super) fn of(ttl: Duration) -> Schedule {
-        Schedule {
-            usable: ttl.saturating_sub(2 * CLOCK_SKEW_MAX + ttl / 100 + KILL_MARGIN),
-        }
+        Schedule { usable: ttl.saturating_sub(2 * CLOCK_SKEW_MAX + ttl / 100 + KILL_MARGIN) }
     }
 
     /// Returns when to renew a lease whose request was first sent at `since`.
@@ -55,10 +53,7 @@ impl Schedule {
     /// Returns the deadlines of a lease whose request was first sent at `since`.
     pub(super) fn deadlines(self, since: Instant) -> Deadlines {
         let grace = GRACE_MAX.min(self.usable / 4);
-        Deadlines {
-            terminate_at: (since + (self.usable - grace)).0,
-            kill_at: (since + self.usable).0,
-        }
+        Deadlines { terminate_at: (since + (self.usable - grace)).0, kill_at: (since + self.usable).0 }
     }
 }
 

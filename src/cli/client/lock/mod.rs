@@ -152,12 +152,7 @@ fn prepare_process(inbox: &Inbox<Input>, nodes: usize) -> Result<Pool<'_, Input>
         })?;
         Pool::start(inbox, nodes.min(REQUEST_THREADS_MAX) + 1)
     });
-    pool.map_err(|error| {
-        failed(
-            error,
-            "check the limits of threads and open files (ulimit -a)",
-        )
-    })
+    pool.map_err(|error| failed(error, "check the limits of threads and open files (ulimit -a)"))
 }
 
 /// Sends a request to the attempt's node. The new connection reloads the credentials, which are then sent back.

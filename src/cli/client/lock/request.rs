@@ -121,13 +121,10 @@ impl Reply {
             408 | 429 | 500 | 502.. => Cause::Unavailable,
             _ => Cause::Refused,
         };
-        let older =
-            "locks need version 0.6.0 or later on all nodes: kvstore status shows their versions";
+        let older = "locks need version 0.6.0 or later on all nodes: kvstore status shows their versions";
         let failure = match check_response(response, RequestKind::Read, node) {
             Ok(_) => StartError::new(format!("{node} answers without a version"), older),
-            Err(failure) if failure.error.contains("unknown parameter") => {
-                StartError::new(failure.error, older)
-            }
+            Err(failure) if failure.error.contains("unknown parameter") => StartError::new(failure.error, older),
             Err(failure) => failure,
         };
         Reply::Failed(cause, failure)

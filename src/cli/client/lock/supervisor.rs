@@ -79,13 +79,7 @@ pub(super) struct Supervisor {
 
 impl Supervisor {
     pub(super) fn new(deadlines: Deadlines) -> Supervisor {
-        Supervisor {
-            deadlines,
-            kill_at: None,
-            exit: None,
-            has_started: false,
-            postponed: None,
-        }
+        Supervisor { deadlines, kill_at: None, exit: None, has_started: false, postponed: None }
     }
 
     /// Returns when [`Event::Timer`] is due.
@@ -97,8 +91,7 @@ impl Supervisor {
 
     /// Returns how the command has ended, once none of its processes is left.
     pub(super) fn ending(&self) -> Ending {
-        self.exit
-            .map_or(Ending::Terminated, |(exit, _)| Ending::Exited(exit))
+        self.exit.map_or(Ending::Terminated, |(exit, _)| Ending::Exited(exit))
     }
 
     pub(super) fn step(&mut self, now: Instant, event: Event) -> Option<Delivery> {
@@ -149,10 +142,7 @@ impl Supervisor {
         self.kill_at = Some(self.deadlines.kill_at_if_terminated(now));
         // If the end of the lease cuts the wait short, the command counts as interrupted.
         self.exit = self.exit.filter(|(_, until)| *until <= now);
-        Some(
-            self.exit
-                .map_or(Delivery::Terminate, |_| Delivery::TerminateLeftovers),
-        )
+        Some(self.exit.map_or(Delivery::Terminate, |_| Delivery::TerminateLeftovers))
     }
 }
 

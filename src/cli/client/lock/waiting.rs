@@ -24,17 +24,8 @@ pub(super) fn explain(key: &[u8], options: CommonOptions) -> String {
 
 /// Returns the key as a line of a scan, which has its expiry.
 fn read_row(key: &[u8], options: CommonOptions) -> Option<Value> {
-    let range = Range {
-        prefix: key.to_vec(),
-        start: key.to_vec(),
-        end: key.to_vec(),
-        reverse: false,
-    };
-    let options = CommonOptions {
-        r: None,
-        consistency: None,
-        ..options
-    };
+    let range = Range { prefix: key.to_vec(), start: key.to_vec(), end: key.to_vec(), reverse: false };
+    let options = CommonOptions { r: None, consistency: None, ..options };
     let mut pages = Pages::new(&range, Some(1), false).with_majority();
     let page = pages.next(&mut Nodes::new(options).ok()?).ok()??;
     serde_json::from_str(&page.text).ok()
@@ -45,14 +36,12 @@ fn describe(row: &Value, now_ms: u64) -> String {
     let Some(ends_ms) = row["ends"].as_u64() else {
         return "its key has a value that never expires, so the wait ends only if the key is deleted".to_owned();
     };
-    let left = show_duration(Duration::from_secs(
-        ends_ms.saturating_sub(now_ms).div_ceil(1000),
-    ));
+    let left = show_duration(Duration::from_secs(ends_ms.saturating_sub(now_ms).div_ceil(1000)));
     let value = row["value"].as_str().unwrap_or_default();
     match value.splitn(5, ' ').collect::<Vec<_>>()[..] {
-        ["process", _, "on", _] => format!(
-            "{value:.100} holds it, with a lease that expires in {left} unless it is renewed"
-        ),
+        ["process", _, "on", _] => {
+            format!("{value:.100} holds it, with a lease that expires in {left} unless it is renewed")
+        }
         _ => format!("its key has a value that expires in {left}"),
     }
 }

@@ -63,11 +63,7 @@ pub(super) struct Watchdog {
 
 impl Watchdog {
     /// Starts a watchdog, which starts the command.
-    pub(super) fn start(
-        command: &[OsString],
-        fence: Version,
-        deadlines: Deadlines,
-    ) -> Result<Watchdog, Ending> {
+    pub(super) fn start(command: &[OsString], fence: Version, deadlines: Deadlines) -> Result<Watchdog, Ending> {
         let inherited = process::children();
         let channel = Channel::to_new_child(NAME).map_err(|error| cannot_supervise(&error))?;
         channel.send(&Message::Start(Start {
@@ -101,10 +97,7 @@ impl Watchdog {
 }
 
 fn cannot_supervise(error: &io::Error) -> Ending {
-    Ending::NotStarted {
-        exit: NOT_EXECUTABLE,
-        why: format!("cannot start the watchdog process: {error}"),
-    }
+    Ending::NotStarted { exit: NOT_EXECUTABLE, why: format!("cannot start the watchdog process: {error}") }
 }
 
 /// Runs the watchdog and returns its exit code, if this process was started as one.

@@ -26,18 +26,17 @@ pub(super) fn warnings(cluster: &Value, change: &ChangeRequest, plan: &Value) ->
         let staying = members.filter(|member| stays(text(&member["name"])));
         zones.extend(staying.map(|member| text(&member["zone"])));
     }
-    let of_zones = zones.iter().filter(|zone| replicas.of(zone) == 0).map(|zone| {
-        format!("the zone {zone} will keep no keys, so its members will refuse local_quorum requests")
-    });
+    let of_zones = zones
+        .iter()
+        .filter(|zone| replicas.of(zone) == 0)
+        .map(|zone| format!("the zone {zone} will keep no keys, so its members will refuse local_quorum requests"));
     // An added node brings its own zone, which the plan does not name. The plan does show whether the node gets slices.
-    let gets_slices = |name: &str| {
-        elements(&plan["transfers"])
-            .iter()
-            .any(|it| it["to"] == name)
-    };
+    let gets_slices = |name: &str| elements(&plan["transfers"]).iter().any(|it| it["to"] == name);
     let added = change.add.iter().map(|name| ring_name(name));
     let of_added = added.filter(|name| !moved.contains_key(name) && !gets_slices(name)).map(|name| {
-        format!("{name} will keep no keys; unless its zone is in replicas={replicas}, it will refuse local_quorum requests")
+        format!(
+            "{name} will keep no keys; unless its zone is in replicas={replicas}, it will refuse local_quorum requests"
+        )
     });
     of_zones.chain(of_added).collect()
 }
@@ -45,9 +44,7 @@ pub(super) fn warnings(cluster: &Value, change: &ChangeRequest, plan: &Value) ->
 /// Returns the new zone of each member whose zone the change sets.
 fn moved_members(change: &ChangeRequest) -> BTreeMap<String, String> {
     let settings = change.set.iter();
-    settings
-        .filter_map(|(key, zone)| Some((ring_name(key.strip_prefix("zone:")?), setting_text(zone))))
-        .collect()
+    settings.filter_map(|(key, zone)| Some((ring_name(key.strip_prefix("zone:")?), setting_text(zone)))).collect()
 }
 
 fn setting_text(setting: &Setting) -> String {

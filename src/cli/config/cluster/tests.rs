@@ -19,23 +19,14 @@ fn names(setup: &ClusterSetup) -> Vec<&str> {
 
 #[test]
 fn a_standalone_node_has_one_replica() {
-    for own in [
-        &[][..],
-        &["localhost:8081"],
-        &["127.0.0.1:8081", "[::1]:8081"],
-        &["me.example:8081"],
-    ] {
+    for own in [&[][..], &["localhost:8081"], &["127.0.0.1:8081", "[::1]:8081"], &["me.example:8081"]] {
         let setup = validate_with(|s| {
             s.peers = peers(own);
             s.host_names = peers(&["me.example"]);
         })
         .unwrap();
         let replication = setup.replication;
-        let got = (
-            replication.copies,
-            replication.write_quorum,
-            replication.read_quorum,
-        );
+        let got = (replication.copies, replication.write_quorum, replication.read_quorum);
         assert_eq!(got, (1, 1, 1), "{own:?}");
         assert!(setup.cluster.is_none(), "{own:?}");
     }
@@ -48,20 +39,12 @@ fn members_are_the_peers_and_this_node_in_any_spelling() {
     for list in [
         &["localhost:8082", "localhost:8083"][..],
         &["localhost:8081", "localhost:8082", "localhost:8083"],
-        &[
-            "127.0.0.1:8083",
-            "LOCALHOST:8082",
-            "[::1]:8081",
-            "localhost:8083",
-        ],
+        &["127.0.0.1:8083", "LOCALHOST:8082", "[::1]:8081", "localhost:8083"],
     ] {
         let setup = validate_with(|s| s.peers = peers(list)).unwrap();
         assert_eq!(names(&setup), want, "{list:?}");
         let cluster = setup.cluster.unwrap();
-        assert_eq!(
-            (cluster.me, cluster.topology.replication_factor()),
-            (NodeId(0), 3)
-        );
+        assert_eq!((cluster.me, cluster.topology.replication_factor()), (NodeId(0), 3));
         assert_eq!((cluster.write_quorum, cluster.read_quorum), (1, 1));
     }
     let second = validate_with(|s| {
@@ -77,10 +60,7 @@ fn members_are_the_peers_and_this_node_in_any_spelling() {
 fn a_node_with_remote_peers_needs_a_reachable_name() {
     let remote = peers(&["10.0.0.2:8081", "10.0.0.3:8081"]);
     let error = validate_with(|s| s.peers = remote.clone()).unwrap_err();
-    assert!(
-        error.error.contains("10.0.0.2:8081 is on another machine"),
-        "{error:?}"
-    );
+    assert!(error.error.contains("10.0.0.2:8081 is on another machine"), "{error:?}");
     assert!(error.hint.contains("-advertise"), "{error:?}");
     let setup = validate_with(|s| {
         s.peers = remote.clone();
@@ -108,10 +88,7 @@ fn an_explicit_unreachable_quorum_is_rejected() {
             })
         };
         let error = with_quorum(2, &[]).unwrap_err();
-        assert!(
-            error.error.contains(&format!("{name} (environment)")),
-            "{error:?}"
-        );
+        assert!(error.error.contains(&format!("{name} (environment)")), "{error:?}");
         assert!(with_quorum(2, &["localhost:8082"]).is_ok());
         assert!(with_quorum(3, &["localhost:8082"]).is_err());
     }
@@ -121,40 +98,21 @@ fn an_explicit_unreachable_quorum_is_rejected() {
         s.replication_factor = 9;
     });
     let error = error.unwrap_err();
-    assert!(
-        error.error.contains("CLUSTER_REPLICATION_FACTOR"),
-        "{error:?}"
-    );
+    assert!(error.error.contains("CLUSTER_REPLICATION_FACTOR"), "{error:?}");
 }
 
 /// Each of N, W and R must reach the cluster configuration independently of the others.
 #[test]
 fn n_w_and_r_are_those_of_the_environment() {
-    for (n, w, r) in [
-        (1, 1, 1),
-        (2, 1, 2),
-        (3, 3, 1),
-        (3, 1, 3),
-        (4, 2, 3),
-        (5, 4, 1),
-    ] {
+    for (n, w, r) in [(1, 1, 1), (2, 1, 2), (3, 3, 1), (3, 1, 3), (4, 2, 3), (5, 4, 1)] {
         let setup = validate_with(|s| {
             s.peers = (1..=5).map(|n| format!("localhost:808{n}")).collect();
-            let pairs = [
-                ("CLUSTER_REPLICATION_FACTOR", n),
-                ("CLUSTER_WRITE_QUORUM", w),
-                ("CLUSTER_READ_QUORUM", r),
-            ];
-            let pairs =
-                pairs.map(|(name, number): (_, u16)| (name.into(), number.to_string().into()));
+            let pairs = [("CLUSTER_REPLICATION_FACTOR", n), ("CLUSTER_WRITE_QUORUM", w), ("CLUSTER_READ_QUORUM", r)];
+            let pairs = pairs.map(|(name, number): (_, u16)| (name.into(), number.to_string().into()));
             assert!(s.apply_environment(pairs.into_iter()).unwrap().is_empty());
         });
         let cluster = setup.unwrap().cluster.unwrap();
-        let got = (
-            cluster.topology.replication_factor(),
-            cluster.write_quorum,
-            cluster.read_quorum,
-        );
+        let got = (cluster.topology.replication_factor(), cluster.write_quorum, cluster.read_quorum);
         assert_eq!(got, (usize::from(n), w, r));
     }
 }
@@ -169,17 +127,11 @@ fn accept_member_must_name_another_member() {
     };
     let setup = accepting("127.0.0.1:8083").unwrap();
     let cluster = setup.cluster.unwrap();
-    assert_eq!(
-        cluster.accept,
-        [cluster.topology.find("localhost:8083").unwrap()]
-    );
+    assert_eq!(cluster.accept, [cluster.topology.find("localhost:8083").unwrap()]);
     assert!(setup.notes[0].contains("next start"), "{:?}", setup.notes);
     for name in ["localhost:8081", "localhost:8084"] {
         let refused = accepting(name).unwrap_err();
-        assert!(
-            refused.error.contains("KVSTORE_ACCEPT_MEMBER"),
-            "{refused:?}"
-        );
+        assert!(refused.error.contains("KVSTORE_ACCEPT_MEMBER"), "{refused:?}");
     }
 }
 
@@ -198,20 +150,10 @@ fn zones_must_name_members_and_change_the_topology_digest() {
     let zones: Vec<&str> = spread.members().iter().map(|m| m.zone.as_str()).collect();
     assert_eq!(zones, ["a", "", "b"]);
     assert_ne!(spread.digest(), plain.digest());
-    assert!(
-        spread.fields().contains("zones=a,,b;"),
-        "{}",
-        spread.fields()
-    );
+    assert!(spread.fields().contains("zones=a,,b;"), "{}", spread.fields());
     for (zones, expected) in [
-        (
-            &[("localhost:8084", "a")][..],
-            "localhost:8084 is no member",
-        ),
-        (
-            &[("localhost:8082", "a"), ("127.0.0.1:8082", "b")],
-            "127.0.0.1:8082 is listed twice",
-        ),
+        (&[("localhost:8084", "a")][..], "localhost:8084 is no member"),
+        (&[("localhost:8082", "a"), ("127.0.0.1:8082", "b")], "127.0.0.1:8082 is listed twice"),
     ] {
         let refused = zoned(zones).unwrap_err();
         assert!(refused.error.contains("CLUSTER_ZONES"), "{refused:?}");
@@ -234,18 +176,9 @@ fn a_short_secret_is_refused_and_never_shown() {
 
 #[test]
 fn few_virtual_nodes_cause_a_note() {
-    let five = [
-        "localhost:8082",
-        "localhost:8083",
-        "localhost:8084",
-        "localhost:8085",
-    ];
+    let five = ["localhost:8082", "localhost:8083", "localhost:8084", "localhost:8085"];
     let setup = validate_with(|s| s.peers = peers(&five)).unwrap();
-    assert!(
-        setup.notes[0].contains("CLUSTER_VIRTUAL_NODES=128"),
-        "{:?}",
-        setup.notes
-    );
+    assert!(setup.notes[0].contains("CLUSTER_VIRTUAL_NODES=128"), "{:?}", setup.notes);
     let three = validate_with(|s| s.peers = peers(&five[..2])).unwrap();
     assert!(three.notes.is_empty());
 }
@@ -288,9 +221,7 @@ fn unauthenticated_access_needs_an_explicit_flag() {
 #[test]
 fn quorums_that_the_default_level_overrides_are_named() {
     let mut settings = Settings::defaults();
-    settings
-        .sources
-        .insert("CLUSTER_READ_QUORUM", Source::Environment);
+    settings.sources.insert("CLUSTER_READ_QUORUM", Source::Environment);
     assert_eq!(overridden_quorums_note(&settings), None);
     settings.default_level = crate::base::consistency::ConsistencyLevel::One;
     let note = "CLUSTER_CONSISTENCY=one applies instead of CLUSTER_READ_QUORUM";

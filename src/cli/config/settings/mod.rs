@@ -12,8 +12,8 @@ use std::fmt;
 use super::addresses::{addresses, host_names, origins, peers, zones};
 use super::join::join;
 use super::parse::{
-    blob_threshold, boolean, compression, consistency, duration, integer, io_backend,
-    logged_requests, path, size, slow_request, token,
+    blob_threshold, boolean, compression, consistency, duration, integer, io_backend, logged_requests, path, size,
+    slow_request, token,
 };
 use super::tls_settings;
 use crate::base::limits::SHARDS_MAX;
@@ -62,12 +62,7 @@ pub struct Setting {
 }
 
 /// The settings whose values are never printed, not even in an error about them.
-pub(super) const SECRETS: [&str; 4] = [
-    "CLUSTER_SECRET",
-    "ADMIN_TOKEN",
-    "CLIENT_TOKEN",
-    "CLIENT_READ_TOKEN",
-];
+pub(super) const SECRETS: [&str; 4] = ["CLUSTER_SECRET", "ADMIN_TOKEN", "CLIENT_TOKEN", "CLIENT_READ_TOKEN"];
 /// An error shows at most this many characters of an invalid value.
 const VALUE_CHARS_SHOWN: usize = 200;
 
@@ -102,12 +97,7 @@ pub const SETTINGS: &[Setting] = &[
         flag: Some("advertise"),
         default: "",
         help: "this node's host:port as the other members list it in -peers; default: its entry in -peers, or localhost:port",
-        set: |s, v| {
-            store_valid(
-                &mut s.advertise,
-                peers(v).map(|list| list.into_iter().next()),
-            )
-        },
+        set: |s, v| store_valid(&mut s.advertise, peers(v).map(|list| list.into_iter().next())),
     },
     Setting {
         env: "KVSTORE_ACCEPT_MEMBER",
@@ -142,12 +132,7 @@ pub const SETTINGS: &[Setting] = &[
         flag: None,
         default: "",
         help: "secret shared by all members, at least 16 bytes; without it anyone who reaches the port can join as a member",
-        set: |s, v| {
-            store_valid(
-                &mut s.cluster_secret,
-                Ok(Some(v.to_string()).filter(|v| !v.is_empty())),
-            )
-        },
+        set: |s, v| store_valid(&mut s.cluster_secret, Ok(Some(v.to_string()).filter(|v| !v.is_empty()))),
     },
     Setting {
         env: "CLIENT_TOKEN",
@@ -259,12 +244,7 @@ pub const SETTINGS: &[Setting] = &[
         flag: Some("shards"),
         default: "",
         help: "number of shards of a new data directory, fixed at its creation; default: one per serving core",
-        set: |s, v| {
-            store_valid(
-                &mut s.shards,
-                integer(v, 1..=u64::from(SHARDS_MAX)).map(Some),
-            )
-        },
+        set: |s, v| store_valid(&mut s.shards, integer(v, 1..=u64::from(SHARDS_MAX)).map(Some)),
     },
     Setting {
         env: "KEY_GROUP_SEPARATOR",
@@ -348,12 +328,7 @@ pub const SETTINGS: &[Setting] = &[
         flag: None,
         default: "240h",
         help: "minimum age at which a tombstone (the record of a deletion) is purged",
-        set: |s, v| {
-            store_valid(
-                &mut s.gc_grace,
-                duration(v, 0, 100 * 365 * 24 * 3_600_000, "240h"),
-            )
-        },
+        set: |s, v| store_valid(&mut s.gc_grace, duration(v, 0, 100 * 365 * 24 * 3_600_000, "240h")),
     },
     Setting {
         env: "WAL_COMMIT_INTERVAL",
@@ -430,12 +405,7 @@ pub const SETTINGS: &[Setting] = &[
         flag: None,
         default: "1h",
         help: "pause between anti-entropy repair passes; 0s disables them, and deleted keys can then reappear",
-        set: |s, v| {
-            store_valid(
-                &mut s.repair_interval,
-                duration(v, 0, 7 * 24 * 3_600_000, "1h"),
-            )
-        },
+        set: |s, v| store_valid(&mut s.repair_interval, duration(v, 0, 7 * 24 * 3_600_000, "1h")),
     },
     Setting {
         env: "SLOW_REQUEST",
@@ -522,23 +492,11 @@ impl fmt::Display for Source {
 impl fmt::Display for BadValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if SECRETS.contains(&self.setting) {
-            return write!(
-                f,
-                "{} ({}): its value is not allowed",
-                self.setting, self.source
-            );
+            return write!(f, "{} ({}): its value is not allowed", self.setting, self.source);
         }
         let shown: String = self.value.chars().take(VALUE_CHARS_SHOWN).collect();
-        let ellipsis = if shown.len() < self.value.len() {
-            "…"
-        } else {
-            ""
-        };
-        write!(
-            f,
-            "{} ({}): {shown:?}{ellipsis} is not allowed",
-            self.setting, self.source
-        )
+        let ellipsis = if shown.len() < self.value.len() { "…" } else { "" };
+        write!(f, "{} ({}): {shown:?}{ellipsis} is not allowed", self.setting, self.source)
     }
 }
 

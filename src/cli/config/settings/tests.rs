@@ -20,14 +20,7 @@ fn defaults_match_the_original_implementation() {
     assert_eq!(settings.keys_per_block_max, 128);
     assert_eq!(settings.wal_records_per_group_max, 512);
     assert_eq!(settings.virtual_nodes, 10);
-    assert_eq!(
-        (
-            settings.replication_factor,
-            settings.write_quorum,
-            settings.read_quorum
-        ),
-        (3, 1, 1)
-    );
+    assert_eq!((settings.replication_factor, settings.write_quorum, settings.read_quorum), (3, 1, 1));
     assert_eq!(settings.network_timeout, Duration::from_secs(2));
     assert_eq!(settings.batch_concurrency, 50);
     assert_eq!((settings.bloom_l0, settings.bloom_l1), (650_000, 3_000_000));
@@ -67,10 +60,7 @@ fn invalid_values_are_rejected_and_change_nothing() {
             ],
         ),
         ("KVSTORE_DIR", &[""]),
-        (
-            "NET_LISTEN",
-            &["", "example.com", "127.0.0.1:8081", "::1,x"],
-        ),
+        ("NET_LISTEN", &["", "example.com", "127.0.0.1:8081", "::1,x"]),
         ("NET_HOST_NAMES", &["a:1", "a b", "a/b"]),
         ("KVSTORE_SHARDS", &["0", "1025"]),
         ("KVSTORE_CORES", &["0", "two"]),
@@ -85,18 +75,7 @@ fn invalid_values_are_rejected_and_change_nothing() {
         ("WAL_COMMIT_INTERVAL", &["5", "2s"]),
         ("WAL_MAX_BATCH_SIZE", &["0"]),
         ("CLUSTER_VIRTUAL_NODES", &["0"]),
-        (
-            "CLUSTER_ZONES",
-            &[
-                "a:1",
-                "a:1=",
-                "=x",
-                "a=x",
-                "a:1=x;b:1=y",
-                "a:1=x=y",
-                "a:1=\u{e9}",
-            ],
-        ),
+        ("CLUSTER_ZONES", &["a:1", "a:1=", "=x", "a=x", "a:1=x;b:1=y", "a:1=x=y", "a:1=\u{e9}"]),
         ("CLUSTER_REPLICATION_FACTOR", &["0"]),
         ("CLUSTER_WRITE_QUORUM", &["0"]),
         ("CLUSTER_READ_QUORUM", &["0"]),
@@ -109,9 +88,7 @@ fn invalid_values_are_rejected_and_change_nothing() {
         for value in values {
             let before = Settings::defaults();
             let mut settings = before.clone();
-            let bad = settings
-                .apply(row(env), value, Source::Environment)
-                .expect_err(&format!("{env}={value}"));
+            let bad = settings.apply(row(env), value, Source::Environment).expect_err(&format!("{env}={value}"));
             assert_eq!(bad.setting, env);
             assert!(!bad.allowed.is_empty());
             assert_eq!(settings, before, "a refused value changes nothing");
@@ -122,11 +99,7 @@ fn invalid_values_are_rejected_and_change_nothing() {
 #[test]
 fn lists_are_split_and_trimmed() {
     let mut settings = Settings::defaults();
-    let mut set = |env, value| {
-        settings
-            .apply(row(env), value, Source::Environment)
-            .unwrap()
-    };
+    let mut set = |env, value| settings.apply(row(env), value, Source::Environment).unwrap();
     set("KVSTORE_PEERS", "db_1.a-b:1,10.0.0.1:2,[::1]:3");
     set("KVSTORE_PEERS", " localhost:8082 , localhost:8083,");
     set("NET_LISTEN", "localhost, 127.0.0.1,[::]");
@@ -144,9 +117,7 @@ fn lists_are_split_and_trimmed() {
 #[test]
 fn an_overlong_path_is_truncated_in_the_error() {
     let path = "x".repeat(5000);
-    let bad = Settings::defaults()
-        .apply(row("KVSTORE_DIR"), &path, Source::Flag("dir"))
-        .unwrap_err();
+    let bad = Settings::defaults().apply(row("KVSTORE_DIR"), &path, Source::Flag("dir")).unwrap_err();
     assert!(bad.to_string().len() < 300, "{bad}");
     assert!(bad.to_string().contains("x\"… is not allowed"), "{bad}");
 }
@@ -155,11 +126,7 @@ fn an_overlong_path_is_truncated_in_the_error() {
 fn examples_are_allowed_values() {
     for row in SETTINGS {
         let bad = Settings::defaults().apply(row, "\u{0}", Source::Default);
-        let example = bad.err().and_then(|bad| {
-            bad.allowed
-                .split_once(", such as ")
-                .map(|it| it.1.to_string())
-        });
+        let example = bad.err().and_then(|bad| bad.allowed.split_once(", such as ").map(|it| it.1.to_string()));
         for example in example.iter().flat_map(|it| it.split(" or ")) {
             let applied = Settings::defaults().apply(row, example, Source::Default);
             assert_eq!(applied, Ok(()), "{}: {example}", row.env);
@@ -169,20 +136,11 @@ fn examples_are_allowed_values() {
 
 #[test]
 fn the_blob_threshold_is_a_size_or_off() {
-    let (mut settings, row) = (
-        Settings::defaults(),
-        Setting::named("BLOB_THRESHOLD").unwrap(),
-    );
+    let (mut settings, row) = (Settings::defaults(), Setting::named("BLOB_THRESHOLD").unwrap());
     for value in ["0", "127", "9MB", "on", ""] {
-        assert!(
-            settings.apply(row, value, Source::Environment).is_err(),
-            "{value}"
-        );
+        assert!(settings.apply(row, value, Source::Environment).is_err(), "{value}");
     }
-    assert_eq!(
-        settings.blob_threshold,
-        Some(crate::base::limits::BLOB_THRESHOLD_DEFAULT)
-    );
+    assert_eq!(settings.blob_threshold, Some(crate::base::limits::BLOB_THRESHOLD_DEFAULT));
     for (value, threshold) in [("128", Some(128)), ("1MB", Some(1 << 20)), ("OFF", None)] {
         settings.apply(row, value, Source::Environment).unwrap();
         assert_eq!(settings.blob_threshold, threshold);

@@ -97,30 +97,19 @@ impl Settings {
     pub(crate) fn defaults() -> Settings {
         let mut settings = Settings::default();
         for row in SETTINGS.iter().filter(|row| !row.default.is_empty()) {
-            (row.set)(&mut settings, row.default)
-                .expect("every default is a valid value, as a test checks");
+            (row.set)(&mut settings, row.default).expect("every default is a valid value, as a test checks");
         }
         settings
     }
 
     /// Parses and stores the value of one setting. Sources must be applied in order of increasing precedence.
-    pub(crate) fn apply(
-        &mut self,
-        row: &Setting,
-        value: &str,
-        source: Source,
-    ) -> Result<(), BadValue> {
+    pub(crate) fn apply(&mut self, row: &Setting, value: &str, source: Source) -> Result<(), BadValue> {
         match (row.set)(self, value) {
             Ok(()) => {
                 self.sources.insert(row.env, source);
                 Ok(())
             }
-            Err(allowed) => Err(BadValue {
-                setting: row.env,
-                source,
-                value: value.to_string(),
-                allowed,
-            }),
+            Err(allowed) => Err(BadValue { setting: row.env, source, value: value.to_string(), allowed }),
         }
     }
 

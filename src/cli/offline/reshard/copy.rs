@@ -34,8 +34,7 @@ use crate::store::offline::reshard::{NewShard, OldShards, Placement, ProgressRep
 /// The metadata files that do not depend on the shards, and are copied unchanged. `CLOCK` holds the generation counter
 /// by which other members detect a rolled-back directory. OUT continues that counter, so the members reject DIR once
 /// they have been in contact with OUT.
-pub(super) const UNCHANGED_FILES: [&str; 5] =
-    ["MEMBERS", "CLOCK", purge_file::FILE, LABEL, RESTORED];
+pub(super) const UNCHANGED_FILES: [&str; 5] = ["MEMBERS", "CLOCK", purge_file::FILE, LABEL, RESTORED];
 
 /// The source, target and shard count of a reshard.
 #[derive(Clone)]
@@ -112,25 +111,20 @@ pub(super) async fn copy(
         copied.hints += it.rows;
         progress(it.rows, it.bytes, &format!("{}% of the hints", it.percent));
     };
-    hint_logs
-        .write(&new_logs, hints::placement, &mut report)
-        .await?;
+    hint_logs.write(&new_logs, hints::placement, &mut report).await?;
     let new_shards = (0..plan.shards).map(|shard| plan.new_shard(shard, PathBuf::new()));
     let mut report = |it: ProgressReport| {
         copied.rows += it.rows;
         progress(it.rows, it.bytes, &format!("{}%", it.percent));
     };
     let by_key: Placement = |row| Some(row.key);
-    data.write(&new_shards.collect::<Vec<_>>(), by_key, &mut report)
-        .await?;
+    data.write(&new_shards.collect::<Vec<_>>(), by_key, &mut report).await?;
 
     for (name, bytes) in &metadata_files {
         replace(rt, &plan.out.join(name), bytes).await?;
     }
     if let Some(text) = &plan.marker {
-        copied.marker_error = replace(rt, &plan.dir.join(RESHARDED), text.as_bytes())
-            .await
-            .err();
+        copied.marker_error = replace(rt, &plan.dir.join(RESHARDED), text.as_bytes()).await.err();
     } else {
         write_label(rt, plan).await?;
     }
@@ -172,20 +166,13 @@ async fn read(rt: &Rt, path: &Path) -> Result<Option<Vec<u8>>, FileError> {
 async fn metadata_files(rt: &Rt, plan: &Plan) -> Result<Vec<(&'static str, Vec<u8>)>, FileError> {
     let mut files = Vec::new();
     for name in UNCHANGED_FILES {
-        files.extend(
-            read(rt, &plan.dir.join(name))
-                .await?
-                .map(|bytes| (name, bytes)),
-        );
+        files.extend(read(rt, &plan.dir.join(name)).await?.map(|bytes| (name, bytes)));
     }
     let path = plan.dir.join(epoch_file::FILE);
     // This also rejects a directory that has voted on a membership change and has lost the file.
     let mut epoch = EpochFile::open(rt, &plan.dir)
         .await
-        .map_err(|bad| FileError {
-            io: bad.kind,
-            ..FileError::corrupt(&path, 0, bad.why)
-        })?;
+        .map_err(|bad| FileError { io: bad.kind, ..FileError::corrupt(&path, 0, bad.why) })?;
     if read(rt, &path).await?.is_some() {
         epoch.streamed = streaming::remap(&epoch.streamed, plan.identity.shards, plan.shards);
         files.push((epoch_file::FILE, checksummed::encode(&epoch)));
@@ -197,8 +184,8 @@ async fn metadata_files(rt: &Rt, plan: &Plan) -> Result<Vec<(&'static str, Vec<u
 async fn node_file(rt: &Rt, plan: &Plan) -> Result<Vec<u8>, FileError> {
     let path = plan.dir.join("NODE");
     let bytes = rt.read_file(&path).await.map_err(FileError::io(&path))?;
-    let mut fields: Map<String, Value> = checksummed::decode(&bytes, NODE_FORMAT)
-        .map_err(|bad| FileError::corrupt(&path, 0, bad.to_string()))?;
+    let mut fields: Map<String, Value> =
+        checksummed::decode(&bytes, NODE_FORMAT).map_err(|bad| FileError::corrupt(&path, 0, bad.to_string()))?;
     fields.insert("shards".to_owned(), plan.shards.into());
     Ok(checksummed::encode(&fields))
 }

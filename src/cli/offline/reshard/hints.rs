@@ -45,16 +45,11 @@ pub(super) fn placement(row: Row<'_>) -> Option<&[u8]> {
 }
 
 fn is_dirty_row(key: &[u8]) -> bool {
-    key.first_chunk()
-        .is_some_and(|tag| key == section(u64::from_be_bytes(*tag), DIRTY))
+    key.first_chunk().is_some_and(|tag| key == section(u64::from_be_bytes(*tag), DIRTY))
 }
 
 /// Reads the old hint logs in `trees`, and returns the plans of the new ones, in shard order.
-pub(super) async fn new_shards(
-    plan: &Plan,
-    old: &OldShards,
-    trees: &[ShardFiles],
-) -> Result<Vec<NewShard>, FileError> {
+pub(super) async fn new_shards(plan: &Plan, old: &OldShards, trees: &[ShardFiles]) -> Result<Vec<NewShard>, FileError> {
     let mut logs = Vec::new();
     for tree in trees {
         let mut dirty = BTreeMap::new();
@@ -64,10 +59,7 @@ pub(super) async fn new_shards(
             };
             match value.try_into() {
                 Ok(bytes) if is_dirty_row(row.key) => {
-                    dirty.insert(
-                        row.key.to_vec(),
-                        (row.entry.version, Slices::from_bytes(bytes)),
-                    );
+                    dirty.insert(row.key.to_vec(), (row.entry.version, Slices::from_bytes(bytes)));
                     Ok(())
                 }
                 _ if Hint::decode(row).is_some() => Ok(()),
@@ -77,16 +69,12 @@ pub(super) async fn new_shards(
         old.read(tree.owner.shard, &mut visit_row).await?;
         logs.push(OldLog { tree, dirty });
     }
-    (0..plan.shards)
-        .map(|shard| new_shard(plan, shard, &logs))
-        .collect()
+    (0..plan.shards).map(|shard| new_shard(plan, shard, &logs)).collect()
 }
 
 fn new_shard(plan: &Plan, shard: u16, logs: &[OldLog<'_>]) -> Result<NewShard, FileError> {
     let mut new = plan.new_shard(shard, PathBuf::from(FIRST_LOGS));
-    let sources = logs
-        .iter()
-        .filter(|log| new.sources.contains(&log.tree.owner.shard));
+    let sources = logs.iter().filter(|log| new.sources.contains(&log.tree.owner.shard));
     let mut union: BTreeMap<&[u8], (Version, Slices)> = BTreeMap::new();
     for (key, (version, slices)) in sources.clone().flat_map(|log| &log.dirty) {
         let (newest, all) = union.entry(key).or_default();
@@ -104,20 +92,13 @@ fn new_shard(plan: &Plan, shard: u16, logs: &[OldLog<'_>]) -> Result<NewShard, F
             Some(log) if !slices.is_empty() => {
                 let why = "hints were lost here, and the node has not yet recorded which rows to send \
                            instead; start it once and stop it";
-                return Err(FileError::corrupt(
-                    &log.tree.dir.join(&log.tree.below),
-                    0,
-                    why,
-                ));
+                return Err(FileError::corrupt(&log.tree.dir.join(&log.tree.below), 0, why));
             }
             None if new.is_required || !slices.is_empty() => {
                 let (value, text) = (slices.to_bytes().into(), false);
                 let state = OwnedState::Live { value, text };
                 let entry = OwnedEntry { version, state };
-                new.added_rows.push(OwnedRow {
-                    key: key.into(),
-                    entry,
-                });
+                new.added_rows.push(OwnedRow { key: key.into(), entry });
             }
             _ => {}
         }

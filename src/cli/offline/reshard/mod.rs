@@ -16,9 +16,7 @@ use std::process::ExitCode;
 use self::copy::{Copied, Plan};
 use super::damage_report;
 use super::incomplete::RESHARD;
-use super::offline_dir::{
-    LOST_AND_FOUND, OfflineDir, check_empty_target, run_offline, with_failure_exit,
-};
+use super::offline_dir::{LOST_AND_FOUND, OfflineDir, check_empty_target, run_offline, with_failure_exit};
 use crate::base::limits::SHARDS_MAX;
 use crate::cli::args::flag::{Syntax, flag, switch};
 use crate::cli::backups::io_failure;
@@ -33,20 +31,10 @@ use crate::rt::{blocking_fs, linux, tree};
 use crate::store::error::FileError;
 
 const HELP_HINT: &str = "kvstore reshard -help";
-const DAMAGE_HINT: &str =
-    "kvstore check names all damage; let the node repair it or run kvstore salvage, then reshard";
+const DAMAGE_HINT: &str = "kvstore check names all damage; let the node repair it or run kvstore salvage, then reshard";
 
 /// The entries of a data directory that are rewritten for OUT, or that hold nothing worth copying.
-const REPLACED: [&str; 8] = [
-    "NODE",
-    "NODE.bak",
-    "EPOCH",
-    "shards",
-    "hints",
-    "LOCK",
-    "tmp",
-    LOST_AND_FOUND,
-];
+const REPLACED: [&str; 8] = ["NODE", "NODE.bak", "EPOCH", "shards", "hints", "LOCK", "tmp", LOST_AND_FOUND];
 
 /// The parsed arguments of `kvstore reshard`.
 #[derive(Debug, PartialEq, Eq)]
@@ -58,19 +46,11 @@ struct ReshardOptions {
 }
 
 /// Runs `kvstore reshard` with the arguments that follow the subcommand.
-pub(in crate::cli) fn reshard(
-    argv: &[String],
-    stdout: &mut dyn Write,
-) -> Result<ExitCode, StartError> {
+pub(in crate::cli) fn reshard(argv: &[String], stdout: &mut dyn Write) -> Result<ExitCode, StartError> {
     if let Some(code) = help_if_requested(argv, &syntax(), stdout) {
         return Ok(code);
     }
-    let ReshardOptions {
-        dir,
-        out,
-        shards,
-        quiet,
-    } = parse(argv)?;
+    let ReshardOptions { dir, out, shards, quiet } = parse(argv)?;
     check_empty_target(&dir, &out, HELP_HINT)?;
     let source = OfflineDir::open(&dir)?;
     identity::check_not_resharded(&dir).map_err(with_failure_exit)?;
@@ -79,27 +59,16 @@ pub(in crate::cli) fn reshard(
     linux::prepare_process();
     RESHARD.mark(&out).map_err(io_failure(&out))?;
     let _lock = linux::lock_dir(&out).map_err(|error| with_failure_exit(error.into()))?;
-    let plan = Plan {
-        marker: (!backups::is_unused(&dir)).then(|| marker_text(&out, shards)),
-        dir,
-        out,
-        identity,
-        shards,
-    };
+    let plan =
+        Plan { marker: (!backups::is_unused(&dir)).then(|| marker_text(&out, shards)), dir, out, identity, shards };
     let copied = execute(&plan, quiet).map_err(|error| StartError {
-        error: format!(
-            "{}; {} is not complete: delete it",
-            error.error,
-            plan.out.display()
-        ),
+        error: format!("{}; {} is not complete: delete it", error.error, plan.out.display()),
         ..error
     })?;
     // OUT is complete, so a failure is harmless.
     clean_up(&plan).unwrap_or_default();
     if let Some(why) = &copied.marker_error {
-        let warning = format!(
-            "warning: nothing prevents a node from starting on the old directory, because {why}"
-        );
+        let warning = format!("warning: nothing prevents a node from starting on the old directory, because {why}");
         print_to(&mut std::io::stderr(), &format!("{}\n", escape(&warning)));
     }
     for line in summary(&plan, &copied, &names) {
@@ -115,14 +84,8 @@ pub(in crate::cli) fn syntax() -> Syntax {
         about: "Copies a stopped node to a directory with another number of shards. OUT is the same node: start it in \
                 place of DIR, with the same settings. Reshard a cluster one member at a time.",
         operand_help: &[
-            (
-                "DIR",
-                "the data directory of a stopped node; its data stays as it is",
-            ),
-            (
-                "OUT",
-                "a new or empty directory outside DIR, with as much free space as DIR uses",
-            ),
+            ("DIR", "the data directory of a stopped node; its data stays as it is"),
+            ("OUT", "a new or empty directory outside DIR, with as much free space as DIR uses"),
         ],
         flags: vec![
             flag(
@@ -148,9 +111,7 @@ fn parse(argv: &[String]) -> Result<ReshardOptions, StartError> {
         return Err(refused("reshard needs a data directory and a new one"));
     };
     let Some(shards) = line.text("shards") else {
-        return Err(refused(
-            "reshard needs -shards, the number of shards of the new directory",
-        ));
+        return Err(refused("reshard needs -shards, the number of shards of the new directory"));
     };
     Ok(ReshardOptions {
         dir: dir.into(),
@@ -171,10 +132,7 @@ fn intact_identity(source: &OfflineDir) -> Result<NodeIdentity, StartError> {
 }
 
 fn damaged(dir: &Path, location: &str) -> StartError {
-    StartError::new(
-        format!("{} is damaged: {location}", dir.display()),
-        DAMAGE_HINT,
-    )
+    StartError::new(format!("{} is damaged: {location}", dir.display()), DAMAGE_HINT)
 }
 
 /// Removes what this run has needed in OUT. With `LOCK` and `tmp`, a backup would count as one that a node has used.
@@ -213,10 +171,9 @@ fn execute(plan: &Plan, quiet: bool) -> Result<Copied, StartError> {
                     progress.end("copied", "");
                     Ok(Ok(copied))
                 }
-                Err(error) if is_damage(&error, &plan.dir) => Ok(Err(damaged(
-                    &plan.dir,
-                    &error.relative_to(&plan.dir).to_string(),
-                ))),
+                Err(error) if is_damage(&error, &plan.dir) => {
+                    Ok(Err(damaged(&plan.dir, &error.relative_to(&plan.dir).to_string())))
+                }
                 Err(error) => Err(error),
             }
         }
@@ -225,10 +182,7 @@ fn execute(plan: &Plan, quiet: bool) -> Result<Copied, StartError> {
 
 /// True if `error` means that data in `dir` is corrupt or missing.
 fn is_damage(error: &FileError, dir: &Path) -> bool {
-    let is_lost = matches!(
-        error.io,
-        None | Some(ErrorKind::NotFound | ErrorKind::UnexpectedEof)
-    );
+    let is_lost = matches!(error.io, None | Some(ErrorKind::NotFound | ErrorKind::UnexpectedEof));
     is_lost && error.file.starts_with(dir)
 }
 
@@ -243,31 +197,20 @@ fn summary(plan: &Plan, copied: &Copied, names: &[String]) -> Vec<String> {
         counted(copied.hints, "hint")
     )];
     let is_kept = |name: &str| REPLACED.contains(&name) || copy::UNCHANGED_FILES.contains(&name);
-    let mut left: Vec<&str> = names
-        .iter()
-        .map(String::as_str)
-        .filter(|name| !is_kept(name))
-        .collect();
+    let mut left: Vec<&str> = names.iter().map(String::as_str).filter(|name| !is_kept(name)).collect();
     left.sort_unstable();
     if !left.is_empty() {
-        lines.push(format!(
-            "not copied, and still in {dir}: {}",
-            left.join(", ")
-        ));
+        lines.push(format!("not copied, and still in {dir}: {}", left.join(", ")));
     }
     if plan.marker.is_none() {
-        lines.push(format!("{out} is a backup too: restore it with kvstore restore, or start the node with -dir {out}"));
+        lines
+            .push(format!("{out} is a backup too: restore it with kvstore restore, or start the node with -dir {out}"));
         return lines;
     }
-    lines.push(format!(
-        "start the node with -dir {out}; {dir} must not serve again once {out} has"
-    ));
+    lines.push(format!("start the node with -dir {out}; {dir} must not serve again once {out} has"));
     if copied.marker_error.is_none() {
         let marker = plan.dir.join(RESHARDED);
-        lines.push(format!(
-            "to go back before that, delete {out} and then {}",
-            marker.display()
-        ));
+        lines.push(format!("to go back before that, delete {out} and then {}", marker.display()));
     }
     lines
 }

@@ -7,11 +7,7 @@ use crate::node::shared::epoch_msg::StreamProgress;
 
 /// Maps the progress of `from` old shards to `to` new ones. A new shard resumes at the smallest key reached by any of
 /// the old shards that overlap it. Some rows are then sent twice, which is harmless.
-pub(super) fn remap(
-    streamed: &BTreeMap<u16, StreamProgress>,
-    from: u16,
-    to: u16,
-) -> BTreeMap<u16, StreamProgress> {
+pub(super) fn remap(streamed: &BTreeMap<u16, StreamProgress>, from: u16, to: u16) -> BTreeMap<u16, StreamProgress> {
     if streamed.is_empty() {
         return BTreeMap::new();
     }
@@ -44,28 +40,17 @@ mod tests {
 
     fn progress(after: &str, bytes: u64, is_done: bool) -> StreamProgress {
         let after = after.into();
-        StreamProgress {
-            after,
-            bytes,
-            is_done,
-        }
+        StreamProgress { after, bytes, is_done }
     }
 
     #[test]
     fn no_new_shard_is_further_than_any_of_its_sources() {
-        let streamed = [
-            progress("", 10, true),
-            progress("m", 5, false),
-            progress("c", 1, false),
-        ];
+        let streamed = [progress("", 10, true), progress("m", 5, false), progress("c", 1, false)];
         let streamed: BTreeMap<u16, StreamProgress> = (0..).zip(streamed).collect();
         let remapped = |from, to| remap(&streamed, from, to).into_values().collect::<Vec<_>>();
         assert_eq!(remap(&streamed, 3, 3), streamed);
         assert_eq!(remapped(3, 1), [progress("c", 16, false)]);
-        assert_eq!(
-            remapped(3, 2),
-            [progress("m", 15, false), progress("c", 1, false)]
-        );
+        assert_eq!(remapped(3, 2), [progress("m", 15, false), progress("c", 1, false)]);
         let done = [progress("", 10, true), progress("", 0, true)];
         assert_eq!(remapped(3, 6)[..2], done);
         // The fourth old shard has not started streaming.

@@ -79,18 +79,13 @@ fn any_entry(rng: &mut Rng) -> OwnedEntry {
     let value = vec![rng.u8(..); rng.choice([0, 1, 40, 200, 5000]).expect("a length")];
     let state = match rng.u8(..4) {
         0 => State::Deleted,
-        kind => State::Live {
-            value: &value,
-            text: kind == 1 && value.is_ascii(),
-        },
+        kind => State::Live { value: &value, text: kind == 1 && value.is_ascii() },
     };
     let fields = Metadata {
         ends_ms: (rng.u8(..4) == 0 && state != State::Deleted).then_some(u64::MAX / 2),
         mark: (rng.u8(..4) == 0).then(|| rng.u64(..)),
         lineage: None,
-        intent: Metadata::locked(Version::ZERO)
-            .intent
-            .filter(|_| value.len() == 40),
+        intent: Metadata::locked(Version::ZERO).intent.filter(|_| value.len() == 40),
     };
     fields.wrap(Version::at_ms(rng.u64(1..1_000_000)), state)
 }
@@ -119,8 +114,7 @@ async fn fill_hints(rt: &Rt, (shard, shards): (u16, u16), rng: &mut Rng) {
     for member in [NodeId(0), NodeId(1)] {
         for _ in 0..rng.u8(2..20) {
             let (key, entry) = (key_of(shard, shards, rng), any_entry(rng));
-            log.add(member, &key, &entry.as_entry())
-                .expect("there is room");
+            log.add(member, &key, &entry.as_entry()).expect("there is room");
         }
         let delivered = log.batch(member, 1).await.expect("an intact log");
         log.remove(member, &delivered).await.expect("there is room");
@@ -134,8 +128,7 @@ async fn fill_hints(rt: &Rt, (shard, shards): (u16, u16), rng: &mut Rng) {
 fn filled(seed: u64, shards: u16, writes: u64) -> World {
     let (world, mut rng) = (World::new(seed), Rng::with_seed(seed));
     let disk = world.disk(1);
-    let node =
-        serde_json::json!({"format": 1, "node_uuid": "7", "shards": shards, "created_ms": 5});
+    let node = serde_json::json!({"format": 1, "node_uuid": "7", "shards": shards, "created_ms": 5});
     disk.write(Path::new("/dir/NODE"), &checksummed::encode(&node));
     for (path, bytes) in (0..shards).map(initial_current) {
         disk.write(&Path::new("/dir").join(path), &bytes);
@@ -171,17 +164,10 @@ fn contents(world: &World, dir: &str, shards: u16) -> Contents {
     let (rt, mut found) = (world.boot(1, 1).remove(0), Contents::default());
     world.run(&rt, async {
         for shard in 0..shards {
-            let check_shard =
-                |key: &[u8]| assert_eq!(Partitioner::UNGROUPED.hash(key).shard(shards), shard);
+            let check_shard = |key: &[u8]| assert_eq!(Partitioner::UNGROUPED.hash(key).shard(shards), shard);
             let (store, _) = open_store(&rt, dir, shard).await;
-            let range = ScanRange {
-                with_tombstones: true,
-                ..ScanRange::default()
-            };
-            let page = store
-                .scan_page(&range, 1 << 20, 1 << 30)
-                .await
-                .expect("intact tables");
+            let range = ScanRange { with_tombstones: true, ..ScanRange::default() };
+            let page = store.scan_page(&range, 1 << 20, 1 << 30).await.expect("intact tables");
             assert_eq!(page.resume, None);
             for row in page.rows.iter() {
                 let by_key = store.get_from_disk(row.key, KeyHash::of(row.key)).await;
@@ -198,15 +184,9 @@ fn contents(world: &World, dir: &str, shards: u16) -> Contents {
             store.close().await;
             let (log, pending) = open_hints(&rt, dir, shard).await;
             for member in 0..2 {
-                for hint in log
-                    .batch(NodeId(member), 1 << 30)
-                    .await
-                    .expect("an intact log")
-                {
+                for hint in log.batch(NodeId(member), 1 << 30).await.expect("an intact log") {
                     check_shard(&hint.key);
-                    found
-                        .hints
-                        .insert((member, hint.key, hint.entry.version), hint.entry);
+                    found.hints.insert((member, hint.key, hint.entry.version), hint.entry);
                 }
             }
             found.pending.push(pending);
@@ -226,9 +206,7 @@ fn assert_same(old: &Contents, new: &Contents, case: &str) {
         let sources = overlapping_shards(shard, to, from).map(usize::from);
         // Only rows are compared: an open promise that is newer than all rows of its shard moves with its own key.
         let rows = old.rows.iter().filter(|(key, _)| {
-            sources
-                .clone()
-                .any(|source| source == usize::from(Partitioner::UNGROUPED.hash(key).shard(from)))
+            sources.clone().any(|source| source == usize::from(Partitioner::UNGROUPED.hash(key).shard(from)))
         });
         let newest = rows.map(|(_, entry)| entry.version).max();
         assert!(Some(new.newest[usize::from(shard)]) >= newest, "{case}");
@@ -245,16 +223,12 @@ fn files(world: &World, dir: &str) -> Files {
     let disk = world.disk(1);
     let paths = disk.files().into_iter().map(|(path, _)| path);
     let paths = paths.filter(|path| path.starts_with(dir) && !path.ends_with("reserve.tmp"));
-    paths
-        .map(|path| (path.clone(), disk.read(&path).expect("it is listed")))
-        .collect()
+    paths.map(|path| (path.clone(), disk.read(&path).expect("it is listed"))).collect()
 }
 
 fn world_with(files: &Files, seed: u64) -> World {
     let world = World::new(seed);
-    files
-        .iter()
-        .for_each(|(path, bytes)| world.disk(1).write(path, bytes));
+    files.iter().for_each(|(path, bytes)| world.disk(1).write(path, bytes));
     world
 }
 
@@ -263,11 +237,7 @@ fn reshard(world: &World, from: u16, to: u16) -> Option<Result<Copied, FileError
     let plan = Plan {
         dir: "/dir".into(),
         out: "/out".into(),
-        identity: NodeIdentity {
-            node_uuid: NODE_UUID,
-            shards: from,
-            partitioner: Partitioner::UNGROUPED,
-        },
+        identity: NodeIdentity { node_uuid: NODE_UUID, shards: from, partitioner: Partitioner::UNGROUPED },
         shards: to,
         marker: Some("resharded".to_owned()),
     };
@@ -279,45 +249,23 @@ fn reshard(world: &World, from: u16, to: u16) -> Option<Result<Copied, FileError
 }
 
 fn reshard_intact(world: &World, from: u16, to: u16) -> Copied {
-    reshard(world, from, to)
-        .expect("no crash is planned")
-        .expect("nothing is damaged")
+    reshard(world, from, to).expect("no crash is planned").expect("nothing is damaged")
 }
 
 /// Resharding 40 to 1 has more runs than one merge accepts, and 1 to 40 has more shards than one pass writes.
 #[test]
 fn rows_promises_hints_and_dirty_slices_survive_any_shard_count() {
-    let counts = [
-        (1, 1),
-        (1, 2),
-        (2, 3),
-        (3, 2),
-        (5, 7),
-        (7, 3),
-        (4, 1),
-        (40, 1),
-        (1, 40),
-    ];
-    for (seed, (from, to)) in (0..)
-        .zip(counts)
-        .skip(sized(2, 0))
-        .take(sized(2, counts.len()))
-    {
+    let counts = [(1, 1), (1, 2), (2, 3), (3, 2), (5, 7), (7, 3), (4, 1), (40, 1), (1, 40)];
+    for (seed, (from, to)) in (0..).zip(counts).skip(sized(2, 0)).take(sized(2, counts.len())) {
         let world = filled(seed, from, 20 + 300 / u64::from(from));
         let mut before = files(&world, "/dir");
         let copied = reshard_intact(&world, from, to);
         before.insert("/dir/RESHARDED".into(), b"resharded".to_vec());
         assert!(files(&world, "/dir") == before, "seed {seed}");
         let (old, new) = (contents(&world, "/dir", from), contents(&world, "/out", to));
-        assert!(
-            !old.promises.is_empty() && !old.hints.is_empty(),
-            "seed {seed}"
-        );
+        assert!(!old.promises.is_empty() && !old.hints.is_empty(), "seed {seed}");
         assert_same(&old, &new, &format!("seed {seed}"));
-        assert_eq!(
-            (copied.rows, copied.hints),
-            (old.rows.len() as u64, old.hints.len() as u64)
-        );
+        assert_eq!((copied.rows, copied.hints), (old.rows.len() as u64, old.hints.len() as u64));
     }
 }
 
@@ -334,9 +282,7 @@ fn after_a_crash_or_a_failure_out_is_complete_or_has_no_identity() {
     let sample: Vec<u64> = (0..30).map(|_| rng.u64(..ops)).collect();
     for op in sample.into_iter().chain(ops - 20..ops).step_by(sized(7, 1)) {
         let world = world_with(&before, op);
-        let fault = rng
-            .choice([None, None, Some(Fault::Io), Some(Fault::Full)])
-            .flatten();
+        let fault = rng.choice([None, None, Some(Fault::Io), Some(Fault::Full)]).flatten();
         match fault {
             None => world.disk(1).crash_at(op),
             Some(fault) => world.disk(1).fail_at(op, fault),
@@ -346,10 +292,7 @@ fn after_a_crash_or_a_failure_out_is_complete_or_has_no_identity() {
         let is_marked = dir.remove(Path::new("/dir/RESHARDED")).is_some();
         dir.remove(Path::new("/dir/RESHARDED.tmp"));
         assert!(dir == before, "op {op}");
-        if ["/out/NODE", "/out/NODE.bak"]
-            .iter()
-            .any(|it| out.contains_key(Path::new(it)))
-        {
+        if ["/out/NODE", "/out/NODE.bak"].iter().any(|it| out.contains_key(Path::new(it))) {
             let is_reported = copied.is_some_and(|copied| copied.marker_error.is_some());
             assert!(is_marked || is_reported, "op {op}: both directories start");
             assert_same(&old, &contents(&world, "/out", 3), &format!("op {op}"));
@@ -358,10 +301,7 @@ fn after_a_crash_or_a_failure_out_is_complete_or_has_no_identity() {
             assert!(copied.is_none(), "op {op}");
             let rt = world.boot(1, 1).remove(0);
             let guard = world.run(&rt, rt.list(&Path::new("/out").join(INCOMPLETE)));
-            assert!(
-                out.is_empty() || guard.is_ok_and(|it| !it.is_empty()),
-                "op {op}"
-            );
+            assert!(out.is_empty() || guard.is_ok_and(|it| !it.is_empty()), "op {op}");
         }
     }
     assert!((1..40).contains(&complete), "{complete}");
@@ -382,13 +322,8 @@ fn damage_to_any_kind_of_file_is_refused() {
                 world.disk(1).flip(path, offset, 1);
             }
         }
-        let error = reshard(&world, 2, 3)
-            .expect("no crash is planned")
-            .expect_err(part);
-        assert!(
-            is_damage(&error, Path::new("/dir")) && error.file.starts_with(folder),
-            "{error}"
-        );
+        let error = reshard(&world, 2, 3).expect("no crash is planned").expect_err(part);
+        assert!(is_damage(&error, Path::new("/dir")) && error.file.starts_with(folder), "{error}");
         for name in ["/out/NODE.bak", "/dir/RESHARDED"] {
             assert_eq!(world.disk(1).read(Path::new(name)), None);
         }
@@ -401,21 +336,13 @@ fn hints_that_were_lost_stay_known_as_lost() {
     for is_other_dirty in [false, true] {
         let world = filled(40, 2, 30);
         let (path, bytes) = initial_current(0);
-        world
-            .disk(1)
-            .write(&Path::new("/dir/hints/1").join(path), &bytes);
+        world.disk(1).write(&Path::new("/dir/hints/1").join(path), &bytes);
         let rt = world.boot(1, 1).remove(0);
         world.run(&rt, async {
-            let other = if is_other_dirty {
-                Slices::ALL
-            } else {
-                Slices::NONE
-            };
+            let other = if is_other_dirty { Slices::ALL } else { Slices::NONE };
             for (shard, dirty) in [(0, Slices::NONE), (1, other)] {
                 let (log, _) = open_hints(&rt, "/dir", shard).await;
-                log.save_dirty(NodeId(shard), &dirty)
-                    .await
-                    .expect("there is room");
+                log.save_dirty(NodeId(shard), &dirty).await.expect("there is room");
                 log.close().await;
             }
         });
@@ -436,16 +363,11 @@ fn hints_that_were_lost_stay_known_as_lost() {
 fn metadata_files_are_kept_and_a_lost_epoch_file_is_rejected() {
     let world = filled(50, 2, 10);
     let disk = world.disk(1);
-    let done = StreamProgress {
-        is_done: true,
-        ..StreamProgress::default()
-    };
+    let done = StreamProgress { is_done: true, ..StreamProgress::default() };
     let mut epoch = EpochFile::default();
     (epoch.salt, epoch.to_clean, epoch.streamed) = (9, Slices::ALL, [(1, done)].into());
     let rt = world.boot(1, 1).remove(0);
-    world
-        .run(&rt, epoch.write(&rt, Path::new("/dir")))
-        .expect("there is room");
+    world.run(&rt, epoch.write(&rt, Path::new("/dir"))).expect("there is room");
     world.crash(1);
     for name in ["MEMBERS", "CLOCK", "PURGE", "BACKUP"] {
         disk.write(&Path::new("/dir").join(name), name.as_bytes());
@@ -457,16 +379,10 @@ fn metadata_files_are_kept_and_a_lost_epoch_file_is_rejected() {
         assert_eq!(read(name), name.as_bytes());
     }
     let node = serde_json::json!({"format": 2, "node_uuid": "7", "shards": 4, "created_ms": 5});
-    assert_eq!(
-        [read("NODE"), read("NODE.bak")],
-        [(); 2].map(|()| checksummed::encode(&node))
-    );
+    assert_eq!([read("NODE"), read("NODE.bak")], [(); 2].map(|()| checksummed::encode(&node)));
     let epoch_file: EpochFile = checksummed::decode(&read("EPOCH"), 1).expect("an intact file");
     let done: Vec<bool> = epoch_file.streamed.values().map(|it| it.is_done).collect();
-    assert_eq!(
-        (epoch_file.salt, epoch_file.to_clean, done),
-        (9, Slices::ALL, vec![false, false, true, true])
-    );
+    assert_eq!((epoch_file.salt, epoch_file.to_clean, done), (9, Slices::ALL, vec![false, false, true, true]));
 
     before.remove(Path::new("/dir/EPOCH"));
     let refused = reshard(&world_with(&before, 0), 2, 4).expect("no crash is planned");
@@ -485,9 +401,7 @@ fn new_tables_are_compressed_if_old_ones_are() {
                 let (key, value) = (format!("long{ticket}"), "x".repeat(3000));
                 let entry = Metadata::default().wrap(Version::at_ms(1), State::text(&value));
                 let (key, entry) = (key.as_bytes(), entry.as_entry());
-                store
-                    .write(&[Row { key, entry }], ticket)
-                    .expect("there is room");
+                store.write(&[Row { key, entry }], ticket).expect("there is room");
                 rt.sleep(Duration::from_millis(100)).await;
             }
             store.close().await;
@@ -496,14 +410,10 @@ fn new_tables_are_compressed_if_old_ones_are() {
         reshard_intact(&world, 1, 2);
         let is_compressed = |(path, bytes): (&PathBuf, &Vec<u8>)| {
             let id = table_id(path.file_name()?.to_str()?)?;
-            let footer =
-                Footer::decode(&bytes[bytes.len() - FOOTER_BYTES..], id, bytes.len() as u64);
+            let footer = Footer::decode(&bytes[bytes.len() - FOOTER_BYTES..], id, bytes.len() as u64);
             Some(footer.expect("an intact table").compressed)
         };
-        let tables: Vec<bool> = files(&world, "/out/shards")
-            .iter()
-            .filter_map(is_compressed)
-            .collect();
+        let tables: Vec<bool> = files(&world, "/out/shards").iter().filter_map(is_compressed).collect();
         assert_eq!(tables, [compression == Compression::Lz4; 2]);
     }
 }
@@ -512,20 +422,11 @@ fn new_tables_are_compressed_if_old_ones_are() {
 fn two_directories_and_a_valid_shard_count_are_required() {
     let parsed = |line: &str| {
         let argv: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        parse(&argv)
-            .map(|it| (it.shards, it.quiet))
-            .map_err(|error| error.exit)
+        parse(&argv).map(|it| (it.shards, it.quiet)).map_err(|error| error.exit)
     };
     assert_eq!(parsed("-shards 1024 a b"), Ok((1024, false)));
     assert_eq!(parsed("a b --shards=1 -q"), Ok((1, true)));
-    for line in [
-        "",
-        "a b",
-        "-shards 2 a",
-        "-shards 2 a b c",
-        "a b -shards",
-        "-x -shards 2 a b",
-    ] {
+    for line in ["", "a b", "-shards 2 a", "-shards 2 a b c", "a b -shards", "-x -shards 2 a b"] {
         assert_eq!(parsed(line), Err(2), "{line}");
     }
     for shards in ["0", "1025", "-1", "two", "1.5"] {

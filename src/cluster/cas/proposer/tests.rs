@@ -41,15 +41,7 @@ impl Driver {
     fn new(uses_paxos: bool, proposal: Proposal) -> Driver {
         let mut proposer = Proposer::new(uses_paxos);
         assert!(proposer.enqueue((), proposal, DEADLINE));
-        Driver {
-            proposer,
-            now: Now {
-                instant: Instant(0),
-                wall_ms: 0,
-                epoch: 1,
-            },
-            proposed: None,
-        }
+        Driver { proposer, now: Now { instant: Instant(0), wall_ms: 0, epoch: 1 }, proposed: None }
     }
 
     /// Returns a proposer that has read version 5, and waits for promises of ballot 10.
@@ -132,10 +124,7 @@ fn promises_of_an_earlier_epoch_do_not_count() {
 
 #[test]
 fn a_proposal_in_doubt_is_settled_by_a_round_and_keeps_its_version() {
-    for (event, next) in [
-        (Preempted(ballot(15)), "reserve 1 above 15"),
-        (Unconfirmed, "reserve 1 above 10"),
-    ] {
+    for (event, next) in [(Preempted(ballot(15)), "reserve 1 above 15"), (Unconfirmed, "reserve 1 above 10")] {
         let mut it = Driver::accepting();
         it.expect(event, "wait 1ms");
         it.expect(Done, next);
@@ -161,27 +150,17 @@ fn the_backoff_doubles_up_to_a_limit_but_not_against_plain_writes() {
 
 #[test]
 fn a_failure_is_definite_only_if_no_row_can_have_been_stored() {
-    let (preparing, failed) = (
-        Driver::preparing(put_if(Condition::Any)),
-        CasResult::Failed("disk"),
-    );
+    let (preparing, failed) = (Driver::preparing(put_if(Condition::Any)), CasResult::Failed("disk"));
     assert_eq!(preparing.finish(Failed("disk")), failed);
     assert_eq!(Driver::accepting().finish(Refused("disk")), failed);
-    assert_eq!(
-        Driver::accepting().finish(Failed("disk")),
-        CasResult::Unknown
-    );
+    assert_eq!(Driver::accepting().finish(Failed("disk")), CasResult::Unknown);
 }
 
 #[test]
 fn at_its_deadline_a_request_is_contended_unless_it_was_proposed() {
-    for (mut it, result) in [
-        (
-            Driver::preparing(put_if(Condition::Any)),
-            CasResult::Contended,
-        ),
-        (Driver::accepting(), CasResult::Unknown),
-    ] {
+    for (mut it, result) in
+        [(Driver::preparing(put_if(Condition::Any)), CasResult::Contended), (Driver::accepting(), CasResult::Unknown)]
+    {
         it.expect(Preempted(ballot(15)), "wait 1ms");
         it.now.instant = DEADLINE;
         assert_eq!(it.finish(Done), result);
@@ -191,12 +170,7 @@ fn at_its_deadline_a_request_is_contended_unless_it_was_proposed() {
 #[test]
 fn increments_that_follow_increments_skip_the_read_and_get_a_version_each() {
     let increment = Proposal {
-        effect: Effect::Increment(Increment {
-            by: 1,
-            min: 0,
-            max: 9,
-            ttl_ms: None,
-        }),
+        effect: Effect::Increment(Increment { by: 1, min: 0, max: 9, ttl_ms: None }),
         ..put_if(Condition::Any)
     };
     let mut it = Driver::preparing(increment.clone());

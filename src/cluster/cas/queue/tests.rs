@@ -15,10 +15,7 @@ fn version(hlc: u64) -> Version {
 /// Returns a row that a round has first written with the timestamp `first`.
 fn row(value: &str, first: u64) -> OwnedEntry {
     let (first, base) = (version(first), Version::ZERO);
-    let meta = Metadata {
-        lineage: Some(Lineage { first, base }),
-        ..Metadata::default()
-    };
+    let meta = Metadata { lineage: Some(Lineage { first, base }), ..Metadata::default() };
     meta.wrap(first, State::text(value))
 }
 
@@ -29,12 +26,7 @@ fn add(queue: &mut Queue, bounds: &[i64]) {
             condition: Condition::Any,
             needed: 2,
             change: Metadata::default().wrap(Version::ZERO, State::text("")),
-            effect: Effect::Increment(Increment {
-                by: 1,
-                min: 0,
-                max,
-                ttl_ms: None,
-            }),
+            effect: Effect::Increment(Increment { by: 1, min: 0, max, ttl_ms: None }),
             if_present: false,
             wants_expiry: false,
         };
@@ -44,9 +36,7 @@ fn add(queue: &mut Queue, bounds: &[i64]) {
 }
 
 fn propose(queue: &mut Queue, state: &OwnedEntry, ballot: u64) -> OwnedEntry {
-    queue
-        .build_proposal(Some(state), version(ballot), 0, true)
-        .row
+    queue.build_proposal(Some(state), version(ballot), 0, true).row
 }
 
 /// Reports the row as chosen, and returns its value and the decisions.
@@ -54,10 +44,7 @@ fn choose(queue: &mut Queue, row: &OwnedEntry) -> (String, Vec<CasResult<()>>) {
     queue.on_chosen(Some(row), 0);
     let value = row.as_entry().client_view(0).0.value().unwrap();
     let decisions = std::iter::from_fn(|| queue.next_result()).map(|(_, it)| it);
-    (
-        String::from_utf8(value.to_vec()).unwrap(),
-        decisions.collect(),
-    )
+    (String::from_utf8(value.to_vec()).unwrap(), decisions.collect())
 }
 
 fn counted(hlc: u64, count: i64) -> CasResult<()> {
@@ -97,19 +84,15 @@ fn a_preempted_round_that_finds_its_own_row_does_not_count_again() {
     let again = propose(&mut queue, &preempted, 30);
     let decisions = vec![counted(19, 6), counted(20, 7)];
     assert_eq!(choose(&mut queue, &again), ("7".to_owned(), decisions));
-    assert!(
-        queue.has_active(),
-        "the third increment gets the next round"
-    );
+    assert!(queue.has_active(), "the third increment gets the next round");
 }
 
 #[test]
 fn the_attempt_that_takes_effect_determines_the_answers() {
     let beyond = out_of_bounds(30);
-    for (finds_first, value, decisions) in [
-        (true, "7", vec![counted(19, 6), counted(20, 7)]),
-        (false, "7", vec![counted(30, 7), beyond]),
-    ] {
+    for (finds_first, value, decisions) in
+        [(true, "7", vec![counted(19, 6), counted(20, 7)]), (false, "7", vec![counted(30, 7), beyond])]
+    {
         let mut queue = Queue::default();
         add(&mut queue, &[7, 7]);
         let first = propose(&mut queue, &row("5", 10), 20);
@@ -146,10 +129,7 @@ fn increments_that_have_waited_longer_than_their_ttl_keep_the_limit() {
     add(&mut queue, &[2, 2, 2]);
     for request in &mut queue.active {
         // The increments have arrived at time 0 with a ttl of 100 ms, and the round begins at 500 ms.
-        let meta = Metadata {
-            ends_ms: Some(100),
-            ..Metadata::default()
-        };
+        let meta = Metadata { ends_ms: Some(100), ..Metadata::default() };
         request.proposal.change = meta.wrap(Version::ZERO, State::text(""));
         request.proposal.effect = Effect::Increment(Increment {
             ttl_ms: NonZeroU64::new(100),
@@ -168,10 +148,7 @@ fn an_increment_that_waits_for_all_replicas_gets_a_round_of_its_own() {
     let mut queue = Queue::default();
     add(&mut queue, &[9, 9, 9]);
     queue.active[1].proposal.needed = 3;
-    let ProposedRow {
-        row: proposed,
-        needed,
-    } = queue.build_proposal(Some(&row("5", 10)), version(20), 0, true);
+    let ProposedRow { row: proposed, needed } = queue.build_proposal(Some(&row("5", 10)), version(20), 0, true);
     assert_eq!(needed, 2);
     let decisions = vec![counted(19, 6), counted(20, 7)];
     assert_eq!(choose(&mut queue, &proposed), ("7".to_owned(), decisions));
@@ -182,19 +159,13 @@ fn an_increment_that_waits_for_all_replicas_gets_a_round_of_its_own() {
 fn an_increment_that_needs_a_value_does_not_create_the_counter_of_a_shared_row() {
     let mut queue = Queue::default();
     add(&mut queue, &[9, 9, 9]);
-    let meta = Metadata {
-        ends_ms: Some(100),
-        ..Metadata::default()
-    };
+    let meta = Metadata { ends_ms: Some(100), ..Metadata::default() };
     queue.active[0].proposal.if_present = true;
     queue.active[1].proposal.change = meta.wrap(Version::ZERO, State::text(""));
     queue.active[2].proposal.if_present = true;
     queue.active[2].proposal.wants_expiry = true;
     let proposed = queue.build_proposal(None, version(20), 0, true).row;
-    let with_expiry = Verdict {
-        ends_ms: Some(100),
-        ..Verdict::new(version(20), Ok(Output::Integer(2)))
-    };
+    let with_expiry = Verdict { ends_ms: Some(100), ..Verdict::new(version(20), Ok(Output::Integer(2))) };
     let decisions = vec![counted(19, 1), CasResult::Decided(with_expiry)];
     assert_eq!(choose(&mut queue, &proposed), ("2".to_owned(), decisions));
     assert!(queue.has_active(), "the first one gets the next round");

@@ -34,13 +34,7 @@ fn version(entry: Option<&OwnedEntry>) -> Version {
 impl Model {
     fn new(seed: u64) -> Model {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let replication_factor = rng.usize(
-            1..=if seed.is_multiple_of(4) {
-                REPLICAS_MAX
-            } else {
-                5
-            },
-        );
+        let replication_factor = rng.usize(1..=if seed.is_multiple_of(4) { REPLICAS_MAX } else { 5 });
         Model {
             needed: rng.u16(1..=replication_factor as u16),
             rows: vec![None; replication_factor],
@@ -219,30 +213,16 @@ impl Session {
         assert!(self.list[to.index()].state != PeerState::Down);
         let before = self.requested.entry(to).or_default();
         assert!(!before.contains(&action), "{action} twice");
-        assert!(
-            action == Action::Full(to) || before.is_empty(),
-            "{action} for nothing"
-        );
-        assert!(
-            self.answer.is_none() || !before.is_empty(),
-            "{action} after the answer"
-        );
+        assert!(action == Action::Full(to) || before.is_empty(), "{action} for nothing");
+        assert!(self.answer.is_none() || !before.is_empty(), "{action} after the answer");
         before.push(action);
         let early = model.rng.bool().then(|| model.rows[to.index()].clone());
-        self.in_flight.push(Request {
-            to,
-            action,
-            entry: None,
-            early,
-        });
+        self.in_flight.push(Request { to, action, entry: None, early });
     }
 
     fn send_repair(&mut self, to: NodeId, model: &Model) {
         assert!(self.list[to.index()].state != PeerState::Down);
-        assert!(
-            self.answer.is_some() || model.is_majority(),
-            "repair before the answer"
-        );
+        assert!(self.answer.is_some() || model.is_majority(), "repair before the answer");
         let is_repair = |r: &Request| r.to == to && matches!(r.action, Action::Repair(_));
         assert!(!self.in_flight.iter().any(is_repair), "two repairs at once");
         assert!(!self.unrepaired.contains(&to), "repair after a failed one");
@@ -257,12 +237,7 @@ impl Session {
     /// Completes a random request, which is carried out, fails, or both.
     fn deliver(&mut self, model: &mut Model) -> Event {
         let at = model.rng.usize(0..self.in_flight.len());
-        let Request {
-            to,
-            action,
-            entry,
-            early,
-        } = self.in_flight.swap_remove(at);
+        let Request { to, action, entry, early } = self.in_flight.swap_remove(at);
         let fails = model.rng.u8(0..6) == 0;
         if let Some(entry) = entry {
             if !fails || model.rng.bool() {
@@ -316,8 +291,7 @@ impl Session {
 
     /// True if all replicas are complete and have replied that they have no row.
     fn is_absent_everywhere(&self, model: &Model) -> bool {
-        self.newest_reported() == Version::ZERO
-            && self.counted(model) == usize::from(model.replication_factor())
+        self.newest_reported() == Version::ZERO && self.counted(model) == usize::from(model.replication_factor())
     }
 
     /// Returns the number of replies from complete replicas.
@@ -336,8 +310,7 @@ impl Session {
     /// nothing, for a row that may still arrive although another replica lacks it.
     fn is_early(&self, model: &Model) -> bool {
         let local = NodeId(0);
-        let local_is_conclusive =
-            self.has_local && model.counts(local) && self.replies.contains_key(&local);
+        let local_is_conclusive = self.has_local && model.counts(local) && self.replies.contains_key(&local);
         let coming = |request: &Request| matches!(request.action, Action::Full(_));
         let may_come = self.newest_row.is_none() && self.in_flight.iter().any(coming);
         model.needed == 1 && (self.awaits_local() || (may_come && !local_is_conclusive))
@@ -351,22 +324,12 @@ impl Session {
                 let alone = needed == 1 && self.readable(model) == 0 && newest > Version::ZERO;
                 assert!(self.counted(model) >= needed || alone);
                 let is_last = self.timed_out && !self.awaits_local();
-                assert!(
-                    is_last || !self.is_early(model),
-                    "answered from one reply too early"
-                );
+                assert!(is_last || !self.is_early(model), "answered from one reply too early");
                 assert!(newest >= self.newest_reported());
                 assert!(newest >= self.after || self.is_absent_everywhere(model));
-                assert_eq!(
-                    self.read.newest(),
-                    self.newest_row.as_ref(),
-                    "nobody has shown this"
-                );
+                assert_eq!(self.read.newest(), self.newest_row.as_ref(), "nobody has shown this");
                 if model.is_majority() {
-                    assert!(
-                        model.holders(newest) >= model.holders_required(),
-                        "not held"
-                    );
+                    assert!(model.holders(newest) >= model.holders_required(), "not held");
                     assert!(newest >= self.floor, "went back");
                     model.floor = model.floor.max(newest);
                 }
@@ -385,10 +348,7 @@ impl Session {
                     t.state != PeerState::Down && (holds || readable || writable)
                 };
                 let able = self.list.iter().filter(able).count();
-                assert!(
-                    model.is_majority() && able < model.holders_required(),
-                    "it could be held"
-                );
+                assert!(model.is_majority() && able < model.holders_required(), "it could be held");
             }
             Outcome::Stale => {
                 assert!(newest < self.after && !self.is_absent_everywhere(model));
@@ -405,10 +365,7 @@ impl Session {
         if (model.is_bootstrapping && self.awaits_local()) || self.is_early(model) {
             return;
         }
-        assert!(
-            self.readable(model) >= needed,
-            "unavailable, but not answered"
-        );
+        assert!(self.readable(model) >= needed, "unavailable, but not answered");
         let newest = version(self.newest_row.as_ref());
         let known = self.counted(model) >= needed && newest >= self.newest_reported();
         if known && newest >= self.after {
@@ -421,11 +378,7 @@ impl Session {
     /// failed.
     fn check_repaired(&self, model: &Model) {
         let newest = version(self.newest_row.as_ref()).max(self.newest_reported());
-        for replica in self
-            .replies
-            .keys()
-            .filter(|replica| !self.unrepaired.contains(replica))
-        {
+        for replica in self.replies.keys().filter(|replica| !self.unrepaired.contains(replica)) {
             let held = version(model.rows[replica.index()].as_ref());
             assert!(held >= newest, "{replica} was left behind");
         }

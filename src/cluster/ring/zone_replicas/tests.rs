@@ -12,10 +12,7 @@ use crate::cluster::ring::{Member, Ring, Topology};
 /// Returns a topology whose member `n<i>` is in the zone that letter i of `zones` names. A dot leaves the member out.
 fn topology(zones: &str, n: usize, replicas: Option<&str>) -> Result<Topology, String> {
     let members = zones.chars().enumerate().filter(|(_, zone)| *zone != '.');
-    let members = members.map(|(at, zone)| Member {
-        name: format!("n{at}"),
-        zone: zone.to_string().trim().to_owned(),
-    });
+    let members = members.map(|(at, zone)| Member { name: format!("n{at}"), zone: zone.to_string().trim().to_owned() });
     let replicas = replicas.map(ZoneReplicas::parse).transpose()?;
     Topology::new(members.collect(), n, 2)?.with_zone_replicas(replicas)
 }
@@ -25,34 +22,15 @@ fn first_epoch(topology: &Topology) -> Epoch {
 }
 
 fn joint(old: &Topology, new: Configuration) -> Placement {
-    let epoch = Epoch {
-        next: Some(new),
-        ..first_epoch(old)
-    };
+    let epoch = Epoch { next: Some(new), ..first_epoch(old) };
     Placement::new(&epoch, |name| NodeId(name[1..].parse().unwrap()), 8).unwrap()
 }
 
 #[test]
 fn lists_are_normalised_and_bad_ones_are_refused() {
     let parsed = ZoneReplicas::parse("west:3, eu:1:2").unwrap();
-    assert_eq!(
-        (parsed.to_string().as_str(), parsed.total()),
-        ("eu:1:2,west:3", 5)
-    );
-    for bad in [
-        "",
-        "3",
-        "a",
-        "a:",
-        ":1",
-        "a:0",
-        "a:-1",
-        "a:1,",
-        "a:1,a:2",
-        "a:5,b:4",
-        "a b:1",
-        "a:65535,b:2",
-    ] {
+    assert_eq!((parsed.to_string().as_str(), parsed.total()), ("eu:1:2,west:3", 5));
+    for bad in ["", "3", "a", "a:", ":1", "a:0", "a:-1", "a:1,", "a:1,a:2", "a:5,b:4", "a b:1", "a:65535,b:2"] {
         assert!(ZoneReplicas::parse(bad).is_err(), "{bad}");
     }
 }
@@ -65,10 +43,7 @@ fn every_slice_has_the_chosen_replicas_in_each_zone() {
         let mut nodes = ring.replicas(slice).to_vec();
         nodes.sort_unstable();
         nodes.dedup();
-        let found: String = nodes
-            .iter()
-            .map(|node| &zones[node.index()..=node.index()])
-            .collect();
+        let found: String = nodes.iter().map(|node| &zones[node.index()..=node.index()]).collect();
         assert_eq!(found, "eeewwt");
     }
 }
@@ -121,23 +96,15 @@ fn loses_rows_of_a_zone() -> Option<u64> {
         Slice::all().step_by(256).any(|slice| {
             let in_east = |ring: &Ring, zones: &str| {
                 let all = ring.replicas(slice).iter().copied();
-                all.filter(|node| zones.as_bytes()[node.index()] == b'e')
-                    .collect::<Vec<_>>()
+                all.filter(|node| zones.as_bytes()[node.index()] == b'e').collect::<Vec<_>>()
             };
             let old = in_east(&placement.ring, &old_zones);
             let new = in_east(placement.next.as_ref().unwrap(), &new_zones);
             let sends = placement.stream_pairs(slice);
-            let mut halves =
-                (1..1u8 << old.len()).filter(|set| 2 * set.count_ones() as usize >= old.len());
+            let mut halves = (1..1u8 << old.len()).filter(|set| 2 * set.count_ones() as usize >= old.len());
             halves.any(|set| {
-                let holds = |node: NodeId| {
-                    (0..)
-                        .zip(&old)
-                        .any(|(at, it)| *it == node && set >> at & 1 == 1)
-                };
-                let gets = |node: NodeId| {
-                    holds(node) || sends.iter().any(|it| it.1 == node && holds(it.0))
-                };
+                let holds = |node: NodeId| (0..).zip(&old).any(|(at, it)| *it == node && set >> at & 1 == 1);
+                let gets = |node: NodeId| holds(node) || sends.iter().any(|it| it.1 == node && holds(it.0));
                 2 * new.iter().filter(|node| gets(**node)).count() < new.len()
             })
         })

@@ -23,10 +23,7 @@ const FIELDS: &[(&str, &[&str])] = &[
     ("Accept", &[" application/json", " text/plain", " */*"]),
     ("Connection", &[" keep-alive", " close"]),
     ("Content-Type", &[" text/html", " a/b"]),
-    (
-        "Content-Length",
-        &[" 2", "0", " 02 ", " 9", " 200", " -1", ""],
-    ),
+    ("Content-Length", &[" 2", "0", " 02 ", " 9", " 200", " -1", ""]),
     ("Transfer-Encoding", &[" chunked", " gzip"]),
     ("Authorization", &[" Bearer a", " Bearer\tb ", " ü", ""]),
     ("Expect", &[" 100-continue", "", " other"]),
@@ -37,10 +34,7 @@ const FIELDS: &[(&str, &[&str])] = &[
     ("Range", &[" bytes=1-"]),
     ("X-KV-After", &[" 1", " 2"]),
     ("Idempotency-Key", &[" a"]),
-    (
-        "X-Other",
-        &[" a", " a\r\nContent-Length: 1", " a\r\n", " a\r\n b"],
-    ),
+    ("X-Other", &[" a", " a\r\nContent-Length: 1", " a\r\n", " a\r\n b"]),
 ];
 
 fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
@@ -51,11 +45,7 @@ fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
 fn request(rng: &mut Rng, fields: &[(&str, &[&str])]) -> Vec<u8> {
     let (mut text, mut body) = (format!("{}\r\n", pick(rng, LINES)), "");
     for (name, values) in fields {
-        let value = if rng.u8(..6) == 0 {
-            pick(rng, values)
-        } else {
-            values[0]
-        };
+        let value = if rng.u8(..6) == 0 { pick(rng, values) } else { values[0] };
         text += &format!("{name}:{value}\r\n");
         match *name {
             "Content-Length" => body = "hi",
@@ -64,10 +54,7 @@ fn request(rng: &mut Rng, fields: &[(&str, &[&str])]) -> Vec<u8> {
         }
     }
     let mut bytes = format!("{text}\r\n{body}").into_bytes();
-    let (at, byte) = (
-        rng.usize(..bytes.len()),
-        pick(rng, b"\r\n\t\0\x0c\x7f\xff :#%a1"),
-    );
+    let (at, byte) = (rng.usize(..bytes.len()), pick(rng, b"\r\n\t\0\x0c\x7f\xff :#%a1"));
     match rng.u8(..12) {
         0 => bytes[at] = byte,
         1 => bytes.insert(at, byte),
@@ -85,19 +72,14 @@ fn compare(cache: &mut FieldCache, input: &[u8], cut: usize) -> u32 {
         loop {
             let next = full.next(&input[used..end], &|_| Some(8));
             let found = cached.next_cached(cache, &input[used..end], &|_| Some(8));
-            assert_eq!(
-                format!("{found:?}"),
-                format!("{next:?}"),
-                "{}",
-                input.escape_ascii()
-            );
+            assert_eq!(format!("{found:?}"), format!("{next:?}"), "{}", input.escape_ascii());
             let needs_more = matches!(next, Next::NeedMore { .. });
             requests += u32::from(matches!(next, Next::Request { .. }));
             match next {
                 Next::Reject { .. } => return requests,
-                Next::NeedMore { consumed }
-                | Next::Continue { consumed }
-                | Next::Request { consumed, .. } => used += consumed,
+                Next::NeedMore { consumed } | Next::Continue { consumed } | Next::Request { consumed, .. } => {
+                    used += consumed
+                }
             }
             assert_eq!(format!("{cached:?}"), format!("{full:?}"));
             if needs_more {
@@ -121,10 +103,7 @@ fn the_cache_gives_the_results_of_the_full_parser() {
             misses += std::mem::take(&mut cache.misses);
         }
     }
-    assert!(
-        misses < requests * 3 / 4,
-        "{misses} of {requests} requests have missed the cache"
-    );
+    assert!(misses < requests * 3 / 4, "{misses} of {requests} requests have missed the cache");
     assert_eq!(cache.templates.len(), TEMPLATES_MAX);
 }
 
@@ -136,17 +115,10 @@ fn the_limits_of_a_head_also_hold_for_known_fields() {
         format!("GET {target} HTTP/1.1\r\nHost: h\r\nX:{value}\r\n\r\n")
     };
     let room = HEAD_BYTES_MAX - head(1, 0).len();
-    for (target, value, accepted) in [
-        (1, 1, 1),
-        (1, room, 1),
-        (1, room + 1, 0),
-        (TARGET_BYTES_MAX, 1, 1),
-        (TARGET_BYTES_MAX + 1, 1, 0),
-    ] {
-        assert_eq!(
-            compare(&mut cache, head(target, value).as_bytes(), 0),
-            accepted
-        );
+    for (target, value, accepted) in
+        [(1, 1, 1), (1, room, 1), (1, room + 1, 0), (TARGET_BYTES_MAX, 1, 1), (TARGET_BYTES_MAX + 1, 1, 0)]
+    {
+        assert_eq!(compare(&mut cache, head(target, value).as_bytes(), 0), accepted);
     }
     assert_eq!(cache.misses, 1);
 }
@@ -157,8 +129,5 @@ fn a_template_holds_no_credentials() {
     let template = Template::of(fields).expect("it has a host");
     let texts = template.gaps.iter().map(|(before, _)| &before[..]);
     let texts: Vec<_> = texts.chain([&template.end[..]]).collect();
-    assert_eq!(
-        texts.concat(),
-        b"Authorization:\r\nHost: h\r\ncookie:\r\nX-Api-Key:\r\n\r\n"
-    );
+    assert_eq!(texts.concat(), b"Authorization:\r\nHost: h\r\ncookie:\r\nX-Api-Key:\r\n\r\n");
 }

@@ -41,10 +41,7 @@ struct Query {
 
 impl TopQueries {
     pub(super) fn new(started: Instant) -> TopQueries {
-        TopQueries {
-            sampler: Sampler::new(started),
-            pending: Slab::new(),
-        }
+        TopQueries { sampler: Sampler::new(started), pending: Slab::new() }
     }
 
     /// Starts a query of this node, or of all members. After `Ok`, its result is delivered as a reply.
@@ -58,26 +55,14 @@ impl TopQueries {
         if self.pending.len() >= QUERIES_MAX {
             return Err(Failure::Busy);
         }
-        let (ticket, sum) = (
-            self.pending.reserve(),
-            self.sampler.report(core.shards.rt.now()),
-        );
-        let mut query = Query {
-            reply_to,
-            sum,
-            cores_left: 0,
-            awaited: Vec::new(),
-        };
+        let (ticket, sum) = (self.pending.reserve(), self.sampler.report(core.shards.rt.now()));
+        let mut query = Query { reply_to, sum, cores_left: 0, awaited: Vec::new() };
         for other in other_cores(core.shards) {
             query.cores_left += 1;
-            core.shards
-                .send_request(other, ReplyTo::Top(ticket), CoreRequest::Top);
+            core.shards.send_request(other, ReplyTo::Top(ticket), CoreRequest::Top);
         }
         if of_cluster && let Some(cluster) = &mut core.cluster {
-            let (peers, message) = (
-                &mut cluster.members.peers,
-                Message::Watch(WatchMessage::TopRequest),
-            );
+            let (peers, message) = (&mut cluster.members.peers, Message::Watch(WatchMessage::TopRequest));
             for &node in std::rc::Rc::clone(&peers.member_table.others).iter() {
                 let name = peers.member_table.name(node).to_owned();
                 match peers.send(node, None, RequestKind::Top.tag(ticket), &message) {
@@ -112,10 +97,7 @@ impl TopQueries {
             query.sum.add(*top);
             query.cores_left -= 1;
         } else {
-            query
-                .sum
-                .missing
-                .extend(query.awaited.drain(..).map(|(_, name)| name));
+            query.sum.missing.extend(query.awaited.drain(..).map(|(_, name)| name));
         }
         self.finish_if_complete(core, ticket);
     }

@@ -107,9 +107,7 @@ impl Sampler {
         for (_, period) in &self.earlier {
             top.add(period.clone());
         }
-        let covered = now
-            .since(self.started)
-            .min(WINDOW - self.period_ends.since(now));
+        let covered = now.since(self.started).min(WINDOW - self.period_ends.since(now));
         top.seconds = covered.as_secs() + 1;
         top
     }
@@ -124,12 +122,10 @@ impl Sampler {
         if now < self.period_ends {
             return;
         }
-        self.earlier
-            .push_back((self.period_ends, self.current_period()));
+        self.earlier.push_back((self.period_ends, self.current_period()));
         let periods = now.since(self.period_ends).as_secs() / PERIOD.as_secs() + 1;
         self.period_ends = self.period_ends + PERIOD * periods as u32;
-        self.earlier
-            .retain(|(ended, _)| self.period_ends.since(*ended) < WINDOW);
+        self.earlier.retain(|(ended, _)| self.period_ends.since(*ended) < WINDOW);
         (self.keys, self.groups, self.clients) = (Sketch::new(), Sketch::new(), Sketch::new());
         (self.gap, self.samples, self.total) = (0, 0, Accesses::default());
     }
@@ -137,13 +133,8 @@ impl Sampler {
     fn current_period(&self) -> Top {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let clients = self.clients.entries(|item| {
-            let (address, name) = item
-                .split_first_chunk::<16>()
-                .expect("it begins with an address");
-            Client {
-                client: Ipv6Addr::from(*address).to_canonical(),
-                name: (!name.is_empty()).then(|| text(name)),
-            }
+            let (address, name) = item.split_first_chunk::<16>().expect("it begins with an address");
+            Client { client: Ipv6Addr::from(*address).to_canonical(), name: (!name.is_empty()).then(|| text(name)) }
         });
         let keys = self.keys.entries(|key| Key { key: text(key) });
         let mut sorted = Top::default();
@@ -174,20 +165,13 @@ mod tests {
         for number in 0..2_000_000_u64 {
             let now = second(number / 50_000);
             if !sampler.skip(now, 1) {
-                let key = if number % 50 == 7 {
-                    "hot".to_owned()
-                } else {
-                    number.to_string()
-                };
+                let key = if number % 50 == 7 { "hot".to_owned() } else { number.to_string() };
                 sampler.sample(now, CLIENT, 1, |_| (Some(key.as_bytes()), false), |_| None);
             }
         }
         let top = sampler.report(second(40));
         assert_eq!(top.keys[0].item.key, "hot");
-        assert!(
-            top.keys[0].accesses.reads.abs_diff(40_000) < 6000,
-            "{top:?}"
-        );
+        assert!(top.keys[0].accesses.reads.abs_diff(40_000) < 6000, "{top:?}");
         assert!(top.keys[1].accesses.reads <= 64, "{top:?}");
         assert!(top.total.reads.abs_diff(2_000_000) < 40_000, "{top:?}");
     }
@@ -199,17 +183,8 @@ mod tests {
         assert!(!sampler.skip(second(35), 3));
         sampler.sample(second(35), CLIENT, 3, |at| (Some(b"k"), at == 0), |_| None);
         assert!(sampler.report(second(59)).total.reads > 40_000);
-        let (top, exact) = (
-            sampler.report(second(60)),
-            Accesses {
-                reads: 2,
-                writes: 1,
-            },
-        );
-        assert_eq!(
-            [top.total, top.keys[0].accesses, top.clients[0].accesses],
-            [exact; 3]
-        );
+        let (top, exact) = (sampler.report(second(60)), Accesses { reads: 2, writes: 1 });
+        assert_eq!([top.total, top.keys[0].accesses, top.clients[0].accesses], [exact; 3]);
         assert_eq!(top.seconds, 51);
         assert!(sampler.report(second(95)).keys.is_empty());
     }

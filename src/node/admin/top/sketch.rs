@@ -32,10 +32,7 @@ impl Sketch {
         let counter = match set.iter().position(|it| it.hash == hash) {
             Some(at) => &mut set[at],
             None => {
-                let lowest = set
-                    .iter_mut()
-                    .min_by_key(|it| it.upper_bound)
-                    .expect("a set is not empty");
+                let lowest = set.iter_mut().min_by_key(|it| it.upper_bound).expect("a set is not empty");
                 (lowest.hash, lowest.accesses) = (hash, Accesses::default());
                 item.clone_into(&mut lowest.item);
                 lowest
@@ -48,10 +45,6 @@ impl Sketch {
     /// Returns the items that have a counter, in no particular order.
     pub(super) fn entries<T>(&self, decode: impl Fn(&[u8]) -> T) -> Vec<Counted<T>> {
         let used = self.0.iter().flatten().filter(|it| it.upper_bound > 0);
-        used.map(|it| Counted {
-            item: decode(&it.item),
-            accesses: it.accesses,
-        })
-        .collect()
+        used.map(|it| Counted { item: decode(&it.item), accesses: it.accesses }).collect()
     }
 }

@@ -39,10 +39,7 @@ impl Origin {
              Access-Control-Expose-Headers: X-KV-Version, X-Kv-Next, ETag, X-KV-TTL, X-KV-Cursor, \
              Accept-Ranges, Content-Range\r\n"
         );
-        Origin {
-            name: name.to_owned().leak(),
-            fields: fields.leak(),
-        }
+        Origin { name: name.to_owned().leak(), fields: fields.leak() }
     }
 }
 
@@ -63,17 +60,13 @@ impl AccessPolicy {
 
     /// Like [`AccessPolicy::cors_fields`], for a head that is refused before it is parsed because it is too long or
     /// malformed. The fields let the page read the error.
-    pub(in crate::node::api) fn cors_fields_for_unparsed(
-        &self,
-        head: &[u8],
-    ) -> Option<&'static str> {
+    pub(in crate::node::api) fn cors_fields_for_unparsed(&self, head: &[u8]) -> Option<&'static str> {
         const NAME: &[u8] = b"origin:";
         let lines = head.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
         let mut lines = lines.take_while(|line| !line.is_empty());
         let origin = lines.find_map(|line| {
             let (name, value) = line.split_at_checked(NAME.len())?;
-            name.eq_ignore_ascii_case(NAME)
-                .then_some(value.trim_ascii())
+            name.eq_ignore_ascii_case(NAME).then_some(value.trim_ascii())
         });
         self.cors_fields(origin)
     }
@@ -89,8 +82,7 @@ impl AccessPolicy {
 /// likely to need.
 pub(in crate::node::api) fn requested_headers(fields: &[u8]) -> &[u8] {
     let pairs = fields::pairs(fields).into_iter();
-    let mut requested =
-        pairs.filter(|(name, _)| name.eq_ignore_ascii_case("Access-Control-Request-Headers"));
+    let mut requested = pairs.filter(|(name, _)| name.eq_ignore_ascii_case("Access-Control-Request-Headers"));
     let usual = b"Authorization, Content-Type, If-None-Match, X-KV-After";
     requested.next().map_or(usual, |(_, names)| names)
 }
@@ -125,10 +117,7 @@ fn is_any_own_host(host: Option<&[u8]>, names: &[String]) -> bool {
         let end = name.len().checked_sub(suffix.len());
         end.is_some_and(|end| name[end..].eq_ignore_ascii_case(suffix))
     };
-    is(b"localhost")
-        || is_ipv4(name)
-        || has_suffix(b".localhost")
-        || names.iter().any(|ours| is(ours.as_bytes()))
+    is(b"localhost") || is_ipv4(name) || has_suffix(b".localhost") || names.iter().any(|ours| is(ours.as_bytes()))
 }
 
 fn is_ipv6(text: &[u8]) -> bool {

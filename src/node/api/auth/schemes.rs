@@ -46,11 +46,7 @@ mod tests {
             ("token", None),
         ] {
             let field = format!("bASIC  {}", STANDARD.encode(pair));
-            assert_eq!(
-                presented_token(field.as_bytes()).as_deref(),
-                want.map(str::as_bytes),
-                "{pair}"
-            );
+            assert_eq!(presented_token(field.as_bytes()).as_deref(), want.map(str::as_bytes), "{pair}");
         }
         assert_eq!(presented_token(b"Basic user:token"), None);
     }

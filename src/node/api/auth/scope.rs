@@ -29,11 +29,7 @@ impl Scope {
     }
 
     /// Fails unless one prefix has all keys between two inclusive bounds. `None` is unbounded.
-    pub(in crate::node::api) fn check_range(
-        &self,
-        from: Option<&[u8]>,
-        to: Option<&[u8]>,
-    ) -> Result<(), OutsideScope> {
+    pub(in crate::node::api) fn check_range(&self, from: Option<&[u8]>, to: Option<&[u8]>) -> Result<(), OutsideScope> {
         match self.contains_range(from, to) {
             true => Ok(()),
             false => Err(self.refuse("the range of the scan")),
@@ -41,9 +37,7 @@ impl Scope {
     }
 
     fn refuse(&self, subject: &str) -> OutsideScope {
-        let (shown, others) = self
-            .prefixes
-            .split_at(self.prefixes.len().min(PREFIXES_SHOWN));
+        let (shown, others) = self.prefixes.split_at(self.prefixes.len().min(PREFIXES_SHOWN));
         let more = match others.len() {
             0 => String::new(),
             count => format!(" and {count} more"),

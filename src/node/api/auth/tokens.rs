@@ -45,17 +45,11 @@ impl BadToken {
     /// Returns the status, code and message of the error response.
     pub(crate) fn describe(self) -> (Status, &'static str, Cow<'static, str>) {
         let (status, code, text) = match self {
-            BadToken::Missing => (
-                Status::Unauthorized,
-                "no_token",
-                "a token is required: Authorization: Bearer <token>",
-            ),
+            BadToken::Missing => {
+                (Status::Unauthorized, "no_token", "a token is required: Authorization: Bearer <token>")
+            }
             BadToken::Unknown => (Status::Unauthorized, "wrong_token", "unknown token"),
-            BadToken::ReadOnly => (
-                Status::Forbidden,
-                "read_only_token",
-                "this token is for reading only",
-            ),
+            BadToken::ReadOnly => (Status::Forbidden, "read_only_token", "this token is for reading only"),
             BadToken::NotAdmin => (
                 Status::Forbidden,
                 "not_admin_token",
@@ -83,9 +77,7 @@ impl BadToken {
 /// Returns the tenant against whose quota a request with this `Authorization` field counts.
 pub(in crate::node::api) fn tenant_of(authorization: Option<&[u8]>) -> Tenant {
     let token = authorization.and_then(presented_token);
-    token.map_or(Tenant::default(), |token| {
-        Tenant(KeyHash::of(&Sha256::digest(token)).fingerprint())
-    })
+    token.map_or(Tenant::default(), |token| Tenant(KeyHash::of(&Sha256::digest(token)).fingerprint()))
 }
 
 /// The digests of the configured tokens, with their rights. If there are none, every client may do everything.
@@ -112,12 +104,7 @@ impl Tokens {
     /// Like [`Tokens::add`], for the keys in `scope`. A token that has a scope must be added only once.
     pub(crate) fn add_with_scope(&mut self, token: &str, right: Right, scope: Option<Scope>) {
         let digest = CtOutput::new(Sha256::digest(token));
-        self.0.push(Grant {
-            digest,
-            right,
-            scope,
-            name: String::new(),
-        });
+        self.0.push(Grant { digest, right, scope, name: String::new() });
     }
 
     /// Names a token that has been added.
@@ -163,9 +150,7 @@ impl Tokens {
         needed: Right,
         name: &mut &'t str,
     ) -> Result<Option<&'t Scope>, BadToken> {
-        let presented = authorization
-            .and_then(presented_token)
-            .ok_or(BadToken::Missing)?;
+        let presented = authorization.and_then(presented_token).ok_or(BadToken::Missing)?;
         let digest = CtOutput::new(Sha256::digest(presented));
         let (mut found, mut scope) = (None, None);
         for grant in &self.0 {
@@ -234,21 +219,13 @@ mod tests {
     fn write_tokens_have_admin_rights_unless_an_admin_token_exists() {
         let authorize = |tokens: &Tokens, token: &str, needed| {
             let field = format!("Bearer {token}");
-            tokens
-                .authorize(Some(field.as_bytes()), needed)
-                .map(|scope| scope.cloned())
+            tokens.authorize(Some(field.as_bytes()), needed).map(|scope| scope.cloned())
         };
         let mut tokens = tokens();
         assert_eq!(authorize(&tokens, ALL, Right::Admin), Ok(None));
-        assert_eq!(
-            authorize(&tokens, READ, Right::Admin),
-            Err(BadToken::ReadOnly)
-        );
+        assert_eq!(authorize(&tokens, READ, Right::Admin), Err(BadToken::ReadOnly));
         tokens.add("the operator", Right::Admin);
-        assert_eq!(
-            authorize(&tokens, ALL, Right::Admin),
-            Err(BadToken::NotAdmin)
-        );
+        assert_eq!(authorize(&tokens, ALL, Right::Admin), Err(BadToken::NotAdmin));
         assert_eq!(authorize(&tokens, ALL, Right::Write), Ok(None));
         for right in [Right::Read, Right::Write, Right::Admin] {
             assert_eq!(authorize(&tokens, "the operator", right), Ok(None));
@@ -267,10 +244,7 @@ mod tests {
         let mut tokens = tokens();
         tokens.add(ALL, Right::Read);
         let field = format!("Bearer {ALL}");
-        assert_eq!(
-            tokens.authorize(Some(field.as_bytes()), Right::Write),
-            Ok(None)
-        );
+        assert_eq!(tokens.authorize(Some(field.as_bytes()), Right::Write), Ok(None));
     }
 
     #[test]

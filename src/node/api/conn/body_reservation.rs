@@ -57,10 +57,7 @@ impl Conn {
             self.responder.memory_wait_ms = millis(now.since(since)) as u32;
         }
         self.reservation = match grant {
-            Some(grant) => BodyReservation::Granted {
-                grant,
-                arriving: true,
-            },
+            Some(grant) => BodyReservation::Granted { grant, arriving: true },
             None => BodyReservation::TimedOut,
         };
     }
@@ -68,8 +65,7 @@ impl Conn {
     /// Reserves, extends or releases memory to match the body that is arriving. Returns true if the socket may be read.
     pub(super) fn reserve_body_memory(&mut self, context: &mut Context<'_>) -> bool {
         let arriving = self.parser.arriving_bytes();
-        if arriving <= SMALL_REQUEST_BYTES_MAX && matches!(self.reservation, BodyReservation::None)
-        {
+        if arriving <= SMALL_REQUEST_BYTES_MAX && matches!(self.reservation, BodyReservation::None) {
             return true;
         }
         self.update_reservation(context, arriving)
@@ -80,10 +76,7 @@ impl Conn {
         let is_large = bytes > SMALL_REQUEST_BYTES_MAX;
         let cost = (bytes.next_multiple_of(SMALL_REQUEST_BYTES_MAX) * BODY_COPIES) as u64;
         match &mut self.reservation {
-            BodyReservation::Granted {
-                grant,
-                arriving: true,
-            } if bytes > 0 => {
+            BodyReservation::Granted { grant, arriving: true } if bytes > 0 => {
                 // The length of a chunked body is known only as it arrives.
                 let more = cost.saturating_sub(grant.bytes());
                 if more == 0 || grant.extend(more) {

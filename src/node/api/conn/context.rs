@@ -70,25 +70,17 @@ impl Context<'_> {
             return false;
         }
         let level = match op {
-            Op::Get { level, .. }
-            | Op::Scan { level, .. }
-            | Op::MultiGet { level, .. }
-            | Op::Batch(_, level) => *level,
+            Op::Get { level, .. } | Op::Scan { level, .. } | Op::MultiGet { level, .. } | Op::Batch(_, level) => *level,
             Op::DeletePrefix(request) if request.level == ConsistencyLevel::All => request.level,
             Op::Transaction(request) if request.level != ConsistencyLevel::Default => request.level,
-            Op::DeletePrefix(_) | Op::Transaction(_) | Op::TerraformState(_) => {
-                ConsistencyLevel::Quorum
-            }
+            Op::DeletePrefix(_) | Op::Transaction(_) | Op::TerraformState(_) => ConsistencyLevel::Quorum,
             Op::Write(write) => match write.options.level {
-                ConsistencyLevel::Default if write.options.condition.is_some() => {
-                    ConsistencyLevel::Quorum
-                }
+                ConsistencyLevel::Default if write.options.condition.is_some() => ConsistencyLevel::Quorum,
                 level => level,
             },
             _ => ConsistencyLevel::Default,
         };
-        self.connectivity == Connectivity::Pending
-            || self.coordinator.admission().exceeds_default_quorum(level)
+        self.connectivity == Connectivity::Pending || self.coordinator.admission().exceeds_default_quorum(level)
     }
 }
 

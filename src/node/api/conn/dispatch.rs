@@ -36,23 +36,12 @@ use crate::node::shared::mesh::{CasRequest, Failure};
 
 impl Responder {
     /// Executes a request. Its response is written at once if possible, and otherwise the request gets a pipeline slot.
-    pub(super) fn execute(
-        &mut self,
-        context: &mut Context<'_>,
-        options: ResponseOptions,
-        op: &mut Op<'_>,
-    ) {
+    pub(super) fn execute(&mut self, context: &mut Context<'_>, options: ResponseOptions, op: &mut Op<'_>) {
         let request_id = self.next_request_id();
         let waiting = match *op {
-            _ if context.connectivity == Connectivity::Pending && op.accesses_keys() => {
-                Err(Failure::Closed.into())
-            }
-            Op::Get {
-                ref key,
-                level,
-                after,
-                ref mut tags,
-            } => match context.coordinator.admission().read_quorum(level) {
+            _ if context.connectivity == Connectivity::Pending && op.accesses_keys() => Err(Failure::Closed.into()),
+            Op::Get { ref key, level, after, ref mut tags } => match context.coordinator.admission().read_quorum(level)
+            {
                 Ok(needed) => {
                     let required = ReadOptions { needed, after };
                     return self.get(context, options, request_id, key, required, tags.take());
@@ -60,16 +49,10 @@ impl Responder {
                 Err(denied) => Err(denied.into()),
             },
             Op::Write(ref mut request) => write(context, request_id, request),
-            Op::Scan { .. } | Op::MultiGet { .. } | Op::DeletePrefix(_)
-                if context.is_memory_full =>
-            {
+            Op::Scan { .. } | Op::MultiGet { .. } | Op::DeletePrefix(_) if context.is_memory_full => {
                 Err(Failure::Busy.into())
             }
-            Op::MultiGet {
-                ref mut keys,
-                level,
-                row_format,
-            } => {
+            Op::MultiGet { ref mut keys, level, row_format } => {
                 let order = context.coordinator.read_order(keys);
                 let mget = MultiGet::new(std::mem::take(keys), order, level, row_format);
                 return self.start_mget_wave(context, options, Box::new(mget));
@@ -91,18 +74,13 @@ impl Responder {
         if matches!(op, Op::Ready) {
             let view = context.coordinator.with_admin(|_, core| core.view());
             let reasons = not_ready_reasons(view.as_ref(), context.stopping);
-            return self.push_response(context, options, |out| {
-                encoder.ready(out, options, &reasons)
-            });
+            return self.push_response(context, options, |out| encoder.ready(out, options, &reasons));
         }
         self.push_response(context, options, |out| match op {
             Op::OpenApi => encoder.openapi(out, options),
             Op::Collection(prefix) => collection::encode(out, frame, &encoder.date, prefix),
             Op::Page(file) => file.encode(out, frame, &encoder.date),
-            Op::Options {
-                allow,
-                requested_headers,
-            } => encoder.options(out, options, allow, requested_headers),
+            Op::Options { allow, requested_headers } => encoder.options(out, options, allow, requested_headers),
             _ => unreachable!("`execute` passes no other operation"),
         });
     }
@@ -123,21 +101,14 @@ impl Responder {
         while self.pipeline.len() < slots_max
             && let Some(at) = mget.unread.pop()
         {
-            let found = context.coordinator.get(
-                &mget.keys[at],
-                required,
-                self.next_request_id(),
-                |entry| Outcome::Found(entry.map(|entry| entry.to_owned())),
-            );
+            let found = context.coordinator.get(&mget.keys[at], required, self.next_request_id(), |entry| {
+                Outcome::Found(entry.map(|entry| entry.to_owned()))
+            });
             match found {
                 Some(found) => mget.record(at, found.unwrap_or_else(Outcome::Failed)),
-                None => self.pipeline.push(Slot {
-                    options: ResponseOptions {
-                        trace: None,
-                        ..options
-                    },
-                    state: State::MultiGetKey(at),
-                }),
+                None => self
+                    .pipeline
+                    .push(Slot { options: ResponseOptions { trace: None, ..options }, state: State::MultiGetKey(at) }),
             }
         }
         let state = State::MultiGet(mget);
@@ -146,10 +117,7 @@ impl Responder {
 
     /// Returns the id by which the outcome of the next request finds its pipeline slot.
     fn next_request_id(&self) -> RequestId {
-        RequestId {
-            token: self.token,
-            seq: self.pipeline.next_seq(),
-        }
+        RequestId { token: self.token, seq: self.pipeline.next_seq() }
     }
 
     /// Reads one key.
@@ -164,28 +132,17 @@ impl Responder {
     ) {
         let first = self.pipeline.is_empty();
         let mut encoded = Vec::new();
-        let out = if first {
-            &mut *context.out
-        } else {
-            &mut encoded
-        };
+        let out = if first { &mut *context.out } else { &mut encoded };
         let encoder = context.encoder;
         // Most reads finish within this loop iteration, so their latency cannot be measured with the iteration's cached
         // time.
-        let since = encoder
-            .counters
-            .should_time_read()
-            .then(|| context.coordinator.now());
-        let found = context
-            .coordinator
-            .get(key, required, request_id, |entry| match &tags {
-                Some(tags) => encoder.found(out, tags.select(options, entry), entry),
-                None => encoder.found(out, options, entry),
-            });
+        let since = encoder.counters.should_time_read().then(|| context.coordinator.now());
+        let found = context.coordinator.get(key, required, request_id, |entry| match &tags {
+            Some(tags) => encoder.found(out, tags.select(options, entry), entry),
+            None => encoder.found(out, options, entry),
+        });
         if let (Some(since), Some(Ok(()))) = (since, &found) {
-            encoder
-                .counters
-                .add_read(context.coordinator.now().since(since));
+            encoder.counters.add_read(context.coordinator.now().since(since));
         }
         let state = match found {
             Some(Ok(())) if first => return,
@@ -202,37 +159,28 @@ fn start(context: &mut Context<'_>, request_id: RequestId, op: Op<'_>) -> Result
     let coordinator = &mut *context.coordinator;
     let counters = &context.encoder.counters;
     match op {
-        Op::DeletePrefix(request) => PrefixDeletion::start(context, request_id, *request)
-            .map(|it| State::PrefixDeletion(Box::new(it))),
-        Op::Transaction(request) => PendingTransaction::start(context, request_id, request)
-            .map(|it| State::Transaction(Box::new(it))),
-        Op::TerraformState(request) => StateChange::start(context, request_id, *request)
-            .map(|it| State::Terraform(Box::new(it))),
-        Op::Watch(watch) => {
-            WatchResponse::start(context, request_id, *watch).map(|it| State::Watch(Box::new(it)))
+        Op::DeletePrefix(request) => {
+            PrefixDeletion::start(context, request_id, *request).map(|it| State::PrefixDeletion(Box::new(it)))
         }
-        Op::Backup(request) => BackupResponse::start(context, request_id, *request)
-            .map(|it| State::Backup(Box::new(it))),
+        Op::Transaction(request) => {
+            PendingTransaction::start(context, request_id, request).map(|it| State::Transaction(Box::new(it)))
+        }
+        Op::TerraformState(request) => {
+            StateChange::start(context, request_id, *request).map(|it| State::Terraform(Box::new(it)))
+        }
+        Op::Watch(watch) => WatchResponse::start(context, request_id, *watch).map(|it| State::Watch(Box::new(it))),
+        Op::Backup(request) => {
+            BackupResponse::start(context, request_id, *request).map(|it| State::Backup(Box::new(it)))
+        }
         Op::Batch(items, level) => write_batch(context, request_id, &items, level),
-        Op::Scan {
-            from,
-            to,
-            rows_max,
-            level,
-            row_format,
-            reverse,
-            delimiter,
-            tenant,
-        } => {
+        Op::Scan { from, to, rows_max, level, row_format, reverse, delimiter, tenant } => {
             let needed = coordinator.admission().read_quorum(level)?;
             counters.count(Metric::Scans);
             let query = scan_query([from, to], rows_max, row_format, reverse, delimiter);
             let direction = query.direction;
             let (scans, mut core) = coordinator.scans();
             let ticket = scans.start(&mut core, request_id.token, tenant, query, needed)?;
-            Ok(State::Scan(ScanResponse::new(
-                ticket, row_format, direction,
-            )))
+            Ok(State::Scan(ScanResponse::new(ticket, row_format, direction)))
         }
         other => start_admin(coordinator, request_id, other).map(|()| State::Admin),
     }
@@ -252,33 +200,18 @@ fn write_batch(
             .map_err(|rule| BodyError::new(format!("items[{at}]: {rule}")))?;
     }
     for item in items {
-        coordinator
-            .replicas()
-            .check_zone_has(item.key.as_bytes(), needed)?;
+        coordinator.replicas().check_zone_has(item.key.as_bytes(), needed)?;
     }
-    if items
-        .iter()
-        .any(|item| item.expiry.is_some_and(Expiry::needs_row_meta))
-    {
+    if items.iter().any(|item| item.expiry.is_some_and(Expiry::needs_row_meta)) {
         coordinator.admission().may_use_row_meta()?;
     }
     context.encoder.counters.count(Metric::Batches);
     coordinator.write_batch(items, needed, request_id);
-    Ok(State::Write(
-        now,
-        coordinator
-            .replicas()
-            .is_version_deferred(needed)
-            .then_some(KeyBarrier::All),
-    ))
+    Ok(State::Write(now, coordinator.replicas().is_version_deferred(needed).then_some(KeyBarrier::All)))
 }
 
 /// Starts a request for the status of the node or the cluster, for a membership change, or for a compaction.
-fn start_admin(
-    coordinator: &mut Coordinator,
-    request_id: RequestId,
-    op: Op<'_>,
-) -> Result<(), ApiError> {
+fn start_admin(coordinator: &mut Coordinator, request_id: RequestId, op: Op<'_>) -> Result<(), ApiError> {
     let client = ReplyTo::Client(request_id);
     let purpose = match op {
         Op::Cluster => {
@@ -295,9 +228,7 @@ fn start_admin(
             return Ok(coordinator.shards.request_compaction(starts, client)?);
         }
         Op::Top { of_cluster } => {
-            return Ok(
-                coordinator.with_admin(|admin, core| admin.top.start(core, client, of_cluster))?
-            );
+            return Ok(coordinator.with_admin(|admin, core| admin.top.start(core, client, of_cluster))?);
         }
         Op::Health => StatusPurpose::Health,
         Op::Root { endpoints } => StatusPurpose::FrontPage { endpoints },
@@ -306,23 +237,15 @@ fn start_admin(
         // `Responder::execute` and `start` handle all other operations themselves.
         _ => return Err(ApiError::UnknownPath),
     };
-    Ok(coordinator
-        .with_admin(|admin, core| admin.request_node_status(core, request_id, purpose))?)
+    Ok(coordinator.with_admin(|admin, core| admin.request_node_status(core, request_id, purpose))?)
 }
 
 /// Starts the write of one key.
-fn write(
-    context: &mut Context<'_>,
-    request_id: RequestId,
-    request: &mut KeyWrite<'_>,
-) -> Result<State, ApiError> {
+fn write(context: &mut Context<'_>, request_id: RequestId, request: &mut KeyWrite<'_>) -> Result<State, ApiError> {
     let (coordinator, encoder) = (&mut *context.coordinator, context.encoder);
     let (admission, options) = (coordinator.admission(), &mut request.options);
     check_expiry(options.expiry, encoder.now_ms).map_err(ApiError::BadParameter)?;
-    if options.idempotency_key.is_some()
-        && options.condition.is_none()
-        && admission.can_deduplicate(options.level)
-    {
+    if options.idempotency_key.is_some() && options.condition.is_none() && admission.can_deduplicate(options.level) {
         options.condition = Some(Condition::Any);
     }
     if let Some(condition) = options.condition {
@@ -335,12 +258,8 @@ fn write(
     let written = count_write(&encoder.counters, &request.content);
     let (key, version, state) = (&request.key[..], Version::ZERO, request.content.state());
     // Only a value with an expiry is copied, in order to put the row metadata in front of it.
-    let expiring = options
-        .expiry
-        .map(|_| options.entry(state, request.effect, encoder.now_ms));
-    let entry = expiring
-        .as_ref()
-        .map_or(Entry { version, state }, OwnedEntry::as_entry);
+    let expiring = options.expiry.map(|_| options.entry(state, request.effect, encoder.now_ms));
+    let entry = expiring.as_ref().map_or(Entry { version, state }, OwnedEntry::as_entry);
     let started = coordinator.write_key(Row { key, entry }, needed, written, request_id);
     started.inspect_err(|_| encoder.counters.count(Metric::WritesFailed))?;
     let is_version_deferred = coordinator.replicas().is_version_deferred(needed);
@@ -367,10 +286,7 @@ fn propose(
     };
     coordinator.admission().may_request(&proposal)?;
     proposal.needed = coordinator.admission().cas_quorum(options.level)?;
-    let client = ReplyTo::WritingClient {
-        request_id,
-        written: count_write(&encoder.counters, &request.content),
-    };
+    let client = ReplyTo::WritingClient { request_id, written: count_write(&encoder.counters, &request.content) };
     let any_of = std::mem::take(&mut options.any_of);
     coordinator.start_cas_any_of(client, CasRequest::new(key.into(), proposal), any_of);
     Ok(State::Write(context.now, Some(KeyBarrier::on(key))))

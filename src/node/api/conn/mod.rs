@@ -39,8 +39,7 @@ use super::request::op::Op;
 use super::response::encode::ResponseOptions;
 use super::response::error::ApiError;
 use crate::base::limits::{
-    BODY_PROGRESS_BYTES_MIN, BODY_TIMEOUT, BULK_BYTES_MIN, HEAD_TIMEOUT, IDLE_TIMEOUT,
-    LINGER_TIMEOUT, WRITE_TIMEOUT,
+    BODY_PROGRESS_BYTES_MIN, BODY_TIMEOUT, BULK_BYTES_MIN, HEAD_TIMEOUT, IDLE_TIMEOUT, LINGER_TIMEOUT, WRITE_TIMEOUT,
 };
 use crate::base::time::Instant;
 use crate::http::server::parser::{Next, Parser, Phase};
@@ -151,8 +150,7 @@ impl Conn {
     #[inline(always)]
     fn must_stall(&self, context: &Context<'_>, input: &[u8]) -> bool {
         self.responder.is_blocked(context)
-            || self.begins_large_batch(input)
-                && !(context.is_bulk_step || context.stopping || context.is_memory_full)
+            || self.begins_large_batch(input) && !(context.is_bulk_step || context.stopping || context.is_memory_full)
     }
 
     /// Returns when request `seq` started; see [`Pipeline::since`].
@@ -178,11 +176,7 @@ impl Conn {
             self.responder.pipeline.mark_last();
         }
         let has_pending = !self.responder.pipeline.is_empty();
-        if context.stopping
-            && has_pending
-            && self.leftover.is_empty()
-            && self.parser.phase() == Phase::Idle
-        {
+        if context.stopping && has_pending && self.leftover.is_empty() && self.parser.phase() == Phase::Idle {
             // These requests arrived before the shutdown began. The last response tells the client to close the
             // connection.
             self.responder.close_after_responses();
@@ -191,10 +185,8 @@ impl Conn {
             if self.responder.drain(context) == ConnAction::Close {
                 return ConnAction::Close;
             }
-            if let Some((options, mut op)) = self
-                .responder
-                .pipeline
-                .take_startable(|op| context.must_hold(self.responder.token, op))
+            if let Some((options, mut op)) =
+                self.responder.pipeline.take_startable(|op| context.must_hold(self.responder.token, op))
             {
                 self.responder.execute_held(context, options, &mut op);
                 continue;
@@ -213,9 +205,7 @@ impl Conn {
         let has_memory = self.reserve_body_memory(context);
         if self.responder.needs_continue && self.responder.pipeline.is_empty() && has_memory {
             self.responder.needs_continue = false;
-            context
-                .out
-                .extend_from_slice(crate::http::server::response::CONTINUE);
+            context.out.extend_from_slice(crate::http::server::response::CONTINUE);
         }
         if context.closing && self.is_idle() {
             self.responder.close_after_responses();
@@ -274,8 +264,7 @@ impl Conn {
             }
             Ok(read) => read,
             Err(error) if error.kind() == ErrorKind::Unsupported => {
-                self.responder
-                    .refuse(context, ResponseOptions::CLOSE, &ApiError::Unencrypted);
+                self.responder.refuse(context, ResponseOptions::CLOSE, &ApiError::Unencrypted);
                 return ConnAction::Keep;
             }
             Err(error) => return ConnAction::after_error(&error),
@@ -311,14 +300,10 @@ impl Conn {
             let body_limit = |head: &Request<'_>| {
                 cors.set(policy.cors_fields(head.origin));
                 let limit = request::body_limit(head, policy, checks_host);
-                self.body_limit
-                    .set(limit.and_then(|bytes| NonZeroU32::new(bytes as u32)));
+                self.body_limit.set(limit.and_then(|bytes| NonZeroU32::new(bytes as u32)));
                 limit.map(|bytes| bytes.min(body_bytes_max))
             };
-            match self
-                .parser
-                .next_cached(context.field_cache, &input[used..], &body_limit)
-            {
+            match self.parser.next_cached(context.field_cache, &input[used..], &body_limit) {
                 Next::NeedMore { consumed } => {
                     self.cors = cors.get();
                     return used + consumed;
@@ -328,10 +313,7 @@ impl Conn {
                     used += consumed;
                     self.responder.needs_continue = true;
                 }
-                Next::Request {
-                    ref request,
-                    consumed,
-                } => {
+                Next::Request { ref request, consumed } => {
                     used += consumed;
                     self.cors = None;
                     self.body_limit.set(None);
@@ -395,13 +377,7 @@ impl Conn {
 
     /// Validates the upgrade request of a connecting peer. Returns true if it is accepted, in which case the connection
     /// must be transferred to become a link.
-    fn accept_peer(
-        &mut self,
-        context: &mut Context<'_>,
-        options: ResponseOptions,
-        fields: &[u8],
-        rest: &[u8],
-    ) -> bool {
+    fn accept_peer(&mut self, context: &mut Context<'_>, options: ResponseOptions, fields: &[u8], rest: &[u8]) -> bool {
         if !self.responder.is_drained() || !context.out.is_empty() {
             let reason = "requests came before the upgrade".to_owned();
             let error = HandshakeRejection::Mismatch(reason).into();
@@ -410,10 +386,7 @@ impl Conn {
         }
         let binding = context.net.binding(self.responder.token);
         let accepted = match &context.coordinator.cluster {
-            Some(cluster) => cluster
-                .members
-                .accept_handshake(fields, binding)
-                .map_err(ApiError::from),
+            Some(cluster) => cluster.members.accept_handshake(fields, binding).map_err(ApiError::from),
             None => Err(ApiError::UnknownPath),
         };
         match accepted {
@@ -487,9 +460,7 @@ impl Conn {
     pub(crate) fn on_timeout(&mut self, context: &mut Context<'_>) -> ConnAction {
         match self.stage {
             Stage::Working => ConnAction::Keep,
-            Stage::Body | Stage::Linger
-                if self.arrived() >= self.arrived_at_since + BODY_PROGRESS_BYTES_MIN =>
-            {
+            Stage::Body | Stage::Linger if self.arrived() >= self.arrived_at_since + BODY_PROGRESS_BYTES_MIN => {
                 self.since = context.now;
                 self.arrived_at_since = self.arrived();
                 ConnAction::Keep

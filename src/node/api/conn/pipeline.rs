@@ -145,18 +145,12 @@ impl State {
 
     /// Returns true if the request counts as an unanswered read until its slot is removed.
     fn is_read_until_removed(&self) -> bool {
-        matches!(
-            self,
-            State::Scan(_) | State::Backup(_) | State::MultiGet(_) | State::Watch(_)
-        ) || self.is_exclusive()
+        matches!(self, State::Scan(_) | State::Backup(_) | State::MultiGet(_) | State::Watch(_)) || self.is_exclusive()
     }
 
     /// Returns true if the request counts as both a read and a write until its slot is removed.
     fn is_exclusive(&self) -> bool {
-        matches!(
-            self,
-            State::PrefixDeletion(_) | State::Transaction(_) | State::Terraform(_)
-        )
+        matches!(self, State::PrefixDeletion(_) | State::Transaction(_) | State::Terraform(_))
     }
 }
 
@@ -207,9 +201,7 @@ impl Pipeline {
             _ => KeyBarrier::All,
         };
         self.slots.iter().any(|slot| match slot.state {
-            State::Write(_, Some(barrier)) => {
-                barrier == own || [barrier, own].contains(&KeyBarrier::All)
-            }
+            State::Write(_, Some(barrier)) => barrier == own || [barrier, own].contains(&KeyBarrier::All),
             State::Write(_, None) => is_conditional,
             _ => false,
         })
@@ -217,15 +209,11 @@ impl Pipeline {
 
     #[inline(always)] // Most callers know the kind of the slot.
     pub(crate) fn push(&mut self, slot: Slot) {
-        self.has_barrier =
-            self.has_barrier && self.writes > 0 || matches!(slot.state, State::Write(_, Some(_)));
-        self.writes +=
-            u32::from(matches!(slot.state, State::Write(..)) || slot.state.is_exclusive());
+        self.has_barrier = self.has_barrier && self.writes > 0 || matches!(slot.state, State::Write(_, Some(_)));
+        self.writes += u32::from(matches!(slot.state, State::Write(..)) || slot.state.is_exclusive());
         self.reads += u32::from(
-            matches!(
-                slot.state,
-                State::Read(_) | State::ReadWithTagLists(_) | State::Admin
-            ) || slot.state.is_read_until_removed(),
+            matches!(slot.state, State::Read(_) | State::ReadWithTagLists(_) | State::Admin)
+                || slot.state.is_read_until_removed(),
         );
         self.buffered_bytes += slot.state.bytes();
         self.slots.push_back(slot);
@@ -255,8 +243,7 @@ impl Pipeline {
             State::ReadWithTagLists(tags) => {
                 self.reads -= 1;
                 if let Outcome::Found(found) = &outcome {
-                    slot.options =
-                        tags.select(slot.options, found.as_ref().map(OwnedEntry::as_entry));
+                    slot.options = tags.select(slot.options, found.as_ref().map(OwnedEntry::as_entry));
                 }
             }
             _ => return self.fill_part(index, outcome),
@@ -413,18 +400,12 @@ mod tests {
     use std::borrow::Cow;
 
     fn slot(state: State) -> Slot {
-        Slot {
-            options: ResponseOptions::CLOSE,
-            state,
-        }
+        Slot { options: ResponseOptions::CLOSE, state }
     }
 
     #[test]
     fn sequence_numbers_stay_valid_across_removal_and_wraparound() {
-        let mut pipeline = Pipeline {
-            first: u32::MAX,
-            ..Pipeline::default()
-        };
+        let mut pipeline = Pipeline { first: u32::MAX, ..Pipeline::default() };
         let (a, b) = (pipeline.next_seq(), pipeline.next_seq().wrapping_add(1));
         pipeline.push(slot(State::Read(None)));
         pipeline.push(slot(State::Read(None)));
@@ -450,10 +431,7 @@ mod tests {
         let delete = Op::write(key, Content::Deleted, write_options);
         assert!(pipeline.must_wait(&delete) && !pipeline.must_wait(&Op::Health));
         pipeline.push(slot(State::Held(delete)));
-        assert!(
-            pipeline.fill(read, Outcome::Found(None))
-                && pipeline.take_startable(|_| false).is_none()
-        );
+        assert!(pipeline.fill(read, Outcome::Found(None)) && pipeline.take_startable(|_| false).is_none());
         assert!(pipeline.pop().is_some() && pipeline.take_startable(|_| false).is_none());
         assert!(pipeline.pop().is_some() && pipeline.take_startable(|_| false).is_some());
     }
@@ -466,12 +444,7 @@ mod tests {
         let held = pipeline.next_seq();
         let key = Cow::Owned(b"k".to_vec());
         let (level, after) = (ConsistencyLevel::Default, Version::ZERO);
-        pipeline.push(slot(State::Held(Op::Get {
-            key,
-            level,
-            after,
-            tags: None,
-        })));
+        pipeline.push(slot(State::Held(Op::Get { key, level, after, tags: None })));
         assert!(pipeline.is_held() && pipeline.take_startable(|_| false).is_none());
         assert!(pipeline.fill(write, Outcome::Found(None)));
         assert!(pipeline.take_startable(|_| false).is_some());

@@ -12,8 +12,7 @@ use std::net::IpAddr;
 use super::context::{ConnAction, Context};
 use super::pipeline::{Pipeline, Slot, State};
 use crate::base::limits::{
-    BATCH_BODY_BYTES_MAX, LINGER_BYTES_MAX, OUTPUT_BYTES_HIGH, PIPELINE_REQUESTS_MAX,
-    READ_BYTES_GUESS,
+    BATCH_BODY_BYTES_MAX, LINGER_BYTES_MAX, OUTPUT_BYTES_HIGH, PIPELINE_REQUESTS_MAX, READ_BYTES_GUESS,
 };
 use crate::http::server::status::{Reject, Status};
 use crate::node::api::endpoints::scan::StreamProgress;
@@ -152,21 +151,14 @@ impl Responder {
         match self.conn_state {
             ConnState::Lingering { .. } => Some(Stage::Linger),
             ConnState::Open | ConnState::Closing if !self.output.is_empty() => Some(Stage::Output),
-            ConnState::Open | ConnState::Closing if !self.pipeline.is_empty() => {
-                Some(Stage::Working)
-            }
+            ConnState::Open | ConnState::Closing if !self.pipeline.is_empty() => Some(Stage::Working),
             ConnState::Open | ConnState::Closing => None,
         }
     }
 
     /// Starts a newly parsed request, or holds it in the pipeline if it must wait.
     #[inline(always)] // Saves a copy of the options.
-    pub(crate) fn start(
-        &mut self,
-        context: &mut Context<'_>,
-        mut options: ResponseOptions,
-        op: &mut Op<'_>,
-    ) {
+    pub(crate) fn start(&mut self, context: &mut Context<'_>, mut options: ResponseOptions, op: &mut Op<'_>) {
         if let Some(rules) = context.prefix_rules {
             rules.apply(op, context.coordinator.admission().default_levels());
         }
@@ -186,12 +178,7 @@ impl Responder {
     }
 
     /// Responds to a request with an error.
-    pub(crate) fn refuse(
-        &mut self,
-        context: &mut Context<'_>,
-        options: ResponseOptions,
-        error: &ApiError,
-    ) {
+    pub(crate) fn refuse(&mut self, context: &mut Context<'_>, options: ResponseOptions, error: &ApiError) {
         if !options.frame.keep_alive {
             self.conn_state = ConnState::Closing;
         }
@@ -209,22 +196,15 @@ impl Responder {
         cors: Option<&'static str>,
         body_limit: Option<usize>,
     ) {
-        let mut options = ResponseOptions {
-            json: reject.json,
-            ..ResponseOptions::CLOSE
-        };
+        let mut options = ResponseOptions { json: reject.json, ..ResponseOptions::CLOSE };
         options.frame.cors = cors;
         let bytes_max = context.coordinator.shards.memory.body_bytes_max();
         let error = match (reject.status, body_limit) {
-            (Status::ContentTooLarge, limit)
-                if bytes_max < limit.unwrap_or(BATCH_BODY_BYTES_MAX) =>
-            {
+            (Status::ContentTooLarge, limit) if bytes_max < limit.unwrap_or(BATCH_BODY_BYTES_MAX) => {
                 ApiError::BodyBeyondMemory { bytes_max }
             }
             // The JSON form stays as released, because programs compare it.
-            (Status::ContentTooLarge, Some(bytes_max)) if !reject.json => {
-                ApiError::BodyTooLarge { bytes_max }
-            }
+            (Status::ContentTooLarge, Some(bytes_max)) if !reject.json => ApiError::BodyTooLarge { bytes_max },
             _ => ApiError::Unreadable(reject),
         };
         self.refuse_traced(context, None, options, &error);
@@ -270,28 +250,17 @@ impl Responder {
             }
             let (mut progress, from) = (StreamProgress::Done, context.out.len());
             match &mut slot.state {
-                State::Finished(outcome) => {
-                    context
-                        .encoder
-                        .encode_outcome(context.out, options, outcome)
-                }
+                State::Finished(outcome) => context.encoder.encode_outcome(context.out, options, outcome),
                 State::Encoded(bytes) => context.out.extend_from_slice(bytes),
                 State::Scan(scan) => progress = scan.write_ready(context, options, bytes_max),
                 State::Transaction(it) => progress = it.write_ready(context, options),
                 State::Terraform(it) => progress = it.write_ready(context, options),
                 State::Backup(response) => progress = response.write_ready(context, options),
-                State::Watch(response) => {
-                    progress = response.write_ready(context, options, bytes_max, self.eof)
-                }
-                State::PrefixDeletion(deletion) => {
-                    progress = deletion.write_ready(context, options, self.eof)
-                }
-                State::MultiGet(mget) if mget.unread.is_empty() => {
-                    mget.encode(context.encoder, context.out, options)
-                }
+                State::Watch(response) => progress = response.write_ready(context, options, bytes_max, self.eof),
+                State::PrefixDeletion(deletion) => progress = deletion.write_ready(context, options, self.eof),
+                State::MultiGet(mget) if mget.unread.is_empty() => mget.encode(context.encoder, context.out, options),
                 State::MultiGet(_) => {
-                    if let Some(State::MultiGet(mget)) = self.pipeline.pop().map(|slot| slot.state)
-                    {
+                    if let Some(State::MultiGet(mget)) = self.pipeline.pop().map(|slot| slot.state) {
                         self.start_mget_wave(context, options, mget);
                         self.end_trace_if_answered(context, options.trace, from);
                     }
@@ -321,12 +290,7 @@ impl Responder {
 
     /// Sends the out buffer, updates the socket's interest, and closes the connection when it is finished. `has_memory`
     /// is true if there is memory for further input.
-    pub(crate) fn flush(
-        &mut self,
-        context: &mut Context<'_>,
-        stalled: bool,
-        has_memory: bool,
-    ) -> ConnAction {
+    pub(crate) fn flush(&mut self, context: &mut Context<'_>, stalled: bool, has_memory: bool) -> ConnAction {
         if self.output.is_empty() {
             let written = match context.out.is_empty() {
                 true => Ok(0),
@@ -334,10 +298,7 @@ impl Responder {
             };
             match written {
                 Ok(written) if written == context.out.len() => {}
-                Ok(written) => self
-                    .output
-                    .tail()
-                    .extend_from_slice(&context.out[written..]),
+                Ok(written) => self.output.tail().extend_from_slice(&context.out[written..]),
                 Err(error) if ConnAction::after_error(&error) == ConnAction::Close => {
                     return ConnAction::Close;
                 }

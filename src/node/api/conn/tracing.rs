@@ -28,10 +28,7 @@ impl Responder {
     ) {
         // Most reads are answered at once, so a read gets its trace only if it turns out to wait.
         let untraced_key = match *op {
-            Op::Get {
-                key: Cow::Borrowed(key),
-                ..
-            } if !context.monitor.logs(false) => {
+            Op::Get { key: Cow::Borrowed(key), .. } if !context.monitor.logs(false) => {
                 self.count(context, received.1, op, 1);
                 Some(key)
             }
@@ -45,10 +42,7 @@ impl Responder {
         match untraced_key {
             Some(_) if self.pipeline.is_empty() => {}
             Some(key) => {
-                let arrival = Arrival {
-                    is_pipelined: self.pipeline.len() > 1,
-                    ..self.arrival(received, true)
-                };
+                let arrival = Arrival { is_pipelined: self.pipeline.len() > 1, ..self.arrival(received, true) };
                 let id = self.begin_trace(context, arrival, received.1.name, key);
                 self.pipeline.trace_last(id);
             }
@@ -57,12 +51,7 @@ impl Responder {
     }
 
     /// Executes a request that has been held in the pipeline.
-    pub(super) fn execute_held(
-        &mut self,
-        context: &mut Context<'_>,
-        options: ResponseOptions,
-        op: &mut Op<'_>,
-    ) {
+    pub(super) fn execute_held(&mut self, context: &mut Context<'_>, options: ResponseOptions, op: &mut Op<'_>) {
         if let Some(id) = options.trace {
             context.monitor.note_hold(id, context.now);
         }
@@ -81,18 +70,9 @@ impl Responder {
     ) {
         let (arrival, name) = match received {
             Some(received) => (self.arrival(received, options.is_read), received.1.name),
-            None => (
-                Arrival {
-                    client: self.client,
-                    ..Arrival::default()
-                },
-                "",
-            ),
+            None => (Arrival { client: self.client, ..Arrival::default() }, ""),
         };
-        let (id, from) = (
-            self.begin_trace(context, arrival, name, b""),
-            context.out.len(),
-        );
+        let (id, from) = (self.begin_trace(context, arrival, name, b""), context.out.len());
         context.monitor.note_refusal(id, context.now, error);
         options.trace = Some(id);
         self.refuse(context, options, error);
@@ -102,34 +82,19 @@ impl Responder {
     /// Ends the trace of the request that was just executed if it got no slot. Its response is then in the out buffer,
     /// at `from`.
     #[inline]
-    pub(super) fn end_trace_if_answered(
-        &self,
-        context: &mut Context<'_>,
-        trace: Option<TraceId>,
-        from: usize,
-    ) {
+    pub(super) fn end_trace_if_answered(&self, context: &mut Context<'_>, trace: Option<TraceId>, from: usize) {
         if self.pipeline.is_empty() {
             context.trace_output(trace, from, true);
         }
     }
 
     #[inline]
-    fn trace_op(
-        &mut self,
-        context: &mut Context<'_>,
-        received: Received<'_>,
-        is_read: bool,
-        op: &Op<'_>,
-    ) -> TraceId {
+    fn trace_op(&mut self, context: &mut Context<'_>, received: Received<'_>, is_read: bool, op: &Op<'_>) -> TraceId {
         let (subject, arrival) = (Subject::of(op), self.arrival(received, is_read));
         if subject.accesses() > 0 {
             self.count(context, received.1, op, subject.accesses());
         }
-        let key = if let Subject::Key(key) = subject {
-            key
-        } else {
-            b""
-        };
+        let key = if let Subject::Key(key) = subject { key } else { b"" };
         let id = self.begin_trace(context, arrival, received.1.name, key);
         if !matches!(op, Op::Get { .. } | Op::Write(_)) || context.monitor.logs(arrival.writes) {
             context.monitor.note_op(id, op, received.0.fields);
@@ -152,13 +117,7 @@ impl Responder {
     }
 
     #[inline(always)] // Lets the arrival be built in its trace.
-    fn begin_trace(
-        &mut self,
-        context: &mut Context<'_>,
-        arrival: Arrival,
-        name: &str,
-        key: &[u8],
-    ) -> TraceId {
+    fn begin_trace(&mut self, context: &mut Context<'_>, arrival: Arrival, name: &str, key: &[u8]) -> TraceId {
         let id = context.monitor.begin(context.now, arrival, name, key);
         if self.memory_wait_ms > 0 {
             let waited = Duration::from_millis(std::mem::take(&mut self.memory_wait_ms).into());

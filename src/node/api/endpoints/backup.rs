@@ -34,10 +34,7 @@ impl BackupResponse {
             request_id,
             report: None,
             stream: None,
-            completes_download: matches!(
-                request,
-                BackupRequest::Download(_, BackupPart::All | BackupPart::Metadata)
-            ),
+            completes_download: matches!(request, BackupRequest::Download(_, BackupPart::All | BackupPart::Metadata)),
         };
         response.request(context, request)?;
         Ok(response)
@@ -68,37 +65,24 @@ impl BackupResponse {
                     stream.end(out);
                     if self.completes_download && !frame.head_only {
                         let encoder = &context.encoder;
-                        encoder
-                            .counters
-                            .set(Metric::BackupDownloadedAt, encoder.now_ms / 1000);
+                        encoder.counters.set(Metric::BackupDownloadedAt, encoder.now_ms / 1000);
                     }
                     return StreamProgress::Done;
                 };
                 let requested = self.request(context, BackupRequest::DownloadMore(rest));
                 return requested.map_or(StreamProgress::Aborted, |()| StreamProgress::Waiting);
             }
-            Ok(BackupReply::Created(one)) => {
-                (ContentType::Json, format!("{}\n", serde_json::json!(one)))
-            }
-            Ok(BackupReply::Listed(all)) => {
-                (ContentType::Json, format!("{}\n", serde_json::json!(all)))
-            }
-            Ok(BackupReply::Held(heard)) => (
-                ContentType::Json,
-                format!("{}\n", serde_json::json!({"heard": heard})),
-            ),
-            Ok(BackupReply::Removed | BackupReply::Step) => {
-                (ContentType::Text, "Deleted".to_owned())
-            }
+            Ok(BackupReply::Created(one)) => (ContentType::Json, format!("{}\n", serde_json::json!(one))),
+            Ok(BackupReply::Listed(all)) => (ContentType::Json, format!("{}\n", serde_json::json!(all))),
+            Ok(BackupReply::Held(heard)) => (ContentType::Json, format!("{}\n", serde_json::json!({"heard": heard}))),
+            Ok(BackupReply::Removed | BackupReply::Step) => (ContentType::Text, "Deleted".to_owned()),
             Err(error) if self.stream.is_some() => {
                 let error = ApiError::Backup(error);
                 context.encoder.report_failure(&error, &error.problem());
                 return StreamProgress::Aborted;
             }
             Err(error) => {
-                context
-                    .encoder
-                    .error(out, options, &ApiError::Backup(error));
+                context.encoder.error(out, options, &ApiError::Backup(error));
                 return StreamProgress::Done;
             }
         };

@@ -21,12 +21,5 @@ pub(in crate::node::api) fn encode(out: &mut Vec<u8>, frame: Frame, date: &Date,
     // Percent-encoding leaves no character that has a meaning in XML.
     put_query_value(&mut body, prefix);
     body.push_str(AFTER_PREFIX);
-    frame.answer(
-        out,
-        date,
-        Status::Multistatus,
-        ContentType::Xml,
-        &[],
-        body.as_bytes(),
-    );
+    frame.answer(out, date, Status::Multistatus, ContentType::Xml, &[], body.as_bytes());
 }

@@ -45,9 +45,7 @@ pub(in crate::node::api) fn write_json(out: &mut Vec<u8>, status: &NodeStatus) {
         out.extend_from_slice(format!("\"io_uring\":{io_uring},").as_bytes());
     }
     let (cores, shards, uptime) = (status.cores, status.shards, status.uptime.as_secs());
-    out.extend_from_slice(
-        format!("\"cores\":{cores},\"shards\":{shards},\"uptime_seconds\":{uptime}}}\n").as_bytes(),
-    );
+    out.extend_from_slice(format!("\"cores\":{cores},\"shards\":{shards},\"uptime_seconds\":{uptime}}}\n").as_bytes());
 }
 
 /// Appends all metrics in the Prometheus text format.
@@ -80,16 +78,10 @@ fn put_busy(out: &mut Vec<u8>, sum: &Snapshot) {
 
 fn put_histograms(out: &mut Vec<u8>, sum: &Snapshot) {
     let name = "kvstore_wal_sync_duration_seconds";
-    head(
-        out,
-        name,
-        "Durable write of one group of records to the write-ahead log.",
-        "histogram",
-    );
+    head(out, name, "Durable write of one group of records to the write-ahead log.", "histogram");
     histogram(out, name, "", &sum.wal_syncs);
     let name = "kvstore_write_duration_seconds";
-    let help =
-        "Latency of successful writes; the resolution is one event loop iteration, up to 1 ms.";
+    let help = "Latency of successful writes; the resolution is one event loop iteration, up to 1 ms.";
     head(out, name, help, "histogram");
     for (op, times) in ["put", "delete", "batch", "txn"].iter().zip(&sum.writes) {
         histogram(out, name, &format!("op=\"{op}\""), times);
@@ -110,12 +102,7 @@ fn put_node(out: &mut Vec<u8>, status: &NodeStatus) {
     gauge("kvstore_cores", "Cores that serve.", status.cores as f64);
     let shards = f64::from(status.shards);
     gauge("kvstore_shards", "Shards of the data directory.", shards);
-    put(
-        out,
-        "kvstore_build_info",
-        "The running program.",
-        [(&*version, 1.0)],
-    );
+    put(out, "kvstore_build_info", "The running program.", [(&*version, 1.0)]);
     if let Some(backend) = status.backend {
         let backend = label("backend", &backend.to_string());
         let help = "The I/O backend that the node runs on.";
@@ -141,19 +128,12 @@ fn put_members(out: &mut Vec<u8>, members: &MembersStatus) {
 }
 
 fn put_latencies(out: &mut Vec<u8>, members: &MembersStatus, sum: &Snapshot) {
-    let peers = members
-        .names
-        .iter()
-        .map(|(node, name)| (label("peer", name), sum.latency_of(*node)));
+    let peers = members.names.iter().map(|(node, name)| (label("peer", name), sum.latency_of(*node)));
     let peers: Vec<_> = peers.collect();
-    let measured = peers
-        .iter()
-        .filter_map(|(label, it)| Some((&**label, it.round_trip?.as_secs_f64())));
+    let measured = peers.iter().filter_map(|(label, it)| Some((&**label, it.round_trip?.as_secs_f64())));
     let help = "Round trip to this member, including its queue. A member that does not answer has no series.";
     put(out, "kvstore_peer_latency_seconds", help, measured);
-    let slow = peers
-        .iter()
-        .map(|(label, it)| (&**label, f64::from(u8::from(it.slow.is_some()))));
+    let slow = peers.iter().map(|(label, it)| (&**label, f64::from(u8::from(it.slow.is_some()))));
     let help = "1 while this member is avoided because it answers much later than another.";
     put(out, "kvstore_peer_slow", help, slow);
 }
@@ -173,12 +153,7 @@ fn put_purging(out: &mut Vec<u8>, members: &MembersStatus, wall_ms: u64) {
     put(out, "kvstore_purge_held_seconds", help, held);
     let help = "1 while purging has been held up for longer than GC_GRACE.";
     let is_overdue = warning.is_some_and(|it| it.needs_attention && !it.is_by_age());
-    put(
-        out,
-        "kvstore_purge_overdue",
-        help,
-        [("", f64::from(is_overdue))],
-    );
+    put(out, "kvstore_purge_overdue", help, [("", f64::from(is_overdue))]);
     let help = "1 while tombstones are purged by age alone, so that deleted keys can come back.";
     let by_age = f64::from(u8::from(warning.is_some_and(PurgeWarning::is_by_age)));
     put(out, "kvstore_purge_by_age", help, [("", by_age)]);
@@ -203,17 +178,8 @@ fn put_process(out: &mut Vec<u8>, usage: &Usage) {
 }
 
 /// Writes one family; a name that ends in `_total` is a counter, any other a gauge.
-fn put<'a>(
-    out: &mut Vec<u8>,
-    name: &str,
-    help: &str,
-    samples: impl IntoIterator<Item = (&'a str, f64)>,
-) {
-    let kind = if name.ends_with("_total") {
-        "counter"
-    } else {
-        "gauge"
-    };
+fn put<'a>(out: &mut Vec<u8>, name: &str, help: &str, samples: impl IntoIterator<Item = (&'a str, f64)>) {
+    let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
     head(out, name, help, kind);
     for (label, value) in samples {
         sample(out, name, label, value);
@@ -238,30 +204,17 @@ fn histogram(out: &mut Vec<u8>, name: &str, label: &str, times: &LatencyHistogra
     let bucket = format!("{name}_bucket");
     for (bound_us, count) in times.cumulative() {
         let bound = bound_us as f64 / 1e6;
-        sample(
-            out,
-            &bucket,
-            &format!("{label}{comma}le=\"{bound}\""),
-            count as f64,
-        );
+        sample(out, &bucket, &format!("{label}{comma}le=\"{bound}\""), count as f64);
     }
     let count = times.count() as f64;
     sample(out, &bucket, &format!("{label}{comma}le=\"+Inf\""), count);
-    sample(
-        out,
-        &format!("{name}_sum"),
-        label,
-        times.sum().as_secs_f64(),
-    );
+    sample(out, &format!("{name}_sum"), label, times.sum().as_secs_f64());
     sample(out, &format!("{name}_count"), label, count);
 }
 
 /// Formats a label whose value comes from a setting and may need escapes.
 fn label(name: &str, value: &str) -> String {
-    let value = value
-        .replace('\\', "\\\\")
-        .replace('"', "\\\"")
-        .replace('\n', "\\n");
+    let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
     format!("{name}=\"{value}\"")
 }
 

@@ -32,14 +32,7 @@ impl MultiGet {
         level: ConsistencyLevel,
         format: RowFormat,
     ) -> MultiGet {
-        MultiGet {
-            found: Ok(vec![None; keys.len()]),
-            keys,
-            unread,
-            level,
-            format,
-            bytes: 0,
-        }
+        MultiGet { found: Ok(vec![None; keys.len()]), keys, unread, level, format, bytes: 0 }
     }
 
     /// Records the outcome of the read of the key at index `at`.
@@ -61,12 +54,7 @@ impl MultiGet {
     }
 
     /// Appends the response to `out`, after all reads have finished.
-    pub(in crate::node::api) fn encode(
-        &self,
-        encoder: &Encoder,
-        out: &mut Vec<u8>,
-        options: ResponseOptions,
-    ) {
+    pub(in crate::node::api) fn encode(&self, encoder: &Encoder, out: &mut Vec<u8>, options: ResponseOptions) {
         let found = match &self.found {
             Ok(found) => found,
             Err(error) => return encoder.error(out, options, error),
@@ -81,13 +69,6 @@ impl MultiGet {
             }
         }
         (writer.end)(&mut body, rows, false);
-        options.frame.answer(
-            out,
-            &encoder.date,
-            Status::Ok,
-            self.format.kind(),
-            &[],
-            &body,
-        );
+        options.frame.answer(out, &encoder.date, Status::Ok, self.format.kind(), &[], &body);
     }
 }

@@ -8,8 +8,8 @@ use std::sync::LazyLock;
 use serde_json::{Value, json};
 
 use crate::base::limits::{
-    BACKUP_NAME_BYTES_MAX, BATCH_ITEMS_MAX, IDEMPOTENCY_KEY_BYTES_MAX, KEY_BYTES_MAX,
-    MGET_BODY_KEYS_MAX, MGET_KEYS_MAX, TRANSACTION_ITEMS_MAX,
+    BACKUP_NAME_BYTES_MAX, BATCH_ITEMS_MAX, IDEMPOTENCY_KEY_BYTES_MAX, KEY_BYTES_MAX, MGET_BODY_KEYS_MAX,
+    MGET_KEYS_MAX, TRANSACTION_ITEMS_MAX,
 };
 use crate::http::server::request::Method;
 use crate::node::api::request::routes::{ROUTES, Route, Target, required_right};
@@ -20,12 +20,8 @@ pub(in crate::node::api) static DESCRIPTION: LazyLock<String> =
     LazyLock::new(|| format!("{:#}\n", describe()).replace("\"~", "\""));
 
 /// The methods that are described. `HEAD` and `OPTIONS` are implied.
-const METHODS: [(&str, Method); 4] = [
-    ("GET", Method::Get),
-    ("POST", Method::Post),
-    ("PUT", Method::Put),
-    ("DELETE", Method::Delete),
-];
+const METHODS: [(&str, Method); 4] =
+    [("GET", Method::Get), ("POST", Method::Post), ("PUT", Method::Put), ("DELETE", Method::Delete)];
 
 /// Parses `openapi.json`, with the names of limits replaced by their values.
 fn template() -> Value {
@@ -54,12 +50,8 @@ fn describe() -> Value {
         if matches!(route.target, Target::Bytes | Target::TerraformState) {
             path.push_str("{key}");
         }
-        for method in METHODS
-            .into_iter()
-            .filter(|(name, _)| route.allow.contains(name))
-        {
-            all["paths"][&path][method.0.to_lowercase()] =
-                operation(&template, route, &path, method);
+        for method in METHODS.into_iter().filter(|(name, _)| route.allow.contains(name)) {
+            all["paths"][&path][method.0.to_lowercase()] = operation(&template, route, &path, method);
         }
     }
     all
@@ -75,11 +67,7 @@ fn operation(template: &Value, route: &Route, path: &str, (verb, method): (&str,
         operation["operationId"] = format!("{id}With{verb}").into();
     }
     let in_query = route.parameters(method).iter().map(|name| {
-        let titles = [
-            format!("{request} {name}"),
-            format!("{path} {name}"),
-            (*name).to_owned(),
-        ];
+        let titles = [format!("{request} {name}"), format!("{path} {name}"), (*name).to_owned()];
         let found = titles.iter().find_map(|title| template["query"].get(title));
         let mut parameter = found.cloned().unwrap_or_default();
         (parameter["name"], parameter["in"]) = (json!(name), json!("query"));
@@ -110,9 +98,7 @@ mod tests {
             let headers = |status: &str| {
                 let response = &all["paths"][path]["get"]["responses"][status];
                 let pointer = &response["$ref"].as_str().unwrap()[1..];
-                all.pointer(pointer).unwrap()["headers"]
-                    .as_object()
-                    .unwrap()
+                all.pointer(pointer).unwrap()["headers"].as_object().unwrap()
             };
             assert_eq!(headers("304"), headers("200"), "{path}");
         }
@@ -127,10 +113,7 @@ mod tests {
                 assert!(operation["summary"].is_string(), "{method} {path}");
                 for it in operation["parameters"].as_array().unwrap() {
                     let is_described = it["description"].is_string() && it["schema"].is_object();
-                    assert!(
-                        is_described || it["$ref"].is_string(),
-                        "{method} {path}: {it}"
-                    );
+                    assert!(is_described || it["$ref"].is_string(), "{method} {path}: {it}");
                 }
             }
         }

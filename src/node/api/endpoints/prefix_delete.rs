@@ -115,17 +115,8 @@ impl PrefixDeletion {
             Ok(StreamProgress::Done) => {
                 let (deleted, more) = (self.deleted, self.next.is_some());
                 let body = format!("{{\"deleted\":{deleted},\"more\":{more}}}\n");
-                let (date, next) = (
-                    &context.encoder.date,
-                    self.next.as_deref().map(|key| (key, false)),
-                );
-                put_unchunked(
-                    context.out,
-                    date,
-                    (options, ContentType::Json),
-                    body.as_bytes(),
-                    next,
-                );
+                let (date, next) = (&context.encoder.date, self.next.as_deref().map(|key| (key, false)));
+                put_unchunked(context.out, date, (options, ContentType::Json), body.as_bytes(), next);
             }
             Ok(progress) => return progress,
             Err(cause) => {
@@ -140,11 +131,7 @@ impl PrefixDeletion {
         StreamProgress::Done
     }
 
-    fn advance(
-        &mut self,
-        context: &mut Context<'_>,
-        must_end: bool,
-    ) -> Result<StreamProgress, ApiError> {
+    fn advance(&mut self, context: &mut Context<'_>, must_end: bool) -> Result<StreamProgress, ApiError> {
         loop {
             self.step = match self.step {
                 Step::Idle { is_first: false } if must_end => {
@@ -161,9 +148,7 @@ impl PrefixDeletion {
                     let (scans, mut core) = context.coordinator.scans();
                     let listed = match scans.next_chunk(&mut core, ticket) {
                         ScanChunk::Waiting => return Ok(StreamProgress::Waiting),
-                        ScanChunk::Last { rows, .. }
-                            if rows.len() >= BULK_BYTES_MIN && !context.is_bulk_step =>
-                        {
+                        ScanChunk::Last { rows, .. } if rows.len() >= BULK_BYTES_MIN && !context.is_bulk_step => {
                             return Ok(StreamProgress::OutputFull);
                         }
                         ScanChunk::Last { rows, next } => {
@@ -206,34 +191,17 @@ impl PrefixDeletion {
             writer: &KEY_WRITER,
             listing: None,
         };
-        let needed = match (
-            write_quorum(coordinator, self.request.level)?,
-            self.request.level,
-        ) {
+        let needed = match (write_quorum(coordinator, self.request.level)?, self.request.level) {
             (Required::LocalQuorum, _) => Required::LocalQuorum,
-            (_, ConsistencyLevel::All) => {
-                coordinator.admission().read_quorum(ConsistencyLevel::All)?
-            }
-            _ => coordinator
-                .admission()
-                .read_quorum(ConsistencyLevel::Quorum)?,
+            (_, ConsistencyLevel::All) => coordinator.admission().read_quorum(ConsistencyLevel::All)?,
+            _ => coordinator.admission().read_quorum(ConsistencyLevel::Quorum)?,
         };
         let (scans, mut core) = coordinator.scans();
-        Ok(scans.start(
-            &mut core,
-            self.request_id.token,
-            self.request.tenant,
-            query,
-            needed,
-        )?)
+        Ok(scans.start(&mut core, self.request_id.token, self.request.tenant, query, needed)?)
     }
 
     /// Starts to delete the listed keys that are within the limit, and returns their number.
-    fn start_batch(
-        &mut self,
-        coordinator: &mut Coordinator,
-        listed: &[u8],
-    ) -> Result<usize, ApiError> {
+    fn start_batch(&mut self, coordinator: &mut Coordinator, listed: &[u8]) -> Result<usize, ApiError> {
         let mut items = deletions(listed)?;
         if items.len() as u64 > self.keys_left() {
             self.is_at_limit = true;
@@ -263,9 +231,7 @@ fn write_quorum(coordinator: &Coordinator, level: ConsistencyLevel) -> Result<Re
     match coordinator.admission().write_quorum(level)? {
         Required::LocalQuorum => Ok(Required::LocalQuorum),
         needed if level != ConsistencyLevel::Default || needed.is_majority() => Ok(needed),
-        _ => coordinator
-            .admission()
-            .write_quorum(ConsistencyLevel::Quorum),
+        _ => coordinator.admission().write_quorum(ConsistencyLevel::Quorum),
     }
 }
 

@@ -62,28 +62,12 @@ pub(in crate::node::api) fn scan_query(
             (rows, Some(Box::new(Listing::new(*delimiter, prefixes))))
         }
     };
-    ScanQuery {
-        from,
-        to,
-        direction,
-        rows_max,
-        writer,
-        listing,
-    }
+    ScanQuery { from, to, direction, rows_max, writer, listing }
 }
 
 impl ScanResponse {
-    pub(in crate::node::api) fn new(
-        ticket: u64,
-        format: RowFormat,
-        direction: Direction,
-    ) -> ScanResponse {
-        ScanResponse {
-            ticket,
-            kind: format.kind(),
-            stream: None,
-            direction,
-        }
+    pub(in crate::node::api) fn new(ticket: u64, format: RowFormat, direction: Direction) -> ScanResponse {
+        ScanResponse { ticket, kind: format.kind(), stream: None, direction }
     }
 
     /// Appends the part of the response that is ready to the out buffer, until the buffer holds `bytes_max` bytes. It
@@ -155,11 +139,6 @@ pub(super) fn put_unchunked(
     };
     let (mut encoded, cursor) = (String::new(), scan_cursor::encode(key, reverse));
     put_query_value(&mut encoded, key);
-    let extra = [
-        ("X-Kv-Next", encoded.as_bytes()),
-        ("X-KV-Cursor", cursor.as_bytes()),
-    ];
-    options
-        .frame
-        .answer(out, date, Status::Ok, kind, &extra, body);
+    let extra = [("X-Kv-Next", encoded.as_bytes()), ("X-KV-Cursor", cursor.as_bytes())];
+    options.frame.answer(out, date, Status::Ok, kind, &extra, body);
 }

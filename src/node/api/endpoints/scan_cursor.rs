@@ -30,16 +30,12 @@ pub(super) fn encode(key: &[u8], reverse: bool) -> String {
 /// The key in a cursor, which must come from a scan in the same direction.
 pub(in crate::node::api) fn decode(cursor: &[u8], reverse: bool) -> Result<Vec<u8>, ApiError> {
     let bytes = URL_SAFE_NO_PAD.decode(cursor).unwrap_or_default();
-    let checked = bytes
-        .split_last_chunk()
-        .filter(|(content, sum)| checksum(content) == **sum);
+    let checked = bytes.split_last_chunk().filter(|(content, sum)| checksum(content) == **sum);
     match (checked.map(|(content, _)| content), reverse) {
         (Some([FORWARD, key @ ..]), false) | (Some([REVERSE, key @ ..]), true) => Ok(key.to_vec()),
         (Some([FORWARD | REVERSE, ..]), _) => Err(ApiError::BadParameter(
             "cursor comes from a scan in the other direction; keep reverse the same for all pages",
         )),
-        _ => Err(ApiError::BadParameter(
-            "cursor must be the unchanged X-KV-Cursor of the previous page",
-        )),
+        _ => Err(ApiError::BadParameter("cursor must be the unchanged X-KV-Cursor of the previous page")),
     }
 }

@@ -15,9 +15,7 @@ use crate::base::record::State;
 use crate::http::server::response::ContentType;
 use crate::http::server::status::Status;
 use crate::node::api::conn::context::Context;
-use crate::node::api::request::op::{
-    StateAction, StateRequest, TransactionItem, TransactionRequest,
-};
+use crate::node::api::request::op::{StateAction, StateRequest, TransactionItem, TransactionRequest};
 use crate::node::api::request::tfstate::lock_id;
 use crate::node::api::request::write_options::WriteOptions;
 use crate::node::api::response::encode::ResponseOptions;
@@ -56,12 +54,7 @@ impl StateChange {
         request: StateRequest,
     ) -> Result<StateChange, ApiError> {
         let transaction = start(context, request_id, vec![item(&request.lock_key, None)])?;
-        Ok(StateChange {
-            request,
-            request_id,
-            attempts: 1,
-            transaction,
-        })
+        Ok(StateChange { request, request_id, attempts: 1, transaction })
     }
 
     /// Starts the next transaction or writes the response, if the current transaction has ended.
@@ -73,11 +66,10 @@ impl StateChange {
         let Some(outcome) = self.transaction.outcome.take() else {
             return StreamProgress::Waiting;
         };
-        self.advance(context, options, outcome)
-            .unwrap_or_else(|error| {
-                context.encoder.error(context.out, options, &error);
-                StreamProgress::Done
-            })
+        self.advance(context, options, outcome).unwrap_or_else(|error| {
+            context.encoder.error(context.out, options, &error);
+            StreamProgress::Done
+        })
     }
 
     fn advance(

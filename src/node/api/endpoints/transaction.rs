@@ -32,29 +32,21 @@ impl PendingTransaction {
     ) -> Result<PendingTransaction, ApiError> {
         let (coordinator, now_ms) = (&mut *context.coordinator, context.encoder.now_ms);
         for (at, item) in request.items.iter().enumerate() {
-            check_expiry(item.options.expiry, now_ms)
-                .map_err(|rule| BodyError::new(format!("items[{at}]: {rule}")))?;
+            check_expiry(item.options.expiry, now_ms).map_err(|rule| BodyError::new(format!("items[{at}]: {rule}")))?;
         }
         let writes = request.writes();
-        let needed = coordinator
-            .admission()
-            .majority_quorum(request.level, writes)?;
+        let needed = coordinator.admission().majority_quorum(request.level, writes)?;
         coordinator.admission().may_transact()?;
         // The size of the values to be read is not known, and after a commit it is too late to refuse them.
         if context.is_memory_full && request.items.iter().any(|item| item.write.is_none()) {
             return Err(Failure::Busy.into());
         }
         context.encoder.counters.count(Metric::Transactions);
-        let split =
-            |item: TransactionItem<'_>| (to_item(&item, now_ms), Box::<str>::from(item.key));
+        let split = |item: TransactionItem<'_>| (to_item(&item, now_ms), Box::<str>::from(item.key));
         let (items, keys) = request.items.into_iter().map(split).unzip();
         coordinator.start_transaction(request_id, items, needed);
         let writes_since = writes.then_some(context.now);
-        Ok(PendingTransaction {
-            keys,
-            writes_since,
-            outcome: None,
-        })
+        Ok(PendingTransaction { keys, writes_since, outcome: None })
     }
 
     /// Writes the response if the outcome has arrived.
@@ -66,9 +58,7 @@ impl PendingTransaction {
         let (encoder, out) = (context.encoder, &mut *context.out);
         match &self.outcome {
             None => return StreamProgress::Waiting,
-            Some(Outcome::Transaction(Ok(results))) => {
-                encoder.transaction(out, options, &self.keys, results)
-            }
+            Some(Outcome::Transaction(Ok(results))) => encoder.transaction(out, options, &self.keys, results),
             Some(outcome) => encoder.encode_outcome(out, options, outcome),
         }
         StreamProgress::Done

@@ -68,9 +68,7 @@ impl WatchResponse {
         };
         let needed = context.coordinator.admission().read_quorum(level)?;
         let coordinator = &context.coordinator;
-        coordinator
-            .replicas()
-            .check_zone_has(&request.keys.prefix, needed)?;
+        coordinator.replicas().check_zone_has(&request.keys.prefix, needed)?;
         let (watches, mut core) = context.coordinator.watches();
         let (keys, after) = (request.keys.clone(), request.after.take());
         let tenant = tenant_of(request.authorization.as_deref());
@@ -117,11 +115,7 @@ impl WatchResponse {
     /// Checks the client's token again, because the token may have been revoked or have lost a prefix.
     fn authorize(&self, context: &Context<'_>) -> Result<(), ApiError> {
         let authorization = self.request.authorization.as_deref();
-        match context
-            .policy
-            .tokens
-            .authorize(authorization, Right::Read)?
-        {
+        match context.policy.tokens.authorize(authorization, Right::Read)? {
             Some(scope) => Ok(scope.check(&self.request.keys.prefix)?),
             None => Ok(()),
         }
@@ -140,18 +134,12 @@ impl WatchResponse {
 
     /// Writes the response head if that has not happened yet, and returns the stream.
     fn ensure_started(&mut self, context: &mut Context<'_>, options: ResponseOptions) -> Stream {
-        let kind = if self.is_sse() {
-            ContentType::Events
-        } else {
-            ContentType::JsonLines
-        };
+        let kind = if self.is_sse() { ContentType::Events } else { ContentType::JsonLines };
         // Without `X-Accel-Buffering`, nginx holds lines back until its buffer is full.
         let extra: [(&str, &[u8]); 2] = [("Vary", b"Accept"), ("X-Accel-Buffering", b"no")];
-        *self.stream.get_or_insert_with(|| {
-            options
-                .frame
-                .start(context.out, &context.encoder.date, Status::Ok, kind, &extra)
-        })
+        *self
+            .stream
+            .get_or_insert_with(|| options.frame.start(context.out, &context.encoder.date, Status::Ok, kind, &extra))
     }
 
     fn is_sse(&self) -> bool {
@@ -160,12 +148,7 @@ impl WatchResponse {
 
     /// Ends the watch with an error, which is sent inside the stream if that has begun or consists of server-sent
     /// events.
-    fn refuse(
-        &mut self,
-        context: &mut Context<'_>,
-        options: ResponseOptions,
-        error: &ApiError,
-    ) -> StreamProgress {
+    fn refuse(&mut self, context: &mut Context<'_>, options: ResponseOptions, error: &ApiError) -> StreamProgress {
         // An `EventSource` never reconnects after a status other than 200.
         if self.stream.is_none() && !self.is_sse() {
             context.encoder.error(context.out, options, error);
@@ -195,9 +178,7 @@ impl WatchResponse {
                 }
                 // A client that has received only a part of the state cannot resume at its earlier position, so the
                 // token is reset.
-                Some(WatchEvent::Begin) => {
-                    self.token_line("\"state\":\"begin\",", &ResumeToken::default())
-                }
+                Some(WatchEvent::Begin) => self.token_line("\"state\":\"begin\",", &ResumeToken::default()),
                 Some(WatchEvent::End(next)) => self.token_line("\"state\":\"end\",", &next),
                 Some(WatchEvent::Next(next)) => self.token_line("", &next),
                 Some(WatchEvent::Rows(rows, checked_at_ms)) => {
@@ -211,8 +192,7 @@ impl WatchResponse {
                     text
                 }
             };
-            self.ensure_started(context, options)
-                .piece(context.out, &text);
+            self.ensure_started(context, options).piece(context.out, &text);
         }
         Ok(StreamProgress::OutputFull)
     }
@@ -223,9 +203,7 @@ impl WatchResponse {
         if self.is_sse() {
             text.extend(format!("id: {next}\n").bytes());
         }
-        self.put(&mut text, |out| {
-            out.extend(format!("{{{fields}\"next\":\"{next}\"}}\n").bytes())
-        });
+        self.put(&mut text, |out| out.extend(format!("{{{fields}\"next\":\"{next}\"}}\n").bytes()));
         text
     }
 
@@ -257,9 +235,7 @@ impl WatchResponse {
                     return Ok(StreamProgress::Done);
                 }
                 _ if is_over => Some(Read::Final(Version::ZERO)),
-                (Some(Read::Search(_)), Some(Outcome::Failed(Failure::Stale))) => {
-                    Some(Read::Quorum)
-                }
+                (Some(Read::Search(_)), Some(Outcome::Failed(Failure::Stale))) => Some(Read::Quorum),
                 _ => self.next_read(context, known)?,
             };
             let Some(read) = self.reading else {
@@ -272,44 +248,29 @@ impl WatchResponse {
             let (needed, after) = match read {
                 // The read may go to a different replica than the watched one, so it demands the version that the watch
                 // has seen.
-                Read::Final(min_version) | Read::Search(min_version) => {
-                    (needed, poll.after.max(min_version))
-                }
+                Read::Final(min_version) | Read::Search(min_version) => (needed, poll.after.max(min_version)),
                 Read::Quorum if needed.is_majority() => (needed, poll.after),
                 // One zone may merely be behind another, so only a majority of all zones can confirm a restore.
                 Read::Quorum => {
-                    let needed = context
-                        .coordinator
-                        .admission()
-                        .read_quorum(ConsistencyLevel::Quorum)?;
+                    let needed = context.coordinator.admission().read_quorum(ConsistencyLevel::Quorum)?;
                     (needed, poll.after)
                 }
             };
             let (key, required) = (&self.request.keys.prefix, ReadOptions { needed, after });
-            let found = context
-                .coordinator
-                .get(key, required, self.request_id, |entry| {
-                    entry.map(|it| it.to_owned())
-                });
+            let found = context.coordinator.get(key, required, self.request_id, |entry| entry.map(|it| it.to_owned()));
             self.outcome = found.map(|found| found.map_or_else(Outcome::Failed, Outcome::Found));
         }
     }
 
     /// Consumes the events of the watch, and returns the read that they call for. A failed search is repeated at the
     /// next event, which is the heartbeat at the latest.
-    fn next_read(
-        &mut self,
-        context: &mut Context<'_>,
-        known: Option<Tag>,
-    ) -> Result<Option<Read>, ApiError> {
+    fn next_read(&mut self, context: &mut Context<'_>, known: Option<Tag>) -> Result<Option<Read>, ApiError> {
         let mut has_events = false;
         while let Some(event) = self.next_event(context) {
             has_events = true;
             let entry = match &event {
                 WatchEvent::Failed(failure) => return Err(failure_to_error(context, *failure)),
-                WatchEvent::Rows(rows, now_ms) => {
-                    rows.last().map(|row| row.entry.client_view(*now_ms).0)
-                }
+                WatchEvent::Rows(rows, now_ms) => rows.last().map(|row| row.entry.client_view(*now_ms).0),
                 WatchEvent::End(_) if !self.has_key_state => None,
                 WatchEvent::Begin => {
                     self.has_key_state = false;
@@ -318,9 +279,7 @@ impl WatchResponse {
                 WatchEvent::End(_) | WatchEvent::Next(_) => continue,
             };
             self.has_key_state = true;
-            let (version, is_live) = entry.map_or((Version::ZERO, false), |it| {
-                (it.version, it.value().is_some())
-            });
+            let (version, is_live) = entry.map_or((Version::ZERO, false), |it| (it.version, it.value().is_some()));
             self.missing = None;
             match known {
                 None if is_live => return Ok(Some(Read::Final(version))),
@@ -352,10 +311,6 @@ fn ends_poll(read: Read, outcome: &Outcome, known: Option<Tag>, now_ms: u64) -> 
 
 /// Returns the error for a failed watch. If the node has stopped serving, that reason is reported instead of `failure`.
 fn failure_to_error(context: &Context<'_>, failure: Failure) -> ApiError {
-    let denied = context
-        .coordinator
-        .admission()
-        .read_quorum(ConsistencyLevel::One)
-        .err();
+    let denied = context.coordinator.admission().read_quorum(ConsistencyLevel::One).err();
     denied.map_or(failure.into(), ApiError::from)
 }

@@ -93,10 +93,8 @@ impl Monitor {
             slow_requests: Warnings::new("slow requests", config.slow_lines),
             refusals: Warnings::new("refused tokens", config.refusal_lines),
             rejections: Warnings::new("rejected requests", config.rejection_lines).at_info_level(),
-            downloads: Warnings::new("downloads of backup files", config.download_lines)
-                .at_info_level(),
-            interval: logs
-                .then(|| (slow_request / SAMPLES_PER_THRESHOLD).clamp(INTERVAL_MIN, INTERVAL_MAX)),
+            downloads: Warnings::new("downloads of backup files", config.download_lines).at_info_level(),
+            interval: logs.then(|| (slow_request / SAMPLES_PER_THRESHOLD).clamp(INTERVAL_MIN, INTERVAL_MAX)),
             wake_at: None,
             wall_ms: 0,
         }
@@ -114,13 +112,7 @@ impl Monitor {
 
     /// Starts a trace, which must be ended with [`Monitor::end`]. `name` and `key` may be empty.
     #[inline]
-    pub(super) fn begin(
-        &mut self,
-        now: Instant,
-        arrival: Arrival,
-        name: &str,
-        key: &[u8],
-    ) -> TraceId {
+    pub(super) fn begin(&mut self, now: Instant, arrival: Arrival, name: &str, key: &[u8]) -> TraceId {
         if self.wake_at.is_none() {
             self.wake_at = self.interval.map(|interval| now + interval);
         }
@@ -169,12 +161,7 @@ impl Monitor {
             let trace = &self.traces[id.index()];
             self.refusals.warn(&self.logger, now, || {
                 let problem = error.problem();
-                format!(
-                    "refused token: {}: status {} {}",
-                    trace.describe(),
-                    problem.status.code(),
-                    problem.code
-                )
+                format!("refused token: {}: status {} {}", trace.describe(), problem.status.code(), problem.code)
             });
         }
     }
@@ -193,20 +180,14 @@ impl Monitor {
     pub(super) fn note_memory_wait(&mut self, id: TraceId, age: Duration) {
         let trace = &mut self.traces[id.index()];
         trace.started.0 = trace.started.0.saturating_sub(nanos(age));
-        trace.note_wait(Wait {
-            cause: Cause::Memory,
-            age,
-        });
+        trace.note_wait(Wait { cause: Cause::Memory, age });
     }
 
     /// Records that a request has been held back until now.
     pub(super) fn note_hold(&mut self, id: TraceId, now: Instant) {
         let trace = &mut self.traces[id.index()];
         if now.0.saturating_sub(trace.started.0) >= self.slow_nanos / 2 {
-            trace.note_wait(Wait {
-                cause: Cause::EarlierRequests,
-                age: now.since(trace.started),
-            });
+            trace.note_wait(Wait { cause: Cause::EarlierRequests, age: now.since(trace.started) });
         }
     }
 
@@ -281,12 +262,7 @@ impl Monitor {
     pub(crate) fn on_timer(&mut self, now: Instant) -> bool {
         self.request_log.iter_mut().for_each(RequestLog::flush);
         let mut has_summaries = false;
-        for kind in [
-            &mut self.slow_requests,
-            &mut self.refusals,
-            &mut self.rejections,
-            &mut self.downloads,
-        ] {
+        for kind in [&mut self.slow_requests, &mut self.refusals, &mut self.rejections, &mut self.downloads] {
             kind.on_timer(&self.logger, now);
             has_summaries |= kind.summary_at.is_some();
         }
@@ -294,23 +270,17 @@ impl Monitor {
             (self.traces, self.unused) = (Vec::new(), Vec::new());
         }
         let has_work = has_summaries || self.traces.iter().any(|it| it.is_timed);
-        self.wake_at = self
-            .interval
-            .filter(|_| has_work)
-            .map(|interval| now + interval);
+        self.wake_at = self.interval.filter(|_| has_work).map(|interval| now + interval);
         self.old_traces(now).next().is_some()
     }
 
     pub(crate) fn on_waits(&mut self, now: Instant, waits: &Waits) {
-        self.old_traces(now)
-            .for_each(|trace| trace.note_waits(now, waits));
+        self.old_traces(now).for_each(|trace| trace.note_waits(now, waits));
     }
 
     fn old_traces(&mut self, now: Instant) -> impl Iterator<Item = &mut Trace> {
         let age_min = self.slow_nanos / u64::from(SAMPLES_PER_THRESHOLD);
-        self.traces
-            .iter_mut()
-            .filter(move |it| it.is_timed && now.0.saturating_sub(it.started.0) >= age_min)
+        self.traces.iter_mut().filter(move |it| it.is_timed && now.0.saturating_sub(it.started.0) >= age_min)
     }
 
     /// The lines that the node's request log has dropped, or `None` if it has no such log.

@@ -26,27 +26,14 @@ pub(super) struct RequestLog {
 
 impl RequestLog {
     pub(super) fn new(file: RotatingLog) -> RequestLog {
-        RequestLog {
-            file,
-            chunk: Vec::new(),
-            time: (None, String::new()),
-            client: (None, String::new()),
-        }
+        RequestLog { file, chunk: Vec::new(), time: (None, String::new()), client: (None, String::new()) }
     }
 
     /// Appends the line of a request that has ended.
-    pub(super) fn append(
-        &mut self,
-        trace: &Trace,
-        (now, wall_ms): (Instant, u64),
-        is_complete: bool,
-    ) {
+    pub(super) fn append(&mut self, trace: &Trace, (now, wall_ms): (Instant, u64), is_complete: bool) {
         let (out, client) = (&mut self.chunk, trace.arrival.client);
         if self.time.0 != Some(wall_ms) {
-            self.time = (
-                Some(wall_ms),
-                format!("{{\"time\":\"{:.3}\"", timestamp(wall_ms)),
-            );
+            self.time = (Some(wall_ms), format!("{{\"time\":\"{:.3}\"", timestamp(wall_ms)));
         }
         if self.client.0 != Some(client) {
             self.client = (Some(client), format!(",\"client\":\"{client}\""));
@@ -60,11 +47,7 @@ impl RequestLog {
             None => out.extend_from_slice(b"null"),
         }
         put_number(out, b",\"bytes\":", trace.response_bytes);
-        put_number(
-            out,
-            b",\"duration_us\":",
-            now.0.saturating_sub(trace.started.0) / 1000,
-        );
+        put_number(out, b",\"duration_us\":", now.0.saturating_sub(trace.started.0) / 1000);
         if let Some(count) = trace.details.as_ref().and_then(|it| it.deleted) {
             put_number(out, b",\"deleted\":", count);
         }

@@ -83,11 +83,7 @@ pub(in crate::node::api) fn access_at<'o>(op: &'o Op<'_>, at: usize) -> (Option<
 }
 
 /// Returns the key group that contains the key or the range of one access of an operation.
-pub(in crate::node::api) fn group_at<'o>(
-    partitioner: Partitioner,
-    op: &'o Op<'_>,
-    at: usize,
-) -> Option<&'o [u8]> {
+pub(in crate::node::api) fn group_at<'o>(partitioner: Partitioner, op: &'o Op<'_>, at: usize) -> Option<&'o [u8]> {
     match Subject::of(op) {
         Subject::Prefix(prefix) => partitioner.group_of(prefix),
         Subject::Range(first, last) => partitioner.group_of_range(first, last),
@@ -108,9 +104,7 @@ pub(super) fn audited_action(op: &Op<'_>, header_fields: &[u8]) -> Option<String
         Op::Reconfigure(Some(change)) if !change.dry_run => {
             let mut fields = serde_json::json!(change);
             let is_default = |value: &str| ["[]", "{}", "false"].contains(&value);
-            fields
-                .as_object_mut()?
-                .retain(|_, value| !is_default(&value.to_string()));
+            fields.as_object_mut()?.retain(|_, value| !is_default(&value.to_string()));
             format!("change membership {fields}")
         }
         Op::Backup(request) => match &**request {
@@ -154,8 +148,6 @@ fn deleted_prefix<'i>(items: &'i [BatchItem<'_>], header_fields: &[u8]) -> Optio
     let length = fields::values(header_fields, PREFIX_LENGTH_FIELD).next()?;
     let length: usize = str::from_utf8(length).ok()?.parse().ok()?;
     let prefix = first.key.as_bytes().get(..length)?;
-    let is_inside = |it: &BatchItem<'_>| {
-        it.content == Content::Deleted && it.key.as_bytes().starts_with(prefix)
-    };
+    let is_inside = |it: &BatchItem<'_>| it.content == Content::Deleted && it.key.as_bytes().starts_with(prefix);
     items.iter().all(is_inside).then_some(prefix)
 }

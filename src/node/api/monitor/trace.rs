@@ -102,13 +102,9 @@ impl Trace {
     pub(super) fn note_waits(&mut self, now: Instant, waits: &Waits) {
         let (age, is_transaction) = (now.since(self.started), self.details().is_transaction);
         // A transaction also waits for keys that it does not name, such as that of its record.
-        let key =
-            (!self.key.is_empty() && !is_transaction).then(|| KeyHash::of(&self.key).fingerprint());
+        let key = (!self.key.is_empty() && !is_transaction).then(|| KeyHash::of(&self.key).fingerprint());
         if is_transaction && waits.holds_commits {
-            self.note_wait(Wait {
-                cause: Cause::Backup,
-                age,
-            });
+            self.note_wait(Wait { cause: Cause::Backup, age });
         } else if let Some(wait) = waits.longest(key, self.arrival.writes, age) {
             self.note_wait(wait);
         }
@@ -159,21 +155,12 @@ impl Trace {
     /// Returns the line of an audited request.
     pub(super) fn audit_line(&self, is_complete: bool) -> Option<String> {
         let details = self.details.as_ref()?;
-        let mut line = format!(
-            "{} asked to {}: {}",
-            self.client(),
-            details.action.as_ref()?,
-            self.result()
-        );
+        let mut line = format!("{} asked to {}: {}", self.client(), details.action.as_ref()?, self.result());
         if !is_complete {
             line += ", interrupted";
         }
         if let Some(count) = details.deleted {
-            let bound = if self.status == Some(*b"200") {
-                ""
-            } else {
-                "at least "
-            };
+            let bound = if self.status == Some(*b"200") { "" } else { "at least " };
             line += &format!(", {bound}{count} keys deleted");
         }
         Some(line)
@@ -218,13 +205,8 @@ mod tests {
         ] {
             let (mut waits, now) = (Waits::default(), Instant(1_000_000_000));
             waits.oldest_log_write = Some(Duration::from_millis(disk_ms));
-            waits
-                .proposals
-                .insert(KeyHash::of(proposed.as_bytes()).fingerprint());
-            let mut trace = Trace {
-                key: b"k".to_vec(),
-                ..Trace::default()
-            };
+            waits.proposals.insert(KeyHash::of(proposed.as_bytes()).fingerprint());
+            let mut trace = Trace { key: b"k".to_vec(), ..Trace::default() };
             trace.note_waits(now, &waits);
             let line = trace.slow_line(now, Duration::from_millis(125));
             assert!(line.ends_with(&format!("waited for {cause}")), "{line}");

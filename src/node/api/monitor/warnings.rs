@@ -16,28 +16,17 @@ pub(super) struct Warnings {
 
 impl Warnings {
     pub(super) fn new(kind: &'static str, throttle: Throttle) -> Warnings {
-        Warnings {
-            kind,
-            throttle,
-            log: Logger::warn,
-            summary_at: None,
-        }
+        Warnings { kind, throttle, log: Logger::warn, summary_at: None }
     }
 
     pub(super) fn at_info_level(self) -> Warnings {
-        Warnings {
-            log: Logger::info,
-            ..self
-        }
+        Warnings { log: Logger::info, ..self }
     }
 
     pub(super) fn warn(&mut self, logger: &Logger, now: Instant, line: impl FnOnce() -> String) {
         match self.throttle.admit(now) {
             Some(0) => (self.log)(logger, &line()),
-            Some(omitted) => (self.log)(
-                logger,
-                &format!("{}; {omitted} more since the last such line", line()),
-            ),
+            Some(omitted) => (self.log)(logger, &format!("{}; {omitted} more since the last such line", line())),
             // The margin covers another core that has logged with a slightly later time.
             None => self.summary_at = Some(now + THROTTLE_INTERVAL + THROTTLE_INTERVAL / 4),
         }
@@ -47,10 +36,7 @@ impl Warnings {
         if self.summary_at.take_if(|at| *at <= now).is_some()
             && let Some(omitted) = self.throttle.take_omitted(now)
         {
-            (self.log)(
-                logger,
-                &format!("{}: {omitted} more since the last such line", self.kind),
-            );
+            (self.log)(logger, &format!("{}: {omitted} more since the last such line", self.kind));
         }
     }
 }

@@ -14,36 +14,23 @@ impl PrefixRules {
     /// Applies the rules to an operation, on a node with these defaults.
     #[inline(never)]
     pub(in crate::node::api) fn apply(&self, op: &mut Op<'_>, node: DefaultLevels) {
-        let choice = |default| LevelChoice {
-            default,
-            may_lower: true,
-            has_zone: node.has_zone,
-        };
+        let choice = |default| LevelChoice { default, may_lower: true, has_zone: node.has_zone };
         let (read, write) = (choice(node.read), choice(node.write));
         match op {
             Op::Get { key, level, .. } => read.fill(level, [self.of_key(key)]),
-            Op::MultiGet { keys, level, .. } => {
-                read.fill(level, keys.iter().map(|key| self.of_key(key)))
-            }
-            Op::Scan {
-                from, to, level, ..
-            } => read.fill(level, self.of_range(from.as_deref(), to.as_deref())),
+            Op::MultiGet { keys, level, .. } => read.fill(level, keys.iter().map(|key| self.of_key(key))),
+            Op::Scan { from, to, level, .. } => read.fill(level, self.of_range(from.as_deref(), to.as_deref())),
             Op::Watch(watch) => {
                 if let WatchMode::LongPoll(poll) = &mut watch.mode {
                     read.fill(&mut poll.level, [self.of_key(&watch.keys.prefix)]);
                 }
             }
-            Op::Write(KeyWrite {
-                key,
-                content,
-                effect,
-                options,
-            }) => {
+            Op::Write(KeyWrite { key, content, effect, options }) => {
                 let rule = self.of_key(key);
                 rule.fill_expiry(&mut options.expiry, content, effect);
                 // An idempotency key takes effect only with a majority.
-                let is_deduplicated = options.idempotency_key.is_some()
-                    && rank(node.write) >= rank(ConsistencyLevel::Quorum);
+                let is_deduplicated =
+                    options.idempotency_key.is_some() && rank(node.write) >= rank(ConsistencyLevel::Quorum);
                 let choice = match options.condition.is_some() || is_deduplicated {
                     true => write.at_least(ConsistencyLevel::Quorum),
                     false => write,
@@ -51,16 +38,9 @@ impl PrefixRules {
                 choice.fill(&mut options.level, [rule]);
             }
             Op::Batch(items, level) => {
-                write.fill(
-                    level,
-                    items.iter().map(|item| self.of_key(item.key.as_bytes())),
-                );
+                write.fill(level, items.iter().map(|item| self.of_key(item.key.as_bytes())));
                 for item in items {
-                    self.of_key(item.key.as_bytes()).fill_expiry(
-                        &mut item.expiry,
-                        &item.content,
-                        &mut Effect::Replace,
-                    );
+                    self.of_key(item.key.as_bytes()).fill_expiry(&mut item.expiry, &item.content, &mut Effect::Replace);
                 }
             }
             Op::Transaction(request) => {
@@ -73,10 +53,7 @@ impl PrefixRules {
                     _ => ConsistencyLevel::Quorum,
                 };
                 let to = [&request.prefix[..], b"\xff"].concat();
-                write.at_least(least).fill(
-                    &mut request.level,
-                    self.of_range(Some(&request.from), Some(&to)),
-                );
+                write.at_least(least).fill(&mut request.level, self.of_range(Some(&request.from), Some(&to)));
             }
             _ => {}
         }
@@ -102,9 +79,7 @@ impl Rule {
         };
         match (content, effect) {
             (Content::Deleted, _) | (_, Effect::KeepExpiry | Effect::KeepValue) => return,
-            (_, Effect::Increment(increment)) => {
-                increment.ttl_ms = NonZeroU64::new(ttl.as_millis() as u64)
-            }
+            (_, Effect::Increment(increment)) => increment.ttl_ms = NonZeroU64::new(ttl.as_millis() as u64),
             (_, Effect::Replace | Effect::Peek | Effect::Step(..)) => {}
         }
         *expiry = Some(Expiry::ByRule(ttl));
@@ -123,11 +98,7 @@ struct LevelChoice {
 impl LevelChoice {
     /// Returns the choice for a request that needs `least` anyway, and that a rule can only make stricter.
     fn at_least(self, least: ConsistencyLevel) -> LevelChoice {
-        LevelChoice {
-            default: stricter(self.default, least),
-            may_lower: false,
-            ..self
-        }
+        LevelChoice { default: stricter(self.default, least), may_lower: false, ..self }
     }
 
     /// Sets `level` to the strictest one of the request's keys, unless the client has chosen it.

@@ -29,16 +29,10 @@ impl PrefixRules {
         for prefix in rules.keys().map(String::as_bytes) {
             starts.insert(prefix.to_vec());
             // UTF-8 has no byte 0xff, so this cannot overflow.
-            starts.extend(
-                prefix
-                    .split_last()
-                    .map(|(last, rest)| [rest, &[last + 1]].concat()),
-            );
+            starts.extend(prefix.split_last().map(|(last, rest)| [rest, &[last + 1]].concat()));
         }
         let with_rule = |start: Vec<u8>| {
-            let longest = rules
-                .iter()
-                .rfind(|(prefix, _)| start.starts_with(prefix.as_bytes()));
+            let longest = rules.iter().rfind(|(prefix, _)| start.starts_with(prefix.as_bytes()));
             (start, longest.map_or(Rule::default(), |(_, rule)| *rule))
         };
         let mut intervals: Vec<_> = starts.into_iter().map(with_rule).collect();
@@ -48,9 +42,7 @@ impl PrefixRules {
 
     /// Returns true if the rules change no request.
     pub(crate) fn is_empty(&self) -> bool {
-        self.intervals
-            .iter()
-            .all(|(_, rule)| *rule == Rule::default())
+        self.intervals.iter().all(|(_, rule)| *rule == Rule::default())
     }
 
     /// Returns the number by which members compare their rules, or 0 without rules. It depends only on their effect,
@@ -61,10 +53,7 @@ impl PrefixRules {
         }
         let mut bytes = Vec::new();
         for (start, rule) in &self.intervals {
-            let (ttl_ms, level) = (
-                rule.ttl.unwrap_or_default().as_millis(),
-                rule.level.name().unwrap_or_default(),
-            );
+            let (ttl_ms, level) = (rule.ttl.unwrap_or_default().as_millis(), rule.level.name().unwrap_or_default());
             bytes.extend(format!("{ttl_ms} {level} {} ", start.len()).bytes());
             bytes.extend(start);
         }

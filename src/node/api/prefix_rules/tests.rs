@@ -17,41 +17,21 @@ fn rules(levels: &[(&str, ConsistencyLevel)]) -> PrefixRules {
 fn check(request: &str, node: DefaultLevels, want: ConsistencyLevel) {
     let mut parts = request.split('|');
     let [line, body, field] = ["", "", "A: b"].map(|absent| parts.next().unwrap_or(absent));
-    let bytes = format!(
-        "{line} HTTP/1.1\r\nHost: h\r\n{field}\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
+    let bytes = format!("{line} HTTP/1.1\r\nHost: h\r\n{field}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     let mut parser = Parser::new(1000);
     let Next::Request { request, .. } = parser.next(bytes.as_bytes(), &|_| None) else {
         panic!("{line} is not a request")
     };
-    let mut op = decode(
-        &request,
-        &AccessPolicy::default(),
-        false,
-        &mut Default::default(),
-    )
-    .expect(line);
-    let levels = [
-        ("a/", All),
-        ("a/free/", Unset),
-        ("a/one/", One),
-        ("l/", LocalQuorum),
-        ("o/", One),
-        ("q/", Quorum),
-    ];
+    let mut op = decode(&request, &AccessPolicy::default(), false, &mut Default::default()).expect(line);
+    let levels = [("a/", All), ("a/free/", Unset), ("a/one/", One), ("l/", LocalQuorum), ("o/", One), ("q/", Quorum)];
     rules(&levels).apply(&mut op, node);
     let text = match &op {
         // The options of its items have a level too, which is not used.
         Op::Transaction(request) => format!("level: {:?}", request.level),
         op => format!("{op:?}"),
     };
-    let is_wanted =
-        text.contains(&format!("level: {want:?}")) || text.ends_with(&format!("], {want:?})"));
-    assert!(
-        is_wanted,
-        "{line} {body} on {node:?} is not {want:?}: {text}"
-    );
+    let is_wanted = text.contains(&format!("level: {want:?}")) || text.ends_with(&format!("], {want:?})"));
+    assert!(is_wanted, "{line} {body} on {node:?} is not {want:?}: {text}");
 }
 
 /// Requests, and their levels on nodes whose default is `one`, `local_quorum` and `quorum`.
@@ -96,30 +76,14 @@ const LEVELS: &[(&str, [ConsistencyLevel; 3])] = &[
 fn a_request_gets_the_strictest_level_of_its_keys() {
     for (request, levels) in LEVELS {
         for (default, want) in [One, LocalQuorum, Quorum].into_iter().zip(levels) {
-            check(
-                request,
-                DefaultLevels {
-                    read: default,
-                    write: default,
-                    has_zone: true,
-                },
-                *want,
-            );
+            check(request, DefaultLevels { read: default, write: default, has_zone: true }, *want);
         }
     }
 }
 
 #[test]
 fn a_node_without_a_zone_uses_quorum_for_local_quorum() {
-    check(
-        "GET /kv/l/k",
-        DefaultLevels {
-            read: One,
-            write: One,
-            has_zone: false,
-        },
-        Quorum,
-    );
+    check("GET /kv/l/k", DefaultLevels { read: One, write: One, has_zone: false }, Quorum);
 }
 
 #[test]

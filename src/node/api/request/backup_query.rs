@@ -17,9 +17,7 @@ pub(super) fn backup(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
         _ => match parameters(request, &routes::BACKUP_GET_PARAMS)? {
             [None, None] => BackupRequest::List,
             [name, part] => {
-                let part = part
-                    .as_deref()
-                    .map_or(Some(BackupPart::All), BackupPart::new);
+                let part = part.as_deref().map_or(Some(BackupPart::All), BackupPart::new);
                 let part = part.ok_or(ApiError::BadParameter(BackupPart::RULE))?;
                 BackupRequest::Download(backup_name(name.as_deref())?, part)
             }

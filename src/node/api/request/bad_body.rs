@@ -11,9 +11,6 @@ pub(crate) struct BodyError {
 
 impl BodyError {
     pub(crate) fn new(text: impl Into<String>) -> BodyError {
-        BodyError {
-            status: Status::BadRequest,
-            text: text.into(),
-        }
+        BodyError { status: Status::BadRequest, text: text.into() }
     }
 }

@@ -16,45 +16,22 @@ use crate::node::api::response::error::ApiError;
 /// deletion and cannot be honoured is refused, because more keys would be deleted than the client meant.
 pub(super) fn prefix_head(
     request: &Request<'_>,
-    [
-        key,
-        consistency,
-        replicas,
-        condition,
-        prefix,
-        limit,
-        cursor,
-        start,
-    ]: query::Values<'_, 8>,
+    [key, consistency, replicas, condition, prefix, limit, cursor, start]: query::Values<'_, 8>,
 ) -> Result<Box<PrefixDeleteRequest>, ApiError> {
     let prefix = match prefix.map(Cow::into_owned) {
-        None => Err(ApiError::BadParameter(
-            "limit, cursor and start go with prefix",
-        )),
-        Some(_) if key.is_some() => Err(ApiError::BadParameter(
-            "delete takes key or prefix, not both",
-        )),
+        None => Err(ApiError::BadParameter("limit, cursor and start go with prefix")),
+        Some(_) if key.is_some() => Err(ApiError::BadParameter("delete takes key or prefix, not both")),
         Some(prefix) => match prefix.len() {
-            0 => Err(ApiError::BadParameter(
-                "prefix is empty: that would be every key",
-            )),
+            0 => Err(ApiError::BadParameter("prefix is empty: that would be every key")),
             1..=KEY_BYTES_MAX => Ok(prefix),
             bytes => Err(ApiError::KeyTooLong { bytes }),
         },
     }?;
-    if condition.is_some()
-        || fields::values(request.fields, "Idempotency-Key")
-            .next()
-            .is_some()
-    {
-        return Err(ApiError::BadCondition(
-            "if and Idempotency-Key are for the deletion of one key, not of a prefix",
-        ));
+    if condition.is_some() || fields::values(request.fields, "Idempotency-Key").next().is_some() {
+        return Err(ApiError::BadCondition("if and Idempotency-Key are for the deletion of one key, not of a prefix"));
     }
     let cursor = cursor.filter(|cursor| !cursor.is_empty());
-    let cursor = cursor
-        .map(|cursor| scan_cursor::decode(&cursor, false))
-        .transpose()?;
+    let cursor = cursor.map(|cursor| scan_cursor::decode(&cursor, false)).transpose()?;
     let lower_bounds = cursor.into_iter().chain(start.map(Cow::into_owned));
     let limit = limit.as_deref().map(parse_limit).transpose()?;
     Ok(Box::new(PrefixDeleteRequest {
@@ -67,10 +44,7 @@ pub(super) fn prefix_head(
 }
 
 /// Refuses a body, which could name a key or a condition. Some clients send `{}` with every `POST`.
-pub(super) fn prefix_body(
-    body: &[u8],
-    request: Box<PrefixDeleteRequest>,
-) -> Result<Op<'static>, ApiError> {
+pub(super) fn prefix_body(body: &[u8], request: Box<PrefixDeleteRequest>) -> Result<Op<'static>, ApiError> {
     match body.trim_ascii() {
         b"" | b"{}" => Ok(Op::DeletePrefix(request)),
         _ => Err(ApiError::BadParameter(

@@ -16,16 +16,12 @@ pub(in crate::node::api) const IF_NONE_MATCH: &str = "If-None-Match";
 const IF_RANGE: &str = "If-Range";
 
 /// No clock reaches this version, so a condition on it is always false. Zero would match a key that was never written.
-const NO_VERSION: Version = Version {
-    hlc: u64::MAX,
-    origin: u32::MAX,
-};
+const NO_VERSION: Version = Version { hlc: u64::MAX, origin: u32::MAX };
 
 /// What Caddy and Apache append to a tag when they compress a response.
 const CODING_SUFFIXES: [&[u8]; 4] = [b"-gzip", b"-br", b"-zstd", b"-deflate"];
 
-const MALFORMED: &str =
-    "If-Match of a write is * or a list of at least one ETag, each with its double quotes";
+const MALFORMED: &str = "If-Match of a write is * or a list of at least one ETag, each with its double quotes";
 const CHANGED_BY_PROXY: &str = "a proxy that compresses responses has probably changed this ETag (W/ or a suffix like -gzip), \
      so it can never match; put X-KV-Version in double quotes to get one ETag that can, or pass it as if=";
 
@@ -71,9 +67,7 @@ impl Element {
 }
 
 fn has_coding_suffix(tag: &[u8]) -> bool {
-    let mut stripped = CODING_SUFFIXES
-        .iter()
-        .filter_map(|it| tag.strip_suffix(*it));
+    let mut stripped = CODING_SUFFIXES.iter().filter_map(|it| tag.strip_suffix(*it));
     stripped.any(|version| Version::parse(version).is_some())
 }
 
@@ -101,8 +95,7 @@ pub(in crate::node::api) fn highest(fields: &[u8], name: &str) -> Option<Tag> {
 
 /// Returns the range of a `GET` below `/kv/`. Other requests ignore `Range`.
 fn requested_range(request: &Request<'_>) -> Option<ByteRange> {
-    let applies =
-        request.has_range && request.method == Method::Get && request.path.starts_with(BYTES_PATH);
+    let applies = request.has_range && request.method == Method::Get && request.path.starts_with(BYTES_PATH);
     applies.then(|| ByteRange::of(request.fields))?
 }
 
@@ -113,10 +106,7 @@ pub(in crate::node::api) fn unconditional_range(request: &Request<'_>) -> Option
 
 /// Returns the range of a read with the version in its `If-Range`. A date or a weak tag never matches.
 fn conditional_range(request: &Request<'_>) -> Option<(ByteRange, Version)> {
-    let (range, mut tags) = (
-        requested_range(request)?,
-        elements(request.fields, IF_RANGE),
-    );
+    let (range, mut tags) = (requested_range(request)?, elements(request.fields, IF_RANGE));
     match (tags.next(), tags.next()) {
         (Some(Element::Ours(version)), None) => Some((range, version)),
         _ => None,
@@ -149,11 +139,7 @@ impl TagLists {
 
     /// Makes each condition of `options` name the version that was found, if its list has that version. Adds the range
     /// if `If-Range` names that version.
-    pub(in crate::node::api) fn select(
-        &self,
-        options: ResponseOptions,
-        found: Option<Entry<'_>>,
-    ) -> ResponseOptions {
+    pub(in crate::node::api) fn select(&self, options: ResponseOptions, found: Option<Entry<'_>>) -> ResponseOptions {
         let found = found.map(|entry| entry.client_view(0).0.version);
         let listed = |list: &[Version]| found.filter(|it| list.contains(it)).map(Tag::Version);
         let if_range = self.if_range.filter(|(_, version)| found == Some(*version));
@@ -170,9 +156,7 @@ impl TagLists {
 ///
 /// A tag that a proxy has changed gets `400`, because after a `412` the client would read the same tag again and retry
 /// forever.
-pub(super) fn if_match_of_write(
-    fields: &[u8],
-) -> Result<Option<(Condition, Vec<Version>)>, ApiError> {
+pub(super) fn if_match_of_write(fields: &[u8]) -> Result<Option<(Condition, Vec<Version>)>, ApiError> {
     let mut list: Vec<Element> = elements(fields, IF_MATCH).collect();
     if list.is_empty() {
         return Ok(None);

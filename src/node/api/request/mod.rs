@@ -21,8 +21,8 @@ use super::response::row_format::RowFormat;
 use super::ui;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::{
-    BATCH_BODY_BYTES_MAX, CHANGE_REQUEST_BYTES_MAX, KEY_BYTES_MAX, MGET_BODY_BYTES_MAX,
-    PUT_BODY_BYTES_MAX, TRANSACTION_BODY_BYTES_MAX, VALUE_BYTES_MAX,
+    BATCH_BODY_BYTES_MAX, CHANGE_REQUEST_BYTES_MAX, KEY_BYTES_MAX, MGET_BODY_BYTES_MAX, PUT_BODY_BYTES_MAX,
+    TRANSACTION_BODY_BYTES_MAX, VALUE_BYTES_MAX,
 };
 use crate::base::record::is_reserved_key;
 use crate::base::text;
@@ -85,11 +85,7 @@ pub(crate) const ANY_BODY_BYTES_MAX: u32 = UNWANTED_BODY_BYTES_MAX as u32;
 
 /// Returns the maximum body length that the parser may accept after this head, or `None` if [`decode`] will refuse the
 /// request regardless of its body.
-pub(crate) fn body_limit(
-    request: &Request<'_>,
-    policy: &AccessPolicy,
-    checks_host: bool,
-) -> Option<usize> {
+pub(crate) fn body_limit(request: &Request<'_>, policy: &AccessPolicy, checks_host: bool) -> Option<usize> {
     let route = check_access(request, policy, checks_host, &mut Caller::default()).ok()?;
     match decode_head(route, request, policy).ok()? {
         DecodedHead::Complete(_)
@@ -115,11 +111,7 @@ pub(crate) fn decode<'a, 'p>(
     caller: &mut Caller<'p>,
 ) -> Result<Op<'a>, ApiError> {
     let route = check_access(request, policy, checks_host, caller)?;
-    match (
-        route.map(|route| route.target),
-        request.method,
-        caller.scope,
-    ) {
+    match (route.map(|route| route.target), request.method, caller.scope) {
         // The general way has the same result, but copies the operation three times.
         (Some(target @ (Target::Get | Target::Bytes)), Method::Get, None) => read(target, request),
         (.., scope) => decode_allowed(route, request, policy, scope),
@@ -137,9 +129,7 @@ fn decode_allowed<'a>(
     let head = decode_head(route, request, policy)?;
     let decoded = decode_body(request, head);
     if matches!(&decoded, Ok(Op::Transaction(it)) if it.writes()) {
-        policy
-            .tokens
-            .authorize(request.authorization, Right::Write)?;
+        policy.tokens.authorize(request.authorization, Right::Write)?;
     }
     if let (Some(scope), Ok(op)) = (scope, &decoded) {
         scope_check::check(scope, op)?;
@@ -155,9 +145,7 @@ fn decode_body<'a>(request: &Request<'a>, head: DecodedHead<'a>) -> Result<Op<'a
         DecodedHead::Complete(op) => Ok(op),
         DecodedHead::WithoutBody(op) => Ok(update_query::check_no_body(request).map(|()| op)?),
         DecodedHead::DeletePrefix(deletion) => delete_query::prefix_body(request.body, deletion),
-        DecodedHead::MultiGet(level, format) => {
-            multi_row_query::mget_body(request.body, (level, format))
-        }
+        DecodedHead::MultiGet(level, format) => multi_row_query::mget_body(request.body, (level, format)),
         DecodedHead::Transaction(level) => transaction::decode_body(request.body, level),
         DecodedHead::TerraformState(head) => tfstate::decode_body(request, *head),
         DecodedHead::Reconfigure => {
@@ -189,9 +177,7 @@ fn decode_body<'a>(request: &Request<'a>, head: DecodedHead<'a>) -> Result<Op<'a
             let write_options = write_options.merge(&body_options, key_fields)?;
             Ok(Op::write(key, Content::Deleted, write_options))
         }
-        DecodedHead::Delete(None, _) if request.body.is_empty() => {
-            Err(ApiError::MissingKey(NO_KEY))
-        }
+        DecodedHead::Delete(None, _) if request.body.is_empty() => Err(ApiError::MissingKey(NO_KEY)),
         DecodedHead::Delete(None, write_options) => {
             let (key, body_options) = body::parse_delete(request.body)?;
             let write_options = write_options.merge(&body_options, key_fields)?;
@@ -246,9 +232,7 @@ fn check_access<'p>(
     let route = ROUTES.iter().find(|route| route.matches(request.path));
     caller.route = route.map_or(&[], |route| route.path);
     if let Some(needed) = required_right(route, request.method) {
-        caller.scope = policy
-            .tokens
-            .identify(request.authorization, needed, &mut caller.name)?;
+        caller.scope = policy.tokens.identify(request.authorization, needed, &mut caller.name)?;
     }
     query::check(request.query)?;
     match route {
@@ -310,8 +294,7 @@ fn decode_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<
         (Target::Batch, Method::Post) => {
             let [consistency, replicas, ttl, ends] = parameters(request, &routes::BATCH_PARAMS)?;
             let options = [ttl.as_deref(), ends.as_deref(), None];
-            return WriteOptions::from_head(request, level(consistency, replicas)?, options)
-                .map(DecodedHead::Batch);
+            return WriteOptions::from_head(request, level(consistency, replicas)?, options).map(DecodedHead::Batch);
         }
         (Target::Bytes, Method::Post | Method::Put) => {
             let key = key_from_path(request.path)?;
@@ -321,11 +304,7 @@ fn decode_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<
         (Target::Delete, Method::Post | Method::Delete) => return delete_key_or_prefix(request),
         (Target::Bytes, Method::Delete) => {
             let key = Some(key_from_path(request.path)?);
-            return delete(
-                request,
-                key,
-                parameters(request, &routes::KV_DELETE_PARAMS)?,
-            );
+            return delete(request, key, parameters(request, &routes::KV_DELETE_PARAMS)?);
         }
         (Target::Increment, Method::Post) => {
             return update_query::increment(request).map(DecodedHead::WithoutBody);
@@ -349,21 +328,14 @@ fn decode_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<
 }
 
 /// Decodes a request to one of the less frequently used endpoints.
-fn decode_other_route<'a>(
-    route: &Route,
-    request: &Request<'a>,
-) -> Result<DecodedHead<'a>, ApiError> {
+fn decode_other_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<'a>, ApiError> {
     let op = match (route.target, request.method) {
-        (Target::Metrics, Method::Get | Method::Head) => Op::Metrics {
-            prometheus: wants_prometheus(request)?,
-        },
+        (Target::Metrics, Method::Get | Method::Head) => Op::Metrics { prometheus: wants_prometheus(request)? },
         (Target::Cluster, Method::Get | Method::Head) => Op::Cluster,
         (Target::Cluster, Method::Post) => {
             return parameters(request, &[]).map(|[]| DecodedHead::Reconfigure);
         }
-        (Target::Cluster, Method::Delete) => {
-            parameters(request, &[]).map(|[]| Op::Reconfigure(None))?
-        }
+        (Target::Cluster, Method::Delete) => parameters(request, &[]).map(|[]| Op::Reconfigure(None))?,
         (Target::Compact, Method::Get | Method::Head | Method::Post) => {
             let starts = request.method == Method::Post;
             parameters(request, &[]).map(|[]| Op::Compaction { starts })?
@@ -382,9 +354,7 @@ fn decode_other_route<'a>(
         (Target::Peer, Method::Get) => Op::Peer,
         (Target::Health, Method::Get | Method::Head) => Op::Health,
         (Target::Ready, Method::Get | Method::Head) => Op::Ready,
-        (Target::Backup, Method::Get | Method::Head | Method::Post | Method::Delete) => {
-            backup_query::backup(request)?
-        }
+        (Target::Backup, Method::Get | Method::Head | Method::Post | Method::Delete) => backup_query::backup(request)?,
         (Target::BackupHold, Method::Post) => backup_query::hold(request)?,
         (Target::OpenApi, Method::Get | Method::Head) => Op::OpenApi,
         (Target::Page, Method::Get | Method::Head) => {
@@ -414,10 +384,7 @@ fn key_from_query(key: Option<Cow<'_, [u8]>>) -> Result<Cow<'_, [u8]>, ApiError>
 }
 
 fn options<'a>(request: &Request<'a>, allow: &'static str) -> Op<'a> {
-    Op::Options {
-        allow,
-        requested_headers: access_policy::requested_headers(request.fields).into(),
-    }
+    Op::Options { allow, requested_headers: access_policy::requested_headers(request.fields).into() }
 }
 
 /// Returns the key of a path below `/kv/`, which is the rest of the path including any slashes.
@@ -487,16 +454,7 @@ fn put_options(request: &Request<'_>) -> Result<WriteOptions, ApiError> {
 /// Decodes the head of a request to `/delete`.
 fn delete_key_or_prefix<'a>(request: &Request<'a>) -> Result<DecodedHead<'a>, ApiError> {
     match parameters(request, &routes::DELETE_PARAMS)? {
-        [
-            key,
-            consistency,
-            replicas,
-            condition,
-            None,
-            None,
-            None,
-            None,
-        ] => {
+        [key, consistency, replicas, condition, None, None, None, None] => {
             let key = key.map(|key| validate_key(key, NO_KEY)).transpose()?;
             delete(request, key, [consistency, replicas, condition])
         }
@@ -518,10 +476,7 @@ fn delete<'a>(
 /// Parses the consistency level from either its name in `?consistency=` or a number of replicas (`w` for writes, `r`
 /// for reads).
 #[inline(always)]
-fn level(
-    consistency: Option<Cow<'_, [u8]>>,
-    replicas: Option<Cow<'_, [u8]>>,
-) -> Result<ConsistencyLevel, ApiError> {
+fn level(consistency: Option<Cow<'_, [u8]>>, replicas: Option<Cow<'_, [u8]>>) -> Result<ConsistencyLevel, ApiError> {
     let level = match (consistency, replicas) {
         (None, None) => return Ok(ConsistencyLevel::Default),
         (Some(consistency), None) => ConsistencyLevel::parse(&consistency),
@@ -567,9 +522,7 @@ fn get<'a>(
             key,
             level,
             after,
-            tags: (request.is_conditional || request.has_range)
-                .then(|| TagLists::of(request))
-                .flatten(),
+            tags: (request.is_conditional || request.has_range).then(|| TagLists::of(request)).flatten(),
         }),
         Some(wait) => watch_query::poll(request, &key, (level, after), &wait),
     }

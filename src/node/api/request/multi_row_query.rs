@@ -21,21 +21,8 @@ use crate::node::coordinator::scan::merge::listing::Delimiter;
 /// Empty values count as absent, as in the original Go program. A `cursor` narrows the range to the keys that earlier
 /// pages have not covered.
 pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
-    let [
-        start,
-        end,
-        prefix,
-        limit,
-        consistency,
-        replicas,
-        format,
-        keys,
-        count,
-        reverse,
-        cursor,
-        delimiter,
-        sizes,
-    ] = parameters(request, &SCAN_PARAMS)?;
+    let [start, end, prefix, limit, consistency, replicas, format, keys, count, reverse, cursor, delimiter, sizes] =
+        parameters(request, &SCAN_PARAMS)?;
     let delimiter = parse_delimiter(delimiter.as_deref(), prefix.as_deref())?;
     let present = |end: Option<Cow<'a, [u8]>>| end.filter(|end| !end.is_empty());
     let (mut from, mut to) = (present(start), present(end));
@@ -46,11 +33,7 @@ pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
         to = Some(to.into_iter().fold(upper_bound, Ord::min));
     }
     let rows_max = limit.as_deref().map(parse_limit).transpose()?;
-    let (keys, count, reverse) = (
-        parse_switch(keys)?,
-        parse_switch(count)?,
-        parse_switch(reverse)?,
-    );
+    let (keys, count, reverse) = (parse_switch(keys)?, parse_switch(count)?, parse_switch(reverse)?);
     if let Some(cursor) = present(cursor) {
         let next = Cow::Owned(scan_cursor::decode(&cursor, reverse)?);
         match reverse {
@@ -61,9 +44,7 @@ pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
     let row_format = match with_sizes(row_format(format, keys)?, sizes)? {
         RowFormat::Object if count && !reverse => RowFormat::Count,
         _ if count => {
-            return Err(ApiError::BadParameter(
-                "count cannot be combined with keys, reverse or format=ndjson",
-            ));
+            return Err(ApiError::BadParameter("count cannot be combined with keys, reverse or format=ndjson"));
         }
         row_format => row_format,
     };
@@ -85,16 +66,12 @@ pub(super) fn parse_limit(limit: &[u8]) -> Result<u64, ApiError> {
 }
 
 /// Parses the `delimiter` of a scan. It must be UTF-8, or it could cut a common prefix in the middle of a character.
-fn parse_delimiter(
-    delimiter: Option<&[u8]>,
-    prefix: Option<&[u8]>,
-) -> Result<Option<Box<Delimiter>>, ApiError> {
+fn parse_delimiter(delimiter: Option<&[u8]>, prefix: Option<&[u8]>) -> Result<Option<Box<Delimiter>>, ApiError> {
     match delimiter {
         None | Some(b"") => Ok(None),
-        Some(bytes) if str::from_utf8(bytes).is_ok() => Ok(Some(Box::new(Delimiter {
-            bytes: bytes.into(),
-            prefix_len: prefix.map_or(0, <[u8]>::len),
-        }))),
+        Some(bytes) if str::from_utf8(bytes).is_ok() => {
+            Ok(Some(Box::new(Delimiter { bytes: bytes.into(), prefix_len: prefix.map_or(0, <[u8]>::len) })))
+        }
         Some(_) => Err(ApiError::BadParameter("delimiter must be UTF-8")),
     }
 }
@@ -116,32 +93,23 @@ pub(super) fn mget_body(
     (level, row_format): (ConsistencyLevel, RowFormat),
 ) -> Result<Op<'static>, ApiError> {
     let (keys, body_level) = parse_keys(body)?;
-    Ok(Op::MultiGet {
-        keys,
-        level: merge_levels(level, body_level)?,
-        row_format,
-    })
+    Ok(Op::MultiGet { keys, level: merge_levels(level, body_level)?, row_format })
 }
 
 /// Decodes `GET /mget`.
 pub(super) fn mget(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
     let taken = query::take_many(request.query, &MGET_PARAMS);
-    let (keys, [_, format, consistency, replicas]) =
-        taken.map_err(|bad| bad_query(bad, &MGET_PARAMS))?;
-    let keys = keys
-        .into_iter()
-        .map(|key| validate_key(key, NO_KEY).map(Cow::into_owned));
+    let (keys, [_, format, consistency, replicas]) = taken.map_err(|bad| bad_query(bad, &MGET_PARAMS))?;
+    let keys = keys.into_iter().map(|key| validate_key(key, NO_KEY).map(Cow::into_owned));
     let mut keys = keys.collect::<Result<Vec<_>, _>>()?;
     keys.sort_unstable();
     keys.dedup();
     match keys.len() {
         0 => Err(ApiError::MissingKey(NO_KEY)),
         1..=MGET_KEYS_MAX if request.after.is_some() => Err(AFTER_IN_MGET),
-        1..=MGET_KEYS_MAX => Ok(Op::MultiGet {
-            keys,
-            level: level(consistency, replicas)?,
-            row_format: row_format(format, false)?,
-        }),
+        1..=MGET_KEYS_MAX => {
+            Ok(Op::MultiGet { keys, level: level(consistency, replicas)?, row_format: row_format(format, false)? })
+        }
         _ => Err(ApiError::TooManyKeys),
     }
 }
@@ -173,8 +141,6 @@ pub(super) fn parse_switch(switch: Option<Cow<'_, [u8]>>) -> Result<bool, ApiErr
     match switch.as_deref() {
         Some(b"" | b"1" | b"true" | b"True") => Ok(true),
         None | Some(b"0" | b"false" | b"False") => Ok(false),
-        _ => Err(ApiError::BadParameter(
-            "keys, count and reverse are true or false; /mget reads a list of keys",
-        )),
+        _ => Err(ApiError::BadParameter("keys, count and reverse are true or false; /mget reads a list of keys")),
     }
 }

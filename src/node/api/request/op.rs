@@ -127,15 +127,10 @@ impl TransactionRequest<'_> {
     fn into_owned(self) -> TransactionRequest<'static> {
         let items = self.items.into_iter().map(|item| TransactionItem {
             key: item.key.into_owned().into(),
-            write: item
-                .write
-                .map(|(content, effect)| (content.into_owned(), effect)),
+            write: item.write.map(|(content, effect)| (content.into_owned(), effect)),
             options: item.options,
         });
-        TransactionRequest {
-            items: items.collect(),
-            level: self.level,
-        }
+        TransactionRequest { items: items.collect(), level: self.level }
     }
 }
 
@@ -208,12 +203,7 @@ impl<'a> Op<'a> {
     #[inline]
     pub(crate) fn write(key: Cow<'a, [u8]>, content: Content<'a>, options: WriteOptions) -> Op<'a> {
         let effect = options.put_effect();
-        Op::Write(KeyWrite {
-            key,
-            content,
-            effect,
-            options,
-        })
+        Op::Write(KeyWrite { key, content, effect, options })
     }
 
     /// Moves the operation out, and leaves a placeholder. Operations are large, so they are passed by reference until
@@ -264,11 +254,7 @@ impl<'a> Op<'a> {
 
     /// Returns true if the operation reads or writes keys.
     pub(crate) fn accesses_keys(&self) -> bool {
-        self.access() != Access::None
-            && !matches!(
-                self,
-                Op::Metrics { .. } | Op::Backup(_) | Op::Compaction { .. }
-            )
+        self.access() != Access::None && !matches!(self, Op::Metrics { .. } | Op::Backup(_) | Op::Compaction { .. })
     }
 
     /// Returns how the operation accesses stored data.

@@ -98,31 +98,12 @@ pub(in crate::node::api) const ROUTES: &[Route] = &[
 pub(super) const GET_PARAMS: [&str; 3] = ["key", "consistency", "r"];
 pub(super) const KV_GET_PARAMS: [&str; 3] = ["consistency", "r", "wait"];
 pub(super) const PUT_PARAMS: [&str; 5] = ["consistency", "w", "ttl", "ends", "if"];
-pub(super) const INCR_PARAMS: [&str; 9] = [
-    "key",
-    "by",
-    "min",
-    "max",
-    "ttl",
-    "ends",
-    "consistency",
-    "w",
-    "if",
-];
+pub(super) const INCR_PARAMS: [&str; 9] = ["key", "by", "min", "max", "ttl", "ends", "consistency", "w", "if"];
 pub(super) const EXPIRE_PARAMS: [&str; 6] = ["key", "ttl", "ends", "if", "consistency", "w"];
 pub(super) const BATCH_PARAMS: [&str; 4] = ["consistency", "w", "ttl", "ends"];
 pub(super) const TXN_PARAMS: [&str; 2] = ["consistency", "w"];
 pub(super) const KV_DELETE_PARAMS: [&str; 3] = ["consistency", "w", "if"];
-pub(super) const DELETE_PARAMS: [&str; 8] = [
-    "key",
-    "consistency",
-    "w",
-    "if",
-    "prefix",
-    "limit",
-    "cursor",
-    "start",
-];
+pub(super) const DELETE_PARAMS: [&str; 8] = ["key", "consistency", "w", "if", "prefix", "limit", "cursor", "start"];
 pub(super) const MGET_PARAMS: [&str; 4] = ["key", "format", "consistency", "r"];
 pub(super) const MGET_POST_PARAMS: [&str; 3] = ["format", "consistency", "r"];
 pub(super) const SCAN_PARAMS: [&str; 13] = [
@@ -151,8 +132,7 @@ pub(super) const BACKUP_HOLD_PARAMS: [&str; 2] = ["name", "step"];
 pub(super) const ALLOW_ANY: &str = "GET, HEAD, POST, PUT, DELETE, PROPFIND, LOCK, UNLOCK, OPTIONS";
 
 /// The list of endpoints that is shown for `/` and for an unknown path.
-pub(in crate::node::api) const ENDPOINTS: &str =
-    "  POST /put             {\"key\":\"k\",\"value\":\"v\"}
+pub(in crate::node::api) const ENDPOINTS: &str = "  POST /put             {\"key\":\"k\",\"value\":\"v\"}
   GET  /get?key=k
   GET  /mget?key=a&key=b
   POST /mget            {\"keys\":[\"a\",\"b\"]}
@@ -175,18 +155,8 @@ pub(in crate::node::api) const ENDPOINTS: &str =
   GET  /health
   GET  /ready";
 
-const fn route(
-    path: &'static [u8],
-    target: Target,
-    allow: &'static str,
-    required_right: Option<Right>,
-) -> Route {
-    Route {
-        path,
-        target,
-        allow,
-        required_right,
-    }
+const fn route(path: &'static [u8], target: Target, allow: &'static str, required_right: Option<Right>) -> Route {
+    Route { path, target, allow, required_right }
 }
 
 impl Route {
@@ -238,14 +208,12 @@ impl Route {
 pub(in crate::node::api) fn required_right(route: Option<&Route>, method: Method) -> Option<Right> {
     match (route.map(|route| route.target), method) {
         (_, Method::Options) => None,
-        (
-            Some(Target::TerraformState),
-            Method::Post | Method::Delete | Method::Lock | Method::Unlock,
-        ) => WRITER,
+        (Some(Target::TerraformState), Method::Post | Method::Delete | Method::Lock | Method::Unlock) => WRITER,
         (Some(Target::Bytes), Method::Post | Method::Put | Method::Delete)
         | (Some(Target::Backup), Method::Post | Method::Delete) => WRITER,
-        (Some(Target::Cluster), Method::Post | Method::Delete)
-        | (Some(Target::Compact), Method::Post) => Some(Right::Admin),
+        (Some(Target::Cluster), Method::Post | Method::Delete) | (Some(Target::Compact), Method::Post) => {
+            Some(Right::Admin)
+        }
         _ => route.map_or(READER, |route| route.required_right),
     }
 }

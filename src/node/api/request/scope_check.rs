@@ -13,13 +13,8 @@ use crate::node::api::response::error::ApiError;
 pub(super) fn check(scope: &Scope, op: &Op<'_>) -> Result<(), ApiError> {
     let checked = match op {
         Op::Get { key, .. } | Op::Write(KeyWrite { key, .. }) => scope.check(key),
-        Op::Batch(items, _) => items
-            .iter()
-            .try_for_each(|item| scope.check(item.key.as_bytes())),
-        Op::Transaction(request) => request
-            .items
-            .iter()
-            .try_for_each(|item| scope.check(item.key.as_bytes())),
+        Op::Batch(items, _) => items.iter().try_for_each(|item| scope.check(item.key.as_bytes())),
+        Op::Transaction(request) => request.items.iter().try_for_each(|item| scope.check(item.key.as_bytes())),
         // The key of the lock begins with that of the state, so it has the same prefixes.
         Op::TerraformState(request) => scope.check(request.key.as_bytes()),
         Op::MultiGet { keys, .. } => keys.iter().try_for_each(|key| scope.check(key)),

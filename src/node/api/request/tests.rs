@@ -42,10 +42,7 @@ fn get(target: &str) -> String {
 
 #[test]
 fn keys_come_from_the_query() {
-    assert_eq!(
-        get("/get?key=a"),
-        "Get { key: [97], level: Default, after: Version { hlc: 0, origin: 0 } }"
-    );
+    assert_eq!(get("/get?key=a"), "Get { key: [97], level: Default, after: Version { hlc: 0, origin: 0 } }");
     assert_eq!(
         get("/get?&key=a+%2B%ff"),
         "Get { key: [97, 32, 43, 255], level: Default, after: Version { hlc: 0, origin: 0 } }"
@@ -55,10 +52,7 @@ fn keys_come_from_the_query() {
     assert_eq!(get("/get?key=%zz"), "400 bad percent-encoding");
     assert_eq!(get("/get?key=a&r=%zz"), "400 bad percent-encoding");
     let long = "k".repeat(KEY_BYTES_MAX + 1);
-    assert_eq!(
-        get(&format!("/get?key={long}")),
-        "400 key is too long: 4097 bytes, at most 4096"
-    );
+    assert_eq!(get(&format!("/get?key={long}")), "400 key is too long: 4097 bytes, at most 4096");
 }
 
 #[test]
@@ -69,21 +63,9 @@ fn a_prefix_deletion_without_a_limit_stops_after_100_000_keys() {
 
 #[test]
 fn no_write_ignores_a_condition() {
-    for line in [
-        "POST /put",
-        "POST /batch",
-        "POST /delete?key=a",
-        "PUT /kv/a",
-        "DELETE /kv/a",
-    ] {
-        for condition in [
-            "If-Match",
-            "if-none-match",
-            "If-Unmodified-Since",
-            "Content-Range",
-        ] {
-            let request =
-                format!("{line} HTTP/1.1\nHost: localhost\n{condition}: *\nContent-Length: 0\n\n");
+    for line in ["POST /put", "POST /batch", "POST /delete?key=a", "PUT /kv/a", "DELETE /kv/a"] {
+        for condition in ["If-Match", "if-none-match", "If-Unmodified-Since", "Content-Range"] {
+            let request = format!("{line} HTTP/1.1\nHost: localhost\n{condition}: *\nContent-Length: 0\n\n");
             let answer = decode_to_text(&request);
             let expected = match (condition, line.contains("/kv/")) {
                 ("If-Match", true) => "condition: Some(Present)",
@@ -99,14 +81,10 @@ fn no_write_ignores_a_condition() {
 /// A misspelt parameter would otherwise be ignored.
 #[test]
 fn parameters_without_effect_are_refused() {
-    let put = |query: &str| {
-        decode_to_text(&format!(
-            "POST /put{query} HTTP/1.1\nHost: localhost\nContent-Length: 0\n\n"
-        ))
-    };
+    let put =
+        |query: &str| decode_to_text(&format!("POST /put{query} HTTP/1.1\nHost: localhost\nContent-Length: 0\n\n"));
     for name in ["consistancy", "W", "r"] {
-        let known =
-            format!("400 unknown parameter {name}; known here: consistency, w, ttl, ends, if");
+        let known = format!("400 unknown parameter {name}; known here: consistency, w, ttl, ends, if");
         assert_eq!(put(&format!("?{name}=3")), known);
     }
     let long = format!("?{}=1", "x".repeat(1000));
@@ -114,10 +92,7 @@ fn parameters_without_effect_are_refused() {
     let both = "400 consistency is one, quorum or all, or local_quorum; instead of it, w (writes) or r (reads) may be a number of replicas";
     assert_eq!(put("?consistency=one&w=3"), both);
     assert_eq!(get("/get?key=a&consistency=QUORUM"), both);
-    assert_eq!(
-        get("/get?Key=a"),
-        "400 unknown parameter Key; known here: key, consistency, r"
-    );
+    assert_eq!(get("/get?Key=a"), "400 unknown parameter Key; known here: key, consistency, r");
     assert_eq!(get("/health?x=1"), "Health");
     assert!(get("/put?key=a").starts_with("405 "));
 }
@@ -143,11 +118,7 @@ fn ranges_and_limits() {
         assert_eq!(get(&format!("/scan?{query}")), want, "{query}");
     }
     for bad in ["", "0", "-1", "+1", "1.5", "x", "99999999999999999999"] {
-        assert_eq!(
-            get(&format!("/scan?limit={bad}")),
-            "400 limit must be a whole number above 0",
-            "{bad}"
-        );
+        assert_eq!(get(&format!("/scan?limit={bad}")), "400 limit must be a whole number above 0", "{bad}");
     }
 }
 
@@ -164,19 +135,9 @@ fn consistency_is_a_name_or_a_number() {
         let op = get(&format!("/get?key=a&{query}"));
         assert!(op.contains(&format!("level: {level},")), "{query}: {op}");
     }
-    for bad in [
-        "consistency=two",
-        "consistency=",
-        "r=",
-        "r=x",
-        "r=-1",
-        "r=99999",
-    ] {
+    for bad in ["consistency=two", "consistency=", "r=", "r=x", "r=-1", "r=99999"] {
         let answer = get(&format!("/get?key=a&{bad}"));
-        assert!(
-            answer.starts_with("400 consistency is one"),
-            "{bad}: {answer}"
-        );
+        assert!(answer.starts_with("400 consistency is one"), "{bad}: {answer}");
     }
     let after = |text: &str| {
         let head = format!("GET /get?key=a HTTP/1.1\nHost: localhost\nX-KV-After: {text}\n\n");
@@ -188,13 +149,8 @@ fn consistency_is_a_name_or_a_number() {
 
 #[test]
 fn methods_and_paths() {
-    let with = |method: &str, target: &str| {
-        decode_to_text(&format!("{method} {target} HTTP/1.1\nHost: localhost\n\n"))
-    };
-    assert_eq!(
-        with("HEAD", "/get?key=a"),
-        "Get { key: [97], level: Default, after: Version { hlc: 0, origin: 0 } }"
-    );
+    let with = |method: &str, target: &str| decode_to_text(&format!("{method} {target} HTTP/1.1\nHost: localhost\n\n"));
+    assert_eq!(with("HEAD", "/get?key=a"), "Get { key: [97], level: Default, after: Version { hlc: 0, origin: 0 } }");
     assert_eq!(
         with("DELETE", "/delete?key=a"),
         "Write(KeyWrite { key: [97], content: Deleted, effect: Replace, options: WriteOptions { level: Default } })"
@@ -203,25 +159,13 @@ fn methods_and_paths() {
         with("POST", "/delete?key=a"),
         "Write(KeyWrite { key: [97], content: Deleted, effect: Replace, options: WriteOptions { level: Default } })"
     );
-    assert_eq!(
-        with("GET", "/delete?key=a"),
-        "405 method not allowed; allowed: POST, DELETE, OPTIONS"
-    );
-    assert_eq!(
-        with("PATCH", "/put"),
-        "405 method not allowed; allowed: POST, PUT, OPTIONS"
-    );
-    assert_eq!(
-        with("TRACE", "/get"),
-        "405 method not allowed; allowed: GET, HEAD, OPTIONS"
-    );
+    assert_eq!(with("GET", "/delete?key=a"), "405 method not allowed; allowed: POST, DELETE, OPTIONS");
+    assert_eq!(with("PATCH", "/put"), "405 method not allowed; allowed: POST, PUT, OPTIONS");
+    assert_eq!(with("TRACE", "/get"), "405 method not allowed; allowed: GET, HEAD, OPTIONS");
     assert!(with("OPTIONS", "*").starts_with("Options"));
     assert!(with("OPTIONS", "/batch").contains("POST, OPTIONS"));
     for path in ["/GET", "/get/", "//get", "/../get", "/kv", "/kva"] {
-        assert!(
-            with("GET", path).starts_with("404 no such endpoint"),
-            "{path}"
-        );
+        assert!(with("GET", path).starts_with("404 no such endpoint"), "{path}");
     }
 }
 
@@ -229,9 +173,7 @@ fn methods_and_paths() {
 fn below_kv_the_path_is_the_key_and_the_body_the_value() {
     let with = |method: &str, target: &str, body: &str| {
         let length = body.len();
-        decode_to_text(&format!(
-            "{method} {target} HTTP/1.1\nHost: localhost\nContent-Length: {length}\n\n{body}"
-        ))
+        decode_to_text(&format!("{method} {target} HTTP/1.1\nHost: localhost\nContent-Length: {length}\n\n{body}"))
     };
     assert_eq!(
         with("PUT", "/kv/a/b+c%20d?w=2", "x"),
@@ -240,10 +182,7 @@ fn below_kv_the_path_is_the_key_and_the_body_the_value() {
             b"a/b+c d"
         )
     );
-    assert_eq!(
-        with("GET", "/kv/%ff", ""),
-        "Get { key: [255], level: Default, after: Version { hlc: 0, origin: 0 } }"
-    );
+    assert_eq!(with("GET", "/kv/%ff", ""), "Get { key: [255], level: Default, after: Version { hlc: 0, origin: 0 } }");
     assert_eq!(
         with("DELETE", "/kv/a", ""),
         "Write(KeyWrite { key: [97], content: Deleted, effect: Replace, options: WriteOptions { level: Default } })"
@@ -251,11 +190,7 @@ fn below_kv_the_path_is_the_key_and_the_body_the_value() {
     for (method, target, answer) in [
         ("PUT", "/kv/", "400 missing key: it must follow /kv/"),
         ("PUT", "/kv/%ff", "400 a key must be UTF-8"),
-        (
-            "PATCH",
-            "/kv/a",
-            "405 method not allowed; allowed: GET, HEAD, POST, PUT, DELETE, PROPFIND, OPTIONS",
-        ),
+        ("PATCH", "/kv/a", "405 method not allowed; allowed: GET, HEAD, POST, PUT, DELETE, PROPFIND, OPTIONS"),
     ] {
         assert_eq!(with(method, target, ""), answer);
     }
@@ -264,10 +199,7 @@ fn below_kv_the_path_is_the_key_and_the_body_the_value() {
 #[test]
 fn bodies_are_validated_before_execution() {
     let put = |body: &str| {
-        decode_to_text(&format!(
-            "POST /put HTTP/1.1\nHost: localhost\nContent-Length: {}\n\n{body}",
-            body.len()
-        ))
+        decode_to_text(&format!("POST /put HTTP/1.1\nHost: localhost\nContent-Length: {}\n\n{body}", body.len()))
     };
     assert_eq!(
         put(r#"{"key":"a","value":"b"}"#),
@@ -335,8 +267,7 @@ fn listed_right(method: &str, path: &str) -> Option<Right> {
     let rows = || RIGHTS.iter().filter(|row| row.1 == path);
     let row = rows().find(|row| row.0.contains(method));
     let row = row.or_else(|| rows().min_by_key(|row| row.2));
-    row.map_or(Some(Right::Read), |row| row.2)
-        .filter(|_| method != "OPTIONS")
+    row.map_or(Some(Right::Read), |row| row.2).filter(|_| method != "OPTIONS")
 }
 
 /// Tries each route and an unknown path, with each method, as each kind of client.
@@ -353,9 +284,7 @@ fn every_route_requires_its_right() {
     }
     let status = |method: &str, path: &str, authorization: Option<&str>| {
         let field = authorization.map_or_else(String::new, |it| format!("Authorization: {it}\r\n"));
-        let head = format!(
-            "{method} {path}?key=%zz HTTP/1.1\r\nHost: h\r\n{field}Content-Length: 99999999\r\n\r\n"
-        );
+        let head = format!("{method} {path}?key=%zz HTTP/1.1\r\nHost: h\r\n{field}Content-Length: 99999999\r\n\r\n");
         let mut parser = Parser::default();
         let limit = std::cell::Cell::new(None);
         let next = parser.next(head.as_bytes(), &|request| {
@@ -372,36 +301,21 @@ fn every_route_requires_its_right() {
         }
         limit.get().unwrap_or(200)
     };
-    let paths = ROUTES
-        .iter()
-        .map(|route| std::str::from_utf8(route.path).expect("ASCII"));
+    let paths = ROUTES.iter().map(|route| std::str::from_utf8(route.path).expect("ASCII"));
     for path in paths.chain(["/nope"]) {
-        for method in [
-            "GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "TRACE", "OPTIONS", "PROPFIND",
-            "LOCK", "UNLOCK",
-        ] {
+        for method in
+            ["GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "TRACE", "OPTIONS", "PROPFIND", "LOCK", "UNLOCK"]
+        {
             let needed = listed_right(method, path);
             let is_open = needed.is_none();
             let lets_in = |authorization| !matches!(status(method, path, authorization), 401 | 403);
             let name = format!("{method} {path}");
-            for wrong in [
-                None,
-                Some("Bearer a-token-that-write"),
-                Some("Basic eDp5"),
-                Some(""),
-            ] {
+            for wrong in [None, Some("Bearer a-token-that-write"), Some("Basic eDp5"), Some("")] {
                 assert_eq!(lets_in(wrong), is_open, "{name} {wrong:?}");
-                assert!(
-                    is_open || status(method, path, wrong) == 401,
-                    "{name} {wrong:?}"
-                );
+                assert!(is_open || status(method, path, wrong) == 401, "{name} {wrong:?}");
             }
             for (field, right) in clients {
-                assert_eq!(
-                    lets_in(Some(field)),
-                    Some(right) >= needed,
-                    "{name} {right:?}"
-                );
+                assert_eq!(lets_in(Some(field)), Some(right) >= needed, "{name} {right:?}");
                 assert_ne!(status(method, path, Some(field)), 401, "{name} {right:?}");
             }
         }
@@ -420,18 +334,13 @@ fn foreign_hosts_and_origins_are_refused() {
     assert!(from("Host: localhost\nOrigin: http://app.example").starts_with("403 "));
     let image = from("Host: localhost\nSec-Fetch-Site: cross-site");
     assert!(image.starts_with("403 ") && image.contains("crossorigin"));
-    assert_eq!(
-        from("Host: localhost:1\nOrigin: http://localhost:1"),
-        "Health"
-    );
+    assert_eq!(from("Host: localhost:1\nOrigin: http://localhost:1"), "Health");
 }
 
 #[test]
 fn an_idempotency_key_is_found_in_any_letter_case() {
     for name in ["Idempotency-Key", "idempotency-key", "IDEMPOTENCY-KEY"] {
-        let op = decode_to_text(&format!(
-            "PUT /kv/a HTTP/1.1\nHost: localhost\n{name}: abc\n\n"
-        ));
+        let op = decode_to_text(&format!("PUT /kv/a HTTP/1.1\nHost: localhost\n{name}: abc\n\n"));
         assert!(op.contains("idempotency_key: Some("), "{op}");
     }
 }
@@ -440,9 +349,7 @@ fn an_idempotency_key_is_found_in_any_letter_case() {
 fn options_in_the_body_count_when_the_url_names_the_deleted_key() {
     let delete = |line: &str, body: &str| {
         let length = body.len();
-        decode_to_text(&format!(
-            "{line} HTTP/1.1\nHost: localhost\nContent-Length: {length}\n\n{body}"
-        ))
+        decode_to_text(&format!("{line} HTTP/1.1\nHost: localhost\nContent-Length: {length}\n\n{body}"))
     };
     for line in ["POST /delete?key=a", "DELETE /kv/a"] {
         for (body, want) in [

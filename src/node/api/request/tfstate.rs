@@ -45,15 +45,10 @@ pub(super) fn body_limit(method: Method) -> usize {
     }
 }
 
-pub(super) fn decode_head(
-    request: &Request<'_>,
-    allow: &'static str,
-) -> Result<StateHead, ApiError> {
+pub(super) fn decode_head(request: &Request<'_>, allow: &'static str) -> Result<StateHead, ApiError> {
     let [id] = match request.method {
         Method::Post | Method::Delete => parameters(request, &TFSTATE_PARAMS)?,
-        Method::Get | Method::Head | Method::Lock | Method::Unlock => {
-            parameters(request, &[]).map(|[]| [None])?
-        }
+        Method::Get | Method::Head | Method::Lock | Method::Unlock => parameters(request, &[]).map(|[]| [None])?,
         _ => return Err(ApiError::Method { allow }),
     };
     let key = query::decode_path(&request.path[TFSTATE_PATH.len()..])?;
@@ -80,19 +75,9 @@ pub(super) fn decode_body<'a>(request: &Request<'a>, head: StateHead) -> Result<
         (Method::Unlock, true) => (StateAction::Unlock, None),
         (Method::Unlock, false) => (StateAction::Unlock, Some(id_in_body()?)),
         _ => {
-            return get(
-                request,
-                key.into_bytes().into(),
-                ConsistencyLevel::Quorum,
-                None,
-            );
+            return get(request, key.into_bytes().into(), ConsistencyLevel::Quorum, None);
         }
     };
     let lock_key = format!("{key}{LOCK_SUFFIX}");
-    Ok(Op::TerraformState(Box::new(StateRequest {
-        key,
-        lock_key,
-        id,
-        action,
-    })))
+    Ok(Op::TerraformState(Box::new(StateRequest { key, lock_key, id, action })))
 }

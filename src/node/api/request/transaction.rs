@@ -10,8 +10,7 @@ use crate::node::api::response::error::ApiError;
 
 const NO_IDEMPOTENCY: &str = "a transaction takes no Idempotency-Key; to make a retry safe, let it create a receipt \
                               key with \"if\":\"absent\"";
-const NO_AFTER: &str =
-    "X-KV-After is for the read of one key; a transaction always reads from a majority";
+const NO_AFTER: &str = "X-KV-After is for the read of one key; a transaction always reads from a majority";
 
 /// Returns the consistency level in the query.
 pub(super) fn decode_head(request: &Request<'_>) -> Result<ConsistencyLevel, ApiError> {

@@ -13,63 +13,37 @@ use crate::node::coordinator::batch::Content;
 const NO_IDEMPOTENCY: &str = "an increment takes no Idempotency-Key: a key remembers only its last writer, so a retry \
                               would be counted again";
 const ONLY_IF_PRESENT: &str = "an increment takes only if=present; min and max bound its result";
-const NO_EXPIRY: &str = "/expire needs one of these in the query: a ttl such as 30m, ttl=none to remove the expiry, or an ends above 0";
+const NO_EXPIRY: &str =
+    "/expire needs one of these in the query: a ttl such as 30m, ttl=none to remove the expiry, or an ends above 0";
 
 /// Decodes `POST /incr`.
 pub(super) fn increment<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
-    let [
-        key,
-        by,
-        min,
-        max,
-        ttl,
-        ends,
-        consistency,
-        replicas,
-        condition,
-    ] = parameters(request, &routes::INCR_PARAMS)?;
+    let [key, by, min, max, ttl, ends, consistency, replicas, condition] = parameters(request, &routes::INCR_PARAMS)?;
     let key = key_from_query(key)?;
     check_new_key(&key)?;
-    if fields::values(request.fields, "Idempotency-Key")
-        .next()
-        .is_some()
-    {
+    if fields::values(request.fields, "Idempotency-Key").next().is_some() {
         return Err(ApiError::BadCondition(NO_IDEMPOTENCY));
     }
     let options = [ttl.as_deref(), ends.as_deref(), None];
-    let mut write_options =
-        WriteOptions::from_head(request, level(consistency, replicas)?, options)?;
+    let mut write_options = WriteOptions::from_head(request, level(consistency, replicas)?, options)?;
     let numbers = [by, min, max].map(|text| text.as_deref().map(parse_integer));
-    let effect = write_options
-        .increment(numbers)
-        .map_err(ApiError::BadParameter)?;
+    let effect = write_options.increment(numbers).map_err(ApiError::BadParameter)?;
     write_options.condition = Some(Condition::Any);
     write_options.if_present = match condition.as_deref() {
         None => false,
         Some(b"present") => true,
         Some(_) => return Err(ApiError::BadCondition(ONLY_IF_PRESENT)),
     };
-    Ok(Op::Write(KeyWrite {
-        key,
-        content: Content::of(b""),
-        effect,
-        options: write_options,
-    }))
+    Ok(Op::Write(KeyWrite { key, content: Content::of(b""), effect, options: write_options }))
 }
 
 /// Decodes `POST /expire`.
 pub(super) fn expire<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
-    let [key, ttl, ends, condition, consistency, replicas] =
-        parameters(request, &routes::EXPIRE_PARAMS)?;
+    let [key, ttl, ends, condition, consistency, replicas] = parameters(request, &routes::EXPIRE_PARAMS)?;
     let key = key_from_query(key)?;
     let removes = ttl.as_deref() == Some(b"none");
-    let options = [
-        ttl.as_deref().filter(|_| !removes),
-        ends.as_deref(),
-        condition.as_deref(),
-    ];
-    let mut write_options =
-        WriteOptions::from_head(request, level(consistency, replicas)?, options)?;
+    let options = [ttl.as_deref().filter(|_| !removes), ends.as_deref(), condition.as_deref()];
+    let mut write_options = WriteOptions::from_head(request, level(consistency, replicas)?, options)?;
     if write_options.expiry.is_some() == removes {
         return Err(ApiError::BadParameter(NO_EXPIRY));
     }
@@ -86,8 +60,6 @@ pub(super) fn expire<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
 pub(super) fn check_no_body(request: &Request<'_>) -> Result<(), BodyError> {
     match request.body.is_empty() {
         true => Ok(()),
-        false => Err(BodyError::new(
-            "/incr and /expire take no body; give the key and the options in the query",
-        )),
+        false => Err(BodyError::new("/incr and /expire take no body; give the key and the options in the query")),
     }
 }

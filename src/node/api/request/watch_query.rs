@@ -19,14 +19,10 @@ pub(super) fn stream(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
     let exact = key.is_some();
     let prefix = match (prefix, key) {
         (Some(_), Some(_)) => {
-            return Err(ApiError::BadParameter(
-                "watch takes key or prefix, not both",
-            ));
+            return Err(ApiError::BadParameter("watch takes key or prefix, not both"));
         }
         (Some(prefix), None) if prefix.len() > KEY_BYTES_MAX => {
-            return Err(ApiError::KeyTooLong {
-                bytes: prefix.len(),
-            });
+            return Err(ApiError::KeyTooLong { bytes: prefix.len() });
         }
         (None, Some(key)) => validate_key(key, NO_KEY)?,
         (prefix, None) => prefix.unwrap_or_default(),
@@ -39,21 +35,11 @@ pub(super) fn stream(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
     // An `EventSource` reconnects with its original query, so `Last-Event-ID` is newer than `after` and takes
     // precedence.
     let pairs = fields::pairs(request.fields);
-    let last = pairs
-        .iter()
-        .find(|(name, _)| name.eq_ignore_ascii_case("Last-Event-ID"));
-    let after = last
-        .map(|(_, id)| *id)
-        .or(after.as_deref())
-        .filter(|it| !it.is_empty());
+    let last = pairs.iter().find(|(name, _)| name.eq_ignore_ascii_case("Last-Event-ID"));
+    let after = last.map(|(_, id)| *id).or(after.as_deref()).filter(|it| !it.is_empty());
     Ok(Op::Watch(Box::new(WatchRequest {
-        keys: WatchedKeys {
-            prefix: prefix.into(),
-            exact,
-        },
-        after: after
-            .map(ResumeToken::parse)
-            .or(with_state.then(ResumeToken::default)),
+        keys: WatchedKeys { prefix: prefix.into(), exact },
+        after: after.map(ResumeToken::parse).or(with_state.then(ResumeToken::default)),
         mode: match Accept::names(request.fields, "text/event-stream") {
             true => WatchMode::Events,
             false => WatchMode::Lines,
@@ -69,16 +55,12 @@ pub(super) fn poll(
     (level, after): (ConsistencyLevel, Version),
     wait: &[u8],
 ) -> Result<Op<'static>, ApiError> {
-    let wait = str::from_utf8(wait)
-        .ok()
-        .and_then(parse_seconds)
-        .filter(|wait| *wait <= POLL_WAIT_MAX);
-    let wait = wait.ok_or(ApiError::BadParameter("wait is at most 10 minutes: a whole number of seconds, or with a unit as in 500ms, 30s, 5m"))?;
+    let wait = str::from_utf8(wait).ok().and_then(parse_seconds).filter(|wait| *wait <= POLL_WAIT_MAX);
+    let wait = wait.ok_or(ApiError::BadParameter(
+        "wait is at most 10 minutes: a whole number of seconds, or with a unit as in 500ms, 30s, 5m",
+    ))?;
     Ok(Op::Watch(Box::new(WatchRequest {
-        keys: WatchedKeys {
-            prefix: key.into(),
-            exact: true,
-        },
+        keys: WatchedKeys { prefix: key.into(), exact: true },
         after: Some(ResumeToken::default()),
         mode: WatchMode::LongPoll(LongPoll { wait, level, after }),
         authorization: request.authorization.map(Box::from),

@@ -23,20 +23,19 @@ use crate::http::server::request::Request;
 use crate::node::api::response::error::ApiError;
 use crate::node::coordinator::expiry::Expiry;
 
-pub(crate) const BAD_TTL: &str = "ttl is a whole number from 1 second to 10 years or, with a unit as in 250ms, 90s, 30m, 12h, 7d, at least 100ms";
-pub(super) const BAD_EXPIRY_TIME: &str =
-    "ends is a whole number of milliseconds since 1970, at most 10 years ahead";
+pub(crate) const BAD_TTL: &str =
+    "ttl is a whole number from 1 second to 10 years or, with a unit as in 250ms, 90s, 30m, 12h, 7d, at least 100ms";
+pub(super) const BAD_EXPIRY_TIME: &str = "ends is a whole number of milliseconds since 1970, at most 10 years ahead";
 const EXPIRY_IN_SECONDS: &str =
     "ends counts milliseconds since 1970; this number looks like seconds, and would delete the key";
 const TTL_AND_EXPIRY_TIME: &str = "ttl and ends both set the expiry; send only one of them";
-pub(super) const BAD_IF: &str =
-    "if is absent, present, any, a version in the form of X-KV-Version, or present,VERSION";
-const BAD_NUMBER: &str = "by, min and max are whole numbers of 64 bits, such as 5 or -5, without a plus sign or leading zeros";
+pub(super) const BAD_IF: &str = "if is absent, present, any, a version in the form of X-KV-Version, or present,VERSION";
+const BAD_NUMBER: &str =
+    "by, min and max are whole numbers of 64 bits, such as 5 or -5, without a plus sign or leading zeros";
 const EMPTY_RANGE: &str = "min is above max, so no result could be within the bounds";
 const NOTHING_TO_KEEP: &str = "ttl=keep is for puts; an increment always keeps an existing expiry";
 pub(super) const KEEP_AND_EXPIRY: &str = "ttl=keep excludes ends and any other ttl";
-pub(super) const IF_IN_BATCH: &str =
-    "a batch takes no condition; send each conditional write to /put or /delete";
+pub(super) const IF_IN_BATCH: &str = "a batch takes no condition; send each conditional write to /put or /delete";
 pub(super) const KEEP_IN_BATCH: &str =
     "ttl=keep is a conditional write, and a batch takes no condition; send it to /put";
 /// The value of `ttl` with which a put keeps the current expiry.
@@ -92,10 +91,7 @@ pub(super) fn parse_expiry_time(text: &[u8]) -> Option<u64> {
 
 /// Returns the expiry that `ttl` or `ends` requests. An `ends` of 0 means no expiry, because many languages send 0 for
 /// an unset field.
-pub(super) fn expiry_of(
-    ttl: Option<Expiry>,
-    expires_at_ms: Option<u64>,
-) -> Result<Option<Expiry>, &'static str> {
+pub(super) fn expiry_of(ttl: Option<Expiry>, expires_at_ms: Option<u64>) -> Result<Option<Expiry>, &'static str> {
     let expires_at_ms = expires_at_ms.filter(|expires_at_ms| *expires_at_ms != 0);
     match (ttl, expires_at_ms) {
         (Some(_), Some(_)) => Err(TTL_AND_EXPIRY_TIME),
@@ -104,10 +100,7 @@ pub(super) fn expiry_of(
 }
 
 /// Refuses an `ends` that is too far ahead, or that would be a valid future time if it counted seconds.
-pub(in crate::node::api) fn check_expiry(
-    expiry: Option<Expiry>,
-    now_ms: u64,
-) -> Result<(), &'static str> {
+pub(in crate::node::api) fn check_expiry(expiry: Option<Expiry>, now_ms: u64) -> Result<(), &'static str> {
     let Some(Expiry::At(ends)) = expiry else {
         return Ok(());
     };
@@ -128,8 +121,7 @@ impl WriteOptions {
         level: ConsistencyLevel,
         [ttl, ends, condition]: [Option<&[u8]>; 3],
     ) -> Result<WriteOptions, ApiError> {
-        let condition =
-            condition.map(|word| parse_condition(word).ok_or(ApiError::BadCondition(BAD_IF)));
+        let condition = condition.map(|word| parse_condition(word).ok_or(ApiError::BadCondition(BAD_IF)));
         let (condition, if_present) = condition.transpose()?.unzip();
         let (condition, any_of) = match request.is_conditional {
             true => with_header_condition(request.fields, condition)?,
@@ -138,12 +130,10 @@ impl WriteOptions {
         let keeps_expiry = ttl == Some(KEEP);
         let ttl = ttl.filter(|_| !keeps_expiry);
         let ttl = ttl.map(|text| parse_ttl_or_none(text).ok_or(ApiError::BadParameter(BAD_TTL)));
-        let ends =
-            ends.map(|text| parse_expiry_time(text).ok_or(ApiError::BadParameter(BAD_EXPIRY_TIME)));
+        let ends = ends.map(|text| parse_expiry_time(text).ok_or(ApiError::BadParameter(BAD_EXPIRY_TIME)));
         Ok(WriteOptions {
             level,
-            expiry: expiry_of(ttl.transpose()?, ends.transpose()?)
-                .map_err(ApiError::BadParameter)?,
+            expiry: expiry_of(ttl.transpose()?, ends.transpose()?).map_err(ApiError::BadParameter)?,
             condition,
             if_present: if_present == Some(true),
             keeps_expiry,
@@ -154,11 +144,7 @@ impl WriteOptions {
 
     /// Merges these options from the head with those from the body, and adds the idempotency key. `key_fields` holds
     /// the header fields, unless they are known to have no idempotency key.
-    pub(super) fn merge(
-        self,
-        body: &WriteOptions,
-        key_fields: Option<&[u8]>,
-    ) -> Result<WriteOptions, ApiError> {
+    pub(super) fn merge(self, body: &WriteOptions, key_fields: Option<&[u8]>) -> Result<WriteOptions, ApiError> {
         let condition_of = |it: &WriteOptions| Some((it.condition?, it.if_present));
         let condition = merge_option(condition_of(&self), condition_of(body), "conditions")?;
         let keeps_expiry = self.keeps_expiry || body.keeps_expiry;
@@ -167,8 +153,8 @@ impl WriteOptions {
         }
         let condition = condition.map(|(condition, _)| condition);
         let condition = condition.or(keeps_expiry.then_some(Condition::Any));
-        if let (Some(Expiry::After(_)), Some(Expiry::At(_)))
-        | (Some(Expiry::At(_)), Some(Expiry::After(_))) = (self.expiry, body.expiry)
+        if let (Some(Expiry::After(_)), Some(Expiry::At(_))) | (Some(Expiry::At(_)), Some(Expiry::After(_))) =
+            (self.expiry, body.expiry)
         {
             return Err(BodyError::new(TTL_AND_EXPIRY_TIME).into());
         }
@@ -197,10 +183,7 @@ impl WriteOptions {
 
     /// Returns the effect of an increment with these options. A number is `None` if it is absent, and `Some(None)` if
     /// it is malformed.
-    pub(super) fn increment(
-        &self,
-        [by, min, max]: [Option<Option<i64>>; 3],
-    ) -> Result<Effect, &'static str> {
+    pub(super) fn increment(&self, [by, min, max]: [Option<Option<i64>>; 3]) -> Result<Effect, &'static str> {
         let by = by.unwrap_or(Some(1)).ok_or(BAD_NUMBER)?;
         let min = min.unwrap_or(Some(i64::MIN)).ok_or(BAD_NUMBER)?;
         let max = max.unwrap_or(Some(i64::MAX)).ok_or(BAD_NUMBER)?;
@@ -210,54 +193,34 @@ impl WriteOptions {
             Some(Expiry::After(ttl)) => NonZeroU64::new(ttl.as_millis() as u64),
             _ => None,
         };
-        Ok(Effect::Increment(Increment {
-            by,
-            min,
-            max,
-            ttl_ms,
-        }))
+        Ok(Effect::Increment(Increment { by, min, max, ttl_ms }))
     }
 
     /// Returns the entry to write, with its row metadata but without a version. The idempotency hash covers the
     /// condition, the expiry and the value, so that a different request with the same `Idempotency-Key` is not taken
     /// for a retry. All releases must compute the same hash, because a retry may reach any member.
-    pub(in crate::node::api) fn entry(
-        &self,
-        state: State<'_>,
-        effect: Effect,
-        now_ms: u64,
-    ) -> OwnedEntry {
-        let mark = self
-            .idempotency_key
-            .zip(self.condition)
-            .map(|(idempotency_key, condition)| {
-                let value = match state {
-                    State::Live { value, .. } => KeyHash::of(value).fingerprint(),
-                    State::Deleted => 0,
-                };
-                let expiry = match self.expiry {
-                    // A retry may meet other rules.
-                    None | Some(Expiry::Never | Expiry::ByRule(_)) => "0".to_owned(),
-                    Some(Expiry::After(ttl)) => ttl.as_millis().to_string(),
-                    Some(Expiry::At(expires_at_ms)) => format!("at {expires_at_ms}"),
-                };
-                let present = if self.if_present { "present," } else { "" };
-                let suffix = effect.idempotency_suffix();
-                let text =
-                    format!("{idempotency_key} {present}{condition} {expiry} {value}{suffix}");
-                KeyHash::of(text.as_bytes()).fingerprint()
-            });
+    pub(in crate::node::api) fn entry(&self, state: State<'_>, effect: Effect, now_ms: u64) -> OwnedEntry {
+        let mark = self.idempotency_key.zip(self.condition).map(|(idempotency_key, condition)| {
+            let value = match state {
+                State::Live { value, .. } => KeyHash::of(value).fingerprint(),
+                State::Deleted => 0,
+            };
+            let expiry = match self.expiry {
+                // A retry may meet other rules.
+                None | Some(Expiry::Never | Expiry::ByRule(_)) => "0".to_owned(),
+                Some(Expiry::After(ttl)) => ttl.as_millis().to_string(),
+                Some(Expiry::At(expires_at_ms)) => format!("at {expires_at_ms}"),
+            };
+            let present = if self.if_present { "present," } else { "" };
+            let suffix = effect.idempotency_suffix();
+            let text = format!("{idempotency_key} {present}{condition} {expiry} {value}{suffix}");
+            KeyHash::of(text.as_bytes()).fingerprint()
+        });
         let (meta, state) = match self.expiry {
             // A time in the past must not delete a counter that exists.
             Some(Expiry::At(ends_ms)) if effect.increment().is_some() => {
                 let ends_ms = Some(ends_ms);
-                (
-                    Metadata {
-                        ends_ms,
-                        ..Metadata::default()
-                    },
-                    state,
-                )
+                (Metadata { ends_ms, ..Metadata::default() }, state)
             }
             Some(expiry) => expiry.apply(state, now_ms),
             None => (Metadata::default(), state),
@@ -268,24 +231,17 @@ impl WriteOptions {
 
 /// Returns the consistency level that the query or the body asks for.
 #[inline]
-pub(super) fn merge_levels(
-    query: ConsistencyLevel,
-    body: ConsistencyLevel,
-) -> Result<ConsistencyLevel, BodyError> {
+pub(super) fn merge_levels(query: ConsistencyLevel, body: ConsistencyLevel) -> Result<ConsistencyLevel, BodyError> {
     let explicit = |level| (level != ConsistencyLevel::Default).then_some(level);
     merge_option(explicit(query), explicit(body), "consistencies").map(Option::unwrap_or_default)
 }
 
 /// Returns the option from the query or the body, or an error that names `what` if the two differ.
-fn merge_option<T: PartialEq>(
-    query: Option<T>,
-    body: Option<T>,
-    what: &str,
-) -> Result<Option<T>, BodyError> {
+fn merge_option<T: PartialEq>(query: Option<T>, body: Option<T>, what: &str) -> Result<Option<T>, BodyError> {
     match (query, body) {
-        (Some(query), Some(body)) if query != body => Err(BodyError::new(format!(
-            "the query and the body ask for different {what}"
-        ))),
+        (Some(query), Some(body)) if query != body => {
+            Err(BodyError::new(format!("the query and the body ask for different {what}")))
+        }
         (query, body) => Ok(query.or(body)),
     }
 }
@@ -322,9 +278,7 @@ fn with_header_condition(
     }
     match conditions[..] {
         [] | [_] => Ok((conditions.pop(), any_of.unwrap_or_default())),
-        _ => Err(ApiError::BadCondition(
-            "a write has one condition: if, If-Match or If-None-Match",
-        )),
+        _ => Err(ApiError::BadCondition("a write has one condition: if, If-Match or If-None-Match")),
     }
 }
 
@@ -341,15 +295,11 @@ fn parse_idempotency_key(fields: &[u8], has_condition: bool) -> Result<Option<u6
         is_single && is_printable && (1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len())
     };
     let quoted = key.strip_prefix(b"\"");
-    let unquoted = quoted
-        .and_then(|rest| rest.strip_suffix(b"\""))
-        .unwrap_or(key);
+    let unquoted = quoted.and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(key);
     match has_condition {
         false => Ok(is_valid(unquoted).then(|| KeyHash::of(unquoted).fingerprint())),
         // Members before 0.9.0 include the quotes in the hash, and they must recognise a retry too.
         true if is_valid(key) || is_valid(unquoted) => Ok(Some(KeyHash::of(key).fingerprint())),
-        true => Err(ApiError::BadCondition(
-            "Idempotency-Key comes once, with 1 to 64 printable ASCII characters",
-        )),
+        true => Err(ApiError::BadCondition("Idempotency-Key comes once, with 1 to 64 printable ASCII characters")),
     }
 }

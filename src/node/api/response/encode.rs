@@ -72,13 +72,10 @@ impl ResponseOptions {
 
     #[inline(always)] // Saves a copy.
     pub(crate) fn of(request: &Request<'_>) -> ResponseOptions {
-        let is_read = matches!(request.method, Method::Get | Method::Head)
-            || request.path == routes::MGET_PATH;
+        let is_read = matches!(request.method, Method::Get | Method::Head) || request.path == routes::MGET_PATH;
         let condition = |name| {
             let asked = is_read && request.is_conditional;
-            asked
-                .then(|| etags::highest(request.fields, name))
-                .flatten()
+            asked.then(|| etags::highest(request.fields, name)).flatten()
         };
         ResponseOptions {
             frame: Frame::of(request),
@@ -87,10 +84,7 @@ impl ResponseOptions {
             has_etag: request.path.starts_with(routes::BYTES_PATH),
             if_match: condition(etags::IF_MATCH),
             if_none_match: condition(etags::IF_NONE_MATCH),
-            range: request
-                .has_range
-                .then(|| etags::unconditional_range(request))
-                .flatten(),
+            range: request.has_range.then(|| etags::unconditional_range(request)).flatten(),
             trace: None,
         }
     }
@@ -138,19 +132,12 @@ pub(crate) struct Encoder {
 
 impl Encoder {
     /// Appends the response for `outcome` to `out`.
-    pub(crate) fn encode_outcome(
-        &self,
-        out: &mut Vec<u8>,
-        options: ResponseOptions,
-        outcome: &Outcome,
-    ) {
+    pub(crate) fn encode_outcome(&self, out: &mut Vec<u8>, options: ResponseOptions, outcome: &Outcome) {
         match outcome {
             Outcome::Found(entry) => {
                 self.found(out, options, entry.as_ref().map(OwnedEntry::as_entry));
             }
-            Outcome::Written(written, version) => {
-                self.written(out, options, confirmation(*written), *version)
-            }
+            Outcome::Written(written, version) => self.written(out, options, confirmation(*written), *version),
             Outcome::Verdict(written, verdict) => self.verdict(out, options, *written, verdict),
             Outcome::Failed(failure) => {
                 if !options.is_read && *failure != Failure::NoLocalReplica {
@@ -163,35 +150,17 @@ impl Encoder {
                 let error = ApiError::PartialBatch((**partly).clone());
                 self.error(out, options, &error);
             }
-            Outcome::Json(json) => options.frame.answer(
-                out,
-                &self.date,
-                Status::Ok,
-                ContentType::Json,
-                &[],
-                json.as_bytes(),
-            ),
+            Outcome::Json(json) => {
+                options.frame.answer(out, &self.date, Status::Ok, ContentType::Json, &[], json.as_bytes())
+            }
             Outcome::Changed(changed) => match &**changed {
                 Ok((is_decided, json)) => {
-                    let status = if *is_decided {
-                        Status::Accepted
-                    } else {
-                        Status::Ok
-                    };
-                    options.frame.answer(
-                        out,
-                        &self.date,
-                        status,
-                        ContentType::Json,
-                        &[],
-                        json.as_bytes(),
-                    );
+                    let status = if *is_decided { Status::Accepted } else { Status::Ok };
+                    options.frame.answer(out, &self.date, status, ContentType::Json, &[], json.as_bytes());
                 }
                 Err(declined) => self.error(out, options, &ApiError::Change(declined.clone())),
             },
-            Outcome::Transaction(Err(declined)) => {
-                self.error(out, options, &ApiError::Declined(declined.clone()))
-            }
+            Outcome::Transaction(Err(declined)) => self.error(out, options, &ApiError::Declined(declined.clone())),
             Outcome::Transaction(Ok(_)) => unreachable!("the slot of a transaction adds the keys"),
             Outcome::Backup(_) => unreachable!("a backup slot encodes its own response"),
             Outcome::Status(StatusPurpose::Health, status) => self.health(out, options, status),
@@ -202,13 +171,7 @@ impl Encoder {
         }
     }
 
-    fn metrics(
-        &self,
-        out: &mut Vec<u8>,
-        options: ResponseOptions,
-        purpose: StatusPurpose,
-        status: &NodeStatus,
-    ) {
+    fn metrics(&self, out: &mut Vec<u8>, options: ResponseOptions, purpose: StatusPurpose, status: &NodeStatus) {
         let mut body = Vec::with_capacity(1024);
         let kind = match purpose {
             StatusPurpose::Prometheus => {
@@ -227,41 +190,23 @@ impl Encoder {
     }
 
     /// Writes the response to a read: the value, or the plain `Not Found` of the original Go program.
-    pub(crate) fn found(
-        &self,
-        out: &mut Vec<u8>,
-        options: ResponseOptions,
-        entry: Option<Entry<'_>>,
-    ) {
+    pub(crate) fn found(&self, out: &mut Vec<u8>, options: ResponseOptions, entry: Option<Entry<'_>>) {
         let (entry, expires_at_ms) = entry.map(|entry| entry.client_view(self.now_ms)).unzip();
         let live = entry.and_then(|entry| match entry.state {
             State::Live { value, text } => Some((entry.version, value, text)),
             State::Deleted => None,
         });
         let found = live.map(|(version, ..)| version);
-        self.counters
-            .count(found.map_or(Metric::GetMisses, |_| Metric::GetHits));
-        if options
-            .if_match
-            .is_some_and(|tag| !found.is_some_and(|version| tag.matches(version)))
-        {
+        self.counters.count(found.map_or(Metric::GetMisses, |_| Metric::GetHits));
+        if options.if_match.is_some_and(|tag| !found.is_some_and(|version| tag.matches(version))) {
             return self.error(out, options, &ApiError::Unmatched);
         }
         let Some((version, value, text)) = live else {
             return self.not_found(out, options, entry);
         };
-        let kind = if text {
-            ContentType::Text
-        } else {
-            ContentType::Bytes
-        };
+        let kind = if text { ContentType::Text } else { ContentType::Bytes };
         let (status, part) = match options.range.map(|range| range.within(value.len())) {
-            _ if options
-                .if_none_match
-                .is_some_and(|tag| tag.matches(version)) =>
-            {
-                (Status::NotModified, None)
-            }
+            _ if options.if_none_match.is_some_and(|tag| tag.matches(version)) => (Status::NotModified, None),
             Some(None) => {
                 let length = value.len();
                 return self.error(out, options, &ApiError::BeyondValue { length });
@@ -285,29 +230,19 @@ impl Encoder {
             let positions = format!("bytes {}-{}/{}", part.start, part.end - 1, value.len());
             put_fields(out, &[("Content-Range", positions.as_bytes())]);
         }
-        options
-            .frame
-            .end_answer(out, status, part.map_or(value, |part| &value[part]));
+        options.frame.end_answer(out, status, part.map_or(value, |part| &value[part]));
     }
 
     fn not_found(&self, out: &mut Vec<u8>, options: ResponseOptions, entry: Option<Entry<'_>>) {
         let (kind, body): (_, &[u8]) = if options.json {
-            (
-                ContentType::Json,
-                b"{\"error\":\"not_found\",\"message\":\"key not found\"}\n",
-            )
+            (ContentType::Json, b"{\"error\":\"not_found\",\"message\":\"key not found\"}\n")
         } else {
             (ContentType::Text, b"Not Found\n")
         };
         // A tombstone's version is returned too, so that the client can ask another node for that version or a
         // later one.
-        let tombstone_version = entry
-            .map(|entry| entry.version)
-            .filter(|it| *it > Version::ZERO)
-            .map(format_version);
-        let extra = tombstone_version
-            .as_ref()
-            .map(|text| (VERSION_FIELD, &text[..]));
+        let tombstone_version = entry.map(|entry| entry.version).filter(|it| *it > Version::ZERO).map(format_version);
+        let extra = tombstone_version.as_ref().map(|text| (VERSION_FIELD, &text[..]));
         let (frame, extra) = (options.frame, extra.as_slice());
         frame.answer(out, &self.date, Status::NotFound, kind, extra, body);
     }
@@ -317,13 +252,7 @@ impl Encoder {
         left_ms.div_ceil(1000).to_string()
     }
 
-    fn verdict(
-        &self,
-        out: &mut Vec<u8>,
-        options: ResponseOptions,
-        written: WriteKind,
-        verdict: &Verdict,
-    ) {
+    fn verdict(&self, out: &mut Vec<u8>, options: ResponseOptions, written: WriteKind, verdict: &Verdict) {
         let (version, ends_ms) = (verdict.version, verdict.ends_ms);
         match verdict.result {
             Ok(Output::None) => self.written(out, options, confirmation(written), Some(version)),
@@ -335,28 +264,12 @@ impl Encoder {
                 let (frame, kind) = (options.frame, ContentType::Text);
                 frame.answer(out, &self.date, Status::Ok, kind, extra, body.as_bytes());
             }
-            Err(why) => self.error(
-                out,
-                options,
-                &ApiError::Rejected {
-                    why,
-                    version,
-                    ends_ms,
-                },
-            ),
+            Err(why) => self.error(out, options, &ApiError::Rejected { why, version, ends_ms }),
         }
     }
 
-    fn written(
-        &self,
-        out: &mut Vec<u8>,
-        options: ResponseOptions,
-        body: &[u8],
-        version: Option<Version>,
-    ) {
-        options
-            .frame
-            .begin_answer(out, &self.date, Status::Ok, ContentType::Text);
+    fn written(&self, out: &mut Vec<u8>, options: ResponseOptions, body: &[u8], version: Option<Version>) {
+        options.frame.begin_answer(out, &self.date, Status::Ok, ContentType::Text);
         if let Some(tag) = version.map(ETag::of) {
             let [version_field, tag_field] = tag.fields();
             put_own_field(out, version_field);
@@ -393,9 +306,7 @@ impl Encoder {
         if problem.status == Status::UnsupportedMediaType {
             extra.push(("Accept-Encoding", b"identity"));
         }
-        if options.is_read
-            && matches!(error, ApiError::Store(failure) if *failure != Failure::NoLocalReplica)
-        {
+        if options.is_read && matches!(error, ApiError::Store(failure) if *failure != Failure::NoLocalReplica) {
             self.counters.count(Metric::ReadsFailed);
         }
         if error.is_overload() {
@@ -469,10 +380,7 @@ impl Encoder {
             _ => (Status::ServiceUnavailable, "not_ready"),
         };
         let reasons: Vec<String> = reasons.iter().map(|why| format!("\"{why}\"")).collect();
-        let body = format!(
-            "{{\"status\":\"{status}\",\"reasons\":[{}]}}\n",
-            reasons.join(",")
-        );
+        let body = format!("{{\"status\":\"{status}\",\"reasons\":[{}]}}\n", reasons.join(","));
         self.count(code);
         let (frame, date) = (options.frame, &self.date);
         frame.answer(out, date, code, ContentType::Json, &[], body.as_bytes());
@@ -485,13 +393,7 @@ impl Encoder {
 
     /// Writes the response to `OPTIONS`. `requested_headers` lists the header fields that a cross-origin page wants to
     /// send.
-    pub(crate) fn options(
-        &self,
-        out: &mut Vec<u8>,
-        options: ResponseOptions,
-        allow: &str,
-        requested_headers: &[u8],
-    ) {
+    pub(crate) fn options(&self, out: &mut Vec<u8>, options: ResponseOptions, allow: &str, requested_headers: &[u8]) {
         let extra: [(&str, &[u8]); 4] = [
             ("Allow", allow.as_bytes()),
             // The remaining fields answer the CORS preflight request for an allowed origin. Allowing header fields that
@@ -500,23 +402,13 @@ impl Encoder {
             ("Access-Control-Allow-Headers", requested_headers),
             ("Access-Control-Max-Age", b"600"),
         ];
-        let is_listed = options
-            .frame
-            .cors
-            .is_some_and(access_policy::allows_reading);
+        let is_listed = options.frame.cors.is_some_and(access_policy::allows_reading);
         let included = match is_listed {
             true => &extra[..],
             false => &extra[..1],
         };
         let (frame, date) = (options.frame, &self.date);
-        frame.answer(
-            out,
-            date,
-            Status::NoContent,
-            ContentType::Text,
-            included,
-            b"",
-        );
+        frame.answer(out, date, Status::NoContent, ContentType::Text, included, b"");
     }
 
     /// Writes the response to `GET /` for curl and load balancers, with a field that sends a browser on to the status
@@ -529,14 +421,7 @@ impl Encoder {
             body.push('\n');
         }
         let (frame, date, body) = (options.frame, &self.date, body.as_bytes());
-        frame.answer(
-            out,
-            date,
-            Status::Ok,
-            ContentType::Text,
-            &[ui::ROOT_REFRESH],
-            body,
-        );
+        frame.answer(out, date, Status::Ok, ContentType::Text, &[ui::ROOT_REFRESH], body);
     }
 
     fn count(&self, status: Status) {
@@ -594,12 +479,7 @@ mod tests {
     }
 
     const OPTIONS: ResponseOptions = ResponseOptions {
-        frame: Frame {
-            keep_alive: true,
-            http10: false,
-            head_only: false,
-            cors: None,
-        },
+        frame: Frame { keep_alive: true, http10: false, head_only: false, cors: None },
         json: false,
         is_read: true,
         has_etag: false,
@@ -619,10 +499,7 @@ mod tests {
 
     #[test]
     fn format_version_matches_display() {
-        let version = Version {
-            hlc: 0x0123_4567_89ab_cdef,
-            origin: 0xfe,
-        };
+        let version = Version { hlc: 0x0123_4567_89ab_cdef, origin: 0xfe };
         assert_eq!(format_version(version), version.to_string().as_bytes());
     }
 
@@ -634,13 +511,8 @@ mod tests {
             "HTTP/1.1 200 OK\r\nContent-Type: text/plain; charset=utf-8\r\n\
              X-KV-Version: 000000000000000a.00000002\r\nContent-Length: 2\r\n\r\nOK"
         );
-        assert!(
-            text(&Outcome::Written(WriteKind::Delete, None), OPTIONS).ends_with("\r\n\r\nDeleted")
-        );
-        assert!(
-            text(&Outcome::Written(WriteKind::Batch, None), OPTIONS)
-                .ends_with("\r\n\r\nBatch Processed")
-        );
+        assert!(text(&Outcome::Written(WriteKind::Delete, None), OPTIONS).ends_with("\r\n\r\nDeleted"));
+        assert!(text(&Outcome::Written(WriteKind::Batch, None), OPTIONS).ends_with("\r\n\r\nBatch Processed"));
         assert_eq!(
             text(&Outcome::Found(None), OPTIONS),
             "HTTP/1.1 404 Not Found\r\nContent-Type: text/plain; charset=utf-8\r\n\
@@ -654,15 +526,9 @@ mod tests {
         let plain = text(&busy, OPTIONS);
         assert!(plain.starts_with("HTTP/1.1 503 "), "{plain}");
         assert!(plain.contains("\r\nRetry-After: 1\r\n"), "{plain}");
-        assert!(
-            plain.ends_with("overloaded; nothing was done, try again\n"),
-            "{plain}"
-        );
+        assert!(plain.ends_with("overloaded; nothing was done, try again\n"), "{plain}");
         let mut out = Vec::new();
-        let options = ResponseOptions {
-            json: true,
-            ..OPTIONS
-        };
+        let options = ResponseOptions { json: true, ..OPTIONS };
         encoder().error(&mut out, options, &ApiError::UnknownPath);
         let json = String::from_utf8(out).expect("text");
         let body = json.split_once("\r\n\r\n").expect("a body").1;
@@ -673,18 +539,9 @@ mod tests {
     #[test]
     fn binary_values_are_sent_as_octet_stream() {
         let mut out = Vec::new();
-        let entry = Entry {
-            version: Version::ZERO,
-            state: State::Live {
-                value: b"\xff",
-                text: false,
-            },
-        };
+        let entry = Entry { version: Version::ZERO, state: State::Live { value: b"\xff", text: false } };
         encoder().found(&mut out, OPTIONS, Some(entry));
         let head = String::from_utf8_lossy(&out);
-        assert!(
-            head.contains("Content-Type: application/octet-stream\r\n"),
-            "{head}"
-        );
+        assert!(head.contains("Content-Type: application/octet-stream\r\n"), "{head}");
     }
 }

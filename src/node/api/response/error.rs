@@ -5,8 +5,7 @@ use std::borrow::Cow;
 use crate::base::condition::proposal::Rejection;
 use crate::base::condition::transaction::Declined;
 use crate::base::limits::{
-    BACKUPS_MAX, KEY_BYTES_MAX, MGET_BODY_KEYS_MAX, MGET_BYTES_MAX, MGET_KEYS_MAX,
-    TRANSACTION_READ_BYTES_MAX,
+    BACKUPS_MAX, KEY_BYTES_MAX, MGET_BODY_KEYS_MAX, MGET_BYTES_MAX, MGET_KEYS_MAX, TRANSACTION_READ_BYTES_MAX,
 };
 use crate::base::version::Version;
 use crate::cluster::change::ChangeError;
@@ -21,10 +20,10 @@ use crate::node::peer::link::accept::{HandshakeRejection, WRONG_IDENTITY_STATUS}
 use crate::node::shared::backup_files::BackupError;
 use crate::node::shared::mesh::{Failure, FreeSpace};
 
-const FOREIGN_HOST: &str = "this Host is not a name of this node; use localhost, an IP address or a name it was started with (-host-names)";
+const FOREIGN_HOST: &str =
+    "this Host is not a name of this node; use localhost, an IP address or a name it was started with (-host-names)";
 
-const CROSS_SITE: &str =
-    "requests from web pages of other sites are refused; the site can be listed in -cors-origins";
+const CROSS_SITE: &str = "requests from web pages of other sites are refused; the site can be listed in -cors-origins";
 
 const NO_ORIGIN: &str = "a web page of another site sent this request without an Origin; give its <img> or other \
     element the attribute crossorigin, or fetch in mode cors, from a site that is in -cors-origins";
@@ -47,7 +46,8 @@ const NOT_LOCKED: &str = "the request has an ID, but the state is not locked; no
 const ENCODED: &str = "compressed bodies are not supported, because the value would come back without its \
                        Content-Encoding; nothing was stored; send it as it is";
 
-const CONDITIONAL: &str = "writes under If-Unmodified-Since or of a part (Content-Range) are not supported; nothing was done";
+const CONDITIONAL: &str =
+    "writes under If-Unmodified-Since or of a part (Content-Range) are not supported; nothing was done";
 
 /// The reason for an error response.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -251,14 +251,11 @@ fn describe_failure(failure: Failure) -> (Status, &'static str, Cow<'static, str
 
 fn describe_free_space(free_space: FreeSpace) -> Cow<'static, str> {
     match free_space {
-        FreeSpace::Bytes(bytes) => format!(
-            "the disk has no room for writes: the {} MiB that are left are kept for deletions",
-            bytes >> 20
-        )
-        .into(),
-        FreeSpace::NoInodes => {
-            "the file system has room, but no inodes for new files (df -i)".into()
+        FreeSpace::Bytes(bytes) => {
+            format!("the disk has no room for writes: the {} MiB that are left are kept for deletions", bytes >> 20)
+                .into()
         }
+        FreeSpace::NoInodes => "the file system has room, but no inodes for new files (df -i)".into(),
         FreeSpace::Unknown => "the disk is full: what is left is kept for deletions".into(),
     }
 }
@@ -267,16 +264,12 @@ fn describe_free_space(free_space: FreeSpace) -> Cow<'static, str> {
 fn describe_fixed_failure(failure: Failure) -> (Status, &'static str, &'static str) {
     let unavailable = Status::ServiceUnavailable;
     match failure {
-        Failure::Stale => (
-            Status::GatewayTimeout,
-            "stale",
-            "no replica that can be read has the version asked for with X-KV-After",
-        ),
-        Failure::Contended | Failure::Preempted(_) => (
-            unavailable,
-            "contended",
-            "too many concurrent writes to this key; nothing was done, try again",
-        ),
+        Failure::Stale => {
+            (Status::GatewayTimeout, "stale", "no replica that can be read has the version asked for with X-KV-After")
+        }
+        Failure::Contended | Failure::Preempted(_) => {
+            (unavailable, "contended", "too many concurrent writes to this key; nothing was done, try again")
+        }
         Failure::Undecided => (
             unavailable,
             "unknown",
@@ -284,26 +277,16 @@ fn describe_fixed_failure(failure: Failure) -> (Status, &'static str, &'static s
         ),
         Failure::NoLocalReplica => (Status::BadRequest, "bad_consistency", NO_LOCAL_REPLICA),
         Failure::ZoneFilling => (unavailable, "joining", ZONE_FILLING),
-        Failure::Busy => (
-            unavailable,
-            "overloaded",
-            "overloaded; nothing was done, try again",
-        ),
-        Failure::Closed => (
-            unavailable,
-            "stopping",
-            "the node is stopping; nothing was done",
-        ),
+        Failure::Busy => (unavailable, "overloaded", "overloaded; nothing was done, try again"),
+        Failure::Closed => (unavailable, "stopping", "the node is stopping; nothing was done"),
         Failure::Unknown => (
             unavailable,
             "unknown",
             "outcome: unknown; the log failed during this write; it may or may not have been stored",
         ),
-        Failure::Unreadable => (
-            Status::InternalServerError,
-            "unreadable",
-            "stored data cannot be read; see the node's log",
-        ),
+        Failure::Unreadable => {
+            (Status::InternalServerError, "unreadable", "stored data cannot be read; see the node's log")
+        }
         // Only `Lost` reaches this arm. The others have counts or a file name in their message, so `describe_failure`
         // handles them.
         Failure::Lost
@@ -312,36 +295,24 @@ fn describe_fixed_failure(failure: Failure) -> (Status, &'static str, &'static s
         | Failure::NotApplied { .. }
         | Failure::Uncertain { .. }
         | Failure::Unavailable { .. }
-        | Failure::TimedOut { .. } => (
-            unavailable,
-            "unavailable",
-            "a replica was lost during the request; try again",
-        ),
+        | Failure::TimedOut { .. } => (unavailable, "unavailable", "a replica was lost during the request; try again"),
     }
 }
 
 fn describe_rejection(why: Rejection) -> (Status, &'static str, Cow<'static, str>) {
     let (status, code, text) = match why {
-        Rejection::ConditionFalse => (
-            Status::PreconditionFailed,
-            "unmatched",
-            "the condition is false; nothing was done",
-        ),
-        Rejection::NoValue => (
-            Status::NotFound,
-            "not_found",
-            "the key has no value; nothing was done",
-        ),
+        Rejection::ConditionFalse => {
+            (Status::PreconditionFailed, "unmatched", "the condition is false; nothing was done")
+        }
+        Rejection::NoValue => (Status::NotFound, "not_found", "the key has no value; nothing was done"),
         Rejection::NotAnInteger => (
             Status::Conflict,
             "not_an_integer",
             "the value is not a decimal integer of 64 bits without a plus sign, leading zeros or white space; nothing was done",
         ),
-        Rejection::Overflow => (
-            Status::Conflict,
-            "overflow",
-            "the result does not fit into a signed integer of 64 bits; nothing was done",
-        ),
+        Rejection::Overflow => {
+            (Status::Conflict, "overflow", "the result does not fit into a signed integer of 64 bits; nothing was done")
+        }
         Rejection::OutOfBounds => (
             Status::PreconditionFailed,
             "out_of_bounds",
@@ -397,10 +368,7 @@ fn describe_partial_batch(partly: &PartialBatch) -> (Status, &'static str, Cow<'
     (status, code, text.into())
 }
 
-fn describe_partial_deletion(
-    deleted: u64,
-    cause: &ApiError,
-) -> (Status, &'static str, Cow<'static, str>) {
+fn describe_partial_deletion(deleted: u64, cause: &ApiError) -> (Status, &'static str, Cow<'static, str>) {
     let Problem { status, code, text } = cause.problem();
     let text = format!("keys deleted so far: {deleted}; for the remaining keys: {text}");
     (status, code, text.into())
@@ -408,24 +376,16 @@ fn describe_partial_deletion(
 
 fn describe_denied(denied: &Denied) -> (Status, &'static str, Cow<'_, str>) {
     match denied {
-        Denied::Level {
-            replication_factor: copies,
-        } => {
-            let text =
-                format!("a key has {copies} copies here: w and r are numbers from 1 to {copies}");
+        Denied::Level { replication_factor: copies } => {
+            let text = format!("a key has {copies} copies here: w and r are numbers from 1 to {copies}");
             (Status::BadRequest, "bad_consistency", text.into())
         }
         Denied::Minority { least } => {
-            let text = format!(
-                "a conditional write needs a majority, as does a transaction: w is at least {least} here"
-            );
+            let text =
+                format!("a conditional write needs a majority, as does a transaction: w is at least {least} here");
             (Status::BadRequest, "bad_consistency", text.into())
         }
-        Denied::LocalCondition => (
-            Status::BadRequest,
-            "bad_consistency",
-            LOCAL_CONDITION.into(),
-        ),
+        Denied::LocalCondition => (Status::BadRequest, "bad_consistency", LOCAL_CONDITION.into()),
         Denied::NoZone => (Status::BadRequest, "bad_consistency", NO_ZONE.into()),
         Denied::NotServing { why, .. } => {
             let text = why.why.as_str().into();
@@ -437,16 +397,8 @@ fn describe_denied(denied: &Denied) -> (Status, &'static str, Cow<'_, str>) {
 fn describe_peer_rejection(why: &HandshakeRejection) -> (Status, &'static str, Cow<'_, str>) {
     match why {
         HandshakeRejection::Mismatch(why) => (Status::Forbidden, "not_a_peer", why.as_str().into()),
-        HandshakeRejection::TryLater(why) => (
-            Status::ServiceUnavailable,
-            "not_member",
-            why.as_str().into(),
-        ),
-        HandshakeRejection::WrongIdentity(why) => (
-            WRONG_IDENTITY_STATUS,
-            "other_directory",
-            why.as_str().into(),
-        ),
+        HandshakeRejection::TryLater(why) => (Status::ServiceUnavailable, "not_member", why.as_str().into()),
+        HandshakeRejection::WrongIdentity(why) => (WRONG_IDENTITY_STATUS, "other_directory", why.as_str().into()),
     }
 }
 
@@ -466,9 +418,7 @@ fn describe_reconfig_error(declined: &ChangeError) -> (Status, &'static str, Cow
 
 fn describe_backup_error(error: &BackupError) -> (Status, &'static str, Cow<'_, str>) {
     let text = match error {
-        BackupError::Exists => {
-            "a backup of this name exists; remove it, or take another name".into()
-        }
+        BackupError::Exists => "a backup of this name exists; remove it, or take another name".into(),
         BackupError::NotFound => "there is no complete backup of this name".into(),
         BackupError::NoSuchFile => "the backup has no table or blob file with this path".into(),
         BackupError::NotHeld => "transactions were not held for this backup all the time".into(),
@@ -478,9 +428,7 @@ fn describe_backup_error(error: &BackupError) -> (Status, &'static str, Cow<'_, 
         BackupError::Full(why) | BackupError::Failed(why) => why.into(),
     };
     match error {
-        BackupError::NotFound | BackupError::NoSuchFile => {
-            (Status::NotFound, "no_such_backup", text)
-        }
+        BackupError::NotFound | BackupError::NoSuchFile => (Status::NotFound, "no_such_backup", text),
         BackupError::Full(_) => (Status::InsufficientStorage, "disk_full", text),
         BackupError::Failed(_) => (Status::ServiceUnavailable, "backup_failed", text),
         _ => (Status::Conflict, "backup_conflict", text),
@@ -511,17 +459,12 @@ fn describe_too_large(bytes_max: usize) -> (Status, &'static str, Cow<'static, s
 }
 
 fn describe_beyond_memory(bytes_max: usize) -> (Status, &'static str, Cow<'static, str>) {
-    let text =
-        format!("body too large: with its memory limit this node takes up to {bytes_max} bytes");
+    let text = format!("body too large: with its memory limit this node takes up to {bytes_max} bytes");
     (Status::ContentTooLarge, "bad_body", text.into())
 }
 
 fn describe_unsupported_condition() -> (Status, &'static str, Cow<'static, str>) {
-    (
-        Status::NotImplemented,
-        "conditional_write",
-        CONDITIONAL.into(),
-    )
+    (Status::NotImplemented, "conditional_write", CONDITIONAL.into())
 }
 
 impl ApiError {
@@ -537,17 +480,13 @@ impl ApiError {
             }
             ApiError::Method { allow } => describe_wrong_method(allow),
             ApiError::MissingKey(text) => (bad, "missing_key", (*text).into()),
-            ApiError::KeyTooLong { bytes } => (
-                bad,
-                "key_too_long",
-                format!("key is too long: {bytes} bytes, at most {KEY_BYTES_MAX}").into(),
-            ),
+            ApiError::KeyTooLong { bytes } => {
+                (bad, "key_too_long", format!("key is too long: {bytes} bytes, at most {KEY_BYTES_MAX}").into())
+            }
             ApiError::BadLimit => (bad, "bad_limit", LIMIT.into()),
             ApiError::BadFormat(text) => (bad, "bad_format", (*text).into()),
             ApiError::BadParameter(text) => (bad, "bad_parameter", (*text).into()),
-            ApiError::TooManyKeys | ApiError::TooManyValueBytes => {
-                (bad, "too_many_keys", too_many_keys(self))
-            }
+            ApiError::TooManyKeys | ApiError::TooManyValueBytes => (bad, "too_many_keys", too_many_keys(self)),
             ApiError::TooManyWatches => (unavailable, "too_many_watches", TOO_MANY_WATCHES.into()),
             ApiError::Backup(error) => describe_backup_error(error),
             ApiError::Change(declined) => describe_reconfig_error(declined),
@@ -586,9 +525,7 @@ impl ApiError {
             ApiError::BadAfter => (bad, "bad_version", AFTER.into()),
             ApiError::Peer(why) => describe_peer_rejection(why),
             ApiError::PartialBatch(partly) => describe_partial_batch(partly),
-            ApiError::PartialDeletion { deleted, cause } => {
-                describe_partial_deletion(*deleted, cause)
-            }
+            ApiError::PartialDeletion { deleted, cause } => describe_partial_deletion(*deleted, cause),
         };
         Problem { status, code, text }
     }
@@ -660,14 +597,8 @@ impl ApiError {
             self,
             ApiError::Store(Failure::Busy)
                 | ApiError::TooManyWatches
-                | ApiError::Unreadable(Reject {
-                    status: Status::ServiceUnavailable,
-                    ..
-                })
-                | ApiError::PartialBatch(PartialBatch {
-                    failure: Failure::Busy,
-                    ..
-                })
+                | ApiError::Unreadable(Reject { status: Status::ServiceUnavailable, .. })
+                | ApiError::PartialBatch(PartialBatch { failure: Failure::Busy, .. })
         )
     }
 }

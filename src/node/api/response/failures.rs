@@ -11,8 +11,7 @@ impl Encoder {
         let Problem { status, code, text } = problem;
         let is_unsupported = matches!(status, Status::NotImplemented | Status::VersionNotSupported);
         // A client can ask for a version that has never existed, and a stop is intended.
-        let is_expected =
-            ["stale", "stopping"].contains(code) || matches!(error, ApiError::Peer(_));
+        let is_expected = ["stale", "stopping"].contains(code) || matches!(error, ApiError::Peer(_));
         if status.code() < 500 || is_unsupported || is_expected {
             return;
         }

@@ -176,10 +176,7 @@ mod tests {
     fn escapes_what_json_demands_and_nothing_else() {
         assert_eq!(string(b""), r#""""#);
         assert_eq!(string(b"a\"b\\c/<>&"), r#""a\"b\\c/<>&""#);
-        assert_eq!(
-            string(b"\n\r\t\x08\x0c\x00\x1f\x7f"),
-            "\"\\n\\r\\t\\b\\f\\u0000\\u001f\u{7f}\""
-        );
+        assert_eq!(string(b"\n\r\t\x08\x0c\x00\x1f\x7f"), "\"\\n\\r\\t\\b\\f\\u0000\\u001f\u{7f}\"");
         assert_eq!(string("é\u{1f600}".as_bytes()), "\"é\u{1f600}\"");
         assert_eq!(string(b"a\xffb\xe2\x82"), "\"a\u{fffd}b\u{fffd}\"");
     }
@@ -207,11 +204,7 @@ mod tests {
             let bytes: Vec<u8> = (0..rng.usize(0..150)).map(|_| rng.u8(..)).collect();
             let back: String = serde_json::from_str(&string(&bytes))
                 .unwrap_or_else(|error| panic!("seed {seed} round {round}: {error}: {bytes:?}"));
-            assert_eq!(
-                back,
-                String::from_utf8_lossy(&bytes),
-                "seed {seed} round {round}"
-            );
+            assert_eq!(back, String::from_utf8_lossy(&bytes), "seed {seed} round {round}");
         }
     }
 }

@@ -62,12 +62,9 @@ impl RowFormat {
                 growth: GROWTH,
                 projection: Projection::Keys,
             },
-            RowFormat::SizeLines => &RowWriter {
-                row: put_size_line,
-                end: put_last_line,
-                growth: GROWTH,
-                projection: Projection::Sizes,
-            },
+            RowFormat::SizeLines => {
+                &RowWriter { row: put_size_line, end: put_last_line, growth: GROWTH, projection: Projection::Sizes }
+            }
             RowFormat::Count => &RowWriter {
                 row: |_, _, _| {},
                 end: |out, rows, _| out.extend(format!("{{\"count\":{rows}}}\n").bytes()),
@@ -84,45 +81,25 @@ impl RowFormat {
             RowFormat::Object => (
                 &RowWriter {
                     row: put_member,
-                    end: |out, rows, _| {
-                        out.extend(if rows == 0 { "{}}\n" } else { "}}\n" }.bytes())
-                    },
+                    end: |out, rows, _| out.extend(if rows == 0 { "{}}\n" } else { "}}\n" }.bytes()),
                     growth: GROWTH,
                     projection: Projection::Values,
                 },
-                &PrefixWriter {
-                    prefix: put_prefix,
-                    end: Some(|out, prefixes| end_prefixes(out, prefixes, "rows")),
-                },
+                &PrefixWriter { prefix: put_prefix, end: Some(|out, prefixes| end_prefixes(out, prefixes, "rows")) },
             ),
             RowFormat::Keys => (
                 &RowWriter {
                     row: put_key,
-                    end: |out, rows, _| {
-                        out.extend(if rows == 0 { "[]}\n" } else { "]}\n" }.bytes())
-                    },
+                    end: |out, rows, _| out.extend(if rows == 0 { "[]}\n" } else { "]}\n" }.bytes()),
                     growth: GROWTH,
                     projection: Projection::Keys,
                 },
-                &PrefixWriter {
-                    prefix: put_prefix,
-                    end: Some(|out, prefixes| end_prefixes(out, prefixes, "keys")),
-                },
+                &PrefixWriter { prefix: put_prefix, end: Some(|out, prefixes| end_prefixes(out, prefixes, "keys")) },
             ),
-            RowFormat::Lines | RowFormat::KeyLines | RowFormat::SizeLines => (
-                self.writer(),
-                &PrefixWriter {
-                    prefix: put_prefix_line,
-                    end: None,
-                },
-            ),
-            RowFormat::Count => (
-                self.writer(),
-                &PrefixWriter {
-                    prefix: |_, _, _| {},
-                    end: None,
-                },
-            ),
+            RowFormat::Lines | RowFormat::KeyLines | RowFormat::SizeLines => {
+                (self.writer(), &PrefixWriter { prefix: put_prefix_line, end: None })
+            }
+            RowFormat::Count => (self.writer(), &PrefixWriter { prefix: |_, _, _| {}, end: None }),
         }
     }
 

@@ -39,10 +39,7 @@ const FILES: &[File] = &[
     file("/ui/icon.svg", ContentType::Svg, ICON),
     // Browsers request this path whenever a response is not an HTML page, as at `/` and `/ui/`.
     file("/favicon.ico", ContentType::Svg, ICON),
-    File {
-        field: ("Refresh", b"0; url=../ui"),
-        ..file("/ui/", ContentType::Text, "the status page is at /ui\n")
-    },
+    File { field: ("Refresh", b"0; url=../ui"), ..file("/ui/", ContentType::Text, "the status page is at /ui\n") },
 ];
 
 /// The files that the page loads only for the sections that show keys.
@@ -50,38 +47,18 @@ const DEFERRED_FILES: &[File] = &[
     file("/ui/top.js", ContentType::Script, include_str!("top.js")),
     file("/ui/keys.js", ContentType::Script, include_str!("keys.js")),
     file("/ui/keys.css", ContentType::Style, include_str!("keys.css")),
-    file(
-        "/ui/editor.js",
-        ContentType::Script,
-        include_str!("editor.js"),
-    ),
-    file(
-        "/ui/requests.js",
-        ContentType::Script,
-        include_str!("requests.js"),
-    ),
-    file(
-        "/ui/notation.js",
-        ContentType::Script,
-        include_str!("notation.js"),
-    ),
+    file("/ui/editor.js", ContentType::Script, include_str!("editor.js")),
+    file("/ui/requests.js", ContentType::Script, include_str!("requests.js")),
+    file("/ui/notation.js", ContentType::Script, include_str!("notation.js")),
 ];
 
 const fn file(path: &'static str, kind: ContentType, body: &'static str) -> File {
-    File {
-        path,
-        kind,
-        field: POLICY,
-        body,
-    }
+    File { path, kind, field: POLICY, body }
 }
 
 impl File {
     pub(super) fn at(path: &[u8]) -> Option<&'static File> {
-        FILES
-            .iter()
-            .chain(DEFERRED_FILES)
-            .find(|file| file.path.as_bytes() == path)
+        FILES.iter().chain(DEFERRED_FILES).find(|file| file.path.as_bytes() == path)
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>, frame: Frame, date: &Date) {

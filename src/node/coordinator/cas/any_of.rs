@@ -32,11 +32,7 @@ impl Cas {
         if versions.is_empty() {
             return self.start(core, reply_to, cas);
         }
-        let ticket = self.any_of.insert(AnyOf {
-            reply_to,
-            cas: cas.clone(),
-            versions,
-        });
+        let ticket = self.any_of.insert(AnyOf { reply_to, cas: cas.clone(), versions });
         self.start(core, ReplyTo::AnyOf(ticket), cas)
     }
 
@@ -50,8 +46,7 @@ impl Cas {
         let mut any_of = self.any_of.remove(ticket)?;
         match reply {
             Reply::Verdict(verdict)
-                if verdict.result == Err(Rejection::ConditionFalse)
-                    && any_of.versions.contains(&verdict.version) =>
+                if verdict.result == Err(Rejection::ConditionFalse) && any_of.versions.contains(&verdict.version) =>
             {
                 any_of.cas.proposal.condition = Condition::Is(verdict.version);
                 any_of.versions.retain(|version| *version > verdict.version);

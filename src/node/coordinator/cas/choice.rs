@@ -4,9 +4,7 @@
 use super::Cas;
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
-use crate::cluster::latency::proposer::{
-    Candidate, Proposer, ReplicaOrder, choose, choose_for_forwarded,
-};
+use crate::cluster::latency::proposer::{Candidate, Proposer, ReplicaOrder, choose, choose_for_forwarded};
 use crate::cluster::{PeerState, REPLICAS_MAX};
 use crate::node::coordinator::context::RequestContext;
 use crate::node::peer::link::peers::NotSent;
@@ -36,9 +34,7 @@ impl Cas {
     ) -> Option<RemoteProposer> {
         let (members, now) = (&core.cluster.as_ref()?.members, core.now());
         let (peers, me) = (&members.peers, members.config.me);
-        let nodes = members
-            .placement
-            .replicas(core.shards.partitioner().hash(&cas.key).slice());
+        let nodes = members.placement.replicas(core.shards.partitioner().hash(&cas.key).slice());
         let (order, successors) = (ReplicaOrder::of(nodes), &mut self.successors);
         if let Some(sender) = cas.forwarded_by {
             // A successor that forwards a request to this node no longer regards itself as the proposer.
@@ -74,11 +70,7 @@ impl Cas {
             Proposer::Peer(position) => (position, None),
             Proposer::Successor(position) => (position, Some(order)),
         };
-        Some(RemoteProposer {
-            node: replicas[position].node,
-            position,
-            successor_for,
-        })
+        Some(RemoteProposer { node: replicas[position].node, position, successor_for })
     }
 
     /// Records whether a peer has served a request as this node's successor.
@@ -104,25 +96,13 @@ impl Cas {
 
 /// Asks the later replicas of a key whether one of them has taken over from this node. The question is a forwarded
 /// read of the key, which only such a replica serves. The ticket of the question is the order of the replicas.
-fn search_successor(
-    core: &mut RequestContext<'_>,
-    key: &[u8],
-    replicas: &[Candidate],
-    order: ReplicaOrder,
-) {
+fn search_successor(core: &mut RequestContext<'_>, key: &[u8], replicas: &[Candidate], order: ReplicaOrder) {
     let read = CasRequest::read(key.into(), core.replicas().replication_factor());
     let me = core.replicas().me();
     let later = replicas.iter().skip_while(|it| Some(it.node) != me).skip(1);
     for peer in later.filter(|it| it.is_up) {
         // A peer that cannot be asked is no successor.
-        send_cas(
-            core,
-            peer.node,
-            order.0,
-            RequestKind::SuccessorSearch,
-            &read,
-        )
-        .ok();
+        send_cas(core, peer.node, order.0, RequestKind::SuccessorSearch, &read).ok();
     }
 }
 
@@ -138,14 +118,6 @@ pub(super) fn send_cas(
     let mut proposal = cas.proposal.as_borrowed();
     // An older proposer decides the request without reporting the expiry.
     proposal.wants_expiry &= !peers.predates(node, PROTOCOL_VERSION_COUNTER_EXPIRY);
-    let message = Message::Paxos(PaxosMessage::Cas {
-        key: &cas.key,
-        proposal,
-    });
-    core.send(
-        node,
-        Some(core.shards.partitioner().hash(&cas.key)),
-        kind.tag(ticket),
-        &message,
-    )
+    let message = Message::Paxos(PaxosMessage::Cas { key: &cas.key, proposal });
+    core.send(node, Some(core.shards.partitioner().hash(&cas.key)), kind.tag(ticket), &message)
 }

@@ -31,12 +31,7 @@ pub(super) struct ForwardedCas {
 
 impl Cas {
     /// Starts a request, on any core.
-    pub(super) fn start(
-        &mut self,
-        core: &mut RequestContext<'_>,
-        reply_to: ReplyTo,
-        cas: CasRequest,
-    ) -> Option<Step> {
+    pub(super) fn start(&mut self, core: &mut RequestContext<'_>, reply_to: ReplyTo, cas: CasRequest) -> Option<Step> {
         let hash = core.shards.partitioner().hash(&cas.key);
         let shard = hash.shard(core.shards.owners.shards());
         let failure = match core.shards.owns(shard) {
@@ -81,11 +76,7 @@ impl Cas {
             self.forwarded.free(ticket);
             return self.forward(core, reply_to, cas, proposer.position + 1);
         }
-        let forwarded = ForwardedCas {
-            reply_to,
-            cas,
-            proposer,
-        };
+        let forwarded = ForwardedCas { reply_to, cas, proposer };
         self.forwarded.put_back(ticket, forwarded);
         core.set_deadline(Timer::ForwardedCas(ticket));
         None
@@ -98,11 +89,7 @@ impl Cas {
         ticket: u64,
         response: PeerResponse,
     ) -> Option<Step> {
-        let ForwardedCas {
-            reply_to,
-            cas,
-            proposer,
-        } = self.forwarded.remove(ticket)?;
+        let ForwardedCas { reply_to, cas, proposer } = self.forwarded.remove(ticket)?;
         if let Some(order) = proposer.successor_for {
             self.on_successor_response(order, proposer.node, &response, core.now());
         }
@@ -116,9 +103,7 @@ impl Cas {
                 core.shards.observe(verdict.version);
                 Reply::Verdict(verdict)
             }
-            PeerResponse::Refused(RefusalReason::Contended) => {
-                Reply::Written(Err(Failure::Contended))
-            }
+            PeerResponse::Refused(RefusalReason::Contended) => Reply::Written(Err(Failure::Contended)),
             PeerResponse::Refused(why) if why != RefusalReason::Unknown => {
                 return self.forward(core, reply_to, cas, proposer.position + 1);
             }

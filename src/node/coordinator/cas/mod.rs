@@ -86,10 +86,7 @@ impl Cas {
 impl Coordinator {
     /// Runs `work` on the compare-and-set requests, starts the step that it returns, and delivers its replies.
     #[inline(never)] // Keeps the callers small, which plain reads and writes pass through.
-    pub(super) fn with_cas(
-        &mut self,
-        work: impl FnOnce(&mut Cas, &mut RequestContext<'_>) -> Option<Step>,
-    ) {
+    pub(super) fn with_cas(&mut self, work: impl FnOnce(&mut Cas, &mut RequestContext<'_>) -> Option<Step>) {
         let mut core = RequestContext::new(&mut self.shards, &mut self.cluster);
         if let Some(step) = work(&mut self.cas, &mut core) {
             self.start_cas_step(step);
@@ -106,10 +103,9 @@ impl Coordinator {
         let reply_to = round.address();
         match request {
             ReplicaRequest::Read => self.read_majority(reply_to, &round.key, round.hash),
-            ReplicaRequest::Prepare {
-                ballot,
-                only_adds_data,
-            } => self.send_prepare(reply_to, &round.key, ballot, only_adds_data),
+            ReplicaRequest::Prepare { ballot, only_adds_data } => {
+                self.send_prepare(reply_to, &round.key, ballot, only_adds_data)
+            }
             ReplicaRequest::Accept { write, ballot } => {
                 self.start_replication(write, ballot, round.client_nodes(self.replicas().me()))
             }
@@ -123,12 +119,7 @@ impl Coordinator {
     }
 
     /// Like [`Coordinator::start_cas`], but the write also succeeds if the key has one of `versions`.
-    pub(crate) fn start_cas_any_of(
-        &mut self,
-        reply_to: ReplyTo,
-        request: CasRequest,
-        versions: Vec<Version>,
-    ) {
+    pub(crate) fn start_cas_any_of(&mut self, reply_to: ReplyTo, request: CasRequest, versions: Vec<Version>) {
         self.with_cas(|cas, core| cas.start_any_of(core, reply_to, request, versions));
     }
 
@@ -158,17 +149,9 @@ impl Coordinator {
 fn failure_reply(condition: Condition, failure: Failure) -> Reply {
     match (condition, failure) {
         (Condition::Never, _) => Reply::Got(Err(failure)),
-        (
-            _,
-            Failure::Unavailable { alive, needed }
-            | Failure::TimedOut {
-                answered: alive,
-                needed,
-            },
-        ) => Reply::Written(Err(Failure::NotApplied {
-            alive: alive.min(needed - 1),
-            needed,
-        })),
+        (_, Failure::Unavailable { alive, needed } | Failure::TimedOut { answered: alive, needed }) => {
+            Reply::Written(Err(Failure::NotApplied { alive: alive.min(needed - 1), needed }))
+        }
         _ => Reply::Written(Err(failure)),
     }
 }

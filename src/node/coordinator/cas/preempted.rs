@@ -23,19 +23,12 @@ pub(super) struct PreemptedWrite {
 
 impl PreemptedWrite {
     pub(super) fn new(request: WriteRequest) -> PreemptedWrite {
-        PreemptedWrite {
-            unanswered: request.rows.len(),
-            request,
-        }
+        PreemptedWrite { unanswered: request.rows.len(), request }
     }
 }
 
 impl Cas {
-    pub(super) fn resolve_next_row(
-        &mut self,
-        core: &mut RequestContext<'_>,
-        ticket: u64,
-    ) -> Option<Step> {
+    pub(super) fn resolve_next_row(&mut self, core: &mut RequestContext<'_>, ticket: u64) -> Option<Step> {
         let write = &mut self.preempted.get_mut(ticket)?.request;
         let OwnedRow { key, entry } = write.rows.pop()?;
         let condition = Condition::Missed(entry.version);
@@ -53,11 +46,7 @@ impl Cas {
         let preempted = self.preempted.get_mut(ticket)?;
         preempted.unanswered -= 1;
         let outcome = match *reply {
-            Reply::Verdict(Verdict {
-                version,
-                result: Ok(_),
-                ..
-            }) => Ok(version),
+            Reply::Verdict(Verdict { version, result: Ok(_), .. }) => Ok(version),
             // Replicas have stored the row, so the outcome is unknown even if this step was refused.
             _ => Err(Failure::Undecided),
         };

@@ -57,14 +57,8 @@ pub(in crate::node::coordinator) struct Step {
 /// An [`Action`] that involves the replicas.
 pub(super) enum ReplicaRequest {
     Read,
-    Prepare {
-        ballot: Version,
-        only_adds_data: bool,
-    },
-    Accept {
-        write: WriteRequest,
-        ballot: Version,
-    },
+    Prepare { ballot: Version, only_adds_data: bool },
+    Accept { write: WriteRequest, ballot: Version },
 }
 
 impl Round {
@@ -77,9 +71,7 @@ impl Round {
     pub(super) fn client_nodes(&self, me: Option<NodeId>) -> impl Iterator<Item = NodeId> {
         let mut writers = self.proposer.writers().peekable();
         let if_no_writer = me.filter(|_| writers.peek().is_none());
-        writers
-            .filter_map(move |it| it.forwarded_by.or(me))
-            .chain(if_no_writer)
+        writers.filter_map(move |it| it.forwarded_by.or(me)).chain(if_no_writer)
     }
 }
 
@@ -94,11 +86,7 @@ impl Cas {
         let timeout = core.cluster.as_ref().map(|it| it.members.config.timeout);
         let deadline = timeout.map_or(Instant(u64::MAX), |timeout| core.now() + timeout);
         let condition = cas.proposal.condition;
-        let waiter = Waiter {
-            reply_to,
-            condition,
-            forwarded_by: cas.forwarded_by,
-        };
+        let waiter = Waiter { reply_to, condition, forwarded_by: cas.forwarded_by };
         let ticket = self.by_key.get(&cas.key);
         if let Some(round) = ticket.and_then(|it| self.rounds.get_mut(*it)) {
             let ticket = round.ticket;
@@ -146,9 +134,7 @@ impl Cas {
     ) -> Option<Step> {
         let mut round = self.rounds.take(ticket)?;
         round.has_timer = false;
-        let overdue = round
-            .proposer
-            .check_blocked(core.now(), core.replicas().timeout());
+        let overdue = round.proposer.check_blocked(core.now(), core.replicas().timeout());
         self.overdue_intent = overdue.map(|id| (round.key.clone(), id));
         if round.proposer.is_idle() {
             return self.resume(core, round, Event::Done);
@@ -157,12 +143,7 @@ impl Cas {
         None
     }
 
-    fn resume(
-        &mut self,
-        core: &mut RequestContext<'_>,
-        mut round: Box<Round>,
-        event: Event<Failure>,
-    ) -> Option<Step> {
+    fn resume(&mut self, core: &mut RequestContext<'_>, mut round: Box<Round>, event: Event<Failure>) -> Option<Step> {
         let Some(request) = self.run_actions(core, &mut round, event) else {
             self.suspend(core.shards, round);
             return None;
@@ -178,15 +159,8 @@ impl Cas {
         mut event: Event<Failure>,
     ) -> Option<ReplicaRequest> {
         let (reply_to, key, hash) = (round.address(), &round.key[..], round.hash);
-        let (shard, is_standalone) = (
-            hash.shard(core.shards.owners.shards()),
-            core.cluster.is_none(),
-        );
-        let now = Now {
-            instant: core.now(),
-            wall_ms: core.shards.now_ms(),
-            epoch: core.replicas().epoch(),
-        };
+        let (shard, is_standalone) = (hash.shard(core.shards.owners.shards()), core.cluster.is_none());
+        let now = Now { instant: core.now(), wall_ms: core.shards.now_ms(), epoch: core.replicas().epoch() };
         loop {
             let shards = &mut *core.shards;
             event = match round.proposer.on(event, now) {
@@ -213,14 +187,8 @@ impl Cas {
                 Action::ReserveVersions { above, count } => {
                     Event::Reserved(shards.reserve_versions_above(above, count))
                 }
-                Action::Prepare {
-                    ballot,
-                    only_adds_data,
-                } => {
-                    return Some(ReplicaRequest::Prepare {
-                        ballot,
-                        only_adds_data,
-                    });
+                Action::Prepare { ballot, only_adds_data } => {
+                    return Some(ReplicaRequest::Prepare { ballot, only_adds_data });
                 }
                 Action::Accept { row, .. } if is_standalone => {
                     let entry = row.as_entry();
@@ -232,8 +200,7 @@ impl Cas {
                     let rows = vec![OwnedRow::of(&Row { key, entry })];
                     let needed = Required::Global(core.replicas().at_least_majority(needed));
                     let partitioner = core.shards.partitioner();
-                    let write =
-                        WriteRequest::new(partitioner, reply_to, shard, rows, needed, now.epoch);
+                    let write = WriteRequest::new(partitioner, reply_to, shard, rows, needed, now.epoch);
                     return Some(ReplicaRequest::Accept { write, ballot });
                 }
             };
@@ -246,9 +213,7 @@ impl Cas {
             let (reply_to, reply) = (waiter.reply_to, reply_of(result, waiter.condition));
             match reply_to {
                 // These recipients start another request, so a direct reply would recurse for each of their requests.
-                ReplyTo::PreemptedWrite(_) | ReplyTo::AnyOf(_) => {
-                    shards.reply_soon(reply_to, reply)
-                }
+                ReplyTo::PreemptedWrite(_) | ReplyTo::AnyOf(_) => shards.reply_soon(reply_to, reply),
                 _ => self.replies.push_back((reply_to, reply)),
             }
         }
@@ -266,10 +231,7 @@ impl Cas {
 
     /// True if a standalone node must pass a plain write of these keys to [`Cas::hold_write`].
     #[inline]
-    pub(in crate::node::coordinator) fn must_hold_write<'a>(
-        &self,
-        mut keys: impl Iterator<Item = &'a [u8]>,
-    ) -> bool {
+    pub(in crate::node::coordinator) fn must_hold_write<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>) -> bool {
         !self.held.is_empty() || !self.by_key.is_empty() && keys.any(|key| self.is_reading(key))
     }
 
@@ -297,16 +259,11 @@ impl Cas {
     #[inline]
     pub(super) fn sweep(&mut self, shards: &Shards, members: &Membership) -> Vec<CasRequest> {
         let (now, me) = (shards.rt.now(), members.config.me);
-        if now < self.last_sweep + SWEEP_INTERVAL
-            || shards.rt.stop().is_raised()
-            || !members.may_propose()
-        {
+        if now < self.last_sweep + SWEEP_INTERVAL || shards.rt.stop().is_raised() || !members.may_propose() {
             return Vec::new();
         }
         self.last_sweep = now;
-        let keys = shards
-            .open()
-            .flat_map(|(_, store)| store.acceptor.sweep_promises());
+        let keys = shards.open().flat_map(|(_, store)| store.acceptor.sweep_promises());
         let slice_of = |key: &[u8]| shards.partitioner().hash(key).slice();
         keys.filter(|key| members.placement.is_replica(slice_of(key), me))
             .map(|key| CasRequest {

@@ -145,10 +145,7 @@ impl ScanQuery {
 impl ScanSources {
     /// The sources of a standalone node: all of its shards, or that of `group`.
     pub(crate) fn standalone(shards: u16, group: Option<PlacementHash>) -> ScanSources {
-        ScanSources {
-            sources: standalone_sources(shards, group),
-            replicas_per_key: 1,
-        }
+        ScanSources { sources: standalone_sources(shards, group), replicas_per_key: 1 }
     }
 }
 
@@ -191,10 +188,7 @@ impl ScanMerge {
     }
 
     /// Returns the next page to request. `has_version` says whether a peer has at least the given protocol version.
-    pub(crate) fn next_page_request(
-        &mut self,
-        has_version: impl Fn(NodeId, u16) -> bool,
-    ) -> Option<PageRequest> {
+    pub(crate) fn next_page_request(&mut self, has_version: impl Fn(NodeId, u16) -> bool) -> Option<PageRequest> {
         if self.is_done {
             return None;
         }
@@ -220,21 +214,13 @@ impl ScanMerge {
         }
         let ([from, to], after, rows_max) = match &stream.search {
             Some(search) => {
-                let bounds = search
-                    .probe()
-                    .map(|key| (!key.is_empty()).then(|| key.into()));
+                let bounds = search.probe().map(|key| (!key.is_empty()).then(|| key.into()));
                 (bounds, None, rows_max.max(PROBE_ROWS_MIN))
             }
             None => ([query.from.clone(), query.to.clone()], after, rows_max),
         };
-        let mut range = ScanRange {
-            from,
-            after,
-            to,
-            with_tombstones: true,
-            slices: source.slices.clone(),
-            ..ScanRange::default()
-        };
+        let mut range =
+            ScanRange { from, after, to, with_tombstones: true, slices: source.slices.clone(), ..ScanRange::default() };
         let with_options = !is_older && stream.search.is_none();
         if with_options {
             range.direction = query.direction;
@@ -246,13 +232,7 @@ impl ScanMerge {
             };
         }
         stream.projection = range.projection;
-        Some(PageRequest {
-            id: self.first_id + at,
-            range,
-            with_options,
-            source,
-            rows_max,
-        })
+        Some(PageRequest { id: self.first_id + at, range, with_options, source, rows_max })
     }
 
     /// The slices that are read from a node, where `None` is this node.
@@ -323,14 +303,13 @@ impl ScanMerge {
             Some(_) => LISTING_ROWS_PER_ENTRY,
             None => SCAN_PAGE_ROWS,
         };
-        self.streams
-            .extend(sources.into_iter().map(|source| Stream {
-                source,
-                is_abandoned: false,
-                rows_max,
-                search: None,
-                projection: Projection::Values,
-            }));
+        self.streams.extend(sources.into_iter().map(|source| Stream {
+            source,
+            is_abandoned: false,
+            rows_max,
+            search: None,
+            projection: Projection::Values,
+        }));
     }
 
     /// The number of rows to request for one page. With a limit, a row of the response is in a given one of S sources
@@ -361,10 +340,7 @@ impl ScanMerge {
             None => (rows, resume),
         };
         let within = |row: Row<'_>| {
-            self.query
-                .from
-                .as_deref()
-                .is_none_or(|from| row.key >= from)
+            self.query.from.as_deref().is_none_or(|from| row.key >= from)
                 && self.query.to.as_deref().is_none_or(|to| row.key <= to)
         };
         // The merge checks the order, so it is enough to check the first and the last row.
@@ -374,8 +350,7 @@ impl ScanMerge {
         if let Some(listing) = &self.query.listing {
             self.streams[at].rows_max = listing.next_page_rows(&rows, self.now_ms);
         }
-        let lacks_size =
-            |row: Row<'_>| row.entry.projected_size().is_none() && !row.entry.is_deletion();
+        let lacks_size = |row: Row<'_>| row.entry.projected_size().is_none() && !row.entry.is_deletion();
         let rows = match (self.query.writer.projection, self.streams[at].projection) {
             (Projection::Sizes, Projection::Values) => rows.to_sizes(),
             (Projection::Sizes, _) if rows.iter().any(lacks_size) => return Err(InvalidPage),

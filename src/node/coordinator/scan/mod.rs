@@ -17,9 +17,7 @@ use self::merge::{ScanMerge, ScanQuery};
 use self::pending::PendingScan;
 use self::replicas::ScanReplicas;
 use super::ClusterState;
-use crate::base::limits::{
-    RESERVED_SCANS_PER_CORE, RESERVED_SCANS_PER_TOKEN, SCAN_BUFFER_BYTES, SCANS_PER_CORE_MAX,
-};
+use crate::base::limits::{RESERVED_SCANS_PER_CORE, RESERVED_SCANS_PER_TOKEN, SCAN_BUFFER_BYTES, SCANS_PER_CORE_MAX};
 use crate::base::member::NodeId;
 use crate::base::scan::Page;
 use crate::base::slab::Slab;
@@ -59,10 +57,7 @@ pub(crate) enum ScanChunk<'a> {
     /// Rows, with more to follow.
     Part(&'a [u8]),
     /// The last rows, or all of them. `next` is set if a limit ended the response, and the scan continues at that key.
-    Last {
-        rows: &'a [u8],
-        next: Option<&'a [u8]>,
-    },
+    Last { rows: &'a [u8], next: Option<&'a [u8]> },
     /// The scan has failed, and the rest of the response will not come.
     Failed(Failure),
 }
@@ -126,9 +121,7 @@ impl Scans {
         let sources = replicas.choose(core, |_| false)?;
         let merge = ScanMerge::new(partitioner, query, sources, core.shards.now_ms());
         let ticket = self.open.reserve();
-        let mut scan = Box::new(PendingScan::new(
-            ticket, connection, tenant, merge, replicas,
-        ));
+        let mut scan = Box::new(PendingScan::new(ticket, connection, tenant, merge, replicas));
         scan.advance(core, SCAN_BUFFER_BYTES);
         self.open.put_back(ticket, scan);
         self.quota.acquire(tenant);

@@ -72,8 +72,7 @@ impl PendingScan {
         let before = self.accounted_bytes;
         let bytes = &core.shards.memory.scans;
         self.update_memory(bytes);
-        let writes = (self.body.len() < bytes_max || self.merge.is_limited())
-            && self.progress != ScanProgress::Done;
+        let writes = (self.body.len() < bytes_max || self.merge.is_limited()) && self.progress != ScanProgress::Done;
         let more = match writes {
             true => self.merge.write_bytes_max(bytes_max),
             false => 0,
@@ -97,27 +96,16 @@ impl PendingScan {
         }
         // A page request that fails replaces its source, which can make further pages necessary.
         while self.failure.is_none()
-            && let Some(request) = self
-                .merge
-                .next_page_request(|node, first| core.has_protocol_version(node, first))
+            && let Some(request) = self.merge.next_page_request(|node, first| core.has_protocol_version(node, first))
         {
             self.request_page(core, request);
         }
     }
 
     fn request_page(&mut self, core: &mut ScanContext<'_>, request: PageRequest) {
-        let PageRequest {
-            id,
-            source,
-            range,
-            with_options,
-            rows_max,
-        } = request;
+        let PageRequest { id, source, range, with_options, rows_max } = request;
         let (Some(node), Some(cluster)) = (source.node, &mut core.cluster) else {
-            let reply_to = ReplyTo::ScanPage {
-                scan: self.ticket,
-                source: id,
-            };
+            let reply_to = ReplyTo::ScanPage { scan: self.ticket, source: id };
             return core.shards.scan(source.shard, range, rows_max, reply_to);
         };
         let peers = &mut cluster.members.peers;
@@ -138,21 +126,13 @@ impl PendingScan {
     }
 
     /// Handles a peer's response to a page request. If the peer has no page to give, other replicas take its place.
-    pub(super) fn on_peer_page(
-        &mut self,
-        core: &mut ScanContext<'_>,
-        source: usize,
-        response: PeerResponse,
-    ) {
+    pub(super) fn on_peer_page(&mut self, core: &mut ScanContext<'_>, source: usize, response: PeerResponse) {
         let Some(node) = self.replicas.on_response(source) else {
             return;
         };
         let added = match (response, &mut core.cluster) {
             (PeerResponse::Page(page), _) => self.add(source, page),
-            (
-                PeerResponse::Refused(RefusalReason::Unreadable | RefusalReason::Partial),
-                Some(cluster),
-            ) => {
+            (PeerResponse::Refused(RefusalReason::Unreadable | RefusalReason::Partial), Some(cluster)) => {
                 cluster.members.peers.avoid_in_scans(node);
                 Err(self.replicas.unavailable_failure(&cluster.members))
             }
@@ -175,12 +155,7 @@ impl PendingScan {
     }
 
     /// Handles a page from a local shard. If the shard is corrupt, other replicas take its place.
-    pub(super) fn on_local_page(
-        &mut self,
-        core: &mut ScanContext<'_>,
-        source: usize,
-        page: Result<Page, Failure>,
-    ) {
+    pub(super) fn on_local_page(&mut self, core: &mut ScanContext<'_>, source: usize, page: Result<Page, Failure>) {
         if self.merge.has_ended(source) {
             return;
         }
@@ -210,10 +185,7 @@ impl PendingScan {
             return ScanChunk::Waiting;
         }
         if self.progress == ScanProgress::Done {
-            return ScanChunk::Last {
-                rows: &self.body,
-                next: self.merge.next_key(),
-            };
+            return ScanChunk::Last { rows: &self.body, next: self.merge.next_key() };
         }
         (self.taken, self.is_streaming) = (true, true);
         ScanChunk::Part(&self.body)
@@ -251,9 +223,7 @@ impl PendingScan {
         self.failure.is_some()
             || match self.progress {
                 ScanProgress::Done | ScanProgress::Full => true,
-                ScanProgress::Blocked | ScanProgress::Disputed => {
-                    self.is_streaming && !self.body.is_empty()
-                }
+                ScanProgress::Blocked | ScanProgress::Disputed => self.is_streaming && !self.body.is_empty(),
             }
     }
 

@@ -66,38 +66,25 @@ impl ScanReplicas {
 
     /// Records that a page has been requested.
     pub(super) fn on_requested(&mut self, source: usize, node: NodeId, deadline: Instant) {
-        self.outstanding.push(PageRequest {
-            source,
-            node,
-            deadline,
-        });
+        self.outstanding.push(PageRequest { source, node, deadline });
     }
 
     /// Records that a page has arrived, and returns its sender. Returns `None` if the page is no longer expected.
     pub(super) fn on_response(&mut self, source: usize) -> Option<NodeId> {
-        let at = self
-            .outstanding
-            .iter()
-            .position(|request| request.source == source);
+        let at = self.outstanding.iter().position(|request| request.source == source);
         at.map(|at| self.outstanding.swap_remove(at).node)
     }
 
     /// Returns a peer that has missed a deadline, if any.
     pub(super) fn overdue(&self, now: Instant) -> Option<NodeId> {
-        let late = self
-            .outstanding
-            .iter()
-            .find(|request| request.deadline <= now);
+        let late = self.outstanding.iter().find(|request| request.deadline <= now);
         late.map(|request| request.node)
     }
 
     /// The failure to report if no replica can replace a failed one.
     pub(super) fn unavailable_failure(&self, members: &Membership) -> Failure {
         let needed = replicas_per_key(members, self.needed, self.group);
-        Failure::Unavailable {
-            alive: needed - 1,
-            needed,
-        }
+        Failure::Unavailable { alive: needed - 1, needed }
     }
 
     fn mark_failed(&mut self, node: NodeId, after: Option<Box<[u8]>>) {
@@ -132,13 +119,7 @@ impl ScanReplicas {
     ) -> Result<ScanSources, Failure> {
         let local_shards = core.shards.owners.shards();
         match &mut core.cluster {
-            Some(cluster) => choose_sources(
-                &mut cluster.members,
-                local_shards,
-                self.needed,
-                self.group,
-                is_excluded,
-            ),
+            Some(cluster) => choose_sources(&mut cluster.members, local_shards, self.needed, self.group, is_excluded),
             None => Ok(ScanSources::standalone(local_shards, self.group)),
         }
     }
@@ -165,16 +146,10 @@ impl ScanReplicas {
 
     /// Chooses the replicas that are read again from a disputed key on, this time with their tombstones. The second
     /// pass of a listing begins in the same way, also on a standalone node.
-    pub(super) fn resolve_dispute(
-        &mut self,
-        core: &mut ScanContext<'_>,
-        merge: &mut ScanMerge,
-    ) -> Result<(), Failure> {
+    pub(super) fn resolve_dispute(&mut self, core: &mut ScanContext<'_>, merge: &mut ScanMerge) -> Result<(), Failure> {
         self.on_dispute();
         let has_failed = |node| self.failed_before_dispute.contains(&node);
-        let sources = self
-            .choose(core, has_failed)
-            .or_else(|_| self.choose(core, |_| false))?;
+        let sources = self.choose(core, has_failed).or_else(|_| self.choose(core, |_| false))?;
         merge.resolve_dispute(sources);
         Ok(())
     }
@@ -201,8 +176,7 @@ impl ScanReplicas {
         let replicas = members.scan_candidates().enumerate();
         let replicas = replicas.map(|(at, (state, missing))| {
             let node = NodeId(at as u16);
-            let is_outside_zone =
-                self.needed == Required::LocalQuorum && !members.placement.is_local(0, node, me);
+            let is_outside_zone = self.needed == Required::LocalQuorum && !members.placement.is_local(0, node, me);
             if is_outside_zone || self.has_failed(node, after) {
                 return (state, Slices::ALL);
             }
@@ -211,9 +185,7 @@ impl ScanReplicas {
             (state, excluded)
         });
         let replicas: Vec<_> = replicas.collect();
-        let plan = members.scan_planners[0]
-            .plan_replacements(&remainder.slices, &replicas)
-            .map_err(|_| failure)?;
+        let plan = members.scan_planners[0].plan_replacements(&remainder.slices, &replicas).map_err(|_| failure)?;
         let sources = sources_of_plan(members, core.shards.owners.shards(), &plan, self.group);
         merge.add_sources(sources, after);
         Ok(())
@@ -225,11 +197,9 @@ impl ScanReplicas {
 fn replicas_per_key(members: &Membership, needed: Required, group: Option<PlacementHash>) -> u16 {
     match needed {
         Required::Global(acks) => acks.scaled(members.replication_factor()),
-        Required::LocalQuorum => members.placement.local_majority(
-            0,
-            group.map_or(Slice::of(0), PlacementHash::slice),
-            members.config.me,
-        ),
+        Required::LocalQuorum => {
+            members.placement.local_majority(0, group.map_or(Slice::of(0), PlacementHash::slice), members.config.me)
+        }
     }
 }
 
@@ -246,23 +216,15 @@ fn choose_sources(
         None => members.plan_scan(needed, is_excluded),
     };
     let plan = plan.map_err(|gap| {
-        let is_in_zone = |slice| {
-            members
-                .placement
-                .has_local_replica(slice, members.config.me)
-        };
+        let is_in_zone = |slice| members.placement.has_local_replica(slice, members.config.me);
         let are_in_zone = || slice.map_or_else(|| Slice::all().all(is_in_zone), is_in_zone);
         match needed == Required::LocalQuorum && !are_in_zone() {
             true => members.missing_local_replica(),
-            false => Failure::Unavailable {
-                alive: gap.alive as u16,
-                needed: gap.needed as u16,
-            },
+            false => Failure::Unavailable { alive: gap.alive as u16, needed: gap.needed as u16 },
         }
     })?;
     Ok(ScanSources {
         sources: sources_of_plan(members, local_shards, &plan, group),
-        replicas_per_key: replicas_per_key(members, needed, group)
-            + u16::from(members.placement.next.is_some()),
+        replicas_per_key: replicas_per_key(members, needed, group) + u16::from(members.placement.next.is_some()),
     })
 }

@@ -15,8 +15,7 @@ use crate::base::bugs::Bug;
 use crate::base::condition::proposal::{Effect, Rejection};
 use crate::base::condition::transaction::{Declined, Item, ItemResult};
 use crate::base::limits::{
-    SMALL_REQUEST_BYTES_MAX, TRANSACTION_ATTEMPT_MAX, TRANSACTION_HOLD_WAIT_MAX,
-    TRANSACTION_READ_BYTES_MAX,
+    SMALL_REQUEST_BYTES_MAX, TRANSACTION_ATTEMPT_MAX, TRANSACTION_HOLD_WAIT_MAX, TRANSACTION_READ_BYTES_MAX,
 };
 use crate::base::record::OwnedEntry;
 use crate::base::row_meta::TransactionId;
@@ -88,15 +87,8 @@ impl From<Failure> for Stop {
         match failure {
             Failure::Busy => Stop::Retry(failure),
             Failure::Contended | Failure::Undecided | Failure::Lost => CONFLICT,
-            Failure::Uncertain {
-                acks: alive,
-                needed,
-            } => Stop::Retry(Failure::NotApplied { alive, needed }),
-            Failure::Unavailable { alive, needed }
-            | Failure::TimedOut {
-                answered: alive,
-                needed,
-            } => {
+            Failure::Uncertain { acks: alive, needed } => Stop::Retry(Failure::NotApplied { alive, needed }),
+            Failure::Unavailable { alive, needed } | Failure::TimedOut { answered: alive, needed } => {
                 let alive = alive.min(needed - 1);
                 Stop::Failed(Failure::NotApplied { alive, needed })
             }
@@ -175,12 +167,9 @@ impl Transaction {
     }
 
     fn items_to_lock(&self, registers: &Registers) -> Vec<usize> {
-        let locks_reads =
-            self.may_lock_reads && self.conflicts >= registers.tunables.optimistic_attempts;
+        let locks_reads = self.may_lock_reads && self.conflicts >= registers.tunables.optimistic_attempts;
         (0..self.items.len())
-            .filter(|at| {
-                self.items[*at].write.is_some() || locks_reads && self.is_worth_locking[*at]
-            })
+            .filter(|at| self.items[*at].write.is_some() || locks_reads && self.is_worth_locking[*at])
             .collect()
     }
 
@@ -196,31 +185,21 @@ impl Transaction {
     fn locks<'a>(&'a self, items: &[usize], evaluated: &'a [Evaluated]) -> Vec<Lock<'a>> {
         let lock = |at: &usize| Lock {
             key: &self.items[*at].key,
-            new_row: evaluated
-                .get(*at)
-                .and_then(|it| it.new_row.as_ref())
-                .map(OwnedEntry::as_entry),
+            new_row: evaluated.get(*at).and_then(|it| it.new_row.as_ref()).map(OwnedEntry::as_entry),
         };
         items.iter().map(lock).collect()
     }
 }
 
 impl<'a> Attempt<'a> {
-    fn new(
-        registers: &'a Registers,
-        transaction: &'a mut Transaction,
-        locks: Vec<usize>,
-    ) -> Attempt<'a> {
+    fn new(registers: &'a Registers, transaction: &'a mut Transaction, locks: Vec<usize>) -> Attempt<'a> {
         let started_ms = match transaction.conflicts < registers.tunables.optimistic_attempts {
             true => transaction.now_ms(registers),
             false => transaction.arrived_ms,
         };
         let another = || registers.records.take(|| registers.rt.entropy());
         Attempt {
-            id: transaction
-                .record
-                .get_or_insert_with(another)
-                .next_id(started_ms),
+            id: transaction.record.get_or_insert_with(another).next_id(started_ms),
             registers,
             transaction,
             began: registers.rt.now(),
@@ -263,20 +242,15 @@ impl<'a> Attempt<'a> {
         if self.registers.is_held() {
             return Err(Stop::Failed(Failure::Busy));
         }
-        let record = Record {
-            id: self.id,
-            state: RecordState::Pending,
-            locks: self.transaction.locks(&self.locks, &[]),
-        };
+        let record =
+            Record { id: self.id, state: RecordState::Pending, locks: self.transaction.locks(&self.locks, &[]) };
         let Err(failure) = self.registers.begin(&record).await else {
             return Ok(());
         };
         // The write could still replace a later record, or the key's replicas are down.
         self.may_reuse_record = failure == Failure::Busy;
         Err(match Stop::from(failure) {
-            Stop::Failed(why) if self.transaction.failed_attempts < RECORD_KEYS_TRIED_MAX => {
-                Stop::Retry(why)
-            }
+            Stop::Failed(why) if self.transaction.failed_attempts < RECORD_KEYS_TRIED_MAX => Stop::Retry(why),
             Stop::Failed(_) if self.transaction.only_reads() => {
                 self.transaction.may_lock_reads = false;
                 CONFLICT
@@ -289,9 +263,7 @@ impl<'a> Attempt<'a> {
     async fn read(&mut self) -> Result<Vec<Expected>, Stop> {
         let (registers, items) = (self.registers, &self.transaction.items);
         let mut expected = vec![Expected::Intent(self.id); items.len()];
-        let unlocked: Vec<usize> = (0..items.len())
-            .filter(|at| self.locks.binary_search(at).is_err())
-            .collect();
+        let unlocked: Vec<usize> = (0..items.len()).filter(|at| self.locks.binary_search(at).is_err()).collect();
         // A later time could find a value expired that has been renewed since its row was read.
         let (now_ms, mut read_bytes) = (self.transaction.now_ms(registers), 0);
         for wave in registers.waves(&unlocked, |at| registers.read(&items[*at].key)) {
@@ -299,8 +271,7 @@ impl<'a> Attempt<'a> {
                 let (item, row) = (&items[at], read.await?);
                 let row = CurrentRow::of(row.as_ref(), now_ms);
                 count_read(&mut read_bytes, item, &row)?;
-                row.check(item.condition, item.if_present, Effect::Replace)
-                    .map_err(rejected(at))?;
+                row.check(item.condition, item.if_present, Effect::Replace).map_err(rejected(at))?;
                 expected[at] = Expected::unchanged(&row);
                 self.transaction.is_worth_locking[at] |= !row.is_plain();
             }
@@ -318,12 +289,7 @@ impl<'a> Attempt<'a> {
         let start = |at: &usize| {
             let write = items[*at].write.as_ref();
             let adds_data = write.is_some_and(|it| !it.change.as_entry().is_deletion());
-            registers.lock(
-                &items[*at].key,
-                id,
-                adds_data,
-                write.map_or(MAJORITY, |_| needed),
-            )
+            registers.lock(&items[*at].key, id, adds_data, write.map_or(MAJORITY, |_| needed))
         };
         for wave in registers.waves(&in_order, start) {
             // All locks are awaited, because the removal of an intent could overtake one.
@@ -371,20 +337,15 @@ impl<'a> Attempt<'a> {
         if registers.is_held() {
             return Err(Stop::Retry(Failure::Busy));
         }
-        let mut record = Record {
-            id,
-            state: RecordState::Committed,
-            locks: self.transaction.locks(&self.locks, evaluated),
-        };
+        let mut record =
+            Record { id, state: RecordState::Committed, locks: self.transaction.locks(&self.locks, evaluated) };
         let row = match registers.commit(&record).await {
             Err(failure) if !failure.may_have_applied() => return Err(failure.into()),
             Err(_) => registers.retry(async || registers.abort(id).await).await,
             row => row,
         };
         let state = row.map(|row| Record::of(id, row.as_ref()).map(|it| it.state));
-        if state == Ok(Some(RecordState::Aborted))
-            || state == Ok(None) && bugs::is_active(Bug::ReleaseTakenForAbort)
-        {
+        if state == Ok(Some(RecordState::Aborted)) || state == Ok(None) && bugs::is_active(Bug::ReleaseTakenForAbort) {
             return Err(CONFLICT);
         }
         self.to_unlock.clear();
@@ -426,10 +387,7 @@ impl<'a> Attempt<'a> {
 
 /// Adds the length of the value that an item returns to `total`, and returns that length.
 fn count_read(total: &mut usize, item: &Item, row: &CurrentRow<'_>) -> Result<usize, Stop> {
-    let value = row
-        .value()
-        .filter(|_| item.write.is_none())
-        .unwrap_or_default();
+    let value = row.value().filter(|_| item.write.is_none()).unwrap_or_default();
     *total += value.len();
     match *total <= TRANSACTION_READ_BYTES_MAX {
         true => Ok(value.len()),

@@ -80,9 +80,7 @@ impl Transactions {
 
     pub(super) fn wake_at(&self, shards: &Shards) -> Option<Instant> {
         let mut stores = shards.open();
-        stores
-            .any(|(_, it)| it.has_transactions())
-            .then_some(self.sweep_at)
+        stores.any(|(_, it)| it.has_transactions()).then_some(self.sweep_at)
     }
 
     pub(super) fn on_reply(&self, ticket: u64, reply: Reply) {
@@ -108,34 +106,19 @@ impl Transactions {
 
     /// Resolves an intent that has blocked requests for too long. They ask again if this fails.
     pub(super) fn resolve_intent(&mut self, key: Box<[u8]>, id: TransactionId) {
-        self.spawn(
-            async move |it| recovery::resolve_intent(it, &key, id).await,
-            |_, _| {},
-        );
+        self.spawn(async move |it| recovery::resolve_intent(it, &key, id).await, |_, _| {});
     }
 }
 
 impl Coordinator {
     /// Starts a client's transaction, whose rows must reach `needed` replicas. The outcome is delivered later.
-    pub(crate) fn start_transaction(
-        &mut self,
-        request_id: RequestId,
-        items: Vec<Item>,
-        needed: u16,
-    ) {
+    pub(crate) fn start_transaction(&mut self, request_id: RequestId, items: Vec<Item>, needed: u16) {
         if self.transactions.tasks >= TRANSACTIONS_PER_CORE_MAX {
-            return self
-                .outcomes
-                .push((request_id, Outcome::Failed(Failure::Busy)));
+            return self.outcomes.push((request_id, Outcome::Failed(Failure::Busy)));
         }
-        let record = self
-            .transactions
-            .registers
-            .records
-            .take(|| self.local_record_number());
+        let record = self.transactions.registers.records.take(|| self.local_record_number());
         let transaction = Transaction::new(self, request_id, items, needed, record);
-        self.transactions
-            .spawn(async move |it| transaction.run(it).await, |_, ()| {});
+        self.transactions.spawn(async move |it| transaction.run(it).await, |_, ()| {});
     }
 
     /// Returns a random record number, if possible one whose commits need not be forwarded to another core or member.
@@ -143,14 +126,13 @@ impl Coordinator {
         let is_local = |number: &u64| {
             let hash = self.shards.partitioner().hash(&record_key(*number));
             self.shards.owns(hash.shard(self.shards.owners.shards()))
-                && self.replicas().members.is_none_or(|it| {
-                    it.placement.replicas(hash.slice()).first() == Some(&it.config.me)
-                })
+                && self
+                    .replicas()
+                    .members
+                    .is_none_or(|it| it.placement.replicas(hash.slice()).first() == Some(&it.config.me))
         };
         let mut rng = fastrand::Rng::with_seed(self.shards.rt.entropy());
-        let local = (0..RECORD_CANDIDATES_MAX)
-            .map(|_| rng.u64(..))
-            .find(is_local);
+        let local = (0..RECORD_CANDIDATES_MAX).map(|_| rng.u64(..)).find(is_local);
         local.unwrap_or_else(|| rng.u64(..))
     }
 
@@ -184,32 +166,17 @@ impl Coordinator {
     /// Answers a majority read with `row`. If that has an intent, the key's proposer answers instead, once the intent
     /// is resolved.
     #[inline]
-    pub(super) fn answer_majority_read(
-        &mut self,
-        client: ReplyTo,
-        key: &[u8],
-        row: Option<OwnedEntry>,
-    ) {
+    pub(super) fn answer_majority_read(&mut self, client: ReplyTo, key: &[u8], row: Option<OwnedEntry>) {
         match row.as_ref().and_then(|it| it.as_entry().intent()) {
-            Some(id) if !matches!(client, ReplyTo::Cas(_)) => {
-                self.read_after_intent(client, key, id, row)
-            }
+            Some(id) if !matches!(client, ReplyTo::Cas(_)) => self.read_after_intent(client, key, id, row),
             _ => self.reply(client, Reply::Got(Ok(row))),
         }
     }
 
     #[cold]
-    fn read_after_intent(
-        &mut self,
-        client: ReplyTo,
-        key: &[u8],
-        id: TransactionId,
-        row: Option<OwnedEntry>,
-    ) {
+    fn read_after_intent(&mut self, client: ReplyTo, key: &[u8], id: TransactionId, row: Option<OwnedEntry>) {
         let read = CasRequest::read(key.into(), self.replicas().replication_factor());
-        if !bugs::is_active(Bug::PendingIntentIgnored)
-            && !bugs::is_active(Bug::ReleasedIntentIgnored)
-        {
+        if !bugs::is_active(Bug::PendingIntentIgnored) && !bugs::is_active(Bug::ReleasedIntentIgnored) {
             return self.start_cas(client, read);
         }
         self.transactions.spawn(

@@ -22,21 +22,14 @@ impl RecordSlot {
     /// Returns an id that no attempt has had.
     pub(super) fn next_id(&mut self, started_ms: u64) -> TransactionId {
         self.attempts += 1;
-        TransactionId {
-            started_ms,
-            record: self.number,
-            attempt: self.attempts,
-        }
+        TransactionId { started_ms, record: self.number, attempt: self.attempts }
     }
 }
 
 impl RecordPool {
     /// Takes the key that was used last, or else a new one with a random number.
     pub(super) fn take(&self, random: impl FnOnce() -> u64) -> RecordSlot {
-        self.free.borrow_mut().pop().unwrap_or_else(|| RecordSlot {
-            number: random(),
-            attempts: 0,
-        })
+        self.free.borrow_mut().pop().unwrap_or_else(|| RecordSlot { number: random(), attempts: 0 })
     }
 
     pub(super) fn put_back(&self, slot: RecordSlot) {

@@ -39,12 +39,7 @@ pub(super) struct Finisher {
 
 impl Finisher {
     /// Returns the records that have not changed for longer than `idle_max`, and are not being finished.
-    fn take_idle(
-        &mut self,
-        records: LocalRecords,
-        now: Instant,
-        idle_max: Duration,
-    ) -> LocalRecords {
+    fn take_idle(&mut self, records: LocalRecords, now: Instant, idle_max: Duration) -> LocalRecords {
         let (earlier, mut idle) = (std::mem::take(&mut self.seen), Vec::new());
         for record in records {
             let mut since = earlier.get(&record).copied().unwrap_or(now);
@@ -75,17 +70,12 @@ impl Coordinator {
         self.transactions.finisher.is_sweeping = true;
         let listing = self.local_records();
         // The other replicas finish the records of a shard that cannot be read.
-        self.transactions.spawn(
-            async move |_| listing.await.0,
-            Coordinator::finish_idle_records,
-        );
+        self.transactions.spawn(async move |_| listing.await.0, Coordinator::finish_idle_records);
     }
 
     fn finish_idle_records(&mut self, records: LocalRecords) {
         let (now, transactions) = (self.now(), &mut self.transactions);
-        self.shards
-            .counters
-            .set(Metric::TransactionRecords, records.len() as u64);
+        self.shards.counters.set(Metric::TransactionRecords, records.len() as u64);
         transactions.finisher.is_sweeping = false;
         let idle_max = transactions.registers.timeout + SWEEP_INTERVAL / 2;
         for (key, version) in transactions.finisher.take_idle(records, now, idle_max) {
@@ -107,9 +97,7 @@ impl Coordinator {
         let work = async move |registers: &Registers| {
             let (records, is_complete) = listing.await;
             is_complete?;
-            registers
-                .retry(async || abort_pending(registers, &records).await)
-                .await
+            registers.retry(async || abort_pending(registers, &records).await).await
         };
         self.transactions.spawn(work, done);
     }
@@ -117,9 +105,7 @@ impl Coordinator {
     /// Returns the records of the shards that can be read, and the failure of any other.
     fn local_records(&self) -> impl Future<Output = (LocalRecords, Result<(), Failure>)> + use<> {
         let shards = self.shards.owners.shards_of(self.shards.rt.core());
-        let listings: Vec<_> = shards
-            .filter_map(|it| self.shards.record_keys(it))
-            .collect();
+        let listings: Vec<_> = shards.filter_map(|it| self.shards.record_keys(it)).collect();
         async move {
             let (mut records, mut result) = (Vec::new(), Ok(()));
             for listing in listings {
@@ -147,11 +133,7 @@ async fn abort_pending(registers: &Registers, records: &LocalRecords) -> Result<
 }
 
 /// Aborts the owner of an intent unless it is decided, and then applies or removes the intent.
-pub(super) async fn resolve_intent(
-    registers: &Registers,
-    key: &[u8],
-    id: TransactionId,
-) -> Result<(), Failure> {
+pub(super) async fn resolve_intent(registers: &Registers, key: &[u8], id: TransactionId) -> Result<(), Failure> {
     let row = registers.abort(id).await?;
     let new_row = Record::of(id, row.as_ref()).and_then(|record| record.new_row(key));
     resolve_remaining(registers, id, &[Lock { key, new_row }]).await
@@ -180,11 +162,7 @@ async fn finish(registers: &Registers, key: &[u8], idle: Version) -> Result<(), 
 
 /// Resolves those locks whose keys still have the intent. A Paxos round on any other key could undo a write below a
 /// majority, long after the transaction.
-async fn resolve_remaining(
-    registers: &Registers,
-    id: TransactionId,
-    locks: &[Lock<'_>],
-) -> Result<(), Failure> {
+async fn resolve_remaining(registers: &Registers, id: TransactionId, locks: &[Lock<'_>]) -> Result<(), Failure> {
     let (mut remaining, mut result) = (Vec::new(), Ok(()));
     for wave in registers.waves(locks, |lock| registers.peek(lock.key)) {
         for (lock, read) in wave {
@@ -194,13 +172,8 @@ async fn resolve_remaining(
             }
         }
     }
-    registers
-        .counters
-        .add(Metric::IntentsResolved, remaining.len() as u64);
-    registers
-        .resolve(id, &mut remaining, MAJORITY)
-        .await
-        .and(result)
+    registers.counters.add(Metric::IntentsResolved, remaining.len() as u64);
+    registers.resolve(id, &mut remaining, MAJORITY).await.and(result)
 }
 
 /// True if an injected bug lets a reader return the value that it has found under an intent.

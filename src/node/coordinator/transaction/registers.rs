@@ -37,10 +37,7 @@ pub(super) const MAJORITY: u16 = 0;
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// The proposed entry of a step that brings no data.
-const NO_CHANGE: Entry<'static> = Entry {
-    version: Version::ZERO,
-    state: State::Deleted,
-};
+const NO_CHANGE: Entry<'static> = Entry { version: Version::ZERO, state: State::Deleted };
 
 type Call = Box<dyn FnOnce(&mut Coordinator)>;
 
@@ -94,9 +91,7 @@ impl Registers {
 
     /// True while no commit may be sent and no record may be released.
     pub(super) fn is_held(&self) -> bool {
-        self.held_until
-            .get()
-            .is_some_and(|until| self.rt.now() < until)
+        self.held_until.get().is_some_and(|until| self.rt.now() < until)
     }
 
     /// Has the event loop run `call`.
@@ -106,24 +101,12 @@ impl Registers {
 
     /// Reads a key once it has no intent.
     pub(super) fn read(&self, key: &[u8]) -> Operation<'_> {
-        self.propose(
-            key,
-            Condition::Never,
-            Effect::Replace,
-            NO_CHANGE.to_owned(),
-            MAJORITY,
-        )
+        self.propose(key, Condition::Never, Effect::Replace, NO_CHANGE.to_owned(), MAJORITY)
     }
 
     /// Reads a key with any intent that it has.
     pub(super) fn peek(&self, key: &[u8]) -> Operation<'_> {
-        self.propose(
-            key,
-            Condition::Never,
-            Effect::Peek,
-            NO_CHANGE.to_owned(),
-            MAJORITY,
-        )
+        self.propose(key, Condition::Never, Effect::Peek, NO_CHANGE.to_owned(), MAJORITY)
     }
 
     /// Reads one of this core's keys from a majority that includes the local replica, for the sake of the read repair.
@@ -139,16 +122,9 @@ impl Registers {
     pub(super) fn begin(&self, record: &Record<'_>) -> Operation<'_> {
         let (key, row) = (record_key(record.id.record), record.to_row());
         self.start(false, move |coordinator, reply_to| {
-            let shard = coordinator
-                .shards
-                .partitioner()
-                .hash(&key)
-                .shard(coordinator.shards.owners.shards());
+            let shard = coordinator.shards.partitioner().hash(&key).shard(coordinator.shards.owners.shards());
             let needed = Required::majority(coordinator.replicas().replication_factor());
-            let rows = &mut [Row {
-                key: &key,
-                entry: row.as_entry(),
-            }];
+            let rows = &mut [Row { key: &key, entry: row.as_entry() }];
             if let Err(failure) = coordinator.route_write(shard, needed, rows, reply_to) {
                 coordinator.reply(reply_to, Reply::Written(Err(failure)));
             }
@@ -157,26 +133,10 @@ impl Registers {
 
     /// Puts an intent on a key once it has no other. Replicas with a full disk refuse if the transaction `adds_data`
     /// to the key, because they cannot refuse after the commit.
-    pub(super) fn lock(
-        &self,
-        key: &[u8],
-        id: TransactionId,
-        adds_data: bool,
-        needed: u16,
-    ) -> Operation<'_> {
-        let state = if adds_data {
-            State::text("")
-        } else {
-            State::Deleted
-        };
+    pub(super) fn lock(&self, key: &[u8], id: TransactionId, adds_data: bool, needed: u16) -> Operation<'_> {
+        let state = if adds_data { State::text("") } else { State::Deleted };
         let change = Entry { state, ..NO_CHANGE }.to_owned();
-        self.propose(
-            key,
-            Condition::Any,
-            Effect::Step(TransactionStep::Lock, id),
-            change,
-            needed,
-        )
+        self.propose(key, Condition::Any, Effect::Step(TransactionStep::Lock, id), change, needed)
     }
 
     /// Replaces the pending record by this committed one. Returns the row of the record key, also if it was not
@@ -207,13 +167,7 @@ impl Registers {
                 Some(row) => (TransactionStep::Apply, row, needed),
                 None => (TransactionStep::Unlock, NO_CHANGE, MAJORITY),
             };
-            self.propose(
-                lock.key,
-                Condition::Any,
-                Effect::Step(step, id),
-                change.to_owned(),
-                needed,
-            )
+            self.propose(lock.key, Condition::Any, Effect::Step(step, id), change.to_owned(), needed)
         };
         let mut result = Ok(());
         for wave in self.waves(&std::mem::take(locks), start) {
@@ -235,10 +189,7 @@ impl Registers {
     }
 
     /// Repeats `work` until it succeeds, for as long as [`Registers::may_retry`] allows.
-    pub(super) async fn retry<T>(
-        &self,
-        mut work: impl AsyncFnMut() -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
+    pub(super) async fn retry<T>(&self, mut work: impl AsyncFnMut() -> Result<T, Failure>) -> Result<T, Failure> {
         let (began, mut pause) = (self.rt.now(), RETRY_PAUSE);
         loop {
             match work().await {
@@ -255,9 +206,7 @@ impl Registers {
             let length = |row: &OwnedEntry| row.as_entry().value().map_or(0, <[u8]>::len);
             slot.result = Some(match reply {
                 // Only a read may be refused here, because `Busy` says that nothing has happened.
-                Reply::Got(Ok(Some(row)))
-                    if slot.is_read && length(&row) > SMALL_REQUEST_BYTES_MAX =>
-                {
+                Reply::Got(Ok(Some(row))) if slot.is_read && length(&row) > SMALL_REQUEST_BYTES_MAX => {
                     slot.memory = self.rt.memory_pool().take(length(&row) as u64);
                     slot.memory.as_ref().map(|_| Some(row)).ok_or(Failure::Busy)
                 }
@@ -270,19 +219,8 @@ impl Registers {
         }
     }
 
-    fn change_record(
-        &self,
-        step: TransactionStep,
-        id: TransactionId,
-        change: OwnedEntry,
-    ) -> Operation<'_> {
-        self.propose(
-            &record_key(id.record),
-            Condition::Any,
-            Effect::Step(step, id),
-            change,
-            MAJORITY,
-        )
+    fn change_record(&self, step: TransactionStep, id: TransactionId, change: OwnedEntry) -> Operation<'_> {
+        self.propose(&record_key(id.record), Condition::Any, Effect::Step(step, id), change, MAJORITY)
     }
 
     fn propose(
@@ -293,30 +231,15 @@ impl Registers {
         change: OwnedEntry,
         needed: u16,
     ) -> Operation<'_> {
-        let proposal = Proposal {
-            effect,
-            ..Proposal::replace(condition, needed, change)
-        };
+        let proposal = Proposal { effect, ..Proposal::replace(condition, needed, change) };
         let request = CasRequest::new(key.into(), proposal);
-        self.start(condition == Condition::Never, |coordinator, reply_to| {
-            coordinator.start_cas(reply_to, request)
-        })
+        self.start(condition == Condition::Never, |coordinator, reply_to| coordinator.start_cas(reply_to, request))
     }
 
-    fn start(
-        &self,
-        is_read: bool,
-        start: impl FnOnce(&mut Coordinator, ReplyTo) + 'static,
-    ) -> Operation<'_> {
-        let ticket = self.operations.borrow_mut().insert(Slot {
-            is_read,
-            ..Slot::default()
-        });
+    fn start(&self, is_read: bool, start: impl FnOnce(&mut Coordinator, ReplyTo) + 'static) -> Operation<'_> {
+        let ticket = self.operations.borrow_mut().insert(Slot { is_read, ..Slot::default() });
         self.call(move |coordinator| start(coordinator, ReplyTo::Transaction(ticket)));
-        Operation {
-            registers: self,
-            ticket,
-        }
+        Operation { registers: self, ticket }
     }
 
     /// Starts an operation for each item, one wave whenever the iterator advances.
@@ -335,11 +258,7 @@ impl Future for Operation<'_> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<OperationResult> {
         let mut operations = self.registers.operations.borrow_mut();
-        let Slot {
-            result, finished, ..
-        } = operations
-            .get_mut(self.ticket)
-            .expect("kept until the drop");
+        let Slot { result, finished, .. } = operations.get_mut(self.ticket).expect("kept until the drop");
         if result.is_none() {
             finished.register(cx);
         }

@@ -66,10 +66,8 @@ const CLOCK_GAIN_MAX: Duration = Duration::from_millis(100);
 /// been set back, and the node does not wait for it.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
-const _: () = assert!(
-    BOUND_MARGIN.as_millis() + CLOCK_SKEW_MAX.as_millis() + CLOCK_GAIN_MAX.as_millis()
-        < WAIT_MAX.as_millis()
-);
+const _: () =
+    assert!(BOUND_MARGIN.as_millis() + CLOCK_SKEW_MAX.as_millis() + CLOCK_GAIN_MAX.as_millis() < WAIT_MAX.as_millis());
 
 /// The state from which core 0 computes the clock bound.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -96,10 +94,7 @@ pub(crate) struct ClockFile {
 impl ClockBound {
     /// Creates the state for a start at which no clock is later than `newest_ms`.
     fn new(newest_ms: u64) -> ClockBound {
-        ClockBound {
-            started_ahead_ms: newest_ms,
-            ..ClockBound::default()
-        }
+        ClockBound { started_ahead_ms: newest_ms, ..ClockBound::default() }
     }
 
     /// Records the current wall clock, and returns true if the bound must be raised.
@@ -136,11 +131,7 @@ pub(crate) async fn wait_for_wall_clock(rt: &Rt, bound: Version) {
 }
 
 fn encode(bound_ms: u64, rollback_state: RollbackState) -> Vec<u8> {
-    let content = ClockFile {
-        format: FORMAT,
-        bound_ms,
-        rollback_state,
-    };
+    let content = ClockFile { format: FORMAT, bound_ms, rollback_state };
     checksummed::encode(&content)
 }
 
@@ -160,22 +151,13 @@ pub(in crate::node::peer) struct ClockWriter {
 
 impl ClockWriter {
     pub(in crate::node::peer) fn new(dir: &Path) -> ClockWriter {
-        ClockWriter {
-            file: SmallFile::new(dir.join(FILE)),
-            bound: None,
-            has_no_bound: false,
-        }
+        ClockWriter { file: SmallFile::new(dir.join(FILE)), bound: None, has_no_bound: false }
     }
 
     /// Writes the first clock bound. Core 0 calls this before any core may coordinate a write. No clock of this node is
     /// ahead of `newest`. The clocks of the other members are known by now, which matters because a wrong wall clock
     /// must not raise the time at which the next start begins.
-    pub(in crate::node::peer) async fn init(
-        &mut self,
-        peers: &Peers,
-        guard: &mut RollbackGuard,
-        newest: Version,
-    ) {
+    pub(in crate::node::peer) async fn init(&mut self, peers: &Peers, guard: &mut RollbackGuard, newest: Version) {
         let rt = peers.rt.clone();
         let mut bound = ClockBound::new(newest.wall_ms() + 1);
         bound.observe_wall_clock(rt.now(), trusted_wall_ms(peers, rt.wall_ms()));
@@ -193,12 +175,7 @@ impl ClockWriter {
 
     /// Keeps the bound above the clocks, and puts a new generation counter into effect once it is durable. `wall_ms` is
     /// the wall clock of this iteration of the event loop.
-    pub(in crate::node::peer) fn renew(
-        &mut self,
-        peers: &Peers,
-        guard: &mut RollbackGuard,
-        wall_ms: u64,
-    ) {
+    pub(in crate::node::peer) fn renew(&mut self, peers: &Peers, guard: &mut RollbackGuard, wall_ms: u64) {
         let (now, trusted_wall_ms) = (peers.rt.now(), trusted_wall_ms(peers, wall_ms));
         let Some(bound) = &mut self.bound else {
             return;
@@ -246,8 +223,7 @@ impl ClockWriter {
 /// is wrong. A small offset does not count, because another core may still consider the clock correct.
 fn trusted_wall_ms(peers: &Peers, wall_ms: u64) -> u64 {
     let offset_ms = peers.clocks.excessive_skew_ms();
-    let is_wrong =
-        offset_ms.is_some_and(|offset_ms| offset_ms.unsigned_abs() > millis(BOUND_MARGIN));
+    let is_wrong = offset_ms.is_some_and(|offset_ms| offset_ms.unsigned_abs() > millis(BOUND_MARGIN));
     if is_wrong { 0 } else { wall_ms }
 }
 
@@ -276,10 +252,7 @@ mod tests {
         bound.raise(at(1));
         assert!(bound.ms > before.ms);
         assert!(!bound.observe_wall_clock(half(3), 11_500));
-        assert!(
-            bound.observe_wall_clock(half(3), 900_000),
-            "the wall clock has leapt"
-        );
+        assert!(bound.observe_wall_clock(half(3), 900_000), "the wall clock has leapt");
         bound.raise(half(3));
         assert!(bound.ms >= 902_500);
         // The wall clock is set back again. The bound does not go back, and new versions stay above the time that was
@@ -288,10 +261,7 @@ mod tests {
             let before = bound;
             assert!(bound.observe_wall_clock(at(second), 20_000));
             bound.raise(at(second));
-            assert!(
-                bound.ms >= before.ms && bound.least_ms() > 900_500,
-                "{bound:?}"
-            );
+            assert!(bound.ms >= before.ms && bound.least_ms() > 900_500, "{bound:?}");
         }
         let mut ahead = ClockBound::new(1_000_000);
         ahead.observe_wall_clock(at(0), 10_000);
@@ -299,29 +269,18 @@ mod tests {
         assert!(ahead.ms >= 1_002_000);
         let before = ahead;
         ahead.raise(at(4));
-        assert!(
-            ahead.ms > before.ms,
-            "such clocks advance with every version"
-        );
+        assert!(ahead.ms > before.ms, "such clocks advance with every version");
     }
 
     #[test]
     fn encoding_is_stable_and_round_trips() {
         let bytes = encode(1_764_000_005_500, RollbackState::default());
-        assert_eq!(
-            String::from_utf8_lossy(&bytes),
-            "{\"format\":1,\"ceiling_ms\":1764000005500}\ncrc32:9015f5aa\n"
-        );
+        assert_eq!(String::from_utf8_lossy(&bytes), "{\"format\":1,\"ceiling_ms\":1764000005500}\ncrc32:9015f5aa\n");
         let read = |bytes| decode(bytes).map(|content| (content.bound_ms, content.rollback_state));
-        assert_eq!(
-            read(&bytes),
-            Ok((1_764_000_005_500, RollbackState::default()))
-        );
+        assert_eq!(read(&bytes), Ok((1_764_000_005_500, RollbackState::default())));
         assert!(decode(&bytes[..20]).is_err());
-        let rollback_state = RollbackState {
-            generation: Some(Generation::first(u64::MAX).next()),
-            is_rolled_back: true,
-        };
+        let rollback_state =
+            RollbackState { generation: Some(Generation::first(u64::MAX).next()), is_rolled_back: true };
         let bytes = encode(5, rollback_state);
         assert_eq!(
             String::from_utf8_lossy(&bytes),

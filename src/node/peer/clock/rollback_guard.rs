@@ -51,10 +51,7 @@ impl RollbackGuard {
             Some(generation) => generation.next(),
             None => Generation::first(peers.rt.entropy()),
         };
-        RollbackState {
-            generation: Some(generation),
-            ..self.state
-        }
+        RollbackState { generation: Some(generation), ..self.state }
     }
 
     /// True if `seen`, the generation that a peer has seen of this node, is later than the one that this core knows.

@@ -26,12 +26,10 @@ use crate::node::peer::log_messages::LogLine;
 use crate::node::shared::send_buffer::SendBuffer;
 use crate::rt::net::Net;
 use crate::rt::tls::is_tls_failure;
-use crate::wire::epochs::{
-    epoch, purged, put_epoch, put_purged, put_seen_generation, seen_generation,
-};
+use crate::wire::epochs::{epoch, purged, put_epoch, put_purged, put_seen_generation, seen_generation};
 use crate::wire::hello::{
-    Hello, HelloResponse, MAJORITY_LIST_SUFFIX, TOPOLOGY_MISMATCH_PREFIX, is_replaced,
-    protocol_version, put_initiator_core, put_protocol_version,
+    Hello, HelloResponse, MAJORITY_LIST_SUFFIX, TOPOLOGY_MISMATCH_PREFIX, is_replaced, protocol_version,
+    put_initiator_core, put_protocol_version,
 };
 use crate::wire::key_groups;
 use crate::wire::protocol::Message;
@@ -77,11 +75,7 @@ impl Peers {
     /// Starts to connect a link, and queues the handshake request.
     pub(super) fn connect(&mut self, net: &mut Net, link_id: LinkId, now: Instant, purged_ms: u64) {
         let failures = self.link(link_id).failures as usize;
-        let Some(address) = self
-            .config
-            .addresses
-            .nth(self.peers[link_id.node.index()].address, failures)
-        else {
+        let Some(address) = self.config.addresses.nth(self.peers[link_id.node.index()].address, failures) else {
             // The resolver thread logs the missing address.
             self.link(link_id).state = LinkState::Idle(Some(now + UNRESOLVED_RETRY_DELAY));
             return;
@@ -96,11 +90,7 @@ impl Peers {
             return self.schedule_reconnect(link_id, now, &error.to_string());
         }
         let nonce = self.rt.entropy();
-        let core = if self.peers[link_id.node.index()].shards == 0 {
-            self.rt.core() as u16
-        } else {
-            link_id.core
-        };
+        let core = if self.peers[link_id.node.index()].shards == 0 { self.rt.core() as u16 } else { link_id.core };
         let hello = self.hello(name, core, nonce);
         let mut head = hello.request_head(&address.to_string());
         put_initiator_core(&mut head, self.rt.core() as u16);
@@ -109,11 +99,7 @@ impl Peers {
         put_seen_generation(&mut head, self.generation_of(name));
         put_purged(&mut head, purged_ms);
         let link = self.link(link_id);
-        link.state = LinkState::Handshaking {
-            token,
-            since: now,
-            nonce,
-        };
+        link.state = LinkState::Handshaking { token, since: now, nonce };
         link.out = SendBuffer::new(head);
         link.input = Vec::new();
         link.blocked = true;
@@ -124,8 +110,7 @@ impl Peers {
     fn on_handshake_rejected(&mut self, net: &mut Net, link_id: LinkId, status: u16, body: &[u8]) {
         let why = describe_refusal(status, body);
         if self.member_table.epoch.number > 0 || status != Status::Forbidden.code() {
-            self.epoch_mismatch
-                .push(self.member_table.name(link_id.node).to_owned());
+            self.epoch_mismatch.push(self.member_table.name(link_id.node).to_owned());
         }
         if status == Status::ServiceUnavailable.code() {
             // The peer has too many connections at the moment, and has not validated this node.
@@ -133,21 +118,14 @@ impl Peers {
         }
         let peer = &mut self.peers[link_id.node.index()];
         peer.has_other_member_list = why.contains(TOPOLOGY_MISMATCH_PREFIX);
-        peer.has_confirmed_list = body
-            .trim_ascii_end()
-            .ends_with(MAJORITY_LIST_SUFFIX.as_bytes());
+        peer.has_confirmed_list = body.trim_ascii_end().ends_with(MAJORITY_LIST_SUFFIX.as_bytes());
         peer.rejects_our_identity |= status == WRONG_IDENTITY_STATUS.code();
         self.on_mismatch(net, link_id, &why);
     }
 
     /// Processes the handshake response in `bytes`. If it is valid, reports it as an event and returns its length.
     /// Returns `None` if the response is incomplete or the link was closed.
-    pub(super) fn on_handshake_response(
-        &mut self,
-        net: &mut Net,
-        link_id: LinkId,
-        bytes: &[u8],
-    ) -> Option<usize> {
+    pub(super) fn on_handshake_response(&mut self, net: &mut Net, link_id: LinkId, bytes: &[u8]) -> Option<usize> {
         let LinkState::Handshaking { token, nonce, .. } = self.link(link_id).state else {
             return None;
         };
@@ -222,14 +200,7 @@ impl Peers {
     /// Marks a link as open after its handshake, and moves it to the position of the peer's core that has answered.
     /// Returns the link's new id.
     fn mark_open(&mut self, net: &mut Net, handshake: &Handshake) -> LinkId {
-        let &Handshake {
-            link_id,
-            token,
-            core,
-            cores,
-            shards,
-            ..
-        } = handshake;
+        let &Handshake { link_id, token, core, cores, shards, .. } = handshake;
         let now = self.rt.now();
         let peer = &mut self.peers[link_id.node.index()];
         peer.shards = shards;
@@ -251,11 +222,7 @@ impl Peers {
             peer.links.swap(from, to);
         }
         let link = &mut peer.links[to];
-        link.state = LinkState::Open {
-            token,
-            last_received: now,
-            received_goaway: false,
-        };
+        link.state = LinkState::Open { token, last_received: now, received_goaway: false };
         link.failures = 0;
         for (core, link) in peer.links.iter().enumerate() {
             if let Some(token) = link.state.token() {
@@ -266,12 +233,8 @@ impl Peers {
         for token in obsolete {
             self.close_connection(net, link_id.node, token);
         }
-        self.detector
-            .on(now, link_id.node, failure_detector::Event::Heard);
-        LinkId {
-            core: to as u16,
-            ..link_id
-        }
+        self.detector.on(now, link_id.node, failure_detector::Event::Heard);
+        LinkId { core: to as u16, ..link_id }
     }
 
     /// Closes a link after a read error. A TLS failure during the handshake, such as a bad certificate or missing TLS,

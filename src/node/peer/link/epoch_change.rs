@@ -21,15 +21,8 @@ use crate::wire::protocol::frame;
 impl Peers {
     /// Makes `epoch` the source of this core's member table, without changing any link. Returns the members that are
     /// new to this core, including those that have joined again under the same name.
-    pub(in crate::node::peer) fn set_epoch(
-        &mut self,
-        epoch: &Rc<Epoch>,
-        role: Role,
-    ) -> Vec<NodeId> {
-        let (before, others) = (
-            Rc::clone(&self.member_table.epoch),
-            Rc::clone(&self.member_table.others),
-        );
+    pub(in crate::node::peer) fn set_epoch(&mut self, epoch: &Rc<Epoch>, role: Role) -> Vec<NodeId> {
+        let (before, others) = (Rc::clone(&self.member_table.epoch), Rc::clone(&self.member_table.others));
         self.member_table.adopt(epoch, role);
         let (now, me) = (self.rt.now(), self.config.me);
         let zone_of = |name: &str| epoch.member(name).map(|member| &member.zone);
@@ -38,15 +31,12 @@ impl Peers {
         for node in self.member_table.nodes().filter(|node| *node != me) {
             let name = self.member_table.name(node);
             if node.index() == self.peers.len() {
-                self.peers
-                    .push(Peer::new(self.config.addresses.enter(name), now));
+                self.peers.push(Peer::new(self.config.addresses.enter(name), now));
                 self.detector.add_member(node, now);
             }
             self.latencies.set_member(node, zone_of(name) != own_zone);
             let since = |epoch: &Epoch| epoch.member(name).map(|member| member.since);
-            if self.member_table.others.contains(&node)
-                && (!others.contains(&node) || since(&before) != since(epoch))
-            {
+            if self.member_table.others.contains(&node) && (!others.contains(&node) || since(&before) != since(epoch)) {
                 joiners.push(node);
             }
             if epoch.number > 0
@@ -56,8 +46,7 @@ impl Peers {
                 *version = PROTOCOL_VERSION_EPOCHS.max(*version);
             }
         }
-        self.clocks
-            .set_members(&self.member_table.others, self.peers.len());
+        self.clocks.set_members(&self.member_table.others, self.peers.len());
         let has_zone = own_zone.is_some_and(|zone| !zone.is_empty());
         let is_near = |node: &NodeId| has_zone && !self.latencies.is_in_other_zone(*node);
         let zone = self.others().filter(is_near).collect();
@@ -68,12 +57,7 @@ impl Peers {
     /// Resets the links to the members that the latest epoch has added or declared lost. `joiners` is the result of
     /// [`Peers::set_epoch`].
     pub(in crate::node::peer) fn reset_links(&mut self, net: &mut Net, joiners: &[NodeId]) {
-        let lost = self
-            .member_table
-            .epoch
-            .lost
-            .iter()
-            .filter_map(|name| self.member_table.find(name));
+        let lost = self.member_table.epoch.lost.iter().filter_map(|name| self.member_table.find(name));
         for node in lost.chain(joiners.iter().copied()).collect::<Vec<_>>() {
             self.disconnect(net, node);
         }
@@ -81,11 +65,7 @@ impl Peers {
         // epoch.
         let now = self.rt.now();
         for node in self.others() {
-            if !self.peers[node.index()]
-                .links
-                .iter()
-                .any(|link| link.state.token().is_some())
-            {
+            if !self.peers[node.index()].links.iter().any(|link| link.state.token().is_some()) {
                 self.peers[node.index()].links[0] = Link::new(Some(now));
             }
         }
@@ -96,18 +76,10 @@ impl Peers {
     fn disconnect(&mut self, net: &mut Net, node: NodeId) {
         let (now, peer) = (self.rt.now(), &self.peers[node.index()]);
         let (address, protocol_version) = (peer.address, peer.protocol_version);
-        for token in peer
-            .links
-            .iter()
-            .filter_map(|link| link.state.token())
-            .collect::<Vec<_>>()
-        {
+        for token in peer.links.iter().filter_map(|link| link.state.token()).collect::<Vec<_>>() {
             self.close_connection(net, node, token);
         }
-        self.peers[node.index()] = Peer {
-            protocol_version,
-            ..Peer::new(address, now)
-        };
+        self.peers[node.index()] = Peer { protocol_version, ..Peer::new(address, now) };
         self.detector.add_member(node, now);
     }
 
@@ -141,11 +113,7 @@ impl Peers {
         let (oldest, newest) = (self.oldest_epoch, self.member_table.epoch.number);
         let link = self.link(link_id);
         if let Some(token) = link.state.token().filter(|_| link.is_open() && newest > 0) {
-            frame::put(
-                link.out.tail(),
-                0,
-                &Message::Epoch(EpochMessage::Watermark { oldest, newest }),
-            );
+            frame::put(link.out.tail(), 0, &Message::Epoch(EpochMessage::Watermark { oldest, newest }));
             self.to_flush.push(token);
         }
     }

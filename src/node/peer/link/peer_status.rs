@@ -12,8 +12,8 @@ use crate::cluster::PeerState;
 use crate::node::shared::counters::{Metric, Snapshot};
 use crate::wire::epochs::Generation;
 use crate::wire::hello::{
-    PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_PAXOS, PROTOCOL_VERSION_SUCCESSORS,
-    PROTOCOL_VERSION_WATCH, PROTOCOL_VERSION_ZONE_REPLICAS,
+    PROTOCOL_VERSION_EPOCHS, PROTOCOL_VERSION_PAXOS, PROTOCOL_VERSION_SUCCESSORS, PROTOCOL_VERSION_WATCH,
+    PROTOCOL_VERSION_ZONE_REPLICAS,
 };
 
 /// How long scans prefer other replicas to one with corrupt data. After that, a scan finds out whether the corruption
@@ -82,9 +82,7 @@ impl Peers {
 
     /// True if the member is known to have a protocol version below `first`.
     pub(crate) fn predates(&self, node: NodeId, first: u16) -> bool {
-        self.peers[node.index()]
-            .protocol_version
-            .is_some_and(|version| version < first)
+        self.peers[node.index()].protocol_version.is_some_and(|version| version < first)
     }
 
     /// True unless a member that is not down runs a version that chooses proposers by ring order alone.
@@ -114,11 +112,7 @@ impl Peers {
     }
 
     /// Records the protocol version that a member has reported. Returns true if it has changed.
-    pub(in crate::node::peer) fn record_protocol_version(
-        &mut self,
-        node: NodeId,
-        version: u16,
-    ) -> bool {
+    pub(in crate::node::peer) fn record_protocol_version(&mut self, node: NodeId, version: u16) -> bool {
         self.peers[node.index()].protocol_version.replace(version) != Some(version)
     }
 
@@ -129,9 +123,7 @@ impl Peers {
 
     /// Returns the latest generation that this core has received from the member with this name.
     pub(in crate::node::peer) fn generation_of(&self, name: &str) -> Option<Generation> {
-        self.peers
-            .get(self.member_table.find(name)?.index())?
-            .generation
+        self.peers.get(self.member_table.find(name)?.index())?.generation
     }
 
     /// Records a member's generation, unless a later one is known. Generations can arrive out of order, because the

@@ -28,9 +28,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::accept::LocalIdentity;
-use super::state::{
-    Link, LinkEvent, LinkId, LinkState, Peer, PeerResponse, RequestKind, RequestTag,
-};
+use super::state::{Link, LinkEvent, LinkId, LinkState, Peer, PeerResponse, RequestKind, RequestTag};
 use crate::base::hash::Map;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{FRAME_BODY_BYTES_MAX, PEER_REQUESTS_MAX};
@@ -140,12 +138,7 @@ pub(crate) enum NotSent {
 }
 
 impl Peers {
-    pub(crate) fn new(
-        rt: &Rt,
-        config: &Rc<ClusterConfig>,
-        identity: &Rc<LocalIdentity>,
-        logger: Logger,
-    ) -> Peers {
+    pub(crate) fn new(rt: &Rt, config: &Rc<ClusterConfig>, identity: &Rc<LocalIdentity>, logger: Logger) -> Peers {
         let now = rt.now();
         let members = config.topology.members().len();
         Peers {
@@ -213,10 +206,7 @@ impl Peers {
         message: &Message<'_>,
     ) -> Result<(), NotSent> {
         let peer = &mut self.peers[node.index()];
-        if peer
-            .protocol_version
-            .is_some_and(|version| message.is_too_new_for(version))
-        {
+        if peer.protocol_version.is_some_and(|version| message.is_too_new_for(version)) {
             return Err(NotSent::Down);
         }
         let core = peer.core_for(hash).ok_or(NotSent::Down)? as u16;
@@ -253,14 +243,7 @@ impl Peers {
         frame::put(link.out.tail(), id, message);
         let bytes = (link.out.len() - before) * usize::from(kind != RequestKind::Watch);
         peer.in_flight_bytes += bytes;
-        let request = OutstandingRequest {
-            ticket,
-            sent,
-            measures: kind.measures(message),
-            token,
-            kind,
-            bytes,
-        };
+        let request = OutstandingRequest { ticket, sent, measures: kind.measures(message), token, kind, bytes };
         self.requests.put_back(id, request);
         Ok(())
     }
@@ -272,13 +255,9 @@ impl Peers {
 
     /// Returns the requests that have no response yet, each with its peer and the time at which it was queued.
     pub(crate) fn outstanding(&self) -> impl Iterator<Item = (NodeId, RequestTag, Instant)> {
-        self.requests.values().filter_map(|it| {
-            Some((
-                self.by_token.get(&it.token)?.node,
-                it.kind.tag(it.ticket),
-                it.sent,
-            ))
-        })
+        self.requests
+            .values()
+            .filter_map(|it| Some((self.by_token.get(&it.token)?.node, it.kind.tag(it.ticket), it.sent)))
     }
 
     /// Removes and returns one of the responses that have arrived.
@@ -325,19 +304,14 @@ impl Peers {
 
     /// Returns the time at which [`Peers::tick`] is next due.
     pub(crate) fn wake_at(&self) -> Instant {
-        let links = self
-            .others()
-            .flat_map(|node| &self.peers[node.index()].links);
+        let links = self.others().flat_map(|node| &self.peers[node.index()].links);
         links
             .filter_map(|link| match link.state {
                 LinkState::Idle(connect_at) => connect_at,
                 LinkState::Handshaking { since, .. } => Some(since + HANDSHAKE_TIMEOUT),
                 LinkState::Open { .. } => None,
             })
-            .fold(
-                self.detector.wake_at().min(self.pinged_at + PING_INTERVAL),
-                Instant::min,
-            )
+            .fold(self.detector.wake_at().min(self.pinged_at + PING_INTERVAL), Instant::min)
     }
 
     /// Does the periodic work: connects links that are due, closes those that have timed out, sends pings, and logs
@@ -363,11 +337,7 @@ impl Peers {
             let peer = &self.peers[change.node.index()];
             // The mismatch itself has been logged already.
             if !peer.mismatch && self.member_table.others.contains(&change.node) {
-                lines.extend(log_messages::peer_state_message(
-                    change,
-                    name,
-                    &peer.last_error,
-                ));
+                lines.extend(log_messages::peer_state_message(change, name, &peer.last_error));
             }
         }
         self.log_lines(&lines);
@@ -387,9 +357,7 @@ impl Peers {
     pub(in crate::node::peer) fn check_clock_skew(&mut self, now: Instant, wall_ms: u64) {
         let name = |node: NodeId| self.member_table.name(node);
         let events = self.clocks.check(now, wall_ms).iter();
-        let lines: Vec<LogLine> = events
-            .map(|event| log_messages::clock_message(*event, name))
-            .collect();
+        let lines: Vec<LogLine> = events.map(|event| log_messages::clock_message(*event, name)).collect();
         self.log_lines(&lines);
     }
 
@@ -438,16 +406,11 @@ impl Peers {
 
     /// Counts the age of each request that has been outstanding for a whole ping interval towards its peer's latency.
     fn measure_overdue_requests(&mut self, now: Instant) {
-        for id in self
-            .requests
-            .tickets(|request| now.since(request.sent) >= PING_INTERVAL)
-        {
+        for id in self.requests.tickets(|request| now.since(request.sent) >= PING_INTERVAL) {
             if let Some(request) = self.requests.get(id)
-                && let Some((kind, link_id)) =
-                    request.measures.zip(self.by_token.get(&request.token))
+                && let Some((kind, link_id)) = request.measures.zip(self.by_token.get(&request.token))
             {
-                self.latencies
-                    .add_sample(link_id.node, kind, now.since(request.sent));
+                self.latencies.add_sample(link_id.node, kind, now.since(request.sent));
             }
         }
     }
@@ -468,13 +431,7 @@ impl Peers {
 
     pub(super) fn ping(&mut self, link_id: LinkId) {
         // A busy link needs no ping: its outstanding requests show whether the peer responds.
-        self.send_on(
-            self.rt.now(),
-            link_id,
-            RequestKind::Ping.tag(0),
-            &Message::Ping,
-        )
-        .ok();
+        self.send_on(self.rt.now(), link_id, RequestKind::Ping.tag(0), &Message::Ping).ok();
     }
 
     pub(super) fn link(&mut self, link_id: LinkId) -> &mut Link {
@@ -507,31 +464,19 @@ impl Peers {
     /// the response stay buffered until the link is opened.
     pub(super) fn on_input(&mut self, net: &mut Net, link_id: LinkId, bytes: &[u8]) {
         let mut input = std::mem::take(&mut self.link(link_id).input);
-        let taken = frame::offer::<frame::FrameError>(&mut input, bytes, |bytes| {
-            match self.link(link_id).state {
-                LinkState::Handshaking { .. } => {
-                    Ok(self.on_handshake_response(net, link_id, bytes).unwrap_or(0))
-                }
-                LinkState::Idle(_) | LinkState::Open { .. } => self.process_frames(link_id, bytes),
-            }
+        let taken = frame::offer::<frame::FrameError>(&mut input, bytes, |bytes| match self.link(link_id).state {
+            LinkState::Handshaking { .. } => Ok(self.on_handshake_response(net, link_id, bytes).unwrap_or(0)),
+            LinkState::Idle(_) | LinkState::Open { .. } => self.process_frames(link_id, bytes),
         });
         match taken {
             // If the link has just been closed, the next connection attempt clears this input.
             Ok(()) => self.link(link_id).input = input,
-            Err(broken) => self.drop_link(
-                net,
-                link_id,
-                &format!("it sent an invalid frame: {broken:?}"),
-            ),
+            Err(broken) => self.drop_link(net, link_id, &format!("it sent an invalid frame: {broken:?}")),
         }
     }
 
     /// Processes the complete frames in `bytes`, and returns the number of bytes consumed.
-    fn process_frames(
-        &mut self,
-        link_id: LinkId,
-        bytes: &[u8],
-    ) -> Result<usize, frame::FrameError> {
+    fn process_frames(&mut self, link_id: LinkId, bytes: &[u8]) -> Result<usize, frame::FrameError> {
         let now = self.rt.now();
         let mut used = 0;
         while let Some(frame) = frame::next_raw(&bytes[used..], FRAME_BODY_BYTES_MAX)? {
@@ -557,9 +502,7 @@ impl Peers {
         let link = &mut peer.links[usize::from(link_id.core)];
         if id == frame::GOAWAY.id
             && *message == frame::GOAWAY.message
-            && let LinkState::Open {
-                received_goaway, ..
-            } = &mut link.state
+            && let LinkState::Open { received_goaway, .. } = &mut link.state
         {
             *received_goaway = true;
         }
@@ -575,8 +518,7 @@ impl Peers {
         if let Some(kind) = request.measures
             && !matches!(message, Message::Refused { .. })
         {
-            self.latencies
-                .on_response(now, node, kind, now.since(request.sent));
+            self.latencies.on_response(now, node, kind, now.since(request.sent));
         }
         if request.kind != RequestKind::Ping {
             self.detector.on(now, node, failure_detector::Event::Heard);
@@ -588,17 +530,11 @@ impl Peers {
             });
         }
         self.detector.on(now, node, failure_detector::Event::Pong);
-        if let Message::Pong {
-            wall_ms,
-            has_pending,
-            missing_slices,
-        } = message
-        {
+        if let Message::Pong { wall_ms, has_pending, missing_slices } = message {
             self.clocks.record_pong(node, request.sent, now, *wall_ms);
             peer.missing_slices = missing_slices.take();
             if let Some(has_pending) = *has_pending {
-                self.events
-                    .push_back(LinkEvent::PendingReport { node, has_pending });
+                self.events.push_back(LinkEvent::PendingReport { node, has_pending });
             }
         }
     }
@@ -611,13 +547,9 @@ impl Peers {
             self.close_connection(net, link_id.node, token);
         }
         self.schedule_reconnect(link_id, now, why);
-        let open = self.peers[link_id.node.index()]
-            .links
-            .iter()
-            .any(Link::is_open);
+        let open = self.peers[link_id.node.index()].links.iter().any(Link::is_open);
         if was_open && !open {
-            self.detector
-                .on(now, link_id.node, failure_detector::Event::Lost);
+            self.detector.on(now, link_id.node, failure_detector::Event::Lost);
         }
     }
 
@@ -638,9 +570,7 @@ impl Peers {
                     node,
                     kind: request.kind,
                     response: match request.kind {
-                        RequestKind::Cas if received_goaway => {
-                            PeerResponse::Refused(RefusalReason::Closed)
-                        }
+                        RequestKind::Cas if received_goaway => PeerResponse::Refused(RefusalReason::Closed),
                         _ => PeerResponse::Lost,
                     },
                 });
@@ -656,19 +586,14 @@ impl Peers {
         let link = self.link(link_id);
         let was_open = link.is_open();
         let failures = link.failures;
-        let pause =
-            (RECONNECT_DELAY_MIN * 2u32.saturating_pow(failures.min(10))).min(RECONNECT_DELAY_MAX);
-        *link = Link {
-            failures: failures + 1,
-            ..Link::new(Some(now + pause))
-        };
+        let pause = (RECONNECT_DELAY_MIN * 2u32.saturating_pow(failures.min(10))).min(RECONNECT_DELAY_MAX);
+        *link = Link { failures: failures + 1, ..Link::new(Some(now + pause)) };
         let peer = &mut self.peers[link_id.node.index()];
         if !was_open {
             self.config.addresses.mark_stale(peer.address);
         }
         if !was_open && !peer.links.iter().any(Link::is_open) {
-            self.detector
-                .on(now, link_id.node, failure_detector::Event::Refused);
+            self.detector.on(now, link_id.node, failure_detector::Event::Refused);
         }
         self.peers[link_id.node.index()].last_error = why.to_owned();
     }

@@ -87,11 +87,7 @@ pub(in crate::node::peer) enum LinkState {
     /// Not connected. It holds the time of the next connection attempt, or `None` if the link is not needed yet.
     Idle(Option<Instant>),
     /// Connecting, or waiting for the handshake response.
-    Handshaking {
-        token: Token,
-        since: Instant,
-        nonce: u64,
-    },
+    Handshaking { token: Token, since: Instant, nonce: u64 },
     Open {
         token: Token,
         /// When the link last received data, or last went from no outstanding request to one.
@@ -311,11 +307,7 @@ impl PeerResponse {
             Message::Refused { why } => PeerResponse::Refused(why),
             Message::Got { entry } => PeerResponse::Got(entry.map(|entry| entry.to_owned())),
             Message::Digest { version, sum } => PeerResponse::Digest(Digest { version, sum }),
-            Message::Page {
-                ref rows,
-                resume,
-                omits_dead_rows,
-            } => PeerResponse::Page(Page {
+            Message::Page { ref rows, resume, omits_dead_rows } => PeerResponse::Page(Page {
                 rows: rows.iter().copied().collect(),
                 resume: resume.map(Box::from),
                 omits_dead_rows,
@@ -328,20 +320,12 @@ impl PeerResponse {
             Message::Watch(WatchMessage::Status { json } | WatchMessage::Top { json }) => {
                 PeerResponse::NodeStatus(json.into())
             }
-            Message::KeyVersions {
-                ref mut key_versions,
-                resume,
-            } => PeerResponse::KeyVersions {
-                key_versions: std::mem::take(key_versions),
-                resume: resume.map(Box::from),
-            },
-            Message::Paxos(PaxosMessage::VersionBound {
-                version,
-                is_incomplete,
-            }) => PeerResponse::Bound {
-                version,
-                is_incomplete,
-            },
+            Message::KeyVersions { ref mut key_versions, resume } => {
+                PeerResponse::KeyVersions { key_versions: std::mem::take(key_versions), resume: resume.map(Box::from) }
+            }
+            Message::Paxos(PaxosMessage::VersionBound { version, is_incomplete }) => {
+                PeerResponse::Bound { version, is_incomplete }
+            }
             Message::Paxos(PaxosMessage::Preempted { by }) => PeerResponse::Preempted(by),
             Message::Paxos(PaxosMessage::CasResult(verdict)) => PeerResponse::Verdict(verdict),
             _ => PeerResponse::Lost,

@@ -67,11 +67,8 @@ impl Membership {
     }
 
     /// Returns the state and the missing slices of each node, for planning a scan.
-    pub(crate) fn scan_candidates(
-        &self,
-    ) -> impl Iterator<Item = (PeerState, Option<&Slices>)> + Clone + use<'_> {
-        self.peers
-            .scan_candidates(self.bootstrap.incomplete_slices())
+    pub(crate) fn scan_candidates(&self) -> impl Iterator<Item = (PeerState, Option<&Slices>)> + Clone + use<'_> {
+        self.peers.scan_candidates(self.bootstrap.incomplete_slices())
     }
 
     /// Plans a scan: chooses which members read which slices, so that each slice is read from enough replicas in each
@@ -82,33 +79,20 @@ impl Membership {
         is_excluded: impl Fn(NodeId) -> bool + Clone,
     ) -> Result<Vec<NodeSlices>, NoScanPlan> {
         let (placement, mut all) = (&self.placement, Vec::<NodeSlices>::new());
-        for (planner, ring) in self.scan_planners.iter_mut().zip(
-            [Some(&placement.ring), placement.next.as_ref()]
-                .into_iter()
-                .flatten(),
-        ) {
+        for (planner, ring) in
+            self.scan_planners.iter_mut().zip([Some(&placement.ring), placement.next.as_ref()].into_iter().flatten())
+        {
             let (is_old, is_excluded) = (Rc::ptr_eq(ring, &placement.ring), is_excluded.clone());
-            let candidates = self
-                .peers
-                .scan_candidates(self.bootstrap.incomplete_slices())
-                .zip(0..)
-                .map(move |((state, missing_slices), at)| {
+            let candidates = self.peers.scan_candidates(self.bootstrap.incomplete_slices()).zip(0..).map(
+                move |((state, missing_slices), at)| {
                     let is_lost = is_old && placement.lost.contains(&NodeId(at));
-                    (
-                        if is_lost || is_excluded(NodeId(at)) {
-                            PeerState::Down
-                        } else {
-                            state
-                        },
-                        missing_slices,
-                    )
-                });
+                    (if is_lost || is_excluded(NodeId(at)) { PeerState::Down } else { state }, missing_slices)
+                },
+            );
             planner.set_distances(self.peers.latencies.distances());
             let (me, configuration) = (self.config.me, usize::from(!is_old));
             let plan = match required {
-                Required::Global(acks) => {
-                    planner.plan(acks.scaled(ring.replication_factor()).into(), candidates)
-                }
+                Required::Global(acks) => planner.plan(acks.scaled(ring.replication_factor()).into(), candidates),
                 Required::LocalQuorum => planner.plan_local(
                     |slice| placement.local_majority(configuration, slice, me).into(),
                     |node| placement.is_local(configuration, node, me),
@@ -135,10 +119,7 @@ impl Membership {
         let (placement, me, now) = (&self.placement, self.config.me, self.rt.now());
         let missing_locally = self.bootstrap.incomplete_slices();
         let mut plan = Vec::<NodeSlices>::new();
-        for (configuration, ring) in std::iter::once(&placement.ring)
-            .chain(&placement.next)
-            .enumerate()
-        {
+        for (configuration, ring) in std::iter::once(&placement.ring).chain(&placement.next).enumerate() {
             let needed = match required {
                 Required::Global(acks) => acks.scaled(ring.replication_factor()),
                 Required::LocalQuorum => placement.local_majority(configuration, slice, me),
@@ -148,8 +129,7 @@ impl Membership {
                 let is_unusable = is_excluded(node)
                     || missing.is_some_and(|missing| missing.contains(slice))
                     || configuration == 0 && placement.lost.contains(&node)
-                    || required == Required::LocalQuorum
-                        && !placement.is_local(configuration, node, me);
+                    || required == Required::LocalQuorum && !placement.is_local(configuration, node, me);
                 (!is_unusable).then(|| (node, state, self.peers.latencies.distance_of(node)))
             });
             for node in readers_of_slice(slice, needed.into(), me, candidates)? {
@@ -165,10 +145,7 @@ impl Membership {
     /// Plans a watch: chooses one replica of the current configuration for each slice. `usable` says for each
     /// [`NodeId`] whether that node may be chosen.
     pub(crate) fn plan_watch(&mut self, usable: &[bool]) -> Result<Vec<NodeSlices>, NoScanPlan> {
-        let candidates = self
-            .peers
-            .scan_candidates(self.bootstrap.incomplete_slices())
-            .zip(usable);
+        let candidates = self.peers.scan_candidates(self.bootstrap.incomplete_slices()).zip(usable);
         let candidates = candidates.map(|((state, missing_slices), is_usable)| match is_usable {
             true => (state, missing_slices),
             false => (PeerState::Down, missing_slices),
@@ -184,9 +161,7 @@ impl Membership {
             return self.bootstrap.is_incomplete(slice) || self.is_completeness_unknown();
         }
         let missing_slices = &self.peers.peers[node.index()].missing_slices;
-        missing_slices
-            .as_ref()
-            .is_some_and(|missing_slices| missing_slices.contains(slice))
+        missing_slices.as_ref().is_some_and(|missing_slices| missing_slices.contains(slice))
     }
 
     /// True if this node cannot know yet which slices it is missing: its data directory is new, and some member rejects
@@ -198,11 +173,7 @@ impl Membership {
 
     /// Fills `out` with the replicas for a read, in the order in which they are asked. Other members with an
     /// incomplete replica count as `Down`. Returns their number, and whether the local replica is incomplete.
-    pub(crate) fn read_targets(
-        &self,
-        slice: Slice,
-        out: &mut [Target; REPLICAS_MAX],
-    ) -> (usize, bool) {
+    pub(crate) fn read_targets(&self, slice: Slice, out: &mut [Target; REPLICAS_MAX]) -> (usize, bool) {
         let count = self.targets(slice, out);
         self.peers.latencies.sort(&mut out[..count]);
         let mut is_local_incomplete = false;
@@ -223,11 +194,7 @@ impl Membership {
         let reported = |view: &ClusterView| view.has_dirty_slices.get(node.index()).copied();
         match self.views.iter().any(|view| reported(view) == Some(true)) {
             true => Some(true),
-            false => self
-                .views
-                .iter()
-                .all(|view| reported(view).is_some())
-                .then_some(false),
+            false => self.views.iter().all(|view| reported(view).is_some()).then_some(false),
         }
     }
 

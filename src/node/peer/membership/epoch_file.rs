@@ -62,17 +62,12 @@ impl EpochFile {
     /// Reads the file. A missing file yields the default content, unless the format of `NODE` shows that it must exist.
     pub(crate) async fn open(rt: &Rt, dir: &Path) -> Result<EpochFile, BadFile> {
         let path = dir.join(FILE);
-        if let Some(content) =
-            small_file::read(rt, &path, |bytes| EpochFile::decode(bytes).map(Some)).await?
-        {
+        if let Some(content) = small_file::read(rt, &path, |bytes| EpochFile::decode(bytes).map(Some)).await? {
             return Ok(content);
         }
         match read_node_file(rt, &dir.join(NODE_FILES[1])).await {
             Ok(Some(line)) if has_voted(&line) => Err(BadFile {
-                why: format!(
-                    "{} is missing, and with it what this node has voted for",
-                    path.display()
-                ),
+                why: format!("{} is missing, and with it what this node has voted for", path.display()),
                 kind: None,
             }),
             _ => Ok(EpochFile::default()),
@@ -81,10 +76,7 @@ impl EpochFile {
 
     fn decode(bytes: &[u8]) -> Result<EpochFile, InvalidFile> {
         let content: EpochFile = checksummed::decode(bytes, FORMAT)?;
-        content
-            .epoch
-            .iter()
-            .try_for_each(|epoch| Placement::of(epoch).map(drop).map_err(InvalidFile::Damaged))?;
+        content.epoch.iter().try_for_each(|epoch| Placement::of(epoch).map(drop).map_err(InvalidFile::Damaged))?;
         Ok(content)
     }
 
@@ -92,27 +84,18 @@ impl EpochFile {
     pub(crate) async fn write(&self, rt: &Rt, dir: &Path) -> io::Result<()> {
         let accepted = self.vote.1.accepted.iter().map(|(_, epoch)| epoch);
         let has_zone_replicas = accepted.chain(&self.epoch).any(Epoch::has_zone_replicas);
-        let mut content = EpochFile {
-            format: if has_zone_replicas { FORMAT } else { 1 },
-            ..self.clone()
-        };
+        let mut content = EpochFile { format: if has_zone_replicas { FORMAT } else { 1 }, ..self.clone() };
         if bugs::is_active(Bug::VoteForgotten) {
             content.vote = Default::default();
         }
-        rt.replace(&dir.join(FILE), &checksummed::encode(&content))
-            .await?;
+        rt.replace(&dir.join(FILE), &checksummed::encode(&content)).await?;
         update_node_files(rt, dir, |fields| set_voted(fields, true)).await
     }
 
     /// Returns the content after a `-reform` has discarded the cluster with the id `cluster_id`.
     pub(crate) fn reformed(&self, cluster_id: u64) -> EpochFile {
         let salt = xxhash_rust::xxh3::xxh3_64(&cluster_id.to_le_bytes());
-        EpochFile {
-            format: self.format,
-            salt,
-            is_reformed: true,
-            ..EpochFile::default()
-        }
+        EpochFile { format: self.format, salt, is_reformed: true, ..EpochFile::default() }
     }
 
     /// Returns the number of the stored epoch, or 0 if there is none.
@@ -123,11 +106,7 @@ impl EpochFile {
 }
 
 /// Changes `NODE.bak` and then `NODE`. `change` returns whether a file must be written.
-pub(crate) async fn update_node_files(
-    rt: &Rt,
-    dir: &Path,
-    change: impl Fn(&mut NodeFields) -> bool,
-) -> io::Result<()> {
+pub(crate) async fn update_node_files(rt: &Rt, dir: &Path, change: impl Fn(&mut NodeFields) -> bool) -> io::Result<()> {
     for path in NODE_FILES.map(|name| dir.join(name)) {
         if let Some(mut fields) = read_node_file(rt, &path).await?
             && change(&mut fields)

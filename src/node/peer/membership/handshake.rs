@@ -26,22 +26,13 @@ impl Membership {
         let pairs = fields::pairs(request_fields);
         let remote_core = hello::initiator_core(pairs.iter().copied());
         let protocol_version = hello::protocol_version(pairs.iter().copied());
-        let (is_rpc, epoch) = (
-            epochs::is_rpc(pairs.iter().copied()),
-            epochs::epoch(pairs.iter().copied()),
-        );
+        let (is_rpc, epoch) = (epochs::is_rpc(pairs.iter().copied()), epochs::epoch(pairs.iter().copied()));
         let seen_generation = epochs::seen_generation(pairs.iter().copied());
         let purged_ms = epochs::purged(pairs.iter().copied());
-        let partitioner =
-            key_groups::partitioner(pairs.iter().copied()).map_err(HandshakeRejection::Mismatch)?;
-        let theirs = Hello::read_request(pairs)
-            .map_err(|bad| HandshakeRejection::Mismatch(bad.to_string()))?;
+        let partitioner = key_groups::partitioner(pairs.iter().copied()).map_err(HandshakeRejection::Mismatch)?;
+        let theirs = Hello::read_request(pairs).map_err(|bad| HandshakeRejection::Mismatch(bad.to_string()))?;
         let (config, identity) = (&*self.config, &*self.peers.identity);
-        let core = if is_rpc {
-            0
-        } else {
-            theirs.core % identity.cores
-        };
+        let core = if is_rpc { 0 } else { theirs.core % identity.cores };
         let mut mine = self.peers.hello(theirs.from, core, self.rt.entropy());
         if is_rpc {
             mine.topology = theirs.topology;
@@ -51,19 +42,13 @@ impl Membership {
             self.check_link_allowed(&mine, &theirs, epoch)?;
             // The connecting node is not authenticated yet, so its claim only prevents this link and does not stop the
             // node from serving.
-            if self.rollback_guard.is_behind(&self.peers, seen_generation)
-                || self.may_lack_purged_tombstones(purged_ms)
+            if self.rollback_guard.is_behind(&self.peers, seen_generation) || self.may_lack_purged_tombstones(purged_ms)
             {
                 let why = "it may run on an old copy of its data directory";
                 return Err(HandshakeRejection::TryLater(why.to_owned()));
             }
         }
-        let mut head = mine.answer_head(
-            &theirs,
-            identity.cores,
-            identity.shards,
-            config.secret_for(binding).as_ref(),
-        );
+        let mut head = mine.answer_head(&theirs, identity.cores, identity.shards, config.secret_for(binding).as_ref());
         self.put_state(&mut head, theirs.from);
         if is_rpc {
             key_groups::put_partitioner(&mut head, self.partitioner_for(partitioner));
@@ -103,16 +88,9 @@ impl Membership {
     }
 
     /// Checks whether the connecting node, which is in `epoch`, may open a link.
-    fn check_link_allowed(
-        &self,
-        mine: &Hello<'_>,
-        theirs: &Hello<'_>,
-        epoch: u64,
-    ) -> Result<(), HandshakeRejection> {
+    fn check_link_allowed(&self, mine: &Hello<'_>, theirs: &Hello<'_>, epoch: u64) -> Result<(), HandshakeRejection> {
         let member_table = &self.peers.member_table;
-        let identity_check =
-            self.known_members
-                .validate(&self.peers, theirs.from, theirs.node, epoch);
+        let identity_check = self.known_members.validate(&self.peers, theirs.from, theirs.node, epoch);
         let settings_check = hello::check_compatible(mine, theirs);
         if let Err(mismatch) = &settings_check
             && !matches!(mismatch.field, Field::Topology(_))
@@ -125,23 +103,15 @@ impl Membership {
         // An identity error takes precedence over a topology mismatch. A member that has lost both its disk and a
         // setting must learn about the disk, or it would serve.
         if let (Err(mismatch), Ok(())) = (settings_check, &identity_check) {
-            let majority_note = if self.serving.is_list_confirmed {
-                hello::MAJORITY_LIST_SUFFIX
-            } else {
-                ""
-            };
+            let majority_note = if self.serving.is_list_confirmed { hello::MAJORITY_LIST_SUFFIX } else { "" };
             return Err(self.reject_handshake(theirs.from, format!("{mismatch}{majority_note}")));
         }
-        let is_member = member_table
-            .find(theirs.from)
-            .is_some_and(|node| member_table.others.contains(&node));
+        let is_member = member_table.find(theirs.from).is_some_and(|node| member_table.others.contains(&node));
         let not_a_member = "it is not a member of this cluster".to_owned();
         let why = match identity_check {
             Ok(()) if is_member => return Ok(()),
             _ if epoch > member_table.epoch.number && mine.topology == theirs.topology => {
-                return Err(HandshakeRejection::TryLater(format!(
-                    "it has not heard of epoch {epoch} yet"
-                )));
+                return Err(HandshakeRejection::TryLater(format!("it has not heard of epoch {epoch} yet")));
             }
             _ if !is_member && member_table.epoch.number == 0 => {
                 return Err(self.reject_handshake(theirs.from, not_a_member));
@@ -166,10 +136,7 @@ impl Membership {
         let (link_id, node) = (handshake.link_id, handshake.link_id.node);
         let name = self.peers.member_table.name(node).to_owned();
         let (node_uuid, epoch) = (handshake.node_uuid, handshake.epoch);
-        if let Err(why) = self
-            .known_members
-            .validate(&self.peers, &name, node_uuid, epoch)
-        {
+        if let Err(why) = self.known_members.validate(&self.peers, &name, node_uuid, epoch) {
             return self.peers.on_mismatch(net, link_id, &why);
         }
         self.known_members.meet(&name, node_uuid);
@@ -180,9 +147,7 @@ impl Membership {
         if handshake.is_replacement {
             self.on_accepted_as_replacement(node);
         }
-        self.members_file_changed |= self
-            .peers
-            .record_protocol_version(node, handshake.protocol_version);
+        self.members_file_changed |= self.peers.record_protocol_version(node, handshake.protocol_version);
         self.peers.open(net, handshake);
         self.update_serving_state();
     }

@@ -40,13 +40,7 @@ pub(crate) struct Identities(BTreeMap<String, u128>);
 
 impl Identities {
     /// Checks whether the member called `name` may have the identity `node`. The error tells the operator what to do.
-    pub(crate) fn validate(
-        &self,
-        topology: &Topology,
-        me: &str,
-        name: &str,
-        node: u128,
-    ) -> Result<(), String> {
+    pub(crate) fn validate(&self, topology: &Topology, me: &str, name: &str, node: u128) -> Result<(), String> {
         match self.0.get(name) {
             Some(known) if *known == node => return Ok(()),
             Some(&RETIRED) => {
@@ -64,13 +58,10 @@ impl Identities {
             }
             None => {}
         }
-        let duplicate = self.0.iter().find(|(other, known)| {
-            **known == node && *other != name && topology.find(other).is_some()
-        });
+        let duplicate =
+            self.0.iter().find(|(other, known)| **known == node && *other != name && topology.find(other).is_some());
         match duplicate {
-            Some((other, _)) => Err(format!(
-                "{name} and {other} have one data directory, {node:032x}: it was copied"
-            )),
+            Some((other, _)) => Err(format!("{name} and {other} have one data directory, {node:032x}: it was copied")),
             None => Ok(()),
         }
     }
@@ -92,10 +83,7 @@ impl Identities {
 
     /// Marks all members that are not in `topology` as removed, so that they are rejected if they return.
     pub(super) fn retire(&mut self, topology: &Topology) {
-        self.0
-            .iter_mut()
-            .filter(|(name, _)| topology.find(name).is_none())
-            .for_each(|(_, node)| *node = RETIRED);
+        self.0.iter_mut().filter(|(name, _)| topology.find(name).is_none()).for_each(|(_, node)| *node = RETIRED);
     }
 
     /// Records an identity that has been validated. Returns false if it was already recorded.
@@ -139,13 +127,7 @@ impl KnownMembers {
 
     /// Checks whether the member called `name` may have the identity `node` and be in `epoch`. An epoch that is older
     /// than one that the member is known to have stored reveals a rolled-back directory.
-    pub(super) fn validate(
-        &self,
-        peers: &Peers,
-        name: &str,
-        node: u128,
-        epoch: u64,
-    ) -> Result<(), String> {
+    pub(super) fn validate(&self, peers: &Peers, name: &str, node: u128, epoch: u64) -> Result<(), String> {
         let me = peers.config.own_name();
         match peers.member_table.epoch.member(name) {
             Some(member) if !member.matches_directory(&format_node_id(node)) => Err(format!(
@@ -160,9 +142,7 @@ impl KnownMembers {
             )),
             Some(member) if !member.node.is_empty() => Ok(()),
             None if peers.member_table.epoch.number > 0 => Ok(()),
-            _ => self
-                .identities
-                .validate(&peers.config.topology, me, name, node),
+            _ => self.identities.validate(&peers.config.topology, me, name, node),
         }
     }
 }
@@ -179,9 +159,7 @@ impl Membership {
             self.members_file.schedule_write(self.rt.now());
         }
         for (name, node) in newly_met {
-            broadcast(&self.rt, port, || {
-                MsgKind::MemberIdentity(name.clone(), node)
-            });
+            broadcast(&self.rt, port, || MsgKind::MemberIdentity(name.clone(), node));
         }
         if let Err(why) = self.write_members_file_if_due() {
             let line = format!("{why}; members just met may be forgotten");
@@ -201,10 +179,7 @@ mod tests {
     use crate::cluster::ring;
 
     fn topology(names: &[&str]) -> Topology {
-        let member = |name: &&str| ring::Member {
-            name: (*name).to_owned(),
-            zone: String::new(),
-        };
+        let member = |name: &&str| ring::Member { name: (*name).to_owned(), zone: String::new() };
         Topology::new(names.iter().map(member).collect(), 3, 10).unwrap()
     }
 
@@ -212,22 +187,15 @@ mod tests {
     fn names_and_identities_map_one_to_one() {
         let members = topology(&["a:1", "b:1", "c:1"]);
         let mut known = Identities::default();
-        let validate =
-            |known: &Identities, name: &str, node| known.validate(&members, "a:1", name, node);
+        let validate = |known: &Identities, name: &str, node| known.validate(&members, "a:1", name, node);
         assert_eq!(validate(&known, "b:1", 2), Ok(()));
         assert!(known.learn("b:1", 2) && !known.learn("b:1", 2));
         assert_eq!(validate(&known, "b:1", 2), Ok(()));
         assert_eq!(validate(&known, "c:1", 3), Ok(()));
         let wiped = validate(&known, "b:1", 9).unwrap_err();
-        assert!(
-            wiped.contains("start a:1 once with -accept-member b:1"),
-            "{wiped}"
-        );
+        assert!(wiped.contains("start a:1 once with -accept-member b:1"), "{wiped}");
         let copied = validate(&known, "c:1", 2).unwrap_err();
-        assert!(
-            copied.contains("c:1 and b:1 have one data directory"),
-            "{copied}"
-        );
+        assert!(copied.contains("c:1 and b:1 have one data directory"), "{copied}");
         // A renamed member is not mistaken for a duplicate of its own data directory.
         let renamed = topology(&["a:1", "b2:1", "c:1"]);
         assert_eq!(known.validate(&renamed, "a:1", "b2:1", 2), Ok(()));

@@ -36,17 +36,10 @@ pub(crate) enum Role {
 
 impl Role {
     /// Determines the role in `epoch` of this node, whose data directory has the identity `node`.
-    pub(crate) fn of(
-        config: &ClusterConfig,
-        epoch: &Epoch,
-        node: u128,
-        is_rolled_back: bool,
-    ) -> Role {
+    pub(crate) fn of(config: &ClusterConfig, epoch: &Epoch, node: u128, is_rolled_back: bool) -> Role {
         match epoch.member(config.own_name()) {
             _ if epoch.number == 0 && config.changes.waits => Role::Waiting,
-            Some(member) if member.matches_directory(&format_node_id(node)) && is_rolled_back => {
-                Role::RolledBack
-            }
+            Some(member) if member.matches_directory(&format_node_id(node)) && is_rolled_back => Role::RolledBack,
             Some(member) if member.matches_directory(&format_node_id(node)) => Role::Member,
             _ => Role::NotMember,
         }
@@ -74,9 +67,7 @@ impl MemberTable {
             self.register(&member.name);
         }
         let others = epoch.members().filter_map(|member| self.find(&member.name));
-        let mut others: Vec<NodeId> = others
-            .filter(|node| *node != self.me && role == Role::Member)
-            .collect();
+        let mut others: Vec<NodeId> = others.filter(|node| *node != self.me && role == Role::Member).collect();
         others.sort_unstable();
         (self.epoch, self.role, self.others) = (Rc::clone(epoch), role, others.into());
     }
@@ -91,8 +82,7 @@ impl MemberTable {
     /// Computes the replica placement of the epoch.
     pub(crate) fn placement(&self) -> Placement {
         let id = |name: &str| self.find(name).unwrap_or(self.me);
-        Placement::new(&self.epoch, id, self.names.len())
-            .expect("an epoch is validated before it is stored")
+        Placement::new(&self.epoch, id, self.names.len()).expect("an epoch is validated before it is stored")
     }
 
     pub(crate) fn names(&self) -> &[String] {
@@ -109,17 +99,12 @@ impl MemberTable {
     }
 
     pub(crate) fn find(&self, name: &str) -> Option<NodeId> {
-        self.names
-            .iter()
-            .position(|known| known == name)
-            .map(|at| NodeId(at as u16))
+        self.names.iter().position(|known| known == name).map(|at| NodeId(at as u16))
     }
 
     /// Returns this node's entry in the epoch, or `None` if its role is not that of a member.
     pub(crate) fn own_member(&self) -> Option<&MemberConfig> {
-        self.epoch
-            .member(self.name(self.me))
-            .filter(|_| self.role == Role::Member)
+        self.epoch.member(self.name(self.me)).filter(|_| self.role == Role::Member)
     }
 
     /// Returns why this node does not serve and what the operator can do, or `None` if it is a member.
@@ -135,9 +120,9 @@ impl MemberTable {
                     "{me} is a member with another data directory: correct its -dir, or kvstore cluster replace {me}"
                 )
             }
-            Role::NotMember => format!(
-                "{me} is no member in epoch {number}; to add it again, start it with -join and an empty -dir"
-            ),
+            Role::NotMember => {
+                format!("{me} is no member in epoch {number}; to add it again, start it with -join and an empty -dir")
+            }
             Role::RolledBack => format!(
                 "{me} runs on an old copy of its data directory: start it with an empty -dir, then kvstore cluster replace {me}"
             ),

@@ -102,10 +102,9 @@ impl MembersFile {
             names.collect::<Vec<_>>().join(",")
         };
         match &self.last_start {
-            Some((list, _)) if self.decided && names(list) != names(flags) => Err(BadFile {
-                why: format!("{OTHER_MEMBERS}: {}", names(list)),
-                kind: None,
-            }),
+            Some((list, _)) if self.decided && names(list) != names(flags) => {
+                Err(BadFile { why: format!("{OTHER_MEMBERS}: {}", names(list)), kind: None })
+            }
             _ => Ok(()),
         }
     }
@@ -127,9 +126,7 @@ impl MembersFile {
             },
             me,
             topology,
-            members: members
-                .map(|(name, node)| (name.to_owned(), format!("{node:032x}")))
-                .collect(),
+            members: members.map(|(name, node)| (name.to_owned(), format!("{node:032x}"))).collect(),
             pending_senders: self.pending_senders.clone(),
             missing_slices: self.missing_slices.clone(),
             unconfirmed: self.unconfirmed,
@@ -152,8 +149,7 @@ impl MembersFile {
             true => None,
             false => {
                 let topology = Topology::of_fields(&json.topology);
-                let topology =
-                    topology.ok_or_else(|| InvalidFile::damaged("the topology is invalid"))?;
+                let topology = topology.ok_or_else(|| InvalidFile::damaged("the topology is invalid"))?;
                 Some((topology, json.me))
             }
         };
@@ -184,9 +180,7 @@ mod tests {
     #[test]
     fn encoding_is_stable_and_round_trips() {
         let mut stored = MembersFile::default();
-        stored
-            .identities
-            .learn("b:8081", 0x9f86_d081_884c_7d65_9a2f_eaa0_c55a_d015);
+        stored.identities.learn("b:8081", 0x9f86_d081_884c_7d65_9a2f_eaa0_c55a_d015);
         stored.identities.learn("a:8081", 1);
         let bytes = stored.encode();
         assert_eq!(

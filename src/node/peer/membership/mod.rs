@@ -136,44 +136,27 @@ impl Membership {
 
     /// Restores the state that an earlier process recorded in `MEMBERS` and `EPOCH`, and applies `-reform`. Returns
     /// what `EPOCH` must contain from now on.
-    pub(crate) fn restore(
-        &mut self,
-        members_file: MembersFile,
-        mut epoch_file: EpochFile,
-    ) -> EpochFile {
+    pub(crate) fn restore(&mut self, members_file: MembersFile, mut epoch_file: EpochFile) -> EpochFile {
         let reforms = self.config.changes.reforms;
         if bugs::is_active(Bug::FlagsWin) {
             epoch_file.epoch = None;
         }
-        let discarded = epoch_file
-            .epoch
-            .take_if(|_| reforms && !epoch_file.is_reformed);
+        let discarded = epoch_file.epoch.take_if(|_| reforms && !epoch_file.is_reformed);
         let ring = Rc::clone(&self.placement.ring);
-        self.rebalanced_slices = self.restore_members(
-            members_file,
-            &ring,
-            epoch_file.epoch.is_some() || discarded.is_some(),
-        );
+        self.rebalanced_slices =
+            self.restore_members(members_file, &ring, epoch_file.epoch.is_some() || discarded.is_some());
         if let Some(before) = &discarded {
             self.rebalanced_slices = self.reform(&ring);
             epoch_file = epoch_file.reformed(before.era);
         }
         epoch_file.is_reformed &= reforms;
-        let epoch = Rc::new(
-            epoch_file
-                .epoch
-                .clone()
-                .unwrap_or_else(|| self.config.first_epoch(epoch_file.salt, |_| None)),
-        );
-        epoch_file
-            .former
-            .iter()
-            .for_each(|name| self.peers.member_table.register(name));
+        let epoch =
+            Rc::new(epoch_file.epoch.clone().unwrap_or_else(|| self.config.first_epoch(epoch_file.salt, |_| None)));
+        epoch_file.former.iter().for_each(|name| self.peers.member_table.register(name));
         self.set_epoch(&epoch, self.role_in(&epoch, epoch_file.is_rolled_back));
         self.peers.oldest_epoch = epoch.number;
         self.switch_placement();
-        self.peers
-            .log_lines(&self.startup_messages(discarded.as_ref()));
+        self.peers.log_lines(&self.startup_messages(discarded.as_ref()));
         epoch_file
     }
 
@@ -181,54 +164,31 @@ impl Membership {
     /// has discarded, if any.
     fn startup_messages(&self, discarded: Option<&Epoch>) -> Vec<LogLine> {
         let (config, epoch) = (&self.config, &self.peers.member_table.epoch);
-        let decided = epoch
-            .list
-            .topology()
-            .ok()
-            .filter(|list| *list != config.topology && epoch.number > 0);
-        let decided = decided.map(|list| {
-            LogLine::Info(format!(
-                "epoch {} counts, not the flags: {}",
-                epoch.number,
-                list.fields()
-            ))
-        });
+        let decided = epoch.list.topology().ok().filter(|list| *list != config.topology && epoch.number > 0);
+        let decided = decided
+            .map(|list| LogLine::Info(format!("epoch {} counts, not the flags: {}", epoch.number, list.fields())));
         let reform = match discarded {
             Some(before) => Some(format!(
                 "epoch {} is given up, and the flags count; remove -reform before the next start",
                 before.number
             )),
-            None if config.changes.reforms && epoch.number > 0 => Some(
-                "-reform is ignored, because the last start had it too: start once without it"
-                    .to_owned(),
-            ),
+            None if config.changes.reforms && epoch.number > 0 => {
+                Some("-reform is ignored, because the last start had it too: start once without it".to_owned())
+            }
             None => None,
         };
-        decided
-            .into_iter()
-            .chain(reform.map(LogLine::Warn))
-            .collect()
+        decided.into_iter().chain(reform.map(LogLine::Warn)).collect()
     }
 
     /// Returns this node's role in `epoch`. `is_rolled_back` says that the epoch file records a rollback; a rollback
     /// that this core has detected in another way counts too.
     pub(crate) fn role_in(&self, epoch: &Epoch, is_rolled_back: bool) -> Role {
-        Role::of(
-            &self.config,
-            epoch,
-            self.peers.node_uuid(),
-            is_rolled_back || self.is_rolled_back(),
-        )
+        Role::of(&self.config, epoch, self.peers.node_uuid(), is_rolled_back || self.is_rolled_back())
     }
 
     /// Adopts a new epoch while the node runs, and resets the links to new and lost members. Returns the members that
     /// are new to this core.
-    pub(crate) fn on_epoch_change(
-        &mut self,
-        net: &mut Net,
-        epoch: &Rc<Epoch>,
-        role: Role,
-    ) -> Vec<NodeId> {
+    pub(crate) fn on_epoch_change(&mut self, net: &mut Net, epoch: &Rc<Epoch>, role: Role) -> Vec<NodeId> {
         let joiners = self.set_epoch(epoch, role);
         self.peers.reset_links(net, &joiners);
         self.members_file_changed = true;
@@ -246,11 +206,8 @@ impl Membership {
         // does not wait for dirty slices from the other.
         let has_joined = member_table.own_member().is_some_and(|own| own.since > 0);
         for node in member_table.nodes().filter(|node| *node != self.config.me) {
-            let since = epoch
-                .member(member_table.name(node))
-                .map(|member| member.since);
-            if node.index() >= known_nodes || (epoch.number > 0 && (has_joined || since != Some(0)))
-            {
+            let since = epoch.member(member_table.name(node)).map(|member| member.since);
+            if node.index() >= known_nodes || (epoch.number > 0 && (has_joined || since != Some(0))) {
                 self.bootstrap.release(node);
             }
         }
@@ -274,9 +231,7 @@ impl Membership {
             match event {
                 LinkEvent::Handshake(handshake) => self.on_handshake(net, &handshake),
                 LinkEvent::Mismatch => self.update_serving_state(),
-                LinkEvent::PendingReport { node, has_pending } => {
-                    self.on_pending_report(node, has_pending)
-                }
+                LinkEvent::PendingReport { node, has_pending } => self.on_pending_report(node, has_pending),
             }
         }
     }
@@ -290,22 +245,17 @@ impl Membership {
 
     /// Writes the first clock bound. See [`ClockWriter::init`].
     pub(crate) async fn init_clock_bound(&mut self, newest: Version) {
-        self.clock
-            .init(&self.peers, &mut self.rollback_guard, newest)
-            .await;
+        self.clock.init(&self.peers, &mut self.rollback_guard, newest).await;
     }
 
     /// Keeps the clock bound above the clocks. See [`ClockWriter::renew`].
     pub(crate) fn renew_clock_bound(&mut self, wall_ms: u64) {
-        self.clock
-            .renew(&self.peers, &mut self.rollback_guard, wall_ms);
+        self.clock.renew(&self.peers, &mut self.rollback_guard, wall_ms);
     }
 
     /// Lowers the clock bound at a graceful shutdown. See [`ClockWriter::lower`].
     pub(crate) async fn lower_clock_bound(&mut self, wall_ms: u64, reached: Version) {
-        self.clock
-            .lower(&self.peers, &self.rollback_guard, wall_ms, reached)
-            .await;
+        self.clock.lower(&self.peers, &self.rollback_guard, wall_ms, reached).await;
     }
 
     /// Switches the routing of requests to the placement of the latest epoch.
@@ -328,18 +278,14 @@ impl Membership {
         self.placement = placement;
         let exclusion = member_table.exclusion_reason();
         self.serving.routes_as_member = exclusion.is_none();
-        self.peers
-            .log_lines(exclusion.map(LogLine::Info).as_slice());
+        self.peers.log_lines(exclusion.map(LogLine::Info).as_slice());
     }
 
     /// True if the local replica is bootstrapping or, in epoch 0, if this node still has dirty slices to send to
     /// another member.
     pub(crate) fn has_incomplete_replica(&self) -> bool {
-        let has_dirty_slices = self.placement.number == 0
-            && self
-                .views
-                .iter()
-                .any(|view| view.has_dirty_slices.contains(&true));
+        let has_dirty_slices =
+            self.placement.number == 0 && self.views.iter().any(|view| view.has_dirty_slices.contains(&true));
         has_dirty_slices || self.bootstrap.incomplete_slices().is_some()
     }
 
@@ -409,13 +355,7 @@ impl Membership {
         let replicas = self.placement.replicas(slice);
         let mut count = 0;
         if replicas.contains(&me) {
-            (out[0], count) = (
-                Target {
-                    node: me,
-                    state: PeerState::Up,
-                },
-                1,
-            );
+            (out[0], count) = (Target { node: me, state: PeerState::Up }, 1);
         }
         for &node in replicas.iter().filter(|node| **node != me) {
             let state = self.peers.state(node);

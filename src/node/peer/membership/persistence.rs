@@ -18,29 +18,17 @@ impl Membership {
     /// Restores the state that an earlier process recorded in `MEMBERS`. `is_decided` says that a decided epoch applies
     /// instead of the settings. Returns the slices that must be sent to each member because the member list in the
     /// settings has changed, indexed by [`NodeId`].
-    pub(super) fn restore_members(
-        &mut self,
-        mut stored: MembersFile,
-        ring: &Ring,
-        is_decided: bool,
-    ) -> Vec<Slices> {
+    pub(super) fn restore_members(&mut self, mut stored: MembersFile, ring: &Ring, is_decided: bool) -> Vec<Slices> {
         let config = Rc::clone(&self.config);
         let members = config.topology.members();
-        let names = config
-            .accept
-            .iter()
-            .filter(|_| !is_decided)
-            .map(|node| &members[node.index()].name[..]);
+        let names = config.accept.iter().filter(|_| !is_decided).map(|node| &members[node.index()].name[..]);
         let met = names.clone().filter(|name| stored.identities.has_met(name));
         self.known_members.replaced = std::mem::take(&mut stored.replaced);
         self.known_members.replaced.extend(met.map(str::to_owned));
         stored.identities.forget(names);
         for node in self.peers.others() {
             let name = &members[node.index()].name;
-            let pending = match (
-                stored.identities.has_met(name),
-                stored.pending_senders.contains(name),
-            ) {
+            let pending = match (stored.identities.has_met(name), stored.pending_senders.contains(name)) {
                 (false, _) => PendingRows::Unheard,
                 (true, true) => PendingRows::Owing,
                 (true, false) => PendingRows::Clear,
@@ -52,8 +40,7 @@ impl Membership {
                 .or(stored.identities.has_met(name).then_some(1))
                 .filter(|_| !stored.identities.is_retired(name));
         }
-        self.known_members.unlisted_protocol_versions =
-            std::mem::take(&mut stored.protocol_versions);
+        self.known_members.unlisted_protocol_versions = std::mem::take(&mut stored.protocol_versions);
         self.bootstrap.mark_incomplete(&stored.missing_slices);
         let was_met = stored.identities != Identities::default();
         if was_met && !stored.fresh {
@@ -92,8 +79,7 @@ impl Membership {
         to_send: &mut [Slices],
     ) {
         for name in self.origin.iter().flat_map(|origin| &origin.missing) {
-            if let (Some(node), Some(old_me)) =
-                (self.config.topology.find(name), before.find(old_name))
+            if let (Some(node), Some(old_me)) = (self.config.topology.find(name), before.find(old_name))
                 && node != self.config.me
                 && !self.known_members.identities.has_met(name)
             {
@@ -131,26 +117,14 @@ impl Membership {
     /// and waits for the rows of the others. Returns the slices that must be sent to each member, indexed by
     /// [`NodeId`].
     pub(super) fn reform(&mut self, ring: &Ring) -> Vec<Slices> {
-        let slices_of = |node| {
-            Slice::all()
-                .filter(|slice| ring.is_replica(*slice, node))
-                .collect::<Slices>()
-        };
-        self.peers
-            .others()
-            .for_each(|node| self.bootstrap.restore(node, PendingRows::Owing));
+        let slices_of = |node| Slice::all().filter(|slice| ring.is_replica(*slice, node)).collect::<Slices>();
+        self.peers.others().for_each(|node| self.bootstrap.restore(node, PendingRows::Owing));
         self.bootstrap.mark_incomplete(&slices_of(self.config.me));
         (self.members_file_changed, self.serving.is_list_confirmed) = (true, false);
         self.peers
             .member_table
             .nodes()
-            .map(|node| {
-                if node == self.config.me {
-                    Slices::NONE
-                } else {
-                    slices_of(node)
-                }
-            })
+            .map(|node| if node == self.config.me { Slices::NONE } else { slices_of(node) })
             .collect()
     }
 
@@ -170,10 +144,7 @@ impl Membership {
             return Err("this node is still being sent rows that it lacks".to_owned());
         }
         if epoch.next.is_some() {
-            return Err(format!(
-                "epoch {} is moving: {}; wait for its end",
-                epoch.number, epoch.what
-            ));
+            return Err(format!("epoch {} is moving: {}; wait for its end", epoch.number, epoch.what));
         }
         let stored = MembersFile {
             last_start: Some((epoch.list.topology()?, self.own_name())),
@@ -185,38 +156,20 @@ impl Membership {
 
     /// Writes `MEMBERS`, and waits until it is durable.
     pub(crate) async fn write_members_file(&mut self) -> Result<(), String> {
-        let content = to_members_file(
-            &self.peers,
-            &self.known_members,
-            &self.bootstrap,
-            &self.serving,
-        );
-        self.members_file
-            .write_now(&self.rt, &content.encode())
-            .await
+        let content = to_members_file(&self.peers, &self.known_members, &self.bootstrap, &self.serving);
+        self.members_file.write_now(&self.rt, &content.encode()).await
     }
 
     /// Starts a background write of `MEMBERS` if one is due. An error is that of the previous write.
     pub(super) fn write_members_file_if_due(&mut self) -> Result<(), String> {
         self.members_file.write_if_due(&self.rt, || {
-            to_members_file(
-                &self.peers,
-                &self.known_members,
-                &self.bootstrap,
-                &self.serving,
-            )
-            .encode()
+            to_members_file(&self.peers, &self.known_members, &self.bootstrap, &self.serving).encode()
         })
     }
 }
 
 /// Returns the state that the next process needs, as the content of `MEMBERS`.
-fn to_members_file(
-    peers: &Peers,
-    known: &KnownMembers,
-    bootstrap: &Bootstrap,
-    serving: &ServingGate,
-) -> MembersFile {
+fn to_members_file(peers: &Peers, known: &KnownMembers, bootstrap: &Bootstrap, serving: &ServingGate) -> MembersFile {
     let with = |pending: PendingRows| {
         let nodes = peers.others();
         let of = nodes.filter(move |node| bootstrap.pending_rows(*node) == pending);
@@ -234,15 +187,9 @@ fn to_members_file(
     unlisted.retain(|name, _| identities.has_met(name) && !identities.is_retired(name));
     MembersFile {
         identities,
-        last_start: Some((
-            peers.config.topology.clone(),
-            peers.config.own_name().to_owned(),
-        )),
+        last_start: Some((peers.config.topology.clone(), peers.config.own_name().to_owned())),
         pending_senders: with(PendingRows::Owing).map(str::to_owned).collect(),
-        missing_slices: bootstrap
-            .incomplete_slices()
-            .cloned()
-            .unwrap_or(Slices::NONE),
+        missing_slices: bootstrap.incomplete_slices().cloned().unwrap_or(Slices::NONE),
         fresh: bootstrap.is_fresh(),
         unconfirmed: !serving.is_list_confirmed,
         decided: false,

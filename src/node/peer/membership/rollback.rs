@@ -48,9 +48,7 @@ impl Membership {
     /// Returns true if the handshake response of the authenticated peer `name` shows that this node's data directory
     /// was rolled back. In that case the node stops serving.
     pub(super) fn detect_rollback(&mut self, name: &str, handshake: &Handshake) -> bool {
-        let is_behind = self
-            .rollback_guard
-            .is_behind(&self.peers, handshake.seen_generation);
+        let is_behind = self.rollback_guard.is_behind(&self.peers, handshake.seen_generation);
         let is_outdated = self.may_lack_purged_tombstones(handshake.purged_ms);
         let known = (self.rollback_guard.state, self.purge.stored.outdated);
         if is_behind {

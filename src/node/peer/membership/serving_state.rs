@@ -70,29 +70,19 @@ impl ServingGate {
     /// majority has links with it, and returns true if that has just happened.
     fn update(&mut self, peers: &Peers, bootstrap: &Bootstrap) -> bool {
         let refusing = |node: &NodeId| peers.peers[node.index()].rejects_our_identity;
-        let differing: Vec<NodeId> = peers
-            .others()
-            .filter(|node| peers.peers[node.index()].has_other_member_list)
-            .collect();
+        let differing: Vec<NodeId> =
+            peers.others().filter(|node| peers.peers[node.index()].has_other_member_list).collect();
         let agreeing = 1 + peers.others().filter(|node| peers.is_linked(*node)).count();
-        let is_newly_confirmed =
-            !self.is_list_confirmed && 2 * agreeing > peers.member_table.others.len() + 1;
+        let is_newly_confirmed = !self.is_list_confirmed && 2 * agreeing > peers.member_table.others.len() + 1;
         self.is_list_confirmed |= is_newly_confirmed;
         let has_confirmed_list = |node: &NodeId| peers.peers[node.index()].has_confirmed_list;
         let loses_ties = !self.is_list_confirmed && differing.iter().any(has_confirmed_list);
         self.state = match peers.others().find(refusing) {
             Some(node) => ServingState::IdentityRejected(node),
-            None if differing.len() + usize::from(loses_ties) > agreeing => {
-                ServingState::Outvoted(differing[0])
-            }
+            None if differing.len() + usize::from(loses_ties) > agreeing => ServingState::Outvoted(differing[0]),
             // A node that serves does not become undecided again. Only the two cases above stop it.
             None if self.state == ServingState::Serving => ServingState::Serving,
-            None if peers
-                .others()
-                .all(|node| has_reported_or_failed(peers, bootstrap, node)) =>
-            {
-                ServingState::Serving
-            }
+            None if peers.others().all(|node| has_reported_or_failed(peers, bootstrap, node)) => ServingState::Serving,
             None => ServingState::Undecided,
         };
         is_newly_confirmed
@@ -102,23 +92,15 @@ impl ServingGate {
     ///
     /// Unreachable members may be starting too, so they have until `DOWN_AFTER` to appear. Until then, only requests
     /// that can do without them are served. With a new data directory, as in a new cluster, all requests wait.
-    fn probe(
-        &mut self,
-        peers: &mut Peers,
-        bootstrap: &Bootstrap,
-        (w, r): (u16, u16),
-        now: Instant,
-    ) -> Connectivity {
-        let has_responded =
-            |node: &NodeId| peers.clocks.has_sample(*node) && peers.state(*node) != PeerState::Down;
+    fn probe(&mut self, peers: &mut Peers, bootstrap: &Bootstrap, (w, r): (u16, u16), now: Instant) -> Connectivity {
+        let has_responded = |node: &NodeId| peers.clocks.has_sample(*node) && peers.state(*node) != PeerState::Down;
         let missing: Vec<NodeId> = peers.others().filter(|node| !has_responded(node)).collect();
         let is_unreachable = |node: &NodeId| {
             let has_failed_handshake = peers.peers[node.index()].has_failed_handshake;
             has_failed_handshake || peers.detector.state(*node) == PeerState::Down
         };
         let is_behind = peers.newest_epoch_seen > peers.oldest_epoch && peers.has_just_started();
-        if self.state == ServingState::Undecided || is_behind || !missing.iter().all(is_unreachable)
-        {
+        if self.state == ServingState::Undecided || is_behind || !missing.iter().all(is_unreachable) {
             return Connectivity::Pending;
         }
         let replication_factor = peers.member_table.epoch.list.replication_factor();
@@ -176,51 +158,36 @@ impl Membership {
     /// Evaluates the first probe of the peers after a start, and returns which client requests may be served.
     pub(crate) fn probe_peers(&mut self, now: Instant) -> Connectivity {
         let quorums = self.default_quorums(self.peers.member_table.epoch.list.replication_factor());
-        self.serving
-            .probe(&mut self.peers, &self.bootstrap, quorums, now)
+        self.serving.probe(&mut self.peers, &self.bootstrap, quorums, now)
     }
 
     /// Checks whether rows with metadata may be written. They may if no member is known to run a version that would
     /// misread them.
     pub(crate) fn may_write_row_meta(&self) -> Result<(), NotServing> {
-        self.check_upgraded(
-            PROTOCOL_VERSION_PAXOS,
-            "conditions and ttl need kvstore 0.5.0 or later",
-        )
+        self.check_upgraded(PROTOCOL_VERSION_PAXOS, "conditions and ttl need kvstore 0.5.0 or later")
     }
 
     /// Checks whether every member that might become the proposer can decide `proposal`.
     pub(crate) fn may_request(&self, proposal: &Proposal) -> Result<(), NotServing> {
-        Upgrade::needed_for(proposal).map_or(Ok(()), |it| {
-            self.check_upgraded(it.protocol_version, it.requirement)
-        })
+        Upgrade::needed_for(proposal).map_or(Ok(()), |it| self.check_upgraded(it.protocol_version, it.requirement))
     }
 
     /// Fails if a member is too old for transactions.
     pub(crate) fn may_transact(&self) -> Result<(), NotServing> {
-        let Upgrade {
-            protocol_version,
-            requirement,
-        } = Upgrade::TRANSACTIONS;
+        let Upgrade { protocol_version, requirement } = Upgrade::TRANSACTIONS;
         self.check_upgraded(protocol_version, requirement)
     }
 
     /// Fails if any other member has a protocol version below `first`. `requirement` begins the message.
     fn check_upgraded(&self, first: u16, requirement: &str) -> Result<(), NotServing> {
-        let old = self
-            .peers
-            .others()
-            .filter(|it| self.peers.predates(*it, first));
+        let old = self.peers.others().filter(|it| self.peers.predates(*it, first));
         let old: Vec<&str> = old.map(|node| self.peers.member_table.name(node)).collect();
         if old.is_empty() {
             return Ok(());
         }
         let (code, why) = (
             "upgrading",
-            format!(
-                "{requirement} on every member; nothing was done; upgrade and start {}",
-                old.join(", ")
-            ),
+            format!("{requirement} on every member; nothing was done; upgrade and start {}", old.join(", ")),
         );
         Err(NotServing { code, why })
     }

@@ -35,11 +35,7 @@ impl Membership {
         };
         users.sort_unstable();
         users.dedup();
-        let view = ClusterView {
-            has_dirty_slices,
-            linked_cores: users,
-            ..self.core_view()
-        };
+        let view = ClusterView { has_dirty_slices, linked_cores: users, ..self.core_view() };
         if view != self.views[core] {
             self.views[core] = view.clone();
             broadcast(&self.rt, port, || MsgKind::ViewChanged(view.clone()));
@@ -54,11 +50,7 @@ impl Membership {
         }
         self.views[core] = view;
         self.note_users();
-        let mut others = self
-            .views
-            .iter()
-            .enumerate()
-            .filter(|(core, _)| *core != self.rt.core());
+        let mut others = self.views.iter().enumerate().filter(|(core, _)| *core != self.rt.core());
         self.serving.has_non_member_core = others.any(|(_, view)| view.not_member);
     }
 
@@ -75,20 +67,14 @@ impl Membership {
     /// True if every member that is up has begun to use this node. If an orchestrator restarted the next node before
     /// that, those members would be left with too few replicas.
     fn is_used_by_all(&self, view: &ClusterView) -> bool {
-        let mut up = self
-            .peers
-            .others()
-            .filter(|node| view.of(*node) == PeerStatus::Up);
+        let mut up = self.peers.others().filter(|node| view.of(*node) == PeerStatus::Up);
         up.all(|node| self.users.contains(&node) || self.is_used_by(node))
     }
 
     /// True if every core of this member uses a link to this node.
     fn is_used_by(&self, node: NodeId) -> bool {
         let links = self.views.iter().flat_map(|view| &view.linked_cores);
-        let mut cores: Vec<_> = links
-            .filter(|(user, _)| *user == node)
-            .map(|(_, core)| *core)
-            .collect();
+        let mut cores: Vec<_> = links.filter(|(user, _)| *user == node).map(|(_, core)| *core).collect();
         cores.sort_unstable();
         cores.dedup();
         cores.contains(&None) || cores.len() >= self.peers.cores(node)
@@ -101,9 +87,8 @@ impl Membership {
             return;
         }
         // The number of a member's cores is known only after a handshake with it.
-        let is_new = |node: &NodeId| {
-            !self.users.contains(node) && self.peers.is_linked(*node) && self.is_used_by(*node)
-        };
+        let is_new =
+            |node: &NodeId| !self.users.contains(node) && self.peers.is_linked(*node) && self.is_used_by(*node);
         let new: Vec<NodeId> = self.peers.others().filter(is_new).collect();
         self.users.extend(new);
     }
@@ -123,21 +108,12 @@ impl Membership {
         ClusterView {
             peers: nodes.map(peer_status).collect(),
             not_member: !self.serving.routes_as_member,
-            leaving: self.serving.routes_as_member
-                && epoch
-                    .next
-                    .as_ref()
-                    .is_some_and(|next| next.member(me).is_none()),
+            leaving: self.serving.routes_as_member && epoch.next.as_ref().is_some_and(|next| next.member(me).is_none()),
             joining: self.serving.state == ServingState::Undecided
                 || !self.serving.has_probed_peers
                 || is_local && self.zone_coverage == ZoneCoverage::Filling,
-            no_local_replicas: is_local
-                && self.serving.routes_as_member
-                && self.zone_coverage == ZoneCoverage::Absent,
-            refused: matches!(
-                self.serving.state,
-                ServingState::IdentityRejected(_) | ServingState::Outvoted(_)
-            ),
+            no_local_replicas: is_local && self.serving.routes_as_member && self.zone_coverage == ZoneCoverage::Absent,
+            refused: matches!(self.serving.state, ServingState::IdentityRejected(_) | ServingState::Outvoted(_)),
             skewed: self.peers.clocks.excessive_skew_ms().is_some() || self.clock.has_no_bound,
             no_clock_bound: self.clock.has_no_bound,
             ahead_tenths: -self.peers.clocks.offset_ms() / 100,

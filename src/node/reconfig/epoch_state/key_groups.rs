@@ -14,11 +14,7 @@ use crate::node::shared::epoch_msg::EpochMsg;
 
 impl EpochState {
     /// Checks whether to answer a node with the partitioner `theirs`, and adopts that if this node waits to join.
-    pub(super) async fn agree_on_partitioner(
-        &self,
-        theirs: Partitioner,
-        request: &EpochRequest,
-    ) -> Result<(), String> {
+    pub(super) async fn agree_on_partitioner(&self, theirs: Partitioner, request: &EpochRequest) -> Result<(), String> {
         let asks_to_join = matches!(request.wish, EpochOp::Join(_)) && request.epoch.number == 0;
         if asks_to_join || theirs == self.partitioner.get() && self.is_partitioner_durable.get() {
             return Ok(());
@@ -34,9 +30,7 @@ impl EpochState {
         let own = self.partitioner.get();
         let is_new = self.role() == Role::Waiting && self.sum(|it| it.data_bytes) == 0;
         if own != theirs && (own.has_groups() || !is_new) {
-            return Err(format!(
-                "a node with {theirs} was turned away, because this data directory has {own}"
-            ));
+            return Err(format!("a node with {theirs} was turned away, because this data directory has {own}"));
         }
         // Even a write that fails may reach the disk, so no other separator is acceptable from now on.
         self.partitioner.set(theirs);
@@ -45,14 +39,10 @@ impl EpochState {
             set_separator(fields, theirs);
             true
         });
-        written
-            .await
-            .map_err(|error| format!("NODE cannot be written: {error}"))?;
+        written.await.map_err(|error| format!("NODE cannot be written: {error}"))?;
         self.is_partitioner_durable.set(true);
-        self.loop_requests
-            .push(LoopRequest::Broadcast(EpochMsg::SetPartitioner(theirs)));
-        self.logger
-            .info(&format!("this node takes {theirs} from the cluster"));
+        self.loop_requests.push(LoopRequest::Broadcast(EpochMsg::SetPartitioner(theirs)));
+        self.logger.info(&format!("this node takes {theirs} from the cluster"));
         Ok(())
     }
 }

@@ -25,26 +25,15 @@ impl ReplicaRepair {
         page: ComparedPage,
         (mut key_versions, peer_resume): (Vec<KeyVersion>, Option<Box<[u8]>>),
     ) {
-        let ComparedPage {
-            job,
-            rows,
-            after,
-            resume,
-            filter,
-        } = page;
+        let ComparedPage { job, rows, after, resume, filter } = page;
         if let Some(peer_resume) = &peer_resume
-            && (Some(peer_resume) <= after.as_ref()
-                || rows.last().is_none_or(|row| row.key < &peer_resume[..]))
+            && (Some(peer_resume) <= after.as_ref() || rows.last().is_none_or(|row| row.key < &peer_resume[..]))
         {
             // The response is invalid, because its end key lies outside the page. The pass would never end, or would
             // skip rows.
             return self.drive_anti_entropy(shards, members, Event::Failed);
         }
-        let known = |row: &Row<'_>| {
-            peer_resume
-                .as_ref()
-                .is_none_or(|peer_resume| row.key <= &peer_resume[..])
-        };
+        let known = |row: &Row<'_>| peer_resume.as_ref().is_none_or(|peer_resume| row.key <= &peer_resume[..]);
         let own: Vec<LocalRow> = rows
             .iter()
             .take_while(known)
@@ -104,24 +93,15 @@ impl ReplicaRepair {
 
     /// Sends the rows of `missing` to the other member. The pass then continues after `missing.resume`.
     fn write_rows(&mut self, shards: &Shards, members: &mut Membership, job: Job, missing: Page) {
-        let Page {
-            rows, resume: upto, ..
-        } = missing;
+        let Page { rows, resume: upto, .. } = missing;
         let Some(first) = rows.get(0) else {
             return self.drive_anti_entropy(shards, members, Event::Done { upto });
         };
-        let message = Message::Write {
-            rows: rows.iter().collect(),
-        };
+        let message = Message::Write { rows: rows.iter().collect() };
         let Some(driver) = &mut self.anti_entropy else {
             return;
         };
-        if driver.send_request(
-            members,
-            job.node,
-            shards.partitioner().hash(first.key),
-            &message,
-        ) {
+        if driver.send_request(members, job.node, shards.partitioner().hash(first.key), &message) {
             let (rows, since) = (rows.len() as u64, shards.rt.now());
             driver.in_flight = InFlight::Writing { rows, upto, since };
         } else {

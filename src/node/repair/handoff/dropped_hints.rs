@@ -56,12 +56,7 @@ impl ReplicaRepair {
 
     /// Replaces the corrupt hint log of a shard with a new one, and marks all slices for which it may have held hints
     /// as dirty.
-    pub(super) fn replace_corrupt_log(
-        &mut self,
-        members: &Membership,
-        shard_index: usize,
-        damaged: &Damaged,
-    ) {
+    pub(super) fn replace_corrupt_log(&mut self, members: &Membership, shard_index: usize, damaged: &Damaged) {
         let hints = &mut self.hints[shard_index];
         if !hints.log.replace_corrupt(damaged) {
             return;

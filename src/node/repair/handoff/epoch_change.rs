@@ -30,15 +30,8 @@ impl ShardHints {
 
     /// Drops the dirty slices that this node and their target no longer both replicate. It does nothing in epoch 0.
     pub(crate) fn retain_shared_slices(&mut self, members: &Membership) {
-        for (node, target) in (0..)
-            .map(NodeId)
-            .zip(&mut self.targets)
-            .filter(|_| members.placement.number > 0)
-        {
-            let (shared, dirty_before) = (
-                members.shared_slices(node),
-                target.state.dirty_slices().len(),
-            );
+        for (node, target) in (0..).map(NodeId).zip(&mut self.targets).filter(|_| members.placement.number > 0) {
+            let (shared, dirty_before) = (members.shared_slices(node), target.state.dirty_slices().len());
             target.state.retain_dirty(&shared);
             target.unsaved |= target.state.dirty_slices().len() != dirty_before;
             target.shared = Some(Box::new(shared));
@@ -52,8 +45,7 @@ pub(super) fn can_process_hints(members: &Membership, node: NodeId) -> bool {
     let member_table = &members.peers.member_table;
     let has_left = member_table.epoch.member(member_table.name(node)).is_none()
         && member_table.epoch.number == members.placement.number;
-    member_table.own_member().is_some()
-        && (has_left || members.peers.state(node) != PeerState::Down)
+    member_table.own_member().is_some() && (has_left || members.peers.state(node) != PeerState::Down)
 }
 
 impl ReplicaRepair {
@@ -67,27 +59,16 @@ impl ReplicaRepair {
         (shard_index, node): (usize, NodeId),
         hints: &mut Vec<Hint>,
     ) -> bool {
-        let (placement, slice) = (&members.placement, |hint: &Hint| {
-            shards.partitioner().hash(&hint.key).slice()
-        });
+        let (placement, slice) = (&members.placement, |hint: &Hint| shards.partitioner().hash(&hint.key).slice());
         let is_misdirected = |hint: &Hint| !placement.is_replica(slice(hint), node);
         if placement.number == 0 || !hints.iter().any(is_misdirected) {
             return false;
         }
         hints.retain(is_misdirected);
         for hint in hints.iter() {
-            let rows = [OwnedRow {
-                key: hint.key.clone(),
-                entry: hint.entry.clone(),
-            }];
+            let rows = [OwnedRow { key: hint.key.clone(), entry: hint.entry.clone() }];
             for replica in placement.replicas(slice(hint)) {
-                self.store_hints(
-                    shards,
-                    members,
-                    *replica,
-                    shards.first() + shard_index as u16,
-                    &rows,
-                );
+                self.store_hints(shards, members, *replica, shards.first() + shard_index as u16, &rows);
             }
         }
         true

@@ -58,8 +58,7 @@ const PAGE_ROWS_MAX: usize = 1024;
 
 // Any page fits into a frame, because a page ends with the row that reaches its byte limit.
 const _: () = assert!(
-    WINDOW_BYTES_MAX as usize + ROW_VALUE_BYTES_MAX + KEY_BYTES_MAX + 64 * PAGE_ROWS_MAX
-        <= FRAME_BODY_BYTES_MAX
+    WINDOW_BYTES_MAX as usize + ROW_VALUE_BYTES_MAX + KEY_BYTES_MAX + 64 * PAGE_ROWS_MAX <= FRAME_BODY_BYTES_MAX
 );
 
 /// The hinted handoff of one shard to all members.
@@ -145,10 +144,7 @@ impl ShardHints {
             target.state.restore(pending.bytes, &pending.dirty);
             target
         });
-        ShardHints {
-            targets: targets.collect(),
-            log,
-        }
+        ShardHints { targets: targets.collect(), log }
     }
 
     pub(crate) fn log(&self) -> &Rc<HintLog> {
@@ -157,10 +153,7 @@ impl ShardHints {
 
     /// Returns the bytes of the hints that wait to be sent, summed over all members.
     pub(crate) fn pending_bytes(&self) -> u64 {
-        self.targets
-            .iter()
-            .map(|target| target.state.pending())
-            .sum()
+        self.targets.iter().map(|target| target.state.pending()).sum()
     }
 
     /// True if the shard has dirty slices for this member, which means that the member lacks rows that the hint log
@@ -171,10 +164,7 @@ impl ShardHints {
 
     /// Returns the number of dirty slices, summed over all members.
     pub(crate) fn dirty_slice_count(&self) -> u64 {
-        let marked = self
-            .targets
-            .iter()
-            .map(|target| target.state.dirty_slices().len());
+        let marked = self.targets.iter().map(|target| target.state.dirty_slices().len());
         marked.sum::<usize>() as u64
     }
 }
@@ -207,8 +197,7 @@ impl ReplicaRepair {
             // kept anyway, because a pass would find nothing to send.
             let held = placement.is_replica(slice, me);
             let refused = mismatched && held;
-            let kept =
-                !refused && target.state.offer(now, slice, bytes, held) == HintDecision::Keep;
+            let kept = !refused && target.state.offer(now, slice, bytes, held) == HintDecision::Keep;
             if kept && hints.log.add(node, &row.key, &entry).is_ok() {
                 shards.counters.count(Metric::HintsKept);
                 continue;
@@ -276,9 +265,11 @@ impl ReplicaRepair {
             *is_in_save = true;
         }
         let (log, dirty) = (Rc::clone(&hints.log), target.state.dirty_slices().clone());
-        self.spawn(rt, (shard_index, node), async move {
-            HandoffResult::Saved(log.save_dirty(node, &dirty).await.is_ok())
-        });
+        self.spawn(
+            rt,
+            (shard_index, node),
+            async move { HandoffResult::Saved(log.save_dirty(node, &dirty).await.is_ok()) },
+        );
     }
 
     /// Starts to write all dirty slices that have changed. Returns true once all are durable, or can never be because
@@ -298,12 +289,7 @@ impl ReplicaRepair {
     }
 
     /// Passes an event to the state machine of one shard and member, and executes the step that it returns.
-    fn drive_handoff(
-        &mut self,
-        shards: &Shards,
-        (shard_index, node): (usize, NodeId),
-        event: Event,
-    ) {
+    fn drive_handoff(&mut self, shards: &Shards, (shard_index, node): (usize, NodeId), event: Event) {
         let now = shards.rt.now();
         let hints = &mut self.hints[shard_index];
         let target = &mut hints.targets[node.index()];
@@ -337,9 +323,7 @@ impl ReplicaRepair {
                 target.in_flight = InFlight::Reading;
                 let logger = shards.logger.clone();
                 self.spawn(&shards.rt, (shard_index, node), async move {
-                    let page = store
-                        .scan_page(&remaining, PAGE_ROWS_MAX, bytes_max as usize)
-                        .await;
+                    let page = store.scan_page(&remaining, PAGE_ROWS_MAX, bytes_max as usize).await;
                     let page = page.map_err(|error| {
                         logger.unreadable(&error);
                         error.upto
@@ -389,29 +373,17 @@ impl ReplicaRepair {
             HandoffResult::Page(remaining, Ok(page)) => {
                 let since = shards.rt.now();
                 let sent = self.send_rows(shards, members, pair, page.rows.iter().collect());
-                let in_flight = InFlight::Page {
-                    remaining,
-                    resume: page.resume,
-                    since,
-                };
+                let in_flight = InFlight::Page { remaining, resume: page.resume, since };
                 self.set_in_flight(shards, pair, sent, in_flight);
             }
             HandoffResult::Removed(None) => self.finish_step(shards, pair, Event::Failed),
-            HandoffResult::Removed(Some(bytes)) => {
-                self.finish_step(shards, pair, Event::Acked { bytes })
-            }
+            HandoffResult::Removed(Some(bytes)) => self.finish_step(shards, pair, Event::Acked { bytes }),
         }
     }
 
     /// Handles a batch that was read from the log. Hints that are too old are dropped, hints for slices that the member
     /// no longer replicates are redirected, and otherwise the batch is sent.
-    fn on_batch(
-        &mut self,
-        shards: &mut Shards,
-        members: &mut Membership,
-        pair: (usize, NodeId),
-        mut hints: Vec<Hint>,
-    ) {
+    fn on_batch(&mut self, shards: &mut Shards, members: &mut Membership, pair: (usize, NodeId), mut hints: Vec<Hint>) {
         // The hints are sorted by version, with the oldest first.
         let from = min_hint_version(shards, members);
         let expired = hints.partition_point(|hint| hint.entry.version < from);
@@ -427,10 +399,7 @@ impl ReplicaRepair {
             hints.iter_mut().for_each(|h| h.entry.version = version);
         }
         let since = shards.rt.now();
-        let rows = hints.iter().map(|hint| Row {
-            key: &hint.key,
-            entry: hint.entry.as_entry(),
-        });
+        let rows = hints.iter().map(|hint| Row { key: &hint.key, entry: hint.entry.as_entry() });
         let rows = rows.collect();
         let sent = self.send_rows(shards, members, pair, rows);
         self.set_in_flight(shards, pair, sent, InFlight::Batch { hints, since });
@@ -470,13 +439,8 @@ impl ReplicaRepair {
             let shard = shards.first() + shard_index as u16;
             let mut rows = rows.iter().map(|row| (shard, *row)).collect();
             keep_newest_per_key(&mut rows);
-            let reply_to = ReplyTo::LocalHints {
-                at: shard_index,
-                sent,
-            };
-            return shards
-                .apply_all(&rows, PromiseCheck::Ignore, reply_to)
-                .is_ok();
+            let reply_to = ReplyTo::LocalHints { at: shard_index, sent };
+            return shards.apply_all(&rows, PromiseCheck::Ignore, reply_to).is_ok();
         }
         let hash = rows.first().map(|row| shards.partitioner().hash(row.key));
         let message = Message::Write { rows: rows.into() };
@@ -493,29 +457,16 @@ impl ReplicaRepair {
         (shard_index, sent): (usize, u64),
         done: bool,
     ) {
-        let response = if done {
-            PeerResponse::Written
-        } else {
-            PeerResponse::Lost
-        };
+        let response = if done { PeerResponse::Written } else { PeerResponse::Lost };
         self.on_handoff_response(shards, (shard_index, members.config.me), sent, &response);
     }
 
-    pub(super) fn target_mut(
-        &mut self,
-        (shard_index, node): (usize, NodeId),
-    ) -> &mut TargetHandoff {
+    pub(super) fn target_mut(&mut self, (shard_index, node): (usize, NodeId)) -> &mut TargetHandoff {
         &mut self.hints[shard_index].targets[node.index()]
     }
 
     /// Records a batch or page as in flight or, if it could not be sent, reports the failure to the state machine.
-    fn set_in_flight(
-        &mut self,
-        shards: &Shards,
-        pair: (usize, NodeId),
-        sent: bool,
-        in_flight: InFlight,
-    ) {
+    fn set_in_flight(&mut self, shards: &Shards, pair: (usize, NodeId), sent: bool, in_flight: InFlight) {
         let target = self.target_mut(pair);
         target.in_flight = in_flight;
         if !sent {
@@ -557,11 +508,7 @@ impl ReplicaRepair {
                 shards.counters.add(Metric::HintsReplayed, count);
                 self.remove_hints(&shards.rt, pair, batch);
             }
-            InFlight::Page {
-                mut remaining,
-                resume,
-                ..
-            } => {
+            InFlight::Page { mut remaining, resume, .. } => {
                 let last = resume.is_none();
                 if !last {
                     remaining.after = resume;
@@ -569,10 +516,7 @@ impl ReplicaRepair {
                 }
                 self.finish_step(shards, pair, Event::PageDone { empty: false, last });
             }
-            InFlight::Nothing
-            | InFlight::Reading
-            | InFlight::Expired { .. }
-            | InFlight::Removing => {}
+            InFlight::Nothing | InFlight::Reading | InFlight::Expired { .. } | InFlight::Removing => {}
         }
     }
 
@@ -588,12 +532,7 @@ impl ReplicaRepair {
     }
 
     /// Runs a background task, and delivers its result to the event loop.
-    fn spawn(
-        &self,
-        rt: &Rt,
-        pair: (usize, NodeId),
-        task: impl Future<Output = HandoffResult> + 'static,
-    ) {
+    fn spawn(&self, rt: &Rt, pair: (usize, NodeId), task: impl Future<Output = HandoffResult> + 'static) {
         let mailbox = Rc::clone(&self.mailbox);
         rt.spawn(async move {
             let result = task.await;
@@ -624,12 +563,7 @@ impl TargetHandoff {
     /// nothing if the slice is not shared with the member, or if `is_local` says that the member is this node, which a
     /// pass cannot help.
     fn mark_dirty(&mut self, slice: Slice, is_local: bool) {
-        if !is_local
-            && self
-                .shared
-                .as_ref()
-                .is_none_or(|shared| shared.contains(slice))
-        {
+        if !is_local && self.shared.as_ref().is_none_or(|shared| shared.contains(slice)) {
             self.state.mark_dirty(slice);
             self.unsaved = true;
             // Schedule a tick now. An idle state machine would otherwise act only when the member next comes back.
@@ -639,9 +573,7 @@ impl TargetHandoff {
 
     /// Abandons the batch or page in flight. The rows of a page remain to be sent by the pass.
     fn fail(&mut self) {
-        if let InFlight::Page { remaining, .. } =
-            std::mem::replace(&mut self.in_flight, InFlight::Nothing)
-        {
+        if let InFlight::Page { remaining, .. } = std::mem::replace(&mut self.in_flight, InFlight::Nothing) {
             self.remaining = Some(remaining);
         }
     }
@@ -655,9 +587,7 @@ impl InFlight {
 
     fn is_overdue(&self, now: Instant) -> bool {
         match self {
-            InFlight::Batch { since, .. } | InFlight::Page { since, .. } => {
-                now.since(*since) >= HANDOFF_TIMEOUT
-            }
+            InFlight::Batch { since, .. } | InFlight::Page { since, .. } => now.since(*since) >= HANDOFF_TIMEOUT,
             _ => false,
         }
     }

@@ -26,9 +26,7 @@ use std::time::Duration;
 
 use self::open::folder_of;
 pub use self::open::{Damaged, Pending, folder_in_use};
-use super::hint_row::{
-    DIRTY, END, HINTS, Hint, client_key, hint_format, hint_row, row_state, section, tag_of,
-};
+use super::hint_row::{DIRTY, END, HINTS, Hint, client_key, hint_format, hint_row, row_state, section, tag_of};
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::member::NodeId;
 use crate::base::record::{Entry, OwnedEntry, Row, State};
@@ -143,22 +141,13 @@ pub struct Lost {
 impl HintLog {
     /// Adds a write that `target` has missed. The hint becomes durable in the background. After an error, nothing has
     /// been stored.
-    pub fn add(
-        self: &Rc<Self>,
-        target: NodeId,
-        key: &[u8],
-        entry: &Entry<'_>,
-    ) -> Result<(), WriteRejected> {
+    pub fn add(self: &Rc<Self>, target: NodeId, key: &[u8], entry: &Entry<'_>) -> Result<(), WriteRejected> {
         if !self.has_disk_space() {
             return Err(WriteRejected::Full);
         }
         let row = hint_row(self.tag(target), key, entry);
-        let purpose = WritePurpose::Hint {
-            target,
-            row: row.clone(),
-        };
-        self.put(&[unversioned_row(&row, row_state(&entry.state))], purpose)
-            .map(drop)
+        let purpose = WritePurpose::Hint { target, row: row.clone() };
+        self.put(&[unversioned_row(&row, row_state(&entry.state))], purpose).map(drop)
     }
 
     /// Adds a target, which gets the next [`NodeId`].
@@ -201,10 +190,7 @@ impl HintLog {
         let from = self.inner.borrow_mut().begin_batch(target);
         let folder = self.inner.borrow().folder;
         let hints = self.first_hints(from, target, bytes_max).await;
-        let hints = hints.map_err(|error| Damaged {
-            folder,
-            why: error.to_string(),
-        })?;
+        let hints = hints.map_err(|error| Damaged { folder, why: error.to_string() })?;
         let tag = self.tag(target);
         let first = match hints.first() {
             Some(hint) => hint.row(tag),
@@ -216,11 +202,7 @@ impl HintLog {
 
     /// Durably removes hints that the target has received. `hints` must not be empty. After an error, later batches may
     /// return some of them again.
-    pub async fn remove(
-        self: &Rc<Self>,
-        target: NodeId,
-        hints: &[Hint],
-    ) -> Result<(), WriteRejected> {
+    pub async fn remove(self: &Rc<Self>, target: NodeId, hints: &[Hint]) -> Result<(), WriteRejected> {
         let tag = self.tag(target);
         let rows: Vec<Vec<u8>> = hints.iter().map(|hint| hint.row(tag)).collect();
         let tombstones = rows.iter().map(|row| unversioned_row(row, State::Deleted));
@@ -229,15 +211,8 @@ impl HintLog {
 
     /// Records the slices in which `target` lacks rows that are not in the log. The record is durable when this
     /// returns.
-    pub async fn save_dirty(
-        self: &Rc<Self>,
-        target: NodeId,
-        dirty: &Slices,
-    ) -> Result<(), WriteRejected> {
-        let state = State::Live {
-            value: &dirty.to_bytes(),
-            text: false,
-        };
+    pub async fn save_dirty(self: &Rc<Self>, target: NodeId, dirty: &Slices) -> Result<(), WriteRejected> {
+        let state = State::Live { value: &dirty.to_bytes(), text: false };
         let row = section(self.tag(target), DIRTY);
         self.put_durably(&[unversioned_row(&row, state)]).await
     }
@@ -290,17 +265,12 @@ impl HintLog {
         match &inner.store_state {
             StoreState::Closed => return Err(WriteRejected::Closed),
             StoreState::Open(_) => inner.write(ops, ticket, self.rt.wall_ms())?,
-            StoreState::Opening { .. } => {
-                inner.enqueue(ops, ticket, self.shared.queue_bytes_max())?
-            }
+            StoreState::Opening { .. } => inner.enqueue(ops, ticket, self.shared.queue_bytes_max())?,
             StoreState::Absent { not_before } if self.rt.now() < *not_before => {
                 return Err(WriteRejected::Busy);
             }
             StoreState::Absent { .. } => {
-                inner.store_state = StoreState::Opening {
-                    waiting: Vec::new(),
-                    bytes: 0,
-                };
+                inner.store_state = StoreState::Opening { waiting: Vec::new(), bytes: 0 };
                 inner.enqueue(ops, ticket, self.shared.queue_bytes_max())?;
             }
         }
@@ -348,13 +318,7 @@ impl HintLog {
         let current = options.dir.join(current);
         let folder = current.parent().unwrap_or(&options.dir);
         self.rt.create_dir(folder).await?;
-        if !self
-            .rt
-            .list(folder)
-            .await?
-            .iter()
-            .any(|name| name == CURRENT)
-        {
+        if !self.rt.list(folder).await?.iter().any(|name| name == CURRENT) {
             self.rt.replace(&current, &bytes).await?;
         }
         Ok(())
@@ -362,10 +326,8 @@ impl HintLog {
 
     /// Opens the store, creating it if necessary, and passes it the writes that have been waiting.
     async fn open_store(&self) -> Result<(), OpenError> {
-        let options = Options {
-            dir: open::store_dir(&self.options.dir, self.inner.borrow().folder),
-            ..self.options.clone()
-        };
+        let options =
+            Options { dir: open::store_dir(&self.options.dir, self.inner.borrow().folder), ..self.options.clone() };
         let initialised = self.init_directory(&options).await;
         initialised.map_err(|error| cannot_open(&error))?;
         let (store, opened) = Store::open(&self.rt, options, &self.shared).await?;
@@ -374,10 +336,7 @@ impl HintLog {
         let before = std::mem::replace(&mut inner.store_state, StoreState::Open(store));
         if let StoreState::Opening { waiting, .. } = before {
             for QueuedWrite { ticket, rows } in waiting {
-                let ops = rows.iter().map(|(row, entry)| Row {
-                    key: row,
-                    entry: entry.as_entry(),
-                });
+                let ops = rows.iter().map(|(row, entry)| Row { key: row, entry: entry.as_entry() });
                 let ops: Vec<Row<'_>> = ops.collect();
                 if let Err(refused) = inner.write(&ops, ticket, self.rt.wall_ms()) {
                     inner.on_completion(ticket, Err(refused));
@@ -405,12 +364,7 @@ impl HintLog {
 
     /// Reads the first hints for `target`, beginning at the row key `from`: at most `bytes_max` bytes, but at least one
     /// hint if there is any.
-    async fn first_hints(
-        &self,
-        from: Vec<u8>,
-        target: NodeId,
-        bytes_max: u32,
-    ) -> Result<Vec<Hint>, ReadError> {
+    async fn first_hints(&self, from: Vec<u8>, target: NodeId, bytes_max: u32) -> Result<Vec<Hint>, ReadError> {
         let mut range = ScanRange {
             from: Some(from.into()),
             after: None,
@@ -443,10 +397,7 @@ impl HintLog {
     /// Reads one page of `range`. Returns `None` if there is no store.
     async fn page(&self, range: &ScanRange, bytes_max: usize) -> Result<Option<Page>, ReadError> {
         match self.store() {
-            Some(store) => store
-                .scan_page(range, BATCH_ROWS_MAX, bytes_max)
-                .await
-                .map(Some),
+            Some(store) => store.scan_page(range, BATCH_ROWS_MAX, bytes_max).await.map(Some),
             None => Ok(None),
         }
     }
@@ -458,11 +409,7 @@ impl HintLog {
     /// Returns the error for a row that no hint log could have written.
     fn invalid_row_error(&self, row: &[u8]) -> ReadError {
         let dir = folder_of(&self.options, self.inner.borrow().folder);
-        ReadError {
-            file: dir.display().to_string(),
-            why: format!("row {} is no hint", row.escape_ascii()),
-            upto: None,
-        }
+        ReadError { file: dir.display().to_string(), why: format!("row {} is no hint", row.escape_ascii()), upto: None }
     }
 }
 
@@ -478,10 +425,7 @@ impl Inner {
         };
         let versioned = ops.iter().map(|op| Row {
             key: op.key,
-            entry: Entry {
-                version: self.clock.next_version(wall_ms),
-                state: op.entry.state,
-            },
+            entry: Entry { version: self.clock.next_version(wall_ms), state: op.entry.state },
         });
         let format = ops.iter().map(hint_format).max().unwrap_or_default();
         store.write_with_format(&versioned.collect::<Vec<_>>(), ticket, format)
@@ -489,12 +433,7 @@ impl Inner {
 
     /// Keeps a write in memory until the store is open. The waiting writes may total at most `bytes_max`, which is what
     /// the store's queue accepts.
-    fn enqueue(
-        &mut self,
-        ops: &[Row<'_>],
-        ticket: u64,
-        bytes_max: usize,
-    ) -> Result<(), WriteRejected> {
+    fn enqueue(&mut self, ops: &[Row<'_>], ticket: u64, bytes_max: usize) -> Result<(), WriteRejected> {
         let StoreState::Opening { waiting, bytes } = &mut self.store_state else {
             return Err(WriteRejected::Busy);
         };
@@ -506,10 +445,7 @@ impl Inner {
         }
         *bytes += cost;
         let rows = ops.iter().map(|op| (op.key.to_vec(), op.entry.to_owned()));
-        waiting.push(QueuedWrite {
-            ticket,
-            rows: rows.collect(),
-        });
+        waiting.push(QueuedWrite { ticket, rows: rows.collect() });
         Ok(())
     }
 
@@ -532,9 +468,7 @@ impl Inner {
     /// True if a hint for `target` with a ticket up to `last` has no outcome yet.
     fn awaits_hint(&self, target: NodeId, last: u64) -> bool {
         let to_it = |purpose: &WritePurpose| matches!(purpose, WritePurpose::Hint { target: to, .. } if *to == target);
-        self.in_flight
-            .range(..=last)
-            .any(|(_, purpose)| to_it(purpose))
+        self.in_flight.range(..=last).any(|(_, purpose)| to_it(purpose))
     }
 
     /// Begins a batch for `target`, and returns the row key at which it starts.
@@ -548,11 +482,7 @@ impl Inner {
 impl Target {
     fn new(name: &str) -> Target {
         let tag = tag_of(name);
-        Target {
-            tag,
-            from: section(tag, HINTS),
-            added: None,
-        }
+        Target { tag, from: section(tag, HINTS), added: None }
     }
 
     /// Records that a hint has become visible, and moves the read position back to it if necessary.
@@ -578,10 +508,7 @@ impl Target {
 /// Builds a row whose version is assigned later.
 fn unversioned_row<'a>(row: &'a [u8], state: State<'a>) -> Row<'a> {
     let version = Version::ZERO;
-    Row {
-        key: row,
-        entry: Entry { version, state },
-    }
+    Row { key: row, entry: Entry { version, state } }
 }
 
 #[cfg(test)]

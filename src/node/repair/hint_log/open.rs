@@ -104,9 +104,7 @@ impl HintLog {
             space_check: Cell::new((Instant(0), true)),
             log,
             inner: RefCell::new(Inner {
-                store_state: StoreState::Absent {
-                    not_before: Instant(0),
-                },
+                store_state: StoreState::Absent { not_before: Instant(0) },
                 folder: last.unwrap_or(0),
                 // No other clock assigns versions in this store, so any origin will do.
                 clock: Clock::new(0),
@@ -118,12 +116,7 @@ impl HintLog {
             }),
         };
         let hints = Rc::new(hints);
-        let nothing = Pending {
-            bytes: 0,
-            records: 0,
-            dirty: Slices::NONE,
-            lost: false,
-        };
+        let nothing = Pending { bytes: 0, records: 0, dirty: Slices::NONE, lost: false };
         let mut pending = vec![nothing; targets.len()];
         if last.is_some()
             && let Some(damaged) = hints.load(&mut pending).await?
@@ -179,10 +172,7 @@ impl HintLog {
                 return false;
             }
             let store = Rc::clone(store);
-            inner.store_state = StoreState::Opening {
-                waiting: Vec::new(),
-                bytes: 0,
-            };
+            inner.store_state = StoreState::Opening { waiting: Vec::new(), bytes: 0 };
             inner.folder += 1;
             store
         };
@@ -282,10 +272,7 @@ async fn last_folder(rt: &Rt, dir: &Path, shard: u16) -> io::Result<Option<u32>>
     let mut folders: Vec<u32> = names.iter().filter_map(|name| name.parse().ok()).collect();
     folders.sort_unstable();
     for folder in folders.into_iter().rev().chain([0]) {
-        match rt
-            .list(&store_dir(dir, folder).join(shard_dir(shard)))
-            .await
-        {
+        match rt.list(&store_dir(dir, folder).join(shard_dir(shard))).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             names => return names.map(|_| Some(folder)),
         }
@@ -296,8 +283,5 @@ async fn last_folder(rt: &Rt, dir: &Path, shard: u16) -> io::Result<Option<u32>>
 /// True if an error of this kind means that a store's bytes are corrupt or missing. Other errors may be transient.
 fn is_corruption(kind: Option<io::ErrorKind>) -> bool {
     use io::ErrorKind as Kind;
-    matches!(
-        kind,
-        None | Some(Kind::NotFound | Kind::UnexpectedEof | Kind::InvalidData)
-    )
+    matches!(kind, None | Some(Kind::NotFound | Kind::UnexpectedEof | Kind::InvalidData))
 }

@@ -46,17 +46,11 @@ async fn open(rt: &Rt) -> (Rc<HintLog>, Vec<Pending>) {
 
 fn hint(hlc: u64, key: &str, value: Option<&[u8]>) -> Hint {
     let state = match value {
-        Some(value) => OwnedState::Live {
-            value: value.into(),
-            text: hlc.is_multiple_of(2),
-        },
+        Some(value) => OwnedState::Live { value: value.into(), text: hlc.is_multiple_of(2) },
         None => OwnedState::Deleted,
     };
     let version = Version { hlc, origin: 5 };
-    Hint {
-        key: key.as_bytes().into(),
-        entry: OwnedEntry { version, state },
-    }
+    Hint { key: key.as_bytes().into(), entry: OwnedEntry { version, state } }
 }
 
 fn add(log: &Rc<HintLog>, target: NodeId, hint: &Hint) -> Result<(), WriteRejected> {
@@ -90,19 +84,11 @@ fn no_directory_is_created_without_hints() {
         assert!(pending.len() == 3 && pending.iter().all(|p| p.dirty.is_empty()));
         assert_eq!(all_hints(&log, A).await, []);
         log.close().await;
-        assert_eq!(
-            add(&log, A, &hint(1, "k", None)),
-            Err(WriteRejected::Closed),
-            "closed"
-        );
+        assert_eq!(add(&log, A, &hint(1, "k", None)), Err(WriteRejected::Closed), "closed");
     });
     assert_eq!(world.disk(NODE).files(), []);
     let kinds = world.disk(NODE).log();
-    assert_eq!(
-        kinds.len(),
-        1,
-        "only a check whether it is there: {kinds:?}"
-    );
+    assert_eq!(kinds.len(), 1, "only a check whether it is there: {kinds:?}");
 }
 
 /// The first hints are added before the store exists, and out of order. Each batch is full to within the size of one
@@ -189,10 +175,7 @@ fn a_batch_starts_after_the_removed_hints() {
         assert_eq!(all_hints(&log, A).await, all[15..]);
         let from = log.inner.borrow().targets[A.index()].from.clone();
         let first = &all[15];
-        assert_eq!(
-            from,
-            hint_row(log.tag(A), &first.key, &first.entry.as_entry())
-        );
+        assert_eq!(from, hint_row(log.tag(A), &first.key, &first.entry.as_entry()));
     });
 }
 
@@ -220,9 +203,7 @@ fn a_restart_recovers_all_hints_and_dirty_slices() {
             let removed = rng.usize(0..left.len());
             let batch = all_hints(&log, A).await;
             wait_for_writes(&rt, &log).await;
-            log.remove(A, &batch[..removed.min(batch.len())])
-                .await
-                .unwrap();
+            log.remove(A, &batch[..removed.min(batch.len())]).await.unwrap();
             left.drain(..removed.min(batch.len()));
             dirty.insert(Slice::of(rng.u64(..)));
             log.save_dirty(A, &dirty).await.unwrap();
@@ -307,25 +288,14 @@ fn hints_refused_by_a_full_disk_are_reported_as_lost() {
             let kept = all_hints(&log, B).await;
             assert!(accepted - lost.len() < 198, "{store_exists}");
             assert_eq!(kept.len() + lost.len(), accepted, "{store_exists}");
-            let slice = |n: u64| {
-                Partitioner::UNGROUPED
-                    .hash(n.to_string().as_bytes())
-                    .slice()
-            };
+            let slice = |n: u64| Partitioner::UNGROUPED.hash(n.to_string().as_bytes()).slice();
             let dirty: BTreeSet<Slice> = (2..200).map(slice).collect();
-            assert!(
-                lost.iter()
-                    .all(|l| l.target == B && dirty.contains(&l.slice))
-            );
+            assert!(lost.iter().all(|l| l.target == B && dirty.contains(&l.slice)));
             disk.heal();
             rt.sleep(2 * CREATE_RETRY_DELAY).await;
             log.save_dirty(B, &Slices::ALL).await.unwrap();
             add(&log, B, &hint(500, "last", None)).unwrap();
-            assert_eq!(
-                all_hints(&log, B).await.len(),
-                kept.len() + 1,
-                "{store_exists}"
-            );
+            assert_eq!(all_hints(&log, B).await.len(), kept.len() + 1, "{store_exists}");
             log.drain_lost(Partitioner::UNGROUPED, &mut lost);
             assert_eq!(kept.len() + lost.len(), accepted, "{store_exists}");
         });
@@ -352,10 +322,7 @@ fn hints_use_at_most_a_quarter_of_the_available_disk_space() {
             n += 1;
         }
         let taken = used() - before;
-        assert!(
-            (capacity / 5..capacity / 2).contains(&taken),
-            "{taken} of {capacity}"
-        );
+        assert!((capacity / 5..capacity / 2).contains(&taken), "{taken} of {capacity}");
         let kept = all_hints(&log, A).await.len() as u64;
         assert_eq!(kept, n - 1, "what was accepted is there");
     });
@@ -365,11 +332,7 @@ fn hints_use_at_most_a_quarter_of_the_available_disk_space() {
 #[test]
 fn replacing_a_corrupt_log_reports_which_targets_lost_hints() {
     let tag = tag_of("b:1");
-    for row in [
-        section(tag, HINTS),
-        section(tag, DIRTY),
-        [section(tag, HINTS), vec![9; 20]].concat(),
-    ] {
+    for row in [section(tag, HINTS), section(tag, DIRTY), [section(tag, HINTS), vec![9; 20]].concat()] {
         let world = World::new(8);
         let rt = world.boot(NODE, 1).remove(0);
         world.run(&rt, async {
@@ -420,11 +383,7 @@ async fn scenario(rt: &Rt, model: &RefCell<Model>) {
     let (log, _) = open(rt).await;
     for round in 0..4u64 {
         for n in 0..12 {
-            let made = hint(
-                round << 8 | n,
-                "key",
-                (n % 5 > 0).then_some(&[n as u8; 150]),
-            );
+            let made = hint(round << 8 | n, "key", (n % 5 > 0).then_some(&[n as u8; 150]));
             add(&log, A, &made).unwrap();
             model.borrow_mut().added.push(made);
         }
@@ -457,10 +416,7 @@ fn check(model: &Model, found: &Pending, got: &[Hint], context: &str) {
     let may = set(&model.added[model.removed..]);
     assert!(set(got).is_superset(&must), "{context}: hints are missing");
     assert!(set(got).is_subset(&may), "{context}: hints came back");
-    assert!(
-        got.iter().all(|hint| model.added.contains(hint)),
-        "{context}"
-    );
+    assert!(got.iter().all(|hint| model.added.contains(hint)), "{context}");
     let dirty = model.dirty.contains(&found.dirty);
     let none = found.dirty.is_empty() && model.dirty.len() <= 1;
     assert!(dirty || none, "{context}: dirty slices");

@@ -29,11 +29,7 @@ fn versions_keep_increasing_when_the_wall_clock_is_set_back() {
                 cluster.wait_for_health(A, &format!("{{\"name\":\"{other}\",\"state\":\"up\"}}"));
             }
             let value = round.to_string();
-            assert_eq!(
-                cluster.request(A, &put("k", &value)),
-                "200 OK",
-                "SEED={seed}"
-            );
+            assert_eq!(cluster.request(A, &put("k", &value)), "200 OK", "SEED={seed}");
             for node in [A, B, C] {
                 let got = cluster.request(node, &get("/get?key=k"));
                 assert_eq!(got, format!("200 {value}"), "SEED={seed} round {round}");
@@ -48,9 +44,7 @@ fn without_a_clock_bound(seed: u64, back: Duration) -> TestCluster {
     assert_eq!(cluster.request(A, &put_with("w=3", "k", "0")), "200 OK");
     cluster.world.crash(ip_of(A));
     for node in [A, B, C] {
-        cluster
-            .world
-            .set_skew_ms(ip_of(node), -(back.as_millis() as i64));
+        cluster.world.set_skew_ms(ip_of(node), -(back.as_millis() as i64));
     }
     // The first clock bound is written only after the peers have responded.
     for node in [B, C] {
@@ -92,10 +86,7 @@ fn no_clock_bound_is_needed_once_the_wall_clock_has_caught_up() {
         let before = cluster.file(A, "CLOCK");
         cluster.world.run_for(2 * SETTLE_TIME);
         for health in [A; 6].map(|node| cluster.request(node, &get("/health"))) {
-            assert!(
-                health.contains("\"status\"") && !health.contains("clock_skew"),
-                "SEED={seed}: {health}"
-            );
+            assert!(health.contains("\"status\"") && !health.contains("clock_skew"), "SEED={seed}: {health}");
         }
         assert_eq!(cluster.file(A, "CLOCK"), before, "SEED={seed}");
     }
@@ -107,9 +98,7 @@ fn no_clock_bound_is_needed_once_the_wall_clock_has_caught_up() {
 fn after_a_stop_or_a_crash_writes_of_other_members_win_at_once() {
     for seed in seeds(16) {
         let cluster = TestCluster::running(seed);
-        cluster
-            .world
-            .run_for(Duration::from_millis(300 * (seed / 2)));
+        cluster.world.run_for(Duration::from_millis(300 * (seed / 2)));
         if seed % 2 == 0 {
             cluster.world.stop(ip_of(A));
             cluster.world.run_for(Duration::from_secs(1));
@@ -123,11 +112,7 @@ fn after_a_stop_or_a_crash_writes_of_other_members_win_at_once() {
                 cluster.world.run_for(Duration::from_millis(20));
             }
         }
-        assert_eq!(
-            cluster.request(C, &get("/get?key=k")),
-            "200 2",
-            "SEED={seed}"
-        );
+        assert_eq!(cluster.request(C, &get("/get?key=k")), "200 2", "SEED={seed}");
     }
 }
 
@@ -151,11 +136,7 @@ fn a_restarted_node_does_not_follow_versions_from_the_far_future() {
                 cluster.world.run_for(Duration::from_millis(20));
             }
         }
-        assert_eq!(
-            cluster.request(C, &get("/get?key=k")),
-            "200 2",
-            "SEED={seed}"
-        );
+        assert_eq!(cluster.request(C, &get("/get?key=k")), "200 2", "SEED={seed}");
     }
 }
 
@@ -178,11 +159,7 @@ fn a_temporary_clock_jump_has_no_lasting_effect() {
                 cluster.world.run_for(Duration::from_millis(20));
             }
         }
-        assert_eq!(
-            cluster.request(C, &get("/get?key=k")),
-            "200 2",
-            "SEED={seed}"
-        );
+        assert_eq!(cluster.request(C, &get("/get?key=k")), "200 2", "SEED={seed}");
     }
 }
 
@@ -196,35 +173,21 @@ fn a_node_with_a_skewed_clock_rejects_writes() {
         cluster.wait_for_health(A, "\"status\":\"clock_skew\"");
         let refused = cluster.request(A, &all("2"));
         let side = if skew_ms > 0 { "ahead of" } else { "behind" };
-        assert!(
-            refused.starts_with("503 this node's clock is "),
-            "{refused}"
-        );
+        assert!(refused.starts_with("503 this node's clock is "), "{refused}");
         assert!(refused.contains(side), "SEED={seed}: {refused}");
         let json = all("2").replacen("\r\n", "\r\nAccept: application/json\r\n", 1);
         let refused = cluster.request(A, &json);
         assert!(refused.contains("\"error\":\"clock_skew\""), "{refused}");
         assert!(refused.contains("\"outcome\":\"not_applied\""), "{refused}");
-        assert!(
-            cluster.logged(A, "it takes no writes from clients"),
-            "SEED={seed}"
-        );
+        assert!(cluster.logged(A, "it takes no writes from clients"), "SEED={seed}");
         // The node still serves reads, and stores the writes that other nodes coordinate.
-        assert_eq!(
-            cluster.request(A, &get("/get?key=k")),
-            "200 1",
-            "SEED={seed}"
-        );
+        assert_eq!(cluster.request(A, &get("/get?key=k")), "200 1", "SEED={seed}");
         cluster.wait_for_health(B, "\"status\":\"ok\"");
         assert_eq!(cluster.request(B, &all("3")), "200 OK", "SEED={seed}");
         // An earlier, more precise sample of the clock is preferred for five seconds.
         cluster.world.run_for(Duration::from_secs(6));
         assert!(cluster.logged(B, "the clock of peer a:1"), "SEED={seed}");
-        assert_eq!(
-            cluster.request(A, &get("/get?key=k")),
-            "200 3",
-            "SEED={seed}"
-        );
+        assert_eq!(cluster.request(A, &get("/get?key=k")), "200 3", "SEED={seed}");
         cluster.world.set_skew_ms(ip_of(A), 0);
         cluster.wait_for_health(A, "\"status\":\"ok\"");
         assert_eq!(cluster.request(A, &all("4")), "200 OK", "SEED={seed}");
@@ -239,19 +202,10 @@ fn a_corrupt_clock_file_is_refused() {
     let path = PathBuf::from("/data/CLOCK");
     assert!(cluster.world.disk(ip_of(A)).flip(&path, 20, 1));
     let (rt, port) = (cluster.world.boot(ip_of(A), 1).remove(0), mesh(1).remove(0));
-    let node = run_core(
-        rt.clone(),
-        port,
-        cluster.config(A),
-        Box::new(|_| {}),
-        Rc::new(|_: &str| {}),
-    );
+    let node = run_core(rt.clone(), port, cluster.config(A), Box::new(|_| {}), Rc::new(|_: &str| {}));
     let refused = cluster.world.run(&rt, node);
     let text = format!("{refused:?}");
-    assert!(
-        text.contains("/data/CLOCK: checksum does not match"),
-        "{text}"
-    );
+    assert!(text.contains("/data/CLOCK: checksum does not match"), "{text}");
 }
 
 /// The hardware clock was in local time, and NTP corrects it a minute later.
@@ -264,10 +218,7 @@ fn a_node_that_boots_an_hour_ahead_leaves_no_key_that_cannot_be_overwritten() {
         let announced = cluster.launch(B);
         // The first request that the node receives is a write.
         let response = cluster.request_when_listening(B, &put("k", "early"));
-        assert!(
-            response.starts_with("503 this node's clock is 3600.0 s ahead"),
-            "SEED={seed}: {response}"
-        );
+        assert!(response.starts_with("503 this node's clock is 3600.0 s ahead"), "SEED={seed}: {response}");
         assert!(announced.get(), "SEED={seed}");
         cluster.world.run_for(Duration::from_secs(60));
         cluster.world.set_skew_ms(ip_of(B), 0);
@@ -280,10 +231,6 @@ fn a_node_that_boots_an_hour_ahead_leaves_no_key_that_cannot_be_overwritten() {
                 cluster.world.run_for(Duration::from_millis(20));
             }
         }
-        assert_eq!(
-            cluster.request(C, &get("/get?key=k")),
-            "200 2",
-            "SEED={seed}"
-        );
+        assert_eq!(cluster.request(C, &get("/get?key=k")), "200 2", "SEED={seed}");
     }
 }

@@ -17,14 +17,9 @@ impl TestCluster {
     /// Sends `METHOD TARGET`, followed by optional ` | `-separated header lines. Returns the response and its version.
     fn send_line(&self, node: u16, line: &str, body: &str) -> (String, String) {
         let (head, fields) = line.split_once(" | ").unwrap_or((line, "Host: node"));
-        let host = if line.contains(" | ") {
-            "Host: node\r\n"
-        } else {
-            ""
-        };
+        let host = if line.contains(" | ") { "Host: node\r\n" } else { "" };
         let (fields, length) = (fields.replace(" | ", "\r\n"), body.len());
-        let request =
-            format!("{head} HTTP/1.1\r\n{host}{fields}\r\nContent-Length: {length}\r\n\r\n{body}");
+        let request = format!("{head} HTTP/1.1\r\n{host}{fields}\r\nContent-Length: {length}\r\n\r\n{body}");
         with_client(&self.world, &self.client, address(node), async |client| {
             let response = client.request(&request).await;
             (response, client.version.clone().unwrap_or_default())
@@ -36,22 +31,14 @@ impl TestCluster {
     pub(super) fn expect(&self, node: u16, line: &str, body: &str, expected: &str) -> String {
         let (response, version) = self.send_line(node, line, body);
         let is_exact = !expected.starts_with("200 ") || response == expected;
-        assert!(
-            response.starts_with(expected) && is_exact,
-            "{line}: {response:.300}"
-        );
+        assert!(response.starts_with(expected) && is_exact, "{line}: {response:.300}");
         version
     }
 
     /// Returns the expiry time of the key `k`.
     pub(super) fn ends_ms(&self, node: u16) -> Option<u64> {
         let response = self.request(node, &get("/mget?key=k&format=ndjson"));
-        let line = response
-            .strip_prefix("200 ")
-            .unwrap()
-            .lines()
-            .next()
-            .unwrap();
+        let line = response.strip_prefix("200 ").unwrap().lines().next().unwrap();
         let row: serde_json::Value = serde_json::from_str(line).unwrap();
         assert_eq!(row["key"], "k");
         row["ends"].as_u64()
@@ -78,21 +65,14 @@ fn a_client_counts_up_and_down_within_bounds() {
             ("POST /incr?key=k", "", "200 9223372036854775807"),
             ("POST /incr?key=k", "", "409 the result"),
             ("DELETE /kv/k", "", "200 Deleted"),
-            (
-                "POST /incr?key=k&by=-9223372036854775808",
-                "",
-                "200 -9223372036854775808",
-            ),
+            ("POST /incr?key=k&by=-9223372036854775808", "", "200 -9223372036854775808"),
             ("POST /incr?key=k&by=-1", "", "409 the result"),
         ] {
             it.expect(node, line, body, expected);
         }
         for value in ["+5", " 5", "007", "5\n", "", "x"] {
             let version = it.expect(node, "PUT /kv/k", value, "200 OK");
-            assert_eq!(
-                it.expect(node, "POST /incr?key=k", "", "409 the value"),
-                version
-            );
+            assert_eq!(it.expect(node, "POST /incr?key=k", "", "409 the value"), version);
             it.expect(node, "GET /kv/k", "", &format!("200 {value}"));
         }
         assert_eq!(it.metric(node, "writes_failed"), 0);
@@ -125,9 +105,7 @@ fn a_refund_creates_no_counter_and_answers_say_when_the_window_ends() {
                 client.send(request.as_bytes()).await;
                 String::from_utf8(client.receive_for(Duration::from_millis(150)).await).unwrap()
             });
-            let field = response
-                .lines()
-                .find_map(|it| it.strip_prefix("X-KV-TTL: "));
+            let field = response.lines().find_map(|it| it.strip_prefix("X-KV-TTL: "));
             assert_eq!((&response[9..12], field), (status, ttl), "{query}");
         };
         let (hit, refund) = ("&ttl=2s&max=1", "&by=-1&if=present");
@@ -153,18 +131,8 @@ fn a_session_is_extended_and_rewritten_without_losing_its_value_or_expiry() {
         assert!(second > first && it.expect(node, "GET /kv/k", "", "200 a") == second);
         let ends_ms = it.ends_ms(node);
         it.expect(node, "PUT /kv/k?ttl=keep", "b", "200 OK");
-        it.expect(
-            node,
-            "POST /put",
-            r#"{"key":"k","value":"c","ttl":"keep"}"#,
-            "200 OK",
-        );
-        it.expect(
-            node,
-            &format!("POST /expire?key=k&ttl=1&if={second}"),
-            "",
-            "412",
-        );
+        it.expect(node, "POST /put", r#"{"key":"k","value":"c","ttl":"keep"}"#, "200 OK");
+        it.expect(node, &format!("POST /expire?key=k&ttl=1&if={second}"), "", "412");
         assert!(ends_ms.is_some() && it.ends_ms(node) == ends_ms);
         it.expect(node, "POST /expire?key=k&ttl=none", "", "200 OK");
         assert_eq!(it.ends_ms(node), None);
@@ -193,12 +161,7 @@ fn a_holder_learns_that_its_lock_has_lapsed() {
         it.expect(node, &format!("PUT /kv/k?if=present,{held}"), "me", "412");
         it.expect(node, &format!("DELETE /kv/k?if=present,{held}"), "", "412");
         let held = it.expect(node, &format!("PUT /kv/k?if={held}"), "me", "200 OK");
-        let gone = it.expect(
-            node,
-            &format!("DELETE /kv/k?if=present,{held}"),
-            "",
-            "200 Deleted",
-        );
+        let gone = it.expect(node, &format!("DELETE /kv/k?if=present,{held}"), "", "200 Deleted");
         it.expect(node, &format!("PUT /kv/k?if=present,{gone}"), "me", "412");
     });
 }
@@ -215,11 +178,7 @@ fn increment_concurrently(cluster: &TestCluster, nodes: u16) -> Vec<(u64, String
         let mut results = Vec::new();
         for client in &mut clients {
             let response = client.read_response(Method::Post).await;
-            let count = response
-                .strip_prefix("200 ")
-                .expect(&response)
-                .parse()
-                .unwrap();
+            let count = response.strip_prefix("200 ").expect(&response).parse().unwrap();
             results.push((count, client.version.clone().unwrap()));
         }
         results
@@ -231,11 +190,7 @@ fn increment_concurrently(cluster: &TestCluster, nodes: u16) -> Vec<(u64, String
 #[test]
 fn concurrent_increments_share_rounds_and_only_the_last_version_matches() {
     for (it, nodes) in [(standalone(), 1), (with_majorities(1).started(), NODES)] {
-        (0..nodes).for_each(|node| {
-            it.world
-                .disk(ip_of(node))
-                .slow_down(Duration::from_millis(20))
-        });
+        (0..nodes).for_each(|node| it.world.disk(ip_of(node)).slow_down(Duration::from_millis(20)));
         let syncs_before = it.metric(A, "wal_syncs");
         let results = increment_concurrently(&it, nodes);
         assert!(results.iter().map(|(count, _)| *count).eq(1..=60));
@@ -295,31 +250,15 @@ fn malformed_increments_say_what_is_allowed_and_write_nothing() {
         ("POST /incr?key=%ff", "", "400 a key must be UTF-8"),
         ("POST /incr?key=k&by=", "", "400 by, min and max"),
         ("POST /incr?key=k&by=1.5", "", "400 by, min and max"),
-        (
-            "POST /incr?key=k&max=9223372036854775808",
-            "",
-            "400 by, min and max",
-        ),
+        ("POST /incr?key=k&max=9223372036854775808", "", "400 by, min and max"),
         ("POST /incr?key=k&min=2&max=1", "", "400 min is above max"),
         ("POST /incr?key=k&ttl=99ms", "", "400 ttl is"),
         ("POST /incr?key=k&ttl=never", "", "400 ttl is"),
         ("POST /incr?key=k&ttl=keep", "", "400 ttl=keep is for puts"),
-        (
-            "POST /incr?key=k&if=absent",
-            "",
-            "400 an increment takes only if=present",
-        ),
+        ("POST /incr?key=k&if=absent", "", "400 an increment takes only if=present"),
         ("POST /incr?key=k&w=2", "", "400"),
-        (
-            "POST /incr?key=k",
-            "5",
-            "400 /incr and /expire take no body",
-        ),
-        (
-            "POST /incr?key=k | Idempotency-Key: 1",
-            "",
-            "400 an increment takes no",
-        ),
+        ("POST /incr?key=k", "5", "400 /incr and /expire take no body"),
+        ("POST /incr?key=k | Idempotency-Key: 1", "", "400 an increment takes no"),
         ("POST /incr?key=k | If-Match: *", "", "400 If-Match"),
         ("GET /incr?key=k", "", "405"),
     ] {
@@ -331,26 +270,15 @@ fn malformed_increments_say_what_is_allowed_and_write_nothing() {
 #[test]
 fn malformed_expiries_and_conditions_say_what_is_allowed_and_write_nothing() {
     let it = standalone();
-    let (item, keeping) = (
-        r#"{"items":[{"key":"k","value":"v"}]}"#,
-        r#"{"key":"k","value":"v","ttl":"keep"}"#,
-    );
+    let (item, keeping) = (r#"{"items":[{"key":"k","value":"v"}]}"#, r#"{"key":"k","value":"v","ttl":"keep"}"#);
     let version = "0000000000000001.00000001";
     for (line, body, expected) in [
         ("POST /expire?key=k", "", "400 /expire needs"),
         ("POST /expire?key=k&ttl=keep", "", "400 /expire needs"),
         ("POST /expire?key=k&ends=0", "", "400 /expire needs"),
-        (
-            "POST /expire?key=k&ttl=none&ends=5",
-            "",
-            "400 /expire needs",
-        ),
+        ("POST /expire?key=k&ttl=none&ends=5", "", "400 /expire needs"),
         ("POST /expire?key=k&ttl=0", "", "400 ttl is"),
-        (
-            "POST /expire?key=k&ttl=9",
-            "{}",
-            "400 /incr and /expire take no body",
-        ),
+        ("POST /expire?key=k&ttl=9", "{}", "400 /incr and /expire take no body"),
         ("PUT /kv/k?ttl=never", "v", "400 ttl is"),
         ("PUT /kv/k?ttl=keep&ends=5", "v", "400 ttl=keep excludes"),
         ("POST /put?ttl=9", keeping, "400 ttl=keep excludes"),
@@ -361,21 +289,9 @@ fn malformed_expiries_and_conditions_say_what_is_allowed_and_write_nothing() {
             &format!(r#"{{"key":"k","value":"v","if":"{version}"}}"#),
             "400 the query and the body",
         ),
-        (
-            "POST /batch?ttl=keep",
-            item,
-            "400 ttl=keep is a conditional write",
-        ),
-        (
-            "POST /batch",
-            &item.replace("]}", r#"],"ttl":"keep"}"#),
-            "400 ttl=keep is a conditional write",
-        ),
-        (
-            "POST /batch",
-            &format!(r#"{{"items":[{keeping}]}}"#),
-            "400 items[0].ttl: ttl=keep",
-        ),
+        ("POST /batch?ttl=keep", item, "400 ttl=keep is a conditional write"),
+        ("POST /batch", &item.replace("]}", r#"],"ttl":"keep"}"#), "400 ttl=keep is a conditional write"),
+        ("POST /batch", &format!(r#"{{"items":[{keeping}]}}"#), "400 items[0].ttl: ttl=keep"),
     ] {
         it.expect(A, line, body, expected);
     }

@@ -34,72 +34,40 @@ struct Link<'t> {
 impl<'t> Link<'t> {
     fn open(cluster: &'t TestCluster, is_rpc: bool) -> Link<'t> {
         // The handshake says that B has persisted its current epoch, but the link has no epoch watermark yet.
-        let (mut client, mut head) = (
-            Client::connect(&cluster.client, address(A), 0),
-            handshake_request(cluster).into_bytes(),
-        );
+        let (mut client, mut head) =
+            (Client::connect(&cluster.client, address(A), 0), handshake_request(cluster).into_bytes());
         put_epoch(&mut head, cluster.metric(B, "epoch"));
         if is_rpc {
             put_rpc(&mut head);
         }
-        assert_eq!(
-            cluster.world.run(
-                &cluster.client,
-                client.request(str::from_utf8(&head).unwrap())
-            ),
-            "101 "
-        );
+        assert_eq!(cluster.world.run(&cluster.client, client.request(str::from_utf8(&head).unwrap())), "101 ");
         Link { cluster, client }
     }
 
     fn send(&mut self, message: &Message<'_>) {
         let mut bytes = Vec::new();
         frame::put(&mut bytes, 1, message);
-        self.cluster
-            .world
-            .run(&self.cluster.client, self.client.send(&bytes));
+        self.cluster.world.run(&self.cluster.client, self.client.send(&bytes));
     }
 
     fn request<T>(&mut self, message: &Message<'_>, read: impl FnOnce(Message<'_>) -> T) -> T {
         self.send(message);
-        let response = self.cluster.world.run(
-            &self.cluster.client,
-            self.client.receive_for(Duration::from_millis(200)),
-        );
-        read(
-            frame::next(&response)
-                .unwrap()
-                .expect("an answer")
-                .0
-                .message,
-        )
+        let response =
+            self.cluster.world.run(&self.cluster.client, self.client.receive_for(Duration::from_millis(200)));
+        read(frame::next(&response).unwrap().expect("an answer").0.message)
     }
 
     /// Sends a write of `key`. Returns true if A stores it, and false if A rejects it as outdated.
     fn write(&mut self, key: &str) -> bool {
-        let entry = Entry {
-            version: Version::at_ms(self.cluster.client.wall_ms()),
-            state: State::text("late"),
-        };
-        let rows = vec![Row {
-            key: key.as_bytes(),
-            entry,
-        }];
-        self.request(
-            &Message::Write { rows: rows.into() },
-            |response| match response {
-                Message::Written => true,
-                other => {
-                    assert_eq!(
-                        other,
-                        Message::Refused {
-                            why: RefusalReason::Outdated
-                        }
-                    );
-                    false
-                }
-            },
-        )
+        let entry = Entry { version: Version::at_ms(self.cluster.client.wall_ms()), state: State::text("late") };
+        let rows = vec![Row { key: key.as_bytes(), entry }];
+        self.request(&Message::Write { rows: rows.into() }, |response| match response {
+            Message::Written => true,
+            other => {
+                assert_eq!(other, Message::Refused { why: RefusalReason::Outdated });
+                false
+            }
+        })
     }
 }
 
@@ -144,21 +112,13 @@ fn rows_are_kept_while_reads_of_the_old_epoch_are_served() {
         let mut link = Link::open(&cluster, false);
         let keys = || (0..12).map(|n| format!("k{n}"));
         assert!(keys().all(|key| link.write(&key)));
-        link.send(&Message::Epoch(EpochMessage::Watermark {
-            oldest: 1,
-            newest: 1,
-        }));
+        link.send(&Message::Epoch(EpochMessage::Watermark { oldest: 1, newest: 1 }));
         cluster.request_change(A, ADD_C);
         cluster.world.run_for(LAG);
         assert_eq!(cluster.metric(A, "epoch"), 2);
         keys().all(|key| {
-            let read = Message::Read {
-                key: key.as_bytes(),
-                digest_only: false,
-            };
-            link.request(&read, |response| {
-                matches!(response, Message::Got { entry: Some(_) })
-            })
+            let read = Message::Read { key: key.as_bytes(), digest_only: false };
+            link.request(&read, |response| matches!(response, Message::Got { entry: Some(_) }))
         })
     });
 }
@@ -168,18 +128,10 @@ fn a_paxos_promise_of_a_leaving_replica_binds_the_new_replicas() {
     assert_broken_only_by(Bug::PromisesLeft, |seed| {
         let cluster = two_members(seed, 2);
         let ballot = Version::at_ms(cluster.client.wall_ms()).with_meta(true);
-        let promise = Message::Paxos(PaxosMessage::Prepare {
-            key: b"k",
-            ballot,
-            only_adds_data: true,
-        });
+        let promise = Message::Paxos(PaxosMessage::Prepare { key: b"k", ballot, only_adds_data: true });
         let mut link = Link::open(&cluster, false);
-        assert!(link.request(&promise, |response| response
-            == Message::Got { entry: None }));
-        link.send(&Message::Epoch(EpochMessage::Watermark {
-            oldest: 2,
-            newest: 0,
-        }));
+        assert!(link.request(&promise, |response| response == Message::Got { entry: None }));
+        link.send(&Message::Epoch(EpochMessage::Watermark { oldest: 2, newest: 0 }));
         cluster.request_change(A, REPLACE_A);
         cluster.world.run_for(SETTLE_TIME);
         assert_eq!(cluster.metric(C, "epoch"), 2);
@@ -195,25 +147,17 @@ fn a_membership_vote_survives_a_restart() {
         let cluster = two_members(seed, 2);
         let epoch = cluster.config(A).cluster.unwrap().first_epoch(0, |_| None);
         let promised = |round| {
-            let epoch_request = EpochRequest {
-                epoch: epoch.clone(),
-                wish: EpochOp::Vote(Ballot { round, chance: 0 }, None),
-            };
+            let epoch_request =
+                EpochRequest { epoch: epoch.clone(), wish: EpochOp::Vote(Ballot { round, chance: 0 }, None) };
             let request_json = serde_json::to_vec(&epoch_request).unwrap();
-            Link::open(&cluster, true).request(
-                &Message::Epoch(EpochMessage::RpcRequest(&request_json)),
-                |response| match response {
+            Link::open(&cluster, true).request(&Message::Epoch(EpochMessage::RpcRequest(&request_json)), |response| {
+                match response {
                     Message::Epoch(EpochMessage::RpcResponse(json)) => {
-                        serde_json::from_slice::<Report>(json)
-                            .unwrap()
-                            .vote
-                            .unwrap()
-                            .promised
-                            .round
+                        serde_json::from_slice::<Report>(json).unwrap().vote.unwrap().promised.round
                     }
                     other => panic!("{other:?}"),
-                },
-            )
+                }
+            })
         };
         assert_eq!(promised(5), 5);
         cluster.world.crash(super::ip_of(A));

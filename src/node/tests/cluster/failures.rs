@@ -18,14 +18,8 @@ fn the_mistakes_of_clients_are_no_failures() {
         ("MKCOL / HTTP/1.1", "501 "),
         ("PROPFIND /kv/a HTTP/1.1", "501 "),
         ("GET / HTTP/3.0", "505 "),
-        (
-            "PUT /kv/a HTTP/1.1\r\nContent-Range: bytes 0-1/2\r\nContent-Length: 0",
-            "501 ",
-        ),
-        (
-            "GET /kv/a HTTP/1.1\r\nX-KV-After: 7fffffffffff0000.00000000",
-            "504 ",
-        ),
+        ("PUT /kv/a HTTP/1.1\r\nContent-Range: bytes 0-1/2\r\nContent-Length: 0", "501 "),
+        ("GET /kv/a HTTP/1.1\r\nX-KV-After: 7fffffffffff0000.00000000", "504 "),
     ] {
         let response = cluster.request(A, &format!("{head}\r\nHost: node\r\n\r\n"));
         assert!(response.starts_with(status), "{head}: {response}");
@@ -46,12 +40,6 @@ fn each_failure_is_counted_and_its_kind_is_logged_once_by_each_core() {
     let status = cluster.request(A, &get("/cluster"));
     assert!(status.contains(r#""failures":10"#), "{status}");
     let lines = logged_failures(&cluster);
-    assert!(
-        lines.len() as u64 <= cluster.metric(A, "cores"),
-        "{lines:?}"
-    );
-    assert!(
-        lines[0].contains("503 unavailable: too few replicas"),
-        "{lines:?}"
-    );
+    assert!(lines.len() as u64 <= cluster.metric(A, "cores"), "{lines:?}");
+    assert!(lines[0].contains("503 unavailable: too few replicas"), "{lines:?}");
 }

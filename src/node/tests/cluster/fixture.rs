@@ -71,10 +71,7 @@ pub(super) struct NodeSetup {
 impl TestCluster {
     /// Creates a cluster of three nodes and initializes its disks, without starting any node.
     pub(super) fn new(seed: u64) -> TestCluster {
-        let member = |name: &str| Member {
-            name: name.to_owned(),
-            zone: String::new(),
-        };
+        let member = |name: &str| Member { name: name.to_owned(), zone: String::new() };
         TestCluster::of(seed, NAMES.map(member).into(), SHARDS)
     }
 
@@ -149,15 +146,9 @@ impl TestCluster {
         let member = |node: u16| self.identities[usize::from(node)].clone();
         let setup = self.setup(node);
         let waits = node >= self.members;
-        let listed = if waits {
-            node..node + 1
-        } else {
-            0..self.members
-        };
+        let listed = if waits { node..node + 1 } else { 0..self.members };
         for (other, Member { name, .. }) in (0..).zip(&self.identities) {
-            setup
-                .address_cache
-                .set(setup.address_cache.enter(name), vec![address(other)]);
+            setup.address_cache.set(setup.address_cache.enter(name), vec![address(other)]);
         }
         let topology = Topology::new(listed.map(member).collect(), self.replication_factor, 10);
         let mut config = config(setup.shards.get());
@@ -268,9 +259,7 @@ impl TestCluster {
     /// Returns a metric of a node, summed over its cores.
     pub(super) fn metric(&self, node: u16, name: &str) -> u64 {
         let metrics = self.request(node, &get("/metrics"));
-        let (_, rest) = metrics
-            .split_once(&format!("\"{name}\":"))
-            .expect("a metric");
+        let (_, rest) = metrics.split_once(&format!("\"{name}\":")).expect("a metric");
         let digits: String = rest.chars().take_while(char::is_ascii_digit).collect();
         digits.parse().expect("a number")
     }
@@ -279,9 +268,7 @@ impl TestCluster {
     pub(super) fn lose_hints(&self, node: u16) {
         let disk = self.world.disk(ip_of(node));
         let files = disk.files().into_iter().map(|(path, _)| path);
-        let hints: Vec<PathBuf> = files
-            .filter(|path| path.starts_with("/data/hints"))
-            .collect();
+        let hints: Vec<PathBuf> = files.filter(|path| path.starts_with("/data/hints")).collect();
         assert!(!hints.is_empty(), "{}", self.seed());
         for path in &hints {
             assert!(disk.remove(path), "{}: {path:?}", self.seed());
@@ -295,10 +282,7 @@ impl TestCluster {
 
     /// Returns the durable content of a file in the node's data directory, or an empty string if there is none.
     pub(super) fn file(&self, node: u16, name: &str) -> String {
-        let bytes = self
-            .world
-            .disk(ip_of(node))
-            .read_durable(&PathBuf::from("/data").join(name));
+        let bytes = self.world.disk(ip_of(node)).read_durable(&PathBuf::from("/data").join(name));
         String::from_utf8(bytes.unwrap_or_default()).expect("text")
     }
 

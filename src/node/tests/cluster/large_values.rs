@@ -20,12 +20,7 @@ fn start() -> TestCluster {
 
 fn write_all(cluster: &TestCluster, write_quorum: u8) {
     for n in 0..KEYS {
-        write(
-            cluster,
-            A,
-            (&format!("k{n}"), Some(&value(n))),
-            write_quorum,
-        );
+        write(cluster, A, (&format!("k{n}"), Some(&value(n))), write_quorum);
     }
     cluster.world.run_for(SETTLE_TIME);
 }
@@ -81,10 +76,7 @@ fn scans_for_keys_or_a_count_read_no_blob_file_on_any_replica() {
     }
     for options in ["r=1", "r=3"] {
         let count = cluster.request(A, &get(&format!("/scan?count=true&{options}")));
-        assert!(
-            count.starts_with("200 ") && count.contains(&KEYS.to_string()),
-            "{count}"
-        );
+        assert!(count.starts_with("200 ") && count.contains(&KEYS.to_string()), "{count}");
     }
     assert!(disks.iter().all(|disk| disk.rotten_reads() == 0));
 }
@@ -120,10 +112,7 @@ fn sizes_exclude_metadata_and_dead_rows_and_come_from_no_blob_file() {
         ("expired", "&ttl=100ms", &long),
     ] {
         let body = format!(r#"{{"key":"{key}","value":"{value}"}}"#);
-        assert_eq!(
-            cluster.request(A, &post(&format!("/put?w=3{options}"), &body)),
-            "200 OK"
-        );
+        assert_eq!(cluster.request(A, &post(&format!("/put?w=3{options}"), &body)), "200 OK");
     }
     let deletion = cluster.request(A, &post("/delete?key=deleted&if=present", ""));
     assert_eq!(deletion, "200 Deleted");

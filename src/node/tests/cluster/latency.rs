@@ -62,35 +62,21 @@ fn others(node: u16) -> [u16; 2] {
 async fn timed(client: &mut Client, request: &str) -> (String, Duration, Option<Version>) {
     let start = client.rt.now();
     client.send(request.as_bytes()).await;
-    client
-        .net
-        .set_interest(client.token, true, false)
-        .expect("a socket");
+    client.net.set_interest(client.token, true, false).expect("a socket");
     while !client.input.windows(4).any(|it| it == b"\r\n\r\n") {
-        client
-            .net
-            .park(None, &mut |_| false)
-            .await
-            .expect("a network");
+        client.net.park(None, &mut |_| false).await.expect("a network");
         client.receive();
     }
     let took = client.rt.now().since(start);
     let head = String::from_utf8_lossy(&client.input);
-    let version = head
-        .lines()
-        .find_map(|line| Version::parse(line.strip_prefix("X-KV-Version: ")?.as_bytes()));
+    let version = head.lines().find_map(|line| Version::parse(line.strip_prefix("X-KV-Version: ")?.as_bytes()));
     let response = client.read_response(Method::Get).await;
     (response, took, version)
 }
 
 impl Scene {
     fn of(cluster: TestCluster) -> Scene {
-        Scene {
-            cluster,
-            slow: None,
-            origins: Rc::default(),
-            allows_unknown: false,
-        }
+        Scene { cluster, slow: None, origins: Rc::default(), allows_unknown: false }
     }
 
     fn new(seed: u64, on_disk: bool) -> Scene {
@@ -117,30 +103,21 @@ impl Scene {
 
     /// Runs one client at each of `nodes` for `span`, with a pause after each request. Returns the sorted latencies at
     /// each node.
-    fn load(
-        &self,
-        nodes: &[u16],
-        request: Request,
-        span: Duration,
-        pause: Duration,
-    ) -> Vec<Vec<Duration>> {
+    fn load(&self, nodes: &[u16], request: Request, span: Duration, pause: Duration) -> Vec<Vec<Duration>> {
         let (world, results) = (&self.cluster.world, Rc::new(RefCell::new(Vec::new())));
         let (until, seed) = (world.now() + span, world.seed());
         for &node in nodes {
             let (rt, results) = (self.cluster.client.clone(), Rc::clone(&results));
             let (origins, allows_unknown) = (Rc::clone(&self.origins), self.allows_unknown);
             self.cluster.client.spawn(async move {
-                let (mut client, mut times) =
-                    (Client::connect(&rt, address(node), seed), Vec::new());
+                let (mut client, mut times) = (Client::connect(&rt, address(node), seed), Vec::new());
                 while rt.now() < until {
                     let request = request(rt.entropy());
                     let (response, took, version) = timed(&mut client, &request).await;
-                    let is_expected = response.starts_with("200 ")
-                        || allows_unknown && response.contains("outcome: unknown");
+                    let is_expected =
+                        response.starts_with("200 ") || allows_unknown && response.contains("outcome: unknown");
                     assert!(is_expected, "SEED={seed}: {request}: {response}");
-                    origins
-                        .borrow_mut()
-                        .extend(version.map(|it| (request, it.origin)));
+                    origins.borrow_mut().extend(version.map(|it| (request, it.origin)));
                     times.push(took);
                     rt.sleep(pause).await;
                 }
@@ -167,12 +144,7 @@ impl Scene {
 
     /// Returns the highest median and the highest 90th percentile of the latencies at these nodes.
     fn percentiles(&self, nodes: &[u16], request: Request) -> [Duration; 2] {
-        let all = self.load(
-            nodes,
-            request,
-            Duration::from_millis(400),
-            Duration::from_millis(5),
-        );
+        let all = self.load(nodes, request, Duration::from_millis(400), Duration::from_millis(5));
         [50, 90].map(|percent| {
             let each = all.iter().map(|times| times[times.len() * percent / 100]);
             each.max().expect("a node")
@@ -183,24 +155,14 @@ impl Scene {
     fn share_of_reads(&self, node: u16, replica: u16) -> f64 {
         let misses = || [replica, node].map(|it| self.cluster.metric(it, "cache_misses"));
         let before = misses();
-        self.load(
-            &[node],
-            read,
-            Duration::from_secs(1),
-            Duration::from_millis(2),
-        );
+        self.load(&[node], read, Duration::from_secs(1), Duration::from_millis(2));
         let after = misses();
         (after[0] - before[0]) as f64 / (after[1] - before[1]) as f64
     }
 }
 
 /// Makes each member slow in turn. The others must notice that from `load`, and then serve `requests` as before.
-fn assert_others_are_not_slowed(
-    mut scene: Scene,
-    cause: Cause,
-    load: Request,
-    requests: &[Request],
-) {
+fn assert_others_are_not_slowed(mut scene: Scene, cause: Cause, load: Request, requests: &[Request]) {
     let healthy = requests.iter().map(|it| scene.percentiles(&[A, B, C], *it));
     let healthy: Vec<_> = healthy.collect();
     for slow in [A, B, C] {
@@ -227,12 +189,7 @@ fn a_distant_member_does_not_slow_requests_through_the_others() {
 #[ignore = "long run"]
 fn a_member_with_a_slow_disk_does_not_slow_requests_through_the_others() {
     assert_others_are_not_slowed(Scene::new(0, true), Cause::Disk, read, &[read]);
-    assert_others_are_not_slowed(
-        Scene::new(1, false),
-        Cause::Disk,
-        any_request,
-        &[write, create],
-    );
+    assert_others_are_not_slowed(Scene::new(1, false), Cause::Disk, any_request, &[write, create]);
 }
 
 #[test]
@@ -273,11 +230,7 @@ fn reads_stay_with_one_peer_and_return_to_it_within_seconds_of_its_recovery() {
 #[test]
 fn reads_avoid_a_member_whose_disk_hangs() {
     let scene = Scene::new(1, true);
-    scene
-        .cluster
-        .world
-        .disk(ip_of(B))
-        .slow_down(Duration::from_secs(60));
+    scene.cluster.world.disk(ip_of(B)).slow_down(Duration::from_secs(60));
     scene.load(&[A], read, NOTICE_TIME, Duration::from_millis(20));
     let [_, p90] = scene.percentiles(&[A], read);
     assert!(p90 < Duration::from_millis(5), "{p90:?}");
@@ -290,35 +243,18 @@ fn a_healthy_cluster_hedges_at_most_one_request_in_twenty() {
     for (seed, round_trip) in [(1, Duration::ZERO), (2, DELAY)] {
         let cluster = with_majorities(seed).started();
         fill(&cluster, A, "w=3", KEYS);
-        for (from, to) in [A, B, C]
-            .into_iter()
-            .flat_map(|it| others(it).map(|to| (it, to)))
-        {
-            cluster
-                .world
-                .delay_link(ip_of(from), ip_of(to), round_trip / 2);
+        for (from, to) in [A, B, C].into_iter().flat_map(|it| others(it).map(|to| (it, to))) {
+            cluster.world.delay_link(ip_of(from), ip_of(to), round_trip / 2);
         }
         let scene = Scene::of(cluster);
         for request in [read as Request, write] {
-            scene.load(
-                &[A; 4],
-                request,
-                Duration::from_secs(1),
-                Duration::from_millis(2),
-            );
+            scene.load(&[A; 4], request, Duration::from_secs(1), Duration::from_millis(2));
             let before = scene.cluster.metric(A, "hedged_requests");
-            let times = scene.load(
-                &[A; 4],
-                request,
-                Duration::from_secs(2) + 200 * round_trip,
-                Duration::from_millis(2),
-            );
+            let times =
+                scene.load(&[A; 4], request, Duration::from_secs(2) + 200 * round_trip, Duration::from_millis(2));
             let requests = times.concat().len() as u64;
             let hedged = scene.cluster.metric(A, "hedged_requests") - before;
-            assert!(
-                requests > 400 && hedged * 20 <= requests,
-                "SEED={seed}: {hedged} of {requests}"
-            );
+            assert!(requests > 400 && hedged * 20 <= requests, "SEED={seed}: {hedged} of {requests}");
         }
     }
 }
@@ -328,13 +264,8 @@ fn a_sudden_stall_of_the_preferred_peer_costs_a_read_about_a_millisecond() {
     let scene = Scene::new(1, false);
     scene.percentiles(&[A], read);
     scene.cluster.world.pause(ip_of(B));
-    let times = scene
-        .load(&[A], read, Duration::from_millis(10), POLL_PAUSE_MIN)
-        .concat();
-    assert!(
-        times.iter().all(|it| *it < Duration::from_millis(5)),
-        "{times:?}"
-    );
+    let times = scene.load(&[A], read, Duration::from_millis(10), POLL_PAUSE_MIN).concat();
+    assert!(times.iter().all(|it| *it < Duration::from_millis(5)), "{times:?}");
     assert!(scene.cluster.metric(A, "hedged_requests") > 0);
 }
 
@@ -347,17 +278,12 @@ fn a_slow_member_gets_every_write_and_answers_from_its_own_replica() {
         assert_eq!(cluster.request(A, &put(&format!("a{n}"), "v")), "200 OK");
         let (key, start) = (format!("c{n}"), cluster.world.now());
         assert_eq!(cluster.request(C, &put_with("w=1", &key, "v")), "200 OK");
-        assert!(
-            cluster.world.now().since(start) >= DELAY,
-            "the write waits for the local disk"
-        );
+        assert!(cluster.world.now().since(start) >= DELAY, "the write waits for the local disk");
         assert_eq!(read_local(cluster, C, &key), "200 v");
     }
     cluster.world.run_for(NOTICE_TIME);
     assert_eq!(cluster.metric(A, "hints_kept"), 0);
-    [A, B]
-        .into_iter()
-        .for_each(|node| cluster.world.pause(ip_of(node)));
+    [A, B].into_iter().for_each(|node| cluster.world.pause(ip_of(node)));
     for n in 0..20 {
         assert_eq!(read_local(cluster, C, &format!("a{n}")), "200 v");
     }
@@ -378,16 +304,9 @@ fn read_repair_reaches_a_distant_member() {
     let cluster = &scene.cluster;
     [A, C].into_iter().for_each(|node| cluster.boot(node));
     cluster.world.run_for(SETTLE_TIME);
-    scene.load(
-        &[B],
-        |n| read(n % 4),
-        Duration::from_secs(1),
-        POLL_PAUSE_MIN,
-    );
+    scene.load(&[B], |n| read(n % 4), Duration::from_secs(1), POLL_PAUSE_MIN);
     cluster.world.run_for(NOTICE_TIME);
-    [A, B]
-        .into_iter()
-        .for_each(|node| cluster.world.pause(ip_of(node)));
+    [A, B].into_iter().for_each(|node| cluster.world.pause(ip_of(node)));
     for n in 0..4 {
         assert_eq!(read_local(cluster, C, &format!("k{n}")), "200 new");
     }
@@ -435,26 +354,13 @@ fn reads_stay_in_their_zone_and_bytes_to_other_zones_are_counted() {
     assert_eq!(values_sent(A, &put("k0", &value)), [1, 0, 0]);
     assert_eq!(values_sent(B, &put("k0", &value)), [0, 2, 0]);
     assert_eq!(values_sent(A, &get("/scan")), [0, 0, 0]);
-    assert_eq!(
-        values_sent(B, &get("/scan")),
-        [1, 0, 0],
-        "replies count too"
-    );
+    assert_eq!(values_sent(B, &get("/scan")), [1, 0, 0], "replies count too");
     assert_eq!(cluster.request(A, &put("k0", "v")), "200 OK");
     let before = cluster.metric(A, "cross_zone_bytes");
     let scene = Scene::of(cluster);
-    let reads = scene.load(
-        &[A],
-        |_| read(0),
-        Duration::from_millis(300),
-        POLL_PAUSE_MIN,
-    );
+    let reads = scene.load(&[A], |_| read(0), Duration::from_millis(300), POLL_PAUSE_MIN);
     let sent = scene.cluster.metric(A, "cross_zone_bytes") - before;
-    assert!(
-        sent < 10 * reads[0].len() as u64,
-        "{sent} bytes for {} reads",
-        reads[0].len()
-    );
+    assert!(sent < 10 * reads[0].len() as u64, "{sent} bytes for {} reads", reads[0].len());
 }
 
 #[test]
@@ -476,8 +382,5 @@ fn every_node_shows_the_latency_of_its_peers_and_which_member_is_slow() {
     let [a, c] = [0, 2].map(|at| &status["members"][at]);
     assert_eq!(a["latency_us"].as_u64().map(|it| it / 2_000), Some(20));
     assert_eq!(a["slow_peers"][0]["name"], "c:1");
-    assert!(
-        c["latency_us"].is_null() && c["slow_peers"][0].is_null(),
-        "{c}"
-    );
+    assert!(c["latency_us"].is_null() && c["slow_peers"][0].is_null(), "{c}");
 }

@@ -32,11 +32,7 @@ impl TestCluster {
     /// Submits a membership change, and asserts that it is accepted.
     pub(super) fn request_change(&self, node: u16, request_change: &str) {
         let response = self.request(node, &post("/cluster", request_change));
-        assert!(
-            response.starts_with("202 "),
-            "{}: {request_change}: {response}",
-            self.seed()
-        );
+        assert!(response.starts_with("202 "), "{}: {request_change}: {response}", self.seed());
     }
 
     /// Submits a membership change, and waits until it has completed.
@@ -44,23 +40,13 @@ impl TestCluster {
         let before = self.metric(node, "epoch");
         self.request_change(node, change_json);
         self.world.run_for(SETTLE_TIME);
-        assert_eq!(
-            self.metric(node, "epoch"),
-            before + 2,
-            "{}: {change_json}",
-            self.seed()
-        );
+        assert_eq!(self.metric(node, "epoch"), before + 2, "{}: {change_json}", self.seed());
     }
 
     /// Asserts that a scan through `node`, with the consistency parameter `level`, returns all `KEYS` keys.
     pub(super) fn assert_has_all_keys(&self, node: u16, level: &str) {
         let scan = self.request(node, &get(&format!("/scan?prefix=k&{level}")));
-        assert_eq!(
-            scan.matches("\"k").count(),
-            KEYS,
-            "{} node {node}: {scan:.200}",
-            self.seed()
-        );
+        assert_eq!(scan.matches("\"k").count(), KEYS, "{} node {node}: {scan:.200}", self.seed());
     }
 
     /// Asserts that `node` is not ready, and rejects reads and writes with a 503 that contains `expected_text`.
@@ -84,19 +70,14 @@ impl TestCluster {
     /// Returns the node's files as a power loss at this moment would leave them.
     pub(super) fn snapshot(&self, node: u16) -> Files {
         let disk = self.world.disk(ip_of(node));
-        let files = disk
-            .files()
-            .into_iter()
-            .filter_map(|(path, _)| Some((path.clone(), disk.read_durable(&path)?)));
+        let files = disk.files().into_iter().filter_map(|(path, _)| Some((path.clone(), disk.read_durable(&path)?)));
         files.collect()
     }
 
     /// Kills the node, and replaces its data directory with `files`.
     pub(super) fn replace_files(&self, node: u16, files: &Files) {
         self.wipe(node, self.setup(node).uuid.get());
-        files
-            .iter()
-            .for_each(|(path, bytes)| self.world.disk(ip_of(node)).write(path, bytes));
+        files.iter().for_each(|(path, bytes)| self.world.disk(ip_of(node)).write(path, bytes));
     }
 
     pub(super) fn restore(&self, node: u16, files: &Files) {
@@ -113,18 +94,13 @@ fn rows_move_when_members_join_or_leave_and_old_replicas_are_cleaned_up() {
         fill(&cluster, A, "w=1", KEYS);
         let bytes = |cluster: &TestCluster| {
             (A..=C)
-                .map(|node| {
-                    cluster.metric(node, "sstable_bytes") + cluster.metric(node, "memtable_bytes")
-                })
+                .map(|node| cluster.metric(node, "sstable_bytes") + cluster.metric(node, "memtable_bytes"))
                 .collect::<Vec<_>>()
         };
         let before = bytes(&cluster);
         cluster.apply_change(B, ADD_C);
         let after = bytes(&cluster);
-        assert!(
-            after[2] > before[2] && after[0] < before[0] && after[1] < before[1],
-            "{before:?} {after:?}"
-        );
+        assert!(after[2] > before[2] && after[0] < before[0] && after[1] < before[1], "{before:?} {after:?}");
         (A..=C).for_each(|node| cluster.assert_has_all_keys(node, "r=1"));
         cluster.apply_change(A, r#"{"remove":["b:1"]}"#);
         cluster.assert_refuses(B, "is no member");
@@ -134,9 +110,7 @@ fn rows_move_when_members_join_or_leave_and_old_replicas_are_cleaned_up() {
             [A, C].into_iter().for_each(|node| cluster.boot(node));
             cluster.wait_for_health(A, "\"status\":\"ok\"");
             assert!(cluster.logged(A, "epoch 4 counts, not the flags: members=a:1,c:1"));
-            [A, C]
-                .into_iter()
-                .for_each(|node| cluster.assert_has_all_keys(node, "r=1"));
+            [A, C].into_iter().for_each(|node| cluster.assert_has_all_keys(node, "r=1"));
         }
     }
 }
@@ -167,12 +141,7 @@ fn batches_in_flight_during_an_epoch_change_are_written_completely() {
                 clients.push(client);
                 rt.sleep(Duration::from_micros(100)).await;
             }
-            assert!(
-                operator
-                    .read_response(Method::Get)
-                    .await
-                    .starts_with("202 ")
-            );
+            assert!(operator.read_response(Method::Get).await.starts_with("202 "));
             for mut client in clients {
                 let response = client.read_response(Method::Get).await;
                 assert_eq!(response, "200 Batch Processed", "SEED={seed}");
@@ -196,16 +165,10 @@ fn a_member_with_a_new_disk_is_replaced_without_a_restart() {
         cluster.wipe(B, 201);
         cluster.boot(B);
         cluster.assert_refuses(B, "another data directory");
-        let change_response =
-            cluster.request(B, &post("/cluster", r#"{"set":{"virtual_nodes":3}}"#));
-        assert!(
-            change_response.starts_with("409 ask another member"),
-            "{change_response}"
-        );
+        let change_response = cluster.request(B, &post("/cluster", r#"{"set":{"virtual_nodes":3}}"#));
+        assert!(change_response.starts_with("409 ask another member"), "{change_response}");
         cluster.apply_change(A, r#"{"replace":{"b:1":"b:1"}}"#);
-        [A, C]
-            .into_iter()
-            .for_each(|node| cluster.world.kill(ip_of(node)));
+        [A, C].into_iter().for_each(|node| cluster.world.kill(ip_of(node)));
         cluster.wait_for_health(B, "\"status\":\"degraded\"");
         cluster.assert_has_all_keys(B, "r=1");
     }
@@ -271,11 +234,7 @@ fn a_node_with_a_different_member_list_serves_nothing() {
             cluster.assert_refuses(B, "has another list of members");
             cluster.world.run_for(SETTLE_TIME);
         }
-        assert!(
-            !cluster
-                .request(A, &get("/get?key=k1"))
-                .contains("another list")
-        );
+        assert!(!cluster.request(A, &get("/get?key=k1")).contains("another list"));
         cluster.members = 2;
         cluster.boot(B);
         cluster.world.run_for(SETTLE_TIME);
@@ -303,17 +262,8 @@ fn after_a_reform_the_survivors_continue_and_the_others_stay_out() {
     fill(&cluster, A, "w=2", KEYS);
     cluster.apply_change(A, ADD_C);
     (B..=C).for_each(|node| cluster.world.kill(ip_of(node)));
-    let refused = cluster.request(
-        A,
-        &post(
-            "/cluster",
-            r#"{"remove":["b:1","c:1"],"lost":["b:1","c:1"]}"#,
-        ),
-    );
-    assert!(
-        refused.starts_with("503 nothing was changed: 1 of 3") && refused.contains("-reform"),
-        "{refused}"
-    );
+    let refused = cluster.request(A, &post("/cluster", r#"{"remove":["b:1","c:1"],"lost":["b:1","c:1"]}"#));
+    assert!(refused.starts_with("503 nothing was changed: 1 of 3") && refused.contains("-reform"), "{refused}");
     (cluster.members, cluster.reforms) = (1, true);
     cluster.boot(A);
     cluster.assert_has_all_keys(A, "r=1");

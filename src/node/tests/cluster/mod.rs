@@ -75,10 +75,7 @@ fn assert_remedy_is_logged(cluster: &TestCluster, seed: u64) {
         let remedy = format!("start {me} once with -accept-member b:1");
         assert!(cluster.logged(node, &remedy), "SEED={seed}");
         let log_of_b = cluster.setup(B).log.borrow().clone();
-        assert!(
-            cluster.logged(B, &remedy),
-            "SEED={seed}: the new node logs it too, {log_of_b:#?}"
-        );
+        assert!(cluster.logged(B, &remedy), "SEED={seed}: the new node logs it too, {log_of_b:#?}");
     }
 }
 
@@ -91,10 +88,7 @@ fn a_member_with_a_new_disk_is_refused_until_accepted_and_then_bootstrapped() {
             let request = request.replace("/put ", "/put?consistency=all ");
             assert_eq!(cluster.request(A, &request), "200 OK", "SEED={seed}");
         }
-        assert!(
-            cluster.file(A, "MEMBERS").contains(&uuid(101)),
-            "SEED={seed}"
-        );
+        assert!(cluster.file(A, "MEMBERS").contains(&uuid(101)), "SEED={seed}");
         cluster.wipe(B, 201);
         cluster.boot(B);
         for node in [A, B, C] {
@@ -105,8 +99,7 @@ fn a_member_with_a_new_disk_is_refused_until_accepted_and_then_bootstrapped() {
         let one = put_with("consistency=one", "k40", "v");
         assert_eq!(cluster.request(A, &one), "200 OK", "SEED={seed}");
         cluster.world.run_for(Duration::from_secs(5));
-        let recorded =
-            ["hints_kept", "hint_bytes", "dirty_slices"].map(|name| cluster.metric(A, name));
+        let recorded = ["hints_kept", "hint_bytes", "dirty_slices"].map(|name| cluster.metric(A, name));
         assert_eq!(recorded, [0, 0, 1], "SEED={seed}");
         assert_not_accepted(&cluster, B);
         // The identities of members survive a restart, and the rejected member counts towards no write quorum.
@@ -115,17 +108,11 @@ fn a_member_with_a_new_disk_is_refused_until_accepted_and_then_bootstrapped() {
         cluster.wait_for_health(A, "{\"name\":\"c:1\",\"state\":\"up\"}");
         let all = post("/delete?key=none&consistency=all", "");
         let refused = cluster.request(A, &all);
-        assert!(
-            refused.starts_with("503 2 of the 3"),
-            "SEED={seed}: {refused}"
-        );
+        assert!(refused.starts_with("503 2 of the 3"), "SEED={seed}: {refused}");
         let refused = cluster.request(A, &get("/get?key=k1&consistency=all"));
         let want = "503 too few replicas can be read: 2 of the 3 needed\n";
         assert_eq!(refused, want, "SEED={seed}");
-        assert!(
-            cluster.file(A, "MEMBERS").contains(&uuid(101)),
-            "SEED={seed}"
-        );
+        assert!(cluster.file(A, "MEMBERS").contains(&uuid(101)), "SEED={seed}");
 
         for node in [A, C] {
             cluster.boot_accepting(node, B);
@@ -134,10 +121,7 @@ fn a_member_with_a_new_disk_is_refused_until_accepted_and_then_bootstrapped() {
             cluster.wait_for_health(node, "\"status\":\"ok\"");
         }
         cluster.world.run_for(3 * SETTLE_TIME);
-        assert!(
-            cluster.file(A, "MEMBERS").contains(&uuid(201)),
-            "SEED={seed}"
-        );
+        assert!(cluster.file(A, "MEMBERS").contains(&uuid(201)), "SEED={seed}");
         // The new disk's identity is now stored, so it need not be accepted again.
         cluster.boot(A);
         cluster.wait_for_health(A, "\"status\":\"ok\"");
@@ -178,11 +162,7 @@ fn a_new_disk_that_any_member_refuses_causes_no_false_not_found() {
         assert!((2..15).contains(&refused), "SEED={seed}: {refused}");
         cluster.boot_accepting(C, B);
         (A..=C).for_each(|node| cluster.wait_for_health(node, "\"status\":\"ok\""));
-        let gone = |n: &u32| {
-            cluster
-                .request(A, &get(&format!("/get?key=k{n}")))
-                .starts_with("404 ")
-        };
+        let gone = |n: &u32| cluster.request(A, &get(&format!("/get?key=k{n}"))).starts_with("404 ");
         assert_eq!((0..20).filter(gone).count() as u32, refused, "SEED={seed}");
     }
 }
@@ -192,9 +172,8 @@ fn a_new_disk_that_any_member_refuses_causes_no_false_not_found() {
 fn fill(cluster: &TestCluster, node: u16, level: &str, keys: usize) {
     let value = "v".repeat(300);
     for first in (0..keys).step_by(200) {
-        let items: Vec<String> = (first..first + 200)
-            .map(|n| format!("{{\"key\":\"k{n}\",\"value\":\"{value}\"}}"))
-            .collect();
+        let items: Vec<String> =
+            (first..first + 200).map(|n| format!("{{\"key\":\"k{n}\",\"value\":\"{value}\"}}")).collect();
         let body = format!("{{\"items\":[{}]}}", items.join(","));
         let done = cluster.request(node, &post(&format!("/batch?{level}"), &body));
         assert_eq!(done, "200 Batch Processed", "{}", cluster.seed());
@@ -263,19 +242,13 @@ fn a_new_data_directory_serves_nothing_before_peers_are_probed() {
         let announced = cluster.launch(B);
         cluster.world.run_for(Duration::from_millis(700));
         let ready = cluster.request(B, &get("/ready"));
-        assert!(
-            ready.starts_with("503 ") && ready.contains("joining"),
-            "SEED={seed}: {ready}"
-        );
+        assert!(ready.starts_with("503 ") && ready.contains("joining"), "SEED={seed}: {ready}");
         assert!(!announced.get(), "SEED={seed}");
         cluster.world.heal();
         // The request waits until the peers respond. They know this node with a different data directory.
         for _ in 0..20 {
             let response = cluster.request(B, &get("/get?key=k"));
-            assert!(
-                response.contains("-accept-member b:1"),
-                "SEED={seed}: {response}"
-            );
+            assert!(response.contains("-accept-member b:1"), "SEED={seed}: {response}");
             cluster.world.run_for(Duration::from_millis(50));
         }
         assert!(announced.get(), "SEED={seed}");
@@ -285,10 +258,7 @@ fn a_new_data_directory_serves_nothing_before_peers_are_probed() {
             cluster.world.kill(ip_of(other));
         }
         cluster.boot(B);
-        assert!(
-            cluster.request(B, &get("/get?key=k")).starts_with("404"),
-            "SEED={seed}"
-        );
+        assert!(cluster.request(B, &get("/get?key=k")).starts_with("404"), "SEED={seed}");
     }
 }
 
@@ -317,11 +287,7 @@ fn dirty_slices_are_stored_before_an_accepted_identity() {
         cluster.world.run_for(3 * SETTLE_TIME);
         cluster.world.kill(ip_of(A));
         cluster.wait_for_health(B, "\"status\":\"degraded\"");
-        assert_eq!(
-            cluster.request(B, &get("/get?key=k")),
-            "200 v",
-            "SEED={seed}"
-        );
+        assert_eq!(cluster.request(B, &get("/get?key=k")), "200 v", "SEED={seed}");
     }
     assert!(missing > 0, "the crash came too late in every world");
 }
@@ -336,15 +302,9 @@ fn two_names_with_one_data_directory_are_refused() {
         cluster.wipe(C, 101);
         cluster.boot(C);
         cluster.wait_for_health(A, "{\"name\":\"c:1\",\"state\":\"mismatch\"}");
-        assert!(
-            cluster.logged(A, "c:1 and b:1 have one data directory"),
-            "SEED={seed}"
-        );
+        assert!(cluster.logged(A, "c:1 and b:1 have one data directory"), "SEED={seed}");
         cluster.wait_for_health(A, "{\"name\":\"b:1\",\"state\":\"up\"}");
-        assert!(
-            !cluster.file(A, "MEMBERS").contains("\"c:1\":"),
-            "SEED={seed}"
-        );
+        assert!(!cluster.file(A, "MEMBERS").contains("\"c:1\":"), "SEED={seed}");
     }
 }
 
@@ -358,20 +318,11 @@ fn a_failed_write_of_the_members_file_is_retried() {
         cluster.boot(B);
         cluster.wait_for_health(A, "{\"name\":\"b:1\",\"state\":\"up\"}");
         cluster.world.run_for(SETTLE_TIME);
-        assert!(
-            cluster.logged(A, "MEMBERS cannot be written"),
-            "SEED={seed}"
-        );
-        assert!(
-            !cluster.file(A, "MEMBERS").contains(&uuid(101)),
-            "SEED={seed}"
-        );
+        assert!(cluster.logged(A, "MEMBERS cannot be written"), "SEED={seed}");
+        assert!(!cluster.file(A, "MEMBERS").contains(&uuid(101)), "SEED={seed}");
         disk.heal();
         cluster.world.run_for(SETTLE_TIME);
-        assert!(
-            cluster.file(A, "MEMBERS").contains(&uuid(101)),
-            "SEED={seed}"
-        );
+        assert!(cluster.file(A, "MEMBERS").contains(&uuid(101)), "SEED={seed}");
     }
 }
 
@@ -459,15 +410,9 @@ fn locally_unreadable_rows_are_read_from_another_replica() {
         cluster.world.disk(ip_of(A)).rot_reads("/sst/", 1);
         for at in 0..60 {
             let got = cluster.request(A, &get(&format!("/get?r=1&key={}", key(at))));
-            assert!(
-                got.starts_with("200 ") && got.contains(&value),
-                "SEED={seed}: {got}"
-            );
+            assert!(got.starts_with("200 ") && got.contains(&value), "SEED={seed}: {got}");
         }
-        assert!(
-            cluster.world.disk(ip_of(A)).rotten_reads() > 20,
-            "SEED={seed}"
-        );
+        assert!(cluster.world.disk(ip_of(A)).rotten_reads() > 20, "SEED={seed}");
         cluster.world.disk(ip_of(A)).end_rot();
         // These rows exist only on A. Their absence on the other replicas must not be returned as "not found".
         cluster.stop(B);
@@ -482,29 +427,18 @@ fn locally_unreadable_rows_are_read_from_another_replica() {
         (A..=C).for_each(|node| cluster.boot(node));
         (A..=C).for_each(|node| cluster.wait_for_health(node, "\"status\":\"ok\""));
         cluster.world.disk(ip_of(A)).rot_reads("/sst/", 1);
-        let got: Vec<String> = (60..90)
-            .map(|at| cluster.request(A, &get(&format!("/get?r=1&key={}", key(at)))))
-            .collect();
+        let got: Vec<String> =
+            (60..90).map(|at| cluster.request(A, &get(&format!("/get?r=1&key={}", key(at))))).collect();
         let unreadable = got.iter().filter(|got| got.starts_with("500 ")).count();
         assert!(unreadable > 5, "SEED={seed}: {got:#?}");
-        assert!(
-            !got.iter().any(|got| got.starts_with("404 ")),
-            "SEED={seed}: {got:#?}"
-        );
+        assert!(!got.iter().any(|got| got.starts_with("404 ")), "SEED={seed}: {got:#?}");
         // Without the other replicas, an unreadable row is an error and never a 404.
         cluster.world.kill(ip_of(B));
         cluster.world.kill(ip_of(C));
-        let alone: Vec<String> = (0..60)
-            .map(|at| cluster.request(A, &get(&format!("/get?r=1&key={}", key(at)))))
-            .collect();
-        assert!(
-            alone.iter().any(|got| got.starts_with("50")),
-            "SEED={seed}: {alone:#?}"
-        );
-        assert!(
-            !alone.iter().any(|got| got.starts_with("404 ")),
-            "SEED={seed}: {alone:#?}"
-        );
+        let alone: Vec<String> =
+            (0..60).map(|at| cluster.request(A, &get(&format!("/get?r=1&key={}", key(at))))).collect();
+        assert!(alone.iter().any(|got| got.starts_with("50")), "SEED={seed}: {alone:#?}");
+        assert!(!alone.iter().any(|got| got.starts_with("404 ")), "SEED={seed}: {alone:#?}");
     }
 }
 
@@ -531,10 +465,7 @@ fn an_unauthenticated_peer_is_rejected_for_a_long_frame() {
     cluster.secret = Secret::new(b"correct horse battery").ok();
     let cluster = cluster.started();
     let mut long = Vec::new();
-    let message = Message::Read {
-        key: &[b'k'; 1000],
-        digest_only: true,
-    };
+    let message = Message::Read { key: &[b'k'; 1000], digest_only: true };
     frame::put(&mut long, 1, &message);
     let (rt, handshake_request) = (cluster.client.clone(), handshake_request(&cluster));
     cluster.world.run(&cluster.client, async move {
@@ -558,10 +489,7 @@ fn a_handshake_pipelined_after_a_large_response_is_handled() {
         let value = "v".repeat(OUTPUT_BYTES_HIGH + 1);
         assert_eq!(cluster.request(A, &put("large", &value)), "200 OK");
         assert_eq!(cluster.request(A, &put("small", "s")), "200 OK");
-        let (rt, both) = (
-            cluster.client.clone(),
-            get("/get?key=large") + &handshake_request(&cluster),
-        );
+        let (rt, both) = (cluster.client.clone(), get("/get?key=large") + &handshake_request(&cluster));
         let response = cluster.world.run(&cluster.client, async move {
             let mut client = Client::connect(&rt, address(A), seed);
             assert!(client.request(&both).await.ends_with(&value), "SEED={seed}");
@@ -602,14 +530,8 @@ fn a_peer_going_down_and_coming_back_is_logged_once_each() {
         cluster.world.run_for(SETTLE_TIME);
         let log = cluster.setup(A).log.borrow();
         assert_eq!(log.len(), 2, "SEED={seed}: {log:#?}");
-        assert!(
-            log[0].starts_with("peer b:1 is down: "),
-            "SEED={seed}: {log:#?}"
-        );
-        assert!(
-            log[1].starts_with("peer b:1 is back after "),
-            "SEED={seed}: {log:#?}"
-        );
+        assert!(log[0].starts_with("peer b:1 is down: "), "SEED={seed}: {log:#?}");
+        assert!(log[1].starts_with("peer b:1 is back after "), "SEED={seed}: {log:#?}");
     }
 }
 
@@ -618,8 +540,7 @@ fn a_member_is_found_when_its_address_becomes_known_and_when_it_moves() {
     for seed in seeds(6) {
         let mut cluster = TestCluster::new(seed);
         let nowhere = SocketAddr::new(World::ip(77), PORT);
-        cluster.nodes[usize::from(A)].address_cache =
-            [vec![], vec![], vec![nowhere]].into_iter().collect();
+        cluster.nodes[usize::from(A)].address_cache = [vec![], vec![], vec![nowhere]].into_iter().collect();
         for node in [A, B, C] {
             cluster.boot(node);
         }
@@ -629,10 +550,7 @@ fn a_member_is_found_when_its_address_becomes_known_and_when_it_moves() {
         cluster.wait_for_health(A, &down("c:1"));
         let address_cache = &cluster.setup(A).address_cache;
         let to_resolve = address_cache.take_pending();
-        assert!(
-            to_resolve.contains(&usize::from(C)),
-            "SEED={seed}: {to_resolve:?}"
-        );
+        assert!(to_resolve.contains(&usize::from(C)), "SEED={seed}: {to_resolve:?}");
         assert!(address_cache.set(usize::from(B), vec![address(B)]));
         assert!(address_cache.set(usize::from(C), vec![address(C)]));
         cluster.wait_for_health(A, "\"status\":\"ok\"");
@@ -640,10 +558,6 @@ fn a_member_is_found_when_its_address_becomes_known_and_when_it_moves() {
         // cache has none.
         address_cache.take_pending();
         cluster.world.run_for(SETTLE_TIME);
-        assert_eq!(
-            address_cache.take_pending(),
-            [usize::from(A)],
-            "SEED={seed}"
-        );
+        assert_eq!(address_cache.take_pending(), [usize::from(A)], "SEED={seed}");
     }
 }

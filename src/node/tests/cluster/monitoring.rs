@@ -15,11 +15,8 @@ use crate::rt::sim::World;
 /// Returns a cluster in which only node A, which has two cores, logs about requests.
 fn monitored(token: Option<&'static str>) -> TestCluster {
     let mut cluster = TestCluster::new(1);
-    let monitor = MonitorConfig {
-        audits: true,
-        slow_request: Some(Duration::from_millis(400)),
-        ..MonitorConfig::default()
-    };
+    let monitor =
+        MonitorConfig { audits: true, slow_request: Some(Duration::from_millis(400)), ..MonitorConfig::default() };
     cluster.world.end_stalls();
     cluster.adjust = Box::new(move |config| {
         if config.listen == [address(A)] {
@@ -41,10 +38,7 @@ fn take_lines(cluster: &TestCluster, start: &str) -> Vec<String> {
 
 fn assert_waited_for(cluster: &TestCluster, cause: &str) {
     let lines = take_lines(cluster, "slow request");
-    assert!(
-        lines.len() == 1 && lines[0].ends_with(&format!("waited for {cause}")),
-        "{cause}: {lines:?}"
-    );
+    assert!(lines.len() == 1 && lines[0].ends_with(&format!("waited for {cause}")), "{cause}: {lines:?}");
     cluster.world.run_for(Duration::from_millis(600));
 }
 
@@ -58,29 +52,16 @@ fn top_counts_each_request_once_and_names_the_members_that_it_lacks() {
     let long = "k".repeat(4000);
     cluster.request(B, &put_all("", (0..6).map(|it| format!("{it}{long}"))));
     cluster.request(C, &get("/mget?key=hot&key=cold"));
-    let top =
-        |target| serde_json::from_str::<Value>(&cluster.request(A, &get(target))[4..]).unwrap();
-    assert_eq!(
-        top("/top")["keys"],
-        json!([{"key": "hot", "reads": 3, "writes": 3}])
-    );
+    let top = |target| serde_json::from_str::<Value>(&cluster.request(A, &get(target))[4..]).unwrap();
+    assert_eq!(top("/top")["keys"], json!([{"key": "hot", "reads": 3, "writes": 3}]));
     let all = top("/top?cluster=true");
-    assert_eq!(
-        all["keys"][0],
-        json!({"key": "hot", "reads": 6, "writes": 5})
-    );
+    assert_eq!(all["keys"][0], json!({"key": "hot", "reads": 6, "writes": 5}));
     assert_eq!(all["keys"][1]["key"], format!("0{long}"));
-    assert_eq!(
-        all["clients"],
-        json!([{"client": World::ip(CLIENTS), "name": null, "reads": 7, "writes": 11}])
-    );
+    assert_eq!(all["clients"], json!([{"client": World::ip(CLIENTS), "name": null, "reads": 7, "writes": 11}]));
     assert_eq!(all["missing"], json!([]));
     cluster.world.pause(ip_of(C));
     let partial = top("/top?cluster=true");
-    assert_eq!(
-        (&partial["missing"], &partial["reads"]),
-        (&json!(["c:1"]), &json!(4))
-    );
+    assert_eq!((&partial["missing"], &partial["reads"]), (&json!(["c:1"]), &json!(4)));
 }
 
 #[test]
@@ -114,20 +95,14 @@ fn the_wait_for_memory_before_a_body_is_read_counts() {
     let cluster = monitored(None);
     let (cores, setup) = (cluster.world.boot(ip_of(A), 1), cluster.setup(A));
     let rt = cores[0].clone();
-    until_announced(
-        &cluster.world,
-        &start(cores, || cluster.config(A), &setup.log, &setup.core_results),
-    );
+    until_announced(&cluster.world, &start(cores, || cluster.config(A), &setup.log, &setup.core_results));
     cluster.wait_for_health(A, "\"status\":\"ok\"");
     let all_memory = rt.memory_pool().take(rt.memory_pool().size()).unwrap();
     rt.clone().spawn(async move {
         rt.sleep(Duration::from_secs(2)).await;
         drop(all_memory);
     });
-    assert_eq!(
-        cluster.request(A, &put("large", &"v".repeat(270_000))),
-        "200 OK"
-    );
+    assert_eq!(cluster.request(A, &put("large", &"v".repeat(270_000))), "200 OK");
     assert_waited_for(&cluster, "memory");
 }
 
@@ -138,36 +113,23 @@ fn refusals_get_one_line_a_second_from_all_cores_and_none_goes_uncounted() {
         assert!(cluster.request(A, &get("/get?key=k")).starts_with("401"));
     }
     cluster.world.run_for(Duration::from_secs(2));
-    let first = format!(
-        "refused token: GET /get from {}: status 401 no_token",
-        World::ip(CLIENTS)
-    );
-    assert_eq!(
-        take_lines(&cluster, "refused token"),
-        [&first, "refused tokens: 7 more since the last such line"]
-    );
+    let first = format!("refused token: GET /get from {}: status 401 no_token", World::ip(CLIENTS));
+    assert_eq!(take_lines(&cluster, "refused token"), [&first, "refused tokens: 7 more since the last such line"]);
 }
 
 #[test]
 fn a_deletion_of_a_prefix_is_logged_even_if_its_connection_breaks() {
     let cluster = monitored(None);
     cluster.world.pause(ip_of(C));
-    with_client(
-        &cluster.world,
-        &cluster.client,
-        address(A),
-        async |client: &mut Client| {
-            let requests = get("/ready") + &post("/delete?prefix=a/&consistency=all", "");
-            client.send(requests.as_bytes()).await;
-            client.read_response(Method::Get).await;
-            client.receive_for(Duration::from_millis(100)).await;
-            cluster.world.sever(CLIENTS, ip_of(A));
-        },
-    );
+    with_client(&cluster.world, &cluster.client, address(A), async |client: &mut Client| {
+        let requests = get("/ready") + &post("/delete?prefix=a/&consistency=all", "");
+        client.send(requests.as_bytes()).await;
+        client.read_response(Method::Get).await;
+        client.receive_for(Duration::from_millis(100)).await;
+        cluster.world.sever(CLIENTS, ip_of(A));
+    });
     cluster.world.run_for(Duration::from_millis(200));
     let client = World::ip(CLIENTS).to_string();
-    let line = format!(
-        "{client} asked to delete prefix \"a/\": no response, interrupted, at least 0 keys deleted"
-    );
+    let line = format!("{client} asked to delete prefix \"a/\": no response, interrupted, at least 0 keys deleted");
     assert_eq!(take_lines(&cluster, &client), [line]);
 }

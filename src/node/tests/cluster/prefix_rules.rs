@@ -76,10 +76,7 @@ fn an_expired_value_counts_as_a_miss() {
     for (key, status) in [("k1", "404"), ("k2", "200"), ("other", "200")] {
         cluster.expect(B, &format!("GET /kv/{key}"), "", status);
     }
-    assert_eq!(
-        ["get_hits", "get_misses"].map(|name| cluster.metric(B, name)),
-        [2, 1]
-    );
+    assert_eq!(["get_hits", "get_misses"].map(|name| cluster.metric(B, name)), [2, 1]);
 }
 
 #[test]
@@ -89,11 +86,7 @@ fn a_rule_lowers_the_level_only_of_its_own_keys() {
     cluster.stop(C);
     cluster.expect(A, "PUT /kv/k", "v", "200");
     cluster.expect(A, "GET /scan?prefix=k", "", "200");
-    for line in [
-        "GET /mget?key=k&key=a",
-        "GET /kv/k?r=2",
-        "PUT /kv/k?if=present",
-    ] {
+    for line in ["GET /mget?key=k&key=a", "GET /kv/k?r=2", "PUT /kv/k?if=present"] {
         cluster.expect(A, line, "", "50");
     }
 }

@@ -16,21 +16,13 @@ fn assert_no_false_not_found(cluster: &TestCluster, node: u16, round: usize) -> 
     for n in (round % 7..KEYS).step_by(KEYS / 20) {
         let response = cluster.request(node, &get(&format!("/get?r=1&key=k{n}")));
         let is_valid = response.starts_with("200 v") || response.starts_with("503 ");
-        assert!(
-            is_valid || response == "reset",
-            "{} node {node} k{n}: {response}",
-            cluster.seed()
-        );
+        assert!(is_valid || response == "reset", "{} node {node} k{n}: {response}", cluster.seed());
         found += usize::from(response.starts_with("200 "));
     }
     let scan = cluster.request(node, &get("/scan?r=1&start=k5&end=k50"));
     let rows = scan.matches("\"k5").count();
     let is_valid = scan.starts_with("503 ") || rows == 2;
-    assert!(
-        is_valid || scan == "reset",
-        "{} node {node}: {rows} rows, {scan}",
-        cluster.seed()
-    );
+    assert!(is_valid || scan == "reset", "{} node {node}: {rows} rows, {scan}", cluster.seed());
     found
 }
 
@@ -38,8 +30,7 @@ fn assert_no_false_not_found(cluster: &TestCluster, node: u16, round: usize) -> 
 #[ignore = "long run"]
 fn a_bootstrapping_member_lets_other_replicas_serve_its_reads() {
     let (mut filling, mut alone) = (0, 0);
-    let is_bootstrapping =
-        |cluster: &TestCluster| cluster.file(B, "MEMBERS").contains("\"lacks\":");
+    let is_bootstrapping = |cluster: &TestCluster| cluster.file(B, "MEMBERS").contains("\"lacks\":");
     for seed in 0..8 {
         let cluster = TestCluster::running(seed);
         fill(&cluster, A, "w=3", KEYS);
@@ -105,9 +96,7 @@ fn restarting_with_another_member_list_rebalances_the_rows() {
             // Start the old members first, because a new member that starts alone cannot know that any rows exist.
             for node in A..members {
                 cluster.launch(node);
-                cluster
-                    .world
-                    .run_for(Duration::from_millis(500 * (seed / 4)));
+                cluster.world.run_for(Duration::from_millis(500 * (seed / 4)));
             }
             for round in 0..40 {
                 cluster.world.run_for(Duration::from_millis(50));

@@ -30,9 +30,7 @@ fn damage_table_of(cluster: &TestCluster, node: u16, key: &str) {
     let begins = |path: &PathBuf| {
         let bytes = disk.read_durable(path).unwrap_or_default();
         let start = &bytes[..bytes.len().min(100)];
-        start
-            .windows(key.len())
-            .any(|found| found == key.as_bytes())
+        start.windows(key.len()).any(|found| found == key.as_bytes())
     };
     let mut tables: Vec<PathBuf> = disk.files().into_iter().map(|(path, _)| path).collect();
     tables.retain(|path| path.to_string_lossy().contains("/sst/") && begins(path));
@@ -73,21 +71,14 @@ fn an_old_hint_resurrects_no_deleted_key() {
         cluster.world.run_for(3 * SETTLE_TIME);
         assert_eq!(cluster.metric(A, "hint_bytes"), 0, "SEED={seed}");
         for node in [A, B, C] {
-            assert_eq!(
-                read_local(&cluster, node, "gone"),
-                "404 Not Found\n",
-                "SEED={seed}"
-            );
+            assert_eq!(read_local(&cluster, node, "gone"), "404 Not Found\n", "SEED={seed}");
         }
         let before = cluster.metric(A, "dirty_slices");
         assert_eq!(before, 0, "SEED={seed}");
         cluster.world.kill(ip_of(A));
         cluster.world.kill(ip_of(C));
         cluster.wait_for_health(B, "\"status\":\"degraded\"");
-        assert!(
-            read_local(&cluster, B, "k7").starts_with("200 v"),
-            "SEED={seed}"
-        );
+        assert!(read_local(&cluster, B, "k7").starts_with("200 v"), "SEED={seed}");
     }
 }
 
@@ -118,9 +109,7 @@ fn a_non_replica_keeps_hints_however_long_a_member_is_down() {
         cluster.world.kill(ip_of(node));
         wait_for_peer_state(&cluster, B, node, "down");
     }
-    let got: Vec<String> = (0..60)
-        .map(|at| read_local(&cluster, B, &format!("key{at}")))
-        .collect();
+    let got: Vec<String> = (0..60).map(|at| read_local(&cluster, B, &format!("key{at}"))).collect();
     let found = got.iter().filter(|got| *got == "200 v").count();
     let missing = got.iter().filter(|got| got.starts_with("404 ")).count();
     assert!(found > 20 && missing == 0, "{found} {missing}: {got:#?}");
@@ -152,9 +141,7 @@ fn handoff_continues_past_a_corrupt_block() {
         assert!(cluster.logged(A, "damaged at byte"), "SEED={seed}");
         cluster.world.kill(ip_of(A));
         cluster.wait_for_health(B, "\"status\":\"degraded\"");
-        let got: Vec<String> = (0..KEYS)
-            .map(|at| read_local(&cluster, B, &format!("key{at:03}")))
-            .collect();
+        let got: Vec<String> = (0..KEYS).map(|at| read_local(&cluster, B, &format!("key{at:03}"))).collect();
         let found = got.iter().filter(|got| got.starts_with("200 ")).count();
         assert!(found < KEYS, "SEED={seed}: nothing was damaged");
         assert!(got[KEYS - 1].starts_with("200 "), "SEED={seed}: {found}");
@@ -241,10 +228,7 @@ fn an_anti_entropy_pass_without_a_member_counts_as_incomplete() {
     cluster.world.run_for(SETTLE_TIME);
     let after = passes();
     assert!(before[0] > 0, "{before:?}");
-    assert!(
-        after[0] == before[0] && after[1] > before[1],
-        "{before:?} {after:?}"
-    );
+    assert!(after[0] == before[0] && after[1] > before[1], "{before:?} {after:?}");
 }
 
 /// A flipped bit in a table loses nothing permanently. The other replicas send the block's rows, including tombstones.

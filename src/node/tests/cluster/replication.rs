@@ -29,12 +29,7 @@ fn target(path: &str, key: &str, level: &str) -> String {
 }
 
 /// Writes a key, or deletes it if there is no value, with W = `write_quorum`.
-pub(super) fn write(
-    cluster: &TestCluster,
-    node: u16,
-    (key, value): (&str, Option<&str>),
-    write_quorum: u8,
-) {
+pub(super) fn write(cluster: &TestCluster, node: u16, (key, value): (&str, Option<&str>), write_quorum: u8) {
     let request = match value {
         Some(value) => {
             let body = serde_json::json!({ "key": key, "value": value }).to_string();
@@ -43,11 +38,7 @@ pub(super) fn write(
         None => post(&target("/delete", key, &format!("w={write_quorum}")), ""),
     };
     let response = cluster.request(node, &request);
-    assert!(
-        response.starts_with("200 "),
-        "{}: {response}",
-        cluster.seed()
-    );
+    assert!(response.starts_with("200 "), "{}: {response}", cluster.seed());
 }
 
 /// Reads a key with R=1, which uses the node's local replica if it has one.
@@ -58,10 +49,7 @@ pub(super) fn read_local(cluster: &TestCluster, node: u16, key: &str) -> String 
 /// Waits until the `/health` of `node` reports the peer `other` in this state.
 pub(super) fn wait_for_peer_state(cluster: &TestCluster, node: u16, other: u16, state: &str) {
     let name = NAMES[usize::from(other)];
-    cluster.wait_for_health(
-        node,
-        &format!("{{\"name\":\"{name}\",\"state\":\"{state}\"}}"),
-    );
+    cluster.wait_for_health(node, &format!("{{\"name\":\"{name}\",\"state\":\"{state}\"}}"));
 }
 
 /// Two nodes miss a write and a deletion, come back, and store newer values. The node that holds their hints then comes
@@ -93,12 +81,8 @@ fn late_hints_do_not_overwrite_newer_values() {
             cluster.boot(A);
             cluster.world.run_for(SETTLE_TIME);
             assert!(cluster.metric(A, "hints_replayed") >= 4, "SEED={seed}");
-            let replica_values =
-                ALL.map(|node| ["put", "deleted"].map(|key| read_local(&cluster, node, key)));
-            replica_values
-                .as_flattened()
-                .iter()
-                .all(|value_read| value_read == "200 new")
+            let replica_values = ALL.map(|node| ["put", "deleted"].map(|key| read_local(&cluster, node, key)));
+            replica_values.as_flattened().iter().all(|value_read| value_read == "200 new")
         });
     }
 }
@@ -171,10 +155,7 @@ fn the_last_duplicate_key_of_a_batch_wins_on_all_replicas() {
         let body = format!("{{\"items\":[{}]}}", items.join(","));
         let response = cluster.request(A, &post("/batch?w=3", &body));
         assert_eq!(response, "200 Batch Processed", "SEED={seed}");
-        for (node, key) in ALL
-            .into_iter()
-            .flat_map(|node| (0..20).map(move |key| (node, key)))
-        {
+        for (node, key) in ALL.into_iter().flat_map(|node| (0..20).map(move |key| (node, key))) {
             let value_read = read_local(&cluster, node, &format!("k{key}"));
             assert_eq!(value_read, "200 1", "SEED={seed} node {node} k{key}");
         }
@@ -185,28 +166,9 @@ fn the_last_duplicate_key_of_a_batch_wins_on_all_replicas() {
 /// metadata.
 #[test]
 fn keys_and_values_are_opaque_between_nodes() {
-    const KEYS: [&str; 12] = [
-        "a b",
-        "a+b",
-        "a&b=c",
-        "100%",
-        "%41",
-        "A",
-        "x#y",
-        "k?key=z",
-        "../up/_/:",
-        "\"q\"\\",
-        "é\u{1f600}",
-        " ",
-    ];
-    const VALUES: [&str; 6] = [
-        "__DELETED__",
-        "",
-        "null",
-        "{\"ts\":0}",
-        "\u{fffd}",
-        "\u{0}\u{1}",
-    ];
+    const KEYS: [&str; 12] =
+        ["a b", "a+b", "a&b=c", "100%", "%41", "A", "x#y", "k?key=z", "../up/_/:", "\"q\"\\", "é\u{1f600}", " "];
+    const VALUES: [&str; 6] = ["__DELETED__", "", "null", "{\"ts\":0}", "\u{fffd}", "\u{0}\u{1}"];
     let cluster = TestCluster::running(1);
     for (at, key) in KEYS.iter().enumerate() {
         let value = VALUES[at % VALUES.len()];
@@ -218,26 +180,16 @@ fn keys_and_values_are_opaque_between_nodes() {
     for (at, key) in KEYS.iter().enumerate() {
         let value = format!("200 {}", VALUES[at % VALUES.len()]);
         for node in ALL {
-            assert_eq!(
-                read_local(&cluster, node, key),
-                value,
-                "{key} at node {node}"
-            );
+            assert_eq!(read_local(&cluster, node, key), value, "{key} at node {node}");
             let all = cluster.request(node, &get(&target("/get", key, "r=3")));
             assert_eq!(all, value, "{key} of all at node {node}");
         }
     }
     cluster.world.run_for(SETTLE_TIME);
-    assert_eq!(
-        syncs(),
-        before,
-        "a replica was asked for another key, and repaired"
-    );
+    assert_eq!(syncs(), before, "a replica was asked for another key, and repaired");
     for (at, key) in KEYS.iter().enumerate() {
         write(&cluster, ALL[(at + 1) % 3], (key, None), 3);
-        let left = KEYS
-            .iter()
-            .filter(|key| read_local(&cluster, A, key).starts_with("200 "));
+        let left = KEYS.iter().filter(|key| read_local(&cluster, A, key).starts_with("200 "));
         assert_eq!(left.count(), KEYS.len() - at - 1, "after {key}");
     }
 }
@@ -337,10 +289,7 @@ fn a_coordinator_whose_own_disk_refuses_a_write_gets_it_later() {
         cluster.wait_for_health(A, "\"status\":\"degraded\"");
         for key in &keys {
             let value_read = read_local(&cluster, A, key);
-            assert!(
-                value_read == format!("200 {value}"),
-                "SEED={seed} {key}: {value_read:.40}"
-            );
+            assert!(value_read == format!("200 {value}"), "SEED={seed} {key}: {value_read:.40}");
         }
     }
 }
@@ -364,11 +313,7 @@ fn a_write_wins_over_rows_that_its_coordinator_has_stored_or_returned() {
         }
         cluster.world.run_for(SETTLE_TIME);
         for key in &keys {
-            assert_eq!(
-                read_local(&cluster, A, key),
-                "200 second",
-                "SEED={seed} {key}"
-            );
+            assert_eq!(read_local(&cluster, A, key), "200 second", "SEED={seed} {key}");
         }
         // This version is too far ahead for A's clock to follow when it arrives, but no longer when it is read.
         cluster.kill_until_clock_forgotten(B);
@@ -378,11 +323,7 @@ fn a_write_wins_over_rows_that_its_coordinator_has_stored_or_returned() {
         cluster.world.run_for(Duration::from_millis(2_700));
         assert_eq!(read_local(&cluster, A, "shown"), "200 first", "SEED={seed}");
         write(&cluster, A, ("shown", Some("second")), 2);
-        assert_eq!(
-            read_local(&cluster, A, "shown"),
-            "200 second",
-            "SEED={seed}"
-        );
+        assert_eq!(read_local(&cluster, A, "shown"), "200 second", "SEED={seed}");
     }
 }
 
@@ -398,11 +339,7 @@ fn most_reads_with_r_1_contact_one_replica() {
         fill(&cluster, A, "w=2", KEYS);
         cluster.world.run_for(SETTLE_TIME);
         // Without a block cache, every read of a replica causes the same number of cache misses.
-        let misses = || -> u64 {
-            ALL.map(|node| cluster.metric(node, "cache_misses"))
-                .iter()
-                .sum()
-        };
+        let misses = || -> u64 { ALL.map(|node| cluster.metric(node, "cache_misses")).iter().sum() };
         let cost = |level: &str| {
             let before = misses();
             for (node, key) in ALL.into_iter().flat_map(|n| (0..KEYS).map(move |k| (n, k))) {
@@ -427,10 +364,7 @@ fn a_partially_failed_batch_lists_the_failed_items() {
         wait_for_peer_state(&cluster, A, C, "down");
         // One key appears twice. Only its last item counts, whether or not it is written.
         let keys: Vec<String> = (0..40).chain([7]).map(|key| format!("k{key}")).collect();
-        let items: Vec<String> = keys
-            .iter()
-            .map(|key| format!("{{\"key\":\"{key}\",\"value\":\"v\"}}"))
-            .collect();
+        let items: Vec<String> = keys.iter().map(|key| format!("{{\"key\":\"{key}\",\"value\":\"v\"}}")).collect();
         let body = format!("{{\"items\":[{}]}}", items.join(","));
         let request = post("/batch", &body);
         let json = request.replacen("\r\n", "\r\nAccept: application/json\r\n", 1);
@@ -442,16 +376,10 @@ fn a_partially_failed_batch_lists_the_failed_items() {
             .unwrap_or_else(|why| panic!("SEED={seed}: {why}: {response}"));
         let dead = |at: &usize| *at != 7 && read_local(&cluster, A, &keys[*at]).starts_with("503 ");
         let expected: Vec<usize> = (0..keys.len()).filter(dead).collect();
-        assert!(
-            (5..30).contains(&expected.len()),
-            "SEED={seed}: {expected:?}"
-        );
+        assert!((5..30).contains(&expected.len()), "SEED={seed}: {expected:?}");
         assert_eq!(failed, expected, "SEED={seed}");
         let plain = cluster.request(A, &request);
-        let count = format!(
-            "{} of 40 items failed (the others are stored): ",
-            expected.len()
-        );
+        let count = format!("{} of 40 items failed (the others are stored): ", expected.len());
         assert!(plain.contains(&count), "SEED={seed}: {plain}");
     }
 }
@@ -483,10 +411,7 @@ fn anti_entropy_continues_past_a_corrupt_block() {
             got.starts_with("200 ")
         };
         let found = (0..KEYS).filter(found).count();
-        assert!(
-            (KEYS * 3 / 4..KEYS).contains(&found),
-            "SEED={seed}: {found}"
-        );
+        assert!((KEYS * 3 / 4..KEYS).contains(&found), "SEED={seed}: {found}");
         assert!(cluster.metric(A, "repair_passes_cut") > 0, "SEED={seed}");
     }
 }
@@ -514,15 +439,10 @@ fn writes_acknowledged_by_a_busy_coordinator_are_readable_through_it() {
         cluster.world.run_for(Duration::from_millis(10));
     }
     let results = results.take();
-    let refused = results
-        .iter()
-        .filter(|(written, _)| written.starts_with("503 "));
+    let refused = results.iter().filter(|(written, _)| written.starts_with("503 "));
     assert!(refused.count() > 0, "the node was never busy");
     for (written, read) in results {
-        assert!(
-            written.starts_with("503 ") || read == 4 + value.len(),
-            "{written}, then {read} bytes"
-        );
+        assert!(written.starts_with("503 ") || read == 4 + value.len(), "{written}, then {read} bytes");
     }
 }
 

@@ -57,11 +57,7 @@ fn a_rolled_back_directory_serves_nothing_until_it_is_replaced() {
         assert!(cluster.logged(C, "has heard this node in a later state"));
         cluster.world.run_for(SETTLE_TIME);
         cluster.assert_refuses(C, "old copy");
-        assert!(
-            cluster
-                .request(A, &get("/get?key=late&r=3"))
-                .starts_with("503 ")
-        );
+        assert!(cluster.request(A, &get("/get?key=late&r=3")).starts_with("503 "));
         // After this restart no peer remembers the rollback, and only the directory itself records it.
         (A..=C).for_each(|node| cluster.boot(node));
         cluster.assert_refuses(C, "old copy");
@@ -119,16 +115,9 @@ fn a_rolled_back_generation_does_not_catch_up_during_a_partition() {
         cluster.assert_refuses(C, "old copy");
         cluster.boot(B);
         cluster.world.run_for(SETTLE_TIME);
-        assert!(
-            cluster
-                .request(B, &get("/get?key=k1&r=3"))
-                .starts_with("503 ")
-        );
+        assert!(cluster.request(B, &get("/get?key=k1&r=3")).starts_with("503 "));
         let change_request = post("/cluster", r#"{"set":{"virtual_nodes":3}}"#);
-        assert!(
-            !cluster.request(C, &change_request).starts_with("202 "),
-            "SEED={seed}"
-        );
+        assert!(!cluster.request(C, &change_request).starts_with("202 "), "SEED={seed}");
     }
 }
 
@@ -143,12 +132,7 @@ fn a_rolled_back_directory_serves_without_its_clock_file_or_other_replicas() {
         if replication_factor > 1 {
             cluster.assert_refuses(C, "old copy");
             cluster.stop(C);
-            assert!(
-                cluster
-                    .world
-                    .disk(ip_of(C))
-                    .remove(Path::new("/data/CLOCK"))
-            );
+            assert!(cluster.world.disk(ip_of(C)).remove(Path::new("/data/CLOCK")));
             cluster.boot(C);
         }
         (A..=C).for_each(|node| cluster.wait_for_health(node, "\"status\":\"ok\""));

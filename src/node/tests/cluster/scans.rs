@@ -40,12 +40,10 @@ fn scans_return(cluster: &TestCluster, node: u16, live: &[usize]) -> bool {
         if reverse {
             keys.reverse();
         }
-        [("", &keys[..]), ("&limit=2", &keys[..2])]
-            .iter()
-            .all(|(limit, keys)| {
-                let target = format!("/scan?r=2&keys=true&reverse={reverse}{limit}");
-                cluster.request(node, &get(&target)) == format!("200 {}\n", json!(keys))
-            })
+        [("", &keys[..]), ("&limit=2", &keys[..2])].iter().all(|(limit, keys)| {
+            let target = format!("/scan?r=2&keys=true&reverse={reverse}{limit}");
+            cluster.request(node, &get(&target)) == format!("200 {}\n", json!(keys))
+        })
     })
 }
 
@@ -59,20 +57,10 @@ fn a_queue_shows_no_deleted_key_in_either_direction_although_a_replica_missed_de
         let live = [100, 450, 451, 800];
         let deleted = || (0..KEYS).filter(|number| !live.contains(number));
         write(&cluster, 0..KEYS, false, 3);
-        write(
-            &cluster,
-            deleted().filter(|number| number / 300 == 1),
-            true,
-            3,
-        );
+        write(&cluster, deleted().filter(|number| number / 300 == 1), true, 3);
         cluster.world.kill(ip_of(C));
         cluster.world.run_for(SETTLE_TIME);
-        write(
-            &cluster,
-            deleted().filter(|number| number / 300 != 1),
-            true,
-            2,
-        );
+        write(&cluster, deleted().filter(|number| number / 300 != 1), true, 2);
         // The hints for C are unavailable while A is down.
         cluster.world.kill(ip_of(A));
         cluster.boot(C);

@@ -83,17 +83,13 @@ fn a_shard_that_does_not_open_is_rebuilt_from_other_replicas() {
             }
         };
         reads();
-        let new = (0..)
-            .map(|at| format!("new{at}"))
-            .find(|key| is_in_shard(key));
+        let new = (0..).map(|at| format!("new{at}")).find(|key| is_in_shard(key));
         let new = new.expect("there is one");
         write(&cluster, A, (&new, Some("v")), 2);
         let damaged_dir = format!("/data/shards/{SHARD:04}.damaged/");
         let kept = || {
             let files = cluster.world.disk(ip_of(A)).files().into_iter();
-            files
-                .filter(|(path, _)| path.starts_with(&damaged_dir))
-                .count()
+            files.filter(|(path, _)| path.starts_with(&damaged_dir)).count()
         };
         while kept() == 0 {
             cluster.world.run_for(Duration::from_millis(10));
@@ -101,10 +97,7 @@ fn a_shard_that_does_not_open_is_rebuilt_from_other_replicas() {
         write(&cluster, A, (&new, None), 2);
         reads();
         cluster.wait_for_health(A, "\"status\":\"ok\"");
-        assert!(
-            cluster.logged(A, "is kept as shards/0001.damaged"),
-            "{part}"
-        );
+        assert!(cluster.logged(A, "is kept as shards/0001.damaged"), "{part}");
         assert!(kept() > 3, "{part}");
         for node in [B, C] {
             cluster.world.kill(ip_of(node));
@@ -211,10 +204,7 @@ fn a_scan_of_all_replicas_works_as_soon_as_the_corrupt_one_is_repaired() {
         assert!(refused.starts_with("500 "), "{refused}");
     }
     for refused in scans(B) {
-        assert_eq!(
-            refused,
-            "503 too few replicas can be read: 2 of the 3 needed\n"
-        );
+        assert_eq!(refused, "503 too few replicas can be read: 2 of the 3 needed\n");
     }
     cluster.world.run_for(SETTLE_TIME);
     for rows in [A, B].map(scans).concat() {
@@ -262,11 +252,7 @@ fn reset_count(seed: u64) -> usize {
     let count = [A, B, C].iter().filter(|node| is_reset(node)).count();
     for at in (0..KEYS).filter(|_| count == 0) {
         let got = cluster.request(A, &get(&format!("/get?r=1&key={}", key(at))));
-        let expected = if is_in_shard(&key(at)) {
-            "503 "
-        } else {
-            "200 "
-        };
+        let expected = if is_in_shard(&key(at)) { "503 " } else { "200 " };
         assert!(got.starts_with(expected), "SEED={seed} {at}: {got}");
         let names_manifest = got.contains("shards/0001/MANIFEST-");
         assert_eq!(names_manifest, is_in_shard(&key(at)), "{got}");

@@ -24,9 +24,7 @@ fn the_last_request_before_shutdown_reaches_all_replicas_from_every_core() {
     for seed in (1..=sized(1, 11)).step_by(2) {
         let cluster = TestCluster::running(seed);
         assert_eq!(cluster.setup(A).cores, 2);
-        let items: Vec<String> = (0..20)
-            .map(|n| format!("{{\"key\":\"k{n}\",\"value\":\"v\"}}"))
-            .collect();
+        let items: Vec<String> = (0..20).map(|n| format!("{{\"key\":\"k{n}\",\"value\":\"v\"}}")).collect();
         let body = format!("{{\"items\":[{}]}}", items.join(","));
         let request = post(&format!("/batch?w={}", cluster.replication_factor), &body);
         let (most, last) = request.split_at(request.len() - 1);
@@ -41,21 +39,11 @@ fn the_last_request_before_shutdown_reaches_all_replicas_from_every_core() {
         cluster.world.run_for(Duration::from_millis(100));
         cluster.world.stop(ip_of(A));
         cluster.world.run_for(Duration::from_secs(1));
-        assert_eq!(
-            cluster.setup(A).core_results.borrow().len(),
-            0,
-            "SEED={seed}: it waits"
-        );
-        let response = cluster
-            .world
-            .run(&cluster.client, async move { client.request(last).await });
+        assert_eq!(cluster.setup(A).core_results.borrow().len(), 0, "SEED={seed}: it waits");
+        let response = cluster.world.run(&cluster.client, async move { client.request(last).await });
         assert_eq!(response, "200 close Batch Processed", "SEED={seed}");
         cluster.world.run_for(Duration::from_secs(3));
-        assert_eq!(
-            cluster.setup(A).core_results.borrow().len(),
-            2,
-            "SEED={seed}"
-        );
+        assert_eq!(cluster.setup(A).core_results.borrow().len(), 2, "SEED={seed}");
         cluster.world.kill(ip_of(A));
         for n in 0..20 {
             let got = cluster.request(B, &get(&format!("/get?r=2&key=k{n}")));
@@ -86,11 +74,7 @@ fn slices_marked_dirty_just_before_shutdown_are_persisted() {
 fn a_node_that_stops_before_reaching_its_peers_writes_nothing() {
     let cluster = with_majorities(1);
     cluster.launch(A);
-    assert!(
-        cluster
-            .request_when_listening(A, &get("/health"))
-            .contains("joining")
-    );
+    assert!(cluster.request_when_listening(A, &get("/health")).contains("joining"));
     let response = cluster.world.run(&cluster.client, async {
         let mut client = Client::connect(&cluster.client, address(A), 1);
         client.send(put("k", "v").as_bytes()).await;
@@ -98,16 +82,12 @@ fn a_node_that_stops_before_reaching_its_peers_writes_nothing() {
         cluster.world.stop(ip_of(A));
         client.read_response(Method::Get).await
     });
-    assert_eq!(
-        response,
-        "503 close the node is stopping; nothing was done\n"
-    );
+    assert_eq!(response, "503 close the node is stopping; nothing was done\n");
 }
 
 /// Responds to each request as an overloaded node does, and counts the requests.
 async fn refuse_all(rt: Rt, mut net: Net, refused: Rc<Cell<usize>>) {
-    const ANSWER: &[u8] =
-        b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 11\r\n\r\noverloaded\n";
+    const ANSWER: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 11\r\n\r\noverloaded\n";
     let mut events = Vec::new();
     loop {
         net.poll(&mut events).expect("poll");
@@ -166,10 +146,7 @@ fn a_rolling_restart_gated_on_ready_fails_no_request_to_running_nodes() {
                 requests_sent += 1;
                 let value = requests_sent.to_string();
                 let response = cluster.request(node, &put("k", &value));
-                assert_eq!(
-                    response, "200 OK",
-                    "SEED={seed} node {node} while {down} is away"
-                );
+                assert_eq!(response, "200 OK", "SEED={seed} node {node} while {down} is away");
                 let response = cluster.request(node, &get("/get?key=k"));
                 assert_eq!(response, format!("200 {value}"), "SEED={seed} node {node}");
             }
@@ -261,24 +238,17 @@ fn a_hung_peer_delays_shutdown_only_briefly() {
     cluster.world.pause(ip_of(B));
     cluster.world.stop(ip_of(A));
     cluster.world.run_for(Duration::from_secs(1));
-    assert_eq!(
-        cluster.setup(A).core_results.borrow().len(),
-        cluster.setup(A).cores
-    );
+    assert_eq!(cluster.setup(A).core_results.borrow().len(), cluster.setup(A).cores);
 }
 
 /// Writes rows of 2 KB to all replicas, enough for many scan pages in each shard.
 fn fill(cluster: &TestCluster, rows: usize) {
     let value = "v".repeat(2_000);
     for first in (0..rows).step_by(50) {
-        let items: Vec<String> = (first..first + 50)
-            .map(|n| format!("{{\"key\":\"k{n:04}\",\"value\":\"{value}\"}}"))
-            .collect();
+        let items: Vec<String> =
+            (first..first + 50).map(|n| format!("{{\"key\":\"k{n:04}\",\"value\":\"{value}\"}}")).collect();
         let body = format!("{{\"items\":[{}]}}", items.join(","));
-        let stored = cluster.request(
-            A,
-            &post(&format!("/batch?w={}", cluster.replication_factor), &body),
-        );
+        let stored = cluster.request(A, &post(&format!("/batch?w={}", cluster.replication_factor), &body));
         assert_eq!(stored, "200 Batch Processed", "{}", cluster.seed());
     }
 }
@@ -293,9 +263,7 @@ async fn begin_scan(cluster: &TestCluster) -> Client {
 
 /// Reads the response to a scan, and asserts that it has `rows` rows.
 fn end_scan(cluster: &TestCluster, mut client: Client, rows: usize) {
-    let response = cluster.world.run(&cluster.client, async move {
-        client.read_response(Method::Get).await
-    });
+    let response = cluster.world.run(&cluster.client, async move { client.read_response(Method::Get).await });
     let seed = cluster.seed();
     let body = response.strip_prefix("200 ").unwrap_or_else(|| {
         let start = response.chars().take(100).collect::<String>();
@@ -320,9 +288,7 @@ fn a_scan_outlives_the_restart_of_every_replica_that_it_reads() {
                 0 => cluster.stop(node),
                 _ => cluster.world.kill(ip_of(node)),
             }
-            cluster
-                .world
-                .run(&cluster.client, client.receive_more(ROWS / 6 * 2_000));
+            cluster.world.run(&cluster.client, client.receive_more(ROWS / 6 * 2_000));
             cluster.boot(node);
             cluster.wait_for_health(A, "\"status\":\"ok\"");
         }
@@ -337,10 +303,7 @@ fn double_shards(cluster: &TestCluster, node: u16) {
     let tree = |dir: &str, shard| ShardFiles {
         dir: dir.into(),
         below: PathBuf::new(),
-        owner: Owner {
-            node: setup.uuid.get(),
-            shard,
-        },
+        owner: Owner { node: setup.uuid.get(), shard },
     };
     let new_shard = |shard| NewShard {
         tree: tree("/new", shard),
@@ -348,20 +311,10 @@ fn double_shards(cluster: &TestCluster, node: u16) {
         added_rows: Vec::new(),
         is_required: true,
     };
-    let layout = Layout {
-        keys_per_block_max: 16,
-        bloom: 10,
-    };
+    let layout = Layout { keys_per_block_max: 16, bloom: 10 };
     let rt = cluster.world.boot(ip_of(node), 1).remove(0);
     let written = cluster.world.run(&rt, async {
-        let mut old = OldShards::new(
-            &rt,
-            count,
-            Partitioner::UNGROUPED,
-            layout,
-            Path::new("/scratch"),
-        )
-        .await?;
+        let mut old = OldShards::new(&rt, count, Partitioner::UNGROUPED, layout, Path::new("/scratch")).await?;
         for shard in 0..count {
             old.load(&tree("/data", shard)).await?;
         }
@@ -376,10 +329,7 @@ fn double_shards(cluster: &TestCluster, node: u16) {
     }
     for path in &paths {
         if let Ok(name) = path.strip_prefix("/new") {
-            disk.write(
-                &Path::new("/data").join(name),
-                &disk.read(path).expect("it is listed"),
-            );
+            disk.write(&Path::new("/data").join(name), &disk.read(path).expect("it is listed"));
         }
     }
 }
@@ -388,11 +338,7 @@ fn double_shards(cluster: &TestCluster, node: u16) {
 #[test]
 fn a_scan_misses_no_row_of_members_that_return_with_more_shards() {
     const ROWS: usize = 3_000;
-    let cluster = TestCluster {
-        replication_factor: 2,
-        ..TestCluster::new(0)
-    }
-    .started();
+    let cluster = TestCluster { replication_factor: 2, ..TestCluster::new(0) }.started();
     fill(&cluster, ROWS);
     let client = cluster.world.run(&cluster.client, begin_scan(&cluster));
     cluster.world.run_for(Duration::from_secs(1));

@@ -20,15 +20,10 @@ fn requests_to_a_starting_cluster_wait_and_then_succeed() {
             cluster.world.run_for(Duration::from_millis(rng.u64(1..60)));
         }
         let first = ["/put ", "/put?if=absent "][usize::from(seed >= 30)];
-        for (node, request, want) in [
-            (A, put("k", "v").replace("/put ", first), "200 OK"),
-            (C, get("/get?key=k"), "200 v"),
-        ] {
-            assert_eq!(
-                cluster.request_when_listening(node, &request),
-                want,
-                "SEED={seed}"
-            );
+        for (node, request, want) in
+            [(A, put("k", "v").replace("/put ", first), "200 OK"), (C, get("/get?key=k"), "200 v")]
+        {
+            assert_eq!(cluster.request_when_listening(node, &request), want, "SEED={seed}");
         }
     }
 }
@@ -46,9 +41,7 @@ fn a_request_for_more_replicas_than_usual_waits_for_the_last_member() {
         let mut rng = fastrand::Rng::with_seed(seed);
         cluster.launch(A);
         cluster.launch(B);
-        cluster
-            .world
-            .run_for(Duration::from_millis(rng.u64(300..900)));
+        cluster.world.run_for(Duration::from_millis(rng.u64(300..900)));
         let usual = cluster.request_when_listening(A, &get("/get?key=k"));
         assert_eq!(usual, "200 v", "SEED={seed}");
         let (request, expected) = match seed % 4 {
@@ -60,14 +53,10 @@ fn a_request_for_more_replicas_than_usual_waits_for_the_last_member() {
         let (rt, responses) = (cluster.client.clone(), Rc::new(RefCell::new(Vec::new())));
         let to = Rc::clone(&responses);
         cluster.client.spawn(async move {
-            let response = Client::connect(&rt, address(A), seed)
-                .request(&request)
-                .await;
+            let response = Client::connect(&rt, address(A), seed).request(&request).await;
             to.borrow_mut().push(response);
         });
-        cluster
-            .world
-            .run_for(Duration::from_millis(rng.u64(50..500)));
+        cluster.world.run_for(Duration::from_millis(rng.u64(50..500)));
         assert!(responses.borrow().is_empty(), "SEED={seed}: {responses:?}");
         cluster.launch(C);
         cluster.world.run_for(Duration::from_secs(3));

@@ -41,10 +41,7 @@ fn delete_keys(cluster: &TestCluster) {
         let key = format!("gone{at}");
         match at % 2 {
             0 => write(cluster, A, (&key, None), 2),
-            _ => assert_eq!(
-                cluster.request(A, &put_with("w=2&ttl=1s", &key, "new")),
-                "200 OK"
-            ),
+            _ => assert_eq!(cluster.request(A, &put_with("w=2&ttl=1s", &key, "new")), "200 OK"),
         }
     }
 }
@@ -146,10 +143,7 @@ fn the_purge_warning_names_a_down_member_until_it_is_removed() {
     assert_eq!(purge_warning["reason"], "member_down");
     assert_eq!(purge_warning["members"], json!(["c:1"]));
     let since_ms = purge_warning["since_ms"].as_u64().expect("a time");
-    assert!(
-        (killed_ms - 20_000..killed_ms).contains(&since_ms),
-        "{purge_warning}"
-    );
+    assert!((killed_ms - 20_000..killed_ms).contains(&since_ms), "{purge_warning}");
     let message = purge_warning["message"].as_str().expect("a sentence");
     assert!(message.contains("kvstore cluster remove -lost c:1"));
     assert!(cluster.metric(A, "purge_held_seconds") > GRACE.as_secs());
@@ -169,14 +163,8 @@ fn removing_a_member_is_suggested_only_when_purging_is_overdue_and_a_majority_is
         cluster.world.run_for(after);
         let warning = warning(&cluster, A);
         let message = warning["message"].as_str().expect("a sentence");
-        assert_eq!(
-            message.contains("-lost"),
-            message.contains("give up the writes")
-        );
-        (
-            warning["needs_attention"] == true,
-            message.contains("-lost"),
-        )
+        assert_eq!(message.contains("-lost"), message.contains("give up the writes"));
+        (warning["needs_attention"] == true, message.contains("-lost"))
     };
     wait_for_peer_state(&cluster, A, C, "up");
     cluster.stop(C);
@@ -240,10 +228,7 @@ fn a_snapshot_from_before_a_purge_neither_serves_nor_sends_until_replaced() {
             snapshot.retain(|(path, _)| !path.ends_with("PURGE"));
         }
         restore_c(&cluster, &snapshot);
-        assert!(
-            cluster.logged(C, "has purged tombstones up to"),
-            "SEED={seed}"
-        );
+        assert!(cluster.logged(C, "has purged tombstones up to"), "SEED={seed}");
         cluster.assert_refuses(C, "then kvstore cluster replace c:1");
         assert_eq!(keys_found(&cluster, A), 0, "SEED={seed}");
         (A..=B).for_each(|node| cluster.stop(node));
@@ -276,12 +261,7 @@ fn an_outdated_snapshot_serves_once_its_purge_file_is_removed() {
     let cluster = start_purging_cluster(0);
     restore_c(&cluster, &outdated_snapshot(&cluster));
     cluster.stop(C);
-    assert!(
-        cluster
-            .world
-            .disk(ip_of(C))
-            .remove(Path::new("/data/PURGE"))
-    );
+    assert!(cluster.world.disk(ip_of(C)).remove(Path::new("/data/PURGE")));
     cluster.boot(C);
     cluster.wait_for_health(C, "\"status\":\"ok\"");
     assert_eq!(keys_found(&cluster, C), DELETED_KEYS);
@@ -385,10 +365,7 @@ fn a_pass_does_not_count_while_rows_remain_to_be_sent_after_a_change_of_peers() 
         let slice = Partitioner::UNGROUPED.hash(key.as_bytes()).slice();
         !ring.is_replica(slice, NodeId(A))
     };
-    let key = (0..)
-        .map(|at| format!("k{at}"))
-        .find(leaves_a)
-        .expect("endless");
+    let key = (0..).map(|at| format!("k{at}")).find(leaves_a).expect("endless");
     cluster.members = 1;
     cluster.boot(A);
     write(&cluster, A, (&key, Some("v")), 1);

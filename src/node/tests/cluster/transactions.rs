@@ -29,17 +29,11 @@ fn snapshot() -> String {
 fn balances(response: &str) -> Vec<i64> {
     let body: Value = serde_json::from_str(response.strip_prefix("200 ").expect(response)).unwrap();
     let items = body["items"].as_array().unwrap().iter();
-    items
-        .map(|it| it["value"].as_str().map_or(0, |it| it.parse().unwrap()))
-        .collect()
+    items.map(|it| it["value"].as_str().map_or(0, |it| it.parse().unwrap())).collect()
 }
 
 /// Starts a client that sends these requests one after the other. Returns the list to which it adds the responses.
-fn start_client(
-    cluster: &TestCluster,
-    node: u16,
-    requests: Vec<String>,
-) -> Rc<RefCell<Vec<String>>> {
+fn start_client(cluster: &TestCluster, node: u16, requests: Vec<String>) -> Rc<RefCell<Vec<String>>> {
     let (rt, responses) = (cluster.client.clone(), Rc::new(RefCell::new(Vec::new())));
     let (list, seed) = (Rc::clone(&responses), cluster.world.seed());
     cluster.client.spawn(async move {
@@ -81,21 +75,10 @@ fn contending_transfers_and_snapshots_all_succeed_and_leave_no_records() {
             expected[to] += 1;
             transfer(from, to)
         };
-        let start = |n| {
-            start_client(
-                &cluster,
-                n % nodes,
-                (0..each).map(|_| next_transfer()).collect(),
-            )
-        };
+        let start = |n| start_client(&cluster, n % nodes, (0..each).map(|_| next_transfer()).collect());
         let clients: Vec<_> = (0..CLIENTS).map(start).collect();
         while clients.iter().any(|it| it.borrow().len() < each) {
-            assert_eq!(
-                balances(&cluster.request(A, &snapshot()))
-                    .iter()
-                    .sum::<i64>(),
-                0
-            );
+            assert_eq!(balances(&cluster.request(A, &snapshot())).iter().sum::<i64>(), 0);
         }
         assert_eq!(balances(&cluster.request(A, &snapshot())), expected);
         cluster.world.run_for(Duration::from_secs(1));
@@ -111,9 +94,7 @@ fn a_stopping_node_retries_conflicts() {
     let cluster = with_majorities(1).started();
     let start = |n: usize| start_client(&cluster, A, vec![transfer(n % 3, (n + 1) % 3)]);
     let clients: Vec<_> = (0..12).map(start).collect();
-    let others: Vec<_> = [B, C]
-        .map(|node| start_client(&cluster, node, vec![transfer(0, 1); 3]))
-        .into();
+    let others: Vec<_> = [B, C].map(|node| start_client(&cluster, node, vec![transfer(0, 1); 3])).into();
     cluster.world.run_for(Duration::from_millis(5));
     cluster.world.stop(ip_of(A));
     cluster.world.run_for(Duration::from_secs(3));
@@ -125,10 +106,7 @@ fn a_stopping_node_retries_conflicts() {
 
 /// Kills the coordinator of a transaction ever later, until it has answered. `check` gets the cluster, and returns how
 /// many of the four new values it shows.
-fn kill_coordinator_at_each_step(
-    start: impl Fn() -> TestCluster,
-    check: impl Fn(&TestCluster) -> usize,
-) {
+fn kill_coordinator_at_each_step(start: impl Fn() -> TestCluster, check: impl Fn(&TestCluster) -> usize) {
     let request = txn((0..4).map(|key| json!({"key": format!("k{key}"), "value": "new"})));
     let warm_up = txn((0..4).map(|key| json!({"key": format!("k{key}"), "value": "old"})));
     let (mut outcomes, steps) = (Vec::new(), sized(6, 60));
@@ -147,14 +125,8 @@ fn kill_coordinator_at_each_step(
         outcomes.push(check(&cluster));
     }
     outcomes.dedup();
-    assert!(
-        outcomes.iter().all(|it| [0, 4].contains(it)),
-        "{outcomes:?}"
-    );
-    assert!(
-        outcomes.starts_with(&[0]) && outcomes.ends_with(&[4]),
-        "{outcomes:?}"
-    );
+    assert!(outcomes.iter().all(|it| [0, 4].contains(it)), "{outcomes:?}");
+    assert!(outcomes.starts_with(&[0]) && outcomes.ends_with(&[4]), "{outcomes:?}");
 }
 
 fn new_values_after_ten_seconds(cluster: &TestCluster, node: u16) -> usize {
@@ -167,10 +139,7 @@ fn new_values_after_ten_seconds(cluster: &TestCluster, node: u16) -> usize {
 
 #[test]
 fn the_other_replicas_finish_the_transaction_of_a_dead_coordinator() {
-    kill_coordinator_at_each_step(
-        || with_majorities(1).started(),
-        |it| new_values_after_ten_seconds(it, B),
-    );
+    kill_coordinator_at_each_step(|| with_majorities(1).started(), |it| new_values_after_ten_seconds(it, B));
 }
 
 #[test]
@@ -179,10 +148,7 @@ fn a_restarted_node_finishes_its_transactions_and_reads_see_them_whole_at_once()
         boot_standalone(it, MemoryPool::default().size());
         // The lease is renewed in time, while the transaction that tests it waits for an intent.
         it.request(A, &put_with("ttl=300ms", "lease", "v"));
-        let items = [
-            json!({"key": "k1"}),
-            json!({"key": "lease", "if": "present"}),
-        ];
+        let items = [json!({"key": "k1"}), json!({"key": "lease", "if": "present"})];
         let guarded = start_client(it, A, vec![txn(items)]);
         it.world.run_for(Duration::from_millis(100));
         it.request(A, &put("lease", "v"));

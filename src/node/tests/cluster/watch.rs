@@ -6,9 +6,7 @@ mod transactions;
 use serde_json::Value;
 
 use super::*;
-use crate::base::limits::{
-    FEED_KEYS_MAX, FEED_LINGER, IDLE_TIMEOUT, WATCH_HEARTBEAT, WATCHES_PER_CORE_MAX,
-};
+use crate::base::limits::{FEED_KEYS_MAX, FEED_LINGER, IDLE_TIMEOUT, WATCH_HEARTBEAT, WATCHES_PER_CORE_MAX};
 use crate::http::request::Method;
 use crate::rt::memory_pool::MemoryPool;
 
@@ -28,15 +26,8 @@ impl TestCluster {
     fn open(&self, node: u16, target: &str, fields: &str) -> OpenRequest<'_> {
         let mut client = Client::connect(&self.client, address(node), self.world.seed());
         let request = format!("GET {target} HTTP/1.0\r\n{fields}\r\n");
-        self.world
-            .run(&self.client, client.send(request.as_bytes()));
-        OpenRequest {
-            cluster: self,
-            client,
-            input: Vec::new(),
-            next: String::new(),
-            version: String::new(),
-        }
+        self.world.run(&self.client, client.send(request.as_bytes()));
+        OpenRequest { cluster: self, client, input: Vec::new(), next: String::new(), version: String::new() }
     }
 
     fn set(&self, key: &str, value: &str) {
@@ -49,17 +40,11 @@ impl OpenRequest<'_> {
     /// Returns a summary of each line that arrives within `span`. Lines that carry only a resume token are omitted.
     fn events(&mut self, span: Duration) -> Vec<String> {
         let cluster = self.cluster;
-        self.input.extend(
-            cluster
-                .world
-                .run(&cluster.client, self.client.receive_for(span)),
-        );
+        self.input.extend(cluster.world.run(&cluster.client, self.client.receive_for(span)));
         let complete_len = memchr::memrchr(b'\n', &self.input).map_or(0, |at| at + 1);
         let text = String::from_utf8(self.input.drain(..complete_len).collect()).unwrap();
         let lines = text.lines().filter(|line| line.starts_with('{'));
-        lines
-            .filter_map(|line| self.summarize(&serde_json::from_str(line).unwrap()))
-            .collect()
+        lines.filter_map(|line| self.summarize(&serde_json::from_str(line).unwrap())).collect()
     }
 
     /// Records the line's resume token and version, and summarizes it as `key=value`, `-key`, its state or its error.
@@ -75,9 +60,7 @@ impl OpenRequest<'_> {
     }
 
     fn response(&mut self) -> String {
-        self.cluster
-            .world
-            .run(&self.cluster.client, self.client.read_response(Method::Get))
+        self.cluster.world.run(&self.cluster.client, self.client.read_response(Method::Get))
     }
 }
 
@@ -106,19 +89,9 @@ fn a_watch_sends_the_state_then_changes_and_can_resume() {
         let resumed = format!("/watch?prefix=p/&after={}", all.next);
         assert_eq!(cluster.open(B, &resumed, "").events(MOMENT), ["-p/a"]);
         let field = format!("Last-Event-ID: {}\r\n", all.next);
-        assert_eq!(
-            cluster
-                .open(B, "/watch?prefix=p/&after=0", &field)
-                .events(MOMENT),
-            ["-p/a"]
-        );
+        assert_eq!(cluster.open(B, "/watch?prefix=p/&after=0", &field).events(MOMENT), ["-p/a"]);
         assert_eq!(one.events(MOMENT), ["p/a=2", "-p/a"]);
-        assert_eq!(
-            cluster
-                .open(B, &resumed.replace("p/", "q"), "")
-                .events(MOMENT),
-            ["begin", "end"]
-        );
+        assert_eq!(cluster.open(B, &resumed.replace("p/", "q"), "").events(MOMENT), ["begin", "end"]);
         cluster.world.stop(ip_of(B));
         assert_eq!(all.events(MOMENT), ["-p/a", "stopping"]);
         drop(all);
@@ -139,9 +112,7 @@ fn a_watch_fails_over_to_another_replica() {
     for (lost, other) in [(B, C), (C, B)] {
         let cluster = with_replication_factor(lost.into(), 2);
         let mut all = cluster.open(A, "/watch", "");
-        let mut each: Vec<_> = (0..12)
-            .map(|key| cluster.open(A, &format!("/watch?key={key}"), ""))
-            .collect();
+        let mut each: Vec<_> = (0..12).map(|key| cluster.open(A, &format!("/watch?key={key}"), "")).collect();
         assert_eq!(all.events(MOMENT), ["begin", "end"]);
         cluster.world.pause(ip_of(lost));
         (0..12).for_each(|key| cluster.set(&key.to_string(), "v"));
@@ -149,10 +120,7 @@ fn a_watch_fails_over_to_another_replica() {
         let last = events.rsplit(|line| line == "begin").next().unwrap();
         for (key, one) in each.iter_mut().enumerate() {
             let line = format!("{key}=v");
-            assert!(
-                last.contains(&line) && one.events(MOMENT).contains(&line),
-                "{line}: {events:?}"
-            );
+            assert!(last.contains(&line) && one.events(MOMENT).contains(&line), "{line}: {events:?}");
         }
         cluster.world.kill(ip_of(other));
         assert_eq!(all.events(2 * MOMENT), ["unavailable"]);
@@ -199,23 +167,12 @@ fn a_long_poll_waits_until_the_key_changes() {
         let cluster = with_replication_factor(0, 2);
         let mut key = cluster.open(node, "/watch?key=k", "");
         let poll = |tag: &str, meanwhile: &dyn Fn()| {
-            let field = if tag.is_empty() {
-                String::new()
-            } else {
-                format!("If-None-Match: {tag}\r\n")
-            };
-            let (mut poll, since) = (
-                cluster.open(node, "/kv/k?wait=5s", &field),
-                cluster.world.now(),
-            );
+            let field = if tag.is_empty() { String::new() } else { format!("If-None-Match: {tag}\r\n") };
+            let (mut poll, since) = (cluster.open(node, "/kv/k?wait=5s", &field), cluster.world.now());
             cluster.world.run_for(MOMENT);
             meanwhile();
             let response = poll.response().replace(" close", "");
-            format!(
-                "{} after {}",
-                response.trim(),
-                cluster.world.now().since(since).as_secs()
-            )
+            format!("{} after {}", response.trim(), cluster.world.now().since(since).as_secs())
         };
         assert_eq!(poll("", &|| {}), "404 Not Found after 5");
         assert_eq!(poll("", &|| cluster.set("k", "1")), "200 1 after 0");
@@ -224,10 +181,7 @@ fn a_long_poll_waits_until_the_key_changes() {
         assert_eq!(poll(&tag, &|| cluster.set("kk", "1")), "304 after 5");
         assert_eq!(poll(&tag, &|| cluster.set("k", "2")), "200 2 after 0");
         assert_eq!(poll(&tag, &|| {}), "200 2 after 0");
-        assert_eq!(
-            poll("*", &|| cluster.set("k?ttl=2", "3")),
-            "404 Not Found after 2"
-        );
+        assert_eq!(poll("*", &|| cluster.set("k?ttl=2", "3")), "404 Not Found after 2");
         assert_eq!(poll(&tag, &|| {}), "404 Not Found after 0");
         assert_eq!(cluster.metric(node, "watches"), 1);
     }
@@ -236,13 +190,8 @@ fn a_long_poll_waits_until_the_key_changes() {
 /// Sends a read that waits for up to 5 s with the `ETag` of this version. Returns the response, and its duration in
 /// whole seconds.
 fn poll(cluster: &TestCluster, node: u16, key: &str, version: &str) -> (String, u64) {
-    let (field, since) = (
-        format!("If-None-Match: \"{version}\"\r\n"),
-        cluster.world.now(),
-    );
-    let response = cluster
-        .open(node, &format!("/kv/{key}?wait=5s"), &field)
-        .response();
+    let (field, since) = (format!("If-None-Match: \"{version}\"\r\n"), cluster.world.now());
+    let response = cluster.open(node, &format!("/kv/{key}?wait=5s"), &field).response();
     let seconds = cluster.world.now().since(since).as_secs();
     (response.replace(" close", "").trim().to_owned(), seconds)
 }
@@ -250,27 +199,15 @@ fn poll(cluster: &TestCluster, node: u16, key: &str, version: &str) -> (String, 
 /// The client knows a version that is newer than the restored backup, and that no replica has any more.
 #[test]
 fn a_long_poll_returns_immediately_after_a_restore() {
-    for (cluster, node) in [
-        (standalone(), A),
-        (TestCluster::running(0), B),
-        (with_replication_factor(1, 1), C),
-    ] {
+    for (cluster, node) in [(standalone(), A), (TestCluster::running(0), B), (with_replication_factor(1, 1), C)] {
         cluster.set("conf?consistency=all", "restored");
         cluster.request(A, &post("/delete?key=deleted&consistency=all", ""));
         let mut later = cluster.open(A, "/watch?key=later", "");
         cluster.world.run_for(MOMENT);
         cluster.set("later", "1");
         later.events(MOMENT);
-        for (key, response) in [
-            ("conf", "200 restored"),
-            ("deleted", "404 Not Found"),
-            ("absent", "404 Not Found"),
-        ] {
-            assert_eq!(
-                poll(&cluster, node, key, &later.version),
-                (response.to_owned(), 0),
-                "{key}"
-            );
+        for (key, response) in [("conf", "200 restored"), ("deleted", "404 Not Found"), ("absent", "404 Not Found")] {
+            assert_eq!(poll(&cluster, node, key, &later.version), (response.to_owned(), 0), "{key}");
         }
     }
 }
@@ -287,10 +224,7 @@ fn a_long_poll_on_a_stale_replica_keeps_waiting() {
     cluster.lose_hints(A);
     cluster.boot(B);
     cluster.world.run_for(SETTLE_TIME);
-    assert_eq!(
-        cluster.open(B, "/watch?key=k", "").events(MOMENT),
-        ["begin", "k=old", "end"]
-    );
+    assert_eq!(cluster.open(B, "/watch?key=k", "").events(MOMENT), ["begin", "k=old", "end"]);
     assert_eq!(poll(&cluster, B, "k", &key.version), ("304".to_owned(), 5));
 }
 
@@ -309,10 +243,7 @@ fn a_write_on_only_one_replica_is_not_mistaken_for_a_restore() {
         cluster.lose_hints(holder);
         [A, B, C].into_iter().for_each(|node| cluster.boot(node));
         cluster.world.run_for(SETTLE_TIME);
-        assert_eq!(
-            poll(&cluster, near, "k", &key.version),
-            ("304".to_owned(), 5)
-        );
+        assert_eq!(poll(&cluster, near, "k", &key.version), ("304".to_owned(), 5));
     }
 }
 
@@ -332,10 +263,7 @@ fn standalone_with_memory(request_bytes: u64) -> TestCluster {
 
 /// Starts or restarts the node A without a cluster.
 pub(super) fn boot_standalone(cluster: &TestCluster, request_bytes: u64) {
-    let standalone_config = || crate::node::NodeConfig {
-        cluster: None,
-        ..cluster.config(A)
-    };
+    let standalone_config = || crate::node::NodeConfig { cluster: None, ..cluster.config(A) };
     let cores = cluster.world.boot(ip_of(A), 1);
     cores[0].memory_pool().resize(request_bytes);
     let started = crate::node::tests::boot::start(
@@ -356,38 +284,20 @@ fn a_slow_watcher_uses_little_memory_and_gets_the_state_if_it_lags_too_far() {
     (0..60).for_each(|_| cluster.set("p", &value));
     assert!(cluster.metric(A, "memory_request_bytes") < 2 << 20);
     cluster.set("p", "last");
-    let items: Vec<_> = (0..FEED_KEYS_MAX)
-        .map(|key| format!(r#"{{"key":"{key}","value":""}}"#))
-        .collect();
-    cluster.request(
-        A,
-        &post("/batch", &format!(r#"{{"items":[{}]}}"#, items.join(","))),
-    );
+    let items: Vec<_> = (0..FEED_KEYS_MAX).map(|key| format!(r#"{{"key":"{key}","value":""}}"#)).collect();
+    cluster.request(A, &post("/batch", &format!(r#"{{"items":[{}]}}"#, items.join(","))));
     let events = slow.events(SETTLE_TIME);
     assert_eq!(events[events.len() - 3..], ["begin", "p=last", "end"]);
-    assert_eq!(
-        cluster
-            .open(A, "/watch?prefix=11", "")
-            .events(SETTLE_TIME)
-            .len(),
-        1111 + 2,
-        "a state of several pages"
-    );
+    assert_eq!(cluster.open(A, "/watch?prefix=11", "").events(SETTLE_TIME).len(), 1111 + 2, "a state of several pages");
 }
 
 #[test]
 #[ignore = "long run"]
 fn watches_are_limited_exempt_from_the_idle_timeout_and_cleaned_up() {
     let cluster = standalone();
-    let mut all: Vec<_> = (0..WATCHES_PER_CORE_MAX)
-        .map(|_| cluster.open(A, "/watch", ""))
-        .collect();
+    let mut all: Vec<_> = (0..WATCHES_PER_CORE_MAX).map(|_| cluster.open(A, "/watch", "")).collect();
     cluster.world.run_for(MOMENT);
-    assert!(
-        cluster
-            .request(A, &get("/watch"))
-            .starts_with("503 too many clients watch")
-    );
+    assert!(cluster.request(A, &get("/watch")).starts_with("503 too many clients watch"));
     let mut other = cluster.open(A, "/watch", "Authorization: Bearer other\r\n");
     assert_eq!(other.events(MOMENT), ["begin", "end"], "from the reserve");
     drop(other);
@@ -399,10 +309,7 @@ fn watches_are_limited_exempt_from_the_idle_timeout_and_cleaned_up() {
     assert_eq!(all[0].events(MOMENT), ["k=1"]);
     let resumed = format!("/watch?after={}", all.remove(0).next);
     cluster.world.run_for(FEED_LINGER + SETTLE_TIME);
-    assert_eq!(
-        cluster.open(A, &resumed, "").events(MOMENT),
-        ["begin", "k=1", "end"]
-    );
+    assert_eq!(cluster.open(A, &resumed, "").events(MOMENT), ["begin", "k=1", "end"]);
 }
 
 #[test]
@@ -425,15 +332,10 @@ fn lines_and_events_escape_unicode_line_separators() {
     let streams = ["", "Accept: text/event-stream\r\n"].map(|it| cluster.open(A, "/watch", it));
     cluster.set("%E2%80%A8?ttl=1", "\u{85}\u{2029}");
     for mut stream in streams {
-        let bytes = cluster
-            .world
-            .run(&cluster.client, stream.client.receive_for(4 * MOMENT));
+        let bytes = cluster.world.run(&cluster.client, stream.client.receive_for(4 * MOMENT));
         let text = String::from_utf8(bytes).unwrap();
         assert!(text.is_ascii(), "{text}");
-        for part in [
-            r#""\u2028","value":"\u0085\u2029""#,
-            r#""\u2028","deleted""#,
-        ] {
+        for part in [r#""\u2028","value":"\u0085\u2029""#, r#""\u2028","deleted""#] {
             assert!(text.contains(part), "{text}");
         }
     }
@@ -451,21 +353,10 @@ fn bad_queries_say_what_is_allowed() {
         ("/kv/k?wait=-1", "at most 10 minutes"),
     ] {
         let response = cluster.request(A, &get(target));
-        assert!(
-            response.starts_with("400 ") && response.contains(words),
-            "{response}"
-        );
+        assert!(response.starts_with("400 ") && response.contains(words), "{response}");
     }
-    assert_eq!(
-        cluster.request(A, &get("/watch").replace("GET", "HEAD")),
-        "200 "
-    );
-    assert_eq!(
-        cluster
-            .open(A, "/watch?state=no&after=%ff", "")
-            .events(MOMENT),
-        ["begin", "end"]
-    );
+    assert_eq!(cluster.request(A, &get("/watch").replace("GET", "HEAD")), "200 ");
+    assert_eq!(cluster.open(A, "/watch?state=no&after=%ff", "").events(MOMENT), ["begin", "end"]);
 }
 
 #[test]
@@ -475,10 +366,7 @@ fn a_watch_within_a_group_needs_only_its_replica() {
     for group in scans::key_groups::readable_groups(&cluster) {
         cluster.set(&format!("{group}a1"), "1");
         let mut watch = cluster.open(B, &format!("/watch?prefix={group}a"), "");
-        assert_eq!(
-            watch.events(MOMENT),
-            ["begin", &format!("{group}a1=1"), "end"]
-        );
+        assert_eq!(watch.events(MOMENT), ["begin", &format!("{group}a1=1"), "end"]);
         for name in ["b", "a2"] {
             cluster.set(&format!("{group}{name}"), "2");
         }

@@ -17,9 +17,7 @@ fn a_later_write_wins_over_a_future_version_without_affecting_other_keys() {
             assert_eq!(cluster.request(C, &put(&key, "ahead")), "200 OK");
         }
         cluster.world.set_skew_ms(ip_of(C), 0);
-        let items: Vec<_> = keys()
-            .map(|key| format!(r#"{{"key":"{key}","value":"later"}}"#))
-            .collect();
+        let items: Vec<_> = keys().map(|key| format!(r#"{{"key":"{key}","value":"later"}}"#)).collect();
         let batch = post("/batch", &format!(r#"{{"items":[{}]}}"#, items.join(",")));
         assert_eq!(cluster.request(A, &batch), "200 Batch Processed");
         for key in keys() {
@@ -39,10 +37,7 @@ fn an_expired_value_is_hidden_on_all_replicas_and_resurrects_nothing() {
         let cluster = cluster.started();
         assert_eq!(cluster.request(A, &put_with("w=3", "k", "older")), "200 OK");
         cluster.stop(C);
-        let (value, query) = (
-            "x".repeat(3000),
-            ["ttl=10", "ttl=10&if=present"][seed as usize / 2],
-        );
+        let (value, query) = ("x".repeat(3000), ["ttl=10", "ttl=10&if=present"][seed as usize / 2]);
         assert_eq!(cluster.request(A, &put_with(query, "k", &value)), "200 OK");
         assert_eq!(cluster.request(B, &get("/kv/k")), format!("200 {value}"));
         cluster.world.run_for(2 * SETTLE_TIME);
@@ -51,10 +46,7 @@ fn an_expired_value_is_hidden_on_all_replicas_and_resurrects_nothing() {
         cluster.boot(C);
         cluster.world.run_for(SETTLE_TIME);
         for node in [C, B, A] {
-            assert!(
-                cluster.request(node, &get("/kv/k?r=1")).starts_with("404"),
-                "SEED={seed}"
-            );
+            assert!(cluster.request(node, &get("/kv/k?r=1")).starts_with("404"), "SEED={seed}");
             for target in ["/scan?r=1", "/scan?r=3&reverse=true&limit=1", "/mget?key=k"] {
                 assert_eq!(cluster.request(node, &get(target)).trim_end(), "200 {}");
             }
@@ -63,10 +55,7 @@ fn an_expired_value_is_hidden_on_all_replicas_and_resurrects_nothing() {
         let before = repaired();
         cluster.world.run_for(SETTLE_TIME);
         assert_eq!(repaired(), before);
-        assert_eq!(
-            cluster.request(B, &put_with("if=absent", "k", "new")),
-            "200 OK"
-        );
+        assert_eq!(cluster.request(B, &put_with("if=absent", "k", "new")), "200 OK");
     }
 }
 
@@ -78,31 +67,18 @@ fn a_down_member_does_not_block_conditional_writes() {
     cluster.wait_for_health(A, "{\"name\":\"b:1\",\"state\":\"up\"}");
     cluster.wait_for_health(B, "{\"name\":\"a:1\",\"state\":\"up\"}");
     // No node has ever been in contact with C.
-    assert_eq!(
-        cluster.request(A, &put_with("if=absent", "k", "1")),
-        "200 OK"
-    );
+    assert_eq!(cluster.request(A, &put_with("if=absent", "k", "1")), "200 OK");
     assert!(
-        cluster
-            .request(A, &put_with("if=any&w=1", "k", "2"))
-            .starts_with("400 a conditional write needs a majority")
+        cluster.request(A, &put_with("if=any&w=1", "k", "2")).starts_with("400 a conditional write needs a majority")
     );
-    assert!(
-        cluster
-            .request(A, &put_with("if=any&w=3", "k", "2"))
-            .contains("not_applied")
-    );
+    assert!(cluster.request(A, &put_with("if=any&w=3", "k", "2")).contains("not_applied"));
     cluster.boot(C);
     cluster.wait_for_health(A, "\"status\":\"ok\"");
     cluster.stop(C);
     // A must remember C's protocol version across a restart.
     cluster.boot(A);
     cluster.world.run_for(SETTLE_TIME);
-    assert!(
-        cluster
-            .request(A, &put_with("if=absent", "k", "2"))
-            .starts_with("412")
-    );
+    assert!(cluster.request(A, &put_with("if=absent", "k", "2")).starts_with("412"));
 }
 
 #[test]
@@ -110,10 +86,7 @@ fn a_down_member_does_not_block_conditional_writes() {
 fn a_conditional_write_is_readable_through_the_same_node() {
     let cluster = TestCluster::running(3);
     for n in 0..300 {
-        assert_eq!(
-            cluster.request(n % 3, &put_with("if=absent", &format!("k{n}"), "v")),
-            "200 OK"
-        );
+        assert_eq!(cluster.request(n % 3, &put_with("if=absent", &format!("k{n}"), "v")), "200 OK");
         assert_eq!(cluster.request(n % 3, &get(&format!("/kv/k{n}"))), "200 v");
     }
 }
@@ -121,8 +94,7 @@ fn a_conditional_write_is_readable_through_the_same_node() {
 #[test]
 fn an_idempotent_retry_after_expiry_acquires_the_lock_again() {
     let cluster = with_majorities(0).started();
-    let acquire_lock =
-        put_with("if=absent&ttl=5", "lock", "me").replacen("\r\n", "\r\nIdempotency-Key: 1\r\n", 1);
+    let acquire_lock = put_with("if=absent&ttl=5", "lock", "me").replacen("\r\n", "\r\nIdempotency-Key: 1\r\n", 1);
     for _ in 0..2 {
         assert_eq!(cluster.request(A, &acquire_lock), "200 OK");
         assert_eq!(cluster.request(B, &get("/kv/lock")), "200 me");

@@ -32,10 +32,8 @@ impl TestCluster {
         default_level: ConsistencyLevel,
         gc_grace: Option<Duration>,
     ) -> TestCluster {
-        let members = zones.iter().enumerate().map(|(at, zone)| Member {
-            name: format!("n{at}:1"),
-            zone: (*zone).to_owned(),
-        });
+        let members =
+            zones.iter().enumerate().map(|(at, zone)| Member { name: format!("n{at}:1"), zone: (*zone).to_owned() });
         let replicas = replicas.map(|text| ZoneReplicas::parse(text).unwrap());
         let mut sites = TestCluster::of(1, members.collect(), 2);
         sites.gc_grace = gc_grace;
@@ -61,11 +59,7 @@ impl TestCluster {
 
     /// Starts two zones with three replicas each, in which `local_quorum` is the default.
     fn two_of_three() -> TestCluster {
-        TestCluster::in_zones(
-            TWO_SITES,
-            Some("east:3,west:3"),
-            ConsistencyLevel::LocalQuorum,
-        )
+        TestCluster::in_zones(TWO_SITES, Some("east:3,west:3"), ConsistencyLevel::LocalQuorum)
     }
 
     /// Drops all packets between the nodes that `is_inside` selects and the others.
@@ -102,36 +96,18 @@ fn a_zone_serves_every_route_while_the_other_is_cut_off_and_all_replicas_converg
     let cut_at = sites.world.now();
     sites.assert_answers(0, &put("k", "east"), 200, "OK");
     sites.assert_answers(1, &get("/get?key=k"), 200, "east");
-    sites.assert_answers(
-        1,
-        &post("/batch", r#"{"items":[{"key":"b","value":"1","ttl":900}]}"#),
-        200,
-        "Batch",
-    );
-    sites.assert_answers(
-        2,
-        &post(&format!("/delete?key=gone&{LOCAL}"), ""),
-        200,
-        "Deleted",
-    );
+    sites.assert_answers(1, &post("/batch", r#"{"items":[{"key":"b","value":"1","ttl":900}]}"#), 200, "Batch");
+    sites.assert_answers(2, &post(&format!("/delete?key=gone&{LOCAL}"), ""), 200, "Deleted");
     sites.assert_answers(2, &get("/mget?key=b&key=k"), 200, r#"{"b":"1","k":"east"}"#);
     sites.assert_answers(0, &get("/scan"), 200, r#"{"b":"1","k":"east"}"#);
     sites.assert_answers(0, &get(&format!("/kv/k?wait=5s&{LOCAL}")), 200, "east");
     sites.assert_answers(0, &put("tmp:1", "v"), 200, "OK");
-    sites.assert_answers(
-        1,
-        &post("/mget", r#"{"keys":["tmp:1"]}"#),
-        200,
-        r#"{"tmp:1":"v"}"#,
-    );
+    sites.assert_answers(1, &post("/mget", r#"{"keys":["tmp:1"]}"#), 200, r#"{"tmp:1":"v"}"#);
     sites.assert_answers(2, &post("/delete?prefix=tmp:", ""), 200, r#""deleted":1"#);
     sites.assert_answers(3, &get("/get?key=k"), 404, "");
     sites.assert_answers(3, &put("k", "west"), 200, "OK");
     let took = sites.world.now().since(cut_at);
-    assert!(
-        took < Duration::from_secs(1),
-        "a request waited for the other zone: {took:?}"
-    );
+    assert!(took < Duration::from_secs(1), "a request waited for the other zone: {took:?}");
 
     sites.world.kill(ip_of(1));
     sites.boot(1);
@@ -139,30 +115,15 @@ fn a_zone_serves_every_route_while_the_other_is_cut_off_and_all_replicas_converg
     sites.world.kill(ip_of(2));
     sites.assert_answers(1, &get("/ready"), 200, "");
     sites.assert_answers(1, &put("after", "restart"), 200, "OK");
-    sites.assert_answers(
-        1,
-        &get("/scan"),
-        200,
-        r#"{"after":"restart","b":"1","k":"east"}"#,
-    );
+    sites.assert_answers(1, &get("/scan"), 200, r#"{"after":"restart","b":"1","k":"east"}"#);
     sites.assert_answers(1, &get("/cluster"), 200, r#""available":true"#);
-    sites.assert_answers(
-        1,
-        &put_with("consistency=quorum", "k", "v"),
-        503,
-        "not_applied",
-    );
+    sites.assert_answers(1, &put_with("consistency=quorum", "k", "v"), 503, "not_applied");
 
     sites.boot(2);
     sites.world.heal();
     sites.world.run_for(SETTLE_TIME);
     for node in sites.nodes() {
-        sites.assert_answers(
-            node,
-            &get("/scan?r=1"),
-            200,
-            r#"{"after":"restart","b":"1","k":"west"}"#,
-        );
+        sites.assert_answers(node, &get("/scan?r=1"), 200, r#"{"after":"restart","b":"1","k":"west"}"#);
     }
 }
 
@@ -198,13 +159,7 @@ fn a_version_from_a_zone_that_is_cut_off_is_not_reported_as_absent() {
     sites.world.run_for(Duration::from_secs(4));
     sites.assert_answers(3, &put("k", "v"), 200, "OK");
     let row = sites.request(3, &get("/scan?format=ndjson"));
-    let version = row
-        .split("\"version\":\"")
-        .nth(1)
-        .unwrap()
-        .split('"')
-        .next()
-        .unwrap();
+    let version = row.split("\"version\":\"").nth(1).unwrap().split('"').next().unwrap();
     let after = get("/get?key=k").replacen("\r\n", &format!("\r\nX-KV-After: {version}\r\n"), 1);
     sites.assert_answers(0, &after, 504, "X-KV-After");
     sites.world.heal();
@@ -239,39 +194,14 @@ fn a_zone_with_wrong_clocks_does_not_resume_writes_when_it_is_cut_off() {
 
 #[test]
 fn local_quorum_is_refused_where_it_has_no_meaning() {
-    let sites = TestCluster::in_zones(
-        &["east", "east", "west"],
-        Some("east:2"),
-        ConsistencyLevel::Default,
-    );
-    sites.assert_answers(
-        0,
-        &put_with(&format!("{LOCAL}&if=absent"), "k", "v"),
-        400,
-        "a conditional write",
-    );
-    sites.assert_answers(
-        0,
-        &get(&format!("/watch?{LOCAL}")),
-        400,
-        "unknown parameter consistency",
-    );
-    sites.assert_answers(
-        0,
-        &post(&format!("/incr?key=n&{LOCAL}"), ""),
-        400,
-        "a conditional write",
-    );
+    let sites = TestCluster::in_zones(&["east", "east", "west"], Some("east:2"), ConsistencyLevel::Default);
+    sites.assert_answers(0, &put_with(&format!("{LOCAL}&if=absent"), "k", "v"), 400, "a conditional write");
+    sites.assert_answers(0, &get(&format!("/watch?{LOCAL}")), 400, "unknown parameter consistency");
+    sites.assert_answers(0, &post(&format!("/incr?key=n&{LOCAL}"), ""), 400, "a conditional write");
     let requests = [
         put_with(LOCAL, "k", "v"),
-        post(
-            "/put",
-            r#"{"key":"k","value":"v","consistency":"local_quorum"}"#,
-        ),
-        post(
-            &format!("/batch?{LOCAL}"),
-            r#"{"items":[{"key":"k","value":"v"}]}"#,
-        ),
+        post("/put", r#"{"key":"k","value":"v","consistency":"local_quorum"}"#),
+        post(&format!("/batch?{LOCAL}"), r#"{"items":[{"key":"k","value":"v"}]}"#),
         post(&format!("/delete?key=k&{LOCAL}"), ""),
         get(&format!("/get?key=k&{LOCAL}")),
         get(&format!("/mget?key=k&{LOCAL}")),
@@ -304,11 +234,9 @@ fn a_global_default_level_takes_the_place_of_w_and_r() {
 
 #[test]
 fn a_backup_records_quorums_that_guarantee_as_much_as_the_default_level() {
-    for (level, quorum) in [
-        (ConsistencyLevel::Default, 1),
-        (ConsistencyLevel::LocalQuorum, 2),
-        (ConsistencyLevel::All, 3),
-    ] {
+    for (level, quorum) in
+        [(ConsistencyLevel::Default, 1), (ConsistencyLevel::LocalQuorum, 2), (ConsistencyLevel::All, 3)]
+    {
         let sites = TestCluster::in_zones(&["east", "east", "west"], None, level);
         let disk = sites.world.disk(ip_of(0));
         let identity = checksummed::encode(&serde_json::json!({"format": 1}));
@@ -329,43 +257,17 @@ fn replicas_per_zone_are_set_kept_and_given_up_while_the_cluster_serves() {
         let scan = sites.request(node, &get(&format!("/scan?{level}")));
         assert_eq!(scan.matches("\"v\"").count(), 40, "node {node}: {scan}");
     };
-    let refuses = |json: &str, status, why: &str| {
-        sites.assert_answers(0, &post("/cluster", json), status, why)
-    };
-    refuses(
-        r#"{"set":{"replicas":"east:4,west:3"}}"#,
-        409,
-        "with 3 members in the zone east",
-    );
-    refuses(
-        r#"{"set":{"replicas":"east"}}"#,
-        400,
-        "a list such as east:3,west:3",
-    );
-    refuses(
-        r#"{"set":{"replicas":"east:1","n":2}}"#,
-        400,
-        "only one of them",
-    );
+    let refuses = |json: &str, status, why: &str| sites.assert_answers(0, &post("/cluster", json), status, why);
+    refuses(r#"{"set":{"replicas":"east:4,west:3"}}"#, 409, "with 3 members in the zone east");
+    refuses(r#"{"set":{"replicas":"east"}}"#, 400, "a list such as east:3,west:3");
+    refuses(r#"{"set":{"replicas":"east:1","n":2}}"#, 400, "only one of them");
 
     sites.change(r#"{"set":{"replicas":"east:3,west:3"}}"#);
     sites.assert_answers(4, &get("/cluster"), 200, r#""replicas":"east:3,west:3""#);
     assert!(sites.file(0, "EPOCH").starts_with(r#"{"format":2"#));
-    refuses(
-        r#"{"set":{"replicas":"west:3,east:3"}}"#,
-        409,
-        "that is so already",
-    );
-    refuses(
-        r#"{"remove":["n5:1"]}"#,
-        409,
-        "with 2 members in the zone west",
-    );
-    refuses(
-        r#"{"set":{"zone:n5:1":"east"}}"#,
-        409,
-        "with 2 members in the zone west",
-    );
+    refuses(r#"{"set":{"replicas":"west:3,east:3"}}"#, 409, "that is so already");
+    refuses(r#"{"remove":["n5:1"]}"#, 409, "with 2 members in the zone west");
+    refuses(r#"{"set":{"zone:n5:1":"east"}}"#, 409, "with 2 members in the zone west");
     sites.world.kill(ip_of(5));
     sites.boot(5);
     sites.cut(|node| node == 5);
@@ -411,12 +313,7 @@ fn a_node_is_not_ready_until_its_zone_has_received_its_first_replicas() {
     assert!((0..200).any(is_joining));
     // The cut keeps the change from completing.
     sites.cut(|node| node == 2);
-    for request in [
-        get("/get?key=k"),
-        get("/mget?key=k"),
-        get("/scan"),
-        put("k", "v"),
-    ] {
+    for request in [get("/get?key=k"), get("/mget?key=k"), get("/scan"), put("k", "v")] {
         sites.assert_answers(2, &request, 503, "still receiving its first");
     }
     sites.world.heal();

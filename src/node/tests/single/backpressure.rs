@@ -58,10 +58,7 @@ fn pipelined_reads_of_large_values_use_bounded_memory() {
         // The bound covers unsent output, and the reads that were admitted before the first response revealed the size
         // of the values.
         let bound = (2 + OUTPUT_BYTES_HIGH / READ_BYTES_GUESS) * value.len();
-        assert!(
-            held > value.len() / 2 && held <= bound,
-            "SEED={seed}: {held} of {bound}"
-        );
+        assert!(held > value.len() / 2 && held <= bound, "SEED={seed}: {held} of {bound}");
     }
 }
 
@@ -72,17 +69,11 @@ fn a_client_that_never_reads_is_disconnected_at_the_write_timeout() {
     let received_bytes = node.client(async |client: &mut Client| {
         assert_eq!(client.request(&put("big", &value)).await, "200 OK");
         client.send(get("/get?key=big").as_bytes()).await;
-        client
-            .rt
-            .sleep(WRITE_TIMEOUT + Duration::from_secs(5))
-            .await;
+        client.rt.sleep(WRITE_TIMEOUT + Duration::from_secs(5)).await;
         client.until_closed().await;
         client.input.len()
     });
-    assert!(
-        received_bytes < value.len(),
-        "cut in the middle, not after everything"
-    );
+    assert!(received_bytes < value.len(), "cut in the middle, not after everything");
 }
 
 #[test]
@@ -92,36 +83,24 @@ fn large_scans_stream_and_survive_slow_readers() {
         let value = "v".repeat(10_000);
         node.client(async |client: &mut Client| {
             for batch in 0..6 {
-                let items: Vec<String> = (0..50)
-                    .map(|n| {
-                        format!(
-                            "{{\"key\":\"k{:03}\",\"value\":\"{value}\"}}",
-                            batch * 50 + n
-                        )
-                    })
-                    .collect();
+                let items: Vec<String> =
+                    (0..50).map(|n| format!("{{\"key\":\"k{:03}\",\"value\":\"{value}\"}}", batch * 50 + n)).collect();
                 let body = format!("{{\"items\":[{}]}}", items.join(","));
-                assert_eq!(
-                    client.request(&post("/batch", &body)).await,
-                    "200 Batch Processed"
-                );
+                assert_eq!(client.request(&post("/batch", &body)).await, "200 Batch Processed");
             }
             client.send(get("/scan").as_bytes()).await;
             client.send(get("/get?key=none").as_bytes()).await;
             client.rt.sleep(Duration::from_secs(5)).await;
             let response = client.read_response(Method::Get).await;
             let body = response.strip_prefix("200 ").expect("200");
-            let rows: std::collections::BTreeMap<String, String> =
-                serde_json::from_str(body).expect("complete JSON");
+            let rows: std::collections::BTreeMap<String, String> = serde_json::from_str(body).expect("complete JSON");
             assert_eq!(rows.len(), 300, "SEED={seed}");
             assert!(rows.values().all(|got| *got == value), "SEED={seed}");
             assert_eq!(client.read_response(Method::Get).await, "404 Not Found\n");
             // The pages of a scan with a limit end at about 1 MB, and each gives the start key of the next.
             let (mut start, mut rows) = (String::new(), Vec::new());
             loop {
-                let page = client
-                    .request(&get(&format!("/scan?limit=250&start={start}")))
-                    .await;
+                let page = client.request(&get(&format!("/scan?limit=250&start={start}"))).await;
                 assert!(page.len() < 1_100_000, "SEED={seed}: {} bytes", page.len());
                 let page = page.strip_prefix("200 ").expect("200");
                 let page: std::collections::BTreeMap<String, String> =
@@ -135,15 +114,8 @@ fn large_scans_stream_and_survive_slow_readers() {
             assert_eq!(rows.len(), 300, "SEED={seed}");
             assert!(rows.is_sorted(), "SEED={seed}");
             client.send(b"HEAD /scan HTTP/1.1\r\nHost: h\r\n\r\n").await;
-            assert_eq!(
-                client.read_response(Method::Head).await,
-                "200 ",
-                "SEED={seed}"
-            );
-            assert_eq!(
-                client.request(&get("/get?key=none")).await,
-                "404 Not Found\n"
-            );
+            assert_eq!(client.read_response(Method::Head).await, "200 ", "SEED={seed}");
+            assert_eq!(client.request(&get("/get?key=none")).await, "404 Not Found\n");
         });
         assert!(node.stop(Duration::from_secs(3)), "SEED={seed}");
     }
@@ -192,12 +164,7 @@ fn a_value_in_a_blob_file_is_read_only_once_there_is_memory_for_it() {
         assert_eq!(client.request(&put("big", &value)).await, "200 OK");
         client.rt.sleep(Duration::from_secs(2)).await;
         let taken = core.memory_pool().take(7 << 20).expect("the node is idle");
-        let reads = || {
-            disk.log()
-                .into_iter()
-                .filter(|op| *op == crate::rt::sim::disk::Op::Read)
-                .count()
-        };
+        let reads = || disk.log().into_iter().filter(|op| *op == crate::rt::sim::disk::Op::Read).count();
         let before = reads();
         client.send(get("/get?key=big").as_bytes()).await;
         client.rt.sleep(Duration::from_millis(500)).await;
@@ -244,17 +211,11 @@ fn a_disk_full_error_states_the_remaining_space() {
 fn a_413_names_the_limit_of_its_route() {
     use crate::base::limits::{MGET_BODY_BYTES_MAX, VALUE_BYTES_MAX};
     let node = TestNode::new(1, 1, 1);
-    for (line, limit) in [
-        ("PUT /kv/a", VALUE_BYTES_MAX),
-        ("POST /mget", MGET_BODY_BYTES_MAX),
-    ] {
+    for (line, limit) in [("PUT /kv/a", VALUE_BYTES_MAX), ("POST /mget", MGET_BODY_BYTES_MAX)] {
         let length = limit + 1;
         for (field, body) in [
             (format!("Content-Length: {length}"), String::new()),
-            (
-                "Transfer-Encoding: chunked".into(),
-                format!("{length:x}\r\n"),
-            ),
+            ("Transfer-Encoding: chunked".into(), format!("{length:x}\r\n")),
         ] {
             let head = format!("{line} HTTP/1.1\r\nHost: localhost\r\n{field}\r\n\r\n");
             let response = node.client(async |client: &mut Client| {
@@ -262,8 +223,7 @@ fn a_413_names_the_limit_of_its_route() {
                 node.client.sleep(Duration::from_millis(100)).await;
                 client.request(&body).await
             });
-            let want =
-                format!("413 close body too large: this endpoint takes up to {limit} bytes\n");
+            let want = format!("413 close body too large: this endpoint takes up to {limit} bytes\n");
             assert_eq!(response, want, "{head}");
         }
     }

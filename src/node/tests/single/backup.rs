@@ -25,12 +25,7 @@ fn restart(node: &TestNode, dir: &str, node_uuid: u128) {
         (config.store.memtable_bytes, config.store.l0_files_max) = (4096, 1);
         config
     };
-    let announced = start(
-        node.world.boot(SERVER, 2),
-        config,
-        &node.log,
-        &node.core_results,
-    );
+    let announced = start(node.world.boot(SERVER, 2), config, &node.log, &node.core_results);
     until_announced(&node.world, &announced);
 }
 
@@ -42,21 +37,13 @@ fn send_request(node: &TestNode, request: &str) -> String {
 fn filled(seed: u64) -> (TestNode, String) {
     let node = TestNode::new(seed, 2, SHARDS);
     let identity = checksummed::encode(&serde_json::json!({"format": 1, "node_uuid": "7"}));
-    node.world
-        .disk(SERVER)
-        .write(Path::new("/data/NODE"), &identity);
+    node.world.disk(SERVER).write(Path::new("/data/NODE"), &identity);
     restart(&node, "/data", 7);
     for n in 0..12 {
         let value = "v".repeat(if n < 8 { 2500 } else { 1 });
-        assert_eq!(
-            send_request(&node, &put(&format!("k{n}"), &value)),
-            "200 OK"
-        );
+        assert_eq!(send_request(&node, &put(&format!("k{n}"), &value)), "200 OK");
     }
-    assert_eq!(
-        send_request(&node, &post("/delete?key=k0", "")),
-        "200 Deleted"
-    );
+    assert_eq!(send_request(&node, &post("/delete?key=k0", "")), "200 Deleted");
     let rows = send_request(&node, &get("/scan?prefix=k"));
     (node, rows)
 }
@@ -66,13 +53,10 @@ fn request_during_writes(node: &TestNode, request: String) -> String {
     let response = Rc::new(RefCell::new(String::new()));
     let connect = || Client::connect(&node.client, node.server(), node.world.seed());
     let (mut requester, mut writer, response_slot) = (connect(), connect(), Rc::clone(&response));
-    node.client
-        .spawn(async move { drop(response_slot.replace(requester.request(&request).await)) });
+    node.client.spawn(async move { drop(response_slot.replace(requester.request(&request).await)) });
     node.client.spawn(async move {
         for n in 0..4 {
-            writer
-                .request(&put(&format!("a{n}"), &"w".repeat(2500)))
-                .await;
+            writer.request(&put(&format!("a{n}"), &"w".repeat(2500))).await;
         }
     });
     node.world.run_for(Duration::from_secs(3));
@@ -83,15 +67,8 @@ fn request_during_writes(node: &TestNode, request: String) -> String {
 /// start on it, asserts the same of the backup and returns true.
 fn verify_after_power_loss(node: &TestNode, rows: &str, case: &str) -> bool {
     restart(node, "/data", 7);
-    assert!(
-        send_request(node, &get("/scan?prefix=k")) == rows,
-        "the node, {case}"
-    );
-    let read = |name| {
-        node.world
-            .disk(SERVER)
-            .read(&Path::new(BACKUP_DIR).join(name))
-    };
+    assert!(send_request(node, &get("/scan?prefix=k")) == rows, "the node, {case}");
+    let read = |name| node.world.disk(SERVER).read(&Path::new(BACKUP_DIR).join(name));
     let Some(identity) = read("NODE").or(read("NODE.bak")) else {
         return false;
     };
@@ -99,10 +76,7 @@ fn verify_after_power_loss(node: &TestNode, rows: &str, case: &str) -> bool {
     let node_uuid = u128::from_str_radix(identity["node_uuid"].as_str().unwrap(), 16).unwrap();
     assert_ne!(node_uuid, 7);
     restart(node, BACKUP_DIR, node_uuid);
-    assert!(
-        send_request(node, &get("/scan?prefix=k")) == rows,
-        "the backup, {case}"
-    );
+    assert!(send_request(node, &get("/scan?prefix=k")) == rows, "the backup, {case}");
     true
 }
 
@@ -117,10 +91,7 @@ fn power_loss_leaves_the_node_intact_and_the_backup_complete_or_unstartable() {
         disk.crash_at(disk.ops() + op);
         let response = request_during_writes(&node, post("/backup?name=b", ""));
         let is_made = response.starts_with("200 ");
-        assert!(
-            is_made || ["", "reset", "closed"].contains(&&*response),
-            "{op}: {response}"
-        );
+        assert!(is_made || ["", "reset", "closed"].contains(&&*response), "{op}: {response}");
         if !verify_after_power_loss(&node, &rows, &op.to_string()) {
             assert!(!is_made, "{op}");
             let again = send_request(&node, &post("/backup?name=b", ""));
@@ -169,11 +140,7 @@ fn exported(node: &TestNode) -> String {
     node.world.crash(SERVER);
     node.world.disk(SERVER).heal();
     let rt = node.world.boot(SERVER, 1).remove(0);
-    let tree = |shard| ShardFiles {
-        dir: "/data".into(),
-        below: PathBuf::new(),
-        owner: Owner { node: 7, shard },
-    };
+    let tree = |shard| ShardFiles { dir: "/data".into(), below: PathBuf::new(), owner: Owner { node: 7, shard } };
     let trees: Vec<ShardFiles> = (0..SHARDS).map(tree).collect();
     let (mut text, mut rows, files) = (Vec::new(), 0, node.world.disk(SERVER).files());
     let mut on_row = |row: Row<'_>| {
@@ -183,9 +150,7 @@ fn exported(node: &TestNode) -> String {
         }
         true
     };
-    node.world
-        .run(&rt, offline::rows(&rt, &trees, b"", &mut on_row))
-        .unwrap();
+    node.world.run(&rt, offline::rows(&rt, &trees, b"", &mut on_row)).unwrap();
     assert_eq!(node.world.disk(SERVER).files(), files);
     put_last_line(&mut text, rows, false);
     String::from_utf8(text).unwrap()
@@ -203,15 +168,9 @@ fn offline_export_matches_the_node_after_power_loss_during_an_import() {
         disk.crash_at(disk.ops() + op);
         let is_stored = request_during_writes(&node, batch.clone()).starts_with("200 ");
         let (was_spared, lines) = (node.world.is_up(SERVER), exported(&node));
-        assert!(
-            !is_stored || lines.matches("base64").count() == items.len(),
-            "{op}"
-        );
+        assert!(!is_stored || lines.matches("base64").count() == items.len(), "{op}");
         restart(&node, "/data", 7);
-        assert!(
-            send_request(&node, &get("/scan?format=ndjson"))[4..] == lines,
-            "{op}"
-        );
+        assert!(send_request(&node, &get("/scan?format=ndjson"))[4..] == lines, "{op}");
         if was_spared {
             return assert!(is_stored && op > 20, "{op}");
         }

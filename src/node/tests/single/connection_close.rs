@@ -9,11 +9,7 @@ fn connections_close_on_request_and_half_closed_ones_get_their_responses() {
         let node = TestNode::new(seed, 2, 2);
         node.client(async |client: &mut Client| {
             let close = "GET /get?key=a HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
-            assert_eq!(
-                client.request(close).await,
-                "404 close Not Found\n",
-                "SEED={seed}"
-            );
+            assert_eq!(client.request(close).await, "404 close Not Found\n", "SEED={seed}");
             assert!(!client.until_closed().await, "SEED={seed}");
         });
         node.client(async |client: &mut Client| {
@@ -25,11 +21,7 @@ fn connections_close_on_request_and_half_closed_ones_get_their_responses() {
             let both = [put("a", "1"), get("/get?key=a")].concat();
             client.send(both.as_bytes()).await;
             client.net.shutdown_write(client.token);
-            assert_eq!(
-                client.read_response(Method::Get).await,
-                "200 OK",
-                "SEED={seed}"
-            );
+            assert_eq!(client.read_response(Method::Get).await, "200 OK", "SEED={seed}");
             // The response says `close`, unless the client's FIN arrived after the response was sent.
             let response = client.read_response(Method::Get).await;
             assert_eq!(response.replace(" close", ""), "200 1", "SEED={seed}");
@@ -43,8 +35,7 @@ fn connections_close_on_request_and_half_closed_ones_get_their_responses() {
             client.until_closed().await;
             assert_eq!(client.input, b"", "SEED={seed}");
         });
-        let after =
-            node.client(async |client: &mut Client| client.request(&get("/get?key=half")).await);
+        let after = node.client(async |client: &mut Client| client.request(&get("/get?key=half")).await);
         assert_eq!(after, "404 Not Found\n", "SEED={seed}");
     }
 }
@@ -93,9 +84,8 @@ fn expect_100_continue_gets_an_interim_response_or_an_early_error() {
         });
         for (path, status) in [("/nope", "404"), ("/scan", "405"), ("/put?w=x", "400")] {
             node.client(async |client: &mut Client| {
-                let head = format!(
-                    "POST {path} HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\n"
-                );
+                let head =
+                    format!("POST {path} HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\n");
                 let response = client.request(&head).await;
                 let instead = format!("{status} close ");
                 assert!(response.starts_with(&instead), "SEED={seed}: {response}");
@@ -107,14 +97,9 @@ fn expect_100_continue_gets_an_interim_response_or_an_early_error() {
 #[test]
 fn head_and_idle_timeouts_are_enforced() {
     let node = TestNode::new(1, 1, 1);
-    for (bytes, timeout, want) in [
-        (
-            "GET /get",
-            HEAD_TIMEOUT,
-            "408 close the request did not arrive in time\n",
-        ),
-        ("", IDLE_TIMEOUT, "closed"),
-    ] {
+    for (bytes, timeout, want) in
+        [("GET /get", HEAD_TIMEOUT, "408 close the request did not arrive in time\n"), ("", IDLE_TIMEOUT, "closed")]
+    {
         let (response, waited) = node.client(async |client: &mut Client| {
             let begin = client.rt.now();
             client.send(bytes.as_bytes()).await;
@@ -122,10 +107,7 @@ fn head_and_idle_timeouts_are_enforced() {
             (response, client.rt.now().since(begin))
         });
         assert_eq!(response, want);
-        assert!(
-            waited >= timeout && waited < timeout + Duration::from_secs(3),
-            "{waited:?}"
-        );
+        assert!(waited >= timeout && waited < timeout + Duration::from_secs(3), "{waited:?}");
     }
 }
 
@@ -135,10 +117,7 @@ fn slow_bodies_time_out_only_without_enough_progress() {
     let node = TestNode::new(2, 1, 1);
     let value = "v".repeat(40_000);
     let request = put("slow", &value);
-    for (piece, want) in [
-        (10_000, "200 OK"),
-        (100, "408 close the request did not arrive in time\n"),
-    ] {
+    for (piece, want) in [(10_000, "200 OK"), (100, "408 close the request did not arrive in time\n")] {
         let response = node.client(async |client: &mut Client| {
             for chunk in request.as_bytes().chunks(piece) {
                 client.send(chunk).await;
@@ -176,22 +155,13 @@ fn graceful_shutdown_finishes_requests_in_flight() {
             }
         });
         assert!(
-            responses
-                .iter()
-                .all(|response| response == "200 OK" || response == "200 close OK"),
+            responses.iter().all(|response| response == "200 OK" || response == "200 close OK"),
             "SEED={seed}: {responses:?}"
         );
         node.world.run_for(Duration::from_secs(3));
         let core_results = node.core_results.borrow();
-        assert_eq!(
-            core_results.len(),
-            2,
-            "SEED={seed}: well before the grace {SHUTDOWN_GRACE:?} is over"
-        );
-        assert!(
-            core_results.iter().all(Result::is_ok),
-            "SEED={seed}: {core_results:?}"
-        );
+        assert_eq!(core_results.len(), 2, "SEED={seed}: well before the grace {SHUTDOWN_GRACE:?} is over");
+        assert!(core_results.iter().all(Result::is_ok), "SEED={seed}: {core_results:?}");
         drop(idle);
     }
 }
@@ -206,11 +176,7 @@ fn keep_alive_clients_lose_no_request_during_shutdown() {
         let mut clients: Vec<Client> = (0..12).map(connect).collect();
         node.world.run(&node.client, async {
             for client in &mut clients {
-                assert_eq!(
-                    client.request(&put("a", "1")).await,
-                    "200 OK",
-                    "SEED={seed}"
-                );
+                assert_eq!(client.request(&put("a", "1")).await, "200 OK", "SEED={seed}");
             }
             node.world.stop(SERVER);
             for client in &mut clients {
@@ -220,18 +186,12 @@ fn keep_alive_clients_lose_no_request_during_shutdown() {
             }
             let mut late = Client::connect(&node.client, node.server(), seed);
             let response = late.request(&get("/ready")).await;
-            assert!(
-                response.starts_with("503 close ") && response.contains("stopping"),
-                "{response}"
-            );
+            assert!(response.starts_with("503 close ") && response.contains("stopping"), "{response}");
         });
         drop(clients);
         node.world.run_for(Duration::from_secs(4));
         let exited_cores = node.core_results.borrow().len();
-        assert_eq!(
-            exited_cores, 2,
-            "SEED={seed}: well before the grace is over"
-        );
+        assert_eq!(exited_cores, 2, "SEED={seed}: well before the grace is over");
     }
 }
 
@@ -242,13 +202,7 @@ fn reset_connections_are_cleaned_up() {
         let mut rng = fastrand::Rng::with_seed(seed);
         for _ in 0..10 {
             let mut client = Client::connect(&node.client, node.server(), seed);
-            let all = [
-                put("a", "1"),
-                get("/scan"),
-                get("/get?key=a"),
-                get("/metrics"),
-            ]
-            .concat();
+            let all = [put("a", "1"), get("/scan"), get("/get?key=a"), get("/metrics")].concat();
             let pause = Duration::from_micros(rng.u64(1..2000));
             node.world.run(&node.client, async move {
                 client.send(all.as_bytes()).await;

@@ -17,8 +17,7 @@ fn a_corrupt_large_value_is_reported_and_other_keys_are_served() {
 
 fn assert_a_flipped_bit_costs_one_key(extension: &str, keys: usize, value_bytes: usize) {
     let node = TestNode::new(3, 1, 1);
-    let read =
-        |at: usize| node.client(async |client| client.request(&get(&format!("/kv/k{at}"))).await);
+    let read = |at: usize| node.client(async |client| client.request(&get(&format!("/kv/k{at}"))).await);
     let health = || node.client(async |client| client.request(&get("/health")).await);
     let value = "v".repeat(value_bytes);
     for at in 0..keys {
@@ -33,13 +32,8 @@ fn assert_a_flipped_bit_costs_one_key(extension: &str, keys: usize, value_bytes:
     assert!(health().starts_with("200 ") && health().contains("\"ok\""));
     node.stop(Duration::from_secs(5));
     node.boot(1);
-    let lost: Vec<usize> = (0..keys)
-        .filter(|at| !read(*at).starts_with("200 "))
-        .collect();
-    assert!(
-        lost.len() == 1 && read(lost[0]).starts_with("500 "),
-        "{lost:?}"
-    );
+    let lost: Vec<usize> = (0..keys).filter(|at| !read(*at).starts_with("200 ")).collect();
+    assert!(lost.len() == 1 && read(lost[0]).starts_with("500 "), "{lost:?}");
     node.world.run_for(Duration::from_secs(30));
     assert!(health().starts_with("503 ") && health().contains("\"damaged\""));
     let ready = node.client(async |client| client.request(&get("/ready")).await);
@@ -47,11 +41,7 @@ fn assert_a_flipped_bit_costs_one_key(extension: &str, keys: usize, value_bytes:
     assert!(read(lost[0]).starts_with("500 "));
     for part in ["(key \"k0\")", "affected keys: "] {
         let log = node.log.borrow();
-        assert!(
-            log.iter()
-                .any(|it| it.contains(part) && it.contains("\"k0\"")),
-            "{log:?}"
-        );
+        assert!(log.iter().any(|it| it.contains(part) && it.contains("\"k0\"")), "{log:?}");
     }
     // A lost key becomes readable when it is written again.
     node.client(async |client| client.request(&put(&format!("k{}", lost[0]), "new")).await);

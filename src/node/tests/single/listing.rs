@@ -6,34 +6,17 @@ use crate::base::test_size::seeds;
 
 #[test]
 fn one_level_of_keys_is_listed_in_every_format() {
-    let keys = [
-        "a/", "a/b/", "a/b/1", "a/b/c/2", "a/gone/1", "a/x", "a/y::1", "b",
-    ];
+    let keys = ["a/", "a/b/", "a/b/1", "a/b/c/2", "a/gone/1", "a/x", "a/y::1", "b"];
     let list = |query: &str| get(&format!("/scan?prefix=a/&delimiter=/{query}"));
     let cases = [
         (put_all("", keys), "200 "),
         (post("/delete?key=a/gone/1", ""), "200 "),
         (put_all("?ends=1", ["a/expired/1"]), "200 "),
-        (
-            list("&keys=true"),
-            "200 {\"prefixes\":[\"a/b/\"],\"keys\":[\"a/\",\"a/x\",\"a/y::1\"]}\n",
-        ),
-        (
-            list("&start=a/b/2&end=a/x"),
-            "200 {\"prefixes\":[\"a/b/\"],\"rows\":{\"a/x\":\"v\"}}\n",
-        ),
-        (
-            list("&start=a/b/d&end=a/w"),
-            "200 {\"prefixes\":[],\"rows\":{}}\n",
-        ),
-        (
-            list("&keys&start=a/z"),
-            "200 {\"prefixes\":[],\"keys\":[]}\n",
-        ),
-        (
-            list("&keys&reverse&limit=3"),
-            r#"200 {"prefixes":["a/b/"],"keys":["a/y::1","a/x"]}"#,
-        ),
+        (list("&keys=true"), "200 {\"prefixes\":[\"a/b/\"],\"keys\":[\"a/\",\"a/x\",\"a/y::1\"]}\n"),
+        (list("&start=a/b/2&end=a/x"), "200 {\"prefixes\":[\"a/b/\"],\"rows\":{\"a/x\":\"v\"}}\n"),
+        (list("&start=a/b/d&end=a/w"), "200 {\"prefixes\":[],\"rows\":{}}\n"),
+        (list("&keys&start=a/z"), "200 {\"prefixes\":[],\"keys\":[]}\n"),
+        (list("&keys&reverse&limit=3"), r#"200 {"prefixes":["a/b/"],"keys":["a/y::1","a/x"]}"#),
         (
             list("&sizes&format=ndjson&start=a/b"),
             "200 {\"prefix\":\"a/b/\"}\n{\"key\":\"a/x\",\"bytes\":1,\"version\":",
@@ -41,18 +24,9 @@ fn one_level_of_keys_is_listed_in_every_format() {
         (list("&sizes"), "400 sizes needs format=ndjson"),
         (list("&sizes=9&format=ndjson"), "400 sizes is true or false"),
         (list("&count"), r#"200 {"count":4}"#),
-        (
-            list("&format=ndjson&start=a/a&end=a/c"),
-            "200 {\"prefix\":\"a/b/\"}\n{\"end\":true,\"rows\":1}\n",
-        ),
-        (
-            get("/scan?delimiter=/&keys"),
-            r#"200 {"prefixes":["a/"],"keys":["b"]}"#,
-        ),
-        (
-            get("/scan?delimiter=::&keys&start=a/y"),
-            r#"200 {"prefixes":["a/y::"],"keys":["b"]}"#,
-        ),
+        (list("&format=ndjson&start=a/a&end=a/c"), "200 {\"prefix\":\"a/b/\"}\n{\"end\":true,\"rows\":1}\n"),
+        (get("/scan?delimiter=/&keys"), r#"200 {"prefixes":["a/"],"keys":["b"]}"#),
+        (get("/scan?delimiter=::&keys&start=a/y"), r#"200 {"prefixes":["a/y::"],"keys":["b"]}"#),
         (get("/scan?delimiter=&keys&start=b"), r#"200 ["b"]"#),
         (get("/scan?delimiter=%ff"), "400 delimiter must be UTF-8"),
     ];

@@ -48,13 +48,7 @@ impl TestNode {
     fn new(seed: u64, cores: usize, shards: u16) -> TestNode {
         let world = World::new(seed);
         let client = world.boot(CLIENT, 1).remove(0);
-        let node = TestNode {
-            world,
-            client,
-            core_results: Rc::default(),
-            log: Rc::default(),
-            cores: Cell::new(cores),
-        };
+        let node = TestNode { world, client, core_results: Rc::default(), log: Rc::default(), cores: Cell::new(cores) };
         init_disk(&node.world, SERVER, shards);
         node.boot(shards);
         node
@@ -82,10 +76,7 @@ impl TestNode {
             client.send(all.as_bytes()).await;
             for (request, want) in cases {
                 let (response, seed) = (client.read_response(Method::Get).await, client.seed);
-                assert!(
-                    response.starts_with(want),
-                    "SEED={seed}: {request:.200}: {response:.300}"
-                );
+                assert!(response.starts_with(want), "SEED={seed}: {request:.200}: {response:.300}");
             }
         });
     }
@@ -97,9 +88,7 @@ impl TestNode {
         self.world.run_for(timeout);
         let core_results = self.core_results.borrow();
         let is_log_empty = self.log.borrow().is_empty();
-        is_log_empty
-            && core_results.len() == self.cores.get()
-            && core_results.iter().all(Result::is_ok)
+        is_log_empty && core_results.len() == self.cores.get() && core_results.iter().all(Result::is_ok)
     }
 }
 
@@ -125,14 +114,7 @@ fn the_readme_examples_work() {
                 (post("/delete?key=user:1001", ""), "200 Deleted"),
                 (get("/get?key=user:1001"), "404 Not Found\n"),
                 (post("/batch", "{\"items\":[]}"), "200 Batch Processed"),
-                (
-                    get("/health"),
-                    concat!(
-                        "200 {\"status\":\"ok\",\"version\":\"",
-                        env!("CARGO_PKG_VERSION"),
-                        "\"}\n"
-                    ),
-                ),
+                (get("/health"), concat!("200 {\"status\":\"ok\",\"version\":\"", env!("CARGO_PKG_VERSION"), "\"}\n")),
                 ("HEAD /get?key=product:101 HTTP/1.1\r\nHost: h\r\n\r\n".to_owned(), "200 "),
                 (put("", "x"), "400 key must be a non-empty string\n"),
             ] {
@@ -198,9 +180,7 @@ fn pipelined_requests_are_answered_in_order_and_reads_see_earlier_writes() {
                 _ => {
                     requests.push(get(&format!("/get?key={key}")));
                     let value = model.get(&key);
-                    wants.push(
-                        value.map_or("404 Not Found\n".into(), |value| format!("200 {value}")),
-                    );
+                    wants.push(value.map_or("404 Not Found\n".into(), |value| format!("200 {value}")));
                 }
             }
         }
@@ -225,21 +205,10 @@ fn requests_split_at_any_byte_get_the_same_responses() {
             client.send(head).await;
             client.rt.sleep(Duration::from_millis(40)).await;
             client.send(tail).await;
-            assert_eq!(
-                client.read_response(Method::Get).await,
-                "200 OK",
-                "cut at {cut}"
-            );
-            assert_eq!(
-                client.read_response(Method::Get).await,
-                "200 1",
-                "cut at {cut}"
-            );
+            assert_eq!(client.read_response(Method::Get).await, "200 OK", "cut at {cut}");
+            assert_eq!(client.read_response(Method::Get).await, "200 1", "cut at {cut}");
             let last = client.read_response(Method::Get).await;
-            assert!(
-                last.starts_with("404 no such endpoint"),
-                "cut at {cut}: {last}"
-            );
+            assert!(last.starts_with("404 no such endpoint"), "cut at {cut}: {last}");
         });
     }
 }
@@ -262,8 +231,7 @@ fn bad_framing_gets_one_error_and_later_requests_are_ignored() {
             assert!(!client.until_closed().await, "SEED={seed}: a reset may discard the response");
             assert_eq!(client.input, b"", "SEED={seed}");
         });
-        let after =
-            node.client(async |client: &mut Client| client.request(&get("/get?key=a")).await);
+        let after = node.client(async |client: &mut Client| client.request(&get("/get?key=a")).await);
         assert_eq!(after, "200 1", "SEED={seed}");
     }
 }
@@ -279,15 +247,10 @@ fn data_survives_a_restart_with_another_number_of_cores() {
                     assert_eq!(client.request(&put).await, "200 OK", "SEED={seed}");
                 }
             });
-            assert!(
-                node.stop(Duration::from_secs(3)),
-                "SEED={seed} round {round}"
-            );
+            assert!(node.stop(Duration::from_secs(3)), "SEED={seed} round {round}");
             node.cores.set(cores);
             node.boot(3);
-            let rows: Vec<String> = (0..20)
-                .map(|n| format!("\"k{n:02}\":\"{round}\""))
-                .collect();
+            let rows: Vec<String> = (0..20).map(|n| format!("\"k{n:02}\":\"{round}\"")).collect();
             let want = format!("200 {{{}}}\n", rows.join(","));
             let scan = node.client(async |client: &mut Client| client.request(&get("/scan")).await);
             assert_eq!(scan, want, "SEED={seed} round {round}");
@@ -301,11 +264,7 @@ fn a_wal_failure_stops_the_node_and_reports_an_unknown_outcome() {
     for seed in seeds(40) {
         let node = TestNode::new(seed, 2, 2);
         let response = node.client(async |client: &mut Client| {
-            assert_eq!(
-                client.request(&put("a", "1")).await,
-                "200 OK",
-                "SEED={seed}"
-            );
+            assert_eq!(client.request(&put("a", "1")).await, "200 OK", "SEED={seed}");
             // After this pause the WAL is sealed and its next segment is ready, so the next write is the first to hit
             // the fault.
             client.rt.sleep(Duration::from_secs(1)).await;
@@ -319,14 +278,9 @@ fn a_wal_failure_stops_the_node_and_reports_an_unknown_outcome() {
         node.world.run_for(Duration::from_secs(5));
         let core_results = node.core_results.borrow();
         assert_eq!(core_results.len(), 2, "SEED={seed}");
-        let faults = core_results
-            .iter()
-            .filter(|result| matches!(result, Err(NodeError::Log(_))));
+        let faults = core_results.iter().filter(|result| matches!(result, Err(NodeError::Log(_))));
         assert_eq!(faults.count(), 1, "SEED={seed}: {core_results:?}");
         let log = node.log.borrow();
-        assert!(
-            log.iter().any(|line| line.contains("WAL write")),
-            "SEED={seed}: the failure is logged, {log:?}"
-        );
+        assert!(log.iter().any(|line| line.contains("WAL write")), "SEED={seed}: the failure is logged, {log:?}");
     }
 }

@@ -18,18 +18,12 @@ fn delete(query: &str) -> String {
 }
 
 fn keys_left(node: &TestNode) -> u64 {
-    let response = node
-        .client(async |client: &mut Client| client.request(&get("/scan?prefix=p/&count")).await);
+    let response = node.client(async |client: &mut Client| client.request(&get("/scan?prefix=p/&count")).await);
     number_after(&response, "\"count\":")
 }
 
 fn number_after(response: &str, name: &str) -> u64 {
-    let digits = response
-        .split_once(name)
-        .expect(response)
-        .1
-        .split(|c: char| !c.is_ascii_digit())
-        .next();
+    let digits = response.split_once(name).expect(response).1.split(|c: char| !c.is_ascii_digit()).next();
     digits.and_then(|it| it.parse().ok()).expect(response)
 }
 
@@ -37,26 +31,14 @@ fn number_after(response: &str, name: &str) -> u64 {
 fn a_prefix_is_deleted_up_to_the_limit_and_in_the_order_of_the_pipeline() {
     let cases = [
         (put("p/", "first"), "200 OK"),
-        (
-            delete("prefix=p/&limit=1000"),
-            "200 {\"deleted\":1000,\"more\":true}\n",
-        ),
+        (delete("prefix=p/&limit=1000"), "200 {\"deleted\":1000,\"more\":true}\n"),
         (get("/get?key=p/00998"), "404 "),
         (get("/get?key=p/00999"), "200 v"),
-        (
-            delete("prefix=p/&start=p/02499"),
-            "200 {\"deleted\":1,\"more\":false}\n",
-        ),
-        (
-            delete("prefix=p/&start=a&limit=1500"),
-            "200 {\"deleted\":1500,\"more\":false}\n",
-        ),
+        (delete("prefix=p/&start=p/02499"), "200 {\"deleted\":1,\"more\":false}\n"),
+        (delete("prefix=p/&start=a&limit=1500"), "200 {\"deleted\":1500,\"more\":false}\n"),
         (put("p/02000", "later"), "200 OK"),
         (get("/scan"), r#"200 {"p":"v","p/02000":"later","p0":"v"}"#),
-        (
-            post("/delete?prefix=none", "{}"),
-            "200 {\"deleted\":0,\"more\":false}\n",
-        ),
+        (post("/delete?prefix=none", "{}"), "200 {\"deleted\":0,\"more\":false}\n"),
     ];
     for seed in seeds(3) {
         filled(seed, 1 + seed as usize, 2500).assert_pipelined(&cases);
@@ -69,18 +51,9 @@ fn a_request_that_may_mean_fewer_keys_deletes_nothing() {
     filled(0, 1, 3).assert_pipelined(&[
         (delete("prefix="), "400 prefix is empty"),
         (delete("prefix=p&key=p0"), "400 delete takes key or prefix"),
-        (
-            post("/delete?prefix=p", r#"{"key":"p0"}"#),
-            "400 the deletion of a prefix takes no body",
-        ),
-        (
-            post("/delete", r#"{"prefix":"p"}"#),
-            "400 key must be a non-empty string; to delete a prefix,",
-        ),
-        (
-            delete("key=p&limit=1"),
-            "400 limit, cursor and start go with prefix",
-        ),
+        (post("/delete?prefix=p", r#"{"key":"p0"}"#), "400 the deletion of a prefix takes no body"),
+        (post("/delete", r#"{"prefix":"p"}"#), "400 key must be a non-empty string; to delete a prefix,"),
+        (delete("key=p&limit=1"), "400 limit, cursor and start go with prefix"),
         (delete("prefix=p&limit=0"), "400 limit must be"),
         (delete("prefix=p&cursor=p0"), "400 cursor must be"),
         (delete("prefix=p&if=present"), "400 if and Idempotency-Key"),
@@ -96,15 +69,9 @@ fn a_request_that_may_mean_fewer_keys_deletes_nothing() {
 #[test]
 fn a_slow_deletion_answers_in_time_and_names_where_to_continue() {
     let node = filled(0, 1, 4000);
-    node.world
-        .disk(SERVER)
-        .slow_down(PREFIX_DELETE_TIME_MAX / 2);
-    let (response, next) = node.client(async |client: &mut Client| {
-        (
-            client.request(&delete("prefix=p/")).await,
-            client.next.take(),
-        )
-    });
+    node.world.disk(SERVER).slow_down(PREFIX_DELETE_TIME_MAX / 2);
+    let (response, next) =
+        node.client(async |client: &mut Client| (client.request(&delete("prefix=p/")).await, client.next.take()));
     node.world.disk(SERVER).heal();
     assert!(response.ends_with("\"more\":true}\n"), "{response}");
     let left = keys_left(&node);
@@ -115,14 +82,9 @@ fn a_slow_deletion_answers_in_time_and_names_where_to_continue() {
 
 #[test]
 fn a_deletion_stops_when_its_client_leaves_or_the_node_stops() {
-    for request in [
-        delete("prefix=p/"),
-        "POST /delete?prefix=p/ HTTP/1.0\r\n\r\n".to_owned(),
-    ] {
+    for request in [delete("prefix=p/"), "POST /delete?prefix=p/ HTTP/1.0\r\n\r\n".to_owned()] {
         let node = filled(1, 2, 5000);
-        node.world
-            .disk(SERVER)
-            .slow_down(Duration::from_millis(300));
+        node.world.disk(SERVER).slow_down(Duration::from_millis(300));
         node.client(async |client: &mut Client| {
             client.send(request.as_bytes()).await;
             client.rt.sleep(Duration::from_millis(200)).await;
@@ -150,17 +112,10 @@ fn a_prefix_is_deleted_from_a_full_disk() {
     let large = put("large", &"v".repeat(1_000_000));
     node.client(async |client: &mut Client| {
         let mut n = 0;
-        while !client
-            .request(&large.replacen("large", &format!("l{n:04}"), 1))
-            .await
-            .starts_with("507 ")
-        {
+        while !client.request(&large.replacen("large", &format!("l{n:04}"), 1)).await.starts_with("507 ") {
             n += 1;
             assert!(n < 100, "the disk never refused");
         }
-        assert_eq!(
-            client.request(&delete("prefix=p/")).await,
-            "200 {\"deleted\":2000,\"more\":false}\n"
-        );
+        assert_eq!(client.request(&delete("prefix=p/")).await, "200 {\"deleted\":2000,\"more\":false}\n");
     });
 }

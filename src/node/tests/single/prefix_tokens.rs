@@ -18,26 +18,14 @@ fn credentials(prefixes: &[&str]) -> Credentials {
     tokens.add("all", Right::Write);
     let prefixes = prefixes.iter().map(|prefix| (*prefix).to_owned()).collect();
     tokens.add_with_scope("app", Right::Write, Some(Scope { prefixes }));
-    Credentials {
-        tokens,
-        tls: None,
-        is_stale: false,
-    }
+    Credentials { tokens, tls: None, is_stale: false }
 }
 
 fn node_with(latest: &Latest<Credentials>) -> TestNode {
     let node = TestNode::new(1, 2, 2);
     assert!(node.stop(SHUTDOWN_GRACE));
-    let with_tokens = || NodeConfig {
-        credentials: Some(latest.clone()),
-        ..config(2)
-    };
-    let announced = start(
-        node.world.boot(SERVER, 2),
-        with_tokens,
-        &node.log,
-        &node.core_results,
-    );
+    let with_tokens = || NodeConfig { credentials: Some(latest.clone()), ..config(2) };
+    let announced = start(node.world.boot(SERVER, 2), with_tokens, &node.log, &node.core_results);
     until_announced(&node.world, &announced);
     node
 }
@@ -56,49 +44,21 @@ fn cursor(direction: u8, key: &str) -> String {
 #[test]
 fn a_refused_request_does_nothing_and_no_response_shows_another_key() {
     let node = node_with(&Latest::new(credentials(&["b/"])));
-    let (app, below, above) = (
-        |request: String| by("app", &request),
-        cursor(1, "a"),
-        cursor(2, "z"),
-    );
+    let (app, below, above) = (|request: String| by("app", &request), cursor(1, "a"), cursor(2, "z"));
     node.assert_pipelined(&[
-        (
-            by("all", &put_all("", ["a-hidden", "b/1", "c-hidden"])),
-            "200 ",
-        ),
+        (by("all", &put_all("", ["a-hidden", "b/1", "c-hidden"])), "200 "),
         (app(put_all("", ["b/2", "c/2"])), REFUSED),
         (app(get("/get?key=a-hidden")), REFUSED),
-        (
-            app(get(&format!("/scan?prefix=b/&keys&cursor={below}"))),
-            r#"200 ["b/1"]"#,
-        ),
-        (
-            app(get(&format!("/scan?prefix=b/&keys&reverse&cursor={above}"))),
-            r#"200 ["b/1"]"#,
-        ),
+        (app(get(&format!("/scan?prefix=b/&keys&cursor={below}"))), r#"200 ["b/1"]"#),
+        (app(get(&format!("/scan?prefix=b/&keys&reverse&cursor={above}"))), r#"200 ["b/1"]"#),
         (app(post("/delete?prefix=b", "")), REFUSED),
-        (
-            app(post(&format!("/delete?prefix=b/&cursor={below}"), "")),
-            r#"200 {"deleted":1,"#,
-        ),
-        (
-            by("all", &get("/scan?keys")),
-            r#"200 ["a-hidden","c-hidden"]"#,
-        ),
+        (app(post(&format!("/delete?prefix=b/&cursor={below}"), "")), r#"200 {"deleted":1,"#),
+        (by("all", &get("/scan?keys")), r#"200 ["a-hidden","c-hidden"]"#),
     ]);
     node.client(async |client: &mut Client| {
-        for path in [
-            "/metrics",
-            "/metrics?format=prometheus",
-            "/cluster",
-            "/health",
-            "/",
-        ] {
+        for path in ["/metrics", "/metrics?format=prometheus", "/cluster", "/health", "/"] {
             let response = client.request(&app(get(path))).await;
-            assert!(
-                response.starts_with("200 ") && !response.contains("-hidden"),
-                "{path}: {response}"
-            );
+            assert!(response.starts_with("200 ") && !response.contains("-hidden"), "{path}: {response}");
         }
     });
 }
@@ -109,10 +69,7 @@ fn a_reload_that_removes_a_prefix_ends_its_idle_watches_and_spares_the_others() 
     let node = node_with(&latest);
     let moment = Duration::from_secs(2);
     node.client(async |client: &mut Client| {
-        assert_eq!(
-            client.request(&by("app", &get("/kv/a/1"))).await,
-            "404 Not Found\n"
-        );
+        assert_eq!(client.request(&by("app", &get("/kv/a/1"))).await, "404 Not Found\n");
         let mut watchers = Vec::new();
         for target in ["/watch?prefix=a/", "/kv/a/1?wait=5m", "/watch?prefix=b/"] {
             let mut watcher = Client::connect(&node.client, node.server(), 1);
@@ -124,20 +81,11 @@ fn a_reload_that_removes_a_prefix_ends_its_idle_watches_and_spares_the_others() 
         client.request(&by("all", &put_all("", ["b/1"]))).await;
         // A core applies new tokens in its next iteration, and `/metrics` involves every core.
         client.request(&by("all", &get("/metrics"))).await;
-        for (watcher, want) in
-            watchers
-                .iter_mut()
-                .zip(["outside_prefix", "403 Forbidden", "\"b/1\""])
-        {
+        for (watcher, want) in watchers.iter_mut().zip(["outside_prefix", "403 Forbidden", "\"b/1\""]) {
             let received = String::from_utf8(watcher.receive_for(moment).await).unwrap();
             assert!(received.contains(want), "{want}: {received}");
         }
-        assert!(
-            client
-                .request(&by("app", &get("/kv/a/1")))
-                .await
-                .starts_with(REFUSED)
-        );
+        assert!(client.request(&by("app", &get("/kv/a/1"))).await.starts_with(REFUSED));
     });
 }
 

@@ -1,9 +1,7 @@
 //! Tests that small requests are served before bulk work, and that the bulk work still finishes.
 
 use super::*;
-use crate::base::limits::{
-    BULK_BYTES_MIN, BULK_STEPS_MAX, SCANS_PER_CORE_MAX, SHUTDOWN_DRAIN_PERIOD,
-};
+use crate::base::limits::{BULK_BYTES_MIN, BULK_STEPS_MAX, SCANS_PER_CORE_MAX, SHUTDOWN_DRAIN_PERIOD};
 use crate::base::test_size::seeds;
 
 const BULK_CLIENTS: usize = 4 * BULK_STEPS_MAX;
@@ -13,9 +11,7 @@ const DELIVERY: Duration = Duration::from_millis(200);
 /// A batch that is just large enough to be bulk work, and that sets `key` to 1.
 fn large_batch(key: &str) -> String {
     let padding = "p".repeat(BULK_BYTES_MIN);
-    let body = format!(
-        r#"{{"items":[{{"key":"{key}","value":"1"}},{{"key":"padding","value":"{padding}"}}]}}"#
-    );
+    let body = format!(r#"{{"items":[{{"key":"{key}","value":"1"}},{{"key":"padding","value":"{padding}"}}]}}"#);
     post("/batch", &body)
 }
 
@@ -60,9 +56,7 @@ fn new_clients_are_served_between_the_scans_that_arrived_before_them() {
         node.client(async |_: &mut Client| {
             let mut bulk = connect_and_pause(&node, BULK_CLIENTS).await;
             for client in &mut bulk {
-                client
-                    .send((get("/scan") + &put("a", "1")).as_bytes())
-                    .await;
+                client.send((get("/scan") + &put("a", "1")).as_bytes()).await;
             }
             let mut small = Vec::new();
             for _ in 0..BULK_CLIENTS {
@@ -75,8 +69,7 @@ fn new_clients_are_served_between_the_scans_that_arrived_before_them() {
             let mut finished = Vec::new();
             for client in &mut small {
                 let metrics = client.read_response(Method::Get).await;
-                let metrics: serde_json::Value =
-                    serde_json::from_str(&metrics["200 ".len()..]).expect("JSON");
+                let metrics: serde_json::Value = serde_json::from_str(&metrics["200 ".len()..]).expect("JSON");
                 finished.push(metrics["writes"].as_u64().expect("a counter") as usize);
             }
             finished.sort_unstable();
@@ -127,9 +120,7 @@ fn a_batch_that_waits_for_its_turn_keeps_its_place_in_the_pipeline() {
         node.client(async |_: &mut Client| {
             let mut client = connect_and_pause(&node, 1).await.remove(0);
             let read = get("/get?key=a");
-            client
-                .send([&*read, &large_batch("a"), &read].concat().as_bytes())
-                .await;
+            client.send([&*read, &large_batch("a"), &read].concat().as_bytes()).await;
             client.rt.sleep(DELIVERY).await;
             node.world.resume(SERVER);
             for expected in ["404 Not Found", "200 Batch Processed", "200 1"] {
@@ -170,14 +161,8 @@ fn batches_that_wait_for_their_turn_are_answered_during_a_shutdown() {
 fn more_clients_than_the_limit_of_scans_get_their_short_scans_answered() {
     for (request, want) in [
         (get("/scan?limit=1"), "200 {}\n"),
-        (
-            get("/scan?delimiter=/"),
-            "200 {\"prefixes\":[],\"rows\":{}}\n",
-        ),
-        (
-            post("/delete?prefix=p", ""),
-            "200 {\"deleted\":0,\"more\":false}\n",
-        ),
+        (get("/scan?delimiter=/"), "200 {\"prefixes\":[],\"rows\":{}}\n"),
+        (post("/delete?prefix=p", ""), "200 {\"deleted\":0,\"more\":false}\n"),
     ] {
         let node = TestNode::new(1, 1, 1);
         node.client(async |_: &mut Client| {

@@ -56,16 +56,10 @@ fn an_invalid_request_is_refused() {
         (send("LOCK", "", ADA), "400 missing key"),
         (send("LOCK", "%ff", ADA), "400 a key must be UTF-8"),
         (send("LOCK", &longest, ADA), "200 "),
-        (
-            send("LOCK", &format!("{longest}k"), ADA),
-            "400 the lock of a state",
-        ),
+        (send("LOCK", &format!("{longest}k"), ADA), "400 the lock of a state"),
         (send("POST", "s.lock", "1"), "400 the lock of a state"),
         (send("LOCK", "s", ""), "400 expected the description"),
-        (
-            send("UNLOCK", "s", r#"{"ID":""}"#),
-            "400 expected the description",
-        ),
+        (send("UNLOCK", "s", r#"{"ID":""}"#), "400 expected the description"),
         (send("UNLOCK", "s?ID=ada", ""), "400 unknown parameter"),
         (send("POST", "s?w=1", "1"), "400 unknown parameter"),
         (send("POST", "s", ""), "400 empty body"),
@@ -92,16 +86,9 @@ fn one_of_several_simultaneous_clients_gets_the_lock() {
             for client in &mut clients {
                 responses.push(client.read_response(Method::Post).await);
             }
-            let winner = responses
-                .iter()
-                .position(|it| it == "200 OK")
-                .expect("a holder");
+            let winner = responses.iter().position(|it| it == "200 OK").expect("a holder");
             responses.remove(winner);
-            assert_eq!(
-                responses,
-                vec![format!("423 {}", lock(winner)); 3],
-                "SEED={seed}"
-            );
+            assert_eq!(responses, vec![format!("423 {}", lock(winner)); 3], "SEED={seed}");
         });
     }
 }

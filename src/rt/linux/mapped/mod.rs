@@ -32,10 +32,7 @@ impl Mapped {
         let map = unsafe { memmap2::MmapOptions::new().map_copy_read_only(&file) }?;
         // The file is read once, from start to end.
         map.advise(memmap2::Advice::Sequential).unwrap_or_default();
-        Ok(Mapped {
-            map,
-            _sigbus_guard: sigbus_guard,
-        })
+        Ok(Mapped { map, _sigbus_guard: sigbus_guard })
     }
 
     pub(in crate::rt) fn as_slice(&self) -> &[u8] {

@@ -56,10 +56,7 @@ impl Driver for Aio {
     }
 
     unsafe fn push(&mut self, ticket: u64, transfer: &mut Transfer) {
-        assert!(
-            matches!(transfer.operation, Operation::Read),
-            "AIO only reads"
-        );
+        assert!(matches!(transfer.operation, Operation::Read), "AIO only reads");
         // SAFETY: the struct consists of plain numbers.
         let mut read: libc::iocb = unsafe { std::mem::zeroed() };
         read.aio_data = ticket;
@@ -179,14 +176,7 @@ impl Context {
             *pointer = std::ptr::from_mut(read);
         }
         // SAFETY: the pointers and their targets live across the call, in which the kernel copies them.
-        match unsafe {
-            libc::syscall(
-                libc::SYS_io_submit,
-                self.0,
-                pointers.len(),
-                pointers.as_ptr(),
-            )
-        } {
+        match unsafe { libc::syscall(libc::SYS_io_submit, self.0, pointers.len(), pointers.as_ptr()) } {
             0 => Err(io::ErrorKind::Unsupported.into()),
             count => usize::try_from(count).map_err(|_| io::Error::last_os_error()),
         }
@@ -200,9 +190,7 @@ impl Context {
         }
         // SAFETY: `head` is below the capacity. The kernel has written this event, and leaves it until `head` moves.
         let event = unsafe { self.0.add(1).cast::<Event>().add(head as usize).read() };
-        header
-            .head
-            .store((head + 1) % header.capacity, Ordering::Release);
+        header.head.store((head + 1) % header.capacity, Ordering::Release);
         Some(event)
     }
 }

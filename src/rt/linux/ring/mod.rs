@@ -13,10 +13,7 @@
 //! Invariants: buffer and file belong to a transfer until the kernel has answered, even if no task waits any more. No
 //! more transfers are in the kernel than the completion queue holds. Durable writes never wait for other transfers.
 
-#![expect(
-    unsafe_code,
-    reason = "a pushed entry points to memory the kernel reads or fills"
-)]
+#![expect(unsafe_code, reason = "a pushed entry points to memory the kernel reads or fills")]
 
 mod aio;
 mod uring;
@@ -139,25 +136,14 @@ impl Ring {
     /// Creates a ring that only the calling thread may use. That of the epoll backend can only read.
     pub(super) fn new(backend: Backend) -> io::Result<Ring> {
         let (driver, limits): (Box<dyn Driver>, _) = match backend {
-            Backend::IoUring => (
-                Box::new(uring::new()?),
-                [uring::DURABLE_WRITES_MAX, uring::OTHER_TRANSFERS_MAX],
-            ),
+            Backend::IoUring => (Box::new(uring::new()?), [uring::DURABLE_WRITES_MAX, uring::OTHER_TRANSFERS_MAX]),
             Backend::Epoll => (Box::new(aio::Aio::new()?), [0, aio::READS_MAX]),
         };
-        let lane = |in_kernel_max| Lane {
-            backlog: VecDeque::new(),
-            in_kernel: 0,
-            in_kernel_max,
-        };
+        let lane = |in_kernel_max| Lane { backlog: VecDeque::new(), in_kernel: 0, in_kernel_max };
         Ok(Ring {
             backend,
             fd: driver.as_raw_fd(),
-            inner: RefCell::new(Inner {
-                driver,
-                transfers: Slab::new(),
-                lanes: limits.map(lane),
-            }),
+            inner: RefCell::new(Inner { driver, transfers: Slab::new(), lanes: limits.map(lane) }),
             is_loop_active: Cell::new(false),
             loop_has_polled: Cell::new(false),
             idle_reaper: Cell::new(None),
@@ -179,8 +165,7 @@ impl Ring {
     /// Called by the loop: with true when it polls, and with false when it parks or ends.
     pub(super) fn set_loop_active(&self, is_loop_active: bool) {
         self.is_loop_active.set(is_loop_active);
-        self.loop_has_polled
-            .update(|before| before || is_loop_active);
+        self.loop_has_polled.update(|before| before || is_loop_active);
     }
 
     /// Carries out a transfer, and returns its buffer and the number of bytes moved.
@@ -293,9 +278,7 @@ impl Ring {
             self.set_loop_active(false);
             if self.prepare_wait() {
                 let (fd, timeout) = (self.as_fd(), Some(LOOP_TIMEOUT));
-                self.backend
-                    .wait_readable(fd, &mut armed, timeout, &mut |_| false)
-                    .await;
+                self.backend.wait_readable(fd, &mut armed, timeout, &mut |_| false).await;
                 self.reap();
             } else {
                 // Transfers that end at once must not keep the reactor from running.
@@ -347,11 +330,7 @@ impl Inner {
     /// Returns the waker of the next transfer that has ended.
     fn next_completed(&mut self) -> Option<Waker> {
         loop {
-            let Completion {
-                ticket,
-                is_flush,
-                result,
-            } = self.driver.next_completion()?;
+            let Completion { ticket, is_flush, result } = self.driver.next_completion()?;
             let transfer = self.transfers.get_mut(ticket).expect("it is in the kernel");
             match is_flush {
                 false => transfer.moved = Some(result),
@@ -374,11 +353,7 @@ impl Transfer {
         let (moved, flushed) = (self.moved?, self.flushed?);
         // The flush of a write that failed or fell short was cancelled, so its error says nothing.
         let is_complete = usize::try_from(moved) == Ok(self.buf.len());
-        Some(if is_complete && flushed < 0 {
-            flushed
-        } else {
-            moved
-        })
+        Some(if is_complete && flushed < 0 { flushed } else { moved })
     }
 }
 

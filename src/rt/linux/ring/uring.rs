@@ -4,10 +4,7 @@
 //! calls. Here submitting takes one call, and collecting a completion takes none (docs/decisions/0008-durable-ring.md).
 //! A durable write is linked to an `fdatasync`, which runs on this CPU (docs/decisions/0011-flush.md).
 
-#![expect(
-    unsafe_code,
-    reason = "a pushed entry points to memory the kernel reads or fills"
-)]
+#![expect(unsafe_code, reason = "a pushed entry points to memory the kernel reads or fills")]
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -94,12 +91,8 @@ impl Transfer {
         let len = u32::try_from(self.buf.len()).unwrap_or(u32::MAX);
         let (buf, pos) = (&mut self.buf, self.pos);
         let mut transfer = match self.operation {
-            Operation::Read => opcode::Read::new(fd, buf.as_mut_ptr(), len)
-                .offset(pos)
-                .build(),
-            _ => opcode::Write::new(fd, buf.as_ptr(), len)
-                .offset(pos)
-                .build(),
+            Operation::Read => opcode::Read::new(fd, buf.as_mut_ptr(), len).offset(pos).build(),
+            _ => opcode::Write::new(fd, buf.as_ptr(), len).offset(pos).build(),
         };
         let mut flush = None;
         if self.operation.is_flushed() {
@@ -130,8 +123,5 @@ fn pin_kernel_workers(ring: &IoUring) -> io::Result<()> {
 
 /// True if `io_uring_enter` was interrupted or temporarily lacked resources. The entries then stay in the queue.
 fn is_transient(error: &io::Error) -> bool {
-    matches!(
-        error.raw_os_error(),
-        Some(libc::EINTR | libc::EAGAIN | libc::EBUSY | libc::ENOMEM)
-    )
+    matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN | libc::EBUSY | libc::ENOMEM))
 }

@@ -14,23 +14,14 @@ const MEMLOCK_BYTES_MIN: u64 = 512 << 10;
 pub(crate) fn check_io_uring() -> Result<(), StartError> {
     let memlock = limit(libc::RLIMIT_MEMLOCK).rlim_cur;
     if memlock < MEMLOCK_BYTES_MIN {
-        return Err(StartError::Memlock {
-            limit: memlock,
-            need: MEMLOCK_BYTES_MIN,
-        });
+        return Err(StartError::Memlock { limit: memlock, need: MEMLOCK_BYTES_MIN });
     }
     try_ring().map_err(|error| match error.raw_os_error() {
-        Some(libc::ENOSYS) => StartError::IoUringMissing {
-            kernel: read_trimmed("/proc/sys/kernel/osrelease"),
+        Some(libc::ENOSYS) => StartError::IoUringMissing { kernel: read_trimmed("/proc/sys/kernel/osrelease") },
+        Some(libc::EPERM | libc::EACCES) => match read_trimmed("/proc/sys/kernel/io_uring_disabled").parse() {
+            Ok(sysctl) if sysctl > 0 => StartError::IoUringDisabled { sysctl },
+            _ => StartError::IoUringForbidden { seccomp: seccomp_mode() },
         },
-        Some(libc::EPERM | libc::EACCES) => {
-            match read_trimmed("/proc/sys/kernel/io_uring_disabled").parse() {
-                Ok(sysctl) if sysctl > 0 => StartError::IoUringDisabled { sysctl },
-                _ => StartError::IoUringForbidden {
-                    seccomp: seccomp_mode(),
-                },
-            }
-        }
         _ => StartError::IoUringFailed(error),
     })
 }

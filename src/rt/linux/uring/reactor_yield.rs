@@ -51,10 +51,7 @@ impl Future for ReactorYield {
         if let Some((_, timer_waker)) = &self.0 {
             return ready_if(timer_waker.fired.load(Ordering::Relaxed));
         }
-        let timer_waker = Arc::new(TimerWaker {
-            fired: AtomicBool::new(false),
-            task: cx.waker().clone(),
-        });
+        let timer_waker = Arc::new(TimerWaker { fired: AtomicBool::new(false), task: cx.waker().clone() });
         let waker = Waker::from(Arc::clone(&timer_waker));
         let mut timer_context = Context::from_waker(&waker);
         // Ready here means that the thread lost its CPU between the two lines, or that reading the clock takes longer

@@ -80,9 +80,7 @@ impl ArmedPoll {
         let dup = set.try_clone_to_owned()?;
         // SAFETY: ownership moves into the stream, which closes it. It is no socket, and nothing is ever sent
         // or received on it: the only call made is the poll below.
-        Ok(ArmedPoll(unsafe {
-            UnixStream::from_raw_fd(dup.into_raw_fd())
-        }))
+        Ok(ArmedPoll(unsafe { UnixStream::from_raw_fd(dup.into_raw_fd()) }))
     }
 
     /// Ready once the set has had an event since it was armed.
@@ -107,14 +105,12 @@ mod tests {
             eprintln!("skipped: {why}");
             return;
         }
-        let executor = glommio::LocalExecutorBuilder::new(glommio::Placement::Unbound)
-            .make()
-            .expect("preflight has passed");
+        let executor =
+            glommio::LocalExecutorBuilder::new(glommio::Placement::Unbound).make().expect("preflight has passed");
         executor.run(async {
             let set = Epoll::new().expect("a set");
             let (mut client, server) = std::os::unix::net::UnixStream::pair().expect("a pair");
-            set.watch(libc::EPOLL_CTL_ADD, &server, READABLE, 0)
-                .expect("watch");
+            set.watch(libc::EPOLL_CTL_ADD, &server, READABLE, 0).expect("watch");
             let mut waiting = ArmedPoll::arm(set.as_fd()).expect("arm");
             for turn in 0..10 {
                 let polled = poll_fn(|cx| Poll::Ready(waiting.poll(cx))).await;

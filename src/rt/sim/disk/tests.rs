@@ -55,10 +55,7 @@ fn unsynced_sectors_are_old_new_zero_or_garbage_and_synced_ones_stay() {
     for seed in 0..SEEDS {
         let (world, rt) = prepared(seed);
         crashed(&world, &rt, async {
-            let file = rt
-                .open(Path::new("/d/old"), Mode::WriteDurable)
-                .await
-                .unwrap();
+            let file = rt.open(Path::new("/d/old"), Mode::WriteDurable).await.unwrap();
             fill(&file, PAGE as u64, 2).await.unwrap();
             let file = rt.open(Path::new("/d/new"), Mode::Create).await.unwrap();
             fill(&file, 0, 1).await.unwrap();
@@ -77,19 +74,11 @@ fn unsynced_sectors_are_old_new_zero_or_garbage_and_synced_ones_stay() {
         let kinds: BTreeSet<_> = torn[..PAGE].chunks(512).map(kind).collect();
         seen.insert(kinds);
     }
-    for kinds in [
-        &["old"][..],
-        &["new"],
-        &["new", "old"],
-        &["garbage", "new", "old", "zero"],
-    ] {
+    for kinds in [&["old"][..], &["new"], &["new", "old"], &["garbage", "new", "old", "zero"]] {
         let kinds = kinds.iter().copied().collect();
         assert!(seen.contains(&kinds), "{kinds:?} never happened: {seen:?}");
     }
-    assert!(
-        seen.iter().flatten().all(|kind| *kind != "alien"),
-        "{seen:?}"
-    );
+    assert!(seen.iter().flatten().all(|kind| *kind != "alien"), "{seen:?}");
 }
 
 #[test]
@@ -98,10 +87,7 @@ fn a_durable_write_in_flight_is_torn() {
         let (world, rt) = prepared(seed);
         world.disk(1).crash_at(1);
         let out = world.try_run(&rt, async {
-            let file = rt
-                .open(Path::new("/d/old"), Mode::WriteDurable)
-                .await
-                .unwrap();
+            let file = rt.open(Path::new("/d/old"), Mode::WriteDurable).await.unwrap();
             fill(&file, 0, 2).await.unwrap();
         });
         assert_eq!(out, Err(Crashed));
@@ -114,10 +100,7 @@ fn a_durable_write_in_flight_is_torn() {
             _ => "mixed",
         }
     });
-    assert!(
-        counts["old"] > 20 && counts["new"] > 20 && counts["mixed"] > 20,
-        "{counts:?}"
-    );
+    assert!(counts["old"] > 20 && counts["new"] > 20 && counts["mixed"] > 20, "{counts:?}");
 }
 
 #[test]
@@ -139,10 +122,7 @@ fn growth_and_truncation_may_be_lost() {
             len => panic!("seed {seed}: {len} bytes"),
         }
     });
-    assert!(
-        grown.len() == 3 && grown.values().all(|n| *n > 20),
-        "{grown:?}"
-    );
+    assert!(grown.len() == 3 && grown.values().all(|n| *n > 20), "{grown:?}");
     let cut = count_outcomes(|seed| {
         let (world, rt) = prepared(seed);
         crashed(&world, &rt, async {
@@ -164,20 +144,13 @@ fn names_are_kept_or_lost_until_the_directory_is_synced() {
         world.disk(1).write(Path::new("/d/doomed"), b"x");
         crashed(&world, &rt, async {
             rt.open(Path::new("/d/made"), Mode::Create).await.unwrap();
-            rt.rename(Path::new("/d/old"), Path::new("/d/renamed"))
-                .await
-                .unwrap();
+            rt.rename(Path::new("/d/old"), Path::new("/d/renamed")).await.unwrap();
             rt.remove(Path::new("/d/doomed")).await.unwrap();
             if sync {
                 rt.sync_dir(Path::new("/d")).await.unwrap();
             }
         });
-        let names: Vec<_> = world
-            .disk(1)
-            .files()
-            .into_iter()
-            .map(|(path, _)| path)
-            .collect();
+        let names: Vec<_> = world.disk(1).files().into_iter().map(|(path, _)| path).collect();
         let has = |name: &str| names.iter().any(|path| path.ends_with(name));
         assert!(has("old") != has("renamed"), "seed {seed}: {names:?}");
         (has("made"), has("renamed"), has("doomed"))
@@ -207,10 +180,7 @@ fn replace_is_old_or_new_at_every_crash_point() {
             whole.insert((op, new));
         }
     }
-    assert!(
-        whole.contains(&(4, false)) && whole.contains(&(4, true)),
-        "{whole:?}"
-    );
+    assert!(whole.contains(&(4, false)) && whole.contains(&(4, true)), "{whole:?}");
 }
 
 #[test]
@@ -231,10 +201,7 @@ fn a_failed_sync_saves_nothing_now_or_later() {
         let bytes = world.disk(1).read(Path::new("/d/old")).unwrap();
         lost |= bytes.iter().all(|byte| *byte != 2);
     }
-    assert!(
-        lost,
-        "a sync after a failed one must not save the bytes for certain"
-    );
+    assert!(lost, "a sync after a failed one must not save the bytes for certain");
 }
 
 #[test]
@@ -276,11 +243,7 @@ fn errors_of_the_facade_and_direct_access() {
     world.run(&rt, async {
         let missing = rt.open(Path::new("/d/no"), Mode::Read).await.err().unwrap();
         assert_eq!(missing.kind(), io::ErrorKind::NotFound);
-        let stray = rt
-            .open(Path::new("/no/f"), Mode::Create)
-            .await
-            .err()
-            .unwrap();
+        let stray = rt.open(Path::new("/no/f"), Mode::Create).await.err().unwrap();
         assert_eq!(stray.kind(), io::ErrorKind::NotFound);
         let file = rt.open(old, Mode::Read).await.unwrap();
         let short = file.read_at(2 * PAGE as u64 - 1, 2).await.unwrap_err();
@@ -314,10 +277,7 @@ fn a_dropped_write_may_still_happen() {
     let counts = count_outcomes(|seed| {
         let (world, rt) = prepared(seed);
         world.run(&rt, async {
-            let file = rt
-                .open(Path::new("/d/old"), Mode::WriteDurable)
-                .await
-                .unwrap();
+            let file = rt.open(Path::new("/d/old"), Mode::WriteDurable).await.unwrap();
             let mut write = Box::pin(fill(&file, 0, 2));
             std::future::poll_fn(|cx| {
                 assert!(write.as_mut().poll(cx).is_pending());
@@ -332,10 +292,7 @@ fn a_dropped_write_may_still_happen() {
             }
         })
     });
-    assert!(
-        counts.len() == 2 && counts.values().all(|n| *n > 100),
-        "{counts:?}"
-    );
+    assert!(counts.len() == 2 && counts.values().all(|n| *n > 100), "{counts:?}");
 }
 
 #[test]

@@ -127,29 +127,17 @@ fn connect_without_a_listener_is_refused() {
     world.run(&client, async {
         let mut net = client.net(&[]).unwrap();
         let token = net.connect(address(1)).unwrap();
-        assert_eq!(
-            drain(&mut net, token).await.1,
-            Some(io::ErrorKind::ConnectionRefused)
-        );
+        assert_eq!(drain(&mut net, token).await.1, Some(io::ErrorKind::ConnectionRefused));
         net.close(token);
         let mut listening = server.net(&[address(1)]).unwrap();
         let token = net.connect(address(1)).unwrap();
         write_all(&mut net, token, b"hello").await;
         listening.stop_listening();
-        assert_eq!(
-            drain(&mut net, token).await.1,
-            Some(io::ErrorKind::ConnectionReset)
-        );
+        assert_eq!(drain(&mut net, token).await.1, Some(io::ErrorKind::ConnectionReset));
         let late = net.connect(address(1)).unwrap();
-        assert_eq!(
-            drain(&mut net, late).await.1,
-            Some(io::ErrorKind::ConnectionRefused)
-        );
+        assert_eq!(drain(&mut net, late).await.1, Some(io::ErrorKind::ConnectionRefused));
         net.close(late);
-        assert_eq!(
-            net.read(late, &mut [0]).unwrap_err().kind(),
-            io::ErrorKind::NotConnected
-        );
+        assert_eq!(net.read(late, &mut [0]).unwrap_err().kind(), io::ErrorKind::NotConnected);
     });
     assert_eq!(world.net_counters().refused, 2);
 }
@@ -176,10 +164,7 @@ fn connection_moves_to_another_core_with_its_unread_bytes() {
             ours.poll(&mut events).unwrap();
             assert!(events.is_empty(), "SEED={seed}: the old core hears nothing");
             let token = next.adopt(moved).unwrap();
-            assert!(
-                ours.read(token, &mut buf).is_err(),
-                "SEED={seed}: it is gone here"
-            );
+            assert!(ours.read(token, &mut buf).is_err(), "SEED={seed}: it is gone here");
             token
         });
         world.run(&client, async {
@@ -187,11 +172,7 @@ fn connection_moves_to_another_core_with_its_unread_bytes() {
             theirs.shutdown_write(socket);
         });
         let (got, error) = world.run(&second, drain(&mut next, moved));
-        assert_eq!(
-            (&got[..], error),
-            (&b"early, late"[..], None),
-            "SEED={seed}"
-        );
+        assert_eq!((&got[..], error), (&b"early, late"[..], None), "SEED={seed}");
     }
 }
 
@@ -208,11 +189,7 @@ fn a_crash_resets_the_connections_of_the_node() {
         });
         world.crash(1);
         let (got, error) = world.run(&client, drain(&mut net, token));
-        assert_eq!(
-            (got.len(), error),
-            (0, Some(io::ErrorKind::ConnectionReset)),
-            "seed {seed}"
-        );
+        assert_eq!((got.len(), error), (0, Some(io::ErrorKind::ConnectionReset)), "seed {seed}");
     }
 }
 
@@ -311,11 +288,7 @@ fn connections_spread_over_the_cores_of_a_node() {
     assert!(counts.iter().all(|n| *n > 15), "{counts:?}");
     let loopback = net.connect("127.0.0.1:80".parse().unwrap()).unwrap();
     let refused = world.run(&client, drain(&mut net, loopback)).1;
-    assert_eq!(
-        refused,
-        Some(io::ErrorKind::ConnectionRefused),
-        "another node's loopback"
-    );
+    assert_eq!(refused, Some(io::ErrorKind::ConnectionRefused), "another node's loopback");
 }
 
 #[test]
@@ -342,25 +315,14 @@ fn readiness_is_level_triggered_and_follows_interest() {
     assert!(listening.accept().unwrap().is_none());
     net.write(here, b"x").unwrap();
     world.run_for(Duration::from_secs(1));
-    let ready = |token, readable, writable| Event::Ready {
-        token,
-        readable,
-        writable,
-    };
+    let ready = |token, readable, writable| Event::Ready { token, readable, writable };
     assert_eq!(polled(&mut listening), [ready(there, true, false)]);
     listening.set_interest(there, true, true).unwrap();
     assert_eq!(polled(&mut listening), [ready(there, true, true)]);
     listening.set_interest(there, false, false).unwrap();
     assert_eq!(polled(&mut listening), []);
     let until = client.now() + Duration::from_secs(5);
-    world.run(&client, async {
-        net.park(Some(until), &mut |_| false).await.unwrap()
-    });
-    assert!(
-        client.now() >= until,
-        "nothing was ready, so the deadline ended the pause"
-    );
-    world.run(&client, async {
-        net.park(None, &mut |_| true).await.unwrap()
-    });
+    world.run(&client, async { net.park(Some(until), &mut |_| false).await.unwrap() });
+    assert!(client.now() >= until, "nothing was ready, so the deadline ended the pause");
+    world.run(&client, async { net.park(None, &mut |_| true).await.unwrap() });
 }

@@ -13,9 +13,7 @@ struct Socket {
 }
 
 fn some(count: usize) -> io::Result<usize> {
-    (count > 0)
-        .then_some(count)
-        .ok_or(ErrorKind::WouldBlock.into())
+    (count > 0).then_some(count).ok_or(ErrorKind::WouldBlock.into())
 }
 
 impl Read for Socket {
@@ -56,15 +54,8 @@ const ALWAYS: [i32; 2] = [1975, 9000];
 
 /// Sends `text` from the first session to the second. Like the event loop, it calls a session only when that is ready.
 /// Returns what has arrived once no more progress is made.
-fn transfer(
-    [from, to]: &mut [Session; 2],
-    mut text: &[u8],
-    capacity: usize,
-) -> io::Result<Vec<u8>> {
-    let [mut near, mut far] = [(); 2].map(|()| Socket {
-        capacity,
-        ..Socket::default()
-    });
+fn transfer([from, to]: &mut [Session; 2], mut text: &[u8], capacity: usize) -> io::Result<Vec<u8>> {
+    let [mut near, mut far] = [(); 2].map(|()| Socket { capacity, ..Socket::default() });
     let (mut scratch, mut buf, mut arrived) = (vec![0; SCRATCH_BYTES], [0; 100], Vec::new());
     loop {
         // A sender may close as soon as all its bytes have been accepted.
@@ -101,10 +92,7 @@ fn all_arrives(length: usize, capacity: usize) -> bool {
 fn bytes_arrive_wherever_records_are_split() {
     for length in [1, 2, 101, 16_385, ENCRYPT_CHUNK_BYTES + 1] {
         for capacity in [1, 7, 4096, 1 << 20] {
-            assert!(
-                all_arrives(length, capacity),
-                "{length} bytes, {capacity} at a time"
-            );
+            assert!(all_arrives(length, capacity), "{length} bytes, {capacity} at a time");
         }
     }
 }
@@ -121,8 +109,7 @@ fn bytes_left_in_a_session_would_be_noticed() {
 #[test]
 fn a_certificate_must_be_valid_now_for_that_name_and_trusted() {
     for is_self_signed in [false, true] {
-        let [good, other, old, early] =
-            [ALWAYS, ALWAYS, [1975, 1976], [8000, 9000]].map(|it| node(it, is_self_signed));
+        let [good, other, old, early] = [ALWAYS, ALWAYS, [1975, 1976], [8000, 9000]].map(|it| node(it, is_self_signed));
         for (client, name, server, why) in [
             (&good, "db:1", &good, "Ok([1])"),
             (&good, "[::1]:1", &good, "Ok([1])"),
@@ -131,10 +118,7 @@ fn a_certificate_must_be_valid_now_for_that_name_and_trusted() {
             (&old, "db:1", &old, "has expired"),
             (&early, "db:1", &early, "is not valid yet"),
         ] {
-            let told = format!(
-                "{:?}",
-                transfer(&mut pair(client, name, server), &[1], 4096)
-            );
+            let told = format!("{:?}", transfer(&mut pair(client, name, server), &[1], 4096));
             assert!(told.contains(why), "{why}: {told}");
         }
     }
@@ -145,10 +129,7 @@ fn only_a_plain_http_refusal_means_that_a_peer_lacks_tls() {
     let tls = node(ALWAYS, false);
     for (answer, kind) in [
         ("HTTP/1.1 400 Bad Request", ErrorKind::Unsupported),
-        (
-            "HTTP/1.1 503 Service Unavailable",
-            ErrorKind::ConnectionRefused,
-        ),
+        ("HTTP/1.1 503 Service Unavailable", ErrorKind::ConnectionRefused),
         ("SSH-2.0-x", ErrorKind::InvalidData),
     ] {
         let mut session = tls.dial("db").unwrap();

@@ -105,8 +105,7 @@ impl Reclaimer {
     pub(in crate::store) fn needs_survey(&self, store: &Store) -> bool {
         let pressure = self.pressure(store);
         let may_start = self.may_survey.get() || pressure == Pressure::Full;
-        may_start && self.surveyed_under.get() != Some(pressure)
-            || !self.unvisited.borrow().is_empty()
+        may_start && self.surveyed_under.get() != Some(pressure) || !self.unvisited.borrow().is_empty()
     }
 
     fn pressure(&self, store: &Store) -> Pressure {
@@ -118,12 +117,7 @@ impl Reclaimer {
     }
 
     /// Returns the next rewrite or step of a survey. Both wait for flushes, which may bring the newer rows.
-    pub(super) fn next_work(
-        &self,
-        store: &Store,
-        state: &State,
-        policy: &PickerPolicy,
-    ) -> Option<Work> {
+    pub(super) fn next_work(&self, store: &Store, state: &State, policy: &PickerPolicy) -> Option<Work> {
         if !state.frozen.is_empty() && !store.scheduler.flush_is_blocked.get() {
             return None;
         }
@@ -172,23 +166,17 @@ impl Reclaimer {
         if !may_be_superseded(&store.state.borrow(), meta) {
             return Ok(());
         }
-        let mut found = self
-            .tables
-            .borrow_mut()
-            .remove(&meta.id)
-            .unwrap_or_default();
+        let mut found = self.tables.borrow_mut().remove(&meta.id).unwrap_or_default();
         if found.blocks.is_none() && meta.bytes >= SAMPLED_BYTES_MIN {
             found.blocks = Some(Sample::of_blocks(table).await?);
         }
-        let blobs_matter = table.blob_bytes() >= SAMPLED_BYTES_MIN
-            && pressure.allowance(table.blob_bytes()) >= meta.bytes;
+        let blobs_matter =
+            table.blob_bytes() >= SAMPLED_BYTES_MIN && pressure.allowance(table.blob_bytes()) >= meta.bytes;
         if found.blobs.is_none() && blobs_matter {
             found.blobs = Some(Sample::of_blobs(job, table).await?);
         }
-        for (sample, superseded) in [
-            (&mut found.blocks, &mut found.in_table),
-            (&mut found.blobs, &mut found.in_blobs),
-        ] {
+        for (sample, superseded) in [(&mut found.blocks, &mut found.in_table), (&mut found.blobs, &mut found.in_blobs)]
+        {
             if let Some(sample) = sample {
                 sample.search(meta.id, levels, ids).await?;
                 *superseded = sample.superseded(&store.state.borrow(), pressure);
@@ -240,8 +228,7 @@ impl Reclaimer {
 
 /// Returns true if a memtable or another table may have a newer row in the key range of `table`.
 fn may_be_superseded(state: &State, table: &TableMeta) -> bool {
-    let is_newer =
-        |other: &TableMeta| other.id != table.id && other.max_version > table.min_version;
+    let is_newer = |other: &TableMeta| other.id != table.id && other.max_version > table.min_version;
     let mut tables = (0..LEVELS).flat_map(|level| state.levels.overlapping_range(level, table));
     let mut memtables = state.memtables().filter_map(|it| it.borrow().as_table());
     tables.any(|it| is_newer(it.meta())) || memtables.any(|it| is_newer(&it) && it.overlaps(table))

@@ -94,11 +94,7 @@ fn choose(tables: &[Estimate], pressure: Pressure, flushes: bool) -> Plan {
     let gain = |table: &Estimate| {
         let gain = table.in_table.bytes(flushes) + table.in_blobs.bytes(flushes);
         let is_most = 2 * gain > table.table_bytes + table.blob_bytes;
-        if is_most || pressure != Pressure::Busy {
-            gain
-        } else {
-            0
-        }
+        if is_most || pressure != Pressure::Busy { gain } else { 0 }
     };
     // A rewrite copies no blob.
     let cost = |it: &Estimate| it.table_bytes.saturating_sub(it.in_table.bytes(flushes));
@@ -117,11 +113,7 @@ fn choose(tables: &[Estimate], pressure: Pressure, flushes: bool) -> Plan {
 mod tests {
     use super::*;
 
-    const IDLE: Policy = Policy {
-        pressure: Pressure::Idle,
-        memtable_bytes: Some(10),
-        gain_min: 10,
-    };
+    const IDLE: Policy = Policy { pressure: Pressure::Idle, memtable_bytes: Some(10), gain_min: 10 };
 
     /// Returns a table of 1,000 bytes.
     fn table(level: u8, by_tables: u64, by_memtables: u64) -> Estimate {
@@ -130,21 +122,14 @@ mod tests {
             level,
             merges_with_level_0: level < 2,
             table_bytes: 1000,
-            in_table: Superseded {
-                by_tables,
-                by_memtables,
-            },
+            in_table: Superseded { by_tables, by_memtables },
             ..Estimate::default()
         }
     }
 
     #[test]
     fn more_pressure_tolerates_less_garbage() {
-        for (pressure, tolerated) in [
-            (Pressure::Busy, 880),
-            (Pressure::Idle, 330),
-            (Pressure::Full, 50),
-        ] {
+        for (pressure, tolerated) in [(Pressure::Busy, 880), (Pressure::Idle, 330), (Pressure::Full, 50)] {
             let gain = |bytes| plan(&[table(2, bytes, 0)], &Policy { pressure, ..IDLE }).gain();
             assert_eq!((gain(tolerated), gain(tolerated + 20)), (0, tolerated + 20));
         }
@@ -159,13 +144,7 @@ mod tests {
     #[test]
     fn a_flush_must_be_possible_and_worthwhile() {
         for (memtable_bytes, gain) in [(Some(4000), 500), (Some(4001), 0), (None, 0)] {
-            let plan = plan(
-                &[table(2, 0, 500)],
-                &Policy {
-                    memtable_bytes,
-                    ..IDLE
-                },
-            );
+            let plan = plan(&[table(2, 0, 500)], &Policy { memtable_bytes, ..IDLE });
             assert_eq!((plan.flushes, plan.gain()), (gain > 0, gain));
         }
     }

@@ -59,11 +59,7 @@ impl Points {
     fn new(rng: &mut Rng, bytes: u64) -> Points {
         let part_bytes = (bytes / ROWS_MAX).max(1);
         let point = |part| part * part_bytes + rng.u64(..part_bytes);
-        Points {
-            left: (0..ROWS_MAX).rev().map(point).collect(),
-            part_bytes,
-            position: 0,
-        }
+        Points { left: (0..ROWS_MAX).rev().map(point).collect(), part_bytes, position: 0 }
     }
 
     /// Passes the next `bytes`, and returns the weight of the points in them.
@@ -141,12 +137,7 @@ impl Sample {
 
     /// Looks for newer rows in the tables that have entered the tree since the last call. `ids` lists all tables of
     /// `levels`, and `own` is the one that was sampled.
-    pub(super) async fn search(
-        &mut self,
-        own: u64,
-        levels: &Levels,
-        ids: &Rc<BTreeSet<u64>>,
-    ) -> Result<(), JobError> {
+    pub(super) async fn search(&mut self, own: u64, levels: &Levels, ids: &Rc<BTreeSet<u64>>) -> Result<(), JobError> {
         let mut newer_rows = NewerRows::default();
         for row in &mut self.rows {
             for table in levels.candidates(&row.key, KeyHash::of(&row.key)) {
@@ -169,8 +160,7 @@ impl Sample {
         let mut sum = Superseded::default();
         for row in &self.rows {
             let counts = |bytes| pressure != Pressure::Busy || row.has_shrunk_to(bytes);
-            let shrinks =
-                |it: Entry<'_>| it.version > row.version && row.has_shrunk_to(value_bytes(&it));
+            let shrinks = |it: Entry<'_>| it.version > row.version && row.has_shrunk_to(value_bytes(&it));
             let mut memtables = state.memtables().map(|it| it.borrow());
             if row.successor_bytes.is_some_and(counts) {
                 sum.by_tables += row.weight;

@@ -6,10 +6,7 @@ use crate::base::row_meta::Metadata;
 use crate::base::test_size::seeds;
 
 fn keys(prefix: &str, exact: bool) -> WatchedKeys {
-    WatchedKeys {
-        prefix: prefix.as_bytes().into(),
-        exact,
-    }
+    WatchedKeys { prefix: prefix.as_bytes().into(), exact }
 }
 
 /// An index, and the newest version and expiry of each key in its shard.
@@ -20,10 +17,7 @@ struct Shard {
 
 impl Shard {
     fn write(&mut self, key: &[u8], version_ms: u64, expires_at_ms: Option<u64>) {
-        let meta = Metadata {
-            ends_ms: expires_at_ms,
-            ..Metadata::default()
-        };
+        let meta = Metadata { ends_ms: expires_at_ms, ..Metadata::default() };
         let entry = meta.wrap(Version::at_ms(version_ms), State::text("v"));
         let stored = self.rows.entry(key.to_vec()).or_default();
         *stored = (entry.version, expires_at_ms).max(*stored);
@@ -33,21 +27,12 @@ impl Shard {
 
     /// Reads a page of at most 16 keys, as `ChangeFeed::scan_for_expiries` does.
     fn read(&self, request: &PageRequest) -> FoundPage {
-        let is_next =
-            |key: &[u8]| request.keys.contains(key) && Some(key) > request.after.as_deref();
-        let rows: Vec<_> = self
-            .rows
+        let is_next = |key: &[u8]| request.keys.contains(key) && Some(key) > request.after.as_deref();
+        let rows: Vec<_> = self.rows.iter().filter(|row| is_next(row.0)).take(16).collect();
+        let expiring = rows
             .iter()
-            .filter(|row| is_next(row.0))
-            .take(16)
-            .collect();
-        let expiring = rows.iter().filter_map(|(key, (version, expires_at_ms))| {
-            Some((((*expires_at_ms)?, Rc::from(&key[..])), *version))
-        });
-        FoundPage {
-            rows: expiring.collect(),
-            resume: rows.get(15).map(|row| row.0[..].into()),
-        }
+            .filter_map(|(key, (version, expires_at_ms))| Some((((*expires_at_ms)?, Rc::from(&key[..])), *version)));
+        FoundPage { rows: expiring.collect(), resume: rows.get(15).map(|row| row.0[..].into()) }
     }
 }
 
@@ -58,29 +43,16 @@ fn every_expiry_in_a_subscribed_range_is_reported_even_with_little_memory() {
     for seed in seeds(40) {
         let mut rng = fastrand::Rng::with_seed(seed);
         let bytes_max = [6000, 20_000, 1 << 20][seed as usize % 3];
-        let mut shard = Shard {
-            index: ExpiryIndex::new(bytes_max),
-            rows: BTreeMap::new(),
-        };
+        let mut shard = Shard { index: ExpiryIndex::new(bytes_max), rows: BTreeMap::new() };
         let mut write = |shard: &mut Shard, step: u64| {
             let key = format!("{}{}", rng.choice(["a", "b", "c"]).unwrap(), rng.u8(..100));
             let now_ms = shard.index.clock_ms;
             let expires_at_ms = (now_ms / 1000 + rng.u64(1..20)) * 1000;
-            let expires_at_ms = [
-                None,
-                Some(1 << 40),
-                Some(expires_at_ms),
-                Some(expires_at_ms),
-            ][rng.usize(..4)];
+            let expires_at_ms = [None, Some(1 << 40), Some(expires_at_ms), Some(expires_at_ms)][rng.usize(..4)];
             shard.write(key.as_bytes(), step - rng.u64(..100), expires_at_ms);
         };
         (100..400).for_each(|step| write(&mut shard, step));
-        let ranges = [
-            keys("a", false),
-            keys("a1", false),
-            keys("b", false),
-            keys("c7", true),
-        ];
+        let ranges = [keys("a", false), keys("a1", false), keys("b", false), keys("c7", true)];
         for range in &ranges {
             assert_eq!(shard.index.subscribe(range, 0, Instant::default()), Some(0));
         }
@@ -94,9 +66,7 @@ fn every_expiry_in_a_subscribed_range_is_reported_even_with_little_memory() {
                 write(&mut shard, step);
             }
             if let Some(request) = request {
-                shard
-                    .index
-                    .add_page(&request, page.filter(|_| step % 97 > 0));
+                shard.index.add_page(&request, page.filter(|_| step % 97 > 0));
             }
             while let Some(key) = shard.index.take_expired() {
                 reported_ms.insert(key.to_vec(), shard.index.clock_ms);
@@ -108,10 +78,7 @@ fn every_expiry_in_a_subscribed_range_is_reported_even_with_little_memory() {
             if !ranges.iter().any(|range| range.contains(key)) {
                 assert_eq!(reported_ms.get(key), None, "seed {seed}: {name}");
             } else if let Some(expires_at_ms) = expires_at_ms.filter(|it| *it < 1 << 40) {
-                assert!(
-                    reported_ms.get(key) >= Some(&expires_at_ms),
-                    "seed {seed}: {name}"
-                );
+                assert!(reported_ms.get(key) >= Some(&expires_at_ms), "seed {seed}: {name}");
             }
         }
     }

@@ -17,11 +17,7 @@ pub(crate) struct PrecedingEntries {
 
 impl PrecedingEntries {
     /// Moves `cursor` to the last entry whose key is less than `key`. Returns false if there is none.
-    pub(crate) fn seek_below(
-        &mut self,
-        cursor: &mut BlockCursor,
-        key: &[u8],
-    ) -> Result<bool, Corrupt> {
+    pub(crate) fn seek_below(&mut self, cursor: &mut BlockCursor, key: &[u8]) -> Result<bool, Corrupt> {
         let restart = cursor.block.restart_before(key)?.unwrap_or(0);
         self.decode(cursor, restart, Some(key))?;
         self.step_back(cursor)
@@ -45,12 +41,7 @@ impl PrecedingEntries {
     }
 
     /// Decodes the entries from a restart point to the next, as far as their keys are less than `below`.
-    fn decode(
-        &mut self,
-        cursor: &mut BlockCursor,
-        restart: usize,
-        below: Option<&[u8]>,
-    ) -> Result<(), Corrupt> {
+    fn decode(&mut self, cursor: &mut BlockCursor, restart: usize, below: Option<&[u8]>) -> Result<(), Corrupt> {
         self.restart = restart;
         self.entries.clear();
         self.keys.clear();

@@ -120,10 +120,8 @@ fn random_and_corrupt_payloads_do_not_panic() {
 #[test]
 fn unsorted_entries_are_detected() {
     let mut payload =
-        build(&Rows::from_iter([b"ka", b"kb"].map(|key| {
-            (key.to_vec(), (entry(1, 1, None, false).to_owned(), false))
-        })))
-        .payload;
+        build(&Rows::from_iter([b"ka", b"kb"].map(|key| (key.to_vec(), (entry(1, 1, None, false).to_owned(), false)))))
+            .payload;
     assert!(read_all(&payload, b"ka"));
     let at = payload.iter().position(|&byte| byte == b'b').unwrap();
     payload[at] = b'a';

@@ -20,14 +20,10 @@ use crate::store::tests::TestShard;
 async fn fill_and_flip(world: &World, shard: &mut TestShard) -> Model {
     let mut model = shard.fill_with_values(100).await;
     if shard.store.stats().l0_files > 0 {
-        shard
-            .put_values(&mut model, 0..1, Metadata::default())
-            .await;
+        shard.put_values(&mut model, 0..1, Metadata::default()).await;
         shard.settle().await;
     }
-    shard
-        .put_values(&mut model, 0..10, Metadata::default())
-        .await;
+    shard.put_values(&mut model, 0..10, Metadata::default()).await;
     shard.settle().await;
     let (newest, _) = blob_files(&world.disk(1)).pop().unwrap();
     assert!(world.disk(1).flip(&newest, 9000, 4));
@@ -35,50 +31,25 @@ async fn fill_and_flip(world: &World, shard: &mut TestShard) -> Model {
 }
 
 fn files_in(dir: &str) -> ShardFiles {
-    ShardFiles {
-        dir: dir.into(),
-        below: PathBuf::new(),
-        owner: Owner { node: 7, shard: 0 },
-    }
+    ShardFiles { dir: dir.into(), below: PathBuf::new(), owner: Owner { node: 7, shard: 0 } }
 }
 
 #[test]
 fn a_flipped_bit_in_a_blob_costs_one_value_until_it_is_repaired() {
     with_shard(async |rt, world, mut shard| {
         let model = fill_and_flip(world, &mut shard).await;
-        let mut range = ScanRange {
-            is_background: true,
-            ..ScanRange::default()
-        };
-        range.after = shard
-            .store
-            .scan_page(&range, 100, 1 << 20)
-            .await
-            .unwrap()
-            .resume;
+        let mut range = ScanRange { is_background: true, ..ScanRange::default() };
+        range.after = shard.store.scan_page(&range, 100, 1 << 20).await.unwrap().resume;
         assert_eq!(range.after.as_deref(), Some(&key(0)[..]));
-        let error = shard
-            .store
-            .scan_page(&range, 100, 1 << 20)
-            .await
-            .unwrap_err();
+        let error = shard.store.scan_page(&range, 100, 1 << 20).await.unwrap_err();
         assert!(error.file.ends_with(".blob") && error.upto.as_deref() == Some(&key(1)[..]));
         for _ in 0..2 {
             for (at, (key, entry)) in model.iter().enumerate() {
                 let found = shard.entry(key).await.ok();
                 assert!(found == (at != 1).then(|| Some(entry.clone())), "key {at}");
             }
-            let from_key_1 = ScanRange {
-                from: Some(key(1).into()),
-                ..ScanRange::default()
-            };
-            assert!(
-                shard
-                    .store
-                    .scan_page(&from_key_1, 100, 1 << 20)
-                    .await
-                    .is_err()
-            );
+            let from_key_1 = ScanRange { from: Some(key(1).into()), ..ScanRange::default() };
+            assert!(shard.store.scan_page(&from_key_1, 100, 1 << 20).await.is_err());
             rt.sleep(Duration::from_secs(10)).await;
         }
         let [gap] = &shard.store.gaps()[..] else {
@@ -156,27 +127,13 @@ fn check_and_salvage_report_a_corrupt_blob_and_export_stops_at_it() {
         let mut model = fill_and_flip(world, &mut shard).await;
         shard.store.close().await;
         let (from, to, mut damages) = (files_in("/data"), files_in("/new"), Vec::new());
-        offline::check(rt, &from, &mut |damage| damages.push(damage))
+        offline::check(rt, &from, &mut |damage| damages.push(damage)).await.unwrap();
+        let layout = Layout { keys_per_block_max: 16, bloom: 10 };
+        offline::salvage_shard(rt, &from, &to, layout, RowFormat::of, &mut |damage| damages.push(damage))
             .await
             .unwrap();
-        let layout = Layout {
-            keys_per_block_max: 16,
-            bloom: 10,
-        };
-        offline::salvage_shard(rt, &from, &to, layout, RowFormat::of, &mut |damage| {
-            damages.push(damage)
-        })
-        .await
-        .unwrap();
-        assert!(
-            damages.len() == 2 && damages[0] == damages[1],
-            "{damages:?}"
-        );
-        let Lost::Entries {
-            keys,
-            count: Some(1),
-        } = &damages[0].lost
-        else {
+        assert!(damages.len() == 2 && damages[0] == damages[1], "{damages:?}");
+        let Lost::Entries { keys, count: Some(1) } = &damages[0].lost else {
             panic!("{damages:?}");
         };
         assert!(model.keys().filter(|key| keys.holds(key)).eq([&key(1)]));
@@ -187,10 +144,7 @@ fn check_and_salvage_report_a_corrupt_blob_and_export_stops_at_it() {
         })
         .await;
         assert!(export.is_err() && exported == [model[&key(0)].clone()]);
-        let options = Options {
-            dir: "/new".into(),
-            ..large_options()
-        };
+        let options = Options { dir: "/new".into(), ..large_options() };
         let salvaged = open_with(rt, options, Some(THRESHOLD)).await;
         let older = salvaged.entry(&key(1)).await.unwrap().unwrap();
         assert!(older.version < model.insert(key(1), older.clone()).unwrap().version);
@@ -207,9 +161,7 @@ fn a_shard_with_a_missing_blob_file_does_not_open_and_check_names_its_keys() {
         let opened = Store::open(rt, large_options(), &shard.shared).await;
         assert!(opened.is_err_and(|error| error.0.contains(".blob")));
         let mut lost = 0;
-        offline::check(rt, &files_in("/data"), &mut |_| lost += 1)
-            .await
-            .unwrap();
+        offline::check(rt, &files_in("/data"), &mut |_| lost += 1).await.unwrap();
         assert_eq!(lost, 10);
     });
 }
@@ -219,10 +171,7 @@ fn check_calls_a_corrupt_value_harmless_only_if_it_has_been_superseded() {
     for (value, flushes) in [(Some("new"), false), (Some("new"), true), (None, true)] {
         with_shard(async |rt, world, mut shard| {
             shard.store.close().await;
-            let options = Options {
-                l0_files_max: 4,
-                ..large_options()
-            };
+            let options = Options { l0_files_max: 4, ..large_options() };
             shard = open_with(rt, options, Some(THRESHOLD)).await;
             shard.hlc = Version::at_ms(rt.wall_ms()).hlc;
             shard.fill_with_values(10).await;
@@ -237,9 +186,7 @@ fn check_calls_a_corrupt_value_harmless_only_if_it_has_been_superseded() {
             for offset in [0, 9000] {
                 assert!(disk.flip(&blob_files(&disk)[0].0, offset, 1));
             }
-            offline::check(rt, &files_in("/data"), &mut |it| damages.push(it))
-                .await
-                .unwrap();
+            offline::check(rt, &files_in("/data"), &mut |it| damages.push(it)).await.unwrap();
             assert_eq!((damages.len(), &damages[0].lost), (2, &Lost::Nothing));
             assert!(damages[0].why.contains("harmless, because \"key0000\""));
             assert!(matches!(&damages[1].lost, Lost::Entries { keys, .. } if keys.holds(&key(1))));

@@ -36,11 +36,7 @@ const VALUE_BYTES: usize = 8000;
 type Model = BTreeMap<Vec<u8>, OwnedEntry>;
 
 fn large_options() -> Options {
-    Options {
-        memtable_bytes: 128 << 10,
-        keys_per_block_max: 16,
-        ..options()
-    }
+    Options { memtable_bytes: 128 << 10, keys_per_block_max: 16, ..options() }
 }
 
 /// Opens the shard without a block cache, so that every read goes to the disk.
@@ -69,16 +65,12 @@ fn key(n: usize) -> Vec<u8> {
 
 fn blob_files(disk: &Disk) -> Vec<(PathBuf, u64)> {
     let mut files = disk.files();
-    files
-        .retain(|(path, _)| path.starts_with("/data") && path.extension() == Some("blob".as_ref()));
+    files.retain(|(path, _)| path.starts_with("/data") && path.extension() == Some("blob".as_ref()));
     files
 }
 
 fn blob_bytes(disk: &Disk) -> usize {
-    blob_files(disk)
-        .iter()
-        .map(|(_, bytes)| *bytes as usize)
-        .sum()
+    blob_files(disk).iter().map(|(_, bytes)| *bytes as usize).sum()
 }
 
 impl TestShard {
@@ -87,13 +79,7 @@ impl TestShard {
         self.hlc += 1;
         let value = &mut vec![0; bytes];
         Rng::with_seed(self.hlc).fill(value);
-        meta.wrap(
-            Version {
-                hlc: self.hlc,
-                origin: 0,
-            },
-            State::Live { value, text: false },
-        )
+        meta.wrap(Version { hlc: self.hlc, origin: 0 }, State::Live { value, text: false })
     }
 
     /// Writes a row and waits for it. Returns false if the shard refuses it.
@@ -104,12 +90,7 @@ impl TestShard {
         is_accepted
     }
 
-    async fn put_values(
-        &mut self,
-        model: &mut Model,
-        keys: impl Iterator<Item = usize>,
-        meta: Metadata,
-    ) {
+    async fn put_values(&mut self, model: &mut Model, keys: impl Iterator<Item = usize>, meta: Metadata) {
         for n in keys {
             let entry = self.next_entry(VALUE_BYTES, meta);
             assert!(self.try_store(&key(n), entry.as_entry()).await, "key {n}");
@@ -127,8 +108,7 @@ impl TestShard {
 
     async fn delete_values(&mut self, model: &mut Model, keys: impl Iterator<Item = usize>) {
         for n in keys {
-            self.write(&[(std::str::from_utf8(&key(n)).unwrap(), None)])
-                .await;
+            self.write(&[(std::str::from_utf8(&key(n)).unwrap(), None)]).await;
             model.remove(&key(n));
         }
     }
@@ -157,10 +137,7 @@ impl TestShard {
         }
         assert!(found == *model, "{} rows for {}", found.len(), model.len());
         for (key, entry) in model {
-            assert!(
-                self.entry(key).await.unwrap().as_ref() == Some(entry),
-                "{key:?}"
-            );
+            assert!(self.entry(key).await.unwrap().as_ref() == Some(entry), "{key:?}");
         }
     }
 }
@@ -172,19 +149,10 @@ fn golden_bytes_of_a_table_with_its_blob_file() {
     world.run(&rt, async {
         let mut shard = open_with(&rt, options(), Some(4)).await;
         let version = |hlc| Version { hlc, origin: 7 };
-        let meta = Metadata {
-            mark: Some(5),
-            ..Metadata::default()
-        };
+        let meta = Metadata { mark: Some(5), ..Metadata::default() };
         let rows = [
-            (
-                "a",
-                Metadata::default().wrap(version(258), State::text("large")),
-            ),
-            (
-                "b",
-                Metadata::default().wrap(version(259), State::text("1")),
-            ),
+            ("a", Metadata::default().wrap(version(258), State::text("large"))),
+            ("b", Metadata::default().wrap(version(259), State::text("1"))),
             ("c", meta.wrap(version(260), State::text("marked"))),
         ];
         for (key, entry) in rows {
@@ -192,12 +160,7 @@ fn golden_bytes_of_a_table_with_its_blob_file() {
         }
         shard.store.flush().await;
     });
-    let read = |name| {
-        world
-            .disk(1)
-            .read(&Path::new("/data/shards/0000/sst").join(name))
-            .unwrap()
-    };
+    let read = |name| world.disk(1).read(&Path::new("/data/shards/0000/sst").join(name)).unwrap();
     let (blobs, table) = (read("0000000000000002.blob"), read("0000000000000001.sst"));
     let golden = golden::bytes(include_str!("../../../../tests/golden/format/blob.txt"));
     let (values, rest) = golden.split_at(20);
@@ -205,10 +168,7 @@ fn golden_bytes_of_a_table_with_its_blob_file() {
     let padded = |bytes: &[u8], len: usize| [bytes, &vec![0; len - bytes.len()]].concat();
     assert_eq!(blobs, padded(values, 4096));
     assert_eq!(table[..4096], padded(body, 4096));
-    assert_eq!(
-        table[4096..],
-        [&padded(&footer[..80], 4092), &footer[80..]].concat()
-    );
+    assert_eq!(table[4096..], [&padded(&footer[..80], 4092), &footer[80..]].concat());
 }
 
 #[test]
@@ -218,10 +178,7 @@ fn compactions_do_not_rewrite_large_values() {
         let (files, compactions) = (blob_files(&world.disk(1)), shard.store.stats().compactions);
         assert!(files.len() > 4);
         for n in 0..100 {
-            let (key, entry) = (
-                [key(n), b"+".to_vec()].concat(),
-                shard.next_entry(VALUE_BYTES, Metadata::default()),
-            );
+            let (key, entry) = ([key(n), b"+".to_vec()].concat(), shard.next_entry(VALUE_BYTES, Metadata::default()));
             assert!(shard.try_store(&key, entry.as_entry()).await);
             model.insert(key, entry);
         }
@@ -237,26 +194,13 @@ fn compactions_do_not_rewrite_large_values() {
 fn a_cold_read_takes_two_disk_reads_and_reserves_the_value_first() {
     with_shard(async |_, world, mut shard| {
         shard.fill_with_values(10).await;
-        let reads = || {
-            world
-                .disk(1)
-                .log()
-                .iter()
-                .filter(|op| **op == Op::Read)
-                .count()
-        };
+        let reads = || world.disk(1).log().iter().filter(|op| **op == Op::Read).count();
         let (key, before, mut loaded) = (key(3), reads(), Loaded::default());
         let hash = KeyHash::of(&key);
-        let first = shard
-            .store
-            .get_within(&key, hash, &mut loaded, THRESHOLD)
-            .await;
+        let first = shard.store.get_within(&key, hash, &mut loaded, THRESHOLD).await;
         assert!(matches!(first, Ok(Lookup::Disk(miss)) if miss.bytes() == VALUE_BYTES));
         assert_eq!(reads(), before + 1);
-        let second = shard
-            .store
-            .get_within(&key, hash, &mut loaded, VALUE_BYTES)
-            .await;
+        let second = shard.store.get_within(&key, hash, &mut loaded, VALUE_BYTES).await;
         assert!(matches!(second, Ok(Lookup::Answer(Some(_)))));
         assert_eq!(reads(), before + 2);
     });
@@ -291,38 +235,17 @@ fn a_lookup_does_not_read_the_blob_of_a_late_write_that_is_superseded() {
 #[test]
 fn keys_versions_and_metadata_are_read_without_blobs() {
     with_shard(async |_, world, mut shard| {
-        let (mut model, meta) = (
-            Model::new(),
-            Metadata {
-                ends_ms: Some(u64::MAX / 2),
-                ..Metadata::default()
-            },
-        );
+        let (mut model, meta) = (Model::new(), Metadata { ends_ms: Some(u64::MAX / 2), ..Metadata::default() });
         shard.put_values(&mut model, 0..40, meta).await;
         shard.settle().await;
         world.disk(1).rot_reads(".blob", 1);
         let (store, range) = (&shard.store, ScanRange::default());
-        let keys_only = ScanRange {
-            projection: Projection::Keys,
-            ..ScanRange::default()
-        };
+        let keys_only = ScanRange { projection: Projection::Keys, ..ScanRange::default() };
         let keys = store.scan_page(&keys_only, 100, 4096).await.unwrap();
-        for page in [
-            keys,
-            store.scan_without_blobs(&range, 100, 4096).await.unwrap(),
-        ] {
+        for page in [keys, store.scan_without_blobs(&range, 100, 4096).await.unwrap()] {
             assert_eq!(page.rows.len(), 40);
             for row in page.rows.iter() {
-                assert_eq!(
-                    row.entry.metadata(),
-                    (
-                        meta,
-                        State::Live {
-                            value: b"",
-                            text: false
-                        }
-                    )
-                );
+                assert_eq!(row.entry.metadata(), (meta, State::Live { value: b"", text: false }));
                 let version = store.version_from_disk(row.key, KeyHash::of(row.key)).await;
                 assert_eq!(version.unwrap(), Some(model[row.key].version));
             }
@@ -339,10 +262,7 @@ fn of_two_large_values_with_one_version_the_greater_wins() {
             for n in 0..12 {
                 let last = [2, 0, 3, 1][(n + round) % 4];
                 let value = &[&[7; 2000][..], &[last]].concat();
-                let entry = Entry {
-                    version,
-                    state: State::Live { value, text: false },
-                };
+                let entry = Entry { version, state: State::Live { value, text: false } };
                 assert!(shard.try_store(&key(n), entry).await);
                 let best = model.entry(key(n)).or_insert(entry.to_owned());
                 if entry.order(&best.as_entry()).is_gt() {
@@ -365,20 +285,12 @@ fn overwriting_large_values_on_a_small_disk_goes_on() {
         let mut shard = open_with(&rt, large_options(), Some(THRESHOLD)).await;
         let (mut model, mut rng) = (shard.fill_with_values(keys).await, Rng::with_seed(1));
         let overwritten = (0..6 * keys).map(|_| rng.usize(..keys));
-        shard
-            .put_values(&mut model, overwritten, Metadata::default())
-            .await;
+        shard.put_values(&mut model, overwritten, Metadata::default()).await;
         shard.settle().await;
         let stats = shard.store.blob_stats();
-        assert!(
-            stats.collections > 3 && 3 * stats.garbage_bytes <= stats.bytes,
-            "{stats:?}"
-        );
+        assert!(stats.collections > 3 && 3 * stats.garbage_bytes <= stats.bytes, "{stats:?}");
         assert_eq!(blob_bytes(&world.disk(1)) as u64, stats.bytes);
-        assert!(
-            blob_bytes(&world.disk(1)) < 2 * keys * VALUE_BYTES,
-            "{stats:?}"
-        );
+        assert!(blob_bytes(&world.disk(1)) < 2 * keys * VALUE_BYTES, "{stats:?}");
         shard.assert_holds(&model).await;
     });
 }
@@ -392,10 +304,7 @@ fn deleting_some_values_of_every_blob_file_frees_a_full_disk() {
         let mut shard = open_with(&rt, large_options(), Some(THRESHOLD)).await;
         let mut model = Model::new();
         while !shard.store.refuses_puts() {
-            let (key, entry) = (
-                key(model.len()),
-                shard.next_entry(VALUE_BYTES, Metadata::default()),
-            );
+            let (key, entry) = (key(model.len()), shard.next_entry(VALUE_BYTES, Metadata::default()));
             assert!(shard.try_store(&key, entry.as_entry()).await);
             model.insert(key, entry);
             rt.sleep(Duration::from_millis(20)).await;
@@ -403,9 +312,7 @@ fn deleting_some_values_of_every_blob_file_frees_a_full_disk() {
         let count = model.len();
         shard.delete_values(&mut model, (0..count).step_by(4)).await;
         rt.sleep(Duration::from_secs(60)).await;
-        shard
-            .put_values(&mut model, count..count + 10, Metadata::default())
-            .await;
+        shard.put_values(&mut model, count..count + 10, Metadata::default()).await;
         assert!(shard.store.blob_stats().collections > 0);
         shard.assert_holds(&model).await;
     });
@@ -415,26 +322,17 @@ fn deleting_some_values_of_every_blob_file_frees_a_full_disk() {
 fn expiry_and_cleanup_free_blob_files() {
     with_shard(async |rt, world, mut shard| {
         let (mut model, disk) = (Model::new(), world.disk(1));
-        let meta = Metadata {
-            ends_ms: Some(rt.wall_ms() + 30_000),
-            ..Metadata::default()
-        };
+        let meta = Metadata { ends_ms: Some(rt.wall_ms() + 30_000), ..Metadata::default() };
         for n in 0..100 {
-            shard
-                .put_values(&mut model, [2 * n].into_iter(), Metadata::default())
-                .await;
-            shard
-                .put_values(&mut Model::new(), [2 * n + 1].into_iter(), meta)
-                .await;
+            shard.put_values(&mut model, [2 * n].into_iter(), Metadata::default()).await;
+            shard.put_values(&mut Model::new(), [2 * n + 1].into_iter(), meta).await;
         }
         shard.settle().await;
         assert!(blob_bytes(&disk) >= 200 * VALUE_BYTES);
         rt.sleep(Duration::from_secs(200)).await;
         assert!(blob_bytes(&disk) <= 160 * VALUE_BYTES);
         shard.assert_holds(&model).await;
-        shard
-            .shared
-            .start_cleanup(&Slice::all().collect::<Slices>());
+        shard.shared.start_cleanup(&Slice::all().collect::<Slices>());
         rt.sleep(Duration::from_secs(20)).await;
         assert_eq!(blob_files(&disk), []);
     });
@@ -460,9 +358,7 @@ fn small_blob_files_are_merged() {
     with_shard(async |_, world, mut shard| {
         let mut model = Model::new();
         for n in 0..70 {
-            shard
-                .put_values(&mut model, n..n + 1, Metadata::default())
-                .await;
+            shard.put_values(&mut model, n..n + 1, Metadata::default()).await;
             shard.settle().await;
         }
         assert!(blob_files(&world.disk(1)).len() < 20);
@@ -476,23 +372,12 @@ fn turning_separation_off_moves_all_values_back_and_removes_orphans() {
         let model = shard.fill_with_values(100).await;
         shard.store.close().await;
         let disk = world.disk(1);
-        disk.write(
-            Path::new("/data/shards/0000/sst/00000000000fffff.blob"),
-            b"orphan",
-        );
+        disk.write(Path::new("/data/shards/0000/sst/00000000000fffff.blob"), b"orphan");
         let shard = open_with(rt, large_options(), None).await;
         shard.settle().await;
         assert_eq!(blob_files(&disk), []);
-        for (path, bytes) in disk
-            .files()
-            .iter()
-            .filter(|(path, _)| path.extension() == Some("sst".as_ref()))
-        {
-            assert_eq!(
-                disk.read(path).unwrap()[*bytes as usize - 4096 + 8],
-                1,
-                "the format of {path:?}"
-            );
+        for (path, bytes) in disk.files().iter().filter(|(path, _)| path.extension() == Some("sst".as_ref())) {
+            assert_eq!(disk.read(path).unwrap()[*bytes as usize - 4096 + 8], 1, "the format of {path:?}");
         }
         shard.assert_holds(&model).await;
     });
@@ -509,10 +394,7 @@ fn compactions_separate_old_values_only_once_a_new_large_value_is_stored() {
         for (bytes, separated) in [(10, 0..1), (VALUE_BYTES, 20 * VALUE_BYTES..usize::MAX)] {
             let compactions = shard.store.stats().compactions;
             for n in [0, 19, 0, 19] {
-                let (key, entry) = (
-                    [key(n), b"+".to_vec()].concat(),
-                    shard.next_entry(bytes, Metadata::default()),
-                );
+                let (key, entry) = ([key(n), b"+".to_vec()].concat(), shard.next_entry(bytes, Metadata::default()));
                 assert!(shard.try_store(&key, entry.as_entry()).await);
                 model.insert(key, entry);
                 shard.settle().await;
@@ -544,13 +426,7 @@ fn a_checkpoint_keeps_values_that_the_shard_deletes() {
         shard.delete_values(&mut model.clone(), 0..50).await;
         shard.settle().await;
         assert_eq!(blob_files(&world.disk(1)), []);
-        let options = Options {
-            dir: "/copy".into(),
-            ..large_options()
-        };
-        open_with(rt, options, Some(THRESHOLD))
-            .await
-            .assert_holds(&model)
-            .await;
+        let options = Options { dir: "/copy".into(), ..large_options() };
+        open_with(rt, options, Some(THRESHOLD)).await.assert_holds(&model).await;
     });
 }

@@ -20,10 +20,7 @@ const DEADLINE: Duration = Duration::from_secs(30);
 
 /// Opens the shard with current versions, so that no table is cold and no tombstone can be purged.
 async fn open(rt: &Rt, threshold: Option<usize>) -> TestShard {
-    let options = Options {
-        l0_files_max: 4,
-        ..large_options()
-    };
+    let options = Options { l0_files_max: 4, ..large_options() };
     let mut shard = open_with(rt, options, threshold).await;
     shard.hlc = shard.hlc.max(Version::at_ms(rt.wall_ms()).hlc);
     shard
@@ -36,9 +33,7 @@ fn run(seed: u64, test: impl AsyncFnOnce(&Rt, &World)) {
 }
 
 fn live_bytes(model: &Model) -> u64 {
-    let rows = model
-        .iter()
-        .map(|(key, it)| key.len() + it.as_entry().value().unwrap().len());
+    let rows = model.iter().map(|(key, it)| key.len() + it.as_entry().value().unwrap().len());
     rows.sum::<usize>() as u64
 }
 
@@ -82,13 +77,7 @@ impl TestShard {
                     false => rng.usize(..200),
                 };
                 let ends_ms = (rng.u8(..8) == 0).then(|| self.store.rt.wall_ms() + 1000);
-                let entry = self.next_entry(
-                    bytes,
-                    Metadata {
-                        ends_ms,
-                        ..Metadata::default()
-                    },
-                );
+                let entry = self.next_entry(bytes, Metadata { ends_ms, ..Metadata::default() });
                 model.remove(&key);
                 if round > 0 && rng.u8(..8) == 0 {
                     self.write_all([key].into_iter(), None).await;
@@ -125,11 +114,9 @@ impl TestShard {
 
 #[test]
 fn deleted_and_shortened_values_are_freed_among_many_small_rows() {
-    for (value, threshold, restarts) in [
-        (None, Some(THRESHOLD), false),
-        (Some("short"), Some(THRESHOLD), true),
-        (Some("short"), None, false),
-    ] {
+    for (value, threshold, restarts) in
+        [(None, Some(THRESHOLD), false), (Some("short"), Some(THRESHOLD), true), (Some("short"), None, false)]
+    {
         run(1, async |rt, _| {
             let mut shard = open(rt, threshold).await;
             shard.put_small_rows().await;
@@ -153,10 +140,7 @@ fn space_returns_although_writes_never_pause() {
     run(1, async |rt, world| {
         let mut shard = open(rt, Some(THRESHOLD)).await;
         for n in 0..40 {
-            shard
-                .put_pipelined(&format!("key{n:04}"), 100_000)
-                .await
-                .unwrap();
+            shard.put_pipelined(&format!("key{n:04}"), 100_000).await.unwrap();
             shard.wait_for_writes(0).await;
         }
         shard.settle().await;
@@ -179,10 +163,7 @@ fn a_full_disk_takes_as_many_values_again_after_their_deletion() {
         shard.write_all((0..before).map(key), None).await;
         rt.sleep(SECOND / 10).await;
         let after = shard.fill_disk(before).await;
-        assert!(
-            before > 80 && 10 * after > 8 * before,
-            "{after} of {before}"
-        );
+        assert!(before > 80 && 10 * after > 8 * before, "{after} of {before}");
     });
 }
 
@@ -197,11 +178,7 @@ fn assert_space_is_bounded_by_live_data(seed: u64) {
             stats.table_bytes - stats.tables * 8192
         };
         rt.sleep(DEADLINE).await;
-        assert!(
-            stored() <= 2 * live + large_options().memtable_bytes,
-            "seed {seed}: {} for {live}",
-            stored()
-        );
+        assert!(stored() <= 2 * live + large_options().memtable_bytes, "seed {seed}: {} for {live}", stored());
         shard.assert_shows(&model).await;
         rt.sleep(DEADLINE).await;
         let operations = world.disk(1).ops();
@@ -209,11 +186,7 @@ fn assert_space_is_bounded_by_live_data(seed: u64) {
         assert_eq!(world.disk(1).ops(), operations, "seed {seed}: not at rest");
         assert_eq!(shard.compact().await.failure, None);
         let padding = shard.store.blob_stats().files * 4096;
-        assert!(
-            stored() <= live + padding + 10_000,
-            "seed {seed}: {} for {live}",
-            stored()
-        );
+        assert!(stored() <= live + padding + 10_000, "seed {seed}: {} for {live}", stored());
         shard.assert_shows(&model).await;
     });
 }
@@ -253,9 +226,7 @@ fn a_manual_compaction_ends_while_writes_continue() {
         let mut keys = 50..500;
         while shard.compaction_status().running {
             let n = keys.next().expect("the compaction ends");
-            shard
-                .put_values(&mut model, n..=n, Metadata::default())
-                .await;
+            shard.put_values(&mut model, n..=n, Metadata::default()).await;
             rt.sleep(SECOND / 200).await;
         }
         shard.assert_holds(&model).await;
@@ -268,14 +239,7 @@ fn a_manual_compaction_reports_a_failing_disk_and_can_be_repeated() {
         let (mut model, disk) = (shard.fill_with_values(20).await, world.disk(1));
         shard.delete_values(&mut model, 0..1).await;
         disk.fail_at(disk.ops(), Fault::Io);
-        assert!(
-            shard
-                .compact()
-                .await
-                .failure
-                .unwrap()
-                .starts_with("shard 0: ")
-        );
+        assert!(shard.compact().await.failure.unwrap().starts_with("shard 0: "));
         assert_eq!(shard.compact().await.failure, None);
         shard.assert_holds(&model).await;
     });

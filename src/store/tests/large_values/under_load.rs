@@ -36,9 +36,7 @@ impl TestShard {
 
     async fn run_job(&self, work: Work) {
         let pace = Pace::new(&self.store.rt, self.shared.tunables.job_quantum);
-        pace.drive(run_job(&self.store, &work, &pace))
-            .await
-            .unwrap();
+        pace.drive(run_job(&self.store, &work, &pace)).await.unwrap();
     }
 }
 
@@ -49,12 +47,8 @@ fn fast_overwrites_of_large_values_never_fill_the_disk() {
     let world = world(1);
     world.disk(1).set_capacity(17_000_000);
     let rt = world.boot(1, 1).remove(0);
-    let options = Options {
-        memtable_bytes: 350 << 10,
-        l0_files_max: 4,
-        wal_segment_bytes: 512 << 10,
-        ..large_options()
-    };
+    let options =
+        Options { memtable_bytes: 350 << 10, l0_files_max: 4, wal_segment_bytes: 512 << 10, ..large_options() };
     world.run(&rt, async {
         let mut shard = open_with(&rt, options, Some(THRESHOLD)).await;
         let (mut rng, mut least_room) = (Rng::with_seed(1), DiskSpace::Ample);
@@ -92,28 +86,17 @@ fn a_collection_pauses_for_a_compaction_of_level_0_and_then_finishes() {
         files.retain(|id| !is_in_level_0(*id));
         drop(levels);
         shard.lengthen_level_0().await;
-        let job = Collection {
-            files: files.clone(),
-            live_bytes: 0,
-            is_urgent: false,
-        };
+        let job = Collection { files: files.clone(), live_bytes: 0, is_urgent: false };
         shard.run_job(Work::Collect(job)).await;
         let stats = store.blob_stats();
-        assert!(
-            stats.collections == 0 && stats.garbage_bytes > 0,
-            "{stats:?}"
-        );
+        assert!(stats.collections == 0 && stats.garbage_bytes > 0, "{stats:?}");
         store.scheduler.backoff(Lane::Compact).take();
         let next = store.scheduler.next_work(&store, Lane::Compact);
         assert!(matches!(next, Some((_, Work::Compact(_)))));
         shard.settle().await;
         assert_eq!(store.blob_stats().collections, 1);
         let is_old = |path| files.iter().any(|id| store.blob_dir.path_of(*id) == path);
-        assert!(
-            !blob_files(&world.disk(1))
-                .into_iter()
-                .any(|(path, _)| is_old(path))
-        );
+        assert!(!blob_files(&world.disk(1)).into_iter().any(|(path, _)| is_old(path)));
         shard.assert_holds(&model).await;
     });
 }
@@ -123,14 +106,7 @@ fn a_verification_makes_way_for_a_compaction_of_level_0() {
     with_shard(async |_, world, mut shard| {
         shard.fill_with_values(10).await;
         let table = shard.store.levels().level(0)[0].meta().id;
-        let reads = || {
-            world
-                .disk(1)
-                .log()
-                .into_iter()
-                .filter(|op| *op == Op::Read)
-                .count()
-        };
+        let reads = || world.disk(1).log().into_iter().filter(|op| *op == Op::Read).count();
         let before = reads();
         shard.run_job(Work::Verify(table)).await;
         assert!(reads() > before + 10);

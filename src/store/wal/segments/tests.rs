@@ -35,10 +35,7 @@ fn a_failure_to_recycle_a_segment_does_not_reject_writes() {
             rt.sleep(LONG).await;
             assert_eq!(disk.files().len(), 2, "the one in use and the one ready");
             disk.fail_at(disk.ops() + op, Fault::Io);
-            pool.recycle(SpareSegment {
-                path: used.path,
-                bytes: used.bytes,
-            });
+            pool.recycle(SpareSegment { path: used.path, bytes: used.bytes });
             rt.sleep(LONG).await;
             assert!(!pool.is_refusing(), "operation {op}");
             assert_eq!(disk.files().len(), 1, "operation {op}: a file stays");
@@ -60,11 +57,7 @@ fn a_segment_too_large_for_the_disk_is_refused_and_smaller_writes_go_on() {
         assert!(!pool.is_refusing(), "one is ready");
         rt.sleep(LONG).await;
         disk.heal();
-        assert_eq!(
-            pool.take(SEGMENT).await.unwrap().bytes,
-            SEGMENT,
-            "asked again"
-        );
+        assert_eq!(pool.take(SEGMENT).await.unwrap().bytes, SEGMENT, "asked again");
     });
 }
 

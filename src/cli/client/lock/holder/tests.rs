@@ -38,11 +38,7 @@ impl Scenario {
             wait_until: wait_seconds.map(second),
             explain_at: None,
         };
-        let mut scenario = Scenario {
-            holder: Holder::new(config, second(0)),
-            now: second(0),
-            sent: Vec::new(),
-        };
+        let mut scenario = Scenario { holder: Holder::new(config, second(0)), now: second(0), sent: Vec::new() };
         assert_eq!(scenario.advance(), []);
         scenario
     }
@@ -82,10 +78,7 @@ impl Scenario {
     }
 
     fn signal(&mut self, is_from_keyboard: bool) -> Vec<Action> {
-        self.step(Event::Signal(Signal {
-            number: SIGINT,
-            is_from_keyboard,
-        }))
+        self.step(Event::Signal(Signal { number: SIGINT, is_from_keyboard }))
     }
 
     /// Lets all three nodes fail, and returns the actions after the last failure.
@@ -179,8 +172,7 @@ fn a_stale_replica_does_not_make_a_waiter_spin() {
 }
 
 #[test]
-fn a_renewal_that_hangs_moves_to_every_node_before_the_deadline_and_counts_from_its_first_attempt()
-{
+fn a_renewal_that_hangs_moves_to_every_node_before_the_deadline_and_counts_from_its_first_attempt() {
     let mut it = Scenario::running();
     it.advance();
     let (first, first_sent) = (it.last(), it.now);
@@ -232,10 +224,7 @@ fn an_overwritten_lock_ends_the_command_and_is_not_released() {
     it.advance();
     let actions = it.reply(Reply::Unmet(Some(version(9))));
     assert_eq!(actions, [Action::Order(Order::Terminate)]);
-    assert_eq!(
-        exit_code(&it.step(Event::Ended(Ending::Exited(Exit::Code(0))))),
-        4
-    );
+    assert_eq!(exit_code(&it.step(Event::Ended(Ending::Exited(Exit::Code(0))))), 4);
     assert_eq!(it.sent.len(), 2);
 }
 
@@ -283,11 +272,9 @@ fn a_signal_ends_the_wait_or_reaches_the_command_once() {
 
 #[test]
 fn ctrl_c_interrupts_the_caller_after_the_release_only_if_the_command_has_died_of_it() {
-    for (is_pressed, exit, is_interrupted) in [
-        (true, Exit::Signal(SIGINT), true),
-        (true, Exit::Code(130), false),
-        (false, Exit::Signal(SIGINT), false),
-    ] {
+    for (is_pressed, exit, is_interrupted) in
+        [(true, Exit::Signal(SIGINT), true), (true, Exit::Code(130), false), (false, Exit::Signal(SIGINT), false)]
+    {
         let mut it = Scenario::running();
         if is_pressed {
             it.signal(true);
@@ -314,10 +301,7 @@ fn a_lock_that_is_always_confirmed_late_is_released_and_given_up() {
 #[test]
 fn a_lock_that_is_confirmed_late_after_the_wait_gets_one_renewal() {
     let mut it = Scenario::start(Some(1));
-    for (grant, next) in [
-        (1, Operation::Renew(version(1))),
-        (2, Operation::Release(version(2))),
-    ] {
+    for (grant, next) in [(1, Operation::Renew(version(1))), (2, Operation::Release(version(2)))] {
         it.now = it.now + Duration::from_secs(4);
         assert_eq!(it.reply(Reply::Applied(version(grant))), []);
         assert_eq!(it.last().operation, next);

@@ -37,9 +37,7 @@ fn status() -> NodeStatus {
             purge_report: PurgeReport::default(),
             purge_warning: Some(PurgeWarning::new(Reason::MemberDown, down, Some(10_000))),
             view,
-            names: names
-                .map(|(name, node)| (NodeId(node), name.to_owned()))
-                .collect(),
+            names: names.map(|(name, node)| (NodeId(node), name.to_owned())).collect(),
         }),
         backend: Some(Backend::Epoll),
         usage: Some(Usage::default()),

@@ -11,8 +11,7 @@ use super::BodyError;
 
 // The optional fields of each kind of body. A misspelling of any other field is ignored there, as the field itself
 // would be. Misspellings of required fields are checked last, because the error for a missing field already names it.
-pub(super) const VALUE_FIELDS: &[&str] =
-    &["base64", "delete", "ttl", "ends", "consistency", "w", "if"];
+pub(super) const VALUE_FIELDS: &[&str] = &["base64", "delete", "ttl", "ends", "consistency", "w", "if"];
 pub(super) const BATCH_FIELDS: &[&str] = &["ttl", "ends", "consistency", "w", "if"];
 pub(super) const DELETE_FIELDS: &[&str] = &["consistency", "w", "if"];
 
@@ -103,10 +102,7 @@ impl Misspellings {
     fn of(name: &str) -> Option<Misspellings> {
         let mut spellings = SPELLINGS.iter();
         let index = spellings.position(|(spelling, _)| spelling.eq_ignore_ascii_case(name))?;
-        Some(Misspellings {
-            found: 1 << index,
-            is_capital: matches!(name, "Key" | "Value" | "Items"),
-        })
+        Some(Misspellings { found: 1 << index, is_capital: matches!(name, "Key" | "Value" | "Items") })
     }
 
     pub(super) fn add(&mut self, other: Misspellings) {

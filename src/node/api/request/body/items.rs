@@ -6,8 +6,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde::de::{MapAccess, SeqAccess};
 
 use super::{
-    BodyError, FieldError, FieldName, FromJson, Item, RawItem, RawOptions, Skip, Value,
-    field_names, object, plain_items, skip_array, validate_key, validate_length,
+    BodyError, FieldError, FieldName, FromJson, Item, RawItem, RawOptions, Skip, Value, field_names, object,
+    plain_items, skip_array, validate_key, validate_length,
 };
 use crate::base::limits::BATCH_ITEMS_MAX;
 use crate::http::server::status::Status;
@@ -24,9 +24,7 @@ pub(crate) fn parse_batch(body: &[u8]) -> Result<(Vec<BatchItem<'_>>, WriteOptio
 }
 
 /// Like [`parse_batch`], but without the fast path.
-pub(super) fn parse_any_batch(
-    body: &[u8],
-) -> Result<(Vec<BatchItem<'_>>, WriteOptions), BodyError> {
+pub(super) fn parse_any_batch(body: &[u8]) -> Result<(Vec<BatchItem<'_>>, WriteOptions), BodyError> {
     let batch: Batch<'_> = object(body, r#"{"items":[{"key":...,"value":...}]}"#)?;
     if batch.has_duplicate {
         return Err(BodyError::new("duplicate field: items"));
@@ -40,13 +38,8 @@ pub(super) fn parse_any_batch(
             batch.raw_options.misspellings.check(&["items"])?;
             Ok((items.0?, options))
         }
-        Value::Absent | Value::Null => Err(BodyError::new(
-            batch.raw_options.misspellings.absent("items is required"),
-        )),
-        other => Err(BodyError::new(format!(
-            "items must be a JSON array (got {})",
-            other.kind()
-        ))),
+        Value::Absent | Value::Null => Err(BodyError::new(batch.raw_options.misspellings.absent("items is required"))),
+        other => Err(BodyError::new(format!("items must be a JSON array (got {})", other.kind()))),
     }
 }
 
@@ -86,11 +79,7 @@ impl<'a> RawItem<'a> {
             false => (&["key", "value"][..], field_names::VALUE_FIELDS),
         };
         let misspellings = self.raw_options.misspellings;
-        let check = |known| {
-            misspellings
-                .check(known)
-                .map_err(|bad| FieldError { field: "", bad })
-        };
+        let check = |known| misspellings.check(known).map_err(|bad| FieldError { field: "", bad });
         check(optional)?;
         let change = self.into_change(has_value)?;
         check(required).map(|()| change)
@@ -105,36 +94,22 @@ impl<'a> RawItem<'a> {
         let to = match (has_value, encoded, self.raw_options.deletes, self.duplicate) {
             (_, None, false, _) | (.., Some(_)) => {
                 let Item { key, value } = self.validate()?;
-                return Ok(BatchItem {
-                    key,
-                    content: Content::Text(value),
-                    expiry,
-                });
+                return Ok(BatchItem { key, content: Content::Text(value), expiry });
             }
             (false, None, true, _) => Content::Deleted,
             (false, Some(encoded), false, _) => decode_base64(encoded)?,
             _ => {
-                return Err(FieldError::new(
-                    "",
-                    "an item has only one of value, base64 and delete".to_owned(),
-                ));
+                return Err(FieldError::new("", "an item has only one of value, base64 and delete".to_owned()));
             }
         };
-        Ok(BatchItem {
-            key: validate_key(self.key, self.raw_options.misspellings)?,
-            content: to,
-            expiry,
-        })
+        Ok(BatchItem { key: validate_key(self.key, self.raw_options.misspellings)?, content: to, expiry })
     }
 }
 
 /// Decodes the field `base64`. The result counts as text if it is valid UTF-8.
 pub(super) fn decode_base64(encoded: &str) -> Result<Content<'static>, FieldError> {
     let bytes = STANDARD.decode(encoded).map_err(|error| {
-        FieldError::new(
-            "base64",
-            format!("expected A-Z a-z 0-9 + /, padded with =, in one line: {error}"),
-        )
+        FieldError::new("base64", format!("expected A-Z a-z 0-9 + /, padded with =, in one line: {error}"))
     })?;
     validate_length("base64", bytes.len())?;
     Ok(match String::from_utf8(bytes) {
@@ -152,11 +127,7 @@ struct Batch<'a> {
 
 impl<'de> FromJson<'de> for Batch<'de> {
     fn object<A: MapAccess<'de>>(mut map: A) -> Result<Value<'de, Self>, A::Error> {
-        let mut batch = Batch {
-            items: Value::Absent,
-            raw_options: RawOptions::default(),
-            has_duplicate: false,
-        };
+        let mut batch = Batch { items: Value::Absent, raw_options: RawOptions::default(), has_duplicate: false };
         while let Some(name) = map.next_key::<FieldName>()? {
             match name {
                 FieldName::Items => {

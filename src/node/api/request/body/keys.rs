@@ -5,9 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::de::{MapAccess, SeqAccess};
 
-use super::{
-    BodyError, FromJson, Misspellings, Skip, Value, object, parse_level, skip_array, validate_key,
-};
+use super::{BodyError, FromJson, Misspellings, Skip, Value, object, parse_level, skip_array, validate_key};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::MGET_BODY_KEYS_MAX;
 use crate::node::api::response::error::ApiError;
@@ -15,9 +13,7 @@ use crate::node::api::response::error::ApiError;
 const EXPECTED: &str = r#"{"keys":["a","b"]}"#;
 
 /// Returns the keys in byte order and without duplicates, and the consistency level.
-pub(in crate::node::api) fn parse_keys(
-    body: &[u8],
-) -> Result<(Vec<Vec<u8>>, ConsistencyLevel), ApiError> {
+pub(in crate::node::api) fn parse_keys(body: &[u8]) -> Result<(Vec<Vec<u8>>, ConsistencyLevel), ApiError> {
     let fields: Fields<'_> = object(body, EXPECTED)?;
     if let Some(text) = fields.error {
         return Err(BodyError::new(text).into());
@@ -26,10 +22,7 @@ pub(in crate::node::api) fn parse_keys(
     match fields.keys {
         Value::Parsed(Keys(keys)) => Ok((keys?.into_iter().collect(), level)),
         other => {
-            let text = format!(
-                "keys must be a JSON array (got {}); expected {EXPECTED}",
-                other.kind()
-            );
+            let text = format!("keys must be a JSON array (got {}); expected {EXPECTED}", other.kind());
             Err(BodyError::new(text).into())
         }
     }
@@ -59,9 +52,7 @@ impl<'de> FromJson<'de> for Fields<'de> {
                     map.next_value::<Value<'de, Skip>>()?;
                     fields.error.get_or_insert_with(|| {
                         let name: String = name.chars().take(64).collect();
-                        format!(
-                            "unknown or repeated field {name:?}; known here: keys, consistency, r"
-                        )
+                        format!("unknown or repeated field {name:?}; known here: keys, consistency, r")
                     });
                 }
             }

@@ -22,8 +22,8 @@ use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use self::field_names::{FieldName, Misspellings};
 use super::bad_body::BodyError;
 use super::write_options::{
-    BAD_EXPIRY_TIME, BAD_IF, BAD_TTL, KEEP, WriteOptions, expiry_of, parse_condition,
-    parse_expiry_time, parse_ttl_or_none,
+    BAD_EXPIRY_TIME, BAD_IF, BAD_TTL, KEEP, WriteOptions, expiry_of, parse_condition, parse_expiry_time,
+    parse_ttl_or_none,
 };
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -52,9 +52,7 @@ pub struct Item<'a> {
 /// Parses the body of `POST /put`. Returns the key, the value from `value` or else from `base64`, and the write
 /// options.
 #[inline(always)] // Lets the caller see that a plain put has no options.
-pub(crate) fn parse_put(
-    body: &[u8],
-) -> Result<(Cow<'_, str>, Content<'_>, WriteOptions), BodyError> {
+pub(crate) fn parse_put(body: &[u8]) -> Result<(Cow<'_, str>, Content<'_>, WriteOptions), BodyError> {
     match plain_items::parse_one(body) {
         Some(item) => Ok((item.key, item.content, WriteOptions::default())),
         None => parse_any_put(body),
@@ -66,11 +64,10 @@ fn parse_any_put(body: &[u8]) -> Result<(Cow<'_, str>, Content<'_>, WriteOptions
     let options = fields.raw_options.options(field_names::VALUE_FIELDS)?;
     let misspellings = fields.raw_options.misspellings;
     let written = match (&fields.value, &fields.base64, fields.duplicate) {
-        (Value::Absent | Value::Null, Value::Text(encoded), None) => items::decode_base64(encoded)
-            .and_then(|content| Ok((validate_key(fields.key, misspellings)?, content))),
-        _ => fields
-            .validate()
-            .map(|item| (item.key, Content::Text(item.value))),
+        (Value::Absent | Value::Null, Value::Text(encoded), None) => {
+            items::decode_base64(encoded).and_then(|content| Ok((validate_key(fields.key, misspellings)?, content)))
+        }
+        _ => fields.validate().map(|item| (item.key, Content::Text(item.value))),
     };
     let (key, content) = written.map_err(|error| error.bad)?;
     misspellings.check(&["key", "value"])?;
@@ -82,15 +79,9 @@ pub(super) fn parse_delete(body: &[u8]) -> Result<(Cow<'_, str>, WriteOptions), 
     const PREFIX_FIELD: &[u8] = br#""prefix":"#;
     let fields: RawItem<'_> = object(body, r#"{"key":...}"#)?;
     let misspellings = fields.raw_options.misspellings;
-    let options = fields
-        .raw_options
-        .without_expiry()
-        .options(field_names::DELETE_FIELDS)?;
+    let options = fields.raw_options.without_expiry().options(field_names::DELETE_FIELDS)?;
     let key = validate_key(fields.key, misspellings).map_err(|mut error| {
-        if body
-            .windows(PREFIX_FIELD.len())
-            .any(|it| it == PREFIX_FIELD)
-        {
+        if body.windows(PREFIX_FIELD.len()).any(|it| it == PREFIX_FIELD) {
             error.bad.text += "; to delete a prefix, give prefix= in the query";
         }
         error.bad
@@ -103,10 +94,7 @@ pub(super) fn parse_delete(body: &[u8]) -> Result<(Cow<'_, str>, WriteOptions), 
 /// ignored, and so is a body that does not begin like a JSON object.
 ///
 /// `may_be_value` is true below `/kv/`, where some clients send the value that they delete. Its `w` could be a width.
-pub(super) fn parse_delete_options(
-    body: &[u8],
-    may_be_value: bool,
-) -> Result<WriteOptions, BodyError> {
+pub(super) fn parse_delete_options(body: &[u8], may_be_value: bool) -> Result<WriteOptions, BodyError> {
     // White space, a byte-order mark and the zero bytes of UTF-16 may precede the brace.
     let is_padding = |byte: &u8| b" \t\r\n\0\xef\xbb\xbf\xfe\xff".contains(byte);
     if body.iter().find(|byte| !is_padding(byte)) != Some(&b'{') {
@@ -131,10 +119,7 @@ pub(super) fn parse_delete_options(
 fn object<'a, T: FromJson<'a>>(body: &'a [u8], expected: &str) -> Result<T, BodyError> {
     match document(body, expected)? {
         Value::Parsed(object) => Ok(object),
-        other => Err(BodyError::new(format!(
-            "body must be a JSON object (got {}); expected {expected}",
-            other.kind()
-        ))),
+        other => Err(BodyError::new(format!("body must be a JSON object (got {}); expected {expected}", other.kind()))),
     }
 }
 
@@ -145,12 +130,8 @@ fn document<'a, T: Deserialize<'a>>(body: &'a [u8], expected: &str) -> Result<T,
     }
     // Editors on Windows begin a file with a UTF-8 byte-order mark.
     let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
-    let text = std::str::from_utf8(body).map_err(|error| {
-        BodyError::new(format!(
-            "body is not valid UTF-8 at byte {}",
-            error.valid_up_to()
-        ))
-    })?;
+    let text = std::str::from_utf8(body)
+        .map_err(|error| BodyError::new(format!("body is not valid UTF-8 at byte {}", error.valid_up_to())))?;
     let mut values = serde_json::Deserializer::from_str(text).into_iter::<T>();
     let value = match values.next() {
         Some(Ok(value)) => value,
@@ -171,10 +152,7 @@ fn document<'a, T: Deserialize<'a>>(body: &'a [u8], expected: &str) -> Result<T,
     let space = |byte: &u8| matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
     match body[end..].iter().position(|byte| !space(byte)) {
         None => Ok(value),
-        Some(more) => Err(BodyError::new(format!(
-            "trailing data at byte {}",
-            end + more
-        ))),
+        Some(more) => Err(BodyError::new(format!("trailing data at byte {}", end + more))),
     }
 }
 
@@ -350,11 +328,7 @@ impl<'a> RawOptions<'a> {
 
     /// A deletion does not expire, so it ignores `ttl` and `ends`.
     fn without_expiry(self) -> Self {
-        RawOptions {
-            ttl: Value::Absent,
-            ends: Value::Absent,
-            ..self
-        }
+        RawOptions { ttl: Value::Absent, ends: Value::Absent, ..self }
     }
 
     /// Validates the fields and returns the write options. `known` lists the optional fields of this kind of body.
@@ -386,12 +360,12 @@ impl<'a> RawOptions<'a> {
             .map(|ttl| ttl.ok_or_else(|| FieldError::new("ttl", BAD_TTL.to_owned())));
         let ends = number(&self.ends, parse_expiry_time)
             .map(|ends| ends.ok_or_else(|| FieldError::new("ends", BAD_EXPIRY_TIME.to_owned())));
-        expiry_of(ttl.transpose()?, ends.transpose()?)
-            .map_err(|rule| FieldError::new("", rule.to_owned()))
+        expiry_of(ttl.transpose()?, ends.transpose()?).map_err(|rule| FieldError::new("", rule.to_owned()))
     }
 
     fn level(&self) -> Result<ConsistencyLevel, BodyError> {
-        const LEVELS: &str = "consistency is one, quorum or all, or local_quorum; instead of it, w may be a number of replicas";
+        const LEVELS: &str =
+            "consistency is one, quorum or all, or local_quorum; instead of it, w may be a number of replicas";
         const DELETE: &str = "delete is not a field of a write; send the key to /delete";
         if let Some(misplaced) = self.misplaced.or(self.deletes.then_some(DELETE)) {
             return Err(BodyError::new(misplaced));
@@ -402,23 +376,14 @@ impl<'a> RawOptions<'a> {
 
 /// Parses the consistency level from the field `consistency`, or from the field `w` or `r`.
 #[inline]
-fn parse_level(
-    consistency: &Value<'_, Skip>,
-    replicas: &Value<'_, Skip>,
-) -> Option<ConsistencyLevel> {
+fn parse_level(consistency: &Value<'_, Skip>, replicas: &Value<'_, Skip>) -> Option<ConsistencyLevel> {
     match (consistency, replicas) {
-        (Value::Absent | Value::Null, Value::Absent | Value::Null) => {
-            Some(ConsistencyLevel::Default)
-        }
-        (Value::Text(word), Value::Absent | Value::Null) => {
-            ConsistencyLevel::parse(word.as_bytes())
-        }
+        (Value::Absent | Value::Null, Value::Absent | Value::Null) => Some(ConsistencyLevel::Default),
+        (Value::Text(word), Value::Absent | Value::Null) => ConsistencyLevel::parse(word.as_bytes()),
         (Value::Absent | Value::Null, Value::Count(replicas)) => {
             u16::try_from(*replicas).ok().map(ConsistencyLevel::Exactly)
         }
-        (Value::Absent | Value::Null, Value::Text(replicas)) => {
-            replicas.parse().ok().map(ConsistencyLevel::Exactly)
-        }
+        (Value::Absent | Value::Null, Value::Text(replicas)) => replicas.parse().ok().map(ConsistencyLevel::Exactly),
         _ => None,
     }
 }
@@ -481,10 +446,7 @@ struct FieldError {
 
 impl FieldError {
     fn new(field: &'static str, text: String) -> FieldError {
-        FieldError {
-            field,
-            bad: BodyError::new(text),
-        }
+        FieldError { field, bad: BodyError::new(text) }
     }
 
     /// Returns the error with the position of the field in `items`.
@@ -526,10 +488,7 @@ fn validate_length(field: &'static str, bytes: usize) -> Result<(), FieldError> 
     Err(FieldError { field, bad })
 }
 
-fn validate_key<'a>(
-    key: Value<'a, Skip>,
-    misspellings: Misspellings,
-) -> Result<Cow<'a, str>, FieldError> {
+fn validate_key<'a>(key: Value<'a, Skip>, misspellings: Misspellings) -> Result<Cow<'a, str>, FieldError> {
     let key = match key {
         Value::Text(key) if !key.is_empty() => key,
         Value::Text(_) | Value::Absent | Value::Null => {
@@ -539,20 +498,14 @@ fn validate_key<'a>(
         other => return Err(not_a_string("key", other.kind())),
     };
     if key.len() > KEY_BYTES_MAX {
-        let text = format!(
-            "key is too long: {} bytes, at most {KEY_BYTES_MAX}",
-            key.len()
-        );
+        let text = format!("key is too long: {} bytes, at most {KEY_BYTES_MAX}", key.len());
         return Err(FieldError::new("key", text));
     }
     Ok(key)
 }
 
 fn not_a_string(field: &'static str, kind: &str) -> FieldError {
-    FieldError::new(
-        field,
-        format!("{field} must be a JSON string (got {kind}); quote it"),
-    )
+    FieldError::new(field, format!("{field} must be a JSON string (got {kind}); quote it"))
 }
 
 #[cfg(test)]

@@ -39,11 +39,7 @@ impl<'a> Rest<'a> {
         let value = self.string()?;
         self.skip(["}"])?;
         let is_valid = (1..=KEY_BYTES_MAX).contains(&key.len()) && value.len() <= VALUE_BYTES_MAX;
-        is_valid.then(|| BatchItem {
-            key: key.into(),
-            content: Content::Text(value.into()),
-            expiry: None,
-        })
+        is_valid.then(|| BatchItem { key: key.into(), content: Content::Text(value.into()), expiry: None })
     }
 
     fn string(&mut self) -> Option<&'a str> {

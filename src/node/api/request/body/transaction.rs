@@ -7,8 +7,8 @@ use serde::de::{MapAccess, SeqAccess};
 
 use super::items::decode_base64;
 use super::{
-    BodyError, Content, FieldError, FromJson, Misspellings, RawOptions, Skip, Value, not_a_string,
-    number, object, skip_array, validate_key, validate_length,
+    BodyError, Content, FieldError, FromJson, Misspellings, RawOptions, Skip, Value, not_a_string, number, object,
+    skip_array, validate_key, validate_length,
 };
 use crate::base::condition::proposal::{Effect, parse_integer};
 use crate::base::consistency::ConsistencyLevel;
@@ -19,19 +19,13 @@ use crate::node::api::request::write_options::{KEEP_AND_EXPIRY, WriteOptions};
 
 const EXPECTED: &str = r#"{"items":[{"key":"a","by":-1},{"key":"b","value":"v"}]}"#;
 const BODY_FIELDS: [&str; 3] = ["items", "consistency", "w"];
-const ITEM_FIELDS: [&str; 10] = [
-    "key", "value", "base64", "delete", "by", "min", "max", "if", "ttl", "ends",
-];
+const ITEM_FIELDS: [&str; 10] = ["key", "value", "base64", "delete", "by", "min", "max", "if", "ttl", "ends"];
 
 /// Returns the items and the consistency level. If an item is invalid, the error names the first such item.
 pub(in crate::node::api) fn parse_transaction(
     body: &[u8],
 ) -> Result<(Vec<TransactionItem<'_>>, ConsistencyLevel), BodyError> {
-    let Body {
-        items,
-        options,
-        error,
-    } = object(body, EXPECTED)?;
+    let Body { items, options, error } = object(body, EXPECTED)?;
     error.map_or(Ok(()), Err)?;
     match items {
         Value::Parsed(Items(items)) => {
@@ -39,10 +33,7 @@ pub(in crate::node::api) fn parse_transaction(
             check_items(&items)?;
             Ok((items, options.level()?))
         }
-        other => Err(BodyError::new(format!(
-            "items must be a JSON array (got {}); expected {EXPECTED}",
-            other.kind()
-        ))),
+        other => Err(BodyError::new(format!("items must be a JSON array (got {}); expected {EXPECTED}", other.kind()))),
     }
 }
 
@@ -103,8 +94,7 @@ impl<'de> FromJson<'de> for Body<'de> {
                 }
                 name => {
                     map.next_value::<Value<'de, Skip>>()?;
-                    body.error
-                        .get_or_insert_with(|| bad_field(name, &BODY_FIELDS));
+                    body.error.get_or_insert_with(|| bad_field(name, &BODY_FIELDS));
                 }
             }
         }
@@ -153,9 +143,7 @@ impl<'de> FromJson<'de> for ItemFields<'de> {
             match ITEM_FIELDS.iter().position(|known| *known == name) {
                 Some(at) if matches!(fields.values[at], Value::Absent) => fields.values[at] = value,
                 _ => {
-                    fields
-                        .error
-                        .get_or_insert_with(|| bad_field(&name, &ITEM_FIELDS));
+                    fields.error.get_or_insert_with(|| bad_field(&name, &ITEM_FIELDS));
                 }
             }
         }
@@ -175,44 +163,22 @@ impl<'a> ItemFields<'a> {
     fn validate(self) -> Result<TransactionItem<'a>, FieldError> {
         let of_item = |bad| FieldError { field: "", bad };
         self.error.map_or(Ok(()), Err).map_err(of_item)?;
-        let [
-            key,
-            value,
-            base64,
-            delete,
-            by,
-            min,
-            max,
-            condition,
-            ttl,
-            ends,
-        ] = self.values;
+        let [key, value, base64, delete, by, min, max, condition, ttl, ends] = self.values;
         let key = validate_key(key, Misspellings::default())?;
-        let options = RawOptions {
-            condition,
-            ttl,
-            ends,
-            ..RawOptions::default()
-        };
+        let options = RawOptions { condition, ttl, ends, ..RawOptions::default() };
         let options = options.options(&[]).map_err(of_item)?;
         if options.keeps_expiry && options.expiry.is_some() {
             return Err(item_error(KEEP_AND_EXPIRY));
         }
         let write = parse_write([value, base64, delete], [&by, &min, &max], &options)?;
         if !is_set(&by) && (is_set(&min) || is_set(&max)) {
-            return Err(item_error(
-                "min and max bound an increment, so they need by",
-            ));
+            return Err(item_error("min and max bound an increment, so they need by"));
         }
         let has_expiry = options.keeps_expiry || options.expiry.is_some();
         if has_expiry && matches!(write, None | Some((Content::Deleted, _))) {
             return Err(item_error("ttl and ends need value, base64 or by"));
         }
-        Ok(TransactionItem {
-            key,
-            write,
-            options,
-        })
+        Ok(TransactionItem { key, write, options })
     }
 }
 
@@ -232,16 +198,12 @@ fn parse_write<'a>(
     let content = match (actions.map(is_set), deletes) {
         // A null is more likely an unset variable or an intended deletion than a request to read.
         ([false, false, false], false) if has_null => {
-            return Err(item_error(
-                "null writes nothing; omit the field to read the key, or use delete",
-            ));
+            return Err(item_error("null writes nothing; omit the field to read the key, or use delete"));
         }
         ([false, false, false], false) => return Ok(None),
         ([false, false, false], true) => Content::Deleted,
         ([true, false, false], false) => match value {
-            Value::Text(text) => {
-                validate_length("value", text.len()).map(|()| Content::Text(text))?
-            }
+            Value::Text(text) => validate_length("value", text.len()).map(|()| Content::Text(text))?,
             other => return Err(not_a_string("value", other.kind())),
         },
         ([false, true, false], false) => match base64 {
@@ -253,9 +215,7 @@ fn parse_write<'a>(
             return Ok(Some((Content::of(b""), effect.map_err(item_error)?)));
         }
         _ => {
-            return Err(item_error(
-                "an item has only one of value, base64, delete and by",
-            ));
+            return Err(item_error("an item has only one of value, base64, delete and by"));
         }
     };
     Ok(Some((content, options.put_effect())))

@@ -71,32 +71,23 @@ const REQUESTS: &[(&str, &str, &str, Rule)] = &[
 fn outcome(line: &str, body: &str, token: &str, right: Right) -> &'static str {
     let mut policy = AccessPolicy::default();
     let prefixes = vec!["app1/".to_owned(), "b".to_owned()];
-    policy
-        .tokens
-        .add_with_scope(SCOPED, right, Some(Scope { prefixes }));
+    policy.tokens.add_with_scope(SCOPED, right, Some(Scope { prefixes }));
     policy.tokens.add(UNSCOPED, Right::Write);
     let length = body.len();
     let bytes = format!(
         "{line} HTTP/1.1\r\nHost: h\r\nDepth: 0\r\nAuthorization: Bearer {token}\r\nContent-Length: {length}\r\n\r\n{body}"
     );
     let mut parser = Parser::default();
-    let Next::Request { request, .. } =
-        parser.next(bytes.as_bytes(), &|head| body_limit(head, &policy, false))
-    else {
+    let Next::Request { request, .. } = parser.next(bytes.as_bytes(), &|head| body_limit(head, &policy, false)) else {
         panic!("{line} is not a request");
     };
-    decode(&request, &policy, false, &mut Caller::default())
-        .map_or_else(|error| error.problem().code, |_| "ok")
+    decode(&request, &policy, false, &mut Caller::default()).map_or_else(|error| error.problem().code, |_| "ok")
 }
 
 #[test]
 fn every_method_of_every_route_keeps_a_token_inside_its_prefixes() {
     for route in ROUTES {
-        for method in route
-            .allow
-            .split(", ")
-            .filter(|method| *method != "OPTIONS")
-        {
+        for method in route.allow.split(", ").filter(|method| *method != "OPTIONS") {
             let requests = REQUESTS.iter().filter(|(methods, target, ..)| {
                 let path = target.split('?').next().expect("a path");
                 methods.split(' ').any(|it| it == method) && route.matches(path.as_bytes())
@@ -104,26 +95,13 @@ fn every_method_of_every_route_keeps_a_token_inside_its_prefixes() {
             let path = String::from_utf8_lossy(route.path);
             assert!(requests.clone().count() > 0, "{method} {path} needs a rule");
             for (_, target, body, rule) in requests {
-                for key in [
-                    "app1/", "app1/k", "b", "app1", "app10", "app2/k", "a", "c", "x/app1/",
-                ] {
-                    let (line, body) = (
-                        format!("{method} {target}").replace("KEY", key),
-                        body.replace("KEY", key),
-                    );
+                for key in ["app1/", "app1/k", "b", "app1", "app10", "app2/k", "a", "c", "x/app1/"] {
+                    let (line, body) = (format!("{method} {target}").replace("KEY", key), body.replace("KEY", key));
                     let is_inside = key.starts_with("app1/") || key == "b";
                     let is_allowed = *rule == Rule::Always || *rule == Rule::Keys && is_inside;
                     let want = if is_allowed { "ok" } else { "outside_prefix" };
-                    assert_eq!(
-                        outcome(&line, &body, SCOPED, Right::Write),
-                        want,
-                        "{line} {body}"
-                    );
-                    assert_eq!(
-                        outcome(&line, &body, UNSCOPED, Right::Write),
-                        "ok",
-                        "{line} {body}"
-                    );
+                    assert_eq!(outcome(&line, &body, SCOPED, Right::Write), want, "{line} {body}");
+                    assert_eq!(outcome(&line, &body, UNSCOPED, Right::Write), "ok", "{line} {body}");
                 }
             }
         }
@@ -146,11 +124,7 @@ fn a_range_must_lie_wholly_inside_one_prefix() {
         ("prefix=app1/&end=a", "ok"),
         ("prefix=app&start=app1/a&end=app1/b", "ok"),
     ] {
-        assert_eq!(
-            outcome(&format!("GET /scan?{query}"), "", SCOPED, Right::Read),
-            want,
-            "{query}"
-        );
+        assert_eq!(outcome(&format!("GET /scan?{query}"), "", SCOPED, Right::Read), want, "{query}");
     }
 }
 
@@ -181,8 +155,5 @@ fn a_read_only_token_runs_only_transactions_that_do_not_write() {
 fn a_read_only_token_reads_a_terraform_state_but_cannot_lock_it() {
     let outcome = |method| outcome(&format!("{method} /tfstate/b"), "", SCOPED, Right::Read);
     assert_eq!(outcome("GET"), "ok");
-    assert_eq!(
-        ["POST", "DELETE", "LOCK", "UNLOCK"].map(outcome),
-        ["read_only_token"; 4]
-    );
+    assert_eq!(["POST", "DELETE", "LOCK", "UNLOCK"].map(outcome), ["read_only_token"; 4]);
 }

@@ -9,36 +9,13 @@ use crate::node::api::response::row_format::RowFormat;
 fn row<'a>(key: &'a str, value: &'a str) -> Row<'a> {
     Row {
         key: key.as_bytes(),
-        entry: Entry {
-            version: Version::ZERO,
-            state: State::Live {
-                value: value.as_bytes(),
-                text: true,
-            },
-        },
+        entry: Entry { version: Version::ZERO, state: State::Live { value: value.as_bytes(), text: true } },
     }
 }
 
-fn new_scan(
-    [from, to]: [Option<Box<[u8]>>; 2],
-    rows_max: Option<u64>,
-    shards: u16,
-    direction: Direction,
-) -> ScanMerge {
-    let query = ScanQuery {
-        from,
-        to,
-        direction,
-        rows_max,
-        writer: RowFormat::Object.writer(),
-        listing: None,
-    };
-    ScanMerge::new(
-        Partitioner::UNGROUPED,
-        query,
-        ScanSources::standalone(shards, None),
-        0,
-    )
+fn new_scan([from, to]: [Option<Box<[u8]>>; 2], rows_max: Option<u64>, shards: u16, direction: Direction) -> ScanMerge {
+    let query = ScanQuery { from, to, direction, rows_max, writer: RowFormat::Object.writer(), listing: None };
+    ScanMerge::new(Partitioner::UNGROUPED, query, ScanSources::standalone(shards, None), 0)
 }
 
 fn forward(bounds: [Option<Box<[u8]>>; 2], rows_max: Option<u64>, shards: u16) -> ScanMerge {
@@ -46,15 +23,8 @@ fn forward(bounds: [Option<Box<[u8]>>; 2], rows_max: Option<u64>, shards: u16) -
 }
 
 fn page(rows: &[Row<'_>], resume: Option<&str>) -> Page {
-    let (rows, resume) = (
-        rows.iter().copied().collect(),
-        resume.map(|key| key.as_bytes().into()),
-    );
-    Page {
-        rows,
-        resume,
-        omits_dead_rows: false,
-    }
+    let (rows, resume) = (rows.iter().copied().collect(), resume.map(|key| key.as_bytes().into()));
+    Page { rows, resume, omits_dead_rows: false }
 }
 
 fn add(scan: &mut ScanMerge, at: usize, keys: &[&str], more: bool) {
@@ -64,9 +34,8 @@ fn add(scan: &mut ScanMerge, at: usize, keys: &[&str], more: bool) {
 }
 
 fn requested_shards(scan: &mut ScanMerge) -> Vec<usize> {
-    let mut shards: Vec<usize> = std::iter::from_fn(|| scan.next_page_request(|_, _| true))
-        .map(|request| request.id)
-        .collect();
+    let mut shards: Vec<usize> =
+        std::iter::from_fn(|| scan.next_page_request(|_, _| true)).map(|request| request.id).collect();
     shards.sort_unstable();
     shards
 }
@@ -82,11 +51,7 @@ fn a_row_is_written_only_after_every_shard_has_sent_a_page() {
     add(&mut scan, 0, &["a", "e"], false);
     assert_eq!(scan.write(&mut out, 999), ScanProgress::Blocked);
     assert_eq!(out, br#"{"a":"a","b":"b","d":"d""#);
-    let PageRequest {
-        id: shard, range, ..
-    } = scan
-        .next_page_request(|_, _| true)
-        .expect("shard 1 needs another page");
+    let PageRequest { id: shard, range, .. } = scan.next_page_request(|_, _| true).expect("shard 1 needs another page");
     assert_eq!((shard, range.after.as_deref()), (1, Some(&b"d"[..])));
     add(&mut scan, 1, &[], false);
     assert_eq!(scan.write(&mut out, 999), ScanProgress::Done);
@@ -104,10 +69,7 @@ fn a_reversed_range_requests_no_pages() {
 
 #[test]
 fn a_limit_truncates_and_reports_whether_more_rows_follow() {
-    for (rows_max, want, truncated) in [
-        (1, "{\"a\":\"a\"}\n", true),
-        (2, "{\"a\":\"a\",\"b\":\"b\"}\n", false),
-    ] {
+    for (rows_max, want, truncated) in [(1, "{\"a\":\"a\"}\n", true), (2, "{\"a\":\"a\",\"b\":\"b\"}\n", false)] {
         let mut scan = forward([None, None], Some(rows_max), 1);
         let mut out = Vec::new();
         assert_eq!(requested_shards(&mut scan), [0]);
@@ -124,8 +86,7 @@ fn a_limit_truncates_and_reports_whether_more_rows_follow() {
 fn a_page_is_no_longer_than_the_limit_needs() {
     for (shards, limit, want) in [(1, Some(100), 101), (4, Some(100), 39), (1, None, 256)] {
         let mut scan = forward([None, None], limit, shards);
-        let PageRequest { rows_max, .. } =
-            scan.next_page_request(|_, _| true).expect("all are wanted");
+        let PageRequest { rows_max, .. } = scan.next_page_request(|_, _| true).expect("all are wanted");
         assert_eq!(rows_max, want, "{shards} {limit:?}");
     }
 }
@@ -136,18 +97,12 @@ fn rows_are_written_within_their_bound() {
     let zeros = "\0".repeat(50_000);
     let mut scan = forward([None, None], None, 1);
     let mut out = Vec::new();
-    assert_eq!(
-        (requested_shards(&mut scan), scan.write_bytes_max(9)),
-        (vec![0], 0)
-    );
+    assert_eq!((requested_shards(&mut scan), scan.write_bytes_max(9)), (vec![0], 0));
     let rows = ["\0", "\u{1}"].map(|key| row(key, &zeros));
     scan.add(0, page(&rows, None)).expect("in order");
     let most = scan.write_bytes_max(usize::MAX / 2);
     assert_eq!(scan.write(&mut out, usize::MAX), ScanProgress::Done);
-    assert!(
-        out.len() > 600_000 && (out.len()..2 * out.len()).contains(&most),
-        "{most}"
-    );
+    assert!(out.len() > 600_000 && (out.len()..2 * out.len()).contains(&most), "{most}");
 }
 
 #[test]
@@ -157,10 +112,7 @@ fn rows_outside_the_range_are_rejected() {
     assert_eq!(requested_shards(&mut scan), [0]);
     assert!(scan.add(0, page(&[row("a", "1")], None)).is_err());
     assert!(scan.add(0, page(&[row("e", "1")], None)).is_err());
-    assert!(
-        scan.add(0, page(&[row("b", "1"), row("d", "1")], None))
-            .is_ok()
-    );
+    assert!(scan.add(0, page(&[row("b", "1"), row("d", "1")], None)).is_ok());
 }
 
 #[test]
@@ -180,19 +132,11 @@ fn a_reverse_page_continues_at_a_key_below_its_last_row() {
 
 #[test]
 fn a_scan_of_keys_or_a_count_asks_for_no_values() {
-    for format in [
-        RowFormat::Keys,
-        RowFormat::KeyLines,
-        RowFormat::Count,
-        RowFormat::Lines,
-    ] {
+    for format in [RowFormat::Keys, RowFormat::KeyLines, RowFormat::Count, RowFormat::Lines] {
         let mut scan = forward([None, None], None, 1);
         scan.query.writer = format.writer();
         let range = scan.next_page_request(|_, _| true).unwrap().range;
-        assert_eq!(
-            range.projection == Projection::Keys,
-            format != RowFormat::Lines
-        );
+        assert_eq!(range.projection == Projection::Keys, format != RowFormat::Lines);
     }
 }
 
@@ -211,11 +155,9 @@ fn a_failed_node_is_replaced_from_its_slowest_shard_in_either_direction() {
 
 #[test]
 fn members_of_every_version_give_the_same_sizes() {
-    for (version, projection, sent) in [
-        (4, Projection::Values, "hello"),
-        (7, Projection::Values, "hello"),
-        (8, Projection::Sizes, "\x05\0\0\0"),
-    ] {
+    for (version, projection, sent) in
+        [(4, Projection::Values, "hello"), (7, Projection::Values, "hello"), (8, Projection::Sizes, "\x05\0\0\0")]
+    {
         let mut scan = forward([None, None], None, 1);
         scan.query.writer = RowFormat::SizeLines.writer();
         scan.streams[0].source.node = Some(NodeId(1));

@@ -19,30 +19,20 @@ fn assert_repaired_and_refilled(record_bytes: usize) {
     let record = Metadata::rewritten(old).wrap(old, State::text(&"r".repeat(record_bytes)));
     let locked = Metadata::locked(Version::ZERO).wrap(old, State::Deleted);
     let rows = [(&b"\xff12345678"[..], record), (b"a", locked)];
-    let rows = rows.map(|(key, entry)| OwnedRow {
-        key: key.into(),
-        entry,
-    });
+    let rows = rows.map(|(key, entry)| OwnedRow { key: key.into(), entry });
     let world = &cluster.world;
     with_store(world, ip_of(A), cluster.config(A).store, async |store| {
-        store
-            .write(&rows.each_ref().map(OwnedRow::as_row), 0)
-            .unwrap();
+        store.write(&rows.each_ref().map(OwnedRow::as_row), 0).unwrap();
     });
     let assert_arrived = |node| {
         world.run_for(SETTLE_TIME);
-        with_store(
-            world,
-            ip_of(node),
-            cluster.config(node).store,
-            async |store| {
-                assert!(store.has_transactions());
-                for OwnedRow { key, entry } in &rows {
-                    let found = store.get_from_disk(key, KeyHash::of(key)).await.unwrap();
-                    assert!(found.as_ref() == Some(entry), "{key:?}");
-                }
-            },
-        );
+        with_store(world, ip_of(node), cluster.config(node).store, async |store| {
+            assert!(store.has_transactions());
+            for OwnedRow { key, entry } in &rows {
+                let found = store.get_from_disk(key, KeyHash::of(key)).await.unwrap();
+                assert!(found.as_ref() == Some(entry), "{key:?}");
+            }
+        });
     };
     cluster.boot(A);
     assert_arrived(B);
@@ -65,16 +55,9 @@ fn a_replica_that_has_missed_releases_drops_its_records_without_anti_entropy() {
             key: [&b"\xff1234567"[..], &[last]].concat().into(),
             entry: Metadata::rewritten(version).wrap(version, state),
         });
-        with_store(
-            world,
-            ip_of(node),
-            cluster.config(node).store,
-            async |store| {
-                store
-                    .write(&rows.each_ref().map(OwnedRow::as_row), 0)
-                    .unwrap();
-            },
-        );
+        with_store(world, ip_of(node), cluster.config(node).store, async |store| {
+            store.write(&rows.each_ref().map(OwnedRow::as_row), 0).unwrap();
+        });
     }
     for node in [A, B, C] {
         // The others prefer each other to the slow replica.
@@ -84,13 +67,8 @@ fn a_replica_that_has_missed_releases_drops_its_records_without_anti_entropy() {
     for (seconds, records) in [(2, 8), (8, 0)] {
         world.run_for(Duration::from_secs(seconds));
         let metrics = cluster.request(C, &get("/metrics?format=prometheus"));
-        let line = metrics
-            .lines()
-            .find(|it| it.starts_with("kvstore_transaction_records"));
-        assert_eq!(
-            line,
-            Some(&*format!("kvstore_transaction_records {records}"))
-        );
+        let line = metrics.lines().find(|it| it.starts_with("kvstore_transaction_records"));
+        assert_eq!(line, Some(&*format!("kvstore_transaction_records {records}")));
     }
 }
 

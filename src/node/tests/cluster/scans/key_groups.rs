@@ -21,10 +21,7 @@ impl TestCluster {
 }
 
 /// Creates three nodes, of which C has another number of shards, without starting them.
-pub(in crate::node::tests::cluster) fn grouped(
-    separator: &str,
-    replication_factor: usize,
-) -> TestCluster {
+pub(in crate::node::tests::cluster) fn grouped(separator: &str, replication_factor: usize) -> TestCluster {
     let mut cluster = TestCluster::new(1);
     cluster.replication_factor = replication_factor;
     cluster.set_separator(separator);
@@ -35,15 +32,8 @@ pub(in crate::node::tests::cluster) fn grouped(
 
 /// Returns the groups, out of a few, that A can read.
 pub(in crate::node::tests::cluster) fn readable_groups(cluster: &TestCluster) -> Vec<String> {
-    let is_readable = |group: &String| {
-        cluster
-            .request(A, &get(&format!("/kv/{group}")))
-            .starts_with("404 ")
-    };
-    let groups: Vec<_> = (0..9)
-        .map(|it| format!("u{it}::"))
-        .filter(is_readable)
-        .collect();
+    let is_readable = |group: &String| cluster.request(A, &get(&format!("/kv/{group}"))).starts_with("404 ");
+    let groups: Vec<_> = (0..9).map(|it| format!("u{it}::")).filter(is_readable).collect();
     assert!((2..9).contains(&groups.len()), "{groups:?}");
     groups
 }
@@ -57,15 +47,8 @@ fn random_ranges_have_the_same_rows_with_and_without_groups() {
             let [plain, grouped] = clusters.each_ref().map(|it| it.succeed(node, request));
             assert_eq!(plain, grouped, "SEED={seed}: {request}");
         };
-        let (mut rng, mut letters) = (
-            fastrand::Rng::with_seed(seed),
-            fastrand::Rng::with_seed(!seed),
-        );
-        let mut text = |len| -> String {
-            (0..len)
-                .map(|_| [':', ':', 'a', '0'][letters.usize(..4)])
-                .collect()
-        };
+        let (mut rng, mut letters) = (fastrand::Rng::with_seed(seed), fastrand::Rng::with_seed(!seed));
+        let mut text = |len| -> String { (0..len).map(|_| [':', ':', 'a', '0'][letters.usize(..4)]).collect() };
         let keys: Vec<String> = (0..200).map(|_| text(rng.usize(1..8))).collect();
         compare(A, &put_all("?w=2", &keys));
         for round in 0..sized(80, 400) {
@@ -80,10 +63,7 @@ fn random_ranges_have_the_same_rows_with_and_without_groups() {
             };
             let option = ["", "&limit=2", "&count=true", "&delimiter=a"][rng.usize(..4)];
             let (r, reverse) = (rng.u8(1..=2), rng.bool() && option != "&count=true");
-            compare(
-                node,
-                &get(&format!("/scan?{range}&r={r}&reverse={reverse}{option}")),
-            );
+            compare(node, &get(&format!("/scan?{range}&r={r}&reverse={reverse}{option}")));
             if round % 8 == 7 && prefix.len() > 2 {
                 compare(node, &post(&format!("/delete?prefix={prefix}&w=2"), ""));
             }
@@ -96,11 +76,7 @@ fn random_ranges_have_the_same_rows_with_and_without_groups() {
 fn requests_within_a_group_need_only_its_replicas() {
     let cluster = grouped("::", 1).started();
     cluster.stop(C);
-    assert!(
-        cluster
-            .request(A, &get("/scan?prefix=u1:"))
-            .starts_with("503 ")
-    );
+    assert!(cluster.request(A, &get("/scan?prefix=u1:")).starts_with("503 "));
     for group in readable_groups(&cluster) {
         let keys = ["a", "b/1", "b/2"].map(|name| format!("{group}{name}"));
         cluster.succeed(B, &put_all("", &keys));
@@ -137,16 +113,8 @@ fn anti_entropy_tells_the_keys_of_a_group_apart() {
     cluster.lose_hints(A);
     [A, C].into_iter().for_each(|node| cluster.boot(node));
     cluster.world.run_for(SETTLE_TIME);
-    [A, B]
-        .into_iter()
-        .for_each(|node| cluster.world.kill(ip_of(node)));
-    assert_eq!(
-        cluster
-            .succeed(C, &get("/scan?prefix=k"))
-            .matches('k')
-            .count(),
-        40
-    );
+    [A, B].into_iter().for_each(|node| cluster.world.kill(ip_of(node)));
+    assert_eq!(cluster.succeed(C, &get("/scan?prefix=k")).matches('k').count(), 40);
 }
 
 /// Starts A and B with one separator, and C with another. C waits to join if there are only two `members`.
@@ -164,11 +132,7 @@ fn with_another_separator(members: u16, of_cluster: &str, of_c: &str) -> TestClu
 fn members_with_different_separators_refuse_each_other() {
     for (of_cluster, of_c) in [("::", ""), ("", "::"), ("::", ";")] {
         let cluster = with_another_separator(3, of_cluster, of_c);
-        assert!(
-            [A, C]
-                .iter()
-                .all(|node| cluster.logged(*node, "differs in group-separator"))
-        );
+        assert!([A, C].iter().all(|node| cluster.logged(*node, "differs in group-separator")));
         cluster.assert_refuses(C, "");
     }
 }
@@ -178,10 +142,7 @@ fn a_node_with_another_separator_is_not_added() {
     for of_cluster in ["::", ""] {
         let cluster = with_another_separator(2, of_cluster, "/");
         let response = cluster.request(A, &post("/cluster", ADD_C));
-        assert!(
-            response.contains("it has the group separator"),
-            "{response}"
-        );
+        assert!(response.contains("it has the group separator"), "{response}");
         assert_eq!(cluster.metric(A, "epoch"), 0);
     }
 }

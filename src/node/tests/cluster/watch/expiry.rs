@@ -10,9 +10,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 impl TestCluster {
     fn set_all(&self, keys: impl Iterator<Item = usize>, ttl: Duration) {
-        let items: Vec<_> = keys
-            .map(|key| format!(r#"{{"key":"services/{key}","value":"up"}}"#))
-            .collect();
+        let items: Vec<_> = keys.map(|key| format!(r#"{{"key":"services/{key}","value":"up"}}"#)).collect();
         let body = format!(r#"{{"items":[{}]}}"#, items.join(","));
         let response = self.request(A, &post(&format!("/batch?ttl={}", ttl.as_secs()), &body));
         assert!(response.starts_with("200 "), "{response}");
@@ -25,23 +23,15 @@ fn a_watch_without_the_state_reports_the_expiry_of_an_earlier_write() {
         let mut cluster = TestCluster::new(replication_factor as u64);
         (cluster.replication_factor, cluster.on_disk) = (replication_factor, true);
         let cluster = cluster.started();
-        for (key, ttl) in [
-            ("lock", 4),
-            ("locked", 4),
-            ("lock/renewed", 4),
-            ("other", 4),
-            ("lock/gone", 1),
-        ] {
+        for (key, ttl) in [("lock", 4), ("locked", 4), ("lock/renewed", 4), ("other", 4), ("lock/gone", 1)] {
             cluster.set(&format!("{key}?ttl={ttl}&consistency=all"), "me");
         }
         // These writes move the keys above into tables.
         (0..40).for_each(|key| cluster.set(&format!("plain/{key}"), &"v".repeat(1000)));
         cluster.set("lock/renewed?consistency=all", "for good");
         cluster.world.run_for(SECOND);
-        let mut streams = [A, B, C].map(|node| {
-            ["key", "prefix"]
-                .map(|by| cluster.open(node, &format!("/watch?state=no&{by}=lock"), ""))
-        });
+        let mut streams = [A, B, C]
+            .map(|node| ["key", "prefix"].map(|by| cluster.open(node, &format!("/watch?state=no&{by}=lock"), "")));
         assert_eq!(streams[0][0].events(SECOND), [""; 0]);
         cluster.world.run_for(2 * SECOND);
         for [one, all] in &mut streams {
@@ -57,12 +47,7 @@ fn a_watch_without_the_state_reports_the_expiry_of_an_earlier_write() {
 fn a_resume_sends_only_what_has_changed_or_expired() {
     for replication_factor in [1, 3] {
         let cluster = with_replication_factor(0, replication_factor);
-        for key in [
-            "expires?ttl=3",
-            "stays?ttl=1h",
-            "renewed?ttl=3",
-            "later?ttl=8",
-        ] {
+        for key in ["expires?ttl=3", "stays?ttl=1h", "renewed?ttl=3", "later?ttl=8"] {
             cluster.set(&format!("{key}&consistency=all"), "1");
         }
         let mut first = cluster.open(B, "/watch", "");
@@ -86,11 +71,7 @@ fn a_resume_sends_only_what_has_changed_or_expired() {
 fn expiries_among_100_000_watched_keys_are_at_most_a_second_late() {
     const BATCH: usize = 2500;
     const TTL: Duration = Duration::from_secs(6);
-    let budget = Budget {
-        limit: MEMORY_BYTES_MIN,
-        cores: 1,
-        shards: 1,
-    };
+    let budget = Budget { limit: MEMORY_BYTES_MIN, cores: 1, shards: 1 };
     let cluster = standalone_with_memory(budget.request_bytes());
     let (mut expiries, mut stream) = (BTreeMap::new(), None::<OpenRequest<'_>>);
     let (start, mut held_max) = (cluster.world.now(), 0);
@@ -99,9 +80,7 @@ fn expiries_among_100_000_watched_keys_are_at_most_a_second_late() {
         let is_abandoned = |key: &usize| (key / 40).is_multiple_of(100);
         if round < 40 {
             let abandoned = keys.clone().filter(is_abandoned);
-            expiries.extend(
-                abandoned.map(|key| (format!("-services/{key}"), cluster.world.now() + TTL)),
-            );
+            expiries.extend(abandoned.map(|key| (format!("-services/{key}"), cluster.world.now() + TTL)));
         }
         if round < 90 {
             cluster.set_all(keys.filter(|key| round < 40 || !is_abandoned(key)), TTL);
@@ -116,34 +95,20 @@ fn expiries_among_100_000_watched_keys_are_at_most_a_second_late() {
             cluster.world.run_for(pause);
             continue;
         };
-        for line in stream
-            .events(pause)
-            .iter()
-            .filter(|it| !it.ends_with("=up"))
-        {
+        for line in stream.events(pause).iter().filter(|it| !it.ends_with("=up")) {
             let Some(expiry) = expiries.remove(line) else {
                 // Only the resume may repeat a line, and it must not send the state.
-                assert!(
-                    round == 75 && line.starts_with('-'),
-                    "round {round}: {line}"
-                );
+                assert!(round == 75 && line.starts_with('-'), "round {round}: {line}");
                 continue;
             };
             let now = cluster.world.now();
-            assert!(
-                expiry <= now && now <= expiry + SECOND,
-                "{line}: {:?} late",
-                now.since(expiry)
-            );
+            assert!(expiry <= now && now <= expiry + SECOND, "{line}: {:?} late", now.since(expiry));
         }
         held_max = held_max.max(cluster.metric(A, "memory_request_bytes"));
     }
     assert_eq!(expiries.len(), 0);
     let share = budget.request_bytes() / 8;
-    assert!(
-        (share / 2..share).contains(&held_max),
-        "{held_max} of {share}"
-    );
+    assert!((share / 2..share).contains(&held_max), "{held_max} of {share}");
 }
 
 #[test]
@@ -171,10 +136,7 @@ fn a_resume_after_its_subscription_has_ended_gets_the_state() {
     let resumed = format!("/watch?prefix=p&after={}", first.next);
     drop(first);
     cluster.world.run_for(FEED_LINGER + SETTLE_TIME);
-    assert_eq!(
-        cluster.open(A, &resumed, "").events(MOMENT),
-        ["begin", "p=1", "end"]
-    );
+    assert_eq!(cluster.open(A, &resumed, "").events(MOMENT), ["begin", "p=1", "end"]);
     assert_eq!(other.events(MOMENT), ["begin", "end"]);
 }
 
@@ -183,9 +145,7 @@ fn a_resume_after_its_subscription_has_ended_gets_the_state() {
 fn expiries_are_reported_although_the_shard_refuses_the_subscription() {
     let cluster = standalone_with_memory(1 << 20);
     let long = "k".repeat(4000);
-    let other_watches: Vec<_> = (0..5)
-        .map(|at| cluster.open(A, &format!("/watch?key={at}{long}"), ""))
-        .collect();
+    let other_watches: Vec<_> = (0..5).map(|at| cluster.open(A, &format!("/watch?key={at}{long}"), "")).collect();
     cluster.set(&format!("{long}?ttl=3"), "1");
     cluster.world.run_for(MOMENT);
     let mut stream = cluster.open(A, &format!("/watch?state=no&key={long}"), "");
@@ -209,9 +169,7 @@ fn a_replica_whose_clock_is_ahead_leaves_no_expired_value_behind() {
     let late = cluster.open(A, "/watch", "").events(SECOND);
     for events in [[first, early.events(MOMENT)].concat(), late] {
         for key in events.iter().filter_map(|line| line.strip_suffix("=up")) {
-            let last = events
-                .iter()
-                .rfind(|it| it.trim_matches('-').split('=').next() == Some(key));
+            let last = events.iter().rfind(|it| it.trim_matches('-').split('=').next() == Some(key));
             assert_eq!(last, Some(&format!("-{key}")));
         }
     }

@@ -23,10 +23,9 @@ fn a_commit_gives_one_event_for_each_written_key_and_an_abort_none() {
     let writes = r#"{"key":"a","by":1},{"key":"b","delete":true},{"key":"d","value":"new"}"#;
     assert!(watch.events(MOMENT).is_empty());
     let resume = format!("/watch?after={}", watch.next);
-    for (last_item, status, events) in [
-        (r#"{"key":"c","by":1,"max":1}"#, "412", &[][..]),
-        (r#"{"key":"c"}"#, "200", &["-b", "a=2", "d=new"]),
-    ] {
+    for (last_item, status, events) in
+        [(r#"{"key":"c","by":1,"max":1}"#, "412", &[][..]), (r#"{"key":"c"}"#, "200", &["-b", "a=2", "d=new"])]
+    {
         transact(&cluster, &format!("{writes},{last_item}"), status);
         assert_eq!(sorted_events(&mut watch), events);
         assert_eq!(sorted_events(&mut cluster.open(B, &resume, "")), events);
@@ -50,11 +49,7 @@ fn a_value_from_a_transaction_expires_although_another_has_locked_it() {
     let create = r#"{"key":"a","value":"1","ttl":"2s","if":"absent"},{"key":"b","value":"1"}"#;
     transact(&cluster, create, "200");
     assert_eq!(sorted_events(&mut watch), ["a=1", "b=1"]);
-    transact(
-        &cluster,
-        r#"{"key":"a","value":"2"},{"key":"b","by":1,"max":1}"#,
-        "412",
-    );
+    transact(&cluster, r#"{"key":"a","value":"2"},{"key":"b","by":1,"max":1}"#, "412");
     assert_eq!(watch.events(Duration::from_secs(3)), ["-a"]);
     transact(&cluster, create, "200");
     assert_eq!(sorted_events(&mut watch), ["a=1", "b=1"]);

@@ -82,10 +82,7 @@ impl TestCluster {
 
     /// Starts a change of the replicas per zone as soon as the cluster accepts it.
     fn set_replicas(&self, replicas: &str) {
-        let request = post(
-            "/cluster",
-            &json!({"set": {"replicas": replicas}}).to_string(),
-        );
+        let request = post("/cluster", &json!({"set": {"replicas": replicas}}).to_string());
         let is_accepted = |_| {
             self.world.run_for(Duration::from_millis(500));
             self.request(EAST, &request).starts_with("202 ")
@@ -97,10 +94,7 @@ impl TestCluster {
 #[test]
 #[ignore = "long run"]
 fn keys_deleted_during_a_long_cut_stay_deleted_and_are_purged_after_it() {
-    for (zones, replicas) in [
-        (TWO_SITES, "east:3,west:3"),
-        (UNEQUAL_SITES, "east:2,west:1"),
-    ] {
+    for (zones, replicas) in [(TWO_SITES, "east:3,west:3"), (UNEQUAL_SITES, "east:2,west:1")] {
         let sites = TestCluster::purging(zones, replicas);
         sites.delete_during_cut(0..KEYS);
         for node in [EAST, WEST] {
@@ -108,10 +102,7 @@ fn keys_deleted_during_a_long_cut_stay_deleted_and_are_purged_after_it() {
             assert_eq!(warning["reason"], "member_down", "{replicas}");
         }
         let kept = sites.tombstones();
-        assert!(
-            kept.iter().sum::<u64>() >= KEYS as u64,
-            "{replicas}: {kept:?}"
-        );
+        assert!(kept.iter().sum::<u64>() >= KEYS as u64, "{replicas}: {kept:?}");
         sites.world.heal();
         assert_eq!(sites.keys_left_after_purge(), 0, "{replicas}");
     }

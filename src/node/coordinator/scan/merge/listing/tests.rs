@@ -45,8 +45,7 @@ impl Replicas {
         let split = |all: &Replica| {
             let mut parts = vec![Replica::new(); shards.into()];
             for (key, row) in all {
-                parts[usize::from(Partitioner::UNGROUPED.hash(key).shard(shards))]
-                    .insert(key.clone(), *row);
+                parts[usize::from(Partitioner::UNGROUPED.hash(key).shard(shards))].insert(key.clone(), *row);
             }
             parts
         };
@@ -61,16 +60,8 @@ impl Replicas {
 
     fn sources(&self) -> ScanSources {
         let (members, shards) = (self.members.len() as u16, self.members[0].len() as u16);
-        let source = |at| ScanSource {
-            node: Some(NodeId(at / shards)),
-            shard: at % shards,
-            shards,
-            slices: None,
-        };
-        ScanSources {
-            sources: (0..members * shards).map(source).collect(),
-            replicas_per_key: members,
-        }
+        let source = |at| ScanSource { node: Some(NodeId(at / shards)), shard: at % shards, shards, slices: None };
+        ScanSources { sources: (0..members * shards).map(source).collect(), replicas_per_key: members }
     }
 
     fn page(&mut self, request: &PageRequest) -> Page {
@@ -92,20 +83,10 @@ impl Replicas {
                 page.omits_dead_rows = true;
                 continue;
             }
-            let value = State::text(if range.projection == Projection::Keys {
-                ""
-            } else {
-                "v"
-            });
+            let value = State::text(if range.projection == Projection::Keys { "" } else { "v" });
             let state = if is_live { value } else { State::Deleted };
-            let version = Version {
-                hlc: hlc << 20,
-                origin: 0,
-            };
-            page.rows.push(Row {
-                key,
-                entry: Entry { version, state },
-            });
+            let version = Version { hlc: hlc << 20, origin: 0 };
+            page.rows.push(Row { key, entry: Entry { version, state } });
             if page.rows.len() == request.rows_max {
                 page.resume = Some(key[..].into());
                 break;
@@ -118,10 +99,7 @@ impl Replicas {
     /// Returns one response, and the key at which the next begins.
     fn respond(&mut self, query: &Query<'_>) -> (String, Option<Vec<u8>>) {
         let (writer, prefix_writer) = query.format.listing_writers();
-        let delimiter = Delimiter {
-            bytes: query.delimiter.as_bytes().into(),
-            prefix_len: query.prefix.len(),
-        };
+        let delimiter = Delimiter { bytes: query.delimiter.as_bytes().into(), prefix_len: query.prefix.len() };
         let scan_query = ScanQuery {
             from: Some(query.bounds[0][..].into()),
             to: Some(query.bounds[1][..].into()),
@@ -144,20 +122,14 @@ impl Replicas {
                 }
                 ScanProgress::Blocked => {
                     self.waits += usize::from(requests.is_empty());
-                    requests.extend(std::iter::from_fn(|| {
-                        scan.next_page_request(|_, _| !self.are_older)
-                    }));
+                    requests.extend(std::iter::from_fn(|| scan.next_page_request(|_, _| !self.are_older)));
                     let request = requests.swap_remove(self.rng.usize(..requests.len()));
-                    scan.add(request.id, self.page(&request))
-                        .expect("a valid page");
+                    scan.add(request.id, self.page(&request)).expect("a valid page");
                 }
             }
         }
         sent.append(&mut out);
-        (
-            String::from_utf8(sent).unwrap(),
-            scan.next_key().map(<[u8]>::to_vec),
-        )
+        (String::from_utf8(sent).unwrap(), scan.next_key().map(<[u8]>::to_vec))
     }
 
     /// Returns the prefixes and the keys of all pages.
@@ -166,15 +138,8 @@ impl Replicas {
         loop {
             let (text, next) = self.respond(&query);
             let page = parse(&text, query.format, query.direction);
-            assert!(
-                query
-                    .limit
-                    .is_none_or(|limit| page.concat().len() as u64 <= limit)
-            );
-            found
-                .iter_mut()
-                .zip(page)
-                .for_each(|(all, page)| all.extend(page));
+            assert!(query.limit.is_none_or(|limit| page.concat().len() as u64 <= limit));
+            found.iter_mut().zip(page).for_each(|(all, page)| all.extend(page));
             let Some(next) = next else {
                 return found;
             };
@@ -188,11 +153,7 @@ fn parse(text: &str, format: RowFormat, direction: Direction) -> [Vec<String>; 2
     let json = |text| serde_json::from_str::<Value>(text).expect(text);
     let strings = |array: &Value| serde_json::from_value::<Vec<String>>(array.clone()).unwrap();
     if format == RowFormat::KeyLines {
-        let field = |name: &str| {
-            text.lines()
-                .filter_map(|line| Some(json(line)[name].as_str()?.to_owned()))
-                .collect()
-        };
+        let field = |name: &str| text.lines().filter_map(|line| Some(json(line)[name].as_str()?.to_owned())).collect();
         return [field("prefix"), field("key")];
     }
     let page = json(text);
@@ -244,11 +205,8 @@ fn every_live_key_or_its_prefix_is_listed_once_across_pages() {
     const LETTERS: [char; 6] = ['\0', '/', '/', 'a', 'é', char::MAX];
     for seed in 0..600 {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let key = |rng: &mut fastrand::Rng| -> String {
-            (0..rng.usize(1..7))
-                .map(|_| LETTERS[rng.usize(..6)])
-                .collect()
-        };
+        let key =
+            |rng: &mut fastrand::Rng| -> String { (0..rng.usize(1..7)).map(|_| LETTERS[rng.usize(..6)]).collect() };
         let mut members = vec![Replica::new(); rng.usize(1..3)];
         let (live_share, missed_share) = (rng.f32(), rng.f32() / 8.0);
         for version in 1..rng.u64(2..400) {
@@ -271,31 +229,21 @@ fn every_live_key_or_its_prefix_is_listed_once_across_pages() {
             }
         }
         let want = expected(&members, &query);
-        assert_eq!(
-            Replicas::new(&members, rng.u16(1..5), seed).list(query),
-            want,
-            "SEED={seed}"
-        );
+        assert_eq!(Replicas::new(&members, rng.u16(1..5), seed).list(query), want, "SEED={seed}");
     }
 }
 
 #[test]
 fn the_rows_read_follow_the_answer_and_not_the_keys_below() {
     const SHARDS: usize = 4;
-    for (groups, keys_each, rows_max, waits_max) in
-        [(10, 2000, 11 * SHARDS * 16, 11), (5000, 2, 10_000, 50)]
-    {
+    for (groups, keys_each, rows_max, waits_max) in [(10, 2000, 11 * SHARDS * 16, 11), (5000, 2, 10_000, 50)] {
         let key = |n: usize| format!("{:04}/{:04}", n / keys_each, n % keys_each).into_bytes();
-        let members = [(0..groups * keys_each)
-            .map(|n| (key(n), (1, true)))
-            .collect()];
+        let members = [(0..groups * keys_each).map(|n| (key(n), (1, true))).collect()];
         for direction in [Direction::Forward, Direction::Reverse] {
             let mut replicas = Replicas::new(&members, SHARDS as u16, 0);
             assert_eq!(replicas.list(query("", direction))[0].len(), groups);
             let (rows, waits) = (replicas.rows_read, replicas.waits);
-            println!(
-                "{groups} prefixes of {keys_each} keys, {direction:?}: {rows} rows read, {waits} waits"
-            );
+            println!("{groups} prefixes of {keys_each} keys, {direction:?}: {rows} rows read, {waits} waits");
             assert!(rows <= rows_max && waits <= waits_max);
         }
     }
