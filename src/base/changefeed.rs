@@ -62,9 +62,10 @@ impl WatchedKeys {
 
     /// Returns the hash that places all of these keys, if they are a single key or lie in one group.
     pub(crate) fn placement(&self, partitioner: Partitioner) -> Option<PlacementHash> {
-        match self.exact {
-            true => Some(partitioner.hash(&self.prefix)),
-            false => partitioner.hash_of_range(&self.prefix, &self.prefix),
+        if self.exact {
+            Some(partitioner.hash(&self.prefix))
+        } else {
+            partitioner.hash_of_range(&self.prefix, &self.prefix)
         }
     }
 

@@ -201,9 +201,10 @@ impl<'a> Entry<'a> {
         }
         let (meta, state) = self.metadata();
         let version = meta.lineage.map_or(self.version, |lineage| lineage.first);
-        match meta.is_expired(now_ms) {
-            true => (Entry { version, state: State::Deleted }, None),
-            false => (Entry { version, state }, meta.ends_ms),
+        if meta.is_expired(now_ms) {
+            (Entry { version, state: State::Deleted }, None)
+        } else {
+            (Entry { version, state }, meta.ends_ms)
         }
     }
 

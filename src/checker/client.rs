@@ -102,14 +102,15 @@ impl Client {
             let value = new_value();
             Operation::Put { key, value }
         };
-        let level = match self.rng.u8(..100) < odds.explicit {
-            true => match self.rng.u8(..4) {
+        let level = if self.rng.u8(..100) < odds.explicit {
+            match self.rng.u8(..4) {
                 0 => ConsistencyLevel::One,
                 1 => ConsistencyLevel::Quorum,
                 2 => ConsistencyLevel::All,
                 _ => ConsistencyLevel::Exactly(self.rng.u16(1..=self.config.copies)),
-            },
-            false => ConsistencyLevel::Default,
+            }
+        } else {
+            ConsistencyLevel::Default
         };
         ClientRequest { ask, level }
     }
@@ -147,10 +148,7 @@ impl Client {
         if op.level == ConsistencyLevel::LocalQuorum {
             return 0;
         }
-        let default = match op.ask.is_write() {
-            true => self.config.write_quorum,
-            false => self.config.read_quorum,
-        };
+        let default = if op.ask.is_write() { self.config.write_quorum } else { self.config.read_quorum };
         // A request for more replicas than there are is refused by the server.
         let needed = op.level.needed(default, self.config.copies);
         needed.unwrap_or(default)

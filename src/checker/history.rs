@@ -342,9 +342,10 @@ impl<'h> Register<'h> {
             RecordedOp::Write { .. } => earlier.quorum,
             // A majority `get` responds only once this many replicas hold the row that it returns.
             RecordedOp::Read { how: ReadKind::Get, .. } if 2 * earlier.quorum > replication_factor => {
-                match self.rules.ordered {
-                    true => replication_factor.div_ceil(2),
-                    false => replication_factor + 1 - earlier.quorum,
+                if self.rules.ordered {
+                    replication_factor.div_ceil(2)
+                } else {
+                    replication_factor + 1 - earlier.quorum
                 }
             }
             RecordedOp::Read { .. } if self.rules.moves => return false,

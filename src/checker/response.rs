@@ -82,10 +82,11 @@ pub(super) fn recorded_ops(
 
 fn write_ops(operation: &Operation, outcome: Outcome) -> Vec<(u16, RecordedOp)> {
     let act = |(key, value, hidden)| {
-        let outcome = match hidden {
+        let outcome = if hidden {
             // A later item of the same batch has the same key, so this item is never visible.
-            true => Outcome::NotApplied,
-            false => outcome,
+            Outcome::NotApplied
+        } else {
+            outcome
         };
         (key, RecordedOp::Write { value, outcome })
     };
@@ -127,10 +128,7 @@ pub fn rows_in(
 ) -> Result<Vec<(u16, Option<u64>)>, String> {
     let Rows { from, to, rows_max } = range;
     let mut found = BTreeMap::new();
-    let direction = match from > to {
-        true => Direction::Reverse,
-        false => Direction::Forward,
-    };
+    let direction = if from > to { Direction::Reverse } else { Direction::Forward };
     let mut last = None;
     for (name, text) in &listed_in_direction(body, direction)? {
         let key = (from.min(to)..=from.max(to)).find(|key| key_name(*key) == *name);
@@ -156,10 +154,7 @@ pub fn write_outcome(success: &str, status: u16, version: Option<Version>, body:
             // If only some items of a batch have failed, this form of the response does not say which.
             let covers_all_items = !text.contains("items failed");
             let nothing = text.contains("outcome: not_applied") || text.contains("nothing was done");
-            Ok(match covers_all_items && nothing {
-                true => Outcome::NotApplied,
-                false => Outcome::Unknown,
-            })
+            Ok(if covers_all_items && nothing { Outcome::NotApplied } else { Outcome::Unknown })
         }
         _ => Err("an answer that no write gets".to_owned()),
     }

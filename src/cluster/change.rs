@@ -121,9 +121,10 @@ impl ChangeRequest {
         let normalize = |name: &String| {
             let (host, port) = name.rsplit_once(':').unwrap_or_default();
             let is_plain = host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte));
-            match is_plain && (1..=253).contains(&host.len()) && port.parse::<u16>().is_ok_and(|port| port > 0) {
-                true => Ok(ring_name(name)),
-                false => Err(ChangeError::Bad(format!("{name:.80?} is no member's name: write host:port"))),
+            if is_plain && (1..=253).contains(&host.len()) && port.parse::<u16>().is_ok_and(|port| port > 0) {
+                Ok(ring_name(name))
+            } else {
+                Err(ChangeError::Bad(format!("{name:.80?} is no member's name: write host:port")))
             }
         };
         for name in self.add.iter_mut().chain(&mut self.remove).chain(&mut self.lost) {
@@ -159,10 +160,10 @@ impl ChangeRequest {
     #[must_use]
     pub fn description(&self) -> String {
         let all = |verb: &str, names: &[String]| (!names.is_empty()).then(|| format!("{verb} {}", names.join(" ")));
-        let replaced = self.replace.iter().map(|(old, new)| match old == new {
-            true => format!("replace {old}"),
-            false => format!("replace {old} {new}"),
-        });
+        let replaced = self
+            .replace
+            .iter()
+            .map(|(old, new)| if old == new { format!("replace {old}") } else { format!("replace {old} {new}") });
         let set = self.set.iter().map(|(name, value)| format!("set {name}={}", value.text()));
         let parts = all("add", &self.add).into_iter().chain(all("remove", &self.remove));
         parts.chain(replaced).chain(set).collect::<Vec<_>>().join(", ")

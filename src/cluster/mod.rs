@@ -132,9 +132,6 @@ pub(crate) mod tests {
     /// Formats one line of a test transcript: an input event, and the actions that it caused.
     pub(crate) fn transcript_line(cause: &str, actions: impl Iterator<Item = impl Display>) -> String {
         let actions: Vec<String> = actions.map(|action| action.to_string()).collect();
-        match actions.is_empty() {
-            true => format!("{cause}: -\n"),
-            false => format!("{cause}: {}\n", actions.join(", ")),
-        }
+        if actions.is_empty() { format!("{cause}: -\n") } else { format!("{cause}: {}\n", actions.join(", ")) }
     }
 }

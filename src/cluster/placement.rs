@@ -232,9 +232,10 @@ fn pairs_for(roles: &[Vec<NodeId>; 3], old_count: usize) -> Vec<(NodeId, NodeId)
     let lost = old_count - old.len();
     let sources = if bugs::is_active(Bug::LostOneSource) { old.len().min(1) } else { old.len() };
     add(&old[..sources], &joining[paired..]);
-    match lost > joining.len() - paired {
-        true => add(&old, &new),
-        false => add(&leaving[paired..], &new),
+    if lost > joining.len() - paired {
+        add(&old, &new)
+    } else {
+        add(&leaving[paired..], &new)
     }
     all
 }

@@ -285,9 +285,10 @@ impl Tracker {
 
     /// Returns the purge limit: tombstones that are older may be purged.
     pub(crate) fn limit_ms(&self, stored: &Watermarks) -> u64 {
-        match bugs::is_active(Bug::PurgedByAgeAlone) {
-            true => u64::MAX,
-            false => stored.purged_ms.min(self.watermarks.purgeable_ms),
+        if bugs::is_active(Bug::PurgedByAgeAlone) {
+            u64::MAX
+        } else {
+            stored.purged_ms.min(self.watermarks.purgeable_ms)
         }
     }
 
@@ -300,10 +301,7 @@ impl Tracker {
         let down = seen.peers.iter().filter(|peer| peer.is_down);
         let down: Vec<NodeId> = down.map(|peer| peer.node).collect();
         let are_down = !down.is_empty();
-        let members = match are_down {
-            true => down,
-            false => self.late_members(seen, since_ms),
-        };
+        let members = if are_down { down } else { self.late_members(seen, since_ms) };
         (!members.is_empty()).then_some(Blockage { members, are_down, since_ms })
     }
 
@@ -329,10 +327,7 @@ impl Tracker {
             report.watermarks.received_ms < due_ms
         });
         let without_record: Vec<NodeId> = without_record.map(|peer| peer.node).collect();
-        match without_record.is_empty() {
-            true => vec![seen.me],
-            false => without_record,
-        }
+        if without_record.is_empty() { vec![seen.me] } else { without_record }
     }
 }
 

@@ -97,9 +97,12 @@ impl Required {
 /// it still holds.
 #[must_use]
 pub fn scale_quorums((write, read): (u16, u16), configured_for: u16, replication_factor: u16) -> (u16, u16) {
-    let scale = |count: u16| match 2 * count > configured_for {
-        true => count.max(majority(replication_factor)).min(replication_factor),
-        false => count.min(replication_factor),
+    let scale = |count: u16| {
+        if 2 * count > configured_for {
+            count.max(majority(replication_factor)).min(replication_factor)
+        } else {
+            count.min(replication_factor)
+        }
     };
     let (w, r) = (scale(write), scale(read));
     match (replication_factor + 1).saturating_sub(w + r) {
@@ -150,10 +153,7 @@ impl Quorum {
 
     /// Returns the quorum that requires a majority of each group.
     pub(super) fn majorities(groups: [QuorumGroup; 2]) -> Quorum {
-        let needed = |copies| match bugs::is_active(Bug::OneLocalReplicaSuffices) {
-            true => 1,
-            false => majority(copies),
-        };
+        let needed = |copies| if bugs::is_active(Bug::OneLocalReplicaSuffices) { 1 } else { majority(copies) };
         Quorum(groups.map(|group| (group, needed(group.copies))))
     }
 

@@ -211,10 +211,7 @@ impl Read {
 
     /// Returns the answer after [`Outcome::Found`]. It is copied only if a repair may still need it.
     pub(crate) fn take_answer(&mut self) -> Option<OwnedEntry> {
-        match self.finished {
-            true => self.newest.take(),
-            false => self.newest.clone(),
-        }
+        if self.finished { self.newest.take() } else { self.newest.clone() }
     }
 
     /// Handles one event. Events that are late, duplicated or from nodes that are not targets are ignored.
@@ -304,9 +301,10 @@ impl Read {
     fn outcome_at_deadline(&self) -> Outcome {
         let (answered, needed) = self.quorum.progress(self.counted_replies());
         let absent = self.newest.is_none() && self.to_fetch() == 0 && self.after == Version::ZERO;
-        match self.quorum.is_one() && answered > 0 && absent {
-            true => Outcome::Found,
-            false => Outcome::TimedOut { answered, needed },
+        if self.quorum.is_one() && answered > 0 && absent {
+            Outcome::Found
+        } else {
+            Outcome::TimedOut { answered, needed }
         }
     }
 
@@ -338,9 +336,10 @@ impl Read {
         if !gathered {
             let has_local_row = self.local_is_bootstrapping && self.newest.is_some();
             let alone = self.quorum.is_one() && !self.quorum.is_joint() && has_local_row;
-            return Some(match alone && self.reached_version() >= self.after {
-                true => Outcome::Found,
-                false => self.unavailable(),
+            return Some(if alone && self.reached_version() >= self.after {
+                Outcome::Found
+            } else {
+                self.unavailable()
             });
         }
         if !self.quorum.is_met(self.counted_replies()) || self.fetch(out) {
@@ -518,10 +517,7 @@ impl Read {
     /// Returns the replicas whose replies count towards R. With R = 1, none counts while the local replica is being
     /// read.
     fn counted_replies(&self) -> ReplicaMask {
-        match self.quorum.is_one() && self.local & self.reading != 0 {
-            true => 0,
-            false => self.replied & !self.bootstrapping(),
-        }
+        if self.quorum.is_one() && self.local & self.reading != 0 { 0 } else { self.replied & !self.bootstrapping() }
     }
 
     fn bootstrapping(&self) -> ReplicaMask {

@@ -202,10 +202,8 @@ impl Topology {
     pub fn fields(&self) -> String {
         let names: Vec<&str> = self.members.iter().map(|m| m.name.as_str()).collect();
         let zones: Vec<&str> = self.members.iter().map(|m| m.zone.as_str()).collect();
-        let token_names = match self.token_names == names {
-            true => String::new(),
-            false => format!(";places={}", self.token_names.join(",")),
-        };
+        let token_names =
+            if self.token_names == names { String::new() } else { format!(";places={}", self.token_names.join(",")) };
         let replicas = self.zone_replicas.as_ref();
         let replicas = replicas.map_or_else(String::new, |it| format!(";replicas={it}"));
         format!(

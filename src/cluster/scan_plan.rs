@@ -381,10 +381,7 @@ mod tests {
                 .map(|node| {
                     let stream_of_node = streams.iter().find(|stream| stream.node == node);
                     let reads = stream_of_node.map_or(Slices::NONE, |stream| stream.slices.clone());
-                    let state = match node == lost.node {
-                        true => PeerState::Down,
-                        false => PeerState::Up,
-                    };
+                    let state = if node == lost.node { PeerState::Down } else { PeerState::Up };
                     (state, reads)
                 })
                 .collect();
@@ -434,14 +431,12 @@ mod tests {
                 .collect();
             // In a third of the runs, some replicas are incomplete.
             let bootstrapping: Vec<Vec<NodeId>> = (0..SLICES)
-                .map(|_| match seed % 3 == 0 && rng.u8(0..40) == 0 {
-                    true => vec![NodeId(rng.u16(..members))],
-                    false => Vec::new(),
-                })
+                .map(
+                    |_| if seed % 3 == 0 && rng.u8(0..40) == 0 { vec![NodeId(rng.u16(..members))] } else { Vec::new() },
+                )
                 .collect();
-            let state = |slice: Slice, node: NodeId| match bootstrapping[slice.index()].contains(&node) {
-                true => PeerState::Down,
-                false => states[node.index()],
+            let state = |slice: Slice, node: NodeId| {
+                if bootstrapping[slice.index()].contains(&node) { PeerState::Down } else { states[node.index()] }
             };
             let replicas = |slice: Slice| &ring[slice.index()][..];
             let answer = greedy_plan(replicas, state, (members.into(), ME, &[]), |_| needed);

@@ -391,10 +391,7 @@ mod tests {
         }
 
         fn open(&self) -> usize {
-            match self.deadline {
-                true => 0,
-                false => self.sent.len() - self.replies.len(),
-            }
+            if self.deadline { 0 } else { self.sent.len() - self.replies.len() }
         }
 
         /// Checks that the events so far allow this action.

@@ -154,10 +154,8 @@ fn check_rows(
         return Err(Failure::WrongValue);
     }
     // If keys do not sort in numeric order, only the start key is certain to be in the result.
-    let end = match space.format.sorts(must_exist_below) {
-        true => must_exist_below,
-        false => must_exist_below.min(request.key + 1),
-    };
+    let end =
+        if space.format.sorts(must_exist_below) { must_exist_below } else { must_exist_below.min(request.key + 1) };
     let end = end.min(space.format.group_end(request.key).unwrap_or(end));
     let mut met = numbers.iter().filter(|number| **number < must_exist_below);
     let absent = (request.key..end).find(|due| met.next() != Some(due));

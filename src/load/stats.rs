@@ -228,10 +228,7 @@ impl RequestStats {
         if let Some(intended) = times.intended {
             let response = of.response.get_or_insert_with(histogram);
             response.saturating_record(nanos(times.ended - intended));
-            let lag = match times.held_up {
-                true => &mut self.held_up,
-                false => &mut self.waited,
-            };
+            let lag = if times.held_up { &mut self.held_up } else { &mut self.waited };
             let lag = lag.get_or_insert_with(|| Box::new(histogram()));
             lag.saturating_record(nanos(times.sent - intended));
         }

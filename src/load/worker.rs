@@ -299,10 +299,7 @@ impl<'a> Worker<'a> {
     /// The bytes to send. None before the connection is established: a request may be waiting for that.
     #[must_use]
     pub fn output(&self, at: usize) -> &[u8] {
-        match self.is_open(at) {
-            true => self.sessions[at].output(),
-            false => &[],
-        }
+        if self.is_open(at) { self.sessions[at].output() } else { &[] }
     }
 
     pub fn wrote(&mut self, at: usize, bytes: usize) {

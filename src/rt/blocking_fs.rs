@@ -121,10 +121,7 @@ pub struct AppendFile(fs::File);
 impl AppendFile {
     pub fn open(path: &Path) -> io::Result<AppendFile> {
         let file = fs::OpenOptions::new().read(true).append(true).open(path)?;
-        match file.metadata()?.is_file() {
-            true => Ok(AppendFile(file)),
-            false => Err(io::Error::other("not a plain file")),
-        }
+        if file.metadata()?.is_file() { Ok(AppendFile(file)) } else { Err(io::Error::other("not a plain file")) }
     }
 
     /// Returns a reader for the existing content, which can be read only once.

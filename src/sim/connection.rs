@@ -80,12 +80,8 @@ impl Connection {
             Some(*at - request.len())
         });
         let unanswered = starts.by_ref().skip(replies.len());
-        let missing: Vec<Reply> = unanswered
-            .map(|start| match start < sent {
-                true => Reply::Lost,
-                false => Reply::Unasked,
-            })
-            .collect();
+        let missing: Vec<Reply> =
+            unanswered.map(|start| if start < sent { Reply::Lost } else { Reply::Unasked }).collect();
         replies.extend(missing.into_iter().map(|reply| (reply, self.rt.now())));
         replies
     }
@@ -98,10 +94,11 @@ impl Connection {
         while let PollResult::Wait(token) = self.poll_io(node, request, &mut sent, 1, &mut Vec::new()) {
             lines.extend(self.socket.iter_mut().flat_map(|socket| socket.parser.take_lines()));
             let is_sent = sent == request.len();
-            match self.rt.now() >= deadline {
-                true if is_sent => return lines,
-                true => break,
-                false => {}
+            if self.rt.now() >= deadline {
+                if is_sent {
+                    return lines;
+                }
+                break;
             }
             let wants = self.net.set_interest(token, true, !is_sent);
             if wants.and(self.net.park(Some(deadline), &mut |_| false).await).is_err() {
@@ -182,10 +179,12 @@ impl Connection {
             broken |= !keep_alive;
             replies.push((reply, self.rt.now()));
         }
-        match broken {
-            true => PollResult::Broken,
-            false if replies.len() == expected => PollResult::Done,
-            false => PollResult::Wait(socket.token),
+        if broken {
+            PollResult::Broken
+        } else if replies.len() == expected {
+            PollResult::Done
+        } else {
+            PollResult::Wait(socket.token)
         }
     }
 

@@ -154,9 +154,10 @@ impl Deleter {
         // Nodes with wrong clocks disagree about the time of an expiry.
         let expires = key.is_multiple_of(4) && !self.plan.faults.skews;
         let flips = self.recorder.counts().flips;
-        let (is_done, delay) = match expires {
-            true => (self.write(Method::Put, key, "&ttl=1s").await, EXPIRED_AFTER),
-            false => (self.write(Method::Delete, key, "").await, Duration::ZERO),
+        let (is_done, delay) = if expires {
+            (self.write(Method::Put, key, "&ttl=1s").await, EXPIRED_AFTER)
+        } else {
+            (self.write(Method::Delete, key, "").await, Duration::ZERO)
         };
         if is_done {
             let absent_from = self.rt.now() + delay;

@@ -110,10 +110,7 @@ impl Nemesis {
             }
         };
         for other in others {
-            let (from, to) = match self.rng.bool() {
-                true => (node, other),
-                false => (other, node),
-            };
+            let (from, to) = if self.rng.bool() { (node, other) } else { (other, node) };
             if action == FaultAction::Sever {
                 let resets = cluster.world.sever(from, to);
                 cluster.step(&format!("{action:?}: {resets} of {from} and {to}"));
@@ -164,9 +161,10 @@ impl Nemesis {
             FaultAction::LoseDisk => {
                 // Losing a second disk could lose rows that only these two nodes had.
                 self.allowed.retain(|action| *action != FaultAction::LoseDisk);
-                match self.has_operator && self.rng.u8(..3) == 0 {
-                    true => cluster.isolate_as_lost(node),
-                    false => cluster.lose_disk(node),
+                if self.has_operator && self.rng.u8(..3) == 0 {
+                    cluster.isolate_as_lost(node)
+                } else {
+                    cluster.lose_disk(node)
                 }
                 recorder.count(|counts| counts.new_disks += 1);
             }

@@ -201,14 +201,16 @@ impl Operator {
             return None;
         }
         let (list, rng) = (self.latest().list.clone(), &mut self.zone_rng);
-        let total = match self.plan.changes?.varies_copies {
-            true => rng.u16(self.plan.replication_factor_min()..=5),
-            false => self.plan.copies,
+        let total = if self.plan.changes?.varies_copies {
+            rng.u16(self.plan.replication_factor_min()..=5)
+        } else {
+            self.plan.copies
         };
         let zones = list.seats.iter().map(|it| it.zone.as_str()).collect();
-        let replicas = match list.has_zone_replicas() && rng.u8(..3) == 0 {
-            true => total.to_string(),
-            false => draw_replicas(rng, total, zones)?.to_string(),
+        let replicas = if list.has_zone_replicas() && rng.u8(..3) == 0 {
+            total.to_string()
+        } else {
+            draw_replicas(rng, total, zones)?.to_string()
         };
         Some(ChangeRequest {
             set: [("replicas".to_owned(), Setting::Text(replicas))].into(),
@@ -248,10 +250,11 @@ impl Operator {
         let epoch = self.latest();
         let has_latest_epoch = |node: &u16| self.disks.get(node).is_some_and(|disk| disk.2.number() == epoch.number);
         let members = self.members_and_spares(cluster).0;
-        let may_stop = match self.plan.faults.are_none() {
+        let may_stop = if self.plan.faults.are_none() {
             // Without faults, stopping the node must not make any request fail.
-            true => members.iter().all(has_latest_epoch) && cluster.world.now().since(self.since) > DRAIN_TIME,
-            false => 2 * members.iter().filter(|node| has_latest_epoch(node)).count() > epoch.list.seats.len(),
+            members.iter().all(has_latest_epoch) && cluster.world.now().since(self.since) > DRAIN_TIME
+        } else {
+            2 * members.iter().filter(|node| has_latest_epoch(node)).count() > epoch.list.seats.len()
         };
         let has_voted = self.disks.get(&node).is_some_and(|disk| !disk.1.is_empty());
         if may_stop && (!cluster.is_joining(node) || has_voted) {

@@ -182,10 +182,7 @@ impl Plan {
     /// Adds membership changes to a third of the clusters without a victim. It uses a separate generator.
     fn with_changes(self) -> Plan {
         let mut rng = fastrand::Rng::with_seed(self.seed ^ 0x6d6f_7665);
-        match self.nodes > 1 && self.victim.is_none() && rng.u8(..3) == 0 {
-            true => self.changing(&mut rng),
-            false => self,
-        }
+        if self.nodes > 1 && self.victim.is_none() && rng.u8(..3) == 0 { self.changing(&mut rng) } else { self }
     }
 
     /// Returns the same plan with membership changes.
@@ -214,9 +211,10 @@ impl Plan {
     /// Returns the lower bound for the replication factor and for the number of members during the run.
     pub(super) fn replication_factor_min(&self) -> u16 {
         let is_safe = !self.faults.new_disk && !self.faults.flip;
-        match self.changes.is_some_and(|it| it.varies_copies) && is_safe {
-            true => self.write_quorum.max(self.read_quorum),
-            false => self.copies,
+        if self.changes.is_some_and(|it| it.varies_copies) && is_safe {
+            self.write_quorum.max(self.read_quorum)
+        } else {
+            self.copies
         }
     }
 
@@ -374,10 +372,7 @@ impl Plan {
     /// Returns the node that gets a request meant for `node`. It differs only if `node` is the victim.
     #[must_use]
     pub fn target_node(&self, node: u16) -> u16 {
-        match self.victim == Some(node) {
-            true => node % self.nodes + 1,
-            false => node,
-        }
+        if self.victim == Some(node) { node % self.nodes + 1 } else { node }
     }
 
     /// Returns the configuration of the clients.

@@ -146,10 +146,7 @@ impl Variation {
     }
 
     pub(super) fn socket_bytes(&self, is_healed: bool) -> usize {
-        match !is_healed && self.shrunk_until_healed.contains(&Limit::SocketBuffers) {
-            true => 2 << 10,
-            false => SOCKET_BYTES,
-        }
+        if !is_healed && self.shrunk_until_healed.contains(&Limit::SocketBuffers) { 2 << 10 } else { SOCKET_BYTES }
     }
 }
 

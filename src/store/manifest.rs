@@ -474,11 +474,14 @@ impl Contents {
     /// Returns the manifest format that this state needs. It prevents a version of the program that does not know gaps,
     /// row metadata or transactions from opening the shard.
     fn format(&self) -> u16 {
-        match self.tables.values().any(|(level, _)| *level == GAPS) {
-            _ if self.has_transactions => FORMAT_WITH_TRANSACTIONS,
-            _ if self.promises.is_some() => FORMAT_WITH_ROW_META,
-            true => FORMAT_WITH_GAPS,
-            false => FORMAT,
+        if self.has_transactions {
+            FORMAT_WITH_TRANSACTIONS
+        } else if self.promises.is_some() {
+            FORMAT_WITH_ROW_META
+        } else if self.tables.values().any(|(level, _)| *level == GAPS) {
+            FORMAT_WITH_GAPS
+        } else {
+            FORMAT
         }
     }
 

@@ -126,11 +126,12 @@ impl Store {
         read: impl FnOnce(Option<Entry<'_>>) -> R,
     ) -> Result<Lookup<R>, ReadError> {
         let state = self.state.borrow();
-        let answer = |entry: Option<Entry<'_>>| match state.gaps.is_empty()
-            || !state.gaps.may_hide_newest(key, entry.map(|entry| entry.version))
-        {
-            true => Ok(Lookup::Answer(read(entry))),
-            false => Err(gaps::gap_error(self.options.shard, None).for_key(key)),
+        let answer = |entry: Option<Entry<'_>>| {
+            if state.gaps.is_empty() || !state.gaps.may_hide_newest(key, entry.map(|entry| entry.version)) {
+                Ok(Lookup::Answer(read(entry)))
+            } else {
+                Err(gaps::gap_error(self.options.shard, None).for_key(key))
+            }
         };
         let mut best: Option<OwnedEntry> = None;
         if let Some(stored) = in_active.filter(|stored| ends_search(stored, &mut best)) {

@@ -72,10 +72,8 @@ impl DeadRun {
 
     fn on_attempt(&mut self, has_skipped: bool) {
         self.keys = 0;
-        self.skip_after = match has_skipped {
-            true => 1,
-            false => (2 * self.skip_after).clamp(self.skip_after_min, SKIP_AFTER_MAX),
-        };
+        self.skip_after =
+            if has_skipped { 1 } else { (2 * self.skip_after).clamp(self.skip_after_min, SKIP_AFTER_MAX) };
     }
 }
 

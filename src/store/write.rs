@@ -134,9 +134,10 @@ impl Store {
         // With short steps, batches would be parsed faster than they are inserted, and overflow the queue.
         let has_backlog = self.bytes_behind() > APPLY_BACKLOG_BYTES || self.is_queue_half_full();
         // A watcher hears of each row as it is inserted.
-        match has_backlog || self.feed.current().is_some() {
-            true => self.apply_rows(2 * rows, usize::MAX),
-            false => self.apply_rows(rows, 2 * rows),
+        if has_backlog || self.feed.current().is_some() {
+            self.apply_rows(2 * rows, usize::MAX)
+        } else {
+            self.apply_rows(rows, 2 * rows)
         }
     }
 
@@ -250,9 +251,10 @@ impl Store {
         let has_compaction =
             || reclaimable > 0 || awaits_survey() || scheduler::next_compaction(self, &state).is_some();
         let may_free_blobs = || scheduler::may_free_blobs(self, &state);
-        self.wal.set_stall(match is_writable {
-            true => admission.write_stall(&state, &needs, &self.scheduler, reclaimable, has_compaction, may_free_blobs),
-            false => WriteStall::RejectAll,
+        self.wal.set_stall(if is_writable {
+            admission.write_stall(&state, &needs, &self.scheduler, reclaimable, has_compaction, may_free_blobs)
+        } else {
+            WriteStall::RejectAll
         });
         self.wal.set_rate(admission.write_rate(&state, &self.scheduler));
     }

@@ -103,10 +103,7 @@ pub(super) fn read_entry<'a>(cursor: &mut Cursor<'a>) -> Result<Option<Entry<'a>
         return Ok(None);
     }
     let version = read_version(cursor)?;
-    let bytes_max = match version.has_meta() {
-        true => ROW_VALUE_BYTES_MAX,
-        false => VALUE_BYTES_MAX,
-    };
+    let bytes_max = if version.has_meta() { ROW_VALUE_BYTES_MAX } else { VALUE_BYTES_MAX };
     let state = match state {
         DELETED => State::Deleted,
         LIVE | TEXT => State::Live { value: read_bytes(cursor, bytes_max)?, text: state == TEXT },

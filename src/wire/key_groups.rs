@@ -11,18 +11,12 @@ const GROUPS: &str = "X-KV-Groups";
 
 /// Returns the topology digest for a hello.
 pub(crate) fn topology_digest(partitioner: Partitioner, cluster_id: u64) -> u64 {
-    match partitioner.has_groups() {
-        true => cluster_id ^ KeyHash::of(partitioner.separator()).fingerprint(),
-        false => cluster_id,
-    }
+    if partitioner.has_groups() { cluster_id ^ KeyHash::of(partitioner.separator()).fingerprint() } else { cluster_id }
 }
 
 /// Returns the topology text for a hello. The separator comes first, because a refusal names the first difference.
 pub(crate) fn topology_text(partitioner: Partitioner, fields: String) -> String {
-    match partitioner.has_groups() {
-        true => format!("group-separator={};{fields}", encode(partitioner)),
-        false => fields,
-    }
+    if partitioner.has_groups() { format!("group-separator={};{fields}", encode(partitioner)) } else { fields }
 }
 
 /// Adds the sender's separator to a head of a membership RPC.
@@ -40,9 +34,12 @@ pub(crate) fn partitioner<'a>(fields: impl IntoIterator<Item = (&'a str, &'a [u8
 }
 
 fn encode(partitioner: Partitioner) -> String {
-    let escape = |byte: &u8| match byte.is_ascii_graphic() && !b"%,;".contains(byte) {
-        true => char::from(*byte).to_string(),
-        false => format!("%{byte:02x}"),
+    let escape = |byte: &u8| {
+        if byte.is_ascii_graphic() && !b"%,;".contains(byte) {
+            char::from(*byte).to_string()
+        } else {
+            format!("%{byte:02x}")
+        }
     };
     partitioner.separator().iter().map(escape).collect()
 }

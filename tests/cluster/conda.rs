@@ -27,8 +27,5 @@ fn install(package: &str, prefix: &Path) -> Result<(), String> {
     let mut command = Command::new("micromamba");
     command.args(["create", "-qy", "--override-channels", "-c", "conda-forge", "-p"]);
     let output = command.arg(prefix).arg(package).output().map_err(|error| error.to_string())?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
-    }
+    if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
 }

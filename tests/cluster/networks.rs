@@ -249,9 +249,10 @@ pub(crate) fn wait_for_output(running: Child) -> String {
 fn try_run(program: &str, words: &[&str]) -> Result<Output, String> {
     let output = Command::new(program).args(words).output();
     let output = output.map_err(|error| format!("{program}: {error}"))?;
-    match output.status.success() {
-        true => Ok(output),
-        false => Err(format!("{program} {}: {}", words.join(" "), String::from_utf8_lossy(&output.stderr).trim())),
+    if output.status.success() {
+        Ok(output)
+    } else {
+        Err(format!("{program} {}: {}", words.join(" "), String::from_utf8_lossy(&output.stderr).trim()))
     }
 }
 

@@ -135,10 +135,7 @@ fn compare(node: &Node, query: &str, rows: &[Row]) -> Result<(), String> {
     let scanned: serde_json::Map<String, serde_json::Value> =
         serde_json::from_str(&text).map_err(|error| format!("{status}: {error}"))?;
     let wanted = rows.iter().filter(|row| row.value.is_some()).count();
-    match scanned.len() == wanted {
-        true => Ok(()),
-        false => Err(format!("{} keys, not {wanted}", scanned.len())),
-    }
+    if scanned.len() == wanted { Ok(()) } else { Err(format!("{} keys, not {wanted}", scanned.len())) }
 }
 
 fn assert_matches_listing(node: &Node, query: &str, rows: &[Row]) {

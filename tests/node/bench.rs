@@ -444,10 +444,8 @@ fn an_unannounced_close_fails_no_request() {
 #[test]
 fn a_server_that_loses_every_write_is_detected() {
     let dir = scratch();
-    let server = ClosingServer::start(|request| match request.starts_with("POST") {
-        true => (200, "OK"),
-        false => (404, "no such key"),
-    });
+    let server =
+        ClosingServer::start(|request| if request.starts_with("POST") { (200, "OK") } else { (404, "no such key") });
     let address = server.address.to_string();
     let words = ["-keys", "5", "-batch-size", "5", "-n", "20", "-c", "1"];
     let checks = ["-load", "-verify", "-workload", "get", &address];

@@ -14,9 +14,10 @@ type Rows = BTreeMap<String, String>;
 /// Runs `test` with io_uring, and then in a thread whose programs have to use epoll.
 #[expect(clippy::print_stdout, reason = "a skipped test says why")]
 fn on_both_backends(test: impl Fn() + Sync) {
-    match has_io_uring() {
-        true => test(),
-        false => println!("skipped: io_uring is refused, so only epoll is tested"),
+    if has_io_uring() {
+        test()
+    } else {
+        println!("skipped: io_uring is refused, so only epoll is tested")
     }
     on_epoll(&test);
 }

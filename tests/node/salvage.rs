@@ -23,12 +23,11 @@ pub(crate) fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir).expect("a folder") {
         let path = entry.expect("a readable entry").path();
-        match path.is_dir() {
-            true => found.extend(files(&path)),
-            false => {
-                let bytes = fs::read(&path).expect("a readable file");
-                found.insert(path, bytes);
-            }
+        if path.is_dir() {
+            found.extend(files(&path))
+        } else {
+            let bytes = fs::read(&path).expect("a readable file");
+            found.insert(path, bytes);
         }
     }
     found

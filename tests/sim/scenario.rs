@@ -76,10 +76,7 @@ pub(crate) fn model(plan: &Plan) -> Result<Report, Violation> {
         }
         runner.run_without_failure(steps, rng.bool())?;
         disk.heal();
-        match rng.bool() {
-            true => runner.world.crash(NODE),
-            false => runner.world.kill(NODE),
-        }
+        if rng.bool() { runner.world.crash(NODE) } else { runner.world.kill(NODE) }
     }
     runner.run_to_clean_end(10)?;
     Ok(runner.finish())
@@ -115,9 +112,10 @@ pub(crate) fn crash_at(plan: &Plan, steps: usize, op: u64) -> Result<Report, Vio
 pub(crate) fn fail_at(plan: &Plan, steps: usize, op: u64, fault: Fault, persistent: bool) -> Result<Report, Violation> {
     let mut runner = Runner::new(plan.clone());
     let disk = runner.world.disk(NODE);
-    match persistent {
-        true => disk.fail_from(op, fault),
-        false => disk.fail_at(op, fault),
+    if persistent {
+        disk.fail_from(op, fault)
+    } else {
+        disk.fail_at(op, fault)
     }
     runner.run_with_fault(steps)?;
     // Only a power loss decides what becomes of the data that a failed sync left in a cache.
@@ -185,9 +183,10 @@ pub(crate) fn bit_rot(plan: &Plan, steps: usize) -> Result<Report, Violation> {
     let bytes = disk.read(path).unwrap_or_default();
     // Files are mostly zeroes written ahead: half of the time, hit a byte that is not zero.
     let written: Vec<u64> = (0..).zip(&bytes).filter(|(_, byte)| **byte != 0).map(|(pos, _)| pos).collect();
-    let pos = match rng.bool() && !written.is_empty() {
-        true => written[rng.usize(..written.len())],
-        false => rng.u64(..bytes.len().max(1) as u64),
+    let pos = if rng.bool() && !written.is_empty() {
+        written[rng.usize(..written.len())]
+    } else {
+        rng.u64(..bytes.len().max(1) as u64)
     };
     disk.flip(path, pos, 1 << rng.u8(..8));
     runner
@@ -215,10 +214,7 @@ impl Runner {
         let (run_number, fills) = (self.report.runs, self.fills);
         let session_task = async {
             let mut session = Session::open(&rt, &self.plan, &self.reference_model, run_number).await?;
-            let worked = match fills {
-                true => session.fill_and_empty().await,
-                false => session.run(steps).await,
-            };
+            let worked = if fills { session.fill_and_empty().await } else { session.run(steps).await };
             let ended = match worked {
                 Ok(()) if close => session.close().await,
                 other => other,
@@ -261,9 +257,10 @@ impl Runner {
     }
 
     fn run_to_clean_end(&mut self, steps: usize) -> Result<(), Violation> {
-        match self.run_without_failure(steps, true)? {
-            true => Ok(()),
-            false => Err(self.with_context(Violation("crashed without being told to".to_owned()))),
+        if self.run_without_failure(steps, true)? {
+            Ok(())
+        } else {
+            Err(self.with_context(Violation("crashed without being told to".to_owned())))
         }
     }
 

@@ -164,9 +164,10 @@ impl Session {
             }
         }
         self.work.rt.sleep(WAIT_TIMEOUT).await;
-        match self.write_and_wait(key(0), true).await? {
-            true => Ok(()),
-            false => Err(Violation("still full after everything was deleted".to_owned()).into()),
+        if self.write_and_wait(key(0), true).await? {
+            Ok(())
+        } else {
+            Err(Violation("still full after everything was deleted".to_owned()).into())
         }
     }
 
@@ -174,9 +175,10 @@ impl Session {
     async fn write_and_wait(&mut self, key: Key, put: bool) -> Result<bool, SessionError> {
         let ticket = self.next_ticket;
         self.next_ticket += 1;
-        let state = match put {
-            true => OwnedState::Live { value: value_of(ticket, &mut self.rng, 4_000), text: false },
-            false => OwnedState::Deleted,
+        let state = if put {
+            OwnedState::Live { value: value_of(ticket, &mut self.rng, 4_000), text: false }
+        } else {
+            OwnedState::Deleted
         };
         let version = self.clock.next_version(self.work.rt.wall_ms());
         let ops = [(key, OwnedEntry { version, state })];
@@ -232,16 +234,14 @@ impl Session {
         let mut ops = Vec::new();
         for index in picked {
             let stamp = self.clock.next_version(self.work.rt.wall_ms());
-            let version = match late {
-                true => self.late_version(stamp),
-                false => stamp,
-            };
-            let state = match self.rng.u8(..100) < plan.delete_percent {
-                true => OwnedState::Deleted,
-                false => OwnedState::Live {
+            let version = if late { self.late_version(stamp) } else { stamp };
+            let state = if self.rng.u8(..100) < plan.delete_percent {
+                OwnedState::Deleted
+            } else {
+                OwnedState::Live {
                     value: value_of(ticket, &mut self.rng, plan.value_bytes_max),
                     text: ticket.is_multiple_of(2),
-                },
+                }
             };
             ops.push((key_of(index), OwnedEntry { version, state }));
         }

@@ -123,10 +123,7 @@ impl Node {
     pub(crate) fn try_run(program: Command, cwd: &Path, port: u16, flags: &[&str]) -> Result<Node, String> {
         let running = format!("kv-store Node running on port {port}\n");
         let mut node = Node::spawn(program, cwd, port, flags);
-        match node.has_printed(&running) {
-            true => Ok(node),
-            false => Err(node.printed()),
-        }
+        if node.has_printed(&running) { Ok(node) } else { Err(node.printed()) }
     }
 
     /// Starts a node and kills it as soon as it has begun to print its settings, and so while it recovers.

@@ -190,10 +190,7 @@ impl Increment {
     pub(crate) fn add_to(self, current: Option<i64>) -> Result<i64, Rejection> {
         let sum = current.ok_or(Rejection::NotAnInteger)?.checked_add(self.by);
         let sum = sum.ok_or(Rejection::Overflow)?;
-        match (self.min..=self.max).contains(&sum) {
-            true => Ok(sum),
-            false => Err(Rejection::OutOfBounds),
-        }
+        if (self.min..=self.max).contains(&sum) { Ok(sum) } else { Err(Rejection::OutOfBounds) }
     }
 }
 

@@ -48,10 +48,7 @@ impl Partitioner {
     #[inline]
     pub(crate) fn hash(self, key: &[u8]) -> PlacementHash {
         let whole_key = KeyHash::of(key);
-        let group = match self.has_groups() {
-            true => self.group_of(key).map_or(whole_key, KeyHash::of),
-            false => whole_key,
-        };
+        let group = if self.has_groups() { self.group_of(key).map_or(whole_key, KeyHash::of) } else { whole_key };
         PlacementHash { group, whole_key }
     }
 
@@ -133,9 +130,10 @@ impl From<Partitioner> for String {
 
 impl fmt::Display for Partitioner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.has_groups() {
-            true => write!(f, "the group separator {:?}", String::from(*self)),
-            false => f.write_str("no group separator"),
+        if self.has_groups() {
+            write!(f, "the group separator {:?}", String::from(*self))
+        } else {
+            f.write_str("no group separator")
         }
     }
 }

@@ -251,10 +251,7 @@ impl<'c> Counter<'c> {
     /// Records that the key had a value at some time during `call`.
     fn require_present(&mut self, call: &CounterCall) -> Result<(), &'static str> {
         self.forget_expired(call);
-        match self.expiries.is_empty() {
-            true => Err("the value has outlived its expiry"),
-            false => Ok(()),
-        }
+        if self.expiries.is_empty() { Err("the value has outlived its expiry") } else { Ok(()) }
     }
 }
 

@@ -69,9 +69,12 @@ pub fn present(nodes: &[Node], authorization: Option<&str>) -> (u64, Vec<Node>) 
         (latest["epoch"].as_u64().unwrap_or(0), latest["members"].as_array().cloned().unwrap_or_default());
     let has_answered = |member: &Value| statuses.iter().any(|it| it["me"] == member["name"]);
     // A silent node may be a member as long as some member has not answered.
-    let is_present = |status: &Value| match status["me"].is_string() {
-        true => !status["not_member"].is_string(),
-        false => epoch == 0 || !members.iter().all(has_answered),
+    let is_present = |status: &Value| {
+        if status["me"].is_string() {
+            !status["not_member"].is_string()
+        } else {
+            epoch == 0 || !members.iter().all(has_answered)
+        }
     };
     (
         epoch,

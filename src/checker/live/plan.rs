@@ -131,10 +131,7 @@ impl Plan {
             let last: BTreeMap<u16, u64> = items.drain(..).collect();
             items.extend(last);
         }
-        let quorum = match operation.is_write() {
-            true => self.write_quorum,
-            false => self.read_quorum,
-        };
+        let quorum = if operation.is_write() { self.write_quorum } else { self.read_quorum };
         // The level `quorum` remains a majority when N changes.
         let level =
             if quorum == self.copies / 2 + 1 { ConsistencyLevel::Quorum } else { ConsistencyLevel::Exactly(quorum) };

@@ -73,9 +73,10 @@ fn check(balances: &[i64]) -> Result<(), String> {
     if total != 0 {
         return Err(format!("the balances {balances:?} add up to {total} instead of 0"));
     }
-    match balances.iter().any(|it| *it < BALANCE_MIN) {
-        true => Err(format!("one of the balances {balances:?} is below {BALANCE_MIN}")),
-        false => Ok(()),
+    if balances.iter().any(|it| *it < BALANCE_MIN) {
+        Err(format!("one of the balances {balances:?} is below {BALANCE_MIN}"))
+    } else {
+        Ok(())
     }
 }
 

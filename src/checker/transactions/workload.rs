@@ -38,10 +38,8 @@ impl Workload {
             roll => {
                 keys.truncate(if roll == 12 { 1 } else { usize::MAX });
                 let items = keys.iter().enumerate().map(|(at, key)| {
-                    let item = match at > 0 && self.rng.u8(..3) == 0 {
-                        true => Action::Read.on(*key),
-                        false => self.write(*key, unique),
-                    };
+                    let item =
+                        if at > 0 && self.rng.u8(..3) == 0 { Action::Read.on(*key) } else { self.write(*key, unique) };
                     self.with_condition(item, 4)
                 });
                 Operation::Transaction(items.collect())

@@ -15,10 +15,8 @@ impl Syntax {
         let operands = self.operand_help.iter();
         let operands = operands.map(|(name, help)| entry(name, help, ""));
         let flags = self.listed_flags().map(|flag| {
-            let name = match flag.is_switch() {
-                true => format!("-{}", flag.name),
-                false => format!("-{} <{}>", flag.name, flag.value),
-            };
+            let name =
+                if flag.is_switch() { format!("-{}", flag.name) } else { format!("-{} <{}>", flag.name, flag.value) };
             entry(&name, flag.help, flag.default)
         });
         let mut sections =
@@ -43,9 +41,8 @@ pub(super) fn two_columns(rows: impl Iterator<Item = (String, String)>) -> Strin
     let rows: Vec<_> = rows.collect();
     let described = rows.iter().filter(|(_, text)| !text.is_empty());
     let indent = described.map(|(name, _)| name.len() + 2).max().unwrap_or(0);
-    let line = |(name, text): &(String, String)| match text.is_empty() {
-        true => format!("{name}\n"),
-        false => format!("{name:indent$}{}", wrap(text, indent)),
+    let line = |(name, text): &(String, String)| {
+        if text.is_empty() { format!("{name}\n") } else { format!("{name:indent$}{}", wrap(text, indent)) }
     };
     rows.iter().map(line).collect()
 }
@@ -66,8 +63,5 @@ fn wrap(text: &str, indent: usize) -> String {
         }
         lines.push(rest);
     }
-    match lines.is_empty() {
-        true => String::new(),
-        false => lines.join(&format!("\n{:indent$}", "")) + "\n",
-    }
+    if lines.is_empty() { String::new() } else { lines.join(&format!("\n{:indent$}", "")) + "\n" }
 }

@@ -161,10 +161,7 @@ fn usage_error(error: ArgError) -> StartError {
             None => ALL_COMMANDS.to_string(),
         },
     };
-    let message = match argument.starts_with('-') {
-        true => message,
-        false => format!("{message} or a command"),
-    };
+    let message = if argument.starts_with('-') { message } else { format!("{message} or a command") };
     StartError::usage(message, hint)
 }
 

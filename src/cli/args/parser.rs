@@ -48,9 +48,10 @@ impl Syntax {
                 Repetition::LastWins => ArgAction::Set,
                 Repetition::Collects | Repetition::MustAgree => ArgAction::Append,
             });
-            match flag.is_switch() {
-                true => arg.num_args(0..=1).require_equals(true).default_missing_value("true"),
-                false => arg.num_args(1).value_parser(self.value_parser()),
+            if flag.is_switch() {
+                arg.num_args(0..=1).require_equals(true).default_missing_value("true")
+            } else {
+                arg.num_args(1).value_parser(self.value_parser())
             }
         };
         Command::new("kvstore")

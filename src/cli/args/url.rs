@@ -72,10 +72,12 @@ pub(in crate::cli) fn url(text: &str) -> Result<Url, StartError> {
 pub(in crate::cli) fn authority(text: &str, hint: &str) -> Result<String, StartError> {
     let is_ipv6 = text.starts_with('[') && text.ends_with(']');
     let is_bare = is_ipv6 || !text.contains([':', '/']);
-    let url = match is_bare {
-        false => url(text)?,
-        true if text.bytes().all(|byte| byte.is_ascii_digit()) => url(&format!("localhost:{text}"))?,
-        true => url(&format!("{text}:{}", Settings::defaults().port))?,
+    let url = if !is_bare {
+        url(text)?
+    } else if text.bytes().all(|byte| byte.is_ascii_digit()) {
+        url(&format!("localhost:{text}"))?
+    } else {
+        url(&format!("{text}:{}", Settings::defaults().port))?
     };
     if url.path != Template::parse("/").expect("a constant") {
         let error = format!("{text:?} names a node: the URL must not have a path");
@@ -90,10 +92,7 @@ pub(in crate::cli) fn parse_node_list(urls: &str) -> Result<Vec<String>, StartEr
     let urls = urls.split(',').map(str::trim).filter(|url| !url.is_empty());
     let refused = |refused| StartError { hint: hint.to_owned(), ..refused };
     let nodes: Vec<String> = urls.map(|url| authority(url, hint).map_err(refused)).collect::<Result<_, _>>()?;
-    match nodes.is_empty() {
-        true => Err(StartError::usage("no node is named", hint)),
-        false => Ok(nodes),
-    }
+    if nodes.is_empty() { Err(StartError::usage("no node is named", hint)) } else { Ok(nodes) }
 }
 
 #[cfg(test)]

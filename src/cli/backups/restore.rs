@@ -104,10 +104,7 @@ pub(in crate::cli) fn restore(argv: &[String], out: &mut dyn Write) -> Result<Ex
             start_command::for_single_node(&program, &absolute, url)
         }
     };
-    let quorums = match list.is_some() && replication.is_none() {
-        true => "N, W and R as they were set, ",
-        false => "",
-    };
+    let quorums = if list.is_some() && replication.is_none() { "N, W and R as they were set, " } else { "" };
     options.report(&format!(
         "start it with the command below, and with the settings that are not in the backup, such as {quorums}\
          PREFIX_RULES_FILE, CLUSTER_CONSISTENCY, NET_LISTEN, tokens, CLUSTER_SECRET and TLS"
@@ -241,10 +238,7 @@ fn check_holds_data(dir: &Path) -> Result<(), StartError> {
     if IDENTITY.iter().chain(&["shards"]).any(has) || describe_nested(dir).is_some() {
         return Ok(());
     }
-    let why = match tree::exists(dir) {
-        true => "is not a backup",
-        false => "does not exist",
-    };
+    let why = if tree::exists(dir) { "is not a backup" } else { "does not exist" };
     Err(with_failure_exit(StartError::new(
         format!("{} {why}", dir.display()),
         "name the backup first: the directory that kvstore backup -to has made, or DIR/latest after -into DIR",
@@ -316,9 +310,10 @@ fn check_target(data_dir: &Path) -> Result<(), StartError> {
     if is_empty || RESTORE.has_marked(data_dir) && !is_used {
         return Ok(());
     }
-    let what = match identity::inspect(data_dir).is_ok_and(|found| found.identity.is_some()) {
-        true => "holds the data of a node",
-        false => "is not empty",
+    let what = if identity::inspect(data_dir).is_ok_and(|found| found.identity.is_some()) {
+        "holds the data of a node"
+    } else {
+        "is not empty"
     };
     Err(StartError::usage(
         format!("{} {what}", data_dir.display()),

@@ -98,9 +98,10 @@ impl Rotation {
             let path = self.parent.join(&name);
             let members = creation_times(&path);
             if members.is_disjoint(&known) {
-                let why = match members.is_empty() {
-                    true => "its files do not show which store it is of",
-                    false => "it is a backup of another store; if there is none, check the URL and the nodes' -dir",
+                let why = if members.is_empty() {
+                    "its files do not show which store it is of"
+                } else {
+                    "it is a backup of another store; if there is none, check the URL and the nodes' -dir"
                 };
                 warn(&format!("-keep leaves {}, because {why}", path.display()));
             } else {

@@ -62,9 +62,10 @@ impl BackupSet {
         let set: BackupSet =
             checksummed::decode(&bytes.unwrap_or_default(), FORMAT).map_err(|bad| damaged(bad.to_string()))?;
         let is_below = |it: &MemberBackup| is_plain_path(&it.folder) && !it.folder.contains('/');
-        match !set.members.is_empty() && set.members.iter().all(is_below) {
-            true => Ok(Some(set)),
-            false => Err(damaged("it does not list folders of members".to_owned())),
+        if !set.members.is_empty() && set.members.iter().all(is_below) {
+            Ok(Some(set))
+        } else {
+            Err(damaged("it does not list folders of members".to_owned()))
         }
     }
 
@@ -82,10 +83,7 @@ impl BackupSet {
 impl MemberBackup {
     /// Returns a directory name for a member that is valid on every file system and is not used by any of `others`.
     pub(in crate::cli) fn folder_for(member: Option<&str>, others: &[MemberBackup]) -> String {
-        let plain = |c: char| match c.is_ascii_alphanumeric() || ".-".contains(c) {
-            true => c,
-            false => '_',
-        };
+        let plain = |c: char| if c.is_ascii_alphanumeric() || ".-".contains(c) { c } else { '_' };
         let name = member.unwrap_or("node").trim_start_matches(['.', '-']);
         let mut folder: String = name.chars().map(plain).take(200).collect();
         while folder.is_empty() || others.iter().any(|other| other.folder == folder) {

@@ -40,9 +40,10 @@ fn check_nested(dir: &Path) -> Result<Option<String>, StartError> {
     if IDENTITY.into_iter().any(has) {
         return Ok(Some(format!("{nested}; the node does not use that data")));
     }
-    let what = match has(set::FILE) {
-        true => "is the backup of a whole cluster, not a data directory:",
-        false => "has no data of its own, but",
+    let what = if has(set::FILE) {
+        "is the backup of a whole cluster, not a data directory:"
+    } else {
+        "has no data of its own, but"
     };
     Err(StartError::new(
         format!("{shown} {what} {nested}"),
@@ -70,16 +71,17 @@ fn restore_settings(settings: &mut Settings, dir: &Path, list: &MemberList) -> R
     }
     let has_no_peers = settings.peers.is_empty() && settings.join == Join::No;
     if !has_same_members {
-        match own_name == list.me {
-            true if saved.is_some() || has_no_peers => settings.peers = list.names(),
-            false if has_no_peers => return Ok(Some(flags_override_warning(list))),
-            _ => {
-                return Err(StartError::new(
-                    format!("{OTHER_MEMBERS}: {}", list.names().join(",")),
-                    "start it with -peers naming those; or with -reform, to use other addresses or to give up the \
+        let is_same_member = own_name == list.me;
+        if is_same_member && (saved.is_some() || has_no_peers) {
+            settings.peers = list.names();
+        } else if has_no_peers {
+            return Ok(Some(flags_override_warning(list)));
+        } else {
+            return Err(StartError::new(
+                format!("{OTHER_MEMBERS}: {}", list.names().join(",")),
+                "start it with -peers naming those; or with -reform, to use other addresses or to give up the \
                      keys that only omitted members have",
-                ));
-            }
+            ));
         }
     }
     let restored = match saved {

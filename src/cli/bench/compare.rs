@@ -45,10 +45,7 @@ pub fn compare(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartEr
         text.push_str(&format!("{word}: {why}\n"));
     }
     write_output(out, &text)?;
-    Ok(match held.iter().any(|held| held.fails) {
-        true => ExitCode::from(EXIT_FAILED),
-        false => ExitCode::SUCCESS,
-    })
+    Ok(if held.iter().any(|held| held.fails) { ExitCode::from(EXIT_FAILED) } else { ExitCode::SUCCESS })
 }
 
 /// The command line of `kvstore bench compare`.

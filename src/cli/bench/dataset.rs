@@ -46,9 +46,10 @@ pub(super) fn load(options: &BenchOptions, stop: &Stop) -> Result<(), StartError
     let result = run::run(&plan, &Run::default(), stop, progress)?;
     if stop.is_raised() {
         let error = format!("interrupted when {} of {batches} batches were loaded", result.total.ended());
-        let hint = match options.clean {
-            true => "nothing was measured",
-            false => "nothing was measured; the keys that were written stay",
+        let hint = if options.clean {
+            "nothing was measured"
+        } else {
+            "nothing was measured; the keys that were written stay"
         };
         return Err(StartError { exit: EXIT_INTERRUPTED, ..StartError::new(error, hint) });
     }
@@ -58,10 +59,7 @@ pub(super) fn load(options: &BenchOptions, stop: &Stop) -> Result<(), StartError
         return Err(StartError::new(error, hint));
     }
     let seconds = result.elapsed.as_secs_f64();
-    let stay = match options.clean {
-        true => "",
-        false => "; they stay after the run, unless -clean is given",
-    };
+    let stay = if options.clean { "" } else { "; they stay after the run, unless -clean is given" };
     print_status(options, &format!("loaded {keys} keys in {seconds:.1} s{stay}"));
     Ok(())
 }

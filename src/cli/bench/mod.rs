@@ -78,14 +78,12 @@ fn measure(mut options: BenchOptions, argv: &[String]) -> Result<ExitCode, Start
     let stop = Stop::default();
     linux::raise_on_signals(&stop, || {}, SECOND_SIGNAL_MESSAGE)
         .map_err(|error| StartError::new(format!("cannot watch for signals: {error}"), "try again"))?;
-    let loaded = match options.plan.loaded {
-        true => dataset::load(&options, &stop),
-        false => Ok(()),
-    };
+    let loaded = if options.plan.loaded { dataset::load(&options, &stop) } else { Ok(()) };
     let result = loaded.and_then(|()| run_and_report(&options, argv, unreachable, cpus, &stop));
-    let cleaned = match options.clean {
-        true => dataset::clean(&options, result.as_ref().map_or(0, |of| of.total.keys_end)),
-        false => Ok(()),
+    let cleaned = if options.clean {
+        dataset::clean(&options, result.as_ref().map_or(0, |of| of.total.keys_end))
+    } else {
+        Ok(())
     };
     let outcome = result?;
     cleaned?;

@@ -203,12 +203,11 @@ pub(super) fn fields(raw: &RawFlags<'_>) -> Result<Headers, StartError> {
                 ));
             }
         }
-        let fields = match value.contains("{{") {
-            true => {
-                template("-H", &line)?;
-                &mut varying
-            }
-            false => &mut constant,
+        let fields = if value.contains("{{") {
+            template("-H", &line)?;
+            &mut varying
+        } else {
+            &mut constant
         };
         fields.push_str(&format!("{name}: {}\r\n", value.trim()));
     }

@@ -118,9 +118,10 @@ pub(super) fn prefix(options: CommonOptions, prefix: Vec<u8>, mode: DeleteMode) 
         }
         delete_in_batches(nodes, &range.prefix, &keys, &mut deleted)?;
     }
-    match nodes.options().quiet {
-        true => Ok(()),
-        false => print(format!("{} deleted\n", count_text(deleted)).as_bytes()).map(drop),
+    if nodes.options().quiet {
+        Ok(())
+    } else {
+        print(format!("{} deleted\n", count_text(deleted)).as_bytes()).map(drop)
     }
 }
 

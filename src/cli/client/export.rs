@@ -239,10 +239,7 @@ async fn from_trees(
     };
     let read = offline::rows(rt, trees, start.max(prefix), &mut take).await;
     read.map_err(|error| StartError::new(error.to_string(), CHECK_HINT))?;
-    match is_output_open? && output.add(&text, rows)? {
-        true => output.end(),
-        false => Ok(()),
-    }
+    if is_output_open? && output.add(&text, rows)? { output.end() } else { Ok(()) }
 }
 
 impl Output {

@@ -76,10 +76,7 @@ struct AdminClient {
 
 impl AdminClient {
     fn print_line(&self, line: &str) -> Result<(), StartError> {
-        match self.quiet {
-            true => Ok(()),
-            false => print(format!("{line}\n").as_bytes()).map(drop),
-        }
+        if self.quiet { Ok(()) } else { print(format!("{line}\n").as_bytes()).map(drop) }
     }
 
     /// Sends a request and returns the JSON response. Retries for as long as the node answers `change_later`.
@@ -297,18 +294,18 @@ fn progress(cluster: &Value, elapsed: Option<Duration>) -> String {
 
 fn table(cluster: &Value) -> String {
     let members = elements(&cluster["members"]);
-    let activity = match cluster["change"].is_object() {
-        true => format!("moving: {}\n {}", text(&cluster["change"]["what"]), progress(cluster, None)),
-        false => "nothing moves".to_owned(),
+    let activity = if cluster["change"].is_object() {
+        format!("moving: {}\n {}", text(&cluster["change"]["what"]), progress(cluster, None))
+    } else {
+        "nothing moves".to_owned()
     };
     let count = |count: u64, one: &str, many: &str| format!("{count} {}", if count == 1 { one } else { many });
-    let zones = match cluster["replicas"].is_string() {
-        true => format!(" ({})", text(&cluster["replicas"])),
-        false => String::new(),
-    };
-    let quorums = match cluster["local_quorum"]["default"] == true {
-        true => "local_quorum".to_owned(),
-        false => format!("W={} R={}", cluster["w"], cluster["r"]),
+    let zones =
+        if cluster["replicas"].is_string() { format!(" ({})", text(&cluster["replicas"])) } else { String::new() };
+    let quorums = if cluster["local_quorum"]["default"] == true {
+        "local_quorum".to_owned()
+    } else {
+        format!("W={} R={}", cluster["w"], cluster["r"])
     };
     let mut out = match (cluster["not_member"].is_string(), text(&cluster["me"]).is_empty()) {
         (true, _) => return format!("{}\n", text(&cluster["not_member"])),
@@ -361,9 +358,10 @@ fn show_latency(micros: u64) -> String {
 fn slow_latency(member: &Value, members: &[Value]) -> Option<u64> {
     let up = || members.iter().filter(|it| it["state"] == "up");
     let zone: Vec<&Value> = up().filter(|it| it["zone"] == member["zone"]).collect();
-    match zone.len() > 1 && zone.iter().all(|it| reported_latency(it, up()).is_some()) {
-        true => reported_latency(member, zone.into_iter()),
-        false => reported_latency(member, up()),
+    if zone.len() > 1 && zone.iter().all(|it| reported_latency(it, up()).is_some()) {
+        reported_latency(member, zone.into_iter())
+    } else {
+        reported_latency(member, up())
     }
 }
 

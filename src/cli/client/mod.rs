@@ -265,10 +265,8 @@ fn confirm(question: &str) -> bool {
 /// Prints the rows of a scan or, if `keys` is true, only its keys and common prefixes.
 fn print_pages(nodes: &mut Nodes, mut pages: Pages, keys: bool) -> Result<(), StartError> {
     while let Some(page) = pages.next(nodes)? {
-        let text = match keys {
-            true => page.keys()?.into_iter().map(|key| key + "\n").collect(),
-            false => page.without_versions()?,
-        };
+        let text =
+            if keys { page.keys()?.into_iter().map(|key| key + "\n").collect() } else { page.without_versions()? };
         if !print(text.as_bytes())? {
             return Ok(());
         }

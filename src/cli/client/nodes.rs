@@ -291,10 +291,8 @@ impl Nodes {
             if !self.is_bulk || !is_transient || clock.now() >= deadline {
                 // A bulk import only needs to know that the key exists, not whether its own earlier attempt wrote it.
                 let is_conclusive = failure.exit == UNKNOWN || self.is_bulk && failure.exit == NOT_FOUND;
-                let mut failure = match may_be_applied && !is_conclusive {
-                    true => after_unknown_outcome(failure),
-                    false => failure,
-                };
+                let mut failure =
+                    if may_be_applied && !is_conclusive { after_unknown_outcome(failure) } else { failure };
                 if self.is_bulk && is_refused && is_transient && self.would_local_quorum_serve(&request) {
                     failure.hint = format!("{LOCAL_QUORUM_HINT}; {}", failure.hint);
                 }

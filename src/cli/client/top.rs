@@ -27,10 +27,12 @@ pub(super) struct TopOptions {
 /// Prints the figures until the command is interrupted. Only a failure of the first request ends it, so that it keeps
 /// running while a node restarts.
 pub(super) fn top(nodes: &mut Nodes, options: TopOptions) -> Result<(), StartError> {
-    let (before, after) = match std::io::stdout().is_terminal() {
-        _ if options.once || options.json => ("", ""),
-        true => (CLEAR_SCREEN, ""),
-        false => ("", "\n"),
+    let (before, after) = if options.once || options.json {
+        ("", "")
+    } else if std::io::stdout().is_terminal() {
+        (CLEAR_SCREEN, "")
+    } else {
+        ("", "\n")
     };
     let mut text = fetch(nodes, options).map_err(not_done)?;
     while print(format!("{before}{text}{after}").as_bytes())? && !options.once {

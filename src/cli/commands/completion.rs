@@ -91,9 +91,10 @@ fn candidates(before: &[&str], word: &str) -> Vec<String> {
         return syntax.listed_flags().map(|flag| format!("{dashes}{}", flag.name)).collect();
     }
     let names = syntax.subcommands.iter();
-    match names.clone().any(|name| before.contains(name)) {
-        true => Vec::new(),
-        false => names.map(|name| (*name).to_owned()).collect(),
+    if names.clone().any(|name| before.contains(name)) {
+        Vec::new()
+    } else {
+        names.map(|name| (*name).to_owned()).collect()
     }
 }
 

@@ -182,10 +182,12 @@ impl NodeReport {
         // Without a response from /metrics, it is unknown whether the node has dirty slices to send.
         let is_healthy =
             self.status() == "ok" && self.count("dirty_slices") == Some(0) && self.restore_warning.is_none();
-        match self.health.is_null() {
-            true => Health::Unreachable,
-            false if serves && (ready || is_healthy) => Health::Healthy,
-            false => Health::Degraded,
+        if self.health.is_null() {
+            Health::Unreachable
+        } else if serves && (ready || is_healthy) {
+            Health::Healthy
+        } else {
+            Health::Degraded
         }
     }
 

@@ -102,10 +102,7 @@ pub(in crate::cli) fn choose(order: Vec<usize>, cores: usize, mut claim: impl Fn
         if free.len() == cores {
             break;
         }
-        match claim(cpu) {
-            true => free.push(cpu),
-            false => taken.push(cpu),
-        }
+        if claim(cpu) { free.push(cpu) } else { taken.push(cpu) }
     }
     free.extend(taken);
     free.truncate(cores);

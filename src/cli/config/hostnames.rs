@@ -29,10 +29,7 @@ pub(super) fn origin(text: &str) -> Option<String> {
         Some(address) => format!("[{}]", address.parse::<Ipv6Addr>().ok()?),
         None => host_name(host)?,
     };
-    Some(match port == default_port {
-        true => format!("{scheme}://{host}"),
-        false => format!("{scheme}://{host}:{port}"),
-    })
+    Some(if port == default_port { format!("{scheme}://{host}") } else { format!("{scheme}://{host}:{port}") })
 }
 
 /// Normalizes a host name: lower case, with non-ASCII labels in Punycode. Returns `None` if the name is invalid.
@@ -46,10 +43,9 @@ pub(super) fn host_name(name: &str) -> Option<String> {
         _ if letter.is_ascii() => letter.is_ascii_alphanumeric(),
         _ => letter.is_alphabetic() && letter < COMPATIBILITY_FORMS_START,
     };
-    let labels = name.split('.').map(|label| match label.is_ascii() {
-        true => label.to_owned(),
-        false => format!("xn--{}", punycode(label)),
-    });
+    let labels = name
+        .split('.')
+        .map(|label| if label.is_ascii() { label.to_owned() } else { format!("xn--{}", punycode(label)) });
     let labels: Vec<String> = labels.collect();
     (!name.is_empty() && name.chars().all(is_allowed)).then(|| labels.join("."))
 }

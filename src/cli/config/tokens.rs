@@ -280,9 +280,10 @@ fn parse_name(words: &[&str]) -> Result<Option<String>, &'static str> {
         _ => return Err("has several names"),
     };
     let is_allowed = |c: char| c.is_alphanumeric() || NAME_PUNCTUATION.contains(c);
-    match (1..=TOKEN_NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_allowed) {
-        true => Ok(Some(name.to_owned())),
-        false => Err("has a name that is not allowed"),
+    if (1..=TOKEN_NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_allowed) {
+        Ok(Some(name.to_owned()))
+    } else {
+        Err("has a name that is not allowed")
     }
 }
 

@@ -62,12 +62,15 @@ pub fn salvage(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartEr
             Ok((copied, is_misplaced))
         }
     });
-    let copied = copied.and_then(|(copied, is_misplaced)| match is_misplaced {
-        true => Err(with_failure_exit(StartError::new(
-            format!("NODE is lost, and with {partitioner} keys are in the wrong shards"),
-            "delete the copy, and give the node's separator with -group-separator",
-        ))),
-        false => Ok(copied),
+    let copied = copied.and_then(|(copied, is_misplaced)| {
+        if is_misplaced {
+            Err(with_failure_exit(StartError::new(
+                format!("NODE is lost, and with {partitioner} keys are in the wrong shards"),
+                "delete the copy, and give the node's separator with -group-separator",
+            )))
+        } else {
+            Ok(copied)
+        }
     });
     let copied = copied.map_err(|error| StartError {
         error: format!("{}; {} is not complete", error.error, new.display()),
@@ -117,10 +120,7 @@ async fn copy(
             below: tree.below.clone(),
             owner: Owner { node: identity.node_uuid, shard: tree.owner.shard },
         };
-        let format_of = match tree.below.as_os_str().is_empty() {
-            true => RowFormat::of,
-            false => hint_format,
-        };
+        let format_of = if tree.below.as_os_str().is_empty() { RowFormat::of } else { hint_format };
         entries += offline::salvage_shard(rt, tree, &to, layout, format_of, &mut on_damage).await?;
     }
     Ok(Copied { identity, entries, losses })

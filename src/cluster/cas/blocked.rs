@@ -48,10 +48,8 @@ impl<A> Blocked<A> {
     pub(super) fn take_overdue(&mut self, now: Instant, timeout: Duration) -> Option<TransactionId> {
         let intent = self.intent.filter(|_| !self.requests.is_empty())?;
         let mut lockers = self.requests.iter().filter_map(Request::locks_for);
-        let wait = match !self.was_overdue && lockers.any(|id| id < intent) {
-            true => BLOCKED_CHECK_INTERVAL / 2,
-            false => timeout / 4,
-        };
+        let wait =
+            if !self.was_overdue && lockers.any(|id| id < intent) { BLOCKED_CHECK_INTERVAL / 2 } else { timeout / 4 };
         if now.since(*self.since.get_or_insert(now)) < wait {
             return None;
         }

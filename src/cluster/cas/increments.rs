@@ -74,10 +74,7 @@ impl SharedIncrements {
         ballot: Version,
         lineage: Option<Lineage>,
     ) -> OwnedEntry {
-        let stored = match bugs::is_active(Bug::IncrementsLost) {
-            true => self.results.first(),
-            false => self.results.last(),
-        };
+        let stored = if bugs::is_active(Bug::IncrementsLost) { self.results.first() } else { self.results.last() };
         let stored = stored.map_or(0, |it| it.count);
         let meta = Metadata { ends_ms: self.results.last().and_then(|it| it.ends_ms), lineage, ..Metadata::default() };
         let row = meta.wrap(ballot, State::text(&stored.to_string()));

@@ -200,9 +200,10 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
             self.seen = self.seen.max(row.version);
         }
         if let Phase::Prepare { ballot, epoch } = self.phase {
-            return match epoch == now.epoch {
-                true => self.accept(state.as_ref(), ballot, now),
-                false => self.begin_attempt(true, now),
+            return if epoch == now.epoch {
+                self.accept(state.as_ref(), ballot, now)
+            } else {
+                self.begin_attempt(true, now)
             };
         }
         self.queue.on_chosen(state.as_ref(), now.wall_ms);

@@ -255,9 +255,10 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
             return self.on_failed(why);
         }
         for writer in self.active.extract_if(.., |it| it.is_proposed()) {
-            let result = match writer.attempts.iter().all(|it| it.ballot == ballot) {
-                true => CasResult::Failed(why.clone()),
-                false => CasResult::Unknown,
+            let result = if writer.attempts.iter().all(|it| it.ballot == ballot) {
+                CasResult::Failed(why.clone())
+            } else {
+                CasResult::Unknown
             };
             self.results.push_back((writer.waiter, result));
         }
@@ -273,10 +274,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     /// doubt.
     fn give_up(&mut self, predicate: impl Fn(&Request<A>) -> bool, result: &CasResult<F>) {
         for request in self.active.extract_if(.., |request| predicate(request)) {
-            let result = match request.is_proposed() {
-                true => CasResult::Unknown,
-                false => result.clone(),
-            };
+            let result = if request.is_proposed() { CasResult::Unknown } else { result.clone() };
             self.results.push_back((request.waiter, result));
         }
     }

@@ -52,10 +52,12 @@ impl<A> Request<A> {
     pub(super) fn evaluate(&self, current: &CurrentRow<'_>) -> Evaluation {
         let Proposal { condition, if_present, effect, .. } = self.proposal;
         if let Effect::Step(step, id) = effect {
-            return match step::is_done(step, id, self.proposal.change.as_entry(), current) {
-                true => Evaluation::Done(Verdict::written(current.stored.version)),
-                false if step == TransactionStep::Lock && current.intent.is_some() => Evaluation::Blocked,
-                false => Evaluation::Write,
+            return if step::is_done(step, id, self.proposal.change.as_entry(), current) {
+                Evaluation::Done(Verdict::written(current.stored.version))
+            } else if step == TransactionStep::Lock && current.intent.is_some() {
+                Evaluation::Blocked
+            } else {
+                Evaluation::Write
             };
         }
         if let Some(evaluation) = self.find_earlier_effect(current) {

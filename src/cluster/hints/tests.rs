@@ -218,9 +218,10 @@ impl Model {
                 if fails {
                     return Event::Failed;
                 }
-                match hints.is_empty() {
-                    true => Event::Empty,
-                    false => Event::Acked { bytes: self.log.drain(..hints.len()).map(|h| h.bytes).sum() },
+                if hints.is_empty() {
+                    Event::Empty
+                } else {
+                    Event::Acked { bytes: self.log.drain(..hints.len()).map(|h| h.bytes).sum() }
                 }
             }
             Some(ModelRequest::Page { rows, resume, damaged }) => {
@@ -239,10 +240,7 @@ impl Model {
                     _ => None,
                 };
                 let last = resume.is_none();
-                match damaged {
-                    true => Event::Unreadable { last },
-                    false => Event::PageDone { empty: rows.is_empty(), last },
-                }
+                if damaged { Event::Unreadable { last } } else { Event::PageDone { empty: rows.is_empty(), last } }
             }
         }
     }

@@ -81,16 +81,19 @@ impl Estimate {
         };
         let (distance, exceptions) = (fastest + MARGIN, self.windows / WINDOWS_KEPT);
         let above = |limit| self.means[..self.windows].iter().filter(|mean| **mean > limit).count();
-        self.is_slow = match self.is_slow {
-            true => above(fastest + distance / 2) > exceptions,
-            false => above(fastest + distance) + exceptions >= self.windows,
+        self.is_slow = if self.is_slow {
+            above(fastest + distance / 2) > exceptions
+        } else {
+            above(fastest + distance) + exceptions >= self.windows
         };
         if self.updated == now && !self.is_persistently_slow() {
             let limit = fastest + distance.max(EVIDENCE_EXCESS_MIN);
-            self.evidence = EVIDENCE_NEEDED.min(match self.means[0] > limit {
-                true if self.shortest_ns > nanos(limit) => self.evidence + STRONG_EVIDENCE,
-                true => self.evidence + WEAK_EVIDENCE,
-                false => self.evidence.saturating_sub(2 * STRONG_EVIDENCE),
+            self.evidence = EVIDENCE_NEEDED.min(if self.means[0] <= limit {
+                self.evidence.saturating_sub(2 * STRONG_EVIDENCE)
+            } else if self.shortest_ns > nanos(limit) {
+                self.evidence + STRONG_EVIDENCE
+            } else {
+                self.evidence + WEAK_EVIDENCE
             });
         }
     }

@@ -68,10 +68,7 @@ impl Budget {
     /// Counts a request. Returns `delay_ns` if the budget allows a hedged request, and otherwise a much longer delay.
     pub(super) fn admit(&mut self, delay_ns: u64) -> u64 {
         self.credit = CREDIT_MAX.min(self.credit + 1);
-        match self.credit >= REQUESTS_PER_HEDGE {
-            true => delay_ns,
-            false => DELAY_LONG_NS.max(2 * delay_ns),
-        }
+        if self.credit >= REQUESTS_PER_HEDGE { delay_ns } else { DELAY_LONG_NS.max(2 * delay_ns) }
     }
 
     pub(super) fn spend(&mut self) {

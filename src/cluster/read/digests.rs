@@ -36,9 +36,10 @@ impl Digests {
     #[inline]
     pub(super) fn set(&mut self, replica: ReplicaMask, digest: Digest) {
         self.forget(replica);
-        match digest == self.newest {
-            true => self.current |= replica,
-            false => self.others.push((replica, digest)),
+        if digest == self.newest {
+            self.current |= replica;
+        } else {
+            self.others.push((replica, digest))
         }
     }
 

@@ -59,10 +59,7 @@ pub(crate) fn evaluate(item: &Item, row: &CurrentRow<'_>, now_ms: u64) -> Result
     let mut sum = None;
     if let Effect::Increment(increment) = effect {
         state = State::text(sum.insert(increment.add_to(row.count)?.to_string()));
-        meta.ends_ms = match row.is_present() {
-            true => row.ends_ms,
-            false => increment.expiry_from(now_ms).or(meta.ends_ms),
-        };
+        meta.ends_ms = if row.is_present() { row.ends_ms } else { increment.expiry_from(now_ms).or(meta.ends_ms) };
     }
     let version = row.stored.version;
     let lineage = Some(Lineage { first: version, ..row.lineage });

@@ -250,10 +250,7 @@ impl Encoder {
         prefix: Option<&str>,
         out: &mut Vec<u8>,
     ) -> RequestInfo {
-        let rows = match space.scan_rows_vary {
-            true => self.rng.usize(1..=space.scan_rows),
-            false => space.scan_rows,
-        };
+        let rows = if space.scan_rows_vary { self.rng.usize(1..=space.scan_rows) } else { space.scan_rows };
         out.extend_from_slice(b"GET /scan?start=");
         space.format.put(out, key);
         if let Some(prefix) = prefix {

@@ -67,10 +67,7 @@ fn a_scan_leaves_nothing_out_that_was_loaded() {
             format!("\"{key}\":\"{}\"", String::from_utf8(value).unwrap())
         });
         let body = format!("{{{}}}", rows.collect::<Vec<_>>().join(","));
-        let status = match cut {
-            true => "200 X\r\nX-Kv-Next: 07",
-            false => "200 X",
-        };
+        let status = if cut { "200 X\r\nX-Kv-Next: 07" } else { "200 X" };
         let result = validated(&plan, Op::Scan, from, status, &body);
         result.failure.ok_or(result.items)
     };

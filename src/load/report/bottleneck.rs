@@ -72,10 +72,7 @@ fn late(total: &RequestStats) -> Vec<String> {
 /// none.
 fn exceeded(some: &Histogram<u64>, all: u64) -> u64 {
     let share = 1.0 - all as f64 * BEYOND / some.len() as f64;
-    match share > 0.0 {
-        true => some.value_at_quantile(share),
-        false => 0,
-    }
+    if share > 0.0 { some.value_at_quantile(share) } else { 0 }
 }
 
 #[cfg(test)]

@@ -15,11 +15,8 @@ const HEADER: &str = "second,requests,failed,bytes_in,bytes_out,p50_ns,p99_ns,p9
 pub fn csv(outcome: &Outcome) -> String {
     let mut out = format!("{HEADER}\n");
     for of in &outcome.seconds {
-        let [p50, p99, p999, max] =
-            [of.p50_ns, of.p99_ns, of.p999_ns, of.max_ns].map(|latency| match of.is_answered() {
-                true => latency.to_string(),
-                false => String::new(),
-            });
+        let [p50, p99, p999, max] = [of.p50_ns, of.p99_ns, of.p999_ns, of.max_ns]
+            .map(|latency| if of.is_answered() { latency.to_string() } else { String::new() });
         writeln!(
             out,
             "{},{},{},{},{},{p50},{p99},{p999},{max}",

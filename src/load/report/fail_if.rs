@@ -113,10 +113,7 @@ impl FailIf {
             return fails(format!("{text}: there is no {name}, nothing was answered"));
         };
         let change = change(first, second);
-        let holds_for = |figure: f64| match self.above {
-            true => figure > self.bound,
-            false => figure < self.bound,
-        };
+        let holds_for = |figure: f64| if self.above { figure > self.bound } else { figure < self.bound };
         if !holds_for(if self.percent { change } else { second }) {
             return None;
         }

@@ -113,10 +113,8 @@ fn began(unix_ms: u64) -> String {
 fn headline(outcome: &Outcome) -> String {
     let latencies = headline_latencies(&outcome.total);
     let failed = outcome.total.failed();
-    let at = |share: f64| match latencies.is_empty() {
-        true => "-".to_owned(),
-        false => short(ms(latencies.value_at_quantile(share))),
-    };
+    let at =
+        |share: f64| if latencies.is_empty() { "-".to_owned() } else { short(ms(latencies.value_at_quantile(share))) };
     let share = failed as f64 / outcome.total.ended().max(1) as f64 * 100.0;
     let failures = match failed {
         0 => "0".to_owned(),
@@ -266,10 +264,7 @@ fn latency_chart(points: &[Point]) -> String {
     let known = || points.iter().filter_map(|point| Some((point.second, point.latencies?)));
     let all = || known().flat_map(|(_, latencies)| latencies).filter(|of| *of > 0.0);
     let (least, most) = (all().fold(f64::MAX, f64::min), all().fold(0.0, f64::max));
-    let y = match most > 0.0 {
-        true => Axis::log("milliseconds", least, most),
-        false => Axis::log("milliseconds", 1.0, 10.0),
-    };
+    let y = if most > 0.0 { Axis::log("milliseconds", least, most) } else { Axis::log("milliseconds", 1.0, 10.0) };
     let line = |at: usize, class| Series { class, points: known().map(|(second, of)| (second, of[at])).collect() };
     Chart {
         description: format!("p50, p99 and greatest latency over time, at most {most:.3} milliseconds"),
@@ -304,13 +299,7 @@ fn curve(class: &'static str, of: &Histogram<u64>) -> Series {
         let at = if above * count <= 1.0 { count } else { 1.0 / above };
         (at, ms(step.value_iterated_to()))
     });
-    Series {
-        class,
-        points: match of.is_empty() {
-            true => Vec::new(),
-            false => points.collect(),
-        },
-    }
+    Series { class, points: if of.is_empty() { Vec::new() } else { points.collect() } }
 }
 
 fn kinds(outcome: &Outcome) -> String {
@@ -342,9 +331,10 @@ fn kind(out: &mut String, name: &str, counts: &[String; 5], latencies: &Histogra
         put(out, format_args!("<td class=\"num\">{count}</td>"));
     }
     for share in [0.5, 0.9, 0.99, 0.999, 1.0] {
-        let cell = match latencies.is_empty() {
-            true => "-".to_owned(),
-            false => format!("{:.3}", ms(latencies.value_at_quantile(share))),
+        let cell = if latencies.is_empty() {
+            "-".to_owned()
+        } else {
+            format!("{:.3}", ms(latencies.value_at_quantile(share)))
         };
         put(out, format_args!("<td class=\"num\">{cell}</td>"));
     }

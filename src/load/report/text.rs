@@ -122,9 +122,10 @@ fn distribution(total: &RequestStats, latencies: &Histogram<u64>) -> String {
     for (percent, share) in PERCENTS.into_iter().chain([("100", 1.0)]) {
         let (headline_time, service) = quantile(share);
         let line = format!("  {percent}% in {headline_time}");
-        match paced {
-            true => put(&mut lines, format_args!("{line:<43}{service}\n")),
-            false => put(&mut lines, format_args!("{line}\n")),
+        if paced {
+            put(&mut lines, format_args!("{line:<43}{service}\n"))
+        } else {
+            put(&mut lines, format_args!("{line}\n"))
         }
     }
     lines
@@ -201,9 +202,10 @@ fn row(
     let items = if many { format!("{items:>12}") } else { String::new() };
     put(lines, format_args!("  {name:<18}{count:>10}{failed:>8}{missing:>9}{rate:>11}{items}"));
     for share in [0.5, 0.99, 0.999, 1.0] {
-        let cell = match latencies.is_empty() {
-            true => "-".to_owned(),
-            false => format!("{:.3}", ms(latencies.value_at_quantile(share))),
+        let cell = if latencies.is_empty() {
+            "-".to_owned()
+        } else {
+            format!("{:.3}", ms(latencies.value_at_quantile(share)))
         };
         put(lines, format_args!("{cell:>10}"));
     }

@@ -91,9 +91,10 @@ impl Backups {
 
     /// Passes a request to core number `to`, which may be this core.
     fn send(&mut self, core: &mut AdminContext<'_>, to: usize, reply_to: ReplyTo, request: BackupRequest) {
-        match to == core.shards.rt.core() {
-            true => self.execute(core, reply_to, request),
-            false => core.shards.send_request(to, reply_to, CoreRequest::Backup(Box::new(request))),
+        if to == core.shards.rt.core() {
+            self.execute(core, reply_to, request)
+        } else {
+            core.shards.send_request(to, reply_to, CoreRequest::Backup(Box::new(request)))
         }
     }
 

@@ -112,14 +112,18 @@ impl ClusterStatusQuery {
         let epoch = &member_table.epoch;
         // Requests are routed by a new epoch only once the joining nodes are connected, so the placement in use may
         // lag.
-        let placement = match members.placement.number == epoch.number {
-            true => Rc::clone(&members.placement),
-            false => Rc::new(member_table.placement()),
+        let placement = if members.placement.number == epoch.number {
+            Rc::clone(&members.placement)
+        } else {
+            Rc::new(member_table.placement())
         };
         let is_me = |node| node == config.me && member_table.own_member().is_some();
-        let report_of = |node| match is_me(node) {
-            true => Some((Duration::ZERO, &self.local)),
-            false => self.reports.get(&node).map(|(at, report)| (now.since(*at), report)),
+        let report_of = |node| {
+            if is_me(node) {
+                Some((Duration::ZERO, &self.local))
+            } else {
+                self.reports.get(&node).map(|(at, report)| (now.since(*at), report))
+            }
         };
         let mut configs: Vec<&MemberConfig> = epoch.members().filter(|_| member_table.role != Role::Waiting).collect();
         configs.sort_by_key(|member| &member.name);

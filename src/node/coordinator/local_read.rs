@@ -63,10 +63,7 @@ impl Coordinator {
     fn finish_local_read(&mut self, client: ReplyTo, key: &[u8], entry: Option<OwnedEntry>, after: Version) {
         let version = entry.as_ref().map(|entry| entry.version);
         self.shards.observe(version.unwrap_or(Version::ZERO));
-        let found = match is_stale(version, after) {
-            true => Err(Failure::Stale),
-            false => Ok(entry),
-        };
+        let found = if is_stale(version, after) { Err(Failure::Stale) } else { Ok(entry) };
         match found {
             // The only replica is a majority.
             Ok(row) if !self.has_other_replicas() => self.answer_majority_read(client, key, row),

@@ -102,9 +102,10 @@ impl PendingRead {
         kind: RequestKind,
     ) -> Option<read::Event> {
         let (key, digest_only) = (&self.key[..], kind == RequestKind::Digest);
-        let message = match self.promise_check == PromiseCheck::Ignore || core.replicas().is_legacy_peer(node) {
-            true => Message::Read { key, digest_only },
-            false => Message::Paxos(PaxosMessage::Read { key, digest_only }),
+        let message = if self.promise_check == PromiseCheck::Ignore || core.replicas().is_legacy_peer(node) {
+            Message::Read { key, digest_only }
+        } else {
+            Message::Paxos(PaxosMessage::Read { key, digest_only })
         };
         let sent = core.send(node, Some(self.hash), kind.tag(ticket), &message);
         sent.is_err().then_some(read::Event::Failed(node))
@@ -191,11 +192,14 @@ impl Coordinator {
                 let version = entry.map(|entry| entry.version);
                 shards.observe(version.unwrap_or(Version::ZERO));
                 let value = entry.and_then(|entry| entry.value()).unwrap_or_default();
-                match is_stale(version, options.after) {
-                    _ if entry.is_some_and(|it| it.intent().is_some()) => Err(value.len()),
-                    true => Ok(Err(Failure::Stale)),
-                    false if value.len() > SMALL_REQUEST_BYTES_MAX && shards.memory.is_full() => Err(value.len()),
-                    false => Ok(Ok(read(entry))),
+                if entry.is_some_and(|entry| entry.intent().is_some()) {
+                    Err(value.len())
+                } else if is_stale(version, options.after) {
+                    Ok(Err(Failure::Stale))
+                } else if value.len() > SMALL_REQUEST_BYTES_MAX && shards.memory.is_full() {
+                    Err(value.len())
+                } else {
+                    Ok(Ok(read(entry)))
                 }
             })
         });
@@ -507,10 +511,7 @@ impl Coordinator {
         if let Err(Failure::Preempted(by)) = outcome {
             self.note_preempted(ticket, me, by, RequestKind::ReadRepair);
         }
-        let event = match outcome.is_ok() {
-            true => read::Event::Repaired(me),
-            false => read::Event::RepairFailed(me),
-        };
+        let event = if outcome.is_ok() { read::Event::Repaired(me) } else { read::Event::RepairFailed(me) };
         self.on_read_event(ticket, event);
     }
 }

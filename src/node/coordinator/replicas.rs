@@ -85,10 +85,7 @@ impl Replicas<'_> {
 
     /// Requests to a majority must respect Paxos promises. Other requests have no ordering guarantee and ignore them.
     pub(super) fn promise_check_for(self, needed: Required) -> PromiseCheck {
-        match self.members.is_some() && needed.is_majority() {
-            true => PromiseCheck::Enforce,
-            false => PromiseCheck::Ignore,
-        }
+        if self.members.is_some() && needed.is_majority() { PromiseCheck::Enforce } else { PromiseCheck::Ignore }
     }
 
     /// Fails if the request needs replicas in this node's zone, and the key has none there.
@@ -97,10 +94,7 @@ impl Replicas<'_> {
             return Ok(());
         };
         let (slice, me) = (members.peers.partitioner().hash(key).slice(), members.config.me);
-        match members.placement.has_local_replica(slice, me) {
-            true => Ok(()),
-            false => Err(members.missing_local_replica()),
-        }
+        if members.placement.has_local_replica(slice, me) { Ok(()) } else { Err(members.missing_local_replica()) }
     }
 
     /// The failure of a request that finds no replica in this node's zone.
@@ -142,9 +136,10 @@ impl Replicas<'_> {
         rows: SmallList<Row<'_>>,
         promise_check: PromiseCheck,
     ) -> Message<'_> {
-        match promise_check == PromiseCheck::Ignore || self.is_legacy_peer(node) {
-            true => Message::Write { rows },
-            false => Message::Paxos(PaxosMessage::Accept { rows }),
+        if promise_check == PromiseCheck::Ignore || self.is_legacy_peer(node) {
+            Message::Write { rows }
+        } else {
+            Message::Paxos(PaxosMessage::Accept { rows })
         }
     }
 }

@@ -76,9 +76,10 @@ impl Coordinator {
         let repair = cluster.map_or(Poll::Pending, |cluster| cluster.repair.poll_any(cx));
         let reconfig = cluster.map_or(Poll::Pending, |cluster| cluster.reconfig.poll_any(cx));
         let transactions = self.transactions.poll_any(cx);
-        match shards.is_ready() || transactions.is_ready() || repair.is_ready() || reconfig.is_ready() {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
+        if shards.is_ready() || transactions.is_ready() || repair.is_ready() || reconfig.is_ready() {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
         }
     }
 

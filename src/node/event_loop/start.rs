@@ -142,9 +142,10 @@ pub(in crate::node) async fn open_shards(
                 opened.max_version > Version::ZERO
             }
             Err(why) => {
-                let remedy = match has_other_replicas {
-                    true => "other replicas answer for it, and rebuild it once all report that they are intact",
-                    false => "stop the node and run kvstore check",
+                let remedy = if has_other_replicas {
+                    "other replicas answer for it, and rebuild it once all report that they are intact"
+                } else {
+                    "stop the node and run kvstore check"
                 };
                 shards.logger.warn(&format!(
                     "shard {shard} is closed and the others are served, because a file is damaged: {why}; {remedy}"

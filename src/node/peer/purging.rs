@@ -247,9 +247,8 @@ impl PurgeController {
     /// Returns the warning that tombstones are purged by age alone, or `None` if they are not.
     fn age_rule_warning(&self, peers: &Peers) -> Option<PurgeWarning> {
         let (me, has_no_repair) = (peers.config.me, peers.config.comparing.every.is_none());
-        let exemption = |node: NodeId| match node == me {
-            true => has_no_repair.then_some(Reason::RepairDisabled),
-            false => self.polls.get(&node)?.exemption,
+        let exemption = |node: NodeId| {
+            if node == me { has_no_repair.then_some(Reason::RepairDisabled) } else { self.polls.get(&node)?.exemption }
         };
         let members = || [me].into_iter().chain(peers.others());
         let reason = members().find_map(exemption)?;
@@ -285,10 +284,7 @@ impl PurgeController {
 
 impl Membership {
     fn blockage_warning(&self, blockage: &Blockage, wall_ms: u64) -> PurgeWarning {
-        let reason = match blockage.are_down {
-            true => Reason::MemberDown,
-            false => Reason::RepairIncomplete,
-        };
+        let reason = if blockage.are_down { Reason::MemberDown } else { Reason::RepairIncomplete };
         let names = names_of(&self.peers, blockage.members.iter().copied());
         let mut warning = PurgeWarning::new(reason, names, Some(blockage.since_ms));
         warning.needs_attention = wall_ms.saturating_sub(blockage.since_ms) > millis(self.config.gc_grace);

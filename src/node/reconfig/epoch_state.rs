@@ -180,10 +180,7 @@ impl EpochState {
         let mut file = self.file.borrow().clone();
         let result = mutate(&mut file);
         let is_same = file == *self.file.borrow() && !self.last_write_failed.get();
-        let written = match is_same {
-            true => Ok(()),
-            false => self.write(&file).await,
-        };
+        let written = if is_same { Ok(()) } else { self.write(&file).await };
         self.is_writing.set(false);
         written?;
         let before = self.file.replace(file);
@@ -199,9 +196,12 @@ impl EpochState {
     }
 
     fn epoch_of(&self, file: &EpochFile) -> Epoch {
-        let node = |name: &str| match name == self.config.own_name() {
-            true => Some(self.node_uuid),
-            false => self.peer_summary.borrow().identities.get(name),
+        let node = |name: &str| {
+            if name == self.config.own_name() {
+                Some(self.node_uuid)
+            } else {
+                self.peer_summary.borrow().identities.get(name)
+            }
         };
         file.epoch.clone().unwrap_or_else(|| self.config.first_epoch(file.salt, node))
     }
@@ -243,10 +243,12 @@ impl EpochState {
             let is_listed = epoch
                 .member(self.config.own_name())
                 .is_some_and(|member| member.node == format_node_id(self.node_uuid));
-            match own.era == epoch.era && self.role_of(file) != Role::Waiting {
-                true => epoch.number > own.number,
-                false if is_lone_backup && own.number == 0 => true,
-                false => epoch.number > 0 && is_listed && self.is_unattached() && self.sum(|it| it.data_bytes) == 0,
+            if own.era == epoch.era && self.role_of(file) != Role::Waiting {
+                epoch.number > own.number
+            } else if is_lone_backup && own.number == 0 {
+                true
+            } else {
+                epoch.number > 0 && is_listed && self.is_unattached() && self.sum(|it| it.data_bytes) == 0
             }
         };
         if !should_adopt(&self.file.borrow()) {

@@ -82,9 +82,10 @@ impl EpochState {
                 self.learn(later).await.ok();
             }
             let summary = self.peer_summary.borrow();
-            let supporting = match sets_zone_replicas && !epoch.has_zone_replicas() {
-                true => &summary.with_zone_replica_support,
-                false => &summary.with_epoch_support,
+            let supporting = if sets_zone_replicas && !epoch.has_zone_replicas() {
+                &summary.with_zone_replica_support
+            } else {
+                &summary.with_epoch_support
             };
             let is_known = name == self.config.own_name() || supporting.contains(name);
             reports.insert(

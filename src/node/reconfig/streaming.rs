@@ -213,9 +213,10 @@ impl Streaming {
             let theirs = rows.iter().zip(&slices).filter(|(_, slice)| it.slices.contains(**slice));
             let (theirs, response): (Rows, _) = (theirs.map(|(row, _)| row).collect(), Oneshot::new());
             bytes.update(|bytes| bytes + theirs.byte_len() as u64);
-            match theirs.is_empty() {
-                true => response.set(PeerResponse::Written),
-                false => self.loop_requests.push(LoopRequest::SendRows(it.to, theirs, Rc::clone(&response))),
+            if theirs.is_empty() {
+                response.set(PeerResponse::Written)
+            } else {
+                self.loop_requests.push(LoopRequest::SendRows(it.to, theirs, Rc::clone(&response)))
             }
             response
         };

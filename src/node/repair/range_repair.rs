@@ -238,10 +238,7 @@ impl ReplicaRepair {
         if !self.range_repair.awaits(request_id) {
             return;
         }
-        match done {
-            true => self.request_gap_page(shards, members),
-            false => self.range_repair.fail(shards.rt.now()),
-        }
+        if done { self.request_gap_page(shards, members) } else { self.range_repair.fail(shards.rt.now()) }
     }
 
     /// Handles the result of closing a gap.

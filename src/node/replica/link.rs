@@ -274,10 +274,8 @@ impl InboundLink {
         let broken = |broken| LinkClosed::ProtocolError(format!("it sent an invalid frame: {broken:?}"));
         let (mut used, now) = (0, context.shards.rt.now());
         loop {
-            let body_bytes_max = match self.is_authenticated {
-                true => FRAME_BODY_BYTES_MAX,
-                false => frame::UNAUTHENTICATED_BODY_BYTES_MAX,
-            };
+            let body_bytes_max =
+                if self.is_authenticated { FRAME_BODY_BYTES_MAX } else { frame::UNAUTHENTICATED_BODY_BYTES_MAX };
             let Some(frame) = frame::next_raw(&bytes[used..], body_bytes_max).map_err(broken)? else {
                 return Ok(used);
             };

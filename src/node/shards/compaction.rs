@@ -14,9 +14,10 @@ impl Shards {
         let reply_to = self.gather(reply_to, cores, Reply::Compaction(Box::default()));
         for core in 0..cores {
             let request = LocalRequest::Compaction { starts };
-            match core == self.rt.core() {
-                true => self.serve(reply_to, request),
-                false => self.send_request(core, reply_to, CoreRequest::Local(request)),
+            if core == self.rt.core() {
+                self.serve(reply_to, request)
+            } else {
+                self.send_request(core, reply_to, CoreRequest::Local(request))
             }
         }
         Ok(())

@@ -58,9 +58,10 @@ impl Shards {
             let mut loaded = Loaded::default();
             let (got, _grant) = loop {
                 let reserved_bytes = (memory.bytes * BODY_COPIES) as u64;
-                let grant = match memory.is_large {
-                    true => rt.memory_pool().wait(&rt, reserved_bytes, MEMORY_WAIT_TIMEOUT).await,
-                    false => None,
+                let grant = if memory.is_large {
+                    rt.memory_pool().wait(&rt, reserved_bytes, MEMORY_WAIT_TIMEOUT).await
+                } else {
+                    None
                 };
                 if memory.is_large && grant.is_none() {
                     break (Err(Failure::Busy), None);

@@ -241,9 +241,10 @@ impl Shards {
     /// overloaded.
     pub(crate) fn remote_owner(&self, shard: u16) -> Result<usize, Failure> {
         let core = self.owners.core_of(shard);
-        match core == self.rt.core() {
-            true => Err(self.not_open_failure(shard)),
-            false => self.check_capacity(core).map(|()| core),
+        if core == self.rt.core() {
+            Err(self.not_open_failure(shard))
+        } else {
+            self.check_capacity(core).map(|()| core)
         }
     }
 
@@ -439,10 +440,7 @@ impl Shards {
         let message = self.port.poll_arrived(cx).is_ready();
         let done = self.shared.completions().poll_any(cx).is_ready();
         let arrived = self.mailbox.poll_any(cx).is_ready();
-        match message || done || arrived {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
-        }
+        if message || done || arrived { Poll::Ready(()) } else { Poll::Pending }
     }
 
     /// Returns the bytes of all rows of this core, and the bytes of the tables that await cleanup. A closed shard

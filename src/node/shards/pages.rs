@@ -42,10 +42,7 @@ impl Shards {
             let request = LocalRequest::Scan { shard, range, rows_max };
             return self.send_request(core, reply_to, CoreRequest::Local(request));
         }
-        let length = match rows_max <= SHORT_PAGE_ROWS_MAX {
-            true => PageLength::Short,
-            false => PageLength::Long,
-        };
+        let length = if rows_max <= SHORT_PAGE_ROWS_MAX { PageLength::Short } else { PageLength::Long };
         self.pages.queued[length as usize].push_back(PageRequest {
             shard,
             range,
@@ -73,10 +70,11 @@ impl Shards {
         let (shard, reply_to) = (request.shard, request.reply_to);
         let Some(store) = self.local(shard).map(Rc::clone) else {
             let is_lost = self.closed().any(|(at, failed)| failed.is_lost.get() && self.first() + at as u16 == shard);
-            let page = match request.range.skips_gaps && is_lost {
+            let page = if request.range.skips_gaps && is_lost {
                 // The shard's rows are lost, so the requester need not wait for more.
-                true => Ok(Page::default()),
-                false => Err(self.not_open_failure(shard)),
+                Ok(Page::default())
+            } else {
+                Err(self.not_open_failure(shard))
             };
             self.mailbox.push((reply_to, Reply::Page(page)));
             return;

@@ -363,10 +363,7 @@ async fn has(rt: &Rt, dir: &Path, name: &str) -> io::Result<bool> {
 /// Fails if a node has been started in the backup. A backup has no write-ahead log, so one that has is in use as a data
 /// directory.
 async fn check_not_in_use(rt: &Rt, dir: &Path) -> Result<(), BackupError> {
-    match has(rt, &dir.join(shard_dir(0)), "wal").await? {
-        true => Err(BackupError::InUse),
-        false => Ok(()),
-    }
+    if has(rt, &dir.join(shard_dir(0)), "wal").await? { Err(BackupError::InUse) } else { Ok(()) }
 }
 
 pub(crate) async fn list(rt: &Rt, data_dir: &Path) -> io::Result<Vec<BackupInfo>> {

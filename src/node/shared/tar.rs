@@ -34,8 +34,9 @@ pub(crate) fn padding(bytes: u64) -> &'static [u8] {
 
 /// Encodes a number as eleven octal digits or, from 8 GiB on, in the binary format of GNU tar.
 fn number(value: u64) -> Vec<u8> {
-    match value < 1 << 33 {
-        true => format!("{value:011o}").into_bytes(),
-        false => [&[0x80, 0, 0, 0][..], &value.to_be_bytes()].concat(),
+    if value < 1 << 33 {
+        format!("{value:011o}").into_bytes()
+    } else {
+        [&[0x80, 0, 0, 0][..], &value.to_be_bytes()].concat()
     }
 }

@@ -43,10 +43,7 @@ pub(super) fn sources_of_plan(
 ) -> Vec<ScanSource> {
     let of_part = |part: &scan_plan::NodeSlices| {
         let is_local = part.node == members.config.me;
-        let shards = match is_local {
-            true => local_shards,
-            false => members.peers.shards(part.node),
-        };
+        let shards = if is_local { local_shards } else { members.peers.shards(part.node) };
         let node = (!is_local).then_some(part.node);
         let slices = (part.slices != Slices::ALL).then(|| Box::new(part.slices.clone()));
         shards_to_read(shards, only).map(move |shard| ScanSource { node, shard, shards, slices: slices.clone() })

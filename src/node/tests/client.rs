@@ -88,9 +88,10 @@ impl Client {
     pub(super) async fn receive_for(&mut self, span: Duration) -> Vec<u8> {
         let (until, mut pause) = (self.rt.now() + span, POLL_PAUSE_MIN);
         while self.rt.now() < until {
-            match self.receive() {
-                true => pause = POLL_PAUSE_MIN,
-                false => self.wait(&mut pause).await,
+            if self.receive() {
+                pause = POLL_PAUSE_MIN;
+            } else {
+                self.wait(&mut pause).await
             }
         }
         std::mem::take(&mut self.input)

@@ -205,14 +205,15 @@ impl Watches {
         };
         let state = &mut watch.state;
         if state.needs_sources() && !watch.is_paused {
-            let chosen = match core.may_serve_reads() {
-                true => sources::choose(
+            let chosen = if core.may_serve_reads() {
+                sources::choose(
                     core.members.as_deref_mut(),
                     core.shards.owners.shards(),
                     state.keys.placement(core.shards.partitioner()),
                     &watch.excluded,
-                ),
-                false => Err(Failure::Lost),
+                )
+            } else {
+                Err(Failure::Lost)
             };
             match chosen {
                 Ok(sources) => state.open(sources),

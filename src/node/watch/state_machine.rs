@@ -207,10 +207,7 @@ impl WatchState {
             shard: cursor.source.shard,
             keys: self.keys.clone(),
             slices: cursor.source.slices.clone(),
-            from: match self.subscribes_at(at) {
-                true => cursor.position.subscribing(),
-                false => cursor.position,
-            },
+            from: if self.subscribes_at(at) { cursor.position.subscribing() } else { cursor.position },
             waits: cursor.step == CursorStep::Wait,
         })
     }
@@ -227,9 +224,10 @@ impl WatchState {
             let mut live = Rows::default();
             live.reserve(page.rows.len(), page.rows.byte_len());
             for row in page.rows.iter() {
-                match row.entry.is_live(as_of_ms) {
-                    true => live.push(row),
-                    false => self.expiries.record_if_expired(row, context.now_ms),
+                if row.entry.is_live(as_of_ms) {
+                    live.push(row)
+                } else {
+                    self.expiries.record_if_expired(row, context.now_ms)
                 }
             }
             self.emit_from_source(at, live, context);
@@ -340,10 +338,7 @@ impl WatchState {
     /// The token for the client. It matches nothing while this watch tracks expiries, because a resumed watch would not
     /// know them.
     fn resume_token(&self) -> ResumeToken {
-        match self.expiries.is_empty() {
-            true => self.current_position(),
-            false => ResumeToken::default(),
-        }
+        if self.expiries.is_empty() { self.current_position() } else { ResumeToken::default() }
     }
 
     /// The token for the current position, regardless of tracked expiries.

@@ -165,10 +165,7 @@ impl Probe {
         let transfer = || {
             let mut page = Buf::zeroed(DISK_PAGE_BYTES);
             file.read_exact_at(&mut page, 0)?;
-            match self.is_ours {
-                true => file.write_all_at(&page, 0),
-                false => Ok(()),
-            }
+            if self.is_ours { file.write_all_at(&page, 0) } else { Ok(()) }
         };
         let is_refusal = |error: &io::Error| matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported);
         enable(&file).err().or_else(|| transfer().err().filter(is_refusal))

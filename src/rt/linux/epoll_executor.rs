@@ -140,9 +140,10 @@ impl Executor {
             }
             self.due.append(&mut state.yielded);
             state.reactor_runs += 1;
-            let timeout = match self.due.is_empty() && state.runnable.is_empty() {
-                true => state.timers.keys().next().map(|(first, _)| *first - now),
-                false => Some(Duration::ZERO),
+            let timeout = if self.due.is_empty() && state.runnable.is_empty() {
+                state.timers.keys().next().map(|(first, _)| *first - now)
+            } else {
+                Some(Duration::ZERO)
             };
             (timeout, !state.watches.is_empty())
         });

@@ -87,10 +87,7 @@ impl SpinPolicy {
 
     /// Returns how long the next wait should busy-poll.
     pub(super) fn spin_time(&self) -> Duration {
-        match self.short_sleeps >= self.spin_threshold {
-            true => SPIN_FOR_CLIENT_MAX,
-            false => Duration::ZERO,
-        }
+        if self.short_sleeps >= self.spin_threshold { SPIN_FOR_CLIENT_MAX } else { Duration::ZERO }
     }
 
     /// Records the outcome of the wait for which [`SpinPolicy::spin_time`] was called. `client` is the connection that

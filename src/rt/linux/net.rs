@@ -337,10 +337,11 @@ impl Net {
         self.core.ring().inspect(|ring| ring.set_loop_active(false));
         let reactor_ran = backend.wait_readable(set, waiting, timeout, ready).await;
         self.core.ring().inspect(|ring| ring.set_loop_active(true));
-        match reactor_ran {
-            true => self.core.record_reactor_run(),
+        if reactor_ran {
+            self.core.record_reactor_run()
+        } else {
             // Otherwise deadlines close to each other could starve the reactor.
-            false => self.core.run_reactor().await,
+            self.core.run_reactor().await
         }
         Ok(())
     }
@@ -361,10 +362,12 @@ impl Net {
         } else {
             self.set.ready_events.clear();
             let is_lone = in_flight.is_lone_write();
-            let spin_time = match is_lone {
-                true if in_flight.was_quick() => SPIN_FOR_DISK_MAX,
-                false if self.has_few_ready => self.spin_policy.spin_time(),
-                _ => Duration::ZERO,
+            let spin_time = if is_lone && in_flight.was_quick() {
+                SPIN_FOR_DISK_MAX
+            } else if !is_lone && self.has_few_ready {
+                self.spin_policy.spin_time()
+            } else {
+                Duration::ZERO
             };
             let spin_time = spin_time.min(pause);
             let outcome = idle_wait(alarm, &mut self.set, spin_time, pause - spin_time);

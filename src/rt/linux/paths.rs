@@ -19,10 +19,7 @@ pub(super) fn with_context(operation: &str, path: &Path, error: &io::Error) -> i
         _ => error.kind(),
     };
     let lacks_inodes = kind == ErrorKind::StorageFull && space(parent(path)).is_ok_and(|space| space.free_inodes == 0);
-    let why = match lacks_inodes {
-        true => "no inodes are left on its file system (df -i)".to_owned(),
-        false => error.to_string(),
-    };
+    let why = if lacks_inodes { "no inodes are left on its file system (df -i)".to_owned() } else { error.to_string() };
     io::Error::new(kind, format!("{operation} {}: {why}", path.display()))
 }
 

@@ -123,10 +123,7 @@ impl TlsNet {
             }
             Some(_) => {
                 self.states.remove(&token);
-                match self.tls.is_required {
-                    true => Err(ErrorKind::Unsupported.into()),
-                    false => Ok(count),
-                }
+                if self.tls.is_required { Err(ErrorKind::Unsupported.into()) } else { Ok(count) }
             }
         }
     }

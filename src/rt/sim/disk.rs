@@ -412,9 +412,10 @@ impl Drive {
             return Err(not_found());
         }
         for change in std::mem::take(&mut self.changes) {
-            match change.dir.starts_with(one) || change.dir.starts_with(other) {
-                true => self.persist(change.act),
-                false => self.changes.push(change),
+            if change.dir.starts_with(one) || change.dir.starts_with(other) {
+                self.persist(change.act)
+            } else {
+                self.changes.push(change)
             }
         }
         self.exchange_names(one, other);

@@ -110,12 +110,8 @@ impl Process {
 
     pub(in crate::rt) async fn open(&self, path: &Path, mode: Mode) -> io::Result<File> {
         let create = mode == Mode::Create;
-        let link = self
-            .name_op(Op::Open, create, |drive| match create {
-                true => drive.create(path),
-                false => drive.find(path),
-            })
-            .await?;
+        let link =
+            self.name_op(Op::Open, create, |drive| if create { drive.create(path) } else { drive.find(path) }).await?;
         let len = link.borrow().visible().len() as u64;
         Ok(File { process: self.clone(), link, path: path.to_path_buf(), mode, len: Cell::new(len) })
     }

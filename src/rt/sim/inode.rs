@@ -162,10 +162,7 @@ impl Inode {
     pub(super) fn evict_abandoned(&mut self) {
         self.pending.retain(|write| !write.abandoned);
         let len = self.visible.len();
-        self.visible = match self.is_truncated {
-            true => Pages::default(),
-            false => self.durable.clone(),
-        };
+        self.visible = if self.is_truncated { Pages::default() } else { self.durable.clone() };
         self.visible.resize(len);
         for write in &self.pending {
             self.visible.put(write.pos, &write.bytes);

@@ -391,10 +391,7 @@ impl Network {
         let size = self.socket_bytes.unwrap_or(SOCKET_BYTES);
         let free = size.saturating_sub(waiting + in_flight);
         // Like TCP, a small buffer avoids the silly window syndrome, in which a busy link ends up sending single bytes.
-        match size < SOCKET_BYTES && free < size / 2 {
-            true => 0,
-            false => free,
-        }
+        if size < SOCKET_BYTES && free < size / 2 { 0 } else { free }
     }
 
     fn readiness(&self, id: u64, end: &Endpoint) -> Option<Event> {

@@ -118,10 +118,7 @@ pub(crate) fn spawn(argv: &[OsString], variable: (&str, &str), group: i32) -> io
     unsafe {
         command.pre_exec(move || {
             check(libc::prctl(libc::PR_SET_PDEATHSIG, SIGKILL as libc::c_ulong))?;
-            match parent_id() == parent {
-                true => Ok(()),
-                false => Err(ErrorKind::BrokenPipe.into()),
-            }
+            if parent_id() == parent { Ok(()) } else { Err(ErrorKind::BrokenPipe.into()) }
         });
     }
     let child = command.spawn()?;

@@ -72,9 +72,12 @@ impl Certificates {
 impl Key {
     pub fn parse(pem: &str) -> Result<Key, &'static str> {
         let key = PrivateKeyDer::from_pem_slice(pem.as_bytes());
-        key.map(Key).map_err(|_| match pem.contains("ENCRYPTED") {
-            true => "has a passphrase, which openssl pkey removes",
-            false => "holds no whole private key in PEM (-----BEGIN PRIVATE KEY-----)",
+        key.map(Key).map_err(|_| {
+            if pem.contains("ENCRYPTED") {
+                "has a passphrase, which openssl pkey removes"
+            } else {
+                "holds no whole private key in PEM (-----BEGIN PRIVATE KEY-----)"
+            }
         })
     }
 }

@@ -186,9 +186,10 @@ impl Session {
     ) -> usize {
         if !std::mem::replace(&mut self.has_received, true) && records.starts_with(b"H") {
             // A node at its connection limit sends 503 before it has seen whether the client uses TLS.
-            match records.starts_with(b"HTTP/1.1 503") {
-                true => self.fail(ErrorKind::ConnectionRefused, "it has too many connections"),
-                false => self.fail(ErrorKind::Unsupported, "it speaks plain HTTP, not TLS"),
+            if records.starts_with(b"HTTP/1.1 503") {
+                self.fail(ErrorKind::ConnectionRefused, "it has too many connections")
+            } else {
+                self.fail(ErrorKind::Unsupported, "it speaks plain HTTP, not TLS")
             }
         }
         let mut filled = 0;

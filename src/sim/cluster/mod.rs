@@ -398,9 +398,10 @@ impl SimCluster {
 
     /// Terminates the process, by a power loss or by SIGKILL.
     pub(super) fn terminate(&mut self, node: u16, power_lost: bool) {
-        match power_lost {
-            true => self.world.crash(node),
-            false => self.world.kill(node),
+        if power_lost {
+            self.world.crash(node)
+        } else {
+            self.world.kill(node)
         }
         self.schedule_restart(node);
     }
@@ -485,9 +486,10 @@ impl SimCluster {
     pub(super) fn fail_disk(&mut self, node: u16, fault: Fault, operations: u64, lasting: bool) {
         let disk = self.disk(node);
         let at = disk.ops() + operations;
-        match lasting {
-            true => disk.fail_from(at, fault),
-            false => disk.fail_at(at, fault),
+        if lasting {
+            disk.fail_from(at, fault)
+        } else {
+            disk.fail_at(at, fault)
         }
         self.node_mut(node).may_fail = true;
     }

@@ -51,10 +51,7 @@ impl SimCluster {
     pub(in crate::sim) fn topology(&self, nodes: &[u16]) -> Topology {
         let member = |node: &u16| Member {
             name: self.name(*node),
-            zone: match self.plan.zones {
-                true => ZONES[configured_zone(*node)].to_owned(),
-                false => String::new(),
-            },
+            zone: if self.plan.zones { ZONES[configured_zone(*node)].to_owned() } else { String::new() },
         };
         let members: Vec<Member> = nodes.iter().map(member).collect();
         // Half of the clusters with zones begin with chosen replicas in each.

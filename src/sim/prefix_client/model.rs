@@ -61,9 +61,10 @@ impl Directory {
     /// Records a put that was acknowledged, or whose outcome is unknown. `None` is the expiry of its value.
     pub(super) fn put(&mut self, key: &str, value: Option<u64>, is_acked: bool) {
         let writes = self.keys.entry(key.to_owned()).or_default();
-        match is_acked {
-            true => writes.acked = value,
-            false => writes.in_doubt.push(value),
+        if is_acked {
+            writes.acked = value;
+        } else {
+            writes.in_doubt.push(value)
         }
     }
 
@@ -73,11 +74,13 @@ impl Directory {
         for (_, writes) in self.keys.iter_mut().filter(|it| it.0.starts_with(prefix)) {
             least += usize::from(writes.is_certainly_present());
             most += writes.possible().flatten().count();
-            match is_acked {
-                // The tombstone of a failed deletion hides the key from this one, even if only one replica has it.
-                _ if writes.in_doubt.contains(&None) => {}
-                true => writes.acked = None,
-                false => writes.in_doubt.push(None),
+            // The tombstone of a failed deletion hides the key from this one, even if only one replica has it.
+            if !writes.in_doubt.contains(&None) {
+                if is_acked {
+                    writes.acked = None;
+                } else {
+                    writes.in_doubt.push(None);
+                }
             }
         }
         least..=most

@@ -39,9 +39,10 @@ impl Scenarios {
         let may_upgrade = plan.nodes > 1 && faults.end_nodes() && plan.victim.is_none();
         let has_upgrade = may_upgrade && is_drawn(plan, 0x6f6c_6465, 5);
         // These are the versions of 0.9.0 and 0.7.2.
-        let old_version = match plan.zones || is_drawn(plan, 0x7665_7273, 3) {
-            true => PROTOCOL_VERSION_ZONE_REPLICAS,
-            false => PROTOCOL_VERSION_EPOCHS,
+        let old_version = if plan.zones || is_drawn(plan, 0x7665_7273, 3) {
+            PROTOCOL_VERSION_ZONE_REPLICAS
+        } else {
+            PROTOCOL_VERSION_EPOCHS
         };
         Scenarios {
             transaction_clients: transaction_clients(plan.seed),

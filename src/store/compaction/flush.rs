@@ -56,9 +56,10 @@ pub(super) async fn flush_oldest(job: &Job<'_>) -> Result<(), JobError> {
     store.install_tables(&[], vec![(0, table)], |state| {
         state.frozen.drain(..count);
     });
-    match bytes >= store.shared.tunables.memtable_bytes_large {
-        true => store.rt.spawn(free_in_steps(store.rt.clone(), memtables)),
-        false => drop(memtables),
+    if bytes >= store.shared.tunables.memtable_bytes_large {
+        store.rt.spawn(free_in_steps(store.rt.clone(), memtables))
+    } else {
+        drop(memtables)
     }
     store.scheduler.flush_is_blocked.set(false);
     store.update_admission();

@@ -110,9 +110,10 @@ impl<'a> Job<'a> {
     pub(super) fn on_output_written(&self, bytes: u64) -> Result<(), JobError> {
         let pending = &self.store.admission.compaction_pending_bytes;
         pending.update(|left| left.saturating_sub(bytes));
-        match bytes == 0 || self.store.admission.has_space_for_flushes(&self.store.state.borrow()) {
-            true => Ok(()),
-            false => Err(JobError::Disk(io::ErrorKind::StorageFull.into())),
+        if bytes == 0 || self.store.admission.has_space_for_flushes(&self.store.state.borrow()) {
+            Ok(())
+        } else {
+            Err(JobError::Disk(io::ErrorKind::StorageFull.into()))
         }
     }
 }

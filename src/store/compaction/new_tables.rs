@@ -96,10 +96,7 @@ impl<'a> NewTables<'a> {
             keys_per_block_max: self.store.options.keys_per_block_max,
             block_bytes_max: BLOCK_BYTES_MAX,
             bloom: if is_last { bloom } else { bloom.for_upper_level() },
-            compression: match level >= COMPRESSED_FROM {
-                true => self.store.shared.compression(),
-                false => Compression::Off,
-            },
+            compression: if level >= COMPRESSED_FROM { self.store.shared.compression() } else { Compression::Off },
         };
         let path = self.store.dir.join("sst").join(table_name(id) + TMP_SUFFIX);
         TableWriter::create(&self.store.rt, &path, id, policy).await.map_err(JobError::Disk)

@@ -46,10 +46,12 @@ impl Pace {
     /// core.
     pub(crate) async fn yield_if_due(&self, is_urgent: impl FnOnce() -> bool) {
         let worked = self.rt.now() - self.resumed.get();
-        match worked >= self.quantum {
-            true if is_urgent() => self.rt.yield_now().await,
-            true => self.rt.sleep(worked.clamp(TIME_QUANTUM, 5 * TIME_QUANTUM)).await,
-            false => {}
+        if worked >= self.quantum {
+            if is_urgent() {
+                self.rt.yield_now().await;
+            } else {
+                self.rt.sleep(worked.clamp(TIME_QUANTUM, 5 * TIME_QUANTUM)).await;
+            }
         }
     }
 }

@@ -123,9 +123,12 @@ pub(super) fn oldest_of_level_0(levels: &[Vec<&TableMeta>], policy: &PickerPolic
     let newest_first = levels.first()?;
     let mut bytes = 0u64;
     let base = policy.base_bytes;
-    let size_limit = |table: &TableMeta| match table.bytes / table.entries.max(1) > LONG_ROW_BYTES {
-        true => base,
-        false => base.max(base.saturating_mul(UPPER_PER_BASE).min(UPPER_BYTES_MAX)),
+    let size_limit = |table: &TableMeta| {
+        if table.bytes / table.entries.max(1) > LONG_ROW_BYTES {
+            base
+        } else {
+            base.max(base.saturating_mul(UPPER_PER_BASE).min(UPPER_BYTES_MAX))
+        }
     };
     let oldest = (0..).zip(newest_first.iter().rev());
     let oldest = oldest.take_while(|(before, table)| {

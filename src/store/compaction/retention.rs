@@ -12,17 +12,19 @@ impl Store {
         let grace = self.options.gc_grace;
         let age = grace.max(self.shared.tombstone_age_min());
         let replicated = Version::at_ms(self.shared.purge_limit_ms());
-        match self.shared.clock_is_trusted() || grace.is_zero() {
-            true => self.version_at_age(age).min(replicated),
-            false => Version::ZERO,
+        if self.shared.clock_is_trusted() || grace.is_zero() {
+            self.version_at_age(age).min(replicated)
+        } else {
+            Version::ZERO
         }
     }
 
     /// Returns the time up to which expired values may be dropped. No member with a correct clock still returns them.
     pub(crate) fn expired_ms(&self) -> u64 {
-        match self.shared.clock_is_trusted() {
-            true => self.version_at_age(2 * CLOCK_SKEW_MAX).wall_ms().min(self.feed.erasable_expiry_ms()),
-            false => 0,
+        if self.shared.clock_is_trusted() {
+            self.version_at_age(2 * CLOCK_SKEW_MAX).wall_ms().min(self.feed.erasable_expiry_ms())
+        } else {
+            0
         }
     }
 

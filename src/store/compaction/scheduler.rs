@@ -226,14 +226,12 @@ fn picker_policy(store: &Store, state: &State) -> PickerPolicy {
         // An older write that is still in memory may need the tombstones.
         purge_before: in_memory.fold(store.purge_before(), Version::min),
         // On a full disk, even a compaction that frees little is worthwhile.
-        cold_before: match is_full {
-            true => Version::at_ms(u64::MAX),
-            false => store.version_at_age(store.options.gc_grace.max(store.shared.tunables.cold_after)),
+        cold_before: if is_full {
+            Version::at_ms(u64::MAX)
+        } else {
+            store.version_at_age(store.options.gc_grace.max(store.shared.tunables.cold_after))
         },
-        l0_files_max: match is_full {
-            true => 1,
-            false => store.options.l0_files_max,
-        },
+        l0_files_max: if is_full { 1 } else { store.options.l0_files_max },
         expired_ms: store.expired_ms(),
         // The picker counts tables with their blobs, but a compaction needs no space for those.
         upper_bytes_max: (store.admission.spare_bytes(state) / 2)

@@ -154,10 +154,7 @@ impl ExpiryIndex {
     /// Ends the subscriptions that no stream has renewed recently. Returns true if there were any.
     pub(super) fn drop_idle_ranges(&mut self, now: Instant) -> bool {
         let before = self.range_bytes;
-        let linger = match before > self.bytes_max / 8 {
-            true => FEED_LINGER_LOW_MEMORY,
-            false => FEED_LINGER,
-        };
+        let linger = if before > self.bytes_max / 8 { FEED_LINGER_LOW_MEMORY } else { FEED_LINGER };
         for ranges in &mut self.ranges {
             ranges.retain(|_, range| {
                 let is_idle = now.since(range.renewed_at.get()) >= linger;

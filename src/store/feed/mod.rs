@@ -254,19 +254,19 @@ impl ChangeFeed {
                 let shown = clock_ms.map(|clock_ms| entry.client_view(clock_ms).0);
                 let entry = shown.filter(|it| it.value().is_none()).unwrap_or(entry);
                 let bytes = key.len() + entry.value().map_or(0, <[u8]>::len);
-                let fits = match is_small {
-                    true => rows.byte_len() + bytes <= FEED_WAIT_RESPONSE_BYTES,
-                    false => rows.byte_len() < SCAN_PAGE_BYTES,
+                let fits = if is_small {
+                    rows.byte_len() + bytes <= FEED_WAIT_RESPONSE_BYTES
+                } else {
+                    rows.byte_len() < SCAN_PAGE_BYTES
                 };
                 fits.then(|| rows.push(Row { key, entry })).is_some()
             };
-            let got = match bugs::is_active(Bug::LateRowShown) {
-                true => {
-                    let feed = self.current.borrow();
-                    let last = feed.as_ref().and_then(|it| it.last_written.get(key));
-                    Lookup::Answer(add(last.map(OwnedEntry::as_entry)))
-                }
-                false => store.get(key, hash, &mut add)?,
+            let got = if bugs::is_active(Bug::LateRowShown) {
+                let feed = self.current.borrow();
+                let last = feed.as_ref().and_then(|it| it.last_written.get(key));
+                Lookup::Answer(add(last.map(OwnedEntry::as_entry)))
+            } else {
+                store.get(key, hash, &mut add)?
             };
             let is_added = match got {
                 Lookup::Answer(is_added) => is_added,

@@ -75,14 +75,8 @@ impl BlobRef {
     /// Returns the verified value, given the bytes that were read from the file.
     pub(crate) fn unpack(&self, blob: Vec<u8>) -> Result<Vec<u8>, Corrupt> {
         let corrupt = Corrupt("the checksum of a value does not match");
-        let value = match self.blob_bytes < self.value_bytes {
-            true => decompress(&blob).map_err(|_| corrupt)?,
-            false => blob,
-        };
-        match fingerprint(&value) == self.fingerprint() {
-            true => Ok(value),
-            false => Err(corrupt),
-        }
+        let value = if self.blob_bytes < self.value_bytes { decompress(&blob).map_err(|_| corrupt)? } else { blob };
+        if fingerprint(&value) == self.fingerprint() { Ok(value) } else { Err(corrupt) }
     }
 
     /// Returns the length and the checksum of the value.

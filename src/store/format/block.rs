@@ -322,11 +322,12 @@ impl BlockCursor {
         self.rewind(at);
         self.key.reserve(key.len());
         self.key.extend_from_slice(key.get(..shared).unwrap_or_default());
-        match self.step()? {
-            // The search trusts the order of the entries that it skips.
-            true if *self.key < *key => Err(Corrupt("keys of a block do not ascend")),
-            has_entry => Ok(has_entry),
+        let has_entry = self.step()?;
+        // The search trusts the order of the entries that it skips.
+        if has_entry && *self.key < *key {
+            return Err(Corrupt("keys of a block do not ascend"));
         }
+        Ok(has_entry)
     }
 
     /// Moves to the next entry. Returns false, without moving, if there is none.

@@ -94,10 +94,7 @@ mod tests {
 
     /// Generates `len` bytes, of which about `noise` in 8 are random and the rest follow a repeating pattern.
     fn payload(rng: &mut Rng, len: usize, noise: u8) -> Vec<u8> {
-        let byte = |at: usize, rng: &mut Rng| match rng.u8(..8) < noise {
-            true => rng.u8(..),
-            false => b"user:"[at % 5],
-        };
+        let byte = |at: usize, rng: &mut Rng| if rng.u8(..8) < noise { rng.u8(..) } else { b"user:"[at % 5] };
         (0..len).map(|at| byte(at, rng)).collect()
     }
 

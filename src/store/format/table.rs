@@ -70,10 +70,7 @@ pub fn seal(payload: &mut Vec<u8>, kind: BlockType, table: u64, offset: u64) {
 /// it was compressed.
 pub(crate) fn seal_compressed(payload: &mut Vec<u8>, compressor: &mut Compressor, table: u64, offset: u64) -> bool {
     let is_compressed = compressor.compress(payload);
-    let compression = match is_compressed {
-        true => COMPRESSION_LZ4,
-        false => COMPRESSION_NONE,
-    };
+    let compression = if is_compressed { COMPRESSION_LZ4 } else { COMPRESSION_NONE };
     seal_as(payload, BlockType::Data, compression, table, offset);
     is_compressed
 }
@@ -250,10 +247,7 @@ fn handle(cursor: &mut Cursor<'_>) -> Result<BlockHandle, Corrupt> {
 pub fn decode_props(payload: &[u8], footer: &Footer) -> Result<TableMeta, Corrupt> {
     let mut cursor = Cursor::new(payload);
     let meta = TableMeta::decode(footer.table, footer.file_bytes, &mut cursor)?;
-    match cursor.is_empty() {
-        true => Ok(meta),
-        false => Err(Corrupt("extra bytes after the properties")),
-    }
+    if cursor.is_empty() { Ok(meta) } else { Err(Corrupt("extra bytes after the properties")) }
 }
 
 #[cfg(test)]

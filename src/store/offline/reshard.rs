@@ -126,9 +126,12 @@ impl OldShards {
         for (key, ballot) in contents.promises.iter().flatten() {
             promises.record(key, *ballot);
         }
-        let mut observe = |row: Row<'_>| match row.entry.is_promise() {
-            true => promises.record(row.key, row.entry.version),
-            false => promises.on_row_stored(row.key, row.entry.version),
+        let mut observe = |row: Row<'_>| {
+            if row.entry.is_promise() {
+                promises.record(row.key, row.entry.version)
+            } else {
+                promises.on_row_stored(row.key, row.entry.version)
+            }
         };
         add_log(rt, tree, &listing, &mut inputs, &mut damages, &mut observe).await?;
         fail_on_damage(tree, &damages)?;

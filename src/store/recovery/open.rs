@@ -182,12 +182,11 @@ pub(in crate::store) fn check_levels_disjoint(
     let mut ranges: Vec<_> = below_0.map(|(level, meta)| (level, &meta.smallest, &meta.largest)).collect();
     ranges.sort_unstable();
     let disjoint = ranges.is_sorted_by(|a, b| a.0 < b.0 || a.2 < b.1);
-    match disjoint {
-        true => Ok(()),
-        false => {
-            let why = "the manifest lists overlapping tables in one level";
-            Err(FileError::corrupt(&dir.join(CURRENT), 0, why))
-        }
+    if disjoint {
+        Ok(())
+    } else {
+        let why = "the manifest lists overlapping tables in one level";
+        Err(FileError::corrupt(&dir.join(CURRENT), 0, why))
     }
 }
 

@@ -25,9 +25,10 @@ impl Store {
     pub(crate) fn ensure_intact(&self) -> Result<(), ReadError> {
         let state = self.state.borrow();
         let mut tables = state.levels.with_levels();
-        match state.gaps.is_empty() && !tables.any(|(_, table)| table.is_suspect()) {
-            true => Ok(()),
-            false => Err(gaps::gap_error(self.options.shard, None)),
+        if state.gaps.is_empty() && !tables.any(|(_, table)| table.is_suspect()) {
+            Ok(())
+        } else {
+            Err(gaps::gap_error(self.options.shard, None))
         }
     }
 

@@ -113,10 +113,7 @@ impl<'a> Scrub<'a> {
             self.table.mark_healthy();
             return Ok(());
         };
-        let delay = match damage.iter().any(|bad| bad.checksum.is_none()) {
-            true => IO_ERROR_TIMEOUT,
-            false => REREAD_DELAY,
-        };
+        let delay = if damage.iter().any(|bad| bad.checksum.is_none()) { IO_ERROR_TIMEOUT } else { REREAD_DELAY };
         let now = self.store.rt.now();
         if now.since(self.table.suspect_since(fingerprint(&damage), now)) < delay
             || !self.confirm_damage(&damage).await?
@@ -216,9 +213,10 @@ impl<'a> Scrub<'a> {
                 // Level 0 is searched from the newest file to the oldest. The copy has a higher id than tables that
                 // were written after the original, so none of its entries may end a search.
                 let late = stored.late || self.level == 0;
-                match entries.is_reference() {
-                    true => writer.add_reference(key, stored.entry, late),
-                    false => writer.add(key, stored.entry, late),
+                if entries.is_reference() {
+                    writer.add_reference(key, stored.entry, late)
+                } else {
+                    writer.add(key, stored.entry, late)
                 }
             }
             if let Some(writer) = writer.as_mut().filter(|writer| writer.is_full()) {
@@ -311,9 +309,12 @@ impl BadPart {
 
 /// Names the keys of the first gaps for the log. The end of a range is left out, because it is not a real key.
 fn describe_keys(gaps: &[TableMeta]) -> String {
-    let name = |gap: &TableMeta| match gap.smallest == gap.largest {
-        true => quoted(&gap.smallest),
-        false => format!("a block from {}", quoted(&gap.smallest)),
+    let name = |gap: &TableMeta| {
+        if gap.smallest == gap.largest {
+            quoted(&gap.smallest)
+        } else {
+            format!("a block from {}", quoted(&gap.smallest))
+        }
     };
     let mut names: Vec<String> = gaps.iter().take(LOGGED_GAPS_MAX).map(name).collect();
     if gaps.len() > names.len() {

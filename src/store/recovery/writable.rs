@@ -89,9 +89,10 @@ impl Store {
         let result = self.start_manifest_and_wal(resume).await;
         let result = match result {
             Err(error) if error.io.is_some_and(|kind| is_out_of_space(&kind.into())) => {
-                match self.admission.reserve.release().await {
-                    true => self.start_manifest_and_wal(resume).await,
-                    false => Err(error),
+                if self.admission.reserve.release().await {
+                    self.start_manifest_and_wal(resume).await
+                } else {
+                    Err(error)
                 }
             }
             result => result,

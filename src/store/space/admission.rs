@@ -196,9 +196,10 @@ impl Admission {
         let suffices = |free| DiskSpace::Full.next_state(free + reclaimable, needs) != DiskSpace::Full;
         let expects_space =
             || reclaimable > 0 && scheduler.is_compaction_working() && self.free_bytes().is_some_and(suffices);
-        let wait = match is_full && self.wal.stall().rejects_puts() && !expects_space() {
-            true => WriteStall::DeletesOnlyWait,
-            false => WriteStall::Wait,
+        let wait = if is_full && self.wal.stall().rejects_puts() && !expects_space() {
+            WriteStall::DeletesOnlyWait
+        } else {
+            WriteStall::Wait
         };
         // Writers can make garbage faster than it is collected, and a collection itself needs space.
         let awaits_space =

@@ -61,8 +61,5 @@ pub(crate) fn first_bytes(segment_bytes: u64) -> u64 {
 
 /// The size of the segment that follows one of `bytes`, unless the configured size is less.
 pub(crate) fn next_segment_bytes(bytes: u64) -> u64 {
-    match bytes < FIRST_SEGMENT_BYTES {
-        true => (2 * bytes).max(SUCCESSOR_BYTES_MIN),
-        false => 4 * bytes,
-    }
+    if bytes < FIRST_SEGMENT_BYTES { (2 * bytes).max(SUCCESSOR_BYTES_MIN) } else { 4 * bytes }
 }

@@ -152,10 +152,7 @@ impl TableCursor {
     /// Goes to the first key >= `key` or, in reverse, to the last key < `key`.
     pub(crate) async fn seek(&mut self, key: &[u8]) -> Result<(), FileError> {
         self.start_seek(key);
-        match self.seek_in_memory(key)? {
-            true => Ok(()),
-            false => self.finish_seek(key).await,
-        }
+        if self.seek_in_memory(key)? { Ok(()) } else { self.finish_seek(key).await }
     }
 
     /// Goes to the next entry, reading where necessary. After an error the cursor must not be used further.
@@ -210,9 +207,10 @@ impl TableCursor {
             return;
         };
         self.table.learn_expiry(self.number, at.block());
-        match self.table.may_be_live(self.number, target.now_ms) {
-            true => target.stop_before(key),
-            false => self.table.limit_skip(Some(self.number), target),
+        if self.table.may_be_live(self.number, target.now_ms) {
+            target.stop_before(key)
+        } else {
+            self.table.limit_skip(Some(self.number), target)
         }
     }
 
@@ -258,9 +256,10 @@ impl TableCursor {
             self.read_ahead(handle).await?;
         }
         let bytes = self.ahead.get(handle).unwrap_or_default();
-        let block = match self.verifies_blocks {
-            true => self.table.parse_and_verify(bytes, handle)?,
-            false => self.table.parse(bytes, handle)?,
+        let block = if self.verifies_blocks {
+            self.table.parse_and_verify(bytes, handle)?
+        } else {
+            self.table.parse(bytes, handle)?
         };
         if u64::from(handle.bytes) > AHEAD_BYTES_MAX {
             // A large value was read alone. Free the buffer, because the block is a copy of it, and a merge holds one

@@ -331,9 +331,10 @@ impl Table {
             (&*self.meta.smallest..=&*self.meta.largest).contains(&key)
                 && self.index.handle(self.index.find(key)) == Some(block)
         };
-        match entries.key().is_none_or(|(key, _)| belongs(key)) {
-            true => Ok(()),
-            false => Err(self.damaged(block, Corrupt("a key is outside the range of its block"))),
+        if entries.key().is_none_or(|(key, _)| belongs(key)) {
+            Ok(())
+        } else {
+            Err(self.damaged(block, Corrupt("a key is outside the range of its block")))
         }
     }
 

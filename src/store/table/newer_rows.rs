@@ -38,9 +38,12 @@ impl NewerRows {
         let block = self.block_of(table, key).await?;
         let found = block.lookup(key).map_err(|why| table.damaged_at(key, why))?;
         let newer = found.filter(|(stored, _)| stored.entry.version > version);
-        Ok(newer.map(|(stored, is_reference)| match is_reference {
-            true => BlobRef::of(&stored.entry).value_bytes as usize,
-            false => stored.entry.value().map_or(0, <[u8]>::len),
+        Ok(newer.map(|(stored, is_reference)| {
+            if is_reference {
+                BlobRef::of(&stored.entry).value_bytes as usize
+            } else {
+                stored.entry.value().map_or(0, <[u8]>::len)
+            }
         }))
     }
 

@@ -364,12 +364,7 @@ impl Wal {
 
     /// Waits for the next action. That is the front group, however small it is, if one may be taken.
     async fn next_action(&self, sealed: bool) -> CommitAction {
-        let idle = async {
-            match sealed {
-                true => pending().await,
-                false => self.rt.sleep(SEAL_AFTER).await,
-            }
-        };
+        let idle = async { if sealed { pending().await } else { self.rt.sleep(SEAL_AFTER).await } };
         let mut idle = pin!(idle);
         poll_fn(|cx| {
             let mut queue = self.queue.borrow_mut();

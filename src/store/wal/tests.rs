@@ -35,10 +35,7 @@ impl Observed {
     async fn until(&self, done: impl Fn(&Observed) -> bool) {
         poll_fn(|cx| {
             self.changed.register(cx);
-            match done(self) {
-                true => Poll::Ready(()),
-                false => Poll::Pending,
-            }
+            if done(self) { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
     }

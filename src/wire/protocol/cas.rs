@@ -67,10 +67,7 @@ impl Upgrade {
 }
 
 pub(super) fn proposal_kind(proposal: &Proposal<Entry<'_>>) -> u8 {
-    match proposal.is_update() {
-        true => UPDATE,
-        false => REPLACE,
-    }
+    if proposal.is_update() { UPDATE } else { REPLACE }
 }
 
 pub(super) fn put_proposal(out: &mut Vec<u8>, proposal: &Proposal<Entry<'_>>) {

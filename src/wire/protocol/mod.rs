@@ -371,10 +371,7 @@ impl<'a> Message<'a> {
     /// copied.
     #[inline(always)]
     fn ending_at(self, cursor: &Cursor<'_>) -> Result<Message<'a>, Malformed> {
-        match cursor.is_empty() {
-            true => Ok(self),
-            false => Err(Malformed),
-        }
+        if cursor.is_empty() { Ok(self) } else { Err(Malformed) }
     }
 }
 

@@ -46,13 +46,12 @@ impl Workload {
             for (series, value) in samples(after).into_iter().chain([("up", 1.0)]) {
                 let (name, labels) = series.split_once('{').unwrap_or((series, "}"));
                 let endings = ["_total", "_bucket", "_sum", "_count"];
-                let values = match endings.iter().any(|it| name.ends_with(it)) {
-                    true => {
-                        // A counter begins at 0 again when its node restarts.
-                        let start = before.get(series).filter(|it| **it <= value);
-                        format!("0+{}x{MINUTES}", value - start.unwrap_or(&0.0))
-                    }
-                    false => format!("{value}+0x{MINUTES}"),
+                let values = if endings.iter().any(|it| name.ends_with(it)) {
+                    // A counter begins at 0 again when its node restarts.
+                    let start = before.get(series).filter(|it| **it <= value);
+                    format!("0+{}x{MINUTES}", value - start.unwrap_or(&0.0))
+                } else {
+                    format!("{value}+0x{MINUTES}")
                 };
                 all.push(json!({"series": format!("{name}{{{target},{labels}"), "values": values}));
             }
@@ -67,14 +66,13 @@ impl Workload {
         let alerts = format!("group by (alertname) (ALERTS{{alertname!~\"{HOST_DEPENDENT_ALERTS}\"}})");
         let mut tests = vec![test(&alerts, self.expected.alerts.iter().map(alert).collect())];
         for query in dashboard_queries() {
-            tests.push(match query.contains("kvstore_failed_") {
-                true => {
-                    let share = self.expected.failed_share;
-                    let share = share.map(|it| json!({"labels": "{}", "value": it}));
-                    test(&format!("max({query}) > 0"), share.into_iter().collect())
-                }
+            tests.push(if query.contains("kvstore_failed_") {
+                let share = self.expected.failed_share;
+                let share = share.map(|it| json!({"labels": "{}", "value": it}));
+                test(&format!("max({query}) > 0"), share.into_iter().collect())
+            } else {
                 // Any other query only has to be valid.
-                false => test(&format!("count({query}) < 0"), Vec::new()),
+                test(&format!("count({query}) < 0"), Vec::new())
             });
         }
         json!({"name": self.name, "interval": "1m", "input_series": self.series(), "promql_expr_test": tests})

@@ -104,16 +104,15 @@ impl Case {
     fn check_method(&self, proxy: &Proxy, method: &str, restarting: bool) {
         let request = format!("{method} {}", self.target());
         let is_stream = self.route() == "/watch";
-        let headers = match is_stream {
-            true => "Accept: text/event-stream\r\n",
-            false if method == "PROPFIND" => "Depth: 0\r\n",
-            false => "",
+        let headers = if is_stream {
+            "Accept: text/event-stream\r\n"
+        } else if method == "PROPFIND" {
+            "Depth: 0\r\n"
+        } else {
+            ""
         };
         let sent = send(proxy.port, &request, headers, self.body.as_bytes());
-        let answer = sent.and_then(|mut it| match is_stream || method == "HEAD" {
-            true => it.answer_head(),
-            false => it.answer(),
-        });
+        let answer = sent.and_then(|mut it| if is_stream || method == "HEAD" { it.answer_head() } else { it.answer() });
         let what = format!("{:?}: {request}", proxy.program);
         let answer = answer.unwrap_or_else(|error| panic!("{what}: {error}"));
         let text = answer.text();

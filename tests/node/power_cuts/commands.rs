@@ -156,9 +156,10 @@ fn a_reshard_loses_nothing_and_never_leaves_two_directories_that_serve() {
     with_data(|disks, cwd| {
         let check = |has_finished: bool| {
             let was_marked = fs::remove_file(cwd.join("disk/data/RESHARDED")).is_ok();
-            match is_complete(cwd, "other/new", "reshard has not finished") {
-                true => assert!(was_marked),
-                false => assert!(!has_finished),
+            if is_complete(cwd, "other/new", "reshard has not finished") {
+                assert!(was_marked)
+            } else {
+                assert!(!has_finished)
             }
             remove(cwd, "other/new");
         };

@@ -153,10 +153,7 @@ fn open_in_image(dir: &Path, image: &Path) -> Option<File> {
 fn run(line: &str, paths: &[&Path]) -> io::Result<()> {
     let words: Vec<&str> = line.split(' ').collect();
     let ended = Command::new(words[0]).args(&words[1..]).args(paths).output()?;
-    match ended.status.success() {
-        true => Ok(()),
-        false => Err(io::Error::other(format!("{line}: {ended:?}"))),
-    }
+    if ended.status.success() { Ok(()) } else { Err(io::Error::other(format!("{line}: {ended:?}"))) }
 }
 
 #[test]

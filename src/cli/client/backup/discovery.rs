@@ -57,9 +57,10 @@ pub(super) fn discover(
     };
     let (mut parts, mut missing) = (Vec::new(), Vec::new());
     for name in &membership.names {
-        let (url, status) = match name.is_empty() {
-            true => (first.clone(), Value::Null),
-            false => match locate(&mut probes, name, &first, &membership) {
+        let (url, status) = if name.is_empty() {
+            (first.clone(), Value::Null)
+        } else {
+            match locate(&mut probes, name, &first, &membership) {
                 Ok(found) => found,
                 // The member may have failed since the first status.
                 Err(_) if allow_down && is_down(&nodes.cluster_status()?, name) => {
@@ -67,7 +68,7 @@ pub(super) fn discover(
                     continue;
                 }
                 Err(failure) => return Err(failure),
-            },
+            }
         };
         let member = Some(name.clone()).filter(|name| !name.is_empty());
         parts.push(MemberBackup {
@@ -201,9 +202,10 @@ fn urls_of(name: &str, first: &str) -> Vec<String> {
         return vec![by_name];
     };
     let by_host = format!("{scheme}{host}:{port}");
-    match ring_name(authority).starts_with("localhost:") && by_host != by_name {
-        true => vec![by_name, by_host],
-        false => vec![by_host],
+    if ring_name(authority).starts_with("localhost:") && by_host != by_name {
+        vec![by_name, by_host]
+    } else {
+        vec![by_host]
     }
 }
 

@@ -38,10 +38,7 @@ impl Fetch<'_> {
     pub(super) fn run(mut self, earlier_sets: &[PathBuf]) -> Result<(), StartError> {
         let earlier = earlier_sets.iter().map(|set| set.join(&self.member.folder));
         let earlier: Vec<_> = earlier.filter(|folder| tree::exists(folder)).collect();
-        let files = match earlier.is_empty() {
-            true => Vec::new(),
-            false => self.data_files().unwrap_or_default(),
-        };
+        let files = if earlier.is_empty() { Vec::new() } else { self.data_files().unwrap_or_default() };
         let (mut unpacker, mut new) = (Unpacker::new(self.dir), Vec::new());
         for file in &files {
             check_not_stopped(self.stop)?;
@@ -68,9 +65,10 @@ impl Fetch<'_> {
         let (target, mut list) = (self.target(Some("checksums")), Vec::new());
         let listed = self.node.download(target, &mut |piece| {
             list.extend_from_slice(piece);
-            match list.len() as u64 > BACKUP_LABEL_BYTES_MAX {
-                true => Err(StartError::new("the list is too long", PROXY_HINT)),
-                false => check_not_stopped(self.stop),
+            if list.len() as u64 > BACKUP_LABEL_BYTES_MAX {
+                Err(StartError::new("the list is too long", PROXY_HINT))
+            } else {
+                check_not_stopped(self.stop)
             }
         });
         listed.ok().and_then(|()| DataFile::parse_list(&list))
@@ -102,8 +100,5 @@ fn unpack_failure(member: &MemberBackup, dir: &Path) -> impl Fn(io::Error) -> St
 }
 
 pub(super) fn check_not_stopped(stop: &Stop) -> Result<(), StartError> {
-    match stop.is_raised() {
-        true => Err(not_done(StartError::new("the backup was interrupted", "run it again"))),
-        false => Ok(()),
-    }
+    if stop.is_raised() { Err(not_done(StartError::new("the backup was interrupted", "run it again"))) } else { Ok(()) }
 }

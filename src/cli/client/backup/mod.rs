@@ -115,9 +115,10 @@ fn request_json<T: DeserializeOwned>(node: &mut Nodes, request: Request, kind: R
 }
 
 fn line(node: &str, backup: &BackupInfo) -> String {
-    let what = match backup.complete {
-        true => format!("{} files, {}, {}", backup.files, megabytes(backup.bytes), log::format_time(backup.began_ms)),
-        false => "not complete".to_owned(),
+    let what = if backup.complete {
+        format!("{} files, {}, {}", backup.files, megabytes(backup.bytes), log::format_time(backup.began_ms))
+    } else {
+        "not complete".to_owned()
     };
     format!("{node}  {}  {what}\n", log::escape(&backup.path))
 }

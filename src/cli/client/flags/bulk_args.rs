@@ -72,15 +72,14 @@ pub(super) fn export(raw: &RawFlags) -> Result<Export, StartError> {
         as_of_backup: raw.is_on("as-of-backup")?,
     };
     let names_nodes = raw.bytes("url").is_some() || !raw.positionals().is_empty();
-    match export.dirs.is_empty() {
-        false if names_nodes => Err(raw.usage_error("export reads nodes or directories, each after a -dir of its own")),
-        true if export.partial || export.as_of_backup => {
-            Err(raw.usage_error("-partial and -as-of-backup go with -dir"))
-        }
-        _ => {
-            let hint = "kvstore export URL > FILE writes a file, and -dir DIR reads a backup";
-            check_no_file(&raw.positionals(), hint).map(|()| export)
-        }
+    let reads_dirs = !export.dirs.is_empty();
+    if reads_dirs && names_nodes {
+        Err(raw.usage_error("export reads nodes or directories, each after a -dir of its own"))
+    } else if !reads_dirs && (export.partial || export.as_of_backup) {
+        Err(raw.usage_error("-partial and -as-of-backup go with -dir"))
+    } else {
+        let hint = "kvstore export URL > FILE writes a file, and -dir DIR reads a backup";
+        check_no_file(&raw.positionals(), hint).map(|()| export)
     }
 }
 

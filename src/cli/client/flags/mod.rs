@@ -336,9 +336,10 @@ fn after(text: &str) -> Result<Option<Version>, String> {
 fn parse_consistency(raw: &RawFlags) -> Result<Option<String>, StartError> {
     let name = |text: &str| consistency(text).map(|_| text.trim().to_ascii_lowercase());
     let level = raw.value("consistency", name)?;
-    match level.is_some() && raw.bytes("w").or(raw.bytes("r")).is_some() {
-        true => Err(raw.usage_error("-consistency cannot be combined with -w or -r")),
-        false => Ok(level),
+    if level.is_some() && raw.bytes("w").or(raw.bytes("r")).is_some() {
+        Err(raw.usage_error("-consistency cannot be combined with -w or -r"))
+    } else {
+        Ok(level)
     }
 }
 
@@ -364,10 +365,7 @@ fn parse_common_options(action: &Action, raw: &RawFlags) -> Result<CommonOptions
         .chain(matches!(action, Action::Members(_)).then(|| raw.bytes("at")).flatten())
         .collect();
     Ok(CommonOptions {
-        nodes: match urls.is_empty() {
-            true => Vec::new(),
-            false => parse_node_list(&String::from_utf8_lossy(&urls.join(&b',')))?,
-        },
+        nodes: if urls.is_empty() { Vec::new() } else { parse_node_list(&String::from_utf8_lossy(&urls.join(&b',')))? },
         w: raw.value("w", replica_count)?,
         r: raw.value("r", replica_count)?,
         consistency: parse_consistency(raw)?,

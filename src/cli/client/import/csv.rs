@@ -192,9 +192,10 @@ impl<R: Read> CsvParser<R> {
             }
             self.columns.push(Column { name, is_padded: cell.starts_with(b" ") });
         }
-        match self.has_column("key") && (self.has_column("value") || self.has_column("base64")) {
-            true => Ok(()),
-            false => Err(self.parse_error(0, "the header needs the columns key and value")),
+        if self.has_column("key") && (self.has_column("value") || self.has_column("base64")) {
+            Ok(())
+        } else {
+            Err(self.parse_error(0, "the header needs the columns key and value"))
         }
     }
 
@@ -267,9 +268,10 @@ impl<R: Read> Parser for CsvParser<R> {
             }
             self.read_header()?;
         }
-        match self.columns.is_empty() {
-            true => Err(ParseError { line: 1, column: 1, why: "the file is empty".to_owned() }),
-            false => Ok(None),
+        if self.columns.is_empty() {
+            Err(ParseError { line: 1, column: 1, why: "the file is empty".to_owned() })
+        } else {
+            Ok(None)
         }
     }
 }

@@ -167,9 +167,10 @@ fn write_rows(nodes: &mut Nodes, rows: &[Row], if_absent: bool, sends_none: bool
     let (mut items, mut skipped) = (Vec::new(), SkippedRows::default());
     for row in rows {
         let Some(bytes) = &row.value else {
-            match if_absent {
-                true => skipped.present += 1,
-                false => items.push(Item { key: &row.key, delete: true, ..Item::default() }),
+            if if_absent {
+                skipped.present += 1;
+            } else {
+                items.push(Item { key: &row.key, delete: true, ..Item::default() })
             }
             continue;
         };

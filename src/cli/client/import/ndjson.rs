@@ -92,13 +92,15 @@ impl<R> NdjsonRows<R> {
             let error = format!("-skip {}, but the file has {} lines", self.skip, self.lines);
             return Err(StartError::new(error, "nothing was stored"));
         }
-        match self.has_end_marker || self.partial {
-            true => Ok(()),
-            false if self.lines == 0 => Err(StartError::new(
+        if self.has_end_marker || self.partial {
+            Ok(())
+        } else if self.lines == 0 {
+            Err(StartError::new(
                 "the file is cut off after line 0: the input is empty",
                 "nothing was stored; kvstore import URL < FILE reads a file",
-            )),
-            false => Err(self.truncated_error("without the {\"end\":true,..} of an export")),
+            ))
+        } else {
+            Err(self.truncated_error("without the {\"end\":true,..} of an export"))
         }
     }
 

@@ -149,10 +149,7 @@ impl Session {
         let list: Vec<Target> = (0..model.replication_factor())
             .map(|at| Target {
                 node: NodeId(at),
-                state: match has_local && at == 0 {
-                    true => PeerState::Up,
-                    false => state(&mut model.rng),
-                },
+                state: if has_local && at == 0 { PeerState::Up } else { state(&mut model.rng) },
             })
             .collect();
         let seen = model.rng.u64(0..=model.clock) * u64::from(model.rng.u8(0..4) == 0);

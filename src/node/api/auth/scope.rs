@@ -30,10 +30,7 @@ impl Scope {
 
     /// Fails unless one prefix has all keys between two inclusive bounds. `None` is unbounded.
     pub(in crate::node::api) fn check_range(&self, from: Option<&[u8]>, to: Option<&[u8]>) -> Result<(), OutsideScope> {
-        match self.contains_range(from, to) {
-            true => Ok(()),
-            false => Err(self.refuse("the range of the scan")),
-        }
+        if self.contains_range(from, to) { Ok(()) } else { Err(self.refuse("the range of the scan")) }
     }
 
     fn refuse(&self, subject: &str) -> OutsideScope {

@@ -138,10 +138,7 @@ impl Tokens {
         needed: Right,
         name: &mut &'t str,
     ) -> Result<Option<&'t Scope>, BadToken> {
-        match self.0.is_empty() {
-            true => Ok(None),
-            false => self.find_grant(authorization, needed, name),
-        }
+        if self.0.is_empty() { Ok(None) } else { self.find_grant(authorization, needed, name) }
     }
 
     fn find_grant<'t>(

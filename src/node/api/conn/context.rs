@@ -56,10 +56,7 @@ impl Context<'_> {
     /// Returns true if the connection may start a scan now. Otherwise it waits in the queue, and is woken in its turn.
     pub(in crate::node::api) fn admit_scan(&mut self, token: Token, tenant: Tenant) -> bool {
         let (scans, core) = self.coordinator.scans();
-        let places = match scans.has_reserve_for(tenant) {
-            true => usize::MAX,
-            false => scans.places(&core),
-        };
+        let places = if scans.has_reserve_for(tenant) { usize::MAX } else { scans.places(&core) };
         self.scan_queue.admit(token, places)
     }
 

@@ -292,10 +292,7 @@ impl Responder {
     /// is true if there is memory for further input.
     pub(crate) fn flush(&mut self, context: &mut Context<'_>, stalled: bool, has_memory: bool) -> ConnAction {
         if self.output.is_empty() {
-            let written = match context.out.is_empty() {
-                true => Ok(0),
-                false => context.net.write(self.token, context.out),
-            };
+            let written = if context.out.is_empty() { Ok(0) } else { context.net.write(self.token, context.out) };
             match written {
                 Ok(written) if written == context.out.len() => {}
                 Ok(written) => self.output.tail().extend_from_slice(&context.out[written..]),

@@ -51,10 +51,7 @@ pub(in crate::node::api) fn scan_query(
     delimiter: Option<Box<Delimiter>>,
 ) -> ScanQuery {
     let [from, to] = bounds.map(|bound| bound.map(|key| key.into_owned().into()));
-    let direction = match reverse {
-        true => Direction::Reverse,
-        false => Direction::Forward,
-    };
+    let direction = if reverse { Direction::Reverse } else { Direction::Forward };
     let (writer, listing) = match delimiter {
         None => (format.writer(), None),
         Some(delimiter) => {

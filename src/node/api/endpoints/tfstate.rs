@@ -139,10 +139,7 @@ fn decide<'a>(request: &'a StateRequest, lock: &ItemResult) -> Decision<'a> {
     let unchanged_lock = |content| {
         let mut item = item(&request.lock_key, content);
         item.options.if_present = is_held;
-        item.options.condition = Some(match is_held {
-            true => Condition::Is(lock.version),
-            false => Condition::Absent,
-        });
+        item.options.condition = Some(if is_held { Condition::Is(lock.version) } else { Condition::Absent });
         item
     };
     Decision::Write(match &request.action {

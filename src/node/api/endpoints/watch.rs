@@ -184,9 +184,12 @@ impl WatchResponse {
                 Some(WatchEvent::Rows(rows, checked_at_ms)) => {
                     let mut text = Vec::with_capacity(rows.byte_len() + 80 * rows.len());
                     for row in rows.iter() {
-                        self.put(&mut text, |out| match row.entry.is_live(checked_at_ms) {
-                            true => put_line(out, row, true),
-                            false => put_deletion(out, row),
+                        self.put(&mut text, |out| {
+                            if row.entry.is_live(checked_at_ms) {
+                                put_line(out, row, true)
+                            } else {
+                                put_deletion(out, row)
+                            }
                         });
                     }
                     text

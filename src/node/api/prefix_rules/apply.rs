@@ -31,9 +31,10 @@ impl PrefixRules {
                 // An idempotency key takes effect only with a majority.
                 let is_deduplicated =
                     options.idempotency_key.is_some() && rank(node.write) >= rank(ConsistencyLevel::Quorum);
-                let choice = match options.condition.is_some() || is_deduplicated {
-                    true => write.at_least(ConsistencyLevel::Quorum),
-                    false => write,
+                let choice = if options.condition.is_some() || is_deduplicated {
+                    write.at_least(ConsistencyLevel::Quorum)
+                } else {
+                    write
                 };
                 choice.fill(&mut options.level, [rule]);
             }

@@ -370,10 +370,7 @@ fn check_write_headers(request: &Request<'_>) -> Result<(), ApiError> {
     if request.is_conditional {
         write_options::check_conditional_headers(request)?;
     }
-    match request.is_encoded {
-        true => Err(ApiError::Encoded),
-        false => Ok(()),
-    }
+    if request.is_encoded { Err(ApiError::Encoded) } else { Ok(()) }
 }
 
 const NO_KEY: &str = "missing query parameter: key";

@@ -36,9 +36,10 @@ pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
     let (keys, count, reverse) = (parse_switch(keys)?, parse_switch(count)?, parse_switch(reverse)?);
     if let Some(cursor) = present(cursor) {
         let next = Cow::Owned(scan_cursor::decode(&cursor, reverse)?);
-        match reverse {
-            false => from = Some(from.into_iter().fold(next, Ord::max)),
-            true => to = Some(to.into_iter().fold(next, Ord::min)),
+        if reverse {
+            to = Some(to.into_iter().fold(next, Ord::min));
+        } else {
+            from = Some(from.into_iter().fold(next, Ord::max));
         }
     }
     let row_format = match with_sizes(row_format(format, keys)?, sizes)? {

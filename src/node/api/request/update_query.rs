@@ -58,8 +58,9 @@ pub(super) fn expire<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
 
 /// Refuses a body, because ignoring an amount or an option in it would write something else than the client meant.
 pub(super) fn check_no_body(request: &Request<'_>) -> Result<(), BodyError> {
-    match request.body.is_empty() {
-        true => Ok(()),
-        false => Err(BodyError::new("/incr and /expire take no body; give the key and the options in the query")),
+    if request.body.is_empty() {
+        Ok(())
+    } else {
+        Err(BodyError::new("/incr and /expire take no body; give the key and the options in the query"))
     }
 }

@@ -40,10 +40,7 @@ pub(super) fn stream(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
     Ok(Op::Watch(Box::new(WatchRequest {
         keys: WatchedKeys { prefix: prefix.into(), exact },
         after: after.map(ResumeToken::parse).or(with_state.then(ResumeToken::default)),
-        mode: match Accept::names(request.fields, "text/event-stream") {
-            true => WatchMode::Events,
-            false => WatchMode::Lines,
-        },
+        mode: if Accept::names(request.fields, "text/event-stream") { WatchMode::Events } else { WatchMode::Lines },
         authorization: request.authorization.map(Box::from),
     })))
 }

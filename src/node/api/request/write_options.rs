@@ -123,9 +123,10 @@ impl WriteOptions {
     ) -> Result<WriteOptions, ApiError> {
         let condition = condition.map(|word| parse_condition(word).ok_or(ApiError::BadCondition(BAD_IF)));
         let (condition, if_present) = condition.transpose()?.unzip();
-        let (condition, any_of) = match request.is_conditional {
-            true => with_header_condition(request.fields, condition)?,
-            false => (condition, Vec::new()),
+        let (condition, any_of) = if request.is_conditional {
+            with_header_condition(request.fields, condition)?
+        } else {
+            (condition, Vec::new())
         };
         let keeps_expiry = ttl == Some(KEEP);
         let ttl = ttl.filter(|_| !keeps_expiry);
@@ -175,10 +176,7 @@ impl WriteOptions {
     /// Returns the effect of a put or a deletion with these options.
     #[inline]
     pub(super) fn put_effect(&self) -> Effect {
-        match self.keeps_expiry {
-            true => Effect::KeepExpiry,
-            false => Effect::Replace,
-        }
+        if self.keeps_expiry { Effect::KeepExpiry } else { Effect::Replace }
     }
 
     /// Returns the effect of an increment with these options. A number is `None` if it is absent, and `Some(None)` if
@@ -254,11 +252,12 @@ pub(super) fn check_conditional_headers(request: &Request<'_>) -> Result<(), Api
     if has("Content-Range") || has("If-Unmodified-Since") && !has(IF_MATCH) {
         return Err(ApiError::Conditional);
     }
-    match request.path.starts_with(BYTES_PATH) {
-        true => Ok(()),
-        false => Err(ApiError::BadCondition(
+    if request.path.starts_with(BYTES_PATH) {
+        Ok(())
+    } else {
+        Err(ApiError::BadCondition(
             "If-Match and If-None-Match hold only for writes below /kv/; /put, /delete, /incr and /expire take if=",
-        )),
+        ))
     }
 }
 
@@ -296,10 +295,12 @@ fn parse_idempotency_key(fields: &[u8], has_condition: bool) -> Result<Option<u6
     };
     let quoted = key.strip_prefix(b"\"");
     let unquoted = quoted.and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(key);
-    match has_condition {
-        false => Ok(is_valid(unquoted).then(|| KeyHash::of(unquoted).fingerprint())),
+    if !has_condition {
+        Ok(is_valid(unquoted).then(|| KeyHash::of(unquoted).fingerprint()))
+    } else if is_valid(key) || is_valid(unquoted) {
         // Members before 0.9.0 include the quotes in the hash, and they must recognise a retry too.
-        true if is_valid(key) || is_valid(unquoted) => Ok(Some(KeyHash::of(key).fingerprint())),
-        true => Err(ApiError::BadCondition("Idempotency-Key comes once, with 1 to 64 printable ASCII characters")),
+        Ok(Some(KeyHash::of(key).fingerprint()))
+    } else {
+        Err(ApiError::BadCondition("Idempotency-Key comes once, with 1 to 64 printable ASCII characters"))
     }
 }

@@ -403,10 +403,7 @@ impl Encoder {
             ("Access-Control-Max-Age", b"600"),
         ];
         let is_listed = options.frame.cors.is_some_and(access_policy::allows_reading);
-        let included = match is_listed {
-            true => &extra[..],
-            false => &extra[..1],
-        };
+        let included = if is_listed { &extra[..] } else { &extra[..1] };
         let (frame, date) = (options.frame, &self.date);
         frame.answer(out, date, Status::NoContent, ContentType::Text, included, b"");
     }

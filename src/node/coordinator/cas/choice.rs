@@ -87,10 +87,7 @@ impl Cas {
             PeerResponse::Lost => false,
             _ => true,
         };
-        match has_served {
-            true => self.successors.confirm(order, node, now),
-            false => self.successors.remove(order, node),
-        }
+        if has_served { self.successors.confirm(order, node, now) } else { self.successors.remove(order, node) }
     }
 }
 

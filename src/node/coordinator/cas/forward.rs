@@ -34,23 +34,22 @@ impl Cas {
     pub(super) fn start(&mut self, core: &mut RequestContext<'_>, reply_to: ReplyTo, cas: CasRequest) -> Option<Step> {
         let hash = core.shards.partitioner().hash(&cas.key);
         let shard = hash.shard(core.shards.owners.shards());
-        let failure = match core.shards.owns(shard) {
-            true => {
-                let replicas = core.replicas();
-                let needed = replicas.at_least_majority(cas.proposal.needed);
-                match replicas.check_quorum_alive(hash, Required::Global(needed)) {
-                    Ok(()) => return self.forward(core, reply_to, cas, 0),
-                    Err(failure) => failure,
-                }
+        let failure = if core.shards.owns(shard) {
+            let replicas = core.replicas();
+            let needed = replicas.at_least_majority(cas.proposal.needed);
+            match replicas.check_quorum_alive(hash, Required::Global(needed)) {
+                Ok(()) => return self.forward(core, reply_to, cas, 0),
+                Err(failure) => failure,
             }
-            false => match core.shards.remote_owner(shard) {
+        } else {
+            match core.shards.remote_owner(shard) {
                 Ok(owner) => {
                     let request = CoreRequest::Cas(Box::new(cas));
                     core.shards.send_request(owner, reply_to, request);
                     return None;
                 }
                 Err(failure) => failure,
-            },
+            }
         };
         self.answer(reply_to, failure_reply(cas.proposal.condition, failure))
     }

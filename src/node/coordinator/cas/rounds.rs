@@ -90,13 +90,13 @@ impl Cas {
         let ticket = self.by_key.get(&cas.key);
         if let Some(round) = ticket.and_then(|it| self.rounds.get_mut(*it)) {
             let ticket = round.ticket;
-            return match round.proposer.enqueue(waiter, cas.proposal, deadline) {
-                true if round.proposer.is_idle() => {
-                    let round = self.rounds.take(ticket)?;
-                    self.resume(core, round, Event::Done)
-                }
-                true => None,
-                false => self.answer(reply_to, failure_reply(condition, Failure::Contended)),
+            return if !round.proposer.enqueue(waiter, cas.proposal, deadline) {
+                self.answer(reply_to, failure_reply(condition, Failure::Contended))
+            } else if round.proposer.is_idle() {
+                let round = self.rounds.take(ticket)?;
+                self.resume(core, round, Event::Done)
+            } else {
+                None
             };
         }
         let mut round = Box::new(Round {

@@ -92,10 +92,7 @@ impl Scans {
     /// scans only delays further ones. Otherwise the running scans depend on their clients, the disk or other nodes,
     /// so no scan waits for them, and [`Scans::start`] refuses those above the limit.
     pub(crate) fn places(&self, core: &ScanContext<'_>) -> usize {
-        match core.shards.has_queued_pages() {
-            true => SCANS_PER_CORE_MAX.saturating_sub(self.open.len()),
-            false => usize::MAX,
-        }
+        if core.shards.has_queued_pages() { SCANS_PER_CORE_MAX.saturating_sub(self.open.len()) } else { usize::MAX }
     }
 
     /// True if the limit is reached, but a scan of this tenant would start all the same.

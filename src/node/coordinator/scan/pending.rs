@@ -73,10 +73,7 @@ impl PendingScan {
         let bytes = &core.shards.memory.scans;
         self.update_memory(bytes);
         let writes = (self.body.len() < bytes_max || self.merge.is_limited()) && self.progress != ScanProgress::Done;
-        let more = match writes {
-            true => self.merge.write_bytes_max(bytes_max),
-            false => 0,
-        };
+        let more = if writes { self.merge.write_bytes_max(bytes_max) } else { 0 };
         let is_only_scan = bytes.get() == self.accounted_bytes;
         let grows = self.accounted_bytes + more > before;
         if grows && !is_only_scan && bytes.get() + more > core.shards.memory.scan_bytes_max() {

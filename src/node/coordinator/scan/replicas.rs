@@ -218,9 +218,10 @@ fn choose_sources(
     let plan = plan.map_err(|gap| {
         let is_in_zone = |slice| members.placement.has_local_replica(slice, members.config.me);
         let are_in_zone = || slice.map_or_else(|| Slice::all().all(is_in_zone), is_in_zone);
-        match needed == Required::LocalQuorum && !are_in_zone() {
-            true => members.missing_local_replica(),
-            false => Failure::Unavailable { alive: gap.alive as u16, needed: gap.needed as u16 },
+        if needed == Required::LocalQuorum && !are_in_zone() {
+            members.missing_local_replica()
+        } else {
+            Failure::Unavailable { alive: gap.alive as u16, needed: gap.needed as u16 }
         }
     })?;
     Ok(ScanSources {

@@ -193,9 +193,10 @@ impl Transaction {
 
 impl<'a> Attempt<'a> {
     fn new(registers: &'a Registers, transaction: &'a mut Transaction, locks: Vec<usize>) -> Attempt<'a> {
-        let started_ms = match transaction.conflicts < registers.tunables.optimistic_attempts {
-            true => transaction.now_ms(registers),
-            false => transaction.arrived_ms,
+        let started_ms = if transaction.conflicts < registers.tunables.optimistic_attempts {
+            transaction.now_ms(registers)
+        } else {
+            transaction.arrived_ms
         };
         let another = || registers.records.take(|| registers.rt.entropy());
         Attempt {
@@ -374,14 +375,12 @@ impl<'a> Attempt<'a> {
     /// Fails if a key could have been created, deleted and purged since the attempt began. Validation would miss that,
     /// unless the key is locked.
     fn check_duration(&self) -> Result<(), Stop> {
-        let limit = match self.locks.len() == self.transaction.items.len() {
-            true => TRANSACTION_ATTEMPT_MAX.max(self.registers.timeout),
-            false => TRANSACTION_ATTEMPT_MAX,
+        let limit = if self.locks.len() == self.transaction.items.len() {
+            TRANSACTION_ATTEMPT_MAX.max(self.registers.timeout)
+        } else {
+            TRANSACTION_ATTEMPT_MAX
         };
-        match self.registers.rt.now().since(self.began) < limit {
-            true => Ok(()),
-            false => Err(CONFLICT),
-        }
+        if self.registers.rt.now().since(self.began) < limit { Ok(()) } else { Err(CONFLICT) }
     }
 }
 
@@ -389,10 +388,7 @@ impl<'a> Attempt<'a> {
 fn count_read(total: &mut usize, item: &Item, row: &CurrentRow<'_>) -> Result<usize, Stop> {
     let value = row.value().filter(|_| item.write.is_none()).unwrap_or_default();
     *total += value.len();
-    match *total <= TRANSACTION_READ_BYTES_MAX {
-        true => Ok(value.len()),
-        false => Err(Stop::Declined(Declined::ReadsTooLarge)),
-    }
+    if *total <= TRANSACTION_READ_BYTES_MAX { Ok(value.len()) } else { Err(Stop::Declined(Declined::ReadsTooLarge)) }
 }
 
 fn rejected(item: usize) -> impl FnOnce(Rejection) -> Stop {

@@ -72,10 +72,7 @@ impl Transactions {
 
     /// Ready when a task has work for the coordinator.
     pub(super) fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
-        match self.is_busy() {
-            true => self.registers.calls.poll_any(cx),
-            false => Poll::Pending,
-        }
+        if self.is_busy() { self.registers.calls.poll_any(cx) } else { Poll::Pending }
     }
 
     pub(super) fn wake_at(&self, shards: &Shards) -> Option<Instant> {
@@ -181,9 +178,12 @@ impl Coordinator {
         }
         self.transactions.spawn(
             async move |it| recovery::injected_bug_ignores(it, id).await,
-            move |coordinator, is_ignored| match is_ignored {
-                true => coordinator.reply(client, Reply::Got(Ok(row))),
-                false => coordinator.start_cas(client, read),
+            move |coordinator, is_ignored| {
+                if is_ignored {
+                    coordinator.reply(client, Reply::Got(Ok(row)))
+                } else {
+                    coordinator.start_cas(client, read)
+                }
             },
         );
     }

@@ -240,9 +240,10 @@ impl Peers {
     /// Closes a link after a read error. A TLS failure during the handshake, such as a bad certificate or missing TLS,
     /// is treated as a mismatch because it does not go away by itself.
     pub(super) fn on_read_error(&mut self, net: &mut Net, link_id: LinkId, error: &io::Error) {
-        match is_tls_failure(error) && !self.link(link_id).is_open() {
-            true => self.on_mismatch(net, link_id, &error.to_string()),
-            false => self.drop_link(net, link_id, &error.to_string()),
+        if is_tls_failure(error) && !self.link(link_id).is_open() {
+            self.on_mismatch(net, link_id, &error.to_string())
+        } else {
+            self.drop_link(net, link_id, &error.to_string())
         }
     }
 

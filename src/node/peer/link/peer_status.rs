@@ -27,10 +27,7 @@ impl Peers {
         if node == self.config.me {
             return PeerState::Up;
         }
-        match self.is_linked(node) {
-            true => self.detector.state(node),
-            false => PeerState::Down,
-        }
+        if self.is_linked(node) { self.detector.state(node) } else { PeerState::Down }
     }
 
     /// True if the last handshake with the peer failed because the two nodes disagree about the cluster.
@@ -155,10 +152,7 @@ impl Peers {
         now: Instant,
     ) -> (PeerState, Option<&'a Slices>) {
         let peer = &self.peers[node.index()];
-        let missing_slices = match node == self.config.me {
-            true => missing_locally,
-            false => peer.missing_slices.as_deref(),
-        };
+        let missing_slices = if node == self.config.me { missing_locally } else { peer.missing_slices.as_deref() };
         match self.state(node) {
             PeerState::Up if peer.avoid_scans_until > now => (PeerState::Suspect, missing_slices),
             state => (state, missing_slices),

@@ -146,10 +146,12 @@ impl Membership {
     /// [`NodeId`] whether that node may be chosen.
     pub(crate) fn plan_watch(&mut self, usable: &[bool]) -> Result<Vec<NodeSlices>, NoScanPlan> {
         let candidates = self.peers.scan_candidates(self.bootstrap.incomplete_slices()).zip(usable);
-        let candidates = candidates.map(|((state, missing_slices), is_usable)| match is_usable {
-            true => (state, missing_slices),
-            false => (PeerState::Down, missing_slices),
-        });
+        let candidates =
+            candidates.map(
+                |((state, missing_slices), is_usable)| {
+                    if is_usable { (state, missing_slices) } else { (PeerState::Down, missing_slices) }
+                },
+            );
         self.scan_planners[0].set_distances(self.peers.latencies.distances());
         Ok(self.scan_planners[0].plan(1, candidates)?.to_vec())
     }
@@ -179,9 +181,10 @@ impl Membership {
         let mut is_local_incomplete = false;
         for target in &mut out[..count] {
             if self.is_incomplete(slice, target.node) {
-                match target.node == self.config.me {
-                    true => is_local_incomplete = true,
-                    false => target.state = PeerState::Down,
+                if target.node == self.config.me {
+                    is_local_incomplete = true;
+                } else {
+                    target.state = PeerState::Down;
                 }
             }
         }
@@ -192,9 +195,10 @@ impl Membership {
     /// is known to have any, but some core has not reported yet.
     fn has_dirty_slices_for(&self, node: NodeId) -> Option<bool> {
         let reported = |view: &ClusterView| view.has_dirty_slices.get(node.index()).copied();
-        match self.views.iter().any(|view| reported(view) == Some(true)) {
-            true => Some(true),
-            false => self.views.iter().all(|view| reported(view).is_some()).then_some(false),
+        if self.views.iter().any(|view| reported(view) == Some(true)) {
+            Some(true)
+        } else {
+            self.views.iter().all(|view| reported(view).is_some()).then_some(false)
         }
     }
 

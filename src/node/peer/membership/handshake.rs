@@ -81,10 +81,7 @@ impl Membership {
     /// reports the sender's, because it adopts that once the sender is authenticated.
     fn partitioner_for(&self, theirs: Partitioner) -> Partitioner {
         let own = self.peers.partitioner();
-        match self.peers.member_table.role == Role::Waiting && !own.has_groups() {
-            true => theirs,
-            false => own,
-        }
+        if self.peers.member_table.role == Role::Waiting && !own.has_groups() { theirs } else { own }
     }
 
     /// Checks whether the connecting node, which is in `epoch`, may open a link.

@@ -145,13 +145,12 @@ impl MembersFile {
             identities.learn(&name, node);
         }
 
-        let before = match json.topology.is_empty() {
-            true => None,
-            false => {
-                let topology = Topology::of_fields(&json.topology);
-                let topology = topology.ok_or_else(|| InvalidFile::damaged("the topology is invalid"))?;
-                Some((topology, json.me))
-            }
+        let before = if json.topology.is_empty() {
+            None
+        } else {
+            let topology = Topology::of_fields(&json.topology);
+            let topology = topology.ok_or_else(|| InvalidFile::damaged("the topology is invalid"))?;
+            Some((topology, json.me))
         };
         Ok(MembersFile {
             identities,

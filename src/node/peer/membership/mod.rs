@@ -333,9 +333,10 @@ impl Membership {
     /// Returns the slices that must be sent in full to a member after this start, because it has a new data directory
     /// or because the member list has changed. `has_rows` says whether there are any rows to send.
     pub(crate) fn slices_to_send_in_full(&self, node: NodeId, has_rows: bool) -> Slices {
-        let mut slices = match self.config.accept.contains(&node) && self.placement.number == 0 {
-            true => self.shared_slices(node),
-            false => Slices::NONE,
+        let mut slices = if self.config.accept.contains(&node) && self.placement.number == 0 {
+            self.shared_slices(node)
+        } else {
+            Slices::NONE
         };
         if has_rows && let Some(rebalanced_slices) = self.rebalanced_slices.get(node.index()) {
             slices.union(rebalanced_slices);

@@ -56,10 +56,7 @@ impl Membership {
             let me = now.0.members()[self.config.me.index()].clone();
             Some((Topology::new(vec![me], 1, 1).ok()?, self.own_name()))
         };
-        let before = stored.last_start.or_else(|| match was_met {
-            true => Some(now.clone()),
-            false => alone(),
-        });
+        let before = stored.last_start.or_else(|| if was_met { Some(now.clone()) } else { alone() });
         let mut to_send = vec![Slices::NONE; now.0.members().len()];
         if let Some(before) = before.filter(|_| !is_decided) {
             if before != now {

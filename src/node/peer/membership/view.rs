@@ -29,10 +29,7 @@ impl Membership {
             let node = self.peers.member_table.find(name)?;
             Some((node, core))
         });
-        let mut users: Vec<_> = match self.peers.is_past_startup() {
-            true => Vec::new(),
-            false => users.collect(),
-        };
+        let mut users: Vec<_> = if self.peers.is_past_startup() { Vec::new() } else { users.collect() };
         users.sort_unstable();
         users.dedup();
         let view = ClusterView { has_dirty_slices, linked_cores: users, ..self.core_view() };

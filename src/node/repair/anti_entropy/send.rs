@@ -49,9 +49,10 @@ impl ReplicaRepair {
             omits_dead_rows: false,
         };
         let needs_blobs = missing.rows.iter().any(|row| may_lack_value(&row.entry));
-        match needs_blobs {
-            true => self.read_blobs(shards, members, job, missing),
-            false => self.write_rows(shards, members, job, missing),
+        if needs_blobs {
+            self.read_blobs(shards, members, job, missing)
+        } else {
+            self.write_rows(shards, members, job, missing)
         }
     }
 

@@ -63,10 +63,7 @@ impl ReplicaRepair {
         }
         for (node_index, target) in hints.targets.iter_mut().enumerate() {
             let node = NodeId(node_index as u16);
-            let slices = match node == members.config.me {
-                true => Slices::NONE,
-                false => members.shared_slices(node),
-            };
+            let slices = if node == members.config.me { Slices::NONE } else { members.shared_slices(node) };
             target.state.on_log_lost(&slices);
             target.unsaved = true;
         }

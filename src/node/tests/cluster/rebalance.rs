@@ -55,10 +55,11 @@ fn a_bootstrapping_member_lets_other_replicas_serve_its_reads() {
                 let found = assert_no_false_not_found(&cluster, B, round);
                 alone += u32::from(found < 20);
                 for node in [A, C] {
-                    match cluster.file(node, "MEMBERS").contains(&uuid(201)) {
-                        true => cluster.boot(node),
+                    if cluster.file(node, "MEMBERS").contains(&uuid(201)) {
+                        cluster.boot(node)
+                    } else {
                         // The `-accept-member` flag stays until the new disk's identity is stored.
-                        false => cluster.boot_accepting(node, B),
+                        cluster.boot_accepting(node, B)
                     }
                 }
             }

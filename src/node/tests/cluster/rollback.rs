@@ -21,10 +21,7 @@ fn take_stale_snapshot(cluster: &TestCluster, is_running: bool) -> Files {
     let all = format!("w={}", cluster.replication_factor);
     fill(cluster, A, &all, KEYS);
     cluster.world.run_for(DETECTED_AFTER);
-    let old = match is_running {
-        true => cluster.snapshot(C),
-        false => cluster.stop_and_snapshot(C),
-    };
+    let old = if is_running { cluster.snapshot(C) } else { cluster.stop_and_snapshot(C) };
     if !is_running {
         cluster.boot(C);
         cluster.wait_for_health(A, "\"status\":\"ok\"");

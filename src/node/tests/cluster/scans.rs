@@ -20,9 +20,8 @@ fn key(number: usize) -> String {
 
 /// Writes or deletes keys through A, with the given W.
 fn write(cluster: &TestCluster, numbers: impl Iterator<Item = usize>, deletes: bool, w: u16) {
-    let item = |number| match deletes {
-        true => json!({"key": key(number), "delete": true}),
-        false => json!({"key": key(number), "value": "v"}),
+    let item = |number| {
+        if deletes { json!({"key": key(number), "delete": true}) } else { json!({"key": key(number), "value": "v"}) }
     };
     write_items(cluster, &numbers.map(item).collect::<Vec<_>>(), w);
 }

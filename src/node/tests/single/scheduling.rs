@@ -95,9 +95,10 @@ fn scans_with_a_small_limit_overtake_long_scans() {
         node.client(async |reader: &mut Client| {
             let mut clients = connect_and_pause(&node, BULK_CLIENTS).await;
             for (at, client) in clients.iter_mut().enumerate() {
-                let requests = match at % 5 < 2 {
-                    true => get("/scan?prefix=z&limit=1") + &put("last", "short"),
-                    false => get("/scan?prefix=z") + &put("last", "long"),
+                let requests = if at % 5 < 2 {
+                    get("/scan?prefix=z&limit=1") + &put("last", "short")
+                } else {
+                    get("/scan?prefix=z") + &put("last", "long")
                 };
                 client.send(requests.as_bytes()).await;
             }

@@ -332,9 +332,10 @@ impl Inner {
         loop {
             let Completion { ticket, is_flush, result } = self.driver.next_completion()?;
             let transfer = self.transfers.get_mut(ticket).expect("it is in the kernel");
-            match is_flush {
-                false => transfer.moved = Some(result),
-                true => transfer.flushed = Some(result),
+            if is_flush {
+                transfer.flushed = Some(result);
+            } else {
+                transfer.moved = Some(result);
             }
             if transfer.result().is_some() {
                 self.lanes[transfer.operation.lane()].in_kernel -= 1;

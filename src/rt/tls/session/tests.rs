@@ -41,9 +41,10 @@ fn node(years: [i32; 2], is_self_signed: bool) -> Tls {
     let mut ca = own.clone();
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authority = ca.self_signed(&ca_key).unwrap();
-    let (shown, key) = match is_self_signed {
-        true => (authority.clone(), ca_key),
-        false => (own.signed_by(&key, &Issuer::new(ca, ca_key)).unwrap(), key),
+    let (shown, key) = if is_self_signed {
+        (authority.clone(), ca_key)
+    } else {
+        (own.signed_by(&key, &Issuer::new(ca, ca_key)).unwrap(), key)
     };
     let [shown, authority] = [shown, authority].map(|it| Certificates::parse(&it.pem()).unwrap());
     let key = Key::parse(&key.serialize_pem()).unwrap();

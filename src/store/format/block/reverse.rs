@@ -45,9 +45,10 @@ impl PrecedingEntries {
         self.restart = restart;
         self.entries.clear();
         self.keys.clear();
-        let end = match restart + 1 < cursor.block.restarts {
-            true => cursor.block.restart(restart + 1),
-            false => cursor.block.entries_end(),
+        let end = if restart + 1 < cursor.block.restarts {
+            cursor.block.restart(restart + 1)
+        } else {
+            cursor.block.entries_end()
         };
         cursor.rewind(cursor.block.restart(restart));
         while cursor.next < end

@@ -72,9 +72,10 @@ impl TestShard {
                 if round > 0 && rng.u8(..100) < kept_percent {
                     continue;
                 }
-                let bytes = match rng.u8(..8) < [7, 3, 1][round] {
-                    true => rng.usize(VALUE_BYTES..2 * VALUE_BYTES - 100),
-                    false => rng.usize(..200),
+                let bytes = if rng.u8(..8) < [7, 3, 1][round] {
+                    rng.usize(VALUE_BYTES..2 * VALUE_BYTES - 100)
+                } else {
+                    rng.usize(..200)
                 };
                 let ends_ms = (rng.u8(..8) == 0).then(|| self.store.rt.wall_ms() + 1000);
                 let entry = self.next_entry(bytes, Metadata { ends_ms, ..Metadata::default() });

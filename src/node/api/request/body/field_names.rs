@@ -112,10 +112,7 @@ impl Misspellings {
 
     /// The error text for a required field that is absent.
     pub(super) fn absent(self, text: &str) -> String {
-        match self.is_capital {
-            true => format!("{text}; {LOWER_CASE}"),
-            false => text.to_owned(),
-        }
+        if self.is_capital { format!("{text}; {LOWER_CASE}") } else { text.to_owned() }
     }
 
     /// Refuses a misspelling of one of the `known` fields, and names the right field.

@@ -71,12 +71,11 @@ impl<'a> RawItem<'a> {
         let has_value = !matches!(self.value, Value::Absent | Value::Null);
         let has_content = has_value || matches!(self.base64, Value::Text(_));
         self.raw_options.deletes |= self.raw_options.is_deleted && !has_content;
-        let (required, optional) = match self.raw_options.deletes {
-            true => {
-                self.raw_options.ends = Value::Absent;
-                (&["key"][..], field_names::DELETE_FIELDS)
-            }
-            false => (&["key", "value"][..], field_names::VALUE_FIELDS),
+        let (required, optional) = if self.raw_options.deletes {
+            self.raw_options.ends = Value::Absent;
+            (&["key"][..], field_names::DELETE_FIELDS)
+        } else {
+            (&["key", "value"][..], field_names::VALUE_FIELDS)
         };
         let misspellings = self.raw_options.misspellings;
         let check = |known| misspellings.check(known).map_err(|bad| FieldError { field: "", bad });

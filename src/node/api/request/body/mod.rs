@@ -101,9 +101,10 @@ pub(super) fn parse_delete_options(body: &[u8], may_be_value: bool) -> Result<Wr
         return Ok(WriteOptions::default());
     }
     let RawItem { raw_options, .. } = object(body, r#"{"if":...}"#)?;
-    let (w, known) = match may_be_value {
-        true => (Value::Absent, &["consistency", "if"][..]),
-        false => (raw_options.w, field_names::DELETE_FIELDS),
+    let (w, known) = if may_be_value {
+        (Value::Absent, &["consistency", "if"][..])
+    } else {
+        (raw_options.w, field_names::DELETE_FIELDS)
     };
     let honoured = RawOptions {
         condition: raw_options.condition,

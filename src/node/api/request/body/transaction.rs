@@ -66,9 +66,10 @@ fn too_large(text: String) -> BodyError {
 /// Returns the error for a field that is not among the `known` ones, or that has appeared before.
 fn bad_field(name: &str, known: &[&str]) -> BodyError {
     let shown: String = name.chars().take(64).collect();
-    BodyError::new(match known.contains(&name) {
-        true => format!("duplicate field: {name}"),
-        false => format!("unknown field {shown:?}; known here: {}", known.join(", ")),
+    BodyError::new(if known.contains(&name) {
+        format!("duplicate field: {name}")
+    } else {
+        format!("unknown field {shown:?}; known here: {}", known.join(", "))
     })
 }
 
