@@ -46,7 +46,8 @@ fn filters(keys: &[String], absent: &[String], order: &[usize]) {
         let hash = |&i: &usize| KeyHash::of(keys[i].as_bytes());
         order.iter().map(hash).collect()
     };
-    let (present, missing) = (hashes(keys), hashes(absent));
+    let present = hashes(keys);
+    let missing = hashes(absent);
     let mut filter = Filter::new(BloomSize::new(10), KEYS);
     measure("filter: insert", &present, |&hash| filter.insert(hash));
     measure("filter: key is there", &present, |&hash| {

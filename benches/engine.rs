@@ -354,7 +354,9 @@ impl Bench<'_> {
     /// Prints a line about `work`, whose measured steps do `each` operations.
     async fn meter(&self, phase: &str, each: u64, work: impl AsyncFnOnce(&mut Meter)) {
         let mut meter = Meter(Histogram::new_with_max(3_600_000_000_000, 3).expect("an hour in three digits"));
-        let (started, cpu, io) = (self.rt.now(), self.rt.usage(self.dir).cpu, disk_bytes());
+        let started = self.rt.now();
+        let cpu = self.rt.usage(self.dir).cpu;
+        let io = disk_bytes();
         work(&mut meter).await;
         let operations = (meter.0.len() * each).max(1) as f64;
         let seconds = self.rt.now().since(started).as_secs_f64();

@@ -34,7 +34,8 @@ fn main() {
         let before = cpu_time();
         let began = Instant::now();
         let trips = round_trips(&[requester_cpu, responder_cpu], in_flight);
-        let (wall, cpu) = (began.elapsed(), cpu_time() - before);
+        let wall = began.elapsed();
+        let cpu = cpu_time() - before;
         println!(
             "{in_flight:>9}   {:>13.0}   {:>10.2}",
             trips as f64 / wall.as_secs_f64(),
@@ -66,7 +67,8 @@ fn round_trips(cpus: &[usize], in_flight: u64) -> u64 {
 
 async fn run_requester(rt: &Rt, mut port: Port<Message>, in_flight: u64) -> std::io::Result<u64> {
     let mut net = rt.net(&[])?;
-    let (mut arrived, mut trips) = (Vec::new(), 0);
+    let mut arrived = Vec::new();
+    let mut trips = 0;
     for message in 0..in_flight {
         port.send(1, message);
     }

@@ -86,7 +86,8 @@ fn key_of(n: u64) -> String {
 }
 
 async fn measure(what: &str, store: &Store, rng: &mut fastrand::Rng) {
-    let (mut pages, mut merges) = (Vec::new(), Vec::new());
+    let mut pages = Vec::new();
+    let mut merges = Vec::new();
     for _ in 0..SAMPLES {
         let ranges: Vec<ScanRange> = (0..SCANS_PER_SAMPLE)
             .map(|_| ScanRange {

@@ -84,7 +84,9 @@ async fn round(rt: &Rt, dir: &Path, waiters: u64) -> io::Result<()> {
     let began = rt.now();
     let released = Rc::new(Cell::new(0));
     {
-        let (rt, wal, released) = (rt.clone(), Rc::clone(&wal), Rc::clone(&released));
+        let rt = rt.clone();
+        let wal = Rc::clone(&wal);
+        let released = Rc::clone(&released);
         rt.clone().spawn(async move {
             while rt.now().since(began) < ROUND {
                 rt.sleep(Duration::from_millis(100)).await;
@@ -93,7 +95,8 @@ async fn round(rt: &Rt, dir: &Path, waiters: u64) -> io::Result<()> {
             wal.close();
         });
     }
-    let (mut groups, mut records) = (0.0, 0.0);
+    let mut groups = 0.0;
+    let mut records = 0.0;
     let outcome = Rc::clone(&wal).run(
         |group| {
             groups += 1.0;

@@ -39,7 +39,8 @@ fn assert_script_passes(name: &str, settings: &[(&str, &str)]) {
         return;
     }
     let run = script(name, settings).output().expect("timeout is there");
-    let (out, errors) = (String::from_utf8_lossy(&run.stdout), String::from_utf8_lossy(&run.stderr));
+    let out = String::from_utf8_lossy(&run.stdout);
+    let errors = String::from_utf8_lossy(&run.stderr);
     assert!(run.status.success(), "{}\n{out}\n{errors}", run.status);
     assert!(out.ends_with(" passed, 0 failed\n"), "{out}\n{errors}");
     assert!(out.contains("\nPASS  "), "{out}");

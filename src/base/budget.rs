@@ -180,7 +180,8 @@ mod tests {
     fn reservations_are_granted_in_order_of_arrival() {
         let mut queue = WaitQueue::new(100);
         assert!(queue.take(40) && queue.take(35) && !queue.take(1), "a quarter is left");
-        let (large, small) = (queue.wait(60), queue.wait(5));
+        let large = queue.wait(60);
+        let small = queue.wait(5);
         assert_eq!(queue.grant_next(), None);
         queue.release(40);
         assert_eq!(queue.grant_next(), None, "the small one does not overtake");
@@ -195,7 +196,8 @@ mod tests {
         let mut queue = WaitQueue::new(100);
         queue.add_unreserved(90);
         assert!(queue.take(500) && !queue.extend(1) && !queue.take(1));
-        let (cancelled, next) = (queue.wait(10), queue.wait(10));
+        let cancelled = queue.wait(10);
+        let next = queue.wait(10);
         queue.leave(cancelled);
         queue.release(500);
         assert_eq!((queue.grant_next(), queue.grant_next()), (Some(next), None));

@@ -116,7 +116,8 @@ impl Metadata {
             intent.put(&mut bytes);
         }
         bytes.extend_from_slice(value);
-        let (value, text) = (bytes.into(), false);
+        let value = bytes.into();
+        let text = false;
         let state = OwnedState::Live { value, text };
         OwnedEntry { version, state }
     }
@@ -126,7 +127,8 @@ impl Metadata {
         let mut cursor = Cursor::new(stored);
         let flags = cursor.u8()?;
         let mut number = |flag: u8| (flags & flag != 0).then(|| cursor.u64()).transpose();
-        let (ends_ms, mark) = (number(EXPIRY)?, number(IDEMPOTENCY_HASH)?);
+        let ends_ms = number(EXPIRY)?;
+        let mark = number(IDEMPOTENCY_HASH)?;
         let lineage = match flags & LINEAGE {
             0 => None,
             _ => Some(Lineage { first: cursor.version()?, base: cursor.version()? }),

@@ -86,7 +86,9 @@ pub fn show_duration(duration: Duration) -> String {
         1_000_000_000..60_000_000_000 => decimal(nanos, 1_000_000_000, "s"),
         _ => {
             let seconds = nanos / 1_000_000_000;
-            let (hours, minutes, seconds) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
+            let hours = seconds / 3600;
+            let minutes = seconds / 60 % 60;
+            let seconds = seconds % 60;
             if hours > 0 { format!("{hours}h{minutes}m{seconds}s") } else { format!("{minutes}m{seconds}s") }
         }
     }

@@ -73,7 +73,8 @@ impl CasWorkload {
 
     #[must_use]
     pub fn request(&self, op: &CasOp) -> Request {
-        let (operation, level) = (op.operation.clone(), ConsistencyLevel::Quorum);
+        let operation = op.operation.clone();
+        let level = ConsistencyLevel::Quorum;
         let mut request = ClientRequest { ask: operation, level }.request(&self.encoding);
         if let Some(Change { condition, ttl, .. }) = op.write {
             request.target.extend(condition.map(|condition| format!("&if={condition}")));

@@ -199,7 +199,8 @@ mod tests {
 
     #[test]
     fn stale_reads_are_detected() {
-        let (put, again) = (Operation::Put { key: 3, value: 1 }, Operation::Put { key: 3, value: 2 });
+        let put = Operation::Put { key: 3, value: 1 };
+        let again = Operation::Put { key: 3, value: 2 };
         let [one, two] = [1, 2].map(|value| value_text(value, VALUE_BYTES_MAX));
         let writes = [(put, 1_000, 2_000, http_reply(200, 5, "OK")), (again, 3_000, 4_000, http_reply(200, 6, "OK"))];
         let with = |last: (Operation, u64, u64, Reply)| check_history(&[&writes[..], &[last]].concat());

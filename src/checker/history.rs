@@ -239,7 +239,8 @@ impl<'h> Register<'h> {
             (0..).zip(&self.states).filter_map(|(at, state)| Some((state.version?, at))).collect();
         known.sort_unstable();
         for pair in known.windows(2) {
-            let ((older, a), (newer, b)) = (pair[0], pair[1]);
+            let (older, a) = pair[0];
+            let (newer, b) = pair[1];
             if older == newer {
                 let (a, b) = (self.name(a), self.name(b));
                 return Err(format!("one version for two writes: {a} and {b}"));

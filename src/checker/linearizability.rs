@@ -120,7 +120,8 @@ impl<'c> KeyHistory<'c> {
             CallResult::Saw(value, version) => Some((value?, version)),
             _ => None,
         });
-        let (read, mut unversioned): (BTreeMap<u64, Version>, _) = (read.collect(), Vec::new());
+        let read: BTreeMap<u64, Version> = read.collect();
+        let mut unversioned = Vec::new();
         for &call in calls {
             let version = match call.told {
                 CallResult::Wrote(Outcome::Acked(Some(version))) => Some(version),

@@ -147,7 +147,8 @@ impl AntiEntropy {
                 self.jobs = jobs.into();
             }
             Event::Done { upto } => {
-                (self.failures, self.busy) = (0, 0);
+                self.failures = 0;
+                self.busy = 0;
                 self.after = upto;
                 if self.after.is_none() {
                     self.jobs.pop_front();
@@ -242,7 +243,8 @@ mod tests {
         let mut now = Instant(0) + FIRST_AFTER;
         let mut anti_entropy = AntiEntropy::new(Instant(0), INTERVAL);
         assert_eq!(anti_entropy.on(now, Event::Tick), Step::Plan);
-        let (jobs, is_complete) = (vec![job(0, 1)], true);
+        let jobs = vec![job(0, 1)];
+        let is_complete = true;
         let page = anti_entropy.on(now, Event::Planned { jobs, whole: is_complete });
         for _ in 1..BUSY_PER_FAILURE {
             assert!(anti_entropy.retry_when_less_busy(now));

@@ -242,7 +242,8 @@ impl Planner<'_> {
 
     /// Checks that the nodes that leave are members, and that the nodes that join are not.
     fn check_names(&self) -> Result<(), ChangeError> {
-        let (current, request) = (self.current, self.request);
+        let current = self.current;
+        let request = self.request;
         if let Some(name) =
             request.remove.iter().chain(request.replace.keys()).find(|name| current.member(name).is_none())
         {
@@ -258,8 +259,10 @@ impl Planner<'_> {
     /// Builds the joint epoch for the request.
     fn joint_epoch(&self) -> Result<Epoch, ChangeError> {
         self.check_names()?;
-        let (current, request) = (self.current, self.request);
-        let (mut next, mut last_number) = (current.list.clone(), current.last_number);
+        let current = self.current;
+        let request = self.request;
+        let mut next = current.list.clone();
+        let mut last_number = current.last_number;
         next.seats.retain(|config| !request.drops(&config.name));
         let replacements = request.replace.iter().map(|(old, new)| (new, current.member(old)));
         for (name, before) in replacements.chain(request.add.iter().map(|name| (name, None))) {
@@ -375,7 +378,8 @@ impl Planner<'_> {
         }
         let slices_owned = placement.ring.load().slices;
         let transfers = placement.transfers().into_iter().map(|it| {
-            let (from, slices) = (names[it.from.index()], it.slices.len());
+            let from = names[it.from.index()];
+            let slices = it.slices.len();
             let Some(report) = self.member(from) else {
                 return refused(format!(
                     "{from} is down and may have writes that no other has. Start it or, if its disk is gone for good, \
@@ -419,7 +423,8 @@ impl Planner<'_> {
             let (slices, bytes) = incoming.fold((0, 0), |sum, it| (sum.0 + it.slices as u64, sum.1 + it.bytes));
             let bytes = bytes / slices.max(1) * gained.len() as u64;
             if let Some(free) = report.free_bytes.filter(|free| *free < bytes && !self.request.force) {
-                let (free, bytes) = (show_bytes(free), show_bytes(bytes));
+                let free = show_bytes(free);
+                let bytes = show_bytes(bytes);
                 return refused(format!("{name} has {free} free and would get {bytes}; use -force to proceed anyway"));
             }
         }

@@ -174,7 +174,8 @@ impl SkewDetector {
         self.events.clear();
         let ours = lead_ms(now, wall_ms);
         self.ours_ms = ours;
-        let (mut offsets, mut zone_peers) = (vec![0], Vec::new());
+        let mut offsets = vec![0];
+        let mut zone_peers = Vec::new();
         for (index, slot) in self.samples.iter_mut().enumerate() {
             let Some(sample) = slot.filter(|sample| now.since(sample.at) < SAMPLE_LIFETIME) else {
                 *slot = None;

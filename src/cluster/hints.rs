@@ -390,7 +390,8 @@ impl Handoff {
             self.in_flight = Some(InFlight::Page);
             Step::Page { bytes_max }
         } else {
-            let (added, added_bytes) = (None, 0);
+            let added = None;
+            let added_bytes = 0;
             self.in_flight = Some(InFlight::Batch { added, added_bytes });
             Step::Replay { bytes_max }
         }

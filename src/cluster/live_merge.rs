@@ -122,7 +122,8 @@ impl LiveMerge {
 
     pub(crate) fn next_page_request(&mut self) -> Option<PageWanted> {
         let (at, after) = self.merge.next_page_request()?;
-        let (stream, disagreements) = (&mut self.streams[at], self.merge.disagreements());
+        let stream = &mut self.streams[at];
+        let disagreements = self.merge.disagreements();
         stream.wants_tombstones &= stream.disagreements.replace(disagreements) != Some(disagreements);
         Some(PageWanted { stream: at, after, with_tombstones: stream.wants_tombstones })
     }
@@ -170,7 +171,8 @@ impl LiveMerge {
 
     /// Returns true if a stream may have omitted a newer row of the key that the merge has just reached.
     fn is_disputed(&self, covers: impl Fn(usize, PlacementHash) -> bool) -> bool {
-        let (row, mut hash) = (self.merge.last_row(), None);
+        let row = self.merge.last_row();
+        let mut hash = None;
         let may_have_omitted = |&at: &usize| {
             let omitted = self.streams[at].omitted.as_ref();
             omitted.is_some_and(|omitted| omitted.contains(row.key, self.direction))

@@ -439,7 +439,8 @@ impl Stream {
     /// Stores a requested page. At most one row of the previous page is left at this point.
     fn take_page(&mut self, rows: Rows) {
         if self.rows_left() == 0 {
-            (self.page, self.at) = (rows, 0);
+            self.page = rows;
+            self.at = 0;
         } else {
             assert!(self.following.is_empty(), "no page is asked for twice");
             self.following = rows;

@@ -260,8 +260,8 @@ mod tests {
         for (configured_for, w, r) in all().flat_map(|n| (1..=n).flat_map(move |w| (1..=n).map(move |r| (n, w, r)))) {
             assert_eq!(scale_quorums((w, r), configured_for, configured_for), (w, r));
             for (n, most) in all().flat_map(|n| (n..=REPLICAS_MAX as u16).map(move |most| (n, most))) {
-                let (stable, joint) =
-                    (scale_quorums((w, r), configured_for, n), scale_quorums((w, r), configured_for, most));
+                let stable = scale_quorums((w, r), configured_for, n);
+                let joint = scale_quorums((w, r), configured_for, most);
                 let scaled = |count| RequiredAcks { count, of: most }.scaled(n);
                 for (write, read) in
                     [stable.0, scaled(joint.0)].into_iter().flat_map(|w| [(w, stable.1), (w, scaled(joint.1))])

@@ -278,7 +278,8 @@ impl Read {
         let Some(at) = self.repairs.iter().position(|it| it.0 == replica) else {
             return;
         };
-        let ((_, sent), holds) = (self.repairs.swap_remove(at), self.digests.of(replica));
+        let (_, sent) = self.repairs.swap_remove(at);
+        let holds = self.digests.of(replica);
         if !done {
             self.repair_failed |= replica;
         } else if holds.is_none_or(|holds| holds.version <= sent.version) {
@@ -349,7 +350,8 @@ impl Read {
             while self.request(RequestKind::Full, out) {}
             // If no replica has a row, the version that the client saw was a tombstone, which all replicas have since
             // purged. The replicas of other zones must have replied too, although they may be outside the quorum.
-            let (all, replied) = (self.quorum.with(|n| n), self.counted_replies());
+            let all = self.quorum.with(|n| n);
+            let replied = self.counted_replies();
             let is_purged =
                 self.reached_version() == Version::ZERO && all.is_met(replied) && replied == self.targets.all;
             return match (self.reading != 0, is_purged) {

@@ -92,10 +92,13 @@ mod tests {
             (&["b", "c", "d", "e", "f"], 2),
             (&["c", "x", "y"], 2),
         ];
-        let (mut sent, mut left) = (0, 0);
+        let mut sent = 0;
+        let mut left = 0;
         for (from, to) in lists.iter().flat_map(|from| lists.map(|to| (*from, to))) {
-            let (before, now) = (topology(from.0, from.1), topology(to.0, to.1));
-            let (old, ring) = (Ring::new(&before), Ring::new(&now));
+            let before = topology(from.0, from.1);
+            let now = topology(to.0, to.1);
+            let old = Ring::new(&before);
+            let ring = Ring::new(&now);
             let is_replica = |topology: &Topology, ring: &Ring, slice, name: &str| {
                 let node = topology.find(name);
                 node.is_some_and(|node| ring.is_replica(slice, node))

@@ -78,7 +78,8 @@ impl ReverseSearch {
             let descending = rows.iter().rev();
             found = descending.filter(|row| !self.is_to_done || row.key != self.to).collect();
             self.misses = if found.is_empty() { self.misses + 1 } else { 0 };
-            (self.to, self.is_to_done) = (std::mem::take(&mut self.from), true);
+            self.to = std::mem::take(&mut self.from);
+            self.is_to_done = true;
         }
         let Some(below) = self.truncated.pop() else {
             return Ok(Some((found, None)));
@@ -174,7 +175,9 @@ mod tests {
         const LETTERS: [char; 8] = ['\0', '\u{1}', '0', '9', 'a', 'b', 'é', char::MAX];
         for seed in 0..1000 {
             let mut rng = fastrand::Rng::with_seed(seed);
-            let (count, limit, page_max) = (rng.usize(..300), rng.usize(1..300), rng.usize(1..40));
+            let count = rng.usize(..300);
+            let limit = rng.usize(1..300);
+            let page_max = rng.usize(1..40);
             let mut key = || (0..rng.usize(1..5)).map(|_| LETTERS[rng.usize(..8)]).collect();
             let mut keys: Vec<String> = (0..count).map(|_| key()).collect();
             keys.sort();

@@ -183,8 +183,10 @@ impl Topology {
             parts.find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
         };
         let zone_replicas = part("replicas").map(ZoneReplicas::parse).transpose().ok()?;
-        let (names, zones) = (part("members")?, part("zones")?);
-        let (replication_factor, virtual_nodes) = (part("n")?.parse().ok()?, part("vnodes")?.parse().ok()?);
+        let names = part("members")?;
+        let zones = part("zones")?;
+        let replication_factor = part("n")?.parse().ok()?;
+        let virtual_nodes = part("vnodes")?.parse().ok()?;
         let token_names = part("places").unwrap_or(names).split(',').map(str::to_owned);
         let members = names.split(',').zip(zones.split(','));
         let members = members.map(|(name, zone)| Member { name: name.to_owned(), zone: zone.to_owned() });

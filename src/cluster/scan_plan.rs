@@ -118,7 +118,8 @@ impl ScanPlanner {
             self.members = members.map(|(state, incomplete)| (state, to_owned(incomplete))).collect();
             self.cache.clear();
         }
-        let (ring, members) = (&self.ring, &self.members);
+        let ring = &self.ring;
+        let members = &self.members;
         let state = |slice, node: NodeId| match &members[node.index()] {
             _ if !may_read(node) => PeerState::Down,
             (_, Some(incomplete)) if incomplete.contains(slice) => PeerState::Down,
@@ -341,7 +342,8 @@ mod tests {
         let mut planner = ScanPlanner::new(&ring, ME);
         let mut members = vec![(PeerState::Up, None::<Slices>); 5];
         let mut rng = fastrand::Rng::with_seed(1);
-        let (mut changed, mut failed) = (0, 0);
+        let mut changed = 0;
+        let mut failed = 0;
         for round in 0..200 {
             let mut now = members.clone();
             let one = &mut now[rng.usize(..5)];
@@ -415,7 +417,8 @@ mod tests {
     /// replicas.
     #[test]
     fn every_slice_is_read_exactly_as_often_as_needed() {
-        let (mut plans, mut failures) = (0, 0);
+        let mut plans = 0;
+        let mut failures = 0;
         for seed in 0..sized(30, 150) {
             let mut rng = fastrand::Rng::with_seed(seed);
             let members = rng.u16(1..9);

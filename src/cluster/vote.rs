@@ -126,7 +126,8 @@ mod tests {
             if phase.ayes >= votes_needed(all, gone && chance == 0) {
                 chosen_values.extend(*value);
                 *value = Some(phase.accepted.map_or(chance, |(_, value)| value));
-                (*phase, *remaining) = (PhaseResult::new(phase.ballot), (0..all).collect());
+                *phase = PhaseResult::new(phase.ballot);
+                *remaining = (0..all).collect();
             }
         }
         chosen_values.dedup();

@@ -212,7 +212,8 @@ impl Write {
             acks |= self.targets.down | self.lost;
         }
         let open = self.sent;
-        let (acked, (acks, _)) = (acks, self.quorum.progress(acks));
+        let acked = acks;
+        let (acks, _) = self.quorum.progress(acks);
         if self.quorum.is_met(acked) && self.has_client & open == 0 {
             return Some(Outcome::Stored { acks });
         }
@@ -444,7 +445,8 @@ mod tests {
 
         /// Checks that every action that is due has been emitted.
         fn check_nothing_is_due(&self) {
-            let (applied, open) = (self.applied(), self.open());
+            let applied = self.applied();
+            let open = self.open();
             let sent = self.sent.len();
             assert!(sent == 0 || sent >= self.needed, "sent in vain");
             if self.answer.is_none() {

@@ -300,7 +300,8 @@ mod tests {
     #[test]
     fn the_released_parser_refuses_webdav_at_the_request_line() {
         for method in ["PROPFIND", "LOCK", "UNLOCK"] {
-            let (mut parser, line) = (Parser::default(), format!("{method} / HTTP/1.1\r\n"));
+            let mut parser = Parser::default();
+            let line = format!("{method} / HTTP/1.1\r\n");
             let next = parser.next(line.as_bytes(), &|_| None);
             assert!(matches!(next, Next::Reject { reject } if reject.status.code() == 501), "{next:?}");
         }

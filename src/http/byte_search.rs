@@ -48,7 +48,8 @@ mod tests {
         let mut rng = fastrand::Rng::with_seed(1);
         for _ in 0..20_000 {
             let bytes: Vec<u8> = (0..rng.usize(..40)).map(|_| rng.u8(..)).collect();
-            let (bound, wanted) = (rng.u8(..=0x21), [rng.u8(..0x80), rng.u8(..0x80)]);
+            let bound = rng.u8(..=0x21);
+            let wanted = [rng.u8(..0x80), rng.u8(..0x80)];
             let expected = bytes.iter().position(|it| *it < bound || wanted.contains(it));
             assert_eq!(find_below_or(&bytes, bound, wanted), expected, "{bytes:?} {bound} {wanted:?}");
         }

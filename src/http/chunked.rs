@@ -176,7 +176,8 @@ mod tests {
     /// Decodes with the input cut into pieces of `step` bytes.
     fn decode(input: &[u8], step: usize, limit: usize) -> Result<Option<(Vec<u8>, usize)>, u16> {
         let mut decoder = Chunked::new();
-        let (mut body, mut total) = (Vec::new(), 0);
+        let mut body = Vec::new();
+        let mut total = 0;
         for piece in input.chunks(step) {
             let taken = decoder.decode(piece, &mut body, limit).map_err(|reject| reject.status.code())?;
             total += taken.consumed;

@@ -305,7 +305,8 @@ mod tests {
         let mut answers = ResponseParser::new(1000);
         let mut to = to.iter();
         let mut expected = to.next();
-        let (mut out, mut kept) = (String::new(), Vec::new());
+        let mut out = String::new();
+        let mut kept = Vec::new();
         for piece in bytes.chunks(step) {
             kept.extend_from_slice(piece);
             let mut at = 0;

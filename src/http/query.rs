@@ -208,7 +208,9 @@ mod tests {
             let taken = take(Some(query.as_bytes()), &["key", "r"]);
             taken.map(|values| values.map(|value| value.map(Cow::into_owned)))
         };
-        let (a, one, empty) = (Some(b"a".to_vec()), Some(b"1".to_vec()), Some(Vec::new()));
+        let a = Some(b"a".to_vec());
+        let one = Some(b"1".to_vec());
+        let empty = Some(Vec::new());
         for (query, want) in [
             ("", Ok([None, None])),
             ("r=1&key=a&", Ok([a.clone(), one])),

@@ -171,8 +171,10 @@ pub const WORKLOADS: [&str; 12] =
 /// Divides `of` items among `parts`. Returns the count for `part`, and the total for the parts before it.
 #[must_use]
 pub fn share(of: u64, part: usize, parts: usize) -> (u64, u64) {
-    let (part, parts) = (part as u64, parts as u64);
-    let (each, more) = (of / parts, of % parts);
+    let part = part as u64;
+    let parts = parts as u64;
+    let each = of / parts;
+    let more = of % parts;
     (each + u64::from(part < more), each * part + part.min(more))
 }
 

@@ -95,7 +95,8 @@ mod tests {
     fn a_consumer_deletes_its_oldest_job_or_waits_for_its_turn() {
         // Ten keys are loaded, and this is the last of three connections: it owns the jobs 2, 5, 8, 11 and so on.
         let plan = plan();
-        let (last, more) = ("200 OK", "200 OK\r\nX-Kv-Next: 9");
+        let last = "200 OK";
+        let more = "200 OK\r\nX-Kv-Next: 9";
         for (head, body, expected) in [
             (more, r#"{"1":"","2":"","5":""}"#, Step::Delete(2)),
             (more, r#"{"3":"","4":""}"#, Step::Scan),

@@ -168,7 +168,9 @@ mod tests {
         assert!(schedule.begins(ms(0)) && !schedule.begins(ms(0)));
         let taken: Vec<Due> = std::iter::from_fn(|| schedule.take(ms(100))).collect();
         let flags = taken.iter().map(|due| (due.measured, due.is_first));
-        let (warm, first, next) = ((false, false), (true, true), (true, false));
+        let warm = (false, false);
+        let first = (true, true);
+        let next = (true, false);
         assert_eq!(flags.collect::<Vec<_>>(), [warm, warm, first, next]);
         assert!(!schedule.may_send(ms(100)), "all are sent");
     }

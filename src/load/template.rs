@@ -58,7 +58,8 @@ impl Template {
     #[must_use]
     pub fn of_file(bytes: &[u8]) -> Template {
         let mut parts = Vec::new();
-        let (mut rest, mut searched) = (bytes, 0);
+        let mut rest = bytes;
+        let mut searched = 0;
         while let Some(found) = memchr::memmem::find(&rest[searched..], b"{{") {
             let at = searched + found;
             let inside = &rest[at + 2..];
@@ -71,7 +72,8 @@ impl Template {
                 Some((part, after)) => {
                     put_text(&mut parts, &rest[..at]);
                     parts.push(part);
-                    (rest, searched) = (after, 0);
+                    rest = after;
+                    searched = 0;
                 }
                 None => searched = at + 1,
             }

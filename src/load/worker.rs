@@ -189,7 +189,8 @@ impl<'a> Worker<'a> {
         if !self.is_open(at) {
             return;
         }
-        let (seconds, requests) = (&mut self.seconds, &mut self.requests);
+        let seconds = &mut self.seconds;
+        let requests = &mut self.requests;
         let mut keep_alive = self.plan.keep_alive && !self.sessions[at].closing;
         seconds.advance(now);
         seconds.stats.bytes_in += bytes.len() as u64;
@@ -215,7 +216,8 @@ impl<'a> Worker<'a> {
         if !self.is_open(at) {
             return;
         }
-        let (seconds, requests) = (&mut self.seconds, &mut self.requests);
+        let seconds = &mut self.seconds;
+        let requests = &mut self.requests;
         self.sessions[at].ended(|pending, response| {
             requests.on_response(at, pending.asked, response);
             seconds.answered(&requests.generator, pending, response, now);

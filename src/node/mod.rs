@@ -223,7 +223,8 @@ pub(crate) async fn run_core(
     }
     if let Some(cluster) = &mut coordinator.cluster {
         if served.is_ok() {
-            let (wall_ms, reached) = (coordinator.shards.wall_ms, coordinator.shards.clock.current());
+            let wall_ms = coordinator.shards.wall_ms;
+            let reached = coordinator.shards.clock.current();
             cluster.members.lower_clock_bound(wall_ms, reached).await;
         }
         for hints in &cluster.repair.hints {

@@ -118,7 +118,8 @@ impl Connection {
     /// Sends one request, and waits at most `timeout` for the response.
     pub fn send(&mut self, server: &Server, request: &Request, timeout: Duration) -> Result<Response, ClientError> {
         let mut written = 0;
-        let (method, bytes) = (request.method, request.bytes(&server.host));
+        let method = request.method;
+        let bytes = request.bytes(&server.host);
         let outcome = self.connect(server).and_then(|()| self.exchange(method, &bytes, &mut written, timeout));
         match outcome {
             Ok((response, keep_alive)) => {

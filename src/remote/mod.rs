@@ -91,7 +91,8 @@ impl Request {
     #[must_use]
     pub fn bytes(&self, host: &str) -> Vec<u8> {
         let fields: Vec<(&str, &str)> = self.fields.iter().map(|of| (of.0, &*of.1)).collect();
-        let (mut out, body) = (Vec::new(), self.body.as_deref());
+        let mut out = Vec::new();
+        let body = self.body.as_deref();
         request(&mut out, self.method, &self.target, split_scheme(host).1, &fields, body);
         out
     }

@@ -20,9 +20,11 @@ pub fn connect(address: SocketAddr, timeout: Duration) -> io::Result<()> {
 }
 
 fn connect_as(name: &str, address: SocketAddr, timeout: Duration) -> io::Result<()> {
-    let (mut sockets, clock) = (Sockets::new()?, Clock::start());
+    let mut sockets = Sockets::new()?;
+    let clock = Clock::start();
     super::open(&mut sockets, 0, name, address)?;
-    let (mut ready, deadline) = (Vec::new(), clock.now() + timeout);
+    let mut ready = Vec::new();
+    let deadline = clock.now() + timeout;
     sockets.wait(timeout, &mut ready)?;
     while ready.is_empty() && clock.now() < deadline {
         sockets.wait(deadline - clock.now(), &mut ready)?;

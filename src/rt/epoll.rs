@@ -40,7 +40,8 @@ impl Epoll {
     /// Adds, modifies or removes the registration of `fd`. `change` is one of `EPOLL_CTL_*`.
     pub(super) fn watch(&self, change: i32, fd: &impl AsRawFd, interest: u32, token: u64) -> io::Result<()> {
         let mut event = libc::epoll_event { events: interest, u64: token };
-        let (set, fd) = (self.set.as_raw_fd(), fd.as_raw_fd());
+        let set = self.set.as_raw_fd();
+        let fd = fd.as_raw_fd();
         // SAFETY: `event` lives across the call; bad descriptors are reported, not undefined.
         match unsafe { libc::epoll_ctl(set, change, fd, &raw mut event) } {
             0 => Ok(()),
@@ -70,7 +71,8 @@ impl Epoll {
 
     /// Like [`Epoll::wait`], but with a timeout in milliseconds, which works on every kernel.
     pub(super) fn wait_millis(&mut self, timeout: i32) -> io::Result<usize> {
-        let (set, buffer) = (self.set.as_raw_fd(), self.ready_events.as_mut_ptr());
+        let set = self.set.as_raw_fd();
+        let buffer = self.ready_events.as_mut_ptr();
         // SAFETY: `ready_events` has room for EVENTS_MAX events.
         let count = unsafe { libc::epoll_wait(set, buffer, EVENTS_MAX as i32, timeout) };
         self.set_event_count(count.into())

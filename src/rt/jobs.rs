@@ -24,7 +24,8 @@ pub fn run_parallel<T: Send>(
     work: impl Fn(u64) -> T + Sync,
     mut on_result: impl FnMut(T) -> bool,
 ) {
-    let (next, stopped) = (AtomicU64::new(numbers.start), AtomicBool::new(false));
+    let next = AtomicU64::new(numbers.start);
+    let stopped = AtomicBool::new(false);
     let work = |_, send: &dyn Fn(T)| {
         while !stopped.load(Ordering::Relaxed) {
             let number = next.fetch_add(1, Ordering::Relaxed);

@@ -228,7 +228,8 @@ mod tests {
         rt.memory_pool().resize(100);
         let served: Rc<RefCell<Vec<bool>>> = Rc::default();
         for _ in 0..64 {
-            let (own, served) = (rt.clone(), Rc::clone(&served));
+            let own = rt.clone();
+            let served = Rc::clone(&served);
             rt.spawn(async move {
                 let grant = own.memory_pool().wait(&own, 60, Duration::from_secs(10)).await;
                 served.borrow_mut().push(grant.is_some());
@@ -249,7 +250,8 @@ mod tests {
         assert!(pool.take(60).is_none());
         let ends: Rc<RefCell<Vec<(u64, bool)>>> = Rc::default();
         for (at, (core, bytes, timeout)) in [(0, 70, 1), (1, 60, 9), (0, 10, 9)].into_iter().enumerate() {
-            let (rt, ends) = (rts[core].clone(), Rc::clone(&ends));
+            let rt = rts[core].clone();
+            let ends = Rc::clone(&ends);
             rts[core].spawn(async move {
                 rt.sleep(Duration::from_millis(1 + at as u64)).await;
                 let timeout = Duration::from_secs(timeout);

@@ -59,7 +59,9 @@ pub(super) fn accept_one(listener: RawFd) -> io::Result<(TcpStream, SocketAddr)>
 /// Reads from a socket. It bypasses glibc's `recv`, which spends two atomic operations on thread cancellation.
 #[inline]
 pub(super) fn recv(socket: &TcpStream, buf: &mut [u8]) -> io::Result<usize> {
-    let (fd, len, bytes) = (socket.as_raw_fd(), buf.len(), buf.as_mut_ptr());
+    let fd = socket.as_raw_fd();
+    let len = buf.len();
+    let bytes = buf.as_mut_ptr();
     // SAFETY: the kernel writes at most `len` bytes, and no address is asked for.
     let count = unsafe { libc::syscall(libc::SYS_recvfrom, fd, bytes, len, 0, 0_usize, 0_usize) };
     usize::try_from(count).map_err(|_| io::Error::last_os_error())
@@ -68,7 +70,9 @@ pub(super) fn recv(socket: &TcpStream, buf: &mut [u8]) -> io::Result<usize> {
 /// Writes to a socket, bypassing glibc as [`recv`] does. A vanished peer is an error, not a signal.
 #[inline]
 pub(super) fn send(socket: &TcpStream, buf: &[u8]) -> io::Result<usize> {
-    let (fd, len, bytes) = (socket.as_raw_fd(), buf.len(), buf.as_ptr());
+    let fd = socket.as_raw_fd();
+    let len = buf.len();
+    let bytes = buf.as_ptr();
     let flags = libc::MSG_NOSIGNAL;
     // SAFETY: the kernel reads at most `len` bytes, and no address is given.
     let count = unsafe { libc::syscall(libc::SYS_sendto, fd, bytes, len, flags, 0_usize, 0_usize) };

@@ -81,14 +81,16 @@ impl Client {
 
     /// Sends as many requests as the plan has bursts, with `local_quorum` and to the members of one zone.
     pub(super) async fn work_in_zone(mut self, zone: usize) {
-        let (plan, recorder) = (Rc::clone(&self.plan), Rc::clone(&self.recorder));
+        let plan = Rc::clone(&self.plan);
+        let recorder = Rc::clone(&self.recorder);
         let odds = OpMix { explicit: 0, ..plan.odds };
         for _ in 0..plan.bursts {
             let membership = |node| recorder.zones.borrow().membership(node);
             let mut nodes = recorder.stable_members.borrow().clone();
             nodes.retain(|node| plan.victim != Some(*node) && membership(*node).is_some_and(|it| it.0 == zone));
             if let Some(node) = self.workload.rng.choice(nodes) {
-                (self.node, self.local_to) = (node, membership(node));
+                self.node = node;
+                self.local_to = membership(node);
                 let mut op = self.workload.draw(&odds, 0..plan.keys, || recorder.next_value());
                 op.level = ConsistencyLevel::LocalQuorum;
                 self.execute(node, &[op]).await;
@@ -120,7 +122,8 @@ impl Client {
     }
 
     fn draw(&mut self) -> ClientRequest {
-        let (plan, recorder) = (&self.plan, &self.recorder);
+        let plan = &self.plan;
+        let recorder = &self.recorder;
         let new_value = || recorder.next_value();
         self.workload.draw(&plan.odds, 0..plan.keys, new_value)
     }

@@ -89,7 +89,8 @@ impl Connection {
     /// Returns the lines that an endless response delivers within `span`. The request is sent only if no connection is
     /// open.
     pub(super) async fn listen(&mut self, node: u16, request: &[u8], span: Duration) -> Vec<u8> {
-        let (deadline, mut lines) = (self.rt.now() + span, Vec::new());
+        let deadline = self.rt.now() + span;
+        let mut lines = Vec::new();
         let mut sent = if self.is_open() { request.len() } else { 0 };
         while let PollResult::Wait(token) = self.poll_io(node, request, &mut sent, 1, &mut Vec::new()) {
             lines.extend(self.socket.iter_mut().flat_map(|socket| socket.parser.take_lines()));
@@ -201,14 +202,16 @@ pub(super) fn plain_request(method: Method, suffix: &str, value: impl FnOnce() -
         Method::Put => value(),
         _ => Vec::new(),
     };
-    let (method, bytes) = (method.name(), body.len());
+    let method = method.name();
+    let bytes = body.len();
     let head = format!("{method} /kv/{suffix} HTTP/1.1\r\nHost: node\r\nContent-Length: {bytes}\r\n\r\n");
     [head.into_bytes(), body].concat()
 }
 
 /// Builds a request that asks for errors in JSON.
 pub(super) fn json_request(method: Method, target: &str, body: Option<&[u8]>) -> Vec<u8> {
-    let (mut out, fields) = (Vec::new(), [("Accept", "application/json")]);
+    let mut out = Vec::new();
+    let fields = [("Accept", "application/json")];
     client::request(&mut out, method, target, "node", &fields, body);
     out
 }

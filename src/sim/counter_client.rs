@@ -50,7 +50,8 @@ pub(super) fn audit(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorde
         for key in FIRST_KEY..=key_of(it.client.plan.bursts) {
             let ends_ms = it.client.rt.wall_ms() + 60_000;
             for op in [CounterOp::Get, CounterOp::Increment { max: None, ends_ms }] {
-                let (node, wall_ms) = (it.workload.rng.u16(1..=it.client.plan.nodes), it.client.rt.wall_ms());
+                let node = it.workload.rng.u16(1..=it.client.plan.nodes);
+                let wall_ms = it.client.rt.wall_ms();
                 it.execute(node, &CounterRequest { key, op, wall_ms }, true).await;
             }
         }
@@ -76,7 +77,8 @@ impl CounterClient {
             let node = self.workload.rng.u16(1..=plan.nodes);
             for _ in 0..OPS_PER_BURST {
                 let node = self.client.recorder.target_node(&plan, node);
-                let (unique, wall_ms) = (self.client.recorder.next_value(), self.client.rt.wall_ms());
+                let unique = self.client.recorder.next_value();
+                let wall_ms = self.client.rt.wall_ms();
                 let request = self.workload.next(key_of(burst), unique, wall_ms);
                 if !self.execute(node, &request, plan.faults.are_none()).await {
                     let pause = Duration::from_millis(self.workload.rng.u64(1..200));

@@ -144,7 +144,9 @@ fn check_run(
         (Ok(()), Err(found)) => (Some(found.key), format!("key {}: {}", found.key, found.text)),
     };
     let steps = recorder.steps(key);
-    let (seed, groups, variation) = (plan.seed, cluster.partitioner, cluster.variation());
+    let seed = plan.seed;
+    let groups = cluster.partitioner;
+    let variation = cluster.variation();
     let text = format!("SEED={seed}: {what}\n{plan:?} with {groups}\n{variation:?}\n{report:?}\nlast steps:\n{steps}");
     Err(Violation(text))
 }

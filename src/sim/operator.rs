@@ -181,7 +181,8 @@ impl Operator {
         if !self.plan.moves_between_zones() || self.move_rng.u8(..3) > 0 {
             return None;
         }
-        let (mut list, members) = (self.latest().list.clone(), self.members_and_spares(cluster).0);
+        let mut list = self.latest().list.clone();
+        let members = self.members_and_spares(cluster).0;
         let node = self.move_rng.choice(members)?;
         let name = cluster.name(node);
         let member = list.seats.iter_mut().find(|it| it.name == name)?;
@@ -200,7 +201,8 @@ impl Operator {
         if !self.plan.zones || self.zone_rng.u8(..4) > 0 {
             return None;
         }
-        let (list, rng) = (self.latest().list.clone(), &mut self.zone_rng);
+        let list = self.latest().list.clone();
+        let rng = &mut self.zone_rng;
         let total = if self.plan.changes?.varies_copies {
             rng.u16(self.plan.replication_factor_min()..=5)
         } else {
@@ -222,7 +224,8 @@ impl Operator {
         let (members, spares) = self.members_and_spares(cluster);
         let lost = self.lost(cluster).first().copied();
         let old = lost.or(self.rng.choice(members.iter().copied())).unwrap_or(1);
-        let (name, new) = (cluster.name(old), self.rng.choice(spares.iter().copied()));
+        let name = cluster.name(old);
+        let new = self.rng.choice(spares.iter().copied());
         let members_min = self.plan.replication_factor_min();
         let mut change =
             ChangeRequest { lost: lost.iter().map(|_| name.clone()).collect(), ..ChangeRequest::default() };
@@ -271,7 +274,9 @@ impl Operator {
         let body = change.and_then(|change| serde_json::to_string(&change).ok()).unwrap_or_default();
         let request =
             format!("{method} /cluster HTTP/1.1\r\nHost: node\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-        let (rt, recorder, in_flight) = (self.rt.clone(), Rc::clone(&self.recorder), Rc::clone(&self.in_flight));
+        let rt = self.rt.clone();
+        let recorder = Rc::clone(&self.recorder);
+        let in_flight = Rc::clone(&self.in_flight);
         in_flight.update(|in_flight| in_flight + 1);
         recorder.changing_until.set(cluster.world.now() + EPOCH_PROPAGATION_TIME);
         self.rt.spawn(async move {
@@ -297,7 +302,8 @@ impl Operator {
             return false;
         }
         self.next_at = now + Duration::from_millis(500);
-        let (lost, spares) = (self.lost(cluster), self.members_and_spares(cluster).1);
+        let lost = self.lost(cluster);
+        let spares = self.members_and_spares(cluster).1;
         if self.latest().next.is_some() {
             if !lost.is_empty() && now.since(self.since) > CHANGE_TIMEOUT {
                 self.send(cluster, None);

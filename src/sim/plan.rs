@@ -351,7 +351,8 @@ impl Plan {
     pub(super) fn store_options(&self) -> Options {
         let mut options = self.options.clone();
         if let Some(grace) = self.short_grace() {
-            (options.gc_grace, options.memtable_bytes) = (grace, 2 << 10);
+            options.gc_grace = grace;
+            options.memtable_bytes = 2 << 10;
             options.keys_per_block_max = 16;
         }
         options

@@ -55,7 +55,8 @@ pub(super) struct Recorder {
 
 impl Recorder {
     pub(super) fn record(&self, record: Record) {
-        let (key, text) = (Some(record.key), record.to_string());
+        let key = Some(record.key);
+        let text = record.to_string();
         self.add_step(record.complete, key, text);
         self.records.borrow_mut().push(record);
     }

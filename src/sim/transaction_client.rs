@@ -82,7 +82,8 @@ impl TransactionClient {
 
     /// Sends one request for each burst of the plan. `draw` has the parameters of [`Workload::next`].
     async fn work(mut self, mut draw: impl FnMut(&mut Workload, Range<u16>, u64) -> Operation) {
-        let (plan, recorder) = (Rc::clone(&self.client.plan), Rc::clone(&self.client.recorder));
+        let plan = Rc::clone(&self.client.plan);
+        let recorder = Rc::clone(&self.client.recorder);
         // Conflicts can outlast a short timeout even without faults.
         let must_succeed = plan.faults.are_none() && plan.timeout > Duration::from_secs(1);
         for _ in 0..plan.bursts {
@@ -165,7 +166,8 @@ impl TransactionClient {
         consistency: &str,
         must_succeed: bool,
     ) -> Option<CallResult> {
-        let (keys, recorder) = (&self.keys, Rc::clone(&self.client.recorder));
+        let keys = &self.keys;
+        let recorder = Rc::clone(&self.client.recorder);
         let group = group_of(operation.items()[0].key).start;
         let interpret = |(invoke, complete), reply: &Reply| {
             let result = operation.result(keys, reply)?;

@@ -87,7 +87,10 @@ pub(super) fn draw(seed: u64) -> (Plan, Variation) {
     let mut rng = fastrand::Rng::with_seed(seed ^ 0x7261_7265);
     if plan.changes.is_some() && rng.u8(..3) == 0 {
         // A batch is split only if the epoch changes while it is under way.
-        (plan.odds.batch, plan.odds.get, plan.keys, plan.cores_max) = (60, 15, 8, 2);
+        plan.odds.batch = 60;
+        plan.odds.get = 15;
+        plan.keys = 8;
+        plan.cores_max = 2;
     }
     if plan.faults.are_none() && plan.think_ms_max <= 20 {
         // Every request must succeed, but such busy clients would overload a log without group commit.
@@ -178,9 +181,15 @@ impl Limit {
             Limit::WalSegment => config.store.wal_segment_bytes = 32 << 10,
             Limit::Memtable if starts % 2 == 1 => config.store.memtable_bytes = 512,
             Limit::ApplyStep => tunables.rows_per_apply_step = 1,
-            Limit::JobQuantum => (tunables.job_quantum, tunables.memtable_bytes_large) = (Duration::ZERO, 0),
+            Limit::JobQuantum => {
+                tunables.job_quantum = Duration::ZERO;
+                tunables.memtable_bytes_large = 0;
+            }
             Limit::Level0Stall => tunables.l0_files_wait_min = 0,
-            Limit::BlockCache => (config.cache_bytes, config.table_bytes) = (0, 0),
+            Limit::BlockCache => {
+                config.cache_bytes = 0;
+                config.table_bytes = 0;
+            }
             Limit::MaintenanceIntervals => {
                 tunables.maintenance_interval = Duration::from_secs(1);
                 tunables.cold_after = Duration::from_secs(1);

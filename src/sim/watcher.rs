@@ -145,7 +145,8 @@ impl Watcher {
     }
 
     async fn audit(&mut self) -> Result<(), String> {
-        let (mut other, timeout) = (Connection::new(&self.rt), 2 * self.plan.timeout);
+        let mut other = Connection::new(&self.rt);
+        let timeout = 2 * self.plan.timeout;
         if self.rng.bool() {
             self.connection.close();
         }

@@ -26,7 +26,8 @@ impl Store {
     /// Creates a checkpoint with every acknowledged write, as a shard of the data directory `to`, whose `node_uuid` is
     /// `node`. The checkpoint is durable on return. After an error, the caller must remove what was created.
     pub async fn checkpoint(&self, to: &Path, node: u128) -> io::Result<()> {
-        let (rt, shard) = (&self.rt, self.options.shard);
+        let rt = &self.rt;
+        let shard = self.options.shard;
         let dir = to.join(shard_dir(shard));
         let sst = dir.join("sst");
         rt.create_dir(&sst).await?;

@@ -121,7 +121,8 @@ impl Levels {
         };
         let upper = self.levels[0].iter().zip(&self.bounds[0]).filter(has);
         let lower = std::array::from_fn(|at| {
-            let (level, at) = (at + 1, self.position(at + 1, key_start, key));
+            let level = at + 1;
+            let at = self.position(at + 1, key_start, key);
             let table = self.levels[level].get(at)?;
             (!self.bounds[level][at].starts_after(table, key_start, key)).then_some(table)
         });
@@ -198,7 +199,8 @@ mod tests {
             let some: Vec<_> = rows.clone().into_iter().filter(|_| rng.bool()).collect();
             for part in some.chunks(rng.usize(1..30)) {
                 let id = tables.len() as u64;
-                let (path, part) = (PathBuf::from(format!("/{id}")), part.iter().cloned());
+                let path = PathBuf::from(format!("/{id}"));
+                let part = part.iter().cloned();
                 let meta = write(rt, &path, id, SMALL_BLOCKS, &part.collect()).await;
                 let table = Table::open(rt, &path, 0, meta.unwrap()).await;
                 tables.push((level, table.unwrap()));
@@ -223,7 +225,8 @@ mod tests {
             for key in rows.keys().chain(random_rows(&mut rng, 60).keys()) {
                 let all = levels.with_levels().map(|(_, table)| table);
                 let has = |it: &&Rc<Table>| (&it.meta().smallest..=&it.meta().largest).contains(&key);
-                let (overlapping, hash): (Vec<_>, _) = (all.filter(has).collect(), KeyHash::of(key));
+                let overlapping: Vec<_> = all.filter(has).collect();
+                let hash = KeyHash::of(key);
                 let candidates = overlapping.iter().copied().filter(|table| table.may_hold(hash));
                 assert_eq!(ids(levels.candidates(key, hash)), ids(candidates), "SEED={seed}");
                 assert_eq!(ids(levels.overlapping(key)), ids(overlapping.into_iter()), "SEED={seed}");

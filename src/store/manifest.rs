@@ -577,7 +577,8 @@ fn parse(path: &Path, file: &[u8], owner: Owner, id: u64) -> Result<Contents, Fi
             return Err(FileError::from_newer_version(path, &why));
         }
         Err(BadHeader::Foreign(owner)) => {
-            let (shard, node) = (owner.shard, owner.node);
+            let shard = owner.shard;
+            let node = owner.node;
             let why = format!("the manifest belongs to shard {shard} of node {node:032x}");
             return Err(corrupt(0, &why));
         }

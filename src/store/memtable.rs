@@ -232,7 +232,8 @@ impl MemtableCursor {
             examined += 1;
             examined >= SKIP_ENTRIES_MAX || slot.stored_entry().entry.is_live(target.now_ms)
         };
-        let (current, boundary) = (KeyRef::probe(current), KeyRef::probe(&target.boundary));
+        let current = KeyRef::probe(current);
+        let boundary = KeyRef::probe(&target.boundary);
         let found = match self.direction {
             Direction::Forward => table.map.range(current..boundary).find(stops),
             Direction::Reverse => table.map.range(boundary..=current).rfind(stops),
@@ -251,7 +252,8 @@ impl MemtableCursor {
         let table = self.table.borrow();
         self.arena = Rc::clone(&table.arena);
         let copy = |(key, slot): (&KeyRef, &Slot)| (key.span.get(), *slot);
-        let (ahead, refill) = (&mut self.ahead, self.refill);
+        let ahead = &mut self.ahead;
+        let refill = self.refill;
         match self.direction {
             Direction::Forward => ahead.extend(table.slots(from).take(refill).map(copy)),
             Direction::Reverse => ahead.extend(table.slots_in_reverse(from).take(refill).map(copy)),
@@ -441,7 +443,8 @@ pub(super) fn compare_keys(
 ) -> Ordering {
     // Most comparisons of a search end at the first test, which is much cheaper than a three-way comparison.
     let wide = |[high, low]: Prefix| u128::from(high) << 64 | u128::from(low);
-    let (own, other) = (wide(own), wide(other));
+    let own = wide(own);
+    let other = wide(other);
     if own > other {
         Ordering::Greater
     } else if own != other {
@@ -457,7 +460,8 @@ pub(super) fn compare_keys(
 impl Ord for KeyRef {
     #[inline]
     fn cmp(&self, other: &KeyRef) -> Ordering {
-        let (own, others) = (self.span.get().len, other.span.get().len);
+        let own = self.span.get().len;
+        let others = other.span.get().len;
         compare_keys(self.head, own as usize, other.head, others as usize, || {
             // SAFETY: stored keys live as long as their table, probes as long as the call that compares them.
             unsafe { self.bytes()[PREFIX_BYTES..].cmp(&other.bytes()[PREFIX_BYTES..]) }

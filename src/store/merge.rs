@@ -280,7 +280,8 @@ impl Merge {
                 self.current.push(at);
                 continue;
             };
-            let (own, other) = (mine.prefix, best_head.prefix);
+            let own = mine.prefix;
+            let other = best_head.prefix;
             self.others_min_prefix = self.others_min_prefix.min(own.max(other));
             let mut by_key =
                 compare_keys(own, mine.key_len, other, best_head.key_len, || self.order_of_keys(at, winner));

@@ -197,7 +197,10 @@ impl Store {
             };
             match (is_newest, late) {
                 (true, false) => return answer_with(Some(found)),
-                (true, true) => (best, best_blob) = (Some(entry.to_owned()), blob),
+                (true, true) => {
+                    best = Some(entry.to_owned());
+                    best_blob = blob;
+                }
                 (false, false) => break,
                 (false, true) => {}
             }

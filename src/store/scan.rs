@@ -167,7 +167,8 @@ impl Store {
     /// Returns the last key that a page can reach before a gap, or `None` if its range has no gap. Fails if the page
     /// starts in a gap.
     fn last_before_gap(&self, request: &PageRequest<'_>) -> Result<Option<Box<[u8]>>, ReadError> {
-        let (gaps, range) = (&self.state.borrow().gaps, request.range);
+        let gaps = &self.state.borrow().gaps;
+        let range = request.range;
         let last = match range.direction {
             _ if range.skips_gaps => Ok(None),
             Direction::Forward => gaps.readable_end(&request.start, range.to.as_deref()).map_err(Some),
@@ -202,7 +203,8 @@ impl Store {
         let sources = self.scan_sources(request, bounds);
         let mut merge = Merge::seek_in_direction(sources, &request.start, range.direction).await?;
         let Tunables { page_entries_max, skip_after_min, .. } = self.shared.tunables;
-        let (mut examined, mut dead_run) = (0, DeadRun::new(skip_after_min));
+        let mut examined = 0;
+        let mut dead_run = DeadRun::new(skip_after_min);
         while let Some((key, stored)) = merge.head().filter(|(key, _)| !bounds.ends_before(key)) {
             let entry = stored.entry;
             let is_wanted = match range.live_at_ms {
@@ -247,7 +249,8 @@ impl Store {
 
     /// Returns the cursors that a page merges, newest first.
     fn scan_sources(&self, request: &PageRequest<'_>, bounds: &Rc<TableFilter>) -> Vec<Source> {
-        let (rows_max, direction) = (request.rows_max, bounds.direction);
+        let rows_max = request.rows_max;
+        let direction = bounds.direction;
         // A table outside the range would be read needlessly, and would fail the page if it is corrupt.
         let overlaps = |table: &&Rc<Table>| {
             let meta = table.meta();
@@ -324,7 +327,8 @@ impl<'a> PageRequest<'a> {
 impl ScanRange {
     /// Returns the boundary at which a page starts.
     fn start(&self) -> Cow<'_, [u8]> {
-        let (after, direction) = (self.after.as_deref(), self.direction);
+        let after = self.after.as_deref();
+        let direction = self.direction;
         let start = match direction {
             Direction::Forward => {
                 let above = after.map(|after| Cow::Owned(successor_key(after)));

@@ -337,7 +337,8 @@ impl Shared {
             Err(JobError::Damaged(why)) if lane == Lane::Flush => Some((why, "damaged".to_owned())),
             Err(JobError::Damaged(why)) => Some((why.clone(), why)),
         };
-        let (shard, what) = (store.options.shard, lane.name());
+        let shard = store.options.shard;
+        let what = lane.name();
         let mut backoff = store.scheduler.backoff(lane).borrow_mut();
         let Some((why, reason)) = failure else {
             if backoff.record_success() {
@@ -351,7 +352,8 @@ impl Shared {
         if is_new_reason {
             (self.log)(&format!("shard {shard}: {what} failed and will be retried: {why}"));
         }
-        let (shared, timer) = (Rc::downgrade(self), rt.clone());
+        let shared = Rc::downgrade(self);
+        let timer = rt.clone();
         rt.spawn(async move {
             timer.sleep(pause).await;
             if let Some(shared) = shared.upgrade() {

@@ -167,7 +167,8 @@ impl Store {
         let mut feed = self.feed.current();
         let mut promises = self.acceptor.promises();
         let mut ops = Ops::new(&group.body[group.body.len() - group.bytes_left..]);
-        let (mut rows, mut oldest) = (0, self.partial_record.take());
+        let mut rows = 0;
+        let mut oldest = self.partial_record.take();
         while let Some(row) = ops.next() {
             let row = row.expect("the body was encoded by this process");
             if let Some(feed) = &mut *feed {
@@ -235,7 +236,8 @@ impl Store {
     /// Checks the free space and the backlog of background work, and sets whether writes are admitted, throttled,
     /// stalled or rejected.
     pub(crate) fn update_admission(&self) {
-        let (admission, is_writable) = (&self.admission, self.is_writable.get());
+        let admission = &self.admission;
+        let is_writable = self.is_writable.get();
         let needs = admission.check_space(&self.state.borrow(), is_writable);
         if is_writable && (admission.space_state() > DiskSpace::Ample || self.refuses_puts()) {
             self.flush_to_release_wal();

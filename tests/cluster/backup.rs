@@ -60,8 +60,10 @@ fn back_up(cluster: &ThreeNodes, dir: &Path) -> usize {
 #[ignore = "long run"]
 fn backups_restore_the_same_cluster_or_one_of_another_size() {
     // No node has all keys.
-    let (mut cluster, scratch) = (ThreeNodes::start(&[("CLUSTER_REPLICATION_FACTOR", "2")]), scratch());
-    let (dir, first) = (scratch.path(), peer_list(&[cluster.port(0)]));
+    let mut cluster = ThreeNodes::start(&[("CLUSTER_REPLICATION_FACTOR", "2")]);
+    let scratch = scratch();
+    let dir = scratch.path();
+    let first = peer_list(&[cluster.port(0)]);
     let rows: String = (0..3000).map(|n| format!("{{\"key\":\"k{n:04}\",\"base64\":\"/wAK{n:04}\"}}\n")).collect();
     fs::write(dir.join("all"), &rows).expect("a scratch file");
     run(dir, &format!("import -partial {first}"));
@@ -92,8 +94,10 @@ fn backups_restore_the_same_cluster_or_one_of_another_size() {
 
 #[test]
 fn a_restored_member_is_refused_until_accepted_and_then_catches_up() {
-    let (mut cluster, scratch) = (ThreeNodes::start(&[]), scratch());
-    let (dir, third) = (scratch.path(), peer_list(&[cluster.port(2)]));
+    let mut cluster = ThreeNodes::start(&[]);
+    let scratch = scratch();
+    let dir = scratch.path();
+    let third = peer_list(&[cluster.port(2)]);
     back_up(&cluster, dir);
     put(cluster.node(0), "/put?w=3", "load0", "new");
     run(dir, &format!("del -w 3 load1 -url {third}"));
@@ -119,7 +123,8 @@ fn a_restored_member_is_refused_until_accepted_and_then_catches_up() {
 /// export.
 #[test]
 fn paxos_promises_hide_no_row_from_an_offline_export() {
-    let (mut cluster, scratch) = (ThreeNodes::start(&[]), scratch());
+    let mut cluster = ThreeNodes::start(&[]);
+    let scratch = scratch();
     put(cluster.node(0), "/put?w=3&if=absent", "k", "v");
     let data = cluster.node(0).cwd.join("data");
     cluster.kill(0);

@@ -36,7 +36,8 @@ impl Browser {
             println!("skipped: chromium is not installed");
             return None;
         }
-        let (dir, mut shell) = (scratch(), Command::new("sh"));
+        let dir = scratch();
+        let mut shell = Command::new("sh");
         shell.current_dir(dir.path()).args(["-c", START_COMMAND]);
         let started = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut child = started.expect("there is a shell");

@@ -103,7 +103,8 @@ fn ccache_finds_on_one_node_what_it_stored_through_another() {
         ccache(COMPILE);
         (fixture.take_file("answer.o"), ccache("--print-stats"))
     };
-    let ((compiled, first), (fetched, second)) = (compile(0), compile(1));
+    let (compiled, first) = compile(0);
+    let (fetched, second) = compile(1);
     assert!(first.contains("remote_storage_hit\t0\n"), "{first}");
     assert!(second.contains("remote_storage_hit\t1\n"), "{second}");
     assert_eq!(compiled, fetched);

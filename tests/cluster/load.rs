@@ -25,9 +25,12 @@ fn guarantees_hold_while_nodes_are_killed_and_paused() {
         address: SocketAddr::from((Ipv4Addr::LOCALHOST, cluster.port(at))),
     });
     let plan = plan("k");
-    let (clock, over) = (Clock::start(), Stop::default());
+    let clock = Clock::start();
+    let over = Stop::default();
     let at_work = {
-        let (plan, nodes, over) = (plan.clone(), nodes.clone(), over.clone());
+        let plan = plan.clone();
+        let nodes = nodes.clone();
+        let over = over.clone();
         // Not in a scope: a failed assertion would wait for the clients.
         std::thread::spawn(move || live::work_with_conditions(&plan, &nodes, clock, &over))
     };
@@ -36,7 +39,8 @@ fn guarantees_hold_while_nodes_are_killed_and_paused() {
     }
     over.raise();
     let mut watched = at_work.join().expect("the clients end");
-    let (stop, timeout) = (Stop::default(), Duration::from_secs(60));
+    let stop = Stop::default();
+    let timeout = Duration::from_secs(60);
     let settled = live::settle(&plan, &nodes, clock, &stop, timeout, &mut watched);
     let settled = settled.expect("sockets");
     println!("{}", summary(&watched.history, watched.unanswered));

@@ -432,7 +432,8 @@ fn ctrl_c_ends_a_command_in_another_process_group_and_the_calling_script() {
 #[test]
 fn a_holder_keeps_its_token_while_the_token_file_is_missing_or_ahead_of_the_node() {
     let scratch = scratch();
-    let (dir, token) = (scratch.path(), "the-token-of-all-clients");
+    let dir = scratch.path();
+    let token = "the-token-of-all-clients";
     let node = Node::start(dir, &[("CLIENT_TOKEN", token)], &["-cores", "1"]);
     for script in ["rm token", "echo the-next-token-of-all-clients >token"] {
         fs::write(dir.join("token"), token).expect("it is writable");
@@ -480,7 +481,8 @@ fn a_holder_keeps_a_token_that_it_has_reloaded_while_it_waited() {
 #[test]
 fn a_lock_is_taken_with_tls_and_a_token_past_a_node_that_is_down() {
     let scratch = scratch();
-    let (dir, token) = (scratch.path(), ("CLIENT_TOKEN", "the-token-of-all-clients"));
+    let dir = scratch.path();
+    let token = ("CLIENT_TOKEN", "the-token-of-all-clients");
     Authority::new().issue(dir, "localhost", 4000);
     let node_settings = [&settings("require")[..], &[token]].concat();
     let node = Node::start(dir, &node_settings, &["-cores", "1"]);

@@ -24,9 +24,12 @@ fn with_verification(cluster: &mut SixNodes, act: impl FnOnce(&mut SixNodes)) {
 #[expect(clippy::print_stdout, reason = "whoever reads the log shall know")]
 pub(crate) fn run_verified(servers: &[live::Node], act: impl FnOnce()) {
     let plan = Plan { clients: 3, ..plan("k") };
-    let (clock, over) = (Clock::start(), Stop::default());
+    let clock = Clock::start();
+    let over = Stop::default();
     let at_work = {
-        let (plan, nodes, over) = (plan.clone(), servers.to_vec(), over.clone());
+        let plan = plan.clone();
+        let nodes = servers.to_vec();
+        let over = over.clone();
         // Not in a scope: a failed assertion would wait for the clients.
         std::thread::spawn(move || live::work_with_conditions(&plan, &nodes, clock, &over))
     };
@@ -34,7 +37,8 @@ pub(crate) fn run_verified(servers: &[live::Node], act: impl FnOnce()) {
     over.raise();
     let mut watched = at_work.join().expect("the clients end");
     let (_, nodes) = live::present(servers, None);
-    let (stop, timeout) = (Stop::default(), Duration::from_secs(60));
+    let stop = Stop::default();
+    let timeout = Duration::from_secs(60);
     let settled = live::settle(&plan, &nodes, clock, &stop, timeout, &mut watched);
     let settled = settled.expect("sockets");
     println!("{}", summary(&watched.history, watched.unanswered));
@@ -49,7 +53,8 @@ pub(crate) fn run_verified(servers: &[live::Node], act: impl FnOnce()) {
 
 /// Writes and reads through node 0 until `over` is signalled. Returns the responses that were wrong.
 fn spawn_steady_client(cluster: &SixNodes, over: &Stop) -> JoinHandle<Vec<String>> {
-    let (mut client, over) = (cluster.node(0).connect(), over.clone());
+    let mut client = cluster.node(0).connect();
+    let over = over.clone();
     std::thread::spawn(move || {
         let mut failed = Vec::new();
         for at in (0..).take_while(|_| !over.is_raised()) {
@@ -197,7 +202,8 @@ fn one_member_is_restored_from_its_backup_after_a_membership_change() {
 #[test]
 fn a_member_on_a_rolled_back_directory_serves_nothing_until_replaced() {
     let mut cluster = SixNodes::start(&[]);
-    let (data, copy) = (cluster.data(2), cluster.data(2).with_extension("copy"));
+    let data = cluster.data(2);
+    let copy = cluster.data(2).with_extension("copy");
     let beat_from = |least: u64| {
         let mut beat = None;
         wait_until("a later beat", || {

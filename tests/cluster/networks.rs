@@ -66,7 +66,8 @@ impl Networks {
     }
 
     fn join(&self, switch: &str, at: usize) {
-        let (own, port) = (self.name(&at.to_string()), format!("v{at}"));
+        let own = self.name(&at.to_string());
+        let port = format!("v{at}");
         let ip = |words: &str| run("ip", &words.split(' ').collect::<Vec<_>>());
         ip(&format!("netns add {own}"));
         ip(&format!("-n {switch} link add {port} type veth peer name eth0 netns {own}"));
@@ -117,7 +118,9 @@ impl Networks {
             .env("CLUSTER_WRITE_QUORUM", "2")
             .env("CLUSTER_READ_QUORUM", "2")
             .envs(settings.iter().copied());
-        let (own, advertise, peers) = (format!("10.77.0.{at}"), name_of(at), [1, 2, 3].map(name_of).join(","));
+        let own = format!("10.77.0.{at}");
+        let advertise = name_of(at);
+        let peers = [1, 2, 3].map(name_of).join(",");
         let flags = ["-listen", &own, "-insecure-no-auth", "-advertise", &advertise, "-peers", &peers];
         match Node::try_run(program, &cwd, PORT, &flags) {
             Ok(node) => self.nodes.insert(at, node),

@@ -37,7 +37,8 @@ impl User {
         let manual = include_str!("../../docs/integrations.md");
         let (_, rest) = manual.split_once("```hcl\n").expect("a configuration");
         let (backend, _) = rest.split_once("```").expect("its end");
-        let (tofu, dir) = (tofu.to_owned(), shared.join(port.to_string()));
+        let tofu = tofu.to_owned();
+        let dir = shared.join(port.to_string());
         fs::create_dir(&dir).expect("a scratch directory");
         let text = backend.replace(":8081", &format!(":{port}")) + RESOURCE;
         fs::write(dir.join("main.tf"), text).expect("a scratch file");
@@ -86,7 +87,8 @@ fn two_runs_never_both_hold_the_lock_even_while_a_node_is_killed() {
     let Some(tofu) = conda::program("opentofu", "tofu") else {
         return;
     };
-    let (shared, mut nodes) = (scratch(), ThreeNodes::start(&SETTINGS));
+    let shared = scratch();
+    let mut nodes = ThreeNodes::start(&SETTINGS);
     let [ada, bob] = [0, 1].map(|at| User::new(&tofu, shared.path(), nodes.port(at)));
     let [pause, held, ids] = ["pause", "held", "ids"].map(|name| shared.path().join(name));
     let start_paused = |users: &[&User]| {

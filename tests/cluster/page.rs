@@ -61,7 +61,8 @@ fn a_node_with_tokens_is_shown_after_a_token_is_entered() {
     let Some(mut browser) = Browser::start() else {
         return;
     };
-    let (dir, browser) = (scratch(), &mut browser);
+    let dir = scratch();
+    let browser = &mut browser;
     let tokens = [("CLIENT_TOKEN", TOKEN), ("CLIENT_READ_TOKEN", READ_TOKEN)];
     let node = Node::start(dir.path(), &tokens, &["-cores", "1"]);
     browser.open(node.port, "/");
@@ -93,9 +94,12 @@ fn three_members_are_shown_then_one_that_is_down_then_one_with_a_wrong_secret() 
     let Some(mut browser) = Browser::start() else {
         return;
     };
-    let (dir, ports, browser) = (scratch(), ports::<3>(), &mut browser);
+    let dir = scratch();
+    let ports = ports::<3>();
+    let browser = &mut browser;
     let [a, b, c] = ports.map(|port| format!("localhost:{port}"));
-    let (peers, zones) = (peer_list(&ports), format!("{a}=east,{b}=east,{c}=<u>a</u>"));
+    let peers = peer_list(&ports);
+    let zones = format!("{a}=east,{b}=east,{c}=<u>a</u>");
     let start = |port: u16, secret| {
         let settings = [("CLUSTER_ZONES", &*zones), ("CLUSTER_SECRET", secret)];
         let flags = ["-peers", &peers, "-cores", "1"];
@@ -258,7 +262,8 @@ fn a_real_change_of_members_is_shown_and_a_node_that_waits_says_so() {
     let Some(mut browser) = Browser::start() else {
         return;
     };
-    let (mut cluster, browser) = (SixNodes::start(&[("MOVE_RATE", "1KB")]), &mut browser);
+    let mut cluster = SixNodes::start(&[("MOVE_RATE", "1KB")]);
+    let browser = &mut browser;
     cluster.start_node(3);
     browser.open(cluster.node(3).port, "/ui");
     wait_for_element_text(browser, "#sentence", "waits to be taken in: kvstore cluster add");
@@ -274,7 +279,8 @@ fn each_problem_has_its_message_and_counters_become_rates() {
     let Some(mut browser) = Browser::start() else {
         return;
     };
-    let (dir, browser) = (scratch(), &mut browser);
+    let dir = scratch();
+    let browser = &mut browser;
     let node = Node::start(dir.path(), &[], &["-cores", "1"]);
     browser.open(node.port, "/ui");
     wait_for_element_text(browser, "#sentence", "The node is up");

@@ -111,7 +111,8 @@ fn a_peer_with_another_member_list_is_rejected() {
     let (short, long) = (peer_list(&[b]), peer_list(&[a, c]));
     let who = |port, peers| NodeSpec { port, peers, settings: &[] };
     let nodes = pair(dir.path(), who(a, &short), who(b, &long));
-    let (own, other) = (format!("localhost:{a}"), format!("localhost:{b}"));
+    let own = format!("localhost:{a}");
+    let other = format!("localhost:{b}");
     wait_for_log(&nodes[0], &format!("topology differs in members: {other} has localhost:{c}, {own} has nothing more"));
     wait_for_log(&nodes[1], &format!("topology differs in members: {other} has localhost:{c}, {own} has nothing more"));
     assert_no_data_exchanged(&nodes);

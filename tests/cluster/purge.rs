@@ -117,7 +117,8 @@ fn status_names_the_member_that_holds_up_purging_and_removing_it_ends_that() {
     six_members.kill(2);
     remove_keys(six_members.node(0));
     compact_past_grace(six_members.node(0));
-    let (node, lost) = (six_members.node(0), six_members.name(2));
+    let node = six_members.node(0);
+    let lost = six_members.name(2);
     let warning = &json(node, "/health")["purge_warning"];
     assert_eq!(warning["members"][0], lost, "{warning}");
     let status = output(command(&node.cwd).args(["status", &six_members.name(0)]));

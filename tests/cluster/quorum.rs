@@ -38,7 +38,8 @@ fn members_on_different_backends_form_one_cluster() {
     if !has_io_uring() {
         return println!("skipped: io_uring cannot be used here");
     }
-    let (dir, ports) = (scratch(), ports::<3>());
+    let dir = scratch();
+    let ports = ports::<3>();
     let flags = ["-peers", &peer_list(&ports), "-cores", "1"];
     let start = |(port, backend): (u16, &str)| {
         start_member(dir.path(), &port.to_string(), port, &[("IO_BACKEND", backend)], &flags)

@@ -12,7 +12,8 @@ fn post(node: &Node, target: &str, body: &str) -> (u16, String) {
 /// Four members stop, and the first starts with `-reform` and a list of the first `kept` members. Then it starts twice
 /// with the old list. Returns its answer to a change of members.
 fn restart_with_the_old_peers(kept: usize) -> String {
-    let (dir, ports) = (scratch(), ports::<4>());
+    let dir = scratch();
+    let ports = ports::<4>();
     let start = |at: usize, listed: usize, more: &[&str]| {
         let peers = peer_list(&ports[..listed]);
         let flags = [&["-cores", "1", "-peers", &peers], more].concat();
@@ -33,7 +34,8 @@ fn restart_with_the_old_peers(kept: usize) -> String {
 
     let reformed = start(0, kept, &["-reform"]);
     // Once a majority of the new list has met, the identities of the former members are overwritten with zeros.
-    let (new_list, zeros) = (format!(";zones={};", ",".repeat(kept - 1)), format!("\"{:032}\"", 0));
+    let new_list = format!(";zones={};", ",".repeat(kept - 1));
+    let zeros = format!("\"{:032}\"", 0);
     wait_for_file(&|text| text.contains(&new_list) && text.contains(&zeros) == (kept == 1));
     assert!(reformed.stop().success());
 

@@ -33,7 +33,8 @@ fn exactly_one_of_the_clients_with_the_same_etag_list_writes() {
     for key in 0..10 {
         let current = tag(&put(&cluster, 0, &key.to_string(), "If-None-Match: *"));
         let field = format!("If-Match: \"other\", {current}, \"7fffffffffffffff.00000001\"");
-        let (cluster, field) = (&cluster, &field);
+        let cluster = &cluster;
+        let field = &field;
         let mut statuses = std::thread::scope(|scope| {
             let write = |at| scope.spawn(move || put(cluster, at, &key.to_string(), field).status);
             let clients = [0, 0, 1, 1, 2, 2].map(write);

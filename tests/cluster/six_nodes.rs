@@ -112,7 +112,8 @@ impl SixNodes {
     /// Kills a node and replaces its data directory with its backup.
     pub(crate) fn restore(&mut self, at: usize) {
         self.kill(at);
-        let (data, old) = (self.data(at), self.data(at).with_extension("old"));
+        let data = self.data(at);
+        let old = self.data(at).with_extension("old");
         std::fs::rename(&data, &old).expect("it is ours");
         std::fs::rename(old.join("backups/b"), data).expect("it is there");
     }

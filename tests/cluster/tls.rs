@@ -29,7 +29,9 @@ fn run(node: &Node, line: &str) -> Result<(), String> {
 
 #[test]
 fn a_cluster_is_switched_over_node_by_node() {
-    let (dir, authority, ports) = (scratch(), Authority::new(), ports::<2>());
+    let dir = scratch();
+    let authority = Authority::new();
+    let ports = ports::<2>();
     let start = |mode, port| start(dir.path(), &authority, mode, port, &["-peers", &peer_list(&ports)]);
     let mut nodes = Vec::from(ports.map(|port| start("off", port)));
     for (mode, scheme) in [("offer", "http"), ("require", "https")] {
@@ -48,7 +50,9 @@ fn a_cluster_is_switched_over_node_by_node() {
 
 #[test]
 fn a_node_that_requires_tls_does_not_fall_back_to_plaintext() {
-    let (dir, authority, ports) = (scratch(), Authority::new(), ports::<2>());
+    let dir = scratch();
+    let authority = Authority::new();
+    let ports = ports::<2>();
     let flags = ["-peers", &peer_list(&ports)];
     let strict = start(dir.path(), &authority, "require", ports[0], &flags);
     let plain = start(dir.path(), &authority, "off", ports[1], &flags);
@@ -58,7 +62,9 @@ fn a_node_that_requires_tls_does_not_fall_back_to_plaintext() {
 
 #[test]
 fn a_member_with_another_ca_is_refused_until_its_files_are_replaced() {
-    let (dir, authority, ports) = (scratch(), Authority::new(), ports::<2>());
+    let dir = scratch();
+    let authority = Authority::new();
+    let ports = ports::<2>();
     let flags = ["-peers", &peer_list(&ports)];
     let one = start(dir.path(), &authority, "offer", ports[0], &flags);
     let other = start(dir.path(), &Authority::new(), "offer", ports[1], &flags);
@@ -71,9 +77,12 @@ fn a_member_with_another_ca_is_refused_until_its_files_are_replaced() {
 
 #[test]
 fn members_and_commands_that_know_only_the_root_accept_a_chain() {
-    let (dir, root, ports) = (scratch(), Authority::new(), ports::<2>());
+    let dir = scratch();
+    let root = Authority::new();
+    let ports = ports::<2>();
     let nodes = ports.map(|port| {
-        let (name, flags) = (port.to_string(), ["-peers", &peer_list(&ports)]);
+        let name = port.to_string();
+        let flags = ["-peers", &peer_list(&ports)];
         root.issue_chain(&dir.path().join(&name));
         start_member(dir.path(), &name, port, &settings("require"), &flags)
     });
@@ -83,10 +92,13 @@ fn members_and_commands_that_know_only_the_root_accept_a_chain() {
 
 #[test]
 fn members_listed_by_a_loopback_address_use_certificates_for_that_address() {
-    let (dir, authority, ports) = (scratch(), Authority::new(), ports::<2>());
+    let dir = scratch();
+    let authority = Authority::new();
+    let ports = ports::<2>();
     let peers = format!("127.0.0.1:{},[::1]:{}", ports[0], ports[1]);
     let nodes = [(ports[0], "127.0.0.1"), (ports[1], "::1")].map(|(port, address)| {
-        let (name, flags) = (port.to_string(), ["-peers", &peers]);
+        let name = port.to_string();
+        let flags = ["-peers", &peers];
         authority.issue(&dir.path().join(&name), address, 4000);
         start_member(dir.path(), &name, port, &settings("require"), &flags)
     });
@@ -107,7 +119,9 @@ fn forward_head(from: &mut impl Read, to: &mut impl Write) -> std::io::Result<()
 /// A proxy that terminates TLS has a valid certificate, and forwards the handshake unchanged.
 #[test]
 fn a_proof_of_the_secret_is_bound_to_its_tls_connection() {
-    let (dir, authority, [near, between, far]) = (scratch(), Authority::new(), ports());
+    let dir = scratch();
+    let authority = Authority::new();
+    let [near, between, far] = ports();
     let peers = peer_list(&[near, between]);
     let flags = ["-peers", &peers, "-advertise", &peer_list(&[between])];
     let behind = start(dir.path(), &authority, "require", far, &flags);

@@ -34,7 +34,8 @@ impl Drop for BackgroundProcess {
 
 #[test]
 fn the_command_resumes_at_another_node_and_curl_sees_each_line_at_once() {
-    let (mut cluster, dir) = (ThreeNodes::start(&[]), scratch());
+    let mut cluster = ThreeNodes::start(&[]);
+    let dir = scratch();
     let nodes = peer_list(&[cluster.port(0), cluster.port(1)]);
     let ours = BackgroundProcess::start(
         command(dir.path()).args(["watch", "-state=no", "-url", &nodes, "p/"]),
@@ -68,7 +69,8 @@ fn an_event_source_resumes_by_itself_after_a_restart() {
     let Some(mut browser) = Browser::start() else {
         return;
     };
-    let (dir, [port]) = (scratch(), ports());
+    let dir = scratch();
+    let [port] = ports();
     let start = || start_member(dir.path(), "node", port, &[], &["-cores", "1"]);
     let node = start();
     put(&node, "/put", "p/a", "1");

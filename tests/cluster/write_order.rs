@@ -60,7 +60,8 @@ fn writes_of_one_connection_keep_their_order() {
 fn sixty_four_clients_add_to_one_counter() {
     let cluster = ThreeNodes::start(&MAJORITIES);
     cluster.put(0, "n", "0");
-    let (done, unknown) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let done = AtomicUsize::new(0);
+    let unknown = AtomicUsize::new(0);
     let add = |mut client: Connection| {
         while done.load(Ordering::Relaxed) + unknown.load(Ordering::Relaxed) < rounds() {
             let read = client.get("/kv/n").expect("an answer");
@@ -80,7 +81,8 @@ fn sixty_four_clients_add_to_one_counter() {
             scope.spawn(|| add(client));
         }
     });
-    let (done, unknown) = (done.into_inner(), unknown.into_inner());
+    let done = done.into_inner();
+    let unknown = unknown.into_inner();
     let sum: usize = get(cluster.node(1), "/kv/n").1.parse().expect("a number");
     println!("{sum}: {done} done, {unknown} unknown");
     assert!(done > 0 && (done..=done + unknown).contains(&sum));
@@ -95,7 +97,8 @@ fn a_hundred_clients_compete_for_one_lock_while_nodes_are_killed() {
         let start = &std::sync::Barrier::new(101);
         let take = |me: usize| {
             let request = put(lock, &format!("If-None-Match: *\r\nIdempotency-Key: {me}\r\n"), me);
-            let (mut nodes, mut status) = (ports.iter().cycle().skip(me), 0);
+            let mut nodes = ports.iter().cycle().skip(me);
+            let mut status = 0;
             start.wait();
             wait_until("answered", || {
                 let client = Connection::open(*nodes.next().expect("a circle"));
@@ -122,7 +125,8 @@ fn a_hundred_clients_compete_for_one_lock_while_nodes_are_killed() {
 /// that arrives.
 #[test]
 fn read_repair_does_not_supersede_a_newer_write_on_a_member_that_is_down() {
-    let (dir, ports) = (scratch(), ports::<5>());
+    let dir = scratch();
+    let ports = ports::<5>();
     let settings = [("CLUSTER_REPLICATION_FACTOR", "5"), ("KVSTORE_CORES", "1"), ("KVSTORE_PEERS", &peer_list(&ports))];
     let start = |at: usize| start_member(dir.path(), &at.to_string(), ports[at], &settings, &[]);
     let together = |those: &[usize]| -> Vec<Node> {

@@ -165,9 +165,13 @@ fn upgrade_and_downgrade(released: &Path) {
         host: format!("localhost:{port}"),
         address: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
     });
-    let (plan, clock, over) = (plan("watched:"), Clock::start(), Stop::default());
+    let plan = plan("watched:");
+    let clock = Clock::start();
+    let over = Stop::default();
     let at_work = {
-        let (plan, servers, over) = (plan.clone(), servers.clone(), over.clone());
+        let plan = plan.clone();
+        let servers = servers.clone();
+        let over = over.clone();
         // Not in a scope: a failed assertion would wait for the clients.
         std::thread::spawn(move || live::work(&plan, &servers, clock, &over))
     };
@@ -178,7 +182,8 @@ fn upgrade_and_downgrade(released: &Path) {
     }
     over.raise();
     let mut watched = at_work.join().expect("the clients end");
-    let (stop, timeout) = (Stop::default(), Duration::from_secs(60));
+    let stop = Stop::default();
+    let timeout = Duration::from_secs(60);
     let settled = live::settle(&plan, &servers, clock, &stop, timeout, &mut watched);
     let settled = settled.expect("sockets");
     println!("{}", summary(&watched.history, watched.unanswered));
@@ -328,7 +333,8 @@ fn conditional_writes_need_all_nodes_upgraded_and_prevent_a_downgrade() {
     for at in [2, 1] {
         mixed.restart(at, None);
         for target in targets {
-            let (answer, old) = (ask(&mixed.nodes[2], target), format!("localhost:{}", mixed.ports[0]));
+            let answer = ask(&mixed.nodes[2], target);
+            let old = format!("localhost:{}", mixed.ports[0]);
             assert!(answer.status == 503 && answer.text().contains(&old), "{}", answer.text());
         }
     }
@@ -366,7 +372,8 @@ fn increments_and_changes_of_expiry_need_all_nodes_upgraded() {
     mixed.restart(2, None);
     mixed.restart(1, None);
     for (target, body, _) in requests {
-        let (answer, old) = (ask(&mixed.nodes[2], target, body), format!(":{}", mixed.ports[0]));
+        let answer = ask(&mixed.nodes[2], target, body);
+        let old = format!(":{}", mixed.ports[0]);
         let text = answer.text();
         assert!(answer.status == 503 && text.contains(&old), "{text}");
     }
@@ -399,7 +406,8 @@ fn members_count_together_with_0_9_but_refunds_need_all_nodes_upgraded() {
         }
     }
     let refund = "key=0&by=-1&if=present";
-    let (refused, old) = (increment(&mixed.nodes[2], refund), format!(":{}", mixed.ports[0]));
+    let refused = increment(&mixed.nodes[2], refund);
+    let old = format!(":{}", mixed.ports[0]);
     assert!(refused.status == 503 && refused.text().contains(&old));
     mixed.restart(1, None);
     mixed.restart(0, None);
@@ -420,7 +428,8 @@ fn blob_files_prevent_a_downgrade_until_they_are_turned_off() {
                 continue;
             }
         };
-        let (dir, [port]) = (scratch(), ports());
+        let dir = scratch();
+        let [port] = ports();
         let start_released = || {
             let old = command_of(&program, dir.path());
             Node::try_run(old, dir.path(), port, &["-cores", "1"])
@@ -488,7 +497,9 @@ fn members_that_offer_tls_work_beside_a_released_one() {
         Ok(program) => program,
         Err(why) => return println!("skipped: {why}"),
     };
-    let (dir, authority, ports) = (scratch(), Authority::new(), ports::<3>());
+    let dir = scratch();
+    let authority = Authority::new();
+    let ports = ports::<3>();
     let flags = ["-peers", &peer_list(&ports), "-cores", "1"];
     let secret = ("CLUSTER_SECRET", "the secret of these members");
     let mut old = command_of(program, dir.path());

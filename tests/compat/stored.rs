@@ -161,7 +161,8 @@ fn write_more(node: &Node, query: &str, rows: &mut Vec<Row>) {
     }
     for at in 0..20 {
         let key = format!("today:{at}");
-        let (value, lost) = (None, false);
+        let value = None;
+        let lost = false;
         let mut row = Row { key, value, lost };
         put(&mut client, query, &mut row);
         rows.push(row);

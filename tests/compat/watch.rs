@@ -25,7 +25,8 @@ fn expiries_reach_watchers_from_replicas_of_both_versions() {
         Ok(program) => program,
         Err(why) => return eprintln!("skipped: {why}"),
     };
-    let (dir, ports) = (scratch(), ports::<2>());
+    let dir = scratch();
+    let ports = ports::<2>();
     let old = command_of(program, dir.path());
     let [new, old] = [(command(dir.path()), ports[0]), (old, ports[1])].map(|(mut run, port)| {
         let cwd = dir.path().join(port.to_string());

@@ -40,7 +40,8 @@ fn a_pipeline_of_scans_does_not_block_other_connections() {
     let batch = format!("POST /batch HTTP/1.1\r\nHost: h\r\nContent-Length: {length}\r\n\r\n{body}");
     assert_eq!(server.request(&batch).status, 200);
 
-    let (mut greedy, mut other) = (server.connect(), server.connect());
+    let mut greedy = server.connect();
+    let mut other = server.connect();
     assert!(greedy.is_kept_alive() && other.is_kept_alive());
     sent_or_closed(greedy.send("HEAD /scan HTTP/1.1\r\nHost: h\r\n\r\n".repeat(SCANS).as_bytes()));
     assert!(other.is_kept_alive());

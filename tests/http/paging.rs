@@ -28,7 +28,8 @@ fn a_client_pages_with_the_cursor_and_the_same_other_parameters() {
     let server = filled();
     for (range, wanted) in [("", &KEYS[..]), ("prefix=q", &KEYS[1..7]), ("start=q%25&end=q%2B", &KEYS[3..6])] {
         for (limit, reverse) in [(1, false), (2, false), (1, true), (2, true)] {
-            let (mut keys, mut cursor) = (Vec::new(), Some(String::new()));
+            let mut keys = Vec::new();
+            let mut cursor = Some(String::new());
             while let Some(text) = cursor {
                 assert!(text.chars().all(|it| it.is_ascii_alphanumeric() || "-_".contains(it)));
                 assert!(keys.len() <= KEYS.len());

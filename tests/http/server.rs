@@ -27,7 +27,8 @@ impl Server {
 
     /// Starts the node by a shell that first runs `before`.
     pub(crate) fn start_under(before: &str, flags: &[&str]) -> Server {
-        let (dir, mut before) = (scratch(), before.to_owned());
+        let dir = scratch();
+        let mut before = before.to_owned();
         let authority = tls::USE_TLS.get().then(Authority::new);
         if let Some(authority) = &authority {
             authority.issue(dir.path(), "localhost", 4000);

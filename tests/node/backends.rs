@@ -97,7 +97,8 @@ fn a_node_falls_back_to_epoll_with_few_threads() {
     }
     // With 13 threads the node just stays on io_uring.
     for threads in [9, 10, 13] {
-        let (dir, mut program) = (scratch(), limited(threads));
+        let dir = scratch();
+        let mut program = limited(threads);
         program.current_dir(dir.path()).arg(command(dir.path()).get_program());
         let node = Node::try_run(program, dir.path(), free_port(), &["-cores", "1"]);
         let node = node.unwrap_or_else(|printed| panic!("{threads}: {printed}"));

@@ -363,7 +363,8 @@ fn a_closing_server_gets_one_connection_per_request() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("bound");
     let server = std::thread::spawn(move || {
-        let (mut accepted, mut request) = (0, [0; 4096]);
+        let mut accepted = 0;
+        let mut request = [0; 4096];
         loop {
             let (mut socket, _) = listener.accept().expect("a client");
             accepted += 1;
@@ -400,7 +401,8 @@ impl ClosingServer {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("bound");
         let requests = std::thread::spawn(move || {
-            let (mut requests, mut buffer) = (Vec::new(), [0; 4096]);
+            let mut requests = Vec::new();
+            let mut buffer = [0; 4096];
             loop {
                 let (mut socket, _) = listener.accept().expect("a client");
                 // The connection that only checks whether somebody listens sends nothing.

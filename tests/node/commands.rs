@@ -332,7 +332,8 @@ fn a_retried_cas_whose_condition_fails_has_an_unknown_outcome() {
     // Passes on a request without a body, and loses the answer.
     let relay = || {
         let (mut stream, _) = listener.accept().expect("the command connects");
-        let (mut request, mut direct) = ([0; 4096], node.connect());
+        let mut request = [0; 4096];
+        let mut direct = node.connect();
         let read = stream.read(&mut request).expect("it sends a request");
         direct.send(&request[..read]).and_then(|()| direct.answer()).expect("an answer");
     };
@@ -374,7 +375,8 @@ fn after_a_503_a_write_goes_to_the_next_node_only_if_nothing_was_done() {
 
 #[test]
 fn line_separators_from_an_older_node_are_printed_as_escapes() {
-    let (dir, listener) = (scratch(), TcpListener::bind("127.0.0.1:0").expect("a free port"));
+    let dir = scratch();
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let old = listener.local_addr().expect("it has one").to_string();
     let row = "{\"key\":\"a\u{2028}\",\"value\":\"\u{85}é\u{2029}\",\"version\":\"v\"}\n";
     for line in ["scan", "export -q", "watch -q"] {

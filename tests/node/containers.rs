@@ -52,7 +52,8 @@ fn a_cpu_quota_limits_the_cores_of_a_new_directory() {
 
 #[test]
 fn memory_high_shrinks_the_memtable_and_refuses_no_request() {
-    let (dir, high) = (scratch(), (40 << 20).to_string());
+    let dir = scratch();
+    let high = (40 << 20).to_string();
     let start = |flags| start_with("memory.high", &high, dir.path(), flags);
     let Some(node) = start(&["-cores", "1"]) else {
         return;
@@ -72,7 +73,8 @@ fn too_few_and_too_many_shards_are_warned_of() {
     for (shards, cores, warning) in
         [("1", "2", "only 1 of the 2 cores can store data"), ("5", "1", "a core serves 5 shards")]
     {
-        let (dir, settings) = (scratch(), [("KVSTORE_SHARED_CPUS", "true")]);
+        let dir = scratch();
+        let settings = [("KVSTORE_SHARED_CPUS", "true")];
         let node = Node::start(dir.path(), &settings, &["-shards", shards, "-cores", cores]);
         let matching = warnings(&node, warning);
         let remedy = format!("kvstore reshard -shards {cores} ");

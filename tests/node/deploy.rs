@@ -26,10 +26,12 @@ fn rules_and_dashboard_name_metrics_that_exist() {
     let dir = scratch();
     // Some metrics exist only on members of a cluster. The latency needs a peer that answers, and the time for which
     // purging is held up needs one that is down.
-    let (other_dir, ports) = (scratch(), [free_port(), free_port(), free_port()]);
+    let other_dir = scratch();
+    let ports = [free_port(), free_port(), free_port()];
     let peers = ports.map(|port| format!("localhost:{port}")).join(",");
     let start = |dir: &Path, port| Node::try_start(dir, port, &[], &["-peers", &peers]).expect("the member starts");
-    let (node, _peer) = (start(dir.path(), ports[0]), start(other_dir.path(), ports[1]));
+    let node = start(dir.path(), ports[0]);
+    let _peer = start(other_dir.path(), ports[1]);
     let since = Instant::now();
     let page = loop {
         let page = node.connect().get("/metrics?format=prometheus");

@@ -74,7 +74,8 @@ fn export_and_import_preserve_every_byte() {
 
 #[test]
 fn an_interrupted_import_reports_its_line_and_resumes_there() {
-    let (test_node, all) = (TestNode::new(), rows(9000));
+    let test_node = TestNode::new();
+    let all = rows(9000);
     let complete = format!("{all}{{\"end\":true,\"rows\":9000}}\n");
     let (error, hint) = refused(&test_node.run_with_input("import", &complete.replace("\"50\"", "50")), 3);
     assert!(error.starts_with("line 51: ") && hint.contains("-skip 50 "), "{error}: {hint}");
@@ -93,7 +94,8 @@ fn an_interrupted_import_reports_its_line_and_resumes_there() {
 #[test]
 fn an_interrupted_export_resumes_and_other_files_are_left_alone() {
     let test_node = TestNode::with(&rows(3));
-    let (complete, file) = (test_node.run_ok("export -q"), test_node.1.path().join("part"));
+    let complete = test_node.run_ok("export -q");
+    let file = test_node.1.path().join("part");
     let resume = |text: &str| {
         std::fs::write(&file, text).expect("a scratch file");
         let code = test_node.run_with_input("export -continue part", "").status.code();
@@ -192,7 +194,8 @@ fn rows_keep_their_expiry_and_import_if_absent_keeps_existing_values() {
         assert_eq!([test_node.run_ok("scan -keys"), test_node.run_ok("get b")], ["a\nb\n", b]);
         assert!(expiry_of(&test_node.run_ok("scan")).abs_diff(expiry_of(&export)) < 600_000);
     }
-    let (dir, backup) = (scratch(), test_node.1.path().join("data/backups/b"));
+    let dir = scratch();
+    let backup = test_node.1.path().join("data/backups/b");
     std::fs::rename(backup, dir.path().join("data")).expect("one file system");
     let restored = TestNode(Node::start(dir.path(), &[], &[]), dir);
     assert_eq!(restored.run_ok("export -q"), export);

@@ -31,7 +31,8 @@ impl HeldCall {
             error: -errno.unwrap_or(0),
             flags: errno.map_or(carry_out, |_| 0),
         };
-        let (fd, request) = (self.listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_SEND);
+        let fd = self.listener.as_raw_fd();
+        let request = libc::SECCOMP_IOCTL_NOTIF_SEND;
         // SAFETY: the response lives across the call, which fails only if the caller has ended meanwhile.
         unsafe { libc::ioctl(fd, request, &raw const response) };
     }
@@ -39,7 +40,8 @@ impl HeldCall {
 
 /// Waits for the next call. Returns `None` if its caller, or every thread with the filter, has ended.
 pub(crate) fn next_call(listener: &Arc<File>) -> Option<HeldCall> {
-    let (fd, events) = (listener.as_raw_fd(), libc::POLLIN);
+    let fd = listener.as_raw_fd();
+    let events = libc::POLLIN;
     let mut entry = libc::pollfd { fd, events, revents: 0 };
     // SAFETY: both structs are plain numbers that live across the calls; the kernel wants the second one zeroed.
     let call = unsafe {

@@ -117,7 +117,8 @@ fn stalled_uploads_block_only_large_requests() {
     thread::scope(|scope| {
         let uploads: Vec<_> = (0..72)
             .map(|key| {
-                let (node, part) = (&node, &part);
+                let node = &node;
+                let part = &part;
                 scope.spawn(move || {
                     let timeout = Duration::from_secs(20);
                     let mut client = Connection::with_timeout(node.port, timeout).expect("it accepts");
@@ -163,7 +164,8 @@ fn a_hung_member_costs_its_peers_bounded_memory() {
     let peers = ports.map(|port| format!("localhost:{port}")).join(",");
     let nodes: Vec<Node> = thread::scope(|scope| {
         let start = |port: u16| {
-            let (dir, peers) = (dir.path().join(port.to_string()), &peers);
+            let dir = dir.path().join(port.to_string());
+            let peers = &peers;
             scope.spawn(move || member(&dir, port, peers))
         };
         let starting = ports.map(start);

@@ -165,7 +165,8 @@ impl OpenApiSpec {
 fn every_operation_answers_as_it_is_described() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &[]);
-    let (spec, mut tried) = (OpenApiSpec::of(&node), BTreeSet::new());
+    let spec = OpenApiSpec::of(&node);
+    let mut tried = BTreeSet::new();
     let paths = &spec.0["paths"];
     for (request, body, status) in REQUESTS {
         let words: Vec<&str> = request.split([' ', '?']).collect();
@@ -176,7 +177,8 @@ fn every_operation_answers_as_it_is_described() {
         } else {
             words[1]
         };
-        let (operation, answer) = (&paths[path][words[0].to_lowercase()], send_request(&node, request, body));
+        let operation = &paths[path][words[0].to_lowercase()];
+        let answer = send_request(&node, request, body);
         assert_eq!(answer.status, *status, "{request}: {}", answer.text());
         spec.check(operation, &answer, request);
         if let Ok(body @ Value::Object(_)) = serde_json::from_str(body) {
@@ -196,7 +198,8 @@ fn methods_and_parameters_are_those_that_the_node_takes() {
     for (path, methods) in members(&OpenApiSpec::of(&node).0["paths"]) {
         for method in ["GET", "POST", "PUT", "DELETE", "PATCH"] {
             let request = format!("{method} {}?odd", path.replace("{key}", "k"));
-            let (operation, answer) = (&methods[method.to_lowercase()], send_request(&node, &request, ""));
+            let operation = &methods[method.to_lowercase()];
+            let answer = send_request(&node, &request, "");
             assert_eq!(answer.status == 405, operation.is_null(), "{request}");
             if answer.status == 400 {
                 let in_query = list(&operation["parameters"]).filter(|it| it["in"] == "query");

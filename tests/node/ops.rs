@@ -107,7 +107,8 @@ fn reads_that_fail_are_counted_and_nothing_else() {
 /// An alert divides the failed writes by the accepted writes, so a false condition must not be counted.
 #[test]
 fn writes_that_fail_are_counted_and_false_conditions_are_not() {
-    let (dir, other_dir) = (scratch(), scratch());
+    let dir = scratch();
+    let other_dir = scratch();
     let peer = format!("localhost:{}", free_port());
     let member = Node::start(dir.path(), &[], &["-peers", &peer]);
     let single = Node::start(other_dir.path(), &[], &[]);

@@ -239,7 +239,8 @@ fn a_port_in_use_is_reported_with_its_process() {
 /// A process that was just killed may hold its port a little longer.
 #[test]
 fn a_port_that_is_soon_free_is_waited_for() {
-    let (dir, [port]) = (scratch(), ports());
+    let dir = scratch();
+    let [port] = ports();
     let mut former = Some(TcpListener::bind(("127.0.0.1", port)).expect("a free port"));
     let run = || Node::try_start(dir.path(), port, &[], &["-cores", "1"]).expect("it starts").stop();
     // The node first sleeps when it has found the port in use, and has looked up its holder.
@@ -418,7 +419,8 @@ fn sim_is_deterministic_for_a_seed() {
     let dir = scratch();
     let (seed, range, count) = sized(("3", "3..5", 2), ("72", "70..73", 3));
     let reported = || output(command(dir.path()).args(["sim", "--seed", seed]));
-    let (first, again) = (reported(), reported());
+    let first = reported();
+    let again = reported();
     let many = output(command(dir.path()).args(["sim", "-seeds", range, "-jobs=2"]));
     let in_children = output(command(dir.path()).args(["sim", "-seeds", range, "-keep-going"]));
     assert_eq!(in_children, many);

@@ -74,7 +74,8 @@ fn without_a_url_commands_know_their_own_node_by_its_certificate() {
     let dir = scratch();
     let (authority, node) = start(dir.path(), "require");
     put(&mut authority.connect(node.port));
-    let (other, port) = (dir.path().join("other"), node.port.to_string());
+    let other = dir.path().join("other");
+    let port = node.port.to_string();
     Authority::new().issue(&other, "localhost", 4000);
     for (cwd, ca, code, words) in
         [(dir.path(), "ca.pem", 0, "1"), (dir.path(), "", 0, "1"), (&other, "ca.pem", 3, "not signed by")]
@@ -137,7 +138,8 @@ fn chromium_reads_a_value() {
 
 #[test]
 fn the_full_chain_is_sent_and_a_member_needs_its_intermediate() {
-    let (dir, root) = (scratch(), Authority::new());
+    let dir = scratch();
+    let root = Authority::new();
     root.issue_chain(dir.path());
     let node = Node::start(dir.path(), &settings("require"), &[]);
     let mut stream = root.connect(node.port);
@@ -155,7 +157,8 @@ fn the_full_chain_is_sent_and_a_member_needs_its_intermediate() {
 
 #[test]
 fn unusable_tls_files_are_named_at_startup() {
-    let (dir, authority) = (scratch(), Authority::new());
+    let dir = scratch();
+    let authority = Authority::new();
     let path = |name: &str| dir.path().join(name);
     authority.issue(dir.path(), "localhost", 4000);
     authority.issue(&path("old"), "localhost", 1999);
@@ -198,14 +201,16 @@ fn unusable_tls_files_are_named_at_startup() {
 fn certificates_are_replaced_under_load_and_bad_ones_change_nothing() {
     let dir = scratch();
     let (authority, mut node) = start(dir.path(), "offer");
-    let (authority, port) = (&authority, node.port);
+    let authority = &authority;
+    let port = node.port;
     let shown = || {
         let mut stream = authority.connect(port);
         put(&mut stream);
         stream.conn.peer_certificates().unwrap()[0].clone()
     };
     let metrics = |node: &Node| node.connect().get("/metrics").unwrap().text();
-    let (first, mut kept) = (shown(), authority.connect(port));
+    let first = shown();
+    let mut kept = authority.connect(port);
     put(&mut kept);
     std::thread::scope(|scope| {
         let (_going_on, goes_on) = channel::<()>();

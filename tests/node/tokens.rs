@@ -164,7 +164,8 @@ fn a_prefix_without_its_token_is_still_a_token_and_causes_a_warning_at_each_load
     let settings = [("CLIENT_TOKEN_FILE", "tokens")];
     let mut node = Node::start(dir.path(), &settings, &["-cores", "1"]);
     assert!(node.has_printed("tokens:1 looks like a prefix"));
-    let (mut client, put) = (node.connect(), request("PUT /kv/a", FORGOTTEN, "1"));
+    let mut client = node.connect();
+    let put = request("PUT /kv/a", FORGOTTEN, "1");
     client.send(put.as_bytes()).expect("it is open");
     assert_eq!(next(&mut client).status, 200);
     replace(&file, format!("{NEW}\n{FORGOTTEN}\n"));

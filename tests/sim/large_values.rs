@@ -25,7 +25,8 @@ fn power_loss_at_every_disk_operation_with_blob_files() {
 #[test]
 fn an_error_at_every_disk_operation_with_blob_files() {
     let sum = run_seeds("an_error_at_every_disk_operation_with_blob_files", 1, |seed| {
-        let (plan, fault) = (Plan::with_large_values(seed), [Fault::Io, Fault::Full][seed as usize % 2]);
+        let plan = Plan::with_large_values(seed);
+        let fault = [Fault::Io, Fault::Full][seed as usize % 2];
         at_each_disk_op(&plan, STEPS, |_| true, |op| scenario::fail_at(&plan, STEPS, op, fault, false))
     });
     assert!(sum.failures > sized(0, 10), "{sum:?}");

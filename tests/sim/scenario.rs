@@ -211,7 +211,8 @@ impl Runner {
     fn run_once(&mut self, steps: usize, close: bool) -> Result<Ending, Violation> {
         self.report.runs += 1;
         let rt = self.world.boot(NODE, 1).remove(0);
-        let (run_number, fills) = (self.report.runs, self.fills);
+        let run_number = self.report.runs;
+        let fills = self.fills;
         let session_task = async {
             let mut session = Session::open(&rt, &self.plan, &self.reference_model, run_number).await?;
             let worked = if fills { session.fill_and_empty().await } else { session.run(steps).await };

@@ -40,7 +40,8 @@ impl Authority {
 
     /// Returns an intermediate CA that is signed by this CA.
     fn intermediate(&self) -> Authority {
-        let (own, key) = (ca_params("intermediate"), KeyPair::generate().expect("a key"));
+        let own = ca_params("intermediate");
+        let key = KeyPair::generate().expect("a key");
         Authority(CertifiedIssuer::signed_by(own, key, &self.0).expect("signed"))
     }
 

@@ -27,7 +27,8 @@ struct Page {
 }
 
 fn page(path: &str, text: &str) -> Page {
-    let (path, text) = (path.to_owned(), text.to_owned());
+    let path = path.to_owned();
+    let text = text.to_owned();
     Page { path, text }
 }
 

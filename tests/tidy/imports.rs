@@ -46,7 +46,8 @@ fn expand<'a>(mut text: &'a str, mut path: Vec<&'a str>, paths: &mut Vec<Vec<&'a
 
 /// Returns the paths in a file that begin with one of `roots`, in the product and in its tests.
 pub(crate) fn imports_from(source: &Source, roots: &[&str]) -> Vec<Import> {
-    let (code, module) = (&source.code, module_of(&source.path));
+    let code = &source.code;
+    let module = module_of(&source.path);
     let mut imports = Vec::new();
     for root in roots {
         for (at, _) in code.match_indices(&format!("{root}::")) {
@@ -54,7 +55,8 @@ pub(crate) fn imports_from(source: &Source, roots: &[&str]) -> Vec<Import> {
             if before.ends_with(is_word_char) || before.ends_with("::") || before.ends_with("(in ") {
                 continue;
             }
-            let (line, mut paths) = (source.line_of(at), Vec::new());
+            let line = source.line_of(at);
+            let mut paths = Vec::new();
             expand(&code[at..], Vec::new(), &mut paths);
             for segments in paths {
                 let mut path = module.clone();

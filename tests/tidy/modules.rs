@@ -79,7 +79,8 @@ pub(crate) fn check_import_cycles(sources: &[Source]) -> Vec<String> {
     let graph = import_graph(sources);
     let mut reachable: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (&file, imported) in &graph {
-        let (mut found, mut waiting) = (BTreeSet::new(), Vec::from_iter(imported));
+        let mut found = BTreeSet::new();
+        let mut waiting = Vec::from_iter(imported);
         while let Some(&next) = waiting.pop() {
             if found.insert(next) {
                 waiting.extend(&graph[next]);

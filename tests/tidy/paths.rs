@@ -7,7 +7,8 @@ use crate::source::{Source, identifiers, is_word_char, leading_word};
 
 /// Returns the names that the items directly inside a module's `body` export.
 fn exported_names(body: &str) -> Vec<&str> {
-    let (mut names, mut depth) = (Vec::new(), 0);
+    let mut names = Vec::new();
+    let mut depth = 0;
     for (at, c) in body.char_indices() {
         depth += i32::from(c == '{') - i32::from(c == '}');
         match body[at..].strip_prefix("pub ").and_then(|item| item.split_once(' ')) {

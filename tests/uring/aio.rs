@@ -49,7 +49,8 @@ fn skip_without_aio() -> bool {
 /// Runs `body` on a core, with a file in `dir` that holds the pattern.
 fn with_file(dir: &Path, body: impl AsyncFn(&Rt, File, PathBuf) + Clone + Send + 'static) {
     on_one_core(dir, move |rt, dir| {
-        let (body, path) = (body.clone(), dir.join("table"));
+        let body = body.clone();
+        let path = dir.join("table");
         async move {
             written(&rt, &path, &pattern(FILE_BYTES)).await;
             body(&rt, rt.open(&path, Mode::Read).await.expect("open"), path).await;

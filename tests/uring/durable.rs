@@ -84,7 +84,8 @@ fn writes_complete_while_the_loop_is_parked() {
             let left = Rc::new(PendingWrites::default());
             left.count.set(MANY);
             for first in 0..at_once {
-                let (file, left) = (Rc::clone(&file), Rc::clone(&left));
+                let file = Rc::clone(&file);
+                let left = Rc::clone(&left);
                 rt.spawn(async move {
                     for page in (first..MANY).step_by(at_once) {
                         fill(&file, page, at_once as u8).await;
@@ -128,8 +129,10 @@ fn reads_and_writes_complete_while_the_loop_is_parked() {
             let left = Rc::new(PendingWrites::default());
             left.count.set(at_once);
             for first in 0..at_once {
-                let (table, bytes) = (Rc::clone(&table), Rc::clone(&bytes));
-                let (log, left) = (Rc::clone(&log), Rc::clone(&left));
+                let table = Rc::clone(&table);
+                let bytes = Rc::clone(&bytes);
+                let log = Rc::clone(&log);
+                let left = Rc::clone(&left);
                 rt.spawn(async move {
                     for page in (first..MANY).step_by(at_once) {
                         let part = page * 4001..page * 4031 + 1;
@@ -286,7 +289,8 @@ fn a_write_beyond_the_limit_of_file_sizes_fails() {
             [(1, 1, Ok(())), (1, 2, Err(io::ErrorKind::FileTooLarge)), (2, 1, Err(io::ErrorKind::StorageFull))]
         {
             let ended = Rc::new(Cell::new(None));
-            let (file, told) = (Rc::clone(&file), Rc::clone(&ended));
+            let file = Rc::clone(&file);
+            let told = Rc::clone(&ended);
             rt.spawn(async move {
                 let mut buf = file.alloc(pages * DISK_PAGE_BYTES);
                 buf.fill(9);

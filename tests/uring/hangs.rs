@@ -123,7 +123,9 @@ fn yields_let_the_reactor_run_even_when_tasks_wake_each_other() {
             let over = std::rc::Rc::new(std::cell::Cell::new(false));
             let wakers = std::rc::Rc::new(std::cell::RefCell::new([const { None }; 2]));
             for me in 0..2 {
-                let (rt2, over, wakers) = (rt.clone(), over.clone(), wakers.clone());
+                let rt2 = rt.clone();
+                let over = over.clone();
+                let wakers = wakers.clone();
                 rt.spawn(async move {
                     while !over.get() {
                         std::future::poll_fn(|cx| {

@@ -222,7 +222,9 @@ fn a_core_may_end_while_its_tasks_use_the_disk() {
                 let path = dir.join("file");
                 rt.replace(&path, &[1; 8192]).await.expect("replace");
                 for _ in 0..4 {
-                    let (rt2, dir, path) = (rt.clone(), dir.clone(), path.clone());
+                    let rt2 = rt.clone();
+                    let dir = dir.clone();
+                    let path = path.clone();
                     rt.spawn(async move {
                         loop {
                             rt2.list(&dir).await.expect("list");

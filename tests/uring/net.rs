@@ -19,7 +19,8 @@ const HIGH_WATER_BYTES: usize = 256 << 10;
 async fn echo(rt: &Rt, net: &mut Net, served: usize) {
     let mut pending: BTreeMap<Token, (Vec<u8>, bool)> = BTreeMap::new();
     let mut buf = vec![0; 64 << 10];
-    let (mut events, mut ended) = (Vec::new(), 0);
+    let mut events = Vec::new();
+    let mut ended = 0;
     while ended < served {
         net.poll(&mut events).expect("poll");
         if events.is_empty() {
@@ -236,7 +237,8 @@ fn data_after_urgent_data_is_reported() {
                 client.write_all(b"before").expect("send");
                 send_urgent(&client);
                 client.write_all(b"behind").expect("send");
-                let (mut buf, mut got) = ([0; 64], Vec::new());
+                let mut buf = [0; 64];
+                let mut got = Vec::new();
                 while !got.ends_with(b"behind") {
                     for event in next(&mut net).await {
                         assert!(matches!(event, Event::Ready { token: of, .. } if of == token));

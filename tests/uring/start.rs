@@ -39,7 +39,8 @@ fn a_second_node_reports_the_holder_of_its_port_and_directory() {
         std::io::stdin().lines().for_each(drop);
         return;
     }
-    let (addr, dir) = (free_addr(), data_dir());
+    let addr = free_addr();
+    let dir = data_dir();
     let path = dir.path().join("new/node");
     let mut first = command(NAME)
         .env(PLACE, format!("{addr} {}", path.display()))

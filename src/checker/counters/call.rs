@@ -94,7 +94,9 @@ impl CounterCall {
 impl fmt::Display for CounterCall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (invoke_us, complete_us) = (self.invoke.0 / 1_000, self.complete.0 / 1_000);
-        let (wall_ms, key, op) = (self.invoke_ms, self.key, self.op);
+        let wall_ms = self.invoke_ms;
+        let key = self.key;
+        let op = self.op;
         write!(f, "{invoke_us}..{complete_us} us (at {wall_ms} ms) k{key} {op:?} ")?;
         match self.result {
             CounterResult::Applied { version, count: 0 } => write!(f, "ok {version}"),

@@ -234,7 +234,9 @@ impl<'c> Counter<'c> {
     }
 
     fn set_value(&mut self, value: i64) {
-        (self.value, self.is_value_current, self.may_have_restarted) = (value, true, false);
+        self.value = value;
+        self.is_value_current = true;
+        self.may_have_restarted = false;
     }
 
     fn may_be_expired(&self, call: &CounterCall) -> bool {

@@ -236,7 +236,8 @@ mod tests {
             act: RecordedOp::Write { value: Some(1), outcome: Outcome::Acked(None) },
         };
         let mut observations = Observations { history: vec![write], ..Observations::default() };
-        let (has_read, is_done) = (AtomicBool::new(false), AtomicBool::new(false));
+        let has_read = AtomicBool::new(false);
+        let is_done = AtomicBool::new(false);
         let settled = std::thread::scope(|scope| {
             scope.spawn(|| {
                 for stream in listener.incoming().take_while(|_| !is_done.load(SeqCst)) {

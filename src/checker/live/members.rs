@@ -35,7 +35,8 @@ pub fn find_cluster_mismatch(plan: &Plan, nodes: &[Node], clock: Clock) -> io::R
             _ => None,
         }
     };
-    let (key, value) = (PROBE, 1);
+    let key = PROBE;
+    let value = 1;
     let takes = |at: &usize| status(Operation::Put { key, value }, *at) == Some(200);
     let Some(first) = (0..nodes.len()).find(takes) else {
         return Ok(None);
@@ -65,8 +66,8 @@ pub fn present(nodes: &[Node], authorization: Option<&str>) -> (u64, Vec<Node>) 
     };
     let statuses: Vec<Value> = nodes.iter().map(|node| fetch_status(node).unwrap_or_default()).collect();
     let latest = statuses.iter().max_by_key(|it| it["epoch"].as_u64()).cloned().unwrap_or_default();
-    let (epoch, members) =
-        (latest["epoch"].as_u64().unwrap_or(0), latest["members"].as_array().cloned().unwrap_or_default());
+    let epoch = latest["epoch"].as_u64().unwrap_or(0);
+    let members = latest["members"].as_array().cloned().unwrap_or_default();
     let has_answered = |member: &Value| statuses.iter().any(|it| it["me"] == member["name"]);
     // A silent node may be a member as long as some member has not answered.
     let is_present = |status: &Value| {

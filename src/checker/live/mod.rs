@@ -155,7 +155,8 @@ fn client(
         }
         let timed = http.execute(&nodes[node], &op);
         if let Some(needed) = timed.refusal() {
-            let (host, shown) = (&nodes[node].host, timed.reply.show());
+            let host = &nodes[node].host;
+            let shown = timed.reply.show();
             notify(ClientEvent::Refused(format!("{needed}: {host}: {shown}")));
             return Ok(());
         }

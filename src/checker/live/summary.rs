@@ -68,7 +68,9 @@ mod tests {
             record(RecordedOp::Write { value, outcome })
         };
         let read = |how| {
-            let (after, value, version) = (Version::ZERO, None, None);
+            let after = Version::ZERO;
+            let value = None;
+            let version = None;
             let seen = ReadResult { value, version };
             record(RecordedOp::Read { how, after, seen })
         };

@@ -27,7 +27,8 @@ impl Zones {
     /// Asks each node for its zone. Returns the zones, or `None` if no node takes `local_quorum` requests for all keys.
     /// Also returns a sentence about each node that does not.
     pub(crate) fn discover(plan: &Plan, nodes: &[Node]) -> (Option<Zones>, Vec<String>) {
-        let (mut zones, mut epochs) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+        let mut zones = BTreeMap::<_, Vec<_>>::new();
+        let mut epochs = Vec::new();
         let mut unused = Vec::new();
         for node in nodes {
             match zone_and_epoch(node, plan.authorization.as_deref()) {

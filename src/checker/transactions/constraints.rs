@@ -43,7 +43,8 @@ impl Constraints {
         let mut lower = vec![0; calls.len()];
         let mut below: BTreeMap<u16, CallSet> = BTreeMap::new();
         for (&(key, _), &Accesses { writers, readers }) in &accesses {
-            let (below, all) = (below.entry(key).or_default(), writers | readers);
+            let below = below.entry(key).or_default();
+            let all = writers | readers;
             if all & !plain == 0 {
                 continue;
             }

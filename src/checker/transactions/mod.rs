@@ -110,7 +110,8 @@ impl Search<'_> {
 
     /// Executes the call with the index `at` after `prefix`.
     fn append(&self, prefix: &Prefix, at: usize) -> Result<Prefix, Obstacle> {
-        let (call, done) = (&self.calls[at], prefix.done | (1 << at));
+        let call = &self.calls[at];
+        let done = prefix.done | (1 << at);
         let require = |calls: CallSet| match calls & !done {
             0 => Ok(()),
             missing => Err(Obstacle::Follows(missing)),

@@ -115,16 +115,20 @@ fn only_a_plain_write_that_nobody_reads_may_be_out_of_version_order() {
 
 /// Executes the workload serially, and reports overlapping times and some unknown outcomes.
 fn serial_history(seed: u64) -> Vec<Call> {
-    let (mut workload, mut calls) = (Workload::new(0, seed), Vec::new());
+    let mut workload = Workload::new(0, seed);
+    let mut calls = Vec::new();
     let mut states = [KeyState::default(); 3];
     while !is_full(&calls) {
         let now = calls.len() as u64 + 10;
         let operation = workload.next(0..3, now);
-        let (items, rng, mut after) = (operation.items(), &mut workload.rng, states);
+        let items = operation.items();
+        let rng = &mut workload.rng;
+        let mut after = states;
         let failed = items.iter().position(|it| it.holds_in(states[usize::from(it.key)]) != Some(true));
         for item in items.iter().filter(|it| it.is_write() && failed.is_none()) {
             let state = &mut after[usize::from(item.key)];
-            (state.value, state.version) = (item.action.value_after(state.value), Some(Version::at_ms(now)));
+            state.value = item.action.value_after(state.value);
+            state.version = Some(Version::at_ms(now));
         }
         let result = match failed {
             _ if rng.u8(..12) == 0 => CallResult::Unknown,

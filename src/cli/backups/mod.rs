@@ -134,7 +134,8 @@ pub(super) fn first_damage(dir: &Path) -> Result<Option<String>, StartError> {
     if let Some(damage) = offline.damages.iter().chain(&listed).next() {
         return Ok(Some(damage_report::describe_location(damage)));
     }
-    let (owned, identity) = (dir.to_owned(), offline.identity);
+    let owned = dir.to_owned();
+    let identity = offline.identity;
     offline_dir::run_offline(dir, None, move |rt| {
         let dir = owned.clone();
         async move {

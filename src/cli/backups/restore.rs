@@ -93,7 +93,8 @@ pub(in crate::cli) fn restore(argv: &[String], out: &mut dyn Write) -> Result<Ex
 
     let program = std::env::args_os().next().unwrap_or_else(|| "kvstore".into());
     let absolute = std::path::absolute(data_dir).map_err(io_failure(data_dir))?;
-    let (program, absolute) = (program.to_string_lossy(), absolute.to_string_lossy());
+    let program = program.to_string_lossy();
+    let absolute = absolute.to_string_lossy();
     let command = match &list {
         Some(list) => {
             let partitioner = identity::inspect(&dir)?.identity.map(|it| it.partitioner);

@@ -47,7 +47,8 @@ impl DataFile {
 }
 
 fn checksum(path: &Path) -> io::Result<u128> {
-    let (mut file, mut hasher) = (tree::open(path)?, Xxh3::new());
+    let mut file = tree::open(path)?;
+    let mut hasher = Xxh3::new();
     let mut buffer = vec![0; BACKUP_PIECE_BYTES as usize];
     loop {
         match file.read(&mut buffer)? {

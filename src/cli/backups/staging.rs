@@ -32,7 +32,8 @@ impl Staging {
                 "-to names a new directory; -into adds a backup to an existing one",
             ));
         };
-        let (parent, hidden) = (Path::new(".").join(parent), hidden_name());
+        let parent = Path::new(".").join(parent);
+        let hidden = hidden_name();
         let path = parent.join(&hidden);
         remove_abandoned(&parent);
         tree::create_dir(&path).map_err(io_failure(dir))?;

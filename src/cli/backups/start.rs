@@ -143,7 +143,8 @@ fn save(dir: &Path, list: &MemberList) -> Result<Restored, StartError> {
 /// the backup. Otherwise they are adjusted to N in the same way as when a running cluster changes N.
 fn apply(settings: &mut Settings, list: &MemberList, recorded: Option<Replication>) {
     let topology = &list.topology;
-    let (flags_n, effective_n) = (settings.replication_factor as u16, topology.replication_factor() as u16);
+    let flags_n = settings.replication_factor as u16;
+    let effective_n = topology.replication_factor() as u16;
     let n = match recorded {
         Some(recorded) => recorded.n,
         // The member list records only the effective N, which is capped at the number of members.
@@ -156,7 +157,8 @@ fn apply(settings: &mut Settings, list: &MemberList, recorded: Option<Replicatio
         Some(recorded) if are_default => (recorded.w, recorded.r),
         _ => scale_quorums(given, flags_n, n),
     };
-    (settings.write_quorum, settings.read_quorum) = (w.into(), r.into());
+    settings.write_quorum = w.into();
+    settings.read_quorum = r.into();
     // Treat these quorums like defaults, so that they are lowered instead of rejected while there are too few members.
     settings.sources.retain(|name, _| !QUORUMS.contains(name));
     settings.replication_factor = n.into();

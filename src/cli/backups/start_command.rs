@@ -41,8 +41,10 @@ pub(super) fn for_member(
     }
     let zone_replicas = list.topology.zone_replicas();
     settings.extend(zone_replicas.map(|it| format!("CLUSTER_REPLICAS={it}")));
-    let (me, names) = (&*list.me, list.names());
-    let (port, peers) = (me.rsplit(':').next().unwrap_or(me), names.join(","));
+    let me = &*list.me;
+    let names = list.names();
+    let port = me.rsplit(':').next().unwrap_or(me);
+    let peers = names.join(",");
     let mut words = vec!["env"];
     words.extend(settings.iter().map(String::as_str));
     words.extend([program, "-port", port, "-dir", dir, "-advertise", me, "-peers", &peers]);
@@ -76,7 +78,8 @@ mod tests {
 
     #[test]
     fn a_member_is_started_with_the_group_separator_of_its_backup() {
-        let (name, zone) = ("a:1".to_owned(), String::new());
+        let name = "a:1".to_owned();
+        let zone = String::new();
         let list = MemberList {
             me: name.clone(),
             topology: Topology::new(vec![Member { name, zone }], 1, 10).unwrap(),

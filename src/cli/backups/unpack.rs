@@ -108,7 +108,9 @@ fn parse_header(header: &[u8]) -> io::Result<(String, u64)> {
         String::from_utf8_lossy(&field[..end.unwrap_or(field.len())]).into_owned()
     };
     let octal = |field: &[u8]| u64::from_str_radix(text(field).trim(), 8).ok();
-    let (checksum, kind, prefix) = (148..156, header[156], header[345]);
+    let checksum = 148..156;
+    let kind = header[156];
+    let prefix = header[345];
     let counted = |(at, byte): (usize, &u8)| u64::from(if checksum.contains(&at) { b' ' } else { *byte });
     let sum: u64 = header.iter().enumerate().map(counted).sum();
     let bytes = match header[124..136] {

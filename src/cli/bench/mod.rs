@@ -126,7 +126,8 @@ fn run_and_report(
 
 /// Returns the exit code of a finished run. `max_errors` is the allowed percentage of failed requests.
 fn exit_code(outcome: &Outcome, max_errors: f64) -> ExitCode {
-    let (completed, failed) = (outcome.total.ended(), outcome.total.failed());
+    let completed = outcome.total.ended();
+    let failed = outcome.total.failed();
     if outcome.interrupted {
         ExitCode::from(EXIT_INTERRUPTED)
     } else if completed == 0 || failed as f64 * 100.0 > completed as f64 * max_errors {
@@ -138,7 +139,8 @@ fn exit_code(outcome: &Outcome, max_errors: f64) -> ExitCode {
 
 /// Returns the targets that accept connections, and a warning for each of the others. Fails if no target does.
 fn targets(options: &BenchOptions) -> Result<(Vec<Target>, Vec<String>), StartError> {
-    let (mut targets, mut unreachable) = (Vec::new(), Vec::new());
+    let mut targets = Vec::new();
+    let mut unreachable = Vec::new();
     for url in &options.urls {
         match target(url, options) {
             Ok(target) => targets.push(target),

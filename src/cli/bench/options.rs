@@ -159,7 +159,8 @@ fn check_flags_have_effect(raw: &RawFlags<'_>, options: &BenchOptions) -> Result
             in_url || fields.has_keys() || body.as_ref().is_some_and(Template::has_keys)
         }
     };
-    let (mixed, any) = (options.workload == Some("mixed"), options.workload.is_some());
+    let mixed = options.workload == Some("mixed");
+    let any = options.workload.is_some();
     let writes = any || options.plan.loaded;
     let keys = "-workload, -load or {{key}} in the request";
     for (flag, is_used, needs) in [

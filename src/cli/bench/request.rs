@@ -187,7 +187,8 @@ pub(super) fn fields(raw: &RawFlags<'_>) -> Result<Headers, StartError> {
         lines.push(format!("Authorization: Basic {encoded}"));
     }
     let authorized = lines.iter().any(|line| is_of(line, "authorization"));
-    let (mut constant, mut varying) = (String::new(), String::new());
+    let mut constant = String::new();
+    let mut varying = String::new();
     for line in lines {
         let (name, value) = line.split_once(':').unwrap_or_default();
         let token = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.!#$%&'*+^`|~".contains(&byte);

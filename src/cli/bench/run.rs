@@ -56,7 +56,10 @@ pub(super) fn run(plan: &LoadPlan, run_info: &Run, stop: &Stop, mut show: Progre
     let mut recorder = Recorder::new(plan.threads);
     let mut bytes = Vec::new();
     let mut hlog = Hlog::begin(run_info, &mut bytes);
-    let (mut last_completed, mut all_unsent, mut failed, mut failure) = (measured_from, 0, 0, None);
+    let mut last_completed = measured_from;
+    let mut all_unsent = 0;
+    let mut failed = 0;
+    let mut failure = None;
     let mut report_seconds = |complete: Vec<(u32, RequestStats)>| {
         for (second, stats) in complete {
             hlog.second(second, &stats, &mut bytes);

@@ -37,9 +37,11 @@ pub(super) fn compact(options: CommonOptions) -> Result<(), StartError> {
 
 /// Starts the compaction of one node and waits for it. Returns the bytes that it has freed.
 fn compact_node(node: &mut Nodes) -> Result<u64, StartError> {
-    let (name, mut progress) = (node.current().to_owned(), Progress::start(node.options().quiet));
+    let name = node.current().to_owned();
+    let mut progress = Progress::start(node.options().quiet);
     let mut status = request_status(node, Method::Post)?;
-    let (began_ms, mut pause) = (status.began_ms, POLL_INTERVAL_MIN);
+    let began_ms = status.began_ms;
+    let mut pause = POLL_INTERVAL_MIN;
     while status.running && status.began_ms >= began_ms {
         if [POLL_INTERVAL_MIN, POLL_INTERVAL_MAX].contains(&pause) {
             let [left, freed] = [status.remaining_bytes, status.freed_bytes].map(megabytes);

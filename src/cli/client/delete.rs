@@ -141,7 +141,8 @@ fn delete_on_node(nodes: &mut Nodes, prefix: &[u8], deleted: &mut u64) -> Result
     let mut start = String::new();
     loop {
         let response = nodes.post_unchecked(format!("{target}&start={start}"))?;
-        let (status, json) = (response.status, serde_json::from_slice::<Value>(&response.body).unwrap_or_default());
+        let status = response.status;
+        let json = serde_json::from_slice::<Value>(&response.body).unwrap_or_default();
         let response = match check_response(response, RequestKind::Write, nodes.current()) {
             Ok(response) => response,
             Err(failure) => {

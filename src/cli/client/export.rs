@@ -102,7 +102,8 @@ fn from_dirs(export: Export, quiet: bool) -> Result<(), StartError> {
     check_coverage(&dirs, &requested, &export, quiet)?;
     let backup_ms = export.as_of_backup.then(|| earliest_backup_ms(&dirs)).transpose()?;
     offline_dir::run_offline(&locked[0].dir, None, move |rt| {
-        let (export, trees) = (export.clone(), trees.clone());
+        let export = export.clone();
+        let trees = trees.clone();
         let now_ms = backup_ms.unwrap_or_else(|| rt.wall_ms());
         async move { Ok(from_trees(&rt, &trees, export, now_ms, quiet).await) }
     })?
@@ -221,7 +222,9 @@ async fn from_trees(
     let committed = Committed::read(rt, trees).await?;
     let mut output = Output::open(&mut export, quiet)?;
     let Range { prefix, start, end, .. } = &export.range;
-    let (mut text, mut rows, mut is_output_open) = (Vec::new(), 0, Ok(true));
+    let mut text = Vec::new();
+    let mut rows = 0;
+    let mut is_output_open = Ok(true);
     let mut take = |row: Row<'_>| {
         if is_reserved_key(row.key) || !row.key.starts_with(prefix) || !end.is_empty() && *row.key > **end {
             return false;
@@ -245,12 +248,14 @@ async fn from_trees(
 impl Output {
     /// Opens the output. With `-continue`, moves the start of the range past the rows that the file already has.
     fn open(export: &mut Export, quiet: bool) -> Result<Output, StartError> {
-        let (mut file, mut rows_before) = (None, 0);
+        let mut file = None;
+        let mut rows_before = 0;
         if let Some(path) = export.file.take() {
             let hint = "-continue takes the file of an interrupted export; this one is left as it is";
             let refused = |why| not_done(StartError::new(format!("{}: {why}", path.display()), hint));
             let (opened, rows) = reopen(&path, &mut export.range.start).map_err(refused)?;
-            (file, rows_before) = (Some((path, opened)), rows);
+            file = Some((path, opened));
+            rows_before = rows;
         }
         Ok(Output { file, rows_before, progress: Progress::start(quiet) })
     }
@@ -284,12 +289,17 @@ impl Output {
 fn reopen(path: &Path, start: &mut Vec<u8>) -> std::io::Result<(AppendFile, u64)> {
     let file = AppendFile::open(path)?;
     let mut input = BufReader::new(file.content());
-    let (mut line, mut last, mut rows, mut bytes) = (Vec::new(), String::new(), 0, 0);
+    let mut line = Vec::new();
+    let mut last = String::new();
+    let mut rows = 0;
+    let mut bytes = 0;
     while ndjson::read(&mut input, &mut line)? && !ndjson::is_truncated(&line) {
         let why = match ndjson::parse(&line) {
             Ok(ExportLine::Row(_) | ExportLine::End(_)) if !line.ends_with(b"\n") => break,
             Ok(ExportLine::Row(row)) if row.key > last => {
-                (last, rows, bytes) = (row.key, rows + 1, bytes + line.len() as u64);
+                last = row.key;
+                rows = rows + 1;
+                bytes = bytes + line.len() as u64;
                 continue;
             }
             Ok(ExportLine::End(_)) => "this export is complete".into(),
@@ -314,7 +324,9 @@ mod tests {
 
     #[test]
     fn a_record_replaces_only_its_own_intents_and_only_if_it_is_committed() {
-        let (key, old, new) = (b"k", Version::at_ms(1), Version::at_ms(2));
+        let key = b"k";
+        let old = Version::at_ms(1);
+        let new = Version::at_ms(2);
         let written = Metadata::rewritten(new).wrap(new, State::text("new"));
         let id = Metadata::locked(old).intent.unwrap();
         let retry = TransactionId { attempt: id.attempt + 1, ..id };
@@ -325,7 +337,8 @@ mod tests {
             (RecordState::Pending, Some(id), None),
             (RecordState::Aborted, Some(id), None),
         ] {
-            let (mut committed, new_row) = (Committed::default(), Some(written.as_entry()));
+            let mut committed = Committed::default();
+            let new_row = Some(written.as_entry());
             let locks = vec![Lock { key, new_row }];
             committed.add(Record { id, state, locks }.to_row().as_entry());
             let metadata = Metadata { intent, ..Metadata::rewritten(old) };

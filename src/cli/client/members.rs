@@ -163,7 +163,8 @@ impl AdminClient {
         }
         let clock = Clock::start();
         let stable = self.await_change(epoch, clock)?;
-        let (number, last) = (&stable["epoch"], text(&stable["last_change"]));
+        let number = &stable["epoch"];
+        let last = text(&stable["last_change"]);
         let is_member = |name: &String| names(&stable).any(|member| member == ring_name(name));
         let is_done = change.joining_nodes().all(is_member) && !change.remove.iter().any(is_member);
         if !is_done || *number == epoch + 1 && last.starts_with(CANCEL) {
@@ -183,8 +184,8 @@ impl AdminClient {
     /// Prints the progress of a change. Returns the cluster status once a majority of the members, and all that are up,
     /// have stored an epoch after `epoch`. Until then the previous members may still be needed for votes or requests.
     fn await_change(&mut self, epoch: u64, clock: Clock) -> Result<Value, StartError> {
-        let (interval, mut printed_at) =
-            (PROGRESS_INTERVALS[usize::from(!std::io::stdout().is_terminal())], clock.now());
+        let interval = PROGRESS_INTERVALS[usize::from(!std::io::stdout().is_terminal())];
+        let mut printed_at = clock.now();
         let mut final_polls = 0;
         loop {
             self.nodes.sleep(POLL_INTERVAL);
@@ -265,7 +266,8 @@ fn plan_lines(plan: &Value) -> Vec<String> {
 /// Formats the progress of the running change. `elapsed` is how long it has been running, if that is known.
 fn progress(cluster: &Value, elapsed: Option<Duration>) -> String {
     let change = &cluster["change"];
-    let (bytes, left) = (change["bytes"].as_u64().unwrap_or(0), change["bytes_left"].as_u64().unwrap_or(0));
+    let bytes = change["bytes"].as_u64().unwrap_or(0);
+    let left = change["bytes_left"].as_u64().unwrap_or(0);
     let moved = bytes.saturating_sub(left);
     let percent = if left == 0 { 100.0 } else { (100.0 * moved as f64 / bytes as f64).floor() };
     let mut parts = vec![format!("{percent} %"), format!("{} of {}", show_bytes(moved), show_bytes(bytes))];

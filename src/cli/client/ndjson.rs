@@ -152,7 +152,8 @@ impl Expiry {
 /// Escapes U+0085, U+2028 and U+2029 in lines of JSON, where they can occur only inside strings. Nodes before 0.9.0
 /// send them unescaped, and readers such as Python's `splitlines` would split the line there.
 pub(in crate::cli) fn escape_separators(lines: &[u8]) -> Cow<'_, [u8]> {
-    let (mut escaped, mut copied) = (Vec::new(), 0);
+    let mut escaped = Vec::new();
+    let mut copied = 0;
     for (at, length, escape) in line_separators(lines) {
         escaped.extend_from_slice(&lines[copied..at]);
         escaped.extend_from_slice(escape);

@@ -273,7 +273,9 @@ impl Nodes {
     /// Sends a request and turns an error response into an error. A bulk client retries transient failures.
     pub(super) fn call(&mut self, request: Request, kind: RequestKind) -> Result<Response, StartError> {
         let mut request = accepting_json(request);
-        let (clock, mut pause, mut deadline) = (Clock::start(), BACKOFF_MIN, None);
+        let clock = Clock::start();
+        let mut pause = BACKOFF_MIN;
+        let mut deadline = None;
         let mut may_be_applied = false;
         loop {
             let received = self.send_with_failover(&mut request, kind, &mut may_be_applied);
@@ -336,7 +338,8 @@ impl Nodes {
         report: impl Fn(&StartError),
     ) -> Result<Vec<u8>, StartError> {
         let mut request = accepting_json(Request::new(Method::Get, target));
-        let (mut pause, mut reported) = (BACKOFF_MIN, BTreeSet::new());
+        let mut pause = BACKOFF_MIN;
+        let mut reported = BTreeSet::new();
         loop {
             self.connection.close();
             self.sleep(pause);
@@ -379,7 +382,8 @@ impl Nodes {
         kind: RequestKind,
         may_be_applied: &mut bool,
     ) -> Result<Response, StartError> {
-        let (mut tried, mut declined) = (Vec::new(), None);
+        let mut tried = Vec::new();
+        let mut declined = None;
         loop {
             let node = self.current().to_owned();
             let is_last = tried.len() + 1 == self.options.nodes.len();
@@ -439,7 +443,8 @@ impl Nodes {
         for server in servers {
             match self.connection.send(&server, request, self.options.timeout) {
                 Ok(response) => {
-                    (self.server, self.has_reached_node) = (Some(server), true);
+                    self.server = Some(server);
+                    self.has_reached_node = true;
                     return Ok(response);
                 }
                 Err(client_error) if client_error.sent || is_tls_failure(&client_error.error) => {

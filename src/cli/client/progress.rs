@@ -55,7 +55,8 @@ impl Progress {
     pub(super) fn step(&mut self, line: &str) {
         if !self.quiet {
             self.clear_line();
-            (self.printed_at, self.has_open_line) = (self.clock.now(), std::io::stderr().is_terminal());
+            self.printed_at = self.clock.now();
+            self.has_open_line = std::io::stderr().is_terminal();
             let end = if self.has_open_line { "" } else { "\n" };
             print_to(&mut std::io::stderr(), &format!("{line}{end}"));
         }

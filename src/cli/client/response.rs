@@ -138,7 +138,8 @@ mod tests {
     fn a_write_is_reported_as_not_done_only_if_that_is_certain() {
         let error_body =
             |code: &str, outcome: &str| format!(r#"{{"error":"{code}","message":"m","outcome":"{outcome}"}}"#);
-        let (read, write) = (RequestKind::Read, RequestKind::Write);
+        let read = RequestKind::Read;
+        let write = RequestKind::Write;
         for (status, ours, body, kind, want) in [
             (200, true, "OK".to_owned(), write, 0),
             (404, true, error_body("not_found", ""), read, 1),

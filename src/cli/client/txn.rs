@@ -17,7 +17,8 @@ pub(super) fn txn(nodes: &mut Nodes, quiet: bool) -> Result<(), StartError> {
         let hint = "save it as UTF-8, and give other bytes in the field base64";
         return Err(not_done(StartError::new(error, hint)));
     }
-    let (target, body) = ("/txn".to_owned(), Some(input.text.into_bytes()));
+    let target = "/txn".to_owned();
+    let body = Some(input.text.into_bytes());
     match nodes.write(Method::Post, target, body, WriteOptions::default()) {
         // The usual exit code for a failed output would say that nothing was done.
         Ok(response) => print(&response.body).map(drop).map_err(|failure| StartError {

@@ -25,7 +25,9 @@ pub(super) struct Increment {
 pub(super) fn increment(nodes: &mut Nodes, increment: &Increment) -> Result<(), StartError> {
     let mut target = "/incr".to_owned();
     put_parameter(&mut target, "key", &increment.key);
-    let (by, min, max) = (Some(increment.by), increment.min, increment.max);
+    let by = Some(increment.by);
+    let min = increment.min;
+    let max = increment.max;
     for (name, number) in [("by", by), ("min", min), ("max", max)] {
         if let Some(number) = number {
             put_parameter(&mut target, name, number.to_string().as_bytes());

@@ -69,7 +69,9 @@ fn replay_all(
     run: fn(u64) -> Result<Report, String>,
     out: &mut dyn Write,
 ) -> ExitCode {
-    let (mut sum, mut done, mut failed) = (Report::default(), 0, Vec::new());
+    let mut sum = Report::default();
+    let mut done = 0;
+    let mut failed = Vec::new();
     let count = seeds.end.saturating_sub(seeds.start);
     let work = |seed| (seed, run(seed));
     run_parallel(seeds, jobs, work, |(seed, result)| {
@@ -124,7 +126,8 @@ fn child_result(seed: u64, output: &Output) -> Result<Report, String> {
     }
     let report = text.lines().last().and_then(Report::parse);
     report.filter(|_| output.status.success()).ok_or_else(|| {
-        let (status, errors) = (output.status, String::from_utf8_lossy(&output.stderr));
+        let status = output.status;
+        let errors = String::from_utf8_lossy(&output.stderr);
         format!("SEED={seed}: the process ended with {status}\n{errors}")
     })
 }

@@ -232,7 +232,8 @@ impl NodeReport {
         ];
         let [peers, hints, l0, ops, errors, uptime, version, io] =
             cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()));
-        let (node, state) = (self.node.clone(), self.status().to_owned());
+        let node = self.node.clone();
+        let state = self.status().to_owned();
         [node, state, peers, hints, l0, ops, errors, uptime, version, io]
     }
 

@@ -146,7 +146,8 @@ fn find_zones(plan: &Plan, nodes: &[Node], out: &mut dyn Write) -> Result<Zones,
             "name nodes whose zone has a replica of every key; kvstore cluster shows the zones",
         )
     })?;
-    let (clients, count) = (plan.clients, zones.names().len());
+    let clients = plan.clients;
+    let count = zones.names().len();
     if usize::from(clients) < count {
         let error = format!("-c {clients} is too few: each of the {count} zones needs a client");
         return Err(StartError::usage(error, USAGE));
@@ -427,7 +428,8 @@ fn report_violations(plan: &Plan, observations: &Observations, members: &Members
     let counters_result = check_counters(plan, observations, out);
     if let Err(unexplained) = calls_result.and(counters_result).and(history_result) {
         is_consistent = false;
-        let (key, text) = (unexplained.key, unexplained.text);
+        let key = unexplained.key;
+        let text = unexplained.text;
         print_to(out, &format!("a guarantee was violated, key {}{key:05}:\n{text}\n", plan.prefix));
     }
     if let Some(bank) = &observations.bank {
@@ -469,7 +471,8 @@ fn report_convergence(members: &Members, nodes: &[Node], settled: &Convergence, 
     // The same node may have been given twice.
     let remaining = (0..nodes.len()).filter(|at| !settled.non_members.contains(at));
     let compared: BTreeSet<SocketAddr> = remaining.map(|at| nodes[at].address).collect();
-    let (compared, members) = (compared.len(), members.count);
+    let compared = compared.len();
+    let members = members.count;
     match settled.unequal {
         0 if settled.interrupted => print_to(out, "interrupted: the comparison of the replicas is incomplete\n"),
         0 if !settled.silent.is_empty() => print_to(out, "the replicas on all nodes that answered are equal\n"),

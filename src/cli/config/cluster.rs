@@ -314,7 +314,8 @@ fn imbalance_note(topology: &Topology) -> Option<String> {
     let better = Topology::new(topology.members().to_vec(), topology.replication_factor(), SUGGESTED_VNODES)
         .and_then(|better| better.with_zone_replicas(topology.zone_replicas().cloned()))
         .ok()?;
-    let (current, improved) = (load(topology), load(&better));
+    let current = load(topology);
+    let improved = load(&better);
     (improved < current).then(|| {
         format!(
             "the fullest member keeps {current:.2} times the average with {} virtual nodes; CLUSTER_VIRTUAL_NODES={SUGGESTED_VNODES} \

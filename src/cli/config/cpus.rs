@@ -63,7 +63,8 @@ pub(in crate::cli) fn plan(
 /// Returns the default number of cores under a CPU quota, and a warning if it exceeds the quota. A directory with more
 /// shards than the quota allows keeps one core per shard, as in earlier versions (docs/decisions/0018-backends.md).
 fn within_quota(quota: &CpuQuota, cpus: usize, shards: Option<u16>) -> (usize, Option<String>) {
-    let (allowed, shards) = (quota.cpus, shards.map_or(0, usize::from));
+    let allowed = quota.cpus;
+    let shards = shards.map_or(0, usize::from);
     let cores = shards.clamp(allowed, cpus);
     let warning = (cores > allowed).then(|| {
         format!(
@@ -97,7 +98,8 @@ pub(in crate::cli) fn choose(order: Vec<usize>, cores: usize, mut claim: impl Fn
     if cores == order.len() {
         return order;
     }
-    let (mut free, mut taken) = (Vec::new(), Vec::new());
+    let mut free = Vec::new();
+    let mut taken = Vec::new();
     for cpu in order {
         if free.len() == cores {
             break;
@@ -157,7 +159,8 @@ mod tests {
 
     #[test]
     fn a_quota_limits_the_cores_unless_the_directory_has_more_shards() {
-        let (mut settings, host) = (Settings::defaults(), Vec::from_iter(0..64));
+        let mut settings = Settings::defaults();
+        let host = Vec::from_iter(0..64);
         for (requested, quota, shards, cores, warns) in [
             (None, Some(2), None, 2, false),
             (None, Some(2), Some(2), 2, false),
@@ -178,7 +181,8 @@ mod tests {
 
     #[test]
     fn containers_with_a_quota_do_not_all_begin_at_the_first_cpu() {
-        let (settings, host) = (Settings::defaults(), Vec::from_iter(0..64));
+        let settings = Settings::defaults();
+        let host = Vec::from_iter(0..64);
         let first = |quota| plan(&settings, host_cpus(&host, quota), 0, None).unwrap().order[0];
         assert_eq!((first(None), first(Some(2))), (0, 1000 % 64));
     }

@@ -59,7 +59,10 @@ fn punycode(label: &str) -> String {
     if basic > 0 {
         out.push('-');
     }
-    let (mut code, mut delta, mut bias, mut done) = (0x80, 0, 72, basic);
+    let mut code = 0x80;
+    let mut delta = 0;
+    let mut bias = 72;
+    let mut done = basic;
     let mut missing: Vec<u32> = label.chars().map(u32::from).filter(|it| *it >= code).collect();
     missing.sort_unstable();
     missing.dedup();

@@ -32,7 +32,8 @@ pub(in crate::cli) fn plan_memory(
     let budget = |limit| Budget { limit, cores, shards };
     if let Some(limit) = settings.memory_limit {
         if limit < minimum {
-            let (limit, minimum) = (show_size(limit), show_size(minimum));
+            let limit = show_size(limit);
+            let minimum = show_size(minimum);
             return Err(StartError::new(
                 format!("{SETTING} ({}): {limit} is too little", settings.source(SETTING)),
                 format!("the smallest that works here is {minimum}; fewer cores and shards need less"),

@@ -131,7 +131,8 @@ mod tests {
     #[test]
     fn a_token_is_long_and_fits_a_header_field() {
         const GOOD: &str = "0123456789abcdef";
-        let (longest, longer) = ("x".repeat(1024), "x".repeat(1025));
+        let longest = "x".repeat(1024);
+        let longer = "x".repeat(1025);
         for good in [GOOD, "#$%&/()=?*'_:;><", &longest] {
             assert_eq!(token(good).as_deref(), Ok(good));
         }

@@ -50,7 +50,9 @@ fn parse(bytes: &[u8]) -> Result<BTreeMap<String, Rule>, (usize, String)> {
 }
 
 fn parse_rule<'a>(words: impl Iterator<Item = &'a str>) -> Result<(String, Rule), String> {
-    let (mut prefix, mut ttl, mut level) = (None, None, None);
+    let mut prefix = None;
+    let mut ttl = None;
+    let mut level = None;
     for word in words {
         let (name, value) = word.split_once('=').unwrap_or_default();
         let is_repeated = match name {

@@ -48,7 +48,8 @@ struct ListedToken {
 impl ListedToken {
     /// Returns a warning if the token was probably not meant as one, and so allows more than its author expects.
     fn warning(&self) -> Option<String> {
-        let (place, token) = (&self.place, &self.forms[0]);
+        let place = &self.place;
+        let token = &self.forms[0];
         if mentions_prefix(token) {
             return Some(format!(
                 "{place} looks like a prefix, but the whole word is accepted as a token for ALL keys, and it limits no \
@@ -97,7 +98,8 @@ pub(in crate::cli) fn load_for_node(settings: &Settings) -> Result<(Tokens, Vec<
             format!("set CLIENT_TOKEN too ({GENERATE_TOKEN_HINT})"),
         ));
     }
-    let (mut tokens, mut earlier) = (Tokens::default(), Vec::<ListedToken>::new());
+    let mut tokens = Tokens::default();
+    let mut earlier = Vec::<ListedToken>::new();
     for (source, name, right) in [
         (&settings.token, "CLIENT_TOKEN", Right::Write),
         (&settings.read_token, "CLIENT_READ_TOKEN", Right::Read),
@@ -388,7 +390,8 @@ mod tests {
 
     #[test]
     fn a_token_with_prefixes_is_listed_once_and_is_no_admin_token() {
-        let (scoped, other) = (format!("{GOOD} prefix=a/"), "fedcba9876543210");
+        let scoped = format!("{GOOD} prefix=a/");
+        let other = "fedcba9876543210";
         for (texts, error) in [
             ([&*format!("{scoped}\n{GOOD}"), other, other], ":2 repeats the token of CLIENT_TOKEN_FILE"),
             ([&format!("\"{GOOD}\"\n{scoped}"), other, other], ":2 repeats the token"),

@@ -11,7 +11,8 @@ pub(super) fn adopt_replication_factor(settings: &mut Settings) -> Result<(), St
     let Some(total) = settings.zone_replicas.as_ref().map(|it| it.total()) else {
         return Ok(());
     };
-    let (source, n) = (settings.source("CLUSTER_REPLICATION_FACTOR"), settings.replication_factor);
+    let source = settings.source("CLUSTER_REPLICATION_FACTOR");
+    let n = settings.replication_factor;
     if source != Source::Default && n != u32::from(total) {
         return Err(StartError::new(
             format!("CLUSTER_REPLICATION_FACTOR ({source}): N is {n}, but CLUSTER_REPLICAS adds up to {total}"),

@@ -107,9 +107,12 @@ impl Report {
         for damage in damages {
             self.print_damage(&relative_to_root(damage), out);
         }
-        let (identity, report) = (stopped.identity, *self);
+        let identity = stopped.identity;
+        let report = *self;
         *self = run_offline(&stopped.dir, None, move |rt| {
-            let (dir, relative_to_root, mut report) = (dir.clone(), relative_to_root.clone(), report);
+            let dir = dir.clone();
+            let relative_to_root = relative_to_root.clone();
+            let mut report = report;
             async move {
                 let contents = contents(&rt, &dir, identity).await?;
                 report.shards += u32::from(contents.shards);

@@ -52,9 +52,13 @@ pub fn salvage(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartEr
     for damage in &source.damages {
         report_damage(damage, &mut losses, out);
     }
-    let (from, to, known) = (dir.clone(), new.clone(), source.identity);
+    let from = dir.clone();
+    let to = new.clone();
+    let known = source.identity;
     let copied = run_offline(&dir, Some(&new), move |rt| {
-        let (from, to, losses) = (from.clone(), to.clone(), losses.clone());
+        let from = from.clone();
+        let to = to.clone();
+        let losses = losses.clone();
         async move {
             let contents = contents(&rt, &from, known).await?;
             let copied = copy(&rt, &contents, partitioner, &to, losses).await?;
@@ -203,7 +207,8 @@ fn parse(argv: &[String]) -> Result<([PathBuf; 2], Option<Partitioner>), StartEr
         let error = "salvage needs a data directory and a new one";
         return Err(StartError::usage(error, hint));
     };
-    let (dir, new) = (PathBuf::from(dir), PathBuf::from(new));
+    let dir = PathBuf::from(dir);
+    let new = PathBuf::from(new);
     check_empty_target(&dir, &new, hint)?;
     let separator = line.text("group-separator").map(str::parse).transpose();
     let separator =

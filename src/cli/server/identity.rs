@@ -186,7 +186,8 @@ pub(super) fn has_voted(dir: &Path) -> bool {
 pub(in crate::cli) fn describe_origin(dir: &Path) -> Option<String> {
     let label = read_label(dir).ok()??;
     let member = label.member.as_deref().unwrap_or("a single node");
-    let (name, time) = (&label.name, super::log::format_time(label.began_ms));
+    let name = &label.name;
+    let time = super::log::format_time(label.began_ms);
     Some(format!("{} began as the backup {name} of {member}, made at {time}", dir.display()))
 }
 

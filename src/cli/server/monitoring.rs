@@ -11,7 +11,8 @@ use crate::rt::log::rotating::{RotatingLog, WriterThread};
 
 /// Returns the configuration for the cores, and the thread that writes `requests.log` if that is wanted.
 pub(super) fn start(settings: &Settings, log: &Log) -> Result<(MonitorConfig, Option<WriterThread>), StartError> {
-    let (path, log) = (Path::new(&settings.dir).join("requests.log"), log.clone());
+    let path = Path::new(&settings.dir).join("requests.log");
+    let log = log.clone();
     let warn = move |error: &io::Error| log.warn(&format!("requests.log is losing lines: {error}"));
     let started = (settings.logged_requests != LoggedRequests::Off)
         .then(|| RotatingLog::start(path, settings.request_log_bytes, warn));

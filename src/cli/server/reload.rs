@@ -78,7 +78,8 @@ impl Reloader {
             log.warn(warning);
         }
         self.log_token_warnings(log);
-        let (latest, log) = (self.latest.clone(), log.clone());
+        let latest = self.latest.clone();
+        let log = log.clone();
         if self.groups().iter().any(|it| !it.paths.is_empty()) {
             reload::start(RELOAD_INTERVAL, move || self.poll(&log)).map_err(|error| {
                 StartError::new(

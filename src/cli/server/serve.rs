@@ -266,14 +266,17 @@ fn serve_on(
     (config, memory): (NodeConfig, &memory::MemoryPlan),
     log: &Log,
 ) -> Result<(), StartError> {
-    let (budget, port) = (memory.budget, settings.port);
+    let budget = memory.budget;
+    let port = settings.port;
     if memory.storage.is_small() {
         linux::keep_little();
     }
     let shared_log = log.clone();
     let _watchdog = cores.start_watchdog()?;
     let outcome = cores.run(stop, mesh::mesh(budget.cores), move |rt, mesh_end| {
-        let (log, warn_log, info_log) = (shared_log.clone(), shared_log.clone(), shared_log.clone());
+        let log = shared_log.clone();
+        let warn_log = shared_log.clone();
+        let info_log = shared_log.clone();
         warn_of_slow_writes(&rt, &log);
         rt.memory_pool().resize(budget.request_bytes());
         let announce = move |started: &node::Started| {

@@ -53,7 +53,8 @@ impl<A> Blocked<A> {
         if now.since(*self.since.get_or_insert(now)) < wait {
             return None;
         }
-        (self.since, self.was_overdue) = (Some(now), true);
+        self.since = Some(now);
+        self.was_overdue = true;
         Some(intent)
     }
 }

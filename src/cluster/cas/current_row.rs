@@ -30,7 +30,8 @@ impl<'a> CurrentRow<'a> {
     pub(crate) fn of(row: Option<&'a OwnedEntry>, now_ms: u64) -> CurrentRow<'a> {
         let stored = row.map_or(NEVER_WRITTEN, OwnedEntry::as_entry);
         let (meta, _) = stored.metadata();
-        let (first, base) = (stored.version, stored.version);
+        let first = stored.version;
+        let base = stored.version;
         let (visible, ends_ms) = stored.client_view(now_ms);
         CurrentRow {
             stored,

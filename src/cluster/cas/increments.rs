@@ -40,7 +40,8 @@ impl SharedIncrements {
         now_ms: u64,
     ) -> SharedIncrements {
         let is_in_doubt = requests.iter().any(Request::is_proposed);
-        let (mut count, mut ends_ms) = (current.count, current.ends_ms);
+        let mut count = current.count;
+        let mut ends_ms = current.ends_ms;
         let mut is_present = current.is_present();
         let mut results = Vec::new();
         for (at, request) in requests.iter().enumerate() {

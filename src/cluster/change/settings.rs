@@ -58,7 +58,8 @@ fn apply_one(
             *zone_replicas = Some(ZoneReplicas::parse(value).map_err(bad)?);
         }
         ("n" | REPLICAS, _) => {
-            (config.n, *zone_replicas) = (number(REPLICAS_MAX as u32)? as u16, None);
+            config.n = number(REPLICAS_MAX as u32)? as u16;
+            *zone_replicas = None;
         }
         ("virtual_nodes" | "virtual-nodes", _) => config.virtual_nodes = number(VIRTUAL_NODES_MAX)?,
         (_, Some(member)) => match config.seats.iter_mut().find(|entry| entry.name == member) {

@@ -116,7 +116,8 @@ fn a_slice_is_regained_only_after_its_cleanup() {
     let (_, mut reports) = stable_cluster();
     let mut four = planned(&stable_cluster(), ADD).unwrap().epoch.next_stable(true);
     for report in reports.values_mut().flatten() {
-        (report.number, report.is_member) = (four.number, true);
+        report.number = four.number;
+        report.is_member = true;
     }
     let remove = r#"{"remove":["d:1"]}"#;
     assert_eq!(planned(&(four.clone(), reports.clone()), remove).unwrap().prelude, None);

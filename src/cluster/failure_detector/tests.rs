@@ -184,7 +184,9 @@ fn random_events_cause_only_allowed_transitions() {
         let me = NodeId(rng.u16(..members as u16));
         let mut detector = FailureDetector::new(members, me, ms(0));
         let mut history = vec![PeerHistory::default(); members];
-        let (mut now, mut last_tick, mut pause_ended) = (0, 0, 0);
+        let mut now = 0;
+        let mut last_tick = 0;
+        let mut pause_ended = 0;
         let mut message_percent = rng.u32(1..100);
         for _ in 0..2000 {
             if rng.u32(..50) == 0 {

@@ -63,7 +63,8 @@ fn run_scenario(lines: &[&str]) -> String {
     for line in lines {
         let result = apply_line(&mut handoff, line);
         let numbers = |slices: &Slices| slices.iter().map(Slice::index).collect::<Vec<_>>();
-        let (pending, dirty) = (handoff.pending(), numbers(handoff.dirty_slices()));
+        let pending = handoff.pending();
+        let dirty = numbers(handoff.dirty_slices());
         write!(out, "{line:<20} {result:<20} pending {pending} dirty {dirty:?}").expect("a string takes all");
         if let Some(pass) = handoff.pass() {
             write!(out, " pass {:?}", numbers(pass)).expect("a string takes all");
@@ -247,7 +248,10 @@ impl Model {
 
     fn on(&mut self, event: Event) {
         match event {
-            Event::Up => (self.up, self.down_since) = (true, None),
+            Event::Up => {
+                self.up = true;
+                self.down_since = None;
+            }
             Event::Down => {
                 self.up = false;
                 self.down_since.get_or_insert(self.now);
@@ -343,11 +347,14 @@ fn injected_bugs_are_caught() {
 /// Runs the model for each seed. Returns how many slices were left dirty, how many passes ran, and how often a pass was
 /// interrupted.
 fn run_model(seeds: std::ops::Range<u64>) -> (usize, usize, usize) {
-    let (mut overflows, mut passes, mut resumed) = (0, 0, 0);
+    let mut overflows = 0;
+    let mut passes = 0;
+    let mut resumed = 0;
     for seed in seeds {
         let mut model = Model::new(seed);
         if seed % 2 == 0 {
-            (model.has_read_errors, model.delay_max) = (true, DAMAGE_RETRY_MAX);
+            model.has_read_errors = true;
+            model.delay_max = DAMAGE_RETRY_MAX;
         }
         for _ in 0..model.rng.usize(1..300) {
             let far = if model.rng.u8(0..40) == 0 { 20_000 } else { 3 };

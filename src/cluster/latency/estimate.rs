@@ -60,7 +60,9 @@ impl Estimate {
             self.means.rotate_right(1);
             self.means[0] = Duration::from_nanos(mean_ns);
             self.windows = WINDOWS_KEPT.min(self.windows + 1);
-            (self.sum_ns, self.samples, self.updated) = (0, 0, now);
+            self.sum_ns = 0;
+            self.samples = 0;
+            self.updated = now;
             let mut sorted = self.means;
             sorted[..self.windows].sort_unstable();
             self.typical = (self.windows >= WINDOWS_MIN).then_some(sorted[self.windows / 2]);
@@ -76,10 +78,12 @@ impl Estimate {
     /// [`WINDOWS_KEPT`] windows, one exception is allowed in either case.
     pub(super) fn compare_with(&mut self, fastest: Option<Duration>, now: Instant) {
         let Some(fastest) = fastest.filter(|_| self.typical.is_some()) else {
-            (self.is_slow, self.evidence) = (false, 0);
+            self.is_slow = false;
+            self.evidence = 0;
             return;
         };
-        let (distance, exceptions) = (fastest + MARGIN, self.windows / WINDOWS_KEPT);
+        let distance = fastest + MARGIN;
+        let exceptions = self.windows / WINDOWS_KEPT;
         let above = |limit| self.means[..self.windows].iter().filter(|mean| **mean > limit).count();
         self.is_slow = if self.is_slow {
             above(fastest + distance / 2) > exceptions

@@ -152,7 +152,8 @@ impl Latencies {
                 peer.estimates[kind].compare_with(fastest, now);
             }
         }
-        (self.has_long_reads, self.has_slow_peer) = (false, false);
+        self.has_long_reads = false;
+        self.has_slow_peer = false;
         for peer in &mut self.peers {
             let micros = peer.slow_latency().map(|latency| latency.as_micros());
             peer.slowness = micros.map_or(0, |micros| micros.max(2).ilog2());

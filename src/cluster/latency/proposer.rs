@@ -186,7 +186,9 @@ mod tests {
     #[test]
     fn a_successor_serves_one_order_of_replicas_and_is_forgotten_unless_it_keeps_serving() {
         let [order, other] = [[0, 1, 2], [0, 2, 1]].map(|it| ReplicaOrder::of(&it.map(NodeId)));
-        let (mut successors, node, start) = (Successors::default(), NodeId(1), Instant(0));
+        let mut successors = Successors::default();
+        let node = NodeId(1);
+        let start = Instant(0);
         successors.confirm(order, node, start);
         successors.remove(other, node);
         successors.remove(order, NodeId(2));

@@ -103,7 +103,8 @@ fn proposers_change_only_for_a_large_and_lasting_difference() {
 /// One write in eight stalls at every peer, but node 2 gets seven times as many as the others.
 #[test]
 fn the_busiest_of_equal_peers_stays_a_proposer() {
-    let (mut fixture, mut writes) = (Fixture::new(), [0_u32; 4]);
+    let mut fixture = Fixture::new();
+    let mut writes = [0_u32; 4];
     for window in 0..200 {
         for node in [0, 3].into_iter().chain([2; 7]) {
             let count = &mut writes[usize::from(node)];
@@ -177,7 +178,8 @@ fn the_hedge_delay_follows_the_latency_up_and_down() {
         for _ in 0..2_000 {
             fixture.request(micros);
         }
-        let (delay, micros) = (fixture.delay().as_micros() as u64, micros.max(1_000));
+        let delay = fixture.delay().as_micros() as u64;
+        let micros = micros.max(1_000);
         assert!((micros * 9 / 10..micros * 3 / 2).contains(&delay), "{micros}: {delay}");
     }
 }
@@ -195,9 +197,12 @@ fn a_past_stall_does_not_delay_hedging_for_long() {
 fn at_most_one_request_in_twenty_is_hedged_whatever_the_distribution() {
     const REQUESTS: usize = 10_000;
     for seed in 0..40 {
-        let (mut fixture, mut rng) = (Fixture::new(), fastrand::Rng::with_seed(seed));
-        let (base, burst) = (50 << rng.u64(..10), 1 << rng.usize(..8));
-        let (outlier_one_in, mut outlier) = (rng.u32(2..50), 0);
+        let mut fixture = Fixture::new();
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let base = 50 << rng.u64(..10);
+        let burst = 1 << rng.usize(..8);
+        let outlier_one_in = rng.u32(2..50);
+        let mut outlier = 0;
         let is_hedged = |at: &usize| {
             if at.is_multiple_of(burst) {
                 outlier = u64::from(rng.u32(..outlier_one_in) == 0) * rng.u64(..15_000);

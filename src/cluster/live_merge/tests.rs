@@ -52,7 +52,8 @@ fn replicas(rng: &mut Rng, missed_percent: u8) -> Vec<Replica> {
 }
 
 fn sources_of<'a>(rng: &mut Rng, replica: &'a Replica) -> Vec<Source<'a>> {
-    let (shards, is_older) = (rng.u16(1..4), rng.u8(..5) == 0);
+    let shards = rng.u16(1..4);
+    let is_older = rng.u8(..5) == 0;
     let source = |shard| Source { replica, shard, shards, is_older };
     (0..shards).map(source).collect()
 }
@@ -97,7 +98,9 @@ fn scan(rng: &mut Rng, replicas: &[Replica], direction: Direction, reports_omiss
     let mut merge = LiveMerge::new(Partitioner::UNGROUPED, direction, NOW_MS);
     let mut streams: Vec<&Source<'_>> = sources.iter().collect();
     merge.extend(streams.len(), None);
-    let (mut scanned, mut start, mut in_flight) = (Scanned::default(), None, Vec::new());
+    let mut scanned = Scanned::default();
+    let mut start = None;
+    let mut in_flight = Vec::new();
     loop {
         let covers = |at: usize, hash: PlacementHash| hash.shard(streams[at].shards) == streams[at].shard;
         match merge.next(covers) {
@@ -105,7 +108,8 @@ fn scan(rng: &mut Rng, replicas: &[Replica], direction: Direction, reports_omiss
             Step::Done => return scanned,
             Step::Disputed(key) => {
                 assert_ne!(start.replace(key.to_vec()).as_deref(), Some(key), "disputed twice");
-                (merge, streams) = (merge.after_dispute(), sources.iter().collect());
+                merge = merge.after_dispute();
+                streams = sources.iter().collect();
                 merge.extend(streams.len(), None);
                 in_flight.clear();
                 scanned.disputes += 1;
@@ -113,7 +117,8 @@ fn scan(rng: &mut Rng, replicas: &[Replica], direction: Direction, reports_omiss
             Step::Blocked => {
                 in_flight.extend(std::iter::from_fn(|| merge.next_page_request()));
                 let wanted = in_flight.swap_remove(rng.usize(..in_flight.len()));
-                let (at, source) = (wanted.stream, streams[wanted.stream]);
+                let at = wanted.stream;
+                let source = streams[wanted.stream];
                 if rng.u8(..10) == 0 {
                     merge.abandon(at);
                     merge.extend(1, wanted.after.as_deref());

@@ -17,7 +17,9 @@ impl Targets {
     #[inline]
     pub(in crate::cluster) fn new(targets: &[Target]) -> Targets {
         let mut nodes = [NodeId(0); REPLICAS_MAX];
-        let (mut all, mut down, mut suspect) = (0, 0, 0);
+        let mut all = 0;
+        let mut down = 0;
+        let mut suspect = 0;
         for (at, (node, target)) in nodes.iter_mut().zip(targets).enumerate() {
             *node = target.node;
             all |= 1 << at;
@@ -68,7 +70,8 @@ mod tests {
     #[test]
     fn only_targets_have_a_bit() {
         for count in 0..=REPLICAS_MAX as u16 {
-            let (nodes, state) = ((1..=count).map(NodeId), PeerState::Up);
+            let nodes = (1..=count).map(NodeId);
+            let state = PeerState::Up;
             let list: Vec<Target> = nodes.clone().map(|node| Target { node, state }).collect();
             let targets = Targets::new(&list);
             assert!(targets.nodes(targets.all).eq(nodes.clone()));

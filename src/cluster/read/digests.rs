@@ -56,7 +56,8 @@ impl Digests {
         if self.current != 0 {
             self.others.push((self.current, self.newest));
         }
-        (self.newest, self.current) = (newest, 0);
+        self.newest = newest;
+        self.current = 0;
         for (holders, _) in self.others.iter_mut().filter(|it| it.1 == newest) {
             self.current |= std::mem::take(holders);
         }
@@ -66,10 +67,12 @@ impl Digests {
     /// among the digests that are newer than the row received, or that differ from it only in the checksum.
     #[inline]
     pub(super) fn to_fetch(&self, among: ReplicaMask) -> ReplicaMask {
-        let (mut found, mut highest) = (0, self.newest.version);
+        let mut found = 0;
+        let mut highest = self.newest.version;
         for (holders, digest) in self.others.iter().filter(|it| it.0 & among != 0) {
             if digest.version > highest {
-                (found, highest) = (0, digest.version);
+                found = 0;
+                highest = digest.version;
             }
             if digest.version == highest {
                 found |= holders & among;

@@ -27,7 +27,8 @@ impl ZoneReplicas {
 
     /// Returns `None` if a zone is unnamed or listed twice, or if a count or their sum is out of range.
     pub(in crate::cluster) fn new<'a>(pairs: impl IntoIterator<Item = (&'a str, u16)>) -> Option<ZoneReplicas> {
-        let (mut counts, mut total) = (BTreeMap::new(), 0);
+        let mut counts = BTreeMap::new();
+        let mut total = 0;
         for (zone, count) in pairs {
             let is_named = !zone.is_empty() && zone.bytes().all(|byte| byte.is_ascii_graphic());
             if !is_named || count == 0 || counts.insert(zone.to_owned(), count).is_some() {

@@ -54,9 +54,11 @@ impl<'a> Record<'a> {
             2 => RecordState::Committed,
             _ => return None,
         };
-        let (id, mut locks) = (TransactionId::read(&mut cursor).ok()?, Vec::new());
+        let id = TransactionId::read(&mut cursor).ok()?;
+        let mut locks = Vec::new();
         while !cursor.is_empty() {
-            let (key, value) = (cursor.prefixed().ok()?, cursor.prefixed().ok()?);
+            let key = cursor.prefixed().ok()?;
+            let value = cursor.prefixed().ok()?;
             let new_row = (!value.is_empty())
                 .then_some(Entry { version: Version::ZERO.with_meta(true), state: State::Live { value, text: false } });
             locks.push(Lock { key, new_row });
@@ -80,7 +82,8 @@ impl<'a> Record<'a> {
         }
         // A committed record may be longer than a client's value, which messages allow only for rows with metadata.
         let lineage = (self.state == RecordState::Committed).then(Lineage::default);
-        let (value, text) = (&bytes[..], false);
+        let value = &bytes[..];
+        let text = false;
         Metadata { lineage, ..Metadata::default() }.wrap(Version::ZERO, State::Live { value, text })
     }
 

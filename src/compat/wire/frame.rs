@@ -45,7 +45,8 @@ fn next_within(bytes: &[u8], body_bytes_max: usize) -> Result<Option<(Frame<'_>,
     // A later kind is unknown whatever its body is, so that body is not decoded.
     let message =
         if is_released(raw.kind) { Message::from_current(raw.message().map_err(|_| raw.error())?) } else { None };
-    let (id, message) = (raw.id, message.unwrap_or(Message::Unknown(raw.kind)));
+    let id = raw.id;
+    let message = message.unwrap_or(Message::Unknown(raw.kind));
     Ok(Some((Frame { id, message }, raw.len())))
 }
 

@@ -75,13 +75,15 @@ impl FieldCache {
 impl Template {
     /// Returns `None` if `Host` is absent or empty, because the request line then decides whether the fields are valid.
     fn of(fields: &[u8]) -> Option<Template> {
-        let (mut template, mut text) = (Template::default(), Vec::new());
+        let mut template = Template::default();
+        let mut text = Vec::new();
         for line in fields.split_inclusive(|byte| *byte == b'\n') {
             let Some(colon) = line.iter().position(|byte| *byte == b':') else {
                 text.extend_from_slice(line);
                 break;
             };
-            let (field, value) = (Field::of(&line[..colon]), &line[colon + 1..]);
+            let field = Field::of(&line[..colon]);
+            let value = &line[colon + 1..];
             text.extend_from_slice(&line[..=colon]);
             if !field.is_constant() {
                 let before = std::mem::replace(&mut text, b"\r\n".to_vec());

@@ -56,7 +56,8 @@ pub(crate) fn parse_line(line: &[u8]) -> Result<RequestLine<'_>, Reject> {
     let (rest, version) = line.split_last_chunk::<8>().ok_or(SHAPE)?;
     let rest = rest.strip_suffix(b" ").ok_or(SHAPE)?;
     let space = find(rest, [b' ']).ok_or(SHAPE)?;
-    let (name, target) = (&rest[..space], &rest[space + 1..]);
+    let name = &rest[..space];
+    let target = &rest[space + 1..];
     let method = parse_method(name);
     if method.is_err() && (name.is_empty() || !name.iter().copied().all(is_token)) {
         return Err(SHAPE);

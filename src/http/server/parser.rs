@@ -149,7 +149,9 @@ impl Parser {
             }
             Err(reject) => return self.reject(reject),
         };
-        (self.searched, self.line_start, self.blank_taken) = (0, 0, false);
+        self.searched = 0;
+        self.line_start = 0;
+        self.blank_taken = false;
         let (head_bytes, after) = input.split_at(found.head_bytes);
         match parse_fields(found.line, &head_bytes[found.line_bytes..]) {
             Ok(head) => self.after_head(head, blank_bytes, head_bytes, after, body_limit),
@@ -391,7 +393,8 @@ impl Pending {
                 let taken = match decoder.decode(input, &mut self.body, self.limit) {
                     Err(reject) if self.unwanted && reject.status == Status::ContentTooLarge => {
                         self.body = Vec::new();
-                        (self.dropped, self.done) = (true, true);
+                        self.dropped = true;
+                        self.done = true;
                         return Ok(input.len());
                     }
                     taken => taken?,

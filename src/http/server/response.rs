@@ -323,7 +323,8 @@ mod tests {
     #[test]
     fn numbers_are_spelled_as_format_would() {
         for value in [0, 1, 9, 10, 15, 16, 99, 100, 255, 256, 65_535, 1 << 32, u64::MAX] {
-            let (mut decimal, mut hex) = (Vec::new(), Vec::new());
+            let mut decimal = Vec::new();
+            let mut hex = Vec::new();
             put_decimal(&mut decimal, value);
             put_hex(&mut hex, value);
             assert_eq!(decimal, value.to_string().as_bytes());

@@ -208,7 +208,9 @@ impl Encoder {
     }
 
     pub(super) fn transfer(&mut self, target: usize, space: &KeySpace, out: &mut Vec<u8>) -> RequestInfo {
-        let (from, mut to, count) = (self.draw(), self.draw(), space.keys.count());
+        let from = self.draw();
+        let mut to = self.draw();
+        let count = space.keys.count();
         if to == from {
             to = (from + self.rng.u64(1..count)) % count;
         }

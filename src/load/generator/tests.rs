@@ -72,7 +72,8 @@ fn a_scan_leaves_nothing_out_that_was_loaded() {
         result.failure.ok_or(result.items)
     };
     let rows = |keys: &[&str], format, loaded, from| response(keys, format, loaded, from, false);
-    let (good, vanished) = (|rows| Err(rows), Ok(Failure::Vanished));
+    let good = |rows| Err(rows);
+    let vanished = Ok(Failure::Vanished);
     for (keys, from, wanted) in [
         (&["05", "06", "07"][..], 5, good(3)),
         (&["05", "07", "08"], 5, vanished),

@@ -73,7 +73,8 @@ fn differences(a: &Report, b: &Report) -> Vec<String> {
 }
 
 fn run_settings(report: &Report) -> Vec<(String, String)> {
-    let (run, machine) = (&report.run, &report.machine);
+    let run = &report.run;
+    let machine = &report.machine;
     let rate = |rate: f64| format!("{rate} requests/s");
     let known = [
         ("targets", run.targets.join(", ")),
@@ -206,7 +207,8 @@ mod tests {
         for (run, path) in [(&mut a.run, "/get"), (&mut b.run, "/put")] {
             run.settings.insert("URL".to_owned(), path.to_owned());
         }
-        (b.run.threads, b.run.warmup_ns) = (1, 1_000_000_000);
+        b.run.threads = 1;
+        b.run.warmup_ns = 1_000_000_000;
         b.run.settings.remove("value-size");
         assert_eq!(
             differences(&a, &b),

@@ -107,7 +107,8 @@ impl FailIf {
     /// has no responses.
     #[must_use]
     pub fn holds(&self, a: &Report, b: &Report) -> Option<TriggeredCondition> {
-        let (text, name) = (&self.text, self.metric.name());
+        let text = &self.text;
+        let name = self.metric.name();
         let fails = |why: String| Some(TriggeredCondition { fails: true, why });
         let (Some(first), Some(second)) = (self.metric.of(&a.totals), self.metric.of(&b.totals)) else {
             return fails(format!("{text}: there is no {name}, nothing was answered"));

@@ -177,7 +177,8 @@ fn charts(outcome: &Outcome) -> String {
     let names = [("a", "p50"), ("b", "p99"), ("c", "max")];
     card(&mut out, "Latency over time", &latency_chart(&points), &names);
     let total = &outcome.total;
-    let (service, response) = (total.service(), total.response());
+    let service = total.service();
+    let response = total.response();
     let names: &[(&str, &str)] = match &response {
         Some(_) => &[("a", "response time"), ("b", "service time")],
         None => &[("a", "service time")],
@@ -362,7 +363,8 @@ fn row(out: &mut String, name: &str, count: u64) {
 }
 
 fn facts(outcome: &Outcome) -> String {
-    let (run, machine) = (&outcome.run, &outcome.machine);
+    let run = &outcome.run;
+    let machine = &outcome.machine;
     let rate = |rate: f64| format!("{rate} requests per second");
     let facts = [
         ("Connections", run.connections.to_string()),

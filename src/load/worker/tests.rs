@@ -203,7 +203,9 @@ fn the_put_that_follows_a_get_outlives_the_connection() {
         ops: vec![(crate::load::plan::WorkloadOp::ReadModifyWrite, 1)],
         space: plan.work.space().clone(),
     };
-    (plan.connections, plan.keep_alive, plan.requests) = (1, false, Some(4));
+    plan.connections = 1;
+    plan.keep_alive = false;
+    plan.requests = Some(4);
     let mut worker = Worker::for_thread(Cow::Borrowed(&plan), 0, ms(0));
     let mut server = MockServer::new();
     server.step(&mut worker, ms(0));
@@ -271,7 +273,8 @@ fn client_stall_is_not_attributed_to_the_server() {
         worker.received(0, ms(910), OK);
         worker.received(0, ms(911), OK);
         let (_, stats, _, _) = worker.finish(ms(911));
-        let (held_up, waited) = (stats.held_up.unwrap(), stats.waited.unwrap());
+        let held_up = stats.held_up.unwrap();
+        let waited = stats.waited.unwrap();
         assert!(held_up.max() > 790_000_000);
         assert!((5_900_000..6_100_000).contains(&waited.max()), "{is_busy}");
     }

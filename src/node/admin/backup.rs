@@ -291,7 +291,8 @@ fn spawn_task(
     reply_to: ReplyTo,
     work: impl AsyncFnOnce(&Rt, &Path) -> BackupResult + 'static,
 ) {
-    let (rt, data_dir) = (core.shards.rt.clone(), core.data_dir.to_owned());
+    let rt = core.shards.rt.clone();
+    let data_dir = core.data_dir.to_owned();
     core.shards.reply_later(reply_to, async move { Reply::Backup(Box::new(work(&rt, &data_dir).await)) });
 }
 

@@ -58,7 +58,8 @@ impl ClusterStatusQuery {
         if let (Some(cluster), Some(others)) = (&mut core.cluster, &local.members)
             && self.queried_at.is_none_or(|at| now.since(at) >= QUERY_INTERVAL)
         {
-            let (peers, message) = (&mut cluster.members.peers, Message::Watch(WatchMessage::StatusRequest));
+            let peers = &mut cluster.members.peers;
+            let message = Message::Watch(WatchMessage::StatusRequest);
             self.queried_at = Some(now);
             self.awaited = others.names.iter().map(|(node, _)| *node).collect();
             self.awaited.retain(|&node| {
@@ -108,7 +109,9 @@ impl ClusterStatusQuery {
     }
 
     fn of_cluster(&self, members: &Membership, now: Instant) -> Value {
-        let (config, view, member_table) = (&members.config, members.view(), &members.peers.member_table);
+        let config = &members.config;
+        let view = members.view();
+        let member_table = &members.peers.member_table;
         let epoch = &member_table.epoch;
         // Requests are routed by a new epoch only once the joining nodes are connected, so the placement in use may
         // lag.
@@ -193,15 +196,22 @@ fn change_progress<'a>(
     placement: &Placement,
     report_of: impl Fn(NodeId) -> Option<&'a Value>,
 ) -> Value {
-    let (mut slices, mut slices_left, mut bytes, mut bytes_left, mut waits_for) = (0, 0, 0, 0, Vec::new());
+    let mut slices = 0;
+    let mut slices_left = 0;
+    let mut bytes = 0;
+    let mut bytes_left = 0;
+    let mut waits_for = Vec::new();
     for moves in placement.transfers().chunk_by(|a, b| a.from == b.from) {
-        let (from, count) = (moves[0].from, moves.iter().map(|it| it.slices.len() as u64).sum::<u64>());
+        let from = moves[0].from;
+        let count = moves.iter().map(|it| it.slices.len() as u64).sum::<u64>();
         let report = report_of(from).filter(|report| report["epoch"] == placement.number);
         let field = |name: &str| report.and_then(|report| report[name].as_u64());
-        let (moved, left) = (field("moved_bytes").unwrap_or(0), field("moving_bytes").unwrap_or(1));
+        let moved = field("moved_bytes").unwrap_or(0);
+        let left = field("moving_bytes").unwrap_or(1);
         slices += count;
         slices_left += (count as f64 * left as f64 / moved.saturating_add(left).max(1) as f64).ceil() as u64;
-        (bytes, bytes_left) = (moved.saturating_add(left).saturating_add(bytes), left.saturating_add(bytes_left));
+        bytes = moved.saturating_add(left).saturating_add(bytes);
+        bytes_left = left.saturating_add(bytes_left);
         waits_for.extend((left > 0).then(|| member_table.name(from)));
     }
     json!({

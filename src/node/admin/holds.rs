@@ -76,7 +76,8 @@ mod tests {
 
     #[test]
     fn a_lapsed_lease_is_neither_renewed_nor_confirmed() {
-        let (mut holds, renewed) = (Holds::default(), Instant(0) + BACKUP_HOLD_LEASE / 2);
+        let mut holds = Holds::default();
+        let renewed = Instant(0) + BACKUP_HOLD_LEASE / 2;
         holds.step(client(1), Begin, Instant(0)).unwrap();
         holds.step(client(1), Renew, renewed).unwrap();
         let lapsed = renewed + BACKUP_HOLD_LEASE;

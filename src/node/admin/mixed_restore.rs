@@ -47,8 +47,10 @@ mod tests {
     /// Returns the reports of three members whose backups have these names, and were made `minutes` apart.
     fn reports(names: [&str; 3], minutes: u64) -> [(&'static str, RestoreReport); 3] {
         [0, 1, 2].map(|at| {
-            let (name, began_ms) = (names[at].to_owned(), at as u64 * minutes * 60_000);
-            let (backup, accepted) = (Origin { name, began_ms, missing: Vec::new() }, BTreeSet::new());
+            let name = names[at].to_owned();
+            let began_ms = at as u64 * minutes * 60_000;
+            let backup = Origin { name, began_ms, missing: Vec::new() };
+            let accepted = BTreeSet::new();
             (["a", "b", "c"][at], RestoreReport { backup, accepted })
         })
     }

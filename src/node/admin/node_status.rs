@@ -119,7 +119,8 @@ impl StatusCollector {
     fn assemble(&self, core: &AdminContext<'_>, recipient: StatusRecipient, sum: Snapshot) -> Collected {
         let rt = &core.shards.rt;
         let members = core.cluster.as_ref().map(|cluster| {
-            let (members, table) = (&cluster.members, &cluster.members.peers.member_table);
+            let members = &cluster.members;
+            let table = &cluster.members.peers.member_table;
             MembersStatus {
                 replication_factor: members.replication_factor(),
                 restored: members

@@ -126,7 +126,8 @@ impl Coordinator {
             });
             let mut rows: Vec<Row<'_>> = rows.collect();
             let expiring = (0..).zip(part).filter_map(|(row, &(_, at))| {
-                let (expiry, state) = (items[at].expiry?, items[at].content.state());
+                let expiry = items[at].expiry?;
+                let state = items[at].content.state();
                 let (meta, state) = expiry.apply(state, self.shards.now_ms());
                 Some((row, meta.wrap(Version::ZERO, state)))
             });
@@ -212,7 +213,8 @@ fn last_of_each_key(items: &[BatchItem<'_>]) -> impl Iterator<Item = usize> + us
 /// Divides parts that are too large for one frame into pieces. `bytes_of` returns the size of the item at a position.
 fn split_large_parts(kept: &mut [(PartKey, usize)], bytes_of: impl Fn(usize) -> usize) {
     for group in kept.chunk_by_mut(|(a, _), (b, _)| a == b) {
-        let (mut piece, mut bytes) = (0, 0);
+        let mut piece = 0;
+        let mut bytes = 0;
         for (part, at) in group {
             let row = bytes_of(*at);
             if bytes > 0 && bytes + row > PART_BYTES_MAX {

@@ -43,7 +43,8 @@ impl Coordinator {
 
     /// Like [`Coordinator::read_local`], for a key that must be read from disk or must wait for memory.
     pub(super) fn read_local_from_disk(&mut self, read: LocalRead, store: Rc<Store>, bytes: usize) {
-        let (key, hash) = (read.key.clone(), read.hash);
+        let key = read.key.clone();
+        let hash = read.hash;
         let ticket = self.pending.insert(Pending::LocalRead(read));
         self.shards.read_later(store, bytes, key, hash, PromiseCheck::Ignore, ReplyTo::Request(ticket));
     }

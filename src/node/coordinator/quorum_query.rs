@@ -82,11 +82,13 @@ impl QueryReplies {
     /// The initial state of a query among the replicas of this key that count for `needed`. Returns `None` if there are
     /// none, as on a standalone node.
     fn new(replicas: Replicas<'_>, hash: PlacementHash, needed: Required) -> Option<QueryReplies> {
-        let (placement, mut targets) = (replicas.placement()?, [NO_TARGET; REPLICAS_MAX]);
+        let placement = replicas.placement()?;
+        let mut targets = [NO_TARGET; REPLICAS_MAX];
         let mut count = replicas.targets(hash, &mut targets).len();
         let peers = &replicas.members?.peers;
         peers.latencies.sort(&mut targets[..count]);
-        let (me, slice) = (peers.config.me, hash.slice());
+        let me = peers.config.me;
+        let slice = hash.slice();
         let mut quorum = placement.quorum_through(me, slice, &targets[..count], needed)?;
         if needed == Required::LocalQuorum {
             let all = std::mem::replace(&mut targets, [NO_TARGET; REPLICAS_MAX]);
@@ -214,7 +216,8 @@ impl Coordinator {
         if let Err(failure) = check_alive(replies.quorum, replies.targets()) {
             return self.reply(request.client, Reply::Written(Err(failure)));
         }
-        let (ticket, now) = (self.queries.pending.reserve(), self.now());
+        let ticket = self.queries.pending.reserve();
+        let now = self.now();
         replies.send_version_query(&mut self.context().at(Some(now)), ticket, &request, false);
         self.await_quorum(ticket, now, replies, QueryPurpose::Write(request));
     }
@@ -313,7 +316,8 @@ fn query_local_replica(
     hash: PlacementHash,
     message: &Message<'_>,
 ) -> Option<Reply> {
-    let (members, reply_to) = (&core.cluster.as_ref()?.members, ReplyTo::Query(ticket));
+    let members = &core.cluster.as_ref()?.members;
+    let reply_to = ReplyTo::Query(ticket);
     let is_bootstrapping = |hash: PlacementHash| members.is_incomplete(hash.slice(), members.config.me);
     match message {
         Message::Paxos(PaxosMessage::VersionQuery { horizon, keys }) => {

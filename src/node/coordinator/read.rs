@@ -101,7 +101,8 @@ impl PendingRead {
         ticket: u64,
         kind: RequestKind,
     ) -> Option<read::Event> {
-        let (key, digest_only) = (&self.key[..], kind == RequestKind::Digest);
+        let key = &self.key[..];
+        let digest_only = kind == RequestKind::Digest;
         let message = if self.promise_check == PromiseCheck::Ignore || core.replicas().is_legacy_peer(node) {
             Message::Read { key, digest_only }
         } else {
@@ -274,7 +275,8 @@ impl Coordinator {
             return true;
         };
         let members = &cluster.members;
-        let (slice, me) = (hash.slice(), members.config.me);
+        let slice = hash.slice();
+        let me = members.config.me;
         let shard = hash.shard(self.shards.owners.shards());
         matches!(needed, Required::Global(acks) if acks.scaled(members.replication_factor()) == 1)
             && after == Version::ZERO
@@ -320,11 +322,14 @@ impl Coordinator {
         let Some(cluster) = &mut self.cluster else {
             return self.reply(client, Reply::Got(Err(Failure::Closed)));
         };
-        let (members, now) = (&mut cluster.members, self.shards.rt.now());
+        let members = &mut cluster.members;
+        let now = self.shards.rt.now();
         let mut targets = [NO_TARGET; REPLICAS_MAX];
-        let (slice, placement) = (hash.slice(), Rc::clone(&members.placement));
+        let slice = hash.slice();
+        let placement = Rc::clone(&members.placement);
         let (count, bootstrapping) = members.read_targets(slice, &mut targets);
-        let (me, targets) = (members.config.me, &mut targets[..count]);
+        let me = members.config.me;
+        let targets = &mut targets[..count];
         let Some(quorum) = placement.quorum_through(me, slice, targets, needed) else {
             let failure = members.missing_local_replica();
             return self.reply(client, Reply::Got(Err(failure)));
@@ -339,7 +344,8 @@ impl Coordinator {
         // A read that the local replica could have answered alone gets here only if it was sampled for a comparison of
         // all replicas.
         let is_sampled = has_local_replica && !bootstrapping && after == Version::ZERO;
-        let (latencies, (_, replies)) = (&mut members.peers.latencies, quorum.progress(0));
+        let latencies = &mut members.peers.latencies;
+        let (_, replies) = quorum.progress(0);
         let may_check = quorum.is_one() || latencies.has_slow(targets);
         let check_all = quorum.is_one() && is_sampled
             || may_check && cluster.rng.u32(..CHECK_ONE_IN) == 0
@@ -402,7 +408,8 @@ impl Coordinator {
             return;
         };
         let mut core = RequestContext::new(&mut self.shards, &mut self.cluster);
-        let (mut steps, is_hedge) = (self.read_steps.take(), matches!(event, read::Event::Hedge));
+        let mut steps = self.read_steps.take();
+        let is_hedge = matches!(event, read::Event::Hedge);
         pending.apply(core.replicas(), event, &mut steps.actions);
         if is_hedge && steps.actions.iter().any(|it| replica_read_by(it).is_some()) {
             core.count_hedge();
@@ -464,7 +471,8 @@ impl Coordinator {
         if let Ok(Some(entry)) = &found {
             self.shards.observe(entry.version);
         }
-        let (client, hash) = (pending.client, pending.hash);
+        let client = pending.client;
+        let hash = pending.hash;
         match found {
             // Only a row with metadata can have an intent.
             Ok(Some(row)) if row.version.has_meta() && pending.promise_check == PromiseCheck::Enforce => {

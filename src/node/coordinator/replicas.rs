@@ -93,7 +93,8 @@ impl Replicas<'_> {
         let (Required::LocalQuorum, Some(members)) = (needed, self.members) else {
             return Ok(());
         };
-        let (slice, me) = (members.peers.partitioner().hash(key).slice(), members.config.me);
+        let slice = members.peers.partitioner().hash(key).slice();
+        let me = members.config.me;
         if members.placement.has_local_replica(slice, me) { Ok(()) } else { Err(members.missing_local_replica()) }
     }
 

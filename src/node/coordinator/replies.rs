@@ -176,11 +176,13 @@ impl Coordinator {
                 self.with_admin(|admin, core| admin.backups.on_core_held(core, ticket, *result));
             }
             (ReplyTo::LocalHints { at, sent }, _, Some(cluster)) => {
-                let (members, repair) = (&cluster.members, &mut cluster.repair);
+                let members = &cluster.members;
+                let repair = &mut cluster.repair;
                 repair.on_local_hints_applied(&self.shards, members, (at, sent), is_applied);
             }
             (ReplyTo::RangeRepair(asked), _, Some(cluster)) => {
-                let (members, repair) = (&mut cluster.members, &mut cluster.repair);
+                let members = &mut cluster.members;
+                let repair = &mut cluster.repair;
                 repair.on_gap_page_written(&self.shards, members, asked, is_applied);
             }
             _ => on_mismatched_reply(reply_to),
@@ -255,7 +257,8 @@ impl Coordinator {
             RequestKind::QuorumQuery => self.on_query_reply(ticket, Some(node), quorum_query::reply_of(response)),
             RequestKind::Cas => self.with_cas(|cas, core| cas.on_forwarded_response(core, ticket, response)),
             RequestKind::SuccessorSearch => {
-                let (order, now) = (ReplicaOrder(ticket), self.now());
+                let order = ReplicaOrder(ticket);
+                let now = self.now();
                 self.cas.on_successor_response(order, node, &response, now)
             }
             RequestKind::Write => self.on_write_event(ticket, write::event_of(node, &response)),
@@ -296,7 +299,8 @@ impl Coordinator {
         let Some(cluster) = &mut self.cluster else {
             return;
         };
-        let (members, repair) = (&mut cluster.members, &mut cluster.repair);
+        let members = &mut cluster.members;
+        let repair = &mut cluster.repair;
         match kind {
             RequestKind::Handoff(at) => repair.on_handoff_response(&self.shards, (at, node), ticket, &response),
             RequestKind::Streaming => cluster.reconfig.on_response(ticket, response),

@@ -16,7 +16,8 @@ impl From<&[u8]> for SmallKey {
         if key.len() > INLINE_BYTES_MAX {
             return SmallKey::Boxed(key.into());
         }
-        let (len, mut bytes) = (key.len() as u8, [0; INLINE_BYTES_MAX]);
+        let len = key.len() as u8;
+        let mut bytes = [0; INLINE_BYTES_MAX];
         bytes[..key.len()].copy_from_slice(key);
         SmallKey::Inline { len, bytes }
     }

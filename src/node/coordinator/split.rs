@@ -59,7 +59,8 @@ impl Coordinator {
             (Some(Err(one)), Err(other)) if !one.may_have_applied() && !other.may_have_applied() => Err(one),
             _ => Err(Failure::Undecided),
         };
-        (split.outcome, split.parts_left) = (Some(outcome), split.parts_left - 1);
+        split.outcome = Some(outcome);
+        split.parts_left = split.parts_left - 1;
         if split.parts_left == 0 {
             let client = split.client;
             self.pending.remove(ticket);

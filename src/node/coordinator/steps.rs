@@ -50,7 +50,8 @@ mod tests {
 
     #[test]
     fn events_follow_the_actions_and_never_reach_the_next_request() {
-        let (mut spare, echo) = (SpareSteps::NONE, |event: u8, out: &mut Vec<u8>| out.push(event));
+        let mut spare = SpareSteps::NONE;
+        let echo = |event: u8, out: &mut Vec<u8>| out.push(event);
         let mut steps = spare.take();
         steps.actions.push(1);
         steps.events.extend([2, 3]);

@@ -18,7 +18,8 @@ impl Coordinator {
         let Some(cluster) = &self.cluster else {
             return waits;
         };
-        let (peers, now) = (&cluster.members.peers, self.now());
+        let peers = &cluster.members.peers;
+        let now = self.now();
         for (node, tag, sent) in peers.outstanding() {
             let key = self.key_waiting_for(tag);
             let is_scan = matches!(tag.kind, RequestKind::Page(_)) && self.scans.is_open(tag.ticket);

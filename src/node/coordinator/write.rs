@@ -126,7 +126,8 @@ impl PendingWrite {
     /// Stores a hint for a replica that has missed the write.
     fn store_hint(&self, core: &mut RequestContext<'_>, node: NodeId) {
         if let Some(cluster) = &mut core.cluster {
-            let (members, repair) = (&cluster.members, &mut cluster.repair);
+            let members = &cluster.members;
+            let repair = &mut cluster.repair;
             repair.store_hints(core.shards, members, node, self.request.shard, &self.request.rows);
         }
     }
@@ -256,7 +257,8 @@ impl Coordinator {
         for node in client_nodes {
             state_machine.await_replica(node);
         }
-        let (ticket, now) = (self.pending.reserve(), Some(self.now()));
+        let ticket = self.pending.reserve();
+        let now = Some(self.now());
         self.context().at(now).set_deadline(Timer::Request(ticket));
         let pending = Pending::Write(PendingWrite {
             state_machine,

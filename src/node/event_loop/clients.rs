@@ -195,7 +195,8 @@ impl EventLoop<'_> {
         conn.pipeline().borrow_from(&mut self.clients.spare_queues);
         let mut action = serve(conn, &mut context, &mut self.input);
         conn.pipeline().return_to(&mut self.clients.spare_queues);
-        let (before, others) = (conn.counted, memory.connections.get() - conn.counted);
+        let before = conn.counted;
+        let others = memory.connections.get() - conn.counted;
         let held = conn.held_bytes();
         if held > before && action == ConnAction::Keep {
             memory.connections.set(others + held);

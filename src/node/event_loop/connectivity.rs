@@ -25,7 +25,8 @@ impl Startup {
 impl EventLoop<'_> {
     /// Checks this core's startup connectivity, and notifies all cores when it has improved.
     pub(super) async fn update_connectivity(&mut self) {
-        let (connectivity, before) = (self.probe_peers(), self.startup.of_core[self.rt.core()]);
+        let connectivity = self.probe_peers();
+        let before = self.startup.of_core[self.rt.core()];
         if connectivity <= before {
             return;
         }

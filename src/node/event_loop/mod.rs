@@ -167,7 +167,8 @@ impl<'r> EventLoop<'r> {
         .flatten()
         .min();
         let stopping = self.shutdown.has_begun();
-        let (rt, coordinator) = (&self.rt, &self.coordinator);
+        let rt = &self.rt;
+        let coordinator = &self.coordinator;
         let ready = &mut |cx: &mut std::task::Context<'_>| {
             // Every source must be polled, so that each registers the waker.
             let something = coordinator.poll_any(cx).is_ready();

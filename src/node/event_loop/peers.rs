@@ -64,11 +64,14 @@ impl EventLoop<'_> {
         token: Token,
         serve: impl FnOnce(&mut InboundLink, &mut LinkContext<'_>, &mut [u8]) -> Result<(), LinkClosed>,
     ) {
-        let (link, cluster) = (self.inbound_links.get_mut(&token), &self.coordinator.cluster);
+        let link = self.inbound_links.get_mut(&token);
+        let cluster = &self.coordinator.cluster;
         let Some((link, cluster)) = link.zip(cluster.as_ref()) else {
             return;
         };
-        let (mut cas_requests, mut status_requests, mut epoch_rpcs) = (Vec::new(), Vec::new(), Vec::new());
+        let mut cas_requests = Vec::new();
+        let mut status_requests = Vec::new();
+        let mut epoch_rpcs = Vec::new();
         let mut context = LinkContext {
             epoch_rpcs: &mut epoch_rpcs,
             min_epoch: cluster.reconfig.lowest_epoch(),
@@ -210,7 +213,8 @@ impl EventLoop<'_> {
         }
         self.coordinator.sweep_promises();
         if let Some(cluster) = &mut self.coordinator.cluster {
-            let (members, repair) = (&mut cluster.members, &mut cluster.repair);
+            let members = &mut cluster.members;
+            let repair = &mut cluster.repair;
             repair.poll_purging(&mut self.coordinator.shards, members);
         }
         self.share_view();
@@ -255,7 +259,8 @@ impl EventLoop<'_> {
         let Some(cluster) = &self.coordinator.cluster else {
             return;
         };
-        let (member_list, min_epoch) = (&cluster.members.peers.member_table, cluster.reconfig.lowest_epoch());
+        let member_list = &cluster.members.peers.member_table;
+        let min_epoch = cluster.reconfig.lowest_epoch();
         let links = || self.inbound_links.iter().filter(|(_, link)| link.is_link());
         let oldest_inbound_epoch = links().map(|(_, link)| link.watermark.oldest).min().unwrap_or(u64::MAX);
         let ahead = links().filter(|(_, link)| link.watermark.newest > member_list.epoch.number);
@@ -276,7 +281,8 @@ impl EventLoop<'_> {
 
     fn poll_handoffs(&mut self) {
         if let Some(cluster) = &mut self.coordinator.cluster {
-            let (members, repair) = (&cluster.members, &mut cluster.repair);
+            let members = &cluster.members;
+            let repair = &mut cluster.repair;
             repair.poll_handoffs(&self.coordinator.shards, members);
         }
     }
@@ -302,7 +308,8 @@ impl EventLoop<'_> {
     /// Persists the dirty slices that must be sent to other members. Returns true once all of them are on disk.
     pub(super) fn save_dirty_slices(&mut self) -> bool {
         self.coordinator.cluster.as_mut().is_none_or(|cluster| {
-            let (members, repair) = (&cluster.members, &mut cluster.repair);
+            let members = &cluster.members;
+            let repair = &mut cluster.repair;
             repair.save_all_dirty_slices(&self.coordinator.shards, members)
         })
     }

@@ -42,7 +42,8 @@ pub(super) struct BulkScheduler {
 impl BulkScheduler {
     /// Begins a time quantum. Each quantum has at least one step, so small requests cannot starve bulk work.
     pub(super) fn begin_quantum(&mut self) {
-        (self.quantum_time, self.quantum_steps) = (Duration::ZERO, 0);
+        self.quantum_time = Duration::ZERO;
+        self.quantum_steps = 0;
     }
 
     /// Returns true if the current quantum has used up its time or its steps.

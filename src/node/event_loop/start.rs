@@ -82,7 +82,8 @@ pub(in crate::node) async fn persist_startup_state(coordinator: &mut Coordinator
     let failed = |why| NodeError::File { why, kind: Some(std::io::ErrorKind::Other) };
     // The previous process may have replaced a file and ended before it synced the directory. If this process sent the
     // content of such a file to peers, a power loss would make the directory look rolled back.
-    let (rt, dir) = (&coordinator.shards.rt, &cluster.members.dir);
+    let rt = &coordinator.shards.rt;
+    let dir = &cluster.members.dir;
     rt.sync_dir(dir).await.map_err(|error| NodeError::File {
         why: format!("{} cannot be synced: {error}", dir.display()),
         kind: Some(error.kind()),
@@ -102,7 +103,8 @@ pub(in crate::node) async fn load_purge_state(
     let Some(cluster) = &mut coordinator.cluster else {
         return Ok(());
     };
-    let (members, found) = (&mut cluster.members, &summary.started);
+    let members = &mut cluster.members;
+    let found = &summary.started;
     let stored = purge_file::read(rt, &members.dir).await?;
     let are_all_open = summary.open == usize::from(coordinator.shards.owners.shards());
     let has_rows = found.tables + found.wal_entries > 0 || !are_all_open;
@@ -180,13 +182,15 @@ async fn open_in_batches(
     for batch in numbers.chunks(batch_size) {
         let begin = |&shard: &u16| {
             let shard_options = Options { shard, ..options.clone() };
-            let (task_rt, shared) = (rt.clone(), Rc::clone(&shards.shared));
+            let task_rt = rt.clone();
+            let shared = Rc::clone(&shards.shared);
             InFlight::start(rt, async move {
                 let opening = open(&task_rt, &shard_options, &shared).await;
                 (shard_options, opening)
             })
         };
-        let (mut tables_time, mut wal_time) = (Duration::ZERO, Duration::ZERO);
+        let mut tables_time = Duration::ZERO;
+        let mut wal_time = Duration::ZERO;
         for task in batch.iter().map(begin).collect::<Vec<_>>() {
             let (shard_options, opening) = task.join().await;
             if let Ok(Ok((_, opened))) = &opening {
@@ -230,7 +234,8 @@ async fn open_hints(
 ) -> Result<(), NodeError> {
     let members = &cluster.members;
     let names = members.peers.member_table.names();
-    let (dir, node) = (&options.dir, options.node_uuid);
+    let dir = &options.dir;
+    let node = options.node_uuid;
     let log = shards.logger.warnings();
     let opened = HintLog::open(&shards.rt, dir, shard, node, names, log).await;
     let (hints, mut pending) = opened.map_err(|error| cannot_open(shard, error))?;

@@ -116,7 +116,8 @@ impl PurgeController {
     /// first write of `CLOCK`, which then holds no real time. Without `PURGE`, the next start would take the age from
     /// there, and the directory would count as outdated.
     pub(crate) async fn record_age_if_clock_is_behind(&mut self, members: &Membership) {
-        let (rt, clocks) = (&members.rt, &members.peers.clocks);
+        let rt = &members.rt;
+        let clocks = &members.peers.clocks;
         if let Some(wall_ms) = clocks.majority_wall_ms_if_behind(rt.now())
             && self.tracker.set_first_baseline(wall_ms)
         {
@@ -135,7 +136,8 @@ impl PurgeController {
         if members.peers.member_table.role != Role::Member {
             members.purge.warning = None;
         } else if is_unreplicated {
-            (members.purge.limit_ms, members.purge.warning) = (u64::MAX, None);
+            members.purge.limit_ms = u64::MAX;
+            members.purge.warning = None;
         } else {
             self.poll_members(&mut members.peers);
             self.decide_limit(members);
@@ -155,7 +157,8 @@ impl PurgeController {
 
     /// Asks the members that are up for their reports, unless this node purges by age anyway.
     fn poll_members(&mut self, peers: &mut Peers) {
-        let (now, epoch) = (peers.rt.now(), peers.member_table.epoch.number);
+        let now = peers.rt.now();
+        let epoch = peers.member_table.epoch.number;
         if std::mem::replace(&mut self.epoch, epoch) != epoch {
             self.polls.clear();
         }
@@ -166,12 +169,13 @@ impl PurgeController {
         for node in peers.others() {
             let poll = self.polls.entry(node).or_default();
             if peers.state(node) == PeerState::Down {
-                (poll.sent_at, poll.exemption) = (None, None);
+                poll.sent_at = None;
+                poll.exemption = None;
             } else if !peers.supports_watch(node) {
                 poll.exemption = Some(Reason::OlderVersion);
             } else if poll.sent_at.is_none_or(|sent_at| now.since(sent_at) >= pause) {
-                let (request, message) =
-                    (RequestKind::PurgeReport.tag(now.0), Message::Watch(WatchMessage::StatusRequest));
+                let request = RequestKind::PurgeReport.tag(now.0);
+                let message = Message::Watch(WatchMessage::StatusRequest);
                 poll.sent_at = peers.send(node, None, request, &message).ok().map(|()| now);
             }
         }
@@ -209,14 +213,16 @@ impl PurgeController {
 
     /// Advances the tracker, and sets this node's purge limit and its warning for the operator.
     fn decide_limit(&mut self, members: &mut Membership) {
-        let (peers, has_probed_peers) = (&members.peers, members.serving.has_probed_peers);
+        let peers = &members.peers;
+        let has_probed_peers = members.serving.has_probed_peers;
         let other = |node| Peer {
             node,
             is_down: has_probed_peers && peers.state(node) == PeerState::Down,
             report: self.polls.get(&node).and_then(|poll| poll.report),
         };
         let others: Vec<Peer> = peers.others().map(other).collect();
-        let (epoch, stored) = (&peers.member_table.epoch, members.purge.stored);
+        let epoch = &peers.member_table.epoch;
+        let stored = members.purge.stored;
         let seen = Observation {
             now: peers.rt.now(),
             wall_ms: peers.rt.wall_ms(),
@@ -241,12 +247,14 @@ impl PurgeController {
             Some(_) => u64::MAX,
             None => self.tracker.limit_ms(&stored),
         };
-        (state.pass, state.warning) = (seen.own_pass, by_age.or(blocked));
+        state.pass = seen.own_pass;
+        state.warning = by_age.or(blocked);
     }
 
     /// Returns the warning that tombstones are purged by age alone, or `None` if they are not.
     fn age_rule_warning(&self, peers: &Peers) -> Option<PurgeWarning> {
-        let (me, has_no_repair) = (peers.config.me, peers.config.comparing.every.is_none());
+        let me = peers.config.me;
+        let has_no_repair = peers.config.comparing.every.is_none();
         let exemption = |node: NodeId| {
             if node == me { has_no_repair.then_some(Reason::RepairDisabled) } else { self.polls.get(&node)?.exemption }
         };

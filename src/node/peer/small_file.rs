@@ -105,7 +105,9 @@ impl SmallFile {
         *write = WriteState::InFlight;
         // The task starts to run at once, so the borrow must be released first.
         drop(write);
-        let (task_rt, path, bytes) = (rt.clone(), self.path.clone(), bytes());
+        let task_rt = rt.clone();
+        let path = self.path.clone();
+        let bytes = bytes();
         let outcome = Rc::clone(&self.write);
         rt.spawn(async move {
             *outcome.borrow_mut() = match task_rt.replace(&path, &bytes).await {

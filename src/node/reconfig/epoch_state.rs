@@ -266,7 +266,8 @@ impl EpochState {
     /// Updates the file content for a new epoch: detects a rollback, computes the slices to clean up, records former
     /// members, and resets the vote and the streaming progress.
     fn apply_epoch(&self, file: &mut EpochFile, epoch: &Epoch) {
-        let (before, me) = (self.epoch_of(file), self.config.own_name());
+        let before = self.epoch_of(file);
+        let me = self.config.own_name();
         let was_member = self.role_of(file) == Role::Member && before.era == epoch.era;
         let own = epoch.member(me).filter(|member| member.matches_directory(&format_node_id(self.node_uuid)));
         // The directory is rolled back if the member is known to have stored a later epoch than the directory has. A
@@ -289,20 +290,23 @@ impl EpochState {
         file.former.extend(before.members().map(|member| member.name.clone()).filter(|_| was_member));
         file.former.retain(|name| epoch.member(name).is_none());
         file.former.drain(..file.former.len().saturating_sub(MEMBERS_MAX));
-        (file.epoch, file.vote) = (Some(epoch.clone()), Default::default());
+        file.epoch = Some(epoch.clone());
+        file.vote = Default::default();
         file.streamed.clear();
     }
 
     /// Logs a new epoch, sets the deadlines for its fence, and tells all cores to adopt it. `before` is the previous
     /// content of the file.
     fn notify_cores(&self, before: &EpochFile) {
-        let (epoch, now) = (self.epoch(), self.rt.now());
+        let epoch = self.epoch();
+        let now = self.rt.now();
         let state = if epoch.next.is_some() { "moving" } else { "calm" };
         self.logger.info(&format!("epoch {}: {state}: {}", epoch.number, epoch.what));
         let first = if self.role_of(before) == Role::Member { now } else { now + JOINER_FENCE_DELAY };
         let mut core_progress = self.core_progress.borrow_mut();
         core_progress.fence_window = (first, now + WATERMARK_TIMEOUT + self.config.timeout);
-        (core_progress.is_fenced, core_progress.is_streaming_started) = (false, false);
+        core_progress.is_fenced = false;
+        core_progress.is_streaming_started = false;
         let own = placement_with_id(&epoch, self.config.own_name()).filter(|_| self.role() == Role::Member);
         core_progress.slice_counts = own.map_or((0, 0), |(placement, me)| slice_counts(&placement, me));
         self.loop_requests.push(LoopRequest::Broadcast(EpochMsg::Adopt(epoch, self.file.borrow().is_rolled_back)));
@@ -373,7 +377,8 @@ impl EpochState {
 
     /// Builds this node's report. It includes this node's epoch if that is later than `theirs`.
     fn report(&self, theirs: &Epoch) -> Report {
-        let (own, config) = (self.epoch(), &self.config);
+        let own = self.epoch();
+        let config = &self.config;
         Report {
             node: format_node_id(self.node_uuid),
             era: own.era,
@@ -405,7 +410,8 @@ impl EpochState {
     /// Returns the streaming progress of each shard: as its core has reported it in this epoch, or else as it is
     /// stored.
     fn streamed(&self) -> BTreeMap<u16, StreamProgress> {
-        let (file, core_progress) = (self.file.borrow(), self.core_progress.borrow());
+        let file = self.file.borrow();
+        let core_progress = self.core_progress.borrow();
         let statuses =
             core_progress.statuses.iter().flatten().filter(|status| status.streaming_epoch == Some(file.number()));
         let mut streamed = file.streamed.clone();
@@ -442,7 +448,8 @@ impl EpochState {
     /// Takes the next step when all cores are ready for it: first the fence, then streaming and cleanup. It also
     /// persists the end of the cleanup and the progress of streaming.
     fn advance_cores(self: &Rc<Self>) {
-        let (number, now) = (self.file.borrow().number(), self.rt.now());
+        let number = self.file.borrow().number();
+        let now = self.rt.now();
         let CoreProgress { fence_window: (first, last), is_fenced, is_streaming_started, .. } =
             *self.core_progress.borrow();
         let may_fence = |status: &CoreEpochStatus| {

@@ -165,8 +165,8 @@ impl Reconfig {
                     store.set(parts.shards.store_at(at).filter(|_| is_complete).cloned());
                 }
                 Some(LoopRequest::SendRows(node, rows, response)) => {
-                    let (ticket, hash) =
-                        (self.pages.insert(response), rows.get(0).map(|row| parts.shards.partitioner().hash(row.key)));
+                    let ticket = self.pages.insert(response);
+                    let hash = rows.get(0).map(|row| parts.shards.partitioner().hash(row.key));
                     let write = Message::Write { rows: rows.iter().collect() };
                     if parts.members.peers.send(node, hash, RequestKind::Streaming.tag(ticket), &write).is_err() {
                         self.on_response(ticket, PeerResponse::Lost);
@@ -240,8 +240,8 @@ impl Reconfig {
     /// epoch, and begins to connect to the joining nodes.
     fn adopt(&mut self, parts: &mut CoreParts<'_>, epoch: Rc<Epoch>, is_rolled_back: bool) {
         let members = &mut *parts.members;
-        let (role, was_member) =
-            (members.role_in(&epoch, is_rolled_back), members.peers.member_table.role == Role::Member);
+        let role = members.role_in(&epoch, is_rolled_back);
+        let was_member = members.peers.member_table.role == Role::Member;
         let joiners = members.on_epoch_change(parts.net, &epoch, role);
         if let Some(member) = members.peers.member_table.own_member().filter(|_| !was_member) {
             // This node has just become a member. If it replaces a lost member, or has joined in an earlier epoch,
@@ -263,7 +263,8 @@ impl Reconfig {
     pub(crate) fn poll(&mut self, parts: &mut CoreParts<'_>, inbound_watermark: u64, ahead: Vec<String>) -> bool {
         let now = parts.shards.rt.now();
         let is_switched = self.switch_placement(parts, now);
-        let (members, shards) = (&mut *parts.members, &*parts.shards);
+        let members = &mut *parts.members;
+        let shards = &*parts.shards;
         self.old_placements.retain(|(_, placement)| placement.strong_count() > 0);
         let oldest_in_flight = self.old_placements.first().map_or(members.placement.number, |(number, _)| *number);
         if oldest_in_flight != members.peers.oldest_epoch {

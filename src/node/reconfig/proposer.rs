@@ -58,7 +58,9 @@ impl EpochState {
         let request = EpochRequest { epoch: epoch.clone(), wish: operation };
         let json: Rc<[u8]> = serde_json::to_vec(&request).unwrap_or_default().into();
         let rpc = |name: &String| {
-            let (name, request, response) = (name.clone(), Rc::clone(&json), Oneshot::new());
+            let name = name.clone();
+            let request = Rc::clone(&json);
+            let response = Oneshot::new();
             (name != self.config.own_name()).then(|| {
                 self.loop_requests.push(LoopRequest::Rpc(Rpc {
                     name,
@@ -176,7 +178,8 @@ impl EpochState {
             all,
             current.has_in_place_replacement() || proposal.is_some_and(Epoch::has_in_place_replacement),
         );
-        let (mut highest, mut failure) = (self.file.borrow().vote.1.promised, no_majority(0, all, needed));
+        let mut highest = self.file.borrow().vote.1.promised;
+        let mut failure = no_majority(0, all, needed);
         for _ in 0..BALLOTS_MAX {
             let ballot = Ballot { round: highest.round + 1, chance: self.rt.entropy() };
             let (mut result, mut responses) = self.run_phase(current, ballot, None).await;
@@ -222,7 +225,8 @@ impl EpochState {
         let votes = reports
             .into_iter()
             .filter_map(|(name, report)| report.ok().filter(|it| it.is_from_member(current, &name))?.vote);
-        let (mut result, mut responses) = (PhaseResult::new(ballot), 0);
+        let mut result = PhaseResult::new(ballot);
+        let mut responses = 0;
         for vote in votes {
             result.add(vote);
             responses += 1;

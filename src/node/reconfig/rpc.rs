@@ -114,16 +114,20 @@ impl OpenRpc {
 
     /// Connects and queues the handshake. It does nothing while the node's name is unresolved.
     fn connect(&mut self, net: &mut Net, peers: &Peers) -> io::Result<()> {
-        let (name, addresses) = (&self.rpc.name, &peers.config.addresses);
+        let name = &self.rpc.name;
+        let addresses = &peers.config.addresses;
         let Some(address) = addresses.nth(addresses.enter(name), self.tried) else {
             return Ok(());
         };
-        let (token, nonce) = (net.dial(address, name)?, peers.rt.entropy());
+        let token = net.dial(address, name)?;
+        let nonce = peers.rt.entropy();
         let mut head = peers.hello(name, 0, nonce).request_head(&address.to_string());
         put_protocol_version(&mut head);
         put_rpc(&mut head);
         key_groups::put_partitioner(&mut head, peers.partitioner());
-        (self.token, self.nonce, self.out) = (Some(token), Some(nonce), SendBuffer::new(head));
+        self.token = Some(token);
+        self.nonce = Some(nonce);
+        self.out = SendBuffer::new(head);
         net.set_interest(token, true, true)
     }
 
@@ -199,7 +203,8 @@ impl OpenRpc {
             frame::put(self.out.tail(), 0, &Message::Proof { mac });
         }
         frame::put(self.out.tail(), 0, &Message::Epoch(EpochMessage::RpcRequest(&self.rpc.request)));
-        (self.nonce, self.input) = (None, Vec::new());
+        self.nonce = None;
+        self.input = Vec::new();
         Ok(())
     }
 

@@ -72,7 +72,8 @@ impl Streaming {
         streamed: &BTreeMap<u16, StreamProgress>,
         loop_requests: &Rc<Mailbox<LoopRequest>>,
     ) -> Option<Rc<Streaming>> {
-        let (placement, member_table) = (&members.placement, &members.peers.member_table);
+        let placement = &members.placement;
+        let member_table = &members.peers.member_table;
         placement.next.as_ref().and(member_table.own_member())?;
         let transfers = placement.transfers().into_iter().filter(|it| it.from == members.config.me);
         let transfers: Vec<_> = transfers
@@ -211,7 +212,8 @@ impl Streaming {
         let bytes = Cell::new(0);
         let start_send = |it: &SliceTransfer| {
             let theirs = rows.iter().zip(&slices).filter(|(_, slice)| it.slices.contains(**slice));
-            let (theirs, response): (Rows, _) = (theirs.map(|(row, _)| row).collect(), Oneshot::new());
+            let theirs: Rows = theirs.map(|(row, _)| row).collect();
+            let response = Oneshot::new();
             bytes.update(|bytes| bytes + theirs.byte_len() as u64);
             if theirs.is_empty() {
                 response.set(PeerResponse::Written)

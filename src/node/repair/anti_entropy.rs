@@ -200,11 +200,13 @@ impl ReplicaRepair {
             slices: Some(Box::new(members.shared_slices(job.node))),
             ..ScanRange::default()
         });
-        let (scanned, rows_max) = (range.clone(), members.config.comparing.rows);
+        let scanned = range.clone();
+        let rows_max = members.config.comparing.rows;
         if let Some(driver) = &mut self.anti_entropy {
             driver.in_flight = InFlight::Reading { job, range };
         }
-        let (mailbox, logger) = (Rc::clone(&self.mailbox), shards.logger.clone());
+        let mailbox = Rc::clone(&self.mailbox);
+        let logger = shards.logger.clone();
         shards.rt.spawn(async move {
             let page = store.scan_without_blobs(&scanned, rows_max, ANTI_ENTROPY_PAGE_BYTES_MAX).await;
             let page = page.map_err(|error| {
@@ -358,7 +360,8 @@ fn plan_jobs(shards: &Shards, members: &Membership) -> (Vec<Job>, bool) {
     if members.may_serve(false).is_err() || members.placement.next.is_some() {
         return (Vec::new(), false);
     }
-    let (me, shard_count) = (members.config.me, shards.owners.shards());
+    let me = members.config.me;
+    let shard_count = shards.owners.shards();
     let nodes = members.peers.member_table.names().len() as u16;
     let others = (me.0 + 1..nodes).chain(0..me.0).map(NodeId);
     let (others, unavailable): (Vec<NodeId>, Vec<NodeId>) = others
@@ -407,7 +410,9 @@ fn peer_shard_of(members: &Membership, job: Job) -> ShardFilter {
 /// Returns the shards of another member that share keys with the local shard `ours`. This node has `shard_count`
 /// shards, and the other member has `theirs`. Both divide the same range of hashes evenly.
 pub(crate) fn overlapping_shards(ours: u16, shard_count: u16, theirs: u16) -> std::ops::Range<u16> {
-    let (ours, shard_count, theirs) = (u32::from(ours), u32::from(shard_count), u32::from(theirs));
+    let ours = u32::from(ours);
+    let shard_count = u32::from(shard_count);
+    let theirs = u32::from(theirs);
     let first = ours * theirs / shard_count;
     let end = ((ours + 1) * theirs).div_ceil(shard_count);
     first as u16..end as u16
@@ -422,7 +427,8 @@ mod tests {
     fn every_key_is_in_one_pair_of_overlapping_shards() {
         let mut rng = fastrand::Rng::with_seed(4);
         for _ in 0..2_000 {
-            let (shard_count, theirs) = (rng.u16(1..20), rng.u16(1..20));
+            let shard_count = rng.u16(1..20);
+            let theirs = rng.u16(1..20);
             let hash = Partitioner::UNGROUPED.hash(&rng.u64(..).to_le_bytes());
             let pairs = (0..shard_count)
                 .flat_map(|ours| overlapping_shards(ours, shard_count, theirs).map(move |shard| (ours, shard)));

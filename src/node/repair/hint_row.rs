@@ -103,7 +103,8 @@ pub(crate) fn hint_row(tag: u64, key: &[u8], entry: &Entry<'_>) -> Vec<u8> {
 /// Returns the format that a row of the hint store needs, which is that of the hinted write.
 pub(crate) fn hint_format(row: &Row<'_>) -> RowFormat {
     split_version(row.key).map_or(RowFormat::Plain, |(version, _)| {
-        let (key, state) = (client_key(row.key), row.entry.state);
+        let key = client_key(row.key);
+        let state = row.entry.state;
         let entry = Entry { version, state };
         RowFormat::of(&Row { key, entry })
     })

@@ -113,7 +113,8 @@ impl RangeRepair {
             self.fail(now);
             return None;
         }
-        (self.failures, self.due) = (0, now);
+        self.failures = 0;
+        self.due = now;
         self.job.take()
     }
 
@@ -168,7 +169,8 @@ impl ReplicaRepair {
                 return range_repair.fail(now);
             };
             let id = job.gap.id;
-            let (mailbox, request_id) = (Rc::clone(&self.mailbox), range_repair.request_id);
+            let mailbox = Rc::clone(&self.mailbox);
+            let request_id = range_repair.request_id;
             return shards.rt.spawn(async move {
                 let closed = store.close_gap(id).await.is_ok();
                 mailbox.push(TaskResult::GapClosed { request_id, closed });
@@ -214,7 +216,8 @@ impl ReplicaRepair {
             job.sources.clear();
         }
         job.after = resume;
-        let (shard, shard_count) = (shards.first() + job.shard_index as u16, shards.owners.shards());
+        let shard = shards.first() + job.shard_index as u16;
+        let shard_count = shards.owners.shards();
         let ours = |row: &Row<'_>| shards.partitioner().hash(row.key).shard(shard_count) == shard;
         let rows: Vec<Row<'_>> = rows.iter().filter(ours).collect();
         if rows.is_empty() {
@@ -262,7 +265,8 @@ pub(super) fn repair_sources(
     shard_index: usize,
 ) -> Option<VecDeque<(NodeId, u16)>> {
     members.may_serve(false).ok()?;
-    let (ours, shard_count) = (shards.first() + shard_index as u16, shards.owners.shards());
+    let ours = shards.first() + shard_index as u16;
+    let shard_count = shards.owners.shards();
     let nodes = members.peers.member_table.nodes();
     let mut sources = VecDeque::new();
     for node in nodes.filter(|node| *node != members.config.me) {

@@ -126,8 +126,10 @@ impl ReplicaRepair {
 
     /// Tries to open a closed shard in a background task.
     fn try_reopen(&mut self, shards: &Shards, shard_index: usize, failed: &FailedShard) {
-        let (rt, shared) = (shards.rt.clone(), Rc::clone(&shards.shared));
-        let (options, mailbox) = (failed.options.clone(), Rc::clone(&self.mailbox));
+        let rt = shards.rt.clone();
+        let shared = Rc::clone(&shards.shared);
+        let options = failed.options.clone();
+        let mailbox = Rc::clone(&self.mailbox);
         self.shard_rebuild.state = RebuildState::Opening;
         self.shard_rebuild.due = Instant(u64::MAX);
         shards.rt.spawn(async move {
@@ -193,8 +195,10 @@ impl ReplicaRepair {
         let Some((_, failed)) = shards.closed().find(|(index, _)| *index == shard_index) else {
             return self.shard_rebuild.back_off(shards.rt.now());
         };
-        let (rt, shared) = (shards.rt.clone(), Rc::clone(&shards.shared));
-        let (options, mailbox) = (failed.options.clone(), Rc::clone(&self.mailbox));
+        let rt = shards.rt.clone();
+        let shared = Rc::clone(&shards.shared);
+        let options = failed.options.clone();
+        let mailbox = Rc::clone(&self.mailbox);
         let logger = shards.logger.clone();
         // This is an upper bound for the versions of the lost rows, because no member follows a clock that is further
         // ahead.

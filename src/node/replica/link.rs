@@ -272,7 +272,8 @@ impl InboundLink {
     /// Serves the complete frames at the start of `bytes`, and returns their total length.
     fn process_frames(&mut self, context: &mut LinkContext<'_>, bytes: &[u8]) -> Result<usize, LinkClosed> {
         let broken = |broken| LinkClosed::ProtocolError(format!("it sent an invalid frame: {broken:?}"));
-        let (mut used, now) = (0, context.shards.rt.now());
+        let mut used = 0;
+        let now = context.shards.rt.now();
         loop {
             let body_bytes_max =
                 if self.is_authenticated { FRAME_BODY_BYTES_MAX } else { frame::UNAUTHENTICATED_BODY_BYTES_MAX };
@@ -353,7 +354,8 @@ impl InboundLink {
             self.pong(context, id);
             return Ok(());
         }
-        let (peer_has_reported, writer) = (self.peer_has_reported, &mut self.reply_writer(id));
+        let peer_has_reported = self.peer_has_reported;
+        let writer = &mut self.reply_writer(id);
         match message {
             _ if reads && !peer_has_reported => Err(RefusalReason::Partial),
             _ if context.is_stopping => Err(RefusalReason::Closed),

@@ -35,7 +35,8 @@ impl LinkContext<'_> {
         rows: &[Row<'_>],
         promise_check: PromiseCheck,
     ) -> Result<(), RefusalReason> {
-        let (shards, reply_to) = (self.shards.owners.shards(), ReplyTo::Peer(request_id));
+        let shards = self.shards.owners.shards();
+        let reply_to = ReplyTo::Peer(request_id);
         if let [row] = rows
             && !bugs::is_active(Bug::ReplicaAssignsVersion)
         {
@@ -70,7 +71,8 @@ impl LinkContext<'_> {
             return Err(RefusalReason::Partial);
         }
         let Some(store) = self.shards.local(shard).cloned() else {
-            let (core, key) = (self.shards.remote_owner(shard)?, key.into());
+            let core = self.shards.remote_owner(shard)?;
+            let key = key.into();
             self.shards.send_request(
                 core,
                 reply_to,

@@ -93,7 +93,8 @@ impl Shards {
             let request = CoreRequest::Local(LocalRequest::Newest { shard, keys: owned(), horizon, bootstrapping });
             return self.remote_owner(shard).map(|core| self.send_request(core, reply_to, request)).err().map(Err);
         };
-        let (shard_newest, bootstrapping) = (store.newest_version(), bootstrapping || store.is_wiped());
+        let shard_newest = store.newest_version();
+        let bootstrapping = bootstrapping || store.is_wiped();
         if shard_newest <= horizon {
             return Some(Ok(VersionBound { version: shard_newest, bootstrapping }));
         }
@@ -105,7 +106,8 @@ impl Shards {
     #[cold]
     fn look_up_newest(&self, store: Rc<Store>, keys: Vec<Box<[u8]>>, bootstrapping: bool, reply_to: ReplyTo) {
         let shard_newest = store.newest_version();
-        let (rt, mailbox) = (self.rt.clone(), Rc::clone(&self.mailbox));
+        let rt = self.rt.clone();
+        let mailbox = Rc::clone(&self.mailbox);
         let generation = Rc::clone(&self.generation);
         self.rt.spawn(async move {
             let _held = generation;

@@ -70,7 +70,8 @@ impl RangeComparer {
     async fn compare(&self, request: CompareRequest) -> Result<CompareResult, Failure> {
         let CompareRequest { mut range, shard_filter, row_filter, page_rows, versions_max, .. } = request;
         let to = range.to.clone();
-        let (mut digest, mut versions) = (RangeDigest::default(), Vec::new());
+        let mut digest = RangeDigest::default();
+        let mut versions = Vec::new();
         for _ in 0..ANTI_ENTROPY_PAGES_MAX {
             let page = self.store.scan_without_blobs(&range, page_rows, ANTI_ENTROPY_PAGE_BYTES_MAX).await;
             let page = page.map_err(|error| self.logger.unreadable(&error))?;

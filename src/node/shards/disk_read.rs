@@ -50,8 +50,10 @@ impl Shards {
         promise_check: PromiseCheck,
         reply_to: ReplyTo,
     ) {
-        let (rt, mailbox) = (self.rt.clone(), Rc::clone(&self.mailbox));
-        let (mut memory, logger) = (ReadMemory::new(&self.memory, bytes), self.logger.clone());
+        let rt = self.rt.clone();
+        let mailbox = Rc::clone(&self.mailbox);
+        let mut memory = ReadMemory::new(&self.memory, bytes);
+        let logger = self.logger.clone();
         let generation = Rc::clone(&self.generation);
         self.rt.spawn(async move {
             let _held = generation;

@@ -403,7 +403,8 @@ impl Shards {
     /// Requests memory for a client's large request. The result is delivered to the connection later.
     pub(crate) fn wait_for_memory(&self, token: Token, bytes: u64) {
         self.counters.count(Metric::MemoryWaits);
-        let (rt, mailbox) = (self.rt.clone(), Rc::clone(&self.mailbox));
+        let rt = self.rt.clone();
+        let mailbox = Rc::clone(&self.mailbox);
         self.rt.spawn(async move {
             let grant = rt.memory_pool().wait(&rt, bytes, MEMORY_WAIT_TIMEOUT).await;
             mailbox.push((ReplyTo::Body(token), Reply::Memory(grant)));
@@ -417,7 +418,8 @@ impl Shards {
 
     /// Delivers an empty reply after the given delay.
     pub(crate) fn wake_after(&self, delay: Duration, reply_to: ReplyTo) {
-        let (rt, mailbox) = (self.rt.clone(), Rc::clone(&self.mailbox));
+        let rt = self.rt.clone();
+        let mailbox = Rc::clone(&self.mailbox);
         self.rt.spawn(async move {
             rt.sleep(delay).await;
             mailbox.push((reply_to, Reply::Applied(Ok(()))));

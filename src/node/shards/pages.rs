@@ -67,7 +67,8 @@ impl Shards {
         let Some(request) = self.pages.queued[length as usize].pop_front() else {
             return;
         };
-        let (shard, reply_to) = (request.shard, request.reply_to);
+        let shard = request.shard;
+        let reply_to = request.reply_to;
         let Some(store) = self.local(shard).map(Rc::clone) else {
             let is_lost = self.closed().any(|(at, failed)| failed.is_lost.get() && self.first() + at as u16 == shard);
             let page = if request.range.skips_gaps && is_lost {
@@ -79,7 +80,8 @@ impl Shards {
             self.mailbox.push((reply_to, Reply::Page(page)));
             return;
         };
-        let (mailbox, logger) = (Rc::clone(&self.mailbox), self.logger.clone());
+        let mailbox = Rc::clone(&self.mailbox);
+        let logger = self.logger.clone();
         let reading = Rc::clone(&self.pages.reading);
         reading.update(|count| count + 1);
         let bytes_max = self.shared.tunables.scan_page_bytes;

@@ -88,7 +88,8 @@ impl ShardQueue {
 
     /// Removes and returns the requests that have a matching change, or all requests if `all` is set.
     fn take(&mut self, partitioner: Partitioner, feed: Option<&Feed>, all: bool) -> Vec<Subscriber> {
-        let (mut taken, from) = (Vec::new(), self.seen);
+        let mut taken = Vec::new();
+        let from = self.seen;
         match feed.and_then(|feed| feed.since(from)).filter(|_| !all) {
             Some(keys) => {
                 for (number, key) in keys {
@@ -130,12 +131,15 @@ impl Shards {
         let now = self.rt.now();
         self.subscribers.queues.entry(request.shard).or_default().last_request_at = now;
         self.subscribers.release_at.get_or_insert(now + FEED_WAIT);
-        let (may_wait, subscribes) = (request.waits, request.from.take_subscription());
+        let may_wait = request.waits;
+        let subscribes = request.from.take_subscription();
         self.serve_subscriber(Subscriber { reply_to, request, subscribes }, may_wait);
     }
 
     fn serve_subscriber(&mut self, mut subscriber: Subscriber, may_wait: bool) {
-        let (reply_to, request, now) = (subscriber.reply_to, &mut subscriber.request, self.rt.now());
+        let reply_to = subscriber.reply_to;
+        let request = &mut subscriber.request;
+        let now = self.rt.now();
         let store = self.local(request.shard).filter(|_| !self.rt.stop().is_raised());
         let Some(store) = store.map(Rc::clone) else {
             return self.reply_soon(reply_to, Reply::Changes(Err(self.not_open_failure(request.shard))));
@@ -159,7 +163,8 @@ impl Shards {
             let queue = self.subscribers.queues.entry(request.shard).or_default();
             return queue.add(subscriber);
         }
-        let (mailbox, logger) = (Rc::clone(&self.mailbox), self.logger.clone());
+        let mailbox = Rc::clone(&self.mailbox);
+        let logger = self.logger.clone();
         let is_small = request.waits;
         self.rt.start(async move {
             let answer = store.feed.fill_page(&store, page, is_small, clock_ms).await;
@@ -195,7 +200,8 @@ impl Shards {
             self.poll_expiries(now);
         }
         let all = release_at <= now || self.rt.stop().is_raised();
-        let (mut queues, mut taken) = (std::mem::take(&mut self.subscribers.queues), Vec::new());
+        let mut queues = std::mem::take(&mut self.subscribers.queues);
+        let mut taken = Vec::new();
         queues.retain(|shard, queue| {
             let store = self.local(*shard);
             if let Some(store) = store.filter(|_| all) {
@@ -228,7 +234,9 @@ impl Shards {
     fn poll_expiries(&mut self, now: Instant) {
         let shards = self.subscribers.queues.keys();
         let keys_max = EXPIRED_KEYS_PER_POLL.div_ceil(shards.len().max(1));
-        let (mut delay, mut bytes, mut to_scan) = (EXPIRY_POLL_MAX, 0, Vec::new());
+        let mut delay = EXPIRY_POLL_MAX;
+        let mut bytes = 0;
+        let mut to_scan = Vec::new();
         for store in shards.filter_map(|shard| self.local(*shard)) {
             let mut feed = self.feed_of(store);
             if let Some(next_in_ms) = feed.push_expired(keys_max) {
@@ -243,7 +251,8 @@ impl Shards {
         self.count_expiry_bytes(bytes);
         self.subscribers.expiries_at = (bytes > 0).then(|| now + delay.max(EXPIRY_POLL_MIN));
         if !to_scan.is_empty() && !self.subscribers.is_scanning.replace(true) {
-            let (rt, is_scanning) = (self.rt.clone(), Rc::clone(&self.subscribers.is_scanning));
+            let rt = self.rt.clone();
+            let is_scanning = Rc::clone(&self.subscribers.is_scanning);
             self.rt.spawn(async move {
                 for store in to_scan.iter().filter_map(Weak::upgrade) {
                     store.feed.scan_for_expiries(&store).await;

@@ -466,7 +466,8 @@ async fn inherit_decision(rt: &Rt, data_dir: &Path, members: &[u8]) -> Result<Ve
 
 /// Removes a backup, whether or not it is complete.
 pub(crate) async fn remove(rt: &Rt, data_dir: &Path, name: &BackupName) -> BackupResult {
-    let (all, dir) = (data_dir.join(FOLDER), name.path_in(data_dir));
+    let all = data_dir.join(FOLDER);
+    let dir = name.path_in(data_dir);
     if !has(rt, &all, &name.0).await? {
         return Err(BackupError::NotFound);
     }

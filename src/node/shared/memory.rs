@@ -45,7 +45,8 @@ impl MemoryUsage {
 
     /// Updates the shared pool if the sum has changed enough. Called once per loop iteration.
     pub(crate) fn report(&self) {
-        let (bytes, reported) = (self.bytes(), self.reported.get());
+        let bytes = self.bytes();
+        let reported = self.reported.get();
         if bytes.abs_diff(reported) > SMALL_REQUEST_BYTES_MAX {
             self.reported.set(bytes);
             self.pool.count(bytes as i64 - reported as i64);

@@ -117,10 +117,13 @@ mod tests {
     fn all_bytes_are_sent_once_and_in_order() {
         for seed in 0..20 {
             let mut rng = fastrand::Rng::with_seed(seed);
-            let (mut out, mut put, mut socket) = (SendBuffer::default(), Vec::new(), Vec::new());
+            let mut out = SendBuffer::default();
+            let mut put = Vec::new();
+            let mut socket = Vec::new();
             for round in 0..60 {
                 let mut length = || [0, 1, 999, CHUNK_BYTES, 3 * CHUNK_BYTES][rng.usize(..5)];
-                let (more, capacity) = (vec![round; length()], length());
+                let more = vec![round; length()];
+                let capacity = length();
                 out.tail().extend_from_slice(&more);
                 put.extend(more);
                 let sent = capacity.min(out.len());
@@ -135,7 +138,8 @@ mod tests {
 
     #[test]
     fn sent_chunks_are_freed() {
-        let (mut out, frame) = (SendBuffer::default(), vec![7; 2 << 20]);
+        let mut out = SendBuffer::default();
+        let frame = vec![7; 2 << 20];
         (0..16).for_each(|_| out.tail().extend_from_slice(&frame));
         while out.drain_into(&mut Vec::new(), 700_000) {
             assert!(out.touched_bytes() < out.len() + frame.len());

@@ -85,7 +85,8 @@ pub(super) fn start(
     core_results.borrow_mut().clear();
     let ports = mesh(cores.len());
     for (rt, port) in cores.into_iter().zip(ports) {
-        let (log, core_results) = (Rc::clone(log), Rc::clone(core_results));
+        let log = Rc::clone(log);
+        let core_results = Rc::clone(core_results);
         let flag = Rc::clone(&announced);
         let announce = move |_: &Started| assert!(!flag.replace(true), "announced once");
         let log = Rc::new(move |text: &str| log.borrow_mut().push(text.to_owned()));

@@ -39,7 +39,8 @@ impl Client {
 
     /// Writes all of `bytes`, in as many calls as that takes.
     pub(super) async fn send(&mut self, bytes: &[u8]) {
-        let (mut sent, mut pause) = (0, POLL_PAUSE_MIN);
+        let mut sent = 0;
+        let mut pause = POLL_PAUSE_MIN;
         while sent < bytes.len() {
             match self.net.write(self.token, &bytes[sent..]) {
                 Ok(taken) => sent += taken,
@@ -76,7 +77,8 @@ impl Client {
 
     /// Receives at least `bytes` more bytes of a response, and leaves the rest in the socket.
     pub(super) async fn receive_more(&mut self, bytes: usize) {
-        let (target_len, mut pause) = (self.input.len() + bytes, POLL_PAUSE_MIN);
+        let target_len = self.input.len() + bytes;
+        let mut pause = POLL_PAUSE_MIN;
         while self.input.len() < target_len && self.closed.is_none() {
             if !self.receive() {
                 self.wait(&mut pause).await;
@@ -86,7 +88,8 @@ impl Client {
 
     /// Receives for this duration, and returns all unconsumed bytes.
     pub(super) async fn receive_for(&mut self, span: Duration) -> Vec<u8> {
-        let (until, mut pause) = (self.rt.now() + span, POLL_PAUSE_MIN);
+        let until = self.rt.now() + span;
+        let mut pause = POLL_PAUSE_MIN;
         while self.rt.now() < until {
             if self.receive() {
                 pause = POLL_PAUSE_MIN;
@@ -129,7 +132,8 @@ impl Client {
                     let close = if response.keep_alive { "" } else { " close" };
                     let text = format!("{}{close} {body}", response.status);
                     let field = |name| Some(String::from_utf8_lossy(response.field(name)?).into_owned());
-                    (self.next, self.version) = (field("X-Kv-Next"), field("X-KV-Version"));
+                    self.next = field("X-Kv-Next");
+                    self.version = field("X-KV-Version");
                     self.input.drain(..consumed);
                     return text;
                 }

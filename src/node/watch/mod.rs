@@ -258,8 +258,11 @@ impl Watches {
         self.large_requests += usize::from(is_large);
         let ticket = self.requests.insert(SourceRequest { watch: id, cursor: at, is_large });
         cursor.in_flight = Some((ticket, core.shards.rt.now()));
-        let (node, shard, step) = (cursor.source.node, cursor.source.shard, cursor.step);
-        let (state, reply_to) = (&watch.state, ReplyTo::Watch(ticket));
+        let node = cursor.source.node;
+        let shard = cursor.source.shard;
+        let step = cursor.step;
+        let state = &watch.state;
+        let reply_to = ReplyTo::Watch(ticket);
         let hash = node.and_then(|_| state.keys.placement(core.shards.partitioner()));
         let sent = match (node, step) {
             (None, CursorStep::Page) => {
@@ -301,7 +304,8 @@ impl Watches {
             return;
         };
         self.large_requests -= usize::from(request.is_large);
-        let (context, at) = (self.expiry_context(core.shards), request.cursor);
+        let context = self.expiry_context(core.shards);
+        let at = request.cursor;
         if let Some(watch) = self.all.get_mut(&request.watch)
             && let Some(cursor) = watch.state.cursors.get_mut(at)
             && cursor.in_flight.take_if(|in_flight| in_flight.0 == ticket).is_some()

@@ -26,7 +26,9 @@ impl ResumeToken {
     pub(crate) fn parse(text: &[u8]) -> ResumeToken {
         let read = |bytes: Vec<u8>| {
             let mut cursor = Cursor::new(&bytes);
-            let (fingerprint, passed_ms, mut numbers) = (cursor.u64().ok()?, cursor.varint().ok()?, Vec::new());
+            let fingerprint = cursor.u64().ok()?;
+            let passed_ms = cursor.varint().ok()?;
+            let mut numbers = Vec::new();
             while !cursor.is_empty() {
                 numbers.push(cursor.varint().ok()?);
             }

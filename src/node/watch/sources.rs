@@ -23,14 +23,17 @@ pub(super) fn choose(
         return excluded.last().map_or(Ok(all), |(_, failure)| Err(*failure));
     };
     let unavailable = Failure::Unavailable { alive: 0, needed: 1 };
-    let (me, peers, placement) = (members.config.me, &members.peers, &members.placement);
+    let me = members.config.me;
+    let peers = &members.peers;
+    let placement = &members.placement;
     let is_usable = |node: NodeId| {
         (node == me || peers.supports_watch(node))
             && !placement.lost.contains(&node)
             && excluded.iter().all(|it| it.0.unwrap_or(me) != node)
     };
     if let Some(hash) = only {
-        let (slice, mut replicas) = (hash.slice(), [NO_TARGET; REPLICAS_MAX]);
+        let slice = hash.slice();
+        let mut replicas = [NO_TARGET; REPLICAS_MAX];
         let (count, is_local_bootstrapping) = members.read_targets(slice, &mut replicas);
         let replicas = replicas[..count].iter().filter(|it| {
             it.state != PeerState::Down
@@ -39,7 +42,8 @@ pub(super) fn choose(
                 && placement.ring.is_replica(slice, it.node)
         });
         let node = replicas.min_by_key(|it| it.state != PeerState::Up).ok_or(unavailable)?.node;
-        let (node, mut slices) = ((node != me).then_some(node), Slices::NONE);
+        let node = (node != me).then_some(node);
+        let mut slices = Slices::NONE;
         slices.insert(slice);
         let shards = node.map_or(local_shards, |node| peers.shards(node));
         return Ok(vec![ScanSource {

@@ -279,7 +279,8 @@ impl WatchState {
             if (after.fingerprint, after.numbers.len()) != (self.current_position().fingerprint, self.cursors.len())
                 || now_ms < after.passed_ms
             {
-                (self.phase, self.expiries) = (Phase::State(self.cursors.len()), ExpiryQueue::default());
+                self.phase = Phase::State(self.cursors.len());
+                self.expiries = ExpiryQueue::default();
                 self.cursors.iter_mut().for_each(|cursor| cursor.step = CursorStep::Page);
                 return self.events.push_back(WatchEvent::Begin);
             }
@@ -290,7 +291,8 @@ impl WatchState {
             }
         } else {
             for cursor in self.cursors.iter_mut().filter(|it| it.clock_ms.is_none()) {
-                (cursor.step, cursor.priming_from_ms) = (CursorStep::Page, Some(now_ms));
+                cursor.step = CursorStep::Page;
+                cursor.priming_from_ms = Some(now_ms);
             }
         }
         self.heartbeat();

@@ -68,7 +68,8 @@ fn lowest_memory(groups: &[PathBuf], names: &[&str]) -> Option<Memory> {
 
 fn lowest_quota(groups: &[PathBuf]) -> Option<CpuQuota> {
     let quotas = groups.iter().filter_map(|group| {
-        let (version_2, version_1) = (group.join("cpu.max"), group.join("cpu.cfs_quota_us"));
+        let version_2 = group.join("cpu.max");
+        let version_1 = group.join("cpu.cfs_quota_us");
         let (text, file) = match read(&version_2) {
             Some(text) => (text, version_2),
             None => {

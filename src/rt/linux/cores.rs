@@ -170,7 +170,8 @@ impl Cores {
         F: Future<Output = Result<(), E>> + 'static,
     {
         let bodies = seeds.into_iter().map(|seed| {
-            let (body, stop) = (body.clone(), stop.clone());
+            let body = body.clone();
+            let stop = stop.clone();
             move |rt| async move { body(rt, seed).await.inspect_err(|_| stop.raise()) }
         });
         let mut results = self.run_each(stop, bodies.collect()).into_iter().zip(0..);
@@ -222,7 +223,8 @@ fn start_threads(backend: Backend, cpus: &[usize]) -> Result<Vec<CoreThread>, St
         uring::check_io_uring()?;
         preflight::register_membarrier();
     }
-    let (mut threads, mut reports) = (Vec::new(), Vec::new());
+    let mut threads = Vec::new();
+    let mut reports = Vec::new();
     let mut outcome = cpus.iter().enumerate().try_for_each(|(index, &cpu)| {
         let heartbeat = Arc::<Heartbeat>::default();
         let (report, reported) = mpsc::sync_channel(1);

@@ -92,11 +92,13 @@ pub(super) fn enable(file: &File) -> io::Result<u64> {
 
 /// The alignment that direct I/O needs in the file and in memory. Kernels before 6.1 and some file systems do not say.
 fn required_alignment(file: &File) -> Option<(u32, u32)> {
-    let (fd, mask) = (file.as_raw_fd(), libc::STATX_DIOALIGN);
+    let fd = file.as_raw_fd();
+    let mask = libc::STATX_DIOALIGN;
     // SAFETY: plain numbers, which stay zero unless the kernel fills them in; the path ends in a zero.
     let stat = unsafe {
         let mut stat: libc::statx = std::mem::zeroed();
-        let (path, flags) = (c"".as_ptr(), libc::AT_EMPTY_PATH);
+        let path = c"".as_ptr();
+        let flags = libc::AT_EMPTY_PATH;
         libc::syscall(libc::SYS_statx, fd, path, flags, mask, &raw mut stat);
         stat
     };
@@ -145,7 +147,8 @@ impl Probe {
     pub(super) fn find(dir: &Path) -> Option<Probe> {
         let mut folders = Vec::new();
         for entry in std::fs::read_dir(dir).ok()?.flatten() {
-            let (path, kind) = (entry.path(), entry.file_type().ok()?);
+            let path = entry.path();
+            let kind = entry.file_type().ok()?;
             let mut page = [0; DISK_PAGE_BYTES];
             if kind.is_dir() {
                 folders.push(path);
@@ -200,7 +203,8 @@ mod tests {
 
     #[test]
     fn zeros_are_shared_until_they_are_changed() {
-        let (mut changed, other) = (Buf::Zeros(512), Buf::Zeros(SHARED_ZEROS_BYTES));
+        let mut changed = Buf::Zeros(512);
+        let other = Buf::Zeros(SHARED_ZEROS_BYTES);
         assert_eq!(changed.as_ptr(), other.as_ptr());
         changed.fill(1);
         assert!(*changed == [1; 512] && *other == vec![0; SHARED_ZEROS_BYTES]);

@@ -164,7 +164,8 @@ impl Executor {
 
     /// Sleeps until a watched descriptor is readable, another thread wakes a task, or `timeout` has passed.
     fn poll_watches(&mut self, timeout: Option<Duration>) {
-        let (alarm, polled) = (&self.inbox.alarm, &mut self.polled);
+        let alarm = &self.inbox.alarm;
+        let polled = &mut self.polled;
         polled.clear();
         polled.push(poll_entry(alarm.fd.as_raw_fd()));
         with_state(|state| polled.extend(state.watches.values().map(|(fd, _)| poll_entry(*fd))));
@@ -195,7 +196,8 @@ pub(super) fn poll_entry(fd: RawFd) -> libc::pollfd {
 pub(super) fn ppoll(entries: &mut [libc::pollfd], timeout: Option<Duration>) {
     let timeout = timeout.map(crate::rt::epoll::timespec);
     let timeout = timeout.as_ref().map_or(std::ptr::null(), std::ptr::from_ref);
-    let (count, no_mask) = (entries.len() as libc::nfds_t, std::ptr::null());
+    let count = entries.len() as libc::nfds_t;
+    let no_mask = std::ptr::null();
     // SAFETY: the entries and the timeout live across the call, and `count` is the number of entries.
     unsafe { libc::ppoll(entries.as_mut_ptr(), count, timeout, no_mask) };
 }
@@ -234,7 +236,8 @@ pub(super) async fn wait_readable(
     ready: &mut dyn FnMut(&mut Context<'_>) -> bool,
 ) -> bool {
     let began = with_state(|state| state.reactor_runs);
-    let (mut timer, mut watch) = (timeout.map(Timer::new), Watch::new(fd));
+    let mut timer = timeout.map(Timer::new);
+    let mut watch = Watch::new(fd);
     poll_fn(|cx| {
         ready_if(ready(cx) || timer.as_mut().is_some_and(|it| it.poll(cx).is_ready()) || watch.poll(cx).is_ready())
     })
@@ -273,7 +276,8 @@ struct Watch(u64);
 impl Watch {
     fn new(fd: BorrowedFd<'_>) -> Watch {
         with_state(|state| {
-            let (id, waker) = (state.new_id(), Waker::noop().clone());
+            let id = state.new_id();
+            let waker = Waker::noop().clone();
             state.watches.insert(id, (fd.as_raw_fd(), waker));
             Watch(id)
         })

@@ -69,7 +69,8 @@ impl Drop for Descriptor {
 
 impl File {
     pub(super) async fn open(core: &Core, path: &Path, mode: Mode) -> io::Result<File> {
-        let (path, tries_direct_io) = (path.to_owned(), core.has_direct_io());
+        let path = path.to_owned();
+        let tries_direct_io = core.has_direct_io();
         let closer = Arc::clone(core.io_threads().pool(Queue::Data));
         let open = move || {
             let (file, durability) = open_blocking(&path, mode).map_err(|error| with_context("open", &path, &error))?;
@@ -160,7 +161,8 @@ impl File {
     }
 
     pub(in crate::rt) async fn write_at(&self, buf: Buf, pos: u64) -> io::Result<Buf> {
-        let (len, in_flight) = (buf.len(), self.core.in_flight());
+        let len = buf.len();
+        let in_flight = self.core.in_flight();
         let (_counted, queue, operation) = match self.durability {
             Durability::None => (in_flight.on_thread(), Queue::Data, Operation::Write),
             durability => {

@@ -93,7 +93,8 @@ impl SpinPolicy {
     /// Records the outcome of the wait for which [`SpinPolicy::spin_time`] was called. `client` is the connection that
     /// ended it, if any.
     pub(super) fn record_wait(&mut self, wait: Range<time::Instant>, client: Option<u64>) {
-        let (worked, waited) = (wait.start.since(self.resumed), wait.end.since(wait.start));
+        let worked = wait.start.since(self.resumed);
+        let waited = wait.end.since(wait.start);
         self.resumed = wait.end;
         let is_returning = client.is_none_or(|client| self.is_returning(client));
         // If many different clients keep the core busy for half of the time, it serves them as fast by sleeping until

@@ -73,7 +73,8 @@ impl IoThreads {
     /// [`IoThreads::stop`] the future stays pending.
     pub(super) async fn run<T: Send + 'static>(&self, queue: Queue, call: impl FnOnce() -> T + Send + 'static) -> T {
         let reply = Arc::new(Mutex::new(Reply { result: None, waker: None }));
-        let (sender, completions) = (Arc::clone(&reply), Arc::clone(&self.completions));
+        let sender = Arc::clone(&reply);
+        let completions = Arc::clone(&self.completions);
         let mut job: Option<Job> = Some(Box::new(move || {
             let result = call();
             let mut reply = lock(&sender);
@@ -208,7 +209,8 @@ impl Pool {
             } else {
                 let waited = self.job_added.wait_timeout(state, IDLE_TIMEOUT);
                 let (relocked, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
-                (state, has_timed_out) = (relocked, timeout.timed_out());
+                state = relocked;
+                has_timed_out = timeout.timed_out();
             }
         }
     }
@@ -241,7 +243,8 @@ mod tests {
         let threads = threads();
         let (running, release) = [(); 2].map(|()| Arc::new(Barrier::new(THREADS_MAX + 1))).into();
         for _ in 0..THREADS_MAX {
-            let (running, release) = (Arc::clone(&running), Arc::clone(&release));
+            let running = Arc::clone(&running);
+            let release = Arc::clone(&release);
             threads.pool(Queue::Data).push(Box::new(move || {
                 running.wait();
                 release.wait();

@@ -260,7 +260,8 @@ impl Core {
     }
 
     pub(super) async fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        let (path, bytes) = (path.to_owned(), bytes.to_owned());
+        let path = path.to_owned();
+        let bytes = bytes.to_owned();
         self.on_paths(move || paths::replace(&path, &bytes)).await
     }
 

@@ -126,7 +126,8 @@ impl Net {
         let mut accept = false;
         for event in &self.set.ready_events {
             // Copied out: the struct is packed.
-            let (token, flags) = (Token(event.u64), event.events);
+            let token = Token(event.u64);
+            let flags = event.events;
             accept |= token.0 == LISTENER;
             // The tokens of the listeners, the alarm and the ring (reaped above) match no connection.
             if let Some(connection) = self.connections.get_mut(token.0) {
@@ -353,7 +354,8 @@ impl Net {
         let longest = reactor_yield::interval_max();
         let began = self.core.now();
         let pause = deadline.map_or(longest, |deadline| deadline.since(began).min(longest));
-        let (alarm, in_flight) = (self.core.alarm(), self.core.in_flight());
+        let alarm = self.core.alarm();
+        let in_flight = self.core.in_flight();
         alarm.reset();
         let outcome = if ready(&mut Context::from_waker(waker)) {
             WaitOutcome::Events(0)

@@ -133,7 +133,8 @@ impl TlsNet {
         let Some(State::TlsConnection(it)) = self.states.get(&token) else {
             return Err(error);
         };
-        let (to, interest) = (it.fallback.ok_or(error)?, it.interest);
+        let to = it.fallback.ok_or(error)?;
+        let interest = it.interest;
         self.net.reconnect(token, to)?;
         self.states.remove(&token);
         self.net.set_interest(token, interest.0, interest.1)?;
@@ -203,7 +204,8 @@ impl TlsNet {
             return None;
         };
         let outcome = act(it, &mut Socket(&mut self.net, token), &mut self.scratch);
-        let (has_unsent, is_handshaking) = (it.session.has_unsent(), it.session.is_handshaking());
+        let has_unsent = it.session.has_unsent();
+        let is_handshaking = it.session.is_handshaking();
         if !has_unsent && std::mem::take(&mut it.fin_pending) {
             self.net.shutdown_write(token);
         }

@@ -300,7 +300,9 @@ mod tests {
         let heartbeat = Arc::<Heartbeat>::default();
         let cpu = super::super::available_cpus().expect("a mask")[0];
         let executor = {
-            let (count, over, heartbeat) = (Arc::clone(&count), Arc::clone(&over), Arc::clone(&heartbeat));
+            let count = Arc::clone(&count);
+            let over = Arc::clone(&over);
+            let heartbeat = Arc::clone(&heartbeat);
             LocalExecutorBuilder::new(Placement::Fixed(cpu))
                 .preempt_timer(Duration::from_micros(100))
                 .spawn(move || async move {

@@ -549,10 +549,12 @@ mod tests {
     #[test]
     fn paused_process_runs_nothing_until_it_is_resumed() {
         let world = World::new(5);
-        let (rt, other) = (world.boot(1, 1).remove(0), world.boot(2, 1).remove(0));
+        let rt = world.boot(1, 1).remove(0);
+        let other = world.boot(2, 1).remove(0);
         let ticks = [0, 1].map(|_| Rc::new(Cell::new(0)));
         for (rt, ticks) in [&rt, &other].into_iter().zip(&ticks) {
-            let (rt, ticks) = (rt.clone(), Rc::clone(ticks));
+            let rt = rt.clone();
+            let ticks = Rc::clone(ticks);
             rt.clone().spawn(async move {
                 loop {
                     rt.sleep(Duration::from_millis(1)).await;

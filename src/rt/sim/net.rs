@@ -343,7 +343,8 @@ impl Network {
         let Some(pipe) = self.pipes.get(&id) else {
             return;
         };
-        let (caller, node) = (pipe.from, pipe.to);
+        let caller = pipe.from;
+        let node = pipe.to;
         let listening: Vec<u64> = self
             .hosts
             .iter()

@@ -39,7 +39,8 @@ impl Pages {
         let mut bytes = vec![0; len];
         let mut at = pos;
         while at < end {
-            let (page, offset) = (at / PAGE, at % PAGE);
+            let page = at / PAGE;
+            let offset = at % PAGE;
             let taken = (PAGE - offset).min(end - at);
             if let Some(page) = &self.pages[page] {
                 bytes[at - pos..][..taken].copy_from_slice(&page[offset..][..taken]);
@@ -121,7 +122,8 @@ mod tests {
     fn pages_are_a_vector_of_bytes() {
         for seed in seeds(300) {
             let mut rng = fastrand::Rng::with_seed(seed);
-            let (mut pages, mut plain) = (Pages::default(), Vec::new());
+            let mut pages = Pages::default();
+            let mut plain = Vec::new();
             for _ in 0..30 {
                 let pos = rng.usize(..4) * PAGE;
                 let mut bytes = vec![rng.u8(..2); rng.usize(1..3 * PAGE)];

@@ -125,7 +125,8 @@ impl Sockets {
         }
         for event in &self.set.ready_events {
             // Copied out: the struct is packed.
-            let (token, mut flags) = (event.u64, event.events);
+            let token = event.u64;
+            let mut flags = event.events;
             let number = (token & u64::from(u32::MAX)) as usize;
             let current = self.slots.get(number);
             if current.is_none_or(|slot| u64::from(slot.generation) != token >> 32) {

@@ -37,7 +37,8 @@ impl<'a, M: Send + 'static> Pool<'a, M> {
     }
 
     fn add_thread(&self) -> io::Result<()> {
-        let (queue, spare) = (Arc::clone(&self.queue), Arc::clone(&self.spare));
+        let queue = Arc::clone(&self.queue);
+        let spare = Arc::clone(&self.spare);
         self.inbox.spawn(move |send| {
             let next = || queue.lock().ok()?.recv().ok();
             while let Some(job) = next() {

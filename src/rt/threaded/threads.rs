@@ -26,7 +26,8 @@ pub(crate) fn try_run<M: Send>(
     on_message: impl FnMut(M),
 ) -> io::Result<()> {
     let (sender, receiver) = mpsc::channel();
-    let (body, have_all_started) = (&body, &OnceLock::<bool>::new());
+    let body = &body;
+    let have_all_started = &OnceLock::<bool>::new();
     std::thread::scope(|scope| {
         let started = (0..count).try_for_each(|index| {
             let sender = sender.clone();

@@ -201,7 +201,8 @@ impl Session {
             }
             let mut reader = self.connection.reader();
             while let Ok(piece @ [_, ..]) = reader.fill_buf() {
-                let (length, fits) = (piece.len(), piece.len().min(buf.len() - filled));
+                let length = piece.len();
+                let fits = piece.len().min(buf.len() - filled);
                 buf[filled..filled + fits].copy_from_slice(&piece[..fits]);
                 self.unread.extend(&piece[fits..]);
                 reader.consume(length);

@@ -272,7 +272,8 @@ impl SimCluster {
         }
         let cores = self.rng.usize(self.host.cores.clone());
         self.step(&format!("node {node} starts on {cores} cores"));
-        let (announced, exits) = (Rc::new(Cell::new(false)), CoreExits::default());
+        let announced = Rc::new(Cell::new(false));
+        let exits = CoreExits::default();
         let has_failed_shard = Rc::new(Cell::new(false));
         let rts = self.world.boot(node, cores);
         let memory_pool = rts[0].memory_pool().clone();
@@ -280,9 +281,11 @@ impl SimCluster {
             memory_pool.resize(bytes);
         }
         for (rt, port) in rts.into_iter().zip(mesh(cores)) {
-            let (announced, exits) = (Rc::clone(&announced), Rc::clone(&exits));
+            let announced = Rc::clone(&announced);
+            let exits = Rc::clone(&exits);
             let announce = move |_: &Started| announced.set(true);
-            let (recorder, clock) = (Rc::clone(&self.recorder), rt.clone());
+            let recorder = Rc::clone(&self.recorder);
+            let clock = rt.clone();
             let has_failed_shard = Rc::clone(&has_failed_shard);
             let log = move |text: &str| {
                 has_failed_shard.set(has_failed_shard.get() || text.contains("is closed and the others are served"));

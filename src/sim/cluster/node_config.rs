@@ -73,7 +73,8 @@ impl SimCluster {
     }
 
     pub(super) fn cluster_config(&self, node: u16) -> ClusterConfig {
-        let (plan, is_joining) = (&self.plan, self.is_joining(node));
+        let plan = &self.plan;
+        let is_joining = self.is_joining(node);
         let listed = if is_joining { vec![node] } else { self.initial_members() };
         let topology = self.topology(&listed);
         let addresses: AddressCache = listed.iter().map(|other| vec![address(*other)]).collect();

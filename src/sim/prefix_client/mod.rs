@@ -146,7 +146,8 @@ impl PrefixClient {
     }
 
     async fn put(&mut self, directory: &mut Directory) -> Result<(), Failed> {
-        let (keys, value) = (self.draw_keys(directory), self.client.recorder.next_value());
+        let keys = self.draw_keys(directory);
+        let value = self.client.recorder.next_value();
         let text = value_text(value, self.client.plan.value_bytes_max);
         let expires = self.rng.u8(..5) == 0 && !self.client.plan.faults.skews && !self.workload.only_puts;
         let items: Value = keys.iter().map(|key| json!({ "key": key, "value": text })).collect();
@@ -187,7 +188,8 @@ impl PrefixClient {
     }
 
     async fn list(&mut self, directory: &Directory, prefix: &str, delimiter: &str) -> Result<(), Failed> {
-        let (reverse, projection) = (self.rng.bool(), self.pick(&["", "", "&keys=true", "&sizes=true"]));
+        let reverse = self.rng.bool();
+        let projection = self.pick(&["", "", "&keys=true", "&sizes=true"]);
         let is_object = projection.is_empty() && !delimiter.is_empty() && self.rng.bool();
         let format = if is_object { "" } else { "&format=ndjson" };
         let target = format!("/scan?prefix={prefix}&delimiter={delimiter}&reverse={reverse}{projection}{format}");
@@ -203,7 +205,8 @@ impl PrefixClient {
     }
 
     async fn multi_get(&mut self, directory: &Directory) -> Result<(), Failed> {
-        let (target, keys) = ("/mget?format=ndjson", self.draw_keys(directory));
+        let target = "/mget?format=ndjson";
+        let keys = self.draw_keys(directory);
         let lines = self.send(Method::Post, target, Some(json!({ "keys": keys }))).await?;
         self.check(target, directory, &lines, |key| keys.iter().any(|it| it == key).then_some((key, false)));
         self.client.recorder.count(|counts| counts.multi_gets += 1);
@@ -243,7 +246,8 @@ impl PrefixClient {
             0 => String::new(),
             limit => format!("&limit={limit}"),
         };
-        let (mut lines, mut cursor) = (Vec::new(), String::new());
+        let mut lines = Vec::new();
+        let mut cursor = String::new();
         for page in 0..PAGES_MAX {
             let result = self.send(method, &format!("{target}{limit}{cursor}"), None).await;
             lines.extend(result.map_err(|it| Failed { may_have_written: it.may_have_written || page > 0 })?);
@@ -258,7 +262,8 @@ impl PrefixClient {
 
     /// Sends a `quorum` request to a random node, and returns the lines of JSON in the response.
     async fn send(&mut self, method: Method, target: &str, body: Option<Value>) -> Result<Vec<Value>, Failed> {
-        let (plan, recorder) = (&self.client.plan, Rc::clone(&self.client.recorder));
+        let plan = &self.client.plan;
+        let recorder = Rc::clone(&self.client.recorder);
         let node = recorder.target_node(plan, self.rng.u16(1..=plan.nodes));
         let body = body.map(|it| it.to_string().into_bytes());
         let request = json_request(method, &format!("{target}&consistency=quorum"), body.as_deref());

@@ -120,7 +120,8 @@ impl BackupClient {
     async fn make(&mut self) -> Option<BackupSet> {
         self.hold(HoldStep::Begin).await?;
         self.hold(HoldStep::Abort).await?;
-        let (began, mut members) = (self.rt.now(), Vec::new());
+        let began = self.rt.now();
+        let mut members = Vec::new();
         for node in 1..=self.plan.nodes {
             self.rt.sleep(MEMBER_PAUSE).await;
             self.hold(HoldStep::Renew).await?;
@@ -154,7 +155,8 @@ impl BackupClient {
 
     /// Sends a step of the hold to all members. Returns `None` if any of them fails.
     async fn hold(&mut self, step: HoldStep) -> Option<()> {
-        let (target, mut result) = (format!("/backup/hold?step={}&", step.name()), Some(()));
+        let target = format!("/backup/hold?step={}&", step.name());
+        let mut result = Some(());
         for node in 1..=self.plan.nodes {
             result = self.send(node, Method::Post, &target).await.and(result);
         }

@@ -40,7 +40,8 @@ pub(in crate::sim) fn run(plan: &Plan, recorder: &Rc<Recorder>) -> Result<(), Vi
     let mut plan = plan.clone();
     plan.shards = plan.shards.min(2);
     // Frequent anti-entropy passes would read the whole disk each time.
-    (plan.repair_every, plan.changes) = (None, None);
+    plan.repair_every = None;
+    plan.changes = None;
     // The node reduces these sizes to fit the small disk, as it does with the defaults.
     plan.options.memtable_bytes = 1 << 20;
     plan.options.wal_segment_bytes = 256 << 10;
@@ -149,7 +150,8 @@ impl Client {
     /// `expected`.
     async fn send(&mut self, method: Method, key: &str, expected: &[u16]) -> Result<(u16, Vec<u8>), String> {
         let request = plain_request(method, &format!("{key}?consistency=all"), || value_of(key));
-        let (requests, node) = ([request], self.node);
+        let requests = [request];
+        let node = self.node;
         let until = self.rt.now() + RETRY_TIMEOUT;
         loop {
             let (reply, now) = self.connection.send(node, &requests, RETRY_TIMEOUT).await.remove(0);

@@ -25,7 +25,8 @@ pub(in crate::sim) fn is_selected(seed: u64) -> bool {
 
 /// Runs the scenario in a new cluster, with the storage settings of the plan.
 pub(in crate::sim) fn run(plan: &Plan) -> Result<(), Violation> {
-    let (plan, recorder) = (Rc::new(enlarged(plan)), Rc::default());
+    let plan = Rc::new(enlarged(plan));
+    let recorder = Rc::default();
     let host =
         HostResources { cores: 2..=2, request_bytes: None, disk_bytes: None, variation: Variation::for_large_data() };
     let mut cluster = SimCluster::new(&plan, Partitioner::UNGROUPED, host, &recorder);
@@ -38,8 +39,10 @@ pub(in crate::sim) fn run(plan: &Plan) -> Result<(), Violation> {
 fn enlarged(plan: &Plan) -> Plan {
     let mut options = plan.options.clone();
     options.memtable_bytes = options.memtable_bytes.max(256 << 10);
-    (options.wal_segment_bytes, options.wal_records_per_group_max) = (1 << 20, 512);
-    (options.keys_per_block_max, options.gc_grace) = (64, Duration::from_secs(3600));
+    options.wal_segment_bytes = 1 << 20;
+    options.wal_records_per_group_max = 512;
+    options.keys_per_block_max = 64;
+    options.gc_grace = Duration::from_secs(3600);
     Plan {
         nodes: 3,
         shards: 1,

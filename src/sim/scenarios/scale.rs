@@ -110,7 +110,8 @@ impl ScaleCluster {
         request: impl Fn(usize, usize) -> Vec<u8> + Copy + 'static,
     ) -> Result<Cost, Violation> {
         let connections = clients.len();
-        let (world, before) = (&self.cluster.world, self.traffic_totals());
+        let world = &self.cluster.world;
+        let before = self.traffic_totals();
         let rt = world.boot(client_host(*self.cluster.node_ids().end()), 1).remove(0);
         self.recorder.busy.set(connections);
         for (id, node) in clients {

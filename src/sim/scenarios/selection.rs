@@ -62,11 +62,13 @@ pub(in crate::sim) fn with_faulty_purging(mut plan: Plan) -> Plan {
         return plan;
     }
     if let Some(grace) = plan.short_grace() {
-        (plan.options.gc_grace, plan.faults.skews) = (grace, true);
+        plan.options.gc_grace = grace;
+        plan.faults.skews = true;
     } else if plan.faults.flip && plan.repair_every.is_some() && !plan.has_shortage() {
         plan.options.gc_grace = Duration::from_secs(1);
         // The bit may destroy the last copy of a tombstone. Only the deleter allows for that, so nobody else deletes.
-        (plan.odds.delete, plan.contenders) = (0, 0);
+        plan.odds.delete = 0;
+        plan.contenders = 0;
     }
     plan
 }

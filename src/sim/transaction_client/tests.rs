@@ -64,7 +64,8 @@ impl Fault {
 fn follow(script: &'static str) -> impl FnMut(&mut Workload, Range<u16>, u64) -> Operation {
     let mut requests = script.split("; ").cycle();
     move |workload, keys, unique| {
-        let (first, by) = (keys.start, unique.cast_signed());
+        let first = keys.start;
+        let by = unique.cast_signed();
         let item = |word: &str| {
             let (action, name) = match *word.as_bytes() {
                 [name] => (Action::Read, name),
@@ -138,7 +139,8 @@ fn run_phases(
         it.client.rt.clone().spawn(it.work(follow(script)));
     }
     let mut rng = fastrand::Rng::with_seed(plan.seed);
-    let (mut next_at, mut committed) = (Instant::default(), 0);
+    let mut next_at = Instant::default();
+    let mut committed = 0;
     until_idle(cluster, recorder, |cluster| {
         let now = cluster.world.now();
         // Pauses and crashes come at a random step of working clients.

@@ -58,7 +58,8 @@ impl<'a> Separator<'a> {
         let (id, out) = match &mut self.file {
             Some(file) => file,
             none => {
-                let (rt, id) = (&self.store.rt, self.new_tables.new_blob_id());
+                let rt = &self.store.rt;
+                let id = self.new_tables.new_blob_id();
                 let file = rt.open(&self.store.blob_dir.path_of(id), Mode::Create).await?;
                 none.insert((id, Extents::new(rt, file)))
             }

@@ -39,7 +39,8 @@ pub(super) async fn flush_oldest(job: &Job<'_>) -> Result<(), JobError> {
     let Some(newest) = memtables.last() else {
         return Ok(());
     };
-    let (count, flushed_seq) = (memtables.len(), newest.borrow().last_seq());
+    let count = memtables.len();
+    let flushed_seq = newest.borrow().last_seq();
     let bytes: u64 = memtables.iter().map(|it| it.borrow().bytes()).sum();
     let meta = write_level_0(job, &memtables).await?;
     let table = job.new_tables.open(meta.clone()).await?;
@@ -74,7 +75,8 @@ async fn write_level_0(job: &Job<'_>, memtables: &[Rc<RefCell<Memtable>>]) -> Re
     let newest_first = memtables.iter().rev();
     let sources = newest_first.map(|it| Source::Memtable(MemtableCursor::new(it, STEP_ENTRIES)));
     let mut merge = Merge::seek(sources.collect(), b"").await?;
-    let (mut separator, mut steps) = (Separator::new(job), 0);
+    let mut separator = Separator::new(job);
+    let mut steps = 0;
     while let Some((key, stored)) = merge.head() {
         if separator.takes(&stored.entry) {
             let added = separator.add(&mut writer, Row { key, entry: stored.entry }, stored.late);
@@ -132,7 +134,8 @@ mod tests {
         };
         let world = World::new(1);
         let rt = world.boot(1, 1).remove(0);
-        let (read, mut polls) = (filled(), 0);
+        let read = filled();
+        let mut polls = 0;
         let mut freeing = pin!(free_in_steps(rt.clone(), vec![Rc::clone(&read), filled()]));
         let counted = poll_fn(|cx| {
             polls += 1;

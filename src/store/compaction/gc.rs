@@ -117,7 +117,8 @@ impl<'a> Collector<'a> {
 
     /// Returns the blobs of `table` that the job moves, in key order.
     async fn blobs_to_move(&self, table: &Rc<Table>) -> Result<Vec<Blob>, JobError> {
-        let (mut cursor, mut blobs) = (table.cursor(None).with_expected_rows(usize::MAX), Vec::new());
+        let mut cursor = table.cursor(None).with_expected_rows(usize::MAX);
+        let mut blobs = Vec::new();
         cursor.seek(b"").await?;
         while cursor.head().is_some() {
             blobs.extend(cursor.blob().filter(|blob| self.plan.moves(blob)));
@@ -137,7 +138,8 @@ impl<'a> Collector<'a> {
         let mut writer = None;
         cursor.seek(b"").await?;
         while let Some((key, stored)) = cursor.head() {
-            let (blob, mut written) = (cursor.blob(), 0);
+            let blob = cursor.blob();
+            let mut written = 0;
             let moved = match &blob {
                 Some(blob) if self.plan.moves(blob) => Some(values.next().await?),
                 _ => None,

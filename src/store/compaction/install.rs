@@ -78,7 +78,8 @@ impl Store {
         if !self.state.borrow().has_obsolete_files() || self.has_unlink_task.replace(true) {
             return;
         }
-        let (rt, store) = (self.rt.clone(), Rc::downgrade(self));
+        let rt = self.rt.clone();
+        let store = Rc::downgrade(self);
         self.rt.spawn(async move {
             loop {
                 rt.sleep(UNLINK_RETRY_INTERVAL).await;

@@ -139,7 +139,8 @@ impl ManualCompaction {
             if oldest.is_some() && oldest <= last_seq {
                 return None;
             }
-            (run.first_new_id, run.phase) = (store.next_table_id.get(), Phase::Level0);
+            run.first_new_id = store.next_table_id.get();
+            run.phase = Phase::Level0;
         }
         let work = run.next_work(store, state, policy);
         drop(slot);

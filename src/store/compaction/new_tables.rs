@@ -105,7 +105,9 @@ impl<'a> NewTables<'a> {
     /// Finishes a table in a separate task, and durably renames it to its final name. The table becomes part of the
     /// tree when the manifest lists it.
     pub(crate) fn finish(&self, writer: TableWriter) -> InFlight<io::Result<TableMeta>> {
-        let (rt, sst, finishing) = (self.store.rt.clone(), self.store.dir.join("sst"), Rc::clone(&self.finishing));
+        let rt = self.store.rt.clone();
+        let sst = self.store.dir.join("sst");
+        let finishing = Rc::clone(&self.finishing);
         finishing.count.update(|count| count + 1);
         InFlight::start(&self.store.rt, async move {
             let finished = finish(&rt, &sst, writer).await;

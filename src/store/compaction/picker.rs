@@ -276,7 +276,8 @@ impl LiveValues {
 /// Estimates the values that the tombstones of `newest_first` can hide in the older of these tables and in `below`. A
 /// table has only one entry per key, so its tombstones hide nothing in the table itself.
 fn hidden_values(newest_first: &[&TableMeta], below: &[&TableMeta]) -> LiveValues {
-    let (mut live, mut hidden) = (LiveValues::default(), LiveValues::default());
+    let mut live = LiveValues::default();
+    let mut hidden = LiveValues::default();
     for table in below {
         live.add(table);
     }

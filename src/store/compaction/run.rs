@@ -112,13 +112,15 @@ impl<'a> Compactor<'a> {
     async fn merge_tables(&self) -> Result<(), JobError> {
         let mut outputs = Outputs::new(self.job, self.plan.to);
         let is_cleaned_up = self.store.cleanup.filter(self.store.partitioner());
-        let (purge_before, expired_ms) = (self.store.purge_before(), self.store.expired_ms());
+        let purge_before = self.store.purge_before();
+        let expired_ms = self.store.expired_ms();
         let mut lower = LowerInputs::new(&self.tables_of(&self.plan.lower));
         // Incremental steps are allowed only while no tombstone has been purged that hides a row in the upper tables.
         let mut may_install_steps = true;
         let may_not_fit = self.claim_output_space();
         let mut merge = Merge::seek(self.inputs(), b"").await?;
-        let (mut steps, mut newer_rows) = (0u32, NewerRows::default());
+        let mut steps = 0u32;
+        let mut newer_rows = NewerRows::default();
         while let Some((key, stored)) = merge.head() {
             let is_low_on_space = may_not_fit || self.store.admission.space_state() > DiskSpace::Ample;
             if may_install_steps && is_low_on_space && outputs.is_worth_a_step() && lower.is_between(key) {

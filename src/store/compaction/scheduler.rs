@@ -170,7 +170,8 @@ impl Scheduler {
         let is_due = {
             let state = store.state.borrow();
             let active = state.active.borrow();
-            let (written, has_tombstones) = (store.wal.stats().bytes, active.tombstones() > 0);
+            let written = store.wal.stats().bytes;
+            let has_tombstones = active.tombstones() > 0;
             let mut idle_detector = self.idle_detector.borrow_mut();
             let is_due = idle_detector.poll(store.rt.now(), written, has_tombstones);
             let is_urgent = has_tombstones && store.admission.space_state() == DiskSpace::Full;

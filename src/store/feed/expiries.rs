@@ -257,7 +257,8 @@ impl ExpiryIndex {
     pub(super) fn begin_scans(&mut self) -> bool {
         self.incomplete.retain(|range| range.strong_count() > 0);
         let ranges: Vec<_> = self.incomplete.iter().filter_map(Weak::upgrade).collect();
-        let (near_ms, half) = (self.clock_ms + RESCAN_LEAD_MS, self.expiry_bytes_max() / 2);
+        let near_ms = self.clock_ms + RESCAN_LEAD_MS;
+        let half = self.expiry_bytes_max() / 2;
         for range in ranges.iter().filter(|it| it.scan.borrow().is_none()) {
             let Some(horizon) = range.horizon.borrow().clone().filter(|it| it.0 <= near_ms) else {
                 continue;

@@ -113,12 +113,14 @@ impl Feed {
 
     /// Adds at most `keys_max` expired keys as changes. Returns the milliseconds until the next key expires.
     pub(crate) fn push_expired(&mut self, keys_max: usize) -> Option<u64> {
-        let (mut keys, mut bytes) = (0, 0);
+        let mut keys = 0;
+        let mut bytes = 0;
         while keys < keys_max
             && bytes < SCAN_PAGE_BYTES
             && let Some(key) = self.expiries.take_expired()
         {
-            (keys, bytes) = (keys + 1, bytes + key.len());
+            keys = keys + 1;
+            bytes = bytes + key.len();
             self.push_key(&key);
         }
         let next_ms = self.expiries.next_ms()?;
@@ -158,14 +160,17 @@ impl Feed {
 
     /// Returns a page of the changed keys that match the request, without duplicates.
     pub(crate) fn page(&self, partitioner: Partitioner, follow: &FeedRequest) -> FeedPage {
-        let (mut keys, mut seen, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
+        let mut keys = Vec::new();
+        let mut seen = BTreeSet::new();
+        let mut bytes = 0;
         let since = self.since(follow.from);
         let mut response = FeedResponse { next: self.end(), lost: since.is_none(), ..FeedResponse::default() };
         for (number, key) in
             since.into_iter().flatten().filter(|(_, key)| follow.selects(partitioner, key) && seen.insert(*key))
         {
             if keys.len() >= SCAN_PAGE_ROWS || bytes >= SCAN_PAGE_BYTES {
-                (response.next.number, response.more) = (number, true);
+                response.next.number = number;
+                response.more = true;
                 break;
             }
             bytes += key.len();
@@ -248,7 +253,8 @@ impl ChangeFeed {
         clock_ms: Option<u64>,
     ) -> Result<FeedResponse, ReadError> {
         for ChangedKey { number, key } in &keys {
-            let (hash, rows) = (KeyHash::of(key), &mut response.rows);
+            let hash = KeyHash::of(key);
+            let rows = &mut response.rows;
             let mut add = |entry: Option<Entry<'_>>| {
                 let entry = entry.unwrap_or(PURGED);
                 let shown = clock_ms.map(|clock_ms| entry.client_view(clock_ms).0);
@@ -274,7 +280,8 @@ impl ChangeFeed {
                 Lookup::Disk(_) => add(store.get_from_disk(key, hash).await?.as_ref().map(OwnedEntry::as_entry)),
             };
             if !is_added {
-                (response.next.number, response.more) = (*number, true);
+                response.next.number = *number;
+                response.more = true;
                 break;
             }
         }

@@ -54,7 +54,9 @@ async fn read_expiries(store: &Store, request: &PageRequest) -> Result<FoundPage
     let last = request.keys.last();
     let (sources, to) = sources_with_row_meta(store, from, &last);
     let mut merge = Merge::seek(sources, from).await?;
-    let (mut page, mut examined, mut bytes) = (FoundPage::default(), 0, 0);
+    let mut page = FoundPage::default();
+    let mut examined = 0;
+    let mut bytes = 0;
     while let Some((key, stored)) = merge.head().filter(|(key, _)| **key <= *to) {
         let expires_at_ms = stored.entry.metadata().0.ends_ms;
         if let Some(expires_at_ms) = expires_at_ms.filter(|it| *it >= request.from_ms) {

@@ -115,10 +115,12 @@ pub(crate) fn encode_file_list(files: &FileList) -> Vec<u8> {
 }
 
 pub(crate) fn decode_file_list(payload: &[u8]) -> Result<FileList, Corrupt> {
-    let (mut cursor, mut files) = (Cursor::new(payload), FileList::new());
+    let mut cursor = Cursor::new(payload);
+    let mut files = FileList::new();
     let mut bytes_left = LISTED_BYTES_MAX;
     while !cursor.is_empty() {
-        let (id, bytes) = (cursor.varint()?, cursor.varint()?);
+        let id = cursor.varint()?;
+        let bytes = cursor.varint()?;
         if files.last_key_value().is_some_and(|(last, _)| *last >= id) {
             return Err(Corrupt("the blob files of a table do not ascend"));
         }

@@ -149,7 +149,8 @@ impl Edit {
             let mut field = Cursor::new(cursor.prefixed()?);
             match tag {
                 ADDED => {
-                    let (level, id) = (level(&mut field)?, field.varint()?);
+                    let level = level(&mut field)?;
+                    let id = field.varint()?;
                     let table = TableMeta::decode(id, field.varint()?, &mut field)?;
                     edit.added.push((level, table));
                 }

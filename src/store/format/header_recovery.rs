@@ -57,7 +57,8 @@ fn solve_salt(covered: &[u8], crc: u32) -> Option<u64> {
             salt ^= slot.1;
         }
     }
-    let (mut remaining, mut salt) = (crc ^ unsalted_crc, 0);
+    let mut remaining = crc ^ unsalted_crc;
+    let mut salt = 0;
     while let Some(top) = remaining.checked_ilog2() {
         let (flipped_bits, basis_salt) = basis[top as usize];
         if flipped_bits == 0 {

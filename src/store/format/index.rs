@@ -85,7 +85,9 @@ impl SparseIndex {
     }
 
     fn push_block(&mut self, cursor: &mut Cursor<'_>, data_end: u64) -> Result<(), Corrupt> {
-        let (bytes, entries, tombstones) = (cursor.varint()?, cursor.varint()?, cursor.varint()?);
+        let bytes = cursor.varint()?;
+        let entries = cursor.varint()?;
+        let tombstones = cursor.varint()?;
         let start = self.offsets.last().copied().unwrap_or(0);
         let fits = bytes > BLOCK_TRAILER_BYTES as u64
             && bytes <= u64::from(u32::MAX)

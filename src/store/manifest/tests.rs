@@ -89,7 +89,8 @@ fn edits_add_up_over_restarts() {
 fn a_start_that_fails_twice_keeps_the_current_manifest() {
     for (first, second) in (0..16).flat_map(|first| (0..4).map(move |second| (first, second))) {
         let world = world_with_new_shard(1);
-        let (rt, disk) = (world.boot(NODE, 1).remove(0), world.disk(NODE));
+        let rt = world.boot(NODE, 1).remove(0);
+        let disk = world.disk(NODE);
         world.run(&rt, async {
             let read = async || RecoveredManifest::read(&rt, Path::new(DIR), OWNER).await;
             let small = 16 * PAGE as u64;
@@ -114,7 +115,8 @@ fn a_start_that_fails_twice_keeps_the_current_manifest() {
 fn a_start_keeps_the_manifest_that_a_power_loss_would_make_current() {
     for (first, second) in (0..16).flat_map(|first| (0..4).map(move |second| (first, second))) {
         let world = world_with_new_shard(1);
-        let (rt, disk) = (world.boot(NODE, 1).remove(0), world.disk(NODE));
+        let rt = world.boot(NODE, 1).remove(0);
+        let disk = world.disk(NODE);
         world.run(&rt, async {
             open(&rt).await.unwrap();
             for op in [first, second] {
@@ -218,7 +220,8 @@ fn overlapping_appends_are_serialised() {
         let manifest = Rc::new(open(&rt).await.unwrap().0);
         let done = Rc::new(Cell::new(0));
         for id in 1..=20 {
-            let (manifest, done) = (Rc::clone(&manifest), Rc::clone(&done));
+            let manifest = Rc::clone(&manifest);
+            let done = Rc::clone(&done);
             rt.spawn(async move {
                 let added = vec![(0, table(id, 3))];
                 let edit = Edit { added, ..Edit::default() };

@@ -46,7 +46,8 @@ pub(super) async fn describe(rt: &Rt, tree: &ShardFiles, mut blobs: Vec<BadBlob>
 
 /// Looks for newer rows in the tables and the WAL. It skips other corruption, which the caller meets by itself.
 async fn mark_superseded(rt: &Rt, tree: &ShardFiles, blobs: &mut [BadBlob]) -> Result<(), FileError> {
-    let (skipped, mut newer_rows) = (&mut Vec::new(), NewerRows::default());
+    let skipped = &mut Vec::new();
+    let mut newer_rows = NewerRows::default();
     let listing = listing::read(rt, tree, skipped).await?;
     for meta in listing.tables.iter().filter_map(|it| it.meta.as_ref()) {
         let may_hold = |blob: &BadBlob| (&meta.smallest..=&meta.largest).contains(&&blob.key);

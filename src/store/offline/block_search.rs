@@ -53,7 +53,8 @@ mod tests {
     /// length.
     fn file() -> (Vec<u8>, Vec<usize>) {
         let mut rng = fastrand::Rng::with_seed(3);
-        let (mut file, mut starts) = (Vec::new(), Vec::new());
+        let mut file = Vec::new();
+        let mut starts = Vec::new();
         for len in [0, 1, 9, 300, 5000, 40] {
             // Small byte values make sequences that resemble trailers frequent.
             let mut block: Vec<u8> = (0..len).map(|_| rng.u8(..3)).collect();

@@ -34,7 +34,8 @@ pub async fn rows(
     from: &[u8],
     on_row: &mut dyn FnMut(Row<'_>) -> bool,
 ) -> Result<(), FileError> {
-    let (mut merges, mut heads) = (Vec::new(), BinaryHeap::new());
+    let mut merges = Vec::new();
+    let mut heads = BinaryHeap::new();
     for (at, tree) in trees.iter().enumerate() {
         let merge = Merge::seek(sources(rt, tree).await?, from).await;
         let merge = merge.map_err(with_data_dir(tree))?;
@@ -79,7 +80,8 @@ async fn sources(rt: &Rt, tree: &ShardFiles) -> Result<Vec<Source>, FileError> {
         return Err(FileError::corrupt(&tree.path(""), 0, "rows were lost here to damage"));
     }
     check_levels_disjoint(&tree.path(""), &listed)?;
-    let (mut tables, shard) = (Vec::new(), tree.owner.shard);
+    let mut tables = Vec::new();
+    let shard = tree.owner.shard;
     let blob_dir = BlobDir::new(rt, &tree.path("sst"), shard);
     for (level, meta) in listed.into_values() {
         let path = tree.path("sst").join(table_name(meta.id));
@@ -94,7 +96,8 @@ async fn sources(rt: &Rt, tree: &ShardFiles) -> Result<Vec<Source>, FileError> {
         }
     };
     replay(rt, &tree.path("wal"), tree.owner, contents.flushed_seq, &mut apply).await?;
-    let (log, levels) = (Rc::new(RefCell::new(log)), Levels::new(tables));
+    let log = Rc::new(RefCell::new(log));
+    let levels = Levels::new(tables);
     let mut sources = vec![Source::Memtable(MemtableCursor::new(&log, READ_AHEAD_ENTRIES))];
     sources.extend(levels.level(0).iter().map(|table| Source::Table(table.cursor(None))));
     sources.extend((1..LEVELS).map(|level| Source::Level(LevelCursor::new(levels.level(level).to_vec()))));

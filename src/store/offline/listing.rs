@@ -95,7 +95,8 @@ pub(super) async fn read(rt: &Rt, tree: &ShardFiles, damages: &mut Vec<Damage>) 
         let is_empty = on_disk.is_empty() && !wal.iter().any(|name| segment_id(name).is_some());
         if is_empty && !has_current {
             let why = "the files of this shard are missing";
-            let (keys, count) = (KeyRange::ALL, None);
+            let keys = KeyRange::ALL;
+            let count = None;
             damages.push(tree.damage("", 0, why, Lost::Entries { keys, count }));
         }
         // A shard that was never opened has a CURRENT and nothing else.

@@ -223,7 +223,8 @@ impl Segment {
             }
             Ok(file) => file,
         };
-        let (bytes, mut has_corrupt_header) = (file.len(), false);
+        let bytes = file.len();
+        let mut has_corrupt_header = false;
         let header = if bytes < SEGMENT_BYTES_MIN {
             Err(format!("{bytes} bytes are too few for a segment"))
         } else {

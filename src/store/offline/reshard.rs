@@ -109,7 +109,8 @@ impl OldShards {
 
     /// Reads the manifest and the log of one shard. If any of its tables is compressed, all new tables will be.
     pub(crate) async fn load(&mut self, tree: &ShardFiles) -> Result<(), FileError> {
-        let (rt, folder) = (&self.scratch.rt.clone(), tree.path(""));
+        let rt = &self.scratch.rt.clone();
+        let folder = tree.path("");
         let contents = RecoveredManifest::read(rt, &folder, tree.owner).await?.contents;
         let mut damages = Vec::new();
         let listing = Listing::certain(tree, &contents, &mut damages);
@@ -200,7 +201,8 @@ impl OldShards {
         placement: Placement,
         meter: &mut ProgressMeter<'_>,
     ) -> Result<Vec<ShardWriter<'a>>, FileError> {
-        let (rt, first_id) = (self.scratch.rt.clone(), self.scratch.next_id);
+        let rt = self.scratch.rt.clone();
+        let first_id = self.scratch.next_id;
         let sources = pass[0].sources.start..pass[pass.len() - 1].sources.end;
         let inputs = self.sources(&sources).iter().flat_map(|old| &old.inputs);
         let inputs: Vec<MergeInput> = inputs.cloned().collect();
@@ -283,7 +285,8 @@ impl<'a> ShardWriter<'a> {
     }
 
     async fn create_folder(&mut self) -> Result<(), FileError> {
-        let (TableFactory { rt, sst, .. }, tree) = (&self.tables, &self.shard.tree);
+        let TableFactory { rt, sst, .. } = &self.tables;
+        let tree = &self.shard.tree;
         rt.create_dir(sst).await.map_err(FileError::io(sst))?;
         let current = tree.path(CURRENT);
         let written = rt.replace(&current, &current_line(NO_MANIFEST)).await;

@@ -43,7 +43,8 @@ pub(super) async fn reduce(
     mut runs: Vec<Vec<MergeInput>>,
     observe: &mut dyn FnMut(Row<'_>),
 ) -> Result<Vec<MergeInput>, FileError> {
-    let (rt, first_id) = (scratch.rt.clone(), scratch.next_id);
+    let rt = scratch.rt.clone();
+    let first_id = scratch.next_id;
     while runs.len() > FAN_IN_MAX {
         runs.sort_by_cached_key(|run| entries(run));
         let count = FAN_IN_MAX.min(runs.len() - FAN_IN_MAX + 1);

@@ -69,7 +69,9 @@ pub(crate) async fn salvage_shard(
     format_of: fn(&Row<'_>) -> RowFormat,
     on_damage: &mut dyn FnMut(Damage),
 ) -> Result<u64, FileError> {
-    let (dir, sst, current) = (to.path(""), to.path("sst"), to.path(CURRENT));
+    let dir = to.path("");
+    let sst = to.path("sst");
+    let current = to.path(CURRENT);
     rt.create_dir(&sst).await.map_err(FileError::io(&sst))?;
     let written = rt.replace(&current, &current_line(NO_MANIFEST)).await;
     written.map_err(FileError::io(&current))?;

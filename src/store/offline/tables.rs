@@ -274,7 +274,8 @@ async fn read_block_by_block(
     let why = "this part of the table is damaged, and so is its index";
     // `expected_offset` is the offset at which the next block is expected. `gap` is the start offset of the current
     // gap, and the smallest key that it may hold.
-    let (mut expected_offset, mut gap) = (0, None);
+    let mut expected_offset = 0;
+    let mut gap = None;
     let mut props = None;
     while let Some(found_block) = window.next_block().await {
         let at = window.at + found_block.from as u64;

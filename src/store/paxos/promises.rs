@@ -82,7 +82,8 @@ impl Promises {
     /// Records a promise, unless the key has an open promise with at least this ballot.
     pub(crate) fn record(&mut self, key: &[u8], ballot: Version) {
         if self.open.get(key).is_none_or(|open| open.ballot < ballot) {
-            let (max_promised, is_old) = (ballot.max(self.max_promised(key)), false);
+            let max_promised = ballot.max(self.max_promised(key));
+            let is_old = false;
             self.open.insert(key.into(), OpenPromise { ballot, max_promised, is_old });
             self.highest = self.highest.max(ballot);
         }
@@ -171,9 +172,11 @@ mod tests {
         for seed in seeds(300) {
             let mut rng = fastrand::Rng::with_seed(seed);
             let mut promises = Promises::default();
-            let (mut promised, mut rows) = ([Version::ZERO; 3], [Version::ZERO; 3]);
+            let mut promised = [Version::ZERO; 3];
+            let mut rows = [Version::ZERO; 3];
             for step in 0..200 {
-                let (at, version) = (rng.usize(..3), Version::at_ms(step + rng.u64(1..20)));
+                let at = rng.usize(..3);
+                let version = Version::at_ms(step + rng.u64(1..20));
                 let key = &[at as u8];
                 match rng.u8(..10) {
                     0..3 => {

@@ -53,9 +53,13 @@ impl Store {
         shared: &Rc<Shared>,
     ) -> Result<(Rc<Store>, Opened), LoadError> {
         let dir = options.dir.join(shard_dir(options.shard));
-        let (disk, shards) = (rt.space(&dir), shared.shards_on_disk());
-        let (options, started_at) = (disk_space::fit_to_disk(options, disk, shards), rt.now());
-        let (node, shard, bytes) = (options.node_uuid, options.shard, options.memtable_bytes);
+        let disk = rt.space(&dir);
+        let shards = shared.shards_on_disk();
+        let options = disk_space::fit_to_disk(options, disk, shards);
+        let started_at = rt.now();
+        let node = options.node_uuid;
+        let shard = options.shard;
+        let bytes = options.memtable_bytes;
         let owner = Owner { node, shard };
         let reserve = Rc::new(Reserve::find(rt, &dir, shared.reserve_bytes(&options, disk)).await);
         let found = RecoveredManifest::read(rt, &dir, owner).await?;
@@ -66,7 +70,8 @@ impl Store {
         let next_table_id = (largest_file_id(rt, &dir).await? + 1).max(found.contents.next_file_id);
         let mut state = State::recovered(Levels::new(tables), gaps, &found.contents);
         let mut promises = listed_promises(&found.contents, shared);
-        let (wal_dir, flushed_seq) = (dir.join("wal"), found.contents.flushed_seq);
+        let wal_dir = dir.join("wal");
+        let flushed_seq = found.contents.flushed_seq;
         let replayed = state.replay(rt, &wal_dir, owner, flushed_seq, bytes, &mut promises);
         let (replayed, unapplied_wal) = replayed.await?;
         let unapplied = unapplied_wal.iter().map(|it| it.max_version);
@@ -82,7 +87,9 @@ impl Store {
         if row_format > RowFormat::Plain {
             promises.resume(opened.max_version);
         }
-        let (resume, policy, log) = (replayed.resume, options.wal_policy(), shared.log());
+        let resume = replayed.resume;
+        let policy = options.wal_policy();
+        let log = shared.log();
         let wal = Wal::new(rt, wal_dir, owner, policy, &resume, log, &reserve);
         let store = Rc::new(Store {
             rt: rt.clone(),

@@ -40,7 +40,8 @@ impl Store {
             let key = &gap.smallest;
             let found = self.version_from_disk(key, KeyHash::of(key)).await;
             if found.is_ok_and(|version| version > Some(gap.max_version)) && self.close_gap(gap.id).await.is_ok() {
-                let (shard, key) = (self.options.shard, quoted(key));
+                let shard = self.options.shard;
+                let key = quoted(key);
                 self.shared.log()(&format!(
                     "shard {shard}: the damaged value of {key} is harmless: the key has been overwritten or deleted"
                 ));

@@ -192,7 +192,9 @@ impl<'a> Scrub<'a> {
         let lost_rows = damage.iter().filter_map(|bad| bad.blob_row.as_ref());
         let lost_keys: BTreeSet<&[u8]> = lost_rows.map(|row| &row.key[..]).collect();
         let blocks = (0..).map_while(|number| self.table.index().handle(number));
-        let (mut writer, mut rows, is_cleaned_up) = (None, 0, self.store.cleanup.filter(self.store.partitioner()));
+        let mut writer = None;
+        let mut rows = 0;
+        let is_cleaned_up = self.store.cleanup.filter(self.store.partitioner());
         for handle in blocks.filter(|handle| !is_damaged(handle)) {
             let bytes = self.table.read(handle.offset, handle.bytes as usize).await?;
             let mut entries = BlockCursor::new(self.table.parse_and_verify(&bytes, handle)?);

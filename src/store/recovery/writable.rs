@@ -54,7 +54,8 @@ impl Store {
             self.start_commit_loop();
             return Ok(());
         };
-        let (log, shard) = (self.shared.log(), self.options.shard);
+        let log = self.shared.log();
+        let shard = self.options.shard;
         log(&format!("shard {shard}: opened for reading only, because its disk rejects writes: {refused}"));
         let store = Rc::clone(self);
         self.scheduler.job_started();

@@ -93,7 +93,8 @@ impl Admission {
     /// Returns true if the WAL has grown so much that the free space should be checked again.
     pub(crate) fn is_check_due(&self) -> bool {
         let checked_at = self.last_space_check.get().1;
-        let (written, is_first) = (self.wal.stats().bytes - checked_at, checked_at == 0);
+        let written = self.wal.stats().bytes - checked_at;
+        let is_first = checked_at == 0;
         let mut every = self.options.memtable_bytes / SPACE_CHECKS_PER_MEMTABLE;
         if self.reserve.may_grow() {
             every = every.min(SPACE_CHECK_BYTES_WHILE_SMALL);
@@ -225,7 +226,8 @@ impl Admission {
         if self.logged_space_state.replace(space_state) == space_state {
             return;
         }
-        let (shard, free) = (self.options.shard, self.free_bytes().unwrap_or(0) >> 20);
+        let shard = self.options.shard;
+        let free = self.free_bytes().unwrap_or(0) >> 20;
         let text = match space_state {
             DiskSpace::Ample => "there is enough room on the disk again".to_owned(),
             DiskSpace::Low => {

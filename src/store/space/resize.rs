@@ -20,8 +20,8 @@ impl Store {
     pub(in crate::store) async fn replenish_reserve(&self) {
         let may_take_space = !self.scheduler.has_running_jobs() || self.admission.space_state() == DiskSpace::Ample;
         if self.is_writable.get() && may_take_space {
-            let (footprint, needs) =
-                (self.admission.footprint(&self.state.borrow()), self.admission.space_needs(&self.state.borrow()));
+            let footprint = self.admission.footprint(&self.state.borrow());
+            let needs = self.admission.space_needs(&self.state.borrow());
             let table = needs.table.min(footprint.table_bytes);
             let available =
                 SpaceNeeds { table, ..needs }.available_for_reserve(self.admission.free_bytes().unwrap_or(0));

@@ -139,7 +139,8 @@ impl BlobReader {
         if let Some(value) = self.cache.as_ref().and_then(|cache| blob.cached(cache)) {
             return StartedRead::Cached(value);
         }
-        let (rt, cache) = (blob.table.rt.clone(), self.cache.clone());
+        let rt = blob.table.rt.clone();
+        let cache = self.cache.clone();
         let read = async move { blob.read(cache.as_deref()).await };
         StartedRead::InFlight(InFlight::start(&rt, read))
     }

@@ -316,7 +316,8 @@ impl TableCursor {
             && let Some(block) = self.table.index().handle(next)
             && len + u64::from(block.bytes) <= self.ahead.next_bytes
         {
-            (number, start) = (next, start.min(block.offset));
+            number = next;
+            start = start.min(block.offset);
             len += u64::from(block.bytes);
         }
         (start, len as usize)
@@ -391,7 +392,8 @@ mod tests {
     fn long_values_are_read_one_at_a_time() {
         let world = World::new(6);
         let rt = world.boot(0, 1).remove(0);
-        let (version, value) = (Version { hlc: 9, origin: 1 }, &[7; 400 << 10][..]);
+        let version = Version { hlc: 9, origin: 1 };
+        let value = &[7; 400 << 10][..];
         let state = State::Live { value, text: false };
         let entry = Entry { version, state };
         let rows: Rows = (0..8).map(|key| (vec![key], (entry.to_owned(), false))).collect();
@@ -415,7 +417,8 @@ mod tests {
     fn expected_rows_take_one_read_wherever_they_begin() {
         let world = World::new(7);
         let rt = world.boot(0, 1).remove(0);
-        let (version, value) = (Version { hlc: 9, origin: 1 }, &[7; 100][..]);
+        let version = Version { hlc: 9, origin: 1 };
+        let value = &[7; 100][..];
         let state = State::Live { value, text: false };
         let entry = Entry { version, state };
         let rows: Rows = (0..1000u32).map(|key| (key.to_be_bytes().into(), (entry.to_owned(), false))).collect();
@@ -440,7 +443,8 @@ mod tests {
     fn a_page_of_a_scan_starts_no_read_that_it_does_not_use() {
         let world = World::new(8);
         let rt = world.boot(0, 1).remove(0);
-        let (version, value) = (Version { hlc: 9, origin: 1 }, &[7; 100][..]);
+        let version = Version { hlc: 9, origin: 1 };
+        let value = &[7; 100][..];
         let state = State::Live { value, text: false };
         let entry = Entry { version, state };
         let rows: Rows = (0..10_000u32).map(|key| (key.to_be_bytes().into(), (entry.to_owned(), false))).collect();

@@ -92,7 +92,8 @@ impl Extents {
         let before = self.written;
         while let Some(buf) = self.waiting.pop_front() {
             self.wait_for_write().await?;
-            let (file, pos) = (Rc::clone(&self.file), self.written);
+            let file = Rc::clone(&self.file);
+            let pos = self.written;
             self.written += buf.len() as u64;
             let write = async move { file.write_at(buf, pos).await };
             self.writing = Some(InFlight::start(&self.rt, write));

@@ -57,7 +57,8 @@ impl Table {
         if self.meta.tombstones == self.meta.entries {
             return;
         }
-        let (end, now_ms) = (self.index.find(&target.boundary), target.now_ms);
+        let end = self.index.find(&target.boundary);
+        let now_ms = target.now_ms;
         let may_be_live = |number: &usize| self.may_be_live(*number, now_ms);
         let found = match target.direction {
             Direction::Forward => (start.unwrap_or(0)..=end).find(may_be_live),
@@ -78,7 +79,8 @@ impl Table {
 
 /// Returns the time by which all values of a block have expired.
 fn last_expiry_ms(block: &Rc<Block>) -> Result<u64, Corrupt> {
-    let (mut cursor, mut last_ms) = (BlockCursor::new(Rc::clone(block)), 0);
+    let mut cursor = BlockCursor::new(Rc::clone(block));
+    let mut last_ms = 0;
     while last_ms < NEVER
         && cursor.step()?
         && let Some((_, stored)) = cursor.head()

@@ -49,7 +49,8 @@ impl NewerRows {
 
     async fn block_of(&mut self, table: &Table, key: &[u8]) -> Result<Rc<Block>, FileError> {
         let handle = table.index.handle(table.index.find(key));
-        let (id, handle) = (table.meta.id, handle.expect("every key has a block"));
+        let id = table.meta.id;
+        let handle = handle.expect("every key has a block");
         let mut kept = self.blocks.iter();
         if let Some(last) = kept.find(|it| it.table == id && it.handle == handle) {
             return Ok(Rc::clone(&last.block));

@@ -200,7 +200,8 @@ impl TableWriter {
         }
         let mut block = self.block.finish();
         let offset = self.out.bytes();
-        let (payload, table) = (&mut block.payload, self.meta.id);
+        let payload = &mut block.payload;
+        let table = self.meta.id;
         match &mut self.compressor {
             None => table::seal(payload, BlockType::Data, table, offset),
             Some(compressor) => self.compressed |= table::seal_compressed(payload, compressor, table, offset),

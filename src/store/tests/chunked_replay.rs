@@ -99,7 +99,8 @@ fn corruption_near_the_end_of_a_long_log_leaves_all_files_unchanged() {
 /// Returns the numbers of the disk operations of one kind with which a long log is replayed.
 fn operations_of_replay(kind: Op) -> Vec<u64> {
     let world = with_long_log(1);
-    let (rt, first) = (world.boot(1, 1).remove(0), world.disk(1).ops());
+    let rt = world.boot(1, 1).remove(0);
+    let first = world.disk(1).ops();
     world.run(&rt, TestShard::open(&rt, options(), 0));
     let operations = (0..).zip(world.disk(1).log());
     operations.filter_map(|(number, op)| (number >= first && op == kind).then_some(number)).collect()
@@ -124,7 +125,8 @@ fn a_replay_ends_if_the_manifest_fails_meanwhile() {
 fn a_failed_replay_leaves_no_job_running() {
     for op in operations_of_replay(Op::ReadWhole) {
         let world = with_long_log(1);
-        let (rt, disk) = (world.boot(1, 1).remove(0), world.disk(1));
+        let rt = world.boot(1, 1).remove(0);
+        let disk = world.disk(1);
         disk.fail_at(op, Fault::Io);
         let shared = Shared::new(&rt, 64 << 10, Rc::new(|_: &str| {}));
         shared.divide_disk(1);

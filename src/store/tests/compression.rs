@@ -29,7 +29,8 @@ fn rows_stay_the_same_while_restarts_change_the_setting() {
     for seed in 0..10 {
         let mut rng = Rng::with_seed(seed);
         let world = world(seed);
-        let (mut expected, mut hlc) = (BTreeMap::new(), 0);
+        let mut expected = BTreeMap::new();
+        let mut hlc = 0;
         for setting in [Compression::Lz4, Compression::Off].repeat(2) {
             let rt = world.boot(1, 1).remove(0);
             world.run(&rt, async {

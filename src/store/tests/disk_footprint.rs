@@ -68,7 +68,8 @@ fn non_table_bytes(disk: &Disk) -> u64 {
 
 /// Leaves no free byte, as another program that fills the disk would.
 async fn fill_disk(rt: &Rt) {
-    let (path, page) = (Path::new("/data/others"), DISK_PAGE_BYTES as u64);
+    let path = Path::new("/data/others");
+    let page = DISK_PAGE_BYTES as u64;
     let pages = rt.space(path).unwrap().free_bytes / page;
     let file = rt.open(path, Mode::Create).await.unwrap();
     let last_page = file.write_at(file.alloc(DISK_PAGE_BYTES), (pages - 1) * page);
@@ -270,7 +271,8 @@ fn inject_fault_at_each_step_of_a_shrink(inject_fault: impl Fn(&Disk, u64)) {
     const KEYS: usize = 5;
     for op in 0.. {
         let (world, disk) = large_disk(1000 + op);
-        let (mut ballot, mut first_op) = (Version::ZERO, 0);
+        let mut ballot = Version::ZERO;
+        let mut first_op = 0;
         boot(&world, async |rt, shard| {
             shard.put_many(KEYS, 100 << 10).await;
             shard.write(&[(&key(0), None)]).await;
@@ -358,7 +360,8 @@ fn a_log_that_holds_only_promises_shrinks_without_losing_them() {
             shard.in_flight += 1;
             shard.wait_for_writes(0).await;
         }
-        let (before, promised) = (log_bytes(&disk), shard.store.acceptor.open_promises());
+        let before = log_bytes(&disk);
+        let promised = shard.store.acceptor.open_promises();
         rt.sleep(HALF_A_MINUTE).await;
         let after = log_bytes(&disk);
         assert!(after < before / 2, "{before} to {after}");

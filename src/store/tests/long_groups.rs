@@ -96,7 +96,8 @@ fn rows_seen_of_a_long_batch(seed: u64, bytes_behind: usize) -> Vec<usize> {
         let entry = Entry { version: Version { hlc: 2, origin: 0 }, state: State::text(&value) };
         let row = Row { key: b"z", entry };
         shard.store.write(&[row], 1).expect("accepted");
-        let (mut seen, mut done) = (Vec::new(), Vec::new());
+        let mut seen = Vec::new();
+        let mut done = Vec::new();
         while done.is_empty() {
             seen.push(visible_rows(&shard));
             rt.yield_now().await;

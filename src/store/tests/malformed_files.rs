@@ -71,7 +71,8 @@ fn a_key_in_the_wrong_block_costs_only_that_block() {
         let rt = world.boot(1, 1).remove(0);
         world.run(&rt, async {
             create_tables(&rt, &[1]).await;
-            let (mut file, mut block) = (world.disk(1).read(&table_path(1)).unwrap(), payload(keys));
+            let mut file = world.disk(1).read(&table_path(1)).unwrap();
+            let mut block = payload(keys);
             let offset = number * (block.len() + BLOCK_TRAILER_BYTES);
             seal(&mut block, BlockType::Data, 1, offset as u64);
             file[offset..][..block.len()].copy_from_slice(&block);

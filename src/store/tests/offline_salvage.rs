@@ -188,7 +188,8 @@ fn unreported_loss(expected: &Entries, found: &Entries, damages: &[Damage]) -> O
         found.get(*key) != entry && !is_explained
     });
     wrong.next().map(|key| {
-        let (expected, found) = (expected.get(key), found.get(key));
+        let expected = expected.get(key);
+        let found = found.get(key);
         format!("{}: {found:?}, not {expected:?}; {damages:?}", key.escape_ascii())
     })
 }
@@ -197,7 +198,8 @@ fn unreported_loss(expected: &Entries, found: &Entries, damages: &[Damage]) -> O
 /// reported.
 fn first_unreported_loss(corruption: Corruption, shards: u64, damages_each: u32) -> Option<String> {
     let mut rng = Rng::with_seed(1);
-    let (mut harmless, mut lossless) = (0, 0);
+    let mut harmless = 0;
+    let mut lossless = 0;
     for seed in 0..shards {
         let filled = filled(seed);
         let world = filled.copy(seed);

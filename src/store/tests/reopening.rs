@@ -96,7 +96,8 @@ fn occasional_wrong_reads_of_an_intact_table_have_different_signs() {
 #[test]
 fn a_group_whose_sync_has_failed_is_not_replayed_from_the_page_cache() {
     let world = world(3);
-    let (rt, disk) = (world.boot(1, 1).remove(0), world.disk(1));
+    let rt = world.boot(1, 1).remove(0);
+    let disk = world.disk(1);
     let path = options().dir.join("shards/0000/wal/0000000000000001.wal");
     world.run(&rt, async {
         let mut shard = TestShard::open(&rt, options(), 0).await;
@@ -127,7 +128,8 @@ fn a_group_whose_sync_has_failed_is_not_replayed_from_the_page_cache() {
 #[test]
 fn an_unused_segment_is_removed_once_the_disk_is_writable_again() {
     let world = closed_shard();
-    let (rt, disk) = (world.boot(1, 1).remove(0), world.disk(1));
+    let rt = world.boot(1, 1).remove(0);
+    let disk = world.disk(1);
     let unused = options().dir.join("shards/0000/wal/00000000000000ff.wal");
     disk.write(&unused, &[0; 4 * DISK_PAGE_BYTES]);
     disk.remove(&unused.with_file_name("segment.tmp"));

@@ -23,7 +23,8 @@ impl TestShard {
         let value = "x".repeat(2000);
         let state = State::text(&value);
         let entry = Metadata::with_ttl(Some(ttl), state, rt.wall_ms()).wrap(Version::at_ms(rt.wall_ms()), state);
-        let (key, entry) = (key.as_bytes(), entry.as_entry());
+        let key = key.as_bytes();
+        let entry = entry.as_entry();
         self.store.write(&[Row { key, entry }], 0).unwrap();
         self.in_flight += 1;
         self.wait_for_writes(0).await;
@@ -36,7 +37,8 @@ impl TestShard {
 }
 
 pub(super) fn manifest_format(world: &World) -> u8 {
-    let (disk, dir) = (world.disk(1), options().dir.join("shards/0000"));
+    let disk = world.disk(1);
+    let dir = options().dir.join("shards/0000");
     let current = String::from_utf8(disk.read(&dir.join("CURRENT")).unwrap()).unwrap();
     disk.read(&dir.join(current.split(' ').next().unwrap())).unwrap()[8]
 }
@@ -56,7 +58,8 @@ fn the_manifest_is_upgraded_before_row_metadata_reaches_the_disk() {
         });
         world.crash(1);
         world.disk(1).heal();
-        let (format, rt) = (manifest_format(&world), world.boot(1, 1).remove(0));
+        let format = manifest_format(&world);
+        let rt = world.boot(1, 1).remove(0);
         let is_visible = world.run(&rt, async { TestShard::open(&rt, options(), 0).await.is_live(&rt, "a").await });
         assert!(format == 3 || !is_visible, "operation {op}");
         if result.is_ok() {

@@ -60,7 +60,8 @@ impl TestShard {
     }
 
     async fn scan_all(&self, mut range: ScanRange, rows_max: usize) -> Result<Scanned, ReadError> {
-        let (mut rows, mut pages) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut pages = 0;
         loop {
             let scanned = self.store.scan_page(&range, rows_max, 1 << 20);
             let page = scanned.await?;
@@ -127,7 +128,8 @@ async fn check_random_scan(shard: &TestShard, model: &Model, rng: &mut Rng, seed
 #[test]
 fn scans_in_both_directions_match_a_model() {
     for seed in seeds(16) {
-        let (world, mut rng) = (world(seed), Rng::with_seed(seed));
+        let world = world(seed);
+        let mut rng = Rng::with_seed(seed);
         let rt = world.boot(1, 1).remove(0);
         let options = Options {
             memtable_bytes: [2 << 10, 8 << 10, 64 << 10][rng.usize(..3)],

@@ -13,7 +13,8 @@ fn most_table_boundaries_align_with_the_next_level() {
     let mut rng = fastrand::Rng::with_seed(1);
     let (aligned, all) = world.run(&rt, async {
         let mut shard = TestShard::open(&rt, options, 0).await;
-        let (mut aligned, mut all) = (0, 0);
+        let mut aligned = 0;
+        let mut all = 0;
         for _ in 0..12 {
             for _ in 0..1500 {
                 let key = format!("{:06}", rng.u32(..1_000_000));

@@ -63,7 +63,8 @@ fn with_shard(world: &World, body: impl AsyncFnOnce(&Rt, TestShard)) {
 }
 
 fn files_in(dir: &str) -> ShardFiles {
-    let (node, shard) = (options().node_uuid, 0);
+    let node = options().node_uuid;
+    let shard = 0;
     ShardFiles { dir: dir.into(), below: PathBuf::new(), owner: Owner { node, shard } }
 }
 
@@ -175,7 +176,9 @@ fn a_tombstone_outlasts_an_attempt_without_gc_grace() {
 
 #[test]
 fn the_feed_reports_only_rows_that_change_what_clients_see() {
-    let (old, new, gone) = (State::text("old"), State::text("new"), State::Deleted);
+    let old = State::text("old");
+    let new = State::text("new");
+    let gone = State::Deleted;
     let steps = [
         ("lock of an absent key", locked(0, 1, gone), 0),
         ("its removal", rewritten(0, 2, gone), 0),

@@ -19,7 +19,8 @@ fn fast_writers_are_throttled_but_never_stall() {
         let mut rng = fastrand::Rng::with_seed(seed);
         let (longest, total) = world.run(&rt, async {
             let mut shard = TestShard::open(&rt, options, 0).await;
-            let (started_at, mut longest) = (rt.now(), Duration::ZERO);
+            let started_at = rt.now();
+            let mut longest = Duration::ZERO;
             for _ in 0..WRITES {
                 let before = rt.now();
                 let key = format!("{:06}", rng.u32(..100_000));

@@ -117,7 +117,8 @@ impl LogWriter {
 
     /// Pads and writes a group, and returns its length on disk. `encode` must set every byte of the head and the body.
     async fn write_group(&mut self, body_len: usize, encode: impl FnOnce(&mut Chain, &mut [u8])) -> io::Result<u64> {
-        let (used, len) = (GROUP_HEAD_BYTES + body_len, group_bytes(body_len));
+        let used = GROUP_HEAD_BYTES + body_len;
+        let len = group_bytes(body_len);
         let mut buf = match self.spare.take().filter(|spare| spare.suits(len)) {
             Some(mut spare) => {
                 spare.buf[used..spare.used.max(used)].fill(0);
@@ -147,7 +148,9 @@ mod tests {
             rt.create_dir("/data".as_ref()).await.unwrap();
             let path = PathBuf::from("/data/log");
             let file = rt.open(&path, Mode::Create).await.unwrap();
-            let (id, bytes, owner) = (1, 4 << 20, Owner { node: 7, shard: 1 });
+            let id = 1;
+            let bytes = 4 << 20;
+            let owner = Owner { node: 7, shard: 1 };
             let ready = ReadySegment { id, bytes, path, file };
             let mut writer = LogWriter::start(&rt, owner, ready, 1, 0).await.unwrap();
             let mut chain = writer.chain.clone();
@@ -167,7 +170,8 @@ mod tests {
                 5,
                 0,
             ] {
-                let (at, body) = (writer.offset, vec![0xff; len]);
+                let at = writer.offset;
+                let body = vec![0xff; len];
                 let mut expected = vec![0; group_bytes(len)];
                 if body.is_empty() {
                     chain.mark(Kind::Seal, &mut expected);

@@ -165,7 +165,8 @@ impl Wal {
         log: Rc<dyn Fn(&str)>,
         reserve: &Rc<Reserve>,
     ) -> Rc<Wal> {
-        let (next_id, reserve) = (resume.next_segment_id, Rc::clone(reserve));
+        let next_id = resume.next_segment_id;
+        let reserve = Rc::clone(reserve);
         let pool = SegmentPool::new(rt, &dir, policy.segment_bytes, next_id, log, reserve);
         Rc::new(Wal {
             queue: RefCell::new(Queue::new(policy.records_per_group_max)),
@@ -220,7 +221,8 @@ impl Wal {
         if stall == WriteStall::RejectAll || stall.rejects_puts() && adds_data() {
             return Err(WriteRejected::Full);
         }
-        let (queued, values) = (self.queued_bytes(), rows.iter().map(|row| row.entry.value()));
+        let queued = self.queued_bytes();
+        let values = rows.iter().map(|row| row.entry.value());
         let bytes: usize = values.flatten().map(<[u8]>::len).sum();
         if (queued + bytes) as u64 > self.put_bytes_max.get() && adds_data() {
             let may_fit = queued > 0 || stall.waits();

@@ -110,7 +110,8 @@ pub(super) async fn load(
     apply: &mut dyn FnMut(u64, Row<'_>),
 ) -> Result<Replayed, LoadError> {
     let files = open_segments(rt, dir).await?;
-    let (mut found, mut header_pages) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut header_pages = Vec::new();
     for file in &files {
         let seen = SegmentProbe::read(file, owner, &mut header_pages).await;
         found.push(seen.map_err(FileError::io(&file.path))?);
@@ -251,7 +252,8 @@ impl SegmentProbe {
         let page = file.read_chunk(0, bytes.min(DISK_PAGE_BYTES as u64)).await?;
         header_pages.extend_from_slice(&page);
         let header = Header::decode(Log::Wal, owner, &page);
-        let (mut claims, mut at) = (false, 0);
+        let mut claims = false;
+        let mut at = 0;
         while header.is_err() && !claims && at < bytes {
             let chunk = file.read_chunk(at, bytes).await?;
             let mut pages = chunk.chunks(DISK_PAGE_BYTES);
@@ -321,7 +323,8 @@ fn plan_replay(found: &[SegmentProbe], flushed_seq: u64) -> Result<Vec<PlannedSe
         if !is_flushed {
             let unread = steps.last().is_none_or(|before| before.is_flushed);
             if unread && header.first_seq > flushed_seq + 1 {
-                let (first, flushed) = (header.first_seq, flushed_seq);
+                let first = header.first_seq;
+                let flushed = flushed_seq;
                 return Err(bad(format!(
                     "groups {} to {} are missing: tables hold those up to {flushed}, the oldest segment begins at {first}",
                     flushed + 1,

@@ -164,7 +164,8 @@ impl SegmentPool {
             let mut state = self.state.borrow_mut();
             let ready = std::mem::take(&mut state.ready);
             state.spare.extend(ready.into_iter().map(SpareSegment::from));
-            (state.is_shrunk, state.last_created_bytes) = (true, None);
+            state.is_shrunk = true;
+            state.last_created_bytes = None;
             state.base
         };
         self.next_ready(base).await
@@ -189,7 +190,8 @@ impl SegmentPool {
             if state.suffices(bytes)
                 && let Some(ready) = state.ready.pop_front()
             {
-                (state.requested_bytes, state.current_bytes) = (0, ready.bytes);
+                state.requested_bytes = 0;
+                state.current_bytes = ready.bytes;
                 drop(state);
                 self.work_available.notify();
                 return Poll::Ready(Ok(ready));

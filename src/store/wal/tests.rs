@@ -55,7 +55,8 @@ impl Observed {
 }
 
 fn start(rt: &Rt, wal: &Rc<Wal>, observed: &Rc<Observed>) {
-    let (wal, observed) = (Rc::clone(wal), Rc::clone(observed));
+    let wal = Rc::clone(wal);
+    let observed = Rc::clone(observed);
     rt.spawn(async move {
         let outcome = Rc::clone(&wal).run(
             |group| {

@@ -258,8 +258,12 @@ mod tests {
         let result = |result| Message::Paxos(PaxosMessage::CasResult(Verdict::new(version, result)));
         let rejected = |why| result(Err(why));
         let plain = cas(Effect::Replace, false);
-        let (written, unmet) = (result(Ok(Output::None)), rejected(Rejection::ConditionFalse));
-        let (by, min, max, ttl_ms) = (-1, 2, 3, NonZeroU64::new(4));
+        let written = result(Ok(Output::None));
+        let unmet = rejected(Rejection::ConditionFalse);
+        let by = -1;
+        let min = 2;
+        let max = 3;
+        let ttl_ms = NonZeroU64::new(4);
         let increment = Effect::Increment(Increment { by, min, max, ttl_ms });
         let numbers = b"\0\x03\xff\xff\xff\xff\xff\xff\xff\xff\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\
                         \x04\0\0\0\0\0\0\0";

@@ -130,7 +130,8 @@ pub(crate) fn next(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, FrameErro
     let Some(raw) = next_raw(bytes, FRAME_BODY_BYTES_MAX)? else {
         return Ok(None);
     };
-    let (id, message) = (raw.id, raw.message().map_err(|Malformed| raw.error())?);
+    let id = raw.id;
+    let message = raw.message().map_err(|Malformed| raw.error())?;
     Ok(Some((Frame { id, message }, raw.len())))
 }
 
@@ -240,7 +241,8 @@ mod tests {
         let messages = samples::all();
         let sent: Vec<u8> = (0..messages.len()).flat_map(|at| framed(at, &messages[at])).collect();
         for cut in [1, 7, 100, 4096, sent.len()] {
-            let (mut buffered, mut ids) = (Vec::new(), Vec::new());
+            let mut buffered = Vec::new();
+            let mut ids = Vec::new();
             for piece in sent.chunks(cut) {
                 let taken = offer(&mut buffered, piece, |bytes| {
                     let mut used = 0;

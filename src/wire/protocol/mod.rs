@@ -318,7 +318,8 @@ impl<'a> Message<'a> {
                 Message::Write { rows }.ending_at(cursor)
             }
             READ => {
-                let (digest_only, key) = (read_flags(cursor, SET)? != 0, read_key(cursor)?);
+                let digest_only = read_flags(cursor, SET)? != 0;
+                let key = read_key(cursor)?;
                 Message::Read { key, digest_only }.ending_at(cursor)
             }
             SCAN | SCAN_WITH_OPTIONS => Message::Scan(Scan::read(kind, cursor)?).ending_at(cursor),
@@ -343,7 +344,8 @@ impl<'a> Message<'a> {
                 Message::Got { entry }.ending_at(cursor)
             }
             DIGEST => {
-                let (version, sum) = (read_version(cursor)?, cursor.u32()?);
+                let version = read_version(cursor)?;
+                let sum = cursor.u32()?;
                 Message::Digest { version, sum }.ending_at(cursor)
             }
             PAGE | LIVE_PAGE => {

@@ -106,7 +106,8 @@ impl<'a> PaxosMessage<'a> {
         let flag = |cursor: &mut Cursor<'_>| read_flags(cursor, 1).map(|flags| flags != 0);
         match kind {
             VERSION_QUERY => {
-                let (horizon, keys) = (read_version(cursor)?, read_keys(cursor)?);
+                let horizon = read_version(cursor)?;
+                let keys = read_keys(cursor)?;
                 Message::Paxos(Self::VersionQuery { horizon, keys }).ending_at(cursor)
             }
             ACCEPT => {
@@ -114,7 +115,8 @@ impl<'a> PaxosMessage<'a> {
                 Message::Paxos(Self::Accept { rows }).ending_at(cursor)
             }
             READ => {
-                let (digest_only, key) = (flag(cursor)?, read_key(cursor)?);
+                let digest_only = flag(cursor)?;
+                let key = read_key(cursor)?;
                 Message::Paxos(Self::Read { key, digest_only }).ending_at(cursor)
             }
             PREPARE => Message::Paxos(Self::Prepare {
@@ -124,7 +126,8 @@ impl<'a> PaxosMessage<'a> {
             })
             .ending_at(cursor),
             cas::REPLACE | cas::UPDATE => {
-                let (proposal, key) = (cas::read_proposal(kind, cursor)?, read_key(cursor)?);
+                let proposal = cas::read_proposal(kind, cursor)?;
+                let key = read_key(cursor)?;
                 Message::Paxos(Self::Cas { key, proposal }).ending_at(cursor)
             }
             VERSION_BOUND => {

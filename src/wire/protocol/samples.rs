@@ -117,7 +117,8 @@ fn replies() -> Vec<Message<'static>> {
 }
 
 fn paxos_messages() -> Vec<Message<'static>> {
-    let (key, five) = (&b"a"[..], version(5));
+    let key = &b"a"[..];
+    let five = version(5);
     let messages = [
         PaxosMessage::VersionQuery { horizon: five, keys: vec![key, b"bc"].into() },
         PaxosMessage::Accept { rows: rows().into() },

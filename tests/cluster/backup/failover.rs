@@ -7,9 +7,11 @@ use crate::three_nodes::{ThreeNodes, wait_until};
 
 #[test]
 fn commands_fail_over_when_the_first_node_is_not_a_member() {
-    let (mut six_members, scratch) = (SixNodes::start(&[]), scratch());
+    let mut six_members = SixNodes::start(&[]);
+    let scratch = scratch();
     six_members.start_node(3);
-    let (dir, urls) = (scratch.path(), format!("{},{}", six_members.name(3), six_members.name(0)));
+    let dir = scratch.path();
+    let urls = format!("{},{}", six_members.name(3), six_members.name(0));
     for (line, wanted) in [
         ("put -if absent k 1", ""),
         ("get k", "1"),
@@ -29,8 +31,10 @@ fn commands_fail_over_when_the_first_node_is_not_a_member() {
 
 #[test]
 fn a_prefix_is_deleted_through_a_member_that_has_missed_its_keys() {
-    let (mut cluster, scratch) = (ThreeNodes::start(&[]), scratch());
-    let (dir, ports) = (scratch.path(), [0, 2].map(|at| cluster.port(at)));
+    let mut cluster = ThreeNodes::start(&[]);
+    let scratch = scratch();
+    let dir = scratch.path();
+    let ports = [0, 2].map(|at| cluster.port(at));
     cluster.kill(2);
     for key in ["u/1", "u/2"] {
         run(dir, &format!("put -w 2 -url {} {key} v", ports[0]));

@@ -19,8 +19,10 @@ fn wait_for_status(dir: &Path, ports: &[u16]) {
 #[test]
 #[ignore = "long run"]
 fn five_members_are_restored_from_a_backup_of_four() {
-    let (scratch, ports) = (scratch(), ports::<5>());
-    let (dir, peers) = (scratch.path(), peer_list(&ports));
+    let scratch = scratch();
+    let ports = ports::<5>();
+    let dir = scratch.path();
+    let peers = peer_list(&ports);
     let (first, last) = (ports[0], peer_list(&ports[4..]));
     let flags = ["-cores", "1", "-peers", &peers];
     let start = |port: u16| start_member(&dir.join("old"), &port.to_string(), port, &[], &flags);
@@ -82,7 +84,8 @@ fn a_member_that_was_left_out_gets_the_decided_configuration_despite_its_old_set
 
 #[test]
 fn keep_spares_the_newest_backup_with_all_members_and_a_minority_makes_none() {
-    let (mut cluster, scratch) = (ThreeNodes::start(&[]), scratch());
+    let mut cluster = ThreeNodes::start(&[]);
+    let scratch = scratch();
     let dir = scratch.path();
     let nightly = format!("backup -into all -keep 1 -allow-down {}", cluster.port(0));
     let latest = || fs::canonicalize(dir.join("all/latest")).expect("a link");

@@ -32,7 +32,8 @@ pub(super) fn fill(dir: &Path, port: u16, value: &str) -> String {
 
 /// Restores a member into a directory whose name needs quotes, and returns the printed command.
 pub(super) fn restore(dir: &Path, backup: &str, port: u16) -> String {
-    let (name, data) = (peer_list(&[port]), format!("it's $(new) {port}"));
+    let name = peer_list(&[port]);
+    let data = format!("it's $(new) {port}");
     let run = output(command(dir).args(["restore", backup, &data, "-member", &name]));
     assert!(run.status.success(), "{run:?}");
     String::from_utf8(run.stdout).expect("text")
@@ -98,8 +99,10 @@ fn the_last_of_three_nightly_backups_is_restored_with_its_n_and_zones() {
 
 #[test]
 fn members_from_different_backups_are_reported_unless_one_was_accepted_into_a_live_cluster() {
-    let (mut cluster, scratch) = (ThreeNodes::start(&[]), scratch());
-    let (dir, ports) = (scratch.path(), [0, 1, 2].map(|at| cluster.port(at)));
+    let mut cluster = ThreeNodes::start(&[]);
+    let scratch = scratch();
+    let dir = scratch.path();
+    let ports = [0, 1, 2].map(|at| cluster.port(at));
     for day in ["monday", "tuesday", "wednesday"] {
         run(dir, &format!("backup -to {day} {}", ports[0]));
     }
@@ -168,8 +171,11 @@ fn backups_copied_into_place_keep_the_decided_configuration_with_the_old_setting
 
 #[test]
 fn a_cluster_is_restored_at_other_addresses() {
-    let (cluster, scratch) = (ThreeNodes::start(&ONE_REPLICA), scratch());
-    let (dir, old, new) = (scratch.path(), [0, 1, 2].map(|at| cluster.port(at)), ports::<3>());
+    let cluster = ThreeNodes::start(&ONE_REPLICA);
+    let scratch = scratch();
+    let dir = scratch.path();
+    let old = [0, 1, 2].map(|at| cluster.port(at));
+    let new = ports::<3>();
     run(dir, &format!("cluster -at {0} set n=2 zone:localhost:{0}=east", old[0]));
     let rows = fill(dir, old[0], "v");
     run(dir, &format!("backup -to b {}", old[0]));
@@ -200,7 +206,8 @@ fn a_cluster_is_restored_at_other_addresses() {
 #[test]
 #[ignore = "long run"]
 fn one_or_all_added_members_are_restored_with_the_initial_peer_list() {
-    let (mut six_members, scratch) = (SixNodes::start(&[]), scratch());
+    let mut six_members = SixNodes::start(&[]);
+    let scratch = scratch();
     let dir = scratch.path();
     six_members.start_node(3);
     six_members.assert_command(0, "add @3", 0, "done after ");
@@ -224,8 +231,10 @@ fn one_or_all_added_members_are_restored_with_the_initial_peer_list() {
 
 #[test]
 fn too_few_members_are_never_reported_as_the_whole_cluster() {
-    let (mut cluster, scratch) = (ThreeNodes::start(&ONE_REPLICA), scratch());
-    let (dir, ports) = (scratch.path(), [0, 1, 2].map(|at| cluster.port(at)));
+    let mut cluster = ThreeNodes::start(&ONE_REPLICA);
+    let scratch = scratch();
+    let dir = scratch.path();
+    let ports = [0, 1, 2].map(|at| cluster.port(at));
     fill(dir, ports[0], "v");
     run(dir, &format!("backup -to b {}", ports[0]));
     assert!(run(dir, "export -dir b").ends_with("{\"end\":true,\"rows\":200}\n"));
@@ -263,7 +272,9 @@ fn too_few_members_are_never_reported_as_the_whole_cluster() {
 #[test]
 fn a_cluster_with_tls_and_tokens_is_backed_up() {
     const TOKEN: &str = "the-token-of-the-backup";
-    let (scratch, authority, ports) = (scratch(), Authority::new(), ports::<2>());
+    let scratch = scratch();
+    let authority = Authority::new();
+    let ports = ports::<2>();
     let mut settings = settings("require");
     settings.extend([("CLUSTER_SECRET", "the secret of these members"), ("CLIENT_TOKEN", TOKEN)]);
     let nodes = ports.map(|port| {

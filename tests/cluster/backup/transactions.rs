@@ -38,7 +38,8 @@ fn transfer(node: &Node, teller: usize) -> bool {
 
 /// Calls `back_up` for each round while the tellers work, and checks that they go on afterwards.
 fn during_transfers(nodes: &[&Node], rounds: usize, back_up: impl Fn(usize)) {
-    let (transfers, is_over) = (&AtomicUsize::new(0), &AtomicBool::new(false));
+    let transfers = &AtomicUsize::new(0);
+    let is_over = &AtomicBool::new(false);
     let await_transfers = || {
         let enough = transfers.load(SeqCst) + 2 * TELLERS;
         wait_until("transferring", || (transfers.load(SeqCst) >= enough).then_some(()).ok_or_else(String::new));
@@ -141,7 +142,8 @@ fn restore_all(cluster: &mut ThreeNodes, dir: &Path, backup: &str) {
 /// With one replica, no member can make up for what another's backup lacks.
 #[test]
 fn a_bank_keeps_its_total_although_the_members_are_copied_at_different_times() {
-    let (mut cluster, scratch) = (ThreeNodes::start(&[("CLUSTER_REPLICATION_FACTOR", "1")]), scratch());
+    let mut cluster = ThreeNodes::start(&[("CLUSTER_REPLICATION_FACTOR", "1")]);
+    let scratch = scratch();
     let dir = scratch.path();
     during_transfers(&cluster.running().collect::<Vec<_>>(), 1, |_| {
         let (code, _, error) = relayed(dir, "backup -to b", cluster.port(0), |request| {
@@ -161,7 +163,8 @@ fn a_bank_keeps_its_total_although_the_members_are_copied_at_different_times() {
 #[test]
 #[ignore = "long run"]
 fn a_bank_keeps_its_total_in_backups_without_a_member() {
-    let (mut cluster, scratch) = (ThreeNodes::start(&[]), scratch());
+    let mut cluster = ThreeNodes::start(&[]);
+    let scratch = scratch();
     let dir = scratch.path();
     cluster.kill(2);
     cluster.wait_until_failure_detected();
@@ -189,7 +192,8 @@ fn a_single_node_keeps_the_total_in_its_own_backups() {
 #[test]
 fn a_backup_starts_again_after_a_broken_hold_and_needs_none_of_an_older_node() {
     let scratch = scratch();
-    let (dir, node) = (scratch.path(), Node::start(scratch.path(), &[], &[]));
+    let dir = scratch.path();
+    let node = Node::start(scratch.path(), &[], &[]);
     for (breaks, exit) in [(3, 3), (2, 0)] {
         let mut left = 0..breaks;
         let (code, _, error) = relayed(dir, "backup -to b", node.port, |request| {
@@ -212,7 +216,8 @@ fn a_backup_starts_again_after_a_broken_hold_and_needs_none_of_an_older_node() {
 #[test]
 fn a_backup_waits_for_a_node_that_is_busy_with_another() {
     let scratch = scratch();
-    let (dir, node) = (scratch.path(), Node::start(scratch.path(), &[], &[]));
+    let dir = scratch.path();
+    let node = Node::start(scratch.path(), &[], &[]);
     let message = "a backup is being made or removed; try again after that";
     let busy = json!({"error": "backup_conflict", "message": message});
     let mut refused = vec!["DELETE /backup?", "POST /backup?"];
@@ -227,10 +232,12 @@ fn a_backup_waits_for_a_node_that_is_busy_with_another() {
 #[test]
 #[ignore = "long run"]
 fn a_member_that_returns_during_the_backup_is_included() {
-    let (mut cluster, scratch) = (ThreeNodes::start(&[]), scratch());
+    let mut cluster = ThreeNodes::start(&[]);
+    let scratch = scratch();
     cluster.kill(2);
     cluster.wait_until_failure_detected();
-    let (port, mut is_down) = (cluster.port(0), true);
+    let port = cluster.port(0);
+    let mut is_down = true;
     let (code, summary, warnings) = relayed(scratch.path(), "backup -allow-down -to b", port, |request| {
         if request.starts_with("POST /backup?") && std::mem::take(&mut is_down) {
             cluster.start_node(2);

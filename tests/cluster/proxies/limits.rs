@@ -56,7 +56,8 @@ fn a_client_pages_through_the_longest_keys() {
 
 /// Returns the shipped file with a second for each minute of its timeouts, and the longest of them.
 fn with_seconds_for_minutes(program: Program) -> (String, Option<u64>) {
-    let (mut text, mut longest) = (String::new(), None);
+    let mut text = String::new();
+    let mut longest = None;
     if program == Program::Nginx {
         // This is the default, which the shipped file must override.
         text += "proxy_read_timeout 1s;\n";

@@ -99,7 +99,8 @@ impl Proxy {
 
     /// Starts `program` with the configuration `text`, and waits until it accepts connections.
     pub(super) fn start(program: Program, text: &str, nodes: [u16; 3]) -> Proxy {
-        let (dir, [port]) = (scratch(), ports());
+        let dir = scratch();
+        let [port] = ports();
         // Placeholders come first, because a new port may contain the digits of an old one.
         let mut text = text.replace("8080", "{proxy}").replace(":808", ":{node}");
         for (at, node) in nodes.iter().enumerate() {

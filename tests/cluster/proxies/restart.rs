@@ -15,7 +15,8 @@ const LAST_VALUE: &str = "restarted";
 
 /// Acts as a browser's `EventSource`, which connects again when a stream ends, but gives up after any status but 200.
 fn watch_until_the_last_value(proxy: &Proxy) {
-    let (mut resume, since) = (String::new(), Instant::now());
+    let mut resume = String::new();
+    let since = Instant::now();
     loop {
         assert!(since.elapsed() < 3 * WAIT_TIMEOUT, "the value never arrives");
         let mut stream = TcpStream::connect(("127.0.0.1", proxy.port)).expect("the proxy accepts");
@@ -72,7 +73,8 @@ impl Drop for StopClients<'_> {
 fn a_rolling_restart_fails_no_read_and_closes_no_stream_for_good() {
     let mut nodes = cluster();
     prepare(&nodes);
-    let (proxies, is_over) = (&Proxy::all(ports_of(&nodes)), &AtomicBool::new(false));
+    let proxies = &Proxy::all(ports_of(&nodes));
+    let is_over = &AtomicBool::new(false);
     std::thread::scope(|scope| {
         let _stop = StopClients { is_over, proxies };
         for proxy in proxies {

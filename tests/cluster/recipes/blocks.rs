@@ -30,7 +30,8 @@ pub(super) struct Block {
 /// Returns the shell blocks of all pages below `docs` and `deploy`.
 pub(super) fn all() -> Vec<Block> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let (mut paths, mut blocks) = (vec![root.join("docs"), root.join("deploy")], Vec::new());
+    let mut paths = vec![root.join("docs"), root.join("deploy")];
+    let mut blocks = Vec::new();
     while let Some(path) = paths.pop() {
         if path.is_dir() {
             let entries = std::fs::read_dir(&path).expect("the folder is readable");
@@ -45,7 +46,8 @@ pub(super) fn all() -> Vec<Block> {
 }
 
 fn of_page(page: &str, text: &str) -> Vec<Block> {
-    let (mut lines, mut blocks) = (text.lines().zip(1..), Vec::new());
+    let mut lines = text.lines().zip(1..);
+    let mut blocks = Vec::new();
     while let Some((fence, line)) = lines.next() {
         let Some((indent, language)) = fence.split_once("```").filter(|it| it.0.trim().is_empty()) else {
             continue;
@@ -59,7 +61,8 @@ fn of_page(page: &str, text: &str) -> Vec<Block> {
             _ => false,
         };
         if is_shell {
-            let (page, script) = (page.to_owned(), commands(&body));
+            let page = page.to_owned();
+            let script = commands(&body);
             blocks.push(Block { page, line, script });
         }
     }

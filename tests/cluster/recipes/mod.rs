@@ -44,7 +44,9 @@ impl Page {
         let Some(mut sandbox) = self.start() else {
             return;
         };
-        let (blocks, sandbox, mut workloads) = (blocks::all(), &mut sandbox, Vec::new());
+        let blocks = blocks::all();
+        let sandbox = &mut sandbox;
+        let mut workloads = Vec::new();
         for recipe in self.recipes {
             let name = format!("{}:{}", self.path, find(&blocks, self.path, recipe.with).line);
             let is_installed = format!("PATH=$REAL_PATH hash {}", recipe.needs);

@@ -47,7 +47,8 @@ impl Sandbox {
         let dir = scratch();
         let kvstore = command(dir.path());
         prepare_work_dir(dir.path(), Path::new(kvstore.get_program())).expect("the directory is writable");
-        let (place, root) = (dir.path().display(), env!("CARGO_MANIFEST_DIR"));
+        let place = dir.path().display();
+        let root = env!("CARGO_MANIFEST_DIR");
         let path = std::env::var("PATH").expect("there is a PATH");
         let real_path = format!("{place}/program:{root}/target/openapi-venv/bin:{path}");
         // Recipes run `kvstore lock`, which must not share a process group with nodes that other tests have stopped.

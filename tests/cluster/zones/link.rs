@@ -28,14 +28,16 @@ impl Link {
         let link = Arc::clone(self);
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                let (link, far) = (Arc::clone(&link), far.clone());
+                let link = Arc::clone(&link);
+                let far = far.clone();
                 thread::spawn(move || link.serve(client, port, &far));
             }
         });
     }
 
     fn serve(&self, client: TcpStream, port: u16, far: &[String]) -> std::io::Result<()> {
-        let (mut input, mut head) = (BufReader::new(&client), String::new());
+        let mut input = BufReader::new(&client);
+        let mut head = String::new();
         while !head.ends_with("\r\n\r\n") && input.read_line(&mut head)? > 0 {}
         let crosses = far.iter().any(|name| head.contains(&format!("X-KV-From: {name}\r\n")));
         let server = TcpStream::connect(("127.0.0.1", port))?;
@@ -50,7 +52,8 @@ impl Link {
 
     /// Copies bytes until either side closes. A stream that has lost bytes to a cut passes none afterwards.
     fn copy(&self, mut from: impl Read, mut to: &TcpStream, crosses: bool) {
-        let (mut buffer, mut has_gap) = ([0; 16 << 10], false);
+        let mut buffer = [0; 16 << 10];
+        let mut has_gap = false;
         while let Ok(count @ 1..) = from.read(&mut buffer) {
             has_gap |= crosses && self.is_cut.load(Ordering::SeqCst);
             if !has_gap && to.write_all(&buffer[..count]).is_err() {

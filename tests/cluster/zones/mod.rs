@@ -90,8 +90,10 @@ fn replica(node: &Node) -> BTreeMap<String, (String, String)> {
 #[test]
 #[ignore = "long run"]
 fn both_zones_take_writes_during_a_cut_and_converge_afterwards() {
-    let (dir, link) = (scratch(), Arc::new(Link::default()));
-    let (own, advertised) = (ports::<6>(), ports::<6>());
+    let dir = scratch();
+    let link = Arc::new(Link::default());
+    let own = ports::<6>();
+    let advertised = ports::<6>();
     let name = |at: usize| peer_list(&advertised[at..=at]);
     let start = |at: usize| {
         let settings = [
@@ -155,7 +157,8 @@ fn expect(dir: &Path, settings: &[(&str, &str)], words: &str, code: i32, part: &
 
 #[test]
 fn settings_that_the_zones_cannot_meet_are_refused_at_the_start() {
-    let (dir, ports) = (scratch(), ports::<2>());
+    let dir = scratch();
+    let ports = ports::<2>();
     let start = format!("-port {} -peers {}", ports[0], peer_list(&ports));
     let zones = ("CLUSTER_ZONES", &*zones(&ports, 1));
     let replicas = |value| ("CLUSTER_REPLICAS", value);
@@ -171,7 +174,8 @@ fn settings_that_the_zones_cannot_meet_are_refused_at_the_start() {
 
 /// Starts two members in the zone `east` and one in `west`, with their data below `<folder>0` to `<folder>2`.
 fn start_three(dir: &Path, folder: &str, ports: [u16; 3]) -> [Node; 3] {
-    let (peers, zones) = (peer_list(&ports), zones(&ports, 2));
+    let peers = peer_list(&ports);
+    let zones = zones(&ports, 2);
     let settings = [("KVSTORE_PEERS", &*peers), ("CLUSTER_ZONES", &*zones)];
     let start = |at: usize| start_member(dir, &format!("{folder}{at}"), ports[at], &settings, &["-cores", "1"]);
     let nodes = [0, 1, 2].map(start);
@@ -181,7 +185,8 @@ fn start_three(dir: &Path, folder: &str, ports: [u16; 3]) -> [Node; 3] {
 
 #[test]
 fn export_and_import_suggest_local_quorum_while_the_other_zone_is_down() {
-    let (dir, ports) = (scratch(), ports::<3>());
+    let dir = scratch();
+    let ports = ports::<3>();
     let [first, second, west] = start_three(dir.path(), "node", ports);
     drop((first, second));
     wait_until("alone", || {
@@ -200,7 +205,8 @@ fn export_and_import_suggest_local_quorum_while_the_other_zone_is_down() {
 #[test]
 #[ignore = "long run"]
 fn verify_checks_local_quorum_in_each_zone_and_in_one_that_is_left_alone() {
-    let (dir, ports) = (scratch(), ports::<3>());
+    let dir = scratch();
+    let ports = ports::<3>();
     let verify = |flags: &str, ports: &[u16], code, part: &str| {
         let urls = peer_list(ports).replace(',', " ");
         let words = format!("verify -consistency local_quorum -duration 2s -keys 4 {flags} {urls}");
@@ -219,7 +225,8 @@ fn verify_checks_local_quorum_in_each_zone_and_in_one_that_is_left_alone() {
 #[test]
 #[ignore = "long run"]
 fn replicas_per_zone_are_set_shown_backed_up_and_restored_with_the_commands() {
-    let (dir, ports) = (scratch(), ports::<3>());
+    let dir = scratch();
+    let ports = ports::<3>();
     let url = peer_list(&ports[..1]);
     let run = |words: &str, code, part: &str| expect(dir.path(), &[("KVSTORE_URL", &url)], words, code, part);
     let nodes = start_three(dir.path(), "old", ports);

@@ -29,7 +29,9 @@ fn released_programs_refuse_a_member_and_a_directory_with_a_separator() {
                 continue;
             }
         };
-        let (old_dir, new_dir, ports) = (scratch(), scratch(), ports::<2>());
+        let old_dir = scratch();
+        let new_dir = scratch();
+        let ports = ports::<2>();
         let flags = ["-cores", "1", "-peers", &peer_list(&ports)];
         let start_old = |dir, port| Node::try_run(command_of(&program, dir), dir, port, &flags);
         let _old = start_old(old_dir.path(), ports[0]).expect("it starts");

@@ -19,7 +19,8 @@ fn release_0_9_refuses_the_directory_also_after_salvage_and_reshard() {
     };
     for_each_format("one-transactions", |dir, _| {
         let assert_refused = |cwd: &str| {
-            let (cwd, [port]) = (dir.join(cwd), ports());
+            let cwd = dir.join(cwd);
+            let [port] = ports();
             let started = Node::try_run(command_of(&program, &cwd), &cwd, port, &["-cores", "1"]);
             let refusal = started.err().expect("it does not start");
             assert!(refusal.contains("format 4 is unknown"), "{refusal}");

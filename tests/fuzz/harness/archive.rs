@@ -27,7 +27,8 @@ fn label(line: &[u8]) {
 }
 
 fn archive_seeds() -> Vec<Vec<u8>> {
-    let (label, mut out) = (with_checksum(LABEL_LINE.as_bytes()), vec![200]);
+    let label = with_checksum(LABEL_LINE.as_bytes());
+    let mut out = vec![200];
     let files = [(LABEL, &label[..]), ("shards/0000/CURRENT", b"x"), (IDENTITY[0], b""), (IDENTITY[1], b"")];
     for (path, content) in files {
         let bytes = content.len() as u64;

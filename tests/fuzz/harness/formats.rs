@@ -104,7 +104,9 @@ fn block(input: &[u8]) {
         return;
     };
     let cursor = || BlockCursor::new(Rc::clone(&block));
-    let (mut forward, mut other, mut builder) = (cursor(), cursor(), BlockBuilder::default());
+    let mut forward = cursor();
+    let mut other = cursor();
+    let mut builder = BlockBuilder::default();
     // A block may have only one restart point, and then each search reads all of it.
     while builder.entries() < 40
         && forward.step() == Ok(true)

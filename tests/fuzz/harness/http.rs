@@ -103,7 +103,8 @@ fn response_seeds() -> Vec<Vec<u8>> {
 /// Only a request with a token meets a node with tokens, so that the others get past the access check too.
 fn policy(request: &Request<'_>) -> &'static AccessPolicy {
     static POLICIES: LazyLock<[AccessPolicy; 2]> = LazyLock::new(|| {
-        let (mut guarded, prefixes) = (AccessPolicy::default(), vec!["a".to_owned()]);
+        let mut guarded = AccessPolicy::default();
+        let prefixes = vec!["a".to_owned()];
         guarded.origins.push(Origin::new("http://app"));
         guarded.tokens.add("admin", Right::Admin);
         guarded.tokens.add_with_scope("scoped", Right::Write, Some(Scope { prefixes }));
@@ -141,7 +142,8 @@ fn interpret(request: &Request<'_>) -> impl PartialEq + Debug + use<> {
     let op = op.map(|op| op.into_owned()).map_err(|error| format!("{:?}", error.problem()));
     let range = ByteRange::of(request.fields).and_then(|range| range.within(4));
     assert!(range.is_none_or(|range| range.start < range.end && range.end <= 4));
-    let (fields, body) = (&[][..], &[][..]);
+    let fields = &[][..];
+    let body = &[][..];
     let head = format!("{:?}", Request { fields, body, ..*request });
     (head, request.fields.to_vec(), request.body.to_vec(), op)
 }
@@ -153,7 +155,8 @@ fn parse_requests(pieces: Chunks<'_, u8>, mut cache: Option<FieldCache>) -> Vec<
         body_limit(request, policy(request), true).or(expects.map(|_| ANY_BODY_BYTES_MAX as usize))
     };
     let mut parser = Parser::new(ANY_BODY_BYTES_MAX);
-    let (mut buffer, mut results) = (Vec::new(), Vec::new());
+    let mut buffer = Vec::new();
+    let mut results = Vec::new();
     for piece in pieces {
         buffer.extend_from_slice(piece);
         loop {
@@ -185,7 +188,8 @@ fn responses(input: &[u8]) {
     let [length @ 1..=255, stream @ ..] = input else {
         return;
     };
-    let (mut parser, mut buffer) = (ResponseParser::new(1 << 30), Vec::new());
+    let mut parser = ResponseParser::new(1 << 30);
+    let mut buffer = Vec::new();
     for piece in stream.chunks(usize::from(*length)) {
         buffer.extend_from_slice(piece);
         loop {

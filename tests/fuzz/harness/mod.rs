@@ -74,7 +74,8 @@ impl Target {
         if let [selector, input @ ..] = input
             && let Some(case) = self.0.get(usize::from(*selector))
         {
-            let (peak, bytes) = (allocator::peak_during(|| (case.run)(input)), input.len());
+            let peak = allocator::peak_during(|| (case.run)(input));
+            let bytes = input.len();
             assert!(
                 peak <= case.fixed_memory + MEMORY_PER_BYTE_MAX * bytes,
                 "{peak} bytes of memory for {bytes} bytes of input"

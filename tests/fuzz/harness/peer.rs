@@ -63,7 +63,8 @@ fn repair_checksums(mut stream: &mut [u8]) {
 }
 
 fn reencode_frames(mut pieces: Chunks<'_, u8>) -> (Vec<u8>, Result<(), FrameError>) {
-    let (mut buffered, mut out) = (Vec::new(), Vec::new());
+    let mut buffered = Vec::new();
+    let mut out = Vec::new();
     let end = pieces.try_for_each(|piece| {
         frame::offer(&mut buffered, piece, |bytes| {
             let mut used = 0;

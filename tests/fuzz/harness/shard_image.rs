@@ -36,13 +36,16 @@ pub(super) fn pack(name: &str, file: &[u8], image: &mut Vec<u8>) {
 
 /// Returns the paths and contents of the files. A manifest is repaired to match the tables that precede it.
 pub(super) fn unpack(image: &[u8]) -> Vec<(String, Vec<u8>)> {
-    let (mut files, mut tables) = (Vec::new(), BTreeMap::new());
+    let mut files = Vec::new();
+    let mut tables = BTreeMap::new();
     for file in split(image, FILE).take(FILES_MAX) {
         let mut parts = split(file, PAGE);
         let name = String::from_utf8_lossy(parts.next().unwrap_or_default());
-        let (mut bytes, mut to_repair) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut to_repair = Vec::new();
         for (flag, page) in parts.filter_map(<[u8]>::split_first).take(PAGES_MAX) {
-            let (start, page) = (bytes.len(), &page[..page.len().min(DISK_PAGE_BYTES)]);
+            let start = bytes.len();
+            let page = &page[..page.len().min(DISK_PAGE_BYTES)];
             to_repair.extend((flag % 2 == 1).then_some(start..start + page.len()));
             bytes.extend_from_slice(page);
             bytes.extend_from_slice(&[0; DISK_PAGE_BYTES][page.len()..]);
@@ -72,7 +75,8 @@ pub(super) fn unpack(image: &[u8]) -> Vec<(String, Vec<u8>)> {
 
 /// Repairs the footer, or the blocks in `page`. Returns the table's properties if they are among them.
 fn repair_table(file: &mut [u8], id: u64, page: std::ops::Range<usize>) -> Option<TableMeta> {
-    let (length, mut meta) = (file.len(), None);
+    let length = file.len();
+    let mut meta = None;
     if page.start + DISK_PAGE_BYTES == length {
         put_u32(file, length - 4, crc(&[], &file[page.start..length - 4]));
         return None;
@@ -101,7 +105,9 @@ fn repair_log(
     mut rewrite: impl FnMut(&[u8]) -> Option<Vec<u8>>,
 ) {
     file.extend(vec![0; (LOG_PAGES_MIN * DISK_PAGE_BYTES).saturating_sub(file.len())]);
-    let (length, salt, mut previous_crc) = (file.len() as u64, number(&file[48..]), 0);
+    let length = file.len() as u64;
+    let salt = number(&file[48..]);
+    let mut previous_crc = 0;
     for start in starts {
         let page = &mut file[start..];
         if start == 0 {
@@ -143,7 +149,8 @@ fn repair_edit(body: &[u8], tables: &BTreeMap<u64, TableMeta>, sum: &mut u64) ->
 }
 
 fn split<'a>(bytes: &'a [u8], marker: &'static [u8]) -> impl Iterator<Item = &'a [u8]> {
-    let (ends, mut start) = (memchr::memmem::find_iter(bytes, marker).chain([bytes.len()]), 0);
+    let ends = memchr::memmem::find_iter(bytes, marker).chain([bytes.len()]);
+    let mut start = 0;
     ends.map(move |end| &bytes[std::mem::replace(&mut start, end + marker.len())..end])
 }
 

@@ -39,7 +39,8 @@ fn delete_with_responses(script: &[(&str, u16, &str)]) -> std::process::Output {
 
 /// Runs a command against a server that expects these requests, and gives each its status and body.
 fn run_with_responses(line: &str, script: &[(&str, u16, &str)]) -> std::process::Output {
-    let (dir, listener) = (scratch(), TcpListener::bind("127.0.0.1:0").expect("a free port"));
+    let dir = scratch();
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("it has one").to_string();
     std::thread::scope(|scope| {
         let command = scope.spawn(|| run(dir.path(), &address, line));

@@ -34,7 +34,8 @@ fn await_text(file: &Path, text: &str) -> String {
 #[test]
 fn a_watch_resumes_after_token_and_ca_rotation_and_reports_why_it_waits() {
     let scratch = scratch();
-    let (dir, printed) = (scratch.path(), scratch.path().join("watched"));
+    let dir = scratch.path();
+    let printed = scratch.path().join("watched");
     let client_files = [("TLS_CA_FILE", "client-ca.pem"), ("CLIENT_TOKEN_FILE", "token")];
     let node_settings = [&settings("require")[..], &client_files[1..]].concat();
     let share_authority = || replace(&dir.join("client-ca.pem"), fs::read(dir.join("ca.pem")).expect("it was issued"));
@@ -42,7 +43,8 @@ fn a_watch_resumes_after_token_and_ca_rotation_and_reports_why_it_waits() {
     share_authority();
     replace(&dir.join("token"), "the-token-of-before");
     let node = Node::start(dir, &node_settings, &["-cores", "1"]);
-    let (port, url) = (node.port, format!("https://localhost:{}", node.port));
+    let port = node.port;
+    let url = format!("https://localhost:{port}");
     let file = File::create(&printed).expect("scratch is writable");
     let mut watch = command(dir);
     watch.envs(client_files).args(["watch", "-url", &url]);

@@ -18,7 +18,8 @@ use crate::start::refused;
 /// answer to each download, and returns what the client is sent instead.
 pub(super) fn relayed<T>(node: &Node, alter: impl Fn(Vec<u8>) -> Vec<u8> + Send, client: impl FnOnce(u16) -> T) -> T {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let (address, port) = (listener.local_addr().expect("it has one"), node.port);
+    let address = listener.local_addr().expect("it has one");
+    let port = node.port;
     let relay = move || {
         for mut stream in listener.incoming().flatten() {
             let lines = BufReader::new(&stream).lines().map_while(Result::ok);
@@ -113,7 +114,8 @@ fn a_download_with_a_changed_byte_or_a_strange_path_is_refused() {
 #[test]
 fn the_next_backup_clears_up_after_a_killed_one_but_not_after_a_running_one() {
     let test_node = TestNode::with(&rows(3));
-    let ((has_begun, begun), (may_end, end)) = (mpsc::channel(), mpsc::channel());
+    let (has_begun, begun) = mpsc::channel();
+    let (may_end, end) = mpsc::channel();
     let stall = move |all| {
         has_begun.send(()).expect("the test waits");
         end.recv().unwrap_or_default();

@@ -152,7 +152,8 @@ fn rows_are_stored_while_the_input_is_still_arriving() {
 
 #[test]
 fn a_file_name_is_not_taken_for_a_node() {
-    let (test_node, one) = (TestNode::new(), "{\"key\":\"k\",\"value\":\"1\"}\n");
+    let test_node = TestNode::new();
+    let one = "{\"key\":\"k\",\"value\":\"1\"}\n";
     let node = url(&test_node.0);
     for name in ["rows.CSV", "./dump", "dump"] {
         std::fs::write(test_node.1.path().join(name), "key,value\nk,1\n").expect("a scratch file");

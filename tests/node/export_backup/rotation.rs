@@ -16,7 +16,9 @@ fn back_up(test_node: &TestNode, into: &Path) -> (PathBuf, String) {
 
 #[test]
 fn keep_removes_only_the_backups_of_the_same_store() {
-    let (one, other, all) = (TestNode::new(), TestNode::new(), scratch());
+    let one = TestNode::new();
+    let other = TestNode::new();
+    let all = scratch();
     let (of_one, _) = back_up(&one, all.path());
     let (older, _) = back_up(&other, all.path());
     let (newer, warnings) = back_up(&other, all.path());
@@ -29,7 +31,8 @@ fn keep_removes_only_the_backups_of_the_same_store() {
 
 #[test]
 fn a_backup_from_the_future_is_not_the_latest() {
-    let (test_node, all) = (TestNode::new(), scratch());
+    let test_node = TestNode::new();
+    let all = scratch();
     let future = all.path().join("2999-01-01T000000.000Z");
     fs::rename(back_up(&test_node, all.path()).0, &future).expect("it is ours");
     let (latest, warnings) = back_up(&test_node, all.path());

@@ -53,7 +53,8 @@ fn a_killed_restore_does_not_start_and_can_be_repeated() {
     for (call, is_volume) in [("clone", true), ("mkdir", true), ("rename", false), ("unlink", false)] {
         for count in 1.. {
             let name = format!("{call}{count}");
-            let (dir, line) = (test_node.1.path().join(&name), format!("restore -q b {name}"));
+            let dir = test_node.1.path().join(&name);
+            let line = format!("restore -q b {name}");
             if is_volume {
                 fs::create_dir(&dir).expect("scratch is writable");
             }
@@ -106,7 +107,8 @@ fn each_copy_is_synced_through_the_descriptor_that_wrote_it() {
         let run = traced(&test_node, "-f -z -y -e trace=openat,fsync,close", line);
         assert!(run.status.success(), "{run:?}");
         let trace = fs::read_to_string(test_node.1.path().join("trace")).expect("it is written");
-        let (mut calls, mut files) = (trace.lines(), 0);
+        let mut calls = trace.lines();
+        let mut files = 0;
         while let Some(created) = calls.find(|call| call.contains("O_EXCL")) {
             let descriptor = created.rsplit_once(" = ").expect("a result").1;
             let next = calls.clone().find(|call| call.contains(descriptor));

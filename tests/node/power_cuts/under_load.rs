@@ -32,7 +32,8 @@ fn write(
     acks: &AtomicUsize,
     is_cut: &AtomicBool,
 ) -> Vec<Write> {
-    let (mut writes, (target, count)) = (Vec::new(), CLIENTS[client]);
+    let mut writes = Vec::new();
+    let (target, count) = CLIENTS[client];
     loop {
         let key = |at| format!("{round}.{client}.{}.{at}", writes.len());
         let keys: Vec<String> = (0..count).map(key).collect();
@@ -53,7 +54,8 @@ fn write(
 }
 
 fn cut_during_writes(disks: &[Disk], nodes: Vec<Node>, round: usize) -> Vec<Write> {
-    let (acks, is_cut) = (&CLIENTS.map(|_| AtomicUsize::new(0)), &AtomicBool::new(false));
+    let acks = &CLIENTS.map(|_| AtomicUsize::new(0));
+    let is_cut = &AtomicBool::new(false);
     std::thread::scope(|scope| {
         let start = |client: usize| {
             let connection = nodes[client % nodes.len()].connect();
@@ -74,7 +76,8 @@ fn cut_during_writes(disks: &[Disk], nodes: Vec<Node>, round: usize) -> Vec<Writ
 /// Reads keys in a transaction, and returns how many have their value.
 fn count_in_snapshot(node: &Node, keys: &[String]) -> usize {
     let items: Value = keys.iter().map(|key| json!({"key": key})).collect();
-    let (body, mut read) = (json!({"items": items}).to_string(), Value::Null);
+    let body = json!({"items": items}).to_string();
+    let mut read = Value::Null;
     wait_until("read", || {
         let answer = node.connect().post("/txn", body.as_bytes()).expect("an answer");
         read = answer.text().parse().unwrap_or_default();
@@ -125,7 +128,8 @@ fn start(disks: &[Disk], ports: &[u16], memtable: &str) -> Vec<Node> {
 /// Cuts the power `rounds` times, and returns the first loss.
 fn cut_repeatedly(disks: &[Disk], rounds: usize, memtable: &str) -> Result<(), String> {
     let ports = &ports::<3>()[..disks.len()];
-    let (mut nodes, mut writes) = (start(disks, ports, memtable), Vec::new());
+    let mut nodes = start(disks, ports, memtable);
+    let mut writes = Vec::new();
     for round in 0..rounds {
         writes.extend(cut_during_writes(disks, nodes, round));
         restore_power(disks);

@@ -43,7 +43,8 @@ pub(super) fn discover(
     allow_down: bool,
 ) -> Result<(Membership, BackupSet), StartError> {
     let status = nodes.cluster_status()?;
-    let (first, membership) = (nodes.current().to_owned(), Membership::of(&status));
+    let first = nodes.current().to_owned();
+    let membership = Membership::of(&status);
     check_stable(&status, &first)?;
     if membership.names.is_empty() {
         let error = format!("{first} does not list the members of its cluster");
@@ -55,7 +56,8 @@ pub(super) fn discover(
         of_down_members: down.flat_map(|name| urls_of(name, &first)).collect(),
         answers: BTreeMap::new(),
     };
-    let (mut parts, mut missing) = (Vec::new(), Vec::new());
+    let mut parts = Vec::new();
+    let mut missing = Vec::new();
     for name in &membership.names {
         let (url, status) = if name.is_empty() {
             (first.clone(), Value::Null)

@@ -57,7 +57,8 @@ struct BackupRun {
 
 pub(super) fn download(target: &Target, allow_down: bool, options: CommonOptions) -> Result<(), StartError> {
     linux::prepare_process();
-    let (quiet, dated) = (options.quiet, dated_name(wall_ms()));
+    let quiet = options.quiet;
+    let dated = dated_name(wall_ms());
     let (dir, rotation) = match target {
         Target::New(dir) => (dir.clone(), None),
         Target::Dated { parent, keep } => {
@@ -115,7 +116,8 @@ impl BackupRun {
             let name = format!("{DOWNLOAD_PREFIX}{dated}-{:04x}", linux::random_u64() as u16);
             let (membership, set) = discover(nodes, &name, allow_down)?;
             let run = BackupRun { options: nodes.options().clone(), name, set, stop: stop.clone() };
-            let (options, set) = (&run.options, &run.set);
+            let options = &run.options;
+            let set = &run.set;
             match (Hold { options, set }).during(|| run.on_each(|node| when_free(node, &run.name, make))) {
                 Ok(made) => {
                     let bytes = run.check_made(made, &membership).inspect_err(|_| run.remove_all(false))?;
@@ -191,8 +193,11 @@ impl BackupRun {
         total: u64,
         progress: &mut Progress,
     ) -> Result<u64, StartError> {
-        let (options, members, stop) = (&self.options, &self.set.members, &self.stop);
-        let (mut first_failure, mut reused) = (None, 0);
+        let options = &self.options;
+        let members = &self.set.members;
+        let stop = &self.stop;
+        let mut first_failure = None;
+        let mut reused = 0;
         let fetch_one = |at: usize, notify: &dyn Fn(Event)| {
             let member = &members[at];
             let dir = &root.join(&member.folder);

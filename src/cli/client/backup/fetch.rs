@@ -39,7 +39,8 @@ impl Fetch<'_> {
         let earlier = earlier_sets.iter().map(|set| set.join(&self.member.folder));
         let earlier: Vec<_> = earlier.filter(|folder| tree::exists(folder)).collect();
         let files = if earlier.is_empty() { Vec::new() } else { self.data_files().unwrap_or_default() };
-        let (mut unpacker, mut new) = (Unpacker::new(self.dir), Vec::new());
+        let mut unpacker = Unpacker::new(self.dir);
+        let mut new = Vec::new();
         for file in &files {
             check_not_stopped(self.stop)?;
             match file.reuse(&earlier, self.dir).map_err(io_failure(self.dir))? {
@@ -62,7 +63,8 @@ impl Fetch<'_> {
 
     /// Returns the backup's tables and blob files, or `None` if the node does not list them, as older ones do not.
     fn data_files(&mut self) -> Option<Vec<DataFile>> {
-        let (target, mut list) = (self.target(Some("checksums")), Vec::new());
+        let target = self.target(Some("checksums"));
+        let mut list = Vec::new();
         let listed = self.node.download(target, &mut |piece| {
             list.extend_from_slice(piece);
             if list.len() as u64 > BACKUP_LABEL_BYTES_MAX {
@@ -75,7 +77,8 @@ impl Fetch<'_> {
     }
 
     fn unpack(&mut self, part: Option<&str>, unpacker: &mut Unpacker<'_>) -> Result<(), StartError> {
-        let (target, failure) = (self.target(part), unpack_failure(self.member, self.dir));
+        let target = self.target(part);
+        let failure = unpack_failure(self.member, self.dir);
         self.node.download(target, &mut |piece| {
             check_not_stopped(self.stop)?;
             (self.notify)(Event::Received(piece.len() as u64));

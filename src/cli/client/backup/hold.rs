@@ -43,7 +43,8 @@ impl Hold<'_> {
     }
 
     fn step(&self, member: &MemberBackup, step: HoldStep) -> Result<(), StartError> {
-        let (url, mut options) = (&member.url, self.options.clone());
+        let url = &member.url;
+        let mut options = self.options.clone();
         // A member that hangs must not keep the transactions of the others waiting. Only aborting needs the disk.
         if step != HoldStep::Abort {
             options.timeout = options.timeout.min(BACKUP_HOLD_LEASE);

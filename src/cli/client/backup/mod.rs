@@ -72,7 +72,8 @@ fn on_named_nodes(
 }
 
 fn warn_of_unnamed_members(named: &mut [Nodes], quiet: bool) {
-    let (mut members, mut reached) = (BTreeSet::new(), BTreeSet::new());
+    let mut members = BTreeSet::new();
+    let mut reached = BTreeSet::new();
     for status in threads::each(named, Nodes::cluster_status, || ()).iter().flatten() {
         let listed = status["members"].as_array().into_iter().flatten();
         members.extend(listed.filter_map(|it| it["name"].as_str().map(str::to_owned)));
@@ -80,7 +81,8 @@ fn warn_of_unnamed_members(named: &mut [Nodes], quiet: bool) {
     }
     let unnamed: Vec<&str> = members.difference(&reached).map(String::as_str).collect();
     if !unnamed.is_empty() {
-        let (all, names) = (members.len(), unnamed.join(", "));
+        let all = members.len();
+        let names = unnamed.join(", ");
         warn(
             quiet,
             &format!(

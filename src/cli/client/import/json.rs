@@ -111,7 +111,9 @@ impl<R: BufRead> Scanner<R> {
     fn value(&mut self) -> Result<Span, ParseError> {
         self.peek()?;
         let mut span = Span { text: Vec::new(), line: self.line, column: self.column };
-        let (mut depth, mut is_in_string, mut is_escaped) = (0u64, false, false);
+        let mut depth = 0u64;
+        let mut is_in_string = false;
+        let mut is_escaped = false;
         loop {
             let byte = self.peek_byte()?.ok_or_else(|| self.truncated_error())?;
             let is_outside = depth == 0 && !is_in_string;
@@ -224,8 +226,10 @@ impl<R: BufRead> JsonParser<R> {
     fn step(&mut self) -> Result<Option<Parsed>, ParseError> {
         match (self.state, self.shape) {
             (ParserState::BetweenDocuments, shape) => {
-                (self.has_document, self.expiry) = (true, Expiry::Unspecified);
-                (self.is_holding, self.held_bytes) = (shape == Shape::Batch, 0);
+                self.has_document = true;
+                self.expiry = Expiry::Unspecified;
+                self.is_holding = shape == Shape::Batch;
+                self.held_bytes = 0;
                 match shape {
                     Shape::Array => self.enter(b'[', ParserState::InArray)?,
                     Shape::Batch | Shape::Object => self.enter(b'{', ParserState::InObject)?,
@@ -245,7 +249,8 @@ impl<R: BufRead> JsonParser<R> {
                 if shape == Shape::Batch {
                     return self.batch_field(&name).map(|()| None);
                 }
-                let (span, key_bytes) = (self.scanner.value()?, name.len());
+                let span = self.scanner.value()?;
+                let key_bytes = name.len();
                 let mut parsed = span.parsed(span.parse().map(|value| RowFields {
                     key: Some(name),
                     value: Some(value),
@@ -254,13 +259,17 @@ impl<R: BufRead> JsonParser<R> {
                 parsed.bytes += key_bytes;
                 return Ok(Some(parsed));
             }
-            _ => (self.state, self.is_holding) = (ParserState::BetweenDocuments, false),
+            _ => {
+                self.state = ParserState::BetweenDocuments;
+                self.is_holding = false;
+            }
         }
         Ok(None)
     }
 
     fn enter(&mut self, bracket: u8, state: ParserState) -> Result<(), ParseError> {
-        (self.state, self.is_first) = (state, true);
+        self.state = state;
+        self.is_first = true;
         self.scanner.expect(bracket)
     }
 
@@ -331,7 +340,10 @@ impl<R: BufRead> Parser for JsonParser<R> {
                     self.held.push_back(parsed);
                     self.is_holding &= self.held.len() <= IMPORT_BATCH_ROWS && self.held_bytes <= IMPORT_BATCH_BYTES;
                 }
-                Err(parse_error) => (self.pending_error, self.is_holding) = (Some(parse_error), false),
+                Err(parse_error) => {
+                    self.pending_error = Some(parse_error);
+                    self.is_holding = false;
+                }
             }
         }
     }

@@ -97,7 +97,8 @@ pub(super) fn import(import: &Import, options: &CommonOptions) -> Result<(), Sta
     let warn = Box::new(move |text: &str| warn(quiet, text));
     let mut rows = format::open(input, import.format, import.skip, import.partial, warn).map_err(not_done)?;
     let mut next = Some(BatchGroup::read(&mut *rows));
-    let (mut expired, mut present) = (0, 0);
+    let mut expired = 0;
+    let mut present = 0;
     while let Some(group) = next.take() {
         let sent = threads::each(
             senders.iter_mut().zip(&group.batches),
@@ -164,7 +165,8 @@ impl Sender {
 
 /// Writes rows. If `sends_none` is true, the permanent ones get `ttl=none`.
 fn write_rows(nodes: &mut Nodes, rows: &[Row], if_absent: bool, sends_none: bool) -> Result<SkippedRows, StartError> {
-    let (mut items, mut skipped) = (Vec::new(), SkippedRows::default());
+    let mut items = Vec::new();
+    let mut skipped = SkippedRows::default();
     for row in rows {
         let Some(bytes) = &row.value else {
             if if_absent {

@@ -41,7 +41,8 @@ impl<R: BufRead> Rows for NdjsonRows<R> {
 
     fn next(&mut self) -> Result<Option<(Row, usize)>, StartError> {
         loop {
-            let (before, number) = (self.lines, self.lines + 1);
+            let before = self.lines;
+            let number = self.lines + 1;
             let bad = |why: &str| {
                 let hint = format!(
                     "only the lines before it are stored; -skip {before} resumes at this line, -skip {number} after it"
@@ -51,7 +52,8 @@ impl<R: BufRead> Rows for NdjsonRows<R> {
             if !ndjson::read(&mut self.input, &mut self.line).map_err(|error| bad(&error.to_string()))? {
                 return self.end().map(|()| None);
             }
-            let (parsed, is_skipped) = (ndjson::parse(&self.line), number <= self.skip);
+            let parsed = ndjson::parse(&self.line);
+            let is_skipped = number <= self.skip;
             if parsed.is_err() && ndjson::is_truncated(&self.line) {
                 return Err(self.truncated_error("within the next line"));
             }
@@ -59,7 +61,8 @@ impl<R: BufRead> Rows for NdjsonRows<R> {
             match parsed {
                 Ok(ExportLine::Blank) => {}
                 Ok(ExportLine::Row(row)) => {
-                    (self.rows, self.has_end_marker) = (self.rows + 1, false);
+                    self.rows = self.rows + 1;
+                    self.has_end_marker = false;
                     if !is_skipped {
                         return Ok(Some((row, self.line.len())));
                     }
@@ -73,7 +76,9 @@ impl<R: BufRead> Rows for NdjsonRows<R> {
                             "those are stored; -partial accepts a file that was changed",
                         ));
                     }
-                    (self.rows, self.unparsed, self.has_end_marker) = (0, 0, true);
+                    self.rows = 0;
+                    self.unparsed = 0;
+                    self.has_end_marker = true;
                 }
                 Err(_) if is_skipped => self.unparsed += 1,
                 Err(why) if self.rows == 0 && !self.has_end_marker => {

@@ -234,8 +234,10 @@ impl Holder {
         self.attempt.sequence += 1;
         self.attempt.retries = 0;
         self.is_in_flight = false;
-        (self.attempt_due, self.first_sent) = (None, None);
-        (self.last_error, self.refusal) = (None, None);
+        self.attempt_due = None;
+        self.first_sent = None;
+        self.last_error = None;
+        self.refusal = None;
     }
 
     fn on_reply(&mut self, now: Instant, attempt: Attempt, reply: Reply) {

@@ -104,7 +104,8 @@ pub(super) fn lock(lock: &Lock, options: CommonOptions) -> Result<u8, StartError
         for action in holder.step(boot_time(), event) {
             match action {
                 Action::Send(attempt) => {
-                    let (request, options) = (requests.build(attempt), options.clone());
+                    let request = requests.build(attempt);
+                    let options = options.clone();
                     let credentials = credentials.clone();
                     // Each attempt has its own thread and connection, so a node or a name lookup that hangs delays
                     // nothing else.
@@ -125,7 +126,8 @@ pub(super) fn lock(lock: &Lock, options: CommonOptions) -> Result<u8, StartError
                 Action::Order(order) => watchdog.iter().for_each(|it| it.order(order)),
                 Action::Warn(text) => warn(options.quiet, &text),
                 Action::ExplainWait(node) => {
-                    let (key, mut options) = (lock.name.clone(), options.clone());
+                    let key = lock.name.clone();
+                    let mut options = options.clone();
                     options.nodes.rotate_left(node);
                     pool.run(move |send| send(Input::Explanation(waiting::explain(&key, options))));
                 }

@@ -222,7 +222,8 @@ mod tests {
 
     #[test]
     fn processes_that_a_command_leaves_behind_are_ended_and_its_exit_code_is_kept() {
-        let (mut supervisor, exit) = (started(), Exit::Signal(2));
+        let mut supervisor = started();
+        let exit = Exit::Signal(2);
         let forwarded = supervisor.step(second(1), Event::Order(Order::Signal(2)));
         assert_eq!(forwarded, Some(Delivery::Forward(2)));
         let forwarded = supervisor.step(second(1), Event::Order(Order::KeyboardSignal(2)));

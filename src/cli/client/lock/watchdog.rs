@@ -139,7 +139,8 @@ fn supervise(channel: &Channel) -> io::Result<Ending> {
         Some(Input::Start(start)) if boot_time() < start.deadlines.terminate_at() => start,
         _ => return Ok(Ending::Terminated),
     };
-    let (group, mut supervisor) = (start.group, Supervisor::new(start.deadlines));
+    let group = start.group;
+    let mut supervisor = Supervisor::new(start.deadlines);
     // Starting a program can block, for example on a network file system, and the deadlines apply meanwhile.
     inbox.spawn(move |send| run_command(&start, send))?;
     let mut first = None;

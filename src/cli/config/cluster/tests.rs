@@ -202,7 +202,11 @@ fn unauthenticated_access_needs_an_explicit_flag() {
     };
     for case in 0..32 {
         let is = |bit: u32| case >> bit & 1 == 1;
-        let (open, token, secret, members, insecure) = (is(0), is(1), is(2), is(3), is(4));
+        let open = is(0);
+        let token = is(1);
+        let secret = is(2);
+        let members = is(3);
+        let insecure = is(4);
         let found = refused(open, token, secret, members, insecure);
         let expected = match (open, token, secret, members, insecure) {
             (_, _, _, _, true) => None,

@@ -136,7 +136,8 @@ fn examples_are_allowed_values() {
 
 #[test]
 fn the_blob_threshold_is_a_size_or_off() {
-    let (mut settings, row) = (Settings::defaults(), Setting::named("BLOB_THRESHOLD").unwrap());
+    let mut settings = Settings::defaults();
+    let row = Setting::named("BLOB_THRESHOLD").unwrap();
     for value in ["0", "127", "9MB", "on", ""] {
         assert!(settings.apply(row, value, Source::Environment).is_err(), "{value}");
     }

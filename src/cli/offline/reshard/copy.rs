@@ -64,7 +64,8 @@ impl Plan {
     /// Describes a new shard, which is created even if it stays empty. `below` is the path within OUT that contains its
     /// `shards/` directory.
     pub(super) fn new_shard(&self, shard: u16, below: PathBuf) -> NewShard {
-        let (dir, node) = (self.out.clone(), self.identity.node_uuid);
+        let dir = self.out.clone();
+        let node = self.identity.node_uuid;
         let owner = Owner { node, shard };
         NewShard {
             tree: ShardFiles { dir, below, owner },
@@ -89,7 +90,8 @@ pub(super) async fn copy(
 ) -> Result<Copied, FileError> {
     let incomplete = plan.out.join(INCOMPLETE);
     let scratch = [plan.out.join(data_scratch()), incomplete.join("hints")];
-    let (count, partitioner) = (plan.identity.shards, plan.identity.partitioner);
+    let count = plan.identity.shards;
+    let partitioner = plan.identity.partitioner;
     let mut data = OldShards::new(rt, count, partitioner, layout(), &scratch[0]).await?;
     let mut hint_logs = OldShards::new(rt, count, partitioner, layout(), &scratch[1]).await?;
     let metadata_files = metadata_files(rt, plan).await?;

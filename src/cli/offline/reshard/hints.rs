@@ -95,7 +95,8 @@ fn new_shard(plan: &Plan, shard: u16, logs: &[OldLog<'_>]) -> Result<NewShard, F
                 return Err(FileError::corrupt(&log.tree.dir.join(&log.tree.below), 0, why));
             }
             None if new.is_required || !slices.is_empty() => {
-                let (value, text) = (slices.to_bytes().into(), false);
+                let value = slices.to_bytes().into();
+                let text = false;
                 let state = OwnedState::Live { value, text };
                 let entry = OwnedEntry { version, state };
                 new.added_rows.push(OwnedRow { key: key.into(), entry });

@@ -188,7 +188,8 @@ fn is_damage(error: &FileError, dir: &Path) -> bool {
 
 /// Returns the lines that report the result and the operator's next step. `names` are the entries of DIR.
 fn summary(plan: &Plan, copied: &Copied, names: &[String]) -> Vec<String> {
-    let (dir, out) = (plan.dir.display(), plan.out.display());
+    let dir = plan.dir.display();
+    let out = plan.out.display();
     let mut lines = vec![format!(
         "{out} has {} instead of {}, with {} and {}",
         counted(plan.shards.into(), "shard"),

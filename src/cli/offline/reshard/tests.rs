@@ -62,7 +62,8 @@ async fn open_store(rt: &Rt, dir: &str, shard: u16) -> (Rc<Store>, Rc<Shared>) {
 }
 
 async fn open_hints(rt: &Rt, dir: &str, shard: u16) -> (Rc<HintLog>, Vec<Pending>) {
-    let (members, log) = (MEMBERS.map(str::to_owned), Rc::new(|_: &str| {}));
+    let members = MEMBERS.map(str::to_owned);
+    let log = Rc::new(|_: &str| {});
     let opened = HintLog::open(rt, Path::new(dir), shard, NODE_UUID, &members, log).await;
     opened.expect("the hint log opens")
 }
@@ -94,7 +95,8 @@ fn any_entry(rng: &mut Rng) -> OwnedEntry {
 async fn fill_store(rt: &Rt, (shard, shards): (u16, u16), writes: u64, rng: &mut Rng) {
     let (store, shared) = open_store(rt, "/dir", shard).await;
     for ticket in 0..writes {
-        let (key, entry) = (&key_of(shard, shards, rng)[..], any_entry(rng));
+        let key = &key_of(shard, shards, rng)[..];
+        let entry = any_entry(rng);
         let entry = entry.as_entry();
         let accepted = match rng.u8(..6) {
             0 => store.acceptor.promise(&store, key, entry.version, ticket),
@@ -113,7 +115,8 @@ async fn fill_hints(rt: &Rt, (shard, shards): (u16, u16), rng: &mut Rng) {
     let (log, _) = open_hints(rt, "/dir", shard).await;
     for member in [NodeId(0), NodeId(1)] {
         for _ in 0..rng.u8(2..20) {
-            let (key, entry) = (key_of(shard, shards, rng), any_entry(rng));
+            let key = key_of(shard, shards, rng);
+            let entry = any_entry(rng);
             log.add(member, &key, &entry.as_entry()).expect("there is room");
         }
         let delivered = log.batch(member, 1).await.expect("an intact log");
@@ -126,7 +129,8 @@ async fn fill_hints(rt: &Rt, (shard, shards): (u16, u16), rng: &mut Rng) {
 
 /// Creates the directory `/dir` of a stopped node, with up to `writes` writes in each shard.
 fn filled(seed: u64, shards: u16, writes: u64) -> World {
-    let (world, mut rng) = (World::new(seed), Rng::with_seed(seed));
+    let world = World::new(seed);
+    let mut rng = Rng::with_seed(seed);
     let disk = world.disk(1);
     let node = serde_json::json!({"format": 1, "node_uuid": "7", "shards": shards, "created_ms": 5});
     disk.write(Path::new("/dir/NODE"), &checksummed::encode(&node));
@@ -161,7 +165,8 @@ struct Contents {
 
 /// Opens a directory as a node does, and asserts that every key is in the shard of its hash.
 fn contents(world: &World, dir: &str, shards: u16) -> Contents {
-    let (rt, mut found) = (world.boot(1, 1).remove(0), Contents::default());
+    let rt = world.boot(1, 1).remove(0);
+    let mut found = Contents::default();
     world.run(&rt, async {
         for shard in 0..shards {
             let check_shard = |key: &[u8]| assert_eq!(Partitioner::UNGROUPED.hash(key).shard(shards), shard);
@@ -276,7 +281,8 @@ fn after_a_crash_or_a_failure_out_is_complete_or_has_no_identity() {
     let old = contents(&world, "/dir", 2);
     let world = world_with(&before, 0);
     reshard_intact(&world, 2, 3);
-    let (ops, mut rng) = (world.disk(1).ops(), Rng::with_seed(20));
+    let ops = world.disk(1).ops();
+    let mut rng = Rng::with_seed(20);
     let mut complete = 0;
     // Test each of the last operations, which commit the result, and a sample of the others.
     let sample: Vec<u64> = (0..30).map(|_| rng.u64(..ops)).collect();
@@ -288,7 +294,8 @@ fn after_a_crash_or_a_failure_out_is_complete_or_has_no_identity() {
             Some(fault) => world.disk(1).fail_at(op, fault),
         }
         let copied = reshard(&world, 2, 3).and_then(Result::ok);
-        let (mut dir, out) = (files(&world, "/dir"), files(&world, "/out"));
+        let mut dir = files(&world, "/dir");
+        let out = files(&world, "/out");
         let is_marked = dir.remove(Path::new("/dir/RESHARDED")).is_some();
         dir.remove(Path::new("/dir/RESHARDED.tmp"));
         assert!(dir == before, "op {op}");
@@ -365,7 +372,9 @@ fn metadata_files_are_kept_and_a_lost_epoch_file_is_rejected() {
     let disk = world.disk(1);
     let done = StreamProgress { is_done: true, ..StreamProgress::default() };
     let mut epoch = EpochFile::default();
-    (epoch.salt, epoch.to_clean, epoch.streamed) = (9, Slices::ALL, [(1, done)].into());
+    epoch.salt = 9;
+    epoch.to_clean = Slices::ALL;
+    epoch.streamed = [(1, done)].into();
     let rt = world.boot(1, 1).remove(0);
     world.run(&rt, epoch.write(&rt, Path::new("/dir"))).expect("there is room");
     world.crash(1);
@@ -398,9 +407,11 @@ fn new_tables_are_compressed_if_old_ones_are() {
             let (store, shared) = open_store(&rt, "/dir", 0).await;
             shared.compress_tables(compression);
             for ticket in 0..40 {
-                let (key, value) = (format!("long{ticket}"), "x".repeat(3000));
+                let key = format!("long{ticket}");
+                let value = "x".repeat(3000);
                 let entry = Metadata::default().wrap(Version::at_ms(1), State::text(&value));
-                let (key, entry) = (key.as_bytes(), entry.as_entry());
+                let key = key.as_bytes();
+                let entry = entry.as_entry();
                 store.write(&[Row { key, entry }], ticket).expect("there is room");
                 rt.sleep(Duration::from_millis(100)).await;
             }

@@ -150,7 +150,8 @@ fn the_backoff_doubles_up_to_a_limit_but_not_against_plain_writes() {
 
 #[test]
 fn a_failure_is_definite_only_if_no_row_can_have_been_stored() {
-    let (preparing, failed) = (Driver::preparing(put_if(Condition::Any)), CasResult::Failed("disk"));
+    let preparing = Driver::preparing(put_if(Condition::Any));
+    let failed = CasResult::Failed("disk");
     assert_eq!(preparing.finish(Failed("disk")), failed);
     assert_eq!(Driver::accepting().finish(Refused("disk")), failed);
     assert_eq!(Driver::accepting().finish(Failed("disk")), CasResult::Unknown);

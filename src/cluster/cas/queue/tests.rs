@@ -14,7 +14,8 @@ fn version(hlc: u64) -> Version {
 
 /// Returns a row that a round has first written with the timestamp `first`.
 fn row(value: &str, first: u64) -> OwnedEntry {
-    let (first, base) = (version(first), Version::ZERO);
+    let first = version(first);
+    let base = Version::ZERO;
     let meta = Metadata { lineage: Some(Lineage { first, base }), ..Metadata::default() };
     meta.wrap(first, State::text(value))
 }

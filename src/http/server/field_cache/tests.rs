@@ -43,7 +43,8 @@ fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
 
 /// Returns a request with these fields, in which a value or a byte is sometimes changed.
 fn request(rng: &mut Rng, fields: &[(&str, &[&str])]) -> Vec<u8> {
-    let (mut text, mut body) = (format!("{}\r\n", pick(rng, LINES)), "");
+    let mut text = format!("{}\r\n", pick(rng, LINES));
+    let mut body = "";
     for (name, values) in fields {
         let value = if rng.u8(..6) == 0 { pick(rng, values) } else { values[0] };
         text += &format!("{name}:{value}\r\n");
@@ -54,7 +55,8 @@ fn request(rng: &mut Rng, fields: &[(&str, &[&str])]) -> Vec<u8> {
         }
     }
     let mut bytes = format!("{text}\r\n{body}").into_bytes();
-    let (at, byte) = (rng.usize(..bytes.len()), pick(rng, b"\r\n\t\0\x0c\x7f\xff :#%a1"));
+    let at = rng.usize(..bytes.len());
+    let byte = pick(rng, b"\r\n\t\0\x0c\x7f\xff :#%a1");
     match rng.u8(..12) {
         0 => bytes[at] = byte,
         1 => bytes.insert(at, byte),
@@ -66,8 +68,10 @@ fn request(rng: &mut Rng, fields: &[(&str, &[&str])]) -> Vec<u8> {
 
 /// Gives `input`, cut in two at `cut`, to a parser with the cache and to one without. Returns the number of requests.
 fn compare(cache: &mut FieldCache, input: &[u8], cut: usize) -> u32 {
-    let (mut cached, mut full) = (Parser::new(4), Parser::new(4));
-    let (mut used, mut requests) = (0, 0);
+    let mut cached = Parser::new(4);
+    let mut full = Parser::new(4);
+    let mut used = 0;
+    let mut requests = 0;
     for end in [cut, input.len()] {
         loop {
             let next = full.next(&input[used..end], &|_| Some(8));
@@ -92,8 +96,10 @@ fn compare(cache: &mut FieldCache, input: &[u8], cut: usize) -> u32 {
 
 #[test]
 fn the_cache_gives_the_results_of_the_full_parser() {
-    let (mut rng, mut cache) = (Rng::with_seed(1), FieldCache::default());
-    let (mut requests, mut misses) = (0, 0);
+    let mut rng = Rng::with_seed(1);
+    let mut cache = FieldCache::default();
+    let mut requests = 0;
+    let mut misses = 0;
     for _ in 0..sized(150, 3000) {
         let mut fields: Vec<_> = (0..rng.u8(..6)).map(|_| pick(&mut rng, FIELDS)).collect();
         fields.insert(rng.usize(..=fields.len()), FIELDS[0]);
@@ -111,7 +117,8 @@ fn the_cache_gives_the_results_of_the_full_parser() {
 fn the_limits_of_a_head_also_hold_for_known_fields() {
     let mut cache = FieldCache::default();
     let head = |target: usize, value: usize| {
-        let (target, value) = ("/".repeat(target), "v".repeat(value));
+        let target = "/".repeat(target);
+        let value = "v".repeat(value);
         format!("GET {target} HTTP/1.1\r\nHost: h\r\nX:{value}\r\n\r\n")
     };
     let room = HEAD_BYTES_MAX - head(1, 0).len();

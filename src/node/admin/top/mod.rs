@@ -55,14 +55,16 @@ impl TopQueries {
         if self.pending.len() >= QUERIES_MAX {
             return Err(Failure::Busy);
         }
-        let (ticket, sum) = (self.pending.reserve(), self.sampler.report(core.shards.rt.now()));
+        let ticket = self.pending.reserve();
+        let sum = self.sampler.report(core.shards.rt.now());
         let mut query = Query { reply_to, sum, cores_left: 0, awaited: Vec::new() };
         for other in other_cores(core.shards) {
             query.cores_left += 1;
             core.shards.send_request(other, ReplyTo::Top(ticket), CoreRequest::Top);
         }
         if of_cluster && let Some(cluster) = &mut core.cluster {
-            let (peers, message) = (&mut cluster.members.peers, Message::Watch(WatchMessage::TopRequest));
+            let peers = &mut cluster.members.peers;
+            let message = Message::Watch(WatchMessage::TopRequest);
             for &node in std::rc::Rc::clone(&peers.member_table.others).iter() {
                 let name = peers.member_table.name(node).to_owned();
                 match peers.send(node, None, RequestKind::Top.tag(ticket), &message) {

@@ -78,7 +78,8 @@ impl Sampler {
         self.advance(now);
         let mut sum = Accesses::default();
         while self.gap < count {
-            let ((key, is_write), weight) = (access_at(self.gap), self.weight() as u64);
+            let (key, is_write) = access_at(self.gap);
+            let weight = self.weight() as u64;
             let (reads, writes) = if is_write { (0, weight) } else { (weight, 0) };
             if let Some(key) = key {
                 self.keys.add(key, Accesses { reads, writes });
@@ -126,8 +127,12 @@ impl Sampler {
         let periods = now.since(self.period_ends).as_secs() / PERIOD.as_secs() + 1;
         self.period_ends = self.period_ends + PERIOD * periods as u32;
         self.earlier.retain(|(ended, _)| self.period_ends.since(*ended) < WINDOW);
-        (self.keys, self.groups, self.clients) = (Sketch::new(), Sketch::new(), Sketch::new());
-        (self.gap, self.samples, self.total) = (0, 0, Accesses::default());
+        self.keys = Sketch::new();
+        self.groups = Sketch::new();
+        self.clients = Sketch::new();
+        self.gap = 0;
+        self.samples = 0;
+        self.total = Accesses::default();
     }
 
     fn current_period(&self) -> Top {
@@ -183,7 +188,8 @@ mod tests {
         assert!(!sampler.skip(second(35), 3));
         sampler.sample(second(35), CLIENT, 3, |at| (Some(b"k"), at == 0), |_| None);
         assert!(sampler.report(second(59)).total.reads > 40_000);
-        let (top, exact) = (sampler.report(second(60)), Accesses { reads: 2, writes: 1 });
+        let top = sampler.report(second(60));
+        let exact = Accesses { reads: 2, writes: 1 };
         assert_eq!([top.total, top.keys[0].accesses, top.clients[0].accesses], [exact; 3]);
         assert_eq!(top.seconds, 51);
         assert!(sampler.report(second(95)).keys.is_empty());

@@ -33,7 +33,8 @@ impl Sketch {
             Some(at) => &mut set[at],
             None => {
                 let lowest = set.iter_mut().min_by_key(|it| it.upper_bound).expect("a set is not empty");
-                (lowest.hash, lowest.accesses) = (hash, Accesses::default());
+                lowest.hash = hash;
+                lowest.accesses = Accesses::default();
                 item.clone_into(&mut lowest.item);
                 lowest
             }

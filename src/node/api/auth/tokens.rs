@@ -149,7 +149,8 @@ impl Tokens {
     ) -> Result<Option<&'t Scope>, BadToken> {
         let presented = authorization.and_then(presented_token).ok_or(BadToken::Missing)?;
         let digest = CtOutput::new(Sha256::digest(presented));
-        let (mut found, mut scope) = (None, None);
+        let mut found = None;
+        let mut scope = None;
         for grant in &self.0 {
             if grant.digest == digest {
                 found = found.max(Some(grant.right));

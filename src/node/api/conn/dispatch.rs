@@ -70,7 +70,8 @@ impl Responder {
 
     /// Answers a request that needs neither stored data nor another core.
     fn answer_at_once(&mut self, context: &mut Context<'_>, options: ResponseOptions, op: &Op<'_>) {
-        let (encoder, frame) = (context.encoder, options.frame);
+        let encoder = context.encoder;
+        let frame = options.frame;
         if matches!(op, Op::Ready) {
             let view = context.coordinator.with_admin(|_, core| core.view());
             let reasons = not_ready_reasons(view.as_ref(), context.stopping);
@@ -193,7 +194,8 @@ fn write_batch(
     items: &[BatchItem<'_>],
     level: ConsistencyLevel,
 ) -> Result<State, ApiError> {
-    let (coordinator, now) = (&mut *context.coordinator, context.now);
+    let coordinator = &mut *context.coordinator;
+    let now = context.now;
     let needed = coordinator.admission().write_quorum(level)?;
     for (at, item) in items.iter().enumerate() {
         check_expiry(item.expiry, context.encoder.now_ms)
@@ -242,8 +244,10 @@ fn start_admin(coordinator: &mut Coordinator, request_id: RequestId, op: Op<'_>)
 
 /// Starts the write of one key.
 fn write(context: &mut Context<'_>, request_id: RequestId, request: &mut KeyWrite<'_>) -> Result<State, ApiError> {
-    let (coordinator, encoder) = (&mut *context.coordinator, context.encoder);
-    let (admission, options) = (coordinator.admission(), &mut request.options);
+    let coordinator = &mut *context.coordinator;
+    let encoder = context.encoder;
+    let admission = coordinator.admission();
+    let options = &mut request.options;
     check_expiry(options.expiry, encoder.now_ms).map_err(ApiError::BadParameter)?;
     if options.idempotency_key.is_some() && options.condition.is_none() && admission.can_deduplicate(options.level) {
         options.condition = Some(Condition::Any);
@@ -256,7 +260,9 @@ fn write(context: &mut Context<'_>, request_id: RequestId, request: &mut KeyWrit
     }
     let needed = admission.write_quorum(options.level)?;
     let written = count_write(&encoder.counters, &request.content);
-    let (key, version, state) = (&request.key[..], Version::ZERO, request.content.state());
+    let key = &request.key[..];
+    let version = Version::ZERO;
+    let state = request.content.state();
     // Only a value with an expiry is copied, in order to put the row metadata in front of it.
     let expiring = options.expiry.map(|_| options.entry(state, request.effect, encoder.now_ms));
     let entry = expiring.as_ref().map_or(Entry { version, state }, OwnedEntry::as_entry);
@@ -274,8 +280,10 @@ fn propose(
     request: &mut KeyWrite<'_>,
     condition: Condition,
 ) -> Result<State, ApiError> {
-    let (coordinator, encoder) = (&mut *context.coordinator, context.encoder);
-    let (key, options) = (&request.key[..], &mut request.options);
+    let coordinator = &mut *context.coordinator;
+    let encoder = context.encoder;
+    let key = &request.key[..];
+    let options = &mut request.options;
     let mut proposal = Proposal {
         condition,
         if_present: options.if_present,

@@ -289,7 +289,8 @@ impl Conn {
     /// Parses and starts the requests at the beginning of `input`, and returns the number of bytes consumed.
     fn consume(&mut self, context: &mut Context<'_>, input: &[u8]) -> usize {
         let mut used = 0;
-        let (policy, checks_host) = (context.policy, self.checks_host);
+        let policy = context.policy;
+        let checks_host = self.checks_host;
         let body_bytes_max = context.coordinator.shards.memory.body_bytes_max();
         loop {
             self.stalled = self.must_stall(context, &input[used..]);
@@ -328,7 +329,8 @@ impl Conn {
                     options.frame.cors = policy.cors_fields(request.origin);
                     let mut caller = request::Caller::default();
                     let mut decoded = request::decode(request, policy, checks_host, &mut caller);
-                    let (responder, received) = (&mut self.responder, (request, &caller));
+                    let responder = &mut self.responder;
+                    let received = (request, &caller);
                     match &mut decoded {
                         Ok(Op::Peer) => {
                             let fields = request.fields.to_vec();

@@ -443,7 +443,8 @@ mod tests {
         pipeline.push(slot(State::Write(Instant(0), None)));
         let held = pipeline.next_seq();
         let key = Cow::Owned(b"k".to_vec());
-        let (level, after) = (ConsistencyLevel::Default, Version::ZERO);
+        let level = ConsistencyLevel::Default;
+        let after = Version::ZERO;
         pipeline.push(slot(State::Held(Op::Get { key, level, after, tags: None })));
         assert!(pipeline.is_held() && pipeline.take_startable(|_| false).is_none());
         assert!(pipeline.fill(write, Outcome::Found(None)));

@@ -248,7 +248,8 @@ impl Responder {
                 self.has_more = true;
                 return ConnAction::Keep;
             }
-            let (mut progress, from) = (StreamProgress::Done, context.out.len());
+            let mut progress = StreamProgress::Done;
+            let from = context.out.len();
             match &mut slot.state {
                 State::Finished(outcome) => context.encoder.encode_outcome(context.out, options, outcome),
                 State::Encoded(bytes) => context.out.extend_from_slice(bytes),

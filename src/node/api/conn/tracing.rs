@@ -37,7 +37,8 @@ impl Responder {
                 None
             }
         };
-        let (trace, from) = (options.trace, context.out.len());
+        let trace = options.trace;
+        let from = context.out.len();
         self.start(context, options, op);
         match untraced_key {
             Some(_) if self.pipeline.is_empty() => {}
@@ -72,7 +73,8 @@ impl Responder {
             Some(received) => (self.arrival(received, options.is_read), received.1.name),
             None => (Arrival { client: self.client, ..Arrival::default() }, ""),
         };
-        let (id, from) = (self.begin_trace(context, arrival, name, b""), context.out.len());
+        let id = self.begin_trace(context, arrival, name, b"");
+        let from = context.out.len();
         context.monitor.note_refusal(id, context.now, error);
         options.trace = Some(id);
         self.refuse(context, options, error);
@@ -90,7 +92,8 @@ impl Responder {
 
     #[inline]
     fn trace_op(&mut self, context: &mut Context<'_>, received: Received<'_>, is_read: bool, op: &Op<'_>) -> TraceId {
-        let (subject, arrival) = (Subject::of(op), self.arrival(received, is_read));
+        let subject = Subject::of(op);
+        let arrival = self.arrival(received, is_read);
         if subject.accesses() > 0 {
             self.count(context, received.1, op, subject.accesses());
         }

@@ -55,7 +55,9 @@ impl BackupResponse {
         let Some(report) = self.report.take() else {
             return StreamProgress::Waiting;
         };
-        let (out, date, frame) = (&mut *context.out, &context.encoder.date, options.frame);
+        let out = &mut *context.out;
+        let date = &context.encoder.date;
+        let frame = options.frame;
         let (kind, body) = match *report {
             Ok(BackupReply::Chunk(piece, rest)) => {
                 let start = || frame.start(out, date, Status::Ok, ContentType::Bytes, &[]);

@@ -44,7 +44,9 @@ pub(in crate::node::api) fn write_json(out: &mut Vec<u8>, status: &NodeStatus) {
         let io_uring = u8::from(backend == Backend::IoUring);
         out.extend_from_slice(format!("\"io_uring\":{io_uring},").as_bytes());
     }
-    let (cores, shards, uptime) = (status.cores, status.shards, status.uptime.as_secs());
+    let cores = status.cores;
+    let shards = status.shards;
+    let uptime = status.uptime.as_secs();
     out.extend_from_slice(format!("\"cores\":{cores},\"shards\":{shards},\"uptime_seconds\":{uptime}}}\n").as_bytes());
 }
 

@@ -49,7 +49,8 @@ impl MultiGet {
             Outcome::Failed(failure) => failure.into(),
             _ => ApiError::TooManyValueBytes,
         };
-        (self.found, self.bytes) = (Err(error), 0);
+        self.found = Err(error);
+        self.bytes = 0;
         self.unread.clear();
     }
 
@@ -59,7 +60,9 @@ impl MultiGet {
             Ok(found) => found,
             Err(error) => return encoder.error(out, options, error),
         };
-        let (writer, mut body, mut rows) = (self.format.writer(), Vec::new(), 0);
+        let writer = self.format.writer();
+        let mut body = Vec::new();
+        let mut rows = 0;
         for (key, entry) in self.keys.iter().zip(found) {
             if let Some(entry) = entry.as_ref().map(OwnedEntry::as_entry)
                 && entry.is_live(encoder.now_ms)

@@ -70,7 +70,8 @@ fn operation(template: &Value, route: &Route, path: &str, (verb, method): (&str,
         let titles = [format!("{request} {name}"), format!("{path} {name}"), (*name).to_owned()];
         let found = titles.iter().find_map(|title| template["query"].get(title));
         let mut parameter = found.cloned().unwrap_or_default();
-        (parameter["name"], parameter["in"]) = (json!(name), json!("query"));
+        parameter["name"] = json!(name);
+        parameter["in"] = json!("query");
         parameter
     });
     let others = operation["parameters"].as_array().cloned();
@@ -106,7 +107,8 @@ mod tests {
 
     #[test]
     fn every_operation_and_parameter_is_described_and_none_is_unused() {
-        let (all, mut count) = (describe(), 0);
+        let all = describe();
+        let mut count = 0;
         for (path, methods) in all["paths"].as_object().unwrap() {
             for (method, operation) in methods.as_object().unwrap() {
                 count += 1;

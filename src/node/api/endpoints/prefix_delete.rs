@@ -113,14 +113,17 @@ impl PrefixDeletion {
         }
         match progress {
             Ok(StreamProgress::Done) => {
-                let (deleted, more) = (self.deleted, self.next.is_some());
+                let deleted = self.deleted;
+                let more = self.next.is_some();
                 let body = format!("{{\"deleted\":{deleted},\"more\":{more}}}\n");
-                let (date, next) = (&context.encoder.date, self.next.as_deref().map(|key| (key, false)));
+                let date = &context.encoder.date;
+                let next = self.next.as_deref().map(|key| (key, false));
                 put_unchunked(context.out, date, (options, ContentType::Json), body.as_bytes(), next);
             }
             Ok(progress) => return progress,
             Err(cause) => {
-                let (deleted, cause) = (self.deleted, Box::new(cause));
+                let deleted = self.deleted;
+                let cause = Box::new(cause);
                 if *cause != ApiError::Store(Failure::NoLocalReplica) {
                     context.encoder.counters.count(Metric::WritesFailed);
                 }

@@ -75,7 +75,8 @@ impl ScanResponse {
         options: ResponseOptions,
         bytes_max: usize,
     ) -> StreamProgress {
-        let (out, date) = (&mut *context.out, &context.encoder.date);
+        let out = &mut *context.out;
+        let date = &context.encoder.date;
         let (scans, mut core) = context.coordinator.scans();
         let progress = loop {
             match scans.next_chunk(&mut core, self.ticket) {
@@ -134,7 +135,8 @@ pub(super) fn put_unchunked(
     let Some((key, reverse)) = next else {
         return options.frame.answer(out, date, Status::Ok, kind, &[], body);
     };
-    let (mut encoded, cursor) = (String::new(), scan_cursor::encode(key, reverse));
+    let mut encoded = String::new();
+    let cursor = scan_cursor::encode(key, reverse);
     put_query_value(&mut encoded, key);
     let extra = [("X-Kv-Next", encoded.as_bytes()), ("X-KV-Cursor", cursor.as_bytes())];
     options.frame.answer(out, date, Status::Ok, kind, &extra, body);

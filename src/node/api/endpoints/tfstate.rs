@@ -93,7 +93,9 @@ impl StateChange {
                 Decision::NotLocked => return Err(ApiError::NotLocked),
                 Decision::Locked => {
                     let holder = read[0].value.as_deref().unwrap_or_default();
-                    let (frame, date, kind) = (options.frame, &encoder.date, ContentType::Json);
+                    let frame = options.frame;
+                    let date = &encoder.date;
+                    let kind = ContentType::Json;
                     encoder.counters.count(Metric::BadRequests);
                     frame.answer(context.out, date, Status::Locked, kind, &[], holder);
                     return Ok(StreamProgress::Done);
@@ -134,7 +136,8 @@ fn item<'a>(key: &'a str, content: Option<&'a Content<'_>>) -> TransactionItem<'
 }
 
 fn decide<'a>(request: &'a StateRequest, lock: &ItemResult) -> Decision<'a> {
-    let (is_held, has_id) = (lock.value.is_some(), request.id.is_some());
+    let is_held = lock.value.is_some();
+    let has_id = request.id.is_some();
     let is_holder = has_id && lock.value.as_deref().and_then(lock_id) == request.id;
     let unchanged_lock = |content| {
         let mut item = item(&request.lock_key, content);

@@ -30,7 +30,8 @@ impl PendingTransaction {
         request_id: RequestId,
         request: TransactionRequest<'_>,
     ) -> Result<PendingTransaction, ApiError> {
-        let (coordinator, now_ms) = (&mut *context.coordinator, context.encoder.now_ms);
+        let coordinator = &mut *context.coordinator;
+        let now_ms = context.encoder.now_ms;
         for (at, item) in request.items.iter().enumerate() {
             check_expiry(item.options.expiry, now_ms).map_err(|rule| BodyError::new(format!("items[{at}]: {rule}")))?;
         }
@@ -55,7 +56,8 @@ impl PendingTransaction {
         context: &mut Context<'_>,
         options: ResponseOptions,
     ) -> StreamProgress {
-        let (encoder, out) = (context.encoder, &mut *context.out);
+        let encoder = context.encoder;
+        let out = &mut *context.out;
         match &self.outcome {
             None => return StreamProgress::Waiting,
             Some(Outcome::Transaction(Ok(results))) => encoder.transaction(out, options, &self.keys, results),

@@ -70,7 +70,8 @@ impl WatchResponse {
         let coordinator = &context.coordinator;
         coordinator.replicas().check_zone_has(&request.keys.prefix, needed)?;
         let (watches, mut core) = context.coordinator.watches();
-        let (keys, after) = (request.keys.clone(), request.after.take());
+        let keys = request.keys.clone();
+        let after = request.after.take();
         let tenant = tenant_of(request.authorization.as_deref());
         let id = watches.start(&mut core, request_id.token, tenant, keys, after, deadline);
         Ok(WatchResponse {
@@ -154,7 +155,8 @@ impl WatchResponse {
             context.encoder.error(context.out, options, error);
             return StreamProgress::Done;
         }
-        let (problem, mut text) = (error.problem(), Vec::new());
+        let problem = error.problem();
+        let mut text = Vec::new();
         let line = serde_json::json!({"error": problem.code, "message": problem.text});
         self.put(&mut text, |out| out.extend(format!("{line}\n").bytes()));
         let stream = self.ensure_started(context, options);
@@ -228,7 +230,8 @@ impl WatchResponse {
         poll: LongPoll,
         client_closed: bool,
     ) -> Result<StreamProgress, ApiError> {
-        let (encoder, known) = (context.encoder, options.if_none_match);
+        let encoder = context.encoder;
+        let known = options.if_none_match;
         let is_over = client_closed || context.stopping || self.deadline <= Some(context.now);
         loop {
             self.reading = match (self.reading, self.outcome.take()) {
@@ -259,7 +262,8 @@ impl WatchResponse {
                     (needed, poll.after)
                 }
             };
-            let (key, required) = (&self.request.keys.prefix, ReadOptions { needed, after });
+            let key = &self.request.keys.prefix;
+            let required = ReadOptions { needed, after };
             let found = context.coordinator.get(key, required, self.request_id, |entry| entry.map(|it| it.to_owned()));
             self.outcome = found.map(|found| found.map_or_else(Outcome::Failed, Outcome::Found));
         }

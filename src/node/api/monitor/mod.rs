@@ -118,8 +118,11 @@ impl Monitor {
         }
         let id = self.unused.pop().unwrap_or_else(|| self.add_trace());
         let trace = &mut self.traces[id.index()];
-        (trace.arrival, trace.started, trace.is_timed) = (arrival, now, true);
-        (trace.status, trace.response_bytes) = (None, 0);
+        trace.arrival = arrival;
+        trace.started = now;
+        trace.is_timed = true;
+        trace.status = None;
+        trace.response_bytes = 0;
         trace.name.clear();
         if !name.is_empty() {
             trace.name.push_str(name);
@@ -267,7 +270,8 @@ impl Monitor {
             has_summaries |= kind.summary_at.is_some();
         }
         if self.unused.len() == self.traces.len() && self.traces.len() > TRACES_KEPT {
-            (self.traces, self.unused) = (Vec::new(), Vec::new());
+            self.traces = Vec::new();
+            self.unused = Vec::new();
         }
         let has_work = has_summaries || self.traces.iter().any(|it| it.is_timed);
         self.wake_at = self.interval.filter(|_| has_work).map(|interval| now + interval);

@@ -31,7 +31,8 @@ impl RequestLog {
 
     /// Appends the line of a request that has ended.
     pub(super) fn append(&mut self, trace: &Trace, (now, wall_ms): (Instant, u64), is_complete: bool) {
-        let (out, client) = (&mut self.chunk, trace.arrival.client);
+        let out = &mut self.chunk;
+        let client = trace.arrival.client;
         if self.time.0 != Some(wall_ms) {
             self.time = (Some(wall_ms), format!("{{\"time\":\"{:.3}\"", timestamp(wall_ms)));
         }
@@ -70,7 +71,8 @@ impl RequestLog {
 
 /// Encodes the fields that are known when a request starts. `op` is `None` if it could not be decoded.
 pub(super) fn put_fields(trace: &mut Trace, op: Option<&Op<'_>>) {
-    let (out, arrival) = (&mut trace.fields, &trace.arrival);
+    let out = &mut trace.fields;
+    let arrival = &trace.arrival;
     match &*trace.name {
         "" => out.extend_from_slice(b",\"name\":null"),
         name => put_text(out, b",\"name\":", name.as_bytes()),

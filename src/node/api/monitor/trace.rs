@@ -100,7 +100,8 @@ impl Trace {
     }
 
     pub(super) fn note_waits(&mut self, now: Instant, waits: &Waits) {
-        let (age, is_transaction) = (now.since(self.started), self.details().is_transaction);
+        let age = now.since(self.started);
+        let is_transaction = self.details().is_transaction;
         // A transaction also waits for keys that it does not name, such as that of its record.
         let key = (!self.key.is_empty() && !is_transaction).then(|| KeyHash::of(&self.key).fingerprint());
         if is_transaction && waits.holds_commits {
@@ -134,7 +135,8 @@ impl Trace {
 
     /// Returns the line of a slow request. Its waits were sampled once per `interval`.
     pub(super) fn slow_line(&self, now: Instant, interval: Duration) -> String {
-        let (took, details) = (now.since(self.started), self.details.as_deref());
+        let took = now.since(self.started);
+        let details = self.details.as_deref();
         let cause = match details.and_then(|it| it.longest_wait.as_ref()) {
             Some(wait) if (wait.age + interval) * STEPS_MAX >= took => wait.cause.to_string(),
             _ if details.is_some_and(|it| it.met_contention) => Cause::ContendedKey.to_string(),
@@ -142,7 +144,9 @@ impl Trace {
             Some(wait) => format!("many short steps, the longest for {}", wait.cause),
             None => "this node's CPU or disk".to_owned(),
         };
-        let (request, took, result) = (self.describe(), show_duration(took), self.result());
+        let request = self.describe();
+        let took = show_duration(took);
+        let result = self.result();
         format!("slow request: {request}: {result} after {took}, waited for {cause}")
     }
 
@@ -188,8 +192,11 @@ mod tests {
     #[test]
     fn a_transaction_waits_for_intents_and_backups() {
         for (holds_commits, cause) in [(false, "a contended key"), (true, "a backup")] {
-            let (mut waits, mut trace, now) = (Waits::default(), Trace::default(), Instant(9));
-            (waits.has_blocked, waits.holds_commits) = (true, holds_commits);
+            let mut waits = Waits::default();
+            let mut trace = Trace::default();
+            let now = Instant(9);
+            waits.has_blocked = true;
+            waits.holds_commits = holds_commits;
             trace.details().is_transaction = true;
             trace.note_waits(now, &waits);
             assert!(trace.slow_line(now, Duration::ZERO).ends_with(cause));
@@ -203,7 +210,8 @@ mod tests {
             ("k", 5, "a contended key"),
             ("other", 5, "many short steps, the longest for the disk"),
         ] {
-            let (mut waits, now) = (Waits::default(), Instant(1_000_000_000));
+            let mut waits = Waits::default();
+            let now = Instant(1_000_000_000);
             waits.oldest_log_write = Some(Duration::from_millis(disk_ms));
             waits.proposals.insert(KeyHash::of(proposed.as_bytes()).fingerprint());
             let mut trace = Trace { key: b"k".to_vec(), ..Trace::default() };

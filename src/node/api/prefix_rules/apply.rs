@@ -15,7 +15,8 @@ impl PrefixRules {
     #[inline(never)]
     pub(in crate::node::api) fn apply(&self, op: &mut Op<'_>, node: DefaultLevels) {
         let choice = |default| LevelChoice { default, may_lower: true, has_zone: node.has_zone };
-        let (read, write) = (choice(node.read), choice(node.write));
+        let read = choice(node.read);
+        let write = choice(node.write);
         match op {
             Op::Get { key, level, .. } => read.fill(level, [self.of_key(key)]),
             Op::MultiGet { keys, level, .. } => read.fill(level, keys.iter().map(|key| self.of_key(key))),
@@ -107,7 +108,8 @@ impl LevelChoice {
         if *level != ConsistencyLevel::Default {
             return;
         }
-        let (mut strictest, mut may_lower) = (ConsistencyLevel::Default, self.may_lower);
+        let mut strictest = ConsistencyLevel::Default;
+        let mut may_lower = self.may_lower;
         for rule in rules {
             may_lower &= rule.level != ConsistencyLevel::Default;
             strictest = stricter(strictest, rule.level);

@@ -53,7 +53,8 @@ impl PrefixRules {
         }
         let mut bytes = Vec::new();
         for (start, rule) in &self.intervals {
-            let (ttl_ms, level) = (rule.ttl.unwrap_or_default().as_millis(), rule.level.name().unwrap_or_default());
+            let ttl_ms = rule.ttl.unwrap_or_default().as_millis();
+            let level = rule.level.name().unwrap_or_default();
             bytes.extend(format!("{ttl_ms} {level} {} ", start.len()).bytes());
             bytes.extend(start);
         }

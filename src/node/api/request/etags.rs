@@ -106,7 +106,8 @@ pub(in crate::node::api) fn unconditional_range(request: &Request<'_>) -> Option
 
 /// Returns the range of a read with the version in its `If-Range`. A date or a weak tag never matches.
 fn conditional_range(request: &Request<'_>) -> Option<(ByteRange, Version)> {
-    let (range, mut tags) = (requested_range(request)?, elements(request.fields, IF_RANGE));
+    let range = requested_range(request)?;
+    let mut tags = elements(request.fields, IF_RANGE);
     match (tags.next(), tags.next()) {
         (Some(Element::Ours(version)), None) => Some((range, version)),
         _ => None,
@@ -125,7 +126,8 @@ pub(crate) struct TagLists {
 impl TagLists {
     /// Returns `None` unless a header names several versions, or `If-Range` names one.
     pub(super) fn of(request: &Request<'_>) -> Option<Box<TagLists>> {
-        let (fields, if_range) = (request.fields, conditional_range(request));
+        let fields = request.fields;
+        let if_range = conditional_range(request);
         let versions = |name| elements(fields, name).filter_map(move |it| it.version(name));
         let has_several = |name| versions(name).nth(1).is_some();
         (has_several(IF_MATCH) || has_several(IF_NONE_MATCH) || if_range.is_some()).then(|| {

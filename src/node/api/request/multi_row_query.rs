@@ -33,7 +33,9 @@ pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
         to = Some(to.into_iter().fold(upper_bound, Ord::min));
     }
     let rows_max = limit.as_deref().map(parse_limit).transpose()?;
-    let (keys, count, reverse) = (parse_switch(keys)?, parse_switch(count)?, parse_switch(reverse)?);
+    let keys = parse_switch(keys)?;
+    let count = parse_switch(count)?;
+    let reverse = parse_switch(reverse)?;
     if let Some(cursor) = present(cursor) {
         let next = Cow::Owned(scan_cursor::decode(&cursor, reverse)?);
         if reverse {

@@ -247,7 +247,8 @@ const RIGHTS: &[(&str, &str, Option<Right>)] = &[
 
 #[test]
 fn every_method_of_every_route_is_listed_with_its_right() {
-    let (mut listed, mut routed) = (Vec::new(), Vec::new());
+    let mut listed = Vec::new();
+    let mut routed = Vec::new();
     for (methods, path, _) in RIGHTS {
         listed.extend(methods.split(' ').map(|method| (*path, method)));
     }

@@ -185,7 +185,8 @@ impl Encoder {
         };
         // Without `Vary`, a cache could serve one format to a client that wants the other.
         let extra: [(&str, &[u8]); 1] = [("Vary", b"Accept")];
-        let (frame, date) = (options.frame, &self.date);
+        let frame = options.frame;
+        let date = &self.date;
         frame.answer(out, date, Status::Ok, kind, &extra, &body);
     }
 
@@ -243,7 +244,8 @@ impl Encoder {
         // later one.
         let tombstone_version = entry.map(|entry| entry.version).filter(|it| *it > Version::ZERO).map(format_version);
         let extra = tombstone_version.as_ref().map(|text| (VERSION_FIELD, &text[..]));
-        let (frame, extra) = (options.frame, extra.as_slice());
+        let frame = options.frame;
+        let extra = extra.as_slice();
         frame.answer(out, &self.date, Status::NotFound, kind, extra, body);
     }
 
@@ -253,15 +255,18 @@ impl Encoder {
     }
 
     fn verdict(&self, out: &mut Vec<u8>, options: ResponseOptions, written: WriteKind, verdict: &Verdict) {
-        let (version, ends_ms) = (verdict.version, verdict.ends_ms);
+        let version = verdict.version;
+        let ends_ms = verdict.ends_ms;
         match verdict.result {
             Ok(Output::None) => self.written(out, options, confirmation(written), Some(version)),
             Ok(Output::Integer(number)) => {
-                let (version, body) = (format_version(version), number.to_string());
+                let version = format_version(version);
+                let body = number.to_string();
                 let ttl = ends_ms.map(|ms| self.seconds_until(ms)).unwrap_or_default();
                 let extra = [(VERSION_FIELD, &version[..]), (TTL_FIELD, ttl.as_bytes())];
                 let extra = &extra[..1 + usize::from(ends_ms.is_some())];
-                let (frame, kind) = (options.frame, ContentType::Text);
+                let frame = options.frame;
+                let kind = ContentType::Text;
                 frame.answer(out, &self.date, Status::Ok, kind, extra, body.as_bytes());
             }
             Err(why) => self.error(out, options, &ApiError::Rejected { why, version, ends_ms }),
@@ -313,7 +318,8 @@ impl Encoder {
             self.counters.count(Metric::RejectedOverload);
             extra.push(("Retry-After", b"1"));
         }
-        let (frame, date) = (options.frame, &self.date);
+        let frame = options.frame;
+        let date = &self.date;
         if !options.json {
             frame.error(out, date, problem.status, &extra, &problem.text);
             return;
@@ -368,7 +374,8 @@ impl Encoder {
             _ => Status::Ok,
         };
         self.count(code);
-        let (frame, date) = (options.frame, &self.date);
+        let frame = options.frame;
+        let date = &self.date;
         frame.answer(out, date, code, ContentType::Json, &[], &body);
     }
 
@@ -382,12 +389,14 @@ impl Encoder {
         let reasons: Vec<String> = reasons.iter().map(|why| format!("\"{why}\"")).collect();
         let body = format!("{{\"status\":\"{status}\",\"reasons\":[{}]}}\n", reasons.join(","));
         self.count(code);
-        let (frame, date) = (options.frame, &self.date);
+        let frame = options.frame;
+        let date = &self.date;
         frame.answer(out, date, code, ContentType::Json, &[], body.as_bytes());
     }
 
     pub(crate) fn openapi(&self, out: &mut Vec<u8>, options: ResponseOptions) {
-        let (frame, body) = (options.frame, openapi::DESCRIPTION.as_bytes());
+        let frame = options.frame;
+        let body = openapi::DESCRIPTION.as_bytes();
         frame.answer(out, &self.date, Status::Ok, ContentType::Json, &[], body);
     }
 
@@ -404,7 +413,8 @@ impl Encoder {
         ];
         let is_listed = options.frame.cors.is_some_and(access_policy::allows_reading);
         let included = if is_listed { &extra[..] } else { &extra[..1] };
-        let (frame, date) = (options.frame, &self.date);
+        let frame = options.frame;
+        let date = &self.date;
         frame.answer(out, date, Status::NoContent, ContentType::Text, included, b"");
     }
 
@@ -417,7 +427,9 @@ impl Encoder {
             body.push_str(routes::ENDPOINTS);
             body.push('\n');
         }
-        let (frame, date, body) = (options.frame, &self.date, body.as_bytes());
+        let frame = options.frame;
+        let date = &self.date;
+        let body = body.as_bytes();
         frame.answer(out, date, Status::Ok, ContentType::Text, &[ui::ROOT_REFRESH], body);
     }
 

@@ -362,7 +362,9 @@ const LOCAL_CONDITION: &str = "a conditional write needs a majority of the repli
 /// Returns the status, code and message for a partly written batch. They are based on the failure of the first item
 /// that failed.
 fn describe_partial_batch(partly: &PartialBatch) -> (Status, &'static str, Cow<'static, str>) {
-    let (failed, items, failure) = (partly.failed.len(), partly.items, partly.failure);
+    let failed = partly.failed.len();
+    let items = partly.items;
+    let failure = partly.failure;
     let (status, code, text) = describe_failure(failure);
     let text = format!("{failed} of {items} items failed (the others are stored): {text}");
     (status, code, text.into())

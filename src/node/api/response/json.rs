@@ -122,7 +122,8 @@ fn put_escaped(out: &mut Vec<u8>, text: &[u8]) {
         // each.
         let run;
         (run, rest) = rest[at..].split_at(LOOKUP_RUN_BYTES.min(rest.len() - at));
-        let (mut encoded, mut len) = ([0; 6 * LOOKUP_RUN_BYTES + 8], 0);
+        let mut encoded = [0; 6 * LOOKUP_RUN_BYTES + 8];
+        let mut len = 0;
         for &byte in run {
             let encoding = ENCODINGS[usize::from(byte)];
             encoded[len..len + 8].copy_from_slice(&encoding);

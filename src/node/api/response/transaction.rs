@@ -30,7 +30,8 @@ impl Encoder {
             body.push(b'}');
         }
         body.extend_from_slice(b"]}\n");
-        let (frame, date) = (options.frame, &self.date);
+        let frame = options.frame;
+        let date = &self.date;
         frame.answer(out, date, Status::Ok, ContentType::Json, &[], &body);
     }
 }

@@ -32,10 +32,13 @@ impl Cas {
         cas: &CasRequest,
         from: usize,
     ) -> Option<RemoteProposer> {
-        let (members, now) = (&core.cluster.as_ref()?.members, core.now());
-        let (peers, me) = (&members.peers, members.config.me);
+        let members = &core.cluster.as_ref()?.members;
+        let now = core.now();
+        let peers = &members.peers;
+        let me = members.config.me;
         let nodes = members.placement.replicas(core.shards.partitioner().hash(&cas.key).slice());
-        let (order, successors) = (ReplicaOrder::of(nodes), &mut self.successors);
+        let order = ReplicaOrder::of(nodes);
+        let successors = &mut self.successors;
         if let Some(sender) = cas.forwarded_by {
             // A successor that forwards a request to this node no longer regards itself as the proposer.
             successors.remove(order, sender);

@@ -158,8 +158,11 @@ impl Cas {
         round: &mut Round,
         mut event: Event<Failure>,
     ) -> Option<ReplicaRequest> {
-        let (reply_to, key, hash) = (round.address(), &round.key[..], round.hash);
-        let (shard, is_standalone) = (hash.shard(core.shards.owners.shards()), core.cluster.is_none());
+        let reply_to = round.address();
+        let key = &round.key[..];
+        let hash = round.hash;
+        let shard = hash.shard(core.shards.owners.shards());
+        let is_standalone = core.cluster.is_none();
         let now = Now { instant: core.now(), wall_ms: core.shards.now_ms(), epoch: core.replicas().epoch() };
         loop {
             let shards = &mut *core.shards;
@@ -196,7 +199,8 @@ impl Cas {
                     return None;
                 }
                 Action::Accept { row, needed } => {
-                    let (ballot, entry) = (row.version, row.as_entry());
+                    let ballot = row.version;
+                    let entry = row.as_entry();
                     let rows = vec![OwnedRow::of(&Row { key, entry })];
                     let needed = Required::Global(core.replicas().at_least_majority(needed));
                     let partitioner = core.shards.partitioner();
@@ -210,7 +214,8 @@ impl Cas {
     /// Replies to the requests that are decided, and then returns the round to its slot, or frees it if none is left.
     pub(super) fn suspend(&mut self, shards: &mut Shards, mut round: Box<Round>) {
         while let Some((waiter, result)) = round.proposer.next_result() {
-            let (reply_to, reply) = (waiter.reply_to, reply_of(result, waiter.condition));
+            let reply_to = waiter.reply_to;
+            let reply = reply_of(result, waiter.condition);
             match reply_to {
                 // These recipients start another request, so a direct reply would recurse for each of their requests.
                 ReplyTo::PreemptedWrite(_) | ReplyTo::AnyOf(_) => shards.reply_soon(reply_to, reply),
@@ -258,7 +263,8 @@ impl Cas {
     /// Returns the requests that close the abandoned promises of the local replica, if a check is due.
     #[inline]
     pub(super) fn sweep(&mut self, shards: &Shards, members: &Membership) -> Vec<CasRequest> {
-        let (now, me) = (shards.rt.now(), members.config.me);
+        let now = shards.rt.now();
+        let me = members.config.me;
         if now < self.last_sweep + SWEEP_INTERVAL || shards.rt.stop().is_raised() || !members.may_propose() {
             return Vec::new();
         }

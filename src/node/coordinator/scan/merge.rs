@@ -199,11 +199,14 @@ impl ScanMerge {
                 (wanted.stream, wanted.after, wanted.with_tombstones)
             }
         };
-        let (rows_max, stream) = (self.page_rows(), &mut self.streams[at]);
-        let (query, source) = (&self.query, stream.source.clone());
+        let rows_max = self.page_rows();
+        let stream = &mut self.streams[at];
+        let query = &self.query;
+        let source = stream.source.clone();
         let rows_max = rows_max.min(stream.rows_max);
         if let Some(target) = query.seek_from(after.as_deref()) {
-            (after, stream.search) = (Some(target), None);
+            after = Some(target);
+            stream.search = None;
         }
         let ignores_rows = query.listing.as_deref().is_some_and(Listing::ignores_rows);
         let predates = |first| source.node.is_some_and(|node| !has_version(node, first));
@@ -263,7 +266,8 @@ impl ScanMerge {
     /// Abandons the selected sources, and returns the position of the slowest. If all of them have ended, it does
     /// nothing and returns `None`.
     fn abandon(&mut self, is_selected: impl Fn(&ScanSource) -> bool) -> Option<Option<Box<[u8]>>> {
-        let (pages, direction) = (self.merge.pages(), self.query.direction);
+        let pages = self.merge.pages();
+        let direction = self.query.direction;
         let selected = (0..self.streams.len()).filter(|at| is_selected(&self.streams[*at].source));
         let selected: Vec<usize> = selected.collect();
         let unfinished = selected.iter().filter(|at| !pages.has_ended(**at));
@@ -364,7 +368,8 @@ impl ScanMerge {
         if self.query.listing.is_some() {
             return self.write_listing(out, bytes_max);
         }
-        let (is_limited, streams) = (self.is_limited(), &self.streams);
+        let is_limited = self.is_limited();
+        let streams = &self.streams;
         let covers = |at: usize, hash| covers(&streams[at].source, hash);
         while self.rows_left > 0 {
             let row = match self.merge.next(covers) {
@@ -378,7 +383,8 @@ impl ScanMerge {
             self.rows_left -= 1;
             let is_full = out.len() >= bytes_max;
             if self.rows_left == 0 || is_full && is_limited {
-                (self.rows_left, self.last_key) = (0, row.key.to_vec());
+                self.rows_left = 0;
+                self.last_key = row.key.to_vec();
             } else if is_full {
                 return ScanProgress::Full;
             }
@@ -409,7 +415,8 @@ impl ScanMerge {
         let listing = self.query.listing.as_mut();
         let rows = listing.map_or(self.rows_written, |listing| listing.flush(out));
         (self.query.writer.end)(out, rows, next_key.is_some());
-        (self.next_key, self.is_done) = (next_key, true);
+        self.next_key = next_key;
+        self.is_done = true;
         ScanProgress::Done
     }
 

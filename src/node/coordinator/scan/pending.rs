@@ -184,7 +184,8 @@ impl PendingScan {
         if self.progress == ScanProgress::Done {
             return ScanChunk::Last { rows: &self.body, next: self.merge.next_key() };
         }
-        (self.taken, self.is_streaming) = (true, true);
+        self.taken = true;
+        self.is_streaming = true;
         ScanChunk::Part(&self.body)
     }
 

@@ -171,7 +171,8 @@ impl ScanReplicas {
         let Some(remainder) = merge.abandon_node((node != me).then_some(node)) else {
             return Ok(());
         };
-        let (members, after) = (&cluster.members, remainder.after.as_deref());
+        let members = &cluster.members;
+        let after = remainder.after.as_deref();
         self.mark_failed(node, remainder.after.clone());
         let replicas = members.scan_candidates().enumerate();
         let replicas = replicas.map(|(at, (state, missing))| {

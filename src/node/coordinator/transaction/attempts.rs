@@ -123,7 +123,8 @@ impl Transaction {
 
     /// Makes attempts until one is final or the timeout has passed, and answers the client.
     pub(super) async fn run(mut self, registers: &Registers) {
-        let (rt, request_id) = (&registers.rt, self.request_id);
+        let rt = &registers.rt;
+        let request_id = self.request_id;
         let hold_deadline = rt.now() + TRANSACTION_HOLD_WAIT_MAX;
         let mut began = rt.now();
         let outcome = loop {
@@ -212,7 +213,8 @@ impl<'a> Attempt<'a> {
     }
 
     async fn run(&mut self) -> Result<Vec<ItemResult>, Stop> {
-        let (registers, is_record_late) = (self.registers, bugs::is_active(Bug::RecordBesideLocks));
+        let registers = self.registers;
+        let is_record_late = bugs::is_active(Bug::RecordBesideLocks);
         if let [item @ Item { write: None, .. }] = &self.transaction.items[..] {
             // One read is a snapshot by itself.
             let now_ms = self.transaction.now_ms(registers);
@@ -262,14 +264,17 @@ impl<'a> Attempt<'a> {
 
     /// Reads the keys that are not locked, and returns what validation must find for each item.
     async fn read(&mut self) -> Result<Vec<Expected>, Stop> {
-        let (registers, items) = (self.registers, &self.transaction.items);
+        let registers = self.registers;
+        let items = &self.transaction.items;
         let mut expected = vec![Expected::Intent(self.id); items.len()];
         let unlocked: Vec<usize> = (0..items.len()).filter(|at| self.locks.binary_search(at).is_err()).collect();
         // A later time could find a value expired that has been renewed since its row was read.
-        let (now_ms, mut read_bytes) = (self.transaction.now_ms(registers), 0);
+        let now_ms = self.transaction.now_ms(registers);
+        let mut read_bytes = 0;
         for wave in registers.waves(&unlocked, |at| registers.read(&items[*at].key)) {
             for (&at, read) in wave {
-                let (item, row) = (&items[at], read.await?);
+                let item = &items[at];
+                let row = read.await?;
                 let row = CurrentRow::of(row.as_ref(), now_ms);
                 count_read(&mut read_bytes, item, &row)?;
                 row.check(item.condition, item.if_present, Effect::Replace).map_err(rejected(at))?;
@@ -282,8 +287,10 @@ impl<'a> Attempt<'a> {
     }
 
     async fn lock(&mut self) -> Result<(), Stop> {
-        let (registers, id) = (self.registers, self.id);
-        let (items, needed) = (&self.transaction.items, self.transaction.needed);
+        let registers = self.registers;
+        let id = self.id;
+        let items = &self.transaction.items;
+        let needed = self.transaction.needed;
         // With the same order of waves, large transactions rarely deadlock.
         let mut in_order = self.locks.clone();
         in_order.sort_by_key(|at| &items[*at].key);
@@ -312,11 +319,14 @@ impl<'a> Attempt<'a> {
 
     /// Reads every key again, and evaluates its item. The transaction takes effect at the beginning of this step.
     async fn validate(&mut self, expected: &[Expected]) -> Result<Vec<Evaluated>, Stop> {
-        let (registers, mut evaluated) = (self.registers, Vec::with_capacity(expected.len()));
-        let (now_ms, mut read_bytes) = (self.transaction.now_ms(registers), 0);
+        let registers = self.registers;
+        let mut evaluated = Vec::with_capacity(expected.len());
+        let now_ms = self.transaction.now_ms(registers);
+        let mut read_bytes = 0;
         for wave in registers.waves(&self.transaction.items, |item| registers.peek(&item.key)) {
             for (item, read) in wave {
-                let (at, row) = (evaluated.len(), read.await?);
+                let at = evaluated.len();
+                let row = read.await?;
                 let row = CurrentRow::of(row.as_ref(), now_ms);
                 if !expected[at].is_met_by(&row) {
                     return Err(CONFLICT);
@@ -334,7 +344,9 @@ impl<'a> Attempt<'a> {
     }
 
     async fn commit_and_apply(&mut self, evaluated: &[Evaluated]) -> Result<(), Stop> {
-        let (registers, id, needed) = (self.registers, self.id, self.transaction.needed);
+        let registers = self.registers;
+        let id = self.id;
+        let needed = self.transaction.needed;
         if registers.is_held() {
             return Err(Stop::Retry(Failure::Busy));
         }

@@ -40,7 +40,8 @@ pub(super) struct Finisher {
 impl Finisher {
     /// Returns the records that have not changed for longer than `idle_max`, and are not being finished.
     fn take_idle(&mut self, records: LocalRecords, now: Instant, idle_max: Duration) -> LocalRecords {
-        let (earlier, mut idle) = (std::mem::take(&mut self.seen), Vec::new());
+        let earlier = std::mem::take(&mut self.seen);
+        let mut idle = Vec::new();
         for record in records {
             let mut since = earlier.get(&record).copied().unwrap_or(now);
             if now.since(since) > idle_max
@@ -74,7 +75,8 @@ impl Coordinator {
     }
 
     fn finish_idle_records(&mut self, records: LocalRecords) {
-        let (now, transactions) = (self.now(), &mut self.transactions);
+        let now = self.now();
+        let transactions = &mut self.transactions;
         self.shards.counters.set(Metric::TransactionRecords, records.len() as u64);
         transactions.finisher.is_sweeping = false;
         let idle_max = transactions.registers.timeout + SWEEP_INTERVAL / 2;
@@ -107,7 +109,8 @@ impl Coordinator {
         let shards = self.shards.owners.shards_of(self.shards.rt.core());
         let listings: Vec<_> = shards.filter_map(|it| self.shards.record_keys(it)).collect();
         async move {
-            let (mut records, mut result) = (Vec::new(), Ok(()));
+            let mut records = Vec::new();
+            let mut result = Ok(());
             for listing in listings {
                 result = result.and(listing.await.map(|found| records.extend(found)));
             }
@@ -163,7 +166,8 @@ async fn finish(registers: &Registers, key: &[u8], idle: Version) -> Result<(), 
 /// Resolves those locks whose keys still have the intent. A Paxos round on any other key could undo a write below a
 /// majority, long after the transaction.
 async fn resolve_remaining(registers: &Registers, id: TransactionId, locks: &[Lock<'_>]) -> Result<(), Failure> {
-    let (mut remaining, mut result) = (Vec::new(), Ok(()));
+    let mut remaining = Vec::new();
+    let mut result = Ok(());
     for wave in registers.waves(locks, |lock| registers.peek(lock.key)) {
         for (lock, read) in wave {
             match read.await {

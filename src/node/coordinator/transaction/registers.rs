@@ -120,7 +120,8 @@ impl Registers {
 
     /// Writes a pending record to a majority.
     pub(super) fn begin(&self, record: &Record<'_>) -> Operation<'_> {
-        let (key, row) = (record_key(record.id.record), record.to_row());
+        let key = record_key(record.id.record);
+        let row = record.to_row();
         self.start(false, move |coordinator, reply_to| {
             let shard = coordinator.shards.partitioner().hash(&key).shard(coordinator.shards.owners.shards());
             let needed = Required::majority(coordinator.replicas().replication_factor());
@@ -190,7 +191,8 @@ impl Registers {
 
     /// Repeats `work` until it succeeds, for as long as [`Registers::may_retry`] allows.
     pub(super) async fn retry<T>(&self, mut work: impl AsyncFnMut() -> Result<T, Failure>) -> Result<T, Failure> {
-        let (began, mut pause) = (self.rt.now(), RETRY_PAUSE);
+        let began = self.rt.now();
+        let mut pause = RETRY_PAUSE;
         loop {
             match work().await {
                 Err(why) if self.may_retry(why, self.rt.now().since(began) + pause) => {}

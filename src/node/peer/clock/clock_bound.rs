@@ -176,7 +176,8 @@ impl ClockWriter {
     /// Keeps the bound above the clocks, and puts a new generation counter into effect once it is durable. `wall_ms` is
     /// the wall clock of this iteration of the event loop.
     pub(in crate::node::peer) fn renew(&mut self, peers: &Peers, guard: &mut RollbackGuard, wall_ms: u64) {
-        let (now, trusted_wall_ms) = (peers.rt.now(), trusted_wall_ms(peers, wall_ms));
+        let now = peers.rt.now();
+        let trusted_wall_ms = trusted_wall_ms(peers, wall_ms);
         let Some(bound) = &mut self.bound else {
             return;
         };
@@ -184,7 +185,8 @@ impl ClockWriter {
             self.file.schedule_write(now);
         }
         if let Some(rollback_state) = guard.unwritten.take_if(|_| self.file.is_idle()) {
-            (guard.state.generation, self.has_no_bound) = (rollback_state.generation, false);
+            guard.state.generation = rollback_state.generation;
+            self.has_no_bound = false;
         }
         self.has_no_bound &= wall_ms < bound.started_ahead_ms;
         let written = self.file.write_if_due(&peers.rt, || {

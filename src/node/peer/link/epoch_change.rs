@@ -22,9 +22,11 @@ impl Peers {
     /// Makes `epoch` the source of this core's member table, without changing any link. Returns the members that are
     /// new to this core, including those that have joined again under the same name.
     pub(in crate::node::peer) fn set_epoch(&mut self, epoch: &Rc<Epoch>, role: Role) -> Vec<NodeId> {
-        let (before, others) = (Rc::clone(&self.member_table.epoch), Rc::clone(&self.member_table.others));
+        let before = Rc::clone(&self.member_table.epoch);
+        let others = Rc::clone(&self.member_table.others);
         self.member_table.adopt(epoch, role);
-        let (now, me) = (self.rt.now(), self.config.me);
+        let now = self.rt.now();
+        let me = self.config.me;
         let zone_of = |name: &str| epoch.member(name).map(|member| &member.zone);
         let own_zone = zone_of(self.member_table.name(me));
         let mut joiners = Vec::new();
@@ -74,8 +76,10 @@ impl Peers {
 
     /// Closes all links to a node and resets its state, except for its address and protocol version.
     fn disconnect(&mut self, net: &mut Net, node: NodeId) {
-        let (now, peer) = (self.rt.now(), &self.peers[node.index()]);
-        let (address, protocol_version) = (peer.address, peer.protocol_version);
+        let now = self.rt.now();
+        let peer = &self.peers[node.index()];
+        let address = peer.address;
+        let protocol_version = peer.protocol_version;
         for token in peer.links.iter().filter_map(|link| link.state.token()).collect::<Vec<_>>() {
             self.close_connection(net, node, token);
         }

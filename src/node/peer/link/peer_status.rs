@@ -139,7 +139,8 @@ impl Peers {
         &'a self,
         missing_locally: Option<&'a Slices>,
     ) -> impl Iterator<Item = (PeerState, Option<&'a Slices>)> + Clone + use<'a> {
-        let (nodes, now) = ((0..self.peers.len() as u16).map(NodeId), self.rt.now());
+        let nodes = (0..self.peers.len() as u16).map(NodeId);
+        let now = self.rt.now();
         nodes.map(move |node| self.scan_candidate(node, missing_locally, now))
     }
 

@@ -78,11 +78,13 @@ impl Membership {
         required: Required,
         is_excluded: impl Fn(NodeId) -> bool + Clone,
     ) -> Result<Vec<NodeSlices>, NoScanPlan> {
-        let (placement, mut all) = (&self.placement, Vec::<NodeSlices>::new());
+        let placement = &self.placement;
+        let mut all = Vec::<NodeSlices>::new();
         for (planner, ring) in
             self.scan_planners.iter_mut().zip([Some(&placement.ring), placement.next.as_ref()].into_iter().flatten())
         {
-            let (is_old, is_excluded) = (Rc::ptr_eq(ring, &placement.ring), is_excluded.clone());
+            let is_old = Rc::ptr_eq(ring, &placement.ring);
+            let is_excluded = is_excluded.clone();
             let candidates = self.peers.scan_candidates(self.bootstrap.incomplete_slices()).zip(0..).map(
                 move |((state, missing_slices), at)| {
                     let is_lost = is_old && placement.lost.contains(&NodeId(at));
@@ -90,7 +92,8 @@ impl Membership {
                 },
             );
             planner.set_distances(self.peers.latencies.distances());
-            let (me, configuration) = (self.config.me, usize::from(!is_old));
+            let me = self.config.me;
+            let configuration = usize::from(!is_old);
             let plan = match required {
                 Required::Global(acks) => planner.plan(acks.scaled(ring.replication_factor()).into(), candidates),
                 Required::LocalQuorum => planner.plan_local(
@@ -116,7 +119,9 @@ impl Membership {
         required: Required,
         is_excluded: impl Fn(NodeId) -> bool,
     ) -> Result<Vec<NodeSlices>, NoScanPlan> {
-        let (placement, me, now) = (&self.placement, self.config.me, self.rt.now());
+        let placement = &self.placement;
+        let me = self.config.me;
+        let now = self.rt.now();
         let missing_locally = self.bootstrap.incomplete_slices();
         let mut plan = Vec::<NodeSlices>::new();
         for (configuration, ring) in std::iter::once(&placement.ring).chain(&placement.next).enumerate() {

@@ -26,12 +26,14 @@ impl Membership {
         let pairs = fields::pairs(request_fields);
         let remote_core = hello::initiator_core(pairs.iter().copied());
         let protocol_version = hello::protocol_version(pairs.iter().copied());
-        let (is_rpc, epoch) = (epochs::is_rpc(pairs.iter().copied()), epochs::epoch(pairs.iter().copied()));
+        let is_rpc = epochs::is_rpc(pairs.iter().copied());
+        let epoch = epochs::epoch(pairs.iter().copied());
         let seen_generation = epochs::seen_generation(pairs.iter().copied());
         let purged_ms = epochs::purged(pairs.iter().copied());
         let partitioner = key_groups::partitioner(pairs.iter().copied()).map_err(HandshakeRejection::Mismatch)?;
         let theirs = Hello::read_request(pairs).map_err(|bad| HandshakeRejection::Mismatch(bad.to_string()))?;
-        let (config, identity) = (&*self.config, &*self.peers.identity);
+        let config = &*self.config;
+        let identity = &*self.peers.identity;
         let core = if is_rpc { 0 } else { theirs.core % identity.cores };
         let mut mine = self.peers.hello(theirs.from, core, self.rt.entropy());
         if is_rpc {
@@ -130,9 +132,11 @@ impl Membership {
     /// Opens an outbound link after its handshake, unless the peer has the wrong identity or shows that this node's
     /// data directory was rolled back.
     pub(super) fn on_handshake(&mut self, net: &mut Net, handshake: &Handshake) {
-        let (link_id, node) = (handshake.link_id, handshake.link_id.node);
+        let link_id = handshake.link_id;
+        let node = handshake.link_id.node;
         let name = self.peers.member_table.name(node).to_owned();
-        let (node_uuid, epoch) = (handshake.node_uuid, handshake.epoch);
+        let node_uuid = handshake.node_uuid;
+        let epoch = handshake.epoch;
         if let Err(why) = self.known_members.validate(&self.peers, &name, node_uuid, epoch) {
             return self.peers.on_mismatch(net, link_id, &why);
         }

@@ -69,7 +69,9 @@ impl MemberTable {
         let others = epoch.members().filter_map(|member| self.find(&member.name));
         let mut others: Vec<NodeId> = others.filter(|node| *node != self.me && role == Role::Member).collect();
         others.sort_unstable();
-        (self.epoch, self.role, self.others) = (Rc::clone(epoch), role, others.into());
+        self.epoch = Rc::clone(epoch);
+        self.role = role;
+        self.others = others.into();
     }
 
     /// Gives the next node id to `name`, unless it has one.
@@ -109,7 +111,8 @@ impl MemberTable {
 
     /// Returns why this node does not serve and what the operator can do, or `None` if it is a member.
     pub(crate) fn exclusion_reason(&self) -> Option<String> {
-        let (me, number) = (self.name(self.me), self.epoch.number);
+        let me = self.name(self.me);
+        let number = self.epoch.number;
         Some(match self.role {
             Role::Member => return None,
             Role::Waiting => format!(

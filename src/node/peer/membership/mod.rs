@@ -163,7 +163,8 @@ impl Membership {
     /// Returns the startup log messages about which member list is in effect. `discarded` is the epoch that `-reform`
     /// has discarded, if any.
     fn startup_messages(&self, discarded: Option<&Epoch>) -> Vec<LogLine> {
-        let (config, epoch) = (&self.config, &self.peers.member_table.epoch);
+        let config = &self.config;
+        let epoch = &self.peers.member_table.epoch;
         let decided = epoch.list.topology().ok().filter(|list| *list != config.topology && epoch.number > 0);
         let decided = decided
             .map(|list| LogLine::Info(format!("epoch {} counts, not the flags: {}", epoch.number, list.fields())));
@@ -260,7 +261,8 @@ impl Membership {
 
     /// Switches the routing of requests to the placement of the latest epoch.
     pub(crate) fn switch_placement(&mut self) {
-        let (member_table, me) = (&self.peers.member_table, self.config.me);
+        let member_table = &self.peers.member_table;
+        let me = self.config.me;
         let placement = Rc::new(member_table.placement());
         self.shared = vec![Slices::NONE; member_table.names().len()];
         for slice in Slice::all().filter(|slice| placement.is_replica(*slice, me)) {
@@ -356,7 +358,8 @@ impl Membership {
         let replicas = self.placement.replicas(slice);
         let mut count = 0;
         if replicas.contains(&me) {
-            (out[0], count) = (Target { node: me, state: PeerState::Up }, 1);
+            out[0] = Target { node: me, state: PeerState::Up };
+            count = 1;
         }
         for &node in replicas.iter().filter(|node| **node != me) {
             let state = self.peers.state(node);

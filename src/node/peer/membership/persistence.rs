@@ -92,7 +92,8 @@ impl Membership {
     /// Applies a change of the member list in the settings: marks the slices that this node gains as missing. Returns
     /// the slices that must be sent to each member, indexed by [`NodeId`].
     fn rebalance(&mut self, (before, old_name): &(Topology, String), ring: &Ring) -> Vec<Slices> {
-        let (now, me) = (&self.config.topology, self.config.me);
+        let now = &self.config.topology;
+        let me = self.config.me;
         let moves = Rebalance::new(before, old_name, now, ring, me);
         let gained = moves.gained();
         if !gained.is_empty() {
@@ -117,7 +118,8 @@ impl Membership {
         let slices_of = |node| Slice::all().filter(|slice| ring.is_replica(*slice, node)).collect::<Slices>();
         self.peers.others().for_each(|node| self.bootstrap.restore(node, PendingRows::Owing));
         self.bootstrap.mark_incomplete(&slices_of(self.config.me));
-        (self.members_file_changed, self.serving.is_list_confirmed) = (true, false);
+        self.members_file_changed = true;
+        self.serving.is_list_confirmed = false;
         self.peers
             .member_table
             .nodes()

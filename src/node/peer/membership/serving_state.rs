@@ -185,10 +185,8 @@ impl Membership {
         if old.is_empty() {
             return Ok(());
         }
-        let (code, why) = (
-            "upgrading",
-            format!("{requirement} on every member; nothing was done; upgrade and start {}", old.join(", ")),
-        );
+        let code = "upgrading";
+        let why = format!("{requirement} on every member; nothing was done; upgrade and start {}", old.join(", "));
         Err(NotServing { code, why })
     }
 

@@ -100,7 +100,8 @@ impl Membership {
             (_, PeerState::Suspect) => PeerStatus::Suspect,
             (_, PeerState::Down) => PeerStatus::Down,
         };
-        let (epoch, me) = (&self.peers.member_table.epoch, self.config.own_name());
+        let epoch = &self.peers.member_table.epoch;
+        let me = self.config.own_name();
         let is_local = self.default_level == ConsistencyLevel::LocalQuorum;
         ClusterView {
             peers: nodes.map(peer_status).collect(),

@@ -64,7 +64,8 @@ impl ReplicaRepair {
         if let Some(driver) = &mut self.anti_entropy {
             driver.in_flight = InFlight::ReadingBlobs { job };
         }
-        let (mailbox, logger) = (Rc::clone(&self.mailbox), shards.logger.clone());
+        let mailbox = Rc::clone(&self.mailbox);
+        let logger = shards.logger.clone();
         shards.rt.spawn(async move {
             let page = store.add_values(missing, ANTI_ENTROPY_PAGE_BYTES_MAX).await;
             let page = page.map_err(|error| {
@@ -103,7 +104,8 @@ impl ReplicaRepair {
             return;
         };
         if driver.send_request(members, job.node, shards.partitioner().hash(first.key), &message) {
-            let (rows, since) = (rows.len() as u64, shards.rt.now());
+            let rows = rows.len() as u64;
+            let since = shards.rt.now();
             driver.in_flight = InFlight::Writing { rows, upto, since };
         } else {
             self.drive_anti_entropy(shards, members, Event::Failed);

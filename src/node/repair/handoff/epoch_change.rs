@@ -31,7 +31,8 @@ impl ShardHints {
     /// Drops the dirty slices that this node and their target no longer both replicate. It does nothing in epoch 0.
     pub(crate) fn retain_shared_slices(&mut self, members: &Membership) {
         for (node, target) in (0..).map(NodeId).zip(&mut self.targets).filter(|_| members.placement.number > 0) {
-            let (shared, dirty_before) = (members.shared_slices(node), target.state.dirty_slices().len());
+            let shared = members.shared_slices(node);
+            let dirty_before = target.state.dirty_slices().len();
             target.state.retain_dirty(&shared);
             target.unsaved |= target.state.dirty_slices().len() != dirty_before;
             target.shared = Some(Box::new(shared));
@@ -59,7 +60,8 @@ impl ReplicaRepair {
         (shard_index, node): (usize, NodeId),
         hints: &mut Vec<Hint>,
     ) -> bool {
-        let (placement, slice) = (&members.placement, |hint: &Hint| shards.partitioner().hash(&hint.key).slice());
+        let placement = &members.placement;
+        let slice = |hint: &Hint| shards.partitioner().hash(&hint.key).slice();
         let is_misdirected = |hint: &Hint| !placement.is_replica(slice(hint), node);
         if placement.number == 0 || !hints.iter().any(is_misdirected) {
             return false;

@@ -182,7 +182,8 @@ impl ReplicaRepair {
     ) {
         let now = shards.rt.now();
         let shard_index = usize::from(shard - shards.first());
-        let (me, placement) = (members.config.me, &members.placement);
+        let me = members.config.me;
+        let placement = &members.placement;
         let mismatched = members.peers.is_mismatched(node);
         let Some(hints) = self.hints.get_mut(shard_index) else {
             return;
@@ -264,7 +265,8 @@ impl ReplicaRepair {
         if let InFlight::Expired { is_in_save, .. } = &mut target.in_flight {
             *is_in_save = true;
         }
-        let (log, dirty) = (Rc::clone(&hints.log), target.state.dirty_slices().clone());
+        let log = Rc::clone(&hints.log);
+        let dirty = target.state.dirty_slices().clone();
         self.spawn(
             rt,
             (shard_index, node),

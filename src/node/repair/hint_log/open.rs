@@ -124,7 +124,8 @@ impl HintLog {
             hints.abandon(&damaged).await;
             for (at, pending) in pending.iter_mut().enumerate() {
                 pending.lost |= pending.records > 0;
-                (pending.bytes, pending.records) = (0, 0);
+                pending.bytes = 0;
+                pending.records = 0;
                 if !pending.lost {
                     let saved = hints.save_dirty(NodeId(at as u16), &pending.dirty).await;
                     // If the record was not saved, treat the hints as lost, as the next start would after a crash at

@@ -99,7 +99,8 @@ fn batches_are_sorted_by_version_size_limited_and_per_target() {
     let rt = world.boot(NODE, 1).remove(0);
     world.run(&rt, async {
         let (log, _) = open(&rt).await;
-        let (mut expected, mut of_b) = (Vec::new(), Vec::new());
+        let mut expected = Vec::new();
+        let mut of_b = Vec::new();
         for n in [5, 3, 9, 1, 8, 2, 7, 0, 6, 4u64] {
             let value = vec![n as u8; 100];
             let key = format!("key{}", 9 - n);
@@ -277,7 +278,8 @@ fn hints_refused_by_a_full_disk_are_reported_as_lost() {
             }
             let disk = world.disk(NODE);
             disk.set_capacity(disk.files().iter().map(|(_, bytes)| bytes).sum());
-            let (mut accepted, mut lost) = (0, Vec::new());
+            let mut accepted = 0;
+            let mut lost = Vec::new();
             for n in 2..200 {
                 let made = hint(n, &format!("{n}"), Some(&[1; 1000]));
                 accepted += usize::from(add(&log, B, &made).is_ok());
@@ -338,7 +340,8 @@ fn replacing_a_corrupt_log_reports_which_targets_lost_hints() {
         world.run(&rt, async {
             let (log, _) = open(&rt).await;
             add(&log, A, &hint(1, "k", None)).unwrap();
-            let (value, text) = (&b"?"[..], false);
+            let value = &b"?"[..];
+            let text = false;
             let invalid = unversioned_row(&row, State::Live { value, text });
             log.put_durably(&[invalid]).await.unwrap();
             log.close().await;
@@ -473,7 +476,8 @@ fn the_hint_of_an_intent_or_a_record_upgrades_the_format() {
         let rt = world.boot(NODE, 1).remove(0);
         world.run(&rt, async {
             let (log, _) = open(&rt).await;
-            let (key, entry) = (key.into(), meta.wrap(Version::at_ms(1), State::text("v")));
+            let key = key.into();
+            let entry = meta.wrap(Version::at_ms(1), State::text("v"));
             let hint = Hint { key, entry };
             add(&log, A, &hint).unwrap();
             assert_eq!(all_hints(&log, A).await, [hint]);

@@ -201,7 +201,8 @@ fn a_corrupt_clock_file_is_refused() {
     cluster.stop(A);
     let path = PathBuf::from("/data/CLOCK");
     assert!(cluster.world.disk(ip_of(A)).flip(&path, 20, 1));
-    let (rt, port) = (cluster.world.boot(ip_of(A), 1).remove(0), mesh(1).remove(0));
+    let rt = cluster.world.boot(ip_of(A), 1).remove(0);
+    let port = mesh(1).remove(0);
     let node = run_core(rt.clone(), port, cluster.config(A), Box::new(|_| {}), Rc::new(|_: &str| {}));
     let refused = cluster.world.run(&rt, node);
     let text = format!("{refused:?}");

@@ -18,7 +18,8 @@ impl TestCluster {
     fn send_line(&self, node: u16, line: &str, body: &str) -> (String, String) {
         let (head, fields) = line.split_once(" | ").unwrap_or((line, "Host: node"));
         let host = if line.contains(" | ") { "Host: node\r\n" } else { "" };
-        let (fields, length) = (fields.replace(" | ", "\r\n"), body.len());
+        let fields = fields.replace(" | ", "\r\n");
+        let length = body.len();
         let request = format!("{head} HTTP/1.1\r\n{host}{fields}\r\nContent-Length: {length}\r\n\r\n{body}");
         with_client(&self.world, &self.client, address(node), async |client| {
             let response = client.request(&request).await;
@@ -108,7 +109,8 @@ fn a_refund_creates_no_counter_and_answers_say_when_the_window_ends() {
             let field = response.lines().find_map(|it| it.strip_prefix("X-KV-TTL: "));
             assert_eq!((&response[9..12], field), (status, ttl), "{query}");
         };
-        let (hit, refund) = ("&ttl=2s&max=1", "&by=-1&if=present");
+        let hit = "&ttl=2s&max=1";
+        let refund = "&by=-1&if=present";
         expect(hit, "200", Some("2"));
         expect(hit, "412", Some("2"));
         it.wait_ms(1_000);
@@ -206,7 +208,8 @@ fn concurrent_increments_share_rounds_and_only_the_last_version_matches() {
 fn a_large_value_on_disk_keeps_its_bytes_when_its_expiry_changes() {
     let mut it = with_majorities(0);
     it.on_disk = true;
-    let (it, value) = (it.started(), "0123456789".repeat(4_000));
+    let it = it.started();
+    let value = "0123456789".repeat(4_000);
     it.expect(A, "PUT /kv/k?ttl=60", &value, "200 OK");
     it.world.run_for(SETTLE_TIME);
     assert!(it.metric(A, "blob_files") > 0);
@@ -270,7 +273,8 @@ fn malformed_increments_say_what_is_allowed_and_write_nothing() {
 #[test]
 fn malformed_expiries_and_conditions_say_what_is_allowed_and_write_nothing() {
     let it = standalone();
-    let (item, keeping) = (r#"{"items":[{"key":"k","value":"v"}]}"#, r#"{"key":"k","value":"v","ttl":"keep"}"#);
+    let item = r#"{"items":[{"key":"k","value":"v"}]}"#;
+    let keeping = r#"{"key":"k","value":"v","ttl":"keep"}"#;
     let version = "0000000000000001.00000001";
     for (line, body, expected) in [
         ("POST /expire?key=k", "", "400 /expire needs"),

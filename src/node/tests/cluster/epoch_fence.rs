@@ -34,8 +34,8 @@ struct Link<'t> {
 impl<'t> Link<'t> {
     fn open(cluster: &'t TestCluster, is_rpc: bool) -> Link<'t> {
         // The handshake says that B has persisted its current epoch, but the link has no epoch watermark yet.
-        let (mut client, mut head) =
-            (Client::connect(&cluster.client, address(A), 0), handshake_request(cluster).into_bytes());
+        let mut client = Client::connect(&cluster.client, address(A), 0);
+        let mut head = handshake_request(cluster).into_bytes();
         put_epoch(&mut head, cluster.metric(B, "epoch"));
         if is_rpc {
             put_rpc(&mut head);

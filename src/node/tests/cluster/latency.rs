@@ -104,13 +104,18 @@ impl Scene {
     /// Runs one client at each of `nodes` for `span`, with a pause after each request. Returns the sorted latencies at
     /// each node.
     fn load(&self, nodes: &[u16], request: Request, span: Duration, pause: Duration) -> Vec<Vec<Duration>> {
-        let (world, results) = (&self.cluster.world, Rc::new(RefCell::new(Vec::new())));
-        let (until, seed) = (world.now() + span, world.seed());
+        let world = &self.cluster.world;
+        let results = Rc::new(RefCell::new(Vec::new()));
+        let until = world.now() + span;
+        let seed = world.seed();
         for &node in nodes {
-            let (rt, results) = (self.cluster.client.clone(), Rc::clone(&results));
-            let (origins, allows_unknown) = (Rc::clone(&self.origins), self.allows_unknown);
+            let rt = self.cluster.client.clone();
+            let results = Rc::clone(&results);
+            let origins = Rc::clone(&self.origins);
+            let allows_unknown = self.allows_unknown;
             self.cluster.client.spawn(async move {
-                let (mut client, mut times) = (Client::connect(&rt, address(node), seed), Vec::new());
+                let mut client = Client::connect(&rt, address(node), seed);
+                let mut times = Vec::new();
                 while rt.now() < until {
                     let request = request(rt.entropy());
                     let (response, took, version) = timed(&mut client, &request).await;
@@ -276,7 +281,8 @@ fn a_slow_member_gets_every_write_and_answers_from_its_own_replica() {
     let cluster = &scene.cluster;
     for n in 0..20 {
         assert_eq!(cluster.request(A, &put(&format!("a{n}"), "v")), "200 OK");
-        let (key, start) = (format!("c{n}"), cluster.world.now());
+        let key = format!("c{n}");
+        let start = cluster.world.now();
         assert_eq!(cluster.request(C, &put_with("w=1", &key, "v")), "200 OK");
         assert!(cluster.world.now().since(start) >= DELAY, "the write waits for the local disk");
         assert_eq!(read_local(cluster, C, &key), "200 v");

@@ -21,8 +21,9 @@ pub(super) type Files = Vec<(PathBuf, Vec<u8>)>;
 /// Starts a cluster in which A and B are members with this replication factor, and C waits to be added.
 pub(super) fn two_members(seed: u64, replication_factor: usize) -> TestCluster {
     let mut cluster = TestCluster::new(seed);
-    (cluster.members, cluster.replication_factor, cluster.quorum) =
-        (2, replication_factor, replication_factor.min(2) as u16);
+    cluster.members = 2;
+    cluster.replication_factor = replication_factor;
+    cluster.quorum = replication_factor.min(2) as u16;
     (A..=C).for_each(|node| cluster.boot(node));
     (A..=B).for_each(|node| cluster.wait_for_health(node, "\"status\":\"ok\""));
     cluster
@@ -264,7 +265,8 @@ fn after_a_reform_the_survivors_continue_and_the_others_stay_out() {
     (B..=C).for_each(|node| cluster.world.kill(ip_of(node)));
     let refused = cluster.request(A, &post("/cluster", r#"{"remove":["b:1","c:1"],"lost":["b:1","c:1"]}"#));
     assert!(refused.starts_with("503 nothing was changed: 1 of 3") && refused.contains("-reform"), "{refused}");
-    (cluster.members, cluster.reforms) = (1, true);
+    cluster.members = 1;
+    cluster.reforms = true;
     cluster.boot(A);
     cluster.assert_has_all_keys(A, "r=1");
     cluster.reforms = false;
@@ -286,7 +288,8 @@ fn after_a_reform_the_survivors_continue_and_the_others_stay_out() {
 #[test]
 fn an_expired_hint_for_a_key_of_other_replicas_does_not_block_the_handoff() {
     let mut cluster = TestCluster::new(0);
-    (cluster.members, cluster.replication_factor) = (2, 2);
+    cluster.members = 2;
+    cluster.replication_factor = 2;
     cluster.gc_grace = Some(Duration::from_secs(4));
     cluster.repair_every = Some(Duration::from_secs(60));
     (A..=C).for_each(|node| cluster.boot(node));

@@ -467,7 +467,8 @@ fn an_unauthenticated_peer_is_rejected_for_a_long_frame() {
     let mut long = Vec::new();
     let message = Message::Read { key: &[b'k'; 1000], digest_only: true };
     frame::put(&mut long, 1, &message);
-    let (rt, handshake_request) = (cluster.client.clone(), handshake_request(&cluster));
+    let rt = cluster.client.clone();
+    let handshake_request = handshake_request(&cluster);
     cluster.world.run(&cluster.client, async move {
         let mut client = Client::connect(&rt, address(A), 1);
         assert_eq!(client.request(&handshake_request).await, "101 ");
@@ -489,7 +490,8 @@ fn a_handshake_pipelined_after_a_large_response_is_handled() {
         let value = "v".repeat(OUTPUT_BYTES_HIGH + 1);
         assert_eq!(cluster.request(A, &put("large", &value)), "200 OK");
         assert_eq!(cluster.request(A, &put("small", "s")), "200 OK");
-        let (rt, both) = (cluster.client.clone(), get("/get?key=large") + &handshake_request(&cluster));
+        let rt = cluster.client.clone();
+        let both = get("/get?key=large") + &handshake_request(&cluster);
         let response = cluster.world.run(&cluster.client, async move {
             let mut client = Client::connect(&rt, address(A), seed);
             assert!(client.request(&both).await.ends_with(&value), "SEED={seed}");

@@ -66,7 +66,8 @@ fn top_counts_each_request_once_and_names_the_members_that_it_lacks() {
 
 #[test]
 fn a_slow_request_names_the_member_or_the_disk_on_any_core() {
-    let (cluster, delay) = (monitored(None), Duration::from_millis(600));
+    let cluster = monitored(None);
+    let delay = Duration::from_millis(600);
     cluster.world.delay_link(ip_of(C), ip_of(A), delay);
     for request in [
         put_with("w=3", "a", "v"),
@@ -93,7 +94,8 @@ fn a_slow_request_names_the_member_or_the_disk_on_any_core() {
 #[test]
 fn the_wait_for_memory_before_a_body_is_read_counts() {
     let cluster = monitored(None);
-    let (cores, setup) = (cluster.world.boot(ip_of(A), 1), cluster.setup(A));
+    let cores = cluster.world.boot(ip_of(A), 1);
+    let setup = cluster.setup(A);
     let rt = cores[0].clone();
     until_announced(&cluster.world, &start(cores, || cluster.config(A), &setup.log, &setup.core_results));
     cluster.wait_for_health(A, "\"status\":\"ok\"");

@@ -12,8 +12,10 @@ fn rules(ttl_seconds: u64, level: ConsistencyLevel) -> PrefixRules {
 
 /// Starts a cluster with W = R = 2.
 fn start_with(level: ConsistencyLevel) -> (TestCluster, Latest<PrefixRules>) {
-    let (mut cluster, latest) = (with_majorities(1), Latest::new(rules(60, level)));
-    let (adjust, shared) = (cluster.adjust, latest.clone());
+    let mut cluster = with_majorities(1);
+    let latest = Latest::new(rules(60, level));
+    let adjust = cluster.adjust;
+    let shared = latest.clone();
     cluster.adjust = Box::new(move |config| {
         adjust(config);
         config.prefix_rules = Some(shared.clone());
@@ -59,7 +61,8 @@ fn a_write_without_a_ttl_gets_that_of_its_rule() {
 fn a_retry_is_recognised_after_the_rule_has_changed() {
     let (cluster, latest) = start_with(ConsistencyLevel::One);
     let put = || cluster.expect(A, "PUT /kv/k?if=absent | Idempotency-Key: a", "v", "200");
-    let (version, hash) = (put(), cluster.metric(A, "prefix_rules_hash"));
+    let version = put();
+    let hash = cluster.metric(A, "prefix_rules_hash");
     latest.set(rules(90, ConsistencyLevel::One));
     assert_eq!(put(), version);
     assert_ne!(cluster.metric(A, "prefix_rules_hash"), hash);

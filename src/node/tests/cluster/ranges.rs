@@ -54,7 +54,8 @@ fn a_listing_transfers_only_a_few_rows_of_each_prefix() {
         assert_eq!(assert_ok(&cluster, A, &get(target)).find("count"), Some(2));
         cluster.world.traffic(ip_of(B)).bytes_sent - before
     };
-    let (listing, scan) = (bytes_of("/scan?r=3&count&delimiter=/"), bytes_of("/scan?r=3&count"));
+    let listing = bytes_of("/scan?r=3&count&delimiter=/");
+    let scan = bytes_of("/scan?r=3&count");
     println!("a replica sent {listing} bytes for the listing, and {scan} for the scan");
     assert!(listing * 20 < scan);
 }
@@ -98,7 +99,8 @@ fn a_deletion_that_loses_its_majority_says_how_many_keys_it_has_deleted() {
 
 #[test]
 fn the_keys_of_a_multi_get_travel_to_a_replica_together() {
-    let (cluster, all) = (TestCluster::running(0), keys("k", 1000));
+    let cluster = TestCluster::running(0);
+    let all = keys("k", 1000);
     cluster.world.widen_sockets();
     assert_ok(&cluster, A, &put_all("?w=3", &all));
     let before = cluster.world.traffic(ip_of(A)).sends;

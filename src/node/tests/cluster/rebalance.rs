@@ -29,7 +29,8 @@ fn assert_no_false_not_found(cluster: &TestCluster, node: u16, round: usize) -> 
 #[test]
 #[ignore = "long run"]
 fn a_bootstrapping_member_lets_other_replicas_serve_its_reads() {
-    let (mut filling, mut alone) = (0, 0);
+    let mut filling = 0;
+    let mut alone = 0;
     let is_bootstrapping = |cluster: &TestCluster| cluster.file(B, "MEMBERS").contains("\"lacks\":");
     for seed in 0..8 {
         let cluster = TestCluster::running(seed);
@@ -83,7 +84,8 @@ fn restarting_with_another_member_list_rebalances_the_rows() {
     for seed in seeds(8) {
         let mut cluster = TestCluster::new(seed);
         let replication_factor = 1 + seed as usize % 2;
-        (cluster.members, cluster.replication_factor) = (2, replication_factor);
+        cluster.members = 2;
+        cluster.replication_factor = replication_factor;
         (A..=B).for_each(|node| cluster.boot(node));
         (A..=B).for_each(|node| cluster.wait_for_health(node, "\"status\":\"ok\""));
         fill(&cluster, A, &format!("w={replication_factor}"), KEYS);

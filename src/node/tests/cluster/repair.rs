@@ -120,7 +120,9 @@ fn a_non_replica_keeps_hints_however_long_a_member_is_down() {
 fn handoff_continues_past_a_corrupt_block() {
     for seed in seeds(4) {
         let mut cluster = TestCluster::new(seed);
-        (cluster.members, cluster.replication_factor, cluster.on_disk) = (2, 2, true);
+        cluster.members = 2;
+        cluster.replication_factor = 2;
+        cluster.on_disk = true;
         cluster.setup(A).shards.set(1);
         cluster.wipe(A, 100);
         (A..=B).for_each(|node| cluster.boot(node));

@@ -334,7 +334,8 @@ fn most_reads_with_r_1_contact_one_replica() {
     const KEYS: usize = 200;
     for seed in seeds(2) {
         let mut cluster = TestCluster::new(seed);
-        (cluster.replication_factor, cluster.on_disk) = (2, true);
+        cluster.replication_factor = 2;
+        cluster.on_disk = true;
         let cluster = cluster.started();
         fill(&cluster, A, "w=2", KEYS);
         cluster.world.run_for(SETTLE_TIME);
@@ -348,7 +349,8 @@ fn most_reads_with_r_1_contact_one_replica() {
             }
             misses() - before
         };
-        let (one, both) = (cost("r=1"), cost("r=2"));
+        let one = cost("r=1");
+        let both = cost("r=2");
         assert!(both > 0 && one * 10 < both * 6, "SEED={seed}: {one} {both}");
     }
 }
@@ -391,7 +393,9 @@ fn anti_entropy_continues_past_a_corrupt_block() {
     const KEYS: usize = 300;
     for seed in seeds(4) {
         let mut cluster = TestCluster::new(seed);
-        (cluster.members, cluster.replication_factor, cluster.on_disk) = (2, 2, true);
+        cluster.members = 2;
+        cluster.replication_factor = 2;
+        cluster.on_disk = true;
         cluster.repair_every = Some(Duration::from_secs(5));
         (A..=B).for_each(|node| cluster.boot(node));
         (A..=B).for_each(|node| cluster.wait_for_health(node, "\"status\":\"ok\""));
@@ -426,7 +430,8 @@ fn writes_acknowledged_by_a_busy_coordinator_are_readable_through_it() {
     disk.slow_down(Duration::from_millis(100));
     let results = Rc::new(RefCell::new(Vec::new()));
     for n in 0..20 {
-        let (rt, results) = (cluster.client.clone(), Rc::clone(&results));
+        let rt = cluster.client.clone();
+        let results = Rc::clone(&results);
         let request = put(&format!("k{n}"), &value);
         cluster.client.spawn(async move {
             let mut client = Client::connect(&rt, address(A), n);
@@ -456,7 +461,8 @@ fn concurrent_scans_that_wait_for_the_disk_do_not_starve() {
     fill(&cluster, A, "w=3", 400);
     let results = Rc::new(RefCell::new(Vec::new()));
     for seed in 0..60 {
-        let (rt, results) = (cluster.client.clone(), Rc::clone(&results));
+        let rt = cluster.client.clone();
+        let results = Rc::clone(&results);
         cluster.client.spawn(async move {
             let mut client = Client::connect(&rt, address(A), seed);
             let page = client.request(&get("/scan?limit=400")).await;

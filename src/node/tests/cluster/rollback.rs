@@ -175,7 +175,8 @@ fn an_unsynced_clock_file_is_not_mistaken_for_a_rollback() {
     for seed in seeds(8) {
         let cluster = TestCluster::running(seed);
         cluster.world.run_for(DETECTED_AFTER);
-        let (disk, path) = (cluster.world.disk(ip_of(C)), Path::new("/data/CLOCK"));
+        let disk = cluster.world.disk(ip_of(C));
+        let path = Path::new("/data/CLOCK");
         while disk.read(path) == disk.read_durable(path) {
             cluster.world.run_for(Duration::from_micros(50));
         }

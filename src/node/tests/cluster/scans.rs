@@ -78,7 +78,9 @@ fn a_queue_shows_no_deleted_key_in_either_direction_although_a_replica_missed_de
 /// each live key.
 fn diverge(cluster: &TestCluster, rng: &mut fastrand::Rng) -> Vec<(String, String)> {
     let (old, new) = ("o".repeat(3_000), "new".to_owned());
-    let (mut before, mut changes, mut live) = (Vec::new(), Vec::new(), Vec::new());
+    let mut before = Vec::new();
+    let mut changes = Vec::new();
+    let mut live = Vec::new();
     for key in (0..KEYS).map(key) {
         let kind = rng.u8(..50);
         // Kind 0 is an insertion, and kind 1 a deletion that all replicas have.

@@ -49,7 +49,8 @@ fn damage(cluster: &TestCluster, node: u16, part: &str) {
 /// Returns a cluster of three nodes with data, in which A is stopped.
 fn filled(seed: u64) -> TestCluster {
     let mut cluster = TestCluster::new(seed);
-    (cluster.on_disk, cluster.quorum) = (true, 2);
+    cluster.on_disk = true;
+    cluster.quorum = 2;
     let cluster = cluster.started();
     let value = "v".repeat(300);
     for at in 0..KEYS {

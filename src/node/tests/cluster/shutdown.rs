@@ -28,7 +28,8 @@ fn the_last_request_before_shutdown_reaches_all_replicas_from_every_core() {
         let body = format!("{{\"items\":[{}]}}", items.join(","));
         let request = post(&format!("/batch?w={}", cluster.replication_factor), &body);
         let (most, last) = request.split_at(request.len() - 1);
-        let (rt, most) = (cluster.client.clone(), most.to_owned());
+        let rt = cluster.client.clone();
+        let most = most.to_owned();
         let mut client = cluster.world.run(&cluster.client, async move {
             let mut client = Client::connect(&rt, address(A), seed);
             // A response proves that the connection has been accepted.
@@ -211,7 +212,8 @@ fn conditional_writes_through_other_nodes_succeed_during_a_shutdown() {
         let cluster = with_majorities(seed).started();
         let responses = Rc::new(RefCell::new(Vec::new()));
         for writer in 0..8 {
-            let (rt, responses) = (cluster.client.clone(), responses.clone());
+            let rt = cluster.client.clone();
+            let responses = responses.clone();
             cluster.client.spawn(async move {
                 let mut client = Client::connect(&rt, address(B), seed);
                 for n in 0..12 {
@@ -298,7 +300,8 @@ fn a_scan_outlives_the_restart_of_every_replica_that_it_reads() {
 
 /// Gives a stopped node twice as many shards.
 fn double_shards(cluster: &TestCluster, node: u16) {
-    let (setup, disk) = (cluster.setup(node), cluster.world.disk(ip_of(node)));
+    let setup = cluster.setup(node);
+    let disk = cluster.world.disk(ip_of(node));
     let count = setup.shards.replace(2 * setup.shards.get());
     let tree = |dir: &str, shard| ShardFiles {
         dir: dir.into(),

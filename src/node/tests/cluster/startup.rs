@@ -50,7 +50,8 @@ fn a_request_for_more_replicas_than_usual_waits_for_the_last_member() {
             2 => (get("/get?key=k&r=3"), "200 v"),
             _ => (get("/scan?consistency=all"), "200 {\"k\":\"v\"}\n"),
         };
-        let (rt, responses) = (cluster.client.clone(), Rc::new(RefCell::new(Vec::new())));
+        let rt = cluster.client.clone();
+        let responses = Rc::new(RefCell::new(Vec::new()));
         let to = Rc::clone(&responses);
         cluster.client.spawn(async move {
             let response = Client::connect(&rt, address(A), seed).request(&request).await;

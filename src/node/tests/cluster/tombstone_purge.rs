@@ -26,7 +26,8 @@ const NOT_FOUND: &str = "404 Not Found\n";
 /// and so on.
 fn start_purging_cluster(seed: u64) -> TestCluster {
     let mut cluster = TestCluster::new(seed);
-    (cluster.on_disk, cluster.gc_grace) = (true, Some(GRACE));
+    cluster.on_disk = true;
+    cluster.gc_grace = Some(GRACE);
     cluster.repair_every = Some(Duration::from_secs(2));
     let cluster = cluster.started();
     for at in 0..DELETED_KEYS {
@@ -286,7 +287,8 @@ fn a_snapshot_younger_than_gc_grace_serves_and_is_repaired() {
 #[test]
 fn a_new_directory_whose_clock_is_behind_is_not_taken_for_an_old_copy() {
     let mut cluster = TestCluster::new(0);
-    (cluster.gc_grace, cluster.repair_every) = (Some(GRACE), Some(Duration::from_secs(2)));
+    cluster.gc_grace = Some(GRACE);
+    cluster.repair_every = Some(Duration::from_secs(2));
     (A..=B).for_each(|node| cluster.boot(node));
     cluster.launch(C);
     cluster.world.set_skew_ms(ip_of(C), -3_600_000);
@@ -329,7 +331,8 @@ fn a_member_without_anti_entropy_makes_all_purge_by_age_and_warn() {
 #[ignore = "long run"]
 fn deleting_frees_a_full_disk_while_a_member_is_down() {
     let mut cluster = TestCluster::new(0);
-    (cluster.gc_grace, cluster.repair_every) = (Some(GRACE), Some(Duration::from_secs(2)));
+    cluster.gc_grace = Some(GRACE);
+    cluster.repair_every = Some(Duration::from_secs(2));
     for node in A..=C {
         cluster.world.disk(ip_of(node)).set_capacity(48 << 20);
     }
@@ -358,7 +361,8 @@ fn deleting_frees_a_full_disk_while_a_member_is_down() {
 #[ignore = "long run"]
 fn a_pass_does_not_count_while_rows_remain_to_be_sent_after_a_change_of_peers() {
     let mut cluster = TestCluster::new(0);
-    (cluster.gc_grace, cluster.repair_every) = (Some(GRACE), Some(Duration::from_secs(2)));
+    cluster.gc_grace = Some(GRACE);
+    cluster.repair_every = Some(Duration::from_secs(2));
     cluster.replication_factor = 2;
     let ring = Ring::new(&cluster.config(A).cluster.expect("a member").topology);
     let leaves_a = |key: &String| {

@@ -34,8 +34,10 @@ fn balances(response: &str) -> Vec<i64> {
 
 /// Starts a client that sends these requests one after the other. Returns the list to which it adds the responses.
 fn start_client(cluster: &TestCluster, node: u16, requests: Vec<String>) -> Rc<RefCell<Vec<String>>> {
-    let (rt, responses) = (cluster.client.clone(), Rc::new(RefCell::new(Vec::new())));
-    let (list, seed) = (Rc::clone(&responses), cluster.world.seed());
+    let rt = cluster.client.clone();
+    let responses = Rc::new(RefCell::new(Vec::new()));
+    let list = Rc::clone(&responses);
+    let seed = cluster.world.seed();
     cluster.client.spawn(async move {
         let mut client = Client::connect(&rt, address(node), seed);
         for request in requests {
@@ -65,7 +67,8 @@ fn a_false_bound_changes_no_value_and_no_version() {
 #[test]
 fn contending_transfers_and_snapshots_all_succeed_and_leave_no_records() {
     const CLIENTS: u16 = 16;
-    let (mut rng, each) = (fastrand::Rng::with_seed(1), sized(6, 60));
+    let mut rng = fastrand::Rng::with_seed(1);
+    let each = sized(6, 60);
     for (cluster, nodes) in [(standalone(), 1), (with_majorities(1).started(), 3)] {
         let mut expected = [0; ACCOUNTS];
         let mut next_transfer = || {
@@ -109,7 +112,8 @@ fn a_stopping_node_retries_conflicts() {
 fn kill_coordinator_at_each_step(start: impl Fn() -> TestCluster, check: impl Fn(&TestCluster) -> usize) {
     let request = txn((0..4).map(|key| json!({"key": format!("k{key}"), "value": "new"})));
     let warm_up = txn((0..4).map(|key| json!({"key": format!("k{key}"), "value": "old"})));
-    let (mut outcomes, steps) = (Vec::new(), sized(6, 60));
+    let mut outcomes = Vec::new();
+    let steps = sized(6, 60);
     for step in 0..=steps {
         let cluster = start();
         cluster.request(A, &warm_up);

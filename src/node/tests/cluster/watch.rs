@@ -168,7 +168,8 @@ fn a_long_poll_waits_until_the_key_changes() {
         let mut key = cluster.open(node, "/watch?key=k", "");
         let poll = |tag: &str, meanwhile: &dyn Fn()| {
             let field = if tag.is_empty() { String::new() } else { format!("If-None-Match: {tag}\r\n") };
-            let (mut poll, since) = (cluster.open(node, "/kv/k?wait=5s", &field), cluster.world.now());
+            let mut poll = cluster.open(node, "/kv/k?wait=5s", &field);
+            let since = cluster.world.now();
             cluster.world.run_for(MOMENT);
             meanwhile();
             let response = poll.response().replace(" close", "");
@@ -190,7 +191,8 @@ fn a_long_poll_waits_until_the_key_changes() {
 /// Sends a read that waits for up to 5 s with the `ETag` of this version. Returns the response, and its duration in
 /// whole seconds.
 fn poll(cluster: &TestCluster, node: u16, key: &str, version: &str) -> (String, u64) {
-    let (field, since) = (format!("If-None-Match: \"{version}\"\r\n"), cluster.world.now());
+    let field = format!("If-None-Match: \"{version}\"\r\n");
+    let since = cluster.world.now();
     let response = cluster.open(node, &format!("/kv/{key}?wait=5s"), &field).response();
     let seconds = cluster.world.now().since(since).as_secs();
     (response.replace(" close", "").trim().to_owned(), seconds)

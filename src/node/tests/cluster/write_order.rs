@@ -33,11 +33,13 @@ fn a_later_write_wins_over_a_future_version_without_affecting_other_keys() {
 fn an_expired_value_is_hidden_on_all_replicas_and_resurrects_nothing() {
     for seed in seeds(4) {
         let mut cluster = with_majorities(seed);
-        (cluster.on_disk, cluster.repair_every) = (true, Some(Duration::from_secs(2)));
+        cluster.on_disk = true;
+        cluster.repair_every = Some(Duration::from_secs(2));
         let cluster = cluster.started();
         assert_eq!(cluster.request(A, &put_with("w=3", "k", "older")), "200 OK");
         cluster.stop(C);
-        let (value, query) = ("x".repeat(3000), ["ttl=10", "ttl=10&if=present"][seed as usize / 2]);
+        let value = "x".repeat(3000);
+        let query = ["ttl=10", "ttl=10&if=present"][seed as usize / 2];
         assert_eq!(cluster.request(A, &put_with(query, "k", &value)), "200 OK");
         assert_eq!(cluster.request(B, &get("/kv/k")), format!("200 {value}"));
         cluster.world.run_for(2 * SETTLE_TIME);

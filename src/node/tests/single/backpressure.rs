@@ -98,7 +98,8 @@ fn large_scans_stream_and_survive_slow_readers() {
             assert!(rows.values().all(|got| *got == value), "SEED={seed}");
             assert_eq!(client.read_response(Method::Get).await, "404 Not Found\n");
             // The pages of a scan with a limit end at about 1 MB, and each gives the start key of the next.
-            let (mut start, mut rows) = (String::new(), Vec::new());
+            let mut start = String::new();
+            let mut rows = Vec::new();
             loop {
                 let page = client.request(&get(&format!("/scan?limit=250&start={start}"))).await;
                 assert!(page.len() < 1_100_000, "SEED={seed}: {} bytes", page.len());
@@ -159,7 +160,8 @@ fn a_value_in_a_blob_file_is_read_only_once_there_is_memory_for_it() {
     core.memory_pool().resize(8 << 20);
     let announced = start(cores, || config(1), &node.log, &node.core_results);
     until_announced(&node.world, &announced);
-    let (value, disk) = ("v".repeat(1 << 20), node.world.disk(SERVER));
+    let value = "v".repeat(1 << 20);
+    let disk = node.world.disk(SERVER);
     node.client(async |client: &mut Client| {
         assert_eq!(client.request(&put("big", &value)).await, "200 OK");
         client.rt.sleep(Duration::from_secs(2)).await;

@@ -21,8 +21,10 @@ fn restart(node: &TestNode, dir: &str, node_uuid: u128) {
     node.world.disk(SERVER).heal();
     let config = || {
         let mut config = config(SHARDS);
-        (config.store.dir, config.store.node_uuid) = (dir.into(), node_uuid);
-        (config.store.memtable_bytes, config.store.l0_files_max) = (4096, 1);
+        config.store.dir = dir.into();
+        config.store.node_uuid = node_uuid;
+        config.store.memtable_bytes = 4096;
+        config.store.l0_files_max = 1;
         config
     };
     let announced = start(node.world.boot(SERVER, 2), config, &node.log, &node.core_results);
@@ -52,7 +54,9 @@ fn filled(seed: u64) -> (TestNode, String) {
 fn request_during_writes(node: &TestNode, request: String) -> String {
     let response = Rc::new(RefCell::new(String::new()));
     let connect = || Client::connect(&node.client, node.server(), node.world.seed());
-    let (mut requester, mut writer, response_slot) = (connect(), connect(), Rc::clone(&response));
+    let mut requester = connect();
+    let mut writer = connect();
+    let response_slot = Rc::clone(&response);
     node.client.spawn(async move { drop(response_slot.replace(requester.request(&request).await)) });
     node.client.spawn(async move {
         for n in 0..4 {
@@ -84,7 +88,8 @@ fn verify_after_power_loss(node: &TestNode, rows: &str, case: &str) -> bool {
 #[test]
 #[ignore = "long run"]
 fn power_loss_leaves_the_node_intact_and_the_backup_complete_or_unstartable() {
-    let (mut op, mut made) = (0, 0);
+    let mut op = 0;
+    let mut made = 0;
     while made < 20 {
         let (node, rows) = filled(op);
         let disk = node.world.disk(SERVER);
@@ -97,7 +102,8 @@ fn power_loss_leaves_the_node_intact_and_the_backup_complete_or_unstartable() {
             let again = send_request(&node, &post("/backup?name=b", ""));
             assert!(again.starts_with("200 "), "{op}: {again}");
         }
-        (op, made) = (op + 1, made + u32::from(is_made));
+        op = op + 1;
+        made = made + u32::from(is_made);
     }
     assert!(op > 80, "a backup has more operations than {op}");
 }
@@ -142,7 +148,9 @@ fn exported(node: &TestNode) -> String {
     let rt = node.world.boot(SERVER, 1).remove(0);
     let tree = |shard| ShardFiles { dir: "/data".into(), below: PathBuf::new(), owner: Owner { node: 7, shard } };
     let trees: Vec<ShardFiles> = (0..SHARDS).map(tree).collect();
-    let (mut text, mut rows, files) = (Vec::new(), 0, node.world.disk(SERVER).files());
+    let mut text = Vec::new();
+    let mut rows = 0;
+    let files = node.world.disk(SERVER).files();
     let mut on_row = |row: Row<'_>| {
         if row.entry.value().is_some() {
             put_line(&mut text, row, true);
@@ -167,7 +175,8 @@ fn offline_export_matches_the_node_after_power_loss_during_an_import() {
         let disk = node.world.disk(SERVER);
         disk.crash_at(disk.ops() + op);
         let is_stored = request_during_writes(&node, batch.clone()).starts_with("200 ");
-        let (was_spared, lines) = (node.world.is_up(SERVER), exported(&node));
+        let was_spared = node.world.is_up(SERVER);
+        let lines = exported(&node);
         assert!(!is_stored || lines.matches("base64").count() == items.len(), "{op}");
         restart(&node, "/data", 7);
         assert!(send_request(&node, &get("/scan?format=ndjson"))[4..] == lines, "{op}");

@@ -41,14 +41,16 @@ fn a_listing_without_a_limit_is_complete_although_its_rows_exceed_the_buffer() {
     let node = TestNode::new(1, 2, 3);
     node.world.widen_sockets();
     node.client(async |client: &mut Client| {
-        let (mut prefixes, mut rows) = (Vec::new(), Vec::new());
+        let mut prefixes = Vec::new();
+        let mut rows = Vec::new();
         for n in 10..30 {
             client.request(&put(&format!("{n}"), &value)).await;
             client.request(&put(&format!("{n}/k"), "v")).await;
             prefixes.push(format!("\"{n}/\""));
             rows.push(format!("\"{n}\":\"{value}\""));
         }
-        let (prefixes, rows) = (prefixes.join(","), rows.join(","));
+        let prefixes = prefixes.join(",");
+        let rows = rows.join(",");
         let want = format!("200 {{\"prefixes\":[{prefixes}],\"rows\":{{{rows}}}}}\n");
         assert!(client.request(&get("/scan?delimiter=/")).await == want);
     });

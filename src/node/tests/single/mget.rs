@@ -22,7 +22,8 @@ fn response_for(keys: &[String]) -> String {
 #[test]
 fn keys_in_a_body_are_read_as_those_in_a_query() {
     let all = keys(MGET_BODY_KEYS_MAX);
-    let (found, body) = (response_for(&all), |body: &str| post("/mget", body));
+    let found = response_for(&all);
+    let body = |body: &str| post("/mget", body);
     let chunked = "POST /mget HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n8\r\n{\"keys\":\r\n6\r\n[\"a\"]}\r\n0\r\n\r\n";
     let cases = [
         (put_all("", all.iter().map(String::as_str).chain(["a", "\0é"])), "200 "),
@@ -71,7 +72,8 @@ fn a_client_that_waits_for_continue_gets_it() {
 /// Together, the requests have several times as many keys on other cores as `READS_WAITING_MAX`.
 #[test]
 fn many_large_requests_at_once_are_all_answered() {
-    let (node, all) = (TestNode::new(1, 3, 3), keys(MGET_BODY_KEYS_MAX));
+    let node = TestNode::new(1, 3, 3);
+    let all = keys(MGET_BODY_KEYS_MAX);
     node.world.widen_sockets();
     node.client(async |client: &mut Client| {
         client.request(&put_all("", &all)).await;

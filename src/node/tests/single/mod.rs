@@ -75,7 +75,8 @@ impl TestNode {
             let all: String = cases.iter().map(|(request, _)| &**request).collect();
             client.send(all.as_bytes()).await;
             for (request, want) in cases {
-                let (response, seed) = (client.read_response(Method::Get).await, client.seed);
+                let response = client.read_response(Method::Get).await;
+                let seed = client.seed;
                 assert!(response.starts_with(want), "SEED={seed}: {request:.200}: {response:.300}");
             }
         });
@@ -158,7 +159,8 @@ fn pipelined_requests_are_answered_in_order_and_reads_see_earlier_writes() {
         let node = TestNode::new(seed, 2, 3);
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut model = std::collections::BTreeMap::new();
-        let (mut requests, mut wants) = (Vec::new(), Vec::new());
+        let mut requests = Vec::new();
+        let mut wants = Vec::new();
         for n in 0..300 {
             let key = format!("k{}", rng.u8(..12));
             match rng.u8(..10) {

@@ -55,7 +55,8 @@ fn reverse_scan_pages_contain_every_key_once() {
         client.request(&post("/batch", &batch)).await;
         client.request(&put("l", "beyond")).await;
         for limit in [33, 700] {
-            let (mut found, mut next) = (Vec::new(), Some(String::new()));
+            let mut found = Vec::new();
+            let mut next = Some(String::new());
             while let Some(end) = next {
                 let target = format!("/scan?prefix=k&keys&reverse&limit={limit}&end={end}");
                 let page = client.request(&get(&target)).await;

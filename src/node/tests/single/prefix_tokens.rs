@@ -44,7 +44,9 @@ fn cursor(direction: u8, key: &str) -> String {
 #[test]
 fn a_refused_request_does_nothing_and_no_response_shows_another_key() {
     let node = node_with(&Latest::new(credentials(&["b/"])));
-    let (app, below, above) = (|request: String| by("app", &request), cursor(1, "a"), cursor(2, "z"));
+    let app = |request: String| by("app", &request);
+    let below = cursor(1, "a");
+    let above = cursor(2, "z");
     node.assert_pipelined(&[
         (by("all", &put_all("", ["a-hidden", "b/1", "c-hidden"])), "200 "),
         (app(put_all("", ["b/2", "c/2"])), REFUSED),

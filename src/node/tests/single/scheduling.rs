@@ -183,7 +183,8 @@ fn more_clients_than_the_limit_of_scans_get_their_short_scans_answered() {
 #[test]
 fn a_prefix_deletion_waits_behind_scans_of_a_slow_disk_unless_its_connection_breaks() {
     const LEAVING: u16 = CLIENT + 1;
-    let (node, value) = (TestNode::new(1, 1, 1), "v".repeat(4000));
+    let node = TestNode::new(1, 1, 1);
+    let value = "v".repeat(4000);
     node.world.widen_sockets();
     node.client(async |client: &mut Client| {
         for at in 0..300 {
@@ -194,7 +195,8 @@ fn a_prefix_deletion_waits_behind_scans_of_a_slow_disk_unless_its_connection_bre
     node.world.run_for(Duration::from_secs(1));
     assert!(node.stop(SHUTDOWN_GRACE));
     node.boot(1);
-    let (disk, leaving) = (node.world.disk(SERVER), node.world.boot(LEAVING, 1));
+    let disk = node.world.disk(SERVER);
+    let leaving = node.world.boot(LEAVING, 1);
     node.client(async |staying: &mut Client| {
         let mut leaving = Client::connect(&leaving[0], node.server(), 1);
         let mut scanners = connect_and_pause(&node, SCANS_PER_CORE_MAX).await;

@@ -82,7 +82,8 @@ fn a_rejected_item_is_named_and_nothing_changes() {
 
 #[test]
 fn pipelined_transactions_and_plain_requests_keep_their_order() {
-    let (add, read) = (txn(r#"{"key":"n","by":1},{"key":"m","by":1}"#), txn(r#"{"key":"n"}"#));
+    let add = txn(r#"{"key":"n","by":1},{"key":"m","by":1}"#);
+    let read = txn(r#"{"key":"n"}"#);
     let cases = [
         (put("n", "10"), "200 OK"),
         (add.clone(), r#"200 {"items":[{"key":"n","value":"11""#),

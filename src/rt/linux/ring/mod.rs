@@ -277,7 +277,8 @@ impl Ring {
             }
             self.set_loop_active(false);
             if self.prepare_wait() {
-                let (fd, timeout) = (self.as_fd(), Some(LOOP_TIMEOUT));
+                let fd = self.as_fd();
+                let timeout = Some(LOOP_TIMEOUT);
                 self.backend.wait_readable(fd, &mut armed, timeout, &mut |_| false).await;
                 self.reap();
             } else {
@@ -351,7 +352,8 @@ impl Inner {
 impl Transfer {
     /// The result of transfer and flush together, once both are known.
     fn result(&self) -> Option<i32> {
-        let (moved, flushed) = (self.moved?, self.flushed?);
+        let moved = self.moved?;
+        let flushed = self.flushed?;
         // The flush of a write that failed or fell short was cancelled, so its error says nothing.
         let is_complete = usize::try_from(moved) == Ok(self.buf.len());
         Some(if is_complete && flushed < 0 { flushed } else { moved })

@@ -89,7 +89,8 @@ impl Transfer {
         let fd = types::Fd(self.file.as_raw_fd());
         // A longer transfer falls short, which is an error for its caller.
         let len = u32::try_from(self.buf.len()).unwrap_or(u32::MAX);
-        let (buf, pos) = (&mut self.buf, self.pos);
+        let buf = &mut self.buf;
+        let pos = self.pos;
         let mut transfer = match self.operation {
             Operation::Read => opcode::Read::new(fd, buf.as_mut_ptr(), len).offset(pos).build(),
             _ => opcode::Write::new(fd, buf.as_ptr(), len).offset(pos).build(),

@@ -147,7 +147,8 @@ fn connection_moves_to_another_core_with_its_unread_bytes() {
     for seed in 0..SEEDS {
         let world = World::new(seed);
         let mut cores = world.boot(1, 2);
-        let (second, first) = (cores.pop().unwrap(), cores.pop().unwrap());
+        let second = cores.pop().unwrap();
+        let first = cores.pop().unwrap();
         let client = world.boot(2, 1).remove(0);
         let mut theirs = client.net(&[]).unwrap();
         let mut ours = first.net(&[address(1)]).unwrap();
@@ -160,7 +161,8 @@ fn connection_moves_to_another_core_with_its_unread_bytes() {
         let moved = world.run(&first, async {
             let token = accepted(&mut ours).await;
             let moved = ours.detach(token).unwrap();
-            let (mut buf, mut events) = ([0; 9], Vec::new());
+            let mut buf = [0; 9];
+            let mut events = Vec::new();
             ours.poll(&mut events).unwrap();
             assert!(events.is_empty(), "SEED={seed}: the old core hears nothing");
             let token = next.adopt(moved).unwrap();

@@ -57,7 +57,9 @@ const ALWAYS: [i32; 2] = [1975, 9000];
 /// Returns what has arrived once no more progress is made.
 fn transfer([from, to]: &mut [Session; 2], mut text: &[u8], capacity: usize) -> io::Result<Vec<u8>> {
     let [mut near, mut far] = [(); 2].map(|()| Socket { capacity, ..Socket::default() });
-    let (mut scratch, mut buf, mut arrived) = (vec![0; SCRATCH_BYTES], [0; 100], Vec::new());
+    let mut scratch = vec![0; SCRATCH_BYTES];
+    let mut buf = [0; 100];
+    let mut arrived = Vec::new();
     loop {
         // A sender may close as soon as all its bytes have been accepted.
         if !text.is_empty() {
@@ -84,7 +86,8 @@ fn pair(client: &Tls, name: &str, server: &Tls) -> [Session; 2] {
 }
 
 fn all_arrives(length: usize, capacity: usize) -> bool {
-    let (tls, mut text) = (node(ALWAYS, false), vec![0; length]);
+    let tls = node(ALWAYS, false);
+    let mut text = vec![0; length];
     fastrand::Rng::with_seed(1).fill(&mut text);
     transfer(&mut pair(&tls, "db:1", &tls), &text, capacity).unwrap() == text
 }

@@ -131,14 +131,16 @@ impl Reclaimer {
 
     /// Runs one step of a survey. The last step plans the rewrites.
     pub(super) async fn survey(&self, job: &Job<'_>) -> Result<(), JobError> {
-        let (store, levels) = (job.store, job.store.levels());
+        let store = job.store;
+        let levels = job.store.levels();
         let ids: BTreeSet<u64> = levels.with_levels().map(|(_, it)| it.meta().id).collect();
         if self.unvisited.borrow().is_empty() {
             self.may_survey.set(false);
             self.surveyed_under.set(Some(self.pressure(store)));
             self.unvisited.replace(ids.clone());
         }
-        let (ids, until) = (Rc::new(ids), store.rt.now() + SURVEY_STEP);
+        let ids = Rc::new(ids);
+        let until = store.rt.now() + SURVEY_STEP;
         for (_, table) in levels.with_levels() {
             if !self.unvisited.borrow().contains(&table.meta().id) {
                 continue;
@@ -162,7 +164,9 @@ impl Reclaimer {
         levels: &Levels,
         ids: &Rc<BTreeSet<u64>>,
     ) -> Result<(), JobError> {
-        let (store, meta, pressure) = (job.store, table.meta(), self.pressure(job.store));
+        let store = job.store;
+        let meta = table.meta();
+        let pressure = self.pressure(job.store);
         if !may_be_superseded(&store.state.borrow(), meta) {
             return Ok(());
         }
@@ -206,7 +210,8 @@ impl Reclaimer {
 
     fn estimates(&self, levels: &Levels) -> Vec<Estimate> {
         let level_0 = || levels.level(0).iter().map(|table| table.meta());
-        let (tables, unknown) = (self.tables.borrow(), SurveyedTable::default());
+        let tables = self.tables.borrow();
+        let unknown = SurveyedTable::default();
         let estimates = levels.with_levels().map(|(level, table)| {
             let meta = table.meta();
             let found = tables.get(&meta.id).unwrap_or(&unknown);

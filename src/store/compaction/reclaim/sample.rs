@@ -78,7 +78,8 @@ impl Sample {
     /// Samples the bytes of the table itself, which costs one read for each row.
     pub(super) async fn of_blocks(table: &Table) -> Result<Sample, JobError> {
         let handles = || (0..).map_while(|number| table.index().handle(number));
-        let (mut rng, mut sample) = (Rng::with_seed(table.meta().id), Sample::default());
+        let mut rng = Rng::with_seed(table.meta().id);
+        let mut sample = Sample::default();
         let mut points = Points::new(&mut rng, handles().map(|it| u64::from(it.bytes)).sum());
         for handle in handles() {
             let weight = points.pass(handle.bytes.into());
@@ -87,7 +88,8 @@ impl Sample {
             }
             // Weighted reservoir sampling chooses one row of the block.
             let mut rows = BlockCursor::new(table.read_block(handle).await?);
-            let (mut chosen, mut seen_bytes) = (None, 0);
+            let mut chosen = None;
+            let mut seen_bytes = 0;
             while rows.step().map_err(|why| table.damaged(handle, why))?
                 && let Some((key, stored)) = rows.head()
             {

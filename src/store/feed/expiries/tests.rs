@@ -86,7 +86,8 @@ fn every_expiry_in_a_subscribed_range_is_reported_even_with_little_memory() {
 
 #[test]
 fn idle_ranges_are_dropped_early_when_memory_is_short() {
-    let (mut index, start) = (ExpiryIndex::new(4 * 1000), Instant::default());
+    let mut index = ExpiryIndex::new(4 * 1000);
+    let start = Instant::default();
     let mut subscribe = |prefix, number, now| index.subscribe(&keys(prefix, false), number, now);
     let numbers = ["a", "b", "c", "d"].map(|prefix| subscribe(prefix, 1, start));
     assert_eq!(numbers, [Some(1), Some(1), Some(1), None]);

@@ -69,7 +69,8 @@ fn a_block_or_a_blob_is_given_up_only_if_five_reads_find_the_same_bit_flipped() 
     for extension in ["sst", "blob"] {
         for (wrong_reads, lasts_ms) in [(2, 1050), (3, 1150), (4, 1250), (5, 1450)] {
             with_shard(async |rt, world, mut shard| {
-                let (model, disk) = (shard.fill_with_values(10).await, world.disk(1));
+                let model = shard.fill_with_values(10).await;
+                let disk = world.disk(1);
                 let mut paths = disk.files().into_iter().map(|(path, _)| path);
                 let path = paths.find(|path| path.extension() == Some(extension.as_ref()));
                 let flip = || disk.flip(path.as_ref().unwrap(), 20, 1);
@@ -126,7 +127,9 @@ fn check_and_salvage_report_a_corrupt_blob_and_export_stops_at_it() {
     with_shard(async |rt, world, mut shard| {
         let mut model = fill_and_flip(world, &mut shard).await;
         shard.store.close().await;
-        let (from, to, mut damages) = (files_in("/data"), files_in("/new"), Vec::new());
+        let from = files_in("/data");
+        let to = files_in("/new");
+        let mut damages = Vec::new();
         offline::check(rt, &from, &mut |damage| damages.push(damage)).await.unwrap();
         let layout = Layout { keys_per_block_max: 16, bloom: 10 };
         offline::salvage_shard(rt, &from, &to, layout, RowFormat::of, &mut |damage| damages.push(damage))
@@ -176,13 +179,15 @@ fn check_calls_a_corrupt_value_harmless_only_if_it_has_been_superseded() {
             shard.hlc = Version::at_ms(rt.wall_ms()).hlc;
             shard.fill_with_values(10).await;
             shard.write(&[("key0000", value)]).await;
-            let (store, ballot) = (&shard.store, Version::at_ms(rt.wall_ms()));
+            let store = &shard.store;
+            let ballot = Version::at_ms(rt.wall_ms());
             store.acceptor.promise(store, &key(1), ballot, 0).unwrap();
             if flushes {
                 store.flush().await;
             }
             store.close().await;
-            let (disk, mut damages) = (world.disk(1), Vec::new());
+            let disk = world.disk(1);
+            let mut damages = Vec::new();
             for offset in [0, 9000] {
                 assert!(disk.flip(&blob_files(&disk)[0].0, offset, 1));
             }

@@ -100,7 +100,8 @@ impl TestShard {
 
     /// Writes `count` keys, in an order that spreads each memtable over all of them, and waits for the background work.
     async fn fill_with_values(&mut self, count: usize) -> Model {
-        let (mut model, keys) = (Model::new(), (0..count).map(|n| n * 37 % count));
+        let mut model = Model::new();
+        let keys = (0..count).map(|n| n * 37 % count);
         self.put_values(&mut model, keys, Metadata::default()).await;
         self.settle().await;
         model
@@ -124,7 +125,8 @@ impl TestShard {
 
     /// Asserts that a scan and lookups find exactly the values of the model.
     async fn assert_holds(&self, model: &Model) {
-        let (mut range, mut found) = (ScanRange::default(), Model::new());
+        let mut range = ScanRange::default();
+        let mut found = Model::new();
         loop {
             let page = self.store.scan_page(&range, 100, 64 << 10).await.unwrap();
             assert!(page.rows.byte_len() < (64 << 10) + 2 * VALUE_BYTES);
@@ -161,7 +163,8 @@ fn golden_bytes_of_a_table_with_its_blob_file() {
         shard.store.flush().await;
     });
     let read = |name| world.disk(1).read(&Path::new("/data/shards/0000/sst").join(name)).unwrap();
-    let (blobs, table) = (read("0000000000000002.blob"), read("0000000000000001.sst"));
+    let blobs = read("0000000000000002.blob");
+    let table = read("0000000000000001.sst");
     let golden = golden::bytes(include_str!("../../../../tests/golden/format/blob.txt"));
     let (values, rest) = golden.split_at(20);
     let (body, footer) = rest.split_at(rest.len() - 84);
@@ -175,10 +178,12 @@ fn golden_bytes_of_a_table_with_its_blob_file() {
 fn compactions_do_not_rewrite_large_values() {
     with_shard(async |_, world, mut shard| {
         let mut model = shard.fill_with_values(100).await;
-        let (files, compactions) = (blob_files(&world.disk(1)), shard.store.stats().compactions);
+        let files = blob_files(&world.disk(1));
+        let compactions = shard.store.stats().compactions;
         assert!(files.len() > 4);
         for n in 0..100 {
-            let (key, entry) = ([key(n), b"+".to_vec()].concat(), shard.next_entry(VALUE_BYTES, Metadata::default()));
+            let key = [key(n), b"+".to_vec()].concat();
+            let entry = shard.next_entry(VALUE_BYTES, Metadata::default());
             assert!(shard.try_store(&key, entry.as_entry()).await);
             model.insert(key, entry);
         }
@@ -195,7 +200,9 @@ fn a_cold_read_takes_two_disk_reads_and_reserves_the_value_first() {
     with_shard(async |_, world, mut shard| {
         shard.fill_with_values(10).await;
         let reads = || world.disk(1).log().iter().filter(|op| **op == Op::Read).count();
-        let (key, before, mut loaded) = (key(3), reads(), Loaded::default());
+        let key = key(3);
+        let before = reads();
+        let mut loaded = Loaded::default();
         let hash = KeyHash::of(&key);
         let first = shard.store.get_within(&key, hash, &mut loaded, THRESHOLD).await;
         assert!(matches!(first, Ok(Lookup::Disk(miss)) if miss.bytes() == VALUE_BYTES));
@@ -210,7 +217,8 @@ fn a_cold_read_takes_two_disk_reads_and_reserves_the_value_first() {
 #[test]
 fn a_lookup_does_not_read_the_older_copy_of_the_same_write() {
     with_shard(async |_, world, mut shard| {
-        let (model, key) = (shard.fill_with_values(1).await, key(0));
+        let model = shard.fill_with_values(1).await;
+        let key = key(0);
         assert!(shard.try_store(&key, model[&key].as_entry()).await);
         world.disk(1).rot_reads(".blob", 1);
         assert_eq!(shard.entry(&key).await.unwrap().as_ref(), model.get(&key));
@@ -220,7 +228,8 @@ fn a_lookup_does_not_read_the_older_copy_of_the_same_write() {
 #[test]
 fn a_lookup_does_not_read_the_blob_of_a_late_write_that_is_superseded() {
     with_shard(async |_, world, mut shard| {
-        let (key, late) = (key(0), shard.next_entry(VALUE_BYTES, Metadata::default()));
+        let key = key(0);
+        let late = shard.next_entry(VALUE_BYTES, Metadata::default());
         let newest = shard.next_entry(THRESHOLD / 2, Metadata::default());
         for entry in [&newest, &late] {
             assert!(shard.try_store(&key, entry.as_entry()).await);
@@ -235,11 +244,13 @@ fn a_lookup_does_not_read_the_blob_of_a_late_write_that_is_superseded() {
 #[test]
 fn keys_versions_and_metadata_are_read_without_blobs() {
     with_shard(async |_, world, mut shard| {
-        let (mut model, meta) = (Model::new(), Metadata { ends_ms: Some(u64::MAX / 2), ..Metadata::default() });
+        let mut model = Model::new();
+        let meta = Metadata { ends_ms: Some(u64::MAX / 2), ..Metadata::default() };
         shard.put_values(&mut model, 0..40, meta).await;
         shard.settle().await;
         world.disk(1).rot_reads(".blob", 1);
-        let (store, range) = (&shard.store, ScanRange::default());
+        let store = &shard.store;
+        let range = ScanRange::default();
         let keys_only = ScanRange { projection: Projection::Keys, ..ScanRange::default() };
         let keys = store.scan_page(&keys_only, 100, 4096).await.unwrap();
         for page in [keys, store.scan_without_blobs(&range, 100, 4096).await.unwrap()] {
@@ -257,7 +268,8 @@ fn keys_versions_and_metadata_are_read_without_blobs() {
 #[test]
 fn of_two_large_values_with_one_version_the_greater_wins() {
     with_shard(async |_, _, mut shard| {
-        let (mut model, version) = (Model::new(), Version { hlc: 9, origin: 0 });
+        let mut model = Model::new();
+        let version = Version { hlc: 9, origin: 0 };
         for round in 0..4 {
             for n in 0..12 {
                 let last = [2, 0, 3, 1][(n + round) % 4];
@@ -278,12 +290,14 @@ fn of_two_large_values_with_one_version_the_greater_wins() {
 
 #[test]
 fn overwriting_large_values_on_a_small_disk_goes_on() {
-    let (world, keys) = (world(1), 300);
+    let world = world(1);
+    let keys = 300;
     world.disk(1).set_capacity(8 << 20);
     let rt = world.boot(1, 1).remove(0);
     world.run(&rt, async {
         let mut shard = open_with(&rt, large_options(), Some(THRESHOLD)).await;
-        let (mut model, mut rng) = (shard.fill_with_values(keys).await, Rng::with_seed(1));
+        let mut model = shard.fill_with_values(keys).await;
+        let mut rng = Rng::with_seed(1);
         let overwritten = (0..6 * keys).map(|_| rng.usize(..keys));
         shard.put_values(&mut model, overwritten, Metadata::default()).await;
         shard.settle().await;
@@ -304,7 +318,8 @@ fn deleting_some_values_of_every_blob_file_frees_a_full_disk() {
         let mut shard = open_with(&rt, large_options(), Some(THRESHOLD)).await;
         let mut model = Model::new();
         while !shard.store.refuses_puts() {
-            let (key, entry) = (key(model.len()), shard.next_entry(VALUE_BYTES, Metadata::default()));
+            let key = key(model.len());
+            let entry = shard.next_entry(VALUE_BYTES, Metadata::default());
             assert!(shard.try_store(&key, entry.as_entry()).await);
             model.insert(key, entry);
             rt.sleep(Duration::from_millis(20)).await;
@@ -321,7 +336,8 @@ fn deleting_some_values_of_every_blob_file_frees_a_full_disk() {
 #[test]
 fn expiry_and_cleanup_free_blob_files() {
     with_shard(async |rt, world, mut shard| {
-        let (mut model, disk) = (Model::new(), world.disk(1));
+        let mut model = Model::new();
+        let disk = world.disk(1);
         let meta = Metadata { ends_ms: Some(rt.wall_ms() + 30_000), ..Metadata::default() };
         for n in 0..100 {
             shard.put_values(&mut model, [2 * n].into_iter(), Metadata::default()).await;
@@ -394,7 +410,8 @@ fn compactions_separate_old_values_only_once_a_new_large_value_is_stored() {
         for (bytes, separated) in [(10, 0..1), (VALUE_BYTES, 20 * VALUE_BYTES..usize::MAX)] {
             let compactions = shard.store.stats().compactions;
             for n in [0, 19, 0, 19] {
-                let (key, entry) = ([key(n), b"+".to_vec()].concat(), shard.next_entry(bytes, Metadata::default()));
+                let key = [key(n), b"+".to_vec()].concat();
+                let entry = shard.next_entry(bytes, Metadata::default());
                 assert!(shard.try_store(&key, entry.as_entry()).await);
                 model.insert(key, entry);
                 shard.settle().await;

@@ -66,7 +66,8 @@ impl TestShard {
 
     /// Writes long values, and then overwrites, deletes or lets expire a random share of them.
     async fn churn(&mut self, rng: &mut Rng) -> Model {
-        let (mut model, kept_percent) = (Model::new(), rng.u8(..40));
+        let mut model = Model::new();
+        let kept_percent = rng.u8(..40);
         for round in 0..3 {
             for key in (0..150).map(|n| key(n * 37 % 150)) {
                 if round > 0 && rng.u8(..100) < kept_percent {
@@ -237,7 +238,8 @@ fn a_manual_compaction_ends_while_writes_continue() {
 #[test]
 fn a_manual_compaction_reports_a_failing_disk_and_can_be_repeated() {
     with_shard(async |_, world, mut shard| {
-        let (mut model, disk) = (shard.fill_with_values(20).await, world.disk(1));
+        let mut model = shard.fill_with_values(20).await;
+        let disk = world.disk(1);
         shard.delete_values(&mut model, 0..1).await;
         disk.fail_at(disk.ops(), Fault::Io);
         assert!(shard.compact().await.failure.unwrap().starts_with("shard 0: "));

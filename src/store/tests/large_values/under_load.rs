@@ -18,7 +18,8 @@ use crate::store::tests::{TestShard, world};
 
 impl TestShard {
     fn suspend_compactions(&self) {
-        let (store, hour) = (&self.store, Duration::from_secs(3600));
+        let store = &self.store;
+        let hour = Duration::from_secs(3600);
         for _ in 0..20 {
             let mut backoff = store.scheduler.backoff(Lane::Compact).borrow_mut();
             backoff.record_failure(store.rt.now(), "suspended", hour);
@@ -51,7 +52,8 @@ fn fast_overwrites_of_large_values_never_fill_the_disk() {
         Options { memtable_bytes: 350 << 10, l0_files_max: 4, wal_segment_bytes: 512 << 10, ..large_options() };
     world.run(&rt, async {
         let mut shard = open_with(&rt, options, Some(THRESHOLD)).await;
-        let (mut rng, mut least_room) = (Rng::with_seed(1), DiskSpace::Ample);
+        let mut rng = Rng::with_seed(1);
+        let mut least_room = DiskSpace::Ample;
         for _ in 0..5 * KEYS {
             let key = rng.usize(..KEYS).to_string();
             shard.put_pipelined(&key, VALUE_BYTES).await.unwrap();
@@ -79,7 +81,8 @@ fn a_compaction_of_references_needs_little_spare_space() {
 #[test]
 fn a_collection_pauses_for_a_compaction_of_level_0_and_then_finishes() {
     with_shard(async |_, world, mut shard| {
-        let (model, store) = (shard.fill_with_values(100).await, Rc::clone(&shard.store));
+        let model = shard.fill_with_values(100).await;
+        let store = Rc::clone(&shard.store);
         let levels = store.levels();
         let is_in_level_0 = |id| levels.level(0).iter().any(|it| it.blob_file(id).is_some());
         let mut files: Vec<u64> = store.state.borrow().blobs.usage().map(|it| it.id).collect();

@@ -20,7 +20,8 @@ fn run<T>(body: impl AsyncFnOnce(&Rt, &Disk) -> T) -> T {
 }
 
 async fn start(rt: &Rt, segment_bytes: u64) -> io::Result<Rc<SegmentPool>> {
-    let (log, reserve) = (Rc::new(|_: &str| {}), Rc::new(Reserve::none(rt)));
+    let log = Rc::new(|_: &str| {});
+    let reserve = Rc::new(Reserve::none(rt));
     let pool = SegmentPool::new(rt, Path::new(DIR), segment_bytes, 1, log, reserve);
     pool.start().await.map(|()| pool)
 }

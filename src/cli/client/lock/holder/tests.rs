@@ -175,7 +175,8 @@ fn a_stale_replica_does_not_make_a_waiter_spin() {
 fn a_renewal_that_hangs_moves_to_every_node_before_the_deadline_and_counts_from_its_first_attempt() {
     let mut it = Scenario::running();
     it.advance();
-    let (first, first_sent) = (it.last(), it.now);
+    let first = it.last();
+    let first_sent = it.now;
     for node in [1, 2] {
         it.advance();
         assert_eq!((it.last().node, it.last().sequence), (node, first.sequence));

@@ -66,7 +66,8 @@ struct Keys(Result<BTreeSet<Vec<u8>>, ApiError>);
 
 impl<'de> FromJson<'de> for Keys {
     fn array<A: SeqAccess<'de>>(mut seq: A) -> Result<Value<'de, Self>, A::Error> {
-        let (mut keys, mut index) = (BTreeSet::new(), 0);
+        let mut keys = BTreeSet::new();
+        let mut index = 0;
         let error = loop {
             let Some(value) = seq.next_element()? else {
                 return Ok(Value::Parsed(Keys(Ok(keys))));

@@ -113,7 +113,8 @@ mod tests {
     #[test]
     fn the_fast_path_leaves_a_batch_above_a_limit_to_the_full_parser() {
         let batch = |items: usize, key: usize, value: usize| {
-            let (key, value) = ("k".repeat(key), "v".repeat(value));
+            let key = "k".repeat(key);
+            let value = "v".repeat(value);
             let item = format!(r#"{{"key":"{key}","value":"{value}"}}"#);
             format!(r#"{{"items":[{}]}}"#, vec![item; items].join(",")).into_bytes()
         };

@@ -96,7 +96,8 @@ fn every_method_of_every_route_keeps_a_token_inside_its_prefixes() {
             assert!(requests.clone().count() > 0, "{method} {path} needs a rule");
             for (_, target, body, rule) in requests {
                 for key in ["app1/", "app1/k", "b", "app1", "app10", "app2/k", "a", "c", "x/app1/"] {
-                    let (line, body) = (format!("{method} {target}").replace("KEY", key), body.replace("KEY", key));
+                    let line = format!("{method} {target}").replace("KEY", key);
+                    let body = body.replace("KEY", key);
                     let is_inside = key.starts_with("app1/") || key == "b";
                     let is_allowed = *rule == Rule::Always || *rule == Rule::Keys && is_inside;
                     let want = if is_allowed { "ok" } else { "outside_prefix" };

@@ -180,7 +180,8 @@ impl ScanQuery {
 impl ScanMerge {
     /// [`ScanMerge::write`] for a listing.
     pub(super) fn write_listing(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> ScanProgress {
-        let (is_limited, streams) = (self.is_limited(), &self.streams);
+        let is_limited = self.is_limited();
+        let streams = &self.streams;
         let covers = |at: usize, hash| covers(&streams[at].source, hash);
         let listing = self.query.listing.as_mut().expect("checked by the caller");
         if let Some(key) = listing.overflow.take_if(|_| listing.pass == Pass::Rows) {

@@ -23,7 +23,8 @@ fn forward(bounds: [Option<Box<[u8]>>; 2], rows_max: Option<u64>, shards: u16) -
 }
 
 fn page(rows: &[Row<'_>], resume: Option<&str>) -> Page {
-    let (rows, resume) = (rows.iter().copied().collect(), resume.map(|key| key.as_bytes().into()));
+    let rows = rows.iter().copied().collect();
+    let resume = resume.map(|key| key.as_bytes().into());
     Page { rows, resume, omits_dead_rows: false }
 }
 

@@ -15,7 +15,8 @@ fn assert_repaired_and_refilled(record_bytes: usize) {
     let mut cluster = TestCluster::of(1, TestCluster::new(1).identities, 1);
     cluster.repair_every = Some(Duration::from_secs(2));
     cluster.world.widen_sockets();
-    let (cluster, old) = (cluster.started(), Version::at_ms(1));
+    let cluster = cluster.started();
+    let old = Version::at_ms(1);
     let record = Metadata::rewritten(old).wrap(old, State::text(&"r".repeat(record_bytes)));
     let locked = Metadata::locked(Version::ZERO).wrap(old, State::Deleted);
     let rows = [(&b"\xff12345678"[..], record), (b"a", locked)];
@@ -48,7 +49,8 @@ fn a_replica_that_has_missed_releases_drops_its_records_without_anti_entropy() {
     let mut cluster = TestCluster::of(1, TestCluster::new(1).identities, 1);
     cluster.repair_every = None;
     let cluster = cluster.started();
-    let (world, released) = (&cluster.world, (2, State::Deleted));
+    let world = &cluster.world;
+    let released = (2, State::Deleted);
     for (node, (ms, state)) in [(A, released), (B, released), (C, (1, State::text("r")))] {
         let version = Version::at_ms(ms);
         let rows = b"12345678".map(|last| OwnedRow {

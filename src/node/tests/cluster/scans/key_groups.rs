@@ -47,12 +47,14 @@ fn random_ranges_have_the_same_rows_with_and_without_groups() {
             let [plain, grouped] = clusters.each_ref().map(|it| it.succeed(node, request));
             assert_eq!(plain, grouped, "SEED={seed}: {request}");
         };
-        let (mut rng, mut letters) = (fastrand::Rng::with_seed(seed), fastrand::Rng::with_seed(!seed));
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut letters = fastrand::Rng::with_seed(!seed);
         let mut text = |len| -> String { (0..len).map(|_| [':', ':', 'a', '0'][letters.usize(..4)]).collect() };
         let keys: Vec<String> = (0..200).map(|_| text(rng.usize(1..8))).collect();
         compare(A, &put_all("?w=2", &keys));
         for round in 0..sized(80, 400) {
-            let (node, key) = (rng.u16(..NODES), &keys[rng.usize(..keys.len())]);
+            let node = rng.u16(..NODES);
+            let key = &keys[rng.usize(..keys.len())];
             let prefix = &key[..rng.usize(1..=key.len())];
             let [start, end] = [(); 2].map(|()| format!("{prefix}{}", text(rng.usize(..3))));
             let range = match rng.u8(..4) {
@@ -62,7 +64,8 @@ fn random_ranges_have_the_same_rows_with_and_without_groups() {
                 _ => format!("start={start}&end={}", text(3)),
             };
             let option = ["", "&limit=2", "&count=true", "&delimiter=a"][rng.usize(..4)];
-            let (r, reverse) = (rng.u8(1..=2), rng.bool() && option != "&count=true");
+            let r = rng.u8(1..=2);
+            let reverse = rng.bool() && option != "&count=true";
             compare(node, &get(&format!("/scan?{range}&r={r}&reverse={reverse}{option}")));
             if round % 8 == 7 && prefix.len() > 2 {
                 compare(node, &post(&format!("/delete?prefix={prefix}&w=2"), ""));

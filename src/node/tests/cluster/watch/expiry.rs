@@ -21,7 +21,8 @@ impl TestCluster {
 fn a_watch_without_the_state_reports_the_expiry_of_an_earlier_write() {
     for replication_factor in [1, 3] {
         let mut cluster = TestCluster::new(replication_factor as u64);
-        (cluster.replication_factor, cluster.on_disk) = (replication_factor, true);
+        cluster.replication_factor = replication_factor;
+        cluster.on_disk = true;
         let cluster = cluster.started();
         for (key, ttl) in [("lock", 4), ("locked", 4), ("lock/renewed", 4), ("other", 4), ("lock/gone", 1)] {
             cluster.set(&format!("{key}?ttl={ttl}&consistency=all"), "me");
@@ -73,8 +74,10 @@ fn expiries_among_100_000_watched_keys_are_at_most_a_second_late() {
     const TTL: Duration = Duration::from_secs(6);
     let budget = Budget { limit: MEMORY_BYTES_MIN, cores: 1, shards: 1 };
     let cluster = standalone_with_memory(budget.request_bytes());
-    let (mut expiries, mut stream) = (BTreeMap::new(), None::<OpenRequest<'_>>);
-    let (start, mut held_max) = (cluster.world.now(), 0);
+    let mut expiries = BTreeMap::new();
+    let mut stream = None::<OpenRequest<'_>>;
+    let start = cluster.world.now();
+    let mut held_max = 0;
     for round in 0..110 {
         let keys = (0..BATCH).map(|at| at * 40 + round % 40);
         let is_abandoned = |key: &usize| (key / 40).is_multiple_of(100);
@@ -114,7 +117,8 @@ fn expiries_among_100_000_watched_keys_are_at_most_a_second_late() {
 #[test]
 #[ignore = "long run"]
 fn more_keys_than_a_feed_holds_expire_together_without_the_state() {
-    let (cluster, count) = (standalone(), FEED_KEYS_MAX + 5000);
+    let cluster = standalone();
+    let count = FEED_KEYS_MAX + 5000;
     cluster.set_all(0..count / 2, 60 * SECOND);
     cluster.set_all(count / 2..count, 60 * SECOND);
     let mut stream = cluster.open(A, "/watch?state=no", "");

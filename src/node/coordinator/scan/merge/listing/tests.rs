@@ -59,7 +59,8 @@ impl Replicas {
     }
 
     fn sources(&self) -> ScanSources {
-        let (members, shards) = (self.members.len() as u16, self.members[0].len() as u16);
+        let members = self.members.len() as u16;
+        let shards = self.members[0].len() as u16;
         let source = |at| ScanSource { node: Some(NodeId(at / shards)), shard: at % shards, shards, slices: None };
         ScanSources { sources: (0..members * shards).map(source).collect(), replicas_per_key: members }
     }
@@ -109,7 +110,9 @@ impl Replicas {
             listing: Some(Box::new(Listing::new(delimiter, prefix_writer))),
         };
         let mut scan = ScanMerge::new(Partitioner::UNGROUPED, scan_query, self.sources(), 0);
-        let (mut sent, mut out, mut requests) = (Vec::new(), Vec::new(), Vec::new());
+        let mut sent = Vec::new();
+        let mut out = Vec::new();
+        let mut requests = Vec::new();
         loop {
             let progress = scan.write(&mut out, query.bytes_max);
             assert!(scan.query.listing.as_ref().unwrap().held_bytes() < query.bytes_max + 100);
@@ -208,9 +211,11 @@ fn every_live_key_or_its_prefix_is_listed_once_across_pages() {
         let key =
             |rng: &mut fastrand::Rng| -> String { (0..rng.usize(1..7)).map(|_| LETTERS[rng.usize(..6)]).collect() };
         let mut members = vec![Replica::new(); rng.usize(1..3)];
-        let (live_share, missed_share) = (rng.f32(), rng.f32() / 8.0);
+        let live_share = rng.f32();
+        let missed_share = rng.f32() / 8.0;
         for version in 1..rng.u64(2..400) {
-            let (key, is_live) = (key(&mut rng), rng.f32() < live_share);
+            let key = key(&mut rng);
+            let is_live = rng.f32() < live_share;
             for member in members.iter_mut().filter(|_| rng.f32() > missed_share) {
                 member.insert(key.clone().into(), (version, is_live));
             }
@@ -242,7 +247,8 @@ fn the_rows_read_follow_the_answer_and_not_the_keys_below() {
         for direction in [Direction::Forward, Direction::Reverse] {
             let mut replicas = Replicas::new(&members, SHARDS as u16, 0);
             assert_eq!(replicas.list(query("", direction))[0].len(), groups);
-            let (rows, waits) = (replicas.rows_read, replicas.waits);
+            let rows = replicas.rows_read;
+            let waits = replicas.waits;
             println!("{groups} prefixes of {keys_each} keys, {direction:?}: {rows} rows read, {waits} waits");
             assert!(rows <= rows_max && waits <= waits_max);
         }
