@@ -75,7 +75,7 @@ impl BenchOptions {
             if let Some(keys) = arg.strip_prefix("keys=") {
                 bench_options.keys = keys.parse().map_err(|_| format!("not a number: {keys}"))?;
             } else if let Some(bytes) = arg.strip_prefix("value=") {
-                let even = bytes.parse().ok().filter(|it| *it > 0 && it % 2 == 0);
+                let even = bytes.parse().ok().filter(|size| *size > 0 && size % 2 == 0);
                 bench_options.value_bytes = even.ok_or(format!("not an even number above 0: {bytes}"))?;
             } else if arg == "compression=lz4" {
                 bench_options.compression = Compression::Lz4;

@@ -96,12 +96,12 @@ fn start_cluster_suggests_working_commands_and_stops_its_nodes() {
         let read = out.read_line(&mut printed).expect("it prints text");
         assert!(read > 0, "it ended:\n{printed}");
     }
-    let mut commands = printed.lines().map(str::trim).filter(|it| it.starts_with("curl "));
+    let mut commands = printed.lines().map(str::trim).filter(|line| line.starts_with("curl "));
     let mut answer = || {
         let command = commands.next().expect("it says what to try");
         let run = |_| Command::new("sh").args(["-c", command]).output();
         // A value takes a moment to reach the other nodes, and a peer's status takes a moment to reach all cores.
-        let mut tries = (0..500).map(run).map(|it| it.expect("a shell").stdout);
+        let mut tries = (0..500).map(run).map(|output| output.expect("a shell").stdout);
         let is_early = |answer: &Vec<u8>| answer == b"Not Found\n" || answer.starts_with(b"{\"status\":\"degraded\"");
         tries.find(|answer| !is_early(answer)).unwrap_or_default()
     };

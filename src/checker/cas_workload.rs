@@ -54,11 +54,11 @@ impl CasWorkload {
 
     /// Draws the next request for a key. `value` must be a unique number.
     pub fn next(&mut self, key: u16, value: u64) -> CasOp {
-        let known = self.known.get(&key).filter(|it| **it > Version::ZERO);
+        let known = self.known.get(&key).filter(|version| **version > Version::ZERO);
         let condition = match self.rng.u8(..20) {
             0..6 => return CasOp::get(key),
             6..10 => None,
-            10..16 => Some(known.map_or(Condition::Absent, |it| Condition::Is(*it))),
+            10..16 => Some(known.map_or(Condition::Absent, |version| Condition::Is(*version))),
             16 | 17 => Some(Condition::Absent),
             18 => Some(Condition::Present),
             _ => Some(Condition::Any),

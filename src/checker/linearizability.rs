@@ -204,7 +204,9 @@ impl<'c> KeyHistory<'c> {
                 return Err(format!("[{first}] was over when [{last}] began"));
             }
             let latest = calls.max_by_key(|call| call.invoke).expect("a chunk is not empty");
-            if let Some(lost) = self.unversioned.iter().find(|it| first.end() < it.invoke && it.end() < latest.invoke) {
+            if let Some(lost) =
+                self.unversioned.iter().find(|other| first.end() < other.invoke && other.end() < latest.invoke)
+            {
                 return Err(format!("[{lost}] lies between [{first}] and [{latest}]"));
             }
             last = last.filter(|last| last.invoke > latest.invoke).or(Some(latest));
@@ -214,7 +216,7 @@ impl<'c> KeyHistory<'c> {
 
     /// Checks that the condition of a successful write was true for a version that can directly precede it.
     fn check_condition(&self, version: Version, call: &Call, seen: &BTreeSet<Version>) -> Result<(), String> {
-        let Some(condition) = call.condition().filter(|it| *it != Condition::Any) else {
+        let Some(condition) = call.condition().filter(|condition| *condition != Condition::Any) else {
             return Ok(());
         };
         let present = condition == Condition::Present;
@@ -223,16 +225,16 @@ impl<'c> KeyHistory<'c> {
                 Condition::Is(named) => named == before,
                 _ => {
                     self.may_be(before, present, call)
-                        || self.unversioned.iter().any(|it| self.may_leave(it, present, call))
+                        || self.unversioned.iter().any(|other| self.may_leave(other, present, call))
                 }
             };
             if is_met {
                 return Ok(());
             }
             let later = self.writes.range(version..).filter_map(|(_, write)| *write);
-            let mut plain = later.chain(self.unversioned.iter().copied()).filter(|it| it.condition().is_none());
+            let mut plain = later.chain(self.unversioned.iter().copied()).filter(|other| other.condition().is_none());
             let may_move = write.is_some_and(|write| {
-                write.condition().is_none() && !seen.contains(&before) && plain.any(|it| it.invoke < write.end())
+                write.condition().is_none() && !seen.contains(&before) && plain.any(|other| other.invoke < write.end())
             });
             if !may_move {
                 return Err(format!("[{call}] follows {before}"));
@@ -276,7 +278,7 @@ mod tests {
     }
 
     fn call(seconds: (u64, u64), write: Option<Change>, result: CallResult) -> Call {
-        let [invoke, complete] = [seconds.0, seconds.1].map(|it| Instant(it * 1_000_000_000));
+        let [invoke, complete] = [seconds.0, seconds.1].map(|second| Instant(second * 1_000_000_000));
         Call { key: 0, invoke, complete, write, told: result }
     }
 

@@ -195,7 +195,7 @@ pub fn plan(current: &Epoch, request: &ChangeRequest, reports: &Reports) -> Resu
     for config in current.voters().filter(|config| planner.member(&config.name).is_some()) {
         epoch.record_persisted_epoch(&config.name);
     }
-    let regains = |it: &Transfer| planner.member(&it.to).is_some_and(|report| report.data_bytes > 0);
+    let regains = |transfer: &Transfer| planner.member(&transfer.to).is_some_and(|report| report.data_bytes > 0);
     let may_have_leftovers =
         current.number == 0 && current.list.seats.len() > usize::from(current.list.replication_factor());
     let prelude = (may_have_leftovers && transfers.iter().any(regains)).then(|| Epoch {
@@ -272,7 +272,8 @@ impl Planner<'_> {
                 return refused("there are 256 members already: remove some first".to_owned());
             };
             last_number = number;
-            let (node, zone) = self.report(name).map(|it| (it.node.clone(), it.zone.clone())).unwrap_or_default();
+            let (node, zone) =
+                self.report(name).map(|report| (report.node.clone(), report.zone.clone())).unwrap_or_default();
             let since = current.number + 1;
             let (zone, token_name) = match before {
                 Some(before) => (before.zone.clone(), before.token_name().to_owned()),
@@ -377,17 +378,17 @@ impl Planner<'_> {
             ));
         }
         let slices_owned = placement.ring.load().slices;
-        let transfers = placement.transfers().into_iter().map(|it| {
-            let from = names[it.from.index()];
-            let slices = it.slices.len();
+        let transfers = placement.transfers().into_iter().map(|transfer| {
+            let from = names[transfer.from.index()];
+            let slices = transfer.slices.len();
             let Some(report) = self.member(from) else {
                 return refused(format!(
                     "{from} is down and may have writes that no other has. Start it or, if its disk is gone for good, \
                      remove or replace it with -lost"
                 ));
             };
-            let bytes = report.data_bytes / slices_owned[it.from.index()].max(1) as u64 * slices as u64;
-            let (from, to) = (from.to_owned(), names[it.to.index()].to_owned());
+            let bytes = report.data_bytes / slices_owned[transfer.from.index()].max(1) as u64 * slices as u64;
+            let (from, to) = (from.to_owned(), names[transfer.to.index()].to_owned());
             Ok(Transfer { from, to, slices, bytes })
         });
         transfers.collect()
@@ -406,7 +407,7 @@ impl Planner<'_> {
                 Slice::all().filter(|slice| placement.is_replica_in_each(*slice, node) == [false, true]).collect();
             let is_new = self.request.joining_nodes().any(|new| new == name);
             let report = if is_new { self.report(name) } else { self.member(name) };
-            let incoming = transfers.iter().filter(|it| it.to == *name);
+            let incoming = transfers.iter().filter(|transfer| transfer.to == *name);
             let Some(report) = report else {
                 if incoming.count() > 0 || !gained.is_empty() {
                     return refused(format!("{name} is down and would get rows: start it"));
@@ -420,7 +421,8 @@ impl Planner<'_> {
             }
             // A slice that several members send is stored only once, so the estimate is the average size of a slice
             // times the number of slices gained.
-            let (slices, bytes) = incoming.fold((0, 0), |sum, it| (sum.0 + it.slices as u64, sum.1 + it.bytes));
+            let (slices, bytes) =
+                incoming.fold((0, 0), |sum, transfer| (sum.0 + transfer.slices as u64, sum.1 + transfer.bytes));
             let bytes = bytes / slices.max(1) * gained.len() as u64;
             if let Some(free) = report.free_bytes.filter(|free| *free < bytes && !self.request.force) {
                 let free = show_bytes(free);

@@ -89,7 +89,7 @@ impl MemberConfig {
 
     /// Returns the name from which the member's tokens are computed.
     pub(crate) fn token_name(&self) -> &str {
-        self.place.split_once('=').map_or(&self.place, |it| it.0)
+        self.place.split_once('=').map_or(&self.place, |parts| parts.0)
     }
 }
 
@@ -119,7 +119,7 @@ impl Configuration {
         });
         let counts: Option<BTreeSet<_>> = counts.collect();
         let replicas = counts
-            .and_then(|counts| ZoneReplicas::new(counts.into_iter().filter(|it| it.1 > 0)))
+            .and_then(|counts| ZoneReplicas::new(counts.into_iter().filter(|count| count.1 > 0)))
             .filter(|replicas| replicas.total() == self.n);
         let invalid = || "the replicas per zone are invalid".to_owned();
         replicas.map(Some).ok_or_else(invalid)

@@ -315,7 +315,7 @@ impl Merge {
     /// True if no stream has a row or a page left. If it is false, the remaining rows may still all be tombstones.
     #[must_use]
     pub fn is_exhausted(&self) -> bool {
-        self.streams.iter().all(|s| s.position() == Position::Ended)
+        self.streams.iter().all(|stream| stream.position() == Position::Ended)
     }
 
     /// Takes the rows of the smallest key from all streams, and returns the newest. `first` is the stream on top. All

@@ -275,7 +275,7 @@ impl Read {
 
     fn on_repair_reply(&mut self, node: NodeId, done: bool) {
         let replica = self.targets.bit_of(node);
-        let Some(at) = self.repairs.iter().position(|it| it.0 == replica) else {
+        let Some(at) = self.repairs.iter().position(|repair| repair.0 == replica) else {
             return;
         };
         let (_, sent) = self.repairs.swap_remove(at);

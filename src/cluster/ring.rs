@@ -125,7 +125,7 @@ impl Topology {
         let Some(replicas) = &zone_replicas else {
             return Ok(self);
         };
-        replicas.check(self.members.iter().map(|it| (&*it.name, &*it.zone)))?;
+        replicas.check(self.members.iter().map(|member| (&*member.name, &*member.zone)))?;
         let topology = Topology { replication_factor: usize::from(replicas.total()), zone_replicas, ..self };
         topology.within_limit()
     }
@@ -202,12 +202,12 @@ impl Topology {
     /// one such as `;places=a,c` if a member has the tokens of another name.
     #[must_use]
     pub fn fields(&self) -> String {
-        let names: Vec<&str> = self.members.iter().map(|m| m.name.as_str()).collect();
-        let zones: Vec<&str> = self.members.iter().map(|m| m.zone.as_str()).collect();
+        let names: Vec<&str> = self.members.iter().map(|member| member.name.as_str()).collect();
+        let zones: Vec<&str> = self.members.iter().map(|member| member.zone.as_str()).collect();
         let token_names =
             if self.token_names == names { String::new() } else { format!(";places={}", self.token_names.join(",")) };
         let replicas = self.zone_replicas.as_ref();
-        let replicas = replicas.map_or_else(String::new, |it| format!(";replicas={it}"));
+        let replicas = replicas.map_or_else(String::new, |replicas| format!(";replicas={replicas}"));
         format!(
             "members={};zones={};n={};vnodes={}{replicas}{token_names}",
             names.join(","),
@@ -277,7 +277,7 @@ impl Ring {
     fn from_tokens(topology: &Topology, mut tokens: Vec<(u64, NodeId)>) -> Ring {
         // Of equal tokens, the one of the member with the smaller name comes first.
         tokens.sort_unstable();
-        let zones: BTreeSet<&str> = topology.members.iter().map(|m| m.zone.as_str()).collect();
+        let zones: BTreeSet<&str> = topology.members.iter().map(|member| member.zone.as_str()).collect();
         let zone_of: Vec<usize> =
             topology.members.iter().map(|member| zones.range(..member.zone.as_str()).count()).collect();
         let mut chooser = ReplicaChooser {

@@ -302,7 +302,7 @@ mod tests {
         ] {
             planner.set_distances(distances.into_iter().map(Distance));
             let plan = planner.plan(needed, states.into_iter()).expect("no one is down");
-            let readers: Vec<u16> = plan.iter().map(|it| it.node.0).collect();
+            let readers: Vec<u16> = plan.iter().map(|part| part.node.0).collect();
             assert_eq!(readers, expected, "{distances:?}");
         }
     }

@@ -59,8 +59,8 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     pub fn next_verdict(&mut self) -> Option<(A, CasResult<F>)> {
         let (waiter, result) = self.0.next_result()?;
         let result = match result {
-            queue::CasResult::Decided(it) if it.result.is_ok() => CasResult::Done(it.version),
-            queue::CasResult::Decided(it) => CasResult::Unmet(it.version),
+            queue::CasResult::Decided(verdict) if verdict.result.is_ok() => CasResult::Done(verdict.version),
+            queue::CasResult::Decided(verdict) => CasResult::Unmet(verdict.version),
             queue::CasResult::Read(row) => CasResult::Holds(row),
             queue::CasResult::Contended => CasResult::Contended,
             queue::CasResult::Failed(why) => CasResult::Failed(why),

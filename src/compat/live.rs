@@ -99,7 +99,12 @@ pub fn settle(
     let mut current = (&*observations).into();
     let result = await_convergence(plan, nodes, clock, stop, timeout, &mut current);
     *observations = current.into();
-    result.map(|it| Settled { unequal: it.unequal, silent: it.silent, interrupted: it.interrupted, took: it.took })
+    result.map(|outcome| Settled {
+        unequal: outcome.unequal,
+        silent: outcome.silent,
+        interrupted: outcome.interrupted,
+        took: outcome.took,
+    })
 }
 
 /// Deletes every written key through the nodes that are not in `silent`, and returns how many keys may still exist.

@@ -89,12 +89,12 @@ impl Settings {
 
     /// Parses and stores the value of one setting. Sources must be applied in order of increasing precedence.
     pub fn apply(&mut self, row: &Setting, value: &str, source: Source) -> Result<(), BadValue> {
-        self.update(|it| it.apply(row, value, source))
+        self.update(|settings| settings.apply(row, value, source))
     }
 
     /// Applies the assignments of a `.env` file. Returns a warning for each name that is not a setting.
     pub fn apply_file(&mut self, path: &str, assignments: &[Assignment]) -> Result<Vec<String>, BadValue> {
-        self.update(|it| it.apply_file(path, assignments))
+        self.update(|settings| settings.apply_file(path, assignments))
     }
 
     /// Applies environment variables. Returns a warning for each unknown name that resembles a setting.
@@ -102,7 +102,7 @@ impl Settings {
         &mut self,
         variables: impl Iterator<Item = (OsString, OsString)>,
     ) -> Result<Vec<String>, BadValue> {
-        self.update(|it| it.apply_environment(variables))
+        self.update(|settings| settings.apply_environment(variables))
     }
 
     /// Returns the source of the setting named `env`.

@@ -13,7 +13,7 @@ pub(crate) fn find<const N: usize>(bytes: &[u8], wanted: [u8; N]) -> Option<usiz
 #[inline(always)]
 pub(crate) fn find_below_or<const N: usize>(bytes: &[u8], bound: u8, wanted: [u8; N]) -> Option<usize> {
     let Some(last) = bytes.last_chunk() else {
-        let is_wanted = |&byte: &u8| wanted.iter().fold(byte < bound, |any, it| any | (byte == *it));
+        let is_wanted = |&byte: &u8| wanted.iter().fold(byte < bound, |any, candidate| any | (byte == *candidate));
         return bytes.iter().position(is_wanted);
     };
     for (index, chunk) in bytes.as_chunks().0.iter().enumerate() {
@@ -50,7 +50,7 @@ mod tests {
             let bytes: Vec<u8> = (0..rng.usize(..40)).map(|_| rng.u8(..)).collect();
             let bound = rng.u8(..=0x21);
             let wanted = [rng.u8(..0x80), rng.u8(..0x80)];
-            let expected = bytes.iter().position(|it| *it < bound || wanted.contains(it));
+            let expected = bytes.iter().position(|byte| *byte < bound || wanted.contains(byte));
             assert_eq!(find_below_or(&bytes, bound, wanted), expected, "{bytes:?} {bound} {wanted:?}");
         }
     }

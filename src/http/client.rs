@@ -218,8 +218,13 @@ impl ResponseParser {
     pub fn take_lines(&mut self) -> Vec<u8> {
         let has_lines =
             |head: Answer<'_>| head.status == 200 && head.field("content-type") == Some(b"application/x-ndjson");
-        let pending = self.pending.as_mut().filter(|it| !it.done && Answer::parse(&it.head).is_ok_and(has_lines));
-        let Some((last, body)) = pending.and_then(|it| Some((memchr::memrchr(b'\n', &it.body)?, &mut it.body))) else {
+        let pending = self
+            .pending
+            .as_mut()
+            .filter(|response| !response.done && Answer::parse(&response.head).is_ok_and(has_lines));
+        let Some((last, body)) =
+            pending.and_then(|response| Some((memchr::memrchr(b'\n', &response.body)?, &mut response.body)))
+        else {
             return Vec::new();
         };
         let rest = body.split_off(last + 1);
@@ -231,7 +236,9 @@ impl ResponseParser {
         let is_download =
             |head: Answer<'_>| head.status == 200 && head.field("content-type") == Some(b"application/octet-stream");
         match &mut self.pending {
-            Some(it) if !it.done && Answer::parse(&it.head).is_ok_and(is_download) => std::mem::take(&mut it.body),
+            Some(response) if !response.done && Answer::parse(&response.head).is_ok_and(is_download) => {
+                std::mem::take(&mut response.body)
+            }
             _ => Vec::new(),
         }
     }

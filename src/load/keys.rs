@@ -211,7 +211,7 @@ struct Zipf {
 
 impl Zipf {
     fn new(count: u64, exponent: f64) -> Zipf {
-        let zeta = (1..=count).map(|k| (k as f64).powf(-exponent)).sum();
+        let zeta = (1..=count).map(|rank| (rank as f64).powf(-exponent)).sum();
         Zipf::with(count as f64, exponent, zeta)
     }
 
@@ -274,7 +274,7 @@ impl std::str::FromStr for KeyFormat {
         let (separator, item_digits, after) = match after.split_once("{item:") {
             Some((separator, rest)) => {
                 let (width, after) = rest.split_once('}').ok_or(NEEDS)?;
-                let width = width.parse().ok().filter(|it| (1..=ITEM_DIGITS_MAX).contains(it));
+                let width = width.parse().ok().filter(|digits| (1..=ITEM_DIGITS_MAX).contains(digits));
                 (separator, width.ok_or("{item:N} needs 1 to 9 digits")?, after)
             }
             None => ("", 0, after),

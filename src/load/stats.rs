@@ -249,7 +249,7 @@ impl RequestStats {
             let text = String::from_utf8_lossy(&body[..body.len().min(4 * CHARS_KEPT)]);
             let line = text.trim().lines().next().unwrap_or_default();
             let is_page = line.starts_with('<');
-            let shown = line.chars().filter(|it| !it.is_control() && !is_page);
+            let shown = line.chars().filter(|c| !c.is_control() && !is_page);
             shown.take(CHARS_KEPT).collect()
         });
     }
@@ -258,7 +258,7 @@ impl RequestStats {
     pub fn reasons(&self) -> impl Iterator<Item = (String, u64)> {
         self.failures.iter().map(|(failure, count)| {
             let said = match failure {
-                Failure::Status(status) => self.said.get(status).filter(|it| !it.is_empty()),
+                Failure::Status(status) => self.said.get(status).filter(|text| !text.is_empty()),
                 _ => None,
             };
             let reason = match said {
@@ -370,7 +370,7 @@ mod tests {
         assert_eq!(other.failures, BTreeMap::from(failures));
         let reasons: Vec<(String, u64)> = other.reasons().collect();
         let expected = ["no answer in time", "status 503: overloaded"];
-        assert_eq!(reasons, expected.map(|it| (it.to_owned(), 1)));
+        assert_eq!(reasons, expected.map(|reason| (reason.to_owned(), 1)));
         assert_eq!(other.ops().map(|(op, _)| op.name()).collect::<Vec<_>>(), ["get", "put"]);
     }
 }

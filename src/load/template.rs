@@ -143,7 +143,7 @@ fn put_text(parts: &mut Vec<Part>, text: &[u8]) {
 impl Part {
     /// Parses what stands between the braces.
     fn parse(inside: &str) -> Result<Part, String> {
-        let quoted = inside.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
+        let quoted = inside.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
         if let Some(text) = quoted {
             return Ok(Part::Text(text.as_bytes().to_vec()));
         }

@@ -209,7 +209,7 @@ pub(crate) async fn run_core(
         members.peers.requests_max = config.tunables.peer_requests_max;
         Box::new(ClusterState::new(&rt, members))
     });
-    let node = config.cluster.as_ref().map_or(0, |it| u32::from(it.me.0));
+    let node = config.cluster.as_ref().map_or(0, |cluster| u32::from(cluster.me.0));
     let origin = node << ORIGIN_CORE_BITS | rt.core() as u32;
     let shards = Shards::new(&rt, owners, &shared, port, origin, logger);
     let mut coordinator = Coordinator::new(shards, cluster, dir);
@@ -263,7 +263,7 @@ async fn serve(
         broadcast(rt, &mut coordinator.shards.port, || MsgKind::Listen);
     }
     let net = rt.net(&config.listen).map_err(NodeError::Listen)?;
-    let net = net.with_tls(config.credentials.as_ref().and_then(|it| it.get().tls));
+    let net = net.with_tls(config.credentials.as_ref().and_then(|credentials| credentials.get().tls));
     let announce = (announce, gathered.started);
     let mut core = EventLoop::new(rt, net, coordinator, config.access_policy, config.monitor, gathered.early, announce);
     core.credentials = config.credentials;

@@ -67,55 +67,55 @@ impl Rt {
 
     /// Reads a small file of any length (identity files, CURRENT, manifests).
     pub async fn read_file(&self, path: &Path) -> io::Result<Vec<u8>> {
-        either!(&self.0, it => it.read_file(path).await)
+        either!(&self.0, runtime => runtime.read_file(path).await)
     }
 
     /// Atomically and durably replaces `path`: writes and syncs a temporary file next to it, renames that, and syncs
     /// the directory. After a crash at any point, the file has either the complete old or the complete new content.
     pub async fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        either!(&self.0, it => it.replace(path, bytes).await)
+        either!(&self.0, runtime => runtime.replace(path, bytes).await)
     }
 
     /// Names (not paths) in a directory, sorted.
     pub async fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        either!(&self.0, it => it.list(dir).await)
+        either!(&self.0, runtime => runtime.list(dir).await)
     }
 
     /// Creates the directory and its parents, durably. Succeeds when it exists.
     pub async fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        either!(&self.0, it => it.create_dir(dir).await)
+        either!(&self.0, runtime => runtime.create_dir(dir).await)
     }
 
     /// Renames within one file system, replacing `to`. Durable after `sync_dir` of the parent(s).
     pub async fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        either!(&self.0, it => it.rename(from, to).await)
+        either!(&self.0, runtime => runtime.rename(from, to).await)
     }
 
     /// Atomically swaps the names of two directories that have the same parent. Durable after `sync_dir` of the parent.
     /// Some file systems return `InvalidInput` or `Unsupported`.
     pub async fn exchange_dirs(&self, one: &Path, other: &Path) -> io::Result<()> {
-        either!(&self.0, it => it.exchange_dirs(one, other).await)
+        either!(&self.0, runtime => runtime.exchange_dirs(one, other).await)
     }
 
     /// Unlinks a file. Durable after `sync_dir` of the parent.
     pub async fn remove(&self, path: &Path) -> io::Result<()> {
-        either!(&self.0, it => it.remove(path).await)
+        either!(&self.0, runtime => runtime.remove(path).await)
     }
 
     /// Gives a file that no longer changes a second name, which must be free. Where a hard link cannot be made, the
     /// file is copied. Durable after `sync_dir` of its parent.
     pub async fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        either!(&self.0, it => it.link(from, to).await)
+        either!(&self.0, runtime => runtime.link(from, to).await)
     }
 
     /// Removes an empty directory. Durable after `sync_dir` of the parent.
     pub async fn remove_dir(&self, dir: &Path) -> io::Result<()> {
-        either!(&self.0, it => it.remove_dir(dir).await)
+        either!(&self.0, runtime => runtime.remove_dir(dir).await)
     }
 
     /// Makes creates, renames and removes in `dir` durable.
     pub async fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        either!(&self.0, it => it.sync_dir(dir).await)
+        either!(&self.0, runtime => runtime.sync_dir(dir).await)
     }
 }
 

@@ -61,10 +61,10 @@ enum Inner {
 
 /// Calls the same method on whichever variant is inside.
 macro_rules! either {
-    ($inner:expr, $it:ident => $call:expr) => {
+    ($inner:expr, $name:ident => $call:expr) => {
         match $inner {
-            $crate::rt::Inner::Linux($it) => $call,
-            $crate::rt::Inner::Sim($it) => $call,
+            $crate::rt::Inner::Linux($name) => $call,
+            $crate::rt::Inner::Sim($name) => $call,
         }
     };
 }
@@ -74,7 +74,7 @@ impl Rt {
     /// Index of this core among the serving cores of this node, from 0.
     #[must_use]
     pub fn core(&self) -> usize {
-        either!(&self.0, it => it.core())
+        either!(&self.0, runtime => runtime.core())
     }
 
     /// The I/O backend that this core runs on; `None` in simulation.
@@ -98,7 +98,7 @@ impl Rt {
     /// Monotonic time.
     #[must_use]
     pub fn now(&self) -> Instant {
-        either!(&self.0, it => it.now())
+        either!(&self.0, runtime => runtime.now())
     }
 
     /// The time for which the spawned tasks of this core have run so far. It is zero in simulation, where work takes no
@@ -113,37 +113,37 @@ impl Rt {
     /// Wall clock, milliseconds since 1970. May jump either way.
     #[must_use]
     pub fn wall_ms(&self) -> u64 {
-        either!(&self.0, it => it.wall_ms())
+        either!(&self.0, runtime => runtime.wall_ms())
     }
 
     /// 64 unpredictable bits (in simulation: from the seed), for salts and identities.
     #[must_use]
     pub fn entropy(&self) -> u64 {
-        either!(&self.0, it => it.entropy())
+        either!(&self.0, runtime => runtime.entropy())
     }
 
     /// Returns after `pause`, which must not be zero: a zero sleep is not a yield.
     pub async fn sleep(&self, pause: Duration) {
         debug_assert!(!pause.is_zero(), "a zero sleep starves the reactor; use yield_now");
-        either!(&self.0, it => it.sleep(pause).await);
+        either!(&self.0, runtime => runtime.sleep(pause).await);
     }
 
     /// Lets the reactor run once, so that disk completions and timers are processed and other tasks run. This is the
     /// only permitted way to yield (docs/decisions/0002-yields.md).
     pub async fn yield_now(&self) {
-        either!(&self.0, it => it.yield_now().await);
+        either!(&self.0, runtime => runtime.yield_now().await);
     }
 
     /// Called by the event loop between two iterations. Lets the other tasks run, and the reactor too if it is due.
     /// Queued disk operations are submitted at once, unless `is_busy` is set: many requests are then waiting, and their
     /// operations are batched.
     pub async fn yield_event_loop(&self, is_busy: bool) {
-        either!(&self.0, it => it.yield_event_loop(is_busy).await);
+        either!(&self.0, runtime => runtime.yield_event_loop(is_busy).await);
     }
 
     /// Runs `task` on this core, detached. It is first polled within this call. A panic in it ends the process.
     pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        either!(&self.0, it => it.spawn(task));
+        either!(&self.0, runtime => runtime.spawn(task));
     }
 
     /// Polls `task` inline, and spawns it as in [`Rt::spawn`] only if it has to wait. This suits short work that is
@@ -168,12 +168,12 @@ impl Rt {
     /// The memory budget that all requests of this node share.
     #[must_use]
     pub fn memory_pool(&self) -> &memory_pool::MemoryPool {
-        either!(&self.0, it => it.memory_pool())
+        either!(&self.0, runtime => runtime.memory_pool())
     }
 
     /// Process-wide request to stop (SIGTERM, SIGINT, or the simulator).
     #[must_use]
     pub fn stop(&self) -> &stop::Stop {
-        either!(&self.0, it => it.stop())
+        either!(&self.0, runtime => runtime.stop())
     }
 }

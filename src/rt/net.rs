@@ -47,22 +47,22 @@ enum NetInner {
 }
 
 macro_rules! net {
-    ($self:expr, $it:ident => $call:expr) => {
+    ($self:expr, $name:ident => $call:expr) => {
         match &mut $self.0 {
-            NetInner::Linux($it) => $call,
-            NetInner::Tls($it) => $call,
-            NetInner::Sim($it) => $call,
+            NetInner::Linux($name) => $call,
+            NetInner::Tls($name) => $call,
+            NetInner::Sim($name) => $call,
         }
     };
     // For calls in which TLS has no part.
-    ($self:expr, bare $it:ident => $call:expr) => {
+    ($self:expr, bare $name:ident => $call:expr) => {
         match &mut $self.0 {
-            NetInner::Linux($it) => $call,
+            NetInner::Linux($name) => $call,
             NetInner::Tls(tls_net) => {
-                let $it = &mut tls_net.net;
+                let $name = &mut tls_net.net;
                 $call
             }
-            NetInner::Sim($it) => $call,
+            NetInner::Sim($name) => $call,
         }
     };
 }
@@ -107,7 +107,7 @@ impl Net {
     #[inline]
     #[must_use]
     pub fn tls_progress(&self, token: Token) -> (bool, usize) {
-        self.session(token).map_or((false, 0), |it| (it.is_handshaking(), it.held_bytes()))
+        self.session(token).map_or((false, 0), |session| (session.is_handshaking(), session.held_bytes()))
     }
 
     #[inline]
@@ -121,30 +121,30 @@ impl Net {
     /// Appends what is ready now; never waits. At most 256 new events a call; connections with unread bytes are
     /// reported again.
     pub fn poll(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
-        net!(self, it => it.poll(events))
+        net!(self, net => net.poll(events))
     }
 
     /// Accepts one waiting connection (non-blocking, close-on-exec, no Nagle delay), with interest in reading.
     /// `Ok(None)`: none is waiting. `Err`: out of descriptors or memory; stop accepting for a while.
     pub fn accept(&mut self) -> io::Result<Option<(Token, SocketAddr)>> {
-        net!(self, it => it.accept())
+        net!(self, net => net.accept())
     }
 
     /// Turns accepting on or off (off: when full, out of descriptors, or shutting down). Waiting clients stay
     /// in the kernel's queue.
     pub fn set_accepting(&mut self, on: bool) -> io::Result<()> {
-        net!(self, bare it => it.set_accepting(on))
+        net!(self, bare net => net.set_accepting(on))
     }
 
     /// Closes the listeners: later connects are refused.
     pub fn stop_listening(&mut self) {
-        net!(self, bare it => it.stop_listening())
+        net!(self, bare net => net.stop_listening())
     }
 
     /// Starts to connect. The connection becomes writable when the attempt has finished, and the first read or write
     /// reports any error.
     pub fn connect(&mut self, to: SocketAddr) -> io::Result<Token> {
-        net!(self, bare it => it.connect(to))
+        net!(self, bare net => net.connect(to))
     }
 
     /// Like [`Net::connect`], but with TLS if this node has it. The server must then present a certificate for the host
@@ -160,23 +160,23 @@ impl Net {
     /// no data is available, and `InvalidData` that TLS has failed. `Unsupported` means that TLS is required and the
     /// peer does not use it; a client can still be sent an error response.
     pub fn read(&mut self, token: Token, buf: &mut [u8]) -> io::Result<usize> {
-        net!(self, it => it.read(token, buf))
+        net!(self, net => net.read(token, buf))
     }
 
     /// Returns the number of bytes that the socket accepted, or `WouldBlock` if it is full. The next write must begin
     /// with the bytes that were not accepted.
     pub fn write(&mut self, token: Token, bytes: &[u8]) -> io::Result<usize> {
-        net!(self, it => it.write(token, bytes))
+        net!(self, net => net.write(token, bytes))
     }
 
     /// Sets which readiness of this connection `poll` reports.
     pub fn set_interest(&mut self, token: Token, readable: bool, writable: bool) -> io::Result<()> {
-        net!(self, it => it.set_interest(token, readable, writable))
+        net!(self, net => net.set_interest(token, readable, writable))
     }
 
     /// Sends FIN; reading goes on (lingering close, RFC 9112 9.6).
     pub fn shutdown_write(&mut self, token: Token) {
-        net!(self, it => it.shutdown_write(token))
+        net!(self, net => net.shutdown_write(token))
     }
 
     /// Removes the connection so that another core can adopt it. Its token becomes stale, and unread bytes stay in the
@@ -204,7 +204,7 @@ impl Net {
 
     /// Closes and forgets the connection. Unknown tokens are ignored.
     pub fn close(&mut self, token: Token) {
-        net!(self, it => it.close(token))
+        net!(self, net => net.close(token))
     }
 
     /// Waits until a socket is ready, the time `until` is reached, or `ready` returns true. `ready` is called before
@@ -217,6 +217,6 @@ impl Net {
         if matches!(&self.0, NetInner::Tls(net) if net.has_readable()) {
             return Ok(());
         }
-        net!(self, bare it => it.park(until, ready).await)
+        net!(self, bare net => net.park(until, ready).await)
     }
 }

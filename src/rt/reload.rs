@@ -56,7 +56,7 @@ impl FileFingerprint {
     #[must_use]
     pub fn of(path: &str) -> FileFingerprint {
         let file = std::fs::metadata(path).ok();
-        FileFingerprint(file.map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec())))
+        FileFingerprint(file.map(|metadata| (metadata.ino(), metadata.len(), metadata.ctime(), metadata.ctime_nsec())))
     }
 }
 

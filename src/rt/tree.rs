@@ -45,7 +45,8 @@ pub(crate) fn open(path: &Path) -> io::Result<impl Read + use<>> {
 pub(crate) fn has_standard_input() -> bool {
     let input = io::stdin().as_fd().try_clone_to_owned();
     let metadata = input.and_then(|input| File::from(input).metadata());
-    metadata.is_ok_and(|it| it.len() > 0 || it.file_type().is_fifo() || it.file_type().is_socket())
+    metadata
+        .is_ok_and(|metadata| metadata.len() > 0 || metadata.file_type().is_fifo() || metadata.file_type().is_socket())
 }
 
 /// A file that is being written.
@@ -87,7 +88,7 @@ pub(crate) fn link(from: &Path, to: &Path) -> io::Result<()> {
 /// Creates a directory and its missing parents durably.
 pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
     let dir = std::path::absolute(dir)?;
-    let missing = dir.ancestors().take_while(|it| !exists(it)).count();
+    let missing = dir.ancestors().take_while(|ancestor| !exists(ancestor)).count();
     fs::create_dir_all(&dir)?;
     let mut parents = dir.ancestors().skip(1).take(missing);
     parents.try_for_each(super::blocking_fs::sync_dir)

@@ -26,22 +26,22 @@ struct CasClient {
 /// Starts all compare-and-set clients of the plan.
 pub(super) fn start(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>) {
     for id in 0..plan.contenders {
-        let it = CasClient::new(cluster, id, plan, recorder);
-        it.client.rt.clone().spawn(it.work());
+        let client = CasClient::new(cluster, id, plan, recorder);
+        client.client.rt.clone().spawn(client.work());
     }
 }
 
 /// Starts a client that reads the workload's keys through every node. All faults are healed, so every read must
 /// succeed.
 pub(super) fn audit(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>) {
-    let mut it = CasClient::new(cluster, plan.contenders, plan, recorder);
-    it.client.rt.clone().spawn(async move {
-        for node in 1..=it.client.plan.nodes {
+    let mut client = CasClient::new(cluster, plan.contenders, plan, recorder);
+    client.client.rt.clone().spawn(async move {
+        for node in 1..=client.client.plan.nodes {
             for key in KEYS {
-                it.execute(node, &CasOp::get(key), true).await;
+                client.execute(node, &CasOp::get(key), true).await;
             }
         }
-        it.client.finish();
+        client.client.finish();
     });
 }
 

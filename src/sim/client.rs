@@ -87,7 +87,9 @@ impl Client {
         for _ in 0..plan.bursts {
             let membership = |node| recorder.zones.borrow().membership(node);
             let mut nodes = recorder.stable_members.borrow().clone();
-            nodes.retain(|node| plan.victim != Some(*node) && membership(*node).is_some_and(|it| it.0 == zone));
+            nodes.retain(|node| {
+                plan.victim != Some(*node) && membership(*node).is_some_and(|membership| membership.0 == zone)
+            });
             if let Some(node) = self.workload.rng.choice(nodes) {
                 self.node = node;
                 self.local_to = membership(node);

@@ -236,7 +236,7 @@ impl Socket {
             }
             ParsedResponse::Answer { answer, consumed } => {
                 let field = answer.field("X-KV-Cursor");
-                *cursor = field.map(|it| String::from_utf8_lossy(it).into_owned());
+                *cursor = field.map(|value| String::from_utf8_lossy(value).into_owned());
                 (Some((Reply::from(&answer), answer.keep_alive)), consumed)
             }
             ParsedResponse::Bad { text } => (Some((Reply::Nonsense(text.to_owned()), false)), 0),

@@ -35,8 +35,8 @@ fn count(plan: &Plan) -> u16 {
 /// Starts all counter clients of the plan.
 pub(super) fn start(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>) {
     for id in 0..count(plan) {
-        let it = CounterClient::new(cluster, id, plan, recorder);
-        it.client.rt.clone().spawn(it.work());
+        let client = CounterClient::new(cluster, id, plan, recorder);
+        client.client.rt.clone().spawn(client.work());
     }
 }
 
@@ -45,17 +45,17 @@ pub(super) fn audit(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorde
     if count(plan) == 0 {
         return;
     }
-    let mut it = CounterClient::new(cluster, count(plan), plan, recorder);
-    it.client.rt.clone().spawn(async move {
-        for key in FIRST_KEY..=key_of(it.client.plan.bursts) {
-            let ends_ms = it.client.rt.wall_ms() + 60_000;
+    let mut client = CounterClient::new(cluster, count(plan), plan, recorder);
+    client.client.rt.clone().spawn(async move {
+        for key in FIRST_KEY..=key_of(client.client.plan.bursts) {
+            let ends_ms = client.client.rt.wall_ms() + 60_000;
             for op in [CounterOp::Get, CounterOp::Increment { max: None, ends_ms }] {
-                let node = it.workload.rng.u16(1..=it.client.plan.nodes);
-                let wall_ms = it.client.rt.wall_ms();
-                it.execute(node, &CounterRequest { key, op, wall_ms }, true).await;
+                let node = client.workload.rng.u16(1..=client.client.plan.nodes);
+                let wall_ms = client.client.rt.wall_ms();
+                client.execute(node, &CounterRequest { key, op, wall_ms }, true).await;
             }
         }
-        it.client.finish();
+        client.client.finish();
     });
 }
 
@@ -114,7 +114,7 @@ mod tests {
     /// Returns short runs on three replicas, in which broken links make several nodes propose for the same key.
     fn contended_plans() -> impl Iterator<Item = Plan> {
         let plans = (0..3_000).map(|seed| Plan::draw(seed, NODES_MAX));
-        let plans = plans.filter(|it| it.copies == 3 && count(it) == 6 && !it.has_shortage());
+        let plans = plans.filter(|plan| plan.copies == 3 && count(plan) == 6 && !plan.has_shortage());
         plans.map(|plan| Plan {
             clients: 1,
             contenders: 1,
@@ -144,7 +144,7 @@ mod tests {
         ] {
             bugs::inject(Some(bug));
             let caught = contended_plans().find_map(|plan| {
-                let violation = run_plan(&plan).err().filter(|it| it.0.contains(&counter_key))?;
+                let violation = run_plan(&plan).err().filter(|violation| violation.0.contains(&counter_key))?;
                 Some((plan, violation))
             });
             bugs::inject(None);

@@ -137,7 +137,7 @@ impl Deleter {
                 live.pop_front();
             }
             let drawn = self.rng.choice(self.absent.borrow().iter()).copied();
-            if let Some(deleted) = drawn.filter(|it| it.absent_from <= self.rt.now()) {
+            if let Some(deleted) = drawn.filter(|deleted| deleted.absent_from <= self.rt.now()) {
                 self.expect_absent(deleted, "quorum").await;
             }
             if self.rt.now() >= until {
@@ -213,7 +213,7 @@ mod tests {
         let plans = (0..2_000).map(|seed| Plan::draw(seed, NODES_MAX));
         let mut plans = plans.filter(|plan| plan.short_grace().is_some());
         bugs::inject(Some(Bug::PurgedByAgeAlone));
-        let caught = plans.find(|plan| run_plan(plan).is_err_and(|it| it.0.contains("has come back")));
+        let caught = plans.find(|plan| run_plan(plan).is_err_and(|violation| violation.0.contains("has come back")));
         bugs::inject(None);
         let plan = caught.expect("some deleted key comes back");
         assert_eq!(run_plan(&plan).err(), None);

@@ -10,7 +10,7 @@ const SEPARATORS: [&str; 6] = ["k", "k", "k", "t", "-long-", " %"];
 /// Returns the partitioner of a plan's seed. A third of the seeds have groups, independently of the other scenarios.
 pub(super) fn partitioner(plan: &Plan) -> Partitioner {
     let drawn = fastrand::Rng::with_seed(plan.seed ^ 0x6772_6f75).usize(..3 * SEPARATORS.len());
-    SEPARATORS.get(drawn).map_or(Partitioner::UNGROUPED, |it| it.parse().expect("a valid separator"))
+    SEPARATORS.get(drawn).map_or(Partitioner::UNGROUPED, |separator| separator.parse().expect("a valid separator"))
 }
 
 /// Returns the query parameter that limits the watcher to the plain clients' keys, if those form one group.

@@ -66,7 +66,7 @@ impl ZoneCuts {
         }
         cluster.step("the zones are cut off from each other");
         let zones = recorder.zones.borrow();
-        let zone = |node| zones.membership(node).map_or(configured_zone(node), |it| it.0);
+        let zone = |node| zones.membership(node).map_or(configured_zone(node), |membership| membership.0);
         for from in cluster.node_ids() {
             for to in cluster.node_ids().filter(|to| zone(*to) != zone(from)) {
                 cluster.world.partition(from, to);
@@ -111,7 +111,8 @@ mod tests {
         let plans = (0..2_000).map(|seed| Plan::draw(seed, NODES_MAX));
         let mut plans = plans.filter(|plan| has_zone_cuts(plan) && plan.copies >= 3);
         bugs::inject(Some(Bug::OneLocalReplicaSuffices));
-        let caught = plans.find(|plan| run_plan(plan).is_err_and(|it| it.0.contains("no order explains")));
+        let caught =
+            plans.find(|plan| run_plan(plan).is_err_and(|violation| violation.0.contains("no order explains")));
         bugs::inject(None);
         let plan = caught.expect("some read misses a write of its zone");
         assert_eq!(run_plan(&plan).err(), None);

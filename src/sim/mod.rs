@@ -157,7 +157,7 @@ fn run_phases(
     added: Scenarios,
     recorder: &Rc<Recorder>,
 ) -> Result<(), Violation> {
-    let upgrade = added.old_version.map(|it| Upgrade::new(cluster, plan, it));
+    let upgrade = added.old_version.map(|version| Upgrade::new(cluster, plan, version));
     until_all_serve(cluster)?;
     advance(cluster, CONNECT_WAIT)?;
     recorder.stable_members.replace((1..=plan.initial_members()).collect());
@@ -224,12 +224,12 @@ fn run_faults(
     until_idle(cluster, recorder, |cluster| {
         nemesis.tick(cluster, recorder);
         zone_cuts.tick(cluster, recorder);
-        upgrade.iter_mut().for_each(|it| it.tick(cluster, recorder));
-        slowness.iter_mut().for_each(|it| it.tick(cluster));
+        upgrade.iter_mut().for_each(|upgrade| upgrade.tick(cluster, recorder));
+        slowness.iter_mut().for_each(|slowness| slowness.tick(cluster));
         operator.iter_mut().for_each(|operator| operator.tick(cluster));
     })?;
-    slowness.iter().for_each(|it| it.end(cluster));
-    upgrade.iter_mut().for_each(|it| it.finish(cluster, recorder));
+    slowness.iter().for_each(|slowness| slowness.end(cluster));
+    upgrade.iter_mut().for_each(|upgrade| upgrade.finish(cluster, recorder));
     cluster.heal();
     let healed_ms = wall_ms_at(cluster.world.now());
     if let Some(operator) = &mut operator {

@@ -185,13 +185,13 @@ impl Operator {
         let members = self.members_and_spares(cluster).0;
         let node = self.move_rng.choice(members)?;
         let name = cluster.name(node);
-        let member = list.seats.iter_mut().find(|it| it.name == name)?;
+        let member = list.seats.iter_mut().find(|seat| seat.name == name)?;
         let zone = ZONES.into_iter().find(|zone| *zone != member.zone)?;
         zone.clone_into(&mut member.zone);
-        let zones = list.seats.iter().map(|it| it.zone.as_str()).collect();
+        let zones = list.seats.iter().map(|seat| seat.zone.as_str()).collect();
         let replicas = draw_replicas(&mut self.move_rng, list.n, zones).filter(|_| self.move_rng.bool());
         let mut set = BTreeMap::from([(format!("zone:{name}"), Setting::Text(zone.to_owned()))]);
-        set.extend(replicas.map(|it| ("replicas".to_owned(), Setting::Text(it.to_string()))));
+        set.extend(replicas.map(|replicas| ("replicas".to_owned(), Setting::Text(replicas.to_string()))));
         self.recorder.zones.borrow_mut().on_move(node);
         Some(ChangeRequest { set, ..ChangeRequest::default() })
     }
@@ -208,7 +208,7 @@ impl Operator {
         } else {
             self.plan.copies
         };
-        let zones = list.seats.iter().map(|it| it.zone.as_str()).collect();
+        let zones = list.seats.iter().map(|seat| seat.zone.as_str()).collect();
         let replicas = if list.has_zone_replicas() && rng.u8(..3) == 0 {
             total.to_string()
         } else {
@@ -240,7 +240,7 @@ impl Operator {
             }
             (0..=5, _) if members.len() > usize::from(members_min) => change.remove = vec![name],
             _ if lost.is_some() => change.replace = [(name.clone(), name)].into(),
-            (_, _) if self.plan.changes.is_some_and(|it| it.varies_copies) && self.rng.bool() => {
+            (_, _) if self.plan.changes.is_some_and(|changes| changes.varies_copies) && self.rng.bool() => {
                 change.set = [("n".to_owned(), Setting::Number(self.rng.u32(u32::from(members_min)..=5)))].into();
             }
             _ => change.set = [("virtual_nodes".to_owned(), Setting::Number([1, 4, 16][self.rng.usize(..3)]))].into(),

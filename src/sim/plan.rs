@@ -211,7 +211,7 @@ impl Plan {
     /// Returns the lower bound for the replication factor and for the number of members during the run.
     pub(super) fn replication_factor_min(&self) -> u16 {
         let is_safe = !self.faults.new_disk && !self.faults.flip;
-        if self.changes.is_some_and(|it| it.varies_copies) && is_safe {
+        if self.changes.is_some_and(|changes| changes.varies_copies) && is_safe {
             self.write_quorum.max(self.read_quorum)
         } else {
             self.copies
@@ -227,7 +227,7 @@ impl Plan {
 
     /// Returns the number of initial members.
     pub(super) fn initial_members(&self) -> u16 {
-        self.changes.map_or(self.nodes, |it| it.founders)
+        self.changes.map_or(self.nodes, |changes| changes.founders)
     }
 
     /// Returns the length from which a node with this many cores writes values to blob files. Half of the plans have a
@@ -482,7 +482,7 @@ mod tests {
         let flips = plans.iter().filter(|plan| plan.faults.flip).count();
         assert!((20..100).contains(&flips), "{flips}");
         let compressed = plans.iter().map(|plan| plan.compression);
-        let compressed = compressed.filter(|it| *it == Compression::Lz4).count();
+        let compressed = compressed.filter(|compression| *compression == Compression::Lz4).count();
         assert!((100..250).contains(&compressed), "{compressed}");
         let victims: Vec<&Plan> = plans.iter().filter(|plan| plan.victim.is_some()).collect();
         assert!((50..250).contains(&victims.len()), "{}", victims.len());

@@ -35,9 +35,9 @@ impl Slowness {
             cluster.step(&format!("the disk of node {node} is {delay:?} slower"));
             return cluster.disk(node).slow_down(delay);
         }
-        let far: Vec<u16> = cluster.node_ids().filter(|it| *it == node || self.rng.u8(..4) == 0).collect();
+        let far: Vec<u16> = cluster.node_ids().filter(|other| *other == node || self.rng.u8(..4) == 0).collect();
         cluster.step(&format!("the nodes {far:?} are far from the others"));
-        for near in cluster.node_ids().filter(|it| !far.contains(it)) {
+        for near in cluster.node_ids().filter(|other| !far.contains(other)) {
             for (from, to) in far.iter().flat_map(|far| [(near, *far), (*far, near)]) {
                 let delay = Duration::from_millis(self.rng.u64(2..40));
                 cluster.world.delay_link(from, to, delay);

@@ -35,16 +35,16 @@ struct TransactionClient {
 
 pub(super) fn start(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>, count: u16) {
     for id in 1..=count {
-        let it = TransactionClient::new(cluster, AUDITOR_ID + id, plan, recorder);
-        it.client.rt.clone().spawn(it.work(Workload::next));
+        let client = TransactionClient::new(cluster, AUDITOR_ID + id, plan, recorder);
+        client.client.rt.clone().spawn(client.work(Workload::next));
     }
 }
 
 /// Starts a client that checks that no transaction is left half applied, and that all keys can be written. All faults
 /// are healed, so every request must succeed.
 pub(super) fn audit(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>) {
-    let it = TransactionClient::new(cluster, AUDITOR_ID, plan, recorder);
-    it.client.rt.clone().spawn(it.audit());
+    let client = TransactionClient::new(cluster, AUDITOR_ID, plan, recorder);
+    client.client.rt.clone().spawn(client.audit());
 }
 
 /// Checks the history of each group of keys.
@@ -110,7 +110,7 @@ impl TransactionClient {
                 let read = Operation::Single(Action::Read.on(key));
                 let shown = scanned.get(&self.keys.name(key));
                 if let Some(CallResult::Done(states)) = self.execute(node, read, "all", true).await
-                    && states[0].value.map(|it| it.to_string()).as_ref() != shown
+                    && states[0].value.map(|balance| balance.to_string()).as_ref() != shown
                 {
                     self.client.recorder.report_violation(format!(
                         "a transaction was left unfinished: key {key} is {shown:?} in a scan, and then {}",
@@ -128,8 +128,8 @@ impl TransactionClient {
     async fn audit_records(&mut self) {
         for node in 1..=self.client.plan.nodes {
             let metrics = self.get(node, "/metrics?format=prometheus", true).await.unwrap_or_default();
-            let records = metrics.lines().find(|it| it.starts_with("kvstore_transaction_records"));
-            if !records.is_some_and(|it| it.ends_with(" 0")) {
+            let records = metrics.lines().find(|line| line.starts_with("kvstore_transaction_records"));
+            if !records.is_some_and(|line| line.ends_with(" 0")) {
                 let text = format!("node {node} has records left: {records:?}");
                 self.client.recorder.report_violation(text);
             }

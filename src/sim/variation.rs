@@ -221,13 +221,15 @@ mod tests {
     fn every_limit_is_shrunk_in_some_seeds_and_a_fault_remains_in_all() {
         let drawn: Vec<_> = (0..500).map(draw).collect();
         for limit in HARMLESS.iter().chain(&OVERLOADING) {
-            let shrinks = |it: &Variation| it.shrunk.contains(limit) || it.shrunk_until_healed.contains(limit);
-            let seeds = drawn.iter().filter(|(_, it)| shrinks(it)).count();
+            let shrinks = |variation: &Variation| {
+                variation.shrunk.contains(limit) || variation.shrunk_until_healed.contains(limit)
+            };
+            let seeds = drawn.iter().filter(|(_, variation)| shrinks(variation)).count();
             assert!((10..250).contains(&seeds), "{limit:?}: {seeds}");
         }
-        assert!(drawn.iter().any(|(_, it)| it.faults_off.len() > 2));
+        assert!(drawn.iter().any(|(_, variation)| variation.faults_off.len() > 2));
         for (plan, variation) in drawn {
-            let is_on = |it: &FaultAction| it.is_optional() && !variation.faults_off.contains(it);
+            let is_on = |action: &FaultAction| action.is_optional() && !variation.faults_off.contains(action);
             assert!(variation.faults_off.is_empty() || action::allowed(&plan).iter().any(is_on));
             assert!(!plan.faults.are_none() || !variation.overloads());
         }

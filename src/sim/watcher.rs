@@ -135,7 +135,7 @@ impl Watcher {
         }
         if let Some(key) = line["key"].as_str()
             && let Some(before) = self.lines.insert(key.to_owned(), line.clone())
-            && line["version"].as_str().is_some_and(|it| Some(it) < before["version"].as_str())
+            && line["version"].as_str().is_some_and(|version| Some(version) < before["version"].as_str())
             // A conditional write that no majority has accepted may be undone. Only the keys of the compare-and-set,
             // counter and transaction clients get such writes.
             && !key.starts_with(['c', 'n', 't'])

@@ -23,7 +23,7 @@ pub(super) fn configured_zone(node: u16) -> usize {
 pub(super) fn draw_replicas(rng: &mut fastrand::Rng, total: u16, mut zones: Vec<&str>) -> Option<ZoneReplicas> {
     rng.shuffle(&mut zones);
     let chosen = zones.get(..usize::from(total))?;
-    let pairs = ZONES.map(|zone| (zone, chosen.iter().filter(|it| **it == zone).count()));
+    let pairs = ZONES.map(|zone| (zone, chosen.iter().filter(|chosen_zone| **chosen_zone == zone).count()));
     let pairs = pairs.iter().filter(|(_, count)| *count > 0);
     let pairs: Vec<String> = pairs.map(|(zone, count)| format!("{zone}:{count}")).collect();
     ZoneReplicas::parse(&pairs.join(",")).ok()
@@ -54,7 +54,7 @@ impl ZoneView {
 
     /// Records the new configuration of a membership change.
     pub(super) fn on_change(&mut self, next: &Configuration) {
-        let present: BTreeSet<&str> = next.seats.iter().map(|it| it.zone.as_str()).collect();
+        let present: BTreeSet<&str> = next.seats.iter().map(|seat| seat.zone.as_str()).collect();
         let replicas = next.zone_replicas().ok().flatten();
         let has_all_keys = |zone: &str| match &replicas {
             Some(replicas) => replicas.of(zone) > 0,

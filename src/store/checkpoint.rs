@@ -42,7 +42,8 @@ impl Store {
         }
         let levels = self.levels();
         let tables = levels.with_levels();
-        let edit = Edit { added: tables.map(|(level, it)| (level, it.meta().clone())).collect(), ..self.empty_edit() };
+        let edit =
+            Edit { added: tables.map(|(level, table)| (level, table.meta().clone())).collect(), ..self.empty_edit() };
         let mut names: Vec<String> = edit.added.iter().map(|(_, meta)| table_name(meta.id)).collect();
         names.extend(self.state.borrow().blobs.usage().map(|file| blob_name(file.id)));
         for name in names {
@@ -62,9 +63,9 @@ impl Store {
     /// stop.
     async fn flush_acknowledged(&self) -> io::Result<()> {
         self.freeze();
-        let last = self.state.borrow().frozen.back().map(|it| it.borrow().last_seq());
+        let last = self.state.borrow().frozen.back().map(|memtable| memtable.borrow().last_seq());
         loop {
-            let first = self.state.borrow().frozen.front().map(|it| it.borrow().last_seq());
+            let first = self.state.borrow().frozen.front().map(|memtable| memtable.borrow().last_seq());
             if first.is_none() || first > last {
                 return Ok(());
             }

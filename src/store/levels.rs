@@ -138,9 +138,9 @@ impl Levels {
         let mut tables = self.level(level);
         if level > 0 {
             tables = &tables[self.ending_before(level, &range.smallest)..];
-            tables = &tables[..tables.partition_point(|it| it.meta().smallest <= range.largest)];
+            tables = &tables[..tables.partition_point(|table| table.meta().smallest <= range.largest)];
         }
-        tables.iter().filter(|it| range.overlaps(it.meta()))
+        tables.iter().filter(|table| range.overlaps(table.meta()))
     }
 
     /// How many tables of a level below level 0 end before `key`.
@@ -224,14 +224,14 @@ mod tests {
             let levels = world.run(&rt, random_levels(&rt, &mut rng, &rows));
             for key in rows.keys().chain(random_rows(&mut rng, 60).keys()) {
                 let all = levels.with_levels().map(|(_, table)| table);
-                let has = |it: &&Rc<Table>| (&it.meta().smallest..=&it.meta().largest).contains(&key);
+                let has = |table: &&Rc<Table>| (&table.meta().smallest..=&table.meta().largest).contains(&key);
                 let overlapping: Vec<_> = all.filter(has).collect();
                 let hash = KeyHash::of(key);
                 let candidates = overlapping.iter().copied().filter(|table| table.may_hold(hash));
                 assert_eq!(ids(levels.candidates(key, hash)), ids(candidates), "SEED={seed}");
                 assert_eq!(ids(levels.overlapping(key)), ids(overlapping.into_iter()), "SEED={seed}");
                 for level in 1..LEVELS {
-                    let before = levels.level(level).iter().filter(|it| it.meta().largest < *key);
+                    let before = levels.level(level).iter().filter(|table| table.meta().largest < *key);
                     assert_eq!(levels.ending_before(level, key), before.count(), "SEED={seed}");
                 }
             }

@@ -32,7 +32,7 @@ impl Browser {
     #[expect(clippy::print_stdout, reason = "whoever reads the log shall know")]
     pub(crate) fn start() -> Option<Browser> {
         let version = Command::new("chromium").arg("--version").output();
-        if !version.is_ok_and(|it| it.status.success()) {
+        if !version.is_ok_and(|output| output.status.success()) {
             println!("skipped: chromium is not installed");
             return None;
         }

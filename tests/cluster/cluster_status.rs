@@ -12,7 +12,7 @@ fn wait_for_member_status(cluster: &ThreeNodes, what: &str, predicate: impl Fn(&
         let all: Value = serde_json::from_str(&text).expect("JSON");
         let members = all["members"].as_array().expect("a list");
         assert_eq!((members.len(), &all["n"]), (3, &3.into()));
-        members.iter().any(|it| it["name"] == name && predicate(it)).then_some(()).ok_or(text)
+        members.iter().any(|member| member["name"] == name && predicate(member)).then_some(()).ok_or(text)
     });
 }
 
@@ -20,11 +20,13 @@ fn wait_for_member_status(cluster: &ThreeNodes, what: &str, predicate: impl Fn(&
 fn a_member_is_shown_with_its_own_status_or_its_last_one_if_unreachable() {
     let mut cluster = ThreeNodes::start(&[]);
     cluster.put(2, "a", "1");
-    wait_for_member_status(&cluster, "counted", |it| {
-        it["state"] == "up" && it["requests"] == 1 && it["cores"] == 1 && it["copies"] == 4096
+    wait_for_member_status(&cluster, "counted", |member| {
+        member["state"] == "up" && member["requests"] == 1 && member["cores"] == 1 && member["copies"] == 4096
     });
     cluster.node(2).signal("STOP");
-    wait_for_member_status(&cluster, "silent", |it| it["age_ms"].as_u64() > Some(1400));
+    wait_for_member_status(&cluster, "silent", |member| member["age_ms"].as_u64() > Some(1400));
     cluster.kill(2);
-    wait_for_member_status(&cluster, "down", |it| it["state"] == "down" && it["why"] != "" && it["requests"] == 1);
+    wait_for_member_status(&cluster, "down", |member| {
+        member["state"] == "down" && member["why"] != "" && member["requests"] == 1
+    });
 }

@@ -131,7 +131,7 @@ fn sccache_finds_on_one_node_what_it_stored_through_another() {
         wait_until(counter, || {
             let text = sccache("--show-stats --stats-format=json");
             let stats: Value = serde_json::from_str(&text).expect("JSON");
-            stats.pointer(counter).is_some_and(|it| it == 1).then_some(()).ok_or(text)
+            stats.pointer(counter).is_some_and(|count| count == 1).then_some(()).ok_or(text)
         });
         sccache("--stop-server");
         fixture.take_file("answer.o")
@@ -182,5 +182,5 @@ fn rules_are_reloaded_unless_they_are_malformed() {
     assert_eq!([expires("ccache/a"), expires("files/a"), has_failed()], [false, true, false]);
     let cluster: Value = serde_json::from_str(&fixture.curl(0, "/cluster", "-f")).expect("JSON");
     let members = cluster["members"].as_array().expect("members");
-    assert!(members.iter().any(|it| it["prefix_rules_hash"].as_u64() > Some(0)), "{cluster}");
+    assert!(members.iter().any(|member| member["prefix_rules_hash"].as_u64() > Some(0)), "{cluster}");
 }

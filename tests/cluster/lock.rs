@@ -199,111 +199,111 @@ impl Fixture {
 
 #[test]
 fn a_command_gets_a_growing_fence_and_its_exit_code_is_returned() {
-    let it = Fixture::start();
+    let fixture = Fixture::start();
     let mut last_fence = Vec::new();
     for (ending, exit) in [("true", 0), ("exit 7", 7), ("kill -9 $$", 137)] {
         let script = format!("echo $KVSTORE_FENCE; {ending}");
-        let run = output(&mut it.lock(LONG_LEASE, &script));
+        let run = output(&mut fixture.lock(LONG_LEASE, &script));
         assert_eq!(run.status.code(), Some(exit), "{run:?}");
         assert!(run.stdout.len() > 1 && run.stdout > last_fence, "{run:?}");
-        assert!(run.stderr.is_empty() && it.is_free(), "{run:?}");
+        assert!(run.stderr.is_empty() && fixture.is_free(), "{run:?}");
         last_fence = run.stdout;
     }
     for (program, exit) in [("./no-such-program", 127), ("./printed", 126)] {
-        let run = output(lock(it.dir.path(), &it.url(), LONG_LEASE).arg(program));
+        let run = output(lock(fixture.dir.path(), &fixture.url(), LONG_LEASE).arg(program));
         assert_eq!(run.status.code(), Some(exit), "{run:?}");
-        assert!(String::from_utf8_lossy(&run.stderr).contains(program) && it.is_free());
+        assert!(String::from_utf8_lossy(&run.stderr).contains(program) && fixture.is_free());
     }
     let leaves_a_child = "exec 9>busy; flock 9; setsid sleep 120 & exit 5";
-    let run = output(&mut it.lock(LONG_LEASE, leaves_a_child));
+    let run = output(&mut fixture.lock(LONG_LEASE, leaves_a_child));
     assert_eq!(run.status.code(), Some(5));
     assert!(String::from_utf8_lossy(&run.stderr).contains("(sleep)"), "{run:?}");
-    assert_eq!(it.exit_code(LONG_LEASE, IS_ALONE), Some(0));
+    assert_eq!(fixture.exit_code(LONG_LEASE, IS_ALONE), Some(0));
     let nowhere = format!("-url localhost:{}", free_port());
-    assert_eq!(it.exit_code(&nowhere, "true"), Some(3));
+    assert_eq!(fixture.exit_code(&nowhere, "true"), Some(3));
 }
 
 #[test]
 fn the_end_of_a_pipeline_finishes_after_the_command() {
-    let it = Fixture::start();
+    let fixture = Fixture::start();
     let script = "(while kill -0 $$ 2>/dev/null; do sleep 0.1; done; sleep 0.2; echo whole) &";
-    let run = output(&mut it.lock(LONG_LEASE, script));
+    let run = output(&mut fixture.lock(LONG_LEASE, script));
     assert!(run.status.success() && run.stderr.is_empty(), "{run:?}");
     assert_eq!(run.stdout, b"whole\n");
 }
 
 #[test]
 fn user_defined_signals_reach_only_the_first_process_and_end_no_wait() {
-    let it = Fixture::start();
+    let fixture = Fixture::start();
     let script = "trap 'echo >USR1' USR1; trap 'kill $!; wait $!; exit $?' USR2; \
         sh -c 'echo >started; exec sleep 120' & until wait; do :; done";
-    let (mut holder, _) = it.hold(LONG_LEASE, script);
-    let mut waiter = Running::start(&mut it.lock(LONG_LEASE, "exit 6"));
-    await_waiters(1, || get(&it.node, "/metrics").1);
+    let (mut holder, _) = fixture.hold(LONG_LEASE, script);
+    let mut waiter = Running::start(&mut fixture.lock(LONG_LEASE, "exit 6"));
+    await_waiters(1, || get(&fixture.node, "/metrics").1);
     waiter.signal("USR1");
     holder.signal("USR1");
-    await_line(&it.dir.path().join("USR1"));
+    await_line(&fixture.dir.path().join("USR1"));
     holder.signal("USR2");
     assert_eq!((holder.exit_code(), waiter.exit_code()), (Some(143), Some(6)));
 }
 
 #[test]
 fn a_waiter_says_what_it_waits_for() {
-    let it = Fixture::start();
+    let fixture = Fixture::start();
     let assert_explained = |expected: &str| {
-        let file = it.dir.path().join("waiting");
+        let file = fixture.dir.path().join("waiting");
         let errors = File::create(&file).expect("it is writable");
-        let _waiter = Running::start(it.lock(LONG_LEASE, "true").stderr(errors));
+        let _waiter = Running::start(fixture.lock(LONG_LEASE, "true").stderr(errors));
         let text = await_line(&file);
         assert!(text.contains(expected) && !text.contains("secret"), "{text}");
     };
-    let (holder, _) = it.hold(LONG_LEASE, "echo >started; exec sleep 120");
+    let (holder, _) = fixture.hold(LONG_LEASE, "echo >started; exec sleep 120");
     assert_explained(&format!("\"job\": process {} on ", holder.0.id()));
-    put(&it.node, "/put?ttl=90m", "job", "secret");
+    put(&fixture.node, "/put?ttl=90m", "job", "secret");
     assert_explained("a value that expires in 1h");
-    put(&it.node, "/put", "job", "secret");
+    put(&fixture.node, "/put", "job", "secret");
     assert_explained("never expires");
 }
 
 #[test]
 fn waiters_use_a_long_poll_and_a_signal_reaches_the_command_and_frees_the_lock() {
-    let it = Fixture::start();
+    let fixture = Fixture::start();
     let script = "trap 'exit 9' TERM; sh -c 'echo >started; exec sleep 120'";
-    let (mut holder, _) = it.hold(LONG_LEASE, script);
-    let mut waiters = [0, 1].map(|_| Running::start(&mut it.lock(LONG_LEASE, "exit 6")));
-    await_waiters(2, || get(&it.node, "/metrics").1);
-    assert_eq!(it.exit_code("-wait 0", "true"), Some(1));
-    assert_eq!(it.exit_code("-wait 100ms", "true"), Some(1));
+    let (mut holder, _) = fixture.hold(LONG_LEASE, script);
+    let mut waiters = [0, 1].map(|_| Running::start(&mut fixture.lock(LONG_LEASE, "exit 6")));
+    await_waiters(2, || get(&fixture.node, "/metrics").1);
+    assert_eq!(fixture.exit_code("-wait 0", "true"), Some(1));
+    assert_eq!(fixture.exit_code("-wait 100ms", "true"), Some(1));
     waiters[0].signal("TERM");
     assert_eq!(waiters[0].exit_code(), Some(143));
     holder.signal("TERM");
     assert_eq!(holder.exit_code(), Some(9));
     assert_eq!(waiters[1].exit_code(), Some(6));
-    assert!(it.is_free());
+    assert!(fixture.is_free());
 }
 
 #[test]
 fn the_processes_of_a_killed_holder_end_before_the_next_holder_starts() {
-    let it = Fixture::start();
-    let (holder, _) = it.hold(SHORT_LEASE, STUBBORN);
+    let fixture = Fixture::start();
+    let (holder, _) = fixture.hold(SHORT_LEASE, STUBBORN);
     holder.signal("KILL");
-    assert_eq!(it.exit_code(LONG_LEASE, IS_ALONE), Some(0));
+    assert_eq!(fixture.exit_code(LONG_LEASE, IS_ALONE), Some(0));
 }
 
 #[test]
 fn the_processes_of_a_stopped_job_end_before_the_next_holder_starts() {
-    let it = Fixture::start();
-    let (mut holder, _) = it.hold(SHORT_LEASE, STUBBORN);
+    let fixture = Fixture::start();
+    let (mut holder, _) = fixture.hold(SHORT_LEASE, STUBBORN);
     kill("STOP", &format!("-{}", holder.0.id()));
-    assert_eq!(it.exit_code(LONG_LEASE, IS_ALONE), Some(0));
+    assert_eq!(fixture.exit_code(LONG_LEASE, IS_ALONE), Some(0));
     holder.signal("CONT");
     assert_eq!(holder.exit_code(), Some(4));
 }
 
 #[test]
 fn a_command_whose_start_hangs_is_killed_before_the_next_holder_starts() {
-    let it = Fixture::start();
-    let dir = it.dir.path();
+    let fixture = Fixture::start();
+    let dir = fixture.dir.path();
     // A shell writes the file, because a child that another test forks could keep a descriptor of this process open.
     let mut blocker = Command::new("sh");
     let script = r#"echo '#!/bin/sh' >blocked; chmod +x blocked; exec python3 -c "$0""#;
@@ -314,34 +314,34 @@ fn a_command_whose_start_hangs_is_killed_before_the_next_holder_starts() {
         println!("skipped: python3 is not installed, or the file system has no leases");
         return;
     }
-    let mut blocked = lock(dir, &it.url(), SHORT_LEASE);
+    let mut blocked = lock(dir, &fixture.url(), SHORT_LEASE);
     let script = r#"exec 9>busy; flock 9; exec "$@""#;
-    let (holder, _) = it.hold_with(it.in_shell(script, blocked.arg("./blocked")));
+    let (holder, _) = fixture.hold_with(fixture.in_shell(script, blocked.arg("./blocked")));
     holder.signal("KILL");
-    assert_eq!(it.exit_code(LONG_LEASE, IS_ALONE), Some(0));
+    assert_eq!(fixture.exit_code(LONG_LEASE, IS_ALONE), Some(0));
 }
 
 #[test]
 fn a_command_does_not_outlive_its_watchdog() {
-    let it = Fixture::start();
-    let (mut holder, watchdog) = it.hold(LONG_LEASE, STUBBORN);
+    let fixture = Fixture::start();
+    let (mut holder, watchdog) = fixture.hold(LONG_LEASE, STUBBORN);
     kill("KILL", &watchdog);
-    assert_eq!(it.exit_code(LONG_LEASE, IS_ALONE), Some(0));
+    assert_eq!(fixture.exit_code(LONG_LEASE, IS_ALONE), Some(0));
     assert_eq!(holder.exit_code(), Some(4));
-    assert!(it.errors().contains("watchdog"), "{}", it.errors());
+    assert!(fixture.errors().contains("watchdog"), "{}", fixture.errors());
 }
 
 #[test]
 fn a_child_from_before_the_lock_survives_the_death_of_the_watchdog() {
-    let it = Fixture::start();
-    let dir = it.dir.path();
+    let fixture = Fixture::start();
+    let dir = fixture.dir.path();
     let script = r#"exec 3<&0; (read line <&3; echo $line >sidecar) & exec "$@""#;
-    let mut shell = it.in_shell(script, &it.lock(LONG_LEASE, STUBBORN));
+    let mut shell = fixture.in_shell(script, &fixture.lock(LONG_LEASE, STUBBORN));
     let mut holder = Running::start(shell.stdin(Stdio::piped()).stderr(Stdio::null()));
     let mut input = holder.0.stdin.take().expect("it is piped");
     kill("KILL", &await_line(&dir.join("started")));
     assert_eq!(holder.exit_code(), Some(4));
-    assert_eq!(it.exit_code(LONG_LEASE, IS_ALONE), Some(0));
+    assert_eq!(fixture.exit_code(LONG_LEASE, IS_ALONE), Some(0));
     input.write_all(b"alive\n").expect("the sidecar reads");
     assert_eq!(await_line(&dir.join("sidecar")), "alive");
 }
@@ -349,13 +349,13 @@ fn a_child_from_before_the_lock_survives_the_death_of_the_watchdog() {
 #[test]
 fn a_command_is_terminated_when_no_node_renews_its_lease() {
     let has_handled_sigterm = |_| {
-        let it = Fixture::start();
+        let fixture = Fixture::start();
         let script = "trap 'echo >terminated' TERM; echo >started; sleep 120 & wait";
-        let (mut holder, _) = it.hold(SHORT_LEASE, script);
-        it.node.signal("STOP");
+        let (mut holder, _) = fixture.hold(SHORT_LEASE, script);
+        fixture.node.signal("STOP");
         assert_eq!(holder.exit_code(), Some(4));
-        assert!(it.errors().contains("not renewed"), "{}", it.errors());
-        it.dir.path().join("terminated").exists()
+        assert!(fixture.errors().contains("not renewed"), "{}", fixture.errors());
+        fixture.dir.path().join("terminated").exists()
     };
     // On a busy machine, the grace period can pass before the handler runs.
     assert!((0..5).any(has_handled_sigterm));
@@ -384,27 +384,27 @@ fn renewals_move_on_from_a_node_that_hangs() {
 
 #[test]
 fn a_command_reads_the_terminal_and_gets_ctrl_c() {
-    let it = Fixture::start();
+    let fixture = Fixture::start();
     let line = r#"exec "$KVSTORE" lock -ttl 1h job -- sh -c 'read line; echo $line >started; exec sleep 120'"#;
-    let Some((mut terminal, mut keyboard)) = it.on_terminal(line) else {
+    let Some((mut terminal, mut keyboard)) = fixture.on_terminal(line) else {
         return;
     };
     keyboard.write_all(b"typed\n").expect("it is open");
-    assert_eq!(await_line(&it.dir.path().join("started")), "typed");
+    assert_eq!(await_line(&fixture.dir.path().join("started")), "typed");
     keyboard.write_all(b"\x03").expect("it is open");
     assert_eq!(terminal.exit_code(), Some(130));
-    assert!(it.is_free());
+    assert!(fixture.is_free());
 }
 
 #[test]
 fn a_command_that_handles_ctrl_c_gets_it_once() {
-    let it = Fixture::start();
-    let dir = it.dir.path();
+    let fixture = Fixture::start();
+    let dir = fixture.dir.path();
     let script = "trap 'echo INT >>signals' INT; trap 'echo TERM >>signals; exit 7' TERM; \
         sleep 120 & echo >started; until wait; do :; done";
     fs::write(dir.join("script"), script).expect("it is writable");
     let line = r#"echo $$ >holder; exec "$KVSTORE" lock -ttl 1h job -- sh script"#;
-    let Some((mut terminal, mut keyboard)) = it.on_terminal(line) else {
+    let Some((mut terminal, mut keyboard)) = fixture.on_terminal(line) else {
         return;
     };
     await_line(&dir.join("started"));
@@ -418,15 +418,15 @@ fn a_command_that_handles_ctrl_c_gets_it_once() {
 
 #[test]
 fn ctrl_c_ends_a_command_in_another_process_group_and_the_calling_script() {
-    let it = Fixture::start();
+    let fixture = Fixture::start();
     let line = r#""$KVSTORE" lock -ttl 1h job -- setsid sh -c 'echo >started; exec sleep 120'; echo >continued"#;
-    let Some((mut terminal, mut keyboard)) = it.on_terminal(line) else {
+    let Some((mut terminal, mut keyboard)) = fixture.on_terminal(line) else {
         return;
     };
-    await_line(&it.dir.path().join("started"));
+    await_line(&fixture.dir.path().join("started"));
     keyboard.write_all(b"\x03").expect("it is open");
     assert_eq!(terminal.exit_code(), Some(130));
-    assert!(it.is_free() && !it.dir.path().join("continued").exists());
+    assert!(fixture.is_free() && !fixture.dir.path().join("continued").exists());
 }
 
 #[test]

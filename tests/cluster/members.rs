@@ -209,7 +209,7 @@ fn a_member_on_a_rolled_back_directory_serves_nothing_until_replaced() {
         wait_until("a later beat", || {
             let text = std::fs::read_to_string(data.join("CLOCK")).unwrap_or_default();
             let line = serde_json::from_str(text.lines().next().unwrap_or_default());
-            beat = line.ok().and_then(|it: serde_json::Value| it["beat"].as_u64());
+            beat = line.ok().and_then(|value: serde_json::Value| value["beat"].as_u64());
             (beat >= Some(least)).then_some(()).ok_or(text)
         });
         beat.expect("it was waited for")

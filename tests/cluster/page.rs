@@ -53,7 +53,7 @@ fn static_files_need_no_token_and_may_load_nothing_from_other_origins() {
         );
     }
     let others = ["/", "/ui/mod.rs", "/ui/../cluster", "/cluster"];
-    assert_eq!(others.map(|it| get(it).status), [200, 404, 404, 401]);
+    assert_eq!(others.map(|path| get(path).status), [200, 404, 404, 401]);
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn a_node_with_tokens_is_shown_after_a_token_is_entered() {
     let kept = "[location.pathname + location.search, document.cookie, localStorage.length + sessionStorage.length, token.value]";
     assert_eq!(browser.run(kept), json!(["/ui", "", 0, ""]));
     // The browser notes each refusal.
-    browser.complaints.retain(|it| !it.contains("status of 401"));
+    browser.complaints.retain(|complaint| !complaint.contains("status of 401"));
     assert_eq!(browser.complaints, [""; 0]);
     node.kill();
     browser.run(POLL_NOW);

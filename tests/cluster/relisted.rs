@@ -29,7 +29,7 @@ fn restart_with_the_old_peers(kept: usize) -> String {
     };
     nodes.iter().for_each(|node| wait_for_health(node, 200, "ok"));
     let identity = |port| format!("\"localhost:{port}\":\"");
-    wait_for_file(&|text| ports[1..].iter().all(|it| text.contains(&identity(it))));
+    wait_for_file(&|text| ports[1..].iter().all(|port| text.contains(&identity(port))));
     nodes.into_iter().for_each(Node::kill);
 
     let reformed = start(0, kept, &["-reform"]);

@@ -9,7 +9,7 @@ use crate::three_nodes::{self, ThreeNodes, get, peer_list, ports, start_member, 
 const MAJORITIES: [(&str, &str); 2] = [("CLUSTER_WRITE_QUORUM", "2"), ("CLUSTER_READ_QUORUM", "2")];
 
 fn rounds() -> usize {
-    std::env::var("ROUNDS").map_or(200, |it| it.parse().expect("ROUNDS is a number"))
+    std::env::var("ROUNDS").map_or(200, |text| text.parse().expect("ROUNDS is a number"))
 }
 
 fn put(target: &str, fields: &str, value: usize) -> String {
@@ -51,7 +51,7 @@ fn writes_of_one_connection_keep_their_order() {
         assert!(answers.iter().all(|answer| answer.status == 200), "{burst}");
         // What went to one replica is in order only with what this node has stamped.
         if !(burst.contains("w=1") && burst.contains("if=any")) {
-            assert!(answers.is_sorted_by_key(|it| it.field("x-kv-version")), "{burst}");
+            assert!(answers.is_sorted_by_key(|answer| answer.field("x-kv-version")), "{burst}");
         }
     }
 }
@@ -102,8 +102,9 @@ fn a_hundred_clients_compete_for_one_lock_while_nodes_are_killed() {
             start.wait();
             wait_until("answered", || {
                 let client = Connection::open(*nodes.next().expect("a circle"));
-                let answer =
-                    client.and_then(|mut it| send_request(&mut it, &request)).map_err(|error| error.to_string())?;
+                let answer = client
+                    .and_then(|mut client| send_request(&mut client, &request))
+                    .map_err(|error| error.to_string())?;
                 status = answer.status;
                 matches!(status, 200 | 412).then_some(()).ok_or(answer.text())
             });
@@ -113,7 +114,7 @@ fn a_hundred_clients_compete_for_one_lock_while_nodes_are_killed() {
             let clients: Vec<_> = (0..100).map(|me| scope.spawn(move || take(me))).collect();
             start.wait();
             cluster.kill(killed);
-            clients.into_iter().filter_map(|it| it.join().expect("it ends")).collect()
+            clients.into_iter().filter_map(|thread| thread.join().expect("it ends")).collect()
         });
         cluster.start_node(killed);
         cluster.wait_until_healthy();
@@ -132,7 +133,7 @@ fn read_repair_does_not_supersede_a_newer_write_on_a_member_that_is_down() {
     let together = |those: &[usize]| -> Vec<Node> {
         std::thread::scope(|scope| {
             let starts: Vec<_> = those.iter().map(|at| scope.spawn(|| start(*at))).collect();
-            starts.into_iter().map(|it| it.join().expect("it starts")).collect()
+            starts.into_iter().map(|thread| thread.join().expect("it starts")).collect()
         })
     };
     let served = |node: &Node, request: &str| {

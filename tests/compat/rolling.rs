@@ -40,7 +40,7 @@ pub(crate) fn released(commit: &str) -> Result<PathBuf, String> {
     if program.exists() {
         return Ok(program);
     }
-    if std::env::var_os("KVSTORE_RELEASED").is_none_or(|it| it != "1") {
+    if std::env::var_os("KVSTORE_RELEASED").is_none_or(|value| value != "1") {
         return Err("the released program is not built; KVSTORE_RELEASED=1 has it built".to_owned());
     }
     let mut script = Command::new(root.join("tests/scripts/released.sh"));
@@ -137,7 +137,7 @@ impl MixedCluster {
         let rows: serde_json::Map<String, serde_json::Value> =
             serde_json::from_str(&text).unwrap_or_else(|error| panic!("{status}: {error}"));
         assert_eq!(rows.len(), PRELOADED_KEYS);
-        assert!(rows.values().all(|it| it.is_string()));
+        assert!(rows.values().all(|value| value.is_string()));
     }
 }
 
@@ -520,6 +520,6 @@ fn members_that_offer_tls_work_beside_a_released_one() {
     // It tells no figures, and is up all the same.
     let all: serde_json::Value = serde_json::from_str(&get(&nodes[1], "/cluster").1).expect("JSON");
     let members = all["members"].as_array().expect("a list").iter();
-    let mute = members.filter(|it| it["state"] == "up" && it["age_ms"].is_null());
+    let mute = members.filter(|member| member["state"] == "up" && member["age_ms"].is_null());
     assert_eq!(mute.count(), 1, "{all}");
 }

@@ -55,7 +55,7 @@ impl Value {
         let digest = Sha256::digest(bytes);
         Value {
             bytes: bytes.len(),
-            hash: digest[..8].iter().map(|it| format!("{it:02x}")).collect(),
+            hash: digest[..8].iter().map(|byte| format!("{byte:02x}")).collect(),
             version: answer.field("x-kv-version").expect("a version").to_owned(),
         }
     }
@@ -77,7 +77,7 @@ fn rows(listing: &Path) -> Vec<Row> {
         };
         Row { key: words[0].to_owned(), value, lost: words[1] == "unreadable" }
     };
-    let rows: Vec<Row> = text.lines().filter(|it| !it.starts_with('#')).map(row).collect();
+    let rows: Vec<Row> = text.lines().filter(|line| !line.starts_with('#')).map(row).collect();
     assert!(rows.iter().any(|row| row.value.is_none()) && rows.len() > 100);
     rows
 }
@@ -262,7 +262,7 @@ fn files_are_intact_and_a_copy_of_them_has_the_same_versions() {
     for_each_format("three-hints", |dir, _| {
         for cwd in ["1", "2", "3"].map(|node| dir.join(node)) {
             check_and_copy(&cwd);
-            let [old, new] = ["data/hints", "new/data/hints"].map(|it| manifest_format(&cwd.join(it)));
+            let [old, new] = ["data/hints", "new/data/hints"].map(|path| manifest_format(&cwd.join(path)));
             assert_eq!(old, new, "older programs must refuse the same hints");
         }
     });
@@ -385,8 +385,8 @@ fn three_nodes_with_hints_for_one_that_was_down() {
         wait_until("equal to the others", || compare(&nodes[2], "?r=1", &rows));
         let count = |name: &str| -> u64 {
             let metrics = nodes.iter().map(|node| get(node, "/metrics").1);
-            let metrics = metrics.map(|it| serde_json::from_str(&it).expect("JSON"));
-            metrics.map(|it: serde_json::Value| it[name].as_u64().expect(name)).sum()
+            let metrics = metrics.map(|text| serde_json::from_str(&text).expect("JSON"));
+            metrics.map(|metrics: serde_json::Value| metrics[name].as_u64().expect(name)).sum()
         };
         assert!(count("hints_replayed") > 0);
         assert_eq!(count("hints_dropped"), 0);

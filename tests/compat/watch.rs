@@ -47,7 +47,7 @@ fn expiries_reach_watchers_from_replicas_of_both_versions() {
         for line in stream.take_while(|_| since.elapsed() < WAIT_TIMEOUT) {
             if let Some(key) = line["key"].as_str() {
                 assert!(keys.contains(key), "{line}");
-                left.retain(|it| it != key || line["deleted"] != true);
+                left.retain(|waiting| waiting != key || line["deleted"] != true);
             }
             if left.is_empty() {
                 break;

@@ -49,7 +49,7 @@ fn a_value_reports_its_expiry() {
     ] {
         ask(head, body);
         let read = ask("GET /kv/k", "");
-        let left = read.field("X-KV-TTL").map(|it| it.parse::<u64>().expect("seconds").div_ceil(3600));
+        let left = read.field("X-KV-TTL").map(|text| text.parse::<u64>().expect("seconds").div_ceil(3600));
         assert!(left == hours && read.body == value.as_bytes(), "{head}: {left:?}");
     }
     assert_eq!(ask("GET /scan", "").body, b"{\"k\":\"v\"}\n");

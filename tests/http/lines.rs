@@ -17,7 +17,7 @@ fn a_reader_that_splits_at_unicode_line_separators_gets_whole_rows() {
     // Each separator stands at every offset of the search's chunks, beside escapes and similar characters.
     let texts = (0..70).flat_map(|offset| {
         let padding = "x".repeat(offset);
-        SEPARATORS.map(|it| format!("{padding}{it}\"\u{2027}\u{a0}{it}{it}\n€{it}"))
+        SEPARATORS.map(|separator| format!("{padding}{separator}\"\u{2027}\u{a0}{separator}{separator}\n€{separator}"))
     });
     let mut texts: Vec<String> = texts.collect();
     texts.sort();

@@ -31,7 +31,7 @@ fn a_client_pages_with_the_cursor_and_the_same_other_parameters() {
             let mut keys = Vec::new();
             let mut cursor = Some(String::new());
             while let Some(text) = cursor {
-                assert!(text.chars().all(|it| it.is_ascii_alphanumeric() || "-_".contains(it)));
+                assert!(text.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)));
                 assert!(keys.len() <= KEYS.len());
                 let query = format!("{range}&limit={limit}&reverse={reverse}&cursor={text}");
                 let page = scan(&server, &query, 200);

@@ -92,7 +92,7 @@ fn a_node_falls_back_to_epoll_with_few_threads() {
         setpriv.arg(format!("--nproc={threads}")).env_clear();
         setpriv
     };
-    if !limited(1).arg("true").output().is_ok_and(|it| it.status.success()) {
+    if !limited(1).arg("true").output().is_ok_and(|output| output.status.success()) {
         return println!("skipped: it takes root and setpriv to run as an unused user");
     }
     // With 13 threads the node just stays on io_uring.

@@ -117,7 +117,7 @@ fn every_acknowledged_write_survives_kill_9() {
                 })
             })
             .collect();
-        let enough = |answers: u64| answers >= ACKS_PER_ROUND || writers.iter().all(|it| it.is_finished());
+        let enough = |answers: u64| answers >= ACKS_PER_ROUND || writers.iter().all(|writer| writer.is_finished());
         while !enough(answers.load(Ordering::Relaxed)) {
             std::thread::yield_now();
         }

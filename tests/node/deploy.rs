@@ -74,7 +74,7 @@ fn settings_in_the_files_are_settings_of_the_program() {
     ] {
         let text = file(name);
         let prefixes = ["KVSTORE_", "NET_", "CLUSTER_", "CLIENT_", "TLS_", "IO_", "POD_"];
-        let named = words(&text).filter(|word| prefixes.iter().any(|it| word.starts_with(it)));
+        let named = words(&text).filter(|word| prefixes.iter().any(|prefix| word.starts_with(prefix)));
         let unknown = |word: &&str| !SETTINGS.iter().any(|row| row.env == *word) && !OTHERS.contains(word);
         let unknown: Vec<&str> = named.filter(unknown).collect();
         assert!(unknown.is_empty(), "{name} names {unknown:?}");
@@ -110,7 +110,7 @@ fn all_files_name_the_same_image() {
         let is_image = |word: &&str| word.starts_with("kvstore:") && word.contains('.');
         let named: Vec<&str> = text.split_whitespace().filter(is_image).collect();
         assert!(!named.is_empty(), "{name}");
-        assert!(named.iter().all(|it| *it == image), "{name}: {named:?}");
+        assert!(named.iter().all(|name| *name == image), "{name}: {named:?}");
     }
     // A tag here would replace that of the manifest.
     assert!(!file("k8s/kustomization.yaml").contains("newTag"));
@@ -158,7 +158,7 @@ fn kubernetes_mounts_the_token_as_a_file_that_rotates() {
             &format!("defaultMode: {}", 0o440),
             "fsGroup: 10001",
         ] {
-            assert!(text.lines().any(|it| it.trim() == line), "{name}: {line}");
+            assert!(text.lines().any(|written| written.trim() == line), "{name}: {line}");
         }
         assert!(words(&text).all(|word| word != "CLIENT_TOKEN"), "{name}");
     }

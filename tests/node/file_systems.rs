@@ -97,9 +97,9 @@ fn without_hard_links_a_backup_copies() {
         assert!(node.stop().success());
     });
     let tables = std::fs::read_dir(dir.path().join("data/backups/b/shards/0000/sst"));
-    let links = |table: std::io::Result<std::fs::DirEntry>| table?.metadata().map(|it| it.nlink());
-    let links: Vec<_> = tables.expect("a backup").map(|it| links(it).ok()).collect();
-    assert!(!links.is_empty() && links.iter().all(|it| *it == Some(1)), "{links:?}");
+    let links = |table: std::io::Result<std::fs::DirEntry>| table?.metadata().map(|metadata| metadata.nlink());
+    let links: Vec<_> = tables.expect("a backup").map(|table| links(table).ok()).collect();
+    assert!(!links.is_empty() && links.iter().all(|count| *count == Some(1)), "{links:?}");
     let backup = [("KVSTORE_DIR", "data/backups/b")];
     assert_has_all_keys(&Node::start(dir.path(), &backup, &["-cores", "1"]));
 }

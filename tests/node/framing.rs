@@ -54,11 +54,11 @@ fn http_1_0_and_connection_close_are_honoured() {
     let mut client = node.connect();
     client.send(b"GET /get?key=a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n").expect("the node reads");
     let answer = client.answer().expect("an answer");
-    assert!(answer.field("connection").is_some_and(|it| it.eq_ignore_ascii_case("keep-alive")));
+    assert!(answer.field("connection").is_some_and(|value| value.eq_ignore_ascii_case("keep-alive")));
     assert_eq!(client.get("/get?key=a").expect("the connection lives").status, 404);
     client.send(b"GET /get?key=a HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").expect("the node reads");
     let answer = client.answer().expect("an answer");
-    assert!(answer.field("connection").is_some_and(|it| it.eq_ignore_ascii_case("close")));
+    assert!(answer.field("connection").is_some_and(|value| value.eq_ignore_ascii_case("close")));
     assert!(client.is_closed());
 }
 

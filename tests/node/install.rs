@@ -59,7 +59,7 @@ fn shells_complete_commands_and_their_flags() {
             ("completion z", "zsh"),
         ] {
             let offered = shell(name, &script.replace("LINE", &format!("kvstore {line}")), dir.path());
-            let has = |word| offered.lines().any(|it| it == word);
+            let has = |word| offered.lines().any(|line| line == word);
             assert!(has(want) && (line.starts_with('-') || !has("-port")), "{name}, {line}: {offered}");
         }
     }
@@ -105,7 +105,7 @@ fn a_static_program_looks_up_names_without_loading_nss_modules() {
 #[test]
 fn the_debian_package_installs_into_a_folder_and_keeps_settings_and_data() {
     let tools = ["dpkg-shlibdeps", "systemd-sysusers", "systemd-tmpfiles"];
-    let may = runs("sh", &["-c", "test $(id -u) = 0"]) && tools.iter().all(|it| runs(it, &["--version"]));
+    let may = runs("sh", &["-c", "test $(id -u) = 0"]) && tools.iter().all(|tool| runs(tool, &["--version"]));
     if !is_installed("dpkg-dev with systemd's tools, as root,", may) {
         return;
     }

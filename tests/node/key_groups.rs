@@ -19,7 +19,7 @@ fn start_filled(cwd: &Path, flags: &[&str]) -> Node {
 fn assert_serves_all(cwd: &Path, dir: &str) {
     let node = Node::start(cwd, &[("KVSTORE_DIR", dir)], &[]);
     let mut client = node.connect();
-    for group in (0..20).map(|it| format!("u{it:02}::")) {
+    for group in (0..20).map(|number| format!("u{number:02}::")) {
         let mut get = |target: String| client.get(&target).expect("an answer");
         let keys = get(format!("/scan?keys=true&prefix={group}")).text();
         assert_eq!(keys.matches(&group).count(), 10, "{dir}: {keys}");
@@ -70,7 +70,7 @@ fn a_start_with_another_separator_is_refused() {
 #[test]
 fn a_joining_node_stores_the_separator_of_its_cluster() {
     let dirs = [scratch(), scratch()];
-    let [old, new] = dirs.each_ref().map(|it| it.path());
+    let [old, new] = dirs.each_ref().map(|dir| dir.path());
     let member = start_filled(old, &["-reform"]);
     let joiner = Node::start(new, &[], &["-join"]);
     expect(old, &format!("cluster add -url localhost:{} localhost:{}", member.port, joiner.port), 0, "");

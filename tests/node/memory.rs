@@ -20,7 +20,7 @@ fn peak_bytes(node: &Node) -> u64 {
     let status = status.expect("the process runs");
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let kilobytes = line.and_then(|line| line.trim().strip_suffix(" kB"));
-    let kilobytes = kilobytes.and_then(|it| it.parse::<u64>().ok());
+    let kilobytes = kilobytes.and_then(|text| text.parse::<u64>().ok());
     kilobytes.expect("a number of kB") << 10
 }
 
@@ -137,7 +137,7 @@ fn stalled_uploads_block_only_large_requests() {
             let answer = small.put(&format!("small{n}"), "v").expect("an answer");
             assert_eq!(answer.status, 200);
         }
-        let refused = uploads.into_iter().filter_map(|it| it.join().expect("no panic"));
+        let refused = uploads.into_iter().filter_map(|thread| thread.join().expect("no panic"));
         let refused: Vec<_> = refused.collect();
         assert!(refused.len() > 60, "{} of 72", refused.len());
         for answer in refused {
@@ -169,7 +169,7 @@ fn a_hung_member_costs_its_peers_bounded_memory() {
             scope.spawn(move || member(&dir, port, peers))
         };
         let starting = ports.map(start);
-        starting.map(|it| it.join().expect("it starts")).into()
+        starting.map(|thread| thread.join().expect("it starts")).into()
     });
     nodes[2].signal("STOP");
     let value = vec![b'v'; MB];

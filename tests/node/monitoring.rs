@@ -118,7 +118,7 @@ fn top_and_the_node_log_name_the_clients_and_the_status_does_not() {
         client.send(request(line, SHOP, "").as_bytes()).unwrap();
         let answer = client.answer().unwrap();
         assert_eq!(answer.status, 200);
-        assert!(["\"hot", "billing", "127.0.0.1"].iter().all(|it| !answer.text().contains(it)));
+        assert!(["\"hot", "billing", "127.0.0.1"].iter().all(|secret| !answer.text().contains(secret)));
     }
     assert!(node.stop().success());
     assert!(!dir.path().join("data/requests.log").exists());

@@ -113,9 +113,9 @@ impl OpenApiSpec {
         OpenApiSpec(serde_json::from_slice(&send_request(node, "GET /openapi.json", "").body).expect("JSON"))
     }
 
-    fn resolve_ref<'a>(&'a self, it: &'a Value) -> &'a Value {
+    fn resolve_ref<'a>(&'a self, schema: &'a Value) -> &'a Value {
         let named = |name: &str| self.0.pointer(&name[1..]).expect(name);
-        it["$ref"].as_str().map_or(it, named)
+        schema["$ref"].as_str().map_or(schema, named)
     }
 
     /// True if `value` matches `schema`. Only the structural keywords of JSON Schema are checked.
@@ -132,18 +132,18 @@ impl OpenApiSpec {
         };
         let of = |name| schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
         *schema != Value::Bool(false)
-            && schema.get("type").is_none_or(|it| it == kind || list(it).any(|it| it == kind))
-            && schema.get("enum").is_none_or(|all| list(all).any(|it| it == value))
-            && schema.get("anyOf").is_none_or(|all| list(all).any(|it| self.matches_schema(it, value)))
-            && list(&schema["required"]).all(|name| members(value).any(|(it, _)| name == it))
+            && schema.get("type").is_none_or(|types| types == kind || list(types).any(|listed| listed == kind))
+            && schema.get("enum").is_none_or(|all| list(all).any(|allowed| allowed == value))
+            && schema.get("anyOf").is_none_or(|all| list(all).any(|variant| self.matches_schema(variant, value)))
+            && list(&schema["required"]).all(|name| members(value).any(|(present, _)| name == present))
             && list(value).all(|item| self.matches_schema(&schema["items"], item))
-            && members(value).all(|(name, it)| self.matches_schema(of(name), it))
+            && members(value).all(|(name, member)| self.matches_schema(of(name), member))
     }
 
     fn check(&self, operation: &Value, answer: &Answer, request: &str) {
         let all = &operation["responses"];
         let documented = self.resolve_ref(all.get(answer.status.to_string()).unwrap_or(&all["default"]));
-        let kind = answer.field("content-type").and_then(|it| it.split(';').next());
+        let kind = answer.field("content-type").and_then(|value| value.split(';').next());
         let content = documented["content"].get(kind.expect(request)).expect(request);
         let json = |text: &str| serde_json::from_str(text).expect(request);
         let values: Vec<Value> = match kind {
@@ -155,7 +155,7 @@ impl OpenApiSpec {
             assert!(self.matches_schema(&content["schema"], &value), "{request}: {value}");
         }
         for (name, _) in &answer.fields {
-            let is_documented = members(&documented["headers"]).any(|(it, _)| it.eq_ignore_ascii_case(name));
+            let is_documented = members(&documented["headers"]).any(|(header, _)| header.eq_ignore_ascii_case(name));
             assert!(is_documented || !name.starts_with("x-kv"), "{request}: {name}");
         }
     }
@@ -202,8 +202,8 @@ fn methods_and_parameters_are_those_that_the_node_takes() {
             let answer = send_request(&node, &request, "");
             assert_eq!(answer.status == 405, operation.is_null(), "{request}");
             if answer.status == 400 {
-                let in_query = list(&operation["parameters"]).filter(|it| it["in"] == "query");
-                let names: Vec<_> = in_query.filter_map(|it| it["name"].as_str()).collect();
+                let in_query = list(&operation["parameters"]).filter(|parameter| parameter["in"] == "query");
+                let names: Vec<_> = in_query.filter_map(|parameter| parameter["name"].as_str()).collect();
                 let known = format!("known here: {}\"", names.join(", "));
                 assert!(answer.text().contains(&known), "{request}: {}", answer.text());
             }

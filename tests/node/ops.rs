@@ -64,7 +64,7 @@ fn requests_are_counted_and_timed() {
         "kvstore_read_duration_seconds_count 1",
         "kvstore_ready 1",
     ] {
-        assert!(page.lines().any(|it| it == line), "{line}: {page}");
+        assert!(page.lines().any(|written| written == line), "{line}: {page}");
     }
     let value = |name: &str| -> f64 {
         let line = page.lines().find_map(|line| line.strip_prefix(name));

@@ -33,7 +33,7 @@ fn value(key: &str) -> String {
 }
 
 fn scan(node: &Node) -> Result<Rows, String> {
-    let answer = node.connect().get("/scan").map_err(|it| it.to_string())?;
+    let answer = node.connect().get("/scan").map_err(|error| error.to_string())?;
     let rows = serde_json::from_slice(&answer.body).ok();
     rows.filter(|_| answer.status == 200).ok_or_else(|| answer.text())
 }

@@ -21,7 +21,7 @@ fn client(program: &str, script: &str) -> Command {
 
 pub(crate) fn runs(program: &str, arguments: &[&str]) -> bool {
     let output = Command::new(program).args(arguments).output();
-    output.is_ok_and(|it| it.status.success())
+    output.is_ok_and(|output| output.status.success())
 }
 
 /// Whether a client is there; if not, the log says so.

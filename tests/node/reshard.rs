@@ -124,7 +124,7 @@ fn wrong_inputs_are_refused_and_an_unfinished_copy_does_not_start() {
     expect(cwd, "salvage killed saved", 3, "kvstore reshard has not finished it");
     assert!(files(&cwd.join("data")) == before);
 
-    let is_table = |path: &Path| path.extension().is_some_and(|it| it == "sst");
+    let is_table = |path: &Path| path.extension().is_some_and(|extension| extension == "sst");
     let (table, bytes) = before.iter().rfind(|(path, _)| is_table(path)).expect("a table");
     let mut bytes = bytes.clone();
     bytes[1000] ^= 1;

@@ -80,7 +80,7 @@ fn a_damaged_table_is_named_and_all_but_its_keys_are_in_the_copy() {
     assert!(code == Some(0) && text.starts_with("data is whole: 2 shards"), "{text}");
 
     let tables = files(&cwd.join("data/shards")).into_iter();
-    let mut tables = tables.filter(|(path, _)| path.extension().is_some_and(|it| it == "sst"));
+    let mut tables = tables.filter(|(path, _)| path.extension().is_some_and(|extension| extension == "sst"));
     let (table, mut bytes) = tables.next().expect("a table");
     bytes[1000] ^= 1;
     fs::write(&table, bytes).expect("our file");

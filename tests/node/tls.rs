@@ -120,7 +120,10 @@ fn curl_and_openssl_are_served_beside_plain_clients() {
 /// Chromium is given the hash of the node's key, because it reads CAs only from a database.
 #[test]
 fn chromium_reads_a_value() {
-    if !["chromium --version", "openssl version"].iter().all(|it| is_installed(it, runs("sh", &["-c", it]))) {
+    if !["chromium --version", "openssl version"]
+        .iter()
+        .all(|command| is_installed(command, runs("sh", &["-c", command])))
+    {
         return;
     }
     let dir = scratch();

@@ -397,7 +397,7 @@ fn with_short_reconfigs(plan: sim::plan::Plan) -> sim::plan::Plan {
         rolling: false,
         repair_every: None,
         value_bytes_max: 0,
-        changes: plan.changes.map(|it| sim::plan::Changes { pause_ms: 20, move_rate: 64 << 20, ..it }),
+        changes: plan.changes.map(|changes| sim::plan::Changes { pause_ms: 20, move_rate: 64 << 20, ..changes }),
         faults: Faults { resets: true, cuts: true, ..Faults::default() },
         ..plan
     }

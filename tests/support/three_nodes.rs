@@ -79,7 +79,7 @@ pub(crate) const HEALTH_POLLS: usize = 12;
 pub(crate) fn wait_for_health(node: &Node, code: u16, status: &str) {
     wait_until(&format!("{status}: port {}", node.port), || {
         for _ in 0..HEALTH_POLLS {
-            let answer = node.connect().get("/health").map_err(|e| e.to_string())?;
+            let answer = node.connect().get("/health").map_err(|error| error.to_string())?;
             let text = answer.text();
             if answer.status != code || !text.contains(&format!("\"status\":\"{status}\"")) {
                 return Err(format!("{} {text}", answer.status));

@@ -164,7 +164,7 @@ fn check_settings(page: &Page, settings: &[(&str, Option<&str>, &str)]) -> Vec<S
 /// `NotServing`. The response for a missing key is a literal: `{"error":"not_found",`.
 fn codes_in(sources: &[Source], numbers: &str) -> BTreeMap<String, BTreeSet<u16>> {
     let mut codes: BTreeMap<String, BTreeSet<u16>> = BTreeMap::new();
-    for source in sources.iter().filter(|it| it.path.starts_with("src/node/")) {
+    for source in sources.iter().filter(|source| source.path.starts_with("src/node/")) {
         let refuses = source.code.contains("NotServing {");
         for (at, _) in source.text.match_indices('"') {
             let after = &source.text[at + 1..];
@@ -202,7 +202,7 @@ fn status_of(before: &str, sources: &[Source], numbers: &str) -> Option<Option<u
     let variant = name.strip_prefix("Status::").or_else(|| {
         let named = [format!(" {name} = Status::"), format!(" {name}: Status = Status::")];
         let find = |named: &String| {
-            let mut after = sources.iter().filter_map(|it| it.code.split_once(named.as_str()));
+            let mut after = sources.iter().filter_map(|source| source.code.split_once(named.as_str()));
             Some(after.next()?.1)
         };
         let rest = named.iter().find_map(find)?;
@@ -298,7 +298,7 @@ fn every_setting_has_a_row() {
 #[test]
 fn every_error_code_has_a_row() {
     let (_, sources) = crate::repository();
-    let numbers = sources.iter().find(|it| it.path == "src/http/server/status.rs");
+    let numbers = sources.iter().find(|source| source.path == "src/http/server/status.rs");
     let codes = codes_in(&sources, &numbers.expect("the statuses").text);
     let complaints = check_codes(named(&pages(), ERRORS), &codes);
     assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));

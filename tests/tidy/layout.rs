@@ -10,7 +10,7 @@ const COMMENT_COLUMNS_MAX: usize = 120;
 
 pub(crate) fn check_folder_sizes(sources: &[Source]) -> Vec<String> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for source in sources.iter().filter(|it| it.path.starts_with("src/")) {
+    for source in sources.iter().filter(|source| source.path.starts_with("src/")) {
         let folder = source.path.rsplit_once('/').map_or("", |(folder, _)| folder);
         *counts.entry(folder).or_default() += 1;
     }

@@ -33,7 +33,7 @@ fn read_sources(folder: &Path, name: &str, into: &mut Vec<Source>) {
         .collect();
     entries.sort();
     for path in entries {
-        let file = path.file_name().and_then(|f| f.to_str()).expect("names are UTF-8");
+        let file = path.file_name().and_then(|name| name.to_str()).expect("names are UTF-8");
         let name = format!("{name}/{file}");
         if path.is_dir() {
             read_sources(&path, &name, into);

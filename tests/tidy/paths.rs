@@ -15,8 +15,8 @@ fn exported_names(body: &str) -> Vec<&str> {
             _ if depth < 0 => break,
             Some(("use", rest)) if depth == 0 => {
                 let entries = rest.split(';').next().unwrap_or("").split(',');
-                let entries = entries.map(|it| it.trim_end_matches(|c: char| c == '}' || c.is_whitespace()));
-                names.extend(entries.filter_map(|it| it.rsplit(|c| !is_word_char(c)).next()));
+                let entries = entries.map(|entry| entry.trim_end_matches(|c: char| c == '}' || c.is_whitespace()));
+                names.extend(entries.filter_map(|entry| entry.rsplit(|c| !is_word_char(c)).next()));
             }
             Some((_, rest)) if depth == 0 => names.push(leading_word(rest)),
             _ => {}
@@ -37,7 +37,7 @@ enum Released {
 
 fn released_paths(sources: &[Source]) -> BTreeMap<Vec<String>, Released> {
     let mut paths = BTreeMap::new();
-    let is_product = |it: &&Source| it.path.starts_with("src/") && !it.has_released_names();
+    let is_product = |source: &&Source| source.path.starts_with("src/") && !source.has_released_names();
     for source in sources.iter().filter(is_product) {
         for (at, start) in source.code.match_indices("pub use crate::compat::") {
             let item = source.code[at..].split(';').next().unwrap_or("");
@@ -57,7 +57,7 @@ fn released_paths(sources: &[Source]) -> BTreeMap<Vec<String>, Released> {
 fn aliases_at<'a>(path: &str, sources: &'a [Source]) -> &'a str {
     let mut segments = path.trim_end_matches("::*").split("::");
     let file = format!("src/compat/aliases/{}.rs", segments.next().unwrap_or(""));
-    let code = sources.iter().find(|it| it.path == file).map_or("", |it| &it.code);
+    let code = sources.iter().find(|source| source.path == file).map_or("", |source| &source.code);
     match segments.next() {
         Some(part) => code.split_once(&format!("mod {part} {{")).map_or("", |(_, body)| body),
         None => code,
@@ -69,13 +69,13 @@ fn aliases_at<'a>(path: &str, sources: &'a [Source]) -> &'a str {
 pub(crate) fn check_released_aliases(sources: &[Source]) -> Vec<String> {
     let released = released_paths(sources);
     let mut complaints = Vec::new();
-    for source in sources.iter().filter(|it| !it.has_released_names()) {
+    for source in sources.iter().filter(|source| !source.has_released_names()) {
         let is_product = source.path.starts_with("src/");
         let roots: &[&str] = if is_product { &["crate", "self", "super"] } else { &["kvstore"] };
         let is_forbidden = |kind: &Released| is_product || *kind == Released::Alias;
         for import in imports_from(source, roots) {
             let mut prefixes = (1..=import.path.len()).map(|length| &import.path[..length]);
-            if let Some(path) = prefixes.find(|it| released.get(*it).is_some_and(is_forbidden)) {
+            if let Some(path) = prefixes.find(|prefix| released.get(*prefix).is_some_and(is_forbidden)) {
                 let what = format!("{} is part of compat: use the current item", path.join("::"));
                 complaints.push(source.complain(import.line, what));
             }
@@ -93,7 +93,7 @@ pub(crate) struct Names<'a> {
 impl<'a> Names<'a> {
     pub(crate) fn of(sources: &'a [Source]) -> Names<'a> {
         let index = |source: &'a Source| (module_of(&source.path), identifiers(&source.code).collect());
-        let files = sources.iter().filter(|it| !it.has_released_names()).map(index).collect();
+        let files = sources.iter().filter(|source| !source.has_released_names()).map(index).collect();
         Names { files }
     }
 
@@ -117,8 +117,9 @@ impl<'a> Names<'a> {
         for (number, line) in lines {
             for quoted in line.split('`').skip(1).step_by(2) {
                 let path: Vec<&str> = quoted.trim_end_matches("()").split("::").collect();
-                let is_name = |it: &&str| it.starts_with(char::is_alphabetic) && it.chars().all(is_word_char);
-                let relative = path.iter().take_while(|it| ["crate", "super", "self", "Self"].contains(it)).count();
+                let is_name = |word: &&str| word.starts_with(char::is_alphabetic) && word.chars().all(is_word_char);
+                let relative =
+                    path.iter().take_while(|segment| ["crate", "super", "self", "Self"].contains(segment)).count();
                 if path.iter().all(is_name) && path[0] != "std" && !self.contains(&path[relative..]) {
                     complaints.push(format!("{file}:{number}: {quoted} does not exist"));
                 }

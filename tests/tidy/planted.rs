@@ -25,7 +25,7 @@ fn table() {
     let table = layer_table(&format!("{TABLE}//! | low | high | | x\n//! | high | | | x\n"));
     let complaints = check_table(&table, &[file("src/base/mod.rs", ""), file("src/odd/mod.rs", "")]);
     for part in ["low may name high", "src/odd: no row", "layer rt has no folder"] {
-        assert!(complaints.iter().any(|c| c.contains(part)), "{part}: {complaints:?}");
+        assert!(complaints.iter().any(|complaint| complaint.contains(part)), "{part}: {complaints:?}");
     }
 }
 
@@ -88,7 +88,7 @@ fn a_file_is_short() {
     let explained = "/// Why.\nx\n\n".repeat(FILE_LINES_MAX) + "#[cfg(test)]\nmod tests {\n}\n";
     assert_eq!(check_file_size(&file("src/base/x.rs", &explained)), None);
     for path in ["src/base/long.rs:601: ", "tests/long.rs:601: ", "src/base/tested.rs:603: "] {
-        let found = complaints.iter().any(|it| it.starts_with(path));
+        let found = complaints.iter().any(|complaint| complaint.starts_with(path));
         assert!(found, "{path}: {complaints:?}");
     }
     assert_eq!(complaints.len(), 3, "{complaints:?}");

@@ -188,7 +188,7 @@ pub(crate) fn check_header(source: &Source) -> Vec<String> {
 
 /// Every file under `src` is declared by a `mod` line in another one.
 pub(crate) fn check_dead_files(sources: &[Source]) -> Vec<String> {
-    let by_path: BTreeMap<&str, &Source> = sources.iter().map(|s| (s.path.as_str(), s)).collect();
+    let by_path: BTreeMap<&str, &Source> = sources.iter().map(|source| (source.path.as_str(), source)).collect();
     let mut reached = BTreeSet::new();
     let mut waiting = vec!["src/lib.rs".to_string(), "src/main.rs".to_string()];
     while let Some(path) = waiting.pop() {

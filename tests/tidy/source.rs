@@ -80,8 +80,8 @@ pub(crate) fn is_word_char(c: char) -> bool {
 
 /// Returns the identifiers, keywords and numbers in `code`.
 pub(crate) fn identifiers(code: &str) -> impl Iterator<Item = &str> {
-    let tokens = code.split_ascii_whitespace().flat_map(|it| it.split(|c| !is_word_char(c)));
-    tokens.filter(|it| !it.is_empty())
+    let tokens = code.split_ascii_whitespace().flat_map(|word| word.split(|c| !is_word_char(c)));
+    tokens.filter(|token| !token.is_empty())
 }
 
 /// Returns the identifier at the start of `text`, which may be empty.

@@ -74,7 +74,7 @@ fn words(name: &str) -> Vec<String> {
 fn check_name(name: &str) -> Option<String> {
     words(name).iter().find_map(|word| {
         let singular = word.strip_suffix('s').unwrap_or(word);
-        let (retired, term) = RETIRED.iter().find(|(it, _)| it == word || *it == singular)?;
+        let (retired, term) = RETIRED.iter().find(|(metaphor, _)| metaphor == word || *metaphor == singular)?;
         Some(format!("{name}: say \"{term}\" instead of \"{retired}\""))
     })
 }

@@ -63,12 +63,12 @@ async fn read_in_loop(rt: &Rt, file: &File, count: usize, len: usize) -> Vec<io:
     let read = |index| (Box::pin(file.read_at((index * len) as u64, len)), None);
     let mut reads: Vec<_> = (0..count).map(read).collect();
     let mut poll_all = |cx: &mut Context<'_>| {
-        for (read, result) in reads.iter_mut().filter(|it| it.1.is_none()) {
+        for (read, result) in reads.iter_mut().filter(|pair| pair.1.is_none()) {
             if let Poll::Ready(ready) = read.as_mut().poll(cx) {
                 *result = Some(ready);
             }
         }
-        reads.iter().all(|it| it.1.is_some())
+        reads.iter().all(|pair| pair.1.is_some())
     };
     let mut net = rt.net(&[]).expect("sockets");
     net.poll(&mut Vec::new()).expect("poll");
@@ -76,7 +76,7 @@ async fn read_in_loop(rt: &Rt, file: &File, count: usize, len: usize) -> Vec<io:
         net.park(None, &mut poll_all).await.expect("park");
         net.poll(&mut Vec::new()).expect("poll");
     }
-    reads.into_iter().filter_map(|it| it.1).collect()
+    reads.into_iter().filter_map(|pair| pair.1).collect()
 }
 
 fn was_on_thread(read: &io::Result<Vec<u8>>) -> bool {
@@ -219,7 +219,7 @@ fn abandoned_reads_keep_their_buffers_and_release_their_file() {
             abandon_reads().await;
         });
         for fd in std::fs::read_dir("/proc/self/fd").expect("proc").flatten() {
-            assert!(!fd.path().read_link().is_ok_and(|it| it.ends_with("table")));
+            assert!(!fd.path().read_link().is_ok_and(|path| path.ends_with("table")));
         }
     });
 }

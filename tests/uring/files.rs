@@ -215,7 +215,7 @@ fn folders_exchange_their_names() {
             let [one, other] = ["one", "other"].map(|name| dir.join(name));
             rt.create_dir(&one.join("wal")).await.expect("create");
             let missing = rt.exchange_dirs(&one, &other).await;
-            assert_eq!(missing.map_err(|e| e.kind()), Err(ErrorKind::NotFound));
+            assert_eq!(missing.map_err(|error| error.kind()), Err(ErrorKind::NotFound));
             rt.create_dir(&other).await.expect("create");
             rt.exchange_dirs(&one, &other).await.expect("exchange");
             assert!(rt.list(&one).await.expect("list").is_empty());

@@ -64,7 +64,7 @@ fn skip_without_io_uring(name: &str) -> bool {
 
 /// Makes io_uring_setup fail for this thread with `errno`. With `entries`, only rings of that size fail.
 fn forbid_io_uring(errno: i32, entries: Option<u32>) {
-    seccomp::refuse(libc::SYS_io_uring_setup, errno, entries.map(|it| (0, it)));
+    seccomp::refuse(libc::SYS_io_uring_setup, errno, entries.map(|count| (0, count)));
 }
 
 /// The commands that run the test `name` as a child, one for each backend that works here.

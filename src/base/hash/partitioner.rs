@@ -175,9 +175,9 @@ mod tests {
             for (at, first) in keys.iter().enumerate() {
                 let mut common = partitioner.group_of(first);
                 for last in &keys[at..] {
-                    common = common.filter(|it| Some(*it) == partitioner.group_of(last));
+                    common = common.filter(|group| Some(*group) == partitioner.group_of(last));
                     let hash = partitioner.hash_of_range(first, last);
-                    assert_eq!(hash.map(|it| it.group), common.map(KeyHash::of));
+                    assert_eq!(hash.map(|hash| hash.group), common.map(KeyHash::of));
                     assert!(Partitioner::UNGROUPED.hash_of_range(first, last).is_none());
                 }
             }

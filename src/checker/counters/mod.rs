@@ -62,9 +62,11 @@ fn check_key(calls: &[&CounterCall], clock_error_ms: u64) -> Result<(), String> 
 
 /// True for a plain put that may take effect elsewhere than its version says, directly before a concurrent plain put.
 fn may_be_reordered(call: &CounterCall, calls: &[&CounterCall]) -> bool {
-    let is_plain = |it: &CounterCall| matches!(it.op, CounterOp::Put { .. });
+    let is_plain = |call: &CounterCall| matches!(call.op, CounterOp::Put { .. });
     let may_replace = |other: &&CounterCall| {
-        is_plain(other) && other.invoke < call.complete && other.version().is_none_or(|it| Some(it) > call.version())
+        is_plain(other)
+            && other.invoke < call.complete
+            && other.version().is_none_or(|version| Some(version) > call.version())
     };
     is_plain(call) && calls.iter().any(may_replace)
 }
@@ -79,7 +81,7 @@ fn check_real_time(ordered: &[&CounterCall]) -> Result<(), String> {
         if let Some(latest) = latest.filter(|latest| group[0].complete < latest.invoke) {
             return Err(format!("[{}] was over when [{latest}] began", group[0]));
         }
-        latest = group.iter().copied().chain(latest).max_by_key(|it| it.invoke);
+        latest = group.iter().copied().chain(latest).max_by_key(|call| call.invoke);
     }
     Ok(())
 }
@@ -119,7 +121,7 @@ impl<'c> Counter<'c> {
         match call.result {
             CounterResult::Applied { count, .. } => self.apply(call, count, version),
             CounterResult::Saw { value, ends_ms, .. } => {
-                self.expiries.retain(|it| *it == ends_ms);
+                self.expiries.retain(|expiry| *expiry == ends_ms);
                 if self.expiries.is_empty() {
                     return Err("the expiry was not kept or changed as answered");
                 }
@@ -129,7 +131,7 @@ impl<'c> Counter<'c> {
             CounterResult::Absent(_) if self.may_be_expired(call) => Ok(()),
             CounterResult::Absent(_) => Err("the value has gone before its expiry"),
             CounterResult::Unmet(current) => match call.op {
-                CounterOp::Expire { if_version, .. } if if_version.is_some_and(|it| it != current) => {
+                CounterOp::Expire { if_version, .. } if if_version.is_some_and(|expected| expected != current) => {
                     self.require_present(call)
                 }
                 CounterOp::Increment { max: Some(max), .. } if !self.is_value_current || self.value >= max => {
@@ -159,7 +161,7 @@ impl<'c> Counter<'c> {
                 self.explain_value(count - 1, call)?;
                 self.set_value(count);
             }
-            CounterOp::Expire { if_version, .. } if if_version.is_some_and(|it| it < previous) => {
+            CounterOp::Expire { if_version, .. } if if_version.is_some_and(|expected| expected < previous) => {
                 return Err("the condition was false");
             }
             CounterOp::Expire { ends_ms, .. } => {
@@ -183,8 +185,8 @@ impl<'c> Counter<'c> {
 
     /// The unordered writes that may have taken effect before `time`.
     fn unordered_before(&self, time: Instant) -> impl Iterator<Item = CounterOp> {
-        let begun = self.unordered.iter().filter(move |it| it.invoke < time);
-        begun.map(|it| it.op)
+        let begun = self.unordered.iter().filter(move |call| call.invoke < time);
+        begun.map(|call| call.op)
     }
 
     /// Allows for the effects of unordered writes before `call`. Returns true if there are any such writes.
@@ -221,7 +223,7 @@ impl<'c> Counter<'c> {
             _ => None,
         });
         let starts = puts.chain([self.value]).chain(self.may_have_restarted.then_some(0));
-        let needed = starts.map(|start| value - start).filter(|it| (0..PUT_STEP).contains(it));
+        let needed = starts.map(|start| value - start).filter(|amount| (0..PUT_STEP).contains(amount));
         let needed = needed.min().ok_or(LOST)?;
         let is_increment = |op: &CounterOp| matches!(op, CounterOp::Increment { .. });
         let available = self.unordered_before(call.complete).filter(is_increment).count();
@@ -241,13 +243,13 @@ impl<'c> Counter<'c> {
 
     fn may_be_expired(&self, call: &CounterCall) -> bool {
         let latest_ms = call.complete_ms() + self.clock_error_ms;
-        self.expiries.first().is_some_and(|it| *it <= latest_ms)
+        self.expiries.first().is_some_and(|expiry| *expiry <= latest_ms)
     }
 
     /// Rules out the expiry times that had passed when `call` began.
     fn forget_expired(&mut self, call: &CounterCall) {
         let earliest_ms = call.invoke_ms.saturating_sub(self.clock_error_ms);
-        self.expiries.retain(|it| *it > earliest_ms);
+        self.expiries.retain(|expiry| *expiry > earliest_ms);
     }
 
     /// Records that the key had a value at some time during `call`.

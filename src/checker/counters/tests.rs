@@ -26,11 +26,11 @@ fn verdict(calls: &[(CounterOp, Option<i64>)]) -> String {
     });
     let tolerance = Tolerance { clocks: Some(Duration::ZERO), forgets: false };
     let checked = check(&calls.collect::<Vec<_>>(), tolerance);
-    checked.map_or_else(|it| it.text, |()| "ok".to_owned())
+    checked.map_or_else(|violation| violation.text, |()| "ok".to_owned())
 }
 
 fn counted(numbers: &[Option<i64>]) -> String {
-    verdict(&numbers.iter().map(|it| (INCREMENT, *it)).collect::<Vec<_>>())
+    verdict(&numbers.iter().map(|number| (INCREMENT, *number)).collect::<Vec<_>>())
 }
 
 #[test]

@@ -59,8 +59,8 @@ impl CounterWorkload {
     /// Draws the next request for a key. `unique` must be a number above 0 that no other request uses. Until an
     /// increment has succeeded, only increments are drawn, which older nodes refuse without writing anything.
     pub(crate) fn next(&mut self, key: u16, unique: u64, wall_ms: u64) -> CounterRequest {
-        let last = self.last.filter(|it| it.key == key);
-        let last_value = last.and_then(|it| match it.result {
+        let last = self.last.filter(|call| call.key == key);
+        let last_value = last.and_then(|call| match call.result {
             CounterResult::Applied { count: value, .. } | CounterResult::Saw { value, .. } => Some(value),
             _ => None,
         });
@@ -72,9 +72,9 @@ impl CounterWorkload {
         let value = unique.cast_signed() * PUT_STEP;
         let op = match self.rng.u8(..40) * u8::from(self.is_supported) {
             0..22 => CounterOp::Increment { max: None, ends_ms },
-            22..26 => CounterOp::Increment { max: last_value.map(|it| it + self.rng.i64(1..4)), ends_ms },
+            22..26 => CounterOp::Increment { max: last_value.map(|value| value + self.rng.i64(1..4)), ends_ms },
             roll @ 26..31 => {
-                CounterOp::Expire { if_version: last.and_then(|it| it.version()).filter(|_| roll < 28), ends_ms }
+                CounterOp::Expire { if_version: last.and_then(|call| call.version()).filter(|_| roll < 28), ends_ms }
             }
             31 => CounterOp::Put { value, ends_ms },
             32 => CounterOp::PutKeepingExpiry { value },
@@ -88,11 +88,11 @@ impl CounterWorkload {
         let ends = |ends_ms| (ends_ms != NEVER_MS).then(|| format!("&ends={ends_ms}"));
         let (path, value, parameters) = match request.op {
             CounterOp::Increment { max, ends_ms } => {
-                ("/incr", None, [ends(ends_ms), max.map(|it| format!("&max={it}"))])
+                ("/incr", None, [ends(ends_ms), max.map(|max| format!("&max={max}"))])
             }
             CounterOp::Expire { if_version, ends_ms } => {
                 let expiry = ends(ends_ms).or(Some("&ttl=none".to_owned()));
-                let condition = if_version.map(|it| format!("&if=present,{it}"));
+                let condition = if_version.map(|version| format!("&if=present,{version}"));
                 ("/expire", None, [expiry, condition])
             }
             CounterOp::Put { value, ends_ms } => ("/put", Some(value), [ends(ends_ms), None]),
@@ -110,8 +110,8 @@ impl CounterWorkload {
             CounterOp::Get => Method::Get,
             _ => Method::Post,
         };
-        let body = value.map(|it| serde_json::json!({ "key": name, "value": it.to_string() }));
-        Request { body: body.map(|it| it.to_string().into_bytes()), ..Request::new(method, target) }
+        let body = value.map(|value| serde_json::json!({ "key": name, "value": value.to_string() }));
+        Request { body: body.map(|body| body.to_string().into_bytes()), ..Request::new(method, target) }
     }
 
     /// Turns a reply into a history entry, or `None` if the reply says nothing about a version of the key. Fails if no
@@ -131,8 +131,8 @@ impl CounterWorkload {
             Reply::Answer { status, version, body } => write_result(op, *status, *version, body)?,
         };
         let call = result.map(|result| CounterCall { key, invoke, complete, invoke_ms: wall_ms, op, result });
-        self.is_supported |= call.is_some_and(|it| it.is_applied());
-        self.last = call.filter(|it| it.version().is_some()).or(self.last);
+        self.is_supported |= call.is_some_and(|call| call.is_applied());
+        self.last = call.filter(|call| call.version().is_some()).or(self.last);
         Ok(call)
     }
 }

@@ -103,7 +103,7 @@ pub(crate) fn await_convergence(
 /// Removes the readers of the nodes that are known not to be members, and returns the indices of those nodes.
 fn remove_non_members(readers: &mut Vec<Reader<'_>>, plan: &Plan, nodes: &[Node]) -> BTreeSet<usize> {
     let (_, members) = present(nodes, plan.authorization.as_deref());
-    let is_absent = |reader: &mut Reader<'_>| members.iter().all(|it| it.address != reader.node.address);
+    let is_absent = |reader: &mut Reader<'_>| members.iter().all(|member| member.address != reader.node.address);
     readers.extract_if(.., is_absent).map(|reader| reader.at).collect()
 }
 

@@ -65,10 +65,10 @@ pub fn present(nodes: &[Node], authorization: Option<&str>) -> (u64, Vec<Node>) 
         serde_json::from_slice(&once::get(node, "/cluster", authorization, REQUEST_TIMEOUT).ok()?.1).ok()
     };
     let statuses: Vec<Value> = nodes.iter().map(|node| fetch_status(node).unwrap_or_default()).collect();
-    let latest = statuses.iter().max_by_key(|it| it["epoch"].as_u64()).cloned().unwrap_or_default();
+    let latest = statuses.iter().max_by_key(|status| status["epoch"].as_u64()).cloned().unwrap_or_default();
     let epoch = latest["epoch"].as_u64().unwrap_or(0);
     let members = latest["members"].as_array().cloned().unwrap_or_default();
-    let has_answered = |member: &Value| statuses.iter().any(|it| it["me"] == member["name"]);
+    let has_answered = |member: &Value| statuses.iter().any(|status| status["me"] == member["name"]);
     // A silent node may be a member as long as some member has not answered.
     let is_present = |status: &Value| {
         if status["me"].is_string() {

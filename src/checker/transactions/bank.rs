@@ -31,7 +31,7 @@ pub(crate) fn draw(rng: &mut fastrand::Rng) -> Operation {
 pub(crate) fn needs_upgrade(reply: &Reply) -> bool {
     match reply {
         Reply::Answer { status: 503, body, .. } => {
-            serde_json::from_slice::<serde_json::Value>(body).is_ok_and(|it| it["error"] == "upgrading")
+            serde_json::from_slice::<serde_json::Value>(body).is_ok_and(|reply| reply["error"] == "upgrading")
         }
         _ => matches!(reply, Reply::Answer { status: 404, .. }),
     }
@@ -56,7 +56,7 @@ impl BankResults {
             CallResult::Done(_) if operation.is_write() => self.committed += 1,
             CallResult::Done(states) => {
                 self.snapshots += 1;
-                let balances: Vec<i64> = states.iter().map(|it| it.value.unwrap_or(0)).collect();
+                let balances: Vec<i64> = states.iter().map(|state| state.value.unwrap_or(0)).collect();
                 self.violation = self.violation.take().or_else(|| check(&balances).err());
             }
         }
@@ -73,7 +73,7 @@ fn check(balances: &[i64]) -> Result<(), String> {
     if total != 0 {
         return Err(format!("the balances {balances:?} add up to {total} instead of 0"));
     }
-    if balances.iter().any(|it| *it < BALANCE_MIN) {
+    if balances.iter().any(|balance| *balance < BALANCE_MIN) {
         Err(format!("one of the balances {balances:?} is below {BALANCE_MIN}"))
     } else {
         Ok(())

@@ -130,7 +130,7 @@ impl fmt::Display for Item {
             Action::Increment { by, min: None } => write!(f, "incr {key} by {by}"),
             Action::Increment { by, min: Some(min) } => write!(f, "incr {key} by {by} min {min}"),
         }?;
-        self.condition.map_or(Ok(()), |it| write!(f, " if {it}"))
+        self.condition.map_or(Ok(()), |condition| write!(f, " if {condition}"))
     }
 }
 
@@ -149,7 +149,7 @@ impl fmt::Display for KeyState {
             Some(value) => value.fmt(f),
             None => f.write_str("absent"),
         }?;
-        self.version.map_or(Ok(()), |it| write!(f, " at {it}"))
+        self.version.map_or(Ok(()), |version| write!(f, " at {version}"))
     }
 }
 
@@ -161,7 +161,7 @@ impl fmt::Display for Call {
             CallResult::Done(states) => f.write_str(&joined(states)),
             CallResult::Rejected { item, version } => {
                 write!(f, "item {item} is false")?;
-                version.map_or(Ok(()), |it| write!(f, " at {it}"))
+                version.map_or(Ok(()), |version| write!(f, " at {version}"))
             }
             CallResult::Unknown => f.write_str("unknown"),
         }

@@ -37,7 +37,7 @@ impl Constraints {
     pub(super) fn of(calls: &[Call]) -> Constraints {
         assert!(calls.len() <= CallSet::BITS as usize, "the history is too long");
         let ended_before =
-            |call: &Call| select(calls, |it| it.complete < call.invoke && it.result != CallResult::Unknown);
+            |call: &Call| select(calls, |other| other.complete < call.invoke && other.result != CallResult::Unknown);
         let plain = select(calls, |call| call.operation.is_plain_write());
         let accesses = accesses(calls);
         let mut lower = vec![0; calls.len()];
@@ -59,7 +59,7 @@ impl Constraints {
 
     /// Returns the calls that have found this version, and so precede the write that replaces it.
     pub(super) fn readers(&self, key: u16, version: Version) -> CallSet {
-        self.accesses.get(&(key, version)).map_or(0, |it| it.readers)
+        self.accesses.get(&(key, version)).map_or(0, |access| access.readers)
     }
 }
 
@@ -69,8 +69,8 @@ fn accesses(calls: &[Call]) -> BTreeMap<(u16, Version), Accesses> {
         let mut add = |key, version: Option<Version>, is_write| match version
             .map(|version| accesses.entry((key, version)).or_default())
         {
-            Some(it) if is_write => it.writers |= 1 << at,
-            Some(it) => it.readers |= 1 << at,
+            Some(access) if is_write => access.writers |= 1 << at,
+            Some(access) => access.readers |= 1 << at,
             None => {}
         };
         let items = call.operation.items();

@@ -50,7 +50,7 @@ fn single_request(item: &Item, keys: &Keys, consistency: &str) -> Request {
     let mut name = String::new();
     put_query_value(&mut name, keys.name(item.key).as_bytes());
     let mut query = format!("consistency={consistency}");
-    query.extend(item.condition.map(|it| format!("&if={it}")));
+    query.extend(item.condition.map(|condition| format!("&if={condition}")));
     let target = format!("/kv/{name}?{query}");
     match item.action {
         Action::Read => Request::new(Method::Get, target),
@@ -59,7 +59,7 @@ fn single_request(item: &Item, keys: &Keys, consistency: &str) -> Request {
             Request { body: Some(value.to_string().into_bytes()), ..Request::new(Method::Put, target) }
         }
         Action::Increment { by, min } => {
-            query.extend(min.map(|it| format!("&min={it}")));
+            query.extend(min.map(|min| format!("&min={min}")));
             Request::new(Method::Post, format!("/incr?key={name}&by={by}&{query}"))
         }
     }
@@ -86,7 +86,7 @@ fn single_result(item: &Item, status: u16, version: Option<Version>, body: &Valu
         200 => Some(body.as_i64()?),
         404 if !item.is_write() => None,
         412 => {
-            let version = version.filter(|it| *it != Version::ZERO);
+            let version = version.filter(|version| *version != Version::ZERO);
             return Some(CallResult::Rejected { item: 0, version });
         }
         _ => return None,
@@ -102,7 +102,7 @@ fn transaction_result(items: &[Item], keys: &Keys, status: u16, body: &Value) ->
     let rows = body["items"].as_array().filter(|rows| status == 200 && rows.len() == items.len())?;
     let states = items.iter().zip(rows).map(|(item, row)| {
         let value = row["value"].as_str().map(str::parse).transpose().ok()?;
-        let version = row["version"].as_str().and_then(|it| Version::parse(it.as_bytes()));
+        let version = row["version"].as_str().and_then(|text| Version::parse(text.as_bytes()));
         state_after(item, value, version).filter(|_| row["key"] == keys.name(item.key))
     });
     states.collect::<Option<_>>().map(CallResult::Done)
@@ -114,6 +114,6 @@ fn state_after(item: &Item, returned: Option<i64>, version: Option<Version>) -> 
         Action::Put(value) => Some(value),
         _ => returned,
     };
-    let version = version.filter(|it| *it != Version::ZERO);
+    let version = version.filter(|version| *version != Version::ZERO);
     (value.is_none() || version.is_some()).then_some(KeyState { value, version })
 }

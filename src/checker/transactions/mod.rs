@@ -30,7 +30,7 @@ const CALLS_REPORTED: usize = 12;
 
 /// True if clients should start no more requests for the keys of this history.
 pub(crate) fn is_full(calls: &[Call]) -> bool {
-    let unknown = calls.iter().filter(|it| it.result == CallResult::Unknown);
+    let unknown = calls.iter().filter(|call| call.result == CallResult::Unknown);
     calls.len() >= FULL_CALLS || unknown.count() >= FULL_UNKNOWN
 }
 
@@ -79,7 +79,7 @@ impl Search<'_> {
     fn run(&self) -> Result<(), Prefix> {
         let unwritten = KeyState { value: None, version: Some(Version::ZERO) };
         let mut longest = Prefix { done: 0, states: vec![unwritten; self.keys.len()], order: Vec::new() };
-        let rank = |it: &Prefix| ((it.done & self.required).count_ones(), Reverse(it.order.len()));
+        let rank = |prefix: &Prefix| ((prefix.done & self.required).count_ones(), Reverse(prefix.order.len()));
         let mut waiting = BinaryHeap::from([(rank(&longest), longest.clone())]);
         let mut visited: BTreeMap<_, Vec<CallSet>> = BTreeMap::new();
         while let Some((_, prefix)) = waiting.pop() {
@@ -94,7 +94,7 @@ impl Search<'_> {
             }
             similar.push(prefix.done);
             let longer = self.candidates(&prefix).filter_map(|at| self.append(&prefix, at).ok());
-            waiting.extend(longer.map(|it| (rank(&it), it)));
+            waiting.extend(longer.map(|prefix| (rank(&prefix), prefix)));
             if rank(&prefix) > rank(&longest) {
                 longest = prefix;
             }
@@ -121,7 +121,7 @@ impl Search<'_> {
         for (index, item) in call.operation.items().iter().enumerate() {
             let state = &mut states[self.keys.partition_point(|key| *key < item.key)];
             let after = execute(item, index, &call.result, *state).ok_or(Obstacle::Contradicts(item.key))?;
-            if let Some(replaced) = state.version.filter(|it| Some(*it) != after.version) {
+            if let Some(replaced) = state.version.filter(|version| Some(*version) != after.version) {
                 require(self.constraints.readers(item.key, replaced))?;
             }
             *state = after;
@@ -162,7 +162,7 @@ fn execute(item: &Item, index: usize, result: &CallResult, before: KeyState) -> 
     let value = item.action.value_after(before.value);
     match result {
         CallResult::Rejected { item: failed, .. } if *failed != index => Some(before),
-        CallResult::Rejected { version, .. } => observed(*version).filter(|it| item.holds_in(*it) != Some(true)),
+        CallResult::Rejected { version, .. } => observed(*version).filter(|state| item.holds_in(*state) != Some(true)),
         _ if item.holds_in(before) == Some(false) => None,
         CallResult::Done(states) if states[index].value != value => None,
         CallResult::Done(states) if item.is_write() => Some(states[index]),

@@ -124,8 +124,8 @@ fn serial_history(seed: u64) -> Vec<Call> {
         let items = operation.items();
         let rng = &mut workload.rng;
         let mut after = states;
-        let failed = items.iter().position(|it| it.holds_in(states[usize::from(it.key)]) != Some(true));
-        for item in items.iter().filter(|it| it.is_write() && failed.is_none()) {
+        let failed = items.iter().position(|item| item.holds_in(states[usize::from(item.key)]) != Some(true));
+        for item in items.iter().filter(|item| item.is_write() && failed.is_none()) {
             let state = &mut after[usize::from(item.key)];
             state.value = item.action.value_after(state.value);
             state.version = Some(Version::at_ms(now));
@@ -133,7 +133,7 @@ fn serial_history(seed: u64) -> Vec<Call> {
         let result = match failed {
             _ if rng.u8(..12) == 0 => CallResult::Unknown,
             Some(item) => CallResult::Rejected { item, version: None },
-            None => CallResult::Done(items.iter().map(|it| after[usize::from(it.key)]).collect()),
+            None => CallResult::Done(items.iter().map(|item| after[usize::from(item.key)]).collect()),
         };
         if result != CallResult::Unknown || rng.bool() {
             states = after;

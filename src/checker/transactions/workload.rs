@@ -49,7 +49,7 @@ impl Workload {
 
     /// Draws a write. Most are increments, whose results also show the value that they have replaced.
     fn write(&mut self, key: u16, unique: i64) -> Item {
-        let known = self.known.get(&key).and_then(|it| it.value);
+        let known = self.known.get(&key).and_then(|state| state.value);
         let action = match self.rng.u8(..10) {
             0 => Action::Delete,
             1..4 => Action::Put(unique * PUT_STEP),
@@ -61,7 +61,7 @@ impl Workload {
 
     /// Adds a condition to one of every `one_in` items.
     fn with_condition(&mut self, item: Item, one_in: u8) -> Item {
-        let known = self.known.get(&item.key).and_then(|it| it.version);
+        let known = self.known.get(&item.key).and_then(|state| state.version);
         let condition = match self.rng.u8(..5 * one_in) {
             0 | 1 => Some(Condition::Present),
             // An increment takes no other condition.

@@ -148,7 +148,7 @@ pub(in crate::cli) fn normalize_flags(command: &Command, argv: &[impl AsRef<OsSt
             .find(|arg| {
                 let aliases = arg.get_all_aliases().unwrap_or_default();
                 let mut names = arg.get_long().into_iter().chain(aliases);
-                names.any(|it| it.as_bytes() == name)
+                names.any(|known| known.as_bytes() == name)
             })
             .is_some_and(|arg| !arg.is_require_equals_set())
     };

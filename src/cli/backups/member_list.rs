@@ -64,7 +64,7 @@ impl MemberList {
     pub(super) fn zones(&self) -> Vec<(String, String)> {
         let members = self.topology.members().iter();
         let zoned = members.filter(|member| !member.zone.is_empty());
-        zoned.map(|it| (it.name.clone(), it.zone.clone())).collect()
+        zoned.map(|member| (member.name.clone(), member.zone.clone())).collect()
     }
 
     /// Returns the configuration as far as settings can express it. They cannot express inherited tokens, so a member

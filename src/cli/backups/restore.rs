@@ -82,7 +82,7 @@ pub(in crate::cli) fn restore(argv: &[String], out: &mut dyn Write) -> Result<Ex
     };
     // If the markers cannot be removed, the next restore accepts them.
     let list = list.inspect_err(|_| target.undo().unwrap_or_default())?;
-    let replication = label.replication.or(entry.as_ref().and_then(|it| it.replication));
+    let replication = label.replication.or(entry.as_ref().and_then(|entry| entry.replication));
     let decided = list.as_ref().filter(|list| list.is_decided);
     let restored = decided.map(|list| Restored::new(list.as_settings(), replication));
     match list.as_ref().filter(|_| missing_member.is_some()) {
@@ -97,7 +97,7 @@ pub(in crate::cli) fn restore(argv: &[String], out: &mut dyn Write) -> Result<Ex
     let absolute = absolute.to_string_lossy();
     let command = match &list {
         Some(list) => {
-            let partitioner = identity::inspect(&dir)?.identity.map(|it| it.partitioner);
+            let partitioner = identity::inspect(&dir)?.identity.map(|identity| identity.partitioner);
             start_command::for_member(&program, &absolute, list, replication, partitioner)
         }
         None => {
@@ -283,7 +283,7 @@ fn choose_in_set(options: &RestoreOptions, set: &BackupSet) -> Result<MemberBack
 
 /// Selects any member whose backup is in the set `dir`.
 fn any_in_set(dir: &Path, set: &BackupSet) -> Result<MemberBackup, StartError> {
-    let found = set.members.iter().find(|it| it.mismatch(dir).is_none());
+    let found = set.members.iter().find(|member| member.mismatch(dir).is_none());
     found.cloned().ok_or_else(|| damaged(dir, "it has the backup of no member"))
 }
 
@@ -326,7 +326,7 @@ impl Target {
     fn mark(dir: &Path) -> Result<Target, StartError> {
         let failure = io_failure(dir);
         let absolute = std::path::absolute(dir).map_err(&failure)?;
-        let created = absolute.ancestors().take_while(|it| !tree::exists(it)).count();
+        let created = absolute.ancestors().take_while(|ancestor| !tree::exists(ancestor)).count();
         RESTORE.create(dir).map_err(&failure)?;
         let claim = tree::claim(dir);
         if matches!(claim, Ok(None)) {
@@ -398,7 +398,7 @@ fn install_empty(list: &MemberList, restored: Option<&Restored>, dir: &Path) -> 
         missing_slices: Slices::ALL,
         ..MembersFile::default()
     };
-    let restored = restored.map(|it| (RESTORED, checksummed::encode(it)));
+    let restored = restored.map(|restored| (RESTORED, checksummed::encode(restored)));
     remove_earlier_attempt(dir)?;
     for (name, content) in restored.into_iter().chain([(members_file::FILE, members.encode())]) {
         let path = dir.join(name);
@@ -423,7 +423,7 @@ fn remove_earlier_attempt(dir: &Path) -> io::Result<()> {
         }
     }
     // `copy_files` writes `BACKUP` first, so that file lists everything else that may have been written.
-    let listed = read_label(dir).ok().flatten().map(|it| it.files).unwrap_or_default();
+    let listed = read_label(dir).ok().flatten().map(|label| label.files).unwrap_or_default();
     let mut paths = listed.iter().map(|(path, _)| &**path).chain([members_file::FILE, RESTORED, LABEL]);
     paths.try_for_each(|path| tree::remove(&dir.join(path)))
 }

@@ -43,7 +43,7 @@ impl Rotation {
     /// Returns the paths of the complete sets, newest first.
     pub(in crate::cli) fn existing(&self) -> Vec<PathBuf> {
         let names = dated_sets(&self.parent).unwrap_or_default();
-        names.iter().rev().map(|it| self.parent.join(it)).collect()
+        names.iter().rev().map(|name| self.parent.join(name)).collect()
     }
 
     /// Points `latest` at the set that was started last, which may be that of a run that has overtaken this one.
@@ -142,7 +142,7 @@ fn entries(set: &Path) -> impl Iterator<Item = PathBuf> {
 fn creation_times(set: &Path) -> BTreeSet<u64> {
     let files = entries(set).flat_map(|folder| IDENTITY.map(|name| folder.join(name)));
     let records = files.filter_map(|file| read_checksummed::<Value>(&file).ok()?);
-    records.filter_map(|it| it["created_ms"].as_u64()).collect()
+    records.filter_map(|record| record["created_ms"].as_u64()).collect()
 }
 
 /// True if a node has been started on a member's backup in this set, which has thereby become a data directory.

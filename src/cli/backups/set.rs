@@ -61,7 +61,7 @@ impl BackupSet {
         };
         let set: BackupSet =
             checksummed::decode(&bytes.unwrap_or_default(), FORMAT).map_err(|bad| damaged(bad.to_string()))?;
-        let is_below = |it: &MemberBackup| is_plain_path(&it.folder) && !it.folder.contains('/');
+        let is_below = |member: &MemberBackup| is_plain_path(&member.folder) && !member.folder.contains('/');
         if !set.members.is_empty() && set.members.iter().all(is_below) {
             Ok(Some(set))
         } else {

@@ -107,7 +107,7 @@ fn members_by_flags(settings: &Settings) -> Result<(Vec<String>, String), StartE
     };
     let cluster = cluster::validate_member(&relaxed, true)?.cluster;
     let cluster = cluster.expect("a node that has voted is never alone");
-    let names = cluster.topology.members().iter().map(|it| it.name.clone());
+    let names = cluster.topology.members().iter().map(|member| member.name.clone());
     Ok((names.collect(), cluster.own_name().to_owned()))
 }
 
@@ -132,7 +132,7 @@ fn has_same_placement(settings: &Settings, list: &MemberList) -> bool {
 /// first start overwrites `MEMBERS`.
 fn save(dir: &Path, list: &MemberList) -> Result<Restored, StartError> {
     let label = read_label(dir).ok().flatten();
-    let restored = Restored::new(list.as_settings(), label.and_then(|it| it.replication));
+    let restored = Restored::new(list.as_settings(), label.and_then(|label| label.replication));
     let path = dir.join(RESTORED);
     blocking_fs::replace_small(&path, &checksummed::encode(&restored))
         .map_err(|error| StartError::new(format!("{}: {error}", path.display()), linux::remedy(error.kind())))?;

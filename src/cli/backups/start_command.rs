@@ -22,8 +22,8 @@ pub(super) fn for_member(
     partitioner: Option<Partitioner>,
 ) -> String {
     // The directory of a member that the backup has left out does not record the separator yet.
-    let separator = partitioner.filter(|it| it.has_groups()).map(String::from);
-    let mut settings = Vec::from_iter(separator.map(|it| format!("KEY_GROUP_SEPARATOR={it}")));
+    let separator = partitioner.filter(|partitioner| partitioner.has_groups()).map(String::from);
+    let mut settings = Vec::from_iter(separator.map(|separator| format!("KEY_GROUP_SEPARATOR={separator}")));
     match replication {
         Some(Replication { n, w, r }) => settings.extend([
             format!("CLUSTER_REPLICATION_FACTOR={n}"),
@@ -40,7 +40,7 @@ pub(super) fn for_member(
         settings.push(format!("CLUSTER_ZONES={}", zones.join(",")));
     }
     let zone_replicas = list.topology.zone_replicas();
-    settings.extend(zone_replicas.map(|it| format!("CLUSTER_REPLICAS={it}")));
+    settings.extend(zone_replicas.map(|replicas| format!("CLUSTER_REPLICAS={replicas}")));
     let me = &*list.me;
     let names = list.names();
     let port = me.rsplit(':').next().unwrap_or(me);
@@ -50,7 +50,7 @@ pub(super) fn for_member(
     words.extend([program, "-port", port, "-dir", dir, "-advertise", me, "-peers", &peers]);
     // A cluster with one member, or with fewer members than a quorum, is valid only if it may grow, which `-join`
     // declares.
-    let needed = replication.map_or(0, |it| it.w.max(it.r)).max(2);
+    let needed = replication.map_or(0, |quorums| quorums.w.max(quorums.r)).max(2);
     if names.len() < usize::from(needed) {
         words.push("-join");
     }
@@ -86,7 +86,7 @@ mod tests {
             is_decided: false,
             missing: Slices::ALL,
         };
-        let command = |it| for_member("kvstore", "d", &list, None, Some(it));
+        let command = |replication| for_member("kvstore", "d", &list, None, Some(replication));
         assert!(command("|".parse().unwrap()).starts_with("env 'KEY_GROUP_SEPARATOR=|' "));
         assert!(!command(Partitioner::UNGROUPED).contains("KEY_GROUP"));
     }

@@ -90,7 +90,7 @@ impl<'a> Unpacker<'a> {
     /// Checks that the directory has got exactly the files of a backup, and then makes these durable.
     pub(in crate::cli) fn finish(mut self) -> io::Result<()> {
         let label = read_label(self.dir).map_err(|why| invalid(&format!("{LABEL}: {why}")))?;
-        let listed = label.iter().flat_map(|it| &it.files).map(|(path, _)| &**path);
+        let listed = label.iter().flat_map(|label| &label.files).map(|(path, _)| &**path);
         let mut expected: Vec<&str> = listed.chain([LABEL]).chain(IDENTITY).collect();
         expected.sort_unstable();
         self.paths.sort_unstable();

@@ -200,7 +200,7 @@ fn keys_to_delete(nodes: &mut Nodes, range: &Range, status: Option<&Value>) -> R
         // Only without `-w` are the deletions local to the zone, so that the list may be too.
         let mut keys = list(nodes, pages().with_level("consistency=local_quorum"))?;
         let mut members = status["members"].as_array().into_iter().flatten();
-        if members.any(|it| it["prefix_rules_hash"].as_u64() > Some(0)) {
+        if members.any(|member| member["prefix_rules_hash"].as_u64() > Some(0)) {
             // The zone may lack keys that were written with a rule's `quorum`.
             keys.extend(list(nodes, pages())?);
             keys.sort();

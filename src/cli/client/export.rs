@@ -96,7 +96,7 @@ fn from_dirs(export: Export, quiet: bool) -> Result<(), StartError> {
         }));
     }
     let mut requested = Slices::NONE;
-    for identity in locked.iter().filter_map(|it| it.identity) {
+    for identity in locked.iter().filter_map(|dir| dir.identity) {
         requested.union(&requested_slices(identity.partitioner, &export.range));
     }
     check_coverage(&dirs, &requested, &export, quiet)?;
@@ -145,7 +145,7 @@ fn check_coverage(dirs: &[PathBuf], requested: &Slices, export: &Export, quiet: 
         }
     };
 
-    for cluster in clusters.iter().filter(|it| !it.absent().is_empty()) {
+    for cluster in clusters.iter().filter(|cluster| !cluster.absent().is_empty()) {
         let share = cluster.share();
         if !export.partial && !cluster.includes(requested) {
             return Err(StartError::new(
@@ -200,8 +200,8 @@ impl Committed {
     }
 
     fn add(&mut self, row: Entry<'_>) {
-        let record = Record::of_row(row).filter(|it| it.state == RecordState::Committed);
-        self.0.extend(record.map(|it| (it.id, row.to_owned())));
+        let record = Record::of_row(row).filter(|record| record.state == RecordState::Committed);
+        self.0.extend(record.map(|record| (record.id, row.to_owned())));
     }
 
     /// Returns what a committed transaction writes in place of `row`, if that still has its intent.
@@ -345,7 +345,7 @@ mod tests {
             let stored = metadata.wrap(new, State::text("old"));
             let entry = stored.as_entry();
             let found = committed.new_entry(Row { key, entry });
-            assert_eq!(found.map(|it| it.visible_version()), expected, "{state:?} {intent:?}");
+            assert_eq!(found.map(|entry| entry.visible_version()), expected, "{state:?} {intent:?}");
         }
     }
 }

@@ -250,8 +250,9 @@ fn plan_lines(plan: &Value) -> Vec<String> {
     }
     transfers.sort_by(|a, b| a.to.cmp(&b.to));
     let line = |to: &[Transfer]| {
-        let from: Vec<String> = to.iter().map(|it| format!("{} from {}", show_bytes(it.bytes), it.from)).collect();
-        let (slices, bytes) = to.iter().fold((0, 0), |sum, it| (sum.0 + it.slices, sum.1 + it.bytes));
+        let from: Vec<String> =
+            to.iter().map(|transfer| format!("{} from {}", show_bytes(transfer.bytes), transfer.from)).collect();
+        let (slices, bytes) = to.iter().fold((0, 0), |sum, transfer| (sum.0 + transfer.slices, sum.1 + transfer.bytes));
         let line = format!(
             "plan: {} is sent {slices} copies of slices, about {}: {}",
             to[0].to,
@@ -358,9 +359,9 @@ fn show_latency(micros: u64) -> String {
 /// Returns the highest latency for which a member that is up reports `member` as slow, in microseconds. If all of a
 /// zone's several members are reported, the cause is taken to be distance, and only reports from that zone count.
 fn slow_latency(member: &Value, members: &[Value]) -> Option<u64> {
-    let up = || members.iter().filter(|it| it["state"] == "up");
-    let zone: Vec<&Value> = up().filter(|it| it["zone"] == member["zone"]).collect();
-    if zone.len() > 1 && zone.iter().all(|it| reported_latency(it, up()).is_some()) {
+    let up = || members.iter().filter(|other| other["state"] == "up");
+    let zone: Vec<&Value> = up().filter(|other| other["zone"] == member["zone"]).collect();
+    if zone.len() > 1 && zone.iter().all(|peer| reported_latency(peer, up()).is_some()) {
         reported_latency(member, zone.into_iter())
     } else {
         reported_latency(member, up())
@@ -369,9 +370,9 @@ fn slow_latency(member: &Value, members: &[Value]) -> Option<u64> {
 
 /// Returns the highest latency for which one of `reporters` reports `member` as slow, in microseconds.
 fn reported_latency<'a>(member: &Value, reporters: impl Iterator<Item = &'a Value>) -> Option<u64> {
-    let reports = reporters.flat_map(|it| elements(&it["slow_peers"]));
-    let reports = reports.filter(|it| it["name"] == member["name"]);
-    reports.filter_map(|it| it["latency_us"].as_u64()).max()
+    let reports = reporters.flat_map(|reporter| elements(&reporter["slow_peers"]));
+    let reports = reports.filter(|report| report["name"] == member["name"]);
+    reports.filter_map(|report| report["latency_us"].as_u64()).max()
 }
 
 /// Returns the remark in the last column of a member's table row.
@@ -409,7 +410,7 @@ mod tests {
             member("c:1", "west", &["a:1", "b:1"]),
             member("d:1", "west", &["a:1", "b:1"]),
         ];
-        let slow = members.each_ref().map(|it| slow_latency(it, &members));
+        let slow = members.each_ref().map(|member| slow_latency(member, &members));
         assert_eq!(slow, [None, Some(40_000), None, None]);
     }
 

@@ -285,7 +285,9 @@ impl Nodes {
                 Err(_) => self.has_reached_node || may_be_applied,
             };
             let is_refused = received.is_ok();
-            let failure = match received.and_then(|it| check_response(it, kind, &self.options.nodes[self.node_index])) {
+            let failure = match received
+                .and_then(|response| check_response(response, kind, &self.options.nodes[self.node_index]))
+            {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
@@ -313,7 +315,7 @@ impl Nodes {
     fn would_local_quorum_serve(&mut self, request: &Request) -> bool {
         // A conditional write always needs a majority of all replicas.
         let mut parameters = request.target.split(['?', '&']).skip(1);
-        if parameters.any(|it| it.starts_with("if=") || it == "consistency=local_quorum") {
+        if parameters.any(|parameter| parameter.starts_with("if=") || parameter == "consistency=local_quorum") {
             return false;
         }
         let Ok((_, response)) = self.request_once(Request::new(Method::Get, "/cluster")) else {
@@ -321,7 +323,7 @@ impl Nodes {
         };
         let status: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let mut members = status["members"].as_array().into_iter().flatten();
-        status["local_quorum"]["available"] == true && members.any(|it| it["state"] != "up")
+        status["local_quorum"]["available"] == true && members.any(|member| member["state"] != "up")
     }
 
     /// Requests an endless response stream, and returns its first lines.
@@ -415,7 +417,7 @@ impl Nodes {
     /// Sends a request to one node. During a token rotation, a request that gets a 401 is repeated with the other
     /// token.
     fn send_authorized(&mut self, node: &str, request: &mut Request) -> Result<Response, ClientError> {
-        let is_connected = (self.server.as_ref()).is_some_and(|it| self.connection.is_open_to(it));
+        let is_connected = (self.server.as_ref()).is_some_and(|server| self.connection.is_open_to(server));
         if !is_connected {
             self.credentials.reload();
         }

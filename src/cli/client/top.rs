@@ -69,16 +69,16 @@ fn format_tables(top: &Top) -> String {
     };
     let heading = |last| [[""; 4], ["READS", "WRITES", "SHARE", last]].map(|row| row.map(str::to_owned));
     let mut rows = heading("KEY").to_vec();
-    let key_row = |it: &Counted<Key>| row(it.accesses, &escape(&it.item.key));
+    let key_row = |counted: &Counted<Key>| row(counted.accesses, &escape(&counted.item.key));
     rows.extend(top.keys.iter().map(key_row));
     if !top.groups.is_empty() {
         rows.extend(heading("GROUP"));
         rows.extend(top.groups.iter().map(key_row));
     }
     rows.extend(heading("CLIENT"));
-    rows.extend(top.clients.iter().map(|it| {
-        let name = it.item.name.as_ref().map(|name| format!(" ({name})"));
-        row(it.accesses, &format!("{}{}", it.item.client, name.unwrap_or_default()))
+    rows.extend(top.clients.iter().map(|counted| {
+        let name = counted.item.name.as_ref().map(|name| format!(" ({name})"));
+        row(counted.accesses, &format!("{}{}", counted.item.client, name.unwrap_or_default()))
     }));
     let Accesses { reads, writes } = top.total;
     let mut lines = vec![format!("About {reads} reads and {writes} writes in the last {} s", top.seconds)];

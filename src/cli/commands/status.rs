@@ -225,7 +225,7 @@ impl NodeReport {
             count("errors"),
             uptime.map(show_duration),
             self.health["version"].as_str().map(str::to_owned),
-            self.count("io_uring").map(|it| match it {
+            self.count("io_uring").map(|flag| match flag {
                 0 => Backend::Epoll.to_string(),
                 _ => Backend::IoUring.to_string(),
             }),

@@ -378,7 +378,7 @@ fn report_results(
         print_to(out, "no write or no read was answered: nothing is verified\n");
     }
     let are_zones_checked = report_unchecked_zones(plan, members, observations, out);
-    let is_bank_checked = observations.bank.iter().all(|it| it.is_conclusive());
+    let is_bank_checked = observations.bank.iter().all(|bank| bank.is_conclusive());
     let complete = settled.is_complete();
     // Replicas that differ are not a violation while a node is unreachable, because that node may hold the missing
     // writes.

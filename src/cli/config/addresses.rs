@@ -38,7 +38,7 @@ pub(super) fn zones(value: &str) -> Result<Vec<(String, String)>, String> {
 
 /// True if `host` is a host name, an IPv4 address, or an IPv6 address in brackets.
 fn is_host(host: &str) -> bool {
-    match host.strip_prefix('[').and_then(|it| it.strip_suffix(']')) {
+    match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
         Some(address) => address.parse::<Ipv6Addr>().is_ok(),
         None => is_host_name(host),
     }

@@ -96,7 +96,7 @@ pub(crate) fn validate_member(settings: &Settings, has_voted: bool) -> Result<Cl
 
 /// Returns the effective N, W and R.
 fn replication(settings: &Settings, copies: u32, members: u32) -> Replication {
-    let configured = [settings.write_quorum, settings.read_quorum].map(|it| it.min(copies) as u16);
+    let configured = [settings.write_quorum, settings.read_quorum].map(|quorum| quorum.min(copies) as u16);
     let (w, r) = settings.default_level.quorums(configured.into(), copies as u16);
     Replication { copies, write_quorum: w.into(), read_quorum: r.into(), members }
 }

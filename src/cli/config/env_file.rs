@@ -237,7 +237,7 @@ mod tests {
     fn an_unclosed_quote_does_not_hide_a_setting() {
         let text = "PASS=\"x\nexport NET_PORT=1\nNAME=\"\nC=2\n";
         let parsed = parse_lenient(text, |name| name == "NET_PORT");
-        let keys: Vec<&str> = parsed.assignments.iter().map(|it| &*it.key).collect();
+        let keys: Vec<&str> = parsed.assignments.iter().map(|assignment| &*assignment.key).collect();
         assert_eq!(keys, ["NET_PORT", "C"]);
         let lines: Vec<usize> = parsed.malformed.iter().map(|(bad, _)| bad.line).collect();
         assert_eq!(lines, [1, 3]);

@@ -25,7 +25,7 @@ pub(super) fn origin(text: &str) -> Option<String> {
         Some((host, port)) if !port.ends_with(']') => (host, integer::<u16>(port, 1..=65535).ok()?),
         _ => (authority, default_port),
     };
-    let host = match host.strip_prefix('[').and_then(|it| it.strip_suffix(']')) {
+    let host = match host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
         Some(address) => format!("[{}]", address.parse::<Ipv6Addr>().ok()?),
         None => host_name(host)?,
     };
@@ -63,7 +63,7 @@ fn punycode(label: &str) -> String {
     let mut delta = 0;
     let mut bias = 72;
     let mut done = basic;
-    let mut missing: Vec<u32> = label.chars().map(u32::from).filter(|it| *it >= code).collect();
+    let mut missing: Vec<u32> = label.chars().map(u32::from).filter(|point| *point >= code).collect();
     missing.sort_unstable();
     missing.dedup();
     for next in missing {

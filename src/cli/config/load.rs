@@ -78,9 +78,9 @@ pub(in crate::cli) fn apply_bytes(
 ) -> Result<Vec<String>, StartError> {
     let text = text::decode(bytes);
     let mut parsed = env_file::parse_lenient(&text.text, |name| Setting::named(name).is_some());
-    let damaged = parsed.assignments.iter().find(|it| {
-        let is_setting = Setting::named(&it.key).is_some();
-        text.is_damaged && is_setting && it.value.contains('\u{fffd}')
+    let damaged = parsed.assignments.iter().find(|assignment| {
+        let is_setting = Setting::named(&assignment.key).is_some();
+        text.is_damaged && is_setting && assignment.value.contains('\u{fffd}')
     });
     if let Some(damaged) = damaged {
         return Err(StartError::new(
@@ -113,9 +113,10 @@ fn remove_unrelated_lines(parsed: &mut ParsedFile) -> Option<(usize, usize)> {
         }
         is_relevant
     };
-    parsed.assignments.retain(|it| {
-        let is_relevant = Setting::named(&it.key).is_some() || is_misspelt(&it.key.to_ascii_uppercase());
-        keep(is_relevant, it.line)
+    parsed.assignments.retain(|assignment| {
+        let is_relevant =
+            Setting::named(&assignment.key).is_some() || is_misspelt(&assignment.key.to_ascii_uppercase());
+        keep(is_relevant, assignment.line)
     });
     parsed.malformed.retain(|(bad, head)| {
         let mut words = head.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');

@@ -57,7 +57,7 @@ pub(super) fn shell_expand(path: &str, env_var: impl Fn(&str) -> Option<String>)
     let mut text = String::new();
     let mut rest = path;
     let after_home = path.strip_prefix('~');
-    if let Some(after) = after_home.filter(|it| it.is_empty() || it.starts_with('/')) {
+    if let Some(after) = after_home.filter(|rest| rest.is_empty() || rest.starts_with('/')) {
         text += &value("HOME")?;
         rest = after;
     }
@@ -89,7 +89,7 @@ mod tests {
 
     fn env_var(name: &str) -> Option<String> {
         let set = [("HOME", "/home/me"), ("DISK", "/mnt/1"), ("EMPTY", "")];
-        let found = set.iter().find(|(it, _)| *it == name);
+        let found = set.iter().find(|(variable, _)| *variable == name);
         found.map(|(_, value)| (*value).to_string())
     }
 

@@ -70,8 +70,8 @@ fn parse_rule<'a>(words: impl Iterator<Item = &'a str>) -> Result<(String, Rule)
     }
     let bad_ttl = || format!("has a bad ttl: {BAD_TTL}; or none");
     let bad_level = || format!("has another consistency than {}", ConsistencyLevel::NAMES);
-    let ttl = ttl.filter(|it| *it != "none").map(|it| parse_ttl(it.as_bytes()).ok_or_else(bad_ttl));
-    let level = level.map(|it| ConsistencyLevel::parse(it.as_bytes()).ok_or_else(bad_level));
+    let ttl = ttl.filter(|text| *text != "none").map(|text| parse_ttl(text.as_bytes()).ok_or_else(bad_ttl));
+    let level = level.map(|text| ConsistencyLevel::parse(text.as_bytes()).ok_or_else(bad_level));
     let rule = Rule { ttl: ttl.transpose()?, level: level.transpose()?.unwrap_or_default() };
     Ok((prefix.ok_or("has no prefix=")?, rule))
 }

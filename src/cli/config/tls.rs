@@ -48,7 +48,7 @@ pub(in crate::cli) fn load_for_node(settings: &TlsSettings, member: Option<&str>
     }
     let valid = chain.validity();
     if !valid.contains(&(wall_ms() / 1000)) {
-        let [from, to] = [valid.start(), valid.end()].map(|it| log::format_time(it * 1000));
+        let [from, to] = [valid.start(), valid.end()].map(|seconds| log::format_time(seconds * 1000));
         let why = format!("the certificate is valid only from {from} to {to}");
         return Err(bad(why, "renew it, or set this machine's clock"));
     }

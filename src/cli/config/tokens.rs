@@ -166,14 +166,14 @@ pub(in crate::cli) fn admin_authorization() -> Result<Option<String>, StartError
 
 fn authorization_from_env(setting: &str, source: fn(&Settings) -> &TokenSource) -> Result<Option<String>, StartError> {
     let names = [setting, &format!("{setting}_FILE")];
-    let variables = std::env::vars_os().filter(|(name, _)| names.iter().any(|it| name == it));
+    let variables = std::env::vars_os().filter(|(name, _)| names.iter().any(|wanted| name == wanted));
     let mut settings = Settings::defaults();
     let found = settings
         .apply_environment(variables)
         .map_err(invalid_setting)
         .and_then(|_| load_tokens(&settings, source(&settings), setting));
     match found {
-        Ok(tokens) => Ok(tokens.first().map(|it| format!("Bearer {}", it.forms[0]))),
+        Ok(tokens) => Ok(tokens.first().map(|token| format!("Bearer {}", token.forms[0]))),
         // Commands reserve exit code 1 for a negative result.
         Err(error) => Err(StartError { exit: 2, ..error }),
     }
@@ -342,7 +342,7 @@ mod tests {
     }
 
     fn forms(tokens: Vec<ListedToken>) -> Vec<String> {
-        tokens.into_iter().flat_map(|it| it.forms).collect()
+        tokens.into_iter().flat_map(|token| token.forms).collect()
     }
 
     #[test]
@@ -402,7 +402,7 @@ mod tests {
         ] {
             let files = texts.map(|text| file(text.as_bytes(), 0o600));
             let mut settings = Settings::defaults();
-            [settings.token, settings.read_token, settings.admin_token] = files.each_ref().map(|it| it.1.clone());
+            [settings.token, settings.read_token, settings.admin_token] = files.each_ref().map(|file| file.1.clone());
             let found = load_for_node(&settings).unwrap_err().error;
             assert!(found.contains(error) && !found.contains(GOOD), "{found}");
         }

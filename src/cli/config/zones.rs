@@ -8,7 +8,7 @@ use crate::cluster::ring::Topology;
 
 /// Makes the sum of `CLUSTER_REPLICAS` the replication factor. Fails if another replication factor is set.
 pub(super) fn adopt_replication_factor(settings: &mut Settings) -> Result<(), StartError> {
-    let Some(total) = settings.zone_replicas.as_ref().map(|it| it.total()) else {
+    let Some(total) = settings.zone_replicas.as_ref().map(|replicas| replicas.total()) else {
         return Ok(());
     };
     let source = settings.source("CLUSTER_REPLICATION_FACTOR");

@@ -41,7 +41,7 @@ pub fn check(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErro
                 }
             }
             for damage in backups::nested_as_damage(root) {
-                if !set.members.iter().any(|it| damage.file == Path::new(&it.folder)) {
+                if !set.members.iter().any(|member| damage.file == Path::new(&member.folder)) {
                     report.print_damage(&damage, out);
                 }
             }
@@ -89,10 +89,10 @@ impl Report {
         let dir: PathBuf = root.components().chain(folder.components()).collect();
         let stopped = OfflineDir::open(&dir)?;
         let is_backup = backups::is_unused(&dir);
-        let resharded = identity::check_not_resharded(&dir).err().map(|it| it.error);
+        let resharded = identity::check_not_resharded(&dir).err().map(|failure| failure.error);
         let nested = backups::describe_nested(&dir).filter(|_| !is_backup);
-        let nested = nested.map(|it| format!("not checked, and not used by the node: {it}"));
-        let groups = stopped.identity.and_then(|it| it.describe_groups(&dir));
+        let nested = nested.map(|path| format!("not checked, and not used by the node: {path}"));
+        let groups = stopped.identity.and_then(|identity| identity.describe_groups(&dir));
         let notes = [identity::describe_origin(&dir), groups, resharded, nested];
         for note in notes.iter().flatten().filter(|_| !self.json) {
             print_to(out, &format!("{}\n", escape(note)));
@@ -117,7 +117,7 @@ impl Report {
                 let contents = contents(&rt, &dir, identity).await?;
                 report.shards += u32::from(contents.shards);
                 for tree in &contents.trees {
-                    let mut on_damage = |it| report.print_damage(&relative_to_root(it), &mut std::io::stdout());
+                    let mut on_damage = |damage| report.print_damage(&relative_to_root(damage), &mut std::io::stdout());
                     let tree_totals = offline::check(&rt, tree, &mut on_damage).await?;
                     report.totals += tree_totals;
                 }

@@ -75,7 +75,7 @@ impl Writer {
 /// Rejects the partial output of an interrupted command. Call this only for a directory without `NODE`.
 pub(in crate::cli) fn check_not_incomplete(dir: &Path) -> Result<(), StartError> {
     let mut writers = [RESTORE, RESHARD, SALVAGE].into_iter();
-    let Some(Writer { command, hint, .. }) = writers.find(|it| it.has_marked(dir)) else {
+    let Some(Writer { command, hint, .. }) = writers.find(|writer| writer.has_marked(dir)) else {
         return Ok(());
     };
     let error = format!("{} is incomplete: kvstore {command} has not finished it", dir.display());

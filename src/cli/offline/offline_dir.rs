@@ -110,7 +110,7 @@ pub(in crate::cli) fn check_disjoint(dir: &Path, new: &Path, hint: &str) -> Resu
     }
     // `missing/../data` appears not to exist, but refers to `data` as soon as `missing` has been created.
     let is_missing = |path: &Path| blocking_fs::list(path).is_ok_and(|names| names.is_empty());
-    if new.ancestors().any(|it| it.ends_with("..") && is_missing(it)) {
+    if new.ancestors().any(|ancestor| ancestor.ends_with("..") && is_missing(ancestor)) {
         return Err(refused("the folder before .. does not exist"));
     }
     if blocking_fs::is_within(new, dir) || blocking_fs::is_within(dir, new) {

@@ -132,7 +132,7 @@ async fn copy(
 
 /// Returns the partitioner in the source's `NODE` or, if that is lost, the one that the user has named.
 fn partitioner_of(source: &OfflineDir, named: Option<Partitioner>) -> Result<Partitioner, StartError> {
-    match (source.identity.map(|it| it.partitioner), named) {
+    match (source.identity.map(|identity| identity.partitioner), named) {
         (Some(stored), Some(named)) if stored != named => {
             Err(StartError::usage(format!("{} has {stored}", source.dir.display()), "leave -group-separator out"))
         }
@@ -144,7 +144,7 @@ fn partitioner_of(source: &OfflineDir, named: Option<Partitioner>) -> Result<Par
 async fn has_misplaced_key(rt: &Rt, dir: &Path, identity: NodeIdentity) -> Result<bool, FileError> {
     let mut is_misplaced = false;
     let trees = contents(rt, dir, Some(identity)).await?.trees;
-    for tree in trees.into_iter().filter(|it| it.below.as_os_str().is_empty()) {
+    for tree in trees.into_iter().filter(|tree| tree.below.as_os_str().is_empty()) {
         let shard = tree.owner.shard;
         let mut check = |row: Row<'_>| {
             is_misplaced |= identity.partitioner.hash(row.key).shard(identity.shards) != shard;

@@ -114,7 +114,7 @@ pub(crate) fn open_or_create(
         (Err(NodeFileError::Absent), Err(NodeFileError::Absent)) => {
             check_not_incomplete(dir)?;
             let shards = requested.map(|(shards, _)| shards);
-            let partitioner = separator.map_or(Partitioner::UNGROUPED, |(it, _)| it);
+            let partitioner = separator.map_or(Partitioner::UNGROUPED, |(given, _)| given);
             return create(dir, &paths, shards, partitioner, cores, now_ms);
         }
         (Err(one), Err(two)) => return Err(both_files_unusable(&paths, &one, &two)),

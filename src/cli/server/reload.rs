@@ -80,7 +80,7 @@ impl Reloader {
         self.log_token_warnings(log);
         let latest = self.latest.clone();
         let log = log.clone();
-        if self.groups().iter().any(|it| !it.paths.is_empty()) {
+        if self.groups().iter().any(|group| !group.paths.is_empty()) {
             reload::start(RELOAD_INTERVAL, move || self.poll(&log)).map_err(|error| {
                 StartError::new(
                     format!("cannot start to watch tokens, certificates and rules: {error}"),
@@ -106,7 +106,7 @@ impl Reloader {
         let mut next = self.latest.credentials.get();
         let tokens = self.tokens.poll(|| tokens::load_for_node(&self.settings));
         let tls = self.certificates.poll(|| tls::load_for_node(&self.settings.tls, self.member.as_deref()));
-        let tokens = tokens.map(|read| read.map(|it| (next.tokens, self.token_warnings) = it));
+        let tokens = tokens.map(|read| read.map(|loaded| (next.tokens, self.token_warnings) = loaded));
         let rules = self.rules.poll(|| prefix_rules::load(&self.settings));
         if let (Some(Ok(Some(new))), Some(latest)) = (&rules, &self.latest.prefix_rules) {
             latest.set(new.clone());
@@ -114,9 +114,9 @@ impl Reloader {
         let outcomes = [
             ("prefix rules", rules.map(|read| read.map(drop))),
             ("tokens", tokens),
-            ("certificates", tls.map(|read| read.map(|it| next.tls = it))),
+            ("certificates", tls.map(|read| read.map(|loaded| next.tls = loaded))),
         ];
-        next.is_stale = self.groups().iter().any(|it| it.last_error.is_some());
+        next.is_stale = self.groups().iter().any(|group| group.last_error.is_some());
         for (what, outcome) in outcomes {
             let Some(outcome) = outcome else { continue };
             // Publish before logging, so that the change is in effect by the time the log line appears.
@@ -127,7 +127,7 @@ impl Reloader {
             }
         }
         self.log_token_warnings(log);
-        let expiry_warning = next.tls.and_then(|it| tls::expiry_warning(it.expiry(), wall_ms() / 1000));
+        let expiry_warning = next.tls.and_then(|tls| tls::expiry_warning(tls.expiry(), wall_ms() / 1000));
         if let Some(warning) = expiry_warning.as_ref().filter(|_| expiry_warning != self.expiry_warning) {
             log.warn(warning);
         }

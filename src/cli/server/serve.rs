@@ -70,7 +70,7 @@ pub(crate) fn run_node(settings: &Settings, warnings: &[String]) -> Result<ExitC
     if settings.io_backend == Some(Backend::IoUring) {
         linux::check_io_uring()?;
     }
-    let member = setup.cluster.as_ref().map_or(0, |it| it.me.index());
+    let member = setup.cluster.as_ref().map_or(0, |cluster| cluster.me.index());
     let plan = plan_cores(settings, member)?;
     let cores = plan.cores;
     let listen_addrs: Vec<SocketAddr> =
@@ -124,7 +124,7 @@ fn plan_cores(settings: &Settings, member: usize) -> Result<cpus::CpuPlan, Start
     };
     // A directory that cannot be read is reported when it is opened.
     let node_files = identity::inspect(Path::new(&settings.dir)).ok();
-    let shards = node_files.and_then(|it| it.identity).map(|it| it.shards);
+    let shards = node_files.and_then(|files| files.identity).map(|identity| identity.shards);
     cpus::plan(settings, machine, member, shards)
 }
 
@@ -135,7 +135,7 @@ fn plan_memory(settings: &Settings, cores: usize, shards: u16) -> Result<memory:
 
 /// Returns the host names under which clients may address this node: those in `-host-names`, and its advertised name.
 fn host_names(settings: &Settings) -> Vec<String> {
-    let advertised = settings.advertise.iter().filter_map(|it| it.rsplit_once(':'));
+    let advertised = settings.advertise.iter().filter_map(|address| address.rsplit_once(':'));
     let advertised = advertised.map(|(host, _)| host.to_owned());
     settings.host_names.iter().cloned().chain(advertised).collect()
 }
@@ -369,7 +369,7 @@ fn config(
         listen: listen.to_vec(),
         access_policy: AccessPolicy {
             host_names: host_names(settings),
-            origins: settings.origins.iter().map(|it| Origin::new(it)).collect(),
+            origins: settings.origins.iter().map(|origin| Origin::new(origin)).collect(),
             tokens: reloaded.credentials.get().tokens,
         },
         credentials: Some(reloaded.credentials),

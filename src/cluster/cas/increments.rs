@@ -51,11 +51,12 @@ impl SharedIncrements {
                     && request.proposal.needed == needed
                     && (is_present || !request.proposal.if_present)
             });
-            let Some(Ok(sum)) = increment.map(|it| it.add_to(count)) else {
+            let Some(Ok(sum)) = increment.map(|increment| increment.add_to(count)) else {
                 continue;
             };
             if !is_present || bugs::is_active(Bug::ExpiryReplaced) {
-                ends_ms = increment.and_then(|it| it.expiry_from(now_ms)).or(request.proposed_meta().ends_ms);
+                ends_ms =
+                    increment.and_then(|increment| increment.expiry_from(now_ms)).or(request.proposed_meta().ends_ms);
             }
             // An `ends` in the past creates an expired value. The next increment then starts from 0 again.
             is_present = ends_ms.is_none_or(|ends_ms| ends_ms > now_ms);
@@ -76,12 +77,13 @@ impl SharedIncrements {
         lineage: Option<Lineage>,
     ) -> OwnedEntry {
         let stored = if bugs::is_active(Bug::IncrementsLost) { self.results.first() } else { self.results.last() };
-        let stored = stored.map_or(0, |it| it.count);
-        let meta = Metadata { ends_ms: self.results.last().and_then(|it| it.ends_ms), lineage, ..Metadata::default() };
+        let stored = stored.map_or(0, |counter| counter.count);
+        let meta =
+            Metadata { ends_ms: self.results.last().and_then(|result| result.ends_ms), lineage, ..Metadata::default() };
         let row = meta.wrap(ballot, State::text(&stored.to_string()));
         let ballot = row.version;
         // A request in doubt that this row leaves out has certainly had no effect if this row is chosen.
-        for request in requests.iter_mut().filter(|it| it.is_proposed()) {
+        for request in requests.iter_mut().filter(|request| request.is_proposed()) {
             request.attempts.push(Attempt { ballot, applied: None });
         }
         for (later, Applied { at, count, ends_ms }) in (0..).zip(self.results.into_iter().rev()) {
@@ -91,7 +93,7 @@ impl SharedIncrements {
                 result: Ok(Output::Integer(if is_repeated { stored } else { count })),
                 ends_ms: ends_ms.filter(|_| requests[at].proposal.wants_expiry),
             });
-            requests[at].attempts.pop_if(|it| it.ballot == ballot);
+            requests[at].attempts.pop_if(|attempt| attempt.ballot == ballot);
             requests[at].attempts.push(Attempt { ballot, applied });
         }
         row

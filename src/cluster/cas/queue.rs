@@ -72,7 +72,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         matches!(condition, Condition::Never | Condition::Missed(_))
             || effect.step().is_some_and(|step| step != TransactionStep::Lock)
             || queued < WAITING_PER_KEY_MAX
-            || others.filter(|it| !it.is_increment()).count() < WAITING_PER_KEY_MAX
+            || others.filter(|request| !request.is_increment()).count() < WAITING_PER_KEY_MAX
     }
 
     /// Queues a request. It takes part from the next call of [`CasQueue::begin`].
@@ -90,7 +90,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     pub(crate) fn begin(&mut self, now: Instant) -> bool {
         self.active.append(&mut self.waiting);
         if bugs::is_active(Bug::IncrementsAppliedTwice) {
-            self.active.iter_mut().for_each(|it| it.attempts.clear());
+            self.active.iter_mut().for_each(|request| request.attempts.clear());
         }
         self.give_up(|request| request.deadline <= now, &CasResult::Contended);
         !self.active.is_empty()
@@ -109,7 +109,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     /// Ends the blocked requests that have waited too long. Returns the intent if it is time to resolve it.
     pub(crate) fn check_blocked(&mut self, now: Instant, timeout: Duration) -> Option<TransactionId> {
         let expired = self.blocked.take_expired(now, timeout);
-        self.results.extend(expired.map(|it| (it.waiter, CasResult::Contended)));
+        self.results.extend(expired.map(|request| (request.waiter, CasResult::Contended)));
         self.blocked.take_overdue(now, timeout)
     }
 
@@ -121,7 +121,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     /// True if a request of this step will almost certainly write, so that a read before its round would only delay it.
     pub(crate) fn expects_write(&self) -> bool {
         use TransactionStep::{Apply, Commit, Unlock};
-        self.active.iter().any(|it| matches!(it.proposal.effect.step(), Some(Apply | Commit | Unlock)))
+        self.active.iter().any(|request| matches!(request.proposal.effect.step(), Some(Apply | Commit | Unlock)))
     }
 
     /// True if a proposal was sent and its outcome is unknown. A quorum read cannot settle that; a full Paxos round is
@@ -132,20 +132,20 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
 
     /// Returns the waiters of the requests whose proposal is in doubt.
     pub(crate) fn writers(&self) -> impl Iterator<Item = A> {
-        let writers = self.active.iter().filter(|it| it.is_proposed());
-        writers.map(|it| it.waiter)
+        let writers = self.active.iter().filter(|request| request.is_proposed());
+        writers.map(|request| request.waiter)
     }
 
     /// True if increments have been proposed and further ones wait. Those will probably be written too, so a read
     /// before their round would only delay them.
     pub(crate) fn is_counting(&self) -> bool {
-        let is_proposed_increment = |it: &Request<A>| it.is_proposed() && it.is_increment();
+        let is_proposed_increment = |request: &Request<A>| request.is_proposed() && request.is_increment();
         self.active.iter().any(is_proposed_increment) && self.waiting.iter().any(Request::is_increment)
     }
 
     /// The number of consecutive timestamps that the proposer must reserve for this step. The last one is the ballot.
     pub(crate) fn versions_needed(&self) -> u64 {
-        let increments = self.active.iter().filter(|it| it.is_increment());
+        let increments = self.active.iter().filter(|request| request.is_increment());
         (increments.count() as u64).max(1)
     }
 
@@ -225,7 +225,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
             }
         };
         let writers = self.active.iter().filter(|request| request.is_proposed());
-        let needed = writers.map(|it| it.proposal.needed).max().unwrap_or(0);
+        let needed = writers.map(|request| request.proposal.needed).max().unwrap_or(0);
         ProposedRow { row, needed }
     }
 
@@ -234,7 +234,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     fn next_writer(&self, current: &CurrentRow<'_>) -> Option<usize> {
         // If a request has already taken effect, the current row must be chosen first: a new row of another request
         // would hide that outcome.
-        if self.active.iter().any(|it| matches!(it.evaluate(current), Evaluation::Done(_))) {
+        if self.active.iter().any(|request| matches!(request.evaluate(current), Evaluation::Done(_))) {
             return None;
         }
         let is_in_doubt = self.is_in_doubt();
@@ -243,7 +243,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         });
         match writers.clone().next()? {
             (at, first) if first.locks_for().is_none() => Some(at),
-            _ => writers.filter_map(|(at, it)| Some((it.locks_for()?, at))).min().map(|(_, at)| at),
+            _ => writers.filter_map(|(at, request)| Some((request.locks_for()?, at))).min().map(|(_, at)| at),
         }
     }
 
@@ -254,8 +254,8 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         if !self.is_in_doubt() {
             return self.on_failed(why);
         }
-        for writer in self.active.extract_if(.., |it| it.is_proposed()) {
-            let result = if writer.attempts.iter().all(|it| it.ballot == ballot) {
+        for writer in self.active.extract_if(.., |request| request.is_proposed()) {
+            let result = if writer.attempts.iter().all(|attempt| attempt.ballot == ballot) {
                 CasResult::Failed(why.clone())
             } else {
                 CasResult::Unknown

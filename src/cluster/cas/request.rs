@@ -78,7 +78,7 @@ impl<A> Request<A> {
     /// Returns the evaluation if the row shows or hides an effect that this request may already have had.
     fn find_earlier_effect(&self, current: &CurrentRow<'_>) -> Option<Evaluation> {
         let first = current.lineage.first;
-        if let Some(attempt) = self.attempts.iter().find(|it| it.ballot == first) {
+        if let Some(attempt) = self.attempts.iter().find(|attempt| attempt.ballot == first) {
             return attempt.applied.map(Evaluation::Done);
         }
         let idempotency_hash = self.proposed_meta().mark;
@@ -90,7 +90,7 @@ impl<A> Request<A> {
         {
             return Some(Evaluation::Done(Verdict::written(first)));
         }
-        let is_superseded = self.attempts.first().is_some_and(|it| it.ballot < first);
+        let is_superseded = self.attempts.first().is_some_and(|attempt| attempt.ballot < first);
         (is_superseded && !bugs::is_active(Bug::ReevaluatedAfterPreemption)).then_some(Evaluation::Superseded)
     }
 

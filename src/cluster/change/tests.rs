@@ -61,12 +61,16 @@ fn refusals_say_what_to_do() {
         (without(&["c:1"], true), ADD, "c:1 cannot be reached (it does not answer); start it"),
         (without(&["d:1"], true), ADD, "d:1 cannot be taken in: it does not answer"),
         (without(&["b:1"], false), r#"{"remove":["c:1"]}"#, "b:1 is down and would get rows"),
-        (with("c:1", |it| it.is_partial = true), ADD, "c:1 is still sending or receiving missing rows"),
-        (with("d:1", |it| it.data_bytes = 12 * GB), ADD, "d:1 has 12.0 GB of its own: start it with an empty -dir"),
-        (with("d:1", |it| it.is_free = false), ADD, "d:1 serves in another cluster"),
-        (with("d:1", |it| it.free_bytes = Some(GB)), ADD, "d:1 has 1.0 GB free and would get "),
+        (with("c:1", |report| report.is_partial = true), ADD, "c:1 is still sending or receiving missing rows"),
         (
-            with("a:1", |it| it.quorums = (3, 1)),
+            with("d:1", |report| report.data_bytes = 12 * GB),
+            ADD,
+            "d:1 has 12.0 GB of its own: start it with an empty -dir",
+        ),
+        (with("d:1", |report| report.is_free = false), ADD, "d:1 serves in another cluster"),
+        (with("d:1", |report| report.free_bytes = Some(GB)), ADD, "d:1 has 1.0 GB free and would get "),
+        (
+            with("a:1", |report| report.quorums = (3, 1)),
             r#"{"set":{"n":2}}"#,
             "a:1 writes with W=3, N=2 could never satisfy it",
         ),
@@ -74,7 +78,7 @@ fn refusals_say_what_to_do() {
         let error = format!("{:?}", planned(&cluster, request).expect_err(request));
         assert!(error.contains(words), "{request}: {error}");
     }
-    let tight = with("d:1", |it| it.free_bytes = Some(GB));
+    let tight = with("d:1", |report| report.free_bytes = Some(GB));
     assert!(planned(&tight, r#"{"add":["d:1"],"force":true}"#).is_ok());
 }
 
@@ -135,7 +139,7 @@ fn a_slice_is_regained_only_after_its_cleanup() {
 #[test]
 fn a_node_that_is_too_old_for_replicas_per_zone_is_named_as_such() {
     let request = r#"{"add":["d:1"],"set":{"zone:a:1":"e","zone:b:1":"e","zone:c:1":"e","replicas":"e:3,w:1"}}"#;
-    let cluster = with("d:1", |it| it.zone = "w".to_owned());
+    let cluster = with("d:1", |report| report.zone = "w".to_owned());
     assert!(planned(&cluster, request).is_ok());
     for name in ["c:1", "d:1"] {
         let failure = ReportFailure { why: NO_ZONE_REPLICAS.to_owned(), may_be_old: true };

@@ -131,8 +131,8 @@ impl PeerHistory {
     }
 
     fn is_dead_by_failures(&self) -> bool {
-        let refused = self.failures.iter().filter(|e| **e == Event::Refused);
-        let lost_at = self.failures.iter().position(|e| *e == Event::Lost);
+        let refused = self.failures.iter().filter(|event| **event == Event::Refused);
+        let lost_at = self.failures.iter().position(|event| *event == Event::Lost);
         refused.count() >= 2 || lost_at.is_some_and(|at| self.failures[at..].contains(&Event::Refused))
     }
 

@@ -222,7 +222,7 @@ impl Model {
                 if hints.is_empty() {
                     Event::Empty
                 } else {
-                    Event::Acked { bytes: self.log.drain(..hints.len()).map(|h| h.bytes).sum() }
+                    Event::Acked { bytes: self.log.drain(..hints.len()).map(|hint| hint.bytes).sum() }
                 }
             }
             Some(ModelRequest::Page { rows, resume, damaged }) => {

@@ -147,7 +147,7 @@ impl Latencies {
         self.window_ends = now + WINDOW;
         for kind in 0..ESTIMATES {
             let estimates = self.peers.iter_mut().map(|peer| &mut peer.estimates[kind]);
-            let fastest = estimates.filter_map(|it| it.close_window(now)).min();
+            let fastest = estimates.filter_map(|estimate| estimate.close_window(now)).min();
             for peer in &mut self.peers {
                 peer.estimates[kind].compare_with(fastest, now);
             }
@@ -186,7 +186,7 @@ impl Latencies {
             let [round_trip, ..] = &peer.estimates;
             LatencyReport {
                 round_trip: round_trip.typical(),
-                slow: peer.slow_latency().filter(|it| *it >= REPORTED_SLOW_MIN),
+                slow: peer.slow_latency().filter(|latency| *latency >= REPORTED_SLOW_MIN),
             }
         };
         self.peers.iter().map(report).collect()
@@ -216,8 +216,8 @@ impl Latencies {
     /// True if one of these replicas is slow, and could be asked.
     #[inline]
     pub(crate) fn has_slow(&self, targets: &[Target]) -> bool {
-        let mut usable = targets.iter().filter(|it| it.state != PeerState::Down);
-        self.has_slow_peer && usable.any(|it| self.is_slow(it.node))
+        let mut usable = targets.iter().filter(|target| target.state != PeerState::Down);
+        self.has_slow_peer && usable.any(|target| self.is_slow(target.node))
     }
 
     /// Decides whether a read that needs `needed` of its replicas is a probe, which asks all of them. Probes show that
@@ -256,7 +256,7 @@ impl PeerLatency {
 
     /// The highest latency among the kinds of request for which the peer is slow, or `None` if it is not slow.
     fn slow_latency(&self) -> Option<Duration> {
-        let slow = self.estimates.iter().filter(|it| it.is_slow());
+        let slow = self.estimates.iter().filter(|estimate| estimate.is_slow());
         slow.filter_map(Estimate::typical).max()
     }
 }

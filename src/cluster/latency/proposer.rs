@@ -46,26 +46,28 @@ pub(crate) enum Proposer {
 /// Chooses the proposer among the replicas of a key, which are in ring order. Those before position `from` have refused
 /// the request or have been skipped.
 pub(crate) fn choose(replicas: &[Candidate], me: NodeId, from: usize) -> Proposer {
-    if replicas.iter().take(from).any(|it| it.node == me) {
+    if replicas.iter().take(from).any(|replica| replica.node == me) {
         return Proposer::Local;
     }
-    let fast = replicas.iter().filter(|it| it.is_up && !it.is_slow).count();
+    let fast = replicas.iter().filter(|replica| replica.is_up && !replica.is_slow).count();
     let skips_slow = 2 * fast > replicas.len();
-    let is_usable = |it: &Candidate| it.is_up && !(skips_slow && it.is_slow);
-    let mut usable = replicas.iter().enumerate().skip(from).filter(|(_, it)| is_usable(it));
+    let is_usable = |replica: &Candidate| replica.is_up && !(skips_slow && replica.is_slow);
+    let mut usable = replicas.iter().enumerate().skip(from).filter(|(_, replica)| is_usable(replica));
     match usable.next() {
         Some((at, first)) if first.node != me => Proposer::Peer(at),
-        _ => usable.find(|(_, it)| it.is_successor).map_or(Proposer::Local, |(at, _)| Proposer::Successor(at)),
+        _ => {
+            usable.find(|(_, replica)| replica.is_successor).map_or(Proposer::Local, |(at, _)| Proposer::Successor(at))
+        }
     }
 }
 
 /// Chooses the proposer for a request that `sender` has forwarded. This node refuses the request unless the result is
 /// [`Proposer::Local`]. The sender then tries the next replica, and finally proposes the request itself.
 pub(crate) fn choose_for_forwarded(replicas: &[Candidate], me: NodeId, sender: NodeId) -> Proposer {
-    let own = replicas.iter().take_while(|it| it.node != me).count();
+    let own = replicas.iter().take_while(|replica| replica.node != me).count();
     // A sender that precedes this node relies on this node having taken over. Any other sender has found the earlier
     // replicas unusable, so this node does not consider them either.
-    let sender_precedes = own < replicas.len() && replicas[..own].iter().any(|it| it.node == sender);
+    let sender_precedes = own < replicas.len() && replicas[..own].iter().any(|replica| replica.node == sender);
     choose(replicas, me, if sender_precedes { 0 } else { own })
 }
 
@@ -105,7 +107,7 @@ impl Successors {
     /// Forgets the successor, if it is `node`.
     pub(crate) fn remove(&mut self, order: ReplicaOrder, node: NodeId) {
         if let Some(succession) = self.0.get_mut(&order) {
-            succession.confirmed.take_if(|(it, _)| *it == node);
+            succession.confirmed.take_if(|(confirmed, _)| *confirmed == node);
         }
     }
 
@@ -185,7 +187,7 @@ mod tests {
 
     #[test]
     fn a_successor_serves_one_order_of_replicas_and_is_forgotten_unless_it_keeps_serving() {
-        let [order, other] = [[0, 1, 2], [0, 2, 1]].map(|it| ReplicaOrder::of(&it.map(NodeId)));
+        let [order, other] = [[0, 1, 2], [0, 2, 1]].map(|ids| ReplicaOrder::of(&ids.map(NodeId)));
         let mut successors = Successors::default();
         let node = NodeId(1);
         let start = Instant(0);
@@ -246,7 +248,7 @@ mod tests {
                 assert!(round < ring.len(), "seed {seed}: {proposers:?}");
                 contested += usize::from(round == 0);
                 for me in proposers {
-                    for later in ring.iter().skip_while(|it| **it != me).skip(1) {
+                    for later in ring.iter().skip_while(|node| **node != me).skip(1) {
                         if accepts(&view(*later, &successors), *later, me) {
                             successors.push((me, *later));
                         }

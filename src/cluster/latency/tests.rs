@@ -41,7 +41,7 @@ impl Fixture {
     fn order(&self) -> Vec<u16> {
         let mut all = targets("n3,n0,n2,n1");
         self.latencies.sort(&mut all);
-        all.iter().map(|it| it.node.0).collect()
+        all.iter().map(|target| target.node.0).collect()
     }
 
     /// Sends a request to node 2 that takes this long. Returns true if it is hedged.

@@ -72,7 +72,7 @@ impl Source<'_> {
             let order = |bound| direction.order(row.key, bound);
             Partitioner::UNGROUPED.hash(row.key).shard(self.shards) == self.shard
                 && start.is_none_or(|start| order(start).is_ge())
-                && wanted.after.as_deref().is_none_or(|it| order(it).is_gt())
+                && wanted.after.as_deref().is_none_or(|after| order(after).is_gt())
         });
         rows.sort_by(|one, other| direction.order(one.key, other.key));
         let resume = rows.get(examined - 1).map(|row| row.key.into());
@@ -94,7 +94,7 @@ struct Scanned {
 /// Scans all replicas, with pages of random length that arrive in random order. Some requests fail, and a new stream of
 /// the same source then continues. If `reports_omissions` is false, the replicas do not say that they omit rows.
 fn scan(rng: &mut Rng, replicas: &[Replica], direction: Direction, reports_omissions: bool) -> Scanned {
-    let sources: Vec<Source<'_>> = replicas.iter().flat_map(|it| sources_of(rng, it)).collect();
+    let sources: Vec<Source<'_>> = replicas.iter().flat_map(|replica| sources_of(rng, replica)).collect();
     let mut merge = LiveMerge::new(Partitioner::UNGROUPED, direction, NOW_MS);
     let mut streams: Vec<&Source<'_>> = sources.iter().collect();
     merge.extend(streams.len(), None);

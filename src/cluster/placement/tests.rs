@@ -35,7 +35,7 @@ fn loses_rows() -> Option<u64> {
             (1..1u8 << old.len()).filter(|holders| 2 * holders.count_ones() as usize >= old.len()).any(|holders| {
                 let holds = |node: &NodeId| {
                     !placement.lost.contains(node)
-                        && (0..).zip(old).any(|(at, it)| it == node && holders >> at & 1 == 1)
+                        && (0..).zip(old).any(|(at, old_node)| old_node == node && holders >> at & 1 == 1)
                 };
                 let gets = |node: &&NodeId| holds(node) || sends.iter().any(|(from, to)| to == *node && holds(from));
                 // The number of replicas that lack the row must not grow.
@@ -60,9 +60,9 @@ fn streaming_leaves_every_row_on_enough_replicas() {
 #[test]
 fn a_joining_member_is_sent_each_row_once() {
     let placement = joint_placement(configuration(&[0, 1, 2], 3), configuration(&[0, 1, 2, 3], 3), &[]).unwrap();
-    let sent: usize = placement.transfers().iter().map(|it| it.slices.len()).sum();
+    let sent: usize = placement.transfers().iter().map(|transfer| transfer.slices.len()).sum();
     assert_eq!(sent, placement.slices_of(NodeId(3)).len());
-    assert!(placement.transfers().iter().all(|it| it.to == NodeId(3)));
+    assert!(placement.transfers().iter().all(|transfer| transfer.to == NodeId(3)));
 }
 
 /// With the staying replica 0 down, 2 leaving and 3 joining, returns whether:

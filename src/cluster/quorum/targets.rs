@@ -35,7 +35,7 @@ impl Targets {
     /// Returns the bit of a node, or 0 if it is not a target.
     #[inline]
     pub(in crate::cluster) fn bit_of(&self, node: NodeId) -> ReplicaMask {
-        let at = self.nodes.iter().position(|it| *it == node);
+        let at = self.nodes.iter().position(|listed| *listed == node);
         at.map_or(0, |at| (1 << at) & self.all)
     }
 

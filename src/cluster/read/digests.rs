@@ -58,7 +58,7 @@ impl Digests {
         }
         self.newest = newest;
         self.current = 0;
-        for (holders, _) in self.others.iter_mut().filter(|it| it.1 == newest) {
+        for (holders, _) in self.others.iter_mut().filter(|other| other.1 == newest) {
             self.current |= std::mem::take(holders);
         }
     }
@@ -69,7 +69,7 @@ impl Digests {
     pub(super) fn to_fetch(&self, among: ReplicaMask) -> ReplicaMask {
         let mut found = 0;
         let mut highest = self.newest.version;
-        for (holders, digest) in self.others.iter().filter(|it| it.0 & among != 0) {
+        for (holders, digest) in self.others.iter().filter(|other| other.0 & among != 0) {
             if digest.version > highest {
                 found = 0;
                 highest = digest.version;

@@ -196,7 +196,7 @@ fn replicas_are_spread_over_as_many_zones_as_possible() {
         let topology = topology(&text, replication_factor, 10);
         let ring = Ring::new(&topology);
         let zone = |node: &NodeId| topology.members()[node.index()].zone.as_str();
-        let all: BTreeSet<&str> = topology.members().iter().map(|m| m.zone.as_str()).collect();
+        let all: BTreeSet<&str> = topology.members().iter().map(|member| member.zone.as_str()).collect();
         for slice in Slice::all() {
             let used: BTreeSet<&str> = ring.replicas(slice).iter().map(zone).collect();
             assert_eq!(used.len(), replication_factor.min(all.len()), "{text}");

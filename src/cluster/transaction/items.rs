@@ -49,7 +49,7 @@ impl Expected {
 /// A written key gets the stored version of its locked row. That is above the version which clients have seen, and
 /// below that of any write which replaces the intent.
 pub(crate) fn evaluate(item: &Item, row: &CurrentRow<'_>, now_ms: u64) -> Result<Evaluated, Rejection> {
-    let effect = item.write.as_ref().map_or(Effect::Replace, |it| it.effect);
+    let effect = item.write.as_ref().map_or(Effect::Replace, |write| write.effect);
     row.check(item.condition, item.if_present, effect)?;
     let Some(write) = &item.write else {
         let result = ItemResult { version: row.lineage.first, value: row.value().map(Box::from) };

@@ -78,7 +78,7 @@ impl<'a> Record<'a> {
         self.id.put(&mut bytes);
         for Lock { key, new_row } in &self.locks {
             put_prefixed(&mut bytes, key);
-            put_prefixed(&mut bytes, new_row.and_then(|it| it.value()).unwrap_or_default());
+            put_prefixed(&mut bytes, new_row.and_then(|row| row.value()).unwrap_or_default());
         }
         // A committed record may be longer than a client's value, which messages allow only for rows with metadata.
         let lineage = (self.state == RecordState::Committed).then(Lineage::default);

@@ -54,7 +54,7 @@ pub(in crate::cluster) fn new_row(
         }
         TransactionStep::Apply => {
             let (meta, state) = change.metadata();
-            row(meta.lineage.map_or(ballot, |it| it.first), meta, state)
+            row(meta.lineage.map_or(ballot, |lineage| lineage.first), meta, state)
         }
         TransactionStep::Commit => row(ballot.with_meta(true), Metadata::default(), change.metadata().1),
         // An abort keeps `first`, so that a full disk accepts it as a row that is written again.

@@ -40,7 +40,7 @@ impl Key {
             let proposed = self.queue.build_proposal(self.row.as_ref(), ballot(self.rounds), 0, true);
             self.queue.on_chosen(Some(self.row.insert(proposed.row)), 0);
         }
-        std::iter::from_fn(|| self.queue.next_result()).map(|it| it.0).collect()
+        std::iter::from_fn(|| self.queue.next_result()).map(|result| result.0).collect()
     }
 
     fn step(&mut self, step: TransactionStep, started_ms: u64, change: OwnedEntry) -> Vec<&'static str> {

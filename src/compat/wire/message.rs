@@ -84,7 +84,7 @@ impl RefusalReason {
             Self::Contended,
             Self::Outdated,
         ];
-        all.into_iter().find(|it| *it as u8 == why as u8)
+        all.into_iter().find(|known| *known as u8 == why as u8)
     }
 }
 

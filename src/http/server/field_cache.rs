@@ -60,9 +60,9 @@ impl FieldCache {
 
     /// Records fields that the full parser has accepted.
     pub(super) fn learn(&mut self, fields: &[u8]) {
-        let is_known = |it: &Template| it.strip(fields, &mut KnownHeaders::default()).is_some();
+        let is_known = |template: &Template| template.strip(fields, &mut KnownHeaders::default()).is_some();
         if self.misses.is_multiple_of(MISSES_PER_TEMPLATE)
-            && !self.templates.iter().any(|it| is_known(it))
+            && !self.templates.iter().any(|template| is_known(template))
             && let Some(template) = Template::of(fields)
         {
             self.templates.truncate(TEMPLATES_MAX - 1);

@@ -18,7 +18,7 @@ impl ByteRange {
     pub(crate) fn of(fields: &[u8]) -> Option<ByteRange> {
         let field = str::from_utf8(only(fields::values(fields, "Range"))?).ok()?;
         let (_, list) = field.split_once('=').filter(|(unit, _)| unit.eq_ignore_ascii_case("bytes"))?;
-        let ranges = list.split(',').map(str::trim_ascii).filter(|it| !it.is_empty());
+        let ranges = list.split(',').map(str::trim_ascii).filter(|range| !range.is_empty());
         let (first, last) = match only(ranges)?.split_once('-')? {
             ("", length) => return number(length).map(ByteRange::Suffix),
             (first, "") => (number(first)?, u32::MAX),
@@ -32,7 +32,7 @@ impl ByteRange {
     pub(crate) fn within(self, length: usize) -> Option<Range<usize>> {
         match self {
             ByteRange::Between { first, last } => {
-                Some(first as usize..length.min(last.saturating_add(1) as usize)).filter(|it| !it.is_empty())
+                Some(first as usize..length.min(last.saturating_add(1) as usize)).filter(|range| !range.is_empty())
             }
             ByteRange::Suffix(0) => None,
             ByteRange::Suffix(bytes) => Some(length.saturating_sub(bytes as usize)..length),

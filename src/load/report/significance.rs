@@ -55,8 +55,8 @@ fn mann_whitney(a: &[f64], b: &[f64]) -> Option<f64> {
 }
 
 fn normal_approximation(a: &[f64], b: &[f64]) -> f64 {
-    let mut all: Vec<(f64, bool)> = a.iter().map(|x| (*x, true)).collect();
-    all.extend(b.iter().map(|x| (*x, false)));
+    let mut all: Vec<(f64, bool)> = a.iter().map(|sample| (*sample, true)).collect();
+    all.extend(b.iter().map(|sample| (*sample, false)));
     all.sort_unstable_by(|x, y| x.0.total_cmp(&y.0));
     let mut rank_sum = 0.0;
     let mut ties = 0.0;
@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn equal_runs_do_not_differ_and_shifted_ones_do() {
         let a: Vec<f64> = (0..20).map(|n| f64::from(n % 7)).collect();
-        let shifted: Vec<f64> = a.iter().map(|x| x + 10.0).collect();
+        let shifted: Vec<f64> = a.iter().map(|sample| sample + 10.0).collect();
         assert!(mann_whitney(&a, &a).expect("enough") > 0.9);
         assert!(mann_whitney(&a, &shifted).expect("enough") < 1e-6);
         assert_eq!(mann_whitney(&[5.0; 9], &[5.0; 9]), Some(1.0));

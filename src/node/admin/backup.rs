@@ -265,7 +265,7 @@ fn plan_backup(core: &AdminContext<'_>, name: BackupName) -> Result<BackupPlan, 
         plan.replication = Some(Replication { n, w, r });
         plan.metadata_files.push((members_file::FILE, members));
         let watermarks = cluster.members.purge().stored.for_backup();
-        let file = watermarks.map(|it| (purge_file::FILE, purge_file::encode(it)));
+        let file = watermarks.map(|watermarks| (purge_file::FILE, purge_file::encode(watermarks)));
         plan.metadata_files.extend(file);
     }
     Ok(plan)
@@ -273,7 +273,7 @@ fn plan_backup(core: &AdminContext<'_>, name: BackupName) -> Result<BackupPlan, 
 
 fn checkpoint_shards(core: &AdminContext<'_>, reply_to: ReplyTo, dir: PathBuf, node_uuid: u128) {
     let closed = core.shards.closed().next().map(|(_, failed)| failed.why);
-    let stores: Vec<_> = core.shards.open().map(|(_, it)| Rc::clone(it)).collect();
+    let stores: Vec<_> = core.shards.open().map(|(_, store)| Rc::clone(store)).collect();
     spawn_task(core, reply_to, async move |_, _| {
         if let Some(why) = closed {
             return Err(BackupError::Failed(format!("a shard is damaged: {why}")));
@@ -304,8 +304,8 @@ fn reply_backup(core: &mut AdminContext<'_>, reply_to: ReplyTo, result: BackupRe
 /// are summed.
 pub(crate) async fn update_backup_gauges(rt: &Rt, data_dir: &Path, counters: &Counters) {
     if let Ok(all) = backup_files::list(rt, data_dir).await {
-        counters.set(Metric::BackupBytes, all.iter().map(|it| it.bytes).sum());
-        let newest_ms = all.iter().map(|it| it.began_ms).max();
+        counters.set(Metric::BackupBytes, all.iter().map(|backup| backup.bytes).sum());
+        let newest_ms = all.iter().map(|backup| backup.began_ms).max();
         counters.set(Metric::BackupKeptAt, newest_ms.unwrap_or(0) / 1000);
     }
 }

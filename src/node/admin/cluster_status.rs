@@ -137,14 +137,14 @@ impl ClusterStatusQuery {
                 Some(next) if next.member(&member.name).is_none() => "leaving",
                 _ => "member",
             };
-            let round_trip = self.latencies.get(node.index()).and_then(|it| it.round_trip);
+            let round_trip = self.latencies.get(node.index()).and_then(|latency| latency.round_trip);
             let seen = json!({
                 "name": member.name,
                 "role": role,
                 "state": if is_me(node) { "up" } else { view.of(node).as_str() },
                 "why": members.peers.last_error(node),
                 "zone": member.zone,
-                "latency_us": round_trip.map(|it| it.as_micros() as u64),
+                "latency_us": round_trip.map(|time| time.as_micros() as u64),
                 "copies": placement.slices_of(node).len(),
                 "knows_epochs": is_me(node) || members.peers.supports_epochs(node),
             });
@@ -157,10 +157,10 @@ impl ClusterStatusQuery {
             "n": members.replication_factor(),
             "w": members.quorums.0,
             "r": members.quorums.1,
-            "replicas": epoch.list.zone_replicas().ok().flatten().map(|it| it.to_string()),
+            "replicas": epoch.list.zone_replicas().ok().flatten().map(|replicas| replicas.to_string()),
             "local_quorum": members.has_zone().then(|| local_quorum_status(members, &view)),
             "virtual_nodes": epoch.list.virtual_nodes,
-            "topology": epoch.list.topology().ok().map(|it| it.fields()),
+            "topology": epoch.list.topology().ok().map(|topology| topology.fields()),
             "restore_warning": restore_warning(member_table, |node| Some(report_of(node)?.1)),
             "last_change": epoch.what,
             "change": epoch.next.as_ref().map(|_| change_progress(member_table, &placement, |node| Some(report_of(node)?.1))),
@@ -182,7 +182,7 @@ fn local_quorum_status(members: &Membership, view: &ClusterView) -> Value {
 
 /// Warns of members from different backups. A member that `kvstore cluster` has added or replaced does not count.
 fn restore_warning<'a>(member_table: &MemberTable, report_of: impl Fn(NodeId) -> Option<&'a Value>) -> Option<String> {
-    let initial = member_table.epoch.members().filter(|it| it.since == 0);
+    let initial = member_table.epoch.members().filter(|member| member.since == 0);
     let reports = initial.filter_map(|member| {
         let report = report_of(member_table.find(&member.name)?)?["restored"].clone();
         Some((&*member.name, serde_json::from_value(report).ok()?))
@@ -203,7 +203,7 @@ fn change_progress<'a>(
     let mut waits_for = Vec::new();
     for moves in placement.transfers().chunk_by(|a, b| a.from == b.from) {
         let from = moves[0].from;
-        let count = moves.iter().map(|it| it.slices.len() as u64).sum::<u64>();
+        let count = moves.iter().map(|transfer| transfer.slices.len() as u64).sum::<u64>();
         let report = report_of(from).filter(|report| report["epoch"] == placement.number);
         let field = |name: &str| report.and_then(|report| report[name].as_u64());
         let moved = field("moved_bytes").unwrap_or(0);

@@ -20,17 +20,17 @@ pub(crate) struct RestoreReport {
 
 /// Returns a warning if the named members were restored together, but not from one backup.
 pub(super) fn warning(reports: &[(&str, RestoreReport)]) -> Option<String> {
-    let is_accepted = |name: &str| reports.iter().any(|(_, it)| it.accepted.contains(name));
+    let is_accepted = |name: &str| reports.iter().any(|(_, report)| report.accepted.contains(name));
     let together = reports.iter().filter(|(name, _)| !is_accepted(name));
-    let mut together: Vec<_> = together.map(|(name, it)| (*name, &it.backup)).collect();
+    let mut together: Vec<_> = together.map(|(name, report)| (*name, &report.backup)).collect();
     together.sort_by_key(|(_, backup)| backup.began_ms);
     // Backups that were made node by node may each have a name of their own.
-    let names: BTreeSet<&str> = together.iter().map(|(_, it)| &*it.name).collect();
-    let do_names_tell = names.len() < together.len() || names.iter().any(|it| it.starts_with(DOWNLOAD_PREFIX));
+    let names: BTreeSet<&str> = together.iter().map(|(_, backup)| &*backup.name).collect();
+    let do_names_tell = names.len() < together.len() || names.iter().any(|name| name.starts_with(DOWNLOAD_PREFIX));
     let (one, older) = together.first()?;
-    let (other, newer) = together.iter().rfind(|(_, it)| {
-        let is_later = u128::from(it.began_ms - older.began_ms) > BACKUP_SPREAD_MAX.as_millis();
-        is_later || do_names_tell && it.name != older.name
+    let (other, newer) = together.iter().rfind(|(_, candidate)| {
+        let is_later = u128::from(candidate.began_ms - older.began_ms) > BACKUP_SPREAD_MAX.as_millis();
+        is_later || do_names_tell && candidate.name != older.name
     })?;
     Some(format!(
         "members were restored from different backups, so their data is mixed: {one} from {}, and {other} from the \

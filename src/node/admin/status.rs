@@ -110,7 +110,7 @@ pub(crate) fn not_ready_reasons(view: Option<&ClusterView>, stopping: bool) -> V
 
 /// The status that a node reports about itself. Counters run from its start, and the reader computes any rates.
 pub(super) fn status_report(status: &NodeStatus) -> Value {
-    let sum = |metrics: &[Metric]| metrics.iter().map(|it| status.sum.get(*it)).sum::<u64>();
+    let sum = |metrics: &[Metric]| metrics.iter().map(|metric| status.sum.get(*metric)).sum::<u64>();
     let disk = status.usage.unwrap_or_default().disk;
     let [mut writes, others @ ..] = status.sum.writes;
     others.iter().for_each(|other| writes.merge(other));
@@ -127,7 +127,7 @@ pub(super) fn status_report(status: &NodeStatus) -> Value {
         "uptime_ms": status.uptime.as_millis() as u64,
         "cores": status.cores,
         "shards": status.shards,
-        "clock_offset_ms": status.members.as_ref().map_or(0, |it| it.view.ahead_tenths * 100),
+        "clock_offset_ms": status.members.as_ref().map_or(0, |members| members.view.ahead_tenths * 100),
         "requests": sum(&[Metric::Reads, Metric::Writes, Metric::Deletes, Metric::Batches, Metric::Scans, Metric::Transactions]),
         "errors": sum(&[Metric::Errors]),
         "failures": sum(&[Metric::Failures]),
@@ -142,9 +142,9 @@ pub(super) fn status_report(status: &NodeStatus) -> Value {
         "moved_bytes": sum(&[Metric::MovedBytes]),
         "moving_bytes": sum(&[Metric::MovingBytes]),
         "cleaning_bytes": sum(&[Metric::CleaningBytes]),
-        "purge": status.members.as_ref().map(|it| it.purge_report),
+        "purge": status.members.as_ref().map(|members| members.purge_report),
         "purge_warning": status.purge_warning(),
-        "restored": status.members.as_ref().map(|it| &it.restored),
+        "restored": status.members.as_ref().map(|members| &members.restored),
         "l0_files": sum(&[Metric::L0Files]),
         "gaps": sum(&[Metric::Gaps]),
         "shards_closed": sum(&[Metric::ShardsClosed]),

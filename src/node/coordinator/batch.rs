@@ -206,7 +206,7 @@ fn last_of_each_key(items: &[BatchItem<'_>]) -> impl Iterator<Item = usize> + us
         let by_key = || key(own).cmp(key(other)).then(other.cmp(&own));
         own_prefix.cmp(&other_prefix).then_with(by_key)
     });
-    order.dedup_by(|it, kept| it.0 == kept.0 && key(it.1) == key(kept.1));
+    order.dedup_by(|item, kept| item.0 == kept.0 && key(item.1) == key(kept.1));
     order.into_iter().map(|(_, at)| at)
 }
 

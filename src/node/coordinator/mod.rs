@@ -280,7 +280,7 @@ impl Coordinator {
     /// Adds detail to `failure` if a local shard is its cause: the shard's corrupt file, or the free space on its disk.
     fn add_failure_detail(&self, failure: Failure, shard: u16) -> Failure {
         match (failure, self.shards.not_open_failure(shard)) {
-            (Failure::Closed | Failure::Unavailable { alive: 0, .. }, it @ Failure::Damaged(_)) => it,
+            (Failure::Closed | Failure::Unavailable { alive: 0, .. }, damaged @ Failure::Damaged(_)) => damaged,
             (Failure::Full(FreeSpace::Unknown), _) => self.shards.disk_full_failure(shard),
             _ => failure,
         }

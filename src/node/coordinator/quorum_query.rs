@@ -120,7 +120,7 @@ impl QueryReplies {
     /// Sends the query to replicas that have not had it yet. A majority is enough, unless `all` is set, a replica is
     /// not up, or a replica has failed or is bootstrapping.
     fn send(&mut self, core: &mut RequestContext<'_>, ticket: u64, message: &Message<'_>, all: bool) {
-        let all = all || self.targets().iter().any(|it| it.state != PeerState::Up);
+        let all = all || self.targets().iter().any(|target| target.state != PeerState::Up);
         for at in 0..self.count {
             let is_needed = all || !self.tracker.are_all_complete() || self.tracker.needs(at, self.queried);
             if self.queried >> at & 1 != 0 || !is_needed {
@@ -144,7 +144,7 @@ impl QueryReplies {
     }
 
     fn add(&mut self, node: NodeId, reply: Reply) {
-        let Some(position) = self.targets().iter().position(|it| it.node == node) else {
+        let Some(position) = self.targets().iter().position(|target| target.node == node) else {
             return;
         };
         let vote = match reply {
@@ -241,7 +241,7 @@ impl Coordinator {
         let is_decided = replies.is_decided();
         if !is_decided {
             let all = replies.targets().iter().enumerate();
-            let asked = all.filter_map(|(at, it)| (replies.queried >> at & 1 == 1).then_some(it.node));
+            let asked = all.filter_map(|(at, target)| (replies.queried >> at & 1 == 1).then_some(target.node));
             self.context().set_hedged_deadline(Timer::Query(ticket), now, asked);
         }
         self.queries.pending.put_back(ticket, QuorumQuery { replies, purpose });

@@ -284,7 +284,7 @@ impl Coordinator {
             && !members.is_incomplete(slice, me)
             && self.shards.has_rows(shard)
             // With N = 1, the only replica is a majority, so the read must respect promises.
-            && (members.replication_factor() > 1 || !self.shards.local(shard).is_some_and(|it| it.acceptor.has_promised()))
+            && (members.replication_factor() > 1 || !self.shards.local(shard).is_some_and(|store| store.acceptor.has_promised()))
             && cluster.rng.u32(..CHECK_ONE_IN) > 0
     }
 
@@ -411,7 +411,7 @@ impl Coordinator {
         let mut steps = self.read_steps.take();
         let is_hedge = matches!(event, read::Event::Hedge);
         pending.apply(core.replicas(), event, &mut steps.actions);
-        if is_hedge && steps.actions.iter().any(|it| replica_read_by(it).is_some()) {
+        if is_hedge && steps.actions.iter().any(|action| replica_read_by(action).is_some()) {
             core.count_hedge();
         }
         self.run_read_actions(ticket, &mut steps, None);

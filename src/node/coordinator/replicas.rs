@@ -32,7 +32,7 @@ impl Replicas<'_> {
 
     /// `NETWORK_TIMEOUT`, or its counterpart on a standalone node.
     pub(super) fn timeout(self) -> Duration {
-        self.members.map_or(STANDALONE_TIMEOUT, |it| it.config.timeout)
+        self.members.map_or(STANDALONE_TIMEOUT, |members| members.config.timeout)
     }
 
     /// True if this node may write rows of its own accord.
@@ -49,7 +49,7 @@ impl Replicas<'_> {
     }
 
     pub(super) fn epoch(self) -> u64 {
-        self.members.map_or(0, |it| it.placement.number)
+        self.members.map_or(0, |members| members.placement.number)
     }
 
     /// The current replica placement, or `None` on a standalone node. While a request holds the returned reference, the
@@ -61,25 +61,25 @@ impl Replicas<'_> {
     /// True if this node has just started. A replica may then report itself as bootstrapping only because it has not
     /// heard from this node yet.
     pub(super) fn has_just_started(self) -> bool {
-        self.members.is_some_and(|it| it.peers.has_just_started())
+        self.members.is_some_and(|members| members.peers.has_just_started())
     }
 
     /// True if `node` runs a release before 0.5.0, which knows neither row metadata nor Paxos promises.
     pub(super) fn is_legacy_peer(self, node: NodeId) -> bool {
-        self.members.is_some_and(|it| it.peers.predates_paxos(node))
+        self.members.is_some_and(|members| members.peers.predates_paxos(node))
     }
 
     /// The replicas of a key with their current states, this node first. Empty on a standalone node.
     pub(super) fn targets(self, hash: PlacementHash, out: &mut [Target; REPLICAS_MAX]) -> &[Target] {
         let slice = hash.slice();
-        let count = self.members.map_or(0, |it| it.targets(slice, out));
+        let count = self.members.map_or(0, |members| members.targets(slice, out));
         &out[..count]
     }
 
     /// The replicas of a key as a sort key.
     pub(super) fn signature(self, hash: PlacementHash) -> [u32; REPLICAS_MAX] {
         let slice = hash.slice();
-        let signature = self.members.map(|it| it.placement.replica_signature(slice));
+        let signature = self.members.map(|members| members.placement.replica_signature(slice));
         signature.unwrap_or_default()
     }
 
@@ -148,7 +148,7 @@ impl Replicas<'_> {
 /// Fails with `Failure::NotApplied` if too few of the targets are reachable for their quorum.
 #[inline]
 pub(super) fn check_alive(quorum: Quorum, targets: &[Target]) -> Result<(), Failure> {
-    match quorum.progress(mask_of(targets, |it| it.state != PeerState::Down)) {
+    match quorum.progress(mask_of(targets, |target| target.state != PeerState::Down)) {
         (alive, needed) if alive < needed => Err(Failure::NotApplied { alive, needed }),
         _ => Ok(()),
     }

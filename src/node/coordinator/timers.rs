@@ -46,7 +46,7 @@ impl Coordinator {
         };
         // Most requests are finished long before their deadline.
         for queue in [&mut cluster.deadlines, &mut cluster.hedges] {
-            while queue.front().is_some_and(|it| !is_pending(it.1)) {
+            while queue.front().is_some_and(|timer| !is_pending(timer.1)) {
                 queue.pop_front();
             }
         }

@@ -13,7 +13,7 @@ impl Coordinator {
         waits.has_blocked = self.cas.has_blocked();
         waits.holds_commits = self.transactions.is_held();
         waits.proposals = self.cas.proposed_keys().map(KeyHash::fingerprint).collect();
-        let reads = self.pending.values().filter(|it| !matches!(it, Pending::Write(_)));
+        let reads = self.pending.values().filter(|request| !matches!(request, Pending::Write(_)));
         waits.reads = reads.filter_map(unanswered_key).map(KeyHash::fingerprint).collect();
         let Some(cluster) = &self.cluster else {
             return waits;

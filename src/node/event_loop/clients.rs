@@ -108,7 +108,7 @@ impl EventLoop<'_> {
                         (Outcome::Written(written, _), Some(since)) => {
                             self.counters.add_write(*written, self.now.since(since));
                         }
-                        (Outcome::Verdict(written, it), Some(since)) if it.result.is_ok() => {
+                        (Outcome::Verdict(written, verdict), Some(since)) if verdict.result.is_ok() => {
                             self.counters.add_write(*written, self.now.since(since));
                         }
                         (Outcome::Transaction(Ok(_)), Some(since)) => {

@@ -87,7 +87,7 @@ mod tests {
     }
 
     fn only(queue: BulkQueue, time: Duration) -> StepTimes {
-        QUEUES.map(|it| (it == queue).then_some(time))
+        QUEUES.map(|other| (other == queue).then_some(time))
     }
 
     #[test]
@@ -113,7 +113,7 @@ mod tests {
             let mut used = [Duration::ZERO; QUEUES.len()];
             for queue in (0..500).flat_map(|_| quantum(&mut scheduler, times.map(Some))) {
                 used[queue as usize] += times[queue as usize];
-                let is_close = |it: &Duration| it.abs_diff(used[queue as usize]) <= 2 * longest_step;
+                let is_close = |time: &Duration| time.abs_diff(used[queue as usize]) <= 2 * longest_step;
                 assert!(used.iter().all(is_close), "{used:?}");
             }
             assert!(!used.contains(&Duration::ZERO));

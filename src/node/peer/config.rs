@@ -110,7 +110,7 @@ impl ClusterConfig {
     /// Returns the secret to prove on a connection, bound to its TLS session if there is a `binding`.
     pub(crate) fn secret_for(&self, binding: Option<Binding>) -> Option<Secret> {
         let secret = self.secret.as_ref()?;
-        Some(binding.map_or_else(|| secret.clone(), |it| secret.bound_to(&it)))
+        Some(binding.map_or_else(|| secret.clone(), |binding| secret.bound_to(&binding)))
     }
 
     /// Returns W and R for keys with the given number of replicas.

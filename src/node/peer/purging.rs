@@ -235,8 +235,8 @@ impl PurgeController {
         self.tracker.advance(&seen, &stored);
         let by_age = self.age_rule_warning(peers);
         let blockage = self.tracker.blockage(&seen);
-        let blocked = blockage.map(|it| members.blockage_warning(&it, seen.wall_ms));
-        let reason = |warning: &Option<PurgeWarning>| warning.as_ref().map(|it| it.reason);
+        let blocked = blockage.map(|blockage| members.blockage_warning(&blockage, seen.wall_ms));
+        let reason = |warning: &Option<PurgeWarning>| warning.as_ref().map(|warning| warning.reason);
         if let Some(warning) = &by_age
             && reason(&by_age) != reason(&members.purge.warning)
         {

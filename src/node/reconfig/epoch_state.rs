@@ -248,7 +248,7 @@ impl EpochState {
             } else if is_lone_backup && own.number == 0 {
                 true
             } else {
-                epoch.number > 0 && is_listed && self.is_unattached() && self.sum(|it| it.data_bytes) == 0
+                epoch.number > 0 && is_listed && self.is_unattached() && self.sum(|progress| progress.data_bytes) == 0
             }
         };
         if !should_adopt(&self.file.borrow()) {
@@ -352,7 +352,7 @@ impl EpochState {
                     // contradict those that this node knows.
                     let is_known = |member: &MemberConfig| {
                         member.node.is_empty()
-                            || own.member(&member.name).is_some_and(|it| it.matches_directory(&member.node))
+                            || own.member(&member.name).is_some_and(|known| known.matches_directory(&member.node))
                     };
                     if own.number == 0 && !epoch.voters().all(is_known) {
                         return None;
@@ -529,7 +529,7 @@ impl EpochState {
 /// Returns the placement of an epoch, and the id that the member called `name` has in it, if any.
 fn placement_with_id(epoch: &Epoch, name: &str) -> Option<(Placement, Option<NodeId>)> {
     let (placement, names) = Placement::of(epoch).ok()?;
-    Some((placement, names.iter().position(|it| *it == name).map(|at| NodeId(at as u16))))
+    Some((placement, names.iter().position(|listed| *listed == name).map(|at| NodeId(at as u16))))
 }
 
 /// Computes the value of [`CoreProgress::slice_counts`] for the member `me`.
@@ -537,6 +537,6 @@ fn slice_counts(placement: &Placement, me: Option<NodeId>) -> (usize, usize) {
     let Some(me) = me.filter(|_| placement.next.is_some()) else {
         return (0, 0);
     };
-    let sent = placement.transfers().into_iter().filter(|it| it.from == me);
-    (placement.slices_of(me).len(), sent.map(|it| it.slices.len()).sum())
+    let sent = placement.transfers().into_iter().filter(|transfer| transfer.from == me);
+    (placement.slices_of(me).len(), sent.map(|transfer| transfer.slices.len()).sum())
 }

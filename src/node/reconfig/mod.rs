@@ -228,7 +228,7 @@ impl Reconfig {
                 if number == parts.members.peers.member_table.epoch.number =>
             {
                 self.status.streaming_epoch = Some(number);
-                self.to_clean = Some(to_clean).filter(|it| !it.is_empty());
+                self.to_clean = Some(to_clean).filter(|slices| !slices.is_empty());
                 self.streaming = Streaming::start(parts.shards, parts.members, &streamed, &self.loop_requests);
             }
             (EpochMsg::StartStreaming { .. }, _) => {}
@@ -282,7 +282,7 @@ impl Reconfig {
                 members.peers.disconnect_former_members(parts.net);
             }
         }
-        status.streamed = self.streaming.as_ref().map(|it| it.progress()).unwrap_or_default();
+        status.streamed = self.streaming.as_ref().map(|streaming| streaming.progress()).unwrap_or_default();
         if let Some(to_clean) = self.to_clean.take_if(|_| shards.closed().next().is_none()) {
             shards.shared.start_cleanup(&to_clean);
         }

@@ -224,7 +224,7 @@ impl EpochState {
         let reports = self.send_rpcs(current.voters().map(|member| &member.name).collect(), current, operation).await;
         let votes = reports
             .into_iter()
-            .filter_map(|(name, report)| report.ok().filter(|it| it.is_from_member(current, &name))?.vote);
+            .filter_map(|(name, report)| report.ok().filter(|report| report.is_from_member(current, &name))?.vote);
         let mut result = PhaseResult::new(ballot);
         let mut responses = 0;
         for vote in votes {
@@ -286,7 +286,7 @@ impl EpochState {
             return;
         };
         let senders: BTreeSet<String> =
-            placement.transfers().iter().map(|it| names[it.from.index()].to_owned()).collect();
+            placement.transfers().iter().map(|transfer| names[transfer.from.index()].to_owned()).collect();
         let mut waited = Duration::ZERO;
         while self.file.borrow().number() == current.number && current.next.is_some() && !self.rt.stop().is_raised() {
             let before_me = current.members().take_while(|member| member.name != self.config.own_name());
@@ -300,7 +300,9 @@ impl EpochState {
             }
             let reports = self.send_rpcs(senders.iter().collect(), &current, EpochOp::Report).await;
             let is_done = |name: &String| {
-                reports[name].as_ref().is_ok_and(|it| it.is_from_member(&current, name) && it.has_handed_over)
+                reports[name]
+                    .as_ref()
+                    .is_ok_and(|report| report.is_from_member(&current, name) && report.has_handed_over)
             };
             if senders.iter().all(is_done) {
                 let mut stable = current.next_stable(true);

@@ -75,14 +75,14 @@ impl Streaming {
         let placement = &members.placement;
         let member_table = &members.peers.member_table;
         placement.next.as_ref().and(member_table.own_member())?;
-        let transfers = placement.transfers().into_iter().filter(|it| it.from == members.config.me);
+        let transfers = placement.transfers().into_iter().filter(|transfer| transfer.from == members.config.me);
         let transfers: Vec<_> = transfers
-            .map(|it| {
-                let name = member_table.name(it.to).to_owned();
-                (it, name)
+            .map(|transfer| {
+                let name = member_table.name(transfer.to).to_owned();
+                (transfer, name)
             })
             .collect();
-        let slices: Slices = transfers.iter().flat_map(|(it, _)| it.slices.iter()).collect();
+        let slices: Slices = transfers.iter().flat_map(|(transfer, _)| transfer.slices.iter()).collect();
         if slices.is_empty() {
             return None;
         }
@@ -148,7 +148,7 @@ impl Streaming {
     /// Streams one shard, starting from its saved progress. Returns `None` if the shard was already finished or the
     /// streaming was stopped.
     async fn stream_shard(&self, shard_index: usize, shard: u16) -> Option<()> {
-        let mut progress = self.progress.borrow().get(&shard).cloned().filter(|it| !it.is_done)?;
+        let mut progress = self.progress.borrow().get(&shard).cloned().filter(|saved| !saved.is_done)?;
         self.wait_for_open_promises(shard_index).await?;
         let mut range = ScanRange {
             after: (!progress.after.is_empty()).then(|| progress.after.clone().into()),
@@ -210,22 +210,22 @@ impl Streaming {
         (!self.is_stopped.get()).then_some(())?;
         let slices: Vec<Slice> = rows.iter().map(|row| self.partitioner.hash(row.key).slice()).collect();
         let bytes = Cell::new(0);
-        let start_send = |it: &SliceTransfer| {
-            let theirs = rows.iter().zip(&slices).filter(|(_, slice)| it.slices.contains(**slice));
+        let start_send = |transfer: &SliceTransfer| {
+            let theirs = rows.iter().zip(&slices).filter(|(_, slice)| transfer.slices.contains(**slice));
             let theirs: Rows = theirs.map(|(row, _)| row).collect();
             let response = Oneshot::new();
             bytes.update(|bytes| bytes + theirs.byte_len() as u64);
             if theirs.is_empty() {
                 response.set(PeerResponse::Written)
             } else {
-                self.loop_requests.push(LoopRequest::SendRows(it.to, theirs, Rc::clone(&response)))
+                self.loop_requests.push(LoopRequest::SendRows(transfer.to, theirs, Rc::clone(&response)))
             }
             response
         };
-        let in_flight: Vec<_> = self.transfers.iter().map(|(it, _)| Some(start_send(it))).collect();
+        let in_flight: Vec<_> = self.transfers.iter().map(|(transfer, _)| Some(start_send(transfer))).collect();
         let bytes = bytes.get();
-        for ((it, name), mut response) in self.transfers.iter().zip(in_flight) {
-            self.retry(async || match response.take().unwrap_or_else(|| start_send(it)).get().await {
+        for ((transfer, name), mut response) in self.transfers.iter().zip(in_flight) {
+            self.retry(async || match response.take().unwrap_or_else(|| start_send(transfer)).get().await {
                 PeerResponse::Written => Ok(()),
                 PeerResponse::Refused(why) => Err(format!("{name} refuses rows: {why:?}")),
                 _ => Err(format!("{name} cannot be reached")),

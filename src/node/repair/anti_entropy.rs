@@ -173,7 +173,7 @@ impl ReplicaRepair {
             let (jobs, is_complete) = plan_jobs(shards, members);
             // After a change of `-peers`, this node may hold rows for other members that no comparison covers. The pass
             // then proves nothing about tombstones.
-            let is_rebalancing = self.hints.iter().any(|it| it.has_unshared_dirty_slices(members));
+            let is_rebalancing = self.hints.iter().any(|handoff| handoff.has_unshared_dirty_slices(members));
             driver.pass = pass_from_now(shards, members).filter(|_| is_complete && !is_rebalancing);
             if jobs.is_empty() {
                 // This core shares no keys with other members, so it has nothing to send.

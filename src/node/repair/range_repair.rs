@@ -309,7 +309,7 @@ mod tests {
 
     #[test]
     fn a_late_result_of_closing_a_gap_leaves_the_running_repair_alone() {
-        let interruptions: [fn(&mut RangeRepair); 2] = [RangeRepair::reset, |it| it.fail(NOW)];
+        let interruptions: [fn(&mut RangeRepair); 2] = [RangeRepair::reset, |repair| repair.fail(NOW)];
         for interrupt in interruptions {
             for closed in [true, false] {
                 let mut repair = RangeRepair::new(NOW);

@@ -242,7 +242,7 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
                 omits_dead_rows: page.omits_dead_rows,
             });
         }
-        Reply::Changes(Ok(it)) => send(&Message::Watch(WatchMessage::FeedResponse(Cow::Borrowed(it)))),
+        Reply::Changes(Ok(changes)) => send(&Message::Watch(WatchMessage::FeedResponse(Cow::Borrowed(changes)))),
         Reply::Json(json) => send(&Message::Watch(WatchMessage::Status { json: json.as_bytes() })),
         Reply::Top(top) => send(&Message::Watch(WatchMessage::Top { json: top.to_json().as_bytes() })),
         Reply::EpochRpc(Some(json)) => send(&Message::Epoch(EpochMessage::RpcResponse(json))),

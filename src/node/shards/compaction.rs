@@ -27,7 +27,7 @@ impl Shards {
     pub(super) fn serve_compaction(&self, starts: bool, reply_to: ReplyTo) {
         let damaged = self.closed().next();
         let mut status = CompactionStatus {
-            failure: damaged.map(|(_, it)| format!("a shard is damaged: {}", it.why)),
+            failure: damaged.map(|(_, damage)| format!("a shard is damaged: {}", damage.why)),
             ..CompactionStatus::default()
         };
         for (_, store) in self.open() {

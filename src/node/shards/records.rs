@@ -16,7 +16,7 @@ impl Shards {
     /// Reads the keys of the live records in a shard of this core. Returns `None` if the shard is closed or has never
     /// taken part in a transaction.
     pub(crate) fn record_keys(&self, shard: u16) -> Option<impl Future<Output = Result<RecordKeys, Failure>> + use<>> {
-        let store = Rc::clone(self.local(shard).filter(|it| it.has_transactions())?);
+        let store = Rc::clone(self.local(shard).filter(|store| store.has_transactions())?);
         let logger = self.logger.clone();
         let mut range = ScanRange {
             from: Some([RESERVED_KEY_BYTE].into()),

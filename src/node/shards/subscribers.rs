@@ -113,9 +113,9 @@ impl ShardQueue {
     fn take_for(&mut self, partitioner: Partitioner, number: u64, key: &[u8], taken: &mut Vec<Subscriber>) {
         for length in self.lengths.range(..key.len()).chain([&key.len()]) {
             if let Some(some) = self.by_prefix.get_mut(&key[..*length]) {
-                taken.extend(
-                    some.extract_if(.., |it| it.request.from.number <= number && it.request.selects(partitioner, key)),
-                );
+                taken.extend(some.extract_if(.., |subscriber| {
+                    subscriber.request.from.number <= number && subscriber.request.selects(partitioner, key)
+                }));
             }
         }
     }

@@ -86,6 +86,6 @@ fn add_entries<T: Ord>(entries: &mut Vec<Counted<T>>, others: Vec<Counted<T>>) {
         *sums.entry(item).or_default() += accesses;
     }
     entries.extend(sums.into_iter().map(|(item, accesses)| Counted { item, accesses }));
-    entries.sort_by_key(|it| Reverse(it.accesses.sum()));
+    entries.sort_by_key(|entry| Reverse(entry.accesses.sum()));
     entries.truncate(TOP_ENTRIES_MAX);
 }

@@ -61,7 +61,7 @@ pub(crate) struct Waits {
 impl Waits {
     pub(crate) fn add_member(&mut self, key: Option<u64>, wait: &Wait) {
         for key in [key, None] {
-            if self.members.get(&key).is_none_or(|it| it.age < wait.age) {
+            if self.members.get(&key).is_none_or(|longest| longest.age < wait.age) {
                 self.members.insert(key, wait.clone());
             }
         }
@@ -72,7 +72,7 @@ impl Waits {
         let member = self.members.get(&key).cloned();
         let mut wait = if writes {
             let disk = self.oldest_log_write.map(|age| Wait { cause: Cause::Disk, age });
-            member.into_iter().chain(disk).max_by_key(|it| it.age)?
+            member.into_iter().chain(disk).max_by_key(|wait| wait.age)?
         } else {
             let is_reading =
                 key.map_or(!self.reads.is_empty(), |key| self.reads.contains(&key) && !self.proposals.contains(&key));

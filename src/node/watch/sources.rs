@@ -29,19 +29,19 @@ pub(super) fn choose(
     let is_usable = |node: NodeId| {
         (node == me || peers.supports_watch(node))
             && !placement.lost.contains(&node)
-            && excluded.iter().all(|it| it.0.unwrap_or(me) != node)
+            && excluded.iter().all(|source| source.0.unwrap_or(me) != node)
     };
     if let Some(hash) = only {
         let slice = hash.slice();
         let mut replicas = [NO_TARGET; REPLICAS_MAX];
         let (count, is_local_bootstrapping) = members.read_targets(slice, &mut replicas);
-        let replicas = replicas[..count].iter().filter(|it| {
-            it.state != PeerState::Down
-                && is_usable(it.node)
-                && !(is_local_bootstrapping && it.node == me)
-                && placement.ring.is_replica(slice, it.node)
+        let replicas = replicas[..count].iter().filter(|replica| {
+            replica.state != PeerState::Down
+                && is_usable(replica.node)
+                && !(is_local_bootstrapping && replica.node == me)
+                && placement.ring.is_replica(slice, replica.node)
         });
-        let node = replicas.min_by_key(|it| it.state != PeerState::Up).ok_or(unavailable)?.node;
+        let node = replicas.min_by_key(|replica| replica.state != PeerState::Up).ok_or(unavailable)?.node;
         let node = (node != me).then_some(node);
         let mut slices = Slices::NONE;
         slices.insert(slice);

@@ -290,7 +290,7 @@ impl WatchState {
                     number + u64::from(bugs::is_active(Bug::ResumedLate) && number < cursor.position.number);
             }
         } else {
-            for cursor in self.cursors.iter_mut().filter(|it| it.clock_ms.is_none()) {
+            for cursor in self.cursors.iter_mut().filter(|cursor| cursor.clock_ms.is_none()) {
                 cursor.step = CursorStep::Page;
                 cursor.priming_from_ms = Some(now_ms);
             }

@@ -40,7 +40,7 @@ pub(crate) struct CpuQuota {
 pub fn memory() -> Memory {
     let host = Memory { bytes: host_memory_bytes(), group: None };
     let limit = lowest_memory(&own_groups("memory"), &HARD_LIMIT_FILES);
-    limit.filter(|it| it.bytes < host.bytes).unwrap_or(host)
+    limit.filter(|limit| limit.bytes < host.bytes).unwrap_or(host)
 }
 
 /// Returns the memory above which the kernel slows this process down, if there is such a limit.
@@ -78,7 +78,7 @@ fn lowest_quota(groups: &[PathBuf]) -> Option<CpuQuota> {
             }
         };
         // A group without a quota says `max`, or in version 1 `-1`.
-        let mut micros = text.split_whitespace().map(|it| it.parse::<usize>().ok());
+        let mut micros = text.split_whitespace().map(|word| word.parse::<usize>().ok());
         let (quota, period) = (micros.next()??, micros.next()??);
         let cpus = quota.div_ceil(period.max(1)).max(1);
         Some(CpuQuota { cpus, file })
@@ -115,17 +115,17 @@ fn ancestor_groups(controller: &str, groups: &str, mounts: &str) -> Vec<PathBuf>
         };
         let kind = match controllers {
             "" => "cgroup2",
-            some if some.split(',').any(|it| it == controller) => "cgroup",
+            some if some.split(',').any(|name| name == controller) => "cgroup",
             _ => continue,
         };
-        let mount = mounts.lines().find_map(|it| mounted(it, kind, controller));
+        let mount = mounts.lines().find_map(|line| mounted(line, kind, controller));
         let Some((root, point)) = mount else {
             continue;
         };
         // In a container the mount may show only the process' own group, or a part of the tree.
         let below = Path::new(group).strip_prefix(root).unwrap_or(Path::new(""));
         let own = Path::new(point).join(below);
-        let ancestors = own.ancestors().take_while(|it| it.starts_with(point));
+        let ancestors = own.ancestors().take_while(|ancestor| ancestor.starts_with(point));
         found.extend(ancestors.map(Path::to_owned));
     }
     found
@@ -138,7 +138,7 @@ fn mounted<'a>(line: &'a str, kind: &str, controller: &str) -> Option<(&'a str, 
     if system.next() != Some(kind) {
         return None;
     }
-    let has_controller = system.nth(1).is_some_and(|options| options.split(',').any(|it| it == controller));
+    let has_controller = system.nth(1).is_some_and(|options| options.split(',').any(|option| option == controller));
     let mut mount = mount.split(' ').skip(3);
     (kind == "cgroup2" || has_controller).then_some((mount.next()?, mount.next()?))
 }
@@ -185,12 +185,12 @@ mod tests {
                 std::fs::write(dir.path().join(name), text).unwrap();
             }
         }
-        query(&dirs.iter().map(|it| it.path().into()).collect::<Vec<_>>())
+        query(&dirs.iter().map(|dir| dir.path().into()).collect::<Vec<_>>())
     }
 
     #[test]
     fn the_lowest_quota_counts_and_is_rounded_up() {
-        let cpus = |groups: &[&[_]]| with_groups(groups, lowest_quota).map(|it| it.cpus);
+        let cpus = |groups: &[&[_]]| with_groups(groups, lowest_quota).map(|quota| quota.cpus);
         let max = |text| [("cpu.max", text)];
         let old = |us| [("cpu.cfs_quota_us", us), ("cpu.cfs_period_us", "100000\n")];
         assert_eq!(cpus(&[&max("max 100000\n"), &old("-1\n"), &[]]), None);
@@ -206,7 +206,7 @@ mod tests {
         let limits = ["max\n", "4096\n", "8192\n"].map(|text| [("memory.high", text)]);
         let high = |groups: &[PathBuf]| lowest_memory(groups, &["memory.high"]);
         let lowest = with_groups(&[&limits[0], &limits[1], &limits[2]], high);
-        assert_eq!(lowest.map(|it| it.bytes), Some(4096));
+        assert_eq!(lowest.map(|limit| limit.bytes), Some(4096));
         assert_eq!(with_groups(&[&limits[0]], high), None);
     }
 
@@ -214,7 +214,7 @@ mod tests {
     fn the_limit_of_a_hidden_ancestor_counts_in_version_1() {
         let limit = |stat| {
             let files = [("memory.limit_in_bytes", "8192\n"), ("memory.stat", stat)];
-            with_groups(&[&files], |it| lowest_memory(it, &HARD_LIMIT_FILES)).map(|it| it.bytes)
+            with_groups(&[&files], |dirs| lowest_memory(dirs, &HARD_LIMIT_FILES)).map(|limit| limit.bytes)
         };
         assert_eq!(limit("rss 1\nhierarchical_memory_limit 4096\ntotal_rss 2\n"), Some(4096));
         assert_eq!(limit("anon 1\nfile 2\n"), Some(8192));

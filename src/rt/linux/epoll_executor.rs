@@ -135,7 +135,7 @@ impl Executor {
         self.take_foreign_wakes();
         let now = Instant::now();
         let (timeout, has_watches) = with_state(|state| {
-            while let Some(timer) = state.timers.first_entry().filter(|it| it.key().0 <= now) {
+            while let Some(timer) = state.timers.first_entry().filter(|entry| entry.key().0 <= now) {
                 self.due.push(timer.remove());
             }
             self.due.append(&mut state.yielded);
@@ -239,7 +239,9 @@ pub(super) async fn wait_readable(
     let mut timer = timeout.map(Timer::new);
     let mut watch = Watch::new(fd);
     poll_fn(|cx| {
-        ready_if(ready(cx) || timer.as_mut().is_some_and(|it| it.poll(cx).is_ready()) || watch.poll(cx).is_ready())
+        ready_if(
+            ready(cx) || timer.as_mut().is_some_and(|timer| timer.poll(cx).is_ready()) || watch.poll(cx).is_ready(),
+        )
     })
     .await;
     with_state(|state| state.reactor_runs != began)

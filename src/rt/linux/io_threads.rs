@@ -219,7 +219,7 @@ impl Pool {
         let mut state = lock(&self.state);
         state.is_stopped = true;
         self.job_added.notify_all();
-        let ended = self.thread_ended.wait_while(state, |it| it.threads > 0);
+        let ended = self.thread_ended.wait_while(state, |state| state.threads > 0);
         drop(ended);
     }
 }

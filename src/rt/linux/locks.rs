@@ -94,7 +94,7 @@ pub fn claim_port(addrs: &[SocketAddr]) -> Result<PortClaim, StartError> {
             Err(why) if why.kind() == io::ErrorKind::AddrInUse => {
                 return Err(StartError::PortTaken {
                     port: addr.port(),
-                    holder: listener_inodes(addr).iter().find_map(|it| holder(it)),
+                    holder: listener_inodes(addr).iter().find_map(|inode| holder(inode)),
                 });
             }
             Err(why) => return Err(cannot_listen(addr, why)),

@@ -141,10 +141,10 @@ impl Net {
         if accept {
             events.push(Event::Accept);
         }
-        let ready = |(token, it): (Token, &Connection)| Event::Ready {
+        let ready = |(token, connection): (Token, &Connection)| Event::Ready {
             token,
-            readable: it.interest == READ_EDGE || it.flags & (READABLE | BROKEN) != 0,
-            writable: it.flags & (WRITABLE | BROKEN) != 0,
+            readable: connection.interest == READ_EDGE || connection.flags & (READABLE | BROKEN) != 0,
+            writable: connection.flags & (WRITABLE | BROKEN) != 0,
         };
         events.extend(self.ready_queue.rotate_served(&mut self.connections).map(ready));
         Ok(())

@@ -56,7 +56,7 @@ impl ReadyQueue {
         &'a mut self,
         all: &'a mut Slab<Connection>,
     ) -> impl Iterator<Item = (Token, &'a Connection)> {
-        let was_served = |token: &Token| all.get(token.0).is_some_and(|it| it.was_served);
+        let was_served = |token: &Token| all.get(token.0).is_some_and(|connection| connection.was_served);
         if self.0.iter().any(was_served) {
             self.0.sort_by_key(was_served);
             let unserved = self.0.partition_point(|token| !was_served(token));

@@ -56,7 +56,7 @@ impl TlsNet {
 
     pub(in crate::rt) fn session(&self, token: Token) -> Option<&Session> {
         match self.states.get(&token)? {
-            State::TlsConnection(it) => Some(&it.session),
+            State::TlsConnection(connection) => Some(&connection.session),
             State::Undetected => None,
         }
     }
@@ -68,16 +68,19 @@ impl TlsNet {
 
     pub(in crate::rt) fn poll(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
         if self.has_readable() {
-            let should_report_readable = |token: &Token| matches!(self.states.get(token), Some(State::TlsConnection(it)) if it.should_report_readable());
+            let should_report_readable = |token: &Token| match self.states.get(token) {
+                Some(State::TlsConnection(connection)) => connection.should_report_readable(),
+                _ => false,
+            };
             self.net.report(self.readable.drain(..).filter(should_report_readable));
         }
         let from = events.len();
         self.net.poll(events)?;
         for event in &mut events[from..] {
             if let Event::Ready { token, readable, writable: true } = event {
-                let flushed = self.with(*token, |it, socket, _| {
-                    it.session.flush(socket);
-                    Ok(it.should_report_readable())
+                let flushed = self.with(*token, |connection, socket, _| {
+                    connection.session.flush(socket);
+                    Ok(connection.should_report_readable())
                 });
                 *readable |= flushed.is_some_and(|should_report_readable| should_report_readable.unwrap_or(true));
             }
@@ -94,16 +97,16 @@ impl TlsNet {
     }
 
     pub(in crate::rt) fn dial(&mut self, to: SocketAddr, authority: &str) -> io::Result<Token> {
-        let mut it = TlsConnection::new(self.tls.dial(authority)?);
-        it.interest = (false, true);
-        it.fallback = (!self.tls.is_required).then_some(to);
+        let mut connection = TlsConnection::new(self.tls.dial(authority)?);
+        connection.interest = (false, true);
+        connection.fallback = (!self.tls.is_required).then_some(to);
         let token = self.net.connect(to)?;
-        self.states.insert(token, State::TlsConnection(it));
+        self.states.insert(token, State::TlsConnection(connection));
         Ok(token)
     }
 
     pub(in crate::rt) fn read(&mut self, token: Token, buf: &mut [u8]) -> io::Result<usize> {
-        match self.with(token, |it, socket, scratch| it.session.read(socket, scratch, buf)) {
+        match self.with(token, |connection, socket, scratch| connection.session.read(socket, scratch, buf)) {
             Some(Err(error)) if error.kind() == ErrorKind::Unsupported => self.fall_back(token, error),
             Some(read) => read,
             None if self.states.contains_key(&token) => self.read_first(token, buf),
@@ -116,9 +119,9 @@ impl TlsNet {
         match buf[..count].first() {
             None => Ok(0),
             Some(&FIRST_BYTE) => {
-                let mut it = TlsConnection::new(self.tls.accept()?);
-                it.session.process_records(&mut Socket(&mut self.net, token), &buf[..count], &mut []);
-                self.states.insert(token, State::TlsConnection(it));
+                let mut connection = TlsConnection::new(self.tls.accept()?);
+                connection.session.process_records(&mut Socket(&mut self.net, token), &buf[..count], &mut []);
+                self.states.insert(token, State::TlsConnection(connection));
                 self.read(token, buf)
             }
             Some(_) => {
@@ -130,11 +133,11 @@ impl TlsNet {
 
     /// Reconnects without TLS. This is invisible to the caller, because none of its bytes have been accepted yet.
     fn fall_back(&mut self, token: Token, error: io::Error) -> io::Result<usize> {
-        let Some(State::TlsConnection(it)) = self.states.get(&token) else {
+        let Some(State::TlsConnection(connection)) = self.states.get(&token) else {
             return Err(error);
         };
-        let to = it.fallback.ok_or(error)?;
-        let interest = it.interest;
+        let to = connection.fallback.ok_or(error)?;
+        let interest = connection.interest;
         self.net.reconnect(token, to)?;
         self.states.remove(&token);
         self.net.set_interest(token, interest.0, interest.1)?;
@@ -142,22 +145,22 @@ impl TlsNet {
     }
 
     pub(in crate::rt) fn write(&mut self, token: Token, bytes: &[u8]) -> io::Result<usize> {
-        self.with(token, |it, socket, _| it.session.write(socket, bytes))
+        self.with(token, |connection, socket, _| connection.session.write(socket, bytes))
             .unwrap_or_else(|| self.net.write(token, bytes))
     }
 
     pub(in crate::rt) fn set_interest(&mut self, token: Token, readable: bool, writable: bool) -> io::Result<()> {
-        let set = self.with(token, |it, _, _| {
-            it.interest = (readable, writable);
+        let set = self.with(token, |connection, _, _| {
+            connection.interest = (readable, writable);
             Ok(())
         });
         set.unwrap_or_else(|| self.net.set_interest(token, readable, writable))
     }
 
     pub(in crate::rt) fn shutdown_write(&mut self, token: Token) {
-        let finished = self.with(token, |it, socket, _| {
-            it.session.finish(socket);
-            it.fin_pending = true;
+        let finished = self.with(token, |connection, socket, _| {
+            connection.session.finish(socket);
+            connection.fin_pending = true;
             Ok(())
         });
         if finished.is_none() {
@@ -169,7 +172,7 @@ impl TlsNet {
     pub(in crate::rt) fn detach(&mut self, token: Token) -> io::Result<(Detached, Option<Box<TlsConnection>>)> {
         let socket = self.net.detach(token)?;
         match self.states.remove(&token) {
-            Some(State::TlsConnection(it)) => Ok((socket, Some(it))),
+            Some(State::TlsConnection(connection)) => Ok((socket, Some(connection))),
             Some(State::Undetected) => Err(ErrorKind::NotConnected.into()),
             None => Ok((socket, None)),
         }
@@ -181,14 +184,14 @@ impl TlsNet {
         encrypted: Option<Box<TlsConnection>>,
     ) -> io::Result<Token> {
         let token = self.net.adopt(socket)?;
-        self.states.extend(encrypted.map(|it| (token, State::TlsConnection(it))));
+        self.states.extend(encrypted.map(|connection| (token, State::TlsConnection(connection))));
         self.set_interest(token, true, false).inspect_err(|_| self.close(token))?;
         Ok(token)
     }
 
     pub(in crate::rt) fn close(&mut self, token: Token) {
-        if let Some(State::TlsConnection(mut it)) = self.states.remove(&token) {
-            it.session.finish(&mut Socket(&mut self.net, token));
+        if let Some(State::TlsConnection(mut connection)) = self.states.remove(&token) {
+            connection.session.finish(&mut Socket(&mut self.net, token));
         }
         self.net.close(token);
     }
@@ -200,20 +203,20 @@ impl TlsNet {
         token: Token,
         act: impl FnOnce(&mut TlsConnection, &mut Socket<'_>, &mut [u8]) -> io::Result<T>,
     ) -> Option<io::Result<T>> {
-        let State::TlsConnection(it) = self.states.get_mut(&token)? else {
+        let State::TlsConnection(connection) = self.states.get_mut(&token)? else {
             return None;
         };
-        let outcome = act(it, &mut Socket(&mut self.net, token), &mut self.scratch);
-        let has_unsent = it.session.has_unsent();
-        let is_handshaking = it.session.is_handshaking();
-        if !has_unsent && std::mem::take(&mut it.fin_pending) {
+        let outcome = act(connection, &mut Socket(&mut self.net, token), &mut self.scratch);
+        let has_unsent = connection.session.has_unsent();
+        let is_handshaking = connection.session.is_handshaking();
+        if !has_unsent && std::mem::take(&mut connection.fin_pending) {
             self.net.shutdown_write(token);
         }
-        if it.should_report_readable() {
+        if connection.should_report_readable() {
             self.readable.push(token);
         }
-        let writable = has_unsent || it.interest.1 && !is_handshaking;
-        Some(self.net.set_interest(token, it.interest.0, writable).and(outcome))
+        let writable = has_unsent || connection.interest.1 && !is_handshaking;
+        Some(self.net.set_interest(token, connection.interest.0, writable).and(outcome))
     }
 }
 

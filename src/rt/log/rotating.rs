@@ -112,10 +112,10 @@ impl Writer {
 
     /// Appends all of `lines` or nothing.
     fn append(&self, lines: &[u8], space: Option<Space>) -> io::Result<()> {
-        if space.is_some_and(|it| it.free_bytes < FREE_BYTES_MIN.min(it.total_bytes / 4)) {
+        if space.is_some_and(|space| space.free_bytes < FREE_BYTES_MIN.min(space.total_bytes / 4)) {
             return Err(io::Error::other("the disk is nearly full"));
         }
-        let share = space.map_or(u64::MAX, |it| it.total_bytes / LOGS_PER_DISK);
+        let share = space.map_or(u64::MAX, |space| space.total_bytes / LOGS_PER_DISK);
         let (mut file, mut length) = self.open()?;
         if length + lines.len() as u64 > self.bytes_max.min(share) / 2 {
             let mut older = self.path.clone().into_os_string();

@@ -211,7 +211,7 @@ impl Network {
 
     /// Records that an endpoint may have become ready.
     pub(super) fn activate(&mut self, host: u64, end: u64) {
-        if let Some(host) = self.hosts.get_mut(&host).filter(|it| it.own.contains(&end)) {
+        if let Some(host) = self.hosts.get_mut(&host).filter(|host| host.own.contains(&end)) {
             host.active.insert(end);
         }
     }
@@ -234,7 +234,7 @@ impl Network {
     /// Applies a [`Rewrite`] to bytes for the endpoint `to`. Returns the number of bytes up to the end of the first
     /// match, and what is sent in their place.
     pub(super) fn rewrite(&self, to: u64, bytes: &[u8]) -> Option<(usize, Vec<u8>)> {
-        let is_end = |node| self.pipes.get(&to).is_some_and(|it| it.from == node || it.to == node);
+        let is_end = |node| self.pipes.get(&to).is_some_and(|pipe| pipe.from == node || pipe.to == node);
         let (_, rewrite) = self.rewrites.iter().find(|(node, _)| is_end(**node))?;
         let at = memchr::memmem::find(bytes, &rewrite.from)?;
         Some((at + rewrite.from.len(), [&bytes[..at], &rewrite.to].concat()))

@@ -92,7 +92,7 @@ impl Sockets {
     /// Why a connection could not be opened or broke, if that is known.
     pub fn error(&self, number: usize) -> Option<io::Error> {
         let slot = self.slots.get(number)?;
-        let of_tls = slot.session.as_ref().and_then(|it| it.check().err());
+        let of_tls = slot.session.as_ref().and_then(|session| session.check().err());
         of_tls.or_else(|| slot.socket.as_ref()?.take_error().ok()?)
     }
 

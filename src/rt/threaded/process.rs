@@ -172,7 +172,7 @@ pub(crate) fn signal_child(child: u32, signal: i32) {
 /// process has no permission to signal.
 pub(crate) fn signal_descendants(child: Option<u32>, signals: &[i32], except_group: Option<i32>) {
     let descendants = descendants(child, &[]).into_iter();
-    for process in descendants.filter(|it| Some(it.group) != except_group) {
+    for process in descendants.filter(|process| Some(process.group) != except_group) {
         signals.iter().for_each(|signal| process.signal(*signal));
     }
 }
@@ -184,14 +184,14 @@ pub(crate) fn describe_descendants() -> Vec<String> {
         Err(_) => format!("process {id}"),
     };
     let descendants = descendants(None, &[]).into_iter();
-    descendants.filter(|it| !it.is_zombie).map(describe).collect()
+    descendants.filter(|process| !process.is_zombie).map(describe).collect()
 }
 
 /// Returns the ids of the children of this process. An id is not reused until this process has waited for the child.
 pub(crate) fn children() -> Vec<i32> {
     let own_id = std::process::id().cast_signed();
-    let children = descendants(None, &[]).into_iter().filter(|it| it.parent == own_id);
-    children.map(|it| it.id).collect()
+    let children = descendants(None, &[]).into_iter().filter(|process| process.parent == own_id);
+    children.map(|process| process.id).collect()
 }
 
 /// Sends SIGKILL to the descendants of this subreaper every `interval`, until only the children in `spared` and their
@@ -256,7 +256,7 @@ impl Process {
 fn children_of_threads(parent: i32) -> Vec<Process> {
     let threads = std::fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten();
     let lists: Vec<String> =
-        threads.filter_map(|it| std::fs::read_to_string(it.path().join("children")).ok()).collect();
+        threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok()).collect();
     let ids = lists.iter().flat_map(|list| list.split_whitespace());
     ids.filter_map(|id| Some(Process::unlisted(id.parse().ok()?, parent))).collect()
 }
@@ -316,7 +316,7 @@ impl Channel {
     /// be called at most once, before the process opens any file.
     pub(crate) fn from_parent(name: &CStr) -> Option<Channel> {
         let mut argv = std::env::args_os();
-        argv.next().filter(|it| it.as_bytes() == name.to_bytes())?;
+        argv.next().filter(|argument| argument.as_bytes() == name.to_bytes())?;
         let descriptor: RawFd = argv.next()?.to_str()?.parse().ok()?;
         // SAFETY: the kernel copies the name during the call. `fcntl` shows that the descriptor is open, and nothing
         // else in this process owns it.

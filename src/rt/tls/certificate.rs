@@ -27,7 +27,7 @@ impl Certificates {
         let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
         match all {
             Ok(all) if all.is_empty() => Err("holds no certificate in PEM (-----BEGIN CERTIFICATE-----)"),
-            Ok(all) if all.iter().all(|it| validity(it).is_some()) => Ok(Certificates(all)),
+            Ok(all) if all.iter().all(|der| validity(der).is_some()) => Ok(Certificates(all)),
             _ => Err("is damaged or cut off"),
         }
     }
@@ -54,7 +54,7 @@ impl Certificates {
         let issuer = chain.last().map(|last| last.issuer);
         let roots = authorities.iter().filter_map(|der| Summary::of(der));
         let root = roots.filter(|root| Some(root.subject) == issuer).map(|root| *root.validity.end()).max();
-        let expiries = chain.iter().map(|it| *it.validity.end()).chain(root);
+        let expiries = chain.iter().map(|summary| *summary.validity.end()).chain(root);
         expiries.min().expect("parse has read at least one")
     }
 
@@ -63,9 +63,9 @@ impl Certificates {
         let key = PROVIDER.key_provider.load_private_key(key.0.clone_key());
         let key = key.ok()?;
         let public = key.public_key()?;
-        self.0
-            .iter()
-            .position(|der| ParsedCertificate::try_from(der).is_ok_and(|it| it.subject_public_key_info() == public))
+        self.0.iter().position(|der| {
+            ParsedCertificate::try_from(der).is_ok_and(|parsed| parsed.subject_public_key_info() == public)
+        })
     }
 }
 
@@ -109,7 +109,7 @@ impl<'a> Summary<'a> {
 
 /// Returns the validity period of a certificate, in seconds since 1970.
 pub(super) fn validity(der: &[u8]) -> Option<RangeInclusive<u64>> {
-    Summary::of(der).map(|it| it.validity)
+    Summary::of(der).map(|summary| summary.validity)
 }
 
 /// Consumes the next DER element, and returns its tag and content.

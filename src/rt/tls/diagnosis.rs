@@ -85,7 +85,7 @@ fn explain_name(expected: &ServerName<'_>, presented: &[String]) -> String {
     let name = expected.to_str();
     let has = |dns_name: &str| {
         let printed = format!("DnsName(\"{dns_name}\")");
-        presented.iter().any(|it| it.eq_ignore_ascii_case(&printed))
+        presented.iter().any(|presented_name| presented_name.eq_ignore_ascii_case(&printed))
     };
     let mut parents = name.match_indices('.').map(|(at, _)| &name[at..]);
     let cause = match parents.find(|parent| has(&format!("*{parent}"))) {

@@ -66,7 +66,7 @@ impl Tls {
     pub fn new(chain: &Certificates, key: Key, members: Trust, mode: Mode) -> Result<Tls, String> {
         let mut server = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
             .with_safe_default_protocol_versions()
-            .and_then(|it| it.with_no_client_auth().with_single_cert(chain.0.clone(), key.0.clone_key()))
+            .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain.0.clone(), key.0.clone_key()))
             .map_err(|error| diagnosis::explain_key(&key.0, &error))?;
         server.alpn_protocols = vec![b"http/1.1".to_vec(), b"http/1.0".to_vec()];
         // Sessions are resumed with tickets that the clients keep, so the cores need no shared cache.

@@ -277,7 +277,7 @@ impl<S: Write> Write for CoalescingWriter<'_, S> {
     fn write_vectored(&mut self, records: &[IoSlice<'_>]) -> io::Result<usize> {
         match records {
             [one] => self.write(one),
-            _ => self.write(&records.iter().map(|it| &**it).collect::<Vec<_>>().concat()),
+            _ => self.write(&records.iter().map(|record| &**record).collect::<Vec<_>>().concat()),
         }
     }
 

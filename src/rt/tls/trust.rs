@@ -35,7 +35,7 @@ pub struct Trust {
 
 impl Trust {
     pub fn new(authorities: impl IntoIterator<Item = Certificates>) -> Trust {
-        let listed: Vec<_> = authorities.into_iter().flat_map(|it| it.0).collect();
+        let listed: Vec<_> = authorities.into_iter().flat_map(|certificates| certificates.0).collect();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(listed.iter().cloned());
         Trust { roots, listed, own: None }
@@ -46,7 +46,7 @@ impl Trust {
     #[must_use]
     pub fn with_own_node(mut self, authority: &str, chain: Option<Certificates>) -> Trust {
         self.own = name(authority).ok();
-        self.listed.extend(chain.map(|mut it| it.0.swap_remove(0)));
+        self.listed.extend(chain.map(|mut certificates| certificates.0.swap_remove(0)));
         self
     }
 
@@ -170,6 +170,6 @@ fn verify_name(certificate: &ParsedCertificate<'_>, name: &ServerName<'_>) -> Re
         address.parse::<IpAddr>().ok()
     });
     let is_accepted = name.to_str().eq_ignore_ascii_case("localhost")
-        && addresses.any(|it| it.is_loopback() && verify_server_name(certificate, &it.into()).is_ok());
+        && addresses.any(|address| address.is_loopback() && verify_server_name(certificate, &address.into()).is_ok());
     if is_accepted { Ok(()) } else { result }
 }

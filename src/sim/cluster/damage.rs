@@ -116,7 +116,8 @@ impl SimCluster {
         let disk = self.disk(node);
         let files = disk.files().into_iter().map(|(path, _)| path);
         let data = |path: &PathBuf| {
-            path.starts_with("/data/shards") && path.extension().is_some_and(|it| it == "sst" || it == "blob")
+            path.starts_with("/data/shards")
+                && path.extension().is_some_and(|extension| extension == "sst" || extension == "blob")
         };
         let table = rng.choice(files.filter(data).collect::<Vec<_>>());
         table.is_some_and(|table| disk.flip(&table, rng.u64(..20), 1 << rng.u8(..8)))
@@ -151,7 +152,7 @@ impl SimCluster {
         let Some((path, bytes)) = self.rng.choice(files) else {
             return;
         };
-        let at = match path.extension().and_then(|it| it.to_str()) {
+        let at = match path.extension().and_then(|extension| extension.to_str()) {
             Some("sst") => bytes - 1,
             // The header and the first group.
             _ => self.rng.u64(..bytes.min(4096 + 40)),

@@ -104,7 +104,7 @@ impl SimCluster {
             changes: ReconfigOptions {
                 copies: plan.copies,
                 waits: is_joining,
-                move_rate: plan.changes.map_or(1, |it| it.move_rate),
+                move_rate: plan.changes.map_or(1, |changes| changes.move_rate),
                 ..ReconfigOptions::default()
             },
         }

@@ -60,9 +60,9 @@ struct Failed {
 }
 
 pub(super) fn start(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>, workload: Workload) -> Directories {
-    let it = PrefixClient::new(cluster, plan, recorder, workload, plan.faults.are_none());
+    let client = PrefixClient::new(cluster, plan, recorder, workload, plan.faults.are_none());
     let directories = Directories::default();
-    it.client.rt.clone().spawn(it.work(Rc::clone(&directories)));
+    client.client.rt.clone().spawn(client.work(Rc::clone(&directories)));
     directories
 }
 
@@ -74,12 +74,12 @@ pub(super) fn audit(
     workload: Workload,
     directories: Directories,
 ) {
-    let mut it = PrefixClient::new(cluster, plan, recorder, workload, !plan.faults.flip);
-    it.client.rt.clone().spawn(async move {
+    let mut client = PrefixClient::new(cluster, plan, recorder, workload, !plan.faults.flip);
+    client.client.rt.clone().spawn(async move {
         for directory in directories.take() {
-            it.list(&directory, &directory.path, "").await.ok();
+            client.list(&directory, &directory.path, "").await.ok();
         }
-        it.client.finish();
+        client.client.finish();
     });
 }
 
@@ -158,7 +158,7 @@ impl PrefixClient {
                 Some(json!({ "items": items, "ttl": if expires { "100ms" } else { "none" } })),
             )
             .await;
-        if result.as_ref().err().is_none_or(|it| it.may_have_written) {
+        if result.as_ref().err().is_none_or(|failed| failed.may_have_written) {
             for key in keys {
                 directory.put(&key, Some(value), result.is_ok());
                 if expires {
@@ -175,11 +175,11 @@ impl PrefixClient {
     async fn delete(&mut self, directory: &mut Directory, prefix: &str) -> Result<(), Failed> {
         let target = format!("/delete?prefix={prefix}");
         let result = self.send_paged(Method::Post, &target).await;
-        if result.as_ref().is_err_and(|it| !it.may_have_written) {
+        if result.as_ref().is_err_and(|failed| !failed.may_have_written) {
             return result.map(drop);
         }
         let expected = directory.delete(prefix, result.is_ok());
-        let deleted: u64 = result?.iter().filter_map(|it| it["deleted"].as_u64()).sum();
+        let deleted: u64 = result?.iter().filter_map(|page| page["deleted"].as_u64()).sum();
         if !expected.contains(&(deleted as usize)) {
             self.report(&target, &format!("it counts {deleted} keys instead of {expected:?}"));
         }
@@ -208,7 +208,7 @@ impl PrefixClient {
         let target = "/mget?format=ndjson";
         let keys = self.draw_keys(directory);
         let lines = self.send(Method::Post, target, Some(json!({ "keys": keys }))).await?;
-        self.check(target, directory, &lines, |key| keys.iter().any(|it| it == key).then_some((key, false)));
+        self.check(target, directory, &lines, |key| keys.iter().any(|known| known == key).then_some((key, false)));
         self.client.recorder.count(|counts| counts.multi_gets += 1);
         Ok(())
     }
@@ -250,7 +250,7 @@ impl PrefixClient {
         let mut cursor = String::new();
         for page in 0..PAGES_MAX {
             let result = self.send(method, &format!("{target}{limit}{cursor}"), None).await;
-            lines.extend(result.map_err(|it| Failed { may_have_written: it.may_have_written || page > 0 })?);
+            lines.extend(result.map_err(|failed| Failed { may_have_written: failed.may_have_written || page > 0 })?);
             match self.client.cursor() {
                 Some(next) => cursor = format!("&cursor={next}"),
                 None => return Ok(lines),
@@ -265,7 +265,7 @@ impl PrefixClient {
         let plan = &self.client.plan;
         let recorder = Rc::clone(&self.client.recorder);
         let node = recorder.target_node(plan, self.rng.u16(1..=plan.nodes));
-        let body = body.map(|it| it.to_string().into_bytes());
+        let body = body.map(|body| body.to_string().into_bytes());
         let request = json_request(method, &format!("{target}&consistency=quorum"), body.as_deref());
         let interpret = |(_, complete), reply: &Reply| {
             let shown = reply.show().replace('\n', " ");
@@ -279,9 +279,9 @@ impl PrefixClient {
 
 /// Turns the pages of a listing in JSON into the lines of NDJSON, in ascending order.
 fn lines_of_objects(pages: &[Value]) -> Vec<Value> {
-    let prefixes = pages.iter().filter_map(|it| it["prefixes"].as_array()).flatten();
+    let prefixes = pages.iter().filter_map(|page| page["prefixes"].as_array()).flatten();
     let prefixes = prefixes.map(|prefix| (prefix.as_str(), json!({ "prefix": prefix })));
-    let rows = pages.iter().filter_map(|it| it["rows"].as_object()).flatten();
+    let rows = pages.iter().filter_map(|page| page["rows"].as_object()).flatten();
     let rows = rows.map(|(key, value)| (Some(key.as_str()), json!({ "key": key, "value": value })));
     let mut lines: Vec<_> = prefixes.chain(rows).collect();
     lines.sort_by_key(|(name, _)| *name);

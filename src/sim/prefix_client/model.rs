@@ -50,12 +50,12 @@ impl Directory {
 
     /// True if most keys have a write with an unknown outcome, so that little can be checked.
     pub(super) fn is_mostly_in_doubt(&self) -> bool {
-        2 * self.keys.values().filter(|it| !it.in_doubt.is_empty()).count() > self.keys.len().max(KEYS.len())
+        2 * self.keys.values().filter(|writes| !writes.in_doubt.is_empty()).count() > self.keys.len().max(KEYS.len())
     }
 
     /// True if no key has an acknowledged value, so that a read could leave nothing out.
     pub(super) fn is_empty(&self) -> bool {
-        self.keys.values().all(|it| it.acked.is_none())
+        self.keys.values().all(|writes| writes.acked.is_none())
     }
 
     /// Records a put that was acknowledged, or whose outcome is unknown. `None` is the expiry of its value.
@@ -71,7 +71,7 @@ impl Directory {
     /// Records the deletion of a prefix, and returns how many keys it may have counted.
     pub(super) fn delete(&mut self, prefix: &str, is_acked: bool) -> RangeInclusive<usize> {
         let (mut least, mut most) = (0, 0);
-        for (_, writes) in self.keys.iter_mut().filter(|it| it.0.starts_with(prefix)) {
+        for (_, writes) in self.keys.iter_mut().filter(|item| item.0.starts_with(prefix)) {
             least += usize::from(writes.is_certainly_present());
             most += writes.possible().flatten().count();
             // The tombstone of a failed deletion hides the key from this one, even if only one replica has it.
@@ -101,7 +101,7 @@ impl Directory {
             let Some(listed) = entry_of(key) else {
                 continue;
             };
-            match entries.binary_search_by(|it| (it.name.as_str(), it.is_prefix).cmp(&listed)) {
+            match entries.binary_search_by(|entry| (entry.name.as_str(), entry.is_prefix).cmp(&listed)) {
                 Ok(at) => {
                     let is_shown = |value| entries[at].value.is_none_or(|shown| shown == value);
                     is_explained[at] |= writes.possible().flatten().any(is_shown);
@@ -112,7 +112,7 @@ impl Directory {
                 Err(_) => {}
             }
         }
-        if let Some((entry, _)) = entries.iter().zip(is_explained).find(|it| !it.1) {
+        if let Some((entry, _)) = entries.iter().zip(is_explained).find(|pair| !pair.1) {
             let writes = self.keys.get(&entry.name);
             return Err(format!("no write explains {entry:?}, after {writes:?}"));
         }

@@ -146,7 +146,7 @@ impl BackupClient {
     async fn check_download(&mut self, node: u16, files: &Files) {
         let archive = self.send(node, Method::Get, "/backup?").await;
         if let Some(archive) = archive.filter(|_| !self.plan.faults.rot)
-            && let Some((path, _)) = files.iter().find(|it| memchr::memmem::find(&archive, &it.1).is_none())
+            && let Some((path, _)) = files.iter().find(|file| memchr::memmem::find(&archive, &file.1).is_none())
         {
             let text = format!("the download from node {node} lacks {}", path.display());
             self.recorder.report_violation(text);

@@ -35,7 +35,7 @@ pub(in crate::sim) fn run(
     let (from, to) = (set.began.0 / 1_000, set.ended.0 / 1_000);
     let restored = Rc::new(history_at(set, recorder));
     audit(cluster, plan, transaction_clients, &restored)
-        .map_err(|it| Violation(format!("after a restore as of {from}..{to} us, {}", it.0)))?;
+        .map_err(|violation| Violation(format!("after a restore as of {from}..{to} us, {}", violation.0)))?;
     recorder.count(|counts| counts.restores += 1);
     Ok(())
 }
@@ -61,7 +61,7 @@ fn audit(
     restored
         .transaction_calls
         .borrow_mut()
-        .retain(|_, calls| calls.iter().filter(|it| it.result == CallResult::Unknown).count() <= UNKNOWN_MAX);
+        .retain(|_, calls| calls.iter().filter(|call| call.result == CallResult::Unknown).count() <= UNKNOWN_MAX);
     history::check(&restored.records(), &plan.rules())
         .and_then(|()| transaction_client::check(restored))
         .map_err(|found| Violation(format!("key {}: {}", found.key, found.text)))
@@ -70,7 +70,7 @@ fn audit(
 /// Returns the part of the history that the backup must agree with.
 fn history_at(set: &BackupSet, recorder: &Recorder) -> Recorder {
     let restored = Recorder::default();
-    for record in recorder.records().iter().filter(|it| it.invoke < set.ended) {
+    for record in recorder.records().iter().filter(|record| record.invoke < set.ended) {
         if let RecordedOp::Write { value, outcome } = record.act {
             let outcome = match outcome {
                 Outcome::Acked(_) if record.complete >= set.began => Outcome::Unknown,
@@ -81,7 +81,7 @@ fn history_at(set: &BackupSet, recorder: &Recorder) -> Recorder {
         }
     }
     for (group, calls) in recorder.transaction_calls.borrow().iter() {
-        for call in calls.iter().filter(|it| it.invoke < set.ended).cloned() {
+        for call in calls.iter().filter(|call| call.invoke < set.ended).cloned() {
             let is_rejected = matches!(call.result, CallResult::Rejected { .. });
             if call.complete < set.began {
                 restored.transaction_call(*group, call);

@@ -25,15 +25,15 @@ struct Client {
 }
 
 pub(in crate::sim) fn start(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorder>) {
-    let mut it = Client {
+    let mut client = Client {
         client: ConditionalClient::new(cluster, ID, plan, recorder),
         rng: fastrand::Rng::with_seed(plan.seed ^ 0x7265_7472),
     };
-    it.client.rt.clone().spawn(async move {
+    client.client.rt.clone().spawn(async move {
         for number in 0..KEYS {
-            it.replace(&format!("c-retried{number}")).await;
+            client.replace(&format!("c-retried{number}")).await;
         }
-        it.client.finish();
+        client.client.finish();
     });
 }
 
@@ -45,21 +45,21 @@ impl Client {
         let (old, _) = self.send(&put("old", &[]), 200).await?;
         let tags = |offsets: &[i64]| {
             let version = |offset: &i64| Version { hlc: old.hlc.saturating_add_signed(*offset), ..old };
-            let tags = offsets.iter().map(|it| format!("\"{}\"", version(it)));
+            let tags = offsets.iter().map(|offset| format!("\"{}\"", version(offset)));
             tags.collect::<Vec<_>>().join(", ")
         };
         self.send(&put("wrong", &[("If-Match", &tags(&[-2, -1]))]), 412).await;
         let request = put("new", &[("If-Match", &tags(&[-2, 0, -1])), ("Idempotency-Key", key)]);
         let mut versions = Vec::new();
         for _ in 0..ATTEMPTS {
-            versions.extend(self.send(&request, 200).await.map(|it| it.0.to_string()));
+            versions.extend(self.send(&request, 200).await.map(|answer| answer.0.to_string()));
         }
         versions.first()?;
         let items = json!({ "items": [{ "key": key }] }).to_string();
         let snapshot = encode(Method::Post, "/txn", &[], &items);
         let (_, body) = self.send(&snapshot, 200).await?;
         let item = &body["items"][0];
-        if item["value"] != "new" || versions.iter().any(|it| item["version"] != *it) {
+        if item["value"] != "new" || versions.iter().any(|version| item["version"] != *version) {
             let text = format!("{item} was read after one write had the versions {versions:?}");
             self.client.recorder.report_violation(text);
         }

@@ -67,7 +67,7 @@ impl ScaleCluster {
     /// Returns the highest number of links of any node, counting both outbound and inbound links.
     #[must_use]
     pub fn links(&self) -> u64 {
-        self.traffic().map(|it| it.sockets).max().unwrap_or(0)
+        self.traffic().map(|traffic| traffic.sockets).max().unwrap_or(0)
     }
 
     fn traffic(&self) -> impl Iterator<Item = Traffic> {
@@ -75,8 +75,8 @@ impl ScaleCluster {
     }
 
     fn traffic_totals(&self) -> [u64; 3] {
-        self.traffic().fold([0; 3], |[sends, receives, bytes], it| {
-            [sends + it.sends, receives + it.receives, bytes + it.bytes_sent]
+        self.traffic().fold([0; 3], |[sends, receives, bytes], socket| {
+            [sends + socket.sends, receives + socket.receives, bytes + socket.bytes_sent]
         })
     }
 

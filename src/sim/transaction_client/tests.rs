@@ -31,7 +31,7 @@ impl Fault {
     /// Injects the fault, and returns how long it lasts.
     fn inject(self, cluster: &mut SimCluster, node: u16, rng: &mut fastrand::Rng) -> Duration {
         cluster.step(&format!("{self:?} node {node}"));
-        let peers = cluster.node_ids().filter(|it| *it != node);
+        let peers = cluster.node_ids().filter(|other| *other != node);
         match self {
             Fault::Delay => {
                 for peer in peers {
@@ -135,8 +135,8 @@ fn run_phases(
         }
     }
     for (id, script) in (AUDITOR_ID + 1..).zip(scripts) {
-        let it = TransactionClient::new(cluster, id, plan, recorder);
-        it.client.rt.clone().spawn(it.work(follow(script)));
+        let client = TransactionClient::new(cluster, id, plan, recorder);
+        client.client.rt.clone().spawn(client.work(follow(script)));
     }
     let mut rng = fastrand::Rng::with_seed(plan.seed);
     let mut next_at = Instant::default();
@@ -168,7 +168,7 @@ fn transactions_are_serializable_and_are_finished_without_their_coordinators() {
     for seed in 0..sized(1, 3) {
         for (nodes, fault) in [(1, Fault::Crash), (3, Fault::Crash), (3, Fault::Pause), (3, Fault::Delay)] {
             let plan = Plan { bursts: sized(5, 25), ..plan(seed, nodes) };
-            let report = run(&plan, fault, &["?"; 4]).unwrap_or_else(|it| panic!("{fault:?}: {}", it.0));
+            let report = run(&plan, fault, &["?"; 4]).unwrap_or_else(|violation| panic!("{fault:?}: {}", violation.0));
             assert!(report.committed > 1, "{fault:?}: {report:?}");
         }
     }
@@ -178,7 +178,7 @@ fn transactions_are_serializable_and_are_finished_without_their_coordinators() {
 fn assert_caught(bug: Bug, copies: u16, fault: Fault, scripts: &[&'static str]) {
     let run_seed = |seed| run(&Plan { copies, ..plan(seed, 3) }, fault, scripts);
     bugs::inject(Some(bug));
-    let caught = (0..200).find(|seed| run_seed(*seed).is_err_and(|it| it.0.contains("no serial order")));
+    let caught = (0..200).find(|seed| run_seed(*seed).is_err_and(|violation| violation.0.contains("no serial order")));
     bugs::inject(None);
     let seed = caught.unwrap_or_else(|| panic!("no client sees {bug:?}"));
     eprintln!("{bug:?} is caught by seed {seed}");

@@ -65,8 +65,8 @@ impl<'a> Separator<'a> {
             }
         };
         let value = entry.value().unwrap_or_default();
-        let compressed = self.compressor.as_mut().and_then(|it| it.compressed(value));
-        let blob = compressed.filter(|it| it.len() < value.len()).unwrap_or(value);
+        let compressed = self.compressor.as_mut().and_then(|compressor| compressor.compressed(value));
+        let blob = compressed.filter(|compressed| compressed.len() < value.len()).unwrap_or(value);
         let to_u32 = |len| u32::try_from(len).expect("values are bounded by base::limits");
         let reference = BlobRef {
             file: *id,

@@ -35,7 +35,7 @@ impl Cleanup {
     /// Starts to remove the rows of these slices, unless the running cleanup already covers them all.
     pub(in crate::store) fn start(&self, store: &Store, slices: &Slices) {
         let mut new_slices = slices.clone();
-        new_slices.subtract(self.running.borrow().as_ref().map_or(&Slices::NONE, |it| &it.slices));
+        new_slices.subtract(self.running.borrow().as_ref().map_or(&Slices::NONE, |cleanup| &cleanup.slices));
         if !new_slices.is_empty() {
             store.freeze();
             let memtable = store.state.borrow().frozen.back().map(Rc::downgrade).unwrap_or_default();
@@ -47,8 +47,8 @@ impl Cleanup {
     /// Returns a function that says whether the row of a key is to be removed. Every job that rewrites a table must
     /// omit those rows, because a cleanup takes new tables for clean.
     pub(in crate::store) fn filter(&self, partitioner: Partitioner) -> impl Fn(&[u8]) -> bool + use<> {
-        let slices = self.running.borrow().as_ref().map(|it| Rc::clone(&it.slices));
-        move |key| slices.as_ref().is_some_and(|it| it.contains(partitioner.hash(key).slice()))
+        let slices = self.running.borrow().as_ref().map(|cleanup| Rc::clone(&cleanup.slices));
+        move |key| slices.as_ref().is_some_and(|slices| slices.contains(partitioner.hash(key).slice()))
     }
 
     /// Returns the size of the tables that still await cleanup. It is at least 1 until the cleanup has finished.

@@ -41,7 +41,7 @@ pub(super) async fn flush_oldest(job: &Job<'_>) -> Result<(), JobError> {
     };
     let count = memtables.len();
     let flushed_seq = newest.borrow().last_seq();
-    let bytes: u64 = memtables.iter().map(|it| it.borrow().bytes()).sum();
+    let bytes: u64 = memtables.iter().map(|memtable| memtable.borrow().bytes()).sum();
     let meta = write_level_0(job, &memtables).await?;
     let table = job.new_tables.open(meta.clone()).await?;
     let edit = Edit {
@@ -73,7 +73,7 @@ pub(super) async fn flush_oldest(job: &Job<'_>) -> Result<(), JobError> {
 async fn write_level_0(job: &Job<'_>, memtables: &[Rc<RefCell<Memtable>>]) -> Result<TableMeta, JobError> {
     let mut writer = job.new_tables.create(0).await?;
     let newest_first = memtables.iter().rev();
-    let sources = newest_first.map(|it| Source::Memtable(MemtableCursor::new(it, STEP_ENTRIES)));
+    let sources = newest_first.map(|memtable| Source::Memtable(MemtableCursor::new(memtable, STEP_ENTRIES)));
     let mut merge = Merge::seek(sources.collect(), b"").await?;
     let mut separator = Separator::new(job);
     let mut steps = 0;

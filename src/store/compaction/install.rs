@@ -61,7 +61,7 @@ impl Store {
             .filter(|table| removed.contains(&table.meta().id) && !moved.contains(&table.meta().id))
             .cloned()
             .collect();
-        for (_, table) in added.iter().filter(|(_, it)| !removed.contains(&it.meta().id)) {
+        for (_, table) in added.iter().filter(|(_, table)| !removed.contains(&table.meta().id)) {
             state.blobs.add(table);
         }
         for table in &gone {

@@ -74,11 +74,11 @@ impl ManualCompaction {
     /// Starts a compaction. One that is running returns to its first phase, so that it covers the latest writes.
     pub(crate) fn start(&self, store: &Store) {
         store.freeze();
-        let last_seq = store.state.borrow().frozen.back().map(|it| it.borrow().last_seq());
+        let last_seq = store.state.borrow().frozen.back().map(|memtable| memtable.borrow().last_seq());
         let earlier = self.run.take();
         self.run.replace(Some(Run {
-            began_ms: earlier.as_ref().map_or(store.rt.wall_ms(), |it| it.began_ms),
-            input_bytes: earlier.map_or(store.stats().table_bytes, |it| it.input_bytes),
+            began_ms: earlier.as_ref().map_or(store.rt.wall_ms(), |earlier| earlier.began_ms),
+            input_bytes: earlier.map_or(store.stats().table_bytes, |earlier| earlier.input_bytes),
             first_new_id: u64::MAX,
             phase: Phase::Flush(last_seq),
         }));
@@ -135,7 +135,7 @@ impl ManualCompaction {
         let mut slot = self.run.borrow_mut();
         let run = slot.as_mut()?;
         if let Phase::Flush(last_seq) = run.phase {
-            let oldest = state.frozen.front().map(|it| it.borrow().last_seq());
+            let oldest = state.frozen.front().map(|memtable| memtable.borrow().last_seq());
             if oldest.is_some() && oldest <= last_seq {
                 return None;
             }
@@ -157,12 +157,12 @@ impl Run {
         loop {
             let (level, work) = match self.phase {
                 Phase::Flush(_) | Phase::Level0 => {
-                    let is_due = levels[0].iter().any(|it| it.id < self.first_new_id);
+                    let is_due = levels[0].iter().any(|meta| meta.id < self.first_new_id);
                     let plan = picker::oldest_of_level_0(&levels, policy).filter(|_| is_due);
                     (0, plan.map(Work::Compact))
                 }
                 Phase::Level { level, .. } => {
-                    let mut ahead = levels[level].iter().filter(|it| self.is_ahead(level, it));
+                    let mut ahead = levels[level].iter().filter(|meta| self.is_ahead(level, meta));
                     let work = ahead.find_map(|table| {
                         Some(Work::Manual {
                             plan: self.compaction_of(&levels, level, table, policy)?,
@@ -215,8 +215,8 @@ impl Run {
 
     fn remaining_bytes(&self, state: &State) -> u64 {
         let tables = state.levels.with_levels();
-        let tables = tables.filter(|(level, it)| self.is_ahead((*level).into(), it.meta()));
+        let tables = tables.filter(|(level, table)| self.is_ahead((*level).into(), table.meta()));
         let files = state.blobs.usage().filter(|file| file.garbage_bytes() > 0);
-        tables.map(|(_, it)| it.meta().bytes).chain(files.map(|it| it.live_bytes)).sum()
+        tables.map(|(_, table)| table.meta().bytes).chain(files.map(|file| file.live_bytes)).sum()
     }
 }

@@ -99,7 +99,7 @@ impl SubscribedRange {
 
     fn is_before_horizon(&self, expires_at_ms: u64, key: &[u8]) -> bool {
         let horizon = self.horizon.borrow();
-        horizon.as_ref().is_none_or(|it| (expires_at_ms, key) < (it.0, &it.1))
+        horizon.as_ref().is_none_or(|horizon| (expires_at_ms, key) < (horizon.0, &horizon.1))
     }
 
     /// Returns the running scan, unless it is waiting to retry after a failure.
@@ -238,7 +238,7 @@ impl ExpiryIndex {
 
     /// Removes and returns a key that has expired.
     pub(super) fn take_expired(&mut self) -> Option<Rc<[u8]>> {
-        let first = self.by_time.first().filter(|it| it.0 <= self.clock_ms)?;
+        let first = self.by_time.first().filter(|first| first.0 <= self.clock_ms)?;
         self.remove(&Rc::clone(&first.1))
     }
 
@@ -246,8 +246,8 @@ impl ExpiryIndex {
     pub(super) fn unindexed_from_ms(&self) -> Option<u64> {
         let ranges = self.incomplete.iter().filter_map(Weak::upgrade);
         let times = ranges.flat_map(|range| {
-            let horizon = range.horizon.borrow().as_ref().map(|it| it.0);
-            [horizon, range.scan.borrow().as_ref().map(|it| it.from.0)]
+            let horizon = range.horizon.borrow().as_ref().map(|horizon| horizon.0);
+            [horizon, range.scan.borrow().as_ref().map(|scan| scan.from.0)]
         });
         times.flatten().min()
     }
@@ -259,8 +259,8 @@ impl ExpiryIndex {
         let ranges: Vec<_> = self.incomplete.iter().filter_map(Weak::upgrade).collect();
         let near_ms = self.clock_ms + RESCAN_LEAD_MS;
         let half = self.expiry_bytes_max() / 2;
-        for range in ranges.iter().filter(|it| it.scan.borrow().is_none()) {
-            let Some(horizon) = range.horizon.borrow().clone().filter(|it| it.0 <= near_ms) else {
+        for range in ranges.iter().filter(|range| range.scan.borrow().is_none()) {
+            let Some(horizon) = range.horizon.borrow().clone().filter(|horizon| horizon.0 <= near_ms) else {
                 continue;
             };
             // Later expiries of other ranges must not keep this range waiting.
@@ -312,7 +312,7 @@ impl ExpiryIndex {
         }
         range.scan.replace(page.resume.map(|after| Scan { after: Some(after), ..scan }));
         if range.is_complete() {
-            self.incomplete.retain(|it| !it.ptr_eq(&request.range));
+            self.incomplete.retain(|range| !range.ptr_eq(&request.range));
         }
     }
 }

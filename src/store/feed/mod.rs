@@ -234,7 +234,7 @@ impl ChangeFeed {
     /// subscriber.
     pub(super) fn erasable_expiry_ms(&self) -> u64 {
         let feed = self.current.borrow();
-        let from_ms = feed.as_ref().and_then(|it| it.expiries.unindexed_from_ms());
+        let from_ms = feed.as_ref().and_then(|feed| feed.expiries.unindexed_from_ms());
         from_ms.map_or(u64::MAX, |from_ms| from_ms.saturating_sub(1))
     }
 
@@ -258,7 +258,7 @@ impl ChangeFeed {
             let mut add = |entry: Option<Entry<'_>>| {
                 let entry = entry.unwrap_or(PURGED);
                 let shown = clock_ms.map(|clock_ms| entry.client_view(clock_ms).0);
-                let entry = shown.filter(|it| it.value().is_none()).unwrap_or(entry);
+                let entry = shown.filter(|entry| entry.value().is_none()).unwrap_or(entry);
                 let bytes = key.len() + entry.value().map_or(0, <[u8]>::len);
                 let fits = if is_small {
                     rows.byte_len() + bytes <= FEED_WAIT_RESPONSE_BYTES
@@ -269,7 +269,7 @@ impl ChangeFeed {
             };
             let got = if bugs::is_active(Bug::LateRowShown) {
                 let feed = self.current.borrow();
-                let last = feed.as_ref().and_then(|it| it.last_written.get(key));
+                let last = feed.as_ref().and_then(|feed| feed.last_written.get(key));
                 Lookup::Answer(add(last.map(OwnedEntry::as_entry)))
             } else {
                 store.get(key, hash, &mut add)?

@@ -59,7 +59,7 @@ async fn read_expiries(store: &Store, request: &PageRequest) -> Result<FoundPage
     let mut bytes = 0;
     while let Some((key, stored)) = merge.head().filter(|(key, _)| **key <= *to) {
         let expires_at_ms = stored.entry.metadata().0.ends_ms;
-        if let Some(expires_at_ms) = expires_at_ms.filter(|it| *it >= request.from_ms) {
+        if let Some(expires_at_ms) = expires_at_ms.filter(|time| *time >= request.from_ms) {
             bytes += key.len();
             page.rows.push(((expires_at_ms, key.into()), stored.entry.version));
         }
@@ -89,6 +89,6 @@ fn sources_with_row_meta(store: &Store, from: &[u8], last: &[u8]) -> (Vec<Source
     let tables = state.levels.level(0).iter().filter(is_needed).chain(sorted);
     let tables = tables.map(|table| Source::Table(table.cursor(None).with_expected_rows(READ_AHEAD)));
     let memtables = state.memtables();
-    let memtables = memtables.map(|it| Source::Memtable(MemtableCursor::new(it, READ_AHEAD)));
+    let memtables = memtables.map(|memtable| Source::Memtable(MemtableCursor::new(memtable, READ_AHEAD)));
     (memtables.chain(tables).collect(), to)
 }

@@ -317,7 +317,7 @@ impl BlockCursor {
     /// Moves to the first entry whose key is at least `key`. Returns false if there is none, which leaves the cursor at
     /// the end.
     pub fn seek(&mut self, key: &[u8]) -> Result<bool, Corrupt> {
-        let found = self.block.find(key)?.map(|it| (it.at, it.raw.shared));
+        let found = self.block.find(key)?.map(|found| (found.at, found.raw.shared));
         let (at, shared) = found.unwrap_or((self.block.entries_end(), 0));
         self.rewind(at);
         self.key.reserve(key.len());
@@ -376,7 +376,7 @@ impl BlockCursor {
     /// Returns true if the current entry holds a reference to a blob in place of its value.
     #[inline]
     pub(crate) fn is_reference(&self) -> bool {
-        self.current.as_ref().is_some_and(|it| it.is_reference)
+        self.current.as_ref().is_some_and(|entry| entry.is_reference)
     }
 
     /// The current key and version.

@@ -67,7 +67,7 @@ impl SparseIndex {
             if block == 0 {
                 continue;
             }
-            if prefix.len() + separator.len() > STORED_KEY_BYTES_MAX || last.is_some_and(|l| l >= separator) {
+            if prefix.len() + separator.len() > STORED_KEY_BYTES_MAX || last.is_some_and(|last| last >= separator) {
                 return Err(Corrupt("separators of the index do not ascend"));
             }
             last = Some(separator);

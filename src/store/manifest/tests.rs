@@ -105,7 +105,7 @@ fn a_start_that_fails_twice_keeps_the_current_manifest() {
                     break;
                 }
             }
-            let found = read().await.ok().map(|it| it.contents);
+            let found = read().await.ok().map(|manifest| manifest.contents);
             assert_eq!(found, Some(expected(1, 3)), "operations {first} and {second}");
         });
     }

@@ -105,9 +105,12 @@ fn agrees_with_a_map_of_owned_bytes() {
             }
         }
         let from: Vec<u8> = vec![b'a'; rng.usize(0..4)];
-        let got: Vec<_> = table.range(Bound::Excluded(&from)).map(|(k, h)| (k.to_vec(), h.entry.to_owned())).collect();
-        let want: Vec<_> =
-            model.range((Bound::Excluded(from), Bound::Unbounded)).map(|(k, e)| (k.clone(), e.clone())).collect();
+        let got: Vec<_> =
+            table.range(Bound::Excluded(&from)).map(|(key, found)| (key.to_vec(), found.entry.to_owned())).collect();
+        let want: Vec<_> = model
+            .range((Bound::Excluded(from), Bound::Unbounded))
+            .map(|(key, entry)| (key.clone(), entry.clone()))
+            .collect();
         assert!(got == want, "seed {seed}");
     }
 }

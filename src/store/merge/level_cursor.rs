@@ -179,7 +179,7 @@ impl LevelCursor {
     /// Moves on to the next table while the open one is exhausted.
     async fn skip_exhausted(&mut self) -> Result<(), FileError> {
         let start = start_of_keys(self.next.direction());
-        while self.open.as_ref().is_some_and(|it| it.key().is_none()) {
+        while self.open.as_ref().is_some_and(|cursor| cursor.key().is_none()) {
             self.open = self.next_cursor();
             if let Some(cursor) = &mut self.open {
                 cursor.seek(start).await?;

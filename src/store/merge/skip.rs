@@ -28,7 +28,7 @@ impl Merge {
     /// Goes to the first key beyond `target`.
     pub(in crate::store) async fn skip_to(&mut self, target: &SkipTarget) -> Result<(), FileError> {
         let is_behind = |source: &Source| source.key().is_some_and(|(key, _)| target.skips(key));
-        let mut behind: Vec<_> = self.sources.iter_mut().filter(|it| is_behind(it)).collect();
+        let mut behind: Vec<_> = self.sources.iter_mut().filter(|source| is_behind(source)).collect();
         seek_all(&mut behind, &target.boundary).await?;
         self.update_all_heads();
         self.break_tie().await

@@ -41,7 +41,7 @@ pub(super) async fn describe(rt: &Rt, tree: &ShardFiles, mut blobs: Vec<BadBlob>
     if !blobs.is_empty() {
         mark_superseded(rt, tree, &mut blobs).await?;
     }
-    Ok(blobs.into_iter().map(|it| it.into_damage(tree)).collect())
+    Ok(blobs.into_iter().map(|blob| blob.into_damage(tree)).collect())
 }
 
 /// Looks for newer rows in the tables and the WAL. It skips other corruption, which the caller meets by itself.
@@ -49,7 +49,7 @@ async fn mark_superseded(rt: &Rt, tree: &ShardFiles, blobs: &mut [BadBlob]) -> R
     let skipped = &mut Vec::new();
     let mut newer_rows = NewerRows::default();
     let listing = listing::read(rt, tree, skipped).await?;
-    for meta in listing.tables.iter().filter_map(|it| it.meta.as_ref()) {
+    for meta in listing.tables.iter().filter_map(|table| table.meta.as_ref()) {
         let may_hold = |blob: &BadBlob| (&meta.smallest..=&meta.largest).contains(&&blob.key);
         let path = tree.path(&tree.table(meta.id));
         if blobs.iter().any(may_hold)

@@ -86,7 +86,7 @@ mod tests {
                 bad[byte] ^= 4;
                 let rest = &bad[pair[0]..];
                 assert_eq!(first(rest, 7, pair[0] as u64), None, "byte {byte}");
-                let next = any(rest, 7, pair[0] as u64).map(|it| pair[0] + it.from);
+                let next = any(rest, 7, pair[0] as u64).map(|block| pair[0] + block.from);
                 let expected = starts[at + 1..starts.len() - 1].first().copied();
                 assert_eq!(next, expected, "byte {byte}");
             }

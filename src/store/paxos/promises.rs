@@ -190,7 +190,7 @@ mod tests {
                         rows[at] = rows[at].max(version);
                     }
                     6..8 => {
-                        let open = Some(promised[at]).filter(|it| *it > rows[at]);
+                        let open = Some(promised[at]).filter(|ballot| *ballot > rows[at]);
                         assert_eq!(promises.open_ballot_above(key, rows[at]), open, "seed {seed}");
                     }
                     8 => drop(promises.sweep()),

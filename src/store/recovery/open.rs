@@ -74,7 +74,7 @@ impl Store {
         let flushed_seq = found.contents.flushed_seq;
         let replayed = state.replay(rt, &wal_dir, owner, flushed_seq, bytes, &mut promises);
         let (replayed, unapplied_wal) = replayed.await?;
-        let unapplied = unapplied_wal.iter().map(|it| it.max_version);
+        let unapplied = unapplied_wal.iter().map(|wal| wal.max_version);
         let opened = Opened {
             tables: state.levels.with_levels().count() as u64,
             tables_time: tables_done - started_at,

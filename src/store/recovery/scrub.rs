@@ -103,7 +103,7 @@ struct Scrub<'a> {
 impl<'a> Scrub<'a> {
     /// Returns `None` if the table has left the tree.
     fn of(job: &'a Job<'a>, levels: &'a Levels, id: u64) -> Option<Scrub<'a>> {
-        let (level, table) = levels.with_levels().find(|(_, it)| it.meta().id == id)?;
+        let (level, table) = levels.with_levels().find(|(_, table)| table.meta().id == id)?;
         Some(Scrub { store: job.store, job, table, level })
     }
 

@@ -128,7 +128,7 @@ impl Admission {
     /// Returns the sizes of the WAL and the reserve that suit the amount of data in the shard.
     pub(crate) fn footprint(&self, state: &State) -> Footprint {
         let memtables = state.memtables().map(|memtable| memtable.borrow().bytes());
-        let tables = state.levels.with_levels().map(|(_, it)| it.meta_with_blobs().bytes);
+        let tables = state.levels.with_levels().map(|(_, table)| table.meta_with_blobs().bytes);
         let data_bytes = memtables.chain(tables).sum();
         Footprint::of(data_bytes, self.options.wal_segment_bytes)
     }
@@ -244,7 +244,7 @@ impl Admission {
     /// Returns the amounts of data that this shard must be able to write.
     pub(crate) fn space_needs(&self, state: &State) -> SpaceNeeds {
         let memtables = state.memtables().map(|memtable| memtable.borrow().bytes());
-        let tables = state.levels.with_levels().map(|(_, it)| it.meta_with_blobs().bytes);
+        let tables = state.levels.with_levels().map(|(_, table)| table.meta_with_blobs().bytes);
         SpaceNeeds {
             in_memory: memtables.sum::<u64>() + self.wal.queued_bytes() as u64,
             compaction_pending: self.compaction_pending_bytes.get(),

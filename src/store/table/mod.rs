@@ -474,7 +474,7 @@ mod tests {
                     assert_eq!(got.as_ref(), rows.get(key), "SEED={seed} {key:?}");
                 }
                 for key in keys.iter().take(100) {
-                    let want = rows.range(key.clone()..).map(|(k, v)| (k.clone(), v.clone()));
+                    let want = rows.range(key.clone()..).map(|(key, value)| (key.clone(), value.clone()));
                     let cache = rng.bool().then(|| cache.clone());
                     let got = rows_from(&table, cache, key).await.unwrap();
                     assert!(got.into_iter().eq(want), "SEED={seed} from {key:?}");
@@ -485,7 +485,7 @@ mod tests {
 
     fn check_meta(meta: &TableMeta, rows: &Rows, seed: u64) {
         let versions = || rows.values().map(|(entry, _)| entry.version);
-        let tombstones = rows.values().filter(|(e, _)| e.as_entry().value().is_none());
+        let tombstones = rows.values().filter(|(entry, _)| entry.as_entry().value().is_none());
         let want = TableMeta {
             thins_ms: None,
             id: seed,

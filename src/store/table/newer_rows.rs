@@ -52,10 +52,10 @@ impl NewerRows {
         let id = table.meta.id;
         let handle = handle.expect("every key has a block");
         let mut kept = self.blocks.iter();
-        if let Some(last) = kept.find(|it| it.table == id && it.handle == handle) {
+        if let Some(last) = kept.find(|block| block.table == id && block.handle == handle) {
             return Ok(Rc::clone(&last.block));
         }
-        self.blocks.retain(|it| it.table != id);
+        self.blocks.retain(|block| block.table != id);
         self.blocks.truncate(BLOCKS_MAX - 1);
         let block = table.read_block(handle).await?;
         let last = LastBlock { table: id, handle, block: Rc::clone(&block) };

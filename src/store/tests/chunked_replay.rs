@@ -75,12 +75,12 @@ fn a_long_log_is_replayed_in_chunks_even_if_replay_is_interrupted() {
 fn corruption_near_the_end_of_a_long_log_leaves_all_files_unchanged() {
     let world = with_long_log(1);
     let disk = world.disk(1);
-    let is_log = |path: &std::path::Path| path.extension().is_some_and(|it| it == "wal");
+    let is_log = |path: &std::path::Path| path.extension().is_some_and(|extension| extension == "wal");
     let logs = disk.files().into_iter().filter(|(path, _)| is_log(path));
     // Only the first segment has data. Its later groups record that the earlier ones were durable.
     let (path, _) = logs.min().expect("there is a log");
     let mut bytes = disk.read(&path).expect("it can be read");
-    let value = |upto: usize| bytes[..upto].windows(3).rposition(|it| it == b"xxx");
+    let value = |upto: usize| bytes[..upto].windows(3).rposition(|window| window == b"xxx");
     let last = value(bytes.len()).expect("values");
     // The corrupted byte is several groups before the end.
     let damaged = value(last - 40_000).expect("more values");

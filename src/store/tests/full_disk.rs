@@ -154,7 +154,7 @@ fn assert_restarts_work(world: &World, mut hlc: u64, count: usize) {
             let mut shard = open(&rt, &larger_options(), hlc).await;
             let keys = shard.keys(ScanRange::default(), 500).await;
             assert_eq!(keys.len(), count - boot, "boot {boot}");
-            assert_eq!(shard.get(&key(count - 1)).await.map(|it| it.len()), Some(VALUE));
+            assert_eq!(shard.get(&key(count - 1)).await.map(|value| value.len()), Some(VALUE));
             shard.delete(boot..boot + 1).await;
             shard.store.close().await;
             shard.hlc

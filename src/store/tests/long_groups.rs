@@ -135,7 +135,7 @@ fn a_reader_of_a_long_batch_sees_all_of_it_or_nothing() {
             assert_eq!(shard.get(&last).await, None, "only a reader of an inserted row ends the steps");
             let sees_batch = match reader {
                 "get" => {
-                    let found = shard.store.get(b"k00000", KeyHash::of(b"k00000"), |it| it.is_some());
+                    let found = shard.store.get(b"k00000", KeyHash::of(b"k00000"), |entry| entry.is_some());
                     matches!(found, Ok(Lookup::Answer(true)))
                 }
                 "get from disk" => shard.get("k00000").await.is_some(),

@@ -184,7 +184,7 @@ fn unreported_loss(expected: &Entries, found: &Entries, damages: &[Damage]) -> O
     let keys: BTreeSet<&Vec<u8>> = expected.keys().chain(found.keys()).collect();
     let mut wrong = keys.into_iter().filter(|key| {
         let entry = expected.get(*key);
-        let is_explained = damages.iter().any(|it| explains(&it.lost, key, entry));
+        let is_explained = damages.iter().any(|damage| explains(&damage.lost, key, entry));
         found.get(*key) != entry && !is_explained
     });
     wrong.next().map(|key| {
@@ -223,7 +223,7 @@ fn first_unreported_loss(corruption: Corruption, shards: u64, damages_each: u32)
                         Err(error) => return Some(format!("no damage was found, but {error}")),
                     }
                 }
-                lossless += u32::from(damages.iter().all(|it| it.lost == Lost::Nothing));
+                lossless += u32::from(damages.iter().all(|damage| damage.lost == Lost::Nothing));
                 let found = open_and_scan(&rt, salvaged_options()).await;
                 unreported_loss(&filled.entries, &found.expect("it is new"), &damages)
             });
@@ -261,7 +261,7 @@ fn gaps_in_the_manifest_are_reported_as_lost() {
         let expected = entries(&shard).await.expect("nothing is damaged yet");
         shard.store.flush().await;
         let files = world.disk(1).files();
-        let is_table = |path: &PathBuf| path.extension().is_some_and(|it| it == "sst");
+        let is_table = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "sst");
         let table = files.iter().find(|(path, _)| is_table(path));
         assert!(world.disk(1).flip(&table.expect("it was flushed").0, 200, 1));
         assert!(entries(&shard).await.is_err());
@@ -288,7 +288,7 @@ fn files_of_a_newer_format_are_not_treated_as_corrupt() {
         if let Ok(header) = header {
             later[..DISK_PAGE_BYTES].fill(0);
             header.encode_as(99, &mut later);
-        } else if path.extension().is_some_and(|it| it == "sst") {
+        } else if path.extension().is_some_and(|extension| extension == "sst") {
             let (_, footer) = later.split_at_mut(bytes.len() - FOOTER_BYTES);
             footer[8] = 99;
             let crc = crc32fast::hash(&footer[..FOOTER_BYTES - 4]);

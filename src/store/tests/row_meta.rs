@@ -32,7 +32,7 @@ impl TestShard {
 
     async fn is_live(&self, rt: &Rt, key: &str) -> bool {
         let found = self.store.get_from_disk(key.as_bytes(), KeyHash::of(key.as_bytes())).await;
-        found.unwrap().is_some_and(|it| it.as_entry().is_live(rt.wall_ms()))
+        found.unwrap().is_some_and(|entry| entry.as_entry().is_live(rt.wall_ms()))
     }
 }
 

@@ -65,7 +65,7 @@ impl TestShard {
         loop {
             let scanned = self.store.scan_page(&range, rows_max, 1 << 20);
             let page = scanned.await?;
-            rows.extend(page.rows.iter().map(|it| (it.key.to_vec(), it.entry.to_owned())));
+            rows.extend(page.rows.iter().map(|row| (row.key.to_vec(), row.entry.to_owned())));
             pages += 1;
             range.after = page.resume;
             if range.after.is_none() {
@@ -256,7 +256,7 @@ fn a_scan_in_either_direction_fails_at_a_corrupt_block_and_at_its_gap() {
         shard.write_run(0..100, entry(&rt, 1, Some("v"), None)).await;
         shard.store.flush().await;
         let files = world.disk(1).files();
-        let is_table = |path: &std::path::Path| path.extension().is_some_and(|it| it == "sst");
+        let is_table = |path: &std::path::Path| path.extension().is_some_and(|extension| extension == "sst");
         let (table, _) = files.iter().find(|(path, _)| is_table(path)).unwrap();
         assert!(world.disk(1).flip(table, 800, 1));
         for direction in DIRECTIONS {

@@ -79,7 +79,7 @@ impl State {
     /// Returns true if the frozen memtables have reached their limit in number or in total size.
     pub(in crate::store) fn is_frozen_limit_reached(&self, memtable_bytes: u64) -> bool {
         // One large record can make a memtable much larger than it should be.
-        let bytes: u64 = self.frozen.iter().map(|it| it.borrow().bytes()).sum();
+        let bytes: u64 = self.frozen.iter().map(|memtable| memtable.borrow().bytes()).sum();
         self.frozen.len() >= FROZEN_MAX || bytes >= FROZEN_MAX as u64 * memtable_bytes
     }
 }

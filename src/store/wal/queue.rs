@@ -200,7 +200,7 @@ mod tests {
         for length in [0, 127, 128, 16_383, 16_384, 1_000_000, 2 << 20] {
             let mut queue = Queue::new(1000);
             (0..4).for_each(|ticket| put(&mut queue, &vec![0; length], ticket).unwrap());
-            let sum = |of: fn(&Vec<u8>) -> usize| -> usize { queue.groups.iter().map(|it| of(&it.body)).sum() };
+            let sum = |of: fn(&Vec<u8>) -> usize| -> usize { queue.groups.iter().map(|group| of(&group.body)).sum() };
             assert_eq!(queue.bytes, sum(Vec::len), "{length}");
             if length > GROUP_BYTES_MAX / 2 {
                 assert_eq!(queue.bytes, sum(Vec::capacity), "{length}");

@@ -214,7 +214,7 @@ impl<'a> Message<'a> {
     pub(crate) fn is_too_new_for(&self, version: u16) -> bool {
         match self {
             Message::Paxos(PaxosMessage::Cas { proposal, .. }) => {
-                cas::Upgrade::needed_for(proposal).is_some_and(|it| version < it.protocol_version)
+                cas::Upgrade::needed_for(proposal).is_some_and(|upgrade| version < upgrade.protocol_version)
             }
             _ if version >= PROTOCOL_VERSION_TRANSACTIONS => false,
             _ => self.has_transaction_rows() || version < PROTOCOL_VERSION_PAXOS && self.has_row_meta(),

@@ -164,7 +164,7 @@ fn keys_values_and_bounds_keep_their_limits() {
 #[test]
 fn unknown_flags_and_states_are_rejected() {
     for (kind, known) in [(READ, 1), (SCAN, 15), (PAGE, 1)] {
-        let sample = samples::all().into_iter().find(|m| m.kind() == kind);
+        let sample = samples::all().into_iter().find(|message| message.kind() == kind);
         let mut bytes = body(&sample.unwrap());
         bytes[0] |= known + 1;
         assert_eq!(Message::read(kind, &bytes), Err(Malformed), "{kind}");
@@ -234,13 +234,14 @@ fn the_longest_row_fits_a_frame() {
 #[test]
 fn an_older_member_is_sent_no_intent_and_no_record() {
     let version = Version::at_ms(1);
-    let [plain, locked] = [Metadata::default(), Metadata::locked(version)].map(|it| it.wrap(version, State::text("v")));
+    let [plain, locked] =
+        [Metadata::default(), Metadata::locked(version)].map(|metadata| metadata.wrap(version, State::text("v")));
     for (key, entry, is_new) in [(&b"k"[..], &plain, false), (b"k", &locked, true), (&[0xff; 9], &plain, true)] {
         let rows = || vec![Row { key, entry: entry.as_entry() }];
         for message in
             [Message::Write { rows: rows().into() }, Message::Paxos(PaxosMessage::Accept { rows: rows().into() })]
         {
-            assert_eq!([7, 8].map(|it| message.is_too_new_for(it)), [is_new, false]);
+            assert_eq!([7, 8].map(|protocol| message.is_too_new_for(protocol)), [is_new, false]);
         }
     }
     assert!(Message::Got { entry: Some(locked.as_entry()) }.is_too_new_for(7));

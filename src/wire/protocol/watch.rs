@@ -58,19 +58,23 @@ impl<'a> WatchMessage<'a> {
         match self {
             WatchMessage::StatusRequest | WatchMessage::TopRequest => {}
             WatchMessage::Status { json } | WatchMessage::Top { json } => put_prefixed(out, json),
-            WatchMessage::FeedRequest(it) => {
-                out.push(u8::from(it.keys.exact) | u8::from(it.waits) << 1 | u8::from(it.slices.is_some()) << 2);
-                out.extend(it.shard.to_le_bytes());
-                put_position(out, it.from);
-                put_prefixed(out, &it.keys.prefix);
-                if let Some(slices) = &it.slices {
+            WatchMessage::FeedRequest(request) => {
+                out.push(
+                    u8::from(request.keys.exact)
+                        | u8::from(request.waits) << 1
+                        | u8::from(request.slices.is_some()) << 2,
+                );
+                out.extend(request.shard.to_le_bytes());
+                put_position(out, request.from);
+                put_prefixed(out, &request.keys.prefix);
+                if let Some(slices) = &request.slices {
                     out.extend(slices.to_bytes());
                 }
             }
-            WatchMessage::FeedResponse(it) => {
-                out.push(u8::from(it.more) | u8::from(it.lost) << 1);
-                put_position(out, it.next);
-                put_rows(out, &it.rows.iter().collect::<Vec<_>>());
+            WatchMessage::FeedResponse(response) => {
+                out.push(u8::from(response.more) | u8::from(response.lost) << 1);
+                put_position(out, response.next);
+                put_rows(out, &response.rows.iter().collect::<Vec<_>>());
             }
         }
     }

@@ -20,7 +20,7 @@ fn scrape_when_ready(nodes: &[&Node]) -> Vec<String> {
     let mut pages = Vec::new();
     wait_until("ready", || {
         pages = scrape(nodes.iter().copied());
-        let other = pages.iter().find(|it| !it.contains("\nkvstore_ready 1\n"));
+        let other = pages.iter().find(|page| !page.contains("\nkvstore_ready 1\n"));
         other.map_or(Ok(()), |page| Err(page.clone()))
     });
     pages
@@ -59,7 +59,7 @@ fn run_until_shown(browser: &mut Option<Browser>, words: &[&str], workload: impl
             return Ok(());
         };
         let text = browser.run("document.body.innerText").to_string();
-        let is_shown = words.iter().all(|it| text.contains(it));
+        let is_shown = words.iter().all(|word| text.contains(word));
         is_shown.then_some(()).ok_or(text)
     });
 }
@@ -70,7 +70,7 @@ fn a_contended_lock_fires_no_alert_and_failed_requests_do() {
     let mut cluster = ThreeNodes::start(&[("NETWORK_TIMEOUT", "30s")]);
     let mut browser = Browser::start();
     // The chart of errors stays red for five minutes after an error.
-    let has_shown_errors = |it: &mut Browser| it.run("!!document.querySelector('.charts .bad')");
+    let has_shown_errors = |browser: &mut Browser| browser.run("!!document.querySelector('.charts .bad')");
     let nodes = [0, 1, 2].map(|at| cluster.node(at));
     let before = scrape_when_ready(&nodes);
     if let Some(browser) = &mut browser {

@@ -46,9 +46,9 @@ impl Workload {
             for (series, value) in samples(after).into_iter().chain([("up", 1.0)]) {
                 let (name, labels) = series.split_once('{').unwrap_or((series, "}"));
                 let endings = ["_total", "_bucket", "_sum", "_count"];
-                let values = if endings.iter().any(|it| name.ends_with(it)) {
+                let values = if endings.iter().any(|ending| name.ends_with(ending)) {
                     // A counter begins at 0 again when its node restarts.
-                    let start = before.get(series).filter(|it| **it <= value);
+                    let start = before.get(series).filter(|earlier| **earlier <= value);
                     format!("0+{}x{MINUTES}", value - start.unwrap_or(&0.0))
                 } else {
                     format!("{value}+0x{MINUTES}")
@@ -68,7 +68,7 @@ impl Workload {
         for query in dashboard_queries() {
             tests.push(if query.contains("kvstore_failed_") {
                 let share = self.expected.failed_share;
-                let share = share.map(|it| json!({"labels": "{}", "value": it}));
+                let share = share.map(|share| json!({"labels": "{}", "value": share}));
                 test(&format!("max({query}) > 0"), share.into_iter().collect())
             } else {
                 // Any other query only has to be valid.
@@ -91,10 +91,10 @@ fn dashboard_queries() -> Vec<String> {
     let text = text.replace("$instance", ".+");
     let dashboard: Value = serde_json::from_str(&text.replace("$__rate_interval", "5m")).expect("JSON");
     let panels = dashboard["panels"].as_array().expect("panels");
-    let targets = panels.iter().filter_map(|it| it["targets"].as_array());
-    let queries = targets.flatten().filter_map(|it| it["expr"].as_str());
+    let targets = panels.iter().filter_map(|panel| panel["targets"].as_array());
+    let queries = targets.flatten().filter_map(|target| target["expr"].as_str());
     let queries: Vec<String> = queries.map(str::to_owned).collect();
-    let of_failures = queries.iter().filter(|it| it.contains("kvstore_failed_"));
+    let of_failures = queries.iter().filter(|query| query.contains("kvstore_failed_"));
     assert_eq!(of_failures.count(), 2, "one for writes and one for reads");
     queries
 }
@@ -140,7 +140,7 @@ fn the_dashboard_shows_dead_members_and_the_stored_bytes() {
     let queries = dashboard_queries();
     let lowest = [("kvstore_ready", 0), ("max by (peer)", 0), ("kvstore_sstable_bytes", 520)];
     let tests = lowest.map(|(start, value)| {
-        let query = queries.iter().find(|it| it.starts_with(start)).expect(start);
+        let query = queries.iter().find(|query| query.starts_with(start)).expect(start);
         json!({"expr": format!("min({query})"), "exp_samples": [{"labels": "{}", "value": value}]})
     });
     let group = json!({"interval": "1m", "input_series": series, "promql_expr_test": tests});

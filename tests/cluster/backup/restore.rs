@@ -54,7 +54,7 @@ pub(super) fn configuration(node: &Node) -> Value {
     wait_for_health(node, 200, "ok");
     let all: Value = serde_json::from_str(&get(node, "/cluster").1).expect("JSON");
     let members = all["members"].as_array().expect("members");
-    let zones: Value = members.iter().map(|it| it["zone"].clone()).collect();
+    let zones: Value = members.iter().map(|member| member["zone"].clone()).collect();
     json!([all["n"], all["w"], all["r"], all["virtual_nodes"], zones])
 }
 
@@ -152,7 +152,7 @@ fn backups_copied_into_place_keep_the_decided_configuration_with_the_old_setting
             if is_of_83fb99f {
                 let label = fs::read(copy.join("BACKUP")).expect("it has one");
                 let mut label: Value = checksummed::decode(&label, 1).expect("it is intact");
-                label.as_object_mut().and_then(|it| it.remove("replication")).expect("it has one");
+                label.as_object_mut().and_then(|fields| fields.remove("replication")).expect("it has one");
                 fs::write(copy.join("BACKUP"), checksummed::encode(&label)).expect("it is ours");
             }
             super::replace_data_dir(&mut cluster, at, &copy);

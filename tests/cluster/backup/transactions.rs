@@ -72,14 +72,14 @@ fn balanced(rows: &[Value]) -> Vec<(String, String, i64)> {
     };
     let mut accounts: Vec<(_, _, i64)> = rows.iter().filter_map(account).collect();
     accounts.sort();
-    let total: i64 = accounts.iter().map(|it| it.2).sum();
+    let total: i64 = accounts.iter().map(|account| account.2).sum();
     assert!(total == 0 && !accounts.is_empty(), "{total}: {accounts:?}");
     accounts
 }
 
 fn exported(dir: &Path, backup: &str) -> Vec<(String, String, i64)> {
     let text = run(dir, &format!("export -dir {backup}"));
-    let rows: Vec<Value> = text.lines().map(|it| it.parse().expect("JSON")).collect();
+    let rows: Vec<Value> = text.lines().map(|line| line.parse().expect("JSON")).collect();
     let accounts = balanced(&rows);
     assert_eq!(accounts.len() + 1, rows.len(), "records are hidden: {text}");
     accounts

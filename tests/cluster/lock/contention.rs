@@ -46,7 +46,7 @@ fn twenty_lock_commands_on_three_nodes_never_overlap_while_nodes_and_holders_are
             let holders = holders(dir);
             // A command that has ended before it could record itself competes again.
             for (number, status) in statuses.into_iter().enumerate() {
-                if let Some(status) = status.filter(|_| holders.iter().all(|it| it.1 != number)) {
+                if let Some(status) = status.filter(|_| holders.iter().all(|holder| holder.1 != number)) {
                     assert_lease_was_too_short(status);
                     commands[number] = start(number);
                 }

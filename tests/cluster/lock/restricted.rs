@@ -23,13 +23,13 @@ fn fixture() -> Option<Fixture> {
 /// Runs `setup` as root in a PID namespace, and then `script` under an unprivileged `kvstore lock`, which is process 1.
 /// Expects this exit code, no warning and a released lock.
 fn assert_unprivileged_run(setup: &str, script: &str, exit: i32) {
-    let Some(it) = fixture() else { return };
+    let Some(fixture) = fixture() else { return };
     // The program is passed as a descriptor, because the user may have no access to its directory.
     let inner = format!(r#"{setup} && exec {AS_NOBODY} /proc/self/fd/8 "$@" 8<"$0""#);
     let outer = format!(r#"chmod 755 . && exec {IN_NAMESPACE} sh -c '{inner}' "$@""#);
-    let run = output(&mut it.in_shell(&outer, &it.lock(LONG_LEASE, script)));
+    let run = output(&mut fixture.in_shell(&outer, &fixture.lock(LONG_LEASE, script)));
     assert_eq!(run.status.code(), Some(exit), "{run:?}");
-    assert!(run.stderr.is_empty() && it.is_free(), "{run:?}");
+    assert!(run.stderr.is_empty() && fixture.is_free(), "{run:?}");
 }
 
 #[test]
@@ -47,12 +47,12 @@ fn the_lock_is_released_when_no_more_threads_can_start() {
 
 #[test]
 fn a_command_reads_the_terminal_in_a_new_pid_namespace() {
-    let Some(it) = fixture() else { return };
+    let Some(fixture) = fixture() else { return };
     let line = format!(r#"exec {IN_NAMESPACE} "$KVSTORE" lock -ttl 1h job -- sh -c 'read line; echo $line >started'"#);
-    let Some((mut terminal, mut keyboard)) = it.on_terminal(&line) else {
+    let Some((mut terminal, mut keyboard)) = fixture.on_terminal(&line) else {
         return;
     };
     keyboard.write_all(b"typed\n").expect("it is open");
-    assert_eq!(await_line(&it.dir.path().join("started")), "typed");
+    assert_eq!(await_line(&fixture.dir.path().join("started")), "typed");
     assert_eq!(terminal.exit_code(), Some(0));
 }

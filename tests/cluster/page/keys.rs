@@ -257,7 +257,7 @@ fn keys_are_listed_shown_created_edited_and_deleted() {
     tokens_get_only_their_rights(user);
     for status in [401, 403, 412] {
         let refusal = format!("status of {status}");
-        user.browser.complaints.retain(|it| !it.contains(&refusal));
+        user.browser.complaints.retain(|complaint| !complaint.contains(&refusal));
     }
     assert_eq!(user.browser.complaints, [""; 0]);
 }

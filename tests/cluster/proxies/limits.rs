@@ -64,7 +64,7 @@ fn with_seconds_for_minutes(program: Program) -> (String, Option<u64>) {
     }
     for line in program.shipped_file().lines() {
         let last = line.trim_end_matches(';').rsplit(' ').next();
-        let minutes = last.and_then(|it| it.strip_suffix('m')?.parse::<u64>().ok());
+        let minutes = last.and_then(|word| word.strip_suffix('m')?.parse::<u64>().ok());
         match minutes.filter(|_| line.contains("timeout")) {
             Some(minutes) => {
                 text += &line.replace(&format!("{minutes}m"), &format!("{minutes}s"));
@@ -90,7 +90,7 @@ fn long_polls_outlast_the_default_timeouts_and_take_no_node_out_of_service() {
     let thrice = proxies.iter().flat_map(|proxy| [proxy; 3]);
     let polls = thrice.map(|proxy| (proxy, send(proxy.port, "GET /kv/k?wait=3s", "", b"")));
     for (proxy, poll) in polls.collect::<Vec<_>>() {
-        let answer = poll.and_then(|mut it| it.answer()).expect("an answer");
+        let answer = poll.and_then(|mut client| client.answer()).expect("an answer");
         assert_eq!(answer.status, 404, "{:?}", proxy.program);
         let next = send_expecting_response(proxy.port, "GET /kv/k", "", b"");
         assert_eq!(next.status, 404, "{:?}", proxy.program);

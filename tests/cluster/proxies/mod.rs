@@ -59,6 +59,6 @@ fn send(port: u16, request: &str, headers: &str, body: &[u8]) -> io::Result<Conn
 
 /// Sends a request such as `GET /kv/a`, and returns the answer.
 fn send_expecting_response(port: u16, request: &str, headers: &str, body: &[u8]) -> Answer {
-    let answer = send(port, request, headers, body).and_then(|mut it| it.answer());
+    let answer = send(port, request, headers, body).and_then(|mut client| client.answer());
     answer.unwrap_or_else(|error| panic!("{request:.60}: {error}"))
 }

@@ -60,7 +60,7 @@ impl Program {
                 write("kvstore.conf", &on_loopback);
                 // This replaces the nginx.conf of a distribution, so that nginx uses only files in `dir`.
                 let kinds = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
-                let paths = kinds.map(|it| format!("{it}_temp_path {it};\n")).concat();
+                let paths = kinds.map(|kind| format!("{kind}_temp_path {kind};\n")).concat();
                 let main = format!(
                     "daemon off;\nmaster_process off;\npid nginx.pid;\nerror_log stderr;\nevents {{}}\n\
                      http {{\naccess_log off;\n{paths}include kvstore.conf;\n}}\n"

@@ -16,7 +16,9 @@ fn start_dying_nodes(received: Sender<String>) -> [u16; 3] {
     for port in nodes {
         let listener = TcpListener::bind(("127.0.0.1", port)).expect("the port is free");
         let connections = connections.clone();
-        std::thread::spawn(move || listener.incoming().flatten().try_for_each(|it| connections.send(it)));
+        std::thread::spawn(move || {
+            listener.incoming().flatten().try_for_each(|connection| connections.send(connection))
+        });
     }
     std::thread::spawn(move || {
         let mut seen = Vec::new();

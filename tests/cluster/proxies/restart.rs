@@ -63,7 +63,7 @@ impl Drop for StopClients<'_> {
         for proxy in self.proxies {
             // After a failure, the cluster may be unable to take this write. The clients then fail too.
             let sent = send(proxy.port, "PUT /kv/signal", "", LAST_VALUE.as_bytes());
-            drop(sent.and_then(|mut it| it.answer()));
+            drop(sent.and_then(|mut client| client.answer()));
         }
     }
 }
@@ -110,7 +110,7 @@ fn reads_and_writes_go_to_another_node_when_one_has_just_crashed() {
             let key = format!("/kv/{}-{round}", proxy.port);
             let through = |method: &str, body: &[u8]| {
                 let sent = send(proxy.port, &format!("{method} {key}"), "", body);
-                sent.and_then(|mut it| it.answer()).map(|it| it.status).ok()
+                sent.and_then(|mut client| client.answer()).map(|answer| answer.status).ok()
             };
             let stored = || send_expecting_response(nodes.port(1), &format!("GET {key}"), "", b"");
             let what = format!("{:?}: {key}", proxy.program);

@@ -89,7 +89,7 @@ impl Case {
     /// The path as the route table spells it.
     fn route(&self) -> &'static str {
         let path = self.target().split('?').next().expect("a path");
-        let folder = ["/kv/", "/ui/", "/tfstate/"].into_iter().find(|it| path.starts_with(it));
+        let folder = ["/kv/", "/ui/", "/tfstate/"].into_iter().find(|folder| path.starts_with(folder));
         folder.unwrap_or(path)
     }
 
@@ -112,7 +112,8 @@ impl Case {
             ""
         };
         let sent = send(proxy.port, &request, headers, self.body.as_bytes());
-        let answer = sent.and_then(|mut it| if is_stream || method == "HEAD" { it.answer_head() } else { it.answer() });
+        let answer = sent
+            .and_then(|mut client| if is_stream || method == "HEAD" { client.answer_head() } else { client.answer() });
         let what = format!("{:?}: {request}", proxy.program);
         let answer = answer.unwrap_or_else(|error| panic!("{what}: {error}"));
         let text = answer.text();
@@ -164,7 +165,7 @@ fn every_method_of_every_route_is_answered_through_each_proxy() {
             let options = send_expecting_response(proxy.port, &format!("OPTIONS {}", case.target()), "", b"");
             let allowed = options.field("allow").expect("the node names its methods");
             for method in allowed.split(", ") {
-                let covers = |it: &Case| it.route() == case.route() && it.method() == method;
+                let covers = |other: &Case| other.route() == case.route() && other.method() == method;
                 let is_covered = matches!(method, "HEAD" | "OPTIONS") || CASES.iter().any(covers);
                 assert!(is_covered, "{method} {} needs a case", case.route());
             }

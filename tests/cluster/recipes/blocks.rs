@@ -36,7 +36,7 @@ pub(super) fn all() -> Vec<Block> {
         if path.is_dir() {
             let entries = std::fs::read_dir(&path).expect("the folder is readable");
             paths.extend(entries.map(|entry| entry.expect("an entry").path()));
-        } else if path.extension().is_some_and(|it| it == "md") {
+        } else if path.extension().is_some_and(|extension| extension == "md") {
             let page = path.strip_prefix(root).expect("it is in the repository");
             let text = std::fs::read_to_string(&path).expect("the page is readable");
             blocks.extend(of_page(&page.to_string_lossy(), &text));
@@ -49,12 +49,12 @@ fn of_page(page: &str, text: &str) -> Vec<Block> {
     let mut lines = text.lines().zip(1..);
     let mut blocks = Vec::new();
     while let Some((fence, line)) = lines.next() {
-        let Some((indent, language)) = fence.split_once("```").filter(|it| it.0.trim().is_empty()) else {
+        let Some((indent, language)) = fence.split_once("```").filter(|parts| parts.0.trim().is_empty()) else {
             continue;
         };
-        let body = lines.by_ref().map(|(it, _)| it.strip_prefix(indent).unwrap_or(it));
-        let body: Vec<&str> = body.take_while(|it| it.trim() != "```").collect();
-        let is_command = |line: &&str| COMMAND_STARTS.iter().any(|it| line.starts_with(it));
+        let body = lines.by_ref().map(|(line, _)| line.strip_prefix(indent).unwrap_or(line));
+        let body: Vec<&str> = body.take_while(|line| line.trim() != "```").collect();
+        let is_command = |line: &&str| COMMAND_STARTS.iter().any(|start| line.starts_with(start));
         let is_shell = match language.trim() {
             "bash" | "console" | "sh" | "shell" | "zsh" => true,
             "" => body.iter().any(is_command),
@@ -74,7 +74,7 @@ fn commands(body: &[&str]) -> String {
     let is_transcript = body.iter().any(|line| line.starts_with("$ "));
     let mut script = String::new();
     for line in body {
-        let continues = ["\\\n", "&&\n", "|\n"].iter().any(|it| script.ends_with(it));
+        let continues = ["\\\n", "&&\n", "|\n"].iter().any(|ending| script.ends_with(ending));
         match line.strip_prefix("$ ") {
             Some(command) => script += command,
             None if is_transcript && !continues => continue,
@@ -90,7 +90,7 @@ fn blocks_are_found_in_lists_in_transcripts_and_without_a_language() {
     let text = "```bash\na\n```\n- item\n  ```sh\n  b\n  ```\n```\n$ c \\\n  d\noutput\n```\n\
                 ```\ncurl e\n```\n```\noutput\n```\n```json\n{}\n```\n";
     let found = of_page("page", text);
-    let found: Vec<_> = found.iter().map(|it| (it.line, &*it.script)).collect();
+    let found: Vec<_> = found.iter().map(|block| (block.line, &*block.script)).collect();
     let wanted = [(1, "a\n"), (5, "b\n"), (8, "c \\\n  d\n"), (13, "curl e\n")];
     assert_eq!(found, wanted);
 }

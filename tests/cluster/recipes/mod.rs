@@ -86,7 +86,7 @@ fn every_shell_block_is_listed() {
     for page in PAGES {
         for recipe in page.recipes {
             let block = find(&blocks, page.path, recipe.with);
-            unlisted.retain(|it| *it != block);
+            unlisted.retain(|other| *other != block);
         }
     }
     let file = "tests/cluster/recipes/pages.rs";
@@ -138,7 +138,8 @@ fn clients_compete_for_the_lock_the_counters_and_the_election_of_the_manual() {
         return;
     };
     let blocks = blocks::all();
-    let functions = ["allow() {", "write() {", "add() {", "stand() {"].map(|it| &*find(&blocks, page.path, it).script);
+    let functions =
+        ["allow() {", "write() {", "add() {", "stand() {"].map(|start| &*find(&blocks, page.path, start).script);
     let before = page.scrape(&mut sandbox);
     let output = sandbox.run_ok(&format!(
         r#"{{ {} }} >/dev/null

@@ -89,7 +89,7 @@ impl Recipe {
 
     pub(super) fn script(&self, blocks: &[Block], page: &str) -> String {
         let parts = self.uses.into_iter().chain([self.with]);
-        let mut script: String = parts.map(|it| &*find(blocks, page, it).script).collect();
+        let mut script: String = parts.map(|part| &*find(blocks, page, part).script).collect();
         for (old, new) in self.edits {
             assert!(script.contains(old), "{page} has lost {old:?}");
             script = script.replace(old, new);
@@ -122,7 +122,7 @@ impl Recipe {
                 sandbox.run_ok(self.undo);
             }
         }
-        let steps = (1..).take_while(|it| sandbox.home(&format!("calls/{it}")).exists());
+        let steps = (1..).take_while(|step| sandbox.home(&format!("calls/{step}")).exists());
         let steps = steps.count();
         sandbox.run_ok(self.undo);
         steps
@@ -156,5 +156,5 @@ impl Recipe {
 /// The statuses from 400 on that curl has received in the last run.
 fn error_statuses(sandbox: &mut Sandbox) -> BTreeSet<u16> {
     let found = sandbox.run(r"sed -n 's|^0000: HTTP/1.1 \([45][0-9][0-9]\).*|\1|p' ~/calls/*.trace");
-    found.output.lines().filter_map(|it| it.parse().ok()).collect()
+    found.output.lines().filter_map(|line| line.parse().ok()).collect()
 }

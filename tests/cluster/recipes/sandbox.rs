@@ -40,7 +40,7 @@ impl Sandbox {
             unshare
         };
         let tried = unshare("ip link set lo up && hash ss curl jq openssl").output();
-        if !tried.as_ref().is_ok_and(|it| it.status.success()) {
+        if !tried.as_ref().is_ok_and(|output| output.status.success()) {
             println!("skipped: recipes need user namespaces, iproute2, curl, jq and openssl: {tried:?}");
             return None;
         }
@@ -56,7 +56,7 @@ impl Sandbox {
             .process_group(0)
             .current_dir(dir.path())
             .env_clear()
-            .envs(kvstore.get_envs().filter_map(|(name, it)| Some((name, it?))))
+            .envs(kvstore.get_envs().filter_map(|(name, value)| Some((name, value?))))
             .env("PATH", format!("{place}/steps:{real_path}"))
             .env("REAL_PATH", real_path)
             .env("HOME", dir.path())

@@ -67,7 +67,7 @@ impl Load {
     }
 
     fn wait_for_writes_through_all(&self) {
-        let counts = || self.answered.each_ref().map(|it| it.load(Ordering::SeqCst));
+        let counts = || self.answered.each_ref().map(|count| count.load(Ordering::SeqCst));
         let before = counts();
         wait_until("answered by every node", || {
             let is_enough = before.iter().zip(counts()).all(|(then, now)| now >= then + WRITES_PER_PHASE);
@@ -137,7 +137,7 @@ fn both_zones_take_writes_during_a_cut_and_converge_afterwards() {
     wait_until("equal on all replicas", || {
         let all: Vec<_> = nodes.iter().map(replica).collect();
         let sizes: Vec<usize> = all.iter().map(BTreeMap::len).collect();
-        all.iter().all(|it| *it == all[0]).then_some(()).ok_or(format!("{sizes:?}"))
+        all.iter().all(|other| *other == all[0]).then_some(()).ok_or(format!("{sizes:?}"))
     });
     let stored = replica(&nodes[0]);
     for (key, answered) in load.newest.lock().expect("no client panics").iter() {

@@ -43,7 +43,7 @@ fn archive_seeds() -> Vec<Vec<u8>> {
 fn archive(input: &[u8]) {
     let mut input = input.to_vec();
     let (blocks, _) = input.get_mut(1..).unwrap_or_default().as_chunks_mut::<{ tar::BLOCK_BYTES }>();
-    for header in blocks.iter_mut().filter(|it| it[257..].starts_with(b"ustar")) {
+    for header in blocks.iter_mut().filter(|block| block[257..].starts_with(b"ustar")) {
         header[148..156].fill(b' ');
         let sum: u32 = header.iter().copied().map(u32::from).sum();
         header[148..154].copy_from_slice(format!("{sum:06o}").as_bytes());

@@ -31,7 +31,7 @@ fn in_both_encodings(text: &str) -> Vec<Vec<u8>> {
 fn setting_seeds() -> Vec<Vec<u8>> {
     let mut seeds = in_both_encodings(SETTING_LINES);
     seeds.extend(SETTING_LINES.lines().map(Vec::from));
-    seeds.extend(SETTINGS.iter().map(|it| format!("{}={}", it.env, it.default).into_bytes()));
+    seeds.extend(SETTINGS.iter().map(|setting| format!("{}={}", setting.env, setting.default).into_bytes()));
     seeds
 }
 

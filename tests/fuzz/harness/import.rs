@@ -14,7 +14,7 @@ fn seeds() -> Vec<Vec<u8>> {
         Item { key: "b", base64: Some("/wA=".into()), ttl: Some("90s".into()), ..Item::default() },
         Item { key: "c", delete: true, ..Item::default() },
     ];
-    let mut rows = items.map(|it| serde_json::to_string(&it).expect("it has only strings")).to_vec();
+    let mut rows = items.map(|item| serde_json::to_string(&item).expect("it has only strings")).to_vec();
     rows.push(r#"{"key":"d","value":"","ends":1800000000000,"version":"1"}"#.into());
     rows.push(r#"{"end":true,"rows":4}"#.into());
     let files = [

@@ -59,7 +59,7 @@ impl Case {
 impl Target {
     /// Adds the seeds to the corpus, which is the first directory on the command line.
     pub fn write_seeds(&self) {
-        let Some(corpus) = std::env::args().find(|it| Path::new(it).is_dir()) else {
+        let Some(corpus) = std::env::args().find(|argument| Path::new(argument).is_dir()) else {
             return;
         };
         for (selector, case) in (0u8..).zip(self.0) {

@@ -35,7 +35,7 @@ fn secret() -> Secret {
 fn frame_seeds() -> Vec<Vec<u8>> {
     let encode = |messages: &[Message<'_>]| {
         let mut out = vec![5];
-        messages.iter().for_each(|it| frame::put(&mut out, 1, it));
+        messages.iter().for_each(|message| frame::put(&mut out, 1, message));
         out
     };
     samples::all().chunks(3).map(encode).collect()
@@ -134,7 +134,7 @@ fn handshake(input: &[u8]) {
         key_groups::partitioner(pairs()).ok(),
     ));
     if let Ok(theirs) = Hello::read_request(pairs()) {
-        black_box(hello::check_compatible(&MINE, &theirs).err().map(|it| it.to_string()));
+        black_box(hello::check_compatible(&MINE, &theirs).err().map(|error| error.to_string()));
         let head = theirs.request_head("a:1");
         assert_eq!(Hello::read_request(fields::pairs(without_first_line(&head))), Ok(theirs));
     }

@@ -72,7 +72,8 @@ async fn open_store(rt: &Rt) -> Option<(Rc<Store>, Rc<Shared>)> {
 }
 
 fn seeds() -> Vec<Vec<u8>> {
-    let layouts = [Compression::Off, Compression::Lz4].map(|it| [seed(it, None), seed(it, Some(128))]);
+    let layouts =
+        [Compression::Off, Compression::Lz4].map(|compression| [seed(compression, None), seed(compression, Some(128))]);
     layouts.concat()
 }
 

@@ -45,13 +45,13 @@ pub(super) fn relayed<T>(node: &Node, alter: impl Fn(Vec<u8>) -> Vec<u8> + Send,
 }
 
 fn position(bytes: &[u8], part: &str) -> usize {
-    let found = bytes.windows(part.len()).position(|it| it == part.as_bytes());
+    let found = bytes.windows(part.len()).position(|window| window == part.as_bytes());
     found.unwrap_or_else(|| panic!("no {part}"))
 }
 
 fn entries(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).expect("it is there").flatten();
-    let mut names: Vec<_> = entries.map(|it| it.file_name().to_string_lossy().into_owned()).collect();
+    let mut names: Vec<_> = entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
     names.sort();
     names
 }
@@ -163,7 +163,7 @@ fn the_recipe_for_plain_http_runs_twice_and_deletes_nothing_after_a_cut() {
     }
     let test_node = TestNode::with(&rows(3));
     let mut blocks = include_str!("../../../docs/backup.md").split("```");
-    let recipe = blocks.find_map(|it| it.strip_prefix("bash\n").filter(|it| it.contains("pipefail")));
+    let recipe = blocks.find_map(|block| block.strip_prefix("bash\n").filter(|script| script.contains("pipefail")));
     let follow = |port: u16| {
         let recipe = recipe.expect("the recipe").replace("localhost:8081", &format!("127.0.0.1:{port}"));
         let mut bash = Command::new("bash");
@@ -255,7 +255,7 @@ fn a_damaged_backup_is_not_restored_and_an_interrupted_restore_does_not_start() 
     label["files"].as_array_mut().expect("files").push(serde_json::json!(["LATER", later.len()]));
     fs::write(path("b/node/BACKUP"), kvstore::base::checksummed::encode(&label)).expect("it is ours");
     for content in [None, Some(later.to_ascii_uppercase())] {
-        content.inspect(|it| fs::write(path("b/node/LATER"), it).expect("it is ours"));
+        content.inspect(|bytes| fs::write(path("b/node/LATER"), bytes).expect("it is ours"));
         assert!(printed(&test_node.run_with_input("check b", ""), 1).contains("node/LATER"));
         assert!(refused(&test_node.run_with_input("restore b new", ""), 1).0.contains("LATER"));
         assert!(!path("new").exists());

@@ -38,7 +38,7 @@ fn back_up_through(test_node: &TestNode, alter: impl Fn(Vec<u8>) -> Vec<u8> + Se
 
 fn files(path: &Path) -> Vec<PathBuf> {
     match fs::read_dir(path) {
-        Ok(entries) => entries.flatten().flat_map(|it| files(&it.path())).collect(),
+        Ok(entries) => entries.flatten().flat_map(|entry| files(&entry.path())).collect(),
         Err(_) => vec![path.to_owned()],
     }
 }
@@ -77,7 +77,7 @@ fn a_second_backup_transfers_and_occupies_little_and_outlives_the_first() {
 fn a_damaged_file_of_the_previous_backup_is_downloaded_again() {
     let test_node = TestNode::with(&rows(20));
     let mut all = files(&back_up(&test_node).0).into_iter();
-    let table = all.find(|it| it.extension() == Some("sst".as_ref()));
+    let table = all.find(|path| path.extension() == Some("sst".as_ref()));
     let table = table.expect("there is a table");
     let mut content = fs::read(&table).expect("it is there");
     content[9] ^= 1;
@@ -105,7 +105,7 @@ fn everything_is_copied_from_a_node_that_reports_no_checksums() {
     let test_node = TestNode::with(&rows(20));
     back_up(&test_node);
     let as_older_node = |answer: Vec<u8>| {
-        if answer.windows(9).any(|it| it == b"  shards/") {
+        if answer.windows(9).any(|window| window == b"  shards/") {
             b"HTTP/1.1 400 Bad Request\r\n\r\n{\"error\":\"unknown_parameter\"}".to_vec()
         } else {
             answer

@@ -11,7 +11,7 @@ use crate::process::{Node, command, free_port, output};
 #[expect(clippy::print_stdout, reason = "the log must show what was skipped")]
 fn backed_up_node() -> Option<TestNode> {
     let traced = Command::new("strace").arg("true").output();
-    if !traced.is_ok_and(|it| it.status.success()) {
+    if !traced.is_ok_and(|output| output.status.success()) {
         println!("skipped: strace is not installed, or may not trace");
         return None;
     }
@@ -112,7 +112,7 @@ fn each_copy_is_synced_through_the_descriptor_that_wrote_it() {
         while let Some(created) = calls.find(|call| call.contains("O_EXCL")) {
             let descriptor = created.rsplit_once(" = ").expect("a result").1;
             let next = calls.clone().find(|call| call.contains(descriptor));
-            assert!(next.is_some_and(|it| it.contains("fsync(")), "{next:?}");
+            assert!(next.is_some_and(|call| call.contains("fsync(")), "{next:?}");
             files += 1;
         }
         assert!(files > 4, "{trace}");

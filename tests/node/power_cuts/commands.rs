@@ -16,7 +16,7 @@ use crate::three_nodes::{ports, put};
 
 /// Returns the number of syncs from one cut to the next. The first is random, so that repeated runs reach them all.
 fn stride() -> usize {
-    std::env::var("POWER_CUT_STRIDE").map_or(5, |it| it.parse().expect("a number"))
+    std::env::var("POWER_CUT_STRIDE").map_or(5, |text| text.parse().expect("a number"))
 }
 
 fn rows() -> Rows {

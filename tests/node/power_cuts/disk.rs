@@ -121,7 +121,7 @@ impl Ext4 {
 
     /// Retries while the file system is busy, because io_uring closes the files of a killed process late.
     fn unmount(&self) {
-        wait_until("unmounted", || run("umount", &[&self.root]).map_err(|it| it.to_string()));
+        wait_until("unmounted", || run("umount", &[&self.root]).map_err(|error| error.to_string()));
     }
 
     /// Shuts the file system down without a flush of its journal. On any other, that would bring down the host.

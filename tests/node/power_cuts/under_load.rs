@@ -45,7 +45,7 @@ fn write(
         let answer = connection.post(target, body.to_string().as_bytes());
         // A machine without power sends nothing, so later answers do not count.
         let answer = answer.ok().filter(|_| !is_cut.load(SeqCst));
-        let is_acked = answer.as_ref().is_some_and(|it| it.status == 200);
+        let is_acked = answer.as_ref().is_some_and(|answer| answer.status == 200);
         writes.push(Write { target, keys, is_acked });
         let Some(answer) = answer else { return writes };
         assert!(is_acked || answer.status == 503, "{}", answer.text());
@@ -63,13 +63,13 @@ fn cut_during_writes(disks: &[Disk], nodes: Vec<Node>, round: usize) -> Vec<Writ
         };
         let clients: Vec<_> = (0..CLIENTS.len()).map(start).collect();
         wait_until("acknowledged", || {
-            let is_enough = acks.iter().all(|it| it.load(SeqCst) >= ACKS_MIN);
+            let is_enough = acks.iter().all(|count| count.load(SeqCst) >= ACKS_MIN);
             is_enough.then_some(()).ok_or_else(|| format!("{acks:?}"))
         });
         is_cut.store(true, SeqCst);
         cut_power(disks);
         drop(nodes);
-        clients.into_iter().flat_map(|it| it.join().expect("all answers are valid")).collect()
+        clients.into_iter().flat_map(|thread| thread.join().expect("all answers are valid")).collect()
     })
 }
 
@@ -121,7 +121,7 @@ fn start(disks: &[Disk], ports: &[u16], memtable: &str) -> Vec<Node> {
     };
     std::thread::scope(|scope| {
         let starting: Vec<_> = (0..disks.len()).map(|at| scope.spawn(move || start(at))).collect();
-        starting.into_iter().map(|it| it.join().expect("the node is healthy")).collect()
+        starting.into_iter().map(|thread| thread.join().expect("the node is healthy")).collect()
     })
 }
 

@@ -115,7 +115,7 @@ fn check_stable(status: &Value, first: &str) -> Result<(), StartError> {
 /// True if the node that has sent `status` gets no answers from the member `name`.
 fn is_down(status: &Value, name: &str) -> bool {
     let mut members = status["members"].as_array().into_iter().flatten();
-    members.any(|it| it["name"] == name && (it["state"] == "down" || it["state"] == "suspect"))
+    members.any(|member| member["name"] == name && (member["state"] == "down" || member["state"] == "suspect"))
 }
 
 /// True if every key has a majority of its replicas without the `missing` members.
@@ -127,7 +127,7 @@ fn leaves_majorities(status: &Value, missing: &[String]) -> bool {
         return missing.len() <= dispensable;
     };
     let ring = Ring::new(&topology);
-    let missing: Vec<_> = missing.iter().filter_map(|it| topology.find(it)).collect();
+    let missing: Vec<_> = missing.iter().filter_map(|name| topology.find(name)).collect();
     Slice::all().all(|slice| {
         let replicas = ring.replicas(slice).iter();
         replicas.filter(|node| missing.contains(node)).count() <= dispensable

@@ -241,7 +241,7 @@ impl BackupRun {
         });
         for (member, left) in self.set.members.iter().zip(left).filter(|_| is_stored) {
             let names = match left {
-                Ok(listed) => listed.into_iter().map(|it| it.name).collect(),
+                Ok(listed) => listed.into_iter().map(|entry| entry.name).collect(),
                 Err(_) => vec![name.clone()],
             };
             for name in names.iter().filter(|name| name.starts_with(DOWNLOAD_PREFIX)) {

@@ -59,7 +59,7 @@ impl Hold<'_> {
         check_response(response, RequestKind::Read, url)?;
         // A member that is left out holds nothing, so it could commit.
         let heard = answer["heard"].as_array().into_iter().flatten();
-        match heard.filter_map(Value::as_str).find(|name| self.set.missing.iter().any(|it| it == name)) {
+        match heard.filter_map(Value::as_str).find(|name| self.set.missing.iter().any(|missing| missing == name)) {
             Some(name) => Err(StartError::new(
                 format!("{name} was left out as down, but {url} has heard from it"),
                 "kvstore status shows the state of the nodes",

@@ -49,7 +49,7 @@ fn on_named_nodes(
     let quiet = options.quiet;
     let mut all = Nodes::per_node(options)?;
     let lines = |node: &mut Nodes| -> Result<String, StartError> {
-        Ok(work(node)?.iter().map(|it| line(node.current(), it)).collect())
+        Ok(work(node)?.iter().map(|backup| line(node.current(), backup)).collect())
     };
     let results = threads::each(&mut all, lines, || ());
     let mut failures = Vec::new();
@@ -76,7 +76,7 @@ fn warn_of_unnamed_members(named: &mut [Nodes], quiet: bool) {
     let mut reached = BTreeSet::new();
     for status in threads::each(named, Nodes::cluster_status, || ()).iter().flatten() {
         let listed = status["members"].as_array().into_iter().flatten();
-        members.extend(listed.filter_map(|it| it["name"].as_str().map(str::to_owned)));
+        members.extend(listed.filter_map(|member| member["name"].as_str().map(str::to_owned)));
         reached.extend(status["me"].as_str().map(str::to_owned));
     }
     let unnamed: Vec<&str> = members.difference(&reached).map(String::as_str).collect();

@@ -26,7 +26,7 @@ fn is_file_name(word: &[u8]) -> bool {
     let word = String::from_utf8_lossy(word).to_ascii_lowercase();
     let is_path =
         word.starts_with(['/', '.']) || word.trim_end_matches('/').contains('/') && !word.contains([':', ',']);
-    !word.contains("://") && (is_path || EXTENSIONS.iter().any(|it| word.ends_with(it)))
+    !word.contains("://") && (is_path || EXTENSIONS.iter().any(|extension| word.ends_with(extension)))
 }
 
 /// True if an argument of `import` names the input rather than a node.

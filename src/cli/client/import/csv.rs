@@ -33,20 +33,20 @@ impl Layout {
     /// Finds the first record with the columns that an import needs. If there is none, a first record with a column
     /// `key` is the header, so that the error can say what it lacks.
     pub(super) fn of(sample: &[u8]) -> Option<Layout> {
-        let has = |record: &ByteRecord, name: &str| record.iter().any(|it| column_name(it) == name);
+        let has = |record: &ByteRecord, name: &str| record.iter().any(|field| column_name(field) == name);
         let find = |rows: usize, is_header: &dyn Fn(&ByteRecord) -> bool| {
             let layouts = DELIMITERS.into_iter().filter_map(|delimiter| {
                 let records = reader(sample, delimiter).into_byte_records().map_while(Result::ok);
-                let records = records.filter(|it| !is_blank(it) && !is_delimiter_line(it));
+                let records = records.filter(|record| !is_blank(record) && !is_delimiter_line(record));
                 // A row of an export may contain what looks like a header.
-                let records = records.take_while(|it| !it.as_slice().starts_with(b"{\""));
-                let preamble = records.take(rows).position(|it| has(&it, "key") && is_header(&it))?;
+                let records = records.take_while(|record| !record.as_slice().starts_with(b"{\""));
+                let preamble = records.take(rows).position(|record| has(&record, "key") && is_header(&record))?;
                 Some(Layout { delimiter, preamble })
             });
-            layouts.min_by_key(|it| it.preamble)
+            layouts.min_by_key(|layout| layout.preamble)
         };
-        find(IMPORT_HEADER_ROWS_MAX, &|it| has(it, "value") || has(it, "base64"))
-            .or_else(|| find(1, &|it| it.len() > 1))
+        find(IMPORT_HEADER_ROWS_MAX, &|record| has(record, "value") || has(record, "base64"))
+            .or_else(|| find(1, &|record| record.len() > 1))
     }
 }
 
@@ -206,7 +206,7 @@ impl<R: Read> CsvParser<R> {
     fn read_row(&self) -> Result<ExportLine, ParseError> {
         let mut fields = RowFields::default();
         for (index, cell) in self.record.iter().enumerate() {
-            let column = self.columns.get(index).filter(|it| !it.name.is_empty());
+            let column = self.columns.get(index).filter(|column| !column.name.is_empty());
             let Some(column) = column else {
                 if cell.is_empty() {
                     continue;

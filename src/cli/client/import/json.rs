@@ -159,7 +159,7 @@ impl Span {
             let (line, column) = (error.line().max(1) as u64, error.column().max(1) as u64);
             let text = error.to_string();
             let why = match str::from_utf8(&self.text) {
-                Ok(_) => text.rsplit_once(" at line ").map_or(&*text, |it| it.0),
+                Ok(_) => text.rsplit_once(" at line ").map_or(&*text, |parts| parts.0),
                 Err(_) => "not UTF-8",
             };
             ParseError {
@@ -173,7 +173,7 @@ impl Span {
     /// Converts the fields that were parsed from this span into an element of the input.
     fn parsed(&self, fields: Result<RowFields, ParseError>) -> Parsed {
         Parsed {
-            content: fields.and_then(|it| it.into_line().map_err(|why| self.parse_error(why))),
+            content: fields.and_then(|fields| fields.into_line().map_err(|why| self.parse_error(why))),
             bytes: self.text.len(),
         }
     }

@@ -106,7 +106,8 @@ pub(super) fn import(import: &Import, options: &CommonOptions) -> Result<(), Sta
             || next = group.end.is_none().then(|| BatchGroup::read(&mut *rows)),
         );
         // An unknown outcome has a higher exit code than a refusal, and takes precedence.
-        if let Some(failure) = sent.iter().filter_map(|it| it.as_ref().err()).max_by_key(|it| it.exit) {
+        if let Some(failure) = sent.iter().filter_map(|result| result.as_ref().err()).max_by_key(|failure| failure.exit)
+        {
             let hint = format!(
                 "-skip {} resumes after the rows that are certainly stored; {}",
                 group.resume_skip, failure.hint
@@ -152,7 +153,10 @@ impl Sender {
                 Err(failure) if sends_none && failure.error.contains(TTL_REFUSAL) => {
                     self.old_node = Some(self.nodes.current().to_owned());
                     let again = write_rows(&mut self.nodes, chunk, if_absent, false);
-                    again.map_err(|it| StartError { exit: it.exit.max(failure.exit), ..it })?
+                    again.map_err(|retry_failure| StartError {
+                        exit: retry_failure.exit.max(failure.exit),
+                        ..retry_failure
+                    })?
                 }
                 written => written?,
             };

@@ -136,7 +136,7 @@ mod tests {
         };
         let text: String = script.chars().map(line).collect();
         let group = BatchGroup::read(&mut NdjsonRows::new(text.as_bytes(), skip, partial));
-        let end = group.end.unwrap().map_or_else(|it| it.error, |()| "whole".to_owned());
+        let end = group.end.unwrap().map_or_else(|failure| failure.error, |()| "whole".to_owned());
         (group.batches.iter().map(Vec::len).max().unwrap(), end)
     }
 

@@ -62,7 +62,7 @@ impl<P: Parser> Rows for CountedRows<P> {
                 0 => "nothing was stored".to_owned(),
                 _ => format!("only the rows before it are stored; -skip {before} resumes at this row"),
             };
-            let Some(parsed) = self.parser.next().map_err(|it| it.with_hint(stored()))? else {
+            let Some(parsed) = self.parser.next().map_err(|failure| failure.with_hint(stored()))? else {
                 if self.rows < self.skip {
                     let error = format!("-skip {}, but the file has {before} rows", self.skip);
                     return Err(StartError::new(error, "nothing was stored"));

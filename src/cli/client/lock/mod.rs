@@ -119,11 +119,11 @@ pub(super) fn lock(lock: &Lock, options: CommonOptions) -> Result<u8, StartError
                     watchdog = started.clone().ok();
                     pool.run(move |send| {
                         let warn = |text| send(Input::Warning(text));
-                        let ending = started.map_or_else(|it| it, |it| it.wait(warn));
+                        let ending = started.map_or_else(|ending| ending, |supervisor| supervisor.wait(warn));
                         send(Input::Event(Event::Ended(ending)));
                     });
                 }
-                Action::Order(order) => watchdog.iter().for_each(|it| it.order(order)),
+                Action::Order(order) => watchdog.iter().for_each(|watchdog| watchdog.order(order)),
                 Action::Warn(text) => warn(options.quiet, &text),
                 Action::ExplainWait(node) => {
                     let key = lock.name.clone();

@@ -31,7 +31,7 @@ pub(super) fn warnings(cluster: &Value, change: &ChangeRequest, plan: &Value) ->
         .filter(|zone| replicas.of(zone) == 0)
         .map(|zone| format!("the zone {zone} will keep no keys, so its members will refuse local_quorum requests"));
     // An added node brings its own zone, which the plan does not name. The plan does show whether the node gets slices.
-    let gets_slices = |name: &str| elements(&plan["transfers"]).iter().any(|it| it["to"] == name);
+    let gets_slices = |name: &str| elements(&plan["transfers"]).iter().any(|transfer| transfer["to"] == name);
     let added = change.add.iter().map(|name| ring_name(name));
     let of_added = added.filter(|name| !moved.contains_key(name) && !gets_slices(name)).map(|name| {
         format!(
@@ -66,7 +66,7 @@ mod tests {
         let cluster = json!({"replicas": replicas, "members": members});
         let plan = json!({"transfers": [{"to": "c:1"}]});
         let found = warnings(&cluster, &serde_json::from_str(change).unwrap(), &plan);
-        let subject = |it: &String| it.split_once(" will keep no keys").unwrap().0.to_owned();
+        let subject = |warning: &String| warning.split_once(" will keep no keys").unwrap().0.to_owned();
         found.iter().map(subject).collect()
     }
 

@@ -13,16 +13,16 @@ fn peers(list: &[&str]) -> Vec<String> {
 }
 
 fn names(setup: &ClusterSetup) -> Vec<&str> {
-    let members = setup.cluster.iter().flat_map(|it| it.topology.members());
+    let members = setup.cluster.iter().flat_map(|cluster| cluster.topology.members());
     members.map(|member| member.name.as_str()).collect()
 }
 
 #[test]
 fn a_standalone_node_has_one_replica() {
     for own in [&[][..], &["localhost:8081"], &["127.0.0.1:8081", "[::1]:8081"], &["me.example:8081"]] {
-        let setup = validate_with(|s| {
-            s.peers = peers(own);
-            s.host_names = peers(&["me.example"]);
+        let setup = validate_with(|settings| {
+            settings.peers = peers(own);
+            settings.host_names = peers(&["me.example"]);
         })
         .unwrap();
         let replication = setup.replication;
@@ -41,15 +41,15 @@ fn members_are_the_peers_and_this_node_in_any_spelling() {
         &["localhost:8081", "localhost:8082", "localhost:8083"],
         &["127.0.0.1:8083", "LOCALHOST:8082", "[::1]:8081", "localhost:8083"],
     ] {
-        let setup = validate_with(|s| s.peers = peers(list)).unwrap();
+        let setup = validate_with(|settings| settings.peers = peers(list)).unwrap();
         assert_eq!(names(&setup), want, "{list:?}");
         let cluster = setup.cluster.unwrap();
         assert_eq!((cluster.me, cluster.topology.replication_factor()), (NodeId(0), 3));
         assert_eq!((cluster.write_quorum, cluster.read_quorum), (1, 1));
     }
-    let second = validate_with(|s| {
-        s.port = 8082;
-        s.peers = peers(&["localhost:8081", "localhost:8083"]);
+    let second = validate_with(|settings| {
+        settings.port = 8082;
+        settings.peers = peers(&["localhost:8081", "localhost:8083"]);
     })
     .unwrap();
     assert_eq!(names(&second), want);
@@ -59,19 +59,19 @@ fn members_are_the_peers_and_this_node_in_any_spelling() {
 #[test]
 fn a_node_with_remote_peers_needs_a_reachable_name() {
     let remote = peers(&["10.0.0.2:8081", "10.0.0.3:8081"]);
-    let error = validate_with(|s| s.peers = remote.clone()).unwrap_err();
+    let error = validate_with(|settings| settings.peers = remote.clone()).unwrap_err();
     assert!(error.error.contains("10.0.0.2:8081 is on another machine"), "{error:?}");
     assert!(error.hint.contains("-advertise"), "{error:?}");
-    let setup = validate_with(|s| {
-        s.peers = remote.clone();
-        s.advertise = Some("10.0.0.1:8081".to_string());
+    let setup = validate_with(|settings| {
+        settings.peers = remote.clone();
+        settings.advertise = Some("10.0.0.1:8081".to_string());
     });
     let setup = setup.unwrap();
     assert_eq!(names(&setup)[0], "10.0.0.1:8081");
-    let listed = validate_with(|s| {
-        s.peers = peers(&["10.0.0.1:8081", "10.0.0.2:8081"]);
-        s.listen = vec!["10.0.0.1".parse().unwrap()];
-        s.insecure_no_auth = true;
+    let listed = validate_with(|settings| {
+        settings.peers = peers(&["10.0.0.1:8081", "10.0.0.2:8081"]);
+        settings.listen = vec!["10.0.0.1".parse().unwrap()];
+        settings.insecure_no_auth = true;
     });
     assert_eq!(listed.unwrap().cluster.unwrap().me, NodeId(0));
 }
@@ -80,11 +80,11 @@ fn a_node_with_remote_peers_needs_a_reachable_name() {
 fn an_explicit_unreachable_quorum_is_rejected() {
     for name in ["CLUSTER_WRITE_QUORUM", "CLUSTER_READ_QUORUM"] {
         let with_quorum = |quorum: u32, list: &[&str]| {
-            validate_with(|s| {
-                s.peers = peers(list);
-                s.write_quorum = quorum;
-                s.read_quorum = quorum;
-                s.sources.insert(name, Source::Environment);
+            validate_with(|settings| {
+                settings.peers = peers(list);
+                settings.write_quorum = quorum;
+                settings.read_quorum = quorum;
+                settings.sources.insert(name, Source::Environment);
             })
         };
         let error = with_quorum(2, &[]).unwrap_err();
@@ -93,9 +93,9 @@ fn an_explicit_unreachable_quorum_is_rejected() {
         assert!(with_quorum(3, &["localhost:8082"]).is_err());
     }
     let many: Vec<String> = (1..20).map(|n| format!("localhost:{n}")).collect();
-    let error = validate_with(|s| {
-        s.peers = many;
-        s.replication_factor = 9;
+    let error = validate_with(|settings| {
+        settings.peers = many;
+        settings.replication_factor = 9;
     });
     let error = error.unwrap_err();
     assert!(error.error.contains("CLUSTER_REPLICATION_FACTOR"), "{error:?}");
@@ -105,11 +105,11 @@ fn an_explicit_unreachable_quorum_is_rejected() {
 #[test]
 fn n_w_and_r_are_those_of_the_environment() {
     for (n, w, r) in [(1, 1, 1), (2, 1, 2), (3, 3, 1), (3, 1, 3), (4, 2, 3), (5, 4, 1)] {
-        let setup = validate_with(|s| {
-            s.peers = (1..=5).map(|n| format!("localhost:808{n}")).collect();
+        let setup = validate_with(|settings| {
+            settings.peers = (1..=5).map(|n| format!("localhost:808{n}")).collect();
             let pairs = [("CLUSTER_REPLICATION_FACTOR", n), ("CLUSTER_WRITE_QUORUM", w), ("CLUSTER_READ_QUORUM", r)];
             let pairs = pairs.map(|(name, number): (_, u16)| (name.into(), number.to_string().into()));
-            assert!(s.apply_environment(pairs.into_iter()).unwrap().is_empty());
+            assert!(settings.apply_environment(pairs.into_iter()).unwrap().is_empty());
         });
         let cluster = setup.unwrap().cluster.unwrap();
         let got = (cluster.topology.replication_factor(), cluster.write_quorum, cluster.read_quorum);
@@ -120,9 +120,9 @@ fn n_w_and_r_are_those_of_the_environment() {
 #[test]
 fn accept_member_must_name_another_member() {
     let accepting = |name: &str| {
-        validate_with(|s| {
-            s.peers = peers(&["localhost:8082", "localhost:8083"]);
-            s.accept_member = peers(&[name]);
+        validate_with(|settings| {
+            settings.peers = peers(&["localhost:8082", "localhost:8083"]);
+            settings.accept_member = peers(&[name]);
         })
     };
     let setup = accepting("127.0.0.1:8083").unwrap();
@@ -138,16 +138,16 @@ fn accept_member_must_name_another_member() {
 #[test]
 fn zones_must_name_members_and_change_the_topology_digest() {
     let zoned = |zones: &[(&str, &str)]| {
-        validate_with(|s| {
-            s.peers = peers(&["localhost:8082", "localhost:8083"]);
+        validate_with(|settings| {
+            settings.peers = peers(&["localhost:8082", "localhost:8083"]);
             let owned = |(member, zone): &(&str, &str)| (member.to_string(), zone.to_string());
-            s.zones = zones.iter().map(owned).collect();
+            settings.zones = zones.iter().map(owned).collect();
         })
     };
     let topology = |zones: &[(&str, &str)]| zoned(zones).unwrap().cluster.unwrap().topology;
     let plain = topology(&[]);
     let spread = topology(&[("127.0.0.1:8081", "a"), ("LOCALHOST:8083", "b")]);
-    let zones: Vec<&str> = spread.members().iter().map(|m| m.zone.as_str()).collect();
+    let zones: Vec<&str> = spread.members().iter().map(|member| member.zone.as_str()).collect();
     assert_eq!(zones, ["a", "", "b"]);
     assert_ne!(spread.digest(), plain.digest());
     assert!(spread.fields().contains("zones=a,,b;"), "{}", spread.fields());
@@ -160,14 +160,14 @@ fn zones_must_name_members_and_change_the_topology_digest() {
         assert!(refused.error.contains(expected), "{refused:?}");
     }
     // A standalone node does not use zones, but an unknown member is still an error.
-    assert!(validate_with(|s| s.zones = vec![("other:1".into(), "a".into())]).is_err());
+    assert!(validate_with(|settings| settings.zones = vec![("other:1".into(), "a".into())]).is_err());
 }
 
 #[test]
 fn a_short_secret_is_refused_and_never_shown() {
-    let short = validate_with(|s| {
-        s.peers = peers(&["localhost:8082"]);
-        s.cluster_secret = Some("hush".to_string());
+    let short = validate_with(|settings| {
+        settings.peers = peers(&["localhost:8082"]);
+        settings.cluster_secret = Some("hush".to_string());
     });
     let error = short.unwrap_err();
     assert!(error.error.contains("CLUSTER_SECRET"), "{error:?}");
@@ -177,9 +177,9 @@ fn a_short_secret_is_refused_and_never_shown() {
 #[test]
 fn few_virtual_nodes_cause_a_note() {
     let five = ["localhost:8082", "localhost:8083", "localhost:8084", "localhost:8085"];
-    let setup = validate_with(|s| s.peers = peers(&five)).unwrap();
+    let setup = validate_with(|settings| settings.peers = peers(&five)).unwrap();
     assert!(setup.notes[0].contains("CLUSTER_VIRTUAL_NODES=128"), "{:?}", setup.notes);
-    let three = validate_with(|s| s.peers = peers(&five[..2])).unwrap();
+    let three = validate_with(|settings| settings.peers = peers(&five[..2])).unwrap();
     assert!(three.notes.is_empty());
 }
 
@@ -187,16 +187,16 @@ fn few_virtual_nodes_cause_a_note() {
 #[test]
 fn unauthenticated_access_needs_an_explicit_flag() {
     let refused = |open: bool, token: bool, secret: bool, members: bool, insecure: bool| {
-        let setup = validate_with(|s| {
+        let setup = validate_with(|settings| {
             if open {
-                s.listen = vec!["0.0.0.0".parse().unwrap()];
+                settings.listen = vec!["0.0.0.0".parse().unwrap()];
             }
             if members {
-                s.peers = peers(&["localhost:8082"]);
+                settings.peers = peers(&["localhost:8082"]);
             }
-            s.token.value = token.then(|| "0123456789abcdef".to_string());
-            s.cluster_secret = secret.then(|| "0123456789abcdef".to_string());
-            s.insecure_no_auth = insecure;
+            settings.token.value = token.then(|| "0123456789abcdef".to_string());
+            settings.cluster_secret = secret.then(|| "0123456789abcdef".to_string());
+            settings.insecure_no_auth = insecure;
         });
         setup.err().map(|error| error.error)
     };

@@ -126,8 +126,8 @@ fn an_overlong_path_is_truncated_in_the_error() {
 fn examples_are_allowed_values() {
     for row in SETTINGS {
         let bad = Settings::defaults().apply(row, "\u{0}", Source::Default);
-        let example = bad.err().and_then(|bad| bad.allowed.split_once(", such as ").map(|it| it.1.to_string()));
-        for example in example.iter().flat_map(|it| it.split(" or ")) {
+        let example = bad.err().and_then(|bad| bad.allowed.split_once(", such as ").map(|parts| parts.1.to_string()));
+        for example in example.iter().flat_map(|examples| examples.split(" or ")) {
             let applied = Settings::defaults().apply(row, example, Source::Default);
             assert_eq!(applied, Ok(()), "{}: {example}", row.env);
         }

@@ -109,15 +109,15 @@ pub(super) async fn copy(
 
     let mut copied = Copied::default();
     let new_logs = hints::new_shards(plan, &hint_logs, &hint_trees).await?;
-    let mut report = |it: ProgressReport| {
-        copied.hints += it.rows;
-        progress(it.rows, it.bytes, &format!("{}% of the hints", it.percent));
+    let mut report = |step: ProgressReport| {
+        copied.hints += step.rows;
+        progress(step.rows, step.bytes, &format!("{}% of the hints", step.percent));
     };
     hint_logs.write(&new_logs, hints::placement, &mut report).await?;
     let new_shards = (0..plan.shards).map(|shard| plan.new_shard(shard, PathBuf::new()));
-    let mut report = |it: ProgressReport| {
-        copied.rows += it.rows;
-        progress(it.rows, it.bytes, &format!("{}%", it.percent));
+    let mut report = |step: ProgressReport| {
+        copied.rows += step.rows;
+        progress(step.rows, step.bytes, &format!("{}%", step.percent));
     };
     let by_key: Placement = |row| Some(row.key);
     data.write(&new_shards.collect::<Vec<_>>(), by_key, &mut report).await?;

@@ -217,9 +217,9 @@ fn assert_same(old: &Contents, new: &Contents, case: &str) {
         assert!(Some(new.newest[usize::from(shard)]) >= newest, "{case}");
         for (member, pending) in new.pending[usize::from(shard)].iter().enumerate() {
             let sources = sources.clone().map(|source| &old.pending[source][member]);
-            let dirty: Slices = sources.clone().flat_map(|it| it.dirty.iter()).collect();
+            let dirty: Slices = sources.clone().flat_map(|source| source.dirty.iter()).collect();
             assert_eq!(pending.dirty, dirty, "{case}");
-            assert_eq!(pending.lost, sources.clone().any(|it| it.lost), "{case}");
+            assert_eq!(pending.lost, sources.clone().any(|source| source.lost), "{case}");
         }
     }
 }
@@ -299,7 +299,7 @@ fn after_a_crash_or_a_failure_out_is_complete_or_has_no_identity() {
         let is_marked = dir.remove(Path::new("/dir/RESHARDED")).is_some();
         dir.remove(Path::new("/dir/RESHARDED.tmp"));
         assert!(dir == before, "op {op}");
-        if ["/out/NODE", "/out/NODE.bak"].iter().any(|it| out.contains_key(Path::new(it))) {
+        if ["/out/NODE", "/out/NODE.bak"].iter().any(|path| out.contains_key(Path::new(path))) {
             let is_reported = copied.is_some_and(|copied| copied.marker_error.is_some());
             assert!(is_marked || is_reported, "op {op}: both directories start");
             assert_same(&old, &contents(&world, "/out", 3), &format!("op {op}"));
@@ -308,7 +308,7 @@ fn after_a_crash_or_a_failure_out_is_complete_or_has_no_identity() {
             assert!(copied.is_none(), "op {op}");
             let rt = world.boot(1, 1).remove(0);
             let guard = world.run(&rt, rt.list(&Path::new("/out").join(INCOMPLETE)));
-            assert!(out.is_empty() || guard.is_ok_and(|it| !it.is_empty()), "op {op}");
+            assert!(out.is_empty() || guard.is_ok_and(|guard| !guard.is_empty()), "op {op}");
         }
     }
     assert!((1..40).contains(&complete), "{complete}");
@@ -390,7 +390,7 @@ fn metadata_files_are_kept_and_a_lost_epoch_file_is_rejected() {
     let node = serde_json::json!({"format": 2, "node_uuid": "7", "shards": 4, "created_ms": 5});
     assert_eq!([read("NODE"), read("NODE.bak")], [(); 2].map(|()| checksummed::encode(&node)));
     let epoch_file: EpochFile = checksummed::decode(&read("EPOCH"), 1).expect("an intact file");
-    let done: Vec<bool> = epoch_file.streamed.values().map(|it| it.is_done).collect();
+    let done: Vec<bool> = epoch_file.streamed.values().map(|progress| progress.is_done).collect();
     assert_eq!((epoch_file.salt, epoch_file.to_clean, done), (9, Slices::ALL, vec![false, false, true, true]));
 
     before.remove(Path::new("/dir/EPOCH"));
@@ -433,7 +433,7 @@ fn new_tables_are_compressed_if_old_ones_are() {
 fn two_directories_and_a_valid_shard_count_are_required() {
     let parsed = |line: &str| {
         let argv: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        parse(&argv).map(|it| (it.shards, it.quiet)).map_err(|error| error.exit)
+        parse(&argv).map(|options| (options.shards, options.quiet)).map_err(|error| error.exit)
     };
     assert_eq!(parsed("-shards 1024 a b"), Ok((1024, false)));
     assert_eq!(parsed("a b --shards=1 -q"), Ok((1, true)));

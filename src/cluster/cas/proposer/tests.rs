@@ -46,18 +46,18 @@ impl Driver {
 
     /// Returns a proposer that has read version 5, and waits for promises of ballot 10.
     fn preparing(proposal: Proposal) -> Driver {
-        let mut it = Driver::new(true, proposal);
-        it.expect(Done, "Read");
-        it.expect(Found(Some(row(5))), "reserve 1 above 5");
-        it.expect(Reserved(plain(10)), "prepare 10");
-        it
+        let mut driver = Driver::new(true, proposal);
+        driver.expect(Done, "Read");
+        driver.expect(Found(Some(row(5))), "reserve 1 above 5");
+        driver.expect(Reserved(plain(10)), "prepare 10");
+        driver
     }
 
     /// Returns a proposer that has proposed to replace version 5 under ballot 10.
     fn accepting() -> Driver {
-        let mut it = Driver::preparing(put_if(Condition::Is(plain(5))));
-        it.expect(Found(Some(row(5))), "accept 10 on 2");
-        it
+        let mut driver = Driver::preparing(put_if(Condition::Is(plain(5))));
+        driver.expect(Found(Some(row(5))), "accept 10 on 2");
+        driver
     }
 
     #[track_caller]
@@ -94,56 +94,56 @@ fn a_write_is_answered_after_read_prepare_and_accept() {
 
 #[test]
 fn a_false_condition_needs_only_a_read() {
-    let mut it = Driver::new(true, put_if(Condition::Absent));
-    it.expect(Done, "Read");
+    let mut driver = Driver::new(true, put_if(Condition::Absent));
+    driver.expect(Done, "Read");
     let verdict = Verdict::rejected(Rejection::ConditionFalse, plain(5));
-    assert_eq!(it.finish(Found(Some(row(5)))), CasResult::Decided(verdict));
+    assert_eq!(driver.finish(Found(Some(row(5)))), CasResult::Decided(verdict));
 }
 
 #[test]
 fn a_row_from_the_prepare_phase_is_chosen_before_it_fails_a_condition() {
-    let mut it = Driver::preparing(put_if(Condition::Is(plain(5))));
-    it.expect(Found(Some(row(7))), "accept 10 on 0");
+    let mut driver = Driver::preparing(put_if(Condition::Is(plain(5))));
+    driver.expect(Found(Some(row(7))), "accept 10 on 0");
     let verdict = Verdict::rejected(Rejection::ConditionFalse, plain(7));
-    assert_eq!(it.finish(Done), CasResult::Decided(verdict));
+    assert_eq!(driver.finish(Done), CasResult::Decided(verdict));
 }
 
 #[test]
 fn a_read_that_meets_a_promise_starts_a_higher_round_at_once() {
-    let mut it = Driver::new(true, put_if(Condition::Never));
-    it.expect(Done, "Read");
-    it.expect(Preempted(ballot(8)), "reserve 1 above 8");
+    let mut driver = Driver::new(true, put_if(Condition::Never));
+    driver.expect(Done, "Read");
+    driver.expect(Preempted(ballot(8)), "reserve 1 above 8");
 }
 
 #[test]
 fn promises_of_an_earlier_epoch_do_not_count() {
-    let mut it = Driver::preparing(put_if(Condition::Any));
-    it.now.epoch += 1;
-    it.expect(Found(None), "reserve 1 above 10");
+    let mut driver = Driver::preparing(put_if(Condition::Any));
+    driver.now.epoch += 1;
+    driver.expect(Found(None), "reserve 1 above 10");
 }
 
 #[test]
 fn a_proposal_in_doubt_is_settled_by_a_round_and_keeps_its_version() {
     for (event, next) in [(Preempted(ballot(15)), "reserve 1 above 15"), (Unconfirmed, "reserve 1 above 10")] {
-        let mut it = Driver::accepting();
-        it.expect(event, "wait 1ms");
-        it.expect(Done, next);
-        it.expect(Reserved(plain(20)), "prepare 20");
-        it.expect(Found(it.proposed.clone()), "accept 20 on 2");
-        assert_eq!(it.finish(Done), written(ballot(10)));
+        let mut driver = Driver::accepting();
+        driver.expect(event, "wait 1ms");
+        driver.expect(Done, next);
+        driver.expect(Reserved(plain(20)), "prepare 20");
+        driver.expect(Found(driver.proposed.clone()), "accept 20 on 2");
+        assert_eq!(driver.finish(Done), written(ballot(10)));
     }
 }
 
 #[test]
 fn the_backoff_doubles_up_to_a_limit_but_not_against_plain_writes() {
     for (is_ballot, waits_ms) in [(true, [1, 2, 4, 8, 16, 32, 64, 128, 128]), (false, [1; 9])] {
-        let mut it = Driver::preparing(put_if(Condition::Any));
+        let mut driver = Driver::preparing(put_if(Condition::Any));
         for (hlc, ms) in (11..).step_by(2).zip(waits_ms) {
             let by = plain(hlc).with_meta(is_ballot);
-            it.expect(Preempted(by), &format!("wait {ms}ms"));
-            it.expect(Done, "Read");
-            it.expect(Found(None), &format!("reserve 1 above {hlc}"));
-            it.expect(Reserved(plain(hlc + 1)), &format!("prepare {}", hlc + 1));
+            driver.expect(Preempted(by), &format!("wait {ms}ms"));
+            driver.expect(Done, "Read");
+            driver.expect(Found(None), &format!("reserve 1 above {hlc}"));
+            driver.expect(Reserved(plain(hlc + 1)), &format!("prepare {}", hlc + 1));
         }
     }
 }
@@ -159,12 +159,12 @@ fn a_failure_is_definite_only_if_no_row_can_have_been_stored() {
 
 #[test]
 fn at_its_deadline_a_request_is_contended_unless_it_was_proposed() {
-    for (mut it, result) in
+    for (mut driver, result) in
         [(Driver::preparing(put_if(Condition::Any)), CasResult::Contended), (Driver::accepting(), CasResult::Unknown)]
     {
-        it.expect(Preempted(ballot(15)), "wait 1ms");
-        it.now.instant = DEADLINE;
-        assert_eq!(it.finish(Done), result);
+        driver.expect(Preempted(ballot(15)), "wait 1ms");
+        driver.now.instant = DEADLINE;
+        assert_eq!(driver.finish(Done), result);
     }
 }
 
@@ -174,31 +174,31 @@ fn increments_that_follow_increments_skip_the_read_and_get_a_version_each() {
         effect: Effect::Increment(Increment { by: 1, min: 0, max: 9, ttl_ms: None }),
         ..put_if(Condition::Any)
     };
-    let mut it = Driver::preparing(increment.clone());
-    it.expect(Found(Some(row(5))), "accept 10 on 2");
+    let mut driver = Driver::preparing(increment.clone());
+    driver.expect(Found(Some(row(5))), "accept 10 on 2");
     for _ in 0..3 {
-        assert!(it.proposer.enqueue((), increment.clone(), DEADLINE));
+        assert!(driver.proposer.enqueue((), increment.clone(), DEADLINE));
     }
-    it.expect(Done, "reserve 3 above 10");
+    driver.expect(Done, "reserve 3 above 10");
 }
 
 #[test]
 fn a_full_queue_takes_reads_but_no_writes() {
-    let mut it = Driver::accepting();
-    let mut enqueue = |condition| it.proposer.enqueue((), put_if(condition), DEADLINE);
+    let mut driver = Driver::accepting();
+    let mut enqueue = |condition| driver.proposer.enqueue((), put_if(condition), DEADLINE);
     assert!((1..WAITING_PER_KEY_MAX).all(|_| enqueue(Condition::Any)));
     assert!(!enqueue(Condition::Any) && enqueue(Condition::Never));
 }
 
 #[test]
 fn a_standalone_node_holds_plain_writes_until_its_row_goes_to_the_log() {
-    let mut it = Driver::new(false, put_if(Condition::Is(plain(5))));
+    let mut driver = Driver::new(false, put_if(Condition::Is(plain(5))));
     for action in ["DrainLog", "Read"] {
-        it.expect(Done, action);
-        assert!(it.proposer.is_reading());
+        driver.expect(Done, action);
+        assert!(driver.proposer.is_reading());
     }
-    it.expect(Found(Some(row(5))), "reserve 1 above 5");
-    it.expect(Reserved(plain(10)), "accept 10 on 2");
-    assert!(!it.proposer.is_reading());
-    assert_eq!(it.finish(Done), written(plain(10)));
+    driver.expect(Found(Some(row(5))), "reserve 1 above 5");
+    driver.expect(Reserved(plain(10)), "accept 10 on 2");
+    assert!(!driver.proposer.is_reading());
+    assert_eq!(driver.finish(Done), written(plain(10)));
 }

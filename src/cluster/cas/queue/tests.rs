@@ -44,7 +44,7 @@ fn propose(queue: &mut Queue, state: &OwnedEntry, ballot: u64) -> OwnedEntry {
 fn choose(queue: &mut Queue, row: &OwnedEntry) -> (String, Vec<CasResult<()>>) {
     queue.on_chosen(Some(row), 0);
     let value = row.as_entry().client_view(0).0.value().unwrap();
-    let decisions = std::iter::from_fn(|| queue.next_result()).map(|(_, it)| it);
+    let decisions = std::iter::from_fn(|| queue.next_result()).map(|(_, result)| result);
     (String::from_utf8(value.to_vec()).unwrap(), decisions.collect())
 }
 

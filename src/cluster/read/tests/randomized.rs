@@ -162,7 +162,7 @@ impl Session {
             partial: model.is_bootstrapping,
             check_all: model.rng.u8(0..4) == 0,
         };
-        let held: Vec<String> = model.rows.iter().map(|h| format_row(h.as_ref())).collect();
+        let held: Vec<String> = model.rows.iter().map(|row| format_row(row.as_ref())).collect();
         let mut out = Vec::new();
         Session {
             trace: format!("held={held:?} {plan:?}"),
@@ -220,7 +220,7 @@ impl Session {
     fn send_repair(&mut self, to: NodeId, model: &Model) {
         assert!(self.list[to.index()].state != PeerState::Down);
         assert!(self.answer.is_some() || model.is_majority(), "repair before the answer");
-        let is_repair = |r: &Request| r.to == to && matches!(r.action, Action::Repair(_));
+        let is_repair = |request: &Request| request.to == to && matches!(request.action, Action::Repair(_));
         assert!(!self.in_flight.iter().any(is_repair), "two repairs at once");
         assert!(!self.unrepaired.contains(&to), "repair after a failed one");
         self.in_flight.push(Request {
@@ -281,9 +281,9 @@ impl Session {
 
     /// Returns how many replicas are complete and alive, and have not failed a read.
     fn readable(&self, model: &Model) -> usize {
-        let alive = |t: &&Target| t.state != PeerState::Down && model.counts(t.node);
+        let alive = |target: &&Target| target.state != PeerState::Down && model.counts(target.node);
         let alive = self.list.iter().filter(alive);
-        alive.filter(|t| !self.failed.contains(&t.node)).count()
+        alive.filter(|target| !self.failed.contains(&target.node)).count()
     }
 
     /// True if all replicas are complete and have replied that they have no row.
@@ -337,12 +337,12 @@ impl Session {
                 assert!(!has_row, "the bootstrapping replica has it");
             }
             Outcome::Unavailable { .. } => {
-                let able = |t: &&Target| {
-                    let reported = self.replies.get(&t.node).map(|digest| digest.version);
-                    let readable = !self.failed.contains(&t.node) && reported.is_none();
-                    let writable = !self.unrepaired.contains(&t.node) && reported.is_some();
-                    let holds = reported.max(self.repaired.get(&t.node).copied()) == Some(newest);
-                    t.state != PeerState::Down && (holds || readable || writable)
+                let able = |target: &&Target| {
+                    let reported = self.replies.get(&target.node).map(|digest| digest.version);
+                    let readable = !self.failed.contains(&target.node) && reported.is_none();
+                    let writable = !self.unrepaired.contains(&target.node) && reported.is_some();
+                    let holds = reported.max(self.repaired.get(&target.node).copied()) == Some(newest);
+                    target.state != PeerState::Down && (holds || readable || writable)
                 };
                 let able = self.list.iter().filter(able).count();
                 assert!(model.is_majority() && able < model.holders_required(), "it could be held");

@@ -77,7 +77,7 @@ fn the_choice_survives_in_texts_and_epochs_and_changes_nothing_until_it_is_made(
 fn a_leaving_replica_streams_only_to_its_successor_in_the_zone() {
     let [old, new] = ["ew..", "..we"].map(|zones| topology(zones, 2, Some("e:1,w:1")).unwrap());
     let transfers = joint(&old, first_epoch(&new).list).transfers();
-    let pairs: Vec<_> = transfers.iter().map(|it| (it.from.0, it.to.0)).collect();
+    let pairs: Vec<_> = transfers.iter().map(|transfer| (transfer.from.0, transfer.to.0)).collect();
     assert_eq!(pairs, [(0, 3), (1, 2)]);
 }
 
@@ -103,8 +103,9 @@ fn loses_rows_of_a_zone() -> Option<u64> {
             let sends = placement.stream_pairs(slice);
             let mut halves = (1..1u8 << old.len()).filter(|set| 2 * set.count_ones() as usize >= old.len());
             halves.any(|set| {
-                let holds = |node: NodeId| (0..).zip(&old).any(|(at, it)| *it == node && set >> at & 1 == 1);
-                let gets = |node: NodeId| holds(node) || sends.iter().any(|it| it.1 == node && holds(it.0));
+                let holds =
+                    |node: NodeId| (0..).zip(&old).any(|(at, old_node)| *old_node == node && set >> at & 1 == 1);
+                let gets = |node: NodeId| holds(node) || sends.iter().any(|send| send.1 == node && holds(send.0));
                 2 * new.iter().filter(|node| gets(**node)).count() < new.len()
             })
         })

@@ -113,7 +113,7 @@ impl TopQueries {
         response: &PeerResponse,
     ) {
         if let Some(query) = self.pending.get_mut(ticket)
-            && let Some(at) = query.awaited.iter().position(|it| it.0 == node)
+            && let Some(at) = query.awaited.iter().position(|awaited| awaited.0 == node)
         {
             let (_, name) = query.awaited.swap_remove(at);
             if let PeerResponse::NodeStatus(json) = response

@@ -29,10 +29,10 @@ impl Sketch {
     pub(super) fn add(&mut self, item: &[u8], accesses: Accesses) {
         let hash = KeyHash::of(item).fingerprint();
         let set = &mut self.0[hash as usize % SETS];
-        let counter = match set.iter().position(|it| it.hash == hash) {
+        let counter = match set.iter().position(|counter| counter.hash == hash) {
             Some(at) => &mut set[at],
             None => {
-                let lowest = set.iter_mut().min_by_key(|it| it.upper_bound).expect("a set is not empty");
+                let lowest = set.iter_mut().min_by_key(|counter| counter.upper_bound).expect("a set is not empty");
                 lowest.hash = hash;
                 lowest.accesses = Accesses::default();
                 item.clone_into(&mut lowest.item);
@@ -45,7 +45,7 @@ impl Sketch {
 
     /// Returns the items that have a counter, in no particular order.
     pub(super) fn entries<T>(&self, decode: impl Fn(&[u8]) -> T) -> Vec<Counted<T>> {
-        let used = self.0.iter().flatten().filter(|it| it.upper_bound > 0);
-        used.map(|it| Counted { item: decode(&it.item), accesses: it.accesses }).collect()
+        let used = self.0.iter().flatten().filter(|counter| counter.upper_bound > 0);
+        used.map(|counter| Counted { item: decode(&counter.item), accesses: counter.accesses }).collect()
     }
 }

@@ -163,7 +163,7 @@ impl Tokens {
             Some(_) if needed == Right::Admin && scope.is_some() => Err(BadToken::Scoped),
             Some(right) if right >= needed => Ok(scope),
             Some(Right::Read) => Err(BadToken::ReadOnly),
-            Some(_) if self.0.iter().any(|it| it.right == Right::Admin) => Err(BadToken::NotAdmin),
+            Some(_) if self.0.iter().any(|token| token.right == Right::Admin) => Err(BadToken::NotAdmin),
             Some(_) => Ok(scope),
         }
     }

@@ -160,18 +160,18 @@ fn start(context: &mut Context<'_>, request_id: RequestId, op: Op<'_>) -> Result
     let coordinator = &mut *context.coordinator;
     let counters = &context.encoder.counters;
     match op {
-        Op::DeletePrefix(request) => {
-            PrefixDeletion::start(context, request_id, *request).map(|it| State::PrefixDeletion(Box::new(it)))
-        }
-        Op::Transaction(request) => {
-            PendingTransaction::start(context, request_id, request).map(|it| State::Transaction(Box::new(it)))
-        }
+        Op::DeletePrefix(request) => PrefixDeletion::start(context, request_id, *request)
+            .map(|deletion| State::PrefixDeletion(Box::new(deletion))),
+        Op::Transaction(request) => PendingTransaction::start(context, request_id, request)
+            .map(|transaction| State::Transaction(Box::new(transaction))),
         Op::TerraformState(request) => {
-            StateChange::start(context, request_id, *request).map(|it| State::Terraform(Box::new(it)))
+            StateChange::start(context, request_id, *request).map(|change| State::Terraform(Box::new(change)))
         }
-        Op::Watch(watch) => WatchResponse::start(context, request_id, *watch).map(|it| State::Watch(Box::new(it))),
+        Op::Watch(watch) => {
+            WatchResponse::start(context, request_id, *watch).map(|response| State::Watch(Box::new(response)))
+        }
         Op::Backup(request) => {
-            BackupResponse::start(context, request_id, *request).map(|it| State::Backup(Box::new(it)))
+            BackupResponse::start(context, request_id, *request).map(|response| State::Backup(Box::new(response)))
         }
         Op::Batch(items, level) => write_batch(context, request_id, &items, level),
         Op::Scan { from, to, rows_max, level, row_format, reverse, delimiter, tenant } => {

@@ -112,7 +112,7 @@ impl State {
             State::Encoded(bytes) => bytes.len(),
             State::Finished(response) => response.value_bytes(),
             State::MultiGet(mget) => mget.bytes,
-            State::Transaction(it) => it.outcome.as_ref().map_or(0, Outcome::value_bytes),
+            State::Transaction(transaction) => transaction.outcome.as_ref().map_or(0, Outcome::value_bytes),
             State::Write(..)
             | State::Read(_)
             | State::ReadWithTagLists(_)
@@ -225,8 +225,8 @@ impl Pipeline {
         match self.slots.get(index)?.state {
             State::Write(since, _) => Some(since),
             State::Read(since) => since,
-            State::Transaction(ref it) => it.writes_since,
-            State::Terraform(ref it) => it.transaction.writes_since,
+            State::Transaction(ref transaction) => transaction.writes_since,
+            State::Terraform(ref change) => change.transaction.writes_since,
             _ => None,
         }
     }

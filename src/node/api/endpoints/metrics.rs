@@ -34,7 +34,7 @@ pub(in crate::node::api) fn write_json(out: &mut Vec<u8>, status: &NodeStatus) {
     }
     if status.members.is_some() {
         let warning = status.purge_warning();
-        let held = warning.map_or(0, |it| it.held_seconds(status.wall_ms));
+        let held = warning.map_or(0, |warning| warning.held_seconds(status.wall_ms));
         let by_age = u8::from(warning.is_some_and(PurgeWarning::is_by_age));
         let fields = format!("\"purge_held_seconds\":{held},\"purge_by_age\":{by_age},");
         out.extend_from_slice(fields.as_bytes());
@@ -132,29 +132,29 @@ fn put_members(out: &mut Vec<u8>, members: &MembersStatus) {
 fn put_latencies(out: &mut Vec<u8>, members: &MembersStatus, sum: &Snapshot) {
     let peers = members.names.iter().map(|(node, name)| (label("peer", name), sum.latency_of(*node)));
     let peers: Vec<_> = peers.collect();
-    let measured = peers.iter().filter_map(|(label, it)| Some((&**label, it.round_trip?.as_secs_f64())));
+    let measured = peers.iter().filter_map(|(label, latency)| Some((&**label, latency.round_trip?.as_secs_f64())));
     let help = "Round trip to this member, including its queue. A member that does not answer has no series.";
     put(out, "kvstore_peer_latency_seconds", help, measured);
-    let slow = peers.iter().map(|(label, it)| (&**label, f64::from(u8::from(it.slow.is_some()))));
+    let slow = peers.iter().map(|(label, latency)| (&**label, f64::from(u8::from(latency.slow.is_some()))));
     let help = "1 while this member is avoided because it answers much later than another.";
     put(out, "kvstore_peer_slow", help, slow);
 }
 
 fn put_purging(out: &mut Vec<u8>, members: &MembersStatus, wall_ms: u64) {
     let warning = members.purge_warning.as_ref();
-    let held = warning.filter(|it| !it.is_by_age()).into_iter();
-    let held = held.flat_map(|it| {
-        let seconds = it.held_seconds(wall_ms) as f64;
-        let reason = label("reason", it.reason.into());
+    let held = warning.filter(|warning| !warning.is_by_age()).into_iter();
+    let held = held.flat_map(|warning| {
+        let seconds = warning.held_seconds(wall_ms) as f64;
+        let reason = label("reason", warning.reason.into());
         let labels = move |name: &String| format!("{},{reason}", label("member", name));
-        it.members.iter().map(move |name| (labels(name), seconds))
+        warning.members.iter().map(move |name| (labels(name), seconds))
     });
     let held: Vec<(String, f64)> = held.collect();
     let held = held.iter().map(|(label, seconds)| (&**label, *seconds));
     let help = "For how long this member has held up the purging of tombstones. Other members have no series.";
     put(out, "kvstore_purge_held_seconds", help, held);
     let help = "1 while purging has been held up for longer than GC_GRACE.";
-    let is_overdue = warning.is_some_and(|it| it.needs_attention && !it.is_by_age());
+    let is_overdue = warning.is_some_and(|warning| warning.needs_attention && !warning.is_by_age());
     put(out, "kvstore_purge_overdue", help, [("", f64::from(is_overdue))]);
     let help = "1 while tombstones are purged by age alone, so that deleted keys can come back.";
     let by_age = f64::from(u8::from(warning.is_some_and(PurgeWarning::is_by_age)));

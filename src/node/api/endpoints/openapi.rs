@@ -113,9 +113,9 @@ mod tests {
             for (method, operation) in methods.as_object().unwrap() {
                 count += 1;
                 assert!(operation["summary"].is_string(), "{method} {path}");
-                for it in operation["parameters"].as_array().unwrap() {
-                    let is_described = it["description"].is_string() && it["schema"].is_object();
-                    assert!(is_described || it["$ref"].is_string(), "{method} {path}: {it}");
+                for parameter in operation["parameters"].as_array().unwrap() {
+                    let is_described = parameter["description"].is_string() && parameter["schema"].is_object();
+                    assert!(is_described || parameter["$ref"].is_string(), "{method} {path}: {parameter}");
                 }
             }
         }

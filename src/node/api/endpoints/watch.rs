@@ -264,7 +264,8 @@ impl WatchResponse {
             };
             let key = &self.request.keys.prefix;
             let required = ReadOptions { needed, after };
-            let found = context.coordinator.get(key, required, self.request_id, |entry| entry.map(|it| it.to_owned()));
+            let found =
+                context.coordinator.get(key, required, self.request_id, |entry| entry.map(|entry| entry.to_owned()));
             self.outcome = found.map(|found| found.map_or_else(Outcome::Failed, Outcome::Found));
         }
     }
@@ -286,7 +287,8 @@ impl WatchResponse {
                 WatchEvent::End(_) | WatchEvent::Next(_) => continue,
             };
             self.has_key_state = true;
-            let (version, is_live) = entry.map_or((Version::ZERO, false), |it| (it.version, it.value().is_some()));
+            let (version, is_live) =
+                entry.map_or((Version::ZERO, false), |entry| (entry.version, entry.value().is_some()));
             self.missing = None;
             match known {
                 None if is_live => return Ok(Some(Read::Final(version))),

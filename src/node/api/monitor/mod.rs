@@ -273,7 +273,7 @@ impl Monitor {
             self.traces = Vec::new();
             self.unused = Vec::new();
         }
-        let has_work = has_summaries || self.traces.iter().any(|it| it.is_timed);
+        let has_work = has_summaries || self.traces.iter().any(|trace| trace.is_timed);
         self.wake_at = self.interval.filter(|_| has_work).map(|interval| now + interval);
         self.old_traces(now).next().is_some()
     }
@@ -284,7 +284,7 @@ impl Monitor {
 
     fn old_traces(&mut self, now: Instant) -> impl Iterator<Item = &mut Trace> {
         let age_min = self.slow_nanos / u64::from(SAMPLES_PER_THRESHOLD);
-        self.traces.iter_mut().filter(move |it| it.is_timed && now.0.saturating_sub(it.started.0) >= age_min)
+        self.traces.iter_mut().filter(move |trace| trace.is_timed && now.0.saturating_sub(trace.started.0) >= age_min)
     }
 
     /// The lines that the node's request log has dropped, or `None` if it has no such log.

@@ -49,7 +49,7 @@ impl RequestLog {
         }
         put_number(out, b",\"bytes\":", trace.response_bytes);
         put_number(out, b",\"duration_us\":", now.0.saturating_sub(trace.started.0) / 1000);
-        if let Some(count) = trace.details.as_ref().and_then(|it| it.deleted) {
+        if let Some(count) = trace.details.as_ref().and_then(|details| details.deleted) {
             put_number(out, b",\"deleted\":", count);
         }
         if !is_complete {

@@ -130,7 +130,7 @@ pub(super) fn audited_action(op: &Op<'_>, header_fields: &[u8]) -> Option<String
 
 /// True if an operation downloads a single file of a backup.
 pub(super) fn downloads_file(op: &Op<'_>) -> bool {
-    matches!(op, Op::Backup(it) if matches!(**it, BackupRequest::Download(_, BackupPart::File(_))))
+    matches!(op, Op::Backup(request) if matches!(**request, BackupRequest::Download(_, BackupPart::File(_))))
 }
 
 /// True if this item of a batch or a transaction is a deletion.
@@ -144,10 +144,10 @@ pub(super) fn deletes_at(op: &Op<'_>, at: usize) -> bool {
 
 /// Returns the prefix that a batch claims to delete, if it indeed only deletes keys with that prefix.
 fn deleted_prefix<'i>(items: &'i [BatchItem<'_>], header_fields: &[u8]) -> Option<&'i [u8]> {
-    let first = items.first().filter(|it| it.content == Content::Deleted)?;
+    let first = items.first().filter(|item| item.content == Content::Deleted)?;
     let length = fields::values(header_fields, PREFIX_LENGTH_FIELD).next()?;
     let length: usize = str::from_utf8(length).ok()?.parse().ok()?;
     let prefix = first.key.as_bytes().get(..length)?;
-    let is_inside = |it: &BatchItem<'_>| it.content == Content::Deleted && it.key.as_bytes().starts_with(prefix);
+    let is_inside = |item: &BatchItem<'_>| item.content == Content::Deleted && item.key.as_bytes().starts_with(prefix);
     items.iter().all(is_inside).then_some(prefix)
 }

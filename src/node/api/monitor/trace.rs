@@ -94,7 +94,7 @@ impl Trace {
 
     pub(super) fn note_wait(&mut self, wait: Wait) {
         let longest = &mut self.details().longest_wait;
-        if longest.as_ref().is_none_or(|it| it.age <= wait.age) {
+        if longest.as_ref().is_none_or(|longest| longest.age <= wait.age) {
             *longest = Some(wait);
         }
     }
@@ -123,7 +123,7 @@ impl Trace {
             (method, "") => format!("{method} of an unknown path"),
             (method, route) => format!("{method} {route}"),
         };
-        let prefix = self.details.as_ref().and_then(|it| it.prefix.as_ref());
+        let prefix = self.details.as_ref().and_then(|details| details.prefix.as_ref());
         let (label, key) = prefix.map_or(("key", &self.key), |prefix| ("prefix", prefix));
         match key.len() {
             0 => {}
@@ -137,9 +137,9 @@ impl Trace {
     pub(super) fn slow_line(&self, now: Instant, interval: Duration) -> String {
         let took = now.since(self.started);
         let details = self.details.as_deref();
-        let cause = match details.and_then(|it| it.longest_wait.as_ref()) {
+        let cause = match details.and_then(|details| details.longest_wait.as_ref()) {
             Some(wait) if (wait.age + interval) * STEPS_MAX >= took => wait.cause.to_string(),
-            _ if details.is_some_and(|it| it.met_contention) => Cause::ContendedKey.to_string(),
+            _ if details.is_some_and(|details| details.met_contention) => Cause::ContendedKey.to_string(),
             _ if self.arrival.is_pipelined => Cause::EarlierRequests.to_string(),
             Some(wait) => format!("many short steps, the longest for {}", wait.cause),
             None => "this node's CPU or disk".to_owned(),
@@ -152,7 +152,7 @@ impl Trace {
 
     /// True if the request has ended with a 4xx status, and has deleted nothing.
     pub(super) fn is_rejected(&self) -> bool {
-        let deleted = self.details.as_ref().and_then(|it| it.deleted);
+        let deleted = self.details.as_ref().and_then(|details| details.deleted);
         matches!(self.status, Some([b'4', ..])) && deleted.unwrap_or(0) == 0
     }
 

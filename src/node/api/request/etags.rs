@@ -67,7 +67,7 @@ impl Element {
 }
 
 fn has_coding_suffix(tag: &[u8]) -> bool {
-    let mut stripped = CODING_SUFFIXES.iter().filter_map(|it| tag.strip_suffix(*it));
+    let mut stripped = CODING_SUFFIXES.iter().filter_map(|suffix| tag.strip_suffix(*suffix));
     stripped.any(|version| Version::parse(version).is_some())
 }
 
@@ -128,7 +128,7 @@ impl TagLists {
     pub(super) fn of(request: &Request<'_>) -> Option<Box<TagLists>> {
         let fields = request.fields;
         let if_range = conditional_range(request);
-        let versions = |name| elements(fields, name).filter_map(move |it| it.version(name));
+        let versions = |name| elements(fields, name).filter_map(move |tag| tag.version(name));
         let has_several = |name| versions(name).nth(1).is_some();
         (has_several(IF_MATCH) || has_several(IF_NONE_MATCH) || if_range.is_some()).then(|| {
             Box::new(TagLists {
@@ -143,7 +143,7 @@ impl TagLists {
     /// if `If-Range` names that version.
     pub(in crate::node::api) fn select(&self, options: ResponseOptions, found: Option<Entry<'_>>) -> ResponseOptions {
         let found = found.map(|entry| entry.client_view(0).0.version);
-        let listed = |list: &[Version]| found.filter(|it| list.contains(it)).map(Tag::Version);
+        let listed = |list: &[Version]| found.filter(|version| list.contains(version)).map(Tag::Version);
         let if_range = self.if_range.filter(|(_, version)| found == Some(*version));
         ResponseOptions {
             range: if_range.map(|(range, _)| range).or(options.range),

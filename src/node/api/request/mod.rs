@@ -128,7 +128,7 @@ fn decode_allowed<'a>(
 ) -> Result<Op<'a>, ApiError> {
     let head = decode_head(route, request, policy)?;
     let decoded = decode_body(request, head);
-    if matches!(&decoded, Ok(Op::Transaction(it)) if it.writes()) {
+    if matches!(&decoded, Ok(Op::Transaction(transaction)) if transaction.writes()) {
         policy.tokens.authorize(request.authorization, Right::Write)?;
     }
     if let (Some(scope), Ok(op)) = (scope, &decoded) {

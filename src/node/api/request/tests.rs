@@ -284,7 +284,7 @@ fn every_route_requires_its_right() {
         policy.tokens.add(&field[7..], right);
     }
     let status = |method: &str, path: &str, authorization: Option<&str>| {
-        let field = authorization.map_or_else(String::new, |it| format!("Authorization: {it}\r\n"));
+        let field = authorization.map_or_else(String::new, |value| format!("Authorization: {value}\r\n"));
         let head = format!("{method} {path}?key=%zz HTTP/1.1\r\nHost: h\r\n{field}Content-Length: 99999999\r\n\r\n");
         let mut parser = Parser::default();
         let limit = std::cell::Cell::new(None);
@@ -292,7 +292,7 @@ fn every_route_requires_its_right() {
             limit.set(
                 check_access(request, &policy, false, &mut Caller::default())
                     .err()
-                    .map(|it| it.problem().status.code()),
+                    .map(|error| error.problem().status.code()),
             );
             body_limit(request, &policy, false)
         });

@@ -36,7 +36,7 @@ pub(super) fn stream(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
     // precedence.
     let pairs = fields::pairs(request.fields);
     let last = pairs.iter().find(|(name, _)| name.eq_ignore_ascii_case("Last-Event-ID"));
-    let after = last.map(|(_, id)| *id).or(after.as_deref()).filter(|it| !it.is_empty());
+    let after = last.map(|(_, id)| *id).or(after.as_deref()).filter(|token| !token.is_empty());
     Ok(Op::Watch(Box::new(WatchRequest {
         keys: WatchedKeys { prefix: prefix.into(), exact },
         after: after.map(ResumeToken::parse).or(with_state.then(ResumeToken::default)),

@@ -85,7 +85,7 @@ pub(crate) fn parse_condition(text: &[u8]) -> Option<(Condition, bool)> {
 
 /// Parses a value of `ends`, the expiry time in milliseconds since 1970.
 pub(super) fn parse_expiry_time(text: &[u8]) -> Option<u64> {
-    let digits = str::from_utf8(text).ok().filter(|it| !it.starts_with('+'));
+    let digits = str::from_utf8(text).ok().filter(|text| !text.starts_with('+'));
     digits?.parse().ok()
 }
 
@@ -146,7 +146,7 @@ impl WriteOptions {
     /// Merges these options from the head with those from the body, and adds the idempotency key. `key_fields` holds
     /// the header fields, unless they are known to have no idempotency key.
     pub(super) fn merge(self, body: &WriteOptions, key_fields: Option<&[u8]>) -> Result<WriteOptions, ApiError> {
-        let condition_of = |it: &WriteOptions| Some((it.condition?, it.if_present));
+        let condition_of = |options: &WriteOptions| Some((options.condition?, options.if_present));
         let condition = merge_option(condition_of(&self), condition_of(body), "conditions")?;
         let keeps_expiry = self.keeps_expiry || body.keeps_expiry;
         if keeps_expiry && self.expiry.or(body.expiry).is_some() {

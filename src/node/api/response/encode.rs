@@ -242,7 +242,8 @@ impl Encoder {
         };
         // A tombstone's version is returned too, so that the client can ask another node for that version or a
         // later one.
-        let tombstone_version = entry.map(|entry| entry.version).filter(|it| *it > Version::ZERO).map(format_version);
+        let tombstone_version =
+            entry.map(|entry| entry.version).filter(|version| *version > Version::ZERO).map(format_version);
         let extra = tombstone_version.as_ref().map(|text| (VERSION_FIELD, &text[..]));
         let frame = options.frame;
         let extra = extra.as_slice();
@@ -301,7 +302,7 @@ impl Encoder {
         };
         extra.extend(ttl.as_ref().map(|ttl| (TTL_FIELD, ttl.as_bytes())));
         let range = error.content_range();
-        extra.extend(range.as_ref().map(|it| ("Content-Range", it.as_bytes())));
+        extra.extend(range.as_ref().map(|range| ("Content-Range", range.as_bytes())));
         if let Some(allow) = error.allow() {
             extra.push(("Allow", allow.as_bytes()));
         }

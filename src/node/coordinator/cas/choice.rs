@@ -99,8 +99,8 @@ impl Cas {
 fn search_successor(core: &mut RequestContext<'_>, key: &[u8], replicas: &[Candidate], order: ReplicaOrder) {
     let read = CasRequest::read(key.into(), core.replicas().replication_factor());
     let me = core.replicas().me();
-    let later = replicas.iter().skip_while(|it| Some(it.node) != me).skip(1);
-    for peer in later.filter(|it| it.is_up) {
+    let later = replicas.iter().skip_while(|replica| Some(replica.node) != me).skip(1);
+    for peer in later.filter(|replica| replica.is_up) {
         // A peer that cannot be asked is no successor.
         send_cas(core, peer.node, order.0, RequestKind::SuccessorSearch, &read).ok();
     }

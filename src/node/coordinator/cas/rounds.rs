@@ -71,7 +71,7 @@ impl Round {
     pub(super) fn client_nodes(&self, me: Option<NodeId>) -> impl Iterator<Item = NodeId> {
         let mut writers = self.proposer.writers().peekable();
         let if_no_writer = me.filter(|_| writers.peek().is_none());
-        writers.filter_map(move |it| it.forwarded_by.or(me)).chain(if_no_writer)
+        writers.filter_map(move |writer| writer.forwarded_by.or(me)).chain(if_no_writer)
     }
 }
 
@@ -83,12 +83,12 @@ impl Cas {
         reply_to: ReplyTo,
         cas: CasRequest,
     ) -> Option<Step> {
-        let timeout = core.cluster.as_ref().map(|it| it.members.config.timeout);
+        let timeout = core.cluster.as_ref().map(|cluster| cluster.members.config.timeout);
         let deadline = timeout.map_or(Instant(u64::MAX), |timeout| core.now() + timeout);
         let condition = cas.proposal.condition;
         let waiter = Waiter { reply_to, condition, forwarded_by: cas.forwarded_by };
         let ticket = self.by_key.get(&cas.key);
-        if let Some(round) = ticket.and_then(|it| self.rounds.get_mut(*it)) {
+        if let Some(round) = ticket.and_then(|ticket| self.rounds.get_mut(*ticket)) {
             let ticket = round.ticket;
             return if !round.proposer.enqueue(waiter, cas.proposal, deadline) {
                 self.answer(reply_to, failure_reply(condition, Failure::Contended))
@@ -245,7 +245,7 @@ impl Cas {
     }
 
     fn is_reading(&self, key: &[u8]) -> bool {
-        let round = self.by_key.get(key).and_then(|it| self.rounds.get(*it));
+        let round = self.by_key.get(key).and_then(|ticket| self.rounds.get(*ticket));
         round.is_some_and(|round| round.proposer.is_reading())
     }
 

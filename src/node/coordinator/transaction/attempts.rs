@@ -151,7 +151,7 @@ impl Transaction {
         if let Some(record) = self.record {
             registers.records.put_back(record);
         }
-        registers.call(move |it| it.outcomes.push((request_id, outcome)));
+        registers.call(move |coordinator| coordinator.outcomes.push((request_id, outcome)));
     }
 
     /// Counts a failed attempt, and waits before the next: briefly after a conflict, and longer after an overload.
@@ -186,7 +186,7 @@ impl Transaction {
     fn locks<'a>(&'a self, items: &[usize], evaluated: &'a [Evaluated]) -> Vec<Lock<'a>> {
         let lock = |at: &usize| Lock {
             key: &self.items[*at].key,
-            new_row: evaluated.get(*at).and_then(|it| it.new_row.as_ref()).map(OwnedEntry::as_entry),
+            new_row: evaluated.get(*at).and_then(|evaluation| evaluation.new_row.as_ref()).map(OwnedEntry::as_entry),
         };
         items.iter().map(lock).collect()
     }
@@ -234,7 +234,7 @@ impl<'a> Attempt<'a> {
         if !self.transaction.only_reads() {
             self.commit_and_apply(&evaluated).await?;
         }
-        Ok(evaluated.into_iter().map(|it| it.result).collect())
+        Ok(evaluated.into_iter().map(|evaluation| evaluation.result).collect())
     }
 
     /// Writes the pending record, if there are locks. That releases the previous record under its key.
@@ -296,7 +296,7 @@ impl<'a> Attempt<'a> {
         in_order.sort_by_key(|at| &items[*at].key);
         let start = |at: &usize| {
             let write = items[*at].write.as_ref();
-            let adds_data = write.is_some_and(|it| !it.change.as_entry().is_deletion());
+            let adds_data = write.is_some_and(|write| !write.change.as_entry().is_deletion());
             registers.lock(&items[*at].key, id, adds_data, write.map_or(MAJORITY, |_| needed))
         };
         for wave in registers.waves(&in_order, start) {
@@ -357,7 +357,7 @@ impl<'a> Attempt<'a> {
             Err(_) => registers.retry(async || registers.abort(id).await).await,
             row => row,
         };
-        let state = row.map(|row| Record::of(id, row.as_ref()).map(|it| it.state));
+        let state = row.map(|row| Record::of(id, row.as_ref()).map(|record| record.state));
         if state == Ok(Some(RecordState::Aborted)) || state == Ok(None) && bugs::is_active(Bug::ReleaseTakenForAbort) {
             return Err(CONFLICT);
         }

@@ -51,7 +51,7 @@ pub(super) struct Transactions {
 
 impl Transactions {
     pub(super) fn new(shards: &Shards, cluster: Option<&ClusterState>) -> Transactions {
-        let members = cluster.map(|it| &it.members);
+        let members = cluster.map(|cluster| &cluster.members);
         let timeout = Replicas { members }.timeout();
         Transactions {
             registers: Rc::new(Registers::new(shards, timeout)),
@@ -77,7 +77,7 @@ impl Transactions {
 
     pub(super) fn wake_at(&self, shards: &Shards) -> Option<Instant> {
         let mut stores = shards.open();
-        stores.any(|(_, it)| it.has_transactions()).then_some(self.sweep_at)
+        stores.any(|(_, store)| store.has_transactions()).then_some(self.sweep_at)
     }
 
     pub(super) fn on_reply(&self, ticket: u64, reply: Reply) {
@@ -103,7 +103,7 @@ impl Transactions {
 
     /// Resolves an intent that has blocked requests for too long. They ask again if this fails.
     pub(super) fn resolve_intent(&mut self, key: Box<[u8]>, id: TransactionId) {
-        self.spawn(async move |it| recovery::resolve_intent(it, &key, id).await, |_, _| {});
+        self.spawn(async move |registers| recovery::resolve_intent(registers, &key, id).await, |_, _| {});
     }
 }
 
@@ -115,7 +115,7 @@ impl Coordinator {
         }
         let record = self.transactions.registers.records.take(|| self.local_record_number());
         let transaction = Transaction::new(self, request_id, items, needed, record);
-        self.transactions.spawn(async move |it| transaction.run(it).await, |_, ()| {});
+        self.transactions.spawn(async move |registers| transaction.run(registers).await, |_, ()| {});
     }
 
     /// Returns a random record number, if possible one whose commits need not be forwarded to another core or member.
@@ -126,7 +126,7 @@ impl Coordinator {
                 && self
                     .replicas()
                     .members
-                    .is_none_or(|it| it.placement.replicas(hash.slice()).first() == Some(&it.config.me))
+                    .is_none_or(|members| members.placement.replicas(hash.slice()).first() == Some(&members.config.me))
         };
         let mut rng = fastrand::Rng::with_seed(self.shards.rt.entropy());
         let local = (0..RECORD_CANDIDATES_MAX).map(|_| rng.u64(..)).find(is_local);
@@ -164,7 +164,7 @@ impl Coordinator {
     /// is resolved.
     #[inline]
     pub(super) fn answer_majority_read(&mut self, client: ReplyTo, key: &[u8], row: Option<OwnedEntry>) {
-        match row.as_ref().and_then(|it| it.as_entry().intent()) {
+        match row.as_ref().and_then(|row| row.as_entry().intent()) {
             Some(id) if !matches!(client, ReplyTo::Cas(_)) => self.read_after_intent(client, key, id, row),
             _ => self.reply(client, Reply::Got(Ok(row))),
         }
@@ -177,7 +177,7 @@ impl Coordinator {
             return self.start_cas(client, read);
         }
         self.transactions.spawn(
-            async move |it| recovery::injected_bug_ignores(it, id).await,
+            async move |registers| recovery::injected_bug_ignores(registers, id).await,
             move |coordinator, is_ignored| {
                 if is_ignored {
                     coordinator.reply(client, Reply::Got(Ok(row)))

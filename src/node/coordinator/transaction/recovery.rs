@@ -86,8 +86,8 @@ impl Coordinator {
                 finish(registers, &key, version).await.ok();
                 key
             };
-            transactions.spawn(work, |it, key| {
-                it.transactions.finisher.finishing.remove(&key);
+            transactions.spawn(work, |coordinator, key| {
+                coordinator.transactions.finisher.finishing.remove(&key);
             });
         }
     }
@@ -107,7 +107,7 @@ impl Coordinator {
     /// Returns the records of the shards that can be read, and the failure of any other.
     fn local_records(&self) -> impl Future<Output = (LocalRecords, Result<(), Failure>)> + use<> {
         let shards = self.shards.owners.shards_of(self.shards.rt.core());
-        let listings: Vec<_> = shards.filter_map(|it| self.shards.record_keys(it)).collect();
+        let listings: Vec<_> = shards.filter_map(|shard| self.shards.record_keys(shard)).collect();
         async move {
             let mut records = Vec::new();
             let mut result = Ok(());
@@ -124,9 +124,9 @@ async fn abort_pending(registers: &Registers, records: &LocalRecords) -> Result<
         let mut aborts = Vec::new();
         for (_, read) in wave {
             let row = read.await?;
-            let record = row.as_ref().and_then(|it| Record::of_row(it.as_entry()));
-            let pending = record.filter(|it| it.state == RecordState::Pending);
-            aborts.extend(pending.map(|it| registers.abort(it.id)));
+            let record = row.as_ref().and_then(|row| Record::of_row(row.as_entry()));
+            let pending = record.filter(|record| record.state == RecordState::Pending);
+            aborts.extend(pending.map(|record| registers.abort(record.id)));
         }
         for abort in aborts {
             abort.await?;
@@ -146,8 +146,8 @@ pub(super) async fn resolve_intent(registers: &Registers, key: &[u8], id: Transa
 async fn finish(registers: &Registers, key: &[u8], idle: Version) -> Result<(), Failure> {
     // A stale replica must not abort the transaction that uses the key now. The replicas with the newer row judge it.
     let mut row = registers.peek(key).await?.filter(|row| row.version <= idle);
-    let record = row.as_ref().and_then(|it| Record::of_row(it.as_entry()));
-    let Some((id, state)) = record.map(|it| (it.id, it.state)) else {
+    let record = row.as_ref().and_then(|row| Record::of_row(row.as_entry()));
+    let Some((id, state)) = record.map(|record| (record.id, record.state)) else {
         // The proposer may never ask this replica, which would then keep its row until anti-entropy runs.
         return registers.repair(key).await.map(drop);
     };
@@ -187,5 +187,5 @@ pub(super) async fn injected_bug_ignores(registers: &Registers, id: TransactionI
         registers.rt.sleep(BLOCKED_CHECK_INTERVAL).await;
     }
     let row = registers.peek(&record_key(id.record)).await;
-    row.is_ok_and(|row| Record::of(id, row.as_ref()).map(|it| it.state) == ignored)
+    row.is_ok_and(|row| Record::of(id, row.as_ref()).map(|record| record.state) == ignored)
 }

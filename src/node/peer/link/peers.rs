@@ -255,9 +255,9 @@ impl Peers {
 
     /// Returns the requests that have no response yet, each with its peer and the time at which it was queued.
     pub(crate) fn outstanding(&self) -> impl Iterator<Item = (NodeId, RequestTag, Instant)> {
-        self.requests
-            .values()
-            .filter_map(|it| Some((self.by_token.get(&it.token)?.node, it.kind.tag(it.ticket), it.sent)))
+        self.requests.values().filter_map(|request| {
+            Some((self.by_token.get(&request.token)?.node, request.kind.tag(request.ticket), request.sent))
+        })
     }
 
     /// Removes and returns one of the responses that have arrived.
@@ -508,7 +508,7 @@ impl Peers {
         }
         // A response is accepted only on the connection on which its request was sent.
         let token = link.state.token();
-        let Some(&request) = self.requests.get(id).filter(|it| Some(it.token) == token) else {
+        let Some(&request) = self.requests.get(id).filter(|request| Some(request.token) == token) else {
             return;
         };
         self.requests.discard(id);

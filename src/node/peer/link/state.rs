@@ -313,9 +313,9 @@ impl PeerResponse {
                 omits_dead_rows,
             }),
             Message::Same => PeerResponse::Same,
-            Message::Watch(WatchMessage::FeedResponse(ref mut it)) => {
-                let rows = std::mem::take(&mut it.to_mut().rows);
-                PeerResponse::Changes(Box::new(FeedResponse { rows, ..**it }))
+            Message::Watch(WatchMessage::FeedResponse(ref mut response)) => {
+                let rows = std::mem::take(&mut response.to_mut().rows);
+                PeerResponse::Changes(Box::new(FeedResponse { rows, ..**response }))
             }
             Message::Watch(WatchMessage::Status { json } | WatchMessage::Top { json }) => {
                 PeerResponse::NodeStatus(json.into())

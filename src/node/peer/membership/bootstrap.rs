@@ -151,12 +151,10 @@ impl Membership {
     /// [`NodeId`] whether that node may be chosen.
     pub(crate) fn plan_watch(&mut self, usable: &[bool]) -> Result<Vec<NodeSlices>, NoScanPlan> {
         let candidates = self.peers.scan_candidates(self.bootstrap.incomplete_slices()).zip(usable);
-        let candidates =
-            candidates.map(
-                |((state, missing_slices), is_usable)| {
-                    if is_usable { (state, missing_slices) } else { (PeerState::Down, missing_slices) }
-                },
-            );
+        let candidates = candidates.map(|((state, missing_slices), is_usable)| {
+            let state = if *is_usable { state } else { PeerState::Down };
+            (state, missing_slices)
+        });
         self.scan_planners[0].set_distances(self.peers.latencies.distances());
         Ok(self.scan_planners[0].plan(1, candidates)?.to_vec())
     }

@@ -169,7 +169,8 @@ impl Membership {
 
     /// Checks whether every member that might become the proposer can decide `proposal`.
     pub(crate) fn may_request(&self, proposal: &Proposal) -> Result<(), NotServing> {
-        Upgrade::needed_for(proposal).map_or(Ok(()), |it| self.check_upgraded(it.protocol_version, it.requirement))
+        Upgrade::needed_for(proposal)
+            .map_or(Ok(()), |upgrade| self.check_upgraded(upgrade.protocol_version, upgrade.requirement))
     }
 
     /// Fails if a member is too old for transactions.
@@ -180,7 +181,7 @@ impl Membership {
 
     /// Fails if any other member has a protocol version below `first`. `requirement` begins the message.
     fn check_upgraded(&self, first: u16, requirement: &str) -> Result<(), NotServing> {
-        let old = self.peers.others().filter(|it| self.peers.predates(*it, first));
+        let old = self.peers.others().filter(|peer| self.peers.predates(*peer, first));
         let old: Vec<&str> = old.map(|node| self.peers.member_table.name(node)).collect();
         if old.is_empty() {
             return Ok(());

@@ -28,7 +28,7 @@ impl EpochState {
 
     async fn adopt_partitioner(&self, theirs: Partitioner) -> Result<(), String> {
         let own = self.partitioner.get();
-        let is_new = self.role() == Role::Waiting && self.sum(|it| it.data_bytes) == 0;
+        let is_new = self.role() == Role::Waiting && self.sum(|progress| progress.data_bytes) == 0;
         if own != theirs && (own.has_groups() || !is_new) {
             return Err(format!("a node with {theirs} was turned away, because this data directory has {own}"));
         }

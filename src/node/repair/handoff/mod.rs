@@ -398,7 +398,7 @@ impl ReplicaRepair {
         }
         if bugs::is_active(Bug::HintGetsNewVersion) {
             let version = shards.next_version();
-            hints.iter_mut().for_each(|h| h.entry.version = version);
+            hints.iter_mut().for_each(|hint| hint.entry.version = version);
         }
         let since = shards.rt.now();
         let rows = hints.iter().map(|hint| Row { key: &hint.key, entry: hint.entry.as_entry() });

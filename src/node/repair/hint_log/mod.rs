@@ -172,7 +172,7 @@ impl HintLog {
             return had;
         }
         let own = store.stats().table_bytes;
-        let free = self.rt.space(&self.options.dir).map(|it| it.free_bytes);
+        let free = self.rt.space(&self.options.dir).map(|space| space.free_bytes);
         let free = free.map(|free| free / u64::from(self.shard_count.get().max(1)));
         let has = free.is_none_or(|free| own <= (free + own) / 4);
         self.space_check.set((now, has));

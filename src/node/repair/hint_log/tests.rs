@@ -80,8 +80,8 @@ fn no_directory_is_created_without_hints() {
     let rt = world.boot(NODE, 1).remove(0);
     world.run(&rt, async {
         let (log, pending) = open(&rt).await;
-        assert!(pending.iter().all(|p| (p.bytes, p.records) == (0, 0)));
-        assert!(pending.len() == 3 && pending.iter().all(|p| p.dirty.is_empty()));
+        assert!(pending.iter().all(|hints| (hints.bytes, hints.records) == (0, 0)));
+        assert!(pending.len() == 3 && pending.iter().all(|hints| hints.dirty.is_empty()));
         assert_eq!(all_hints(&log, A).await, []);
         log.close().await;
         assert_eq!(add(&log, A, &hint(1, "k", None)), Err(WriteRejected::Closed), "closed");
@@ -292,7 +292,7 @@ fn hints_refused_by_a_full_disk_are_reported_as_lost() {
             assert_eq!(kept.len() + lost.len(), accepted, "{store_exists}");
             let slice = |n: u64| Partitioner::UNGROUPED.hash(n.to_string().as_bytes()).slice();
             let dirty: BTreeSet<Slice> = (2..200).map(slice).collect();
-            assert!(lost.iter().all(|l| l.target == B && dirty.contains(&l.slice)));
+            assert!(lost.iter().all(|loss| loss.target == B && dirty.contains(&loss.slice)));
             disk.heal();
             rt.sleep(2 * CREATE_RETRY_DELAY).await;
             log.save_dirty(B, &Slices::ALL).await.unwrap();
@@ -350,7 +350,7 @@ fn replacing_a_corrupt_log_reports_which_targets_lost_hints() {
             for _ in 0..3 {
                 let (log, pending) = open(&rt).await;
                 assert_eq!(lost(&pending), [true, true, false]);
-                assert!(pending.iter().all(|p| (p.bytes, p.records) == (0, 0)));
+                assert!(pending.iter().all(|hints| (hints.bytes, hints.records) == (0, 0)));
                 log.close().await;
             }
             let (log, _) = open(&rt).await;

@@ -52,7 +52,7 @@ impl TestCluster {
 
 #[test]
 fn a_client_counts_up_and_down_within_bounds() {
-    on_every_kind_of_node(|it, node| {
+    on_every_kind_of_node(|cluster, node| {
         for (line, body, expected) in [
             ("POST /incr?key=k&by=-1&min=0", "", "412 the result"),
             ("GET /kv/k", "", "404"),
@@ -69,102 +69,102 @@ fn a_client_counts_up_and_down_within_bounds() {
             ("POST /incr?key=k&by=-9223372036854775808", "", "200 -9223372036854775808"),
             ("POST /incr?key=k&by=-1", "", "409 the result"),
         ] {
-            it.expect(node, line, body, expected);
+            cluster.expect(node, line, body, expected);
         }
         for value in ["+5", " 5", "007", "5\n", "", "x"] {
-            let version = it.expect(node, "PUT /kv/k", value, "200 OK");
-            assert_eq!(it.expect(node, "POST /incr?key=k", "", "409 the value"), version);
-            it.expect(node, "GET /kv/k", "", &format!("200 {value}"));
+            let version = cluster.expect(node, "PUT /kv/k", value, "200 OK");
+            assert_eq!(cluster.expect(node, "POST /incr?key=k", "", "409 the value"), version);
+            cluster.expect(node, "GET /kv/k", "", &format!("200 {value}"));
         }
-        assert_eq!(it.metric(node, "writes_failed"), 0);
+        assert_eq!(cluster.metric(node, "writes_failed"), 0);
     });
 }
 
 #[test]
 fn a_rate_limit_keeps_its_window_and_starts_again_after_it() {
-    on_every_kind_of_node(|it, node| {
+    on_every_kind_of_node(|cluster, node| {
         let hit = "POST /incr?key=k&ttl=2s&max=3";
-        it.expect(node, hit, "", "200 1");
-        let ends_ms = it.ends_ms(node);
-        it.expect(node, hit, "", "200 2");
-        it.expect(node, "POST /incr?key=k&ends=5", "", "200 3");
-        it.expect(node, hit, "", "412");
-        assert!(ends_ms.is_some() && it.ends_ms(node) == ends_ms);
-        it.wait_ms(2_000);
-        it.expect(node, "POST /incr?key=k", "", "200 1");
-        it.expect(node, hit, "", "200 2");
-        assert_eq!(it.ends_ms(node), None);
+        cluster.expect(node, hit, "", "200 1");
+        let ends_ms = cluster.ends_ms(node);
+        cluster.expect(node, hit, "", "200 2");
+        cluster.expect(node, "POST /incr?key=k&ends=5", "", "200 3");
+        cluster.expect(node, hit, "", "412");
+        assert!(ends_ms.is_some() && cluster.ends_ms(node) == ends_ms);
+        cluster.wait_ms(2_000);
+        cluster.expect(node, "POST /incr?key=k", "", "200 1");
+        cluster.expect(node, hit, "", "200 2");
+        assert_eq!(cluster.ends_ms(node), None);
     });
 }
 
 #[test]
 fn a_refund_creates_no_counter_and_answers_say_when_the_window_ends() {
-    on_every_kind_of_node(|it, node| {
+    on_every_kind_of_node(|cluster, node| {
         let expect = |query: &str, status: &str, ttl: Option<&str>| {
             let request = format!("POST /incr?key=k{query} HTTP/1.1\r\nHost: node\r\n\r\n");
-            let response = with_client(&it.world, &it.client, address(node), async |client| {
+            let response = with_client(&cluster.world, &cluster.client, address(node), async |client| {
                 client.send(request.as_bytes()).await;
                 String::from_utf8(client.receive_for(Duration::from_millis(150)).await).unwrap()
             });
-            let field = response.lines().find_map(|it| it.strip_prefix("X-KV-TTL: "));
+            let field = response.lines().find_map(|line| line.strip_prefix("X-KV-TTL: "));
             assert_eq!((&response[9..12], field), (status, ttl), "{query}");
         };
         let hit = "&ttl=2s&max=1";
         let refund = "&by=-1&if=present";
         expect(hit, "200", Some("2"));
         expect(hit, "412", Some("2"));
-        it.wait_ms(1_000);
+        cluster.wait_ms(1_000);
         expect(refund, "200", Some("1"));
-        it.expect(node, "GET /kv/k", "", "200 0");
-        it.wait_ms(1_000);
+        cluster.expect(node, "GET /kv/k", "", "200 0");
+        cluster.wait_ms(1_000);
         expect(refund, "412", None);
-        it.expect(node, "GET /kv/k", "", "404");
+        cluster.expect(node, "GET /kv/k", "", "404");
         expect("", "200", None);
     });
 }
 
 #[test]
 fn a_session_is_extended_and_rewritten_without_losing_its_value_or_expiry() {
-    on_every_kind_of_node(|it, node| {
-        it.expect(node, "POST /expire?key=k&ttl=9", "", "404");
-        let first = it.expect(node, "PUT /kv/k?ttl=keep", "a", "200 OK");
-        assert_eq!(it.ends_ms(node), None);
-        let second = it.expect(node, "POST /expire?key=k&ttl=30m", "", "200 OK");
-        assert!(second > first && it.expect(node, "GET /kv/k", "", "200 a") == second);
-        let ends_ms = it.ends_ms(node);
-        it.expect(node, "PUT /kv/k?ttl=keep", "b", "200 OK");
-        it.expect(node, "POST /put", r#"{"key":"k","value":"c","ttl":"keep"}"#, "200 OK");
-        it.expect(node, &format!("POST /expire?key=k&ttl=1&if={second}"), "", "412");
-        assert!(ends_ms.is_some() && it.ends_ms(node) == ends_ms);
-        it.expect(node, "POST /expire?key=k&ttl=none", "", "200 OK");
-        assert_eq!(it.ends_ms(node), None);
-        it.expect(node, "GET /kv/k", "", "200 c");
-        it.expect(node, "POST /expire?key=k&ttl=100ms", "", "200 OK");
-        it.wait_ms(100);
-        it.expect(node, "POST /expire?key=k&ttl=none", "", "404");
-        it.expect(node, "PUT /kv/k?ttl=keep", "d", "200 OK");
-        assert_eq!(it.ends_ms(node), None);
-        it.expect(node, "POST /expire?key=k&ends=5", "", "200 OK");
-        it.expect(node, "GET /kv/k", "", "404");
+    on_every_kind_of_node(|cluster, node| {
+        cluster.expect(node, "POST /expire?key=k&ttl=9", "", "404");
+        let first = cluster.expect(node, "PUT /kv/k?ttl=keep", "a", "200 OK");
+        assert_eq!(cluster.ends_ms(node), None);
+        let second = cluster.expect(node, "POST /expire?key=k&ttl=30m", "", "200 OK");
+        assert!(second > first && cluster.expect(node, "GET /kv/k", "", "200 a") == second);
+        let ends_ms = cluster.ends_ms(node);
+        cluster.expect(node, "PUT /kv/k?ttl=keep", "b", "200 OK");
+        cluster.expect(node, "POST /put", r#"{"key":"k","value":"c","ttl":"keep"}"#, "200 OK");
+        cluster.expect(node, &format!("POST /expire?key=k&ttl=1&if={second}"), "", "412");
+        assert!(ends_ms.is_some() && cluster.ends_ms(node) == ends_ms);
+        cluster.expect(node, "POST /expire?key=k&ttl=none", "", "200 OK");
+        assert_eq!(cluster.ends_ms(node), None);
+        cluster.expect(node, "GET /kv/k", "", "200 c");
+        cluster.expect(node, "POST /expire?key=k&ttl=100ms", "", "200 OK");
+        cluster.wait_ms(100);
+        cluster.expect(node, "POST /expire?key=k&ttl=none", "", "404");
+        cluster.expect(node, "PUT /kv/k?ttl=keep", "d", "200 OK");
+        assert_eq!(cluster.ends_ms(node), None);
+        cluster.expect(node, "POST /expire?key=k&ends=5", "", "200 OK");
+        cluster.expect(node, "GET /kv/k", "", "404");
     });
 }
 
 #[test]
 fn a_holder_learns_that_its_lock_has_lapsed() {
-    on_every_kind_of_node(|it, node| {
-        let held = it.expect(node, "PUT /kv/k?if=absent&ttl=2", "me", "200 OK");
+    on_every_kind_of_node(|cluster, node| {
+        let held = cluster.expect(node, "PUT /kv/k?if=absent&ttl=2", "me", "200 OK");
         let renew = format!("POST /expire?key=k&ttl=2&if=present,{held} | Idempotency-Key: 1");
-        let held = it.expect(node, &renew, "", "200 OK");
-        assert_eq!(it.expect(node, &renew, "", "200 OK"), held, "a retry");
-        it.wait_ms(2_000);
+        let held = cluster.expect(node, &renew, "", "200 OK");
+        assert_eq!(cluster.expect(node, &renew, "", "200 OK"), held, "a retry");
+        cluster.wait_ms(2_000);
         let body = format!(r#"{{"key":"k","value":"me","if":"present,{held}"}}"#);
-        it.expect(node, "POST /put", &body, "412");
-        it.expect(node, &renew, "", "404");
-        it.expect(node, &format!("PUT /kv/k?if=present,{held}"), "me", "412");
-        it.expect(node, &format!("DELETE /kv/k?if=present,{held}"), "", "412");
-        let held = it.expect(node, &format!("PUT /kv/k?if={held}"), "me", "200 OK");
-        let gone = it.expect(node, &format!("DELETE /kv/k?if=present,{held}"), "", "200 Deleted");
-        it.expect(node, &format!("PUT /kv/k?if=present,{gone}"), "me", "412");
+        cluster.expect(node, "POST /put", &body, "412");
+        cluster.expect(node, &renew, "", "404");
+        cluster.expect(node, &format!("PUT /kv/k?if=present,{held}"), "me", "412");
+        cluster.expect(node, &format!("DELETE /kv/k?if=present,{held}"), "", "412");
+        let held = cluster.expect(node, &format!("PUT /kv/k?if={held}"), "me", "200 OK");
+        let gone = cluster.expect(node, &format!("DELETE /kv/k?if=present,{held}"), "", "200 Deleted");
+        cluster.expect(node, &format!("PUT /kv/k?if=present,{gone}"), "me", "412");
     });
 }
 
@@ -191,63 +191,63 @@ fn increment_concurrently(cluster: &TestCluster, nodes: u16) -> Vec<(u64, String
 
 #[test]
 fn concurrent_increments_share_rounds_and_only_the_last_version_matches() {
-    for (it, nodes) in [(standalone(), 1), (with_majorities(1).started(), NODES)] {
-        (0..nodes).for_each(|node| it.world.disk(ip_of(node)).slow_down(Duration::from_millis(20)));
-        let syncs_before = it.metric(A, "wal_syncs");
-        let results = increment_concurrently(&it, nodes);
+    for (cluster, nodes) in [(standalone(), 1), (with_majorities(1).started(), NODES)] {
+        (0..nodes).for_each(|node| cluster.world.disk(ip_of(node)).slow_down(Duration::from_millis(20)));
+        let syncs_before = cluster.metric(A, "wal_syncs");
+        let results = increment_concurrently(&cluster, nodes);
         assert!(results.iter().map(|(count, _)| *count).eq(1..=60));
         assert!(results.is_sorted_by(|a, b| a.1 < b.1), "{results:?}");
-        let syncs = it.metric(A, "wal_syncs") - syncs_before;
+        let syncs = cluster.metric(A, "wal_syncs") - syncs_before;
         assert!(syncs <= 15, "{syncs} syncs");
-        it.expect(A, &format!("PUT /kv/k?if={}", results[58].1), "0", "412");
-        it.expect(A, &format!("PUT /kv/k?if={}", results[59].1), "0", "200 OK");
+        cluster.expect(A, &format!("PUT /kv/k?if={}", results[58].1), "0", "412");
+        cluster.expect(A, &format!("PUT /kv/k?if={}", results[59].1), "0", "200 OK");
     }
 }
 
 #[test]
 fn a_large_value_on_disk_keeps_its_bytes_when_its_expiry_changes() {
-    let mut it = with_majorities(0);
-    it.on_disk = true;
-    let it = it.started();
+    let mut cluster = with_majorities(0);
+    cluster.on_disk = true;
+    let cluster = cluster.started();
     let value = "0123456789".repeat(4_000);
-    it.expect(A, "PUT /kv/k?ttl=60", &value, "200 OK");
-    it.world.run_for(SETTLE_TIME);
-    assert!(it.metric(A, "blob_files") > 0);
-    it.expect(B, "POST /incr?key=k", "", "409");
-    it.expect(C, "POST /expire?key=k&ttl=1h", "", "200 OK");
-    it.wait_ms(60_000);
-    it.expect(B, "GET /kv/k", "", &format!("200 {value}"));
+    cluster.expect(A, "PUT /kv/k?ttl=60", &value, "200 OK");
+    cluster.world.run_for(SETTLE_TIME);
+    assert!(cluster.metric(A, "blob_files") > 0);
+    cluster.expect(B, "POST /incr?key=k", "", "409");
+    cluster.expect(C, "POST /expire?key=k&ttl=1h", "", "200 OK");
+    cluster.wait_ms(60_000);
+    cluster.expect(B, "GET /kv/k", "", &format!("200 {value}"));
 }
 
 #[test]
 fn a_counter_survives_a_version_from_a_clock_that_was_an_hour_ahead() {
-    let it = with_majorities(2).started();
-    it.kill_until_clock_forgotten(C);
-    it.world.set_skew_ms(ip_of(B), 3_600_000);
-    let ahead = it.expect(B, "PUT /kv/k", "0", "200 OK");
-    it.world.set_skew_ms(ip_of(B), 0);
-    let results = increment_concurrently(&it, 2);
+    let cluster = with_majorities(2).started();
+    cluster.kill_until_clock_forgotten(C);
+    cluster.world.set_skew_ms(ip_of(B), 3_600_000);
+    let ahead = cluster.expect(B, "PUT /kv/k", "0", "200 OK");
+    cluster.world.set_skew_ms(ip_of(B), 0);
+    let results = increment_concurrently(&cluster, 2);
     assert!(results.iter().map(|(count, _)| *count).eq(1..=60));
     assert!(ahead < results[0].1 && results.is_sorted_by(|a, b| a.1 < b.1));
 }
 
 #[test]
 fn a_full_disk_refuses_increments_and_counts_none_of_them() {
-    let it = standalone();
-    it.expect(A, "POST /incr?key=k", "", "200 1");
-    let disk = it.world.disk(ip_of(A));
+    let cluster = standalone();
+    cluster.expect(A, "POST /incr?key=k", "", "200 1");
+    let disk = cluster.world.disk(ip_of(A));
     disk.set_capacity(disk.files().iter().map(|(_, bytes)| bytes).sum());
-    it.world.run_for(SETTLE_TIME);
-    it.expect(A, "POST /incr?key=k", "", "507");
-    it.expect(A, "POST /expire?key=k&ttl=9", "", "507");
+    cluster.world.run_for(SETTLE_TIME);
+    cluster.expect(A, "POST /incr?key=k", "", "507");
+    cluster.expect(A, "POST /expire?key=k&ttl=9", "", "507");
     disk.set_capacity(1 << 40);
-    it.world.run_for(SETTLE_TIME);
-    it.expect(A, "POST /incr?key=k", "", "200 2");
+    cluster.world.run_for(SETTLE_TIME);
+    cluster.expect(A, "POST /incr?key=k", "", "200 2");
 }
 
 #[test]
 fn malformed_increments_say_what_is_allowed_and_write_nothing() {
-    let it = standalone();
+    let cluster = standalone();
     for (line, body, expected) in [
         ("POST /incr", "", "400 missing query parameter: key"),
         ("POST /incr?key=%ff", "", "400 a key must be UTF-8"),
@@ -265,14 +265,14 @@ fn malformed_increments_say_what_is_allowed_and_write_nothing() {
         ("POST /incr?key=k | If-Match: *", "", "400 If-Match"),
         ("GET /incr?key=k", "", "405"),
     ] {
-        it.expect(A, line, body, expected);
+        cluster.expect(A, line, body, expected);
     }
-    it.expect(A, "GET /scan", "", "200 {}\n");
+    cluster.expect(A, "GET /scan", "", "200 {}\n");
 }
 
 #[test]
 fn malformed_expiries_and_conditions_say_what_is_allowed_and_write_nothing() {
-    let it = standalone();
+    let cluster = standalone();
     let item = r#"{"items":[{"key":"k","value":"v"}]}"#;
     let keeping = r#"{"key":"k","value":"v","ttl":"keep"}"#;
     let version = "0000000000000001.00000001";
@@ -297,7 +297,7 @@ fn malformed_expiries_and_conditions_say_what_is_allowed_and_write_nothing() {
         ("POST /batch", &item.replace("]}", r#"],"ttl":"keep"}"#), "400 ttl=keep is a conditional write"),
         ("POST /batch", &format!(r#"{{"items":[{keeping}]}}"#), "400 items[0].ttl: ttl=keep"),
     ] {
-        it.expect(A, line, body, expected);
+        cluster.expect(A, line, body, expected);
     }
-    it.expect(A, "GET /scan", "", "200 {}\n");
+    cluster.expect(A, "GET /scan", "", "200 {}\n");
 }

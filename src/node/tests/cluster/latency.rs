@@ -63,7 +63,7 @@ async fn timed(client: &mut Client, request: &str) -> (String, Duration, Option<
     let start = client.rt.now();
     client.send(request.as_bytes()).await;
     client.net.set_interest(client.token, true, false).expect("a socket");
-    while !client.input.windows(4).any(|it| it == b"\r\n\r\n") {
+    while !client.input.windows(4).any(|window| window == b"\r\n\r\n") {
         client.net.park(None, &mut |_| false).await.expect("a network");
         client.receive();
     }
@@ -122,7 +122,7 @@ impl Scene {
                     let is_expected =
                         response.starts_with("200 ") || allows_unknown && response.contains("outcome: unknown");
                     assert!(is_expected, "SEED={seed}: {request}: {response}");
-                    origins.borrow_mut().extend(version.map(|it| (request, it.origin)));
+                    origins.borrow_mut().extend(version.map(|version| (request, version.origin)));
                     times.push(took);
                     rt.sleep(pause).await;
                 }
@@ -158,7 +158,7 @@ impl Scene {
 
     /// Returns the share of the reads through `node` that reach `replica`. It needs a cluster that reads from disk.
     fn share_of_reads(&self, node: u16, replica: u16) -> f64 {
-        let misses = || [replica, node].map(|it| self.cluster.metric(it, "cache_misses"));
+        let misses = || [replica, node].map(|member| self.cluster.metric(member, "cache_misses"));
         let before = misses();
         self.load(&[node], read, Duration::from_secs(1), Duration::from_millis(2));
         let after = misses();
@@ -168,7 +168,7 @@ impl Scene {
 
 /// Makes each member slow in turn. The others must notice that from `load`, and then serve `requests` as before.
 fn assert_others_are_not_slowed(mut scene: Scene, cause: Cause, load: Request, requests: &[Request]) {
-    let healthy = requests.iter().map(|it| scene.percentiles(&[A, B, C], *it));
+    let healthy = requests.iter().map(|request| scene.percentiles(&[A, B, C], *request));
     let healthy: Vec<_> = healthy.collect();
     for slow in [A, B, C] {
         scene.change_to(Some((slow, cause)), &others(slow), load);
@@ -248,7 +248,7 @@ fn a_healthy_cluster_hedges_at_most_one_request_in_twenty() {
     for (seed, round_trip) in [(1, Duration::ZERO), (2, DELAY)] {
         let cluster = with_majorities(seed).started();
         fill(&cluster, A, "w=3", KEYS);
-        for (from, to) in [A, B, C].into_iter().flat_map(|it| others(it).map(|to| (it, to))) {
+        for (from, to) in [A, B, C].into_iter().flat_map(|from| others(from).map(|to| (from, to))) {
             cluster.world.delay_link(ip_of(from), ip_of(to), round_trip / 2);
         }
         let scene = Scene::of(cluster);
@@ -270,7 +270,7 @@ fn a_sudden_stall_of_the_preferred_peer_costs_a_read_about_a_millisecond() {
     scene.percentiles(&[A], read);
     scene.cluster.world.pause(ip_of(B));
     let times = scene.load(&[A], read, Duration::from_millis(10), POLL_PAUSE_MIN).concat();
-    assert!(times.iter().all(|it| *it < Duration::from_millis(5)), "{times:?}");
+    assert!(times.iter().all(|time| *time < Duration::from_millis(5)), "{times:?}");
     assert!(scene.cluster.metric(A, "hedged_requests") > 0);
 }
 
@@ -350,7 +350,7 @@ fn reads_stay_in_their_zone_and_bytes_to_other_zones_are_counted() {
     let value = "v".repeat(50_000);
     // Returns how many values each node has sent to another zone for this request.
     let values_sent = |node: u16, request: &str| {
-        let sent = || [A, B, C].map(|it| cluster.metric(it, "cross_zone_bytes"));
+        let sent = || [A, B, C].map(|node| cluster.metric(node, "cross_zone_bytes"));
         let before = sent();
         assert!(cluster.request(node, request).starts_with("200 "));
         cluster.world.run_for(Duration::from_secs(1));
@@ -386,7 +386,7 @@ fn every_node_shows_the_latency_of_its_peers_and_which_member_is_slow() {
     let status = cluster.request(C, &get("/cluster"));
     let status: serde_json::Value = serde_json::from_str(&status["200 ".len()..]).expect("JSON");
     let [a, c] = [0, 2].map(|at| &status["members"][at]);
-    assert_eq!(a["latency_us"].as_u64().map(|it| it / 2_000), Some(20));
+    assert_eq!(a["latency_us"].as_u64().map(|micros| micros / 2_000), Some(20));
     assert_eq!(a["slow_peers"][0]["name"], "c:1");
     assert!(c["latency_us"].is_null() && c["slow_peers"][0].is_null(), "{c}");
 }

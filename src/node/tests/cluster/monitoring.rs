@@ -50,7 +50,7 @@ fn top_counts_each_request_once_and_names_the_members_that_it_lacks() {
         cluster.request(node, &get("/get?key=hot&r=3"));
     }
     let long = "k".repeat(4000);
-    cluster.request(B, &put_all("", (0..6).map(|it| format!("{it}{long}"))));
+    cluster.request(B, &put_all("", (0..6).map(|number| format!("{number}{long}"))));
     cluster.request(C, &get("/mget?key=hot&key=cold"));
     let top = |target| serde_json::from_str::<Value>(&cluster.request(A, &get(target))[4..]).unwrap();
     assert_eq!(top("/top")["keys"], json!([{"key": "hot", "reads": 3, "writes": 3}]));

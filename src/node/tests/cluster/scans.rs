@@ -144,7 +144,7 @@ fn a_slow_scan_of_replicas_that_disagree_returns_the_newest_rows_while_they_rest
         }
         let response = client.read_response(Method::Get);
         let response = cluster.world.run(&cluster.client, response);
-        let rows: Vec<String> = live.iter().map(|(k, v)| format!("{k:?}:{v:?}")).collect();
+        let rows: Vec<String> = live.iter().map(|(key, value)| format!("{key:?}:{value:?}")).collect();
         let wanted = format!("200 {{{}}}\n", rows.join(","));
         assert!(response == wanted, "SEED={seed}: {response:.200}");
     }

@@ -343,7 +343,7 @@ fn deleting_frees_a_full_disk_while_a_member_is_down() {
     cluster.world.kill(ip_of(C));
     wait_for_peer_state(&cluster, A, C, "down");
     let mut responses = (stored..).map(|at| (at, put(at, "w=2")));
-    let (written, response) = responses.find(|it| it.1 != "200 OK").expect("endless");
+    let (written, response) = responses.find(|answer| answer.1 != "200 OK").expect("endless");
     assert!(response.starts_with("507 "), "{response}");
     cluster.world.run_for(GRACE + SETTLE_TIME);
     for at in 0..=written {

@@ -29,7 +29,7 @@ fn snapshot() -> String {
 fn balances(response: &str) -> Vec<i64> {
     let body: Value = serde_json::from_str(response.strip_prefix("200 ").expect(response)).unwrap();
     let items = body["items"].as_array().unwrap().iter();
-    items.map(|it| it["value"].as_str().map_or(0, |it| it.parse().unwrap())).collect()
+    items.map(|item| item["value"].as_str().map_or(0, |text| text.parse().unwrap())).collect()
 }
 
 /// Starts a client that sends these requests one after the other. Returns the list to which it adds the responses.
@@ -50,17 +50,17 @@ fn start_client(cluster: &TestCluster, node: u16, requests: Vec<String>) -> Rc<R
 
 #[test]
 fn a_false_bound_changes_no_value_and_no_version() {
-    on_every_kind_of_node(|it, node| {
-        assert_eq!(balances(&it.request(node, &transfer(0, 1))), [-1, 1]);
-        let before = it.request(node, &snapshot());
+    on_every_kind_of_node(|cluster, node| {
+        assert_eq!(balances(&cluster.request(node, &transfer(0, 1))), [-1, 1]);
+        let before = cluster.request(node, &snapshot());
         let items = [
             json!({"key": "k0", "delete": true}),
             json!({"key": "k1", "by": -2, "min": 0}),
             json!({"key": "k2", "value": "7"}),
         ];
-        assert!(it.request(node, &txn(items)).starts_with("412"));
-        assert_eq!(it.request(node, &snapshot()), before);
-        assert_eq!(it.metric(node, "resolved_intents"), 0);
+        assert!(cluster.request(node, &txn(items)).starts_with("412"));
+        assert_eq!(cluster.request(node, &snapshot()), before);
+        assert_eq!(cluster.metric(node, "resolved_intents"), 0);
     });
 }
 
@@ -80,7 +80,7 @@ fn contending_transfers_and_snapshots_all_succeed_and_leave_no_records() {
         };
         let start = |n| start_client(&cluster, n % nodes, (0..each).map(|_| next_transfer()).collect());
         let clients: Vec<_> = (0..CLIENTS).map(start).collect();
-        while clients.iter().any(|it| it.borrow().len() < each) {
+        while clients.iter().any(|responses| responses.borrow().len() < each) {
             assert_eq!(balances(&cluster.request(A, &snapshot())).iter().sum::<i64>(), 0);
         }
         assert_eq!(balances(&cluster.request(A, &snapshot())), expected);
@@ -101,7 +101,7 @@ fn a_stopping_node_retries_conflicts() {
     cluster.world.run_for(Duration::from_millis(5));
     cluster.world.stop(ip_of(A));
     cluster.world.run_for(Duration::from_secs(3));
-    for response in clients.iter().chain(&others).flat_map(|it| it.take()) {
+    for response in clients.iter().chain(&others).flat_map(|client| client.take()) {
         assert!(response.starts_with("200"), "{response}");
     }
     assert_eq!(balances(&cluster.request(B, &snapshot()))[..3], [-6, 6, 0]);
@@ -129,7 +129,7 @@ fn kill_coordinator_at_each_step(start: impl Fn() -> TestCluster, check: impl Fn
         outcomes.push(check(&cluster));
     }
     outcomes.dedup();
-    assert!(outcomes.iter().all(|it| [0, 4].contains(it)), "{outcomes:?}");
+    assert!(outcomes.iter().all(|outcome| [0, 4].contains(outcome)), "{outcomes:?}");
     assert!(outcomes.starts_with(&[0]) && outcomes.ends_with(&[4]), "{outcomes:?}");
 }
 
@@ -143,21 +143,21 @@ fn new_values_after_ten_seconds(cluster: &TestCluster, node: u16) -> usize {
 
 #[test]
 fn the_other_replicas_finish_the_transaction_of_a_dead_coordinator() {
-    kill_coordinator_at_each_step(|| with_majorities(1).started(), |it| new_values_after_ten_seconds(it, B));
+    kill_coordinator_at_each_step(|| with_majorities(1).started(), |cluster| new_values_after_ten_seconds(cluster, B));
 }
 
 #[test]
 fn a_restarted_node_finishes_its_transactions_and_reads_see_them_whole_at_once() {
-    kill_coordinator_at_each_step(standalone, |it| {
-        boot_standalone(it, MemoryPool::default().size());
+    kill_coordinator_at_each_step(standalone, |cluster| {
+        boot_standalone(cluster, MemoryPool::default().size());
         // The lease is renewed in time, while the transaction that tests it waits for an intent.
-        it.request(A, &put_with("ttl=300ms", "lease", "v"));
+        cluster.request(A, &put_with("ttl=300ms", "lease", "v"));
         let items = [json!({"key": "k1"}), json!({"key": "lease", "if": "present"})];
-        let guarded = start_client(it, A, vec![txn(items)]);
-        it.world.run_for(Duration::from_millis(100));
-        it.request(A, &put("lease", "v"));
-        let is_new = it.request(A, &get("/kv/k0")) == "200 new";
-        let count = new_values_after_ten_seconds(it, A);
+        let guarded = start_client(cluster, A, vec![txn(items)]);
+        cluster.world.run_for(Duration::from_millis(100));
+        cluster.request(A, &put("lease", "v"));
+        let is_new = cluster.request(A, &get("/kv/k0")) == "200 new";
+        let count = new_values_after_ten_seconds(cluster, A);
         assert_eq!(is_new, count > 0);
         assert!(guarded.borrow()[0].starts_with("200"), "{guarded:?}");
         count

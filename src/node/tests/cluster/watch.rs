@@ -331,7 +331,7 @@ fn a_value_expired_by_a_wrong_clock_is_sent_once_the_clock_is_corrected() {
 #[test]
 fn lines_and_events_escape_unicode_line_separators() {
     let cluster = standalone();
-    let streams = ["", "Accept: text/event-stream\r\n"].map(|it| cluster.open(A, "/watch", it));
+    let streams = ["", "Accept: text/event-stream\r\n"].map(|headers| cluster.open(A, "/watch", headers));
     cluster.set("%E2%80%A8?ttl=1", "\u{85}\u{2029}");
     for mut stream in streams {
         let bytes = cluster.world.run(&cluster.client, stream.client.receive_for(4 * MOMENT));

@@ -41,7 +41,7 @@ fn assert_a_flipped_bit_costs_one_key(extension: &str, keys: usize, value_bytes:
     assert!(read(lost[0]).starts_with("500 "));
     for part in ["(key \"k0\")", "affected keys: "] {
         let log = node.log.borrow();
-        assert!(log.iter().any(|it| it.contains(part) && it.contains("\"k0\"")), "{log:?}");
+        assert!(log.iter().any(|line| line.contains(part) && line.contains("\"k0\"")), "{log:?}");
     }
     // A lost key becomes readable when it is written again.
     node.client(async |client| client.request(&put(&format!("k{}", lost[0]), "new")).await);

@@ -176,7 +176,7 @@ fn pipelined_requests_are_answered_in_order_and_reads_see_earlier_writes() {
                 }
                 5 => {
                     requests.push(get("/scan?start=k&end=l"));
-                    let rows: Vec<_> = model.iter().map(|(k, v)| format!("{k:?}:{v:?}")).collect();
+                    let rows: Vec<_> = model.iter().map(|(key, value)| format!("{key:?}:{value:?}")).collect();
                     wants.push(format!("200 {{{}}}\n", rows.join(",")));
                 }
                 _ => {

@@ -24,7 +24,7 @@ fn keys_left(node: &TestNode) -> u64 {
 
 fn number_after(response: &str, name: &str) -> u64 {
     let digits = response.split_once(name).expect(response).1.split(|c: char| !c.is_ascii_digit()).next();
-    digits.and_then(|it| it.parse().ok()).expect(response)
+    digits.and_then(|digits| digits.parse().ok()).expect(response)
 }
 
 #[test]

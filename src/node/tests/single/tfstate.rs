@@ -86,7 +86,7 @@ fn one_of_several_simultaneous_clients_gets_the_lock() {
             for client in &mut clients {
                 responses.push(client.read_response(Method::Post).await);
             }
-            let winner = responses.iter().position(|it| it == "200 OK").expect("a holder");
+            let winner = responses.iter().position(|response| response == "200 OK").expect("a holder");
             responses.remove(winner);
             assert_eq!(responses, vec![format!("423 {}", lock(winner)); 3], "SEED={seed}");
         });

@@ -46,7 +46,7 @@ fn node(years: [i32; 2], is_self_signed: bool) -> Tls {
     } else {
         (own.signed_by(&key, &Issuer::new(ca, ca_key)).unwrap(), key)
     };
-    let [shown, authority] = [shown, authority].map(|it| Certificates::parse(&it.pem()).unwrap());
+    let [shown, authority] = [shown, authority].map(|certificate| Certificates::parse(&certificate.pem()).unwrap());
     let key = Key::parse(&key.serialize_pem()).unwrap();
     Tls::new(&shown, key, Trust::new([authority]), Mode::Require).unwrap()
 }
@@ -113,7 +113,8 @@ fn bytes_left_in_a_session_would_be_noticed() {
 #[test]
 fn a_certificate_must_be_valid_now_for_that_name_and_trusted() {
     for is_self_signed in [false, true] {
-        let [good, other, old, early] = [ALWAYS, ALWAYS, [1975, 1976], [8000, 9000]].map(|it| node(it, is_self_signed));
+        let [good, other, old, early] =
+            [ALWAYS, ALWAYS, [1975, 1976], [8000, 9000]].map(|years| node(years, is_self_signed));
         for (client, name, server, why) in [
             (&good, "db:1", &good, "Ok([1])"),
             (&good, "[::1]:1", &good, "Ok([1])"),

@@ -133,7 +133,7 @@ impl Reclaimer {
     pub(super) async fn survey(&self, job: &Job<'_>) -> Result<(), JobError> {
         let store = job.store;
         let levels = job.store.levels();
-        let ids: BTreeSet<u64> = levels.with_levels().map(|(_, it)| it.meta().id).collect();
+        let ids: BTreeSet<u64> = levels.with_levels().map(|(_, table)| table.meta().id).collect();
         if self.unvisited.borrow().is_empty() {
             self.may_survey.set(false);
             self.surveyed_under.set(Some(self.pressure(store)));
@@ -219,8 +219,8 @@ impl Reclaimer {
                 id: meta.id,
                 level,
                 merges_with_level_0: level <= 1
-                    && level_0().any(|it| it.smallest <= meta.largest)
-                    && level_0().any(|it| it.largest >= meta.smallest),
+                    && level_0().any(|other| other.smallest <= meta.largest)
+                    && level_0().any(|other| other.largest >= meta.smallest),
                 table_bytes: meta.bytes,
                 blob_bytes: table.blob_bytes(),
                 in_table: found.in_table,
@@ -235,8 +235,9 @@ impl Reclaimer {
 fn may_be_superseded(state: &State, table: &TableMeta) -> bool {
     let is_newer = |other: &TableMeta| other.id != table.id && other.max_version > table.min_version;
     let mut tables = (0..LEVELS).flat_map(|level| state.levels.overlapping_range(level, table));
-    let mut memtables = state.memtables().filter_map(|it| it.borrow().as_table());
-    tables.any(|it| is_newer(it.meta())) || memtables.any(|it| is_newer(&it) && it.overlaps(table))
+    let mut memtables = state.memtables().filter_map(|memtable| memtable.borrow().as_table());
+    tables.any(|other| is_newer(other.meta()))
+        || memtables.any(|memtable| is_newer(&memtable) && memtable.overlaps(table))
 }
 
 #[cfg(test)]

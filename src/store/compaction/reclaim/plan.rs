@@ -81,7 +81,7 @@ pub(super) fn plan(tables: &[Estimate], policy: &Policy) -> Plan {
     let [without, with] = [false, true].map(|flushes| choose(tables, policy.pressure, flushes));
     let extra = with.gain().saturating_sub(without.gain());
     let allowance = FLUSH_ALLOWANCE_FACTOR * policy.pressure.allowance(extra);
-    if extra >= policy.gain_min && policy.memtable_bytes.is_some_and(|it| it <= allowance) {
+    if extra >= policy.gain_min && policy.memtable_bytes.is_some_and(|bytes| bytes <= allowance) {
         with
     } else if without.gain() >= policy.gain_min {
         without
@@ -97,7 +97,7 @@ fn choose(tables: &[Estimate], pressure: Pressure, flushes: bool) -> Plan {
         if is_most || pressure != Pressure::Busy { gain } else { 0 }
     };
     // A rewrite copies no blob.
-    let cost = |it: &Estimate| it.table_bytes.saturating_sub(it.in_table.bytes(flushes));
+    let cost = |estimate: &Estimate| estimate.table_bytes.saturating_sub(estimate.in_table.bytes(flushes));
     // Level 0 is ordered by table id, so its tables cannot be rewritten in place.
     let merged = || tables.iter().filter(|table| table.merges_with_level_0);
     let merges = merged().map(cost).sum::<u64>() <= pressure.allowance(merged().map(gain).sum());

@@ -80,7 +80,7 @@ impl Sample {
         let handles = || (0..).map_while(|number| table.index().handle(number));
         let mut rng = Rng::with_seed(table.meta().id);
         let mut sample = Sample::default();
-        let mut points = Points::new(&mut rng, handles().map(|it| u64::from(it.bytes)).sum());
+        let mut points = Points::new(&mut rng, handles().map(|handle| u64::from(handle.bytes)).sum());
         for handle in handles() {
             let weight = points.pass(handle.bytes.into());
             if weight == 0 {
@@ -162,11 +162,11 @@ impl Sample {
         let mut sum = Superseded::default();
         for row in &self.rows {
             let counts = |bytes| pressure != Pressure::Busy || row.has_shrunk_to(bytes);
-            let shrinks = |it: Entry<'_>| it.version > row.version && row.has_shrunk_to(value_bytes(&it));
-            let mut memtables = state.memtables().map(|it| it.borrow());
+            let shrinks = |newer: Entry<'_>| newer.version > row.version && row.has_shrunk_to(value_bytes(&newer));
+            let mut memtables = state.memtables().map(|memtable| memtable.borrow());
             if row.successor_bytes.is_some_and(counts) {
                 sum.by_tables += row.weight;
-            } else if memtables.any(|it| it.get(&row.key).is_some_and(|it| shrinks(it.entry))) {
+            } else if memtables.any(|memtable| memtable.get(&row.key).is_some_and(|found| shrinks(found.entry))) {
                 sum.by_memtables += row.weight;
             }
         }

@@ -61,7 +61,7 @@ fn every_expiry_in_a_subscribed_range_is_reported_even_with_little_memory() {
             shard.index.clock_ms += 25;
             shard.index.begin_scans();
             let request = shard.index.next_page();
-            let page = request.as_ref().map(|it| shard.read(it));
+            let page = request.as_ref().map(|request| shard.read(request));
             if step < 800 {
                 write(&mut shard, step);
             }
@@ -77,7 +77,7 @@ fn every_expiry_in_a_subscribed_range_is_reported_even_with_little_memory() {
             let name = String::from_utf8_lossy(key);
             if !ranges.iter().any(|range| range.contains(key)) {
                 assert_eq!(reported_ms.get(key), None, "seed {seed}: {name}");
-            } else if let Some(expires_at_ms) = expires_at_ms.filter(|it| *it < 1 << 40) {
+            } else if let Some(expires_at_ms) = expires_at_ms.filter(|time| *time < 1 << 40) {
                 assert!(reported_ms.get(key) >= Some(&expires_at_ms), "seed {seed}: {name}");
             }
         }

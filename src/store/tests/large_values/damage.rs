@@ -191,7 +191,7 @@ fn check_calls_a_corrupt_value_harmless_only_if_it_has_been_superseded() {
             for offset in [0, 9000] {
                 assert!(disk.flip(&blob_files(&disk)[0].0, offset, 1));
             }
-            offline::check(rt, &files_in("/data"), &mut |it| damages.push(it)).await.unwrap();
+            offline::check(rt, &files_in("/data"), &mut |damage| damages.push(damage)).await.unwrap();
             assert_eq!((damages.len(), &damages[0].lost), (2, &Lost::Nothing));
             assert!(damages[0].why.contains("harmless, because \"key0000\""));
             assert!(matches!(&damages[1].lost, Lost::Entries { keys, .. } if keys.holds(&key(1))));

@@ -33,7 +33,7 @@ fn run(seed: u64, test: impl AsyncFnOnce(&Rt, &World)) {
 }
 
 fn live_bytes(model: &Model) -> u64 {
-    let rows = model.iter().map(|(key, it)| key.len() + it.as_entry().value().unwrap().len());
+    let rows = model.iter().map(|(key, entry)| key.len() + entry.as_entry().value().unwrap().len());
     rows.sum::<usize>() as u64
 }
 
@@ -97,7 +97,7 @@ impl TestShard {
         let now_ms = self.store.rt.wall_ms();
         for key in (0..150).map(key) {
             let entry = self.entry(&key).await.unwrap();
-            let entry = entry.filter(|it| it.as_entry().client_view(now_ms).0.value().is_some());
+            let entry = entry.filter(|entry| entry.as_entry().client_view(now_ms).0.value().is_some());
             assert!(entry.as_ref() == model.get(&key), "{key:?}");
         }
     }

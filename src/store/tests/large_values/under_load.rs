@@ -84,8 +84,8 @@ fn a_collection_pauses_for_a_compaction_of_level_0_and_then_finishes() {
         let model = shard.fill_with_values(100).await;
         let store = Rc::clone(&shard.store);
         let levels = store.levels();
-        let is_in_level_0 = |id| levels.level(0).iter().any(|it| it.blob_file(id).is_some());
-        let mut files: Vec<u64> = store.state.borrow().blobs.usage().map(|it| it.id).collect();
+        let is_in_level_0 = |id| levels.level(0).iter().any(|table| table.blob_file(id).is_some());
+        let mut files: Vec<u64> = store.state.borrow().blobs.usage().map(|file| file.id).collect();
         files.retain(|id| !is_in_level_0(*id));
         drop(levels);
         shard.lengthen_level_0().await;

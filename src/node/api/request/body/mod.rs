@@ -81,7 +81,7 @@ pub(super) fn parse_delete(body: &[u8]) -> Result<(Cow<'_, str>, WriteOptions), 
     let misspellings = fields.raw_options.misspellings;
     let options = fields.raw_options.without_expiry().options(field_names::DELETE_FIELDS)?;
     let key = validate_key(fields.key, misspellings).map_err(|mut error| {
-        if body.windows(PREFIX_FIELD.len()).any(|it| it == PREFIX_FIELD) {
+        if body.windows(PREFIX_FIELD.len()).any(|window| window == PREFIX_FIELD) {
             error.bad.text += "; to delete a prefix, give prefix= in the query";
         }
         error.bad

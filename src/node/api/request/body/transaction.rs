@@ -195,7 +195,7 @@ fn parse_write<'a>(
         _ => return Err(item_error("delete is true or false")),
     };
     let actions = [&value, &base64, numbers[0]];
-    let has_null = actions.iter().any(|it| matches!(it, Value::Null));
+    let has_null = actions.iter().any(|action| matches!(action, Value::Null));
     let content = match (actions.map(is_set), deletes) {
         // A null is more likely an unset variable or an intended deletion than a request to read.
         ([false, false, false], false) if has_null => {
@@ -212,7 +212,7 @@ fn parse_write<'a>(
             other => return Err(not_a_string("base64", other.kind())),
         },
         ([false, false, true], false) => {
-            let effect = options.increment(numbers.map(|it| number(it, parse_integer)));
+            let effect = options.increment(numbers.map(|text| number(text, parse_integer)));
             return Ok(Some((Content::of(b""), effect.map_err(item_error)?)));
         }
         _ => {

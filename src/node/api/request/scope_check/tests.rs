@@ -90,7 +90,7 @@ fn every_method_of_every_route_keeps_a_token_inside_its_prefixes() {
         for method in route.allow.split(", ").filter(|method| *method != "OPTIONS") {
             let requests = REQUESTS.iter().filter(|(methods, target, ..)| {
                 let path = target.split('?').next().expect("a path");
-                methods.split(' ').any(|it| it == method) && route.matches(path.as_bytes())
+                methods.split(' ').any(|allowed| allowed == method) && route.matches(path.as_bytes())
             });
             let path = String::from_utf8_lossy(route.path);
             assert!(requests.clone().count() > 0, "{method} {path} needs a rule");

@@ -69,7 +69,7 @@ fn a_replica_that_has_missed_releases_drops_its_records_without_anti_entropy() {
     for (seconds, records) in [(2, 8), (8, 0)] {
         world.run_for(Duration::from_secs(seconds));
         let metrics = cluster.request(C, &get("/metrics?format=prometheus"));
-        let line = metrics.lines().find(|it| it.starts_with("kvstore_transaction_records"));
+        let line = metrics.lines().find(|line| line.starts_with("kvstore_transaction_records"));
         assert_eq!(line, Some(&*format!("kvstore_transaction_records {records}")));
     }
 }

@@ -33,7 +33,7 @@ pub(in crate::node::tests::cluster) fn grouped(separator: &str, replication_fact
 /// Returns the groups, out of a few, that A can read.
 pub(in crate::node::tests::cluster) fn readable_groups(cluster: &TestCluster) -> Vec<String> {
     let is_readable = |group: &String| cluster.request(A, &get(&format!("/kv/{group}"))).starts_with("404 ");
-    let groups: Vec<_> = (0..9).map(|it| format!("u{it}::")).filter(is_readable).collect();
+    let groups: Vec<_> = (0..9).map(|number| format!("u{number}::")).filter(is_readable).collect();
     assert!((2..9).contains(&groups.len()), "{groups:?}");
     groups
 }
@@ -42,9 +42,9 @@ pub(in crate::node::tests::cluster) fn readable_groups(cluster: &TestCluster) ->
 fn random_ranges_have_the_same_rows_with_and_without_groups() {
     for seed in seeds(12) {
         let separator = ["::", ":a:", ":"][seed as usize % 3];
-        let clusters = ["", separator].map(|it| grouped(it, 2).started());
+        let clusters = ["", separator].map(|separator| grouped(separator, 2).started());
         let compare = |node, request: &str| {
-            let [plain, grouped] = clusters.each_ref().map(|it| it.succeed(node, request));
+            let [plain, grouped] = clusters.each_ref().map(|cluster| cluster.succeed(node, request));
             assert_eq!(plain, grouped, "SEED={seed}: {request}");
         };
         let mut rng = fastrand::Rng::with_seed(seed);
@@ -108,7 +108,7 @@ fn anti_entropy_tells_the_keys_of_a_group_apart() {
     let mut cluster = grouped("k", 3);
     cluster.repair_every = Some(Duration::from_secs(2));
     let cluster = cluster.started();
-    let keys = |first| (first..40).step_by(2).map(|it| format!("k{it}"));
+    let keys = |first| (first..40).step_by(2).map(|number| format!("k{number}"));
     cluster.succeed(A, &put_all("?w=3", keys(0)));
     cluster.stop(C);
     cluster.succeed(A, &put_all("?w=2", keys(1)));

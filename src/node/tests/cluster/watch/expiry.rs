@@ -89,7 +89,7 @@ fn expiries_among_100_000_watched_keys_are_at_most_a_second_late() {
             cluster.set_all(keys.filter(|key| round < 40 || !is_abandoned(key)), TTL);
         }
         if round == 45 || round == 75 {
-            let after = stream.take().map(|it| it.next).unwrap_or_default();
+            let after = stream.take().map(|position| position.next).unwrap_or_default();
             let target = format!("/watch?prefix=services/&state=no&after={after}");
             stream = Some(cluster.open(A, &target, ""));
         }
@@ -98,7 +98,7 @@ fn expiries_among_100_000_watched_keys_are_at_most_a_second_late() {
             cluster.world.run_for(pause);
             continue;
         };
-        for line in stream.events(pause).iter().filter(|it| !it.ends_with("=up")) {
+        for line in stream.events(pause).iter().filter(|line| !line.ends_with("=up")) {
             let Some(expiry) = expiries.remove(line) else {
                 // Only the resume may repeat a line, and it must not send the state.
                 assert!(round == 75 && line.starts_with('-'), "round {round}: {line}");
@@ -173,7 +173,7 @@ fn a_replica_whose_clock_is_ahead_leaves_no_expired_value_behind() {
     let late = cluster.open(A, "/watch", "").events(SECOND);
     for events in [[first, early.events(MOMENT)].concat(), late] {
         for key in events.iter().filter_map(|line| line.strip_suffix("=up")) {
-            let last = events.iter().rfind(|it| it.trim_matches('-').split('=').next() == Some(key));
+            let last = events.iter().rfind(|event| event.trim_matches('-').split('=').next() == Some(key));
             assert_eq!(last, Some(&format!("-{key}")));
         }
     }

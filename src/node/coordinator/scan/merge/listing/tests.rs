@@ -68,7 +68,7 @@ impl Replicas {
     fn page(&mut self, request: &PageRequest) -> Page {
         let range = &request.range;
         let member = &self.members[usize::from(request.source.node.unwrap().0)];
-        let [from, to] = [&range.from, &range.to].map(|it| it.as_deref().unwrap_or_default());
+        let [from, to] = [&range.from, &range.to].map(|bound| bound.as_deref().unwrap_or_default());
         let is_wanted = |key: &[u8]| {
             let is_beyond = |after| range.direction.order(key, after).is_gt();
             key >= from && key <= to && range.after.as_deref().is_none_or(is_beyond)
