@@ -1,5 +1,4 @@
-//! Pipelining, connection shutdown and client disconnects, against the real binary. The case numbers are those of
-//! `golden/http/line.txt`.
+//! Pipelining, connection shutdown and client disconnects, against the real binary.
 
 use std::io::{Read, Write};
 
@@ -15,16 +14,16 @@ pub(crate) fn answers_come_in_order_and_reads_see_the_writes_before_them() {
         server.exchange(name, requests.as_bytes(), &vec![(GET, status); n], ConnectionEnd::Kept)
     };
     let health = get_request("/health");
-    many("100", &health.repeat(2), 2, 200);
-    many("101", &health.repeat(1000), 1000, 200);
+    many("two requests", &health.repeat(2), 2, 200);
+    many("many requests", &health.repeat(1000), 1000, 200);
     let target = |n: usize| get_request(&format!("/get?key=none{n}"));
-    many("101: of the store", &(0..1000).map(target).collect::<String>(), 1000, 404);
+    many("many reads", &(0..1000).map(target).collect::<String>(), 1000, 404);
     for round in 0..50 {
         let key = format!("r{round}");
         let (old, new) = (put_request(&key, "old"), put_request(&key, "new"));
         let requests = format!("{old}{new}{}", get_request(&format!("/get?key={key}")));
-        let replies = many("103", &requests, 3, 200);
-        assert_eq!(replies[2].body, b"new", "103, round {round}");
+        let replies = many("a read after two writes", &requests, 3, 200);
+        assert_eq!(replies[2].body, b"new", "round {round}");
     }
 }
 
@@ -59,24 +58,24 @@ pub(crate) fn requests_after_a_closing_request_are_not_executed() {
     let (first, last) = (put_request("p", "1"), put_request("p", "2"));
     let get = get_request("/get?key=p");
     let bad = format!("{first}GET /x HTTP/1.1\r\nHost : h\r\n\r\n{last}");
-    server.exchange("102", bad.as_bytes(), &[(GET, 200), (GET, 400)], ConnectionEnd::Closed);
-    assert_eq!(server.request(&get).body, b"1", "102: the third was carried out");
+    server.exchange("a bad request", bad.as_bytes(), &[(GET, 200), (GET, 400)], ConnectionEnd::Closed);
+    assert_eq!(server.request(&get).body, b"1", "the third was carried out");
 
     let close = "GET /health HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n";
-    server.exchange("104", close.as_bytes(), &[(GET, 200)], ConnectionEnd::Closed);
+    server.exchange("Connection: close", close.as_bytes(), &[(GET, 200)], ConnectionEnd::Closed);
     let after = format!("{close}{last}");
-    server.exchange("104", after.as_bytes(), &[(GET, 200)], ConnectionEnd::Closed);
-    assert_eq!(server.request(&get).body, b"1", "104: what follows was carried out");
+    server.exchange("a write after the close", after.as_bytes(), &[(GET, 200)], ConnectionEnd::Closed);
+    assert_eq!(server.request(&get).body, b"1", "what follows was carried out");
 
     let half = &last[..last.len() - 1];
-    server.exchange("115", half.as_bytes(), &[], ConnectionEnd::HalfClosed);
+    server.exchange("half a body", half.as_bytes(), &[], ConnectionEnd::HalfClosed);
     let body = r#"{"key":"p","value":"3"}"#;
     let head = "POST /put HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked";
     let chunked = format!("{head}\r\n\r\n17\r\n{body}\r\n");
-    server.exchange("93", chunked.as_bytes(), &[], ConnectionEnd::HalfClosed);
-    assert_eq!(server.request(&get).body, b"1", "93, 115: half a request was carried out");
+    server.exchange("no last chunk", chunked.as_bytes(), &[], ConnectionEnd::HalfClosed);
+    assert_eq!(server.request(&get).body, b"1", "half a request was carried out");
     let whole = format!("{chunked}0\r\n\r\n");
-    server.exchange("84", whole.as_bytes(), &[(GET, 200)], ConnectionEnd::HalfClosed);
+    server.exchange("all chunks", whole.as_bytes(), &[(GET, 200)], ConnectionEnd::HalfClosed);
     assert_eq!(server.request(&get).body, b"3");
 }
 
@@ -85,31 +84,31 @@ pub(crate) fn http_versions_head_requests_and_half_closes() {
     let server = Server::start();
     let old = "GET /health HTTP/1.0\r\n";
     let once = format!("{old}\r\n");
-    server.exchange("105", once.as_bytes(), &[(GET, 200)], ConnectionEnd::Closed);
+    server.exchange("HTTP/1.0", once.as_bytes(), &[(GET, 200)], ConnectionEnd::Closed);
     let kept = format!("{old}Connection: keep-alive\r\n\r\n");
-    let replies = server.exchange("105", kept.as_bytes(), &[(GET, 200)], ConnectionEnd::Kept);
+    let replies = server.exchange("HTTP/1.0 with keep-alive", kept.as_bytes(), &[(GET, 200)], ConnectionEnd::Kept);
     assert_eq!(replies[0].field("Connection"), Some("keep-alive"));
 
     server.request(&put_request("p", "1"));
     let get = get_request("/get?key=p");
     let both = format!("{}{get}", get.replace("GET", "HEAD"));
     let want = [(Method::Head, 200), (GET, 200)];
-    let replies = server.exchange("107", both.as_bytes(), &want, ConnectionEnd::Kept);
+    let replies = server.exchange("HEAD, then GET", both.as_bytes(), &want, ConnectionEnd::Kept);
     assert_eq!(replies[0].field("Content-Length"), Some("1"));
     assert_eq!((replies[0].body.len(), replies[1].body.as_slice()), (0, &b"1"[..]));
 
     let health = get_request("/health").repeat(3);
-    server.exchange("113", health.as_bytes(), &[(GET, 200); 3], ConnectionEnd::HalfClosed);
+    server.exchange("reads before a half-close", health.as_bytes(), &[(GET, 200); 3], ConnectionEnd::HalfClosed);
     let put = put_request("q", "1");
-    server.exchange("113", put.as_bytes(), &[(GET, 200)], ConnectionEnd::HalfClosed);
-    server.exchange("114", b"GET /health HTTP/1.1\r\nHo", &[], ConnectionEnd::HalfClosed);
+    server.exchange("a write before a half-close", put.as_bytes(), &[(GET, 200)], ConnectionEnd::HalfClosed);
+    server.exchange("half a head", b"GET /health HTTP/1.1\r\nHo", &[], ConnectionEnd::HalfClosed);
 
     let mut connection = server.connect();
     for byte in put_request("slow", "1").as_bytes() {
         sent_or_closed(connection.send(&[*byte]));
     }
-    assert!(matches!(connection.answer_to(GET), Received::Answer(Answer { status: 200, .. })), "60");
-    assert!(connection.is_kept_alive(), "60");
+    assert!(matches!(connection.answer_to(GET), Received::Answer(Answer { status: 200, .. })), "byte by byte");
+    assert!(connection.is_kept_alive(), "byte by byte");
 }
 
 #[test]
@@ -126,7 +125,7 @@ pub(crate) fn large_responses_early_errors_and_client_disconnects() {
     // The client is still sending its body when it is refused, and yet sees why.
     let head = "POST /put HTTP/1.1\r\nHost : h\r\nContent-Length: 200000";
     let early = format!("{head}\r\n\r\n{}", "x".repeat(200_000));
-    server.exchange("123", early.as_bytes(), &[(GET, 400)], ConnectionEnd::Closed);
+    server.exchange("an early error", early.as_bytes(), &[(GET, 400)], ConnectionEnd::Closed);
 
     // The client disconnects with answers or half a body on their way; unread answers make its close a reset.
     let half = "POST /put HTTP/1.1\r\nHost: h\r\nContent-Length: 50\r\n\r\nhalf";
@@ -134,9 +133,9 @@ pub(crate) fn large_responses_early_errors_and_client_disconnects() {
     for request in leave.iter().cycle().take(40) {
         let mut connection = server.connect();
         sent_or_closed(connection.send(request.as_bytes()));
-        assert!(connection.socket.read(&mut [0; 10]).unwrap() > 0, "115, 116");
+        assert!(connection.socket.read(&mut [0; 10]).unwrap() > 0, "no answer has begun");
     }
-    server.assert_serves("115, 116");
+    server.assert_serves("after disconnects");
 }
 
 /// Most clients do not look for an answer until they have sent everything, and give up when that fails.
@@ -168,7 +167,7 @@ fn clients_wait_when_descriptors_run_out() {
     // There is one core, so connections are accepted in order: each one that closes makes room for one that waits.
     for (n, mut connection) in talks.into_iter().enumerate() {
         let received = connection.answer_to(GET);
-        assert!(matches!(received, Received::Answer(Answer { status: 200, .. })), "122: {n}: {received:?}");
+        assert!(matches!(received, Received::Answer(Answer { status: 200, .. })), "connection {n}: {received:?}");
     }
-    server.assert_serves("122");
+    server.assert_serves("after descriptors ran out");
 }

@@ -72,9 +72,9 @@ pub(crate) fn golden_scenarios_pass_over_sockets() {
     let scenarios: Vec<Scenario> = load().into_iter().flat_map(|(_, _, scenarios)| scenarios).collect();
     let mut told = 0;
     for scenario in &scenarios {
-        // The story tests have small limits of their own.
+        // The scenarios assume small limits for bodies, so only an overflowing length is too large for a real node.
         let ours = |event: &String| event.starts_with("reject 413");
-        if scenario.want.iter().any(ours) && !scenario.name.starts_with("# 69") {
+        if scenario.want.iter().any(ours) && !scenario.name.starts_with("# an overflowing length") {
             continue;
         }
         replay(&server, scenario);
