@@ -1,6 +1,6 @@
 //! The whole public API of each release, as code that is compiled and never run.
 //!
-//! `generate.py` writes these modules and says what they pin. The first release has only what the second lacks.
+//! `generate.py` writes these modules and says what they pin. Each has only what no earlier release has.
 
 #[rustfmt::skip]
 mod v5689e8a9;
@@ -8,3 +8,5 @@ mod v5689e8a9;
 mod v7357970;
 #[rustfmt::skip]
 mod v83fb99f;
+#[rustfmt::skip]
+mod va67c2e1e;
