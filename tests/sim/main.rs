@@ -230,9 +230,9 @@ fn violation_at_op(op: u64, violation: &Violation) -> Violation {
 
 #[test]
 #[ignore = "long run"]
-fn cluster_script_passes() {
+fn clusters_keep_their_guarantees_under_faults() {
     // `.ci/run` runs thousands more, with a release build.
-    let sum = run_seeds("cluster", 200, sim::run_seed);
+    let sum = run_seeds("clusters_keep_their_guarantees_under_faults", 200, sim::run_seed);
     if runs_default_seeds() {
         let sim::report::Report {
             acked,
