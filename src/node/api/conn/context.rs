@@ -4,7 +4,6 @@
 use std::io;
 
 use super::scan_queue::ScanQueue;
-use crate::base::consistency::ConsistencyLevel;
 use crate::base::time::Instant;
 use crate::http::server::field_cache::FieldCache;
 use crate::node::api::auth::access_policy::AccessPolicy;
@@ -63,19 +62,11 @@ impl Context<'_> {
     /// Returns true if `op` must be held back, because the node has just started and has not yet reached the peers that
     /// `op` needs.
     fn must_wait_for_peers(&self, op: &Op<'_>) -> bool {
-        if self.stopping || !op.accesses_keys() {
+        if self.stopping {
             return false;
         }
-        let level = match op {
-            Op::Get { level, .. } | Op::Scan { level, .. } | Op::MultiGet { level, .. } | Op::Batch(_, level) => *level,
-            Op::DeletePrefix(request) if request.level == ConsistencyLevel::All => request.level,
-            Op::Transaction(request) if request.level != ConsistencyLevel::Default => request.level,
-            Op::DeletePrefix(_) | Op::Transaction(_) | Op::TerraformState(_) => ConsistencyLevel::Quorum,
-            Op::Write(write) => match write.options.level {
-                ConsistencyLevel::Default if write.options.condition.is_some() => ConsistencyLevel::Quorum,
-                level => level,
-            },
-            _ => ConsistencyLevel::Default,
+        let Some(level) = op.startup_level() else {
+            return false;
         };
         self.connectivity == Connectivity::Pending || self.coordinator.admission().exceeds_default_quorum(level)
     }

@@ -8,6 +8,7 @@ use crate::base::condition::proposal::Proposal;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::record::{Entry, OwnedEntry, Row};
 use crate::base::version::Version;
+use crate::cluster::change::ChangeRequest;
 use crate::node::admin::change_membership;
 use crate::node::admin::status::{StatusPurpose, not_ready_reasons};
 use crate::node::api::endpoints::backup::BackupResponse;
@@ -24,18 +25,22 @@ use crate::node::api::request::op::{KeyWrite, Op};
 use crate::node::api::request::write_options::check_expiry;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
-use crate::node::coordinator::Coordinator;
+use crate::node::api::response::row_format::RowFormat;
 use crate::node::coordinator::batch::{BatchItem, Content};
 use crate::node::coordinator::expiry::Expiry;
 use crate::node::coordinator::outcome::Outcome;
 use crate::node::coordinator::read::ReadOptions;
+use crate::node::coordinator::scan::merge::ScanQuery;
 use crate::node::shared::cluster_view::Connectivity;
 use crate::node::shared::counters::{Counters, Metric, WriteKind};
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
 use crate::node::shared::mesh::{CasRequest, Failure};
+use crate::node::shared::quota::Tenant;
 
 impl Responder {
     /// Executes a request. Its response is written at once if possible, and otherwise the request gets a pipeline slot.
+    ///
+    /// An `Op` is large, so the read and the write of one key use it in place. All others go to [`Self::dispatch`].
     pub(super) fn execute(&mut self, context: &mut Context<'_>, options: ResponseOptions, op: &mut Op<'_>) {
         let request_id = self.next_request_id();
         let waiting = match *op {
@@ -49,41 +54,91 @@ impl Responder {
                 Err(denied) => Err(denied.into()),
             },
             Op::Write(ref mut request) => write(context, request_id, request),
+            _ => return self.dispatch(context, options, op.take()),
+        };
+        self.wait_or_refuse(context, options, waiting);
+    }
+
+    /// Passes an operation to its endpoint. The match has no wildcard, so a new operation does not compile until it has
+    /// an arm here.
+    #[inline(never)]
+    fn dispatch(&mut self, context: &mut Context<'_>, options: ResponseOptions, op: Op<'_>) {
+        let request_id = self.next_request_id();
+        let encoder = context.encoder;
+        let waiting = match op {
+            Op::Get { .. } | Op::Write(_) => unreachable!("`execute` starts it without moving it"),
+            Op::Peer => unreachable!("the connection upgrades itself"),
             Op::Scan { .. } | Op::MultiGet { .. } | Op::DeletePrefix(_) if context.is_memory_full => {
                 Err(Failure::Busy.into())
             }
-            Op::MultiGet { ref mut keys, level, row_format } => {
-                let order = context.coordinator.read_order(keys);
-                let mget = MultiGet::new(std::mem::take(keys), order, level, row_format);
+            Op::Scan { from, to, rows_max, level, row_format, reverse, delimiter, tenant } => {
+                let query = scan_query([from, to], rows_max, row_format, reverse, delimiter);
+                scan(context, request_id, query, level, row_format, tenant)
+            }
+            Op::MultiGet { keys, level, row_format } => {
+                let order = context.coordinator.read_order(&keys);
+                let mget = MultiGet::new(keys, order, level, row_format);
                 return self.start_mget_wave(context, options, Box::new(mget));
             }
-            Op::OpenApi | Op::Collection(_) | Op::Page(_) | Op::Ready | Op::Options { .. } => {
-                return self.answer_at_once(context, options, op);
+            Op::Batch(items, level) => write_batch(context, request_id, &items, level),
+            Op::DeletePrefix(request) => {
+                PrefixDeletion::start(context, request_id, *request).map(Box::new).map(State::PrefixDeletion)
             }
-            _ => start(context, request_id, op.take()),
+            Op::Transaction(request) => {
+                PendingTransaction::start(context, request_id, request).map(Box::new).map(State::Transaction)
+            }
+            Op::TerraformState(request) => {
+                StateChange::start(context, request_id, *request).map(Box::new).map(State::Terraform)
+            }
+            Op::Watch(request) => WatchResponse::start(context, request_id, *request).map(Box::new).map(State::Watch),
+            Op::Backup(request) => {
+                BackupResponse::start(context, request_id, *request).map(Box::new).map(State::Backup)
+            }
+            Op::Compaction { starts } => compaction(context, request_id, starts),
+            Op::Cluster => cluster_status(context, request_id),
+            Op::Reconfigure(request) => reconfigure(context, request_id, request),
+            Op::Top { of_cluster } => top(context, request_id, of_cluster),
+            Op::Health => node_status(context, request_id, StatusPurpose::Health),
+            Op::Root { endpoints } => node_status(context, request_id, StatusPurpose::FrontPage { endpoints }),
+            Op::Metrics { prometheus: true } => node_status(context, request_id, StatusPurpose::Prometheus),
+            Op::Metrics { prometheus: false } => node_status(context, request_id, StatusPurpose::Metrics),
+            Op::Ready => return self.ready(context, options),
+            Op::OpenApi => return self.push_response(context, options, |out| encoder.openapi(out, options)),
+            Op::Collection(prefix) => {
+                let encode = |out: &mut _| collection::encode(out, options.frame, &encoder.date, &prefix);
+                return self.push_response(context, options, encode);
+            }
+            Op::Page(file) => {
+                return self.push_response(context, options, |out| file.encode(out, options.frame, &encoder.date));
+            }
+            Op::Options { allow, requested_headers } => {
+                let encode = |out: &mut _| encoder.options(out, options, allow, &requested_headers);
+                return self.push_response(context, options, encode);
+            }
         };
+        self.wait_or_refuse(context, options, waiting);
+    }
+
+    /// Gives a slot to a request that has started, or refuses one that could not.
+    #[inline(always)] // Saves a copy of the state.
+    fn wait_or_refuse(
+        &mut self,
+        context: &mut Context<'_>,
+        options: ResponseOptions,
+        waiting: Result<State, ApiError>,
+    ) {
         match waiting {
             Ok(state) => self.pipeline.push(Slot { options, state }),
             Err(error) => self.refuse(context, options, &error),
         }
     }
 
-    /// Answers a request that needs neither stored data nor another core.
-    fn answer_at_once(&mut self, context: &mut Context<'_>, options: ResponseOptions, op: &Op<'_>) {
+    /// Answers whether the node is ready.
+    fn ready(&mut self, context: &mut Context<'_>, options: ResponseOptions) {
         let encoder = context.encoder;
-        let frame = options.frame;
-        if matches!(op, Op::Ready) {
-            let view = context.coordinator.with_admin(|_, core| core.view());
-            let reasons = not_ready_reasons(view.as_ref(), context.stopping);
-            return self.push_response(context, options, |out| encoder.ready(out, options, &reasons));
-        }
-        self.push_response(context, options, |out| match op {
-            Op::OpenApi => encoder.openapi(out, options),
-            Op::Collection(prefix) => collection::encode(out, frame, &encoder.date, prefix),
-            Op::Page(file) => file.encode(out, frame, &encoder.date),
-            Op::Options { allow, requested_headers } => encoder.options(out, options, allow, requested_headers),
-            _ => unreachable!("`execute` passes no other operation"),
-        });
+        let view = context.coordinator.with_admin(|_, core| core.view());
+        let reasons = not_ready_reasons(view.as_ref(), context.stopping);
+        self.push_response(context, options, |out| encoder.ready(out, options, &reasons));
     }
 
     /// Starts the next wave of reads of a multi-get. A read that has to wait gets its own slot, in front of the slot of
@@ -155,36 +210,21 @@ impl Responder {
     }
 }
 
-/// Starts a request whose outcome arrives later, and returns the state of its slot.
-fn start(context: &mut Context<'_>, request_id: RequestId, op: Op<'_>) -> Result<State, ApiError> {
-    let coordinator = &mut *context.coordinator;
-    let counters = &context.encoder.counters;
-    match op {
-        Op::DeletePrefix(request) => PrefixDeletion::start(context, request_id, *request)
-            .map(|deletion| State::PrefixDeletion(Box::new(deletion))),
-        Op::Transaction(request) => PendingTransaction::start(context, request_id, request)
-            .map(|transaction| State::Transaction(Box::new(transaction))),
-        Op::TerraformState(request) => {
-            StateChange::start(context, request_id, *request).map(|change| State::Terraform(Box::new(change)))
-        }
-        Op::Watch(watch) => {
-            WatchResponse::start(context, request_id, *watch).map(|response| State::Watch(Box::new(response)))
-        }
-        Op::Backup(request) => {
-            BackupResponse::start(context, request_id, *request).map(|response| State::Backup(Box::new(response)))
-        }
-        Op::Batch(items, level) => write_batch(context, request_id, &items, level),
-        Op::Scan { from, to, rows_max, level, row_format, reverse, delimiter, tenant } => {
-            let needed = coordinator.admission().read_quorum(level)?;
-            counters.count(Metric::Scans);
-            let query = scan_query([from, to], rows_max, row_format, reverse, delimiter);
-            let direction = query.direction;
-            let (scans, mut core) = coordinator.scans();
-            let ticket = scans.start(&mut core, request_id.token, tenant, query, needed)?;
-            Ok(State::Scan(ScanResponse::new(ticket, row_format, direction)))
-        }
-        other => start_admin(coordinator, request_id, other).map(|()| State::Admin),
-    }
+/// Starts a scan.
+fn scan(
+    context: &mut Context<'_>,
+    request_id: RequestId,
+    query: ScanQuery,
+    level: ConsistencyLevel,
+    row_format: RowFormat,
+    tenant: Tenant,
+) -> Result<State, ApiError> {
+    let needed = context.coordinator.admission().read_quorum(level)?;
+    context.encoder.counters.count(Metric::Scans);
+    let direction = query.direction;
+    let (scans, mut core) = context.coordinator.scans();
+    let ticket = scans.start(&mut core, request_id.token, tenant, query, needed)?;
+    Ok(State::Scan(ScanResponse::new(ticket, row_format, direction)))
 }
 
 /// Starts a batch of writes.
@@ -212,34 +252,40 @@ fn write_batch(
     Ok(State::Write(now, coordinator.replicas().is_version_deferred(needed).then_some(KeyBarrier::All)))
 }
 
-/// Starts a request for the status of the node or the cluster, for a membership change, or for a compaction.
-fn start_admin(coordinator: &mut Coordinator, request_id: RequestId, op: Op<'_>) -> Result<(), ApiError> {
-    let client = ReplyTo::Client(request_id);
-    let purpose = match op {
-        Op::Cluster => {
-            coordinator.shards.check_capacity(0)?;
-            coordinator.with_admin(|admin, core| admin.query_cluster_status(core, client));
-            return Ok(());
-        }
-        Op::Reconfigure(request) => {
-            coordinator.shards.check_capacity(0)?;
-            coordinator.with_admin(|_, core| change_membership(core, client, request));
-            return Ok(());
-        }
-        Op::Compaction { starts } => {
-            return Ok(coordinator.shards.request_compaction(starts, client)?);
-        }
-        Op::Top { of_cluster } => {
-            return Ok(coordinator.with_admin(|admin, core| admin.top.start(core, client, of_cluster))?);
-        }
-        Op::Health => StatusPurpose::Health,
-        Op::Root { endpoints } => StatusPurpose::FrontPage { endpoints },
-        Op::Metrics { prometheus: true } => StatusPurpose::Prometheus,
-        Op::Metrics { prometheus: false } => StatusPurpose::Metrics,
-        // `Responder::execute` and `start` handle all other operations themselves.
-        _ => return Err(ApiError::UnknownPath),
-    };
-    Ok(coordinator.with_admin(|admin, core| admin.request_node_status(core, request_id, purpose))?)
+/// Asks for the status of the manual compaction, after starting one if `starts` is true.
+fn compaction(context: &mut Context<'_>, request_id: RequestId, starts: bool) -> Result<State, ApiError> {
+    context.coordinator.shards.request_compaction(starts, ReplyTo::Client(request_id))?;
+    Ok(State::Admin)
+}
+
+/// Asks all members for their status.
+fn cluster_status(context: &mut Context<'_>, request_id: RequestId) -> Result<State, ApiError> {
+    context.coordinator.shards.check_capacity(0)?;
+    context.coordinator.with_admin(|admin, core| admin.query_cluster_status(core, ReplyTo::Client(request_id)));
+    Ok(State::Admin)
+}
+
+/// Starts a membership change or, without a request, cancels the one in progress.
+fn reconfigure(
+    context: &mut Context<'_>,
+    request_id: RequestId,
+    request: Option<Box<ChangeRequest>>,
+) -> Result<State, ApiError> {
+    context.coordinator.shards.check_capacity(0)?;
+    context.coordinator.with_admin(|_, core| change_membership(core, ReplyTo::Client(request_id), request));
+    Ok(State::Admin)
+}
+
+/// Asks for the busiest keys and clients.
+fn top(context: &mut Context<'_>, request_id: RequestId, of_cluster: bool) -> Result<State, ApiError> {
+    context.coordinator.with_admin(|admin, core| admin.top.start(core, ReplyTo::Client(request_id), of_cluster))?;
+    Ok(State::Admin)
+}
+
+/// Asks all cores for their part of the node's status.
+fn node_status(context: &mut Context<'_>, request_id: RequestId, purpose: StatusPurpose) -> Result<State, ApiError> {
+    context.coordinator.with_admin(|admin, core| admin.request_node_status(core, request_id, purpose))?;
+    Ok(State::Admin)
 }
 
 /// Starts the write of one key.

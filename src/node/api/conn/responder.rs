@@ -162,7 +162,7 @@ impl Responder {
         if let Some(rules) = context.prefix_rules {
             rules.apply(op, context.coordinator.admission().default_levels());
         }
-        if options.frame.http10 && matches!(op, Op::Scan { .. } | Op::Backup(_) | Op::Watch(_)) {
+        if options.frame.http10 && op.is_streamed() {
             // HTTP/1.0 has no chunks, so only closing the connection can mark the end of a streamed response.
             options.frame.keep_alive = false;
         }

@@ -3,7 +3,7 @@
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::quote::quoted;
 use crate::http::fields;
-use crate::node::api::request::op::{Access, KeyWrite, Op};
+use crate::node::api::request::op::{KeyWrite, Op};
 use crate::node::coordinator::batch::{BatchItem, Content};
 use crate::node::shared::backup_files::{BackupPart, BackupRequest, HoldStep, Holder};
 
@@ -69,16 +69,33 @@ impl<'o> Subject<'o> {
 
 /// Returns the key of one access of an operation, unless that is a range, and whether the access writes.
 pub(in crate::node::api) fn access_at<'o>(op: &'o Op<'_>, at: usize) -> (Option<&'o [u8]>, bool) {
-    match (op, Subject::of(op)) {
-        (Op::Batch(items, _), _) => (Some(items[at].key.as_bytes()), true),
-        (Op::Transaction(request), _) => {
+    match op {
+        Op::Get { key, .. } => (Some(key), false),
+        Op::Write(write) => (Some(&write.key), true),
+        Op::Batch(items, _) => (Some(items[at].key.as_bytes()), true),
+        Op::Transaction(request) => {
             let item = &request.items[at];
             (Some(item.key.as_bytes()), item.write.is_some())
         }
-        (Op::TerraformState(_), Subject::Key(key)) => (Some(key), true),
-        (Op::MultiGet { keys, .. }, _) => (Some(&keys[at]), false),
-        (_, Subject::Key(key)) => (Some(key), op.access() == Access::Write),
-        _ => (None, matches!(op, Op::DeletePrefix(_))),
+        Op::TerraformState(request) => (Some(request.key.as_bytes()), true),
+        Op::MultiGet { keys, .. } => (Some(&keys[at]), false),
+        Op::Watch(watch) => (watch.keys.exact.then_some(&watch.keys.prefix[..]), false),
+        Op::DeletePrefix(_) => (None, true),
+        Op::Scan { .. }
+        | Op::Backup(_)
+        | Op::Compaction { .. }
+        | Op::OpenApi
+        | Op::Collection(_)
+        | Op::Page(_)
+        | Op::Peer
+        | Op::Metrics { .. }
+        | Op::Cluster
+        | Op::Top { .. }
+        | Op::Reconfigure(_)
+        | Op::Health
+        | Op::Ready
+        | Op::Root { .. }
+        | Op::Options { .. } => (None, false),
     }
 }
 
@@ -124,7 +141,25 @@ pub(super) fn audited_action(op: &Op<'_>, header_fields: &[u8]) -> Option<String
             }
             _ => return None,
         },
-        _ => return None,
+        Op::Compaction { starts: false } | Op::Reconfigure(Some(_)) => return None,
+        Op::Get { .. }
+        | Op::Write(_)
+        | Op::Transaction(_)
+        | Op::TerraformState(_)
+        | Op::Scan { .. }
+        | Op::MultiGet { .. }
+        | Op::Watch(_)
+        | Op::OpenApi
+        | Op::Collection(_)
+        | Op::Page(_)
+        | Op::Peer
+        | Op::Metrics { .. }
+        | Op::Cluster
+        | Op::Top { .. }
+        | Op::Health
+        | Op::Ready
+        | Op::Root { .. }
+        | Op::Options { .. } => return None,
     })
 }
 

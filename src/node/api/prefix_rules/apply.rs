@@ -57,7 +57,22 @@ impl PrefixRules {
                 let to = [&request.prefix[..], b"\xff"].concat();
                 write.at_least(least).fill(&mut request.level, self.of_range(Some(&request.from), Some(&to)));
             }
-            _ => {}
+            // A state and its lock never expire, and always use a majority.
+            Op::TerraformState(_) => {}
+            Op::Backup(_)
+            | Op::Compaction { .. }
+            | Op::OpenApi
+            | Op::Collection(_)
+            | Op::Page(_)
+            | Op::Peer
+            | Op::Metrics { .. }
+            | Op::Cluster
+            | Op::Top { .. }
+            | Op::Reconfigure(_)
+            | Op::Health
+            | Op::Ready
+            | Op::Root { .. }
+            | Op::Options { .. } => {}
         }
     }
 

@@ -254,7 +254,64 @@ impl<'a> Op<'a> {
 
     /// Returns true if the operation reads or writes keys.
     pub(crate) fn accesses_keys(&self) -> bool {
-        self.access() != Access::None && !matches!(self, Op::Metrics { .. } | Op::Backup(_) | Op::Compaction { .. })
+        self.startup_level().is_some()
+    }
+
+    /// Returns the consistency level for which a starting node must have reached enough peers, or `None` if the
+    /// operation neither reads nor writes keys.
+    pub(crate) fn startup_level(&self) -> Option<ConsistencyLevel> {
+        Some(match self {
+            Op::Get { level, .. } | Op::Scan { level, .. } | Op::MultiGet { level, .. } | Op::Batch(_, level) => *level,
+            Op::DeletePrefix(request) if request.level == ConsistencyLevel::All => request.level,
+            Op::Transaction(request) if request.level != ConsistencyLevel::Default => request.level,
+            Op::DeletePrefix(_) | Op::Transaction(_) | Op::TerraformState(_) => ConsistencyLevel::Quorum,
+            Op::Write(write) => match write.options.level {
+                ConsistencyLevel::Default if write.options.condition.is_some() => ConsistencyLevel::Quorum,
+                level => level,
+            },
+            Op::Watch(_) => ConsistencyLevel::Default,
+            Op::Backup(_)
+            | Op::Compaction { .. }
+            | Op::OpenApi
+            | Op::Collection(_)
+            | Op::Page(_)
+            | Op::Peer
+            | Op::Metrics { .. }
+            | Op::Cluster
+            | Op::Top { .. }
+            | Op::Reconfigure(_)
+            | Op::Health
+            | Op::Ready
+            | Op::Root { .. }
+            | Op::Options { .. } => return None,
+        })
+    }
+
+    /// Returns true if the response may be sent in chunks.
+    pub(crate) fn is_streamed(&self) -> bool {
+        match self {
+            Op::Scan { .. } | Op::Backup(_) | Op::Watch(_) => true,
+            Op::Get { .. }
+            | Op::Write(_)
+            | Op::DeletePrefix(_)
+            | Op::Batch(..)
+            | Op::Transaction(_)
+            | Op::TerraformState(_)
+            | Op::MultiGet { .. }
+            | Op::Compaction { .. }
+            | Op::OpenApi
+            | Op::Collection(_)
+            | Op::Page(_)
+            | Op::Peer
+            | Op::Metrics { .. }
+            | Op::Cluster
+            | Op::Top { .. }
+            | Op::Reconfigure(_)
+            | Op::Health
+            | Op::Ready
+            | Op::Root { .. }
+            | Op::Options { .. } => false,
+        }
     }
 
     /// Returns how the operation accesses stored data.
