@@ -220,3 +220,65 @@ impl Client {
         });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::hash::partitioner::Partitioner;
+    use crate::http::request::Method;
+    use crate::sim::cluster::{HostResources, SimCluster};
+    use crate::sim::connection::json_request;
+    use crate::sim::plan::{Changes, Faults};
+    use crate::sim::{CONNECT_WAIT, advance, until_all_serve};
+
+    fn wait_until_connected(cluster: &mut SimCluster) {
+        until_all_serve(cluster).unwrap();
+        advance(cluster, CONNECT_WAIT).unwrap();
+    }
+
+    /// Has node 1 `add` or `remove` a member.
+    fn change_members(cluster: &mut SimCluster, rt: &Rt, change: &str, node: u16) {
+        let body = serde_json::json!({ change: [cluster.name(node)] }).to_string();
+        let requests = [json_request(Method::Post, "/cluster", Some(body.as_bytes()))];
+        let (reply, _) = cluster.world.run(rt, Connection::new(rt).send(1, &requests, CONNECT_WAIT)).remove(0);
+        assert!(matches!(reply, Reply::Answer { status: 202, .. }), "{change}: {}", reply.show());
+        advance(cluster, CONNECT_WAIT).unwrap();
+    }
+
+    fn assert_served(cluster: &SimCluster, client: &mut Client, node: u16) {
+        let rt = client.rt.clone();
+        let burst = [client.draw()];
+        let has_succeeded = cluster.world.run(&rt, client.execute(node, &burst));
+        assert_eq!(client.recorder.check(), Ok(()));
+        assert!(has_succeeded, "{}", client.recorder.steps(None));
+    }
+
+    #[test]
+    fn a_client_reconnects_to_a_member_that_was_added_again() {
+        let plan = Rc::new(Plan {
+            nodes: 3,
+            copies: 2,
+            write_quorum: 2,
+            read_quorum: 1,
+            zones: false,
+            faults: Faults::default(),
+            victim: None,
+            changes: Some(Changes { founders: 3, varies_copies: false, pause_ms: 1, move_rate: 64 << 20 }),
+            ..Plan::draw(0, 3)
+        });
+        let recorder = Rc::default();
+        let mut cluster = SimCluster::new(&plan, Partitioner::UNGROUPED, HostResources::of(&plan), &recorder);
+        wait_until_connected(&mut cluster);
+        let rt = cluster.world.boot(client_host(0), 1).remove(0);
+        let mut client = Client::new(&rt, 0, &plan, &recorder);
+        assert_served(&cluster, &mut client, 3);
+
+        change_members(&mut cluster, &rt, "remove", 3);
+        cluster.restart_as_joining(3);
+        wait_until_connected(&mut cluster);
+        change_members(&mut cluster, &rt, "add", 3);
+
+        assert!(client.connection.is_open(), "the client still holds its connection to the old process");
+        assert_served(&cluster, &mut client, 3);
+    }
+}

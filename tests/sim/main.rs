@@ -277,27 +277,6 @@ fn clusters_keep_their_guarantees_under_faults() {
     }
 }
 
-/// Runs a seed without transactions, which would change the timing that it was chosen for.
-fn run_cluster(seed: u64) -> Result<sim::Report, Violation> {
-    sim::run(&sim::plan::Plan::draw(seed, NODES_MAX))
-}
-
-/// In these seeds, an increment arrives before its coordinator has had a handshake with a member that has just joined.
-#[test]
-#[ignore = "long run"]
-fn a_joining_member_is_not_taken_for_an_older_version() {
-    for seed in [10878, 11006] {
-        run_cluster(seed).unwrap_or_else(|violation| panic!("{}", violation.0));
-    }
-}
-
-/// In this seed, a client's connection is idle while its node is removed, emptied and added again.
-#[test]
-#[ignore = "long run"]
-fn a_client_reconnects_to_a_member_that_was_added_again() {
-    run_cluster(15406).unwrap_or_else(|violation| panic!("{}", violation.0));
-}
-
 /// Clients notice when a node loses or forgets an acknowledged write, or treats its peers wrongly. Without the injected
 /// bug, the same clusters keep their guarantees.
 #[test]

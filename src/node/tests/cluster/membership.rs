@@ -128,9 +128,9 @@ fn batches_in_flight_during_an_epoch_change_are_written_completely() {
         let items = items.collect::<Vec<_>>().join(",");
         post("/batch", &format!(r#"{{"items":[{items}]}}"#))
     };
-    // With these seeds A has two cores.
     for seed in (1..=sized(1, 7)).step_by(2) {
         let cluster = two_members(seed, 1);
+        assert_eq!(cluster.setup(A).cores, 2);
         let rt = &cluster.client;
         cluster.world.run(rt, async {
             let mut operator = Client::connect(rt, address(A), seed);

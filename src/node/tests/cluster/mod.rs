@@ -510,6 +510,7 @@ fn a_handshake_pipelined_after_a_large_response_is_handled() {
 fn a_peer_going_down_and_coming_back_is_logged_once_each() {
     for seed in (1..=sized(1, 5)).step_by(2) {
         let cluster = TestCluster::running(seed);
+        assert_eq!(cluster.setup(A).cores, 2);
         let down = "{\"name\":\"b:1\",\"state\":\"down\"}";
         // The members start one after another, which is logged too.
         cluster.world.run_for(SETTLE_TIME);
