@@ -74,6 +74,7 @@ use super::repair::ReplicaRepair;
 use super::shards::Shards;
 use super::shared::mailbox::{PeerRequestId, RequestId};
 use super::shared::mesh::{Failure, FreeSpace, Reply};
+use super::sources::planner::SourcePlanner;
 use super::watch::{WatchContext, Watches};
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
@@ -98,6 +99,8 @@ pub(crate) struct Coordinator {
     pending_reads: usize,
     scans: Scans,
     watches: Watches,
+    /// Chooses the replicas from which scans and watches read.
+    planner: SourcePlanner,
     admin: Admin,
     data_dir: PathBuf,
     /// Outcomes for this core's connections. The event loop delivers them.
@@ -165,6 +168,7 @@ impl Coordinator {
             pending_reads: 0,
             scans: Scans::new(),
             watches: Watches::new(),
+            planner: SourcePlanner::default(),
             data_dir,
             outcomes: Vec::new(),
             writable: Vec::new(),
@@ -208,6 +212,7 @@ impl Coordinator {
         let core = ScanContext {
             shards: &mut self.shards,
             cluster: self.cluster.as_deref_mut(),
+            planner: &mut self.planner,
             writable: &mut self.writable,
         };
         (&mut self.scans, core)
@@ -218,6 +223,7 @@ impl Coordinator {
         let core = WatchContext {
             shards: &mut self.shards,
             members: self.cluster.as_mut().map(|cluster| &mut cluster.members),
+            planner: &mut self.planner,
             writable: &mut self.writable,
         };
         (&mut self.watches, core)

@@ -1,5 +1,7 @@
 //! The sources from which scans and watches read pages of rows. A source is one shard of one node.
 
+pub(super) mod planner;
+
 use std::ops::Range;
 
 use super::peer::membership::Membership;

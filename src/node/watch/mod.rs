@@ -27,6 +27,7 @@ use super::shared::counters::Metric;
 use super::shared::mailbox::ReplyTo;
 use super::shared::mesh::{Failure, Reply};
 use super::sources::page_request;
+use super::sources::planner::SourcePlanner;
 use crate::base::changefeed::WatchedKeys;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{
@@ -50,6 +51,7 @@ pub(crate) struct WatchContext<'a> {
     pub shards: &'a mut Shards,
     /// `None` on a standalone node.
     pub members: Option<&'a mut Membership>,
+    pub planner: &'a mut SourcePlanner,
     /// The connections that have output to send.
     pub writable: &'a mut Vec<Token>,
 }
@@ -207,7 +209,8 @@ impl Watches {
         if state.needs_sources() && !watch.is_paused {
             let chosen = if core.may_serve_reads() {
                 sources::choose(
-                    core.members.as_deref_mut(),
+                    core.members.as_deref(),
+                    core.planner,
                     core.shards.owners.shards(),
                     state.keys.placement(core.shards.partitioner()),
                     &watch.excluded,

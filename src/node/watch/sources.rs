@@ -8,12 +8,14 @@ use crate::cluster::{PeerState, REPLICAS_MAX};
 use crate::node::peer::membership::Membership;
 use crate::node::shared::cluster_view::NO_TARGET;
 use crate::node::shared::mesh::Failure;
+use crate::node::sources::planner::SourcePlanner;
 use crate::node::sources::{ScanSource, sources_of_plan, standalone_sources};
 
 /// Chooses the sources of a watch. `members` is `None` on a standalone node. `only` is set if it places all watched
 /// keys. `excluded` lists the nodes that have failed this watch, and how.
 pub(super) fn choose(
-    members: Option<&mut Membership>,
+    members: Option<&Membership>,
+    planner: &mut SourcePlanner,
     local_shards: u16,
     only: Option<PlacementHash>,
     excluded: &[(Option<NodeId>, Failure)],
@@ -53,7 +55,6 @@ pub(super) fn choose(
             slices: node.map(|_| Box::new(slices)),
         }]);
     }
-    let usable: Vec<bool> = peers.member_table.nodes().map(is_usable).collect();
-    let plan = members.plan_watch(&usable).map_err(|_| unavailable)?;
-    Ok(sources_of_plan(members, local_shards, &plan, None))
+    let plan = planner.plan_watch(members, is_usable).map_err(|_| unavailable)?;
+    Ok(sources_of_plan(members, local_shards, plan, None))
 }

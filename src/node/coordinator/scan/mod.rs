@@ -26,6 +26,7 @@ use crate::node::peer::link::state::PeerResponse;
 use crate::node::shards::Shards;
 use crate::node::shared::mesh::Failure;
 use crate::node::shared::quota::{Quota, QuotaLimits, Tenant};
+use crate::node::sources::planner::SourcePlanner;
 use crate::rt::net::Token;
 
 /// The parts of a core that its scans use.
@@ -33,6 +34,7 @@ pub(crate) struct ScanContext<'a> {
     pub shards: &'a mut Shards,
     /// `None` on a standalone node.
     pub cluster: Option<&'a mut ClusterState>,
+    pub planner: &'a mut SourcePlanner,
     /// The connections that have output to send.
     pub writable: &'a mut Vec<Token>,
 }

@@ -21,6 +21,7 @@ use crate::base::time::Instant;
 use crate::cluster::quorum::Required;
 use crate::node::peer::membership::Membership;
 use crate::node::shared::mesh::Failure;
+use crate::node::sources::planner::{SourcePlanner, plan_slice_scan};
 use crate::node::sources::sources_of_plan;
 
 /// The peers that take part in one scan.
@@ -115,11 +116,13 @@ impl ScanReplicas {
     pub(super) fn choose(
         &self,
         core: &mut ScanContext<'_>,
-        is_excluded: impl Fn(NodeId) -> bool + Clone,
+        is_excluded: impl Fn(NodeId) -> bool,
     ) -> Result<ScanSources, Failure> {
         let local_shards = core.shards.owners.shards();
-        match &mut core.cluster {
-            Some(cluster) => choose_sources(&mut cluster.members, local_shards, self.needed, self.group, is_excluded),
+        match &core.cluster {
+            Some(cluster) => {
+                choose_sources(&cluster.members, core.planner, local_shards, self.needed, self.group, is_excluded)
+            }
             None => Ok(ScanSources::standalone(local_shards, self.group)),
         }
     }
@@ -174,19 +177,15 @@ impl ScanReplicas {
         let members = &cluster.members;
         let after = remainder.after.as_deref();
         self.mark_failed(node, remainder.after.clone());
-        let replicas = members.scan_candidates().enumerate();
-        let replicas = replicas.map(|(at, (state, missing))| {
-            let node = NodeId(at as u16);
+        let excluded_slices = |node| {
             let is_outside_zone = self.needed == Required::LocalQuorum && !members.placement.is_local(0, node, me);
             if is_outside_zone || self.has_failed(node, after) {
-                return (state, Slices::ALL);
+                Slices::ALL
+            } else {
+                merge.slices_read_from((node != me).then_some(node))
             }
-            let mut excluded = merge.slices_read_from((node != me).then_some(node));
-            excluded.union(missing.unwrap_or(&Slices::NONE));
-            (state, excluded)
-        });
-        let replicas: Vec<_> = replicas.collect();
-        let plan = members.scan_planners[0].plan_replacements(&remainder.slices, &replicas).map_err(|_| failure)?;
+        };
+        let plan = core.planner.plan_replacements(members, &remainder.slices, excluded_slices).map_err(|_| failure)?;
         let sources = sources_of_plan(members, core.shards.owners.shards(), &plan, self.group);
         merge.add_sources(sources, after);
         Ok(())
@@ -205,16 +204,17 @@ fn replicas_per_key(members: &Membership, needed: Required, group: Option<Placem
 }
 
 fn choose_sources(
-    members: &mut Membership,
+    members: &Membership,
+    planner: &mut SourcePlanner,
     local_shards: u16,
     needed: Required,
     group: Option<PlacementHash>,
-    is_excluded: impl Fn(NodeId) -> bool + Clone,
+    is_excluded: impl Fn(NodeId) -> bool,
 ) -> Result<ScanSources, Failure> {
     let slice = group.map(PlacementHash::slice);
     let plan = match slice {
-        Some(slice) => members.plan_slice_scan(slice, needed, is_excluded),
-        None => members.plan_scan(needed, is_excluded),
+        Some(slice) => plan_slice_scan(members, slice, needed, is_excluded),
+        None => planner.plan_scan(members, needed, is_excluded),
     };
     let plan = plan.map_err(|gap| {
         let is_in_zone = |slice| members.placement.has_local_replica(slice, members.config.me);

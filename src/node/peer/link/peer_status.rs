@@ -132,21 +132,11 @@ impl Peers {
         }
     }
 
-    /// Returns the input for planning a scan: the state and the missing slices of each node, in the order of
-    /// [`NodeId`]. A node that scans avoid because of corruption counts as `Suspect`, even if it is this node. It
-    /// remains usable, because the corruption may lie outside the scanned range or may have been repaired.
-    pub(in crate::node::peer) fn scan_candidates<'a>(
-        &'a self,
-        missing_locally: Option<&'a Slices>,
-    ) -> impl Iterator<Item = (PeerState, Option<&'a Slices>)> + Clone + use<'a> {
-        let nodes = (0..self.peers.len() as u16).map(NodeId);
-        let now = self.rt.now();
-        nodes.map(move |node| self.scan_candidate(node, missing_locally, now))
-    }
-
-    /// Returns the item of [`Peers::scan_candidates`] for one node.
+    /// Returns the state and the missing slices of a node, for planning a scan. A node that scans avoid because of
+    /// corruption counts as `Suspect`, even if it is this node. It remains usable, because the corruption may lie
+    /// outside the scanned range or may have been repaired.
     #[inline]
-    pub(in crate::node::peer) fn scan_candidate<'a>(
+    pub(crate) fn scan_candidate<'a>(
         &'a self,
         node: NodeId,
         missing_locally: Option<&'a Slices>,

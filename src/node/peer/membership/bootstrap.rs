@@ -15,15 +15,11 @@
 //! that new rows are on W disks. A read asks R complete replicas, which see every write that any R replicas would see
 //! (`cluster::read`).
 
-use std::rc::Rc;
-
 use super::Membership;
 use super::serving_state::ServingState;
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
 use crate::cluster::bootstrap::PendingRows;
-use crate::cluster::quorum::Required;
-use crate::cluster::scan_plan::{NoScanPlan, NodeSlices, readers_of_slice};
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::node::peer::log_messages::LogLine;
 use crate::node::shared::cluster_view::ClusterView;
@@ -64,99 +60,6 @@ impl Membership {
             _ => {}
         }
         self.update_serving_state();
-    }
-
-    /// Returns the state and the missing slices of each node, for planning a scan.
-    pub(crate) fn scan_candidates(&self) -> impl Iterator<Item = (PeerState, Option<&Slices>)> + Clone + use<'_> {
-        self.peers.scan_candidates(self.bootstrap.incomplete_slices())
-    }
-
-    /// Plans a scan: chooses which members read which slices, so that each slice is read from enough replicas in each
-    /// configuration. Members for which `is_excluded` returns true are not used.
-    pub(crate) fn plan_scan(
-        &mut self,
-        required: Required,
-        is_excluded: impl Fn(NodeId) -> bool + Clone,
-    ) -> Result<Vec<NodeSlices>, NoScanPlan> {
-        let placement = &self.placement;
-        let mut all = Vec::<NodeSlices>::new();
-        for (planner, ring) in
-            self.scan_planners.iter_mut().zip([Some(&placement.ring), placement.next.as_ref()].into_iter().flatten())
-        {
-            let is_old = Rc::ptr_eq(ring, &placement.ring);
-            let is_excluded = is_excluded.clone();
-            let candidates = self.peers.scan_candidates(self.bootstrap.incomplete_slices()).zip(0..).map(
-                move |((state, missing_slices), at)| {
-                    let is_lost = is_old && placement.lost.contains(&NodeId(at));
-                    (if is_lost || is_excluded(NodeId(at)) { PeerState::Down } else { state }, missing_slices)
-                },
-            );
-            planner.set_distances(self.peers.latencies.distances());
-            let me = self.config.me;
-            let configuration = usize::from(!is_old);
-            let plan = match required {
-                Required::Global(acks) => planner.plan(acks.scaled(ring.replication_factor()).into(), candidates),
-                Required::LocalQuorum => planner.plan_local(
-                    |slice| placement.local_majority(configuration, slice, me).into(),
-                    |node| placement.is_local(configuration, node, me),
-                    candidates,
-                ),
-            };
-            for stream in plan? {
-                match all.iter_mut().find(|known| known.node == stream.node) {
-                    Some(known) => known.slices.union(&stream.slices),
-                    None => all.push(stream.clone()),
-                }
-            }
-        }
-        Ok(all)
-    }
-
-    /// Like [`Membership::plan_scan`], for a single slice. Only its replicas need to be up.
-    pub(crate) fn plan_slice_scan(
-        &self,
-        slice: Slice,
-        required: Required,
-        is_excluded: impl Fn(NodeId) -> bool,
-    ) -> Result<Vec<NodeSlices>, NoScanPlan> {
-        let placement = &self.placement;
-        let me = self.config.me;
-        let now = self.rt.now();
-        let missing_locally = self.bootstrap.incomplete_slices();
-        let mut plan = Vec::<NodeSlices>::new();
-        for (configuration, ring) in std::iter::once(&placement.ring).chain(&placement.next).enumerate() {
-            let needed = match required {
-                Required::Global(acks) => acks.scaled(ring.replication_factor()),
-                Required::LocalQuorum => placement.local_majority(configuration, slice, me),
-            };
-            let candidates = ring.replicas(slice).iter().filter_map(|&node| {
-                let (state, missing) = self.peers.scan_candidate(node, missing_locally, now);
-                let is_unusable = is_excluded(node)
-                    || missing.is_some_and(|missing| missing.contains(slice))
-                    || configuration == 0 && placement.lost.contains(&node)
-                    || required == Required::LocalQuorum && !placement.is_local(configuration, node, me);
-                (!is_unusable).then(|| (node, state, self.peers.latencies.distance_of(node)))
-            });
-            for node in readers_of_slice(slice, needed.into(), me, candidates)? {
-                if plan.iter().all(|known| known.node != node) {
-                    let slices = [slice].into_iter().collect();
-                    plan.push(NodeSlices { node, slices });
-                }
-            }
-        }
-        Ok(plan)
-    }
-
-    /// Plans a watch: chooses one replica of the current configuration for each slice. `usable` says for each
-    /// [`NodeId`] whether that node may be chosen.
-    pub(crate) fn plan_watch(&mut self, usable: &[bool]) -> Result<Vec<NodeSlices>, NoScanPlan> {
-        let candidates = self.peers.scan_candidates(self.bootstrap.incomplete_slices()).zip(usable);
-        let candidates = candidates.map(|((state, missing_slices), is_usable)| {
-            let state = if *is_usable { state } else { PeerState::Down };
-            (state, missing_slices)
-        });
-        self.scan_planners[0].set_distances(self.peers.latencies.distances());
-        Ok(self.scan_planners[0].plan(1, candidates)?.to_vec())
     }
 
     /// True if the replica of `slice` on `node`, which may be this node, is incomplete.

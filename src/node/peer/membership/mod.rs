@@ -40,7 +40,6 @@ use crate::base::version::Version;
 use crate::cluster::bootstrap::Bootstrap;
 use crate::cluster::epoch::Epoch;
 use crate::cluster::placement::{Placement, ZoneCoverage};
-use crate::cluster::scan_plan::ScanPlanner;
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::node::shared::backup_files::Origin;
 use crate::node::shared::cluster_view::ClusterView;
@@ -66,8 +65,6 @@ pub(crate) struct Membership {
     zone_coverage: ZoneCoverage,
     /// The slices that each member and this node both replicate, indexed by [`NodeId`].
     shared: Vec<Slices>,
-    /// The scan planners: one for the current configuration and, in a joint epoch, a second for the new one.
-    pub scan_planners: Vec<ScanPlanner>,
     /// The outbound links.
     pub peers: Peers,
     pub known_members: KnownMembers,
@@ -114,7 +111,6 @@ impl Membership {
             quorums: (1, 1),
             zone_coverage: ZoneCoverage::Present,
             shared: Vec::new(),
-            scan_planners: Vec::new(),
             peers,
             logger,
             config: Rc::clone(config),
@@ -270,11 +266,6 @@ impl Membership {
                 self.shared[node.index()].insert(slice);
             }
         }
-        self.scan_planners = [Some(&placement.ring), placement.next.as_ref()]
-            .into_iter()
-            .flatten()
-            .map(|ring| ScanPlanner::new(ring, me))
-            .collect();
         self.quorums = self.default_quorums(placement.replication_factor());
         self.zone_coverage = placement.zone_coverage(me);
         self.placement = placement;
