@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 
 use super::Settings;
-use super::env_file::{self, Assignment};
+use super::env_file::{self, Assignment, GROUP_SEPARATOR};
 use super::settings::{BadValue, SECRETS, Setting, Source};
 use crate::cli::args::suggest::{is_misspelt, unknown_setting_warning};
 
@@ -31,6 +31,7 @@ impl Settings {
                         allowed: "a value that does not begin with #, unless it is in quotes".to_string(),
                     });
                 }
+                Some(row) if assignment.begins_with_hash => warnings.push(comment_warning(&source, row)),
                 Some(row) if is_unset(row, assignment) => {}
                 // A later empty assignment unsets this value. The value is still validated.
                 Some(row) if last_unset.get(row.env) > Some(&at) => {
@@ -89,6 +90,10 @@ impl Settings {
                         allowed: "a value that does not begin with #".to_string(),
                     });
                 }
+                "" if row.env == GROUP_SEPARATOR && env_file::is_mistakable(value.trim_end_matches('\r')) => {
+                    self.apply(row, value.trim_end_matches('\r'), Source::Environment)?;
+                }
+                "" if value.starts_with('#') => warnings.push(comment_warning(&Source::Environment, row)),
                 "" => {}
                 value => self.apply(row, value, Source::Environment)?,
             }
@@ -100,7 +105,13 @@ impl Settings {
 /// True if the assignment is empty and therefore leaves the setting unset. This never holds for a token.
 fn is_unset(row: &Setting, assignment: &Assignment) -> bool {
     let is_token = SECRETS.contains(&row.env) && row.env != "CLUSTER_SECRET";
-    assignment.value.trim().is_empty() && !is_token
+    // White space remains only of a quoted value, and is a valid separator.
+    let value = if row.env == GROUP_SEPARATOR { &assignment.value } else { assignment.value.trim() };
+    value.is_empty() && !is_token
+}
+
+fn comment_warning(source: &Source, row: &Setting) -> String {
+    format!("{source}: {} begins with #, so it is a comment (ignored); a value needs quotes around it", row.env)
 }
 
 #[cfg(test)]
@@ -220,6 +231,42 @@ mod tests {
         assert_eq!(quoted.cluster_secret.as_deref(), Some("#hush-hush-hush-hush"));
         let absent = applied("CLUSTER_SECRET= # none yet\nNET_HOST_NAMES=#none").unwrap();
         assert_eq!(absent.cluster_secret, None);
+    }
+
+    #[test]
+    fn a_separator_that_looks_like_a_comment_or_a_blank_never_vanishes() {
+        let separator = |settings: Settings| settings.group_separator.map(String::from);
+        let in_environment = |value: &str| {
+            let mut settings = Settings::defaults();
+            settings.apply_environment(environment(&[(GROUP_SEPARATOR, value)])).unwrap();
+            separator(settings)
+        };
+        let in_file = |value: &str| {
+            let mut settings = Settings::defaults();
+            let file = env_file::parse(&format!("{GROUP_SEPARATOR}={value}\r\n")).ok()?;
+            settings.apply_file(".env", &file).unwrap();
+            Some(separator(settings))
+        };
+        for value in ["#", "##", " ", "\t", " # ", "#a"] {
+            assert_eq!(in_environment(value).as_deref(), Some(value));
+            assert_eq!(in_file(value), None, "{value:?}");
+            assert_eq!(in_file(&format!("'{value}'")), Some(Some(value.to_owned())));
+        }
+        for (value, expected) in [("", None), ("\r", None), ("''", None), ("  # none", None), (":: # a", Some("::"))] {
+            assert_eq!(in_environment(value).as_deref(), expected);
+            assert_eq!(in_file(value).unwrap().as_deref(), expected);
+        }
+    }
+
+    #[test]
+    fn another_value_that_is_taken_for_a_comment_causes_a_warning() {
+        let mut settings = Settings::defaults();
+        let file = env_file::parse("CLIENT_TOKEN_FILE=#tokens\nNET_PORT= # usual").unwrap();
+        let mut warnings = settings.apply_file(".env", &file).unwrap();
+        warnings.extend(settings.apply_environment(environment(&[("KVSTORE_DIR", "#data")])).unwrap());
+        let subjects: Vec<_> = warnings.iter().filter_map(|warning| warning.split(" begins").next()).collect();
+        assert_eq!(subjects, [".env:1: CLIENT_TOKEN_FILE", "environment: KVSTORE_DIR"]);
+        assert_eq!(settings, Settings::defaults());
     }
 
     #[test]

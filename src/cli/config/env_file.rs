@@ -100,12 +100,25 @@ fn parse_assignment(
     let raw = &text[head.len() + 1..];
     let blank = raw.len() - raw.trim_start_matches(is_blank).len();
     let (value, bytes) = parse_value(&raw[blank..])?;
+    if key == GROUP_SEPARATOR && is_mistakable(raw[..blank + bytes].trim_end_matches('\r')) {
+        return Err("KEY_GROUP_SEPARATOR is only a comment or white space; put it in quotes, or leave it empty");
+    }
     let mut more = raw[..blank + bytes].split('\n').skip(1);
     if more.any(|line| is_setting(name_before_equals(line))) {
         return Err(NOT_CLOSED);
     }
     let assignment = Assignment { line, key: key.to_string(), value, begins_with_hash: raw.starts_with('#') };
     Ok((assignment, head.len() + 1 + blank + bytes))
+}
+
+/// The one setting that cannot be corrected later, and for which `#` and a space are likely values.
+pub(super) const GROUP_SEPARATOR: &str = "KEY_GROUP_SEPARATOR";
+
+/// True if an unquoted value is only a comment or white space, and yet may be meant as a value. A comment of words that
+/// follows white space, as in `NAME=  # unused`, is not.
+pub(in crate::cli) fn is_mistakable(raw: &str) -> bool {
+    let is_remark = raw.starts_with(char::is_whitespace) && raw.contains(char::is_alphanumeric);
+    !raw.is_empty() && plain_value(raw).is_empty() && !is_remark
 }
 
 const NOT_CLOSED: &str = "the quote is not closed";

@@ -24,7 +24,8 @@ use crate::base::limits::SHUTDOWN_GRACE;
 use crate::base::limits::tunables::Tunables;
 use crate::cli::config::Settings;
 use crate::cli::config::cluster::ClusterSetup;
-use crate::cli::config::{cluster, cpus, memory};
+use crate::cli::config::settings::Source;
+use crate::cli::config::{cluster, cpus, env_file, memory};
 use crate::cli::{StartError, VERSION};
 use crate::node;
 use crate::node::api::auth::access_policy::{AccessPolicy, Origin};
@@ -187,7 +188,7 @@ fn run(
     log: &Log,
 ) -> Result<(), StartError> {
     let dir = Path::new(&settings.dir);
-    let found = open_identity(settings, cpus.len())?;
+    let found = open_identity(settings, cpus.len(), log)?;
     let identity = found.identity;
     // If the free space is unknown, there is no warning.
     let free = linux::known_space(dir).map_or(u64::MAX, |space| space.free_bytes);
@@ -234,10 +235,20 @@ fn run(
     serve_on(cores, &stop, settings, (config, &memory), log)
 }
 
-fn open_identity(settings: &Settings, cores: usize) -> Result<identity::OpenedIdentity, StartError> {
+fn open_identity(settings: &Settings, cores: usize, log: &Log) -> Result<identity::OpenedIdentity, StartError> {
     let shards = settings.shards.zip(Some(settings.source("KVSTORE_SHARDS")));
-    let separator = settings.group_separator.zip(Some(settings.source("KEY_GROUP_SEPARATOR")));
-    identity::open_or_create(Path::new(&settings.dir), shards, separator, cores, wall_ms())
+    let dir = Path::new(&settings.dir);
+    let mut separator = settings.group_separator.zip(Some(settings.source("KEY_GROUP_SEPARATOR")));
+    // Release 0.10.0 took such a separator for a comment, and created directories without it.
+    if let Some((requested, Source::Environment)) = separator
+        && env_file::is_mistakable(&String::from(requested))
+        && let Some(stored) = identity::inspect(dir)?.identity.map(|identity| identity.partitioner)
+        && stored != requested
+    {
+        log.warn(&format!("KEY_GROUP_SEPARATOR is ignored, because {} was created with {stored}", dir.display()));
+        separator = None;
+    }
+    identity::open_or_create(dir, shards, separator, cores, wall_ms())
 }
 
 /// Warns if io_uring or direct I/O is unavailable, and names the fallback.
