@@ -13,6 +13,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 
 use crate::base::limits::{IMPORT_LINE_BYTES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -34,6 +35,8 @@ pub(super) struct Row {
     /// `None` if the key is to be deleted.
     pub(super) value: Option<Vec<u8>>,
     pub(super) expiry: Expiry,
+    /// True if the row was written with a `version`, as in an export.
+    pub(super) has_version: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +61,7 @@ pub(super) struct RowFields {
     pub(super) ttl: Option<Value>,
     /// The expiry time, in milliseconds since the Unix epoch.
     pub(super) ends: Option<u64>,
-    pub(super) version: Option<serde::de::IgnoredAny>,
+    pub(super) version: Option<IgnoredAny>,
     /// True in the end marker, whose `rows` is the row count.
     pub(super) end: Option<bool>,
     pub(super) rows: Option<u64>,
@@ -67,14 +70,20 @@ pub(super) struct RowFields {
 pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 const EXPECTED: &str = r#"expected {"key":..,"value":..} or {"key":..,"base64":..}, one in each line"#;
+const EXPECTED_RECORD: &str = "expected JSON objects, each beginning on a new line";
 
-/// Reads the next line with its line break, and returns false at the end of the input. Fails as soon as the line is
-/// known to be too long.
+/// Reads the next line with its line break, and returns false at the end of the input.
 pub(super) fn read(input: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<bool> {
     line.clear();
-    let read = input.take(IMPORT_LINE_BYTES_MAX as u64 + 1).read_until(b'\n', line)?;
-    if read > IMPORT_LINE_BYTES_MAX && !line.ends_with(b"\n") {
-        return Err(io::Error::other(format!("it is longer than any row; {EXPECTED}")));
+    append_line(input, line)
+}
+
+/// Appends the next line to `text`, as [`read`] reads it. Fails as soon as `text` is known to be too long.
+pub(super) fn append_line(input: &mut impl BufRead, text: &mut Vec<u8>) -> io::Result<bool> {
+    let room = (IMPORT_LINE_BYTES_MAX + 1).saturating_sub(text.len());
+    let read = input.take(room as u64).read_until(b'\n', text)?;
+    if text.len() > IMPORT_LINE_BYTES_MAX && (read == 0 || !text.ends_with(b"\n")) {
+        return Err(io::Error::other("it is longer than any row"));
     }
     Ok(read > 0)
 }
@@ -86,23 +95,44 @@ pub(super) fn check_encoding(beginning: &[u8]) -> Result<(), &'static str> {
             Err("the file is UTF-16; iconv -f UTF-16 -t UTF-8 converts it")
         }
         [0x1f, 0x8b, ..] => Err("the file is compressed; zcat unpacks it"),
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => Err("the file is compressed; zstdcat unpacks it"),
+        [0xfd, b'7', b'z', b'X', b'Z', ..] => Err("the file is compressed; xzcat unpacks it"),
+        [b'B', b'Z', b'h', _, b'1', b'A', b'Y', ..] => Err("the file is compressed; bzcat unpacks it"),
         [b'P', b'K', 3, 4, ..] => Err("the file is a workbook or a zip archive; save it as CSV UTF-8"),
         _ => Ok(()),
     }
 }
 
-/// Parses one line. The error is a message for the user.
-pub(super) fn parse(line: &[u8]) -> Result<ExportLine, Cow<'static, str>> {
+/// Returns the JSON object in `line` with its text, or `None` if the line is blank. `expected` ends an error.
+fn parse_object<'a, T: DeserializeOwned>(
+    line: &'a [u8],
+    expected: &'static str,
+) -> Result<Option<(T, &'a str)>, Cow<'static, str>> {
     let text = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line).trim_ascii_end();
     check_encoding(text.trim_ascii_start())?;
     match text.trim_ascii_start() {
-        [] => return Ok(ExportLine::Blank),
+        [] => return Ok(None),
         [b'{', ..] => {}
-        _ => return Err(EXPECTED.into()),
+        _ => return Err(expected.into()),
     }
     let text = str::from_utf8(text).map_err(|error| format!("not UTF-8 at byte {}", error.valid_up_to() + 1))?;
-    let mut fields: RowFields = serde_json::from_str(text)
-        .map_err(|error| format!("{}; {EXPECTED}", error.to_string().replace("line 1 column", "column")))?;
+    let object = serde_json::from_str(text).map_err(|error| {
+        let why = error.to_string().replace("line 1 column", "column").replace(" at line ", " at its line ");
+        format!("{why}; {expected}")
+    })?;
+    Ok(Some((object, text)))
+}
+
+/// Returns the text of the JSON object in `line`, whatever its fields are, or `None` if the line is blank.
+pub(super) fn parse_record(line: &[u8]) -> Result<Option<&str>, Cow<'static, str>> {
+    Ok(parse_object::<IgnoredAny>(line, EXPECTED_RECORD)?.map(|(_, text)| text))
+}
+
+/// Parses one line, or the lines of one object. The error is a message for the user.
+pub(super) fn parse(line: &[u8]) -> Result<ExportLine, Cow<'static, str>> {
+    let Some((mut fields, _)) = parse_object::<RowFields>(line, EXPECTED)? else {
+        return Ok(ExportLine::Blank);
+    };
     // A row with a version comes from a node, which names every expiry.
     if fields.version.is_some() && fields.ends.is_none() && fields.ttl.is_none() {
         fields.ttl = Some("none".into());
@@ -111,6 +141,8 @@ pub(super) fn parse(line: &[u8]) -> Result<ExportLine, Cow<'static, str>> {
 }
 
 impl RowFields {
+    pub(super) const NAMES: [&str; 9] = ["key", "value", "base64", "delete", "ttl", "ends", "version", "end", "rows"];
+
     /// Validates the fields and converts them to a row or an end marker. The error is a message for the user.
     pub(super) fn into_line(self) -> Result<ExportLine, Cow<'static, str>> {
         let content = (self.value, self.base64, self.delete.unwrap_or(false));
@@ -127,8 +159,9 @@ impl RowFields {
             _ => return Err("expected a key, and one of value and base64".into()),
         };
         let expiry = Expiry::of(self.ttl.as_ref(), self.ends)?;
+        let has_version = self.version.is_some();
         match (key.len(), value.as_ref().map_or(0, Vec::len)) {
-            (1..=KEY_BYTES_MAX, ..=VALUE_BYTES_MAX) => Ok(ExportLine::Row(Row { key, value, expiry })),
+            (1..=KEY_BYTES_MAX, ..=VALUE_BYTES_MAX) => Ok(ExportLine::Row(Row { key, value, expiry, has_version })),
             (1..=KEY_BYTES_MAX, bytes) => Err(format!("a value has up to {VALUE_BYTES_MAX} bytes, not {bytes}").into()),
             (bytes, _) => Err(format!("a key has 1 to {KEY_BYTES_MAX} bytes, not {bytes}").into()),
         }
@@ -169,7 +202,7 @@ pub(in crate::cli) fn escape_separators(lines: &[u8]) -> Cow<'_, [u8]> {
 /// True if `line` is a truncated line of an export.
 pub(super) fn is_truncated(line: &[u8]) -> bool {
     let begins = |with: &[u8]| line.starts_with(with) || with.starts_with(line);
-    let is_open = || serde_json::from_slice::<serde::de::IgnoredAny>(line).is_err_and(|error| error.is_eof());
+    let is_open = || serde_json::from_slice::<IgnoredAny>(line).is_err_and(|error| error.is_eof());
     !line.ends_with(b"\n") && (begins(b"{\"key\":") || begins(b"{\"end\":")) && is_open()
 }
 

@@ -353,9 +353,12 @@ fn import() -> Syntax {
     Syntax {
         usage: vec![("kvstore import [flags] [URL..] [FILE]", "")],
         about: "Stores the rows of FILE or of standard input as new writes. It stops at the first bad row, and says how \
-                to resume. It recognises an export, a JSON array of rows, the body of /batch, and CSV with the columns \
-                key and value.",
+                to resume. It recognises an export, other JSON rows with the fields key and value, the body of /batch, \
+                and CSV with those columns. With -key, it reads JSON objects or CSV with any fields.",
         flags: vec![
+            flag("key", "field", "", "store each record as JSON, under the text or number in this field")
+                .single_valued(),
+            flag("prefix", "prefix", "", "with -key: put this before each key").single_valued(),
             flag(
                 "format",
                 "name",
@@ -369,7 +372,7 @@ fn import() -> Syntax {
                 "\"absent\": do not overwrite existing values; much slower, because each row needs a request",
             )
             .single_valued(),
-            flag("skip", "number", "", "skip this many lines of an export, or this many rows of another format"),
+            flag("skip", "number", "", "skip this many lines of NDJSON, or this many rows of another format"),
             switch("partial", "accept an incomplete export, whose last line with the row count is missing or wrong"),
             flag("w", "number", "", "number of replicas that must store each write [a majority]"),
             CONSISTENCY,

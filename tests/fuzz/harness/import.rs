@@ -1,12 +1,23 @@
 //! The formats of `kvstore import`. This is a submodule of that command, because its parsers are private to it.
 
-use super::{Format, Item, Row, format};
+use super::{Format, InputOptions, Item, RecordKey, Row, format};
 use crate::cli::fuzz::{Case, prepend};
 
 /// The first byte selects one of `FORMATS`, and the rest is the file.
 pub(in crate::cli) const IMPORT: Case = Case::new(seeds, import);
 
-const FORMATS: [&str; 6] = ["auto", "ndjson", "array", "batch", "object", "csv"];
+/// The values of `-format` and `-key`.
+const FORMATS: [(&str, Option<&str>); 9] = [
+    ("auto", None),
+    ("ndjson", None),
+    ("array", None),
+    ("batch", None),
+    ("object", None),
+    ("csv", None),
+    ("auto", Some("id")),
+    ("array", Some("id")),
+    ("csv", Some("id")),
+];
 
 fn seeds() -> Vec<Vec<u8>> {
     let items = [
@@ -23,13 +34,16 @@ fn seeds() -> Vec<Vec<u8>> {
         format!(r#"{{"w":1,"items":[{}],"ttl":60}}"#, rows.join(",")),
         r#"{"a":"1","b":"\u00e9"} {}"#.into(),
         "\u{feff}sep=;\r\ntitle\r\nKey;value;base64;ttl;ends;other\r\na;\"x\n\"\"y\";;7d;;\r\nb;;/wA=;;1;z\r\n".into(),
+        "{\n  \"id\": 1.50,\n  \"a\": [{\"id\": \"}\"}]\n}\n{\"id\":\"\\u00e9\"}\n".into(),
+        r#"[{"id": -1, "a": null}, {"id": "b"}]"#.into(),
+        ",ID,name\n0,1,\"a\"\"\"\n1,2,\"b\" c\n".into(),
     ];
     (1..).zip(files).flat_map(|(at, file)| [prepend(0, &file), prepend(at, &file)]).collect()
 }
 
 /// Returns the rows up to the first error, each with the `-skip` that resumes after it.
-fn read(file: &[u8], format: Option<Format>, skip: u64) -> Vec<(Row, u64)> {
-    let Ok(mut rows) = format::open(file, format, skip, false, Box::new(|_| {})) else {
+fn read(file: &[u8], options: &InputOptions) -> Vec<(Row, u64)> {
+    let Ok(mut rows) = format::open(file, options, Box::new(|_| {})) else {
         return Vec::new();
     };
     std::iter::from_fn(|| Some((rows.next().ok()??.0, rows.position()))).collect()
@@ -38,12 +52,14 @@ fn read(file: &[u8], format: Option<Format>, skip: u64) -> Vec<(Row, u64)> {
 /// An import that is resumed in the middle must read exactly the remaining rows.
 fn import(input: &[u8]) {
     if let [at, file @ ..] = input
-        && let Some(name) = FORMATS.get(usize::from(*at))
+        && let Some((name, field)) = FORMATS.get(usize::from(*at))
     {
         let format = Format::from_name(name).expect("it is a format");
-        let rows = read(file, format, 0);
+        let record_key = field.map(|field| RecordKey { field: field.into(), prefix: "p/".into() });
+        let options = InputOptions { format, record_key, ..InputOptions::default() };
+        let rows = read(file, &options);
         if let [(_, skip), remaining @ ..] = &rows[rows.len() / 3..] {
-            assert_eq!(read(file, format, *skip), remaining);
+            assert_eq!(read(file, &InputOptions { skip: *skip, ..options }), remaining);
         }
     }
 }

@@ -3,6 +3,8 @@
 use std::io::Write;
 use std::process::Stdio;
 
+use serde_json::json;
+
 use super::{TestNode, rows};
 use crate::commands::{printed, url};
 use crate::process::command;
@@ -23,6 +25,9 @@ fn arrays_batches_objects_and_csv_give_the_same_rows() {
     let (one, two) = (r#"{"key":"k1","value":"a,;\"b\"]}\né"}"#, r#"{"key":"k2","value":""}"#);
     let quoted = "\"a,;\"\"b\"\"]}\né\"";
     for (flags, input) in [
+        ("", format!("{one}\n{two}")),
+        ("", format!("{one}\n{two}\n").replace("{\"", "{\n  \"").replace("\"}\n", "\"\n}\n")),
+        ("", format!(",key,value\n0,k1,{quoted}\n1,k2,\n")),
         ("", format!("[{one},{two}]")),
         ("", format!("\u{feff}[\r\n  {one},\r\n  {two},\r\n  {{\"end\":true,\"rows\":2}}\r\n]\r\n")),
         ("", format!("{{\"items\":[{one},{two}]}}")),
@@ -73,7 +78,10 @@ fn bad_json_is_named_by_line_and_column_and_is_never_taken_for_complete() {
     let row = r#"{"key":"k","value":"1"}"#;
     let cases = [
         ("", String::new(), "the input is empty"),
-        ("", format!("{row}\n"), "cut off after line 1"),
+        ("", "\n".to_owned(), "the input is empty"),
+        ("", "{\"key\":\"k\",\"value\":\"1\",\"version\":\"1\"}\n".to_owned(), "cut off after line 1"),
+        ("", format!("{row}\n{{\n  \"key\": \"b"), "cut off after line 1"),
+        ("", format!("{row}\n{{\n  \"key\": 2\n}}\n"), "-skip 1 resumes at this line, -skip 4 after it"),
         ("", r#"{"a":"1"}"#.to_owned(), "-format object"),
         ("", "a,1\nb,2\n".to_owned(), "the columns key and value"),
         ("", format!("[{row},\n {{\"key\":\"b\",\"value\":2}}]"), "line 2, column 21: invalid type"),
@@ -115,6 +123,8 @@ fn a_bad_csv_row_is_named_and_can_be_skipped() {
         ("", "key,value\r\n\r\nk,\"1\r\n\"\r\nb,1,5\r\n".to_owned(), "line 5, column 3: "),
         ("", "key,value\nk,1\nb\n".to_owned(), "line 3, column 2: the row has too few"),
         ("", "key,value\nk,\"1\nb,2\n".to_owned(), "line 2, column 2: a quote is not closed"),
+        ("", "key\tvalue\nb\t\"quoted\" text\n".to_owned(), "line 2, column 2: text follows the closing quote"),
+        ("", "key,value,ttl\nb,1,\"a\nc,2,\"b\n".to_owned(), "line 2, column 3: text follows the closing quote"),
         ("", "key, value\nk, 1\n".to_owned(), "line 2, column 2: it is unclear"),
     ];
     assert_refused(&test_node, &cases);
@@ -122,6 +132,59 @@ fn a_bad_csv_row_is_named_and_can_be_skipped() {
     assert!(refused(&test_node.run_with_input("import", csv), 3).1.contains("-skip 2 goes on after it"));
     test_node.run_ok("del -prefix k");
     assert_eq!(imported(&test_node, "-skip 2", csv), "{\"key\":\"k3\",\"value\":\"3\"}\n");
+}
+
+#[test]
+fn records_are_stored_whole_under_the_key_in_one_field() {
+    let test_node = TestNode::new();
+    let numbers = r#"{"id":12345678901234567890123,"items":[1.10,1e400],"name":"A n"}"#;
+    let texts = r#"{"name":"A, \"n\"","id":"007","ttl":""}"#;
+    for (input, key, value) in [
+        (format!("{numbers}\n"), "k/12345678901234567890123", numbers),
+        (numbers.replace(',', ",\r\n  "), "k/12345678901234567890123", numbers),
+        (format!("[\n  {texts}\n]"), "k/007", texts),
+        ("name,id,ttl\n\"A, \"\"n\"\"\",007,\n".to_owned(), "k/007", texts),
+        ("Users\n;name;id;ttl\n0;A, \"n\";007;\n".to_owned(), "k/007", texts),
+        ("ID\n7\n".to_owned(), "k/7", r#"{"ID":"7"}"#),
+    ] {
+        let row = json!({"key": key, "value": value});
+        assert_eq!(imported(&test_node, "-key id -prefix k/", &input), format!("{row}\n"), "{input}");
+    }
+    let cases = [
+        ("-key id", "{\"id\":\"k\"}\n{\"name\":\"b\"}\n".to_owned(), "line 2: the record has no field \"id\""),
+        ("-key id", "[{\"id\":true}]".to_owned(), "not a text or a number"),
+        ("-key id", "a;b\n1;2\n".to_owned(), r#"no column "id", only ["a", "b"]"#),
+        ("-key id", "id,a,a\n".to_owned(), "two columns"),
+        ("-key id", "id,a\n1\n".to_owned(), "too few fields"),
+        ("-key id -prefix p", "id,a\n,1\n".to_owned(), "is empty"),
+        ("-key id", String::new(), "the file is empty"),
+    ];
+    assert_refused(&test_node, &cases);
+    for line in ["import -prefix p", "import -key=", "import -key id -format object"] {
+        refused(&test_node.run_with_input(line, ""), 2);
+    }
+}
+
+#[test]
+fn a_refusal_has_only_the_hints_that_apply() {
+    let test_node = TestNode::new();
+    for (input, expected) in [
+        (&b"\x1f\x8b\x08\0"[..], &[][..]),
+        (b"\xff\xfe{\0\"\0", &[]),
+        (b"{\"id\":1}\n{\"id\":2}\n", &["-key"]),
+        (b"{\"a\":\"1\"}", &["-key", "-format object"]),
+        (b"[{\"id\":1}]", &["-key", "-skip"]),
+        (b"id,name,email\n1,Ann,a@b\n", &["-key"]),
+        (b"key,name\n1,Ann\n", &["-key"]),
+        (b"{\"key\":\"a\",\"value\":1}\n", &["-skip"]),
+        (b"{\"key\":\"a", &["-skip"]),
+    ] {
+        std::fs::write(test_node.1.path().join("file.txt"), input).expect("a scratch file");
+        let (error, hint) = refused(&test_node.run_with_input("import file.txt", ""), 3);
+        let named = ["-key", "-format object", "-skip", "-partial"].into_iter();
+        let named: Vec<_> = named.filter(|flag| error.contains(flag) || hint.contains(flag)).collect();
+        assert_eq!(named, expected, "{error}; {hint}");
+    }
 }
 
 #[test]

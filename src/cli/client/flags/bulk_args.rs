@@ -8,7 +8,7 @@ use super::RawFlags;
 use crate::cli::StartError;
 use crate::cli::client::backup::{Backup, Target};
 use crate::cli::client::export::Export;
-use crate::cli::client::import::{Format, Import};
+use crate::cli::client::import::{Format, Import, InputOptions, RecordKey};
 use crate::cli::config::parse::integer;
 use crate::node::shared::backup_files::BackupName;
 
@@ -54,13 +54,29 @@ pub(super) fn import(raw: &RawFlags) -> Result<Import, StartError> {
         "absent" => Ok(()),
         _ => Err("absent".to_owned()),
     };
-    Ok(Import {
-        file,
+    let input = InputOptions {
         format: raw.value("format", Format::from_name)?.flatten(),
+        record_key: record_key(raw)?,
         skip: raw.value("skip", |text| integer(text, 0..=u64::MAX))?.unwrap_or(0),
         partial: raw.is_on("partial")?,
-        if_absent: raw.value("if", absent)?.is_some(),
-    })
+    };
+    if input.record_key.is_some() && input.format.is_some_and(|format| !format.can_hold_records()) {
+        return Err(raw.usage_error("-key goes with the formats ndjson, array and csv"));
+    }
+    Ok(Import { file, input, if_absent: raw.value("if", absent)?.is_some() })
+}
+
+fn record_key(raw: &RawFlags) -> Result<Option<RecordKey>, StartError> {
+    let text = |name| {
+        let text = raw.bytes(name).map(String::from_utf8).transpose();
+        text.map_err(|_| raw.usage_error(format!("-{name} is not UTF-8")))
+    };
+    match (text("key")?, text("prefix")?) {
+        (None, None) => Ok(None),
+        (None, Some(_)) => Err(raw.usage_error("-prefix goes with -key")),
+        (Some(field), _) if field.is_empty() => Err(raw.usage_error("-key is empty")),
+        (Some(field), prefix) => Ok(Some(RecordKey { field, prefix: prefix.unwrap_or_default() })),
+    }
 }
 
 pub(super) fn export(raw: &RawFlags) -> Result<Export, StartError> {

@@ -1,15 +1,17 @@
 //! Pure. Rows in a CSV file whose header names the columns, as spreadsheets save it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, Chain, Read};
 
 use csv::{ByteRecord, Reader, ReaderBuilder};
+use serde_json::json;
 
+use super::records::{KEY_HINT, RecordKey};
 use super::rows::{ParseError, Parsed, Parser};
 use crate::base::limits::{IMPORT_HEADER_ROWS_MAX, IMPORT_LINE_BYTES_MAX};
-use crate::cli::client::ndjson::{ExportLine, RowFields};
+use crate::cli::client::ndjson::{ExportLine, Row, RowFields};
 
-const DELIMITERS: [u8; 4] = *b",;\t|";
+pub(super) const DELIMITERS: [u8; 4] = *b",;\t|";
 const COLUMNS: [&str; 6] = ["key", "value", "base64", "ttl", "ends", "version"];
 /// Columns that are rejected instead of ignored, because ignoring them would keep rows that were meant to expire or be
 /// deleted.
@@ -33,20 +35,30 @@ impl Layout {
     /// Finds the first record with the columns that an import needs. If there is none, a first record with a column
     /// `key` is the header, so that the error can say what it lacks.
     pub(super) fn of(sample: &[u8]) -> Option<Layout> {
-        let has = |record: &ByteRecord, name: &str| record.iter().any(|field| column_name(field) == name);
-        let find = |rows: usize, is_header: &dyn Fn(&ByteRecord) -> bool| {
-            let layouts = DELIMITERS.into_iter().filter_map(|delimiter| {
-                let records = reader(sample, delimiter).into_byte_records().map_while(Result::ok);
-                let records = records.filter(|record| !is_blank(record) && !is_delimiter_line(record));
-                // A row of an export may contain what looks like a header.
-                let records = records.take_while(|record| !record.as_slice().starts_with(b"{\""));
-                let preamble = records.take(rows).position(|record| has(&record, "key") && is_header(&record))?;
-                Some(Layout { delimiter, preamble })
-            });
-            layouts.min_by_key(|layout| layout.preamble)
-        };
-        find(IMPORT_HEADER_ROWS_MAX, &|record| has(record, "value") || has(record, "base64"))
-            .or_else(|| find(1, &|record| record.len() > 1))
+        let has_value = |record: &ByteRecord| has_column(record, "value") || has_column(record, "base64");
+        Layout::find(sample, IMPORT_HEADER_ROWS_MAX, |record| has_column(record, "key") && has_value(record))
+            .or_else(|| Layout::find(sample, 1, |record| has_column(record, "key") && record.len() > 1))
+    }
+
+    /// Finds the first record with the column `field`. If there is none, the first record is the header, so that the
+    /// error can list its columns.
+    pub(super) fn of_records(sample: &[u8], field: &str) -> Option<Layout> {
+        let name = field.to_lowercase();
+        Layout::find(sample, IMPORT_HEADER_ROWS_MAX, |record| has_column(record, &name) && record.len() > 1)
+            .or_else(|| Layout::find(sample, 1, |record| record.len() > 1))
+    }
+
+    /// Finds the earliest header among the first `rows` records, with any delimiter.
+    fn find(sample: &[u8], rows: usize, is_header: impl Fn(&ByteRecord) -> bool) -> Option<Layout> {
+        let layouts = DELIMITERS.into_iter().filter_map(|delimiter| {
+            let records = reader(sample, delimiter).into_byte_records().map_while(Result::ok);
+            let records = records.filter(|record| !is_blank(record) && !is_delimiter_line(record));
+            // A row of an export may contain what looks like a header.
+            let records = records.take_while(|record| !record.as_slice().starts_with(b"{\""));
+            let preamble = records.take(rows).position(|record| is_header(&record))?;
+            Some(Layout { delimiter, preamble })
+        });
+        layouts.min_by_key(|layout| layout.preamble)
     }
 }
 
@@ -66,78 +78,116 @@ fn is_delimiter_line(record: &ByteRecord) -> bool {
 }
 
 fn column_name(cell: &[u8]) -> String {
-    String::from_utf8_lossy(cell).trim().trim_matches('"').to_lowercase()
+    String::from_utf8_lossy(cell).trim().trim_matches('"').to_owned()
 }
 
-/// A reader that records the offsets of line breaks and limits the length of a record. It is needed because the line
-/// numbers of the `csv` crate are wrong after CRLF and blank lines.
-struct LineTracker<R> {
+/// True if a header has a column `name`, which is in lower case.
+fn has_column(header: &ByteRecord, name: &str) -> bool {
+    header.iter().any(|cell| column_name(cell).to_lowercase() == name)
+}
+
+/// Returns the indexes of the fields in the bytes of a record that go on after their closing quote. The `csv` crate
+/// drops the quotes of such a field without an error.
+fn misquoted_fields(record: &[u8], delimiter: u8) -> Vec<usize> {
+    #[derive(Clone, Copy)]
+    enum Place {
+        Start,
+        Unquoted,
+        Quoted,
+        AfterQuote,
+    }
+    let mut misquoted = Vec::new();
+    let mut index = 0;
+    let mut place = Place::Start;
+    for &byte in record {
+        place = match (place, byte) {
+            (Place::Quoted, b'"') => Place::AfterQuote,
+            (Place::Quoted, _) | (Place::Start | Place::AfterQuote, b'"') => Place::Quoted,
+            (_, b'\r' | b'\n') => Place::Start,
+            _ if byte == delimiter => {
+                index += 1;
+                Place::Start
+            }
+            (Place::AfterQuote, _) => {
+                misquoted.push(index);
+                Place::Unquoted
+            }
+            _ => Place::Unquoted,
+        };
+    }
+    misquoted
+}
+
+/// A reader that keeps the bytes of the current record and limits its length. The `csv` crate does not show these
+/// bytes, and its line numbers are wrong after CRLF and blank lines.
+struct Recorder<R> {
     input: R,
+    /// The bytes that no complete record has passed yet.
+    pending: VecDeque<u8>,
+    /// The offset of `pending` in the input.
     offset: u64,
-    last_byte: u8,
-    /// The offsets of the line breaks that no complete record has passed yet.
-    breaks: VecDeque<u64>,
-    /// The offset at which the record that is being read begins.
-    record_start: u64,
 }
 
-/// Whether a byte begins a line break: CR, LF and CRLF each count once.
-fn begins_break(before: u8, byte: u8) -> bool {
-    byte == b'\r' || byte == b'\n' && before != b'\r'
+/// Counts the line breaks in `bytes`, which follow the byte `before`. CR, LF and CRLF each count once.
+fn count_breaks(before: u8, bytes: &[u8]) -> u64 {
+    let pairs = std::iter::once(&before).chain(bytes).zip(bytes);
+    pairs.filter(|(before, byte)| **byte == b'\r' || **byte == b'\n' && **before != b'\r').count() as u64
 }
 
-impl<R: Read> Read for LineTracker<R> {
+impl<R: Read> Read for Recorder<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.offset - self.record_start > IMPORT_LINE_BYTES_MAX as u64 {
+        if self.pending.len() > IMPORT_LINE_BYTES_MAX {
             return Err(io::Error::other("it is longer than any row; is a quote not closed?"));
         }
         let read = self.input.read(buffer)?;
-        for &byte in &buffer[..read] {
-            if begins_break(std::mem::replace(&mut self.last_byte, byte), byte) {
-                self.breaks.push_back(self.offset);
-            }
-            self.offset += 1;
-        }
+        self.pending.extend(&buffer[..read]);
         Ok(read)
     }
 }
 
 struct Column {
-    /// The column name in lower case.
+    /// The name of the column, which is in lower case unless the file has records.
     name: String,
+    is_imported: bool,
     /// The header has a space after the delimiter, so a space in front of a field may not belong to it.
     is_padded: bool,
 }
 
-pub(super) struct CsvParser<R> {
-    reader: Reader<LineTracker<Chain<R, &'static [u8]>>>,
+pub(super) struct CsvParser<'a, R> {
+    reader: Reader<Recorder<Chain<R, &'static [u8]>>>,
+    layout: Layout,
+    record_key: Option<&'a RecordKey>,
     record: ByteRecord,
+    /// The bytes of `record` in the input, with any blank lines before it.
+    record_bytes: Vec<u8>,
     /// The lines on which the last record begins and ends.
     first_line: u64,
     last_line: u64,
-    /// The number of non-blank records above the header.
-    preamble: usize,
     /// Empty until the header has been read.
     columns: Vec<Column>,
+    /// The index of the column that `record_key` names.
+    key_column: usize,
     warn: Box<dyn Fn(&str)>,
 }
 
-impl<R: Read> CsvParser<R> {
-    pub(super) fn new(input: R, layout: Layout, warn: Box<dyn Fn(&str)>) -> CsvParser<R> {
-        let tracker = LineTracker {
-            input: input.chain(END_RECORD),
-            offset: 0,
-            last_byte: 0,
-            breaks: VecDeque::new(),
-            record_start: 0,
-        };
+impl<'a, R: Read> CsvParser<'a, R> {
+    pub(super) fn new(
+        input: R,
+        layout: Layout,
+        record_key: Option<&'a RecordKey>,
+        warn: Box<dyn Fn(&str)>,
+    ) -> CsvParser<'a, R> {
+        let recorder = Recorder { input: input.chain(END_RECORD), pending: VecDeque::new(), offset: 0 };
         CsvParser {
-            reader: reader(tracker, layout.delimiter),
-            preamble: layout.preamble,
+            reader: reader(recorder, layout.delimiter),
+            layout,
+            record_key,
             record: ByteRecord::new(),
+            record_bytes: Vec::new(),
             first_line: 0,
             last_line: 0,
             columns: Vec::new(),
+            key_column: 0,
             warn,
         }
     }
@@ -153,15 +203,16 @@ impl<R: Read> CsvParser<R> {
         let read = self.reader.read_byte_record(&mut self.record);
         let has_record = read.map_err(|error| self.parse_error(0, error.to_string()))?;
         let end = self.reader.position().byte();
-        let tracker = self.reader.get_mut();
-        tracker.record_start = end;
+        let recorder = self.reader.get_mut();
+        let length = end - std::mem::replace(&mut recorder.offset, end);
+        let before = self.record_bytes.last().copied().unwrap_or_default();
+        self.record_bytes.clear();
+        self.record_bytes.extend(recorder.pending.drain(..length as usize));
         // The file itself may contain the bytes of `END_RECORD`.
-        let is_last = tracker.input.get_ref().1.is_empty() && end == tracker.offset;
-        let passed = tracker.breaks.partition_point(|offset| *offset < end);
-        self.last_line += tracker.breaks.drain(..passed).count() as u64;
+        let is_last = recorder.input.get_ref().1.is_empty() && recorder.pending.is_empty();
+        self.last_line += count_breaks(before, &self.record_bytes);
         let content = self.record.as_slice();
-        let pairs = std::iter::once(&0).chain(content).zip(content);
-        let inner = pairs.filter(|(before, byte)| begins_break(**before, **byte)).count() as u64;
+        let inner = count_breaks(0, content);
         if is_last && content.ends_with(END_RECORD) {
             self.first_line = (self.last_line + 1).saturating_sub(inner);
             return Err(self.parse_error(self.record.len() - 1, "a quote is not closed, or the file is cut off"));
@@ -171,59 +222,113 @@ impl<R: Read> CsvParser<R> {
     }
 
     fn read_header(&mut self) -> Result<(), ParseError> {
-        if self.preamble > 0 {
+        if self.layout.preamble > 0 {
             (self.warn)(&match self.first_line - 1 {
                 1 => "line 1 is above the header, and is skipped".to_owned(),
                 last => format!("lines 1 to {last} are above the header, and are skipped"),
             });
         }
+        if self.record.get(0).is_some_and(|cell| column_name(cell).is_empty()) {
+            (self.warn)("the first column has no name, and is not imported");
+        }
+        match self.record_key {
+            Some(key) => self.read_record_columns(&key.field),
+            None => self.read_row_columns(),
+        }
+    }
+
+    fn read_row_columns(&mut self) -> Result<(), ParseError> {
+        let has_value = has_column(&self.record, "value") || has_column(&self.record, "base64");
+        if !(has_column(&self.record, "key") && has_value) {
+            return Err(self.parse_error(0, format!("the header needs the columns key and value, or else {KEY_HINT}")));
+        }
         for (index, cell) in self.record.iter().enumerate() {
-            let name = column_name(cell);
-            let is_known = COLUMNS.contains(&&*name);
+            let name = column_name(cell).to_lowercase();
+            let is_imported = COLUMNS.contains(&&*name);
             if MISLEADING.contains(&&*name) {
                 let why = format!("the column {name} is not supported; an expiry is called ttl or ends");
                 return Err(self.parse_error(index, why));
             }
-            if is_known && self.has_column(&name) {
+            if is_imported && self.columns.iter().any(|column| column.name == name) {
                 return Err(self.parse_error(index, format!("there are two columns {name}")));
             }
-            if !is_known && !name.is_empty() {
+            if !is_imported && !name.is_empty() {
                 (self.warn)(&format!("the column {name:?} is not imported"));
             }
-            self.columns.push(Column { name, is_padded: cell.starts_with(b" ") });
+            self.columns.push(Column { name, is_imported, is_padded: cell.starts_with(b" ") });
         }
-        if self.has_column("key") && (self.has_column("value") || self.has_column("base64")) {
-            Ok(())
-        } else {
-            Err(self.parse_error(0, "the header needs the columns key and value"))
-        }
+        Ok(())
     }
 
-    fn has_column(&self, name: &str) -> bool {
-        self.columns.iter().any(|column| column.name == name)
+    fn read_record_columns(&mut self, field: &str) -> Result<(), ParseError> {
+        let mut names = BTreeSet::new();
+        for (index, cell) in self.record.iter().enumerate() {
+            self.utf8(index, cell)?;
+            let name = column_name(cell);
+            let is_imported = !name.is_empty();
+            if is_imported && !names.insert(name.clone()) {
+                return Err(self.parse_error(index, format!("there are two columns {name:?}")));
+            }
+            self.columns.push(Column { name, is_imported, is_padded: cell.starts_with(b" ") });
+        }
+        let exact = self.columns.iter().position(|column| column.name == field);
+        let in_other_case = self.columns.iter().position(|column| column.name.to_lowercase() == field.to_lowercase());
+        self.key_column = exact.or(in_other_case).ok_or_else(|| {
+            let names = format!("{:?}", Vec::from_iter(names));
+            self.parse_error(0, format!("the header has no column {field:?}, only {names:.300}"))
+        })?;
+        Ok(())
+    }
+
+    fn utf8<'c>(&self, index: usize, cell: &'c [u8]) -> Result<&'c str, ParseError> {
+        str::from_utf8(cell).map_err(|_| self.parse_error(index, "not UTF-8; save the file as CSV UTF-8"))
+    }
+
+    /// Returns the imported fields of the current record, each with its index and its column.
+    fn imported_fields(&self) -> Result<Vec<(usize, &Column, &str)>, ParseError> {
+        let misquoted = misquoted_fields(&self.record_bytes, self.layout.delimiter);
+        // pandas and R write their index in unnamed columns at the front.
+        let index_columns = self.columns.iter().take_while(|column| column.name.is_empty()).count();
+        let mut fields = Vec::new();
+        for (index, cell) in self.record.iter().enumerate() {
+            let column = self.columns.get(index).filter(|column| !column.name.is_empty());
+            if column.is_none() && index >= index_columns && !cell.is_empty() {
+                let why = "the header has no name for this field; a value with a delimiter needs quotes";
+                return Err(self.parse_error(index, why));
+            }
+            let column = column.filter(|column| column.is_imported);
+            // The columns of a row other than these two are trimmed and validated. In any column, a stray quote may
+            // have joined several rows.
+            let is_text = |column: &Column| self.record_key.is_some() || ["key", "value"].contains(&&*column.name);
+            if misquoted.binary_search(&index).is_ok() && (column.is_some_and(is_text) || count_breaks(0, cell) > 0) {
+                let why = "text follows the closing quote; put the whole field in quotes, and double those within it";
+                return Err(self.parse_error(index, why));
+            }
+            let Some(column) = column else { continue };
+            let text = self.utf8(index, cell)?;
+            if column.is_padded && text.starts_with(' ') {
+                return Err(self.parse_error(index, "it is unclear whether the space in front belongs to the field; remove the spaces after the delimiters, or only those in the header to keep it"));
+            }
+            fields.push((index, column, text));
+        }
+        Ok(fields)
+    }
+
+    /// Returns the row whose value is the current record, as a JSON object of strings in the order of the columns.
+    fn record_row(&self, key: &RecordKey) -> Result<ExportLine, ParseError> {
+        let fields = self.imported_fields()?;
+        if self.columns.iter().skip(self.record.len()).any(|column| column.is_imported) {
+            return Err(self.parse_error(self.record.len(), "the row has too few fields"));
+        }
+        let members: Vec<String> =
+            fields.iter().map(|(_, column, text)| format!("{}:{}", json!(column.name), json!(text))).collect();
+        let id = self.utf8(self.key_column, &self.record[self.key_column])?;
+        key.row(id, format!("{{{}}}", members.join(","))).map_err(|why| self.parse_error(self.key_column, why))
     }
 
     fn read_row(&self) -> Result<ExportLine, ParseError> {
         let mut fields = RowFields::default();
-        for (index, cell) in self.record.iter().enumerate() {
-            let column = self.columns.get(index).filter(|column| !column.name.is_empty());
-            let Some(column) = column else {
-                if cell.is_empty() {
-                    continue;
-                }
-                return Err(self.parse_error(
-                    index,
-                    "the header has no name for this field; a value with a delimiter needs quotes",
-                ));
-            };
-            if !COLUMNS.contains(&&*column.name) {
-                continue;
-            }
-            let text =
-                str::from_utf8(cell).map_err(|_| self.parse_error(index, "not UTF-8; save the file as CSV UTF-8"))?;
-            if column.is_padded && text.starts_with(' ') {
-                return Err(self.parse_error(index, "it is unclear whether the space in front belongs to the field; remove the spaces after the delimiters, or only those in the header to keep it"));
-            }
+        for (index, column, text) in self.imported_fields()? {
             match (&*column.name, text.trim()) {
                 ("key", _) => fields.key = Some(text.to_owned()),
                 ("value", _) => fields.value = Some(text.to_owned()),
@@ -250,7 +355,7 @@ impl<R: Read> CsvParser<R> {
     }
 }
 
-impl<R: Read> Parser for CsvParser<R> {
+impl<R: Read> Parser for CsvParser<'_, R> {
     fn next(&mut self) -> Result<Option<Parsed>, ParseError> {
         let mut skipped = 0;
         while self.read_record()? {
@@ -260,9 +365,15 @@ impl<R: Read> Parser for CsvParser<R> {
             }
             if has_header {
                 let bytes = self.record.as_slice().len() + self.record.len();
-                return Ok(Some(Parsed { content: self.read_row(), bytes }));
+                let content = self.record_key.map_or_else(|| self.read_row(), |key| self.record_row(key));
+                // The names of the columns make the value of a record longer than its line.
+                let bytes = match &content {
+                    Ok(ExportLine::Row(Row { value: Some(value), .. })) => bytes.max(value.len()),
+                    _ => bytes,
+                };
+                return Ok(Some(Parsed { content, bytes }));
             }
-            if skipped < self.preamble {
+            if skipped < self.layout.preamble {
                 skipped += 1;
                 continue;
             }

@@ -5,6 +5,7 @@ use std::io::{self, BufRead, BufReader, Cursor, Read};
 use super::csv::{CsvParser, Layout};
 use super::json::{self, JsonParser, Shape};
 use super::ndjson::NdjsonRows;
+use super::records::RecordKey;
 use super::rows::{CountedRows, Rows};
 use crate::cli::StartError;
 use crate::cli::client::ndjson;
@@ -13,9 +14,22 @@ use crate::cli::client::ndjson::BYTE_ORDER_MARK;
 /// The number of bytes that are examined to detect the format.
 const SAMPLE_BYTES: u64 = 4096;
 
+/// How the input of an import is read.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(in crate::cli::client) struct InputOptions {
+    /// The format, or `None` to detect it from the first bytes.
+    pub(in crate::cli::client) format: Option<Format>,
+    /// Set if the input has records with any fields, instead of rows.
+    pub(in crate::cli::client) record_key: Option<RecordKey>,
+    /// The number of lines of NDJSON, or rows of another format, that an earlier run has already processed.
+    pub(in crate::cli::client) skip: u64,
+    /// Accept an export whose end marker is missing or has the wrong row count.
+    pub(in crate::cli::client) partial: bool,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::cli::client) enum Format {
-    /// One JSON object in each line, as `kvstore export` writes them.
+    /// JSON objects that each begin on a new line, as `kvstore export` and `jq` write them.
     Ndjson,
     Json(Shape),
     Csv,
@@ -46,14 +60,26 @@ impl Format {
             None => Format::Ndjson,
         }
     }
+
+    /// Detects the format of records. An object with a field `items` is a record here, and not a batch.
+    fn detect_records(sample: &[u8]) -> Format {
+        match json::shape_of(sample) {
+            Some(Shape::Array) => Format::Json(Shape::Array),
+            _ if sample.trim_ascii_start().starts_with(b"{") => Format::Ndjson,
+            _ => Format::Csv,
+        }
+    }
+
+    /// True if the format can hold records with any fields.
+    pub(in crate::cli::client) fn can_hold_records(self) -> bool {
+        !matches!(self, Format::Json(Shape::Batch | Shape::Object))
+    }
 }
 
-/// Returns the rows of `input` after the first `skip`. If `partial` is true, an export need not have its end marker.
+/// Returns the rows of `input`.
 pub(super) fn open<'a>(
     mut input: impl Read + 'a,
-    format: Option<Format>,
-    skip: u64,
-    partial: bool,
+    options: &'a InputOptions,
     warn: Box<dyn Fn(&str)>,
 ) -> Result<Box<dyn Rows + 'a>, StartError> {
     let refused = |error: String| StartError::new(error, "nothing was stored");
@@ -63,16 +89,19 @@ pub(super) fn open<'a>(
     if sample.starts_with(BYTE_ORDER_MARK) {
         sample.drain(..BYTE_ORDER_MARK.len());
     }
-    let format = format.unwrap_or_else(|| Format::detect(&sample));
-    if format != Format::Ndjson {
-        ndjson::check_encoding(&sample).map_err(|why| refused(format!("line 1: {why}")))?;
-    }
-    let layout = Layout::of(&sample).unwrap_or(Layout::PLAIN);
+    ndjson::check_encoding(&sample).map_err(|why| refused(format!("line 1: {why}")))?;
+    let key = options.record_key.as_ref();
+    let (detected, layout) = match key {
+        Some(key) => (Format::detect_records(&sample), Layout::of_records(&sample, &key.field)),
+        None => (Format::detect(&sample), Layout::of(&sample)),
+    };
+    let layout = layout.unwrap_or(Layout::PLAIN);
     let input: Box<dyn BufRead> = Box::new(BufReader::new(Cursor::new(sample).chain(input)));
-    Ok(match format {
-        Format::Ndjson => Box::new(NdjsonRows::new(input, skip, partial)),
-        Format::Json(shape) => Box::new(CountedRows::new(JsonParser::new(input, shape), skip, partial)),
-        Format::Csv => Box::new(CountedRows::new(CsvParser::new(input, layout, warn), skip, partial)),
+    let InputOptions { skip, partial, .. } = *options;
+    Ok(match options.format.unwrap_or(detected) {
+        Format::Ndjson => Box::new(NdjsonRows::new(input, key, skip, partial)),
+        Format::Json(shape) => Box::new(CountedRows::new(JsonParser::new(input, shape, key), skip, partial)),
+        Format::Csv => Box::new(CountedRows::new(CsvParser::new(input, layout, key, warn), skip, partial)),
     })
 }
 
@@ -91,9 +120,9 @@ mod tests {
     #[test]
     fn no_line_of_a_csv_file_passes_for_its_end() {
         let file = &b"key,value\n\xffend\na,1\n"[..];
-        let rows = |skip| open(file, None, skip, false, Box::new(|_| {})).unwrap();
-        assert!(rows(0).next().unwrap_err().error.contains("not UTF-8"));
-        let mut rest = rows(1);
+        let options = [0, 1].map(|skip| InputOptions { skip, ..InputOptions::default() });
+        let [mut all, mut rest] = options.each_ref().map(|options| open(file, options, Box::new(|_| {})).unwrap());
+        assert!(all.next().unwrap_err().error.contains("not UTF-8"));
         assert_eq!(rest.next().unwrap().unwrap().0.key, "a");
         assert_eq!(rest.next(), Ok(None));
     }

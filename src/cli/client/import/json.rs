@@ -5,9 +5,11 @@
 use std::collections::VecDeque;
 use std::io::BufRead;
 
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 
+use super::json_text::Position;
+use super::records::{KEY_HINT, RecordKey, is_record};
 use super::rows::{ParseError, Parsed, Parser};
 use crate::base::limits::{IMPORT_BATCH_BYTES, IMPORT_BATCH_ROWS, IMPORT_LINE_BYTES_MAX};
 use crate::cli::client::ndjson::{Expiry, ExportLine, RowFields};
@@ -111,29 +113,19 @@ impl<R: BufRead> Scanner<R> {
     fn value(&mut self) -> Result<Span, ParseError> {
         self.peek()?;
         let mut span = Span { text: Vec::new(), line: self.line, column: self.column };
-        let mut depth = 0u64;
-        let mut is_in_string = false;
-        let mut is_escaped = false;
+        let mut position = Position::default();
         loop {
             let byte = self.peek_byte()?.ok_or_else(|| self.truncated_error())?;
-            let is_outside = depth == 0 && !is_in_string;
-            match byte {
-                b'\n' if is_in_string => return Err(self.parse_error("a string is not closed")),
-                _ if is_escaped => is_escaped = false,
-                b'\\' if is_in_string => is_escaped = true,
-                b'"' => is_in_string = !is_in_string,
-                _ if is_in_string => {}
-                b',' | b':' | b']' | b'}' if is_outside && span.text.is_empty() => {
-                    return Err(self.parse_error("expected a value"));
-                }
-                b',' | b':' | b']' | b'}' if is_outside => return Ok(span),
-                b'[' | b'{' => depth += 1,
-                b']' | b'}' => depth -= 1,
-                _ => {}
+            if byte == b'\n' && position.is_in_string {
+                return Err(self.parse_error("a string is not closed"));
             }
+            if position.is_outside() && b",:]}".contains(&byte) {
+                return if span.text.is_empty() { Err(self.parse_error("expected a value")) } else { Ok(span) };
+            }
+            position.advance(byte);
             self.advance(byte);
             span.text.push(byte);
-            if depth == 0 && !is_in_string && b"\"]}".contains(&byte) {
+            if position.is_outside() && b"\"]}".contains(&byte) {
                 return Ok(span);
             }
             if span.text.len() > IMPORT_LINE_BYTES_MAX {
@@ -177,6 +169,25 @@ impl Span {
             bytes: self.text.len(),
         }
     }
+
+    /// Parses this span as a row with the fields `key` and `value`.
+    fn row(&self) -> Parsed {
+        let fields = match self.text.first() {
+            Some(b'{') => self.parse(),
+            _ => Err(self.parse_error(r#"expected {"key":..,"value":..}"#)),
+        };
+        self.parsed(fields)
+    }
+
+    /// Parses this span as a record with any fields.
+    fn record(&self, key: &RecordKey) -> Parsed {
+        let content = self.parse::<IgnoredAny>().and_then(|_| match str::from_utf8(&self.text) {
+            Ok(object) if object.starts_with('{') => key.json_row(object).map_err(|why| self.parse_error(why)),
+            Ok(_) => Err(self.parse_error("expected an object")),
+            Err(_) => Err(self.parse_error("not UTF-8")),
+        });
+        Parsed { content, bytes: self.text.len() }
+    }
 }
 
 /// The position of the parser in the structure of a document.
@@ -188,9 +199,10 @@ enum ParserState {
 }
 
 /// Reads one document, or several of the same shape, such as the pages of a scan.
-pub(super) struct JsonParser<R> {
+pub(super) struct JsonParser<'a, R> {
     scanner: Scanner<R>,
     shape: Shape,
+    record_key: Option<&'a RecordKey>,
     state: ParserState,
     /// True if the next element is the first of its array or object, so that no comma precedes it.
     is_first: bool,
@@ -206,11 +218,12 @@ pub(super) struct JsonParser<R> {
     pending_error: Option<ParseError>,
 }
 
-impl<R: BufRead> JsonParser<R> {
-    pub(super) fn new(input: R, shape: Shape) -> JsonParser<R> {
+impl<'a, R: BufRead> JsonParser<'a, R> {
+    pub(super) fn new(input: R, shape: Shape, record_key: Option<&'a RecordKey>) -> JsonParser<'a, R> {
         JsonParser {
             scanner: Scanner::new(input),
             shape,
+            record_key,
             state: ParserState::BetweenDocuments,
             is_first: true,
             has_document: false,
@@ -237,11 +250,7 @@ impl<R: BufRead> JsonParser<R> {
             }
             (ParserState::InArray, _) if self.has_element(b']')? => {
                 let span = self.scanner.value()?;
-                let fields = match span.text.first() {
-                    Some(b'{') => span.parse(),
-                    _ => Err(span.parse_error(r#"expected {"key":..,"value":..}"#)),
-                };
-                return Ok(Some(span.parsed(fields)));
+                return Ok(Some(self.element(&span)));
             }
             (ParserState::InArray, Shape::Batch) => self.state = ParserState::InObject,
             (ParserState::InObject, shape) if self.has_element(b'}')? => {
@@ -265,6 +274,21 @@ impl<R: BufRead> JsonParser<R> {
             }
         }
         Ok(None)
+    }
+
+    /// Parses an element of an array.
+    fn element(&self, span: &Span) -> Parsed {
+        if let Some(key) = self.record_key {
+            return span.record(key);
+        }
+        let mut parsed = span.row();
+        if let Err(error) = &mut parsed.content
+            && self.shape == Shape::Array
+            && is_record(&span.text)
+        {
+            error.why = format!("{}; {KEY_HINT}", error.why);
+        }
+        parsed
     }
 
     fn enter(&mut self, bracket: u8, state: ParserState) -> Result<(), ParseError> {
@@ -313,7 +337,7 @@ impl<R: BufRead> JsonParser<R> {
     }
 }
 
-impl<R: BufRead> Parser for JsonParser<R> {
+impl<R: BufRead> Parser for JsonParser<'_, R> {
     fn next(&mut self) -> Result<Option<Parsed>, ParseError> {
         loop {
             if !self.is_holding

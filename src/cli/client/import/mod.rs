@@ -8,7 +8,9 @@ mod format;
 #[path = "../../../../tests/fuzz/harness/import.rs"]
 pub(in crate::cli) mod fuzz;
 mod json;
+mod json_text;
 mod ndjson;
+mod records;
 mod rows;
 
 use std::io::{IsTerminal, Read};
@@ -20,7 +22,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 
 use self::batches::BatchGroup;
-pub(super) use self::format::Format;
+pub(super) use self::format::{Format, InputOptions};
+pub(super) use self::records::RecordKey;
 use super::ndjson::{Expiry, Row};
 use super::nodes::{Nodes, format_ttl};
 use super::options::{CommonOptions, Ttl, WriteOptions};
@@ -41,12 +44,7 @@ const TTL_REFUSAL: &str = "ttl is ";
 pub(super) struct Import {
     /// The input file, or `None` for standard input.
     pub(super) file: Option<PathBuf>,
-    /// The input format, or `None` to detect it from the first bytes.
-    pub(super) format: Option<Format>,
-    /// The number of lines of an export, or rows of another format, that an earlier run has already processed.
-    pub(super) skip: u64,
-    /// Accept an export whose end marker is missing or has the wrong row count.
-    pub(super) partial: bool,
+    pub(super) input: InputOptions,
     /// Do not overwrite keys that have a value.
     pub(super) if_absent: bool,
 }
@@ -95,7 +93,7 @@ pub(super) fn import(import: &Import, options: &CommonOptions) -> Result<(), Sta
     let mut progress = Progress::start(options.quiet);
     let quiet = options.quiet;
     let warn = Box::new(move |text: &str| warn(quiet, text));
-    let mut rows = format::open(input, import.format, import.skip, import.partial, warn).map_err(not_done)?;
+    let mut rows = format::open(input, &import.input, warn).map_err(not_done)?;
     let mut next = Some(BatchGroup::read(&mut *rows));
     let mut expired = 0;
     let mut present = 0;

@@ -1,0 +1,96 @@
+//! Pure. `-key`: a record with any fields becomes a row, whose value is the whole record as JSON.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use serde::de::IgnoredAny;
+
+use super::json_text::{self, Position};
+use crate::cli::client::ndjson::{ExportLine, RowFields};
+
+/// The hint for records that are imported without `-key`.
+pub(super) const KEY_HINT: &str = "-key FIELD stores each record as JSON, under the text of that field";
+
+/// How the key of a record is made.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::cli::client) struct RecordKey {
+    pub(in crate::cli::client) field: String,
+    pub(in crate::cli::client) prefix: String,
+}
+
+impl RecordKey {
+    /// Returns the row of a record whose key field has the text `id`.
+    pub(super) fn row(&self, id: &str, record: String) -> Result<ExportLine, Cow<'static, str>> {
+        if id.is_empty() {
+            return Err(format!("the field {:?} is empty", self.field).into());
+        }
+        let key = format!("{}{id}", self.prefix);
+        RowFields { key: Some(key), value: Some(record), ..RowFields::default() }.into_line()
+    }
+
+    /// Returns the row of a valid JSON object. Only white space is removed, so that numbers keep all their digits.
+    pub(super) fn json_row(&self, object: &str) -> Result<ExportLine, Cow<'static, str>> {
+        let field = &self.field;
+        let record = json_text::compact(object);
+        let is_field = |name: &str| serde_json::from_str::<String>(name).is_ok_and(|name| name == *field);
+        let values: Vec<&str> = fields(&record).filter(|(name, _)| is_field(name)).map(|(_, value)| value).collect();
+        let id = match values[..] {
+            [] => return Err(format!("the record has no field {field:?}").into()),
+            [number] if number.starts_with(|first: char| first == '-' || first.is_ascii_digit()) => number.to_owned(),
+            [other] => serde_json::from_str(other)
+                .map_err(|_| format!("the field {field:?} is {other:.40}, not a text or a number"))?,
+            _ => return Err(format!("the record has several fields {field:?}").into()),
+        };
+        self.row(&id, record)
+    }
+}
+
+/// Returns the name and the value of each field of a compact JSON object, both as JSON.
+fn fields(object: &str) -> impl Iterator<Item = (&str, &str)> {
+    let mut position = Position::default();
+    let mut name = "";
+    let mut start = 1;
+    object.bytes().enumerate().filter_map(move |(at, byte)| {
+        let is_separator = position.depth == 1 && !position.is_in_string && b":,}".contains(&byte);
+        position.advance(byte);
+        let text = is_separator.then(|| &object[std::mem::replace(&mut start, at + 1)..at])?;
+        if byte == b':' {
+            name = text;
+            return None;
+        }
+        Some((name, text))
+    })
+}
+
+/// True if `text` is a JSON object with a field that no row has.
+pub(super) fn is_record(text: &[u8]) -> bool {
+    let object = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(text);
+    object.is_ok_and(|object| object.keys().any(|name| !RowFields::NAMES.contains(&name.as_str())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn row(object: &str) -> String {
+        match (RecordKey { field: "id".into(), prefix: "p/".into() }).json_row(object) {
+            Ok(ExportLine::Row(row)) => format!("{} {}", row.key, String::from_utf8(row.value.unwrap()).unwrap()),
+            other => other.unwrap_err().into_owned(),
+        }
+    }
+
+    #[test]
+    fn the_key_is_the_text_or_number_of_one_outer_field() {
+        for (object, expected) in [
+            (r#"{ "a": {"id": 1}, "b": "\\\" ,:}", "id": "é" }"#, r#"p/é {"a":{"id":1},"b":"\\\" ,:}","id":"é"}"#),
+            (r#"{"\u0069d": "\u00e9"}"#, r#"p/é {"\u0069d":"\u00e9"}"#),
+            (r#"{"id": -1.50, "n": [1e999, 2]}"#, r#"p/-1.50 {"id":-1.50,"n":[1e999,2]}"#),
+            ("{}", "the record has no field \"id\""),
+            (r#"{"id":""}"#, "the field \"id\" is empty"),
+            (r#"{"id":null}"#, "the field \"id\" is null, not a text or a number"),
+            (r#"{"id":1,"id":2}"#, "the record has several fields \"id\""),
+        ] {
+            assert_eq!(row(object), expected);
+        }
+    }
+}
