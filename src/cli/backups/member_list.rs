@@ -4,11 +4,13 @@ use std::path::Path;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use crate::base::checksummed;
+use crate::base::hash::partitioner::Partitioner;
 use crate::base::slices::Slices;
 use crate::cluster::ring::Topology;
-use crate::node::peer::membership::members_file;
+use crate::node::peer::membership::members_file::{self, MembersFile};
 use crate::rt::blocking_fs;
 
 /// The cluster configuration in `MEMBERS`, and the place of the directory's own member in it.
@@ -21,6 +23,8 @@ pub(super) struct MemberList {
     pub is_decided: bool,
     /// The slices for which the member is still bootstrapping.
     pub missing: Slices,
+    /// The group separator for the first start of a member that the backup has left out, which has no `NODE` yet.
+    pub group_separator: Option<Partitioner>,
 }
 
 /// The JSON fields of `MEMBERS` that are needed here.
@@ -31,6 +35,7 @@ struct MembersRecord {
     me: String,
     decided: bool,
     lacks: Slices,
+    group_separator: Option<Partitioner>,
 }
 
 /// Reads a checksummed JSON file. Returns `None` if it does not exist. The error names the file.
@@ -51,7 +56,23 @@ impl MemberList {
             me: fields.me,
             is_decided: fields.decided,
             missing: fields.lacks,
+            group_separator: fields.group_separator,
         }))
+    }
+
+    /// Returns the `MEMBERS` of a member that lacks all rows.
+    pub(super) fn encode_empty(&self) -> Vec<u8> {
+        let members = MembersFile {
+            last_start: Some((self.topology.clone(), self.me.clone())),
+            decided: self.is_decided,
+            missing_slices: Slices::ALL,
+            ..MembersFile::default()
+        };
+        let mut fields: Value = checksummed::decode(&members.encode(), u32::MAX).expect("it was just encoded");
+        if let Some(separator) = self.group_separator {
+            fields["group_separator"] = String::from(separator).into();
+        }
+        checksummed::encode(&fields)
     }
 
     /// Returns the sorted names of all members.

@@ -14,7 +14,6 @@ use super::member_list::MemberList;
 use super::set::{BackupSet, MemberBackup};
 use super::{check_listed_files, describe_nested, first_damage, has_served, io_failure, start_command};
 use crate::base::checksummed;
-use crate::base::slices::Slices;
 use crate::cli::args::flag::{Syntax, flag, switch};
 use crate::cli::client::progress::Progress;
 use crate::cli::offline::damage_report;
@@ -25,7 +24,6 @@ use crate::cli::server::log::{escape, format_time};
 use crate::cli::{StartError, help_if_requested, print_to, write_output};
 use crate::cluster::ring::ring_name;
 use crate::node::peer::membership::members_file;
-use crate::node::peer::membership::members_file::MembersFile;
 use crate::node::shared::backup_files::{BackupLabel, IDENTITY, LABEL, RESTORED, Restored};
 use crate::remote::split_scheme;
 use crate::rt::{blocking_fs, linux, tree};
@@ -281,17 +279,21 @@ fn choose_in_set(options: &RestoreOptions, set: &BackupSet) -> Result<MemberBack
     Ok(chosen.clone())
 }
 
-/// Selects any member whose backup is in the set `dir`.
+/// Selects any member whose backup is in the set `dir`, and has an intact identity.
 fn any_in_set(dir: &Path, set: &BackupSet) -> Result<MemberBackup, StartError> {
-    let found = set.members.iter().find(|member| member.mismatch(dir).is_none());
-    found.cloned().ok_or_else(|| damaged(dir, "it has the backup of no member"))
+    let has_identity = |folder: &str| identity::inspect(&dir.join(folder)).is_ok_and(|found| found.identity.is_some());
+    let found = set.members.iter().find(|member| member.mismatch(dir).is_none() && has_identity(&member.folder));
+    found.cloned().ok_or_else(|| damaged(dir, "it has an intact backup of no member"))
 }
 
-/// Returns the member list of the backup `dir`, for the other member `name`.
+/// Returns the member list and the group separator of the backup `dir`, for the other member `name`.
 fn list_for(name: &str, dir: &Path) -> Result<MemberList, StartError> {
     let list = MemberList::read(dir).map_err(|why| damaged(dir, &why))?;
     let list = list.ok_or_else(|| damaged(dir, "it has no list of members"))?;
-    Ok(MemberList { me: name.to_owned(), ..list })
+    let identity = identity::inspect(dir).map_err(with_failure_exit)?.identity;
+    let partitioner = identity.ok_or_else(|| damaged(dir, "it has no intact file NODE"))?.partitioner;
+    let group_separator = partitioner.has_groups().then_some(partitioner);
+    Ok(MemberList { me: name.to_owned(), group_separator, ..list })
 }
 
 /// Reads every file of a member's backup, and returns its member list.
@@ -392,15 +394,9 @@ fn install(
 /// Prepares DATA_DIR for a member that the backup has left out. It gets the configuration, and a record that it lacks
 /// all rows, so that it answers no read before the others have filled it.
 fn install_empty(list: &MemberList, restored: Option<&Restored>, dir: &Path) -> io::Result<()> {
-    let members = MembersFile {
-        last_start: Some((list.topology.clone(), list.me.clone())),
-        decided: list.is_decided,
-        missing_slices: Slices::ALL,
-        ..MembersFile::default()
-    };
     let restored = restored.map(|restored| (RESTORED, checksummed::encode(restored)));
     remove_earlier_attempt(dir)?;
-    for (name, content) in restored.into_iter().chain([(members_file::FILE, members.encode())]) {
+    for (name, content) in restored.into_iter().chain([(members_file::FILE, list.encode_empty())]) {
         let path = dir.join(name);
         blocking_fs::replace_small(&path, &content)?;
         tree::chown_like(&path, dir)?;

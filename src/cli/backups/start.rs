@@ -11,6 +11,7 @@ use crate::cli::StartError;
 use crate::cli::config::Settings;
 use crate::cli::config::cluster;
 use crate::cli::config::settings::{Join, Source};
+use crate::cli::server::identity::check_separator;
 use crate::cluster::quorum::scale_quorums;
 use crate::node::peer::membership::members_file::OTHER_MEMBERS;
 use crate::node::shared::backup_files::{IDENTITY, RESTORED, Replication, Restored};
@@ -23,11 +24,24 @@ pub(in crate::cli) fn prepare(settings: &mut Settings) -> Result<Vec<String>, St
     let dir = PathBuf::from(&settings.dir);
     let nested = check_nested(&dir)?;
     // A corrupt `MEMBERS` is reported later, when the node opens it.
-    let restored = match MemberList::read(&dir) {
-        Ok(Some(list)) if !settings.reform => restore_settings(settings, &dir, &list)?,
-        _ => None,
+    let Ok(Some(list)) = MemberList::read(&dir) else {
+        return Ok(Vec::from_iter(nested));
     };
+    restore_separator(settings, &dir, &list)?;
+    let restored = if settings.reform { None } else { restore_settings(settings, &dir, &list)? };
     Ok(nested.into_iter().chain(restored).collect())
+}
+
+/// Gives a member that the backup has left out the group separator of its cluster. Its first start stores that in
+/// `NODE`. The restore cannot write that file, because only the member's own settings have its number of shards.
+fn restore_separator(settings: &mut Settings, dir: &Path, list: &MemberList) -> Result<(), StartError> {
+    let has_identity = IDENTITY.iter().any(|name| tree::exists(&dir.join(name)));
+    let Some(stored) = list.group_separator.filter(|_| !has_identity) else {
+        return Ok(());
+    };
+    check_separator(dir, stored, settings.group_separator.zip(Some(settings.source("KEY_GROUP_SEPARATOR"))))?;
+    settings.group_separator = Some(stored);
+    Ok(())
 }
 
 /// Rejects a new data directory that contains a backup. If the directory already has data, returns a warning instead.

@@ -21,7 +21,7 @@ pub(super) fn for_member(
     replication: Option<Replication>,
     partitioner: Option<Partitioner>,
 ) -> String {
-    // The directory of a member that the backup has left out does not record the separator yet.
+    // Versions up to 0.10.0 do not find the separator in the directory of a member that the backup has left out.
     let separator = partitioner.filter(|partitioner| partitioner.has_groups()).map(String::from);
     let mut settings = Vec::from_iter(separator.map(|separator| format!("KEY_GROUP_SEPARATOR={separator}")));
     match replication {
@@ -85,6 +85,7 @@ mod tests {
             topology: Topology::new(vec![Member { name, zone }], 1, 10).unwrap(),
             is_decided: false,
             missing: Slices::ALL,
+            group_separator: None,
         };
         let command = |replication| for_member("kvstore", "d", &list, None, Some(replication));
         assert!(command("|".parse().unwrap()).starts_with("env 'KEY_GROUP_SEPARATOR=|' "));

@@ -92,6 +92,10 @@ pub fn salvage(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartEr
         1 => format!("{new}/{LOST} names one loss"),
         count => format!("{new}/{LOST} names {count} losses"),
     };
+    if known.is_none() && separator.is_none() {
+        let advice = "if the node had one, delete the copy and give it with -group-separator";
+        print_to(out, &format!("NODE is lost, so {new} has no group separator; {advice}\n"));
+    }
     let entries = copied.entries;
     print_to(out, &format!("{entries} entries copied to {new}; {lost}\n"));
     Ok(match copied.losses.len() {

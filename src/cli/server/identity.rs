@@ -343,7 +343,8 @@ fn check_shard_count(dir: &Path, identity: NodeIdentity, requested: Option<(u16,
     }
 }
 
-fn check_separator(
+/// Refuses a `requested` group separator that differs from the one that `dir` has.
+pub(in crate::cli) fn check_separator(
     dir: &Path,
     stored: Partitioner,
     requested: Option<(Partitioner, Source)>,
@@ -354,7 +355,8 @@ fn check_separator(
                 "KEY_GROUP_SEPARATOR ({source}): {} was created with {stored}, not with {requested}",
                 dir.display()
             ),
-            "leave it out; it decides where keys are stored, so only export and import can change it",
+            "leave it out, or replace the directory if it has no data yet; the separator decides where keys are stored, \
+             so only export and import can change it",
         )),
         _ => Ok(()),
     }

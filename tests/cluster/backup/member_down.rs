@@ -112,3 +112,36 @@ fn keep_spares_the_newest_backup_with_all_members_and_a_minority_makes_none() {
     back_up();
     assert!(!full.exists() && !newer.exists());
 }
+
+#[test]
+#[ignore = "long run"]
+fn a_member_that_was_left_out_gets_the_group_separator_and_its_own_number_of_shards() {
+    let scratch = scratch();
+    let dir = scratch.path();
+    let ports = ports::<3>();
+    let peers = peer_list(&ports);
+    let start = |at: usize, more: &[&str]| {
+        start_member(dir, &at.to_string(), ports[at], &[], &[&["-cores", "1", "-peers", &peers], more].concat())
+    };
+    let mut nodes = Vec::from([0, 1, 2].map(|at| start(at, &["-group-separator", "::"])));
+    wait_for_status(dir, &ports);
+    let rows = fill(dir, ports[0], "v");
+    nodes.pop().expect("the third").kill();
+    wait_for_health(&nodes[0], 200, "degraded");
+    run(dir, &format!("backup -allow-down -to b {}", ports[0]));
+    drop(nodes);
+    for (at, port) in ports.iter().enumerate() {
+        fs::remove_dir_all(dir.join(format!("{at}/data"))).expect("it is ours");
+        run(dir, &format!("restore b {at}/data -member localhost:{port}"));
+    }
+    let _nodes = [start(0, &[]), start(1, &[]), start(2, &["-shards", "3"])];
+    let identity = fs::read_to_string(dir.join("2/data/NODE")).expect("it has started");
+    assert!(identity.contains(r#""group_separator":"::""#), "{identity}");
+    wait_for_status(dir, &ports);
+    assert_eq!(run(dir, &format!("scan -r 1 -url {}", ports[2])), rows);
+
+    run(dir, &format!("restore b other -member localhost:{}", ports[2]));
+    let [port] = crate::three_nodes::ports();
+    let error = run_with_status(dir, &format!("-port {port} -dir other -group-separator /")).2;
+    assert!(error.contains(r#"was created with the group separator "::""#), "{error}");
+}
