@@ -154,6 +154,7 @@ fn dispatch() -> Result<ExitCode, StartError> {
         return Ok(ExitCode::SUCCESS);
     }
     let (mut settings, mut warnings) = load_settings(&args)?;
+    warnings.extend(config::paths::check_data_dir(&settings).map_err(invalid_setting)?);
     warnings.extend(backups::start::prepare(&mut settings)?);
     server::serve::run_node(&settings, &warnings)
 }

@@ -9,6 +9,7 @@ use std::process::ExitCode;
 
 use crate::base::text;
 use crate::cli::args::flag::{Syntax, flag};
+use crate::cli::config::paths::check_input_path;
 use crate::cli::{StartError, help_if_requested, write_output};
 use crate::load::report::fail_if::{FailIf, TriggeredCondition};
 use crate::load::report::json::Report;
@@ -87,6 +88,7 @@ fn read(file: &str) -> Result<Report, StartError> {
     let refused = |why: String| {
         StartError::new(format!("{file:?}: {why}"), "compare reads what kvstore bench -json file has written")
     };
+    check_input_path(Path::new(file))?;
     let bytes = blocking_fs::read_within(Path::new(file), REPORT_BYTES_MAX);
     let bytes = bytes.map_err(|error| refused(error.to_string()))?;
     let bytes = bytes.ok_or_else(|| refused("there is no such file".to_owned()))?;

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use super::flags::{RawFlags, invalid_value};
+use crate::cli::config::paths::check_output_path;
 use crate::cli::{StartError, write_output};
 use crate::load::outcome::Outcome;
 use crate::load::report::{csv, html, json, text};
@@ -65,6 +66,7 @@ impl Reports {
     /// Checks, before anything is measured, that the files can be written.
     pub(super) fn check_files(&self) -> Result<(), StartError> {
         for (flag, _, path) in &self.files {
+            check_output_path(Path::new(path))?;
             blocking_fs::check_named(Path::new(path)).map_err(|error| {
                 StartError::new(
                     format!("-{flag} {path}: cannot be written: {error}"),

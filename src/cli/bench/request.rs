@@ -7,6 +7,7 @@ use base64::Engine;
 use super::flags::{HELP_HINT, RawFlags, invalid_value, template};
 use crate::base::text;
 use crate::cli::StartError;
+use crate::cli::config::paths::check_input_path;
 use crate::load::keys::{Distribution, Keys};
 use crate::load::plan::{KeySpace, QUEUE_WORKLOAD, TRANSFER_WORKLOAD, WORKLOADS, Workload, acts};
 use crate::load::template::Template;
@@ -101,6 +102,7 @@ fn body(raw: &RawFlags<'_>, method: &str) -> Result<Option<Template>, StartError
         (None, None) => Ok(matches!(method, "POST" | "PUT" | "PATCH").then(Template::default)),
         (Some(text), None) => template("-d", text).map(Some),
         (None, Some(file)) => {
+            check_input_path(Path::new(file))?;
             let hint = "-D names a file of at most 64 MiB";
             let refused = |why: String| StartError::new(format!("-D {file:?}: {why}"), hint);
             let bytes = blocking_fs::read_within(Path::new(file), BODY_BYTES_MAX)

@@ -22,6 +22,7 @@ use crate::cli::StartError;
 use crate::cli::backups;
 use crate::cli::backups::coverage::Coverage;
 use crate::cli::backups::set::BackupSet;
+use crate::cli::config::paths::check_input_path;
 use crate::cli::offline::offline_dir;
 use crate::cli::offline::offline_dir::OfflineDir;
 use crate::cluster::transaction::record::{Record, RecordState};
@@ -57,6 +58,7 @@ const CHECK_HINT: &str = "kvstore check names all damage, and kvstore salvage co
 
 pub(super) fn export(mut export: Export, options: CommonOptions) -> Result<(), StartError> {
     let quiet = options.quiet;
+    export.dirs.iter().chain(&export.file).try_for_each(|path| check_input_path(path))?;
     if !export.dirs.is_empty() {
         return from_dirs(export, quiet).map_err(not_done);
     }

@@ -12,7 +12,7 @@ pub(super) mod load;
 pub(super) mod local_node;
 pub(super) mod memory;
 pub(super) mod parse;
-mod paths;
+pub(super) mod paths;
 pub(super) mod prefix_rules;
 pub mod settings;
 pub mod tls;

@@ -1,16 +1,59 @@
-//! Pure. Handles paths that contain shell syntax which no shell has processed: quotes, `~` and variables such as
-//! `$HOME`.
+//! Handles paths that are addresses, or contain shell syntax which no shell has processed: quotes, `~` and variables
+//! such as `$HOME`.
 //!
 //! Taken literally, such a path would name a new directory, and the node would start without its data. So quotes are
-//! removed, and a path that needs expansion is rejected. The exception is a directory of that literal name that already
-//! holds data, which is used with a warning.
+//! removed, and an address or a path that needs expansion is rejected. The exception is a directory of that literal
+//! name that already holds data, which is used with a warning.
+
+use std::path::Path;
 
 use super::Settings;
 use super::env_file::unquoted;
 use super::settings::BadValue;
+use crate::cli::StartError;
+use crate::rt::tree;
 
 /// The explanation that follows the expanded path in a hint.
 pub(super) const SHELL_EXPANSION_HINT: &str = "only a shell expands ~ and $ in a path";
+
+/// True for `s3://bucket/kv`, `user@host:/backups` and the like. A name such as `monday-03:15` is no address.
+fn is_address(path: &Path) -> bool {
+    let path = path.to_string_lossy();
+    path.split_once('/').is_some_and(|(first, _)| first.len() > 1 && first.ends_with(':'))
+}
+
+/// Refuses an address in place of a path that a command creates.
+pub(in crate::cli) fn check_output_path(path: &Path) -> Result<(), StartError> {
+    if !is_address(path) {
+        return Ok(());
+    }
+    Err(StartError::usage(
+        format!("{} is an address, not a local path", path.display()),
+        "kvstore uses only local files: mount that storage, or copy the files with another program; a local path of \
+         this name begins with ./",
+    ))
+}
+
+/// Refuses an address in place of a path that a command reads, unless an older version has created that path.
+pub(in crate::cli) fn check_input_path(path: &Path) -> Result<(), StartError> {
+    if tree::exists(path) { Ok(()) } else { check_output_path(path) }
+}
+
+/// Refuses an address in place of a node's data directory. Returns a warning instead if that directory exists.
+pub(in crate::cli) fn check_data_dir(settings: &Settings) -> Result<Option<String>, BadValue> {
+    let dir = &settings.dir;
+    let source = settings.source("KVSTORE_DIR");
+    if !is_address(Path::new(dir)) {
+        Ok(None)
+    } else if tree::exists(Path::new(dir)) {
+        Ok(Some(format!(
+            "KVSTORE_DIR ({source}): {dir} looks like an address, but the data is on this machine, in ./{dir}"
+        )))
+    } else {
+        let allowed = "a local path, not an address".to_owned();
+        Err(BadValue { setting: "KVSTORE_DIR", source, value: dir.clone(), allowed })
+    }
+}
 
 /// Resolves shell syntax in `settings.dir`. `env_var` looks up an environment variable, and `holds_data` returns
 /// whether a path is a data directory. Returns a warning if the literal path is used because it holds data.
@@ -111,6 +154,16 @@ mod tests {
         }
         let without_home = shell_expand("~/data", |_| None);
         assert_eq!(without_home.as_deref(), Some("/home/USER/data"));
+    }
+
+    #[test]
+    fn a_colon_makes_an_address_only_at_the_end_of_the_first_name() {
+        for address in ["s3://bucket/kv", "file:///backups", "me@host:/backups", "s3:https://host/bucket"] {
+            assert!(is_address(Path::new(address)), "{address}");
+        }
+        for local in ["./s3://bucket", "/mnt/s3:/kv", "03:15", "2026-12-26T03:15/a", "localhost:8081", "a//b", ""] {
+            assert!(!is_address(Path::new(local)), "{local}");
+        }
     }
 
     fn resolve(dir: &str, data_in: &str) -> (String, Result<Option<String>, BadValue>) {

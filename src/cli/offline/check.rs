@@ -14,6 +14,7 @@ use super::offline_dir::{OfflineDir, contents, run_offline, with_failure_exit};
 use crate::cli::args::flag::{Syntax, switch};
 use crate::cli::backups::set::BackupSet;
 use crate::cli::client::ndjson::escape_separators;
+use crate::cli::config::paths::check_input_path;
 use crate::cli::server::identity;
 use crate::cli::server::log::escape;
 use crate::cli::{StartError, backups, help_if_requested, print_to};
@@ -29,6 +30,7 @@ pub fn check(argv: &[String], out: &mut dyn Write) -> Result<ExitCode, StartErro
     let (dir, json) = parse(argv)?;
     linux::prepare_process();
     let root = Path::new(&dir);
+    check_input_path(root)?;
     let mut report = Report { json, damages: 0, shards: 0, totals: CheckStats::default() };
     let set = BackupSet::read(root).map_err(with_failure_exit)?;
     match &set {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::base::checksummed;
 use crate::base::limits::SHARDS_MAX;
 use crate::cli::config::Settings;
+use crate::cli::config::paths::{check_input_path, check_output_path};
 use crate::cli::server::identity;
 use crate::cli::server::identity::{NodeFiles, NodeIdentity};
 use crate::cli::{StartError, backups};
@@ -49,8 +50,7 @@ impl OfflineDir {
     /// Checks that no node is running on `dir`, and reads its metadata files.
     pub(in crate::cli) fn open(dir: &Path) -> Result<OfflineDir, StartError> {
         let lock = linux::hold_stopped(dir).map_err(cannot_read)?;
-        let NodeFiles { identity, problems } =
-            identity::inspect(dir).map_err(|error| StartError { exit: EXIT_UNREADABLE, ..error })?;
+        let NodeFiles { identity, problems } = identity::inspect(dir).map_err(with_failure_exit)?;
         let has_shards = blocking_fs::list(&dir.join("shards")).is_ok_and(|names| !names.is_empty());
         if identity.is_none() && !has_shards {
             let error = format!("{} is no data directory of kvstore", dir.display());
@@ -102,12 +102,14 @@ pub(super) fn check_empty_target(dir: &Path, new: &Path, hint: &str) -> Result<(
     }
 }
 
-/// Rejects `new` as the target for a copy of `dir` if either directory contains the other.
+/// Rejects `new` as the target for a copy of `dir` if either directory contains the other, or is an address.
 pub(in crate::cli) fn check_disjoint(dir: &Path, new: &Path, hint: &str) -> Result<(), StartError> {
     let refused = |why: &str| StartError::usage(format!("{}: {why}", new.display()), hint);
     if dir.as_os_str().is_empty() || new.as_os_str().is_empty() {
         return Err(StartError::usage("the name of a directory is empty", hint));
     }
+    check_input_path(dir)?;
+    check_output_path(new)?;
     // `missing/../data` appears not to exist, but refers to `data` as soon as `missing` has been created.
     let is_missing = |path: &Path| blocking_fs::list(path).is_ok_and(|names| names.is_empty());
     if new.ancestors().any(|ancestor| ancestor.ends_with("..") && is_missing(ancestor)) {
@@ -125,9 +127,10 @@ pub(super) fn layout() -> Layout {
     Layout { keys_per_block_max: defaults.keys_per_block_max, bloom: defaults.bloom_l1 }
 }
 
-/// Changes the exit code of `error` to [`EXIT_UNREADABLE`].
+/// Changes the exit code of `error` to [`EXIT_UNREADABLE`]. A hint that was written for a node's start no longer
+/// advises its flag `-dir`.
 pub(in crate::cli) fn with_failure_exit(error: StartError) -> StartError {
-    StartError { exit: EXIT_UNREADABLE, ..error }
+    StartError { exit: EXIT_UNREADABLE, hint: error.hint.replace("another -dir", "another directory"), ..error }
 }
 
 /// Finds the shards of a directory and their hint logs.
@@ -181,7 +184,7 @@ where
             Some(ErrorKind::Unsupported) => "use the kvstore that the node runs, or a later one",
             Some(kind) => linux::remedy(kind),
         };
-        StartError { exit: EXIT_UNREADABLE, ..StartError::new(error.to_string(), hint) }
+        with_failure_exit(StartError::new(error.to_string(), hint))
     })
 }
 
@@ -194,5 +197,5 @@ fn cannot_read(error: linux::StartError) -> StartError {
         }
         other => other.hint(),
     };
-    StartError { exit: EXIT_UNREADABLE, ..StartError::new(error.to_string(), hint) }
+    with_failure_exit(StartError::new(error.to_string(), hint))
 }

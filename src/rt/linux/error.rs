@@ -175,7 +175,7 @@ pub fn remedy(kind: io::ErrorKind) -> &'static str {
         }
         Kind::PermissionDenied => "make it readable and writable for this user (chown, chmod), or choose another -dir",
         Kind::ReadOnlyFilesystem => "mount it writable, or choose another -dir",
-        Kind::NotADirectory | Kind::NotFound => "use -dir to name a directory that can be created",
+        Kind::NotADirectory | Kind::NotFound => "check its path, or choose another -dir",
         Kind::FileTooLarge => "ulimit -f unlimited | LimitFSIZE=infinity (systemd)",
         Kind::OutOfMemory => "give the process more memory: the machine's, the container's, ulimit -v and ulimit -l",
         Kind::ResourceBusy => {
