@@ -186,6 +186,6 @@ tests:
         eval_time: 38h
         exp_alerts:
           - exp_labels: { severity: warning, job: kvstore }
-            exp_annotations: { summary: "the newest backup is 1d 13h 0m 0s old" }
+            exp_annotations: { summary: "no backup has succeeded for 1d 13h 0m 0s" }
       - alertname: KvstoreBackupOld
         eval_time: 39h

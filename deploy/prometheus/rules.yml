@@ -135,14 +135,18 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot use a file of tokens, certificates or prefix rules; see its node.log"
 
-      # This suits daily backups, and is silent until the first one. A node forgets its downloads when it restarts.
+      # This suits daily backups. A node forgets its downloads when it restarts. Without any backup, the time counts
+      # from the first attempt.
       - alert: KvstoreBackupOld
         expr: >
-          time() - max by (job) (
-            kvstore_backup_timestamp_seconds{state="kept"} > 0
-            or max_over_time(kvstore_backup_timestamp_seconds{state="downloaded"}[30d]) > 0
+          time() - (
+            max by (job) (
+              kvstore_backup_timestamp_seconds{state="kept"} > 0
+              or max_over_time(kvstore_backup_timestamp_seconds{state="downloaded"}[30d]) > 0
+            )
+            or min by (job) (kvstore_backup_unverified_since_seconds > 0)
           ) > 36 * 3600
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "the newest backup is {{ $value | humanizeDuration }} old"
+          summary: "no backup has succeeded for {{ $value | humanizeDuration }}"

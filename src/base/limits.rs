@@ -369,6 +369,10 @@ pub(crate) const BACKUP_SPREAD_MAX: Duration = Duration::from_secs(12 * 3600);
 pub(crate) const BACKUP_HOLD_LEASE: Duration = Duration::from_secs(5);
 /// The maximum number of backups that hold a node's transactions at once. A request for another gets 409.
 pub(crate) const BACKUP_HOLDS_MAX: usize = 16;
+/// How long a download counts as running after its last report. Afterwards, another run may remove its backup.
+pub(crate) const BACKUP_DOWNLOAD_LEASE: Duration = Duration::from_secs(10);
+/// How long a download counts as running if its command is too old to send reports.
+pub(crate) const BACKUP_UNREPORTED_DOWNLOAD_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The number of bytes of a backup that are read and sent at a time.
 pub const BACKUP_PIECE_BYTES: u64 = 256 << 10;
 

@@ -1,6 +1,7 @@
 //! Tests `kvstore export`, `import` and `backup` on a single node: exact round trips, and interruptions.
 
 mod downloads;
+mod failures;
 mod formats;
 mod incremental;
 mod rotation;

@@ -76,6 +76,8 @@ const REQUESTS: &[(&str, &str, u16)] = &[
     ("POST /backup/hold?name=n&step=end", "", 200),
     ("POST /backup/hold?name=n&step=end", "", 409),
     ("POST /backup/hold?name=n&step=pause", "", 400),
+    ("POST /backup/download?name=n&state=failed", "", 200),
+    ("POST /backup/download?name=n&state=paused", "", 400),
     ("GET /compact", "", 200),
     ("POST /compact", "", 200),
     ("POST /compact?shard=1", "", 400),

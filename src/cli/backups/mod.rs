@@ -134,17 +134,31 @@ pub(super) fn first_damage(dir: &Path) -> Result<Option<String>, StartError> {
     if let Some(damage) = offline.damages.iter().chain(&listed).next() {
         return Ok(Some(damage_report::describe_location(damage)));
     }
-    let owned = dir.to_owned();
+    Ok(check_shards(&offline, |_| true)?.first().map(damage_report::describe_location))
+}
+
+/// Reads the files of the shards whose numbers `is_chosen` accepts, and returns the first corruption in each file.
+fn check_shards(
+    offline: &OfflineDir,
+    is_chosen: impl Fn(u16) -> bool + Clone + Send + 'static,
+) -> Result<Vec<Damage>, StartError> {
+    let dir = offline.dir.clone();
     let identity = offline.identity;
-    offline_dir::run_offline(dir, None, move |rt| {
-        let dir = owned.clone();
+    offline_dir::run_offline(&offline.dir, None, move |rt| {
+        let dir = dir.clone();
+        let is_chosen = is_chosen.clone();
         async move {
-            let mut first = None;
-            for tree in &offline_dir::contents(&rt, &dir, identity).await?.trees {
-                let mut note = |damage| first = first.take().or(Some(damage));
+            let mut damages = Vec::<Damage>::new();
+            let mut note = |damage: Damage| {
+                if damages.iter().all(|known| known.file != damage.file) {
+                    damages.push(damage);
+                }
+            };
+            let trees = offline_dir::contents(&rt, &dir, identity).await?.trees;
+            for tree in trees.iter().filter(|tree| is_chosen(tree.owner.shard)) {
                 offline::check(&rt, tree, &mut note).await?;
             }
-            Ok(first.as_ref().map(damage_report::describe_location))
+            Ok(damages)
         }
     })
 }

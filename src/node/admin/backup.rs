@@ -1,5 +1,5 @@
-//! Executes backup requests. Core 0 creates and removes backups, one at a time. Any core lists them and serves
-//! downloads.
+//! Executes backup requests. Core 0 creates and removes backups, one at a time, lists them, and tracks the runs that
+//! download them. Any core serves downloads.
 //!
 //! Creating a backup takes three steps:
 //!
@@ -12,11 +12,13 @@
 //!
 //! Each step is a task, whose result returns through the event loop. The file operations are in `backup_files`.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use super::context::{AdminContext, Answer};
+use super::downloads::Downloads;
 use super::holds::Holds;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::slab::Slab;
@@ -25,7 +27,7 @@ use crate::node::peer::purge_file;
 use crate::node::shared::backup_files;
 use crate::node::shared::backup_files::{
     Archive, BackupError, BackupName, BackupPlan, BackupReply, BackupRequest, BackupResult, HoldStep, Holder,
-    Replication,
+    Replication, is_download,
 };
 use crate::node::shared::counters::{Counters, Metric};
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
@@ -38,6 +40,8 @@ pub(crate) struct Backups {
     job: Option<Box<BackupJob>>,
     pub holds: Holds,
     hold_steps: Slab<PendingHoldStep>,
+    /// Only core 0 uses this. It shares it with the tasks that list the backups.
+    downloads: Rc<RefCell<Downloads>>,
 }
 
 /// A step of a hold that has been sent to all cores.
@@ -66,7 +70,7 @@ enum BackupStep {
 
 impl Backups {
     pub(super) fn new() -> Backups {
-        Backups { job: None, holds: Holds::default(), hold_steps: Slab::new() }
+        Backups { job: None, holds: Holds::default(), hold_steps: Slab::new(), downloads: Rc::default() }
     }
 
     pub(super) fn is_busy(&self) -> bool {
@@ -80,8 +84,9 @@ impl Backups {
         request_id: RequestId,
         request: BackupRequest,
     ) -> Result<(), Failure> {
-        let to = match request {
-            BackupRequest::Create(_) | BackupRequest::Remove(_) => 0,
+        let to = match &request {
+            BackupRequest::Create(_) | BackupRequest::Remove(_) | BackupRequest::List | BackupRequest::Report(..) => 0,
+            BackupRequest::DownloadMore(rest) if rest.completes().is_some() => 0,
             _ => core.shards.rt.core(),
         };
         core.shards.check_capacity(to)?;
@@ -100,10 +105,11 @@ impl Backups {
 
     /// Executes a backup request on this core.
     pub(crate) fn execute(&mut self, core: &mut AdminContext<'_>, reply_to: ReplyTo, request: BackupRequest) {
+        if matches!(request, BackupRequest::Create(_) | BackupRequest::Remove(_)) && self.job.is_some() {
+            return reply_backup(core, reply_to, Err(BackupError::Busy));
+        }
+        self.track_download(core, &request);
         match request {
-            BackupRequest::Create(_) | BackupRequest::Remove(_) if self.job.is_some() => {
-                reply_backup(core, reply_to, Err(BackupError::Busy));
-            }
             BackupRequest::Create(name) => match plan_backup(core, name.clone()) {
                 Ok(plan) => {
                     self.set_step(reply_to, BackupStep::Preparing(plan));
@@ -118,9 +124,7 @@ impl Backups {
                     backup_files::remove(rt, data_dir, &name).await
                 });
             }
-            BackupRequest::List => spawn_task(core, reply_to, async |rt, data_dir| {
-                Ok(BackupReply::Listed(backup_files::list(rt, data_dir).await?))
-            }),
+            BackupRequest::List => self.list(core, reply_to),
             BackupRequest::Download(name, part) => spawn_task(core, reply_to, async move |rt, data_dir| {
                 Archive::open(rt, name.path_in(data_dir), part).await?.next(rt).await
             }),
@@ -128,7 +132,41 @@ impl Backups {
             BackupRequest::Checkpoint(dir, node_uuid) => checkpoint_shards(core, reply_to, dir, node_uuid),
             BackupRequest::Hold(holder, step) => self.hold(core, reply_to, &holder, step),
             BackupRequest::HoldOnCore(holder, step) => self.hold_on_core(core, reply_to, holder, step),
+            BackupRequest::Report(..) => reply_backup(core, reply_to, Ok(BackupReply::Reported)),
         }
+    }
+
+    /// Records what a request shows about a download, and sets the gauges for the downloads.
+    fn track_download(&self, core: &AdminContext<'_>, request: &BackupRequest) {
+        let now = core.shards.rt.now();
+        let wall_ms = core.shards.rt.wall_ms();
+        let mut downloads = self.downloads.borrow_mut();
+        match request {
+            BackupRequest::Create(name) => downloads.on_create(name.as_str(), now, wall_ms),
+            BackupRequest::Remove(name) => downloads.on_remove(name.as_str(), now, wall_ms),
+            BackupRequest::Report(name, state) => downloads.on_report(name.as_str(), *state, now, wall_ms),
+            BackupRequest::DownloadMore(rest) => {
+                if let Some(name) = rest.completes() {
+                    downloads.on_sent(name, wall_ms);
+                }
+            }
+            _ => return,
+        }
+        let counters = &core.shards.counters;
+        counters.set(Metric::BackupDownloadedAt, downloads.succeeded_ms.unwrap_or(0) / 1000);
+        counters.set(Metric::BackupUnverifiedSince, downloads.unverified_since_ms.unwrap_or(0) / 1000);
+    }
+
+    fn list(&self, core: &AdminContext<'_>, reply_to: ReplyTo) {
+        let downloads = Rc::clone(&self.downloads);
+        spawn_task(core, reply_to, async move |rt, data_dir| {
+            let mut all = backup_files::list(rt, data_dir).await?;
+            // The runs are examined last, because one may begin while the directory is read.
+            for backup in &mut all {
+                backup.leftover = downloads.borrow().is_leftover(&backup.name, rt.now());
+            }
+            Ok(BackupReply::Listed(all))
+        });
     }
 
     /// Takes a step of a hold on all cores.
@@ -300,12 +338,13 @@ fn reply_backup(core: &mut AdminContext<'_>, reply_to: ReplyTo, result: BackupRe
     core.reply(reply_to, Reply::Backup(Box::new(result)));
 }
 
-/// Sets the gauges for the size and the age of the backups. Only core 0 calls this, because the counters of all cores
-/// are summed.
+/// Sets the gauges for the size of all backups, and the age of those that were made by name. Only core 0 calls this,
+/// because the counters of all cores are summed.
 pub(crate) async fn update_backup_gauges(rt: &Rt, data_dir: &Path, counters: &Counters) {
     if let Ok(all) = backup_files::list(rt, data_dir).await {
         counters.set(Metric::BackupBytes, all.iter().map(|backup| backup.bytes).sum());
-        let newest_ms = all.iter().map(|backup| backup.began_ms).max();
+        let named = all.iter().filter(|backup| !is_download(&backup.name));
+        let newest_ms = named.map(|backup| backup.began_ms).max();
         counters.set(Metric::BackupKeptAt, newest_ms.unwrap_or(0) / 1000);
     }
 }

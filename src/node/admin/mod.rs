@@ -6,6 +6,7 @@
 pub(super) mod backup;
 mod cluster_status;
 pub(super) mod context;
+mod downloads;
 pub(super) mod holds;
 mod mixed_restore;
 mod node_status;

@@ -54,6 +54,17 @@ pub(crate) enum BackupRequest {
     Hold(Holder, HoldStep),
     /// Take this step on the receiving core.
     HoldOnCore(Holder, HoldStep),
+    /// The run that downloads this backup is in this state.
+    Report(BackupName, DownloadState),
+}
+
+/// What a run of `kvstore backup -to` or `-into` reports to the nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DownloadState {
+    Running,
+    /// The backups of all members are stored and verified.
+    Verified,
+    Failed,
 }
 
 /// The backup for which transactions are held.
@@ -96,6 +107,7 @@ pub(crate) enum BackupReply {
     Step,
     Created(BackupInfo),
     Removed,
+    Reported,
     /// A step of a hold is done. These members have sent requests since it began.
     Held(BTreeSet<String>),
     Listed(Vec<BackupInfo>),
@@ -179,6 +191,9 @@ pub(crate) struct BackupInfo {
     pub began_ms: u64,
     pub files: u64,
     pub bytes: u64,
+    /// True if the backup was made for a download that has ended. Older nodes do not send this.
+    #[serde(default)]
+    pub leftover: bool,
 }
 
 /// The description of a backup that is being created.
@@ -220,9 +235,40 @@ impl BackupName {
         is_good.then(|| BackupName(String::from_utf8_lossy(name).into_owned()))
     }
 
+    pub(crate) fn as_str(&self) -> &str {
+        &self.0
+    }
+
     /// The directory of this backup below the given data directory.
     pub(crate) fn path_in(&self, data_dir: &Path) -> PathBuf {
         data_dir.join(FOLDER).join(&self.0)
+    }
+}
+
+/// True for a name such as `download-2026-12-26T031500.123Z-0a9f`, which `kvstore backup -to` has chosen. Operators may
+/// use the prefix too, so the whole name must match.
+pub(crate) fn is_download(name: &str) -> bool {
+    let Some((time, random)) = name.strip_prefix(DOWNLOAD_PREFIX).and_then(|rest| rest.rsplit_once('-')) else {
+        return false;
+    };
+    time.replace(|c: char| c.is_ascii_digit(), "0") == "0000-00-00T000000.000Z"
+        && random.len() == 4
+        && random.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+impl DownloadState {
+    pub(crate) const RULE: &str = "state is running, verified or failed";
+
+    pub(crate) fn new(name: &[u8]) -> Option<DownloadState> {
+        [Self::Running, Self::Verified, Self::Failed].into_iter().find(|state| state.name().as_bytes() == name)
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            DownloadState::Running => "running",
+            DownloadState::Verified => "verified",
+            DownloadState::Failed => "failed",
+        }
     }
 }
 
@@ -340,6 +386,7 @@ impl BackupInfo {
             began_ms: label.as_ref().map_or(0, |label| label.began_ms),
             files: files.clone().count() as u64,
             bytes: files.map(|(_, bytes)| bytes).sum(),
+            leftover: false,
         }
     }
 }
@@ -509,6 +556,13 @@ impl Archive {
             return Err(BackupError::NoSuchFile);
         }
         Ok(Archive { dir, label, part, files, sent: 0, withheld: Vec::new() })
+    }
+
+    /// Returns the name of the backup, if the client has all of it after the next chunk. An incremental download gets
+    /// the metadata last.
+    pub(crate) fn completes(&self) -> Option<&str> {
+        let is_last = self.files.is_empty() && matches!(self.part, BackupPart::All | BackupPart::Metadata);
+        is_last.then_some(&self.label.name)
     }
 
     /// Returns the line with the checksum of the next file.

@@ -148,9 +148,8 @@ impl Snapshot {
     }
 
     pub(crate) fn merge(&mut self, other: &Snapshot) {
-        for (at, (mine, theirs)) in self.values.iter_mut().zip(other.values).enumerate() {
-            // Any core can serve a download, and times do not add up.
-            *mine = if at == Metric::BackupDownloadedAt as usize { theirs.max(*mine) } else { *mine + theirs };
+        for (mine, theirs) in self.values.iter_mut().zip(other.values) {
+            *mine += theirs;
         }
         for (mine, theirs) in self.writes.iter_mut().zip(&other.writes) {
             mine.merge(theirs);

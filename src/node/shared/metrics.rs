@@ -175,9 +175,12 @@ metrics! {
         BackupBytes = 23, "backup_bytes";
     }
     "kvstore_backup_timestamp_seconds":
-    "When the newest backup that this node keeps began, and when this process last sent a whole one; 0 if none." {
+    "When the newest kept backup that was made by name began, and when a download last succeeded; 0 if none." {
         BackupKeptAt = 61, "backup_kept_at", state = "kept";
         BackupDownloadedAt = 62, "backup_downloaded_at", state = "downloaded";
+    }
+    "kvstore_backup_unverified_since_seconds": "When the first download since the last verified one began; 0 if none." {
+        BackupUnverifiedSince = 71, "backup_unverified_since";
     }
     "kvstore_request_log_dropped_total": "Lines that requests.log lacks, because its disk was too slow or too full." {
         RequestLogDropped = 66, "request_log_dropped";

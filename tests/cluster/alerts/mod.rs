@@ -2,6 +2,7 @@
 //!
 //! The shell recipes of the manual are checked against the rules too, in `recipes`.
 
+mod backups;
 pub(crate) mod promtool;
 
 use self::promtool::{Expected, Workload};

@@ -79,7 +79,7 @@ impl Workload {
     }
 }
 
-fn samples(page: &str) -> BTreeMap<&str, f64> {
+pub(super) fn samples(page: &str) -> BTreeMap<&str, f64> {
     let lines = page.lines().filter(|line| !line.starts_with('#'));
     let pairs = lines.filter_map(|line| line.rsplit_once(' '));
     pairs.map(|(series, value)| (series, value.parse().expect("a number"))).collect()

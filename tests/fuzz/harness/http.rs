@@ -37,6 +37,7 @@ HEAD http://localhost:1/health
 POST /incr?key=a&by=-1&min=0&max=9&ttl=7d&if=present
 POST /expire?key=a&ends=1800000000000&if=present,0000000000000001.00000001
 POST /backup/hold?name=b&step=begin
+POST /backup/download?name=b&state=running
 POST /compact
 PROPFIND /kv/a/
 OPTIONS *";

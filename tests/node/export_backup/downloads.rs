@@ -7,7 +7,7 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
-use std::sync::mpsc;
+use std::sync::{Mutex, mpsc};
 
 use super::{TestNode, rows};
 use crate::commands::{printed, run};
@@ -20,24 +20,29 @@ pub(super) fn relayed<T>(node: &Node, alter: impl Fn(Vec<u8>) -> Vec<u8> + Send,
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("it has one");
     let port = node.port;
-    let relay = move || {
-        for mut stream in listener.incoming().flatten() {
-            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
-            let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
-            let Some(first) = head.first() else { return };
-            let mut direct = TcpStream::connect(("127.0.0.1", port)).expect("the node accepts");
-            write!(direct, "{}\r\nConnection: close\r\n\r\n", head.join("\r\n")).expect("it reads");
-            let mut answer = Vec::new();
-            direct.read_to_end(&mut answer).expect("it answers");
-            if first.starts_with("GET /backup?name=") {
-                answer = alter(answer);
-            }
-            // The client may have given up.
-            stream.write_all(&answer).unwrap_or_default();
+    let alter = &Mutex::new(alter);
+    let pass_on = move |mut stream: TcpStream, head: Vec<String>| {
+        let mut direct = TcpStream::connect(("127.0.0.1", port)).expect("the node accepts");
+        write!(direct, "{}\r\nConnection: close\r\n\r\n", head.join("\r\n")).expect("it reads");
+        let mut answer = Vec::new();
+        direct.read_to_end(&mut answer).expect("it answers");
+        if head[0].starts_with("GET /backup?name=") {
+            answer = alter.lock().expect("no panic")(answer);
         }
+        // The client may have given up.
+        stream.write_all(&answer).unwrap_or_default();
     };
     std::thread::scope(|scope| {
-        scope.spawn(relay);
+        scope.spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+                let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+                if head.is_empty() {
+                    return;
+                }
+                scope.spawn(move || pass_on(stream, head));
+            }
+        });
         let result = client(address.port());
         drop(TcpStream::connect(address));
         result
@@ -56,7 +61,7 @@ fn entries(dir: &Path) -> Vec<String> {
     names
 }
 
-fn combined_output(run: &Output) -> String {
+pub(super) fn combined_output(run: &Output) -> String {
     String::from_utf8_lossy(&[&run.stdout[..], &run.stderr].concat()).into_owned()
 }
 
@@ -134,7 +139,9 @@ fn the_next_backup_clears_up_after_a_killed_one_but_not_after_a_running_one() {
         assert_eq!(beside.len(), 2);
     });
     let text = combined_output(&test_node.run_with_input("backup -to out/next", ""));
-    assert!(text.contains("downloaded ") && text.contains("kvstore backup -rm download-"), "{text}");
+    let is_named_or_removed =
+        text.contains("kvstore backup -rm download-") || test_node.run_ok("backup -list").is_empty();
+    assert!(text.contains("downloaded ") && is_named_or_removed, "{text}");
     assert_eq!(entries(&out), ["beside", "next"]);
     assert!(refused(&test_node.run_with_input("backup -to out/next", ""), 2).0.contains("exists"));
 }

@@ -73,18 +73,36 @@ fn a_second_backup_transfers_and_occupies_little_and_outlives_the_first() {
     assert_latest_is_complete(&test_node);
 }
 
+/// Makes a backup, and returns the warnings.
+fn warnings_of_backup(test_node: &TestNode) -> String {
+    let run = test_node.run_with_input("backup -into all", "");
+    assert!(run.status.success(), "{run:?}");
+    let reported = String::from_utf8_lossy(&run.stderr);
+    reported.split_inclusive('\n').filter(|line| line.starts_with("warning: ")).collect()
+}
+
 #[test]
-fn a_damaged_file_of_the_previous_backup_is_downloaded_again() {
-    let test_node = TestNode::with(&rows(20));
-    let mut all = files(&back_up(&test_node).0).into_iter();
-    let table = all.find(|path| path.extension() == Some("sst".as_ref()));
-    let table = table.expect("there is a table");
-    let mut content = fs::read(&table).expect("it is there");
-    content[9] ^= 1;
-    fs::write(&table, content).expect("it is ours");
-    let [_, shared] = own_and_shared_bytes(&back_up(&test_node).0);
-    assert!(shared > 0, "the table of the other shard is intact");
-    assert_latest_is_complete(&test_node);
+fn a_damaged_file_of_earlier_backups_is_reported_and_downloaded_again() {
+    let changed: fn(&mut Vec<u8>) = |content| content[9] ^= 1;
+    let cut: fn(&mut Vec<u8>) = |content| content.truncate(9);
+    for (extension, damage) in [("sst", changed), ("sst", cut), ("blob", changed)] {
+        let test_node = TestNode::with(&rows(20));
+        append(&test_node, "large", 1, 100_000);
+        let earlier = [back_up(&test_node).0, back_up(&test_node).0];
+        let file = files(&earlier[0]).into_iter().find(|path| path.extension() == Some(extension.as_ref()));
+        let file = file.expect(extension);
+        let mut content = fs::read(&file).expect("it is there");
+        damage(&mut content);
+        fs::write(&file, content).expect("it is ours");
+
+        let warnings = warnings_of_backup(&test_node);
+        let file = file.strip_prefix(&earlier[0]).expect("it is in there").display();
+        let [older, newer] = earlier.each_ref().map(|set| set.file_name().expect("a name").display());
+        assert!(warnings.contains(&format!("{file} is damaged in all/{newer}, all/{older};")), "{warnings}");
+        let [_, shared] = own_and_shared_bytes(&test_node.1.path().join("all/latest"));
+        assert!(shared > 0, "the table of the other shard is intact");
+        assert_latest_is_complete(&test_node);
+    }
 }
 
 #[test]
@@ -96,7 +114,8 @@ fn intact_files_with_the_same_name_and_length_but_other_rows_are_not_reused() {
     });
     back_up(&old);
     fs::rename(old.1.path().join("all"), new.1.path().join("all")).expect("one file system");
-    assert_eq!(own_and_shared_bytes(&back_up(&new).0)[1], 0);
+    assert_eq!(warnings_of_backup(&new), "");
+    assert_eq!(own_and_shared_bytes(&new.1.path().join("all/latest"))[1], 0);
     assert_latest_is_complete(&new);
 }
 

@@ -6,7 +6,7 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
-      # A download that fails leaves a backup on the nodes, so there are only two more attempts.
+      # Each attempt reads all data, so there are only two more.
       backoffLimit: 2
       template:
         # network.yaml admits this label. With app: kvstore, the Service would send clients to this pod.

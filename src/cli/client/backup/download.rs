@@ -4,16 +4,18 @@
 //! 2. Check that the membership has not changed meanwhile.
 //! 3. Download all backups into a hidden directory, make them durable, and read them back.
 //! 4. Rename the directory to its final name.
-//! 5. Remove the backups from the nodes. After a failure in step 3 or 4 they stay there.
+//! 5. Remove the backups from the nodes. After a failure in step 3 or 4 they stay there until the next run.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use super::discovery::{Membership, discover};
 use super::fetch::{Event, Fetch, check_not_stopped};
 use super::hold::Hold;
-use super::{list, make, remove};
+use super::leftovers::{Leftovers, Reporter};
+use super::{list, make, remove, when_free};
 use crate::cli::StartError;
+use crate::cli::backups::reuse::describe_damage;
 use crate::cli::backups::rotation::{Rotation, dated_name};
 use crate::cli::backups::set::BackupSet;
 use crate::cli::backups::staging::Staging;
@@ -22,20 +24,18 @@ use crate::cli::client::nodes::Nodes;
 use crate::cli::client::options::CommonOptions;
 use crate::cli::client::progress::{Progress, megabytes};
 use crate::cli::client::{not_done, print, warn};
+use crate::cli::config::paths::check_output_path;
 use crate::cli::server::log::escape;
-use crate::node::shared::backup_files::{BackupError, BackupInfo, DOWNLOAD_PREFIX};
+use crate::node::shared::backup_files::{BackupInfo, DOWNLOAD_PREFIX, DownloadState, is_download};
 use crate::rt::linux;
 use crate::rt::stop::Stop;
-use crate::rt::threaded::{Clock, threads, wall_ms};
+use crate::rt::threaded::{threads, wall_ms};
 
 const SECOND_SIGNAL_MESSAGE: &str = "error: a second signal ends the backup at once\n\
     hint: kvstore backup -list shows what is left on the nodes\n";
 
 /// How often the members are asked for their backups, if the hold of transactions keeps breaking.
 const ATTEMPTS_MAX: u32 = 3;
-/// How long a node may be busy with another run's backup. Transactions may be held meanwhile.
-const BUSY_WAIT_MAX: Duration = Duration::from_secs(5);
-const BUSY_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Where a backup is stored.
 #[derive(Debug, PartialEq, Eq)]
@@ -55,7 +55,17 @@ struct BackupRun {
     stop: Stop,
 }
 
+/// What the comparison with earlier backups has found.
+#[derive(Default)]
+struct Comparison {
+    reused_bytes: u64,
+    /// The paths of the files that an earlier backup has with other content, by the folder of their member.
+    differing: BTreeMap<String, Vec<String>>,
+}
+
 pub(super) fn download(target: &Target, allow_down: bool, options: CommonOptions) -> Result<(), StartError> {
+    let (Target::New(named) | Target::Dated { parent: named, .. }) = target;
+    check_output_path(named)?;
     linux::prepare_process();
     let quiet = options.quiet;
     let dated = dated_name(wall_ms());
@@ -71,14 +81,25 @@ pub(super) fn download(target: &Target, allow_down: bool, options: CommonOptions
     linux::raise_on_signals(&stop, || {}, SECOND_SIGNAL_MESSAGE).map_err(io_failure(&dir))?;
     let staging = Staging::begin(&dir)?;
     let (run, bytes) = BackupRun::make(&mut nodes, &dated, allow_down, &stop)?;
-    let earlier = rotation.as_ref().map(|(rotation, _)| rotation.existing());
-    let reused =
-        run.store(staging, &dir, &earlier.unwrap_or_default(), bytes).map_err(|failure| run.with_leftovers(failure))?;
-    run.remove_all(true);
+    let earlier = rotation.as_ref().map(|(rotation, _)| rotation.existing()).unwrap_or_default();
+    let reporter = run.reporter();
+    let comparison = match reporter.during(Leftovers::All, || run.store(staging, &dir, &earlier, bytes)) {
+        Ok(comparison) => comparison,
+        Err(failure) => {
+            reporter.end(DownloadState::Failed, Leftovers::AllButNewest);
+            return Err(run.with_leftovers(failure));
+        }
+    };
+    run.end_verified();
+    for (folder, paths) in &comparison.differing {
+        for text in describe_damage(&earlier, folder, paths) {
+            warn(quiet, &text);
+        }
+    }
     for name in &run.set.missing {
         warn(quiet, &format!("{name} is down and missing from the backup, as are any writes that only it has"));
     }
-    let mut lines = vec![format!("{}  {}", dir.display(), run.summary(bytes, reused))];
+    let mut lines = vec![format!("{}  {}", dir.display(), run.summary(bytes, comparison.reused_bytes))];
     if let Some((rotation, keep)) = rotation {
         let warn = |text: &str| warn(quiet, text);
         if let Err(failure) = rotation.mark_latest(warn) {
@@ -98,6 +119,10 @@ pub(super) fn download(target: &Target, allow_down: bool, options: CommonOptions
 }
 
 impl BackupRun {
+    fn reporter(&self) -> Reporter<'_> {
+        Reporter { options: &self.options, set: &self.set }
+    }
+
     /// Runs `work` for all members in parallel.
     fn on_each<T: Send>(
         &self,
@@ -118,13 +143,17 @@ impl BackupRun {
             let run = BackupRun { options: nodes.options().clone(), name, set, stop: stop.clone() };
             let options = &run.options;
             let set = &run.set;
-            match (Hold { options, set }).during(|| run.on_each(|node| when_free(node, &run.name, make))) {
-                Ok(made) => {
-                    let bytes = run.check_made(made, &membership).inspect_err(|_| run.remove_all(false))?;
+            let make_all = || {
+                let made = Hold { options, set }.during(|| run.on_each(|node| when_free(node, &run.name, make)));
+                made.map(|made| run.check_made(made, &membership))
+            };
+            match run.reporter().during(Leftovers::AllButNewest, make_all) {
+                Ok(checked) => {
+                    let bytes = checked.inspect_err(|_| drop(run.remove_all()))?;
                     return Ok((run, bytes));
                 }
                 Err(failure) => {
-                    run.remove_all(false);
+                    run.remove_all();
                     if attempts_left == 0 || stop.is_raised() {
                         return Err(not_made(failure));
                     }
@@ -158,15 +187,15 @@ impl BackupRun {
         Ok(bytes)
     }
 
-    /// Downloads and verifies the backups of all members, and publishes them as `dir`. Returns the number of bytes
-    /// that it shares with the `earlier` sets.
-    fn store(&self, staging: Staging, dir: &Path, earlier: &[PathBuf], bytes: u64) -> Result<u64, StartError> {
+    /// Downloads and verifies the backups of all members, and publishes them as `dir`, which shares files with the
+    /// `earlier` sets.
+    fn store(&self, staging: Staging, dir: &Path, earlier: &[PathBuf], bytes: u64) -> Result<Comparison, StartError> {
         let root = staging.path();
         let mut progress = Progress::start(self.options.quiet);
         if !earlier.is_empty() {
             progress.step("comparing with earlier backups");
         }
-        let reused = self.fetch_all(&root, earlier, bytes, &mut progress)?;
+        let comparison = self.fetch_all(&root, earlier, bytes, &mut progress)?;
         for (done, member) in self.set.members.iter().enumerate() {
             progress.step(&format!("verifying {} of {}", done + 1, self.set.members.len()));
             let damage = match member.mismatch(&root) {
@@ -183,7 +212,7 @@ impl BackupRun {
         }
         self.set.write(&root)?;
         staging.publish().map_err(io_failure(dir))?;
-        Ok(reused)
+        Ok(comparison)
     }
 
     fn fetch_all(
@@ -192,12 +221,12 @@ impl BackupRun {
         earlier: &[PathBuf],
         total: u64,
         progress: &mut Progress,
-    ) -> Result<u64, StartError> {
+    ) -> Result<Comparison, StartError> {
         let options = &self.options;
         let members = &self.set.members;
         let stop = &self.stop;
         let mut first_failure = None;
-        let mut reused = 0;
+        let mut comparison = Comparison::default();
         let fetch_one = |at: usize, notify: &dyn Fn(Event)| {
             let member = &members[at];
             let dir = &root.join(&member.folder);
@@ -208,14 +237,17 @@ impl BackupRun {
             }
         };
         threads::run(members.len(), fetch_one, |event| match event {
-            Event::Received(bytes) => progress.transfer("downloaded", bytes, total.saturating_sub(reused)),
-            Event::Reused(bytes) => reused += bytes,
+            Event::Received(bytes) => {
+                progress.transfer("downloaded", bytes, total.saturating_sub(comparison.reused_bytes))
+            }
+            Event::Reused(bytes) => comparison.reused_bytes += bytes,
+            Event::Differs { folder, path } => comparison.differing.entry(folder).or_default().push(path),
             Event::Failed(failure) => {
                 first_failure.get_or_insert(not_done(failure));
                 stop.raise();
             }
         });
-        first_failure.map_or(Ok(reused), Err)
+        first_failure.map_or(Ok(comparison), Err)
     }
 
     fn summary(&self, bytes: u64, reused: u64) -> String {
@@ -231,20 +263,22 @@ impl BackupRun {
         format!("{members}, {}{new}, verified", megabytes(bytes))
     }
 
-    /// Removes this run's backup from the nodes. If `is_stored` is true, the download has succeeded, and a warning is
-    /// printed for each download backup that remains on a node.
-    fn remove_all(&self, is_stored: bool) {
-        let name = &self.name;
-        let left = self.on_each(|node| {
-            let removed = when_free(node, name, remove);
-            list(node).or_else(|failure| removed.map(|()| Vec::new()).map_err(|_| failure))
-        });
-        for (member, left) in self.set.members.iter().zip(left).filter(|_| is_stored) {
-            let names = match left {
+    /// Removes this run's backup from the nodes, and returns for each whether that has succeeded.
+    fn remove_all(&self) -> Vec<bool> {
+        self.on_each(|node| when_free(node, &self.name, remove)).iter().map(Result::is_ok).collect()
+    }
+
+    /// Ends a run whose backup is stored. Warns of each backup of a download that remains on a node.
+    fn end_verified(&self) {
+        let removed = self.remove_all();
+        self.reporter().end(DownloadState::Verified, Leftovers::All);
+        for ((member, listed), is_removed) in self.set.members.iter().zip(self.on_each(list)).zip(removed) {
+            let names = match listed {
                 Ok(listed) => listed.into_iter().map(|entry| entry.name).collect(),
-                Err(_) => vec![name.clone()],
+                Err(_) if is_removed => Vec::new(),
+                Err(_) => vec![self.name.clone()],
             };
-            for name in names.iter().filter(|name| name.starts_with(DOWNLOAD_PREFIX)) {
+            for name in names.iter().filter(|name| is_download(name)) {
                 let url = &member.url;
                 warn(
                     self.options.quiet,
@@ -260,30 +294,12 @@ impl BackupRun {
     fn with_leftovers(&self, failure: StartError) -> StartError {
         let urls: Vec<&str> = self.set.members.iter().map(|member| &*member.url).collect();
         let hint = format!(
-            "{}; nothing was stored, and the nodes keep the backup until: kvstore backup -rm {} {}",
+            "{}; nothing was stored, and the nodes keep the backup until the next run, or until: kvstore backup -rm {} {}",
             failure.hint,
             self.name,
             urls.join(" ")
         );
         StartError { hint, ..failure }
-    }
-}
-
-/// Makes or removes the backup `name`, and waits if the node is busy with another.
-fn when_free<T>(
-    node: &mut Nodes,
-    name: &str,
-    request: fn(&mut Nodes, &str) -> Result<T, StartError>,
-) -> Result<T, StartError> {
-    let clock = Clock::start();
-    let deadline = clock.now() + BUSY_WAIT_MAX;
-    loop {
-        match request(node, name) {
-            Err(failure) if failure.error.ends_with(BackupError::BUSY_TEXT) && clock.now() < deadline => {
-                node.sleep(BUSY_RETRY_PAUSE)
-            }
-            result => return result,
-        }
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::base::limits::BACKUP_LABEL_BYTES_MAX;
 use crate::cli::StartError;
 use crate::cli::backups::io_failure;
-use crate::cli::backups::reuse::DataFile;
+use crate::cli::backups::reuse::{DataFile, Reuse};
 use crate::cli::backups::set::MemberBackup;
 use crate::cli::backups::unpack::Unpacker;
 use crate::cli::client::nodes::Nodes;
@@ -21,6 +21,11 @@ pub(super) enum Event {
     Received(u64),
     /// A file of this length was linked from an earlier backup.
     Reused(u64),
+    /// An earlier backup has this file of the member in `folder` with other content.
+    Differs {
+        folder: String,
+        path: String,
+    },
     Failed(StartError),
 }
 
@@ -44,11 +49,15 @@ impl Fetch<'_> {
         for file in &files {
             check_not_stopped(self.stop)?;
             match file.reuse(&earlier, self.dir).map_err(io_failure(self.dir))? {
-                Some(bytes) => {
+                Reuse::Linked(bytes) => {
                     (self.notify)(Event::Reused(bytes));
                     unpacker.add_linked(file.path.clone());
                 }
-                None => new.push(&*file.path),
+                Reuse::Differs => {
+                    (self.notify)(Event::Differs { folder: self.member.folder.clone(), path: file.path.clone() });
+                    new.push(&*file.path);
+                }
+                Reuse::Absent => new.push(&*file.path),
             }
         }
         if new.len() == files.len() {

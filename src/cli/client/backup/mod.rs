@@ -5,8 +5,10 @@ mod discovery;
 mod download;
 mod fetch;
 mod hold;
+mod leftovers;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 
@@ -19,9 +21,13 @@ use super::{UNKNOWN, not_done, print, warn};
 use crate::cli::StartError;
 use crate::cli::server::log;
 use crate::http::request::Method;
-use crate::node::shared::backup_files::BackupInfo;
+use crate::node::shared::backup_files::{BackupError, BackupInfo};
 use crate::remote::Request;
-use crate::rt::threaded::threads;
+use crate::rt::threaded::{Clock, threads};
+
+/// How long a node may be busy with another run's backup. Transactions may be held meanwhile.
+const BUSY_WAIT_MAX: Duration = Duration::from_secs(5);
+const BUSY_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The action of `kvstore backup`. Backup names are validated, and need no URL encoding.
 #[derive(Debug, PartialEq, Eq)]
@@ -105,6 +111,24 @@ fn remove(node: &mut Nodes, name: &str) -> Result<(), StartError> {
 
 fn list(node: &mut Nodes) -> Result<Vec<BackupInfo>, StartError> {
     request_json(node, Request::new(Method::Get, "/backup"), RequestKind::Read)
+}
+
+/// Makes or removes the backup `name`, and waits if the node is busy with another.
+fn when_free<T>(
+    node: &mut Nodes,
+    name: &str,
+    request: fn(&mut Nodes, &str) -> Result<T, StartError>,
+) -> Result<T, StartError> {
+    let clock = Clock::start();
+    let deadline = clock.now() + BUSY_WAIT_MAX;
+    loop {
+        match request(node, name) {
+            Err(failure) if failure.error.ends_with(BackupError::BUSY_TEXT) && clock.now() < deadline => {
+                node.sleep(BUSY_RETRY_PAUSE)
+            }
+            result => return result,
+        }
+    }
 }
 
 fn request_json<T: DeserializeOwned>(node: &mut Nodes, request: Request, kind: RequestKind) -> Result<T, StartError> {

@@ -7,8 +7,7 @@ use crate::http::server::status::Status;
 use crate::node::api::conn::context::Context;
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
-use crate::node::shared::backup_files::{BackupPart, BackupReply, BackupRequest, BackupResult};
-use crate::node::shared::counters::Metric;
+use crate::node::shared::backup_files::{BackupReply, BackupRequest, BackupResult};
 use crate::node::shared::mailbox::RequestId;
 use crate::node::shared::mesh::Failure;
 
@@ -19,8 +18,6 @@ pub(crate) struct BackupResponse {
     pub report: Option<Box<BackupResult>>,
     /// Set once the response head and the first piece have been written.
     stream: Option<Stream>,
-    /// True if the client has the whole backup after this response. An incremental download gets the metadata last.
-    completes_download: bool,
 }
 
 impl BackupResponse {
@@ -30,12 +27,7 @@ impl BackupResponse {
         request_id: RequestId,
         request: BackupRequest,
     ) -> Result<BackupResponse, ApiError> {
-        let response = BackupResponse {
-            request_id,
-            report: None,
-            stream: None,
-            completes_download: matches!(request, BackupRequest::Download(_, BackupPart::All | BackupPart::Metadata)),
-        };
+        let response = BackupResponse { request_id, report: None, stream: None };
         response.request(context, request)?;
         Ok(response)
     }
@@ -65,10 +57,6 @@ impl BackupResponse {
                 stream.piece(out, &piece);
                 let Some(rest) = rest.filter(|_| !frame.head_only) else {
                     stream.end(out);
-                    if self.completes_download && !frame.head_only {
-                        let encoder = &context.encoder;
-                        encoder.counters.set(Metric::BackupDownloadedAt, encoder.now_ms / 1000);
-                    }
                     return StreamProgress::Done;
                 };
                 let requested = self.request(context, BackupRequest::DownloadMore(rest));
@@ -77,6 +65,7 @@ impl BackupResponse {
             Ok(BackupReply::Created(one)) => (ContentType::Json, format!("{}\n", serde_json::json!(one))),
             Ok(BackupReply::Listed(all)) => (ContentType::Json, format!("{}\n", serde_json::json!(all))),
             Ok(BackupReply::Held(heard)) => (ContentType::Json, format!("{}\n", serde_json::json!({"heard": heard}))),
+            Ok(BackupReply::Reported) => (ContentType::Text, "OK".to_owned()),
             Ok(BackupReply::Removed | BackupReply::Step) => (ContentType::Text, "Deleted".to_owned()),
             Err(error) if self.stream.is_some() => {
                 let error = ApiError::Backup(error);

@@ -4,7 +4,7 @@ use super::op::Op;
 use super::{parameters, routes};
 use crate::http::server::request::{Method, Request};
 use crate::node::api::response::error::ApiError;
-use crate::node::shared::backup_files::{BackupName, BackupPart, BackupRequest, HoldStep, Holder};
+use crate::node::shared::backup_files::{BackupName, BackupPart, BackupRequest, DownloadState, HoldStep, Holder};
 
 pub(super) fn backup(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
     let only_name = || {
@@ -31,6 +31,14 @@ pub(super) fn hold(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
     let step = step.as_deref().and_then(HoldStep::new);
     let step = step.ok_or(ApiError::BadParameter(HoldStep::RULE))?;
     Ok(Op::Backup(Box::new(BackupRequest::Hold(holder, step))))
+}
+
+pub(super) fn report(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
+    let [name, state] = parameters(request, &routes::BACKUP_DOWNLOAD_PARAMS)?;
+    let name = backup_name(name.as_deref())?;
+    let state = state.as_deref().and_then(DownloadState::new);
+    let state = state.ok_or(ApiError::BadParameter(DownloadState::RULE))?;
+    Ok(Op::Backup(Box::new(BackupRequest::Report(name, state))))
 }
 
 fn backup_name(given: Option<&[u8]>) -> Result<BackupName, ApiError> {

@@ -356,6 +356,7 @@ fn decode_other_route<'a>(route: &Route, request: &Request<'a>) -> Result<Decode
         (Target::Ready, Method::Get | Method::Head) => Op::Ready,
         (Target::Backup, Method::Get | Method::Head | Method::Post | Method::Delete) => backup_query::backup(request)?,
         (Target::BackupHold, Method::Post) => backup_query::hold(request)?,
+        (Target::BackupDownload, Method::Post) => backup_query::report(request)?,
         (Target::OpenApi, Method::Get | Method::Head) => Op::OpenApi,
         (Target::Page, Method::Get | Method::Head) => {
             Op::Page(ui::File::at(request.path).ok_or(ApiError::UnknownPath)?)

@@ -40,6 +40,7 @@ pub(in crate::node::api) enum Target {
     Bytes,
     Backup,
     BackupHold,
+    BackupDownload,
     Compact,
     Metrics,
     Cluster,
@@ -85,6 +86,7 @@ pub(in crate::node::api) const ROUTES: &[Route] = &[
     route(b"/", Target::Root, READS, None),
     route(b"/backup", Target::Backup, "GET, HEAD, POST, DELETE, OPTIONS", READER),
     route(b"/backup/hold", Target::BackupHold, "POST, OPTIONS", WRITER),
+    route(b"/backup/download", Target::BackupDownload, "POST, OPTIONS", WRITER),
     route(b"/compact", Target::Compact, "GET, HEAD, POST, OPTIONS", READER),
     route(b"/top", Target::Top, READS, READER),
     route(b"/openapi.json", Target::OpenApi, READS, READER),
@@ -127,6 +129,7 @@ pub(super) const TFSTATE_PARAMS: [&str; 1] = ["ID"];
 pub(super) const BACKUP_PARAMS: [&str; 1] = ["name"];
 pub(super) const BACKUP_GET_PARAMS: [&str; 2] = ["name", "part"];
 pub(super) const BACKUP_HOLD_PARAMS: [&str; 2] = ["name", "step"];
+pub(super) const BACKUP_DOWNLOAD_PARAMS: [&str; 2] = ["name", "state"];
 
 /// Every method that some route allows, for the response to `OPTIONS *`.
 pub(super) const ALLOW_ANY: &str = "GET, HEAD, POST, PUT, DELETE, PROPFIND, LOCK, UNLOCK, OPTIONS";
@@ -185,6 +188,7 @@ impl Route {
             (Target::Backup, Method::Get) => &BACKUP_GET_PARAMS,
             (Target::Backup, _) => &BACKUP_PARAMS,
             (Target::BackupHold, _) => &BACKUP_HOLD_PARAMS,
+            (Target::BackupDownload, _) => &BACKUP_DOWNLOAD_PARAMS,
             (Target::Metrics, _) => &["format"],
             (Target::Top, _) => &TOP_PARAMS,
             (

@@ -241,6 +241,7 @@ const RIGHTS: &[(&str, &str, Option<Right>)] = &[
     ("POST DELETE LOCK UNLOCK", "/tfstate/", Some(Right::Write)),
     ("POST DELETE", "/backup", Some(Right::Write)),
     ("POST", "/backup/hold", Some(Right::Write)),
+    ("POST", "/backup/download", Some(Right::Write)),
     ("POST DELETE", "/cluster", Some(Right::Admin)),
     ("POST", "/compact", Some(Right::Admin)),
 ];

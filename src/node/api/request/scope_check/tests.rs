@@ -54,6 +54,7 @@ const REQUESTS: &[(&str, &str, &str, Rule)] = &[
     ("GET HEAD", "/backup", "", Rule::Never),
     ("GET HEAD POST DELETE", "/backup?name=n", "", Rule::Never),
     ("POST", "/backup/hold?name=n&step=begin", "", Rule::Never),
+    ("POST", "/backup/download?name=n&state=running", "", Rule::Never),
     ("POST DELETE", "/cluster", "{}", Rule::Never),
     ("GET HEAD", "/cluster", "", Rule::Always),
     ("GET HEAD", "/metrics", "", Rule::Always),

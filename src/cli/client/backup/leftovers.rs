@@ -1,0 +1,83 @@
+//! Tells the nodes the state of a download, and removes the backups that failed downloads have left on them
+//! (docs/backup.md#failed-backups).
+//!
+//! No failure in here fails a backup. Older nodes refuse the reports, and name no leftovers.
+
+use std::time::Duration;
+
+use super::{list, remove, when_free};
+use crate::base::limits::BACKUP_DOWNLOAD_LEASE;
+use crate::cli::StartError;
+use crate::cli::backups::set::{BackupSet, MemberBackup};
+use crate::cli::client::nodes::Nodes;
+use crate::cli::client::options::CommonOptions;
+use crate::cli::client::response::RequestKind;
+use crate::http::request::Method;
+use crate::node::shared::backup_files::DownloadState;
+use crate::remote::Request;
+use crate::rt::threaded::threads;
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Which leftovers to remove from a node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Leftovers {
+    All,
+    /// The newest stays, because a failing cluster may have no other copy.
+    AllButNewest,
+}
+
+/// Reports the state of one run to all members in `set`.
+pub(super) struct Reporter<'a> {
+    pub options: &'a CommonOptions,
+    pub set: &'a BackupSet,
+}
+
+impl Reporter<'_> {
+    /// Removes `leftovers` and runs `work`. Meanwhile no other run takes this run's backups for leftovers.
+    pub(super) fn during<T>(&self, leftovers: Leftovers, work: impl FnOnce() -> T) -> T {
+        let members = self.report_to_all(DownloadState::Running);
+        let renew = |member: &&&MemberBackup| self.report(member, DownloadState::Running).unwrap_or_default();
+        threads::tick_during(&members, REPORT_INTERVAL, renew, || {
+            self.remove_from_all(&members, leftovers);
+            work()
+        })
+    }
+
+    /// Reports how the run has ended, and removes `leftovers`.
+    pub(super) fn end(&self, state: DownloadState, leftovers: Leftovers) {
+        self.remove_from_all(&self.report_to_all(state), leftovers);
+    }
+
+    /// Returns the members that have taken the report.
+    fn report_to_all(&self, state: DownloadState) -> Vec<&MemberBackup> {
+        let report = |member| self.report(member, state).ok().map(|()| member);
+        threads::each(&self.set.members, report, || ()).into_iter().flatten().collect()
+    }
+
+    fn report(&self, member: &MemberBackup, state: DownloadState) -> Result<(), StartError> {
+        let timeout = self.options.timeout.min(BACKUP_DOWNLOAD_LEASE);
+        let mut node = Nodes::for_node(&CommonOptions { timeout, ..self.options.clone() }, &member.url)?;
+        let target = format!("/backup/download?name={}&state={}", member.backup, state.name());
+        node.call(Request::new(Method::Post, target), RequestKind::Write).map(drop)
+    }
+
+    fn remove_from_all(&self, members: &[&MemberBackup], leftovers: Leftovers) {
+        threads::each(members, |member| self.remove_from(member, leftovers).unwrap_or_default(), || ());
+    }
+
+    fn remove_from(&self, member: &MemberBackup, leftovers: Leftovers) -> Result<(), StartError> {
+        let mut node = Nodes::for_node(self.options, &member.url)?;
+        let mut backups = list(&mut node)?;
+        backups.retain(|backup| backup.leftover);
+        backups.sort_by_key(|backup| backup.began_ms);
+        if leftovers == Leftovers::AllButNewest {
+            backups.pop();
+        }
+        for backup in backups {
+            // Another run may have removed it, or a node may have been started on it.
+            when_free(&mut node, &backup.name, remove).unwrap_or_default();
+        }
+        Ok(())
+    }
+}
