@@ -14,9 +14,9 @@ use super::options::Range;
 use super::pages::{KeySize, Pages};
 use super::print;
 use super::progress::Progress;
+use crate::base::quote::escape_invisible;
 use crate::base::units::show_bytes;
 use crate::cli::StartError;
-use crate::cli::server::log::escape;
 
 /// The arguments of `kvstore du`.
 #[derive(Debug, PartialEq, Eq)]
@@ -100,7 +100,8 @@ fn largest_keys(nodes: &mut Nodes, prefix: &str, count: u64) -> Result<Vec<KeySi
 }
 
 fn group_table(groups: &[Group]) -> String {
-    let line = |bytes, keys: u64, name: &str| format!("{:>9}  {keys:>10}  {}\n", show_bytes(bytes), escape(name));
+    let line =
+        |bytes, keys: u64, name: &str| format!("{:>9}  {keys:>10}  {}\n", show_bytes(bytes), escape_invisible(name));
     let mut text = format!("{:>9}  {:>10}  PREFIX\n", "SIZE", "KEYS");
     for group in groups {
         let name = group.prefix.as_deref().unwrap_or("(keys at this level)");
@@ -123,7 +124,7 @@ fn group_lines(groups: &[Group], parent: &str) -> String {
 }
 
 fn key_table(rows: &[KeySize]) -> String {
-    let line = |row: &KeySize| format!("{:>9}  {}\n", show_bytes(row.bytes), escape(&row.key));
+    let line = |row: &KeySize| format!("{:>9}  {}\n", show_bytes(row.bytes), escape_invisible(&row.key));
     format!("{:>9}  KEY\n", "SIZE") + &rows.iter().map(line).collect::<String>()
 }
 

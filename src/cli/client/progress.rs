@@ -3,6 +3,7 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
+use crate::base::quote::escape_invisible;
 use crate::base::time::Instant;
 use crate::cli::print_to;
 use crate::rt::threaded::Clock;
@@ -32,7 +33,7 @@ impl Progress {
         self.rows += rows;
         self.bytes += bytes as u64;
         if self.is_due() {
-            let key: String = key.escape_debug().take(KEY_CHARS_SHOWN).collect();
+            let key: String = escape_invisible(key).chars().take(KEY_CHARS_SHOWN).collect();
             self.step(&format!("{}, at {key}", self.totals()));
         }
     }

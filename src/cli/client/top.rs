@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::nodes::Nodes;
 use super::response::RequestKind;
 use super::{not_done, print};
+use crate::base::quote::escape_invisible;
 use crate::cli::server::log::escape;
 use crate::cli::{StartError, text_table};
 use crate::http::request::Method;
@@ -69,7 +70,7 @@ fn format_tables(top: &Top) -> String {
     };
     let heading = |last| [[""; 4], ["READS", "WRITES", "SHARE", last]].map(|row| row.map(str::to_owned));
     let mut rows = heading("KEY").to_vec();
-    let key_row = |counted: &Counted<Key>| row(counted.accesses, &escape(&counted.item.key));
+    let key_row = |counted: &Counted<Key>| row(counted.accesses, &escape_invisible(&counted.item.key));
     rows.extend(top.keys.iter().map(key_row));
     if !top.groups.is_empty() {
         rows.extend(heading("GROUP"));
@@ -94,13 +95,13 @@ mod tests {
 
     #[test]
     fn the_tables_name_missing_members_and_escape_keys() {
-        let json = r#"{"keys":[{"key":"a\n\u001b[2J","reads":1,"writes":1}],"reads":7,"writes":1,"seconds":9,
+        let json = r#"{"keys":[{"key":"a\n\u001b[2J é\u3164\ufe0f","reads":1,"writes":1}],"reads":7,"writes":1,"seconds":9,
             "clients":[{"client":"::1","name":"billing","reads":7,"writes":1}],"missing":["c:1"]}"#;
         let expected = r"About 7 reads and 1 writes in the last 9 s
 Not counted: c:1 did not answer, or runs an older version
 
 READS  WRITES  SHARE   KEY
-1      1       25.0%   a\n\u{1b}[2J
+1      1       25.0%   a\n\u{1b}[2J é\u{3164}\u{fe0f}
 
 READS  WRITES  SHARE   CLIENT
 7      1       100.0%  ::1 (billing)

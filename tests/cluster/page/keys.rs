@@ -138,6 +138,7 @@ fn unusual_keys_stay_text_and_reach_no_other_key(user: &mut User) {
     for (key, shown) in [
         ("x/../app/k", "x/../app/k"),
         ("app/k\r\n\u{202e}&a=%41+#", r#""app/k\r\n\u202e&a=%41+#""#),
+        ("app/k\u{fe0f}\u{3164}\u{e0100}\u{2800}", r#""app/k\ufe0f\u3164\udb40\udd00\u2800""#),
         (MARKUP, MARKUP),
         (&long, &long),
     ] {

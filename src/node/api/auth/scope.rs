@@ -1,5 +1,7 @@
 //! Pure. The keys that a token with prefixes may reach.
 
+use crate::base::quote::quoted;
+
 /// The most bytes of a key, and the most prefixes, that an error message shows.
 const KEY_BYTES_SHOWN: usize = 100;
 const PREFIXES_SHOWN: usize = 10;
@@ -20,11 +22,11 @@ impl Scope {
         if self.prefixes().any(|prefix| key.starts_with(prefix)) {
             return Ok(());
         }
-        let shown = String::from_utf8_lossy(key.get(..KEY_BYTES_SHOWN).unwrap_or(key));
+        let shown = quoted(key.get(..KEY_BYTES_SHOWN).unwrap_or(key));
         Err(self.refuse(&match key.len() {
             0 => "the range of all keys".to_owned(),
-            1..=KEY_BYTES_SHOWN => format!("{shown:?}"),
-            _ => format!("{shown:?}..."),
+            1..=KEY_BYTES_SHOWN => shown,
+            _ => format!("{shown}..."),
         }))
     }
 

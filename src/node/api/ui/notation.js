@@ -1,7 +1,7 @@
 // Converts keys and values to text that people can read and edit, and back, without changing a byte.
 
 /** Matches the characters that are invisible, or that could pass for a space. */
-const INVISIBLE = /(?! )[\p{C}\p{Z}]/gu;
+const INVISIBLE = /(?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}\u2800]/gu;
 
 const escapeUnits = (text) => text.split("").map((it) => `\\u${it.charCodeAt(0).toString(16).padStart(4, "0")}`).join("");
 const quote = (text) => JSON.stringify(text).replace(INVISIBLE, escapeUnits);
