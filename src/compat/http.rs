@@ -152,6 +152,7 @@ impl<'a> Request<'a> {
             is_encoded: self.is_encoded,
             fields: self.fields,
             body: self.body,
+            is_from_browser: false,
             has_range: false,
             has_idempotency_key: false,
         }

@@ -1,5 +1,5 @@
 //! Headless Chromium with one tab, controlled through the DevTools protocol over two pipes. The browser resolves no
-//! host name except `localhost`.
+//! host name except `localhost` and those below `example`, which all mean this machine.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
@@ -13,7 +13,8 @@ use crate::three_nodes::wait_until;
 
 /// The protocol's pipes are descriptors 3 and 4.
 const START_COMMAND: &str = "exec chromium --headless --no-sandbox --disable-gpu --disable-dev-shm-usage --user-data-dir=profile \
-    --disable-background-networking --no-proxy-server --host-resolver-rules='MAP * ~NOTFOUND, EXCLUDE localhost' \
+    --disable-background-networking --no-proxy-server \
+    --host-resolver-rules='MAP *.example 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE localhost' \
     --remote-debugging-pipe --no-startup-window 3<&0 4>&1 </dev/null >printed 2>&1";
 
 pub(crate) struct Browser {

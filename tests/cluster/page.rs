@@ -2,6 +2,7 @@
 //! produce.
 
 mod keys;
+mod other_sites;
 
 use serde_json::{Value, json};
 

@@ -103,7 +103,7 @@ pub(crate) fn reject_overlong(start: &[u8]) -> Reject {
 }
 
 #[inline(always)]
-fn parse_method(name: &[u8]) -> Result<Method, Reject> {
+pub(super) fn parse_method(name: &[u8]) -> Result<Method, Reject> {
     Ok(match name {
         b"GET" => Method::Get,
         b"HEAD" => Method::Head,
@@ -204,7 +204,7 @@ pub(super) enum Field {
     Accept,
     After,
     Authorization,
-    /// A field that describes the client and is ignored, such as `User-Agent`.
+    /// A field that describes the client, such as `User-Agent`.
     ClientDescription,
     Condition,
     Connection,
@@ -274,6 +274,7 @@ pub(super) struct KnownHeaders<'a> {
     fetch_dest: Option<&'a [u8]>,
     after: Option<&'a [u8]>,
     accept: Accept,
+    is_from_browser: bool,
     is_conditional: bool,
     is_encoded: bool,
     has_range: bool,
@@ -315,6 +316,7 @@ impl<'a> KnownHeaders<'a> {
         let mut members = members.filter(|member| !member.is_empty());
         match field {
             Field::Accept => self.accept.add(value),
+            Field::ClientDescription => self.is_from_browser |= value.starts_with(b"Mozilla/"),
             Field::Condition => self.is_conditional = true,
             Field::Connection => {
                 for option in members {
@@ -375,6 +377,7 @@ impl<'a> KnownHeaders<'a> {
                     (_, Some(b"navigate"), Some(b"document")) => FetchSite::Link,
                     _ => FetchSite::Other,
                 },
+                is_from_browser: self.is_from_browser,
                 after: self.after,
                 is_conditional: self.is_conditional,
                 is_encoded: self.is_encoded,

@@ -58,6 +58,8 @@ pub(crate) struct Request<'a> {
     pub authorization: Option<&'a [u8]>,
     pub origin: Option<&'a [u8]>,
     pub fetch_site: FetchSite,
+    /// Whether `User-Agent` begins with `Mozilla/`, as in every browser. A page cannot change that without CORS.
+    pub is_from_browser: bool,
     /// `X-KV-After`: a version the client has seen.
     pub after: Option<&'a [u8]>,
     /// Whether the request is meant for one state or a part of the value only (`If-Match` and the like,
@@ -192,6 +194,7 @@ mod tests {
             authorization: None,
             origin: origin.map(str::as_bytes),
             fetch_site,
+            is_from_browser: false,
             after: None,
             is_conditional: false,
             is_encoded: false,

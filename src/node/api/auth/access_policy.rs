@@ -10,6 +10,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use super::tokens::Tokens;
 use crate::http::byte_search::find;
 use crate::http::fields;
+use crate::http::server::request::Request;
 
 /// The rules for which clients may use this node: host names, CORS origins and tokens.
 #[derive(Clone, Debug, Default)]
@@ -58,6 +59,30 @@ impl AccessPolicy {
         allowed.or((!self.origins.is_empty()).then_some("Vary: Origin\r\n"))
     }
 
+    /// Returns the header fields that tell a browser which other sites may use the response to `request`.
+    #[inline(always)]
+    pub(in crate::node::api) fn cross_origin_fields(&self, request: &Request<'_>) -> Option<&'static str> {
+        if request.is_from_browser {
+            self.fields_for_browser(request.origin, request.fields)
+        } else {
+            self.cors_fields(request.origin)
+        }
+    }
+
+    /// Browsers send `Sec-Fetch-Site` only to HTTPS and localhost. Elsewhere a node cannot recognise the `<img>` or
+    /// `<script>` of another site, so the browser must block the response. With tokens, such a request fails anyway.
+    #[cold]
+    fn fields_for_browser(&self, origin: Option<&[u8]>, fields: &[u8]) -> Option<&'static str> {
+        let page = fields::values(fields, "Referer").next().map(origin_of);
+        if !self.tokens.is_empty() || self.allows_origin(origin.or(page)) {
+            self.cors_fields(origin)
+        } else if self.origins.is_empty() {
+            Some("Cross-Origin-Resource-Policy: same-site\r\n")
+        } else {
+            Some("Vary: Origin\r\nCross-Origin-Resource-Policy: same-site\r\n")
+        }
+    }
+
     /// Like [`AccessPolicy::cors_fields`], for a head that is refused before it is parsed because it is too long or
     /// malformed. The fields let the page read the error.
     pub(in crate::node::api) fn cors_fields_for_unparsed(&self, head: &[u8]) -> Option<&'static str> {
@@ -76,6 +101,11 @@ impl AccessPolicy {
         let matches = |ours: &&Origin| ours.name.as_bytes().eq_ignore_ascii_case(origin);
         self.origins.iter().find(matches)
     }
+}
+
+/// Returns a URL without its path.
+fn origin_of(url: &[u8]) -> &[u8] {
+    &url[..memchr::memchr_iter(b'/', url).nth(2).unwrap_or(url.len())]
 }
 
 /// Returns the header fields that a CORS preflight request asks to send. If it names none, returns those that a page is

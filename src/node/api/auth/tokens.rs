@@ -115,6 +115,10 @@ impl Tokens {
         }
     }
 
+    pub(in crate::node::api) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Returns true if the client has presented a configured token.
     pub(in crate::node::api) fn knows(&self, authorization: Option<&[u8]>) -> bool {
         !self.0.is_empty() && self.authorize(authorization, Right::Read).is_ok()

@@ -326,7 +326,7 @@ impl Conn {
                     // During a shutdown, the requests that are pipelined behind this one are still answered.
                     let is_last = context.closing || used == input.len();
                     options.frame.keep_alive &= !(context.stopping && is_last);
-                    options.frame.cors = policy.cors_fields(request.origin);
+                    options.frame.cors = policy.cross_origin_fields(request);
                     let mut caller = request::Caller::default();
                     let mut decoded = request::decode(request, policy, checks_host, &mut caller);
                     let responder = &mut self.responder;
