@@ -222,7 +222,8 @@ impl NodeReport {
             self.count("hint_bytes").map(show_size),
             count("l0_files"),
             ops.map(|ops| ops.to_string()),
-            count("errors"),
+            // Older nodes do not tell their failures from their answers to probes.
+            count("failures").or_else(|| count("errors")),
             uptime.map(show_duration),
             self.health["version"].as_str().map(str::to_owned),
             self.count("io_uring").map(|flag| match flag {
@@ -325,5 +326,20 @@ mod tests {
         assert_eq!(report.classify(false), Health::Degraded);
         assert_eq!(report.classify(true), Health::Healthy, "it serves");
         assert_eq!(report.problems(), ["7 slices are still to be sent to other members"]);
+    }
+
+    #[test]
+    fn answers_to_probes_are_no_errors() {
+        for (metrics, shown) in [(json!({"errors": 22, "failures": 2}), "2"), (json!({"errors": 22}), "22")] {
+            let report = NodeReport {
+                node: "a:1".to_owned(),
+                health: json!({"status": "ok"}),
+                ready: Value::Null,
+                metrics,
+                restore_warning: None,
+                error: None,
+            };
+            assert_eq!(report.row()[6], shown);
+        }
     }
 }
