@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   core 0 ─┐
-//!   core 1 ─┼─▶ bounded queue ─▶ a thread ─▶ <dir>/node.log
+//!   core 1 ─┼─▶ bounded queue ─▶ a thread ─▶ <dir>/node.log, and node.log.1 once that is full
 //!   main   ─┘                       └─▶ bounded queue ─▶ a thread ─▶ stdout or stderr
 //!                 full: the line is dropped and counted; the count is written when there is room again
 //! ```
@@ -15,15 +15,22 @@
 pub(crate) mod rotating;
 pub(crate) mod throttle;
 
-use std::fs::OpenOptions;
+use std::fs::File;
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, channel, sync_channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use crate::rt::linux::known_space;
+
+/// The maximum length of a line in the logs, because log shippers give up on long ones. Only a single key or range in
+/// `requests.log` may exceed it.
+pub(crate) const LOG_LINE_BYTES_MAX: usize = 16 << 10;
+/// The most bytes of the log and its older file together.
+const LOG_BYTES_MAX: u64 = 128 << 20;
 /// Lines that may wait for each of the two threads. The rest are dropped.
 const LINES_WAITING_MAX: usize = 4096;
 /// How long shutdown waits for pending lines to reach the terminal.
@@ -58,12 +65,7 @@ pub fn start(path: &Path) -> io::Result<(LogSink, LogWriter)> {
 }
 
 fn start_with(path: &Path, show: impl Fn(Echo, &str) + Send + 'static) -> io::Result<(LogSink, LogWriter)> {
-    let open = |path: &Path| OpenOptions::new().create(true).append(true).open(path);
-    let mut file = open(path).or_else(|error| match error.kind() {
-        // A node on a full or read-only disk must still serve reads, so it logs to the terminal only.
-        io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::StorageFull => open(Path::new("/dev/null")),
-        _ => Err(error),
-    })?;
+    let mut file = LogFile::open(path)?;
     let (shown, on_terminal) = queue();
     let (open, terminal) = channel();
     let thread = |name: &str| std::thread::Builder::new().name(name.to_string());
@@ -74,8 +76,7 @@ fn start_with(path: &Path, show: impl Fn(Echo, &str) + Send + 'static) -> io::Re
     let (sink, in_file) = queue();
     let file = thread("log").spawn(move || {
         in_file.write("dropped", |echo, text| {
-            // A log that cannot be written (the disk is full) must not stop the node.
-            file.write_all(text.as_bytes()).unwrap_or_default();
+            file.append(&text);
             if echo != Echo::FileOnly {
                 shown.send(echo, text);
             }
@@ -83,6 +84,37 @@ fn start_with(path: &Path, show: impl Fn(Echo, &str) + Send + 'static) -> io::Re
     })?;
     let writer = LogWriter { lines: sink.lines.clone(), file, terminal };
     Ok((sink, writer))
+}
+
+/// The file of the log. It stays open, so that the node can still report that it has run out of descriptors.
+struct LogFile {
+    path: PathBuf,
+    file: File,
+}
+
+impl LogFile {
+    fn open(path: &Path) -> io::Result<LogFile> {
+        let file = rotating::open(path).or_else(|error| match error.kind() {
+            // A node on a full or read-only disk must still serve reads, so it logs to the terminal only.
+            io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::StorageFull => rotating::open(Path::new("/dev/null")),
+            _ => Err(error),
+        })?;
+        Ok(LogFile { path: path.to_owned(), file })
+    }
+
+    /// Appends whole lines. Errors are ignored, because a log that cannot be written must not stop the node.
+    fn append(&mut self, lines: &str) {
+        // With a symbolic link or a pipe, the operator has sent the log elsewhere.
+        let is_redirected = self.path.symlink_metadata().is_ok_and(|file| !file.is_file());
+        if !is_redirected {
+            let space = self.path.parent().and_then(known_space);
+            rotating::rotate_if_full(&self.path, lines.len(), LOG_BYTES_MAX, space).unwrap_or_default();
+            if let Ok(file) = rotating::open(&self.path) {
+                self.file = file;
+            }
+        }
+        self.file.write_all(lines.as_bytes()).unwrap_or_default();
+    }
 }
 
 /// The receiving end of a queue of log lines, which one writer thread drains.
@@ -162,6 +194,18 @@ mod tests {
         writer.finish();
         sink.send(Echo::FileOnly, "too late\n".to_string());
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "before\none\ntwo\n");
+    }
+
+    #[test]
+    fn a_link_stays_in_place_however_long_its_target_is() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("node.log");
+        let target = File::create(dir.path().join("elsewhere")).unwrap();
+        target.set_len(LOG_BYTES_MAX).unwrap();
+        std::os::unix::fs::symlink("elsewhere", &path).unwrap();
+        LogFile::open(&path).unwrap().append("a\n");
+        assert!(path.is_symlink());
+        assert_eq!(target.metadata().unwrap().len(), LOG_BYTES_MAX + 2);
     }
 
     #[test]

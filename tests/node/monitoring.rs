@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::commands::{printed, url};
 use crate::process::{Node, command, output, scratch};
+use crate::three_nodes::wait_until;
 use crate::tokens::{request, write};
 
 const BILLING: &str = "hush-the-token-of-billing";
@@ -133,4 +134,52 @@ fn top_and_the_node_log_name_the_clients_and_the_status_does_not() {
     ] {
         assert!(log.contains(line), "{line} is not in {log}");
     }
+}
+
+/// Returns the lines of `requests.log` after stopping the node.
+fn logged_requests(node: Node) -> Vec<Value> {
+    let cwd = node.cwd.clone();
+    assert!(node.stop().success());
+    let log = read_log(&cwd, "requests.log");
+    assert!(log.split_inclusive('\n').all(|line| line.len() <= 16 << 10));
+    log.lines().map(|line| serde_json::from_str(line).expect(line)).collect()
+}
+
+#[test]
+fn long_lists_of_keys_continue_on_further_lines() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[("REQUEST_LOG", "writes")], &["-cores", "1"]);
+    let keys: Vec<String> = (0..1000).map(|number| format!("{number:060}\n")).collect();
+    let items: Vec<Value> = keys.iter().map(|key| json!({"key": key, "delete": true})).collect();
+    let body = json!({"items": items}).to_string();
+    assert_eq!(node.connect().post("/batch", body.as_bytes()).unwrap().status, 200);
+    let lines = logged_requests(node);
+    for list in ["keys", "deletes"] {
+        let logged: Vec<&Value> = lines.iter().filter_map(|line| line[list].as_array()).flatten().collect();
+        assert_eq!(json!(logged), json!(keys), "{list}");
+    }
+    for (at, line) in lines.iter().enumerate() {
+        assert_eq!(line["continued"] == true, at > 0);
+        assert_eq!(json!([line["route"], line["count"], line["status"]]), json!(["/batch", 1000, 200]));
+    }
+}
+
+#[test]
+fn the_node_log_is_rotated_and_may_be_moved() {
+    let dir = scratch();
+    let node = Node::start(dir.path(), &[], &["-cores", "1"]);
+    let path = |name: &str| dir.path().join("data").join(name);
+    let log_deletion = |prefix: &str| {
+        node.connect().post(&format!("/delete?prefix={prefix}"), b"").unwrap();
+        wait_until(prefix, || {
+            let log = std::fs::read_to_string(path("node.log")).unwrap_or_default();
+            log.contains(&format!("prefix \"{prefix}\"")).then_some(()).ok_or(format!("{} bytes", log.len()))
+        });
+    };
+    std::fs::rename(path("node.log"), path("moved")).unwrap();
+    log_deletion("after-the-move");
+    let half_of_limit = 64 << 20;
+    std::fs::File::options().write(true).open(path("node.log")).unwrap().set_len(half_of_limit).unwrap();
+    log_deletion("after-the-limit");
+    assert_eq!(path("node.log.1").metadata().unwrap().len(), half_of_limit);
 }

@@ -1,9 +1,10 @@
-//! Pure. Parsers for comma-separated lists of members, zones, listen addresses, host names and origins.
+//! Pure. Parsers for comma-separated lists of members, zones, listen addresses, proxies, host names and origins.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::hostnames;
 use super::parse::integer;
+use crate::node::api::monitor::proxies::{Network, TrustedProxies};
 
 /// Splits a comma-separated list, trims the entries, and skips empty ones.
 fn list(value: &str) -> impl Iterator<Item = &str> {
@@ -73,6 +74,20 @@ pub(super) fn addresses(value: &str) -> Result<Vec<IpAddr>, String> {
         return Err("IP addresses or localhost, separated by commas, without a port".to_string());
     }
     Ok(addresses)
+}
+
+/// Parses addresses as in [`addresses`], each of which may have the length of a network's prefix.
+pub(super) fn trusted_proxies(value: &str) -> Result<TrustedProxies, String> {
+    let allowed = || "IP addresses, networks such as 10.0.0.0/8, or localhost, separated by commas".to_string();
+    let mut networks = Vec::new();
+    for part in list(value) {
+        let (host, bits) = part.split_once('/').map_or((part, None), |(host, bits)| (host, Some(bits)));
+        let bits = bits.map(|bits| integer(bits, 0..=128)).transpose().map_err(|_| allowed())?;
+        for address in addresses(host).map_err(|_| allowed())? {
+            networks.push(Network::new(address, bits).ok_or_else(allowed)?);
+        }
+    }
+    Ok(TrustedProxies(networks))
 }
 
 pub(super) fn host_names(value: &str) -> Result<Vec<String>, String> {

@@ -10,7 +10,7 @@
 use std::fmt::Write as _;
 
 use crate::cli::StartError;
-use crate::rt::log::{Echo, LogSink};
+use crate::rt::log::{Echo, LOG_LINE_BYTES_MAX, LogSink};
 use crate::rt::threaded::wall_ms;
 
 /// The severity of an event.
@@ -72,13 +72,27 @@ impl Log {
     }
 }
 
+/// Formats an event. A text that is too long for one line continues on further ones, after `...`.
 fn format_line(wall_ms: u64, level: Level, text: &str) -> String {
     let level = match level {
         Level::Info => "INFO",
         Level::Warn => "WARN",
         Level::Error => "ERROR",
     };
-    format!("{} {level} {}\n", format_time(wall_ms), escape(text))
+    let time = format_time(wall_ms);
+    let text = escape(text);
+    let mut rest = text.as_str();
+    let mut lines = String::new();
+    loop {
+        let start = format!("{time} {level} {}", if lines.is_empty() { "" } else { "..." });
+        let end = (0..=rest.len().min(LOG_LINE_BYTES_MAX - start.len() - 1)).rfind(|at| rest.is_char_boundary(*at));
+        let (part, later) = rest.split_at(end.unwrap_or(0));
+        lines.extend([&start, part, "\n"]);
+        if later.is_empty() {
+            return lines;
+        }
+        rest = later;
+    }
 }
 
 /// Formats a Unix time in milliseconds as an RFC 3339 timestamp.
@@ -119,5 +133,14 @@ mod tests {
             "1970-01-01T00:00:00.000Z INFO key a\\n2023 ERROR x\\u{1b}[2J\\u{9b}\n"
         );
         assert_eq!(escape("grün \\ ok"), "grün \\ ok");
+    }
+
+    #[test]
+    fn a_long_text_continues_on_further_lines() {
+        let text = "é".repeat(LOG_LINE_BYTES_MAX);
+        let lines = format_line(0, Level::Info, &text);
+        assert!(lines.split_inclusive('\n').all(|line| line.len() <= LOG_LINE_BYTES_MAX));
+        let start = "1970-01-01T00:00:00.000Z INFO ";
+        assert_eq!(lines.replace(&format!("\n{start}..."), ""), format!("{start}{text}\n"));
     }
 }

@@ -25,6 +25,7 @@ pub(super) fn start(settings: &Settings, log: &Log) -> Result<(MonitorConfig, Op
         slow_request: settings.slow_request,
         logged_requests: settings.logged_requests,
         request_log,
+        proxies: settings.trusted_proxies.clone(),
         ..MonitorConfig::default()
     };
     Ok((config, writer))

@@ -5,7 +5,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, SyncSender, channel, sync_channel};
@@ -20,7 +20,7 @@ use crate::rt::usage::Space;
 const CHUNKS_WAITING_MAX: usize = 64;
 /// How long a shutdown waits for the last lines to be written.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
-/// The two files together take at most the size of the disk divided by this number.
+/// The two files of a log together take at most the size of the disk divided by this number.
 const LOGS_PER_DISK: u64 = 20;
 /// Nothing is written while less than this is free, or less than a quarter of a small disk.
 const FREE_BYTES_MIN: u64 = 1 << 30;
@@ -115,23 +115,28 @@ impl Writer {
         if space.is_some_and(|space| space.free_bytes < FREE_BYTES_MIN.min(space.total_bytes / 4)) {
             return Err(io::Error::other("the disk is nearly full"));
         }
-        let share = space.map_or(u64::MAX, |space| space.total_bytes / LOGS_PER_DISK);
-        let (mut file, mut length) = self.open()?;
-        if length + lines.len() as u64 > self.bytes_max.min(share) / 2 {
-            let mut older = self.path.clone().into_os_string();
-            older.push(".1");
-            std::fs::rename(&self.path, older)?;
-            (file, length) = self.open()?;
-        }
+        rotate_if_full(&self.path, lines.len(), self.bytes_max, space)?;
+        let mut file = open(&self.path)?;
+        let length = file.metadata()?.len();
         file.write_all(lines).or_else(|error| file.set_len(length).and(Err(error)))
     }
+}
 
-    /// Opens the file and returns its length. Doing so for each chunk lets an operator move or delete the file.
-    fn open(&self) -> io::Result<(File, u64)> {
-        let file = OpenOptions::new().create(true).append(true).open(&self.path)?;
-        let length = file.metadata()?.len();
-        Ok((file, length))
+/// Opens a log for appending. Doing so for each write lets an operator move or delete the file.
+pub(super) fn open(path: &Path) -> io::Result<File> {
+    OpenOptions::new().create(true).append(true).open(path)
+}
+
+/// Moves `path` to `path.1` if it has no room for `new_bytes`. Each file may take half of `bytes_max`, and half of a
+/// log's share of the disk.
+pub(super) fn rotate_if_full(path: &Path, new_bytes: usize, bytes_max: u64, space: Option<Space>) -> io::Result<()> {
+    let share = space.map_or(u64::MAX, |space| space.total_bytes / LOGS_PER_DISK);
+    if !path.metadata().is_ok_and(|file| file.len() + new_bytes as u64 > bytes_max.min(share) / 2) {
+        return Ok(());
     }
+    let mut older = path.as_os_str().to_owned();
+    older.push(".1");
+    std::fs::rename(path, older)
 }
 
 fn count_lines(chunk: &[u8]) -> u64 {

@@ -1,5 +1,6 @@
 //! Clusters behind nginx, haproxy and Caddy, each started with its file from `deploy/proxy`.
 
+mod clients;
 mod limits;
 mod proxy;
 mod resending;

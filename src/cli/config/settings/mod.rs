@@ -9,7 +9,7 @@
 
 use std::fmt;
 
-use super::addresses::{addresses, host_names, origins, peers, zones};
+use super::addresses::{addresses, host_names, origins, peers, trusted_proxies, zones};
 use super::join::join;
 use super::parse::{
     blob_threshold, boolean, compression, consistency, duration, integer, io_backend, logged_requests, path, size,
@@ -431,6 +431,13 @@ pub const SETTINGS: &[Setting] = &[
         default: "128MB",
         help: "maximum size of requests.log and requests.log.1 together",
         set: |settings, text| store_valid(&mut settings.request_log_bytes, size(text, 1 << 20, 1 << 40)),
+    },
+    Setting {
+        env: "TRUSTED_PROXIES",
+        flag: None,
+        default: "",
+        help: "addresses or networks of the proxies whose X-Forwarded-For names the client in the logs and /top",
+        set: |settings, text| store_valid(&mut settings.trusted_proxies, trusted_proxies(text)),
     },
     Setting {
         env: "BATCH_CONCURRENCY",

@@ -115,6 +115,14 @@ fn lists_are_split_and_trimmed() {
 }
 
 #[test]
+fn trusted_proxies_are_addresses_or_networks() {
+    assert_eq!(trusted_proxies("localhost, 10.0.0.0/8,[fd00::]/64").unwrap().0.len(), 4);
+    for bad in ["*", "proxy.example", "10.0.0.1:80", "10.0.0.0/33", "10.0.0.0/", "/8"] {
+        assert!(trusted_proxies(bad).is_err(), "{bad}");
+    }
+}
+
+#[test]
 fn an_overlong_path_is_truncated_in_the_error() {
     let path = "x".repeat(5000);
     let bad = Settings::defaults().apply(row("KVSTORE_DIR"), &path, Source::Flag("dir")).unwrap_err();

@@ -10,6 +10,7 @@ use crate::base::hash::partitioner::Partitioner;
 use crate::cli::config::tls_settings::TlsSettings;
 use crate::cluster::ring::zone_replicas::ZoneReplicas;
 use crate::node::api::monitor::LoggedRequests;
+use crate::node::api::monitor::proxies::TrustedProxies;
 use crate::rt::linux::Backend;
 use crate::store::format::compress::Compression;
 
@@ -84,6 +85,7 @@ pub(crate) struct Settings {
     pub slow_request: Option<Duration>,
     pub logged_requests: LoggedRequests,
     pub request_log_bytes: u64,
+    pub trusted_proxies: TrustedProxies,
     /// The consistency level of requests that name none. `ConsistencyLevel::Default` leaves that to W and R.
     pub default_level: ConsistencyLevel,
     /// The replicas of each zone, if they were chosen.

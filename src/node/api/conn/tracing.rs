@@ -29,7 +29,7 @@ impl Responder {
         // Most reads are answered at once, so a read gets its trace only if it turns out to wait.
         let untraced_key = match *op {
             Op::Get { key: Cow::Borrowed(key), .. } if !context.monitor.logs(false) => {
-                self.count(context, received.1, op, 1);
+                self.count(context, received, op, 1);
                 Some(key)
             }
             _ => {
@@ -43,7 +43,8 @@ impl Responder {
         match untraced_key {
             Some(_) if self.pipeline.is_empty() => {}
             Some(key) => {
-                let arrival = Arrival { is_pipelined: self.pipeline.len() > 1, ..self.arrival(received, true) };
+                let is_pipelined = self.pipeline.len() > 1;
+                let arrival = Arrival { is_pipelined, ..self.arrival(context, received, true) };
                 let id = self.begin_trace(context, arrival, received.1.name, key);
                 self.pipeline.trace_last(id);
             }
@@ -70,7 +71,7 @@ impl Responder {
         error: &ApiError,
     ) {
         let (arrival, name) = match received {
-            Some(received) => (self.arrival(received, options.is_read), received.1.name),
+            Some(received) => (self.arrival(context, received, options.is_read), received.1.name),
             None => (Arrival { client: self.client, ..Arrival::default() }, ""),
         };
         let id = self.begin_trace(context, arrival, name, b"");
@@ -93,9 +94,9 @@ impl Responder {
     #[inline]
     fn trace_op(&mut self, context: &mut Context<'_>, received: Received<'_>, is_read: bool, op: &Op<'_>) -> TraceId {
         let subject = Subject::of(op);
-        let arrival = self.arrival(received, is_read);
+        let arrival = self.arrival(context, received, is_read);
         if subject.accesses() > 0 {
-            self.count(context, received.1, op, subject.accesses());
+            self.count(context, received, op, subject.accesses());
         }
         let key = if let Subject::Key(key) = subject { key } else { b"" };
         let id = self.begin_trace(context, arrival, received.1.name, key);
@@ -106,12 +107,12 @@ impl Responder {
     }
 
     #[inline]
-    fn count(&self, context: &mut Context<'_>, caller: &Caller<'_>, op: &Op<'_>, accesses: usize) {
+    fn count(&self, context: &mut Context<'_>, (request, caller): Received<'_>, op: &Op<'_>, accesses: usize) {
         if !context.coordinator.sampler().skip(context.now, accesses) {
             let partitioner = context.coordinator.shards.partitioner();
             context.coordinator.sampler().sample(
                 context.now,
-                (self.client, caller.name),
+                (context.monitor.proxies.client(self.client, request.fields), caller.name),
                 accesses,
                 |at| access_at(op, at),
                 |at| group_at(partitioner, op, at),
@@ -130,9 +131,9 @@ impl Responder {
     }
 
     #[inline]
-    fn arrival(&self, (request, caller): Received<'_>, is_read: bool) -> Arrival {
+    fn arrival(&self, context: &Context<'_>, (request, caller): Received<'_>, is_read: bool) -> Arrival {
         Arrival {
-            client: self.client,
+            client: context.monitor.proxies.client(self.client, request.fields),
             method: request.method.name(),
             route: caller.route,
             body_bytes: request.body.len(),

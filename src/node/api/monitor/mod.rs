@@ -4,6 +4,7 @@
 //! response, so an endpoint needs no code of its own. While a request is on its way to being slow, the event loop
 //! samples what all cores wait for, and the trace keeps the longest wait that concerns it.
 
+pub(crate) mod proxies;
 mod request_log;
 pub(crate) mod subject;
 pub(super) mod trace;
@@ -12,6 +13,7 @@ mod warnings;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use self::proxies::TrustedProxies;
 use self::request_log::{RequestLog, put_fields};
 use self::subject::{Subject, audited_action, downloads_file};
 use self::trace::{Arrival, Trace, TraceId};
@@ -51,6 +53,7 @@ pub(crate) struct MonitorConfig {
     pub slow_request: Option<Duration>,
     pub logged_requests: LoggedRequests,
     pub request_log: Option<RotatingLog>,
+    pub proxies: TrustedProxies,
     pub slow_lines: Throttle,
     pub refusal_lines: Throttle,
     pub rejection_lines: Throttle,
@@ -65,6 +68,7 @@ pub(crate) struct Monitor {
     slow_nanos: u64,
     logged_requests: LoggedRequests,
     request_log: Option<RequestLog>,
+    pub proxies: TrustedProxies,
     logger: Logger,
     slow_requests: Warnings,
     refusals: Warnings,
@@ -89,6 +93,7 @@ impl Monitor {
             slow_nanos: nanos(slow_request),
             logged_requests: config.logged_requests,
             request_log: config.request_log.map(RequestLog::new),
+            proxies: config.proxies,
             logger,
             slow_requests: Warnings::new("slow requests", config.slow_lines),
             refusals: Warnings::new("refused tokens", config.refusal_lines),

@@ -8,12 +8,15 @@ use crate::base::time::{Instant, timestamp};
 use crate::http::server::response::put_decimal;
 use crate::node::api::request::op::Op;
 use crate::node::api::response::json::put_line_string;
+use crate::rt::log::LOG_LINE_BYTES_MAX;
 use crate::rt::log::rotating::RotatingLog;
 
 /// A chunk is sent once it has this length.
 const CHUNK_BYTES: usize = 60 << 10;
 /// The list of a request's keys ends once it has this length.
 const KEY_LIST_BYTES_MAX: usize = 64 << 10;
+/// The length up to which keys are added to the fields of a line. The rest is for the time, the client and the result.
+const FIELD_BYTES_MAX: usize = LOG_LINE_BYTES_MAX - 512;
 
 /// One core's end of the request log.
 pub(super) struct RequestLog {
@@ -29,7 +32,7 @@ impl RequestLog {
         RequestLog { file, chunk: Vec::new(), time: (None, String::new()), client: (None, String::new()) }
     }
 
-    /// Appends the line of a request that has ended.
+    /// Appends the lines of a request that has ended.
     pub(super) fn append(&mut self, trace: &Trace, (now, wall_ms): (Instant, u64), is_complete: bool) {
         let out = &mut self.chunk;
         let client = trace.arrival.client;
@@ -39,23 +42,14 @@ impl RequestLog {
         if self.client.0 != Some(client) {
             self.client = (Some(client), format!(",\"client\":\"{client}\""));
         }
-        out.extend_from_slice(self.time.1.as_bytes());
-        out.extend_from_slice(self.client.1.as_bytes());
-        out.extend_from_slice(&trace.fields);
-        out.extend_from_slice(b",\"status\":");
-        match &trace.status {
-            Some(digits) => out.extend_from_slice(digits),
-            None => out.extend_from_slice(b"null"),
+        let mut start = 0;
+        for end in memchr::memchr_iter(b'\n', &trace.fields).chain([trace.fields.len()]) {
+            out.extend_from_slice(self.time.1.as_bytes());
+            out.extend_from_slice(self.client.1.as_bytes());
+            out.extend_from_slice(&trace.fields[start..end]);
+            end_line(out, trace, now, is_complete);
+            start = end + 1;
         }
-        put_number(out, b",\"bytes\":", trace.response_bytes);
-        put_number(out, b",\"duration_us\":", now.0.saturating_sub(trace.started.0) / 1000);
-        if let Some(count) = trace.details.as_ref().and_then(|details| details.deleted) {
-            put_number(out, b",\"deleted\":", count);
-        }
-        if !is_complete {
-            out.extend_from_slice(b",\"interrupted\":true");
-        }
-        out.extend_from_slice(b"}\n");
         if out.len() >= CHUNK_BYTES {
             self.flush();
             self.chunk.reserve(CHUNK_BYTES.next_power_of_two());
@@ -69,7 +63,8 @@ impl RequestLog {
     }
 }
 
-/// Encodes the fields that are known when a request starts. `op` is `None` if it could not be decoded.
+/// Encodes the fields that are known when a request starts, with a line feed before those of each further line. `op` is
+/// `None` if the request could not be decoded.
 pub(super) fn put_fields(trace: &mut Trace, op: Option<&Op<'_>>) {
     let out = &mut trace.fields;
     let arrival = &trace.arrival;
@@ -84,7 +79,13 @@ pub(super) fn put_fields(trace: &mut Trace, op: Option<&Op<'_>>) {
     out.extend_from_slice(arrival.route);
     out.push(b'"');
     match op.map(|op| (op, Subject::of(op))) {
-        None | Some((_, Subject::None)) => {}
+        None if !trace.key.is_empty() => put_text(out, b",\"key\":", &trace.key),
+        None => {
+            if let Some(prefix) = trace.details.as_ref().and_then(|details| details.prefix.as_ref()) {
+                put_text(out, b",\"prefix\":", prefix);
+            }
+        }
+        Some((_, Subject::None)) => {}
         Some((_, Subject::Key(key))) => put_text(out, b",\"key\":", key),
         Some((_, Subject::Prefix(prefix))) => put_text(out, b",\"prefix\":", prefix),
         Some((_, Subject::Range(start, end))) => {
@@ -93,32 +94,73 @@ pub(super) fn put_fields(trace: &mut Trace, op: Option<&Op<'_>>) {
         }
         Some((op, Subject::Keys(count))) => {
             put_number(out, b",\"count\":", count as u64);
-            put_keys(out, b",\"keys\":[", op, 0..count);
+            let mut lists = KeyLists { common_bytes: out.len(), out, line_start: 0, has_keys: false };
+            lists.put(br#","keys":["#, br#","continued":true,"keys":["#, op, 0..count);
             let mut deletions = (0..count).filter(|at| deletes_at(op, *at)).peekable();
             if deletions.peek().is_some() {
-                put_keys(out, b",\"deletes\":[", op, deletions);
+                lists.put(br#","deletes":["#, br#","continued":true,"keys":[],"deletes":["#, op, deletions);
             }
         }
     }
-    if arrival.body_bytes > 0 {
-        put_number(out, b",\"body_bytes\":", arrival.body_bytes as u64);
-    }
 }
 
-/// Encodes the keys of these items as an array, which `opening` begins.
-fn put_keys(out: &mut Vec<u8>, opening: &[u8], op: &Op<'_>, items: impl Iterator<Item = usize>) {
-    out.extend_from_slice(opening);
-    let start = out.len();
-    for at in items {
-        if out.len() > start {
-            out.push(b',');
-        }
-        put_line_string(out, access_at(op, at).0.unwrap_or_default());
-        if out.len() - start >= KEY_LIST_BYTES_MAX {
-            break;
-        }
+/// Encodes the fields that follow those of [`put_fields`].
+fn end_line(out: &mut Vec<u8>, trace: &Trace, now: Instant, is_complete: bool) {
+    if trace.arrival.body_bytes > 0 {
+        put_number(out, b",\"body_bytes\":", trace.arrival.body_bytes as u64);
     }
-    out.push(b']');
+    out.extend_from_slice(b",\"status\":");
+    match &trace.status {
+        Some(digits) => out.extend_from_slice(digits),
+        None => out.extend_from_slice(b"null"),
+    }
+    put_number(out, b",\"bytes\":", trace.response_bytes);
+    put_number(out, b",\"duration_us\":", now.0.saturating_sub(trace.started.0) / 1000);
+    if let Some(count) = trace.details.as_ref().and_then(|details| details.deleted) {
+        put_number(out, b",\"deleted\":", count);
+    }
+    if !is_complete {
+        out.extend_from_slice(b",\"interrupted\":true");
+    }
+    out.extend_from_slice(b"}\n");
+}
+
+/// Encodes the lists of a request's keys, on as many lines as they need.
+struct KeyLists<'o> {
+    out: &'o mut Vec<u8>,
+    /// The length of the fields at the start of `out`, which each line repeats.
+    common_bytes: usize,
+    line_start: usize,
+    /// False until the first key, which begins no further line however long it is.
+    has_keys: bool,
+}
+
+impl KeyLists<'_> {
+    /// Encodes the keys of these items as an array, which `opening` begins, or `reopening` on a further line.
+    fn put(&mut self, opening: &[u8], reopening: &[u8], op: &Op<'_>, items: impl Iterator<Item = usize>) {
+        self.out.extend_from_slice(opening);
+        let mut list_bytes = 0;
+        let mut key = Vec::new();
+        for at in items {
+            key.clear();
+            put_line_string(&mut key, access_at(op, at).0.unwrap_or_default());
+            if self.has_keys && self.out.len() - self.line_start + key.len() > FIELD_BYTES_MAX {
+                self.out.extend_from_slice(b"]\n");
+                self.line_start = self.out.len();
+                self.out.extend_from_within(..self.common_bytes);
+                self.out.extend_from_slice(reopening);
+            } else if list_bytes > 0 {
+                self.out.push(b',');
+            }
+            self.out.extend_from_slice(&key);
+            self.has_keys = true;
+            list_bytes += key.len() + 1;
+            if list_bytes > KEY_LIST_BYTES_MAX {
+                break;
+            }
+        }
+        self.out.push(b']');
+    }
 }
 
 #[inline]
