@@ -51,3 +51,28 @@ fn transactions_need_all_nodes_upgraded_and_those_that_write_prevent_a_downgrade
     mixed.wait_until_healthy();
     assert_eq!(get(&mixed.nodes[0], "/kv/b?r=3"), (200, "2".to_owned()));
 }
+
+/// With this many keys, each version almost certainly forwards to the other, and proposes to it.
+#[test]
+fn members_decide_transactions_increments_and_conditions_together_with_0_10() {
+    let program = match released(RELEASED[3]) {
+        Ok(program) => program,
+        Err(why) => return println!("skipped: {why}"),
+    };
+    let mut mixed = MixedCluster::start(&program);
+    mixed.restart(2, None);
+    for key in 0..12 {
+        let [first, second, third] = [0, 1, 2].map(|offset| &mixed.nodes[(key + offset) % 3]);
+        let writes = format!(r#"{{"items":[{{"key":"a{key}","value":"1"}},{{"key":"b{key}","value":"2"}}]}}"#);
+        let (status, text) = transact(first, &writes);
+        assert_eq!(status, 200, "{text}");
+
+        let increment = second.connect().post(&format!("/incr?key=a{key}&by=10"), b"").expect("an answer");
+        assert_eq!((increment.status, increment.text().as_str()), (200, "11"));
+        let put = format!(r#"{{"key":"b{key}","value":"3"}}"#);
+        assert_eq!(third.connect().post("/put?if=absent", put.as_bytes()).expect("an answer").status, 412);
+
+        let (status, text) = transact(third, &format!(r#"{{"items":[{{"key":"a{key}"}},{{"key":"b{key}"}}]}}"#));
+        assert!(status == 200 && text.contains(r#""value":"11""#) && text.contains(r#""value":"2""#), "{text}");
+    }
+}
