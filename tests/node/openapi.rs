@@ -9,7 +9,11 @@ use crate::client::Answer;
 use crate::process::{Node, scratch};
 use crate::real_clients::{assert_success, is_installed, runs};
 
-/// Requests, their bodies, and the status they get.
+/// The header fields of HTTP itself and those of every response, which the description leaves out.
+const COMMON_FIELDS: &str =
+    "content-type content-length transfer-encoding connection date server cache-control x-content-type-options";
+
+/// Requests, with any header field after a `|`, their bodies, and the status they get.
 #[rustfmt::skip]
 const REQUESTS: &[(&str, &str, u16)] = &[
     ("POST /put?w=1", r#"{"key":"a","value":"1"}"#, 200),
@@ -30,6 +34,12 @@ const REQUESTS: &[(&str, &str, u16)] = &[
     ("PUT /kv/e", "bytes", 200),
     ("POST /kv/e", "bytes", 200),
     ("GET /kv/c", "", 200),
+    ("GET /kv/e|Range: bytes=1-2", "", 206),
+    ("GET /kv/e|Range: bytes=9-", "", 416),
+    ("PUT /kv/e|Content-Encoding: gzip", "bytes", 415),
+    ("PUT /kv/e?ttl=1h", "bytes", 200),
+    ("PUT /kv/e?if=absent", "bytes", 412),
+    ("POST /expire?key=e&ttl=2h&if=0000000000000001.00000001", "", 412),
     ("GET /get?key=a", "", 200),
     ("GET /get?key=d", "", 404),
     ("GET /mget?key=a&key=b", "", 200),
@@ -94,7 +104,8 @@ const REQUESTS: &[(&str, &str, u16)] = &[
 ];
 
 fn send_request(node: &Node, request: &str, body: &str) -> Answer {
-    let fields = format!("Host: localhost\r\nAccept: application/json\r\nContent-Length: {}", body.len());
+    let (request, field) = request.split_once('|').unwrap_or((request, "User-Agent: test"));
+    let fields = format!("Host: localhost\r\nAccept: application/json\r\n{field}\r\nContent-Length: {}", body.len());
     let mut client = node.connect();
     let sent = client.send(format!("{request} HTTP/1.1\r\n{fields}\r\n\r\n{body}").as_bytes());
     sent.and_then(|()| client.answer()).expect("an answer")
@@ -158,7 +169,7 @@ impl OpenApiSpec {
         }
         for (name, _) in &answer.fields {
             let is_documented = members(&documented["headers"]).any(|(header, _)| header.eq_ignore_ascii_case(name));
-            assert!(is_documented || !name.starts_with("x-kv"), "{request}: {name}");
+            assert!(is_documented || COMMON_FIELDS.split(' ').any(|common| common == name), "{request}: {name}");
         }
     }
 }
