@@ -183,3 +183,41 @@ fn the_node_log_is_rotated_and_may_be_moved() {
     log_deletion("after-the-limit");
     assert_eq!(path("node.log.1").metadata().unwrap().len(), half_of_limit);
 }
+
+/// Refused requests as line and rest after the token, each with some fields of its line in `requests.log`.
+#[rustfmt::skip]
+fn refusals() -> Vec<(String, String, Value)> {
+    let long = "k".repeat(40_000);
+    [
+        ("PUT /kv/s/%41", "Content-Length: 9000000\r\n\r\n", json!({"key": "s/A", "body_bytes": 9_000_000, "status": 413})),
+        ("PUT /kv/s/a", "Transfer-Encoding: chunked\r\n\r\nhush\r\n", json!({"key": "s/a", "status": 400})),
+        ("PUT /kv/s/a", "Expect: more\r\n\r\n", json!({"route": "/kv/", "key": "s/a", "status": 417})),
+        ("GET /get?key=s/a", &format!("Cookie: {long}\r\n\r\n"), json!({"key": "s/a", "status": 431})),
+        (&format!("GET /kv/{}", &long[..20_000]), "\r\n", json!({"route": "/kv/", "key": null})),
+        ("PUT /kv/s/a?ttl=x", "Content-Length: 99000\r\n\r\n", json!({"key": "s/a", "body_bytes": 99_000, "status": 400})),
+        ("GET /scan?prefix=s/&limit=0", "\r\n", json!({"route": "/scan", "prefix": "s/", "status": 400})),
+        ("GET /kv/s/a", "Origin: http://other.example\r\n\r\n", json!({"route": "/kv/", "key": "s/a", "status": 403})),
+        ("POST /mget", "Content-Length: 14\r\n\r\n{\"keys\":[\"t\"]}", json!({"keys": ["t"], "status": 403})),
+    ].map(|(line, rest, fields)| (line.to_owned(), rest.to_owned(), fields)).into()
+}
+
+#[test]
+fn a_refusal_is_logged_with_all_that_is_known() {
+    let dir = scratch();
+    write(&dir.path().join("tokens"), &format!("{SHOP} prefix=s/ name=shop\n"), 0o600);
+    let node = Node::start(dir.path(), &[("CLIENT_TOKEN_FILE", "tokens"), ("REQUEST_LOG", "all")], &["-cores", "1"]);
+    for (line, rest, _) in refusals() {
+        let mut client = node.connect();
+        let request = format!("{line} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {SHOP}\r\n{rest}");
+        client.send(request.as_bytes()).unwrap();
+        client.answer().unwrap();
+    }
+    let lines = logged_requests(node);
+    assert_eq!(lines.len(), refusals().len());
+    for ((request, _, fields), line) in refusals().iter().zip(lines) {
+        assert_eq!((line["method"].as_str(), line["name"].as_str()), (request.split(' ').next(), Some("shop")));
+        for (name, value) in fields.as_object().unwrap() {
+            assert_eq!(&line[name], value, "{request:.40}: {line}");
+        }
+    }
+}

@@ -23,6 +23,7 @@ pub(crate) mod field_cache;
 pub(super) mod head;
 pub(crate) mod parser;
 pub(crate) mod range;
+pub(crate) mod refused;
 pub(crate) mod request;
 pub(crate) mod response;
 pub(crate) mod status;

@@ -262,6 +262,11 @@ impl Parser {
         }
     }
 
+    /// Returns the head of the request whose body is arriving or has been rejected. Any other head is in the input.
+    pub(crate) fn pending_head(&self) -> Option<&[u8]> {
+        self.pending.as_ref().map(|pending| &pending.head[..])
+    }
+
     /// Heap bytes held; zero between requests that came whole.
     #[must_use]
     pub(crate) fn memory_bytes(&self) -> usize {
@@ -272,7 +277,10 @@ impl Parser {
 
     fn reject<'a>(&mut self, reject: Reject) -> Next<'a> {
         self.rejected = Some(reject);
-        self.pending = None;
+        if let Some(pending) = &mut self.pending {
+            pending.body = Vec::new();
+            pending.done = true;
+        }
         Next::Reject { reject }
     }
 

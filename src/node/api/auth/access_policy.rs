@@ -83,19 +83,6 @@ impl AccessPolicy {
         }
     }
 
-    /// Like [`AccessPolicy::cors_fields`], for a head that is refused before it is parsed because it is too long or
-    /// malformed. The fields let the page read the error.
-    pub(in crate::node::api) fn cors_fields_for_unparsed(&self, head: &[u8]) -> Option<&'static str> {
-        const NAME: &[u8] = b"origin:";
-        let lines = head.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-        let mut lines = lines.take_while(|line| !line.is_empty());
-        let origin = lines.find_map(|line| {
-            let (name, value) = line.split_at_checked(NAME.len())?;
-            name.eq_ignore_ascii_case(NAME).then_some(value.trim_ascii())
-        });
-        self.cors_fields(origin)
-    }
-
     fn allowed(&self, origin: Option<&[u8]>) -> Option<&Origin> {
         let origin = origin?;
         let matches = |ours: &&Origin| ours.name.as_bytes().eq_ignore_ascii_case(origin);

@@ -120,7 +120,7 @@ impl Conn {
     pub(super) fn refuse_for_memory(&mut self, context: &mut Context<'_>) {
         let text = "too many large requests at once; nothing was done, try again";
         let reject = Reject::new(Status::ServiceUnavailable, text);
-        self.responder.reject(context, reject, self.cors, None);
+        self.reject(context, reject, &[]);
         self.discard_input();
     }
 }

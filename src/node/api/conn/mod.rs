@@ -43,6 +43,7 @@ use crate::base::limits::{
 };
 use crate::base::time::Instant;
 use crate::http::server::parser::{Next, Parser, Phase};
+use crate::http::server::refused::RefusedHead;
 use crate::http::server::request::Request;
 use crate::http::server::status::{Reject, Status};
 use crate::node::coordinator::outcome::Outcome;
@@ -66,8 +67,6 @@ pub(crate) struct Conn {
     /// `auth::access_policy::is_own_host`).
     checks_host: bool,
     pub(super) responder: Responder,
-    /// The CORS response fields for the request whose body is still arriving.
-    pub(super) cors: Option<&'static str>,
     /// The length that the route allows for the body that is being received.
     body_limit: Cell<Option<NonZeroU32>>,
     /// The memory that is reserved for a large request body.
@@ -94,7 +93,6 @@ impl Conn {
             stalled: false,
             checks_host: access_policy::is_loopback(client),
             responder: Responder::new(token, client),
-            cors: None,
             body_limit: Cell::new(None),
             reservation: BodyReservation::default(),
             stage: Stage::Idle,
@@ -264,7 +262,8 @@ impl Conn {
             }
             Ok(read) => read,
             Err(error) if error.kind() == ErrorKind::Unsupported => {
-                self.responder.refuse(context, ResponseOptions::CLOSE, &ApiError::Unencrypted);
+                let head = RefusedHead::default();
+                self.responder.refuse_traced(context, &head, None, ResponseOptions::CLOSE, &ApiError::Unencrypted);
                 return ConnAction::Keep;
             }
             Err(error) => return ConnAction::after_error(&error),
@@ -297,26 +296,19 @@ impl Conn {
             if self.stalled {
                 return used;
             }
-            let cors = Cell::new(self.cors);
             let body_limit = |head: &Request<'_>| {
-                cors.set(policy.cors_fields(head.origin));
                 let limit = request::body_limit(head, policy, checks_host);
                 self.body_limit.set(limit.and_then(|bytes| NonZeroU32::new(bytes as u32)));
                 limit.map(|bytes| bytes.min(body_bytes_max))
             };
             match self.parser.next_cached(context.field_cache, &input[used..], &body_limit) {
-                Next::NeedMore { consumed } => {
-                    self.cors = cors.get();
-                    return used + consumed;
-                }
+                Next::NeedMore { consumed } => return used + consumed,
                 Next::Continue { consumed } => {
-                    self.cors = cors.get();
                     used += consumed;
                     self.responder.needs_continue = true;
                 }
                 Next::Request { ref request, consumed } => {
                     used += consumed;
-                    self.cors = None;
                     self.body_limit.set(None);
                     self.since = context.now;
                     self.arrived_at_since = 0;
@@ -339,18 +331,23 @@ impl Conn {
                             }
                         }
                         Ok(op) => responder.start_traced(context, received, options, op),
-                        Err(why) => responder.refuse_traced(context, Some(received), options, why),
+                        Err(why) => responder.refuse_undecoded(context, request, options, why),
                     }
                 }
                 Next::Reject { reject } => {
-                    let cors = cors.get();
-                    let cors = cors.or_else(|| policy.cors_fields_for_unparsed(&input[used..]));
-                    let limit = self.body_limit.get().map(|bytes| bytes.get() as usize);
-                    self.responder.reject(context, reject, cors, limit);
+                    self.reject(context, reject, &input[used..]);
                     return input.len();
                 }
             }
         }
+    }
+
+    /// Refuses the request that is arriving. `unparsed` is the input that the parser has not consumed.
+    #[cold]
+    fn reject(&mut self, context: &mut Context<'_>, reject: Reject, unparsed: &[u8]) {
+        let head = RefusedHead::read(self.parser.pending_head().unwrap_or(unparsed));
+        let limit = self.body_limit.get().map(|bytes| bytes.get() as usize);
+        self.responder.reject(context, reject, &head, limit);
     }
 
     /// Returns the memory that this connection uses beyond its reservation: an incomplete body, unparsed bytes, the TLS
@@ -473,8 +470,8 @@ impl Conn {
             Stage::Head | Stage::Body => {
                 let text = "the request did not arrive in time";
                 let reject = Reject::new(Status::RequestTimeout, text);
-                self.responder.reject(context, reject, self.cors, None);
-                self.leftover = Vec::new();
+                let unparsed = std::mem::take(&mut self.leftover);
+                self.reject(context, reject, &unparsed);
                 self.advance(context)
             }
         }

@@ -14,6 +14,7 @@ use super::pipeline::{Pipeline, Slot, State};
 use crate::base::limits::{
     BATCH_BODY_BYTES_MAX, LINGER_BYTES_MAX, OUTPUT_BYTES_HIGH, PIPELINE_REQUESTS_MAX, READ_BYTES_GUESS,
 };
+use crate::http::server::refused::RefusedHead;
 use crate::http::server::status::{Reject, Status};
 use crate::node::api::endpoints::scan::StreamProgress;
 use crate::node::api::request::op::Op;
@@ -187,17 +188,16 @@ impl Responder {
     }
 
     /// Responds with an error to a request that could not be read, and closes the connection, because further input
-    /// cannot be parsed reliably. `cors` holds the CORS response fields, if the request's origin could be read.
-    /// `body_limit` is the length that its route allows, if that is known.
+    /// cannot be parsed reliably. `body_limit` is the length that its route allows, if that is known.
     pub(crate) fn reject(
         &mut self,
         context: &mut Context<'_>,
         reject: Reject,
-        cors: Option<&'static str>,
+        head: &RefusedHead<'_>,
         body_limit: Option<usize>,
     ) {
         let mut options = ResponseOptions { json: reject.json, ..ResponseOptions::CLOSE };
-        options.frame.cors = cors;
+        options.frame.cors = context.policy.cors_fields(head.field("Origin"));
         let bytes_max = context.coordinator.shards.memory.body_bytes_max();
         let error = match (reject.status, body_limit) {
             (Status::ContentTooLarge, limit) if bytes_max < limit.unwrap_or(BATCH_BODY_BYTES_MAX) => {
@@ -207,7 +207,7 @@ impl Responder {
             (Status::ContentTooLarge, Some(bytes_max)) if !reject.json => ApiError::BodyTooLarge { bytes_max },
             _ => ApiError::Unreadable(reject),
         };
-        self.refuse_traced(context, None, options, &error);
+        self.refuse_traced(context, head, None, options, &error);
         self.needs_continue = false;
     }
 

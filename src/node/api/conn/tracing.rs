@@ -5,11 +5,14 @@ use std::time::Duration;
 
 use super::context::Context;
 use super::responder::Responder;
+use crate::http::server::refused::RefusedHead;
 use crate::http::server::request::{Method, Request};
+use crate::node::api::auth::tokens::BadToken;
 use crate::node::api::monitor::subject::{Subject, access_at, group_at};
 use crate::node::api::monitor::trace::{Arrival, TraceId};
 use crate::node::api::request::Caller;
 use crate::node::api::request::op::Op;
+use crate::node::api::request::refused::{self, Refused};
 use crate::node::api::response::encode::ResponseOptions;
 use crate::node::api::response::error::ApiError;
 
@@ -62,21 +65,43 @@ impl Responder {
         self.end_trace_if_answered(context, options.trace, from);
     }
 
-    /// Traces and refuses a request that could not be decoded or, if `received` is `None`, not even read.
+    /// Traces and refuses a request that has been read, but has not become an operation.
+    #[cold]
+    pub(super) fn refuse_undecoded(
+        &mut self,
+        context: &mut Context<'_>,
+        request: &Request<'_>,
+        options: ResponseOptions,
+        error: &ApiError,
+    ) {
+        // The keys may be in the body. Only a client with a known token can make the node parse that for its log.
+        let lacks_right = matches!(error, ApiError::OutsideScope(_) | ApiError::Token(BadToken::ReadOnly));
+        let op = (lacks_right && context.monitor.logs(!options.is_read)).then(|| refused::decode(request)).flatten();
+        self.refuse_traced(context, &RefusedHead::of(request), op.as_ref(), options, error);
+    }
+
+    /// Traces and refuses a request. `op` is what it asks for, if more than its head is known.
     pub(super) fn refuse_traced(
         &mut self,
         context: &mut Context<'_>,
-        received: Option<Received<'_>>,
+        head: &RefusedHead<'_>,
+        op: Option<&Op<'_>>,
         mut options: ResponseOptions,
         error: &ApiError,
     ) {
-        let (arrival, name) = match received {
-            Some(received) => (self.arrival(context, received, options.is_read), received.1.name),
-            None => (Arrival { client: self.client, ..Arrival::default() }, ""),
+        let refused = Refused::of(head, &context.policy.tokens);
+        let arrival = Arrival {
+            // A proxy's field follows any that its client has forged, so an incomplete head might have only those.
+            client: context.monitor.proxies.client(self.client, if head.is_complete { head.fields } else { b"" }),
+            method: head.method.map_or("", Method::name),
+            route: refused.route,
+            body_bytes: head.body_bytes(),
+            writes: refused.writes,
+            is_pipelined: !self.pipeline.is_empty(),
         };
-        let id = self.begin_trace(context, arrival, name, b"");
+        let id = self.begin_trace(context, arrival, refused.name, &refused.key.unwrap_or_default());
         let from = context.out.len();
-        context.monitor.note_refusal(id, context.now, error);
+        context.monitor.note_refusal(id, context.now, error, op, refused.prefix);
         options.trace = Some(id);
         self.refuse(context, options, error);
         self.end_trace_if_answered(context, options.trace, from);

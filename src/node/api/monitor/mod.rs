@@ -162,9 +162,19 @@ impl Monitor {
         }
     }
 
-    /// Records that a request was refused before it became an operation.
-    pub(super) fn note_refusal(&mut self, id: TraceId, now: Instant, error: &ApiError) {
-        self.note_fields(id, None);
+    /// Records that a request was refused before it was started. `op` and `prefix` are what it has asked for, if known.
+    pub(super) fn note_refusal(
+        &mut self,
+        id: TraceId,
+        now: Instant,
+        error: &ApiError,
+        op: Option<&Op<'_>>,
+        prefix: Option<Vec<u8>>,
+    ) {
+        if prefix.is_some() {
+            self.traces[id.index()].details().prefix = prefix;
+        }
+        self.note_fields(id, op);
         if self.audits && matches!(error, ApiError::Token(_) | ApiError::OutsideScope(_)) {
             let trace = &self.traces[id.index()];
             self.refusals.warn(&self.logger, now, || {

@@ -41,6 +41,7 @@ mod delete_query;
 pub(super) mod etags;
 mod multi_row_query;
 pub(super) mod op;
+pub(super) mod refused;
 pub(super) mod routes;
 mod scope_check;
 pub(super) mod tfstate;
@@ -69,7 +70,7 @@ enum DecodedHead<'a> {
     Reconfigure,
 }
 
-/// What decoding finds out about a request's token and route, even if it then refuses the request.
+/// What decoding finds out about a request's token and route.
 #[derive(Default)]
 pub(crate) struct Caller<'p> {
     /// The name of the token, or nothing.
@@ -229,7 +230,7 @@ fn check_access<'p>(
     if request.path == b"*" {
         return Ok(None);
     }
-    let route = ROUTES.iter().find(|route| route.matches(request.path));
+    let route = route_of(request.path);
     caller.route = route.map_or(&[], |route| route.path);
     if let Some(needed) = required_right(route, request.method) {
         caller.scope = policy.tokens.identify(request.authorization, needed, &mut caller.name)?;
@@ -239,6 +240,11 @@ fn check_access<'p>(
         Some(_) => Ok(route),
         None => Err(ApiError::UnknownPath),
     }
+}
+
+#[inline(always)]
+fn route_of(path: &[u8]) -> Option<&'static Route> {
+    ROUTES.iter().find(|route| route.matches(path))
 }
 
 /// Decodes everything that does not depend on the body.

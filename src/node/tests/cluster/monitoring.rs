@@ -115,7 +115,7 @@ fn refusals_get_one_line_a_second_from_all_cores_and_none_goes_uncounted() {
         assert!(cluster.request(A, &get("/get?key=k")).starts_with("401"));
     }
     cluster.world.run_for(Duration::from_secs(2));
-    let first = format!("refused token: GET /get from {}: status 401 no_token", World::ip(CLIENTS));
+    let first = format!("refused token: GET /get key \"k\" from {}: status 401 no_token", World::ip(CLIENTS));
     assert_eq!(take_lines(&cluster, "refused token"), [&first, "refused tokens: 7 more since the last such line"]);
 }
 
