@@ -83,27 +83,28 @@ impl Coordinator {
         }
     }
 
-    /// Delivers the results of finished tasks, and returns their number. Each may be a page with a row of 8 MiB, so
-    /// after `LOOP_ITERATION_BUDGET` the rest is left for the next loop iteration.
+    /// Runs the calls of transactions and repair, delivers the replies of tasks, and returns the number of all these.
+    /// Each may be a page with a row of 8 MiB, so after `LOOP_ITERATION_BUDGET` the rest is left for the next loop
+    /// iteration.
     pub(crate) fn deliver_task_results(&mut self) -> usize {
         let calls = self.run_transaction_calls();
         // Results that arrive during this call wait too, so that the call always ends.
         let replies = self.shards.task_reply_count();
         let cluster = self.cluster.as_ref();
-        let repair_results = cluster.map_or(0, |cluster| cluster.repair.finished_tasks());
-        if replies + repair_results == 0 {
+        let repair_calls = cluster.map_or(0, |cluster| cluster.repair.call_count());
+        if replies + repair_calls == 0 {
             return calls;
         }
         let deadline = self.now() + LOOP_ITERATION_BUDGET;
         let mut taken = 0;
-        while taken < replies + repair_results {
+        while taken < replies + repair_calls {
             if taken < replies
                 && let Some((reply_to, reply)) = self.shards.next_task_reply()
             {
                 self.reply(reply_to, reply);
             } else if let Some(cluster) = &mut self.cluster {
                 let ClusterState { members, repair, .. } = &mut **cluster;
-                repair.handle_task_result(&mut self.shards, members);
+                repair.run_next_call(&mut self.shards, members);
             }
             taken += 1;
             if self.now() >= deadline {

@@ -224,7 +224,7 @@ impl<'r> EventLoop<'r> {
         self.events = events;
         worked |= self.coordinator.handle_peer_responses();
         worked |= self.deliver_task_results();
-        worked |= self.run_loop_requests();
+        worked |= self.run_reconfig_calls();
         self.poll_timers()?;
         self.deliver_outcomes();
         if self.rt.stop().is_raised() {

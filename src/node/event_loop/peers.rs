@@ -237,9 +237,9 @@ impl EventLoop<'_> {
         ))
     }
 
-    /// Executes the requests of the membership tasks. Returns true if there were any.
-    pub(super) fn run_loop_requests(&mut self) -> bool {
-        self.with_reconfig(Reconfig::run_loop_requests).unwrap_or(false)
+    /// Runs the calls of the membership tasks. Returns true if there were any.
+    pub(super) fn run_reconfig_calls(&mut self) -> bool {
+        self.with_reconfig(Reconfig::run_calls).unwrap_or(false)
     }
 
     /// Handles another core's message about the members.

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::loop_request::LoopRequest;
+use super::Call;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::partitioner::Partitioner;
@@ -54,7 +54,7 @@ pub(super) struct EpochState {
     pub rt: Rt,
     pub config: Rc<ClusterConfig>,
     pub logger: Logger,
-    pub loop_requests: Rc<Mailbox<LoopRequest>>,
+    pub calls: Rc<Mailbox<Call>>,
     dir: PathBuf,
     /// The identity of this node's data directory.
     node_uuid: u128,
@@ -119,7 +119,7 @@ impl EpochState {
         shards: &Shards,
         members: &Membership,
         file: EpochFile,
-        loop_requests: &Rc<Mailbox<LoopRequest>>,
+        calls: &Rc<Mailbox<Call>>,
     ) -> Rc<EpochState> {
         let core_progress = CoreProgress {
             statuses: vec![None; shards.owners.cores()],
@@ -131,7 +131,7 @@ impl EpochState {
             rt: shards.rt.clone(),
             config: Rc::clone(&members.config),
             logger: shards.logger.clone(),
-            loop_requests: Rc::clone(loop_requests),
+            calls: Rc::clone(calls),
             dir: members.dir.clone(),
             node_uuid: members.peers.node_uuid(),
             shards: shards.owners.shards(),
@@ -309,7 +309,12 @@ impl EpochState {
         core_progress.is_streaming_started = false;
         let own = placement_with_id(&epoch, self.config.own_name()).filter(|_| self.role() == Role::Member);
         core_progress.slice_counts = own.map_or((0, 0), |(placement, me)| slice_counts(&placement, me));
-        self.loop_requests.push(LoopRequest::Broadcast(EpochMsg::Adopt(epoch, self.file.borrow().is_rolled_back)));
+        self.broadcast(EpochMsg::Adopt(epoch, self.file.borrow().is_rolled_back));
+    }
+
+    /// Has the event loop send a message to all cores.
+    fn broadcast(&self, message: EpochMsg) {
+        self.calls.push(Box::new(move |reconfig, parts| reconfig.broadcast(parts, &message)));
     }
 
     /// Answers a membership RPC, with the request and the response as JSON. Returns `None` if the request is invalid,
@@ -457,7 +462,7 @@ impl EpochState {
         };
         if !is_fenced && now >= first && self.all_cores(may_fence) {
             self.core_progress.borrow_mut().is_fenced = true;
-            self.loop_requests.push(LoopRequest::Broadcast(EpochMsg::Fence(number)));
+            self.broadcast(EpochMsg::Fence(number));
         }
         let is_joint = self.file.borrow().epoch.as_ref().is_some_and(|epoch| epoch.next.is_some());
         let skips_fence = bugs::is_active(if is_joint { Bug::StreamsBeforeFence } else { Bug::CleanupWhileServing });
@@ -466,11 +471,7 @@ impl EpochState {
         {
             self.core_progress.borrow_mut().is_streaming_started = true;
             let EpochFile { streamed, to_clean, .. } = self.file.borrow().clone();
-            self.loop_requests.push(LoopRequest::Broadcast(EpochMsg::StartStreaming {
-                number,
-                streamed,
-                to_clean: Box::new(to_clean),
-            }));
+            self.broadcast(EpochMsg::StartStreaming { number, streamed, to_clean: Box::new(to_clean) });
         }
         let is_clean = self.all_cores(|status| status.streaming_epoch == Some(number) && status.cleanup_bytes == 0);
         if is_clean && !self.file.borrow().to_clean.is_empty() {

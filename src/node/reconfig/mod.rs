@@ -20,7 +20,7 @@
 
 mod epoch_state;
 mod joiner_wait;
-mod loop_request;
+mod oneshot;
 mod proposer;
 mod rpc;
 mod streaming;
@@ -31,8 +31,8 @@ use std::time::Duration;
 
 use self::epoch_state::{EpochState, PeerSummary};
 use self::joiner_wait::JoinerWait;
-use self::loop_request::{LoopRequest, Oneshot};
-use self::rpc::OpenRpcs;
+use self::oneshot::Oneshot;
+use self::rpc::{OpenRpcs, Rpc};
 use self::streaming::Streaming;
 use super::peer::link::state::{PeerResponse, RequestKind};
 use super::peer::membership::Membership;
@@ -48,6 +48,7 @@ use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::member::NodeId;
+use crate::base::rows::Rows;
 use crate::base::slab::Slab;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
@@ -86,13 +87,15 @@ pub(crate) struct Reconfig {
     streaming: Option<Rc<Streaming>>,
     /// The streamed pages that await their responses, indexed by ticket.
     pages: Slab<Rc<Oneshot<PeerResponse>>>,
-    /// The requests of background tasks to the event loop.
-    loop_requests: Rc<Mailbox<LoopRequest>>,
+    calls: Rc<Mailbox<Call>>,
     /// The open membership RPCs.
     rpcs: OpenRpcs,
     /// The node's epoch state. Only core 0 has it.
     epoch_state: Option<Rc<EpochState>>,
 }
+
+/// What a task of a membership change has the event loop do.
+type Call = Box<dyn FnOnce(&mut Reconfig, &mut CoreParts<'_>)>;
 
 /// The parts of a core that the event loop lends to this module for one call.
 pub(crate) struct CoreParts<'a> {
@@ -115,7 +118,7 @@ impl Reconfig {
             to_clean: None,
             streaming: None,
             pages: Slab::new(),
-            loop_requests: Rc::default(),
+            calls: Rc::default(),
             rpcs: OpenRpcs::default(),
             epoch_state: None,
         }
@@ -127,7 +130,7 @@ impl Reconfig {
         self.status.drained_epoch = self.min_epoch;
         set_clock_origin(shards, members);
         if shards.rt.core() == 0 {
-            self.epoch_state = Some(EpochState::new(shards, members, epoch_file, &self.loop_requests));
+            self.epoch_state = Some(EpochState::new(shards, members, epoch_file, &self.calls));
         }
     }
 
@@ -144,38 +147,41 @@ impl Reconfig {
         self.due
     }
 
-    /// Is ready when a background task has a request for the event loop.
+    /// Is ready when a task has queued a call.
     pub(crate) fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
-        self.loop_requests.poll_any(cx)
+        self.calls.poll_any(cx)
     }
 
-    /// Executes the queued requests of background tasks. Returns true if there were any.
+    /// Runs the calls that tasks have queued so far. Returns true if there were any.
     #[inline]
-    pub(crate) fn run_loop_requests(&mut self, parts: &mut CoreParts<'_>) -> bool {
-        let count = self.loop_requests.len();
+    pub(crate) fn run_calls(&mut self, parts: &mut CoreParts<'_>) -> bool {
+        let count = self.calls.len();
         for _ in 0..count {
-            match self.loop_requests.pop() {
-                Some(LoopRequest::Rpc(rpc)) => {
-                    self.rpcs.begin(parts.net, &parts.members.peers, rpc);
-                    self.due = self.due.or(Some(parts.shards.rt.now() + TICK));
-                }
-                Some(LoopRequest::Broadcast(message)) => self.broadcast(parts, &message),
-                Some(LoopRequest::GetStore(at, store)) => {
-                    let is_complete = parts.members.bootstrap.incomplete_slices().is_none();
-                    store.set(parts.shards.store_at(at).filter(|_| is_complete).cloned());
-                }
-                Some(LoopRequest::SendRows(node, rows, response)) => {
-                    let ticket = self.pages.insert(response);
-                    let hash = rows.get(0).map(|row| parts.shards.partitioner().hash(row.key));
-                    let write = Message::Write { rows: rows.iter().collect() };
-                    if parts.members.peers.send(node, hash, RequestKind::Streaming.tag(ticket), &write).is_err() {
-                        self.on_response(ticket, PeerResponse::Lost);
-                    }
-                }
-                Some(LoopRequest::CheckProgress) | None => self.due = Some(Instant(0)),
+            if let Some(call) = self.calls.pop() {
+                call(self, parts);
             }
         }
         count > 0
+    }
+
+    /// Has this core's progress checked at once, because it has changed.
+    fn poll_soon(&mut self) {
+        self.due = Some(Instant(0));
+    }
+
+    fn begin_rpc(&mut self, parts: &mut CoreParts<'_>, rpc: Rpc) {
+        self.rpcs.begin(parts.net, &parts.members.peers, rpc);
+        self.due = self.due.or(Some(parts.shards.rt.now() + TICK));
+    }
+
+    /// Sends a streamed page to a member, and sets `response` when that has answered.
+    fn send_page(&mut self, parts: &mut CoreParts<'_>, node: NodeId, rows: &Rows, response: Rc<Oneshot<PeerResponse>>) {
+        let ticket = self.pages.insert(response);
+        let hash = rows.get(0).map(|row| parts.shards.partitioner().hash(row.key));
+        let write = Message::Write { rows: rows.iter().collect() };
+        if parts.members.peers.send(node, hash, RequestKind::Streaming.tag(ticket), &write).is_err() {
+            self.on_response(ticket, PeerResponse::Lost);
+        }
     }
 
     /// Passes the response for a streamed page to the task that waits for it.
@@ -229,11 +235,11 @@ impl Reconfig {
             {
                 self.status.streaming_epoch = Some(number);
                 self.to_clean = Some(to_clean).filter(|slices| !slices.is_empty());
-                self.streaming = Streaming::start(parts.shards, parts.members, &streamed, &self.loop_requests);
+                self.streaming = Streaming::start(parts.shards, parts.members, &streamed, &self.calls);
             }
             (EpochMsg::StartStreaming { .. }, _) => {}
         }
-        self.due = Some(Instant(0));
+        self.poll_soon();
     }
 
     /// Adopts a new epoch on this core: updates the links and the hint targets, stops the streaming of the previous

@@ -16,7 +16,8 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::epoch_state::EpochState;
-use super::loop_request::{LoopRequest, Oneshot, Rpc};
+use super::oneshot::Oneshot;
+use super::rpc::Rpc;
 use crate::cluster::change::{
     ChangeError, ChangeRequest, NO_ZONE_REPLICAS, Plan, ReportFailure, Reports, no_majority, plan,
 };
@@ -57,21 +58,22 @@ impl EpochState {
     ) -> Reports {
         let request = EpochRequest { epoch: epoch.clone(), wish: operation };
         let json: Rc<[u8]> = serde_json::to_vec(&request).unwrap_or_default().into();
-        let rpc = |name: &String| {
+        let start_rpc = |name: &String| {
             let name = name.clone();
             let request = Rc::clone(&json);
             let response = Oneshot::new();
             (name != self.config.own_name()).then(|| {
-                self.loop_requests.push(LoopRequest::Rpc(Rpc {
+                let rpc = Rpc {
                     name,
                     request,
                     needs_zone_replicas: sets_zone_replicas || epoch.has_zone_replicas(),
                     response: Rc::clone(&response),
-                }));
+                };
+                self.calls.push(Box::new(move |reconfig, parts| reconfig.begin_rpc(parts, rpc)));
                 response
             })
         };
-        let rpcs: Vec<_> = names.into_iter().map(|name| (name, rpc(name))).collect();
+        let rpcs: Vec<_> = names.into_iter().map(|name| (name, start_rpc(name))).collect();
         let mut reports = Reports::new();
         for (name, rpc) in rpcs {
             let parsed = |json: Vec<u8>| serde_json::from_slice::<Report>(&json).map_err(|error| error.to_string());

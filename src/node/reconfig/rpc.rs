@@ -5,9 +5,10 @@
 //! reach a node that waits to join, was removed or has a new disk, and a member that is several epochs ahead.
 
 use std::io;
+use std::rc::Rc;
 use std::time::Duration;
 
-use super::loop_request::Rpc;
+use super::oneshot::Oneshot;
 use crate::base::limits::{EPOCH_RPC_BYTES_MAX, HEAD_BYTES_MAX};
 use crate::base::time::Instant;
 use crate::cluster::change::{EARLIER_VERSION, NO_ZONE_REPLICAS};
@@ -31,6 +32,17 @@ use crate::wire::protocol::frame;
 
 /// The time limit for a whole RPC, which includes a write to the other node's disk.
 const RPC_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A membership RPC to the node called `name`, which need not be a member.
+pub(super) struct Rpc {
+    pub name: String,
+    /// The request, as JSON.
+    pub request: Rc<[u8]>,
+    /// True if the node is of no use unless its version can place replicas by zone.
+    pub needs_zone_replicas: bool,
+    /// Receives the response as JSON, or the reason why there is none.
+    pub response: Rc<Oneshot<Result<Vec<u8>, String>>>,
+}
 
 /// The open membership RPCs of a core.
 #[derive(Default)]

@@ -16,7 +16,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::loop_request::{LoopRequest, Oneshot};
+use super::Call;
+use super::oneshot::Oneshot;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::partitioner::Partitioner;
@@ -49,7 +50,7 @@ pub(super) struct Streaming {
     rt: Rt,
     partitioner: Partitioner,
     logger: Logger,
-    loop_requests: Rc<Mailbox<LoopRequest>>,
+    calls: Rc<Mailbox<Call>>,
     /// The transfers that this node sends, each with the name of its receiver.
     transfers: Vec<(SliceTransfer, String)>,
     /// The slices of all transfers together.
@@ -70,7 +71,7 @@ impl Streaming {
         shards: &Shards,
         members: &Membership,
         streamed: &BTreeMap<u16, StreamProgress>,
-        loop_requests: &Rc<Mailbox<LoopRequest>>,
+        calls: &Rc<Mailbox<Call>>,
     ) -> Option<Rc<Streaming>> {
         let placement = &members.placement;
         let member_table = &members.peers.member_table;
@@ -91,7 +92,7 @@ impl Streaming {
             rt: shards.rt.clone(),
             partitioner: shards.partitioner(),
             logger: shards.logger.clone(),
-            loop_requests: Rc::clone(loop_requests),
+            calls: Rc::clone(calls),
             paxos_slices: slices.iter().filter(|slice| placement.has_old_majority(*slice)).collect(),
             slices,
             transfers,
@@ -141,7 +142,11 @@ impl Streaming {
     /// Gets the store of the shard with index `shard_index` on this core from the event loop.
     async fn store(&self, shard_index: usize) -> Result<Rc<Store>, String> {
         let store = Oneshot::new();
-        self.loop_requests.push(LoopRequest::GetStore(shard_index, Rc::clone(&store)));
+        let sender = Rc::clone(&store);
+        self.calls.push(Box::new(move |_, parts| {
+            let is_complete = parts.members.bootstrap.incomplete_slices().is_none();
+            sender.set(parts.shards.store_at(shard_index).filter(|_| is_complete).cloned());
+        }));
         store.get().await.ok_or_else(|| "the local replica is incomplete".to_owned())
     }
 
@@ -180,7 +185,7 @@ impl Streaming {
             let allowed = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
             self.rt.sleep(took.max(allowed.saturating_sub(took))).await;
         }
-        self.loop_requests.push(LoopRequest::CheckProgress);
+        self.calls.push(Box::new(|reconfig, _| reconfig.poll_soon()));
         Some(())
     }
 
@@ -218,7 +223,9 @@ impl Streaming {
             if theirs.is_empty() {
                 response.set(PeerResponse::Written)
             } else {
-                self.loop_requests.push(LoopRequest::SendRows(transfer.to, theirs, Rc::clone(&response)))
+                let node = transfer.to;
+                let sender = Rc::clone(&response);
+                self.calls.push(Box::new(move |reconfig, parts| reconfig.send_page(parts, node, &theirs, sender)))
             }
             response
         };

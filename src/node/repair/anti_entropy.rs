@@ -24,7 +24,7 @@ mod send;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::{ReplicaRepair, TaskResult};
+use super::ReplicaRepair;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::partitioner::PlacementHash;
@@ -205,7 +205,7 @@ impl ReplicaRepair {
         if let Some(driver) = &mut self.anti_entropy {
             driver.in_flight = InFlight::Reading { job, range };
         }
-        let mailbox = Rc::clone(&self.mailbox);
+        let calls = Rc::clone(&self.calls);
         let logger = shards.logger.clone();
         shards.rt.spawn(async move {
             let page = store.scan_without_blobs(&scanned, rows_max, ANTI_ENTROPY_PAGE_BYTES_MAX).await;
@@ -213,18 +213,13 @@ impl ReplicaRepair {
                 logger.unreadable(&error);
                 error.upto
             });
-            mailbox.push(TaskResult::LocalPage(page));
+            calls.push(Box::new(move |repair, shards, members| repair.on_local_page(shards, members, page)));
         });
     }
 
     /// Handles a page of local rows by sending its checksum to the peer. An error holds the key up to which the rows
     /// are unreadable, if that is known.
-    pub(super) fn on_local_page(
-        &mut self,
-        shards: &Shards,
-        members: &mut Membership,
-        page: Result<Page, Option<Box<[u8]>>>,
-    ) {
+    fn on_local_page(&mut self, shards: &Shards, members: &mut Membership, page: Result<Page, Option<Box<[u8]>>>) {
         let Some(driver) = &mut self.anti_entropy else {
             return;
         };

@@ -27,9 +27,9 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use self::anti_entropy::AntiEntropyDriver;
-use self::handoff::{HandoffResult, ShardHints};
+use self::handoff::ShardHints;
 use self::range_repair::RangeRepair;
-use self::shard_rebuild::{OpenResult, ShardRebuild};
+use self::shard_rebuild::ShardRebuild;
 use super::peer::membership::Membership;
 use super::peer::purging::PurgeController;
 use super::shards::Shards;
@@ -37,8 +37,6 @@ use super::shared::counters::{Metric, Snapshot};
 use super::shared::mailbox::Mailbox;
 use super::shared::mesh::{Msg, MsgKind};
 use super::shared::purge_status::PurgeMessage;
-use crate::base::member::NodeId;
-use crate::base::scan::Page;
 use crate::base::time::Instant;
 use crate::rt::Rt;
 
@@ -52,25 +50,11 @@ pub(crate) struct ReplicaRepair {
     pub purging: Option<Box<PurgeController>>,
     range_repair: RangeRepair,
     shard_rebuild: ShardRebuild,
-    /// Receives the results of background tasks.
-    mailbox: Rc<Mailbox<TaskResult>>,
+    calls: Rc<Mailbox<Call>>,
 }
 
-/// The result of a background task.
-enum TaskResult {
-    /// The result of a task for the hinted handoff from the shard with this index on this core to this member.
-    Handoff((usize, NodeId), HandoffResult),
-    /// A page of local rows that anti-entropy is to compare with a peer's. An error holds the key up to which the rows
-    /// are unreadable, if that is known.
-    LocalPage(Result<Page, Option<Box<[u8]>>>),
-    /// The rows that anti-entropy is to send, with the values that were read from blob files. An error is as for
-    /// `LocalPage`.
-    MissingRows(Result<Page, Option<Box<[u8]>>>),
-    /// Whether a gap could be closed. `request_id` is the number of the range repair request.
-    GapClosed { request_id: u64, closed: bool },
-    /// The result of an attempt to open the shard with index `shard_index` on this core.
-    OpenAttempt { shard_index: usize, result: OpenResult },
-}
+/// What a repair task has the event loop do.
+type Call = Box<dyn FnOnce(&mut ReplicaRepair, &mut Shards, &mut Membership)>;
 
 impl ReplicaRepair {
     pub(crate) fn new(rt: &Rt, members: &Membership) -> ReplicaRepair {
@@ -81,7 +65,7 @@ impl ReplicaRepair {
             purging: None,
             range_repair: RangeRepair::new(rt.now()),
             shard_rebuild: ShardRebuild::new(rt.now()),
-            mailbox: Rc::default(),
+            calls: Rc::default(),
         }
     }
 
@@ -93,27 +77,21 @@ impl ReplicaRepair {
         anti_entropy_due.map_or(next_due, |due| due.min(next_due))
     }
 
-    /// Is ready when a background task has finished.
+    /// Is ready when a task has queued a call.
     pub(crate) fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
-        self.mailbox.poll_any(cx)
+        self.calls.poll_any(cx)
     }
 
-    /// Returns the number of task results that wait to be handled.
-    pub(crate) fn finished_tasks(&self) -> usize {
-        self.mailbox.len()
+    /// The number of calls that tasks have queued.
+    pub(crate) fn call_count(&self) -> usize {
+        self.calls.len()
     }
 
-    /// Handles the oldest task result. Returns false if there is none.
-    pub(crate) fn handle_task_result(&mut self, shards: &mut Shards, members: &mut Membership) -> bool {
-        match self.mailbox.pop() {
-            Some(TaskResult::Handoff(pair, result)) => self.on_handoff_result(shards, members, pair, result),
-            Some(TaskResult::LocalPage(page)) => self.on_local_page(shards, members, page),
-            Some(TaskResult::MissingRows(rows)) => self.on_missing_rows(shards, members, rows),
-            Some(TaskResult::GapClosed { request_id, closed }) => self.on_gap_closed(shards, request_id, closed),
-            Some(TaskResult::OpenAttempt { shard_index, result }) => self.on_open_attempt(shards, shard_index, result),
-            None => return false,
+    /// Runs the oldest queued call, if there is one.
+    pub(crate) fn run_next_call(&mut self, shards: &mut Shards, members: &mut Membership) {
+        if let Some(call) = self.calls.pop() {
+            call(self, shards, members);
         }
-        true
     }
 
     /// Reports a complete anti-entropy pass to core 0 and, on core 0, advances the purge limit.
@@ -141,7 +119,7 @@ impl ReplicaRepair {
         }
     }
 
-    /// Returns for each [`NodeId`] whether this core's shards have dirty slices to send to that member.
+    /// Returns for each member whether this core's shards have dirty slices to send to it.
     pub(crate) fn dirty_slice_targets(&self, members: &Membership) -> Vec<bool> {
         let nodes = members.peers.member_table.nodes();
         let has_dirty_slices = |node| self.hints.iter().any(|hints| hints.has_dirty_slices(node));

@@ -17,8 +17,8 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::ReplicaRepair;
 use super::anti_entropy::overlapping_shards;
-use super::{ReplicaRepair, TaskResult};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::member::NodeId;
@@ -169,11 +169,11 @@ impl ReplicaRepair {
                 return range_repair.fail(now);
             };
             let id = job.gap.id;
-            let mailbox = Rc::clone(&self.mailbox);
+            let calls = Rc::clone(&self.calls);
             let request_id = range_repair.request_id;
             return shards.rt.spawn(async move {
                 let closed = store.close_gap(id).await.is_ok();
-                mailbox.push(TaskResult::GapClosed { request_id, closed });
+                calls.push(Box::new(move |repair, shards, _| repair.on_gap_closed(shards, request_id, closed)));
             });
         };
         let message = Message::Scan(Scan {
@@ -245,7 +245,7 @@ impl ReplicaRepair {
     }
 
     /// Handles the result of closing a gap.
-    pub(super) fn on_gap_closed(&mut self, shards: &Shards, request_id: u64, closed: bool) {
+    fn on_gap_closed(&mut self, shards: &Shards, request_id: u64, closed: bool) {
         let Some(job) = self.range_repair.finish(shards.rt.now(), request_id, closed) else {
             return;
         };

@@ -19,8 +19,8 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::ReplicaRepair;
 use super::range_repair::repair_sources;
-use super::{ReplicaRepair, TaskResult};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::limits::CLOCK_SKEW_MAX;
@@ -65,7 +65,7 @@ enum RebuildState {
 }
 
 /// The result of an attempt to open a shard.
-pub(super) type OpenResult = Result<(Rc<Store>, Opened), ReopenError>;
+type OpenResult = Result<(Rc<Store>, Opened), ReopenError>;
 
 impl ShardRebuild {
     pub(crate) fn new(now: Instant) -> ShardRebuild {
@@ -129,12 +129,12 @@ impl ReplicaRepair {
         let rt = shards.rt.clone();
         let shared = Rc::clone(&shards.shared);
         let options = failed.options.clone();
-        let mailbox = Rc::clone(&self.mailbox);
+        let calls = Rc::clone(&self.calls);
         self.shard_rebuild.state = RebuildState::Opening;
         self.shard_rebuild.due = Instant(u64::MAX);
         shards.rt.spawn(async move {
             let result = Store::open_again(&rt, options, &shared).await;
-            mailbox.push(TaskResult::OpenAttempt { shard_index, result });
+            calls.push(Box::new(move |repair, shards, _| repair.on_open_attempt(shards, shard_index, result)));
         });
     }
 
@@ -198,7 +198,7 @@ impl ReplicaRepair {
         let rt = shards.rt.clone();
         let shared = Rc::clone(&shards.shared);
         let options = failed.options.clone();
-        let mailbox = Rc::clone(&self.mailbox);
+        let calls = Rc::clone(&self.calls);
         let logger = shards.logger.clone();
         // This is an upper bound for the versions of the lost rows, because no member follows a clock that is further
         // ahead.
@@ -219,12 +219,12 @@ impl ReplicaRepair {
                 }
             }
             let result = Store::open_again(&rt, options, &shared).await;
-            mailbox.push(TaskResult::OpenAttempt { shard_index, result });
+            calls.push(Box::new(move |repair, shards, _| repair.on_open_attempt(shards, shard_index, result)));
         });
     }
 
     /// Handles the result of an attempt to open a shard.
-    pub(super) fn on_open_attempt(&mut self, shards: &mut Shards, shard_index: usize, result: OpenResult) {
+    fn on_open_attempt(&mut self, shards: &mut Shards, shard_index: usize, result: OpenResult) {
         self.shard_rebuild.back_off(shards.rt.now());
         let failures = self.shard_rebuild.failures_of(shard_index);
         match result {

@@ -1,5 +1,5 @@
-//! Pure. The queue through which a core's tasks (disk reads, scan pages) return results to its event loop, and the
-//! addresses to which replies are delivered.
+//! Pure. The queue through which a core's tasks reach its event loop (docs/internals/runtime.md), and the addresses to
+//! which replies are delivered.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -90,8 +90,8 @@ pub(crate) struct PeerRequestId {
     pub id: u64,
 }
 
-/// A queue of results for the event loop. Tasks push into it, as does the loop itself when no task was needed. Only the
-/// loop pops.
+/// A queue of calls or replies for the event loop. Tasks push into it, as does the loop itself when no task was needed.
+/// Only the loop pops.
 pub(crate) struct Mailbox<T> {
     items: RefCell<VecDeque<T>>,
     arrival: Notify,

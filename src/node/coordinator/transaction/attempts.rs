@@ -151,7 +151,7 @@ impl Transaction {
         if let Some(record) = self.record {
             registers.records.put_back(record);
         }
-        registers.call(move |coordinator| coordinator.outcomes.push((request_id, outcome)));
+        registers.calls.push(Box::new(move |coordinator| coordinator.outcomes.push((request_id, outcome))));
     }
 
     /// Counts a failed attempt, and waits before the next: briefly after a conflict, and longer after an overload.

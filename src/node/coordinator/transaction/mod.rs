@@ -70,7 +70,7 @@ impl Transactions {
         self.registers.is_held()
     }
 
-    /// Ready when a task has work for the coordinator.
+    /// Ready when a task has queued a call.
     pub(super) fn poll_any(&self, cx: &mut Context<'_>) -> Poll<()> {
         if self.is_busy() { self.registers.calls.poll_any(cx) } else { Poll::Pending }
     }
@@ -94,10 +94,10 @@ impl Transactions {
         let registers = Rc::clone(&self.registers);
         self.registers.rt.spawn(async move {
             let result = work(&registers).await;
-            registers.call(move |coordinator| {
+            registers.calls.push(Box::new(move |coordinator| {
                 coordinator.transactions.tasks -= 1;
                 done(coordinator, result);
-            });
+            }));
         });
     }
 
@@ -133,7 +133,7 @@ impl Coordinator {
         local.unwrap_or_else(|| rng.u64(..))
     }
 
-    /// Does the work that the tasks of transactions have queued, and returns the number of items.
+    /// Runs the calls that the tasks of transactions have queued, and returns their number.
     #[inline]
     pub(super) fn run_transaction_calls(&mut self) -> usize {
         let mut count = 0;

@@ -39,6 +39,7 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// The proposed entry of a step that brings no data.
 const NO_CHANGE: Entry<'static> = Entry { version: Version::ZERO, state: State::Deleted };
 
+/// What a task of a transaction has the event loop do.
 type Call = Box<dyn FnOnce(&mut Coordinator)>;
 
 /// The row that an operation returns, if any.
@@ -92,11 +93,6 @@ impl Registers {
     /// True while no commit may be sent and no record may be released.
     pub(super) fn is_held(&self) -> bool {
         self.held_until.get().is_some_and(|until| self.rt.now() < until)
-    }
-
-    /// Has the event loop run `call`.
-    pub(super) fn call(&self, call: impl FnOnce(&mut Coordinator) + 'static) {
-        self.calls.push(Box::new(call));
     }
 
     /// Reads a key once it has no intent.
@@ -240,7 +236,7 @@ impl Registers {
 
     fn start(&self, is_read: bool, start: impl FnOnce(&mut Coordinator, ReplyTo) + 'static) -> Operation<'_> {
         let ticket = self.operations.borrow_mut().insert(Slot { is_read, ..Slot::default() });
-        self.call(move |coordinator| start(coordinator, ReplyTo::Transaction(ticket)));
+        self.calls.push(Box::new(move |coordinator| start(coordinator, ReplyTo::Transaction(ticket))));
         Operation { registers: self, ticket }
     }
 

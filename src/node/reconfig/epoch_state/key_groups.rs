@@ -9,7 +9,6 @@ use crate::base::hash::partitioner::Partitioner;
 use crate::cluster::epoch_rpc::{EpochOp, EpochRequest};
 use crate::node::peer::membership::epoch_file::update_node_files;
 use crate::node::peer::membership::member_table::Role;
-use crate::node::reconfig::loop_request::LoopRequest;
 use crate::node::shared::epoch_msg::EpochMsg;
 
 impl EpochState {
@@ -41,7 +40,7 @@ impl EpochState {
         });
         written.await.map_err(|error| format!("NODE cannot be written: {error}"))?;
         self.is_partitioner_durable.set(true);
-        self.loop_requests.push(LoopRequest::Broadcast(EpochMsg::SetPartitioner(theirs)));
+        self.broadcast(EpochMsg::SetPartitioner(theirs));
         self.logger.info(&format!("this node takes {theirs} from the cluster"));
         Ok(())
     }

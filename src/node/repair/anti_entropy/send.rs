@@ -9,7 +9,7 @@ use crate::base::record::Row;
 use crate::base::scan::Page;
 use crate::cluster::anti_entropy::{Event, Job, LocalRow, rows_to_send};
 use crate::node::peer::membership::Membership;
-use crate::node::repair::{ReplicaRepair, TaskResult};
+use crate::node::repair::ReplicaRepair;
 use crate::node::shards::Shards;
 use crate::store::scan::blobs::may_lack_value;
 use crate::wire::anti_entropy::KeyVersion;
@@ -64,7 +64,7 @@ impl ReplicaRepair {
         if let Some(driver) = &mut self.anti_entropy {
             driver.in_flight = InFlight::ReadingBlobs { job };
         }
-        let mailbox = Rc::clone(&self.mailbox);
+        let calls = Rc::clone(&self.calls);
         let logger = shards.logger.clone();
         shards.rt.spawn(async move {
             let page = store.add_values(missing, ANTI_ENTROPY_PAGE_BYTES_MAX).await;
@@ -72,17 +72,12 @@ impl ReplicaRepair {
                 logger.unreadable(&error);
                 error.upto
             });
-            mailbox.push(TaskResult::MissingRows(page));
+            calls.push(Box::new(move |repair, shards, members| repair.on_missing_rows(shards, members, page)));
         });
     }
 
     /// Handles the rows whose values have been read. An error holds the key of an unreadable value.
-    pub(in crate::node::repair) fn on_missing_rows(
-        &mut self,
-        shards: &Shards,
-        members: &mut Membership,
-        missing: Result<Page, Option<Box<[u8]>>>,
-    ) {
+    fn on_missing_rows(&mut self, shards: &Shards, members: &mut Membership, missing: Result<Page, Option<Box<[u8]>>>) {
         let in_flight = self.anti_entropy.as_ref().map(|driver| &driver.in_flight);
         let Some(&InFlight::ReadingBlobs { job }) = in_flight else {
             return;

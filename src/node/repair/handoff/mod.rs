@@ -21,9 +21,9 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::ReplicaRepair;
 use super::hint_log::{Damaged, HintLog, Lost, Pending};
 use super::hint_row::{Hint, hint_bytes};
-use super::{ReplicaRepair, TaskResult};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::limits::{FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, ROW_VALUE_BYTES_MAX};
@@ -124,7 +124,7 @@ enum InFlight {
 
 /// The result of a background task of hinted handoff.
 #[derive(Debug)]
-pub(crate) enum HandoffResult {
+enum HandoffResult {
     /// The next batch of hints from the log.
     Batch(Result<Vec<Hint>, Damaged>),
     /// The remaining range of a pass, and its next page. An error holds the key up to which the rows are unreadable, if
@@ -337,7 +337,7 @@ impl ReplicaRepair {
     }
 
     /// Handles the result of a background task for one shard and member.
-    pub(super) fn on_handoff_result(
+    fn on_handoff_result(
         &mut self,
         shards: &mut Shards,
         members: &mut Membership,
@@ -535,10 +535,11 @@ impl ReplicaRepair {
 
     /// Runs a background task, and delivers its result to the event loop.
     fn spawn(&self, rt: &Rt, pair: (usize, NodeId), task: impl Future<Output = HandoffResult> + 'static) {
-        let mailbox = Rc::clone(&self.mailbox);
+        let calls = Rc::clone(&self.calls);
         rt.spawn(async move {
             let result = task.await;
-            mailbox.push(TaskResult::Handoff(pair, result));
+            calls
+                .push(Box::new(move |repair, shards, members| repair.on_handoff_result(shards, members, pair, result)));
         });
     }
 }
