@@ -23,7 +23,7 @@ pub enum Condition {
     /// True if a Paxos round has skipped the plain write with this version, which must then be written again. Only
     /// nodes use this condition, not clients.
     Missed(Version),
-    /// Never true, so the request only reads the key. Only nodes use this condition, not clients.
+    /// Never true. No write has this condition: messages and the released API use it to express a read.
     Never,
 }
 

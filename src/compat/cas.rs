@@ -1,11 +1,12 @@
 //! The released types of compare-and-set. `cluster::cas::queue` describes the methods of the queue.
 
 use crate::base::condition::Condition;
-use crate::base::condition::proposal::{self, Effect};
+use crate::base::condition::proposal::{self, Command, ConditionalWrite, Needed};
 use crate::base::record::OwnedEntry;
 use crate::base::time::Instant;
 use crate::base::version::Version;
 use crate::cluster::cas::queue;
+use crate::wire::protocol::cas::encode_needed;
 
 /// A conditional write of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,12 +49,13 @@ impl<A, F> Default for CasQueue<A, F> {
 
 impl<A: Copy, F: Clone> CasQueue<A, F> {
     pub fn has_room_for(&self, condition: Condition) -> bool {
-        self.0.has_capacity_for(condition, Effect::Replace)
+        self.0.has_capacity_for(&command(condition, ()))
     }
 
     pub fn push(&mut self, waiter: A, proposal: Proposal, deadline: Instant) {
-        let proposal = proposal::Proposal::replace(proposal.condition, proposal.needed, proposal.change);
-        self.0.enqueue(waiter, proposal, deadline)
+        let command = command(proposal.condition, proposal.change);
+        let needed = Needed::AtLeast(proposal.needed);
+        self.0.enqueue(waiter, proposal::Proposal { command, needed }, deadline)
     }
 
     pub fn next_verdict(&mut self) -> Option<(A, CasResult<F>)> {
@@ -104,7 +106,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         uses_paxos: bool,
     ) -> (OwnedEntry, u16) {
         let proposed = self.0.build_proposal(state, ballot, now_ms, uses_paxos);
-        (proposed.row, proposed.needed)
+        (proposed.row, encode_needed(proposed.needed))
     }
 
     pub fn on_refused(&mut self, ballot: Version, why: F) {
@@ -113,6 +115,13 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
 
     pub fn on_failed(&mut self, why: F) {
         self.0.on_failed(why)
+    }
+}
+
+fn command<E>(condition: Condition, change: E) -> Command<E> {
+    match condition {
+        Condition::Never => Command::Read,
+        _ => Command::Write(ConditionalWrite::replace(condition, change)),
     }
 }
 

@@ -8,9 +8,36 @@ use crate::base::record::{Entry, OwnedEntry};
 use crate::base::row_meta::TransactionId;
 use crate::base::version::Version;
 
-/// A conditional write of one key. In a message between members, `E` is a borrowed [`Entry`].
+/// A request to the proposer of one key. In a message between members, `E` is a borrowed [`Entry`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Proposal<E = OwnedEntry> {
+    pub command: Command<E>,
+    pub needed: Needed,
+}
+
+/// What the proposer is to do with the key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Command<E = OwnedEntry> {
+    /// Returns the row once it has no intent.
+    Read,
+    /// Returns the row with any intent that it has.
+    Peek,
+    Write(ConditionalWrite<E>),
+    /// A step of this transaction.
+    Step(TransactionStep<E>, TransactionId),
+}
+
+/// The replicas that must be alive for a proposal, and must store any row that it writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Needed {
+    Majority,
+    /// A majority, and at least this many.
+    AtLeast(u16),
+}
+
+/// A write that takes effect only if the key's current row allows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ConditionalWrite<E = OwnedEntry> {
     pub condition: Condition,
     /// True if the key must have a value, in addition to meeting the condition.
     pub if_present: bool,
@@ -18,8 +45,6 @@ pub(crate) struct Proposal<E = OwnedEntry> {
     /// True if the verdict on an increment is to give the expiry time. A forwarding member must ask for that, because
     /// 0.9.0 could not read such a verdict.
     pub wants_expiry: bool,
-    /// The number of replicas that must store the write. It is at least a majority.
-    pub needed: u16,
     /// The proposed entry, with its expiry time and idempotency hash as row metadata. Its version only indicates
     /// whether there is any metadata.
     pub change: E,
@@ -36,27 +61,24 @@ pub(crate) enum Effect {
     KeepValue,
     /// The current value is incremented. The proposed expiry applies only if the key has no value.
     Increment(Increment),
-    /// Nothing is written. Unlike other reads, this one does not wait for an intent to be resolved.
-    Peek,
-    /// A step of this transaction.
-    Step(TransactionStep, TransactionId),
 }
 
-/// What a transaction does to one of its keys, or to its record. The numbers are those in messages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TransactionStep {
-    /// Puts the intent on the key.
-    Lock = 0,
-    /// Replaces the intent by the proposed entry.
-    Apply = 1,
+/// What a transaction does to one of its keys, or to its record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum TransactionStep<E = OwnedEntry> {
+    /// Puts the intent on the key, once that has no other. Replicas with a full disk refuse if the transaction
+    /// `adds_data` to the key, because they cannot refuse after the commit.
+    Lock { adds_data: bool },
+    /// Replaces the intent by this row.
+    Apply(E),
     /// Removes the intent.
-    Unlock = 2,
-    /// Replaces the pending record by the proposed entry.
-    Commit = 3,
+    Unlock,
+    /// Replaces the pending record by this one.
+    Commit(E),
     /// Marks the pending record as aborted.
-    Abort = 4,
+    Abort,
     /// Deletes the record.
-    Release = 5,
+    Release,
 }
 
 /// An addition to a counter, whose result must lie between `min` and `max`, both included.
@@ -105,37 +127,66 @@ pub(crate) enum Rejection {
 const INTEGER_BYTES_MAX: usize = 20;
 
 impl<E> Proposal<E> {
-    /// Returns the proposal to replace the key's row by `change`.
+    /// Returns the proposal to replace the key's row by `change`, on at least `needed` replicas.
     pub(crate) fn replace(condition: Condition, needed: u16, change: E) -> Proposal<E> {
-        Proposal { condition, if_present: false, effect: Effect::Replace, wants_expiry: false, needed, change }
+        let command = Command::Write(ConditionalWrite::replace(condition, change));
+        Proposal { command, needed: Needed::AtLeast(needed) }
     }
 
-    /// True if the proposal asks for more than [`Proposal::replace`], which members before 0.9.0 cannot decide.
-    pub(crate) fn is_update(&self) -> bool {
-        self.if_present || self.wants_expiry || self.effect != Effect::Replace
-    }
-
-    fn with_change<T>(&self, change: T) -> Proposal<T> {
-        Proposal {
-            condition: self.condition,
-            if_present: self.if_present,
-            effect: self.effect,
-            wants_expiry: self.wants_expiry,
-            needed: self.needed,
-            change,
-        }
+    fn map_entry<'a, T>(&'a self, convert: impl FnOnce(&'a E) -> T) -> Proposal<T> {
+        let command = match self.command {
+            Command::Read => Command::Read,
+            Command::Peek => Command::Peek,
+            Command::Write(ConditionalWrite { condition, if_present, effect, wants_expiry, ref change }) => {
+                let change = convert(change);
+                Command::Write(ConditionalWrite { condition, if_present, effect, wants_expiry, change })
+            }
+            Command::Step(ref step, id) => Command::Step(step.map_entry(convert), id),
+        };
+        Proposal { command, needed: self.needed }
     }
 }
 
 impl Proposal {
     pub(crate) fn as_borrowed(&self) -> Proposal<Entry<'_>> {
-        self.with_change(self.change.as_entry())
+        self.map_entry(OwnedEntry::as_entry)
     }
 }
 
 impl Proposal<Entry<'_>> {
-    pub(crate) fn into_owned(self) -> Proposal {
-        self.with_change(self.change.to_owned())
+    pub(crate) fn to_owned(&self) -> Proposal {
+        self.map_entry(Entry::to_owned)
+    }
+}
+
+impl<E> Command<E> {
+    pub(crate) fn is_read(&self) -> bool {
+        matches!(self, Command::Read | Command::Peek)
+    }
+}
+
+impl<E> ConditionalWrite<E> {
+    /// Returns the write that replaces the key's row by `change`.
+    pub(crate) fn replace(condition: Condition, change: E) -> ConditionalWrite<E> {
+        ConditionalWrite { condition, if_present: false, effect: Effect::Replace, wants_expiry: false, change }
+    }
+
+    /// True if the write asks for more than [`ConditionalWrite::replace`], which members before 0.9.0 cannot decide.
+    pub(crate) fn is_update(&self) -> bool {
+        self.if_present || self.wants_expiry || self.effect != Effect::Replace
+    }
+}
+
+impl<E> TransactionStep<E> {
+    fn map_entry<'a, T>(&'a self, convert: impl FnOnce(&'a E) -> T) -> TransactionStep<T> {
+        match self {
+            Self::Lock { adds_data } => TransactionStep::Lock { adds_data: *adds_data },
+            Self::Apply(row) => TransactionStep::Apply(convert(row)),
+            Self::Unlock => TransactionStep::Unlock,
+            Self::Commit(record) => TransactionStep::Commit(convert(record)),
+            Self::Abort => TransactionStep::Abort,
+            Self::Release => TransactionStep::Release,
+        }
     }
 }
 
@@ -147,19 +198,12 @@ impl Effect {
         }
     }
 
-    pub(crate) fn step(self) -> Option<TransactionStep> {
-        match self {
-            Effect::Step(step, _) => Some(step),
-            _ => None,
-        }
-    }
-
     /// The text that tells this effect from others in an idempotency hash. It must be the same in all releases.
     pub(crate) fn idempotency_suffix(self) -> &'static str {
         match self {
             Effect::KeepExpiry => " keep expiry",
             Effect::KeepValue => " keep value",
-            Effect::Replace | Effect::Increment(_) | Effect::Peek | Effect::Step(..) => "",
+            Effect::Replace | Effect::Increment(_) => "",
         }
     }
 }

@@ -9,7 +9,7 @@ use super::current_row::CurrentRow;
 use super::request::{Attempt, Request};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::condition::proposal::{Output, Verdict};
+use crate::base::condition::proposal::{ConditionalWrite, Effect, Needed, Output, Verdict};
 use crate::base::record::{OwnedEntry, State};
 use crate::base::row_meta::{Lineage, Metadata};
 use crate::base::version::Version;
@@ -35,7 +35,7 @@ impl SharedIncrements {
     pub(super) fn collect<A>(
         requests: &[Request<A>],
         current: &CurrentRow<'_>,
-        needed: u16,
+        needed: Needed,
         count_max: u64,
         now_ms: u64,
     ) -> SharedIncrements {
@@ -45,18 +45,18 @@ impl SharedIncrements {
         let mut is_present = current.is_present();
         let mut results = Vec::new();
         for (at, request) in requests.iter().enumerate() {
-            let increment = request.proposal.effect.increment();
-            let increment = increment.filter(|_| {
-                request.is_proposed() == is_in_doubt
-                    && request.proposal.needed == needed
-                    && (is_present || !request.proposal.if_present)
-            });
-            let Some(Ok(sum)) = increment.map(|increment| increment.add_to(count)) else {
+            let Some(write @ ConditionalWrite { effect: Effect::Increment(increment), .. }) = request.as_write() else {
+                continue;
+            };
+            let may_share = request.is_proposed() == is_in_doubt && request.proposal.needed == needed;
+            if !may_share || write.if_present && !is_present {
+                continue;
+            }
+            let Ok(sum) = increment.add_to(count) else {
                 continue;
             };
             if !is_present || bugs::is_active(Bug::ExpiryReplaced) {
-                ends_ms =
-                    increment.and_then(|increment| increment.expiry_from(now_ms)).or(request.proposed_meta().ends_ms);
+                ends_ms = increment.expiry_from(now_ms).or(write.change.as_entry().metadata().0.ends_ms);
             }
             // An `ends` in the past creates an expired value. The next increment then starts from 0 again.
             is_present = ends_ms.is_none_or(|ends_ms| ends_ms > now_ms);
@@ -91,7 +91,7 @@ impl SharedIncrements {
             let applied = Some(Verdict {
                 version: Version { hlc: ballot.hlc - later, ..ballot },
                 result: Ok(Output::Integer(if is_repeated { stored } else { count })),
-                ends_ms: ends_ms.filter(|_| requests[at].proposal.wants_expiry),
+                ends_ms: ends_ms.filter(|_| requests[at].wants_expiry()),
             });
             requests[at].attempts.pop_if(|attempt| attempt.ballot == ballot);
             requests[at].attempts.push(Attempt { ballot, applied });

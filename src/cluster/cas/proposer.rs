@@ -16,7 +16,7 @@
 use std::time::Duration;
 
 use super::queue::{CasQueue, CasResult, ProposedRow};
-use crate::base::condition::proposal::Proposal;
+use crate::base::condition::proposal::{Needed, Proposal};
 use crate::base::record::OwnedEntry;
 use crate::base::row_meta::TransactionId;
 use crate::base::time::Instant;
@@ -99,8 +99,8 @@ pub(crate) enum Action<'a> {
     ReserveVersions { above: Version, count: u64 },
     /// Ask a majority to promise the ballot. A replica with a full disk refuses if the round `only_adds_data`.
     Prepare { ballot: Version, only_adds_data: bool },
-    /// Store the row, whose version is the ballot, on a majority and on at least `needed` replicas.
-    Accept { row: &'a OwnedEntry, needed: u16 },
+    /// Store the row, whose version is the ballot, on the `needed` replicas.
+    Accept { row: &'a OwnedEntry, needed: Needed },
     /// Every request has its result, or waits for an intent to be resolved.
     Finished,
 }
@@ -119,7 +119,7 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
 
     /// Queues a request for the next attempt. Returns false if the queue is full.
     pub(crate) fn enqueue(&mut self, waiter: A, proposal: Proposal, deadline: Instant) -> bool {
-        let has_capacity = self.queue.has_capacity_for(proposal.condition, proposal.effect);
+        let has_capacity = self.queue.has_capacity_for(&proposal.command);
         if has_capacity {
             self.queue.enqueue(waiter, proposal, deadline);
         }

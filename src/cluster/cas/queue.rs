@@ -10,7 +10,7 @@ use super::request::{Attempt, Evaluation, Request};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::Condition;
-use crate::base::condition::proposal::{Effect, Proposal, TransactionStep, Verdict};
+use crate::base::condition::proposal::{Command, Needed, Proposal, TransactionStep, Verdict};
 use crate::base::limits::{INCREMENTS_PER_KEY_MAX, WAITING_PER_KEY_MAX};
 use crate::base::record::OwnedEntry;
 use crate::base::row_meta::{Lineage, Metadata, TransactionId};
@@ -36,8 +36,7 @@ pub(crate) struct CasQueue<A, F> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CasResult<F> {
     Decided(Verdict),
-    /// The key's current row, if any. This answers a read, which is queued with [`Condition::Never`], and the commit or
-    /// abort of a transaction.
+    /// The key's current row, if any. This answers a read, and the commit or abort of a transaction.
     Read(Option<OwnedEntry>),
     /// Nothing was written: either the queue was full, or other proposers kept preempting this one until the deadline.
     Contended,
@@ -50,8 +49,8 @@ pub(crate) enum CasResult<F> {
 /// A row to store under a ballot.
 pub(crate) struct ProposedRow {
     pub row: OwnedEntry,
-    /// The number of acknowledgements that the writing requests need, or 0 if there is no such request.
-    pub needed: u16,
+    /// The most that any of the writing requests needs.
+    pub needed: Needed,
 }
 
 impl<A, F> Default for CasQueue<A, F> {
@@ -63,16 +62,18 @@ impl<A, F> Default for CasQueue<A, F> {
 impl<A: Copy, F: Clone> CasQueue<A, F> {
     /// True if the queue can take such a request. Reads and plain writes that have met a promise are always taken,
     /// because they are limited elsewhere. So are the steps that finish a transaction, for which others wait.
-    pub(crate) fn has_capacity_for(&self, condition: Condition, effect: Effect) -> bool {
+    pub(crate) fn has_capacity_for<E>(&self, command: &Command<E>) -> bool {
         let queued = self.active.len() + self.waiting.len() + self.blocked.requests.len();
-        if effect.increment().is_some() {
-            return queued < INCREMENTS_PER_KEY_MAX;
+        match command {
+            Command::Write(write) if write.effect.increment().is_some() => queued < INCREMENTS_PER_KEY_MAX,
+            Command::Write(write) if matches!(write.condition, Condition::Missed(_)) => true,
+            Command::Write(_) | Command::Step(TransactionStep::Lock { .. }, _) => {
+                let others = self.active.iter().chain(&self.waiting).chain(&self.blocked.requests);
+                queued < WAITING_PER_KEY_MAX
+                    || others.filter(|request| !request.is_increment()).count() < WAITING_PER_KEY_MAX
+            }
+            Command::Read | Command::Peek | Command::Step(..) => true,
         }
-        let others = self.active.iter().chain(&self.waiting).chain(&self.blocked.requests);
-        matches!(condition, Condition::Never | Condition::Missed(_))
-            || effect.step().is_some_and(|step| step != TransactionStep::Lock)
-            || queued < WAITING_PER_KEY_MAX
-            || others.filter(|request| !request.is_increment()).count() < WAITING_PER_KEY_MAX
     }
 
     /// Queues a request. It takes part from the next call of [`CasQueue::begin`].
@@ -121,7 +122,8 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     /// True if a request of this step will almost certainly write, so that a read before its round would only delay it.
     pub(crate) fn expects_write(&self) -> bool {
         use TransactionStep::{Apply, Commit, Unlock};
-        self.active.iter().any(|request| matches!(request.proposal.effect.step(), Some(Apply | Commit | Unlock)))
+        let mut commands = self.active.iter().map(|request| &request.proposal.command);
+        commands.any(|command| matches!(command, Command::Step(Apply(_) | Commit(_) | Unlock, _)))
     }
 
     /// True if a proposal was sent and its outcome is unknown. A quorum read cannot settle that; a full Paxos round is
@@ -172,10 +174,11 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
                     self.blocked.requests.push(request);
                     continue;
                 }
-                _ if request.returns_row() => CasResult::Read(state.cloned()),
+                Evaluation::Read => CasResult::Read(state.cloned()),
+                Evaluation::Done(_) if request.decides_transaction() => CasResult::Read(state.cloned()),
                 Evaluation::Done(verdict) => CasResult::Decided(verdict),
                 Evaluation::Rejected(why) => CasResult::Decided(Verdict {
-                    ends_ms: current.ends_ms.filter(|_| request.proposal.wants_expiry),
+                    ends_ms: current.ends_ms.filter(|_| request.wants_expiry()),
                     ..Verdict::rejected(why, current.lineage.first)
                 }),
                 Evaluation::Superseded => CasResult::Unknown,
@@ -225,7 +228,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
             }
         };
         let writers = self.active.iter().filter(|request| request.is_proposed());
-        let needed = writers.map(|request| request.proposal.needed).max().unwrap_or(0);
+        let needed = writers.map(|request| request.proposal.needed).max().unwrap_or(Needed::Majority);
         ProposedRow { row, needed }
     }
 

@@ -4,7 +4,7 @@ use super::current_row::CurrentRow;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::Condition;
-use crate::base::condition::proposal::{Effect, Proposal, Rejection, TransactionStep, Verdict};
+use crate::base::condition::proposal::{Command, ConditionalWrite, Proposal, Rejection, TransactionStep, Verdict};
 use crate::base::record::OwnedEntry;
 use crate::base::row_meta::{Lineage, Metadata, TransactionId};
 use crate::base::time::Instant;
@@ -36,6 +36,8 @@ pub(super) struct Attempt {
 /// The result of evaluating one request against a row.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Evaluation {
+    /// The request is answered with the row, once that is chosen.
+    Read,
     /// The condition holds, so the request's row should be proposed.
     Write,
     /// The request has already taken effect.
@@ -50,19 +52,23 @@ pub(super) enum Evaluation {
 impl<A> Request<A> {
     /// Evaluates this request against the key's current row.
     pub(super) fn evaluate(&self, current: &CurrentRow<'_>) -> Evaluation {
-        let Proposal { condition, if_present, effect, .. } = self.proposal;
-        if let Effect::Step(step, id) = effect {
-            return if step::is_done(step, id, self.proposal.change.as_entry(), current) {
+        match &self.proposal.command {
+            Command::Read if current.intent.is_some() => Evaluation::Blocked,
+            Command::Read | Command::Peek => Evaluation::Read,
+            Command::Write(write) => self.evaluate_write(write, current),
+            Command::Step(step, id) if step::is_done(step, *id, current) => {
                 Evaluation::Done(Verdict::written(current.stored.version))
-            } else if step == TransactionStep::Lock && current.intent.is_some() {
-                Evaluation::Blocked
-            } else {
-                Evaluation::Write
-            };
+            }
+            Command::Step(TransactionStep::Lock { .. }, _) if current.intent.is_some() => Evaluation::Blocked,
+            Command::Step(..) => Evaluation::Write,
         }
-        if let Some(evaluation) = self.find_earlier_effect(current) {
+    }
+
+    fn evaluate_write(&self, write: &ConditionalWrite, current: &CurrentRow<'_>) -> Evaluation {
+        if let Some(evaluation) = self.find_earlier_effect(write, current) {
             return evaluation;
         }
+        let ConditionalWrite { condition, if_present, effect, .. } = *write;
         match condition {
             // The preempted plain write is done: a round has built on it, or a concurrent plain write has replaced it.
             Condition::Missed(version) if current.lineage.base >= version && !bugs::is_active(Bug::BaseIgnored) => {
@@ -70,18 +76,18 @@ impl<A> Request<A> {
             }
             // Like any plain write, it replaces an intent.
             Condition::Missed(_) => Evaluation::Write,
-            _ if current.intent.is_some() && effect != Effect::Peek => Evaluation::Blocked,
+            _ if current.intent.is_some() => Evaluation::Blocked,
             _ => current.check(condition, if_present, effect).map_or_else(Evaluation::Rejected, |()| Evaluation::Write),
         }
     }
 
     /// Returns the evaluation if the row shows or hides an effect that this request may already have had.
-    fn find_earlier_effect(&self, current: &CurrentRow<'_>) -> Option<Evaluation> {
+    fn find_earlier_effect(&self, write: &ConditionalWrite, current: &CurrentRow<'_>) -> Option<Evaluation> {
         let first = current.lineage.first;
         if let Some(attempt) = self.attempts.iter().find(|attempt| attempt.ballot == first) {
             return attempt.applied.map(Evaluation::Done);
         }
-        let idempotency_hash = self.proposed_meta().mark;
+        let idempotency_hash = write.change.as_entry().metadata().0.mark;
         // A retry is recognised by its idempotency key, but only while the effect lasts: a client that repeats its
         // request for a lock that has since expired does not hold the lock.
         if idempotency_hash.is_some()
@@ -97,30 +103,38 @@ impl<A> Request<A> {
     /// Returns the row that this request writes over `current`. Increments are handled by [`super::increments`]
     /// instead.
     pub(super) fn new_row(&self, current: &CurrentRow<'_>, ballot: Version, lineage: Option<Lineage>) -> OwnedEntry {
-        let change = self.proposal.change.as_entry();
-        if let Effect::Step(step, id) = self.proposal.effect {
-            return step::new_row(step, id, change, current, ballot);
+        match &self.proposal.command {
+            Command::Write(write) => {
+                let (meta, content) = current.new_content(write.effect, write.change.as_entry());
+                Metadata { lineage, ..meta }.wrap(ballot, content)
+            }
+            Command::Step(step, id) => step::new_row(step, *id, current, ballot),
+            Command::Read | Command::Peek => unreachable!("a read never evaluates to a write"),
         }
-        let (meta, content) = current.new_content(self.proposal.effect, change);
-        Metadata { lineage, ..meta }.wrap(ballot, content)
     }
 
     /// The transaction whose intent this request is to put on the key, if any.
     pub(super) fn locks_for(&self) -> Option<TransactionId> {
-        match self.proposal.effect {
-            Effect::Step(TransactionStep::Lock, id) => Some(id),
+        match self.proposal.command {
+            Command::Step(TransactionStep::Lock { .. }, id) => Some(id),
             _ => None,
         }
     }
 
-    /// True if the request is answered with the chosen row instead of a verdict.
-    pub(super) fn returns_row(&self) -> bool {
-        self.proposal.condition == Condition::Never
-            || matches!(self.proposal.effect.step(), Some(TransactionStep::Commit | TransactionStep::Abort))
+    /// True if the request commits or aborts a transaction. It is answered with the record, which has the outcome.
+    pub(super) fn decides_transaction(&self) -> bool {
+        matches!(self.proposal.command, Command::Step(TransactionStep::Commit(_) | TransactionStep::Abort, _))
     }
 
-    pub(super) fn proposed_meta(&self) -> Metadata {
-        self.proposal.change.as_entry().metadata().0
+    pub(super) fn as_write(&self) -> Option<&ConditionalWrite> {
+        match &self.proposal.command {
+            Command::Write(write) => Some(write),
+            _ => None,
+        }
+    }
+
+    pub(super) fn wants_expiry(&self) -> bool {
+        self.as_write().is_some_and(|write| write.wants_expiry)
     }
 
     /// True if a row was proposed for this request and its outcome is still unknown.
@@ -129,12 +143,17 @@ impl<A> Request<A> {
     }
 
     pub(super) fn is_increment(&self) -> bool {
-        self.proposal.effect.increment().is_some()
+        self.as_write().is_some_and(|write| write.effect.increment().is_some())
     }
 
     /// True if the request writes a value rather than a tombstone. A committed value does not count, because a full
     /// disk must not refuse it.
     pub(super) fn adds_data(&self) -> bool {
-        !self.proposal.change.as_entry().is_deletion() && self.proposal.effect.step() != Some(TransactionStep::Apply)
+        match &self.proposal.command {
+            Command::Write(write) => !write.change.as_entry().is_deletion(),
+            Command::Step(TransactionStep::Lock { adds_data }, _) => *adds_data,
+            Command::Step(TransactionStep::Commit(_), _) => true,
+            Command::Read | Command::Peek | Command::Step(..) => false,
+        }
     }
 }

@@ -7,26 +7,21 @@ use super::record::{Record, RecordState};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::proposal::TransactionStep;
-use crate::base::record::{Entry, OwnedEntry, State};
+use crate::base::record::{OwnedEntry, State};
 use crate::base::row_meta::{Lineage, Metadata, TransactionId};
 use crate::base::version::Version;
 use crate::cluster::cas::current_row::CurrentRow;
 
 /// True if the step has nothing left to change in this row.
-pub(in crate::cluster) fn is_done(
-    step: TransactionStep,
-    id: TransactionId,
-    change: Entry<'_>,
-    current: &CurrentRow<'_>,
-) -> bool {
+pub(in crate::cluster) fn is_done(step: &TransactionStep, id: TransactionId, current: &CurrentRow<'_>) -> bool {
     let record = || Record::of_row(current.stored).filter(|record| record.id == id);
     match step {
-        TransactionStep::Lock => current.intent == Some(id),
-        TransactionStep::Apply if bugs::is_active(Bug::ApplyIgnoresIntent) => {
-            change.client_view(0).0.version == current.lineage.first
+        TransactionStep::Lock { .. } => current.intent == Some(id),
+        TransactionStep::Apply(applied) if bugs::is_active(Bug::ApplyIgnoresIntent) => {
+            applied.as_entry().client_view(0).0.version == current.lineage.first
         }
-        TransactionStep::Apply | TransactionStep::Unlock => current.intent != Some(id),
-        TransactionStep::Commit | TransactionStep::Abort => {
+        TransactionStep::Apply(_) | TransactionStep::Unlock => current.intent != Some(id),
+        TransactionStep::Commit(_) | TransactionStep::Abort => {
             record().is_none_or(|record| record.state != RecordState::Pending)
         }
         TransactionStep::Release => record().is_none(),
@@ -35,9 +30,8 @@ pub(in crate::cluster) fn is_done(
 
 /// Returns the row that the step stores under `ballot`. It has lineage also on a standalone node.
 pub(in crate::cluster) fn new_row(
-    step: TransactionStep,
+    step: &TransactionStep,
     id: TransactionId,
-    change: Entry<'_>,
     current: &CurrentRow<'_>,
     ballot: Version,
 ) -> OwnedEntry {
@@ -46,17 +40,20 @@ pub(in crate::cluster) fn new_row(
         let lineage = Some(Lineage { first, base });
         Metadata { lineage, ..meta }.wrap(ballot, state)
     };
+    let with_intent = |intent| {
+        let (meta, state) = current.stored.metadata();
+        row(first, Metadata { intent, ..meta }, state)
+    };
     match step {
-        TransactionStep::Lock | TransactionStep::Unlock => {
-            let (meta, state) = current.stored.metadata();
-            let intent = (step == TransactionStep::Lock).then_some(id);
-            row(first, Metadata { intent, ..meta }, state)
-        }
-        TransactionStep::Apply => {
-            let (meta, state) = change.metadata();
+        TransactionStep::Lock { .. } => with_intent(Some(id)),
+        TransactionStep::Unlock => with_intent(None),
+        TransactionStep::Apply(applied) => {
+            let (meta, state) = applied.as_entry().metadata();
             row(meta.lineage.map_or(ballot, |lineage| lineage.first), meta, state)
         }
-        TransactionStep::Commit => row(ballot.with_meta(true), Metadata::default(), change.metadata().1),
+        TransactionStep::Commit(record) => {
+            row(ballot.with_meta(true), Metadata::default(), record.as_entry().metadata().1)
+        }
         // An abort keeps `first`, so that a full disk accepts it as a row that is written again.
         TransactionStep::Abort => {
             let locks = Record::of_row(current.stored).map_or(Vec::new(), |record| record.locks);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::record::{Lock, Record, RecordState};
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::TransactionStep::{self, Abort, Apply, Commit, Release, Unlock};
-use crate::base::condition::proposal::{Effect, Proposal};
+use crate::base::condition::proposal::{Command, ConditionalWrite, Needed, Proposal};
 use crate::base::record::{OwnedEntry, State};
 use crate::base::row_meta::{Lineage, Metadata, TransactionId};
 use crate::base::time::Instant;
@@ -24,14 +24,8 @@ struct Key {
 
 impl Key {
     /// Queues a request, runs all rounds that can run, and returns the names of the answered requests.
-    fn send(
-        &mut self,
-        name: &'static str,
-        condition: Condition,
-        effect: Effect,
-        change: OwnedEntry,
-    ) -> Vec<&'static str> {
-        let proposal = Proposal { effect, ..Proposal::replace(condition, 2, change) };
+    fn send(&mut self, name: &'static str, command: Command) -> Vec<&'static str> {
+        let proposal = Proposal { command, needed: Needed::Majority };
         self.queue.enqueue(name, proposal, Instant(u64::MAX));
         self.queue.begin(Instant(0));
         self.queue.on_chosen(self.row.as_ref(), 0);
@@ -43,12 +37,12 @@ impl Key {
         std::iter::from_fn(|| self.queue.next_result()).map(|result| result.0).collect()
     }
 
-    fn step(&mut self, step: TransactionStep, started_ms: u64, change: OwnedEntry) -> Vec<&'static str> {
-        self.send("step", Condition::Any, Effect::Step(step, id(started_ms)), change)
+    fn step(&mut self, step: TransactionStep, started_ms: u64) -> Vec<&'static str> {
+        self.send("step", Command::Step(step, id(started_ms)))
     }
 
     fn lock(&mut self, name: &'static str, started_ms: u64) -> Vec<&'static str> {
-        self.send(name, Condition::Any, Effect::Step(TransactionStep::Lock, id(started_ms)), text(""))
+        self.send(name, Command::Step(TransactionStep::Lock { adds_data: true }, id(started_ms)))
     }
 
     fn visible(&self) -> (Version, State<'_>) {
@@ -69,8 +63,9 @@ fn ballot(hlc: u64) -> Version {
     Version { hlc, origin: 1 }.with_meta(true)
 }
 
-fn text(value: &str) -> OwnedEntry {
-    Metadata::default().wrap(Version::ZERO, State::text(value))
+fn put_if(condition: Condition, value: &str) -> Command {
+    let change = Metadata::default().wrap(Version::ZERO, State::text(value));
+    Command::Write(ConditionalWrite::replace(condition, change))
 }
 
 fn committed(value: &str, first: Version) -> OwnedEntry {
@@ -81,14 +76,14 @@ fn committed(value: &str, first: Version) -> OwnedEntry {
 #[test]
 fn an_intent_blocks_reads_and_conditions_until_it_is_applied() {
     let mut key = Key::default();
-    key.send("put", Condition::Any, Effect::Replace, text("old"));
+    key.send("put", put_if(Condition::Any, "old"));
     assert_eq!(key.lock("lock", 1), ["lock"]);
     assert_eq!(key.visible(), (ballot(1), State::text("old")));
-    assert!(key.send("read", Condition::Never, Effect::Replace, text("")).is_empty());
-    assert!(key.send("false", Condition::Absent, Effect::Replace, text("")).is_empty());
-    assert_eq!(key.send("peek", Condition::Never, Effect::Peek, text("")), ["peek"]);
-    assert_eq!(key.step(Unlock, 9, text("")), ["step"]);
-    assert_eq!(key.step(Apply, 1, committed("new", ballot(2))), ["read", "false", "step"]);
+    assert!(key.send("read", Command::Read).is_empty());
+    assert!(key.send("false", put_if(Condition::Absent, "")).is_empty());
+    assert_eq!(key.send("peek", Command::Peek), ["peek"]);
+    assert_eq!(key.step(Unlock, 9), ["step"]);
+    assert_eq!(key.step(Apply(committed("new", ballot(2))), 1), ["read", "false", "step"]);
     assert_eq!(key.visible(), (ballot(2), State::text("new")));
 }
 
@@ -96,8 +91,8 @@ fn an_intent_blocks_reads_and_conditions_until_it_is_applied() {
 fn a_plain_write_replaces_an_intent_for_good() {
     let mut key = Key::default();
     key.lock("lock", 1);
-    assert_eq!(key.send("put", Condition::Missed(ballot(0)), Effect::Replace, text("plain")), ["put"]);
-    assert_eq!(key.step(Apply, 1, committed("new", ballot(1))), ["step"]);
+    assert_eq!(key.send("put", put_if(Condition::Missed(ballot(0)), "plain")), ["put"]);
+    assert_eq!(key.step(Apply(committed("new", ballot(1))), 1), ["step"]);
     assert_eq!(key.visible(), (ballot(2), State::text("plain")));
 }
 
@@ -109,7 +104,7 @@ fn the_oldest_transaction_gets_a_key_first_and_aborts_a_younger_owner_soon() {
     assert_eq!([0, 20].map(|ms| key.check_at(ms)), [None, None]);
     key.lock("older", 3);
     assert_eq!([40, 60].map(|ms| key.check_at(ms)), [Some(id(5)), None]);
-    assert_eq!(key.step(Unlock, 5, text("")), ["step", "older"]);
+    assert_eq!(key.step(Unlock, 5), ["step", "older"]);
     assert_eq!([80, 560, 580].map(|ms| key.check_at(ms)), [None, None, Some(id(3))]);
     assert_eq!(key.check_at(1500), None);
     assert_eq!(key.queue.next_result(), Some(("younger", CasResult::Contended)));
@@ -119,15 +114,17 @@ fn the_oldest_transaction_gets_a_key_first_and_aborts_a_younger_owner_soon() {
 fn a_record_is_decided_once_and_only_under_its_own_id() {
     let locks = vec![Lock { key: b"k", new_row: None }];
     let record = |state| Record { id: id(1), state, locks: locks.clone() };
-    for (steps, outcome) in [([Commit, Abort], RecordState::Committed), ([Abort, Commit], RecordState::Aborted)] {
+    let commit = Commit(record(RecordState::Committed).to_row());
+    for (first, second, outcome) in [(&commit, &Abort, RecordState::Committed), (&Abort, &commit, RecordState::Aborted)]
+    {
         let mut key = Key { row: Some(record(RecordState::Pending).to_row()), ..Key::default() };
-        for (step, owner) in [(steps[1], 9), (Release, 9), (steps[0], 1), (steps[1], 1)] {
-            key.step(step, owner, record(RecordState::Committed).to_row());
+        for (step, owner) in [(second, 9), (&Release, 9), (first, 1), (second, 1)] {
+            key.step(step.clone(), owner);
         }
         assert_eq!(Record::of(id(1), key.row.as_ref()), Some(record(outcome)));
         assert_eq!(Record::of(id(9), key.row.as_ref()), None);
-        key.step(Release, 1, text(""));
-        key.step(Commit, 1, record(RecordState::Committed).to_row());
+        key.step(Release, 1);
+        key.step(commit.clone(), 1);
         assert_eq!(key.visible().1, State::Deleted);
     }
 }

@@ -1,9 +1,10 @@
 //! The released messages that order the writes of a key.
 
 use crate::base::condition::Condition;
-use crate::base::condition::proposal::{Output, Proposal, Rejection, Verdict};
+use crate::base::condition::proposal::{Command, Output, Proposal, Rejection, Verdict};
 use crate::base::record::{Entry, Row};
 use crate::base::version::Version;
+use crate::wire::protocol::cas::{NO_ENTRY, encode_needed};
 use crate::wire::protocol::paxos::PaxosMessage as Current;
 
 /// A request or reply of compare-and-set or of majority reads and writes. See docs/internals/cas.md.
@@ -51,8 +52,13 @@ impl<'a> PaxosMessage<'a> {
                 result: result @ (Ok(Output::None) | Err(Rejection::ConditionFalse)),
                 ends_ms: None,
             }) => Self::Verdict { done: result.is_ok(), version },
-            Current::Cas { key, proposal } if !proposal.is_update() => {
-                Self::Decide { key, condition: proposal.condition, needed: proposal.needed, change: proposal.change }
+            Current::Cas { key, proposal } => {
+                let (condition, change) = match proposal.command {
+                    Command::Read => (Condition::Never, NO_ENTRY),
+                    Command::Write(write) if !write.is_update() => (write.condition, write.change),
+                    _ => return None,
+                };
+                Self::Decide { key, condition, needed: encode_needed(proposal.needed), change }
             }
             _ => return None,
         })

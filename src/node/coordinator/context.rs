@@ -29,6 +29,15 @@ pub(super) enum Timer {
     Scan(u64),
 }
 
+/// What a read or write over replicas serves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// An ordinary request. If a promise or an intent is in its way, it is passed to the key's proposer.
+    Plain,
+    /// A phase of that proposer, which handles promises and intents itself.
+    Paxos,
+}
+
 impl<'a> RequestContext<'a> {
     #[inline]
     pub(super) fn new(shards: &'a mut Shards, cluster: &'a mut Option<Box<ClusterState>>) -> Self {

@@ -15,7 +15,7 @@
 use std::rc::Rc;
 
 use super::Coordinator;
-use super::context::{RequestContext, Timer};
+use super::context::{Purpose, RequestContext, Timer};
 use super::replicas::{Replicas, check_alive};
 use super::write::WriteRequest;
 use crate::base::hash::KeyHash;
@@ -295,7 +295,7 @@ impl Coordinator {
             }
             (QueryPurpose::Write(request), true) => {
                 let version = self.shards.next_version_above(replies.version);
-                self.start_replication(request, version, self.replicas().me());
+                self.start_replication(request, version, Purpose::Plain, self.replicas().me());
             }
             (QueryPurpose::Write(request), false)
                 if replies.tracker.any_is_bootstrapping() && self.replicas().has_just_started() =>

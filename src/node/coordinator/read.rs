@@ -11,7 +11,7 @@
 
 use std::rc::Rc;
 
-use super::context::{RequestContext, Timer};
+use super::context::{Purpose, RequestContext, Timer};
 use super::local_read::{LocalRead, is_stale};
 use super::replicas::Replicas;
 use super::small_key::SmallKey;
@@ -47,6 +47,7 @@ pub(super) struct PendingRead {
     /// Holds the epoch watermark of the links back while the read is in flight.
     _placement: Rc<Placement>,
     client: ReplyTo,
+    purpose: Purpose,
     key: SmallKey,
     pub hash: PlacementHash,
     options: ReadOptions,
@@ -79,6 +80,7 @@ pub(crate) struct ReadOptions {
 
 /// One attempt at a read.
 struct ReadRequest {
+    purpose: Purpose,
     options: ReadOptions,
     /// True if the local replica cannot be read and may be the only one with the key. Its absence elsewhere is then an
     /// error.
@@ -159,7 +161,7 @@ impl ReadOptions {
 
 impl ReadRequest {
     fn of_client(options: ReadOptions) -> ReadRequest {
-        ReadRequest { options, local_unreadable: false, repeats: 0 }
+        ReadRequest { purpose: Purpose::Plain, options, local_unreadable: false, repeats: 0 }
     }
 }
 
@@ -301,6 +303,7 @@ impl Coordinator {
             return self.reply(client, Reply::Got(Err(failure)));
         }
         let read_request = ReadRequest {
+            purpose: Purpose::Plain,
             options: ReadOptions::any_version(Required::Global(RequiredAcks { count: others, of: others + 1 })),
             local_unreadable: true,
             repeats: 0,
@@ -309,9 +312,10 @@ impl Coordinator {
     }
 
     /// Reads one of this core's keys from a majority.
-    pub(super) fn read_majority(&mut self, reply_to: ReplyTo, key: &[u8], hash: PlacementHash) {
+    pub(super) fn read_majority(&mut self, reply_to: ReplyTo, key: &[u8], hash: PlacementHash, purpose: Purpose) {
         let needed = Required::majority(self.replicas().replication_factor());
-        let read_request = ReadRequest::of_client(ReadOptions::any_version(needed));
+        let options = ReadOptions::any_version(needed);
+        let read_request = ReadRequest { purpose, options, local_unreadable: false, repeats: 0 };
         self.start_read(reply_to, key, hash, read_request);
     }
 
@@ -369,6 +373,7 @@ impl Coordinator {
             state_machine,
             _placement: placement,
             client,
+            purpose: read.purpose,
             key: key.into(),
             hash,
             options: read.options,
@@ -397,8 +402,8 @@ impl Coordinator {
     }
 
     fn restart_read(&mut self, pending: &PendingRead, repeats: usize) {
-        let read_request =
-            ReadRequest { local_unreadable: pending.local_unreadable, repeats, options: pending.options };
+        let PendingRead { purpose, options, local_unreadable, .. } = *pending;
+        let read_request = ReadRequest { purpose, options, local_unreadable, repeats };
         self.start_read(pending.client, &pending.key, pending.hash, read_request);
     }
 
@@ -475,7 +480,11 @@ impl Coordinator {
         let hash = pending.hash;
         match found {
             // Only a row with metadata can have an intent.
-            Ok(Some(row)) if row.version.has_meta() && pending.promise_check == PromiseCheck::Enforce => {
+            Ok(Some(row))
+                if row.version.has_meta()
+                    && pending.promise_check == PromiseCheck::Enforce
+                    && pending.purpose == Purpose::Plain =>
+            {
                 let key = SmallKey::from(&*pending.key);
                 self.answer_majority_read(client, &key, Some(row))
             }
@@ -494,10 +503,12 @@ impl Coordinator {
             return;
         };
         let client = pending.client;
-        match client {
+        match pending.purpose {
             _ if pending.must_repeat => self.restart_read(&pending, pending.repeats + 1),
-            ReplyTo::Cas(_) => self.reply(client, Reply::Got(Err(Failure::Preempted(by)))),
-            _ => self.start_cas(client, CasRequest::read(pending.key[..].into(), self.replicas().replication_factor())),
+            Purpose::Paxos => self.reply(client, Reply::Got(Err(Failure::Preempted(by)))),
+            Purpose::Plain => {
+                self.start_cas(client, CasRequest::read(pending.key[..].into(), self.replicas().replication_factor()))
+            }
         }
     }
 

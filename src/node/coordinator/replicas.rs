@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use crate::base::condition::proposal::Needed;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::STANDALONE_TIMEOUT;
 use crate::base::member::NodeId;
@@ -103,10 +104,13 @@ impl Replicas<'_> {
         self.members.map_or(Failure::Closed, Membership::missing_local_replica)
     }
 
-    /// The acknowledgements that a Paxos round needs: a majority, or `count` if that is more.
-    pub(super) fn at_least_majority(self, count: u16) -> RequiredAcks {
-        let RequiredAcks { count: least, of } = RequiredAcks::majority(self.replication_factor());
-        RequiredAcks { count: count.clamp(least, of), of }
+    /// The quorum of a Paxos round.
+    pub(super) fn paxos_quorum(self, needed: Needed) -> Required {
+        let majority = RequiredAcks::majority(self.replication_factor());
+        Required::Global(match needed {
+            Needed::Majority => majority,
+            Needed::AtLeast(count) => RequiredAcks { count: count.clamp(majority.count, majority.of), ..majority },
+        })
     }
 
     /// Fails with `Failure::NotApplied` if too few replicas of the key are reachable for the quorum.

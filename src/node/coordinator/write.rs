@@ -24,7 +24,7 @@
 
 use std::rc::Rc;
 
-use super::context::{RequestContext, Timer};
+use super::context::{Purpose, RequestContext, Timer};
 use super::steps::Steps;
 use super::{Coordinator, Pending};
 use crate::base::bugs;
@@ -69,6 +69,7 @@ pub(super) struct PendingWrite {
     _placement: Rc<Placement>,
     request: WriteRequest,
     version: Version,
+    purpose: Purpose,
     /// The replicas that stored the write below a higher promise. `promised` is the highest of those ballots.
     preempted: Vec<NodeId>,
     promised: Version,
@@ -227,7 +228,7 @@ impl Coordinator {
         };
         if !self.replicas().is_version_deferred(needed) || bugs::is_active(Bug::VersionWithoutQuery) {
             let version = self.shards.next_version();
-            return self.start_replication(request, version, self.replicas().me());
+            return self.start_replication(request, version, Purpose::Plain, self.replicas().me());
         }
         self.query_newest_version(request);
     }
@@ -239,6 +240,7 @@ impl Coordinator {
         &mut self,
         mut request: WriteRequest,
         version: Version,
+        purpose: Purpose,
         client_nodes: impl IntoIterator<Item = NodeId>,
     ) {
         let version = set_versions(request.rows.iter_mut().map(|row| &mut row.entry.version), version);
@@ -263,10 +265,11 @@ impl Coordinator {
         let pending = Pending::Write(PendingWrite {
             state_machine,
             version,
+            purpose,
             _placement: placement,
             preempted: Vec::new(),
             promised: Version::ZERO,
-            deferred_hints: matches!(request.client, ReplyTo::Cas(_)).then(Vec::new),
+            deferred_hints: (purpose == Purpose::Paxos).then(Vec::new),
             request,
         });
         self.pending.put_back(ticket, pending);
@@ -345,9 +348,9 @@ impl Coordinator {
             write::Outcome::Stored { .. }
                 if !pending.preempted.is_empty() && !pending.state_machine.has_majority_without(&pending.preempted) =>
             {
-                match client {
-                    ReplyTo::Cas(_) => Err(Failure::Preempted(pending.promised)),
-                    _ => {
+                match pending.purpose {
+                    Purpose::Paxos => Err(Failure::Preempted(pending.promised)),
+                    Purpose::Plain => {
                         let request = pending.request.clone();
                         return self.resolve_preempted_write(request);
                     }

@@ -7,6 +7,7 @@ use super::link::{LinkContext, ReplyWriter};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::changefeed::FeedRequest;
+use crate::base::condition::proposal::Needed;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, ROW_VALUE_BYTES_MAX, SCAN_PAGE_BYTES, SCAN_PAGE_ROWS};
 use crate::base::record::{OwnedEntry, Row};
@@ -121,9 +122,9 @@ impl LinkContext<'_> {
             }
             PaxosMessage::Cas { .. } if !self.members.may_propose() => Err(RefusalReason::Closed),
             PaxosMessage::Cas { key, ref proposal } => {
-                let mut proposal = proposal.clone().into_owned();
+                let mut proposal = proposal.to_owned();
                 let least = majority(self.members.replication_factor());
-                proposal.needed = proposal.needed.max(least);
+                proposal.needed = proposal.needed.max(Needed::AtLeast(least));
                 let request = CasRequest {
                     key: key.into(),
                     proposal,

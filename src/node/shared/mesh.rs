@@ -19,11 +19,10 @@ use super::waits::Waits;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::changefeed::{FeedRequest, FeedResponse};
-use crate::base::condition::Condition;
-use crate::base::condition::proposal::{Proposal, Verdict};
+use crate::base::condition::proposal::{Command, Needed, Proposal, Verdict};
 use crate::base::hash::partitioner::{Partitioner, PlacementHash};
 use crate::base::member::NodeId;
-use crate::base::record::{OwnedEntry, OwnedRow, OwnedState};
+use crate::base::record::{OwnedEntry, OwnedRow};
 use crate::base::scan::{Page, ScanRange};
 use crate::base::version::Version;
 use crate::cluster::quorum::Required;
@@ -140,9 +139,8 @@ impl CasRequest {
 
     /// Returns a request that only reads a key through its proposer, which also closes the key's open promises.
     pub(crate) fn read(key: Box<[u8]>, replication_factor: u16) -> CasRequest {
-        let unused = OwnedEntry { version: Version::ZERO, state: OwnedState::Deleted };
-        let needed = majority(replication_factor);
-        CasRequest::new(key, Proposal::replace(Condition::Never, needed, unused))
+        let needed = Needed::AtLeast(majority(replication_factor));
+        CasRequest::new(key, Proposal { command: Command::Read, needed })
     }
 }
 

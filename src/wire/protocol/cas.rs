@@ -14,14 +14,20 @@
 //! step      = 0 LOCK | 1 APPLY | 2 UNLOCK | 3 COMMIT | 4 ABORT | 5 RELEASE
 //! rejection = 0 NO_VALUE | 1 NOT_AN_INTEGER | 2 OVERFLOW | 3 OUT_OF_BOUNDS
 //! ```
+//!
+//! Every command has the fields of a conditional write. A read has the condition NEVER, and a step has ANY. The entry
+//! is a tombstone if the command has none, but an empty text for a lock that adds data. `needed` is 0 for a majority.
 
 use std::num::NonZeroU64;
 
 use crate::base::codec::{Cursor, put_version};
 use crate::base::condition::Condition;
-use crate::base::condition::proposal::{Effect, Increment, Output, Proposal, Rejection, TransactionStep, Verdict};
-use crate::base::record::Entry;
+use crate::base::condition::proposal::{
+    Command, ConditionalWrite, Effect, Increment, Needed, Output, Proposal, Rejection, TransactionStep, Verdict,
+};
+use crate::base::record::{Entry, State};
 use crate::base::row_meta::TransactionId;
+use crate::base::version::Version;
 use crate::wire::codec::{Malformed, put_entry, read_entry, read_flags, read_version};
 use crate::wire::hello::{PROTOCOL_VERSION_COUNTER_EXPIRY, PROTOCOL_VERSION_TRANSACTIONS, PROTOCOL_VERSION_UPDATES};
 
@@ -34,6 +40,12 @@ pub(super) const EXPIRING: u8 = 0xae;
 
 const IF_PRESENT: u8 = 1;
 const WANTS_EXPIRY: u8 = 2;
+
+const PEEK: u8 = 4;
+const STEP: u8 = 5;
+
+/// The entry of a command that has none.
+pub(crate) const NO_ENTRY: Entry<'static> = Entry { version: Version::ZERO, state: State::Deleted };
 
 /// What a member must run to decide a proposal.
 pub(crate) struct Upgrade {
@@ -50,11 +62,15 @@ impl Upgrade {
 
     /// Returns `None` if every member that knows compare-and-set can decide `proposal`.
     pub(crate) fn needed_for<E>(proposal: &Proposal<E>) -> Option<Upgrade> {
-        match proposal.effect {
-            Effect::Replace if !proposal.if_present => None,
-            Effect::Peek | Effect::Step(..) => Some(Upgrade::TRANSACTIONS),
+        let write = match &proposal.command {
+            Command::Read => return None,
+            Command::Peek | Command::Step(..) => return Some(Upgrade::TRANSACTIONS),
+            Command::Write(write) => write,
+        };
+        match write.effect {
+            Effect::Replace if !write.if_present => None,
             // 0.9.0 would ignore the condition if the increment shared a row with others.
-            Effect::Increment(_) if proposal.if_present => Some(Upgrade {
+            Effect::Increment(_) if write.if_present => Some(Upgrade {
                 protocol_version: PROTOCOL_VERSION_COUNTER_EXPIRY,
                 requirement: "/incr with if=present needs a kvstore later than 0.9.0",
             }),
@@ -67,33 +83,85 @@ impl Upgrade {
 }
 
 pub(super) fn proposal_kind(proposal: &Proposal<Entry<'_>>) -> u8 {
-    if proposal.is_update() { UPDATE } else { REPLACE }
+    match &proposal.command {
+        Command::Read => REPLACE,
+        Command::Write(write) if !write.is_update() => REPLACE,
+        Command::Write(_) | Command::Peek | Command::Step(..) => UPDATE,
+    }
 }
 
 pub(super) fn put_proposal(out: &mut Vec<u8>, proposal: &Proposal<Entry<'_>>) {
-    if proposal.is_update() {
-        let flag = |is_set, bit| if is_set { bit } else { 0 };
-        out.push(flag(proposal.if_present, IF_PRESENT) | flag(proposal.wants_expiry, WANTS_EXPIRY));
-        put_effect(out, proposal.effect);
-    }
-    put_condition(out, proposal.condition);
-    out.extend_from_slice(&proposal.needed.to_le_bytes());
-    put_entry(out, &proposal.change);
+    let (condition, entry) = match &proposal.command {
+        Command::Read => (Condition::Never, NO_ENTRY),
+        Command::Peek => {
+            out.extend([0, PEEK]);
+            (Condition::Never, NO_ENTRY)
+        }
+        Command::Write(write) => {
+            if write.is_update() {
+                let flag = |is_set, bit| if is_set { bit } else { 0 };
+                out.push(flag(write.if_present, IF_PRESENT) | flag(write.wants_expiry, WANTS_EXPIRY));
+                put_effect(out, write.effect);
+            }
+            (write.condition, write.change)
+        }
+        Command::Step(step, id) => {
+            let (number, entry) = encode_step(step);
+            out.extend([0, STEP, number]);
+            id.put(out);
+            (Condition::Any, entry)
+        }
+    };
+    put_condition(out, condition);
+    out.extend(encode_needed(proposal.needed).to_le_bytes());
+    put_entry(out, &entry);
 }
 
 pub(super) fn read_proposal<'a>(kind: u8, cursor: &mut Cursor<'a>) -> Result<Proposal<Entry<'a>>, Malformed> {
-    let (flags, effect) = match kind {
-        UPDATE => (read_flags(cursor, IF_PRESENT | WANTS_EXPIRY)?, read_effect(cursor)?),
-        _ => (0, Effect::Replace),
+    if kind == REPLACE {
+        let (condition, needed, entry) = read_common_fields(cursor)?;
+        let is_read = condition == Condition::Never && entry == NO_ENTRY;
+        let command = if is_read { Command::Read } else { Command::Write(ConditionalWrite::replace(condition, entry)) };
+        return Ok(Proposal { command, needed });
+    }
+    let flags = read_flags(cursor, IF_PRESENT | WANTS_EXPIRY)?;
+    match cursor.u8()? {
+        PEEK => {
+            let (_, needed, _) = read_common_fields(cursor)?;
+            Ok(Proposal { command: Command::Peek, needed })
+        }
+        STEP => {
+            let number = cursor.u8()?;
+            let id = TransactionId::read(cursor)?;
+            let (_, needed, entry) = read_common_fields(cursor)?;
+            Ok(Proposal { command: Command::Step(decode_step(number, entry)?, id), needed })
+        }
+        number => {
+            let effect = read_effect(number, cursor)?;
+            let (condition, needed, change) = read_common_fields(cursor)?;
+            let if_present = flags & IF_PRESENT != 0;
+            let wants_expiry = flags & WANTS_EXPIRY != 0;
+            let write = ConditionalWrite { condition, if_present, effect, wants_expiry, change };
+            Ok(Proposal { command: Command::Write(write), needed })
+        }
+    }
+}
+
+/// Reads the fields that both kinds of proposal have.
+fn read_common_fields<'a>(cursor: &mut Cursor<'a>) -> Result<(Condition, Needed, Entry<'a>), Malformed> {
+    let condition = read_condition(cursor)?;
+    let needed = match cursor.u16()? {
+        0 => Needed::Majority,
+        count => Needed::AtLeast(count),
     };
-    Ok(Proposal {
-        if_present: flags & IF_PRESENT != 0,
-        wants_expiry: flags & WANTS_EXPIRY != 0,
-        effect,
-        condition: read_condition(cursor)?,
-        needed: cursor.u16()?,
-        change: read_entry(cursor)?.ok_or(Malformed)?,
-    })
+    Ok((condition, needed, read_entry(cursor)?.ok_or(Malformed)?))
+}
+
+pub(crate) fn encode_needed(needed: Needed) -> u16 {
+    match needed {
+        Needed::Majority => 0,
+        Needed::AtLeast(count) => count,
+    }
 }
 
 pub(super) fn verdict_kind(verdict: &Verdict) -> u8 {
@@ -183,16 +251,11 @@ fn put_effect(out: &mut Vec<u8>, effect: Effect) {
             out.extend([by, min, max].into_iter().flat_map(i64::to_le_bytes));
             out.extend(ttl_ms.map_or(0, NonZeroU64::get).to_le_bytes());
         }
-        Effect::Peek => out.push(4),
-        Effect::Step(step, id) => {
-            out.extend([5, step as u8]);
-            id.put(out);
-        }
     }
 }
 
-fn read_effect(cursor: &mut Cursor<'_>) -> Result<Effect, Malformed> {
-    Ok(match cursor.u8()? {
+fn read_effect(number: u8, cursor: &mut Cursor<'_>) -> Result<Effect, Malformed> {
+    Ok(match number {
         0 => Effect::Replace,
         1 => Effect::KeepExpiry,
         2 => Effect::KeepValue,
@@ -202,18 +265,29 @@ fn read_effect(cursor: &mut Cursor<'_>) -> Result<Effect, Malformed> {
             max: cursor.u64()?.cast_signed(),
             ttl_ms: NonZeroU64::new(cursor.u64()?),
         }),
-        4 => Effect::Peek,
-        5 => Effect::Step(read_step(cursor)?, TransactionId::read(cursor)?),
         _ => return Err(Malformed),
     })
 }
 
-fn read_step(cursor: &mut Cursor<'_>) -> Result<TransactionStep, Malformed> {
-    Ok(match cursor.u8()? {
-        0 => TransactionStep::Lock,
-        1 => TransactionStep::Apply,
+/// Returns the number and the entry of a step.
+fn encode_step<'a>(step: &TransactionStep<Entry<'a>>) -> (u8, Entry<'a>) {
+    match *step {
+        TransactionStep::Lock { adds_data: true } => (0, Entry { state: State::text(""), ..NO_ENTRY }),
+        TransactionStep::Lock { adds_data: false } => (0, NO_ENTRY),
+        TransactionStep::Apply(row) => (1, row),
+        TransactionStep::Unlock => (2, NO_ENTRY),
+        TransactionStep::Commit(record) => (3, record),
+        TransactionStep::Abort => (4, NO_ENTRY),
+        TransactionStep::Release => (5, NO_ENTRY),
+    }
+}
+
+fn decode_step(number: u8, entry: Entry<'_>) -> Result<TransactionStep<Entry<'_>>, Malformed> {
+    Ok(match number {
+        0 => TransactionStep::Lock { adds_data: !entry.is_deletion() },
+        1 => TransactionStep::Apply(entry),
         2 => TransactionStep::Unlock,
-        3 => TransactionStep::Commit,
+        3 => TransactionStep::Commit(entry),
         4 => TransactionStep::Abort,
         5 => TransactionStep::Release,
         _ => return Err(Malformed),
@@ -233,8 +307,6 @@ fn read_rejection(cursor: &mut Cursor<'_>) -> Result<Rejection, Malformed> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::record::State;
-    use crate::base::version::Version;
     use crate::wire::protocol::Message;
     use crate::wire::protocol::paxos::PaxosMessage;
     use crate::wire::protocol::tests::assert_encoding;
@@ -243,17 +315,10 @@ mod tests {
     fn updates_and_their_results_have_fixed_bytes() {
         let version = Version { hlc: 5, origin: 7 };
         let cas = |effect, if_present| {
-            Message::Paxos(PaxosMessage::Cas {
-                key: b"k",
-                proposal: Proposal {
-                    condition: Condition::Any,
-                    if_present,
-                    effect,
-                    wants_expiry: false,
-                    needed: 2,
-                    change: Entry { version, state: State::Deleted },
-                },
-            })
+            let change = Entry { version, state: State::Deleted };
+            let write = ConditionalWrite { if_present, effect, ..ConditionalWrite::replace(Condition::Any, change) };
+            let proposal = Proposal { command: Command::Write(write), needed: Needed::AtLeast(2) };
+            Message::Paxos(PaxosMessage::Cas { key: b"k", proposal })
         };
         let result = |result| Message::Paxos(PaxosMessage::CasResult(Verdict::new(version, result)));
         let rejected = |why| result(Err(why));
@@ -285,17 +350,32 @@ mod tests {
     }
 
     #[test]
-    fn the_steps_of_transactions_have_fixed_bytes() {
+    fn reads_and_the_steps_of_transactions_have_fixed_bytes() {
         use TransactionStep::{Abort, Apply, Commit, Lock, Release, Unlock};
+        let check = |command, kind, before_needed: &[u8], state| {
+            for (needed, needed_bytes) in [(Needed::Majority, [0, 0]), (Needed::AtLeast(3), [3, 0])] {
+                let mut body = [before_needed, &needed_bytes].concat();
+                put_entry(&mut body, &Entry { version: Version::ZERO, state });
+                body.extend(b"\x01k");
+                let proposal = Proposal { command: Command::clone(&command), needed };
+                assert_encoding(&Message::Paxos(PaxosMessage::Cas { key: b"k", proposal }), kind, &body);
+            }
+        };
+        check(Command::Read, 0x14, &[5], State::Deleted);
+        check(Command::Peek, 0x2c, &[0, 4, 5], State::Deleted);
         let id = TransactionId { started_ms: 1, record: 2, attempt: 3 };
         let id_bytes = b"\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0";
-        let steps = (0..).zip([Lock, Apply, Unlock, Commit, Abort, Release]);
-        let steps = steps.map(|(number, step)| (Effect::Step(step, id), [&[5, number], &id_bytes[..]].concat()));
-        for (effect, expected) in steps.chain([(Effect::Peek, vec![4])]) {
-            let mut bytes = Vec::new();
-            put_effect(&mut bytes, effect);
-            assert_eq!(bytes, expected);
-            assert_eq!(read_effect(&mut Cursor::new(&bytes)), Ok(effect));
+        let row = Entry { version: Version::ZERO, state: State::text("v") };
+        for (step, number, state) in [
+            (Lock { adds_data: true }, 0, State::text("")),
+            (Lock { adds_data: false }, 0, State::Deleted),
+            (Apply(row), 1, row.state),
+            (Unlock, 2, State::Deleted),
+            (Commit(row), 3, row.state),
+            (Abort, 4, State::Deleted),
+            (Release, 5, State::Deleted),
+        ] {
+            check(Command::Step(step, id), 0x2c, &[&[0, 5, number], &id_bytes[..], &[0]].concat(), state);
         }
     }
 

@@ -36,7 +36,7 @@ pub(crate) enum PaxosMessage<'a> {
     /// Paxos prepare: the replica promises the ballot durably, and returns its row. `only_adds_data` says that a
     /// value will be proposed, so a replica with a full disk refuses.
     Prepare { key: &'a [u8], ballot: Version, only_adds_data: bool },
-    /// Forwards a client's compare-and-set to the key's proposer.
+    /// Forwards a request to the key's proposer.
     Cas { key: &'a [u8], proposal: Proposal<Entry<'a>> },
 
     /// The reply to `VersionQuery`. `is_incomplete` is true if the replica is still bootstrapping.

@@ -6,7 +6,7 @@ use super::scan::ScanOptions;
 use super::*;
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
 use crate::base::condition::Condition;
-use crate::base::condition::proposal::{Output, Proposal, Rejection, Verdict};
+use crate::base::condition::proposal::{Command, ConditionalWrite, Needed, Output, Proposal, Rejection, Verdict};
 use crate::base::record::State;
 use crate::base::slices::Slice;
 use crate::wire::anti_entropy::{RangeDigest, RepairFilter};
@@ -212,9 +212,12 @@ pub(crate) fn since_version_5() -> Vec<Message<'static>> {
         Message::Paxos(PaxosMessage::Cas {
             key: b"k",
             proposal: Proposal {
-                if_present: true,
-                wants_expiry: true,
-                ..Proposal::replace(Condition::Any, 2, rows()[0].entry)
+                command: Command::Write(ConditionalWrite {
+                    if_present: true,
+                    wants_expiry: true,
+                    ..ConditionalWrite::replace(Condition::Any, rows()[0].entry)
+                }),
+                needed: Needed::AtLeast(2),
             },
         }),
         Message::Watch(WatchMessage::TopRequest),

@@ -3,12 +3,13 @@
 use super::Event::{Done, Failed, Found, Preempted, Refused, Reserved, Unconfirmed};
 use super::*;
 use crate::base::condition::Condition;
-use crate::base::condition::proposal::{Effect, Increment, Rejection, Verdict};
+use crate::base::condition::proposal::{Command, ConditionalWrite, Effect, Increment, Rejection, Verdict};
 use crate::base::limits::WAITING_PER_KEY_MAX;
 use crate::base::record::State;
 use crate::base::row_meta::Metadata;
 
 const DEADLINE: Instant = Instant(100);
+const READ: Proposal = Proposal { command: Command::Read, needed: Needed::Majority };
 
 struct Driver {
     proposer: Proposer<(), &'static str>,
@@ -70,7 +71,10 @@ impl Driver {
             Action::Prepare { ballot, .. } => format!("prepare {}", ballot.hlc),
             Action::Accept { row, needed } => {
                 self.proposed = Some(row.clone());
-                format!("accept {} on {needed}", row.version.hlc)
+                match needed {
+                    Needed::Majority => format!("accept {} on a majority", row.version.hlc),
+                    Needed::AtLeast(count) => format!("accept {} on {count}", row.version.hlc),
+                }
             }
             other => format!("{other:?}"),
         };
@@ -103,14 +107,14 @@ fn a_false_condition_needs_only_a_read() {
 #[test]
 fn a_row_from_the_prepare_phase_is_chosen_before_it_fails_a_condition() {
     let mut driver = Driver::preparing(put_if(Condition::Is(plain(5))));
-    driver.expect(Found(Some(row(7))), "accept 10 on 0");
+    driver.expect(Found(Some(row(7))), "accept 10 on a majority");
     let verdict = Verdict::rejected(Rejection::ConditionFalse, plain(7));
     assert_eq!(driver.finish(Done), CasResult::Decided(verdict));
 }
 
 #[test]
 fn a_read_that_meets_a_promise_starts_a_higher_round_at_once() {
-    let mut driver = Driver::new(true, put_if(Condition::Never));
+    let mut driver = Driver::new(true, READ);
     driver.expect(Done, "Read");
     driver.expect(Preempted(ballot(8)), "reserve 1 above 8");
 }
@@ -170,10 +174,9 @@ fn at_its_deadline_a_request_is_contended_unless_it_was_proposed() {
 
 #[test]
 fn increments_that_follow_increments_skip_the_read_and_get_a_version_each() {
-    let increment = Proposal {
-        effect: Effect::Increment(Increment { by: 1, min: 0, max: 9, ttl_ms: None }),
-        ..put_if(Condition::Any)
-    };
+    let effect = Effect::Increment(Increment { by: 1, min: 0, max: 9, ttl_ms: None });
+    let write = ConditionalWrite { effect, ..ConditionalWrite::replace(Condition::Any, row(0)) };
+    let increment = Proposal { command: Command::Write(write), needed: Needed::AtLeast(2) };
     let mut driver = Driver::preparing(increment.clone());
     driver.expect(Found(Some(row(5))), "accept 10 on 2");
     for _ in 0..3 {
@@ -185,9 +188,9 @@ fn increments_that_follow_increments_skip_the_read_and_get_a_version_each() {
 #[test]
 fn a_full_queue_takes_reads_but_no_writes() {
     let mut driver = Driver::accepting();
-    let mut enqueue = |condition| driver.proposer.enqueue((), put_if(condition), DEADLINE);
-    assert!((1..WAITING_PER_KEY_MAX).all(|_| enqueue(Condition::Any)));
-    assert!(!enqueue(Condition::Any) && enqueue(Condition::Never));
+    let mut enqueue = |proposal| driver.proposer.enqueue((), proposal, DEADLINE);
+    assert!((1..WAITING_PER_KEY_MAX).all(|_| enqueue(put_if(Condition::Any))));
+    assert!(!enqueue(put_if(Condition::Any)) && enqueue(READ));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::num::NonZeroU64;
 
 use super::*;
-use crate::base::condition::proposal::{Increment, Output, Rejection};
+use crate::base::condition::proposal::{ConditionalWrite, Effect, Increment, Output, Rejection};
 use crate::base::record::State;
 
 type Queue = CasQueue<usize, ()>;
@@ -20,18 +20,20 @@ fn row(value: &str, first: u64) -> OwnedEntry {
     meta.wrap(first, State::text(value))
 }
 
+fn increment(max: i64, ttl_ms: Option<NonZeroU64>) -> ConditionalWrite {
+    let effect = Effect::Increment(Increment { by: 1, min: 0, max, ttl_ms });
+    let change = Metadata::default().wrap(Version::ZERO, State::text(""));
+    ConditionalWrite { effect, ..ConditionalWrite::replace(Condition::Any, change) }
+}
+
 /// Queues one increment by 1 for each upper bound, and begins a step.
 fn add(queue: &mut Queue, bounds: &[i64]) {
-    for (waiter, &max) in bounds.iter().enumerate() {
-        let proposal = Proposal {
-            condition: Condition::Any,
-            needed: 2,
-            change: Metadata::default().wrap(Version::ZERO, State::text("")),
-            effect: Effect::Increment(Increment { by: 1, min: 0, max, ttl_ms: None }),
-            if_present: false,
-            wants_expiry: false,
-        };
-        queue.enqueue(waiter, proposal, Instant(1));
+    begin(queue, bounds.iter().map(|&max| increment(max, None)));
+}
+
+fn begin(queue: &mut Queue, writes: impl IntoIterator<Item = ConditionalWrite>) {
+    for (waiter, write) in writes.into_iter().enumerate() {
+        queue.enqueue(waiter, Proposal { command: Command::Write(write), needed: Needed::AtLeast(2) }, Instant(1));
     }
     assert!(queue.begin(Instant(0)));
 }
@@ -117,26 +119,20 @@ fn increments_that_a_later_write_hides_are_unknown_and_not_repeated() {
 fn waiting_increments_have_their_own_limit() {
     let mut queue = Queue::default();
     add(&mut queue, &[9; INCREMENTS_PER_KEY_MAX - 1]);
-    let increment = queue.active[0].proposal.effect;
-    assert!(queue.has_capacity_for(Condition::Any, increment));
+    let increment = queue.active[0].proposal.command.clone();
+    assert!(queue.has_capacity_for(&increment));
     add(&mut queue, &[9]);
-    assert!(!queue.has_capacity_for(Condition::Any, increment));
-    assert!(queue.has_capacity_for(Condition::Any, Effect::Replace));
+    assert!(!queue.has_capacity_for(&increment));
+    assert!(queue.has_capacity_for(&Proposal::replace(Condition::Any, 2, ()).command));
 }
 
 #[test]
 fn increments_that_have_waited_longer_than_their_ttl_keep_the_limit() {
     let mut queue = Queue::default();
-    add(&mut queue, &[2, 2, 2]);
-    for request in &mut queue.active {
-        // The increments have arrived at time 0 with a ttl of 100 ms, and the round begins at 500 ms.
-        let meta = Metadata { ends_ms: Some(100), ..Metadata::default() };
-        request.proposal.change = meta.wrap(Version::ZERO, State::text(""));
-        request.proposal.effect = Effect::Increment(Increment {
-            ttl_ms: NonZeroU64::new(100),
-            ..request.proposal.effect.increment().unwrap()
-        });
-    }
+    // The increments have arrived at time 0 with a ttl of 100 ms, and the round begins at 500 ms.
+    let meta = Metadata { ends_ms: Some(100), ..Metadata::default() };
+    let change = meta.wrap(Version::ZERO, State::text(""));
+    begin(&mut queue, vec![ConditionalWrite { change, ..increment(2, NonZeroU64::new(100)) }; 3]);
     let proposed = queue.build_proposal(None, version(20), 500, true).row;
     assert_eq!(proposed.as_entry().client_view(500).1, Some(600));
     let beyond = out_of_bounds(20);
@@ -148,9 +144,9 @@ fn increments_that_have_waited_longer_than_their_ttl_keep_the_limit() {
 fn an_increment_that_waits_for_all_replicas_gets_a_round_of_its_own() {
     let mut queue = Queue::default();
     add(&mut queue, &[9, 9, 9]);
-    queue.active[1].proposal.needed = 3;
+    queue.active[1].proposal.needed = Needed::AtLeast(3);
     let ProposedRow { row: proposed, needed } = queue.build_proposal(Some(&row("5", 10)), version(20), 0, true);
-    assert_eq!(needed, 2);
+    assert_eq!(needed, Needed::AtLeast(2));
     let decisions = vec![counted(19, 6), counted(20, 7)];
     assert_eq!(choose(&mut queue, &proposed), ("7".to_owned(), decisions));
     assert!(queue.has_active());
@@ -159,12 +155,13 @@ fn an_increment_that_waits_for_all_replicas_gets_a_round_of_its_own() {
 #[test]
 fn an_increment_that_needs_a_value_does_not_create_the_counter_of_a_shared_row() {
     let mut queue = Queue::default();
-    add(&mut queue, &[9, 9, 9]);
     let meta = Metadata { ends_ms: Some(100), ..Metadata::default() };
-    queue.active[0].proposal.if_present = true;
-    queue.active[1].proposal.change = meta.wrap(Version::ZERO, State::text(""));
-    queue.active[2].proposal.if_present = true;
-    queue.active[2].proposal.wants_expiry = true;
+    let writes = [
+        ConditionalWrite { if_present: true, ..increment(9, None) },
+        ConditionalWrite { change: meta.wrap(Version::ZERO, State::text("")), ..increment(9, None) },
+        ConditionalWrite { if_present: true, wants_expiry: true, ..increment(9, None) },
+    ];
+    begin(&mut queue, writes);
     let proposed = queue.build_proposal(None, version(20), 0, true).row;
     let with_expiry = Verdict { ends_ms: Some(100), ..Verdict::new(version(20), Ok(Output::Integer(2))) };
     let decisions = vec![counted(19, 1), CasResult::Decided(with_expiry)];

@@ -4,7 +4,7 @@ use super::context::Context;
 use super::pipeline::{KeyBarrier, Slot, State};
 use super::responder::Responder;
 use crate::base::condition::Condition;
-use crate::base::condition::proposal::Proposal;
+use crate::base::condition::proposal::{Command, ConditionalWrite, Needed, Proposal};
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::record::{Entry, OwnedEntry, Row};
 use crate::base::version::Version;
@@ -330,16 +330,16 @@ fn propose(
     let encoder = context.encoder;
     let key = &request.key[..];
     let options = &mut request.options;
-    let mut proposal = Proposal {
+    let write = ConditionalWrite {
         condition,
         if_present: options.if_present,
         effect: request.effect,
         wants_expiry: request.effect.increment().is_some(),
-        needed: 0,
         change: options.entry(request.content.state(), request.effect, encoder.now_ms),
     };
+    let mut proposal = Proposal { command: Command::Write(write), needed: Needed::Majority };
     coordinator.admission().may_request(&proposal)?;
-    proposal.needed = coordinator.admission().cas_quorum(options.level)?;
+    proposal.needed = Needed::AtLeast(coordinator.admission().cas_quorum(options.level)?);
     let client = ReplyTo::WritingClient { request_id, written: count_write(&encoder.counters, &request.content) };
     let any_of = std::mem::take(&mut options.any_of);
     coordinator.start_cas_any_of(client, CasRequest::new(key.into(), proposal), any_of);

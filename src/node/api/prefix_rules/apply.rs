@@ -97,7 +97,7 @@ impl Rule {
         match (content, effect) {
             (Content::Deleted, _) | (_, Effect::KeepExpiry | Effect::KeepValue) => return,
             (_, Effect::Increment(increment)) => increment.ttl_ms = NonZeroU64::new(ttl.as_millis() as u64),
-            (_, Effect::Replace | Effect::Peek | Effect::Step(..)) => {}
+            (_, Effect::Replace) => {}
         }
         *expiry = Some(Expiry::ByRule(ttl));
     }

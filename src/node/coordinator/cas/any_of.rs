@@ -7,7 +7,7 @@
 use super::Cas;
 use super::rounds::Step;
 use crate::base::condition::Condition;
-use crate::base::condition::proposal::Rejection;
+use crate::base::condition::proposal::{Command, Rejection};
 use crate::base::version::Version;
 use crate::node::coordinator::context::RequestContext;
 use crate::node::shared::mailbox::ReplyTo;
@@ -44,15 +44,15 @@ impl Cas {
         reply: Reply,
     ) -> Option<Step> {
         let mut any_of = self.any_of.remove(ticket)?;
-        match reply {
-            Reply::Verdict(verdict)
+        match (reply, &mut any_of.cas.proposal.command) {
+            (Reply::Verdict(verdict), Command::Write(write))
                 if verdict.result == Err(Rejection::ConditionFalse) && any_of.versions.contains(&verdict.version) =>
             {
-                any_of.cas.proposal.condition = Condition::Is(verdict.version);
+                write.condition = Condition::Is(verdict.version);
                 any_of.versions.retain(|version| *version > verdict.version);
                 self.start_any_of(core, any_of.reply_to, any_of.cas, any_of.versions)
             }
-            reply => self.answer(any_of.reply_to, reply),
+            (reply, _) => self.answer(any_of.reply_to, reply),
         }
     }
 }

@@ -2,6 +2,7 @@
 //! peer has taken over from this node.
 
 use super::Cas;
+use crate::base::condition::proposal::Command;
 use crate::base::member::NodeId;
 use crate::base::time::Instant;
 use crate::cluster::latency::proposer::{Candidate, Proposer, ReplicaOrder, choose, choose_for_forwarded};
@@ -116,8 +117,10 @@ pub(super) fn send_cas(
 ) -> Result<(), NotSent> {
     let peers = &core.cluster.as_ref().ok_or(NotSent::Down)?.members.peers;
     let mut proposal = cas.proposal.as_borrowed();
-    // An older proposer decides the request without reporting the expiry.
-    proposal.wants_expiry &= !peers.predates(node, PROTOCOL_VERSION_COUNTER_EXPIRY);
+    if let Command::Write(write) = &mut proposal.command {
+        // An older proposer decides the request without reporting the expiry.
+        write.wants_expiry &= !peers.predates(node, PROTOCOL_VERSION_COUNTER_EXPIRY);
+    }
     let message = Message::Paxos(PaxosMessage::Cas { key: &cas.key, proposal });
     core.send(node, Some(core.shards.partitioner().hash(&cas.key)), kind.tag(ticket), &message)
 }

@@ -4,7 +4,7 @@
 //!
 //! - A client's conditional write.
 //! - A plain write that was preempted by a promise, with `Condition::Missed`.
-//! - A read that was preempted by a promise or has met an intent, with `Condition::Never`.
+//! - A read that was preempted by a promise or has met an intent.
 //! - A read or a step of a transaction.
 //!
 //! A request goes to the core that owns its key, and from there to the proposer that `choice` finds. If that
@@ -14,8 +14,6 @@
 use super::choice::{RemoteProposer, send_cas};
 use super::rounds::Step;
 use super::{Cas, failure_reply};
-use crate::base::condition::Condition;
-use crate::cluster::quorum::Required;
 use crate::node::coordinator::context::{RequestContext, Timer};
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::mailbox::ReplyTo;
@@ -36,8 +34,7 @@ impl Cas {
         let shard = hash.shard(core.shards.owners.shards());
         let failure = if core.shards.owns(shard) {
             let replicas = core.replicas();
-            let needed = replicas.at_least_majority(cas.proposal.needed);
-            match replicas.check_quorum_alive(hash, Required::Global(needed)) {
+            match replicas.check_quorum_alive(hash, replicas.paxos_quorum(cas.proposal.needed)) {
                 Ok(()) => return self.forward(core, reply_to, cas, 0),
                 Err(failure) => failure,
             }
@@ -51,7 +48,7 @@ impl Cas {
                 Err(failure) => failure,
             }
         };
-        self.answer(reply_to, failure_reply(cas.proposal.condition, failure))
+        self.answer(reply_to, failure_reply(cas.proposal.command.is_read(), failure))
     }
 
     /// Sends the request to the best proposer at or after position `from`, or else queues it on this node. A request
@@ -67,7 +64,7 @@ impl Cas {
             return self.enqueue(core, reply_to, cas);
         };
         if cas.forwarded_by.is_some() {
-            let refusal = failure_reply(cas.proposal.condition, Failure::Busy);
+            let refusal = failure_reply(cas.proposal.command.is_read(), Failure::Busy);
             return self.answer(reply_to, refusal);
         }
         let ticket = self.forwarded.reserve();
@@ -94,7 +91,7 @@ impl Cas {
         }
         let reply = match response {
             PeerResponse::Got(row) => Reply::Got(Ok(row)),
-            _ if cas.proposal.condition == Condition::Never => {
+            _ if cas.proposal.command.is_read() => {
                 return self.forward(core, reply_to, cas, proposer.position + 1);
             }
             PeerResponse::Verdict(verdict) => {

@@ -21,9 +21,8 @@ use self::forward::ForwardedCas;
 use self::preempted::{CONCURRENT_RESOLUTIONS_MAX, PreemptedWrite};
 use self::rounds::{ReplicaRequest, Round, Step};
 use super::Coordinator;
-use super::context::RequestContext;
+use super::context::{Purpose, RequestContext};
 use super::write::WriteRequest;
-use crate::base::condition::Condition;
 use crate::base::row_meta::TransactionId;
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
@@ -102,12 +101,12 @@ impl Coordinator {
     fn start_cas_step(&mut self, Step { round, request }: Step) {
         let reply_to = round.address();
         match request {
-            ReplicaRequest::Read => self.read_majority(reply_to, &round.key, round.hash),
+            ReplicaRequest::Read => self.read_majority(reply_to, &round.key, round.hash, Purpose::Paxos),
             ReplicaRequest::Prepare { ballot, only_adds_data } => {
                 self.send_prepare(reply_to, &round.key, ballot, only_adds_data)
             }
             ReplicaRequest::Accept { write, ballot } => {
-                self.start_replication(write, ballot, round.client_nodes(self.replicas().me()))
+                self.start_replication(write, ballot, Purpose::Paxos, round.client_nodes(self.replicas().me()))
             }
         }
         self.cas.suspend(&mut self.shards, round);
@@ -144,14 +143,15 @@ impl Coordinator {
     }
 }
 
-/// Wraps a failure in the reply type that the requester expects: that of a read for `Condition::Never`, and otherwise
-/// that of a write.
-fn failure_reply(condition: Condition, failure: Failure) -> Reply {
-    match (condition, failure) {
-        (Condition::Never, _) => Reply::Got(Err(failure)),
-        (_, Failure::Unavailable { alive, needed } | Failure::TimedOut { answered: alive, needed }) => {
-            Reply::Written(Err(Failure::NotApplied { alive: alive.min(needed - 1), needed }))
-        }
-        _ => Reply::Written(Err(failure)),
+/// Wraps a failure in the reply type that the requester expects: that of a read, or that of a write.
+fn failure_reply(is_read: bool, failure: Failure) -> Reply {
+    if is_read {
+        return Reply::Got(Err(failure));
     }
+    Reply::Written(Err(match failure {
+        Failure::Unavailable { alive, needed } | Failure::TimedOut { answered: alive, needed } => {
+            Failure::NotApplied { alive: alive.min(needed - 1), needed }
+        }
+        _ => failure,
+    }))
 }

@@ -8,7 +8,6 @@ use std::time::Duration;
 use super::{Cas, failure_reply};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::condition::Condition;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::member::NodeId;
 use crate::base::record::{OwnedRow, Row};
@@ -17,7 +16,6 @@ use crate::base::version::Version;
 use crate::cluster::cas::blocked::BLOCKED_CHECK_INTERVAL;
 use crate::cluster::cas::proposer::{Action, Event, Now, Proposer};
 use crate::cluster::cas::queue::CasResult;
-use crate::cluster::quorum::Required;
 use crate::node::coordinator::context::RequestContext;
 use crate::node::coordinator::write::WriteRequest;
 use crate::node::peer::membership::Membership;
@@ -43,7 +41,7 @@ pub(super) struct Round {
 #[derive(Clone, Copy)]
 struct Waiter {
     reply_to: ReplyTo,
-    condition: Condition,
+    is_read: bool,
     /// The member that forwarded the request, if any.
     forwarded_by: Option<NodeId>,
 }
@@ -85,13 +83,13 @@ impl Cas {
     ) -> Option<Step> {
         let timeout = core.cluster.as_ref().map(|cluster| cluster.members.config.timeout);
         let deadline = timeout.map_or(Instant(u64::MAX), |timeout| core.now() + timeout);
-        let condition = cas.proposal.condition;
-        let waiter = Waiter { reply_to, condition, forwarded_by: cas.forwarded_by };
+        let is_read = cas.proposal.command.is_read();
+        let waiter = Waiter { reply_to, is_read, forwarded_by: cas.forwarded_by };
         let ticket = self.by_key.get(&cas.key);
         if let Some(round) = ticket.and_then(|ticket| self.rounds.get_mut(*ticket)) {
             let ticket = round.ticket;
             return if !round.proposer.enqueue(waiter, cas.proposal, deadline) {
-                self.answer(reply_to, failure_reply(condition, Failure::Contended))
+                self.answer(reply_to, failure_reply(is_read, Failure::Contended))
             } else if round.proposer.is_idle() {
                 let round = self.rounds.take(ticket)?;
                 self.resume(core, round, Event::Done)
@@ -202,7 +200,7 @@ impl Cas {
                     let ballot = row.version;
                     let entry = row.as_entry();
                     let rows = vec![OwnedRow::of(&Row { key, entry })];
-                    let needed = Required::Global(core.replicas().at_least_majority(needed));
+                    let needed = core.replicas().paxos_quorum(needed);
                     let partitioner = core.shards.partitioner();
                     let write = WriteRequest::new(partitioner, reply_to, shard, rows, needed, now.epoch);
                     return Some(ReplicaRequest::Accept { write, ballot });
@@ -215,7 +213,7 @@ impl Cas {
     pub(super) fn suspend(&mut self, shards: &mut Shards, mut round: Box<Round>) {
         while let Some((waiter, result)) = round.proposer.next_result() {
             let reply_to = waiter.reply_to;
-            let reply = reply_of(result, waiter.condition);
+            let reply = reply_of(result, waiter.is_read);
             match reply_to {
                 // These recipients start another request, so a direct reply would recurse for each of their requests.
                 ReplyTo::PreemptedWrite(_) | ReplyTo::AnyOf(_) => shards.reply_soon(reply_to, reply),
@@ -302,8 +300,8 @@ fn event_of(reply: Reply) -> Event<Failure> {
     }
 }
 
-/// Converts the result of a request with this condition into its reply.
-fn reply_of(result: CasResult<Failure>, condition: Condition) -> Reply {
+/// Converts the result of a request into its reply.
+fn reply_of(result: CasResult<Failure>, is_read: bool) -> Reply {
     let failure = match result {
         CasResult::Decided(verdict) => return Reply::Verdict(verdict),
         CasResult::Read(row) => return Reply::Got(Ok(row)),
@@ -311,5 +309,5 @@ fn reply_of(result: CasResult<Failure>, condition: Condition) -> Reply {
         CasResult::Failed(failure) => failure,
         CasResult::Unknown => Failure::Undecided,
     };
-    failure_reply(condition, failure)
+    failure_reply(is_read, failure)
 }

@@ -9,10 +9,10 @@
 use std::time::Duration;
 
 use super::record_pool::RecordSlot;
-use super::registers::{MAJORITY, RETRY_PAUSE, Registers};
+use super::registers::{RETRY_PAUSE, Registers};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::condition::proposal::{Effect, Rejection};
+use crate::base::condition::proposal::{Effect, Needed, Rejection};
 use crate::base::condition::transaction::{Declined, Item, ItemResult};
 use crate::base::limits::{
     SMALL_REQUEST_BYTES_MAX, TRANSACTION_ATTEMPT_MAX, TRANSACTION_HOLD_WAIT_MAX, TRANSACTION_READ_BYTES_MAX,
@@ -39,7 +39,7 @@ const BACKOFF_STEP_US: u64 = 500;
 pub(super) struct Transaction {
     request_id: RequestId,
     items: Vec<Item>,
-    needed: u16,
+    needed: Needed,
     record: Option<RecordSlot>,
     /// For each item, true if locking its key would keep it from changing. An intent does not hold back plain writes,
     /// and in a cluster it could undo one.
@@ -103,7 +103,7 @@ impl Transaction {
         coordinator: &Coordinator,
         request_id: RequestId,
         items: Vec<Item>,
-        needed: u16,
+        needed: Needed,
         record: RecordSlot,
     ) -> Transaction {
         Transaction {
@@ -297,7 +297,7 @@ impl<'a> Attempt<'a> {
         let start = |at: &usize| {
             let write = items[*at].write.as_ref();
             let adds_data = write.is_some_and(|write| !write.change.as_entry().is_deletion());
-            registers.lock(&items[*at].key, id, adds_data, write.map_or(MAJORITY, |_| needed))
+            registers.lock(&items[*at].key, id, adds_data, write.map_or(Needed::Majority, |_| needed))
         };
         for wave in registers.waves(&in_order, start) {
             // All locks are awaited, because the removal of an intent could overtake one.
@@ -378,7 +378,7 @@ impl<'a> Attempt<'a> {
     /// Removes the intents of an attempt that cannot commit any more.
     async fn clean_up(self) {
         let mut locks = self.transaction.locks(&self.to_unlock, &[]);
-        let unlocked = self.registers.resolve(self.id, &mut locks, MAJORITY).await;
+        let unlocked = self.registers.resolve(self.id, &mut locks, Needed::Majority).await;
         if unlocked.is_err() || !self.may_reuse_record {
             self.transaction.record = None;
         }

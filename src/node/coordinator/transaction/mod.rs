@@ -24,6 +24,7 @@ use super::replicas::Replicas;
 use super::{ClusterState, Coordinator};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
+use crate::base::condition::proposal::Needed;
 use crate::base::condition::transaction::Item;
 use crate::base::limits::TRANSACTIONS_PER_CORE_MAX;
 use crate::base::record::OwnedEntry;
@@ -114,7 +115,7 @@ impl Coordinator {
             return self.outcomes.push((request_id, Outcome::Failed(Failure::Busy)));
         }
         let record = self.transactions.registers.records.take(|| self.local_record_number());
-        let transaction = Transaction::new(self, request_id, items, needed, record);
+        let transaction = Transaction::new(self, request_id, items, Needed::AtLeast(needed), record);
         self.transactions.spawn(async move |registers| transaction.run(registers).await, |_, ()| {});
     }
 
@@ -160,13 +161,13 @@ impl Coordinator {
         self.transactions.registers.held_until.set(until);
     }
 
-    /// Answers a majority read with `row`. If that has an intent, the key's proposer answers instead, once the intent
-    /// is resolved.
+    /// Answers a plain majority read with `row`. If that has an intent, the key's proposer answers instead, once the
+    /// intent is resolved.
     #[inline]
     pub(super) fn answer_majority_read(&mut self, client: ReplyTo, key: &[u8], row: Option<OwnedEntry>) {
         match row.as_ref().and_then(|row| row.as_entry().intent()) {
-            Some(id) if !matches!(client, ReplyTo::Cas(_)) => self.read_after_intent(client, key, id, row),
-            _ => self.reply(client, Reply::Got(Ok(row))),
+            Some(id) => self.read_after_intent(client, key, id, row),
+            None => self.reply(client, Reply::Got(Ok(row))),
         }
     }
 

@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Done;
-use super::registers::{MAJORITY, Registers};
+use super::registers::Registers;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
+use crate::base::condition::proposal::Needed;
 use crate::base::row_meta::TransactionId;
 use crate::base::time::Instant;
 use crate::base::version::Version;
@@ -177,7 +178,7 @@ async fn resolve_remaining(registers: &Registers, id: TransactionId, locks: &[Lo
         }
     }
     registers.counters.add(Metric::IntentsResolved, remaining.len() as u64);
-    registers.resolve(id, &mut remaining, MAJORITY).await.and(result)
+    registers.resolve(id, &mut remaining, Needed::Majority).await.and(result)
 }
 
 /// True if an injected bug lets a reader return the value that it has found under an intent.

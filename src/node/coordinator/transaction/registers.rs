@@ -10,19 +10,18 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use super::record_pool::RecordPool;
-use crate::base::condition::Condition;
-use crate::base::condition::proposal::{Effect, Proposal, TransactionStep};
+use crate::base::condition::proposal::{Command, Needed, Proposal, TransactionStep};
 use crate::base::limits::tunables::Tunables;
 use crate::base::limits::{SHUTDOWN_GRACE, SMALL_REQUEST_BYTES_MAX};
 use crate::base::notify::Notify;
-use crate::base::record::{Entry, OwnedEntry, Row, State};
+use crate::base::record::{OwnedEntry, Row};
 use crate::base::row_meta::TransactionId;
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
-use crate::base::version::Version;
 use crate::cluster::quorum::Required;
 use crate::cluster::transaction::record::{Lock, Record, record_key};
 use crate::node::coordinator::Coordinator;
+use crate::node::coordinator::context::Purpose;
 use crate::node::shards::Shards;
 use crate::node::shared::counters::Counters;
 use crate::node::shared::mailbox::{Mailbox, ReplyTo};
@@ -30,14 +29,8 @@ use crate::node::shared::mesh::{CasRequest, Failure, Reply};
 use crate::rt::Rt;
 use crate::rt::memory_pool::Grant;
 
-/// The number of replicas for a step that needs only a majority, to which the proposer raises any smaller number.
-pub(super) const MAJORITY: u16 = 0;
-
 /// The pause before a failed operation is repeated, and between two checks of a backup's hold.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(10);
-
-/// The proposed entry of a step that brings no data.
-const NO_CHANGE: Entry<'static> = Entry { version: Version::ZERO, state: State::Deleted };
 
 /// What a task of a transaction has the event loop do.
 type Call = Box<dyn FnOnce(&mut Coordinator)>;
@@ -97,12 +90,12 @@ impl Registers {
 
     /// Reads a key once it has no intent.
     pub(super) fn read(&self, key: &[u8]) -> Operation<'_> {
-        self.propose(key, Condition::Never, Effect::Replace, NO_CHANGE.to_owned(), MAJORITY)
+        self.propose(key, Command::Read, Needed::Majority)
     }
 
     /// Reads a key with any intent that it has.
     pub(super) fn peek(&self, key: &[u8]) -> Operation<'_> {
-        self.propose(key, Condition::Never, Effect::Peek, NO_CHANGE.to_owned(), MAJORITY)
+        self.propose(key, Command::Peek, Needed::Majority)
     }
 
     /// Reads one of this core's keys from a majority that includes the local replica, for the sake of the read repair.
@@ -110,7 +103,7 @@ impl Registers {
         let key = key.to_vec();
         self.start(true, move |coordinator, reply_to| {
             let hash = coordinator.shards.partitioner().hash(&key);
-            coordinator.read_majority(reply_to, &key, hash);
+            coordinator.read_majority(reply_to, &key, hash, Purpose::Plain);
         })
     }
 
@@ -128,28 +121,25 @@ impl Registers {
         })
     }
 
-    /// Puts an intent on a key once it has no other. Replicas with a full disk refuse if the transaction `adds_data`
-    /// to the key, because they cannot refuse after the commit.
-    pub(super) fn lock(&self, key: &[u8], id: TransactionId, adds_data: bool, needed: u16) -> Operation<'_> {
-        let state = if adds_data { State::text("") } else { State::Deleted };
-        let change = Entry { state, ..NO_CHANGE }.to_owned();
-        self.propose(key, Condition::Any, Effect::Step(TransactionStep::Lock, id), change, needed)
+    /// Puts an intent on a key once it has no other.
+    pub(super) fn lock(&self, key: &[u8], id: TransactionId, adds_data: bool, needed: Needed) -> Operation<'_> {
+        self.propose(key, Command::Step(TransactionStep::Lock { adds_data }, id), needed)
     }
 
     /// Replaces the pending record by this committed one. Returns the row of the record key, also if it was not
     /// pending.
     pub(super) fn commit(&self, record: &Record<'_>) -> Operation<'_> {
-        self.change_record(TransactionStep::Commit, record.id, record.to_row())
+        self.change_record(TransactionStep::Commit(record.to_row()), record.id)
     }
 
     /// Aborts a transaction unless it is decided, and returns the row of its record key.
     pub(super) fn abort(&self, id: TransactionId) -> Operation<'_> {
-        self.change_record(TransactionStep::Abort, id, NO_CHANGE.to_owned())
+        self.change_record(TransactionStep::Abort, id)
     }
 
     /// Deletes the record of a transaction that has no intent left.
     pub(super) fn release(&self, id: TransactionId) -> Operation<'_> {
-        self.change_record(TransactionStep::Release, id, NO_CHANGE.to_owned())
+        self.change_record(TransactionStep::Release, id)
     }
 
     /// Applies or removes a transaction's intents. The locks for which that fails stay in the list.
@@ -157,14 +147,14 @@ impl Registers {
         &self,
         id: TransactionId,
         locks: &mut Vec<Lock<'_>>,
-        needed: u16,
+        needed: Needed,
     ) -> Result<(), Failure> {
         let start = |lock: &Lock<'_>| {
-            let (step, change, needed) = match lock.new_row {
-                Some(row) => (TransactionStep::Apply, row, needed),
-                None => (TransactionStep::Unlock, NO_CHANGE, MAJORITY),
+            let (step, needed) = match lock.new_row {
+                Some(row) => (TransactionStep::Apply(row.to_owned()), needed),
+                None => (TransactionStep::Unlock, Needed::Majority),
             };
-            self.propose(lock.key, Condition::Any, Effect::Step(step, id), change.to_owned(), needed)
+            self.propose(lock.key, Command::Step(step, id), needed)
         };
         let mut result = Ok(());
         for wave in self.waves(&std::mem::take(locks), start) {
@@ -217,21 +207,14 @@ impl Registers {
         }
     }
 
-    fn change_record(&self, step: TransactionStep, id: TransactionId, change: OwnedEntry) -> Operation<'_> {
-        self.propose(&record_key(id.record), Condition::Any, Effect::Step(step, id), change, MAJORITY)
+    fn change_record(&self, step: TransactionStep, id: TransactionId) -> Operation<'_> {
+        self.propose(&record_key(id.record), Command::Step(step, id), Needed::Majority)
     }
 
-    fn propose(
-        &self,
-        key: &[u8],
-        condition: Condition,
-        effect: Effect,
-        change: OwnedEntry,
-        needed: u16,
-    ) -> Operation<'_> {
-        let proposal = Proposal { effect, ..Proposal::replace(condition, needed, change) };
-        let request = CasRequest::new(key.into(), proposal);
-        self.start(condition == Condition::Never, |coordinator, reply_to| coordinator.start_cas(reply_to, request))
+    fn propose(&self, key: &[u8], command: Command, needed: Needed) -> Operation<'_> {
+        let is_read = command.is_read();
+        let request = CasRequest::new(key.into(), Proposal { command, needed });
+        self.start(is_read, |coordinator, reply_to| coordinator.start_cas(reply_to, request))
     }
 
     fn start(&self, is_read: bool, start: impl FnOnce(&mut Coordinator, ReplyTo) + 'static) -> Operation<'_> {
