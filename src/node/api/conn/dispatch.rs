@@ -248,6 +248,10 @@ fn write_batch(
         coordinator.admission().may_use_row_meta()?;
     }
     context.encoder.counters.count(Metric::Batches);
+    if items.is_empty() {
+        // The key browser sends this to learn the right of its token. Nothing is written, so there is no latency.
+        return Ok(State::Finished(Outcome::Written(WriteKind::Batch, None)));
+    }
     coordinator.write_batch(items, needed, request_id);
     Ok(State::Write(now, coordinator.replicas().is_version_deferred(needed).then_some(KeyBarrier::All)))
 }

@@ -135,3 +135,15 @@ fn a_deletion_of_a_prefix_is_logged_even_if_its_connection_breaks() {
     let line = format!("{client} asked to delete prefix \"a/\": no response, interrupted, at least 0 keys deleted");
     assert_eq!(take_lines(&cluster, &client), [line]);
 }
+
+#[test]
+fn an_empty_batch_has_no_write_latency() {
+    let cluster = monitored(None);
+    for (items, count) in [("", 0), (r#"{"key":"a","value":""}"#, 1)] {
+        assert_eq!(cluster.request(A, &post("/batch", &format!(r#"{{"items":[{items}]}}"#))), "200 Batch Processed");
+        let metrics = cluster.request(A, &get("/metrics?format=prometheus"));
+        let timed = metrics.lines().filter(|line| line.starts_with("kvstore_write_duration_seconds_count"));
+        let sum: u64 = timed.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum();
+        assert_eq!(sum, count, "{metrics}");
+    }
+}
