@@ -15,7 +15,6 @@ use crate::node::api::conn::context::{ConnAction, Context};
 use crate::node::api::conn::pipeline::Slot;
 use crate::node::api::conn::scan_queue::ScanQueue;
 use crate::node::api::monitor::{Monitor, MonitorConfig};
-use crate::node::api::prefix_rules::PrefixRules;
 use crate::node::api::response::encode::Encoder;
 use crate::node::coordinator::outcome::Outcome;
 use crate::node::shared::counters::{Counters, Metric, WriteKind};
@@ -31,8 +30,6 @@ const OUT_BYTES_KEPT: usize = 1 << 20;
 pub(super) struct Clients {
     pub conns: Map<Token, Box<Conn>>,
     pub access_policy: AccessPolicy,
-    /// `None` if no rule has an effect.
-    pub prefix_rules: Option<PrefixRules>,
     field_cache: FieldCache,
     pub encoder: Encoder,
     pub monitor: Monitor,
@@ -64,11 +61,16 @@ impl Clients {
         Clients {
             conns: Map::default(),
             access_policy,
-            prefix_rules: None,
             monitor: Monitor::new(monitor, logger.clone()),
             cores_asked_for_waits: BTreeSet::new(),
             field_cache: FieldCache::default(),
-            encoder: Encoder { date: Date::new(wall_ms), now_ms: wall_ms, counters: Rc::clone(counters), logger },
+            encoder: Encoder {
+                date: Date::new(wall_ms),
+                now_ms: wall_ms,
+                counters: Rc::clone(counters),
+                logger,
+                prefix_rules: None,
+            },
             scan_queue: ScanQueue::default(),
             sweep_at: None,
             out: Vec::new(),
@@ -183,7 +185,7 @@ impl EventLoop<'_> {
             encoder: &self.clients.encoder,
             monitor: &mut self.clients.monitor,
             policy: &self.clients.access_policy,
-            prefix_rules: self.clients.prefix_rules.as_ref(),
+            prefix_rules: self.clients.encoder.prefix_rules.as_ref(),
             scan_queue: &mut self.clients.scan_queue,
             now: self.now,
             is_bulk_step: false,

@@ -24,7 +24,7 @@ impl EventLoop<'_> {
         if self.rt.core() == 0 {
             self.counters.set(Metric::PrefixRulesHash, new.fingerprint().into());
         }
-        self.clients.prefix_rules = (!new.is_empty()).then_some(new);
+        self.clients.encoder.prefix_rules = (!new.is_empty()).then_some(new);
     }
 
     /// Applies new credentials, if there are any. Called in each iteration before requests are read.

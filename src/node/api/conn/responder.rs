@@ -161,7 +161,7 @@ impl Responder {
     #[inline(always)] // Saves a copy of the options.
     pub(crate) fn start(&mut self, context: &mut Context<'_>, mut options: ResponseOptions, op: &mut Op<'_>) {
         if let Some(rules) = context.prefix_rules {
-            rules.apply(op, context.coordinator.admission().default_levels());
+            options.rule = rules.apply(op, context.coordinator.admission().default_levels());
         }
         if options.frame.http10 && op.is_streamed() {
             // HTTP/1.0 has no chunks, so only closing the connection can mark the end of a streamed response.

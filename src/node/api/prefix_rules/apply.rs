@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU64;
 
-use super::{PrefixRules, Rule};
+use super::{Interval, PrefixRules, Rule, RuleId};
 use crate::base::condition::proposal::Effect;
 use crate::base::consistency::ConsistencyLevel;
 use crate::node::api::request::op::{KeyWrite, Op, TransactionRequest, WatchMode};
@@ -11,9 +11,9 @@ use crate::node::coordinator::batch::Content;
 use crate::node::coordinator::expiry::Expiry;
 
 impl PrefixRules {
-    /// Applies the rules to an operation, on a node with these defaults.
+    /// Applies the rules to an operation, on a node with these defaults. Returns the rule that has chosen its level.
     #[inline(never)]
-    pub(in crate::node::api) fn apply(&self, op: &mut Op<'_>, node: DefaultLevels) {
+    pub(in crate::node::api) fn apply(&self, op: &mut Op<'_>, node: DefaultLevels) -> Option<RuleId> {
         let choice = |default| LevelChoice { default, may_lower: true, has_zone: node.has_zone };
         let read = choice(node.read);
         let write = choice(node.write);
@@ -21,14 +21,13 @@ impl PrefixRules {
             Op::Get { key, level, .. } => read.fill(level, [self.of_key(key)]),
             Op::MultiGet { keys, level, .. } => read.fill(level, keys.iter().map(|key| self.of_key(key))),
             Op::Scan { from, to, level, .. } => read.fill(level, self.of_range(from.as_deref(), to.as_deref())),
-            Op::Watch(watch) => {
-                if let WatchMode::LongPoll(poll) = &mut watch.mode {
-                    read.fill(&mut poll.level, [self.of_key(&watch.keys.prefix)]);
-                }
-            }
+            Op::Watch(watch) => match &mut watch.mode {
+                WatchMode::LongPoll(poll) => read.fill(&mut poll.level, [self.of_key(&watch.keys.prefix)]),
+                WatchMode::Lines | WatchMode::Events => None,
+            },
             Op::Write(KeyWrite { key, content, effect, options }) => {
-                let rule = self.of_key(key);
-                rule.fill_expiry(&mut options.expiry, content, effect);
+                let interval = self.of_key(key);
+                interval.rule.fill_expiry(&mut options.expiry, content, effect);
                 // An idempotency key takes effect only with a majority.
                 let is_deduplicated =
                     options.idempotency_key.is_some() && rank(node.write) >= rank(ConsistencyLevel::Quorum);
@@ -37,17 +36,18 @@ impl PrefixRules {
                 } else {
                     write
                 };
-                choice.fill(&mut options.level, [rule]);
+                choice.fill(&mut options.level, [interval])
             }
             Op::Batch(items, level) => {
-                write.fill(level, items.iter().map(|item| self.of_key(item.key.as_bytes())));
-                for item in items {
-                    self.of_key(item.key.as_bytes()).fill_expiry(&mut item.expiry, &item.content, &mut Effect::Replace);
+                for item in items.iter_mut() {
+                    let rule = self.of_key(item.key.as_bytes()).rule;
+                    rule.fill_expiry(&mut item.expiry, &item.content, &mut Effect::Replace);
                 }
+                write.fill(level, items.iter().map(|item| self.of_key(item.key.as_bytes())))
             }
             Op::Transaction(request) => {
                 let choice = if request.writes() { write } else { read };
-                self.apply_to_transaction(request, choice.at_least(ConsistencyLevel::Quorum));
+                self.apply_to_transaction(request, choice.at_least(ConsistencyLevel::Quorum))
             }
             Op::DeletePrefix(request) => {
                 let least = match node.write {
@@ -55,10 +55,10 @@ impl PrefixRules {
                     _ => ConsistencyLevel::Quorum,
                 };
                 let to = [&request.prefix[..], b"\xff"].concat();
-                write.at_least(least).fill(&mut request.level, self.of_range(Some(&request.from), Some(&to)));
+                write.at_least(least).fill(&mut request.level, self.of_range(Some(&request.from), Some(&to)))
             }
             // A state and its lock never expire, and always use a majority.
-            Op::TerraformState(_) => {}
+            Op::TerraformState(_) => None,
             Op::Backup(_)
             | Op::Compaction { .. }
             | Op::OpenApi
@@ -72,19 +72,18 @@ impl PrefixRules {
             | Op::Health
             | Op::Ready
             | Op::Root { .. }
-            | Op::Options { .. } => {}
+            | Op::Options { .. } => None,
         }
     }
 
-    fn apply_to_transaction(&self, request: &mut TransactionRequest<'_>, choice: LevelChoice) {
-        let keys = request.items.iter().map(|item| item.key.as_bytes());
-        choice.fill(&mut request.level, keys.map(|key| self.of_key(key)));
+    fn apply_to_transaction(&self, request: &mut TransactionRequest<'_>, choice: LevelChoice) -> Option<RuleId> {
         for item in &mut request.items {
             if let Some((content, effect)) = &mut item.write {
-                let rule = self.of_key(item.key.as_bytes());
+                let rule = self.of_key(item.key.as_bytes()).rule;
                 rule.fill_expiry(&mut item.options.expiry, content, effect);
             }
         }
+        choice.fill(&mut request.level, request.items.iter().map(|item| self.of_key(item.key.as_bytes())))
     }
 }
 
@@ -118,23 +117,30 @@ impl LevelChoice {
         LevelChoice { default: stricter(self.default, least), may_lower: false, ..self }
     }
 
-    /// Sets `level` to the strictest one of the request's keys, unless the client has chosen it.
-    fn fill(self, level: &mut ConsistencyLevel, rules: impl IntoIterator<Item = Rule>) {
+    /// Sets `level` to the strictest one of the request's keys, unless the client has chosen it. Returns the rule
+    /// that has set it.
+    fn fill<'r>(self, level: &mut ConsistencyLevel, keys: impl IntoIterator<Item = &'r Interval>) -> Option<RuleId> {
         if *level != ConsistencyLevel::Default {
-            return;
+            return None;
         }
+        let mut strictest_rule = None;
         let mut strictest = ConsistencyLevel::Default;
         let mut may_lower = self.may_lower;
-        for rule in rules {
+        for Interval { rule, id, .. } in keys {
             may_lower &= rule.level != ConsistencyLevel::Default;
-            strictest = stricter(strictest, rule.level);
+            if rank(rule.level) > rank(strictest) {
+                strictest = rule.level;
+                strictest_rule = Some(*id);
+            }
         }
         if strictest == ConsistencyLevel::LocalQuorum && !self.has_zone {
             strictest = ConsistencyLevel::Quorum;
         }
-        if may_lower || rank(strictest) > rank(self.default) {
-            *level = strictest;
+        if !may_lower && rank(strictest) <= rank(self.default) {
+            return None;
         }
+        *level = strictest;
+        strictest_rule
     }
 }
 

@@ -1,10 +1,12 @@
 //! Pure. The rules of `PREFIX_RULES_FILE`: a default time to live and consistency level for the keys with a prefix.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::KeyHash;
+use crate::base::quote::quoted;
 
 mod apply;
 
@@ -15,11 +17,26 @@ pub(crate) struct Rule {
     pub level: ConsistencyLevel,
 }
 
+/// Identifies a rule's prefix and level by their hash, which stays valid when the rules are reloaded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RuleId(NonZeroU32);
+
+/// Consecutive keys that have the same rule.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Interval {
+    /// The lowest key.
+    start: Vec<u8>,
+    rule: Rule,
+    /// The prefix of the rule, or nothing if the keys have none.
+    prefix: String,
+    id: RuleId,
+}
+
 /// The rules as consecutive intervals of keys, so that a binary search finds those of a key or a range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PrefixRules {
-    /// The lowest key and the rule of each interval, in ascending order. The first begins with the empty key.
-    intervals: Vec<(Vec<u8>, Rule)>,
+    /// The intervals in ascending order. The first begins with the empty key.
+    intervals: Vec<Interval>,
 }
 
 impl PrefixRules {
@@ -33,16 +50,23 @@ impl PrefixRules {
         }
         let with_rule = |start: Vec<u8>| {
             let longest = rules.iter().rfind(|(prefix, _)| start.starts_with(prefix.as_bytes()));
-            (start, longest.map_or(Rule::default(), |(_, rule)| *rule))
+            let (prefix, rule) = longest.map(|(prefix, rule)| (prefix.clone(), *rule)).unwrap_or_default();
+            let hash = KeyHash::of(format!("{:?} {prefix}", rule.level).as_bytes()).fingerprint();
+            Interval { start, rule, prefix, id: RuleId(NonZeroU32::MIN | hash as u32) }
         };
-        let mut intervals: Vec<_> = starts.into_iter().map(with_rule).collect();
-        intervals.dedup_by_key(|(_, rule)| *rule);
-        PrefixRules { intervals }
+        PrefixRules { intervals: starts.into_iter().map(with_rule).collect() }
+    }
+
+    /// Says which level a rule sets, for an error message. Returns `None` if a reload has removed the rule.
+    pub(in crate::node::api) fn describe(&self, id: RuleId) -> Option<String> {
+        let Interval { rule, prefix, .. } = self.intervals.iter().find(|interval| interval.id == id)?;
+        let prefix = quoted(prefix.as_bytes());
+        Some(format!("the rule for the prefix {prefix} in PREFIX_RULES_FILE sets consistency={}", rule.level.name()?))
     }
 
     /// Returns true if the rules change no request.
     pub(crate) fn is_empty(&self) -> bool {
-        self.intervals.iter().all(|(_, rule)| *rule == Rule::default())
+        self.intervals.iter().all(|interval| interval.rule == Rule::default())
     }
 
     /// Returns the number by which members compare their rules, or 0 without rules. It depends only on their effect,
@@ -52,7 +76,8 @@ impl PrefixRules {
             return 0;
         }
         let mut bytes = Vec::new();
-        for (start, rule) in &self.intervals {
+        for same_rule in self.intervals.chunk_by(|a, b| a.rule == b.rule) {
+            let Interval { start, rule, .. } = &same_rule[0];
             let ttl_ms = rule.ttl.unwrap_or_default().as_millis();
             let level = rule.level.name().unwrap_or_default();
             bytes.extend(format!("{ttl_ms} {level} {} ", start.len()).bytes());
@@ -62,18 +87,18 @@ impl PrefixRules {
     }
 
     fn position(&self, key: &[u8]) -> usize {
-        self.intervals.partition_point(|(start, _)| **start <= *key) - 1
+        self.intervals.partition_point(|interval| *interval.start <= *key) - 1
     }
 
-    fn of_key(&self, key: &[u8]) -> Rule {
-        self.intervals[self.position(key)].1
+    fn of_key(&self, key: &[u8]) -> &Interval {
+        &self.intervals[self.position(key)]
     }
 
-    /// Returns the rules of all possible keys between two inclusive bounds. `None` is unbounded.
-    fn of_range(&self, from: Option<&[u8]>, to: Option<&[u8]>) -> impl Iterator<Item = Rule> {
+    /// Returns the intervals of all possible keys between two inclusive bounds. `None` is unbounded.
+    fn of_range(&self, from: Option<&[u8]>, to: Option<&[u8]>) -> impl Iterator<Item = &Interval> {
         let first = self.position(from.unwrap_or_default());
         let last = to.map_or(self.intervals.len() - 1, |to| self.position(to));
-        (first..=last).map(|at| self.intervals[at].1)
+        (first..=last).map(|at| &self.intervals[at])
     }
 }
 

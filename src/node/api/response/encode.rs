@@ -16,6 +16,7 @@ use crate::node::admin::status::{NodeStatus, StatusPurpose};
 use crate::node::api::auth::access_policy;
 use crate::node::api::endpoints::{metrics, openapi};
 use crate::node::api::monitor::trace::TraceId;
+use crate::node::api::prefix_rules::{PrefixRules, RuleId};
 use crate::node::api::request::{etags, routes};
 use crate::node::api::ui;
 use crate::node::coordinator::outcome::Outcome;
@@ -46,6 +47,8 @@ pub(crate) struct ResponseOptions {
     pub range: Option<ByteRange>,
     /// The request's trace, which ends with the response.
     pub trace: Option<TraceId>,
+    /// The prefix rule that has chosen the consistency level.
+    pub rule: Option<RuleId>,
 }
 
 /// The entity tag that a condition of a read matches.
@@ -68,6 +71,7 @@ impl ResponseOptions {
         if_none_match: None,
         range: None,
         trace: None,
+        rule: None,
     };
 
     #[inline(always)] // Saves a copy.
@@ -86,6 +90,7 @@ impl ResponseOptions {
             if_none_match: condition(etags::IF_NONE_MATCH),
             range: request.has_range.then(|| etags::unconditional_range(request)).flatten(),
             trace: None,
+            rule: None,
         }
     }
 }
@@ -128,6 +133,8 @@ pub(crate) struct Encoder {
     pub now_ms: u64,
     pub counters: Rc<Counters>,
     pub logger: Logger,
+    /// `None` if no rule has an effect.
+    pub prefix_rules: Option<PrefixRules>,
 }
 
 impl Encoder {
@@ -288,7 +295,7 @@ impl Encoder {
 
     /// Writes an error response, and counts it in the metrics.
     pub(crate) fn error(&self, out: &mut Vec<u8>, options: ResponseOptions, error: &ApiError) {
-        let problem = error.problem();
+        let problem = self.problem(error, options.rule);
         self.report_failure(error, &problem);
         if problem.code != "not_found" {
             self.count(problem.status);
@@ -484,6 +491,7 @@ mod tests {
             now_ms: 0,
             date: Date::new(784_111_777_000),
             counters: Rc::default(),
+            prefix_rules: None,
             logger: Logger::new(&rt, Rc::new(|_: &str| {}).into()),
         }
     }
@@ -497,6 +505,7 @@ mod tests {
         if_none_match: None,
         range: None,
         trace: None,
+        rule: None,
     };
 
     fn text(outcome: &Outcome, options: ResponseOptions) -> String {

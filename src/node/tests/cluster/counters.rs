@@ -16,7 +16,7 @@ pub(super) fn on_every_kind_of_node(test: impl Fn(&TestCluster, u16)) {
 
 impl TestCluster {
     /// Sends `METHOD TARGET`, followed by optional ` | `-separated header lines. Returns the response and its version.
-    fn send_line(&self, node: u16, line: &str, body: &str) -> (String, String) {
+    pub(super) fn send_line(&self, node: u16, line: &str, body: &str) -> (String, String) {
         let (head, fields) = line.split_once(" | ").unwrap_or((line, "Host: node"));
         let host = if line.contains(" | ") { "Host: node\r\n" } else { "" };
         let fields = fields.replace(" | ", "\r\n");

@@ -93,3 +93,26 @@ fn a_rule_lowers_the_level_only_of_its_own_keys() {
         cluster.expect(A, line, "", "50");
     }
 }
+
+#[test]
+fn an_error_names_the_rule_that_has_chosen_the_level() {
+    let (cluster, latest) = start_with(ConsistencyLevel::All);
+    let rule = Rule { ttl: None, level: ConsistencyLevel::All };
+    latest.set(PrefixRules::new(&[("k".to_owned(), rule), ("k/".to_owned(), rule)].into()));
+    cluster.stop(C);
+    for (line, body, prefix) in [
+        ("GET /scan?delimiter=/&limit=9", "", Some("k")),
+        ("GET /kv/k/1", "", Some("k/")),
+        ("GET /mget?key=a&key=k", "", Some("k")),
+        ("PUT /kv/k", "1", Some("k")),
+        ("POST /batch", r#"{"items":[{"key":"a","value":"1"},{"key":"k","value":"1"}]}"#, Some("k")),
+        ("POST /delete?prefix=k", "", Some("k")),
+        ("POST /txn", r#"{"items":[{"key":"k2","by":1}]}"#, Some("k")),
+        ("GET /kv/k?consistency=all", "", None),
+    ] {
+        let (response, _) = cluster.send_line(A, line, body);
+        assert!(response.starts_with("50"), "{line}: {response}");
+        assert_eq!(response.split('"').nth(1), prefix, "{line}: {response}");
+        assert_eq!(response.contains("sets consistency=all: "), prefix.is_some(), "{line}: {response}");
+    }
+}
