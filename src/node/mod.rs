@@ -87,7 +87,7 @@ use self::api::prefix_rules::PrefixRules;
 use self::coordinator::{ClusterState, Coordinator};
 use self::event_loop::EventLoop;
 use self::event_loop::start::{broadcast_drained, load_cluster_state, open_shards, wait_for_all_cores};
-use self::peer::clock::clock_bound;
+use self::peer::clock_bound;
 use self::peer::config::ClusterConfig;
 use self::peer::link::accept::LocalIdentity;
 use self::peer::membership::Membership;
@@ -225,7 +225,7 @@ pub(crate) async fn run_core(
         if served.is_ok() {
             let wall_ms = coordinator.shards.wall_ms;
             let reached = coordinator.shards.clock.current();
-            cluster.members.lower_clock_bound(wall_ms, reached).await;
+            cluster.clock_writer.lower(&cluster.members, wall_ms, reached).await;
         }
         for hints in &cluster.repair.hints {
             hints.log().close().await;

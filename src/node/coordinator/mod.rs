@@ -68,6 +68,7 @@ use self::write::PendingWrite;
 use super::admin::Admin;
 use super::admin::context::{AdminContext, Answer, ClusterParts};
 use super::admin::top::sampler::Sampler;
+use super::peer::clock_bound::ClockWriter;
 use super::peer::membership::Membership;
 use super::reconfig::Reconfig;
 use super::repair::ReplicaRepair;
@@ -117,6 +118,7 @@ pub(crate) struct Coordinator {
 /// The state that a core has in addition to its shards when the node is a cluster member.
 pub(crate) struct ClusterState {
     pub members: Membership,
+    pub clock_writer: ClockWriter,
     pub repair: ReplicaRepair,
     pub reconfig: Reconfig,
     /// The deadlines of pending requests. All requests have the same timeout, so a FIFO queue stays sorted.
@@ -143,6 +145,7 @@ enum Pending {
 impl ClusterState {
     pub(crate) fn new(rt: &Rt, members: Membership) -> ClusterState {
         ClusterState {
+            clock_writer: ClockWriter::new(&members.dir),
             repair: ReplicaRepair::new(rt, &members),
             reconfig: Reconfig::new(),
             members,

@@ -228,8 +228,8 @@ impl Coordinator {
             return false;
         };
         cluster.members.publish_identities(&mut self.shards.port);
-        cluster.members.renew_clock_bound(self.shards.wall_ms);
-        cluster.members.share_rollback_state(&mut self.shards.port);
+        cluster.clock_writer.renew(&mut cluster.members, self.shards.wall_ms);
+        cluster.members.rollback_guard.share(&self.shards.rt, &mut self.shards.port);
         let mut worked = false;
         while let Some(arrived) = self.next_peer_response() {
             worked = true;

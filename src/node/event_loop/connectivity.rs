@@ -43,7 +43,7 @@ impl EventLoop<'_> {
             if let Some(purging) = &mut cluster.repair.purging {
                 purging.record_age_if_clock_is_behind(&cluster.members).await;
             }
-            cluster.members.init_clock_bound(started.newest).await;
+            cluster.clock_writer.init(&mut cluster.members, started.newest).await;
         }
         // The view is shared before the node is announced, or `/health` might still say that it is joining.
         self.share_view();

@@ -19,7 +19,7 @@ use crate::base::member::NodeId;
 use crate::base::version::Version;
 use crate::node::NodeError;
 use crate::node::coordinator::{ClusterState, Coordinator};
-use crate::node::peer::clock::clock_bound;
+use crate::node::peer::clock_bound;
 use crate::node::peer::membership::epoch_file::EpochFile;
 use crate::node::peer::membership::members_file::MembersFile;
 use crate::node::peer::purge_file;
@@ -61,7 +61,7 @@ pub(in crate::node) async fn load_cluster_state(rt: &Rt, coordinator: &mut Coord
     let members = &mut cluster.members;
     let clock = clock_bound::read(rt, &members.dir).await?;
     let clock_floor = Version::at_ms(clock.bound_ms);
-    members.restore_rollback_state(clock.rollback_state);
+    members.rollback_guard.state = clock.rollback_state;
     coordinator.shards.clock.observe(clock_floor);
     members.origin = Origin::read(rt, &members.dir).await;
     let stored_members = MembersFile::open(rt, &members.dir).await?;

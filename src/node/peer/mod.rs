@@ -13,8 +13,8 @@
 //!   data directory, which `membership::persistence` stores in the format of `membership::members_file`.
 //! - Serving: `membership::serving_state` decides whether this node may serve clients, and `membership::bootstrap`
 //!   tracks which replicas are still bootstrapping.
-//! - The file `CLOCK`: `clock::clock_bound` keeps versions from going back after a restart, and `clock::rollback_guard`
-//!   detects a rolled-back data directory, which `membership::rollback` then takes out of service.
+//! - The file `CLOCK`: `clock_bound` keeps versions from going back after a restart, and `rollback_guard` detects a
+//!   rolled-back data directory, which `membership::rollback` then takes out of service.
 //! - Tombstones: `purging` decides which may be purged, and `purge_file` stores the watermarks.
 //! - Reporting: `membership::view` merges the views of all cores, and `log_messages` words the log messages.
 //!
@@ -22,13 +22,14 @@
 //! links (`node::replica`), and encode the messages (`crate::wire`). The state machines that decide when a member is
 //! down and which clock is wrong are in `crate::cluster`; this module drives them.
 
-pub(super) mod clock;
+pub(super) mod clock_bound;
 pub mod config;
 pub(super) mod link;
 mod log_messages;
 pub(crate) mod membership;
 pub(crate) mod purge_file;
 pub(super) mod purging;
+mod rollback_guard;
 pub(super) mod small_file;
 
 #[doc(hidden)]

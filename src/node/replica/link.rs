@@ -310,7 +310,7 @@ impl InboundLink {
 
     fn pong(&mut self, context: &LinkContext<'_>, id: u64) {
         let members = context.members;
-        if let Some(generation) = members.generation() {
+        if let Some(generation) = members.rollback_guard.state.generation {
             self.reply(frame::UNSOLICITED_ID, &Message::Epoch(EpochMessage::Generation(generation)));
         }
         self.reply(id, &members.pong(&self.peer.name, context.shards.wall_ms));

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::change::{ChangeRequest, Transfer};
 use crate::cluster::epoch_rpc::{EpochRequest, Report};
-use crate::node::peer::clock::clock_bound::ClockFile;
+use crate::node::peer::clock_bound::ClockFile;
 use crate::node::peer::membership::epoch_file::EpochFile;
 use crate::node::shared::backup_files::{BackupInfo, BackupLabel, Restored};
 use crate::node::shared::purge_status::PurgeReport;

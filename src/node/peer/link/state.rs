@@ -61,7 +61,7 @@ pub(in crate::node::peer) struct Peer {
     pub avoid_scans_until: Instant,
     /// The bytes of outstanding requests to the peer, on all links.
     pub in_flight_bytes: usize,
-    /// The latest generation counter that the peer has reported (`peer::clock::rollback_guard`).
+    /// The latest generation counter that the peer has reported (`peer::rollback_guard`).
     pub generation: Option<Generation>,
 }
 

@@ -23,20 +23,18 @@ use self::identities::KnownMembers;
 use self::member_table::Role;
 use self::members_file::MembersFile;
 use self::serving_state::ServingGate;
-use super::clock::clock_bound::ClockWriter;
-use super::clock::rollback_guard::RollbackGuard;
 use super::config::ClusterConfig;
 use super::link::accept::LocalIdentity;
 use super::link::peers::Peers;
 use super::link::state::LinkEvent;
 use super::log_messages::LogLine;
+use super::rollback_guard::RollbackGuard;
 use super::small_file::SmallFile;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::member::NodeId;
 use crate::base::slices::{Slice, Slices};
-use crate::base::version::Version;
 use crate::cluster::bootstrap::Bootstrap;
 use crate::cluster::epoch::Epoch;
 use crate::cluster::placement::{Placement, ZoneCoverage};
@@ -73,8 +71,7 @@ pub(crate) struct Membership {
     /// This core's view of which slices the local replica is still missing.
     pub bootstrap: Bootstrap,
     pub serving: ServingGate,
-    rollback_guard: RollbackGuard,
-    clock: ClockWriter,
+    pub rollback_guard: RollbackGuard,
     /// The purge limit for tombstones and its watermarks, as decided by core 0.
     pub(super) purge: PurgeState,
     /// The view of the cluster that each core last reported, indexed by core.
@@ -121,7 +118,6 @@ impl Membership {
             bootstrap: Bootstrap::new(config.topology.members().len(), config.me),
             serving: ServingGate::default(),
             rollback_guard: RollbackGuard::default(),
-            clock: ClockWriter::new(dir),
             purge: PurgeState::default(),
             members_file_changed: false,
             rebalanced_slices: Vec::new(),
@@ -238,21 +234,6 @@ impl Membership {
         self.peers.tick(net, self.purge.stored.purged_ms);
         self.update_serving_state();
         self.peers.flush(net);
-    }
-
-    /// Writes the first clock bound. See [`ClockWriter::init`].
-    pub(crate) async fn init_clock_bound(&mut self, newest: Version) {
-        self.clock.init(&self.peers, &mut self.rollback_guard, newest).await;
-    }
-
-    /// Keeps the clock bound above the clocks. See [`ClockWriter::renew`].
-    pub(crate) fn renew_clock_bound(&mut self, wall_ms: u64) {
-        self.clock.renew(&self.peers, &mut self.rollback_guard, wall_ms);
-    }
-
-    /// Lowers the clock bound at a graceful shutdown. See [`ClockWriter::lower`].
-    pub(crate) async fn lower_clock_bound(&mut self, wall_ms: u64, reached: Version) {
-        self.clock.lower(&self.peers, &self.rollback_guard, wall_ms, reached).await;
     }
 
     /// Switches the routing of requests to the placement of the latest epoch.

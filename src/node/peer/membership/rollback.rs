@@ -1,5 +1,5 @@
 //! Stops this node from serving when its data directory turns out to be rolled back. A peer reveals that in its
-//! handshake, either by the generation that it has seen (`clock::rollback_guard`) or by the tombstones that it has
+//! handshake, either by the generation that it has seen (`rollback_guard`) or by the tombstones that it has
 //! purged (`peer::purging`).
 
 use std::rc::Rc;
@@ -12,31 +12,13 @@ use crate::base::time::show_time;
 use crate::node::peer::link::state::Handshake;
 use crate::node::peer::log_messages::LogLine;
 use crate::node::shared::cluster_view::RollbackState;
-use crate::node::shared::mesh::Msg;
 use crate::node::shared::purge_status::PurgeState;
-use crate::rt::mesh::Port;
-use crate::wire::epochs::Generation;
 
 impl Membership {
-    /// Restores the rollback state that an earlier process recorded in `CLOCK`.
-    pub(crate) fn restore_rollback_state(&mut self, state: RollbackState) {
-        self.rollback_guard.state = state;
-    }
-
     /// Adopts the rollback state that core 0 has determined.
     pub(crate) fn set_rollback_state(&mut self, state: RollbackState) {
         self.rollback_guard.state = state;
         self.stop_serving_if_rolled_back();
-    }
-
-    /// Returns the durable generation counter of the data directory.
-    pub(crate) fn generation(&self) -> Option<Generation> {
-        self.rollback_guard.state.generation
-    }
-
-    /// On core 0, sends the rollback state to the other cores if it has changed.
-    pub(crate) fn share_rollback_state(&mut self, port: &mut Port<Msg>) {
-        self.rollback_guard.share(&self.rt, port);
     }
 
     /// True if the data directory was rolled back, as shown by the generation counter or by the tombstones that peers

@@ -63,6 +63,9 @@ pub(crate) struct ServingGate {
     pub is_list_confirmed: bool,
     /// True once the first probe of the peers after the start has ended: each has responded or is unreachable.
     pub(in crate::node::peer) has_probed_peers: bool,
+    /// True if the clocks started ahead of the wall clock and no clock bound above them could be persisted. Client
+    /// writes are then refused.
+    pub(in crate::node::peer) has_no_clock_bound: bool,
 }
 
 impl ServingGate {
@@ -213,7 +216,7 @@ impl Membership {
                     member_table.name(node)
                 ),
             ),
-            ServingState::Serving if write && self.clock.has_no_bound => (
+            ServingState::Serving if write && self.serving.has_no_clock_bound => (
                 "clock_skew",
                 "this node's clock was set back, and its disk refuses the file CLOCK, without which versions could \
                  repeat; nothing was done; write through another node"

@@ -43,7 +43,7 @@ impl Membership {
     /// Records the view that another core has sent.
     pub(crate) fn on_core_view(&mut self, core: usize, view: ClusterView) {
         if core == 0 {
-            self.clock.has_no_bound = view.no_clock_bound;
+            self.serving.has_no_clock_bound = view.no_clock_bound;
         }
         self.views[core] = view;
         self.note_users();
@@ -112,8 +112,8 @@ impl Membership {
                 || is_local && self.zone_coverage == ZoneCoverage::Filling,
             no_local_replicas: is_local && self.serving.routes_as_member && self.zone_coverage == ZoneCoverage::Absent,
             refused: matches!(self.serving.state, ServingState::IdentityRejected(_) | ServingState::Outvoted(_)),
-            skewed: self.peers.clocks.excessive_skew_ms().is_some() || self.clock.has_no_bound,
-            no_clock_bound: self.clock.has_no_bound,
+            skewed: self.peers.clocks.excessive_skew_ms().is_some() || self.serving.has_no_clock_bound,
+            no_clock_bound: self.serving.has_no_clock_bound,
             ahead_tenths: -self.peers.clocks.offset_ms() / 100,
             linked_cores: Vec::new(),
             unlinked: false,

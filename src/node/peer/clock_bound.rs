@@ -28,7 +28,7 @@
 //! reached the bound. Clocks that started ahead of the wall clock would assign versions that win over later writes of
 //! other members. They start ahead only if the wall clock was set back so far that the wait would be long.
 //!
-//! The generation counter of `peer::clock::rollback_guard` is stored in the same file, because that file is written
+//! The generation counter of `peer::rollback_guard` is stored in the same file, because that file is written
 //! every second anyway.
 
 use std::path::Path;
@@ -36,7 +36,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::rollback_guard::RollbackGuard;
+use super::membership::Membership;
 use crate::base::checksummed;
 use crate::base::checksummed::InvalidFile;
 use crate::base::limits::CLOCK_SKEW_MAX;
@@ -140,82 +140,75 @@ fn decode(bytes: &[u8]) -> Result<ClockFile, InvalidFile> {
 }
 
 /// Keeps the file `CLOCK` up to date. Only core 0 writes it.
-pub(in crate::node::peer) struct ClockWriter {
+pub(crate) struct ClockWriter {
     file: SmallFile,
     /// The clock bound. Only core 0 has it, from just before the node begins to serve.
     bound: Option<ClockBound>,
-    /// True if the clocks started ahead of the wall clock and no clock bound above them could be persisted. Client
-    /// writes are then refused.
-    pub has_no_bound: bool,
+    /// The rollback state that is being written, and is not durable yet.
+    unwritten: Option<RollbackState>,
 }
 
 impl ClockWriter {
-    pub(in crate::node::peer) fn new(dir: &Path) -> ClockWriter {
-        ClockWriter { file: SmallFile::new(dir.join(FILE)), bound: None, has_no_bound: false }
+    pub(crate) fn new(dir: &Path) -> ClockWriter {
+        ClockWriter { file: SmallFile::new(dir.join(FILE)), bound: None, unwritten: None }
     }
 
     /// Writes the first clock bound. Core 0 calls this before any core may coordinate a write. No clock of this node is
     /// ahead of `newest`. The clocks of the other members are known by now, which matters because a wrong wall clock
     /// must not raise the time at which the next start begins.
-    pub(in crate::node::peer) async fn init(&mut self, peers: &Peers, guard: &mut RollbackGuard, newest: Version) {
-        let rt = peers.rt.clone();
+    pub(crate) async fn init(&mut self, members: &mut Membership, newest: Version) {
+        let Membership { rt, peers, rollback_guard, serving, .. } = members;
         let mut bound = ClockBound::new(newest.wall_ms() + 1);
         bound.observe_wall_clock(rt.now(), trusted_wall_ms(peers, rt.wall_ms()));
-        let rollback_state = guard.next_state(peers);
+        let rollback_state = rollback_guard.next_state(peers);
         let bytes = encode(bound.raise(rt.now()), rollback_state);
         self.bound = Some(bound);
-        match self.file.write_now(&rt, &bytes).await {
-            Ok(()) => guard.state = rollback_state,
+        match self.file.write_now(rt, &bytes).await {
+            Ok(()) => rollback_guard.state = rollback_state,
             Err(why) => {
                 peers.logger.warn(&why);
-                self.has_no_bound = newest.wall_ms() > rt.wall_ms();
+                serving.has_no_clock_bound = newest.wall_ms() > rt.wall_ms();
             }
         }
     }
 
     /// Keeps the bound above the clocks, and puts a new generation counter into effect once it is durable. `wall_ms` is
     /// the wall clock of this iteration of the event loop.
-    pub(in crate::node::peer) fn renew(&mut self, peers: &Peers, guard: &mut RollbackGuard, wall_ms: u64) {
-        let now = peers.rt.now();
-        let trusted_wall_ms = trusted_wall_ms(peers, wall_ms);
+    pub(crate) fn renew(&mut self, members: &mut Membership, wall_ms: u64) {
+        let Membership { rt, peers, rollback_guard, serving, .. } = members;
+        let now = rt.now();
         let Some(bound) = &mut self.bound else {
             return;
         };
-        if bound.observe_wall_clock(now, trusted_wall_ms) {
+        if bound.observe_wall_clock(now, trusted_wall_ms(peers, wall_ms)) {
             self.file.schedule_write(now);
         }
-        if let Some(rollback_state) = guard.unwritten.take_if(|_| self.file.is_idle()) {
-            guard.state.generation = rollback_state.generation;
-            self.has_no_bound = false;
+        if let Some(rollback_state) = self.unwritten.take_if(|_| self.file.is_idle()) {
+            rollback_guard.state.generation = rollback_state.generation;
+            serving.has_no_clock_bound = false;
         }
-        self.has_no_bound &= wall_ms < bound.started_ahead_ms;
-        let written = self.file.write_if_due(&peers.rt, || {
-            let rollback_state = guard.next_state(peers);
-            guard.unwritten = Some(rollback_state);
+        serving.has_no_clock_bound &= wall_ms < bound.started_ahead_ms;
+        let written = self.file.write_if_due(rt, || {
+            let rollback_state = rollback_guard.next_state(peers);
+            self.unwritten = Some(rollback_state);
             encode(bound.raise(now), rollback_state)
         });
         if let Err(why) = written {
-            guard.unwritten = None;
+            self.unwritten = None;
             peers.logger.warn_once_a_minute(FILE, &why);
         }
     }
 
     /// Lowers the bound at a graceful shutdown. `reached` is the highest version that the clocks have reached. All
     /// cores have reported theirs, unless one took too long to stop.
-    pub(in crate::node::peer) async fn lower(
-        &mut self,
-        peers: &Peers,
-        guard: &RollbackGuard,
-        wall_ms: u64,
-        reached: Version,
-    ) {
+    pub(crate) async fn lower(&mut self, members: &Membership, wall_ms: u64, reached: Version) {
         // A core that has drained may still have assigned versions for the clients of a slower core.
         let reached_ms = reached.wall_ms() + millis(CLOCK_GAIN_MAX);
-        let least_ms = reached_ms.max(trusted_wall_ms(peers, wall_ms) + millis(CLOCK_SKEW_MAX)) + 1;
+        let least_ms = reached_ms.max(trusted_wall_ms(&members.peers, wall_ms) + millis(CLOCK_SKEW_MAX)) + 1;
         if let Some(bound) = &self.bound {
-            let bytes = encode(least_ms.max(bound.started_ahead_ms), guard.state);
-            if let Err(why) = self.file.write_now(&peers.rt, &bytes).await {
-                peers.logger.warn(&why);
+            let bytes = encode(least_ms.max(bound.started_ahead_ms), members.rollback_guard.state);
+            if let Err(why) = self.file.write_now(&members.rt, &bytes).await {
+                members.logger.warn(&why);
             }
         }
     }

@@ -32,12 +32,10 @@ use crate::wire::epochs::Generation;
 
 /// One core's generation counter of the data directory.
 #[derive(Default)]
-pub(in crate::node::peer) struct RollbackGuard {
+pub(crate) struct RollbackGuard {
     /// The generation counter, as far as it is durable and this core has been notified of it, and whether a rollback
     /// was detected.
     pub state: RollbackState,
-    /// The state that is being written to `CLOCK`, and is not durable yet.
-    pub(super) unwritten: Option<RollbackState>,
     /// The state that was last sent to the other cores.
     shared: RollbackState,
 }
@@ -78,7 +76,7 @@ impl RollbackGuard {
     }
 
     /// On core 0, sends the state to the other cores if it has changed.
-    pub(in crate::node::peer) fn share(&mut self, rt: &Rt, port: &mut Port<Msg>) {
+    pub(crate) fn share(&mut self, rt: &Rt, port: &mut Port<Msg>) {
         let state = self.state;
         if rt.core() == 0 && std::mem::replace(&mut self.shared, state) != state {
             broadcast(rt, port, || MsgKind::Rollback(state));
