@@ -155,6 +155,7 @@ impl<'a> Request<'a> {
             is_from_browser: false,
             has_range: false,
             has_idempotency_key: false,
+            has_content_md5: false,
         }
     }
 }

@@ -81,6 +81,36 @@ fn the_request_log_has_one_line_for_each_chosen_request() {
 }
 
 #[test]
+fn a_forced_unlock_and_the_deletion_of_a_state_are_audited_with_the_holder() {
+    let dir = scratch();
+    write(&dir.path().join("tokens"), &format!("{BILLING} name=billing\n{SHOP} prefix=s/\n"), 0o600);
+    let node = Node::start(dir.path(), &[("CLIENT_TOKEN_FILE", "tokens")], &[]);
+    let mut client = node.connect();
+    let ada = r#"{"ID":"1","Who":"ada\n"}"#;
+    for (line, token, body) in [
+        ("LOCK /tfstate/s", BILLING, ada),
+        ("UNLOCK /tfstate/s", BILLING, ada),
+        ("LOCK /tfstate/s", BILLING, ada),
+        // This token must not release the lock of `s`.
+        ("UNLOCK /tfstate/s/lock", SHOP, ""),
+        ("UNLOCK /tfstate/s", BILLING, ""),
+        ("LOCK /tfstate/s", BILLING, ada),
+        ("UNLOCK /tfstate/s", BILLING, r#"{"ID":"1","Who":""}"#),
+        ("DELETE /tfstate/s", BILLING, ""),
+    ] {
+        client.send(request(line, token, body).as_bytes()).unwrap();
+        assert_eq!(client.answer().unwrap().status, 200, "{line}");
+    }
+    drop(client);
+    assert!(node.stop().success());
+    let log = read_log(dir.path(), "node.log");
+    let actions: Vec<_> = log.lines().filter_map(|line| Some(line.split_once(" asked to ")?.1)).collect();
+    let forced = r#"force-unlock Terraform state "s", locked by "ada\n" with ID "1": status 200"#;
+    let beyond_scope = r#"force-unlock Terraform state "s/lock", not locked: status 200"#;
+    assert_eq!(actions, [beyond_scope, forced, forced, r#"delete Terraform state "s", not locked: status 200"#]);
+}
+
+#[test]
 fn the_parts_of_a_backup_are_audited_and_rejected_requests_are_throttled() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-shards", "1"]);

@@ -79,6 +79,7 @@ const REQUESTS: &[(&str, &str, u16)] = &[
     ("GET /top?cluster=all", "", 400),
     ("POST /tfstate/s", "{}", 200),
     ("POST /tfstate/s?ID=1", "{}", 409),
+    ("PUT /tfstate/s", "{}", 200),
     ("GET /tfstate/s", "", 200),
     ("PUT /kv/s.lock", "[]", 200),
     ("DELETE /tfstate/s", "", 423),

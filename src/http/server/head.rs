@@ -210,6 +210,7 @@ pub(super) enum Field {
     Connection,
     ContentEncoding,
     ContentLength,
+    ContentMd5,
     ContentType,
     Expect,
     FetchDest,
@@ -238,6 +239,7 @@ impl Field {
             10 if is(b"user-agent") => Field::ClientDescription,
             10 if is(b"connection") => Field::Connection,
             10 if is(b"x-kv-after") => Field::After,
+            11 if is(b"content-md5") => Field::ContentMd5,
             12 if is(b"content-type") => Field::ContentType,
             13 if is(b"authorization") => Field::Authorization,
             13 if is(b"if-none-match") || is(b"content-range") => Field::Condition,
@@ -279,6 +281,7 @@ pub(super) struct KnownHeaders<'a> {
     is_encoded: bool,
     has_range: bool,
     has_idempotency_key: bool,
+    has_content_md5: bool,
     close: bool,
     keep_alive: bool,
     expects_continue: bool,
@@ -327,6 +330,7 @@ impl<'a> KnownHeaders<'a> {
             Field::ContentEncoding => {
                 self.is_encoded |= members.any(|coding| !coding.eq_ignore_ascii_case(b"identity"));
             }
+            Field::ContentMd5 => self.has_content_md5 = true,
             Field::Expect => {
                 for member in members {
                     let known = member.eq_ignore_ascii_case(b"100-continue");
@@ -383,6 +387,7 @@ impl<'a> KnownHeaders<'a> {
                 is_encoded: self.is_encoded,
                 has_range: self.has_range,
                 has_idempotency_key: self.has_idempotency_key,
+                has_content_md5: self.has_content_md5,
                 fields,
                 body: b"",
             },

@@ -71,6 +71,8 @@ pub(crate) struct Request<'a> {
     pub has_range: bool,
     /// Whether `fields` has an `Idempotency-Key`.
     pub has_idempotency_key: bool,
+    /// Whether `fields` has a `Content-MD5`.
+    pub has_content_md5: bool,
     /// All header fields as they came, with the blank line; see `http::fields`.
     pub fields: &'a [u8],
     /// Whole, with chunks joined. Present for every method; GET has no use for it.
@@ -200,6 +202,7 @@ mod tests {
             is_encoded: false,
             has_range: false,
             has_idempotency_key: false,
+            has_content_md5: false,
             fields: b"",
             body: b"",
         }

@@ -51,6 +51,7 @@ pub(super) const CASES: &[Case] = &[
     get("GET /watch?key=fixed", ""),
     get("GET /tfstate/fixed", "constant"),
     case("POST /tfstate/state", "{}", &[200], "OK"),
+    case("PUT /tfstate/state", "{}", &[200], "OK"),
     case("DELETE /tfstate/state", "", &[200], "OK"),
     case("LOCK /tfstate/locked", r#"{"ID":"1"}"#, &[200], "OK"),
     case("UNLOCK /tfstate/locked", "", &[200], "OK"),

@@ -57,6 +57,8 @@ const WITH_BODY: [(&str, &str); 13] = [
     ("POST /cluster", r#"{"add":["d:1"],"replace":{"a:1":"e:1"},"set":{"n":3,"zone:d:1":"z"},"dry_run":true}"#),
     ("LOCK /tfstate/a", r#"{"ID":"1"}"#),
     ("POST /tfstate/a?ID=1", "{}"),
+    ("PUT /tfstate/a/lock", r#"{"ID":"1","Operation":"","Who":"a@b"}"#),
+    ("DELETE /tfstate/a/lock", r#"{"ID":"1"}"#),
 ];
 
 #[rustfmt::skip]
@@ -66,7 +68,7 @@ const FIELDS: [&[(&str, &str)]; 7] = [
     &[("Range", "bytes=1-5"), ("If-Range", "\"0000000000000001.00000001\""), ("If-None-Match", "*")],
     &[("If-Match", "\"0000000000000001.00000001\", \"0000000000000002.00000001\", W/\"x\"")],
     &[("X-KV-After", "0000000000000001.00000001"), ("Idempotency-Key", "\"k\""), ("Last-Event-ID", "0")],
-    &[("Expect", "100-continue"), ("Content-Encoding", "identity")],
+    &[("Expect", "100-continue"), ("Content-Encoding", "identity"), ("Content-MD5", "mZFLkyvTelC5g8XnyQrpOw==")],
     &[("Connection", "keep-alive, close")],
 ];
 

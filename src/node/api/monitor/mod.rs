@@ -209,6 +209,13 @@ impl Monitor {
         }
     }
 
+    /// Records what a request is audited for, if only the stored data tells that.
+    pub(super) fn note_action(&mut self, id: TraceId, action: Option<String>) {
+        if self.audits {
+            self.traces[id.index()].details().action = action;
+        }
+    }
+
     pub(super) fn note_deleted(&mut self, id: TraceId, keys: u64) {
         self.traces[id.index()].details().deleted = Some(keys);
     }

@@ -37,6 +37,7 @@ use crate::node::coordinator::batch::{BatchItem, Content};
 mod backup_query;
 pub(crate) mod bad_body;
 pub mod body;
+mod checksum;
 mod delete_query;
 pub(super) mod etags;
 mod multi_row_query;
@@ -128,11 +129,18 @@ fn decode_allowed<'a>(
     scope: Option<&Scope>,
 ) -> Result<Op<'a>, ApiError> {
     let head = decode_head(route, request, policy)?;
-    let decoded = decode_body(request, head);
+    if request.has_content_md5 {
+        checksum::check(request)?;
+    }
+    let mut decoded = decode_body(request, head);
     if matches!(&decoded, Ok(Op::Transaction(transaction)) if transaction.writes()) {
         policy.tokens.authorize(request.authorization, Right::Write)?;
     }
-    if let (Some(scope), Ok(op)) = (scope, &decoded) {
+    if let (Some(scope), Ok(op)) = (scope, &mut decoded) {
+        if let Op::TerraformState(request) = op {
+            // A token for `a/` may use the state `a/lock`, but neither see nor release the lock of `a`.
+            request.locks.retain(|lock| scope.check(lock.key.as_bytes()).is_ok());
+        }
         scope_check::check(scope, op)?;
     }
     decoded

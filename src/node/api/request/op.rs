@@ -138,10 +138,19 @@ impl TransactionRequest<'_> {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct StateRequest {
     pub key: String,
-    pub lock_key: String,
+    /// The locks that concern the request. The first is the one that it would take.
+    pub locks: Vec<StateLock>,
     /// The id of the lock that the client holds or wants.
     pub id: Option<Vec<u8>>,
     pub action: StateAction,
+}
+
+/// A key that may hold the lock of a Terraform state.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct StateLock {
+    pub key: String,
+    /// If a state has this key, the lock protects another state than that of the request.
+    pub unless_state: Option<String>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -150,8 +159,10 @@ pub(crate) enum StateAction {
     Write(Content<'static>),
     /// Takes the lock, with this description of its holder.
     Lock(Content<'static>),
-    /// Releases the client's lock or, without an id, anybody's.
-    Unlock,
+    /// Releases the client's lock or, without an id, anybody's. `who` is the user that the client names, if any.
+    Unlock { who: String },
+    /// Deletes the state if there is one, and otherwise releases anybody's lock.
+    DeleteOrUnlock,
 }
 
 /// A decoded request to delete the keys with a prefix.

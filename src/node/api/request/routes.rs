@@ -74,7 +74,7 @@ pub(in crate::node::api) const ROUTES: &[Route] = &[
     // `POST /mget` only reads.
     route(MGET_PATH, Target::MultiGet, "GET, HEAD, POST, OPTIONS", READER),
     route(b"/watch", Target::Watch, READS, READER),
-    route(TFSTATE_PATH, Target::TerraformState, "GET, HEAD, POST, DELETE, LOCK, UNLOCK, OPTIONS", READER),
+    route(TFSTATE_PATH, Target::TerraformState, "GET, HEAD, POST, PUT, DELETE, LOCK, UNLOCK, OPTIONS", READER),
     route(b"/metrics", Target::Metrics, READS, READER),
     route(b"/cluster", Target::Cluster, "GET, HEAD, POST, DELETE, OPTIONS", READER),
     // Monitors and load balancers have no token.
@@ -147,7 +147,7 @@ pub(in crate::node::api) const ENDPOINTS: &str = "  POST /put             {\"key
   POST /incr?key=k[&by=n]
   POST /expire?key=k&ttl=30m
   GET, PUT, DELETE /kv/k   (bytes)
-  GET, POST, DELETE, LOCK, UNLOCK /tfstate/k
+  GET, POST, PUT, DELETE, LOCK, UNLOCK /tfstate/k
   GET, POST, DELETE /backup?name=n
   GET, POST /compact
   GET  /openapi.json
@@ -179,7 +179,7 @@ impl Route {
             (Target::Expire, _) => &EXPIRE_PARAMS,
             (Target::Batch, _) => &BATCH_PARAMS,
             (Target::Transaction, _) => &TXN_PARAMS,
-            (Target::TerraformState, Method::Post | Method::Delete) => &TFSTATE_PARAMS,
+            (Target::TerraformState, Method::Post | Method::Put | Method::Delete) => &TFSTATE_PARAMS,
             (Target::Delete, _) => &DELETE_PARAMS,
             (Target::MultiGet, Method::Post) => &MGET_POST_PARAMS,
             (Target::MultiGet, _) => &MGET_PARAMS,
@@ -212,8 +212,8 @@ impl Route {
 pub(in crate::node::api) fn required_right(route: Option<&Route>, method: Method) -> Option<Right> {
     match (route.map(|route| route.target), method) {
         (_, Method::Options) => None,
-        (Some(Target::TerraformState), Method::Post | Method::Delete | Method::Lock | Method::Unlock) => WRITER,
-        (Some(Target::Bytes), Method::Post | Method::Put | Method::Delete)
+        (Some(Target::TerraformState), Method::Lock | Method::Unlock)
+        | (Some(Target::Bytes | Target::TerraformState), Method::Post | Method::Put | Method::Delete)
         | (Some(Target::Backup), Method::Post | Method::Delete) => WRITER,
         (Some(Target::Cluster), Method::Post | Method::Delete) | (Some(Target::Compact), Method::Post) => {
             Some(Right::Admin)

@@ -15,7 +15,7 @@ pub(super) fn check(scope: &Scope, op: &Op<'_>) -> Result<(), ApiError> {
         Op::Get { key, .. } | Op::Write(KeyWrite { key, .. }) => scope.check(key),
         Op::Batch(items, _) => items.iter().try_for_each(|item| scope.check(item.key.as_bytes())),
         Op::Transaction(request) => request.items.iter().try_for_each(|item| scope.check(item.key.as_bytes())),
-        // The key of the lock begins with that of the state, so it has the same prefixes.
+        // Decoding has left out the locks that are beyond the scope.
         Op::TerraformState(request) => scope.check(request.key.as_bytes()),
         Op::MultiGet { keys, .. } => keys.iter().try_for_each(|key| scope.check(key)),
         Op::Scan { from, to, .. } => scope.check_range(from.as_deref(), to.as_deref()),

@@ -238,7 +238,7 @@ const RIGHTS: &[(&str, &str, Option<Right>)] = &[
     ("POST", "/expire", Some(Right::Write)),
     ("POST DELETE", "/delete", Some(Right::Write)),
     ("POST PUT DELETE", "/kv/", Some(Right::Write)),
-    ("POST DELETE LOCK UNLOCK", "/tfstate/", Some(Right::Write)),
+    ("POST PUT DELETE LOCK UNLOCK", "/tfstate/", Some(Right::Write)),
     ("POST DELETE", "/backup", Some(Right::Write)),
     ("POST", "/backup/hold", Some(Right::Write)),
     ("POST", "/backup/download", Some(Right::Write)),

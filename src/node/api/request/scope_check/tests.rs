@@ -33,7 +33,7 @@ const REQUESTS: &[(&str, &str, &str, Rule)] = &[
     ("POST", "/txn", r#"{"items":[{"key":"app1/a"},{"key":"KEY","by":1}]}"#, Rule::Keys),
     ("POST", "/txn", r#"{"items":[{"key":"app1/a","by":1},{"key":"KEY","if":"absent"}]}"#, Rule::Keys),
     ("GET HEAD DELETE UNLOCK", "/tfstate/KEY", "", Rule::Keys),
-    ("POST LOCK UNLOCK", "/tfstate/KEY", r#"{"ID":"1"}"#, Rule::Keys),
+    ("POST PUT DELETE LOCK UNLOCK", "/tfstate/KEY", r#"{"ID":"1"}"#, Rule::Keys),
     ("POST", "/incr?key=KEY", "", Rule::Keys),
     ("POST", "/expire?key=KEY&ttl=1", "", Rule::Keys),
     ("GET HEAD", "/scan?prefix=KEY", "", Rule::Keys),
@@ -157,5 +157,5 @@ fn a_read_only_token_runs_only_transactions_that_do_not_write() {
 fn a_read_only_token_reads_a_terraform_state_but_cannot_lock_it() {
     let outcome = |method| outcome(&format!("{method} /tfstate/b"), "", SCOPED, Right::Read);
     assert_eq!(outcome("GET"), "ok");
-    assert_eq!(["POST", "DELETE", "LOCK", "UNLOCK"].map(outcome), ["read_only_token"; 4]);
+    assert_eq!(["POST", "PUT", "DELETE", "LOCK", "UNLOCK"].map(outcome), ["read_only_token"; 5]);
 }
