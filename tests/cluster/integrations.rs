@@ -50,22 +50,27 @@ impl Fixture {
         Some(Fixture { nodes, dir })
     }
 
-    /// Returns a command with the environment variables of the manual, pointed at node `at`.
-    fn command(&self, program: impl AsRef<OsStr>, at: usize) -> Command {
+    fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = command_of(program, self.dir.path());
         command.env("HOME", self.dir.path()).env("PATH", std::env::var_os("PATH").unwrap_or_default());
+        command
+    }
+
+    /// Returns a shell that runs the manual's block with `text`, pointed at node `at`, and then its own arguments.
+    fn after_block(&self, text: &str, at: usize) -> Command {
+        let mut blocks = MANUAL.split("```bash\n").skip(1).filter_map(|rest| rest.split("```").next());
+        let block = blocks.find(|block| block.contains(text)).expect(text);
         let address = format!("127.0.0.1:{}", self.nodes.port(at));
-        for (name, value) in MANUAL.lines().filter_map(|line| line.split_once('=')) {
-            if name.starts_with("CCACHE_") || name.starts_with("SCCACHE_") {
-                command.env(name, value.replace("localhost:8081", &address).replace("TOKEN", TOKEN));
-            }
-        }
+        let script = block.replace("localhost:8081", &address).replace("TOKEN@", &format!("{TOKEN}@"));
+        let script = script.replace("=TOKEN", &format!("={TOKEN}")) + "\"$@\"";
+        let mut command = self.command("bash");
+        command.args(["-ec", &script, "bash"]);
         command
     }
 
     fn curl(&self, at: usize, target: &str, flags: &str) -> String {
         let url = format!("http://127.0.0.1:{}{target}", self.nodes.port(at));
-        run(self.command("curl", at), &format!("-sS -u anybody:{TOKEN} {url} {flags}"))
+        run(self.command("curl"), &format!("-sS -u anybody:{TOKEN} {url} {flags}"))
     }
 
     fn take_file(&self, name: &str) -> Vec<u8> {
@@ -79,6 +84,7 @@ impl Fixture {
         let lines = self.curl(2, &format!("/scan?prefix={prefix}&format=ndjson"), "-f");
         let count = |field| lines.matches(field).count();
         assert!(count("\"key\":") > 0 && count("\"key\":") == count("\"ends\":"), "{lines}");
+        assert!(!lines.contains(&format!("\"key\":\"{prefix}/")), "{lines}");
     }
 }
 
@@ -96,8 +102,8 @@ fn ccache_finds_on_one_node_what_it_stored_through_another() {
     };
     let compile = |at: usize| {
         let ccache = |arguments| {
-            let mut command = fixture.command("ccache", at);
-            command.env("CCACHE_DIR", format!("cache{at}"));
+            let mut command = fixture.after_block("CCACHE_REMOTE", at);
+            command.arg("ccache").env("CCACHE_DIR", format!("cache{at}"));
             run(command, arguments)
         };
         ccache(COMPILE);
@@ -123,7 +129,8 @@ fn sccache_finds_on_one_node_what_it_stored_through_another() {
     let compile = |at: usize, counter: &str| {
         let [port] = ports();
         let sccache = |arguments| {
-            let mut command = fixture.command(&program, at);
+            let mut command = fixture.after_block("SCCACHE_WEBDAV", at);
+            command.arg(&program);
             command.env("SCCACHE_SERVER_PORT", port.to_string()).env("SCCACHE_IDLE_TIMEOUT", "60");
             run(command, arguments)
         };
@@ -138,6 +145,23 @@ fn sccache_finds_on_one_node_what_it_stored_through_another() {
     };
     assert_eq!(compile(0, "/stats/cache_writes"), compile(1, "/stats/cache_hits/counts/C~1C++"));
     fixture.assert_all_expire("sccache/");
+}
+
+#[test]
+#[ignore = "long run"]
+fn rclone_fetches_a_value_that_has_changed_but_kept_its_size() {
+    let Some(program) = conda::program("rclone", "rclone") else {
+        return;
+    };
+    let Some(fixture) = Fixture::start(&["curl"]) else {
+        return;
+    };
+    for value in ["old", "new"] {
+        fixture.curl(0, "/kv/files/report.csv?w=3", &format!("-f -d {value}"));
+        let mut command = fixture.after_block("rclone copyto", 1);
+        command.env("PATH", format!("{}:/usr/bin:/bin", program.parent().expect("a folder").display()));
+        assert_eq!(run(command, "cat report.csv"), value);
+    }
 }
 
 #[test]

@@ -7,6 +7,7 @@ use super::recipe::{Kind, Recipe, recipe};
 const NODE: Kind = Serves("running on port");
 const ROOT: &str = "changes the host, as root";
 const KUBERNETES: &str = "needs Kubernetes; deploy/k8s-test tries the manifests";
+const INTEGRATION: &str = "needs another program; tests/cluster/integrations.rs runs it";
 const STOPPED_NODE: &str = "start_node 1; kvstore put a 1; stop_port 8081";
 
 const fn page(path: &'static str, nodes: u16, recipes: &'static [Recipe]) -> Page {
@@ -139,6 +140,11 @@ pub(super) const PAGES: &[Page] = &[
     page("docs/install.md", 0, &[
         recipe("systemctl enable", Stubbed(ROOT)),
         recipe("deploy/arm64.sh", NotRun("installs a cross compiler, as root")),
+    ]),
+    page("docs/integrations.md", 0, &[
+        recipe("CCACHE_REMOTE", NotRun(INTEGRATION)),
+        recipe("SCCACHE_WEBDAV", NotRun(INTEGRATION)),
+        recipe("rclone copyto", NotRun(INTEGRATION)),
     ]),
     page("docs/key-groups.md", 1, &[
         Recipe {
