@@ -55,6 +55,17 @@ fn every_copy_of_a_directory_keeps_its_separator() {
     assert_serves_all(cwd, "named");
 }
 
+/// With one shard, no misplaced key shows that the separator is missing.
+#[test]
+fn salvage_says_that_a_copy_without_node_has_no_separator() {
+    let dir = scratch();
+    Node::start(dir.path(), &[("KEY_GROUP_SEPARATOR", "::")], &["-shards", "1"]).kill();
+    for name in ["data/NODE", "data/NODE.bak"] {
+        fs::remove_file(dir.path().join(name)).expect("our file");
+    }
+    expect(dir.path(), "salvage data copy", 0, "copy has no group separator");
+}
+
 #[test]
 fn a_start_with_another_separator_is_refused() {
     for (created, stored) in [("::", "the group separator \"::\""), ("", "no group separator")] {

@@ -18,6 +18,7 @@ use crate::cli::config::{local_node, tls, tokens};
 use crate::cli::server::log;
 use crate::cli::server::log::escape;
 use crate::cli::{StartError, help_if_requested, print_to, text_table};
+use crate::node::shared::backup_files::BackupInfo;
 use crate::remote::{Server, once};
 use crate::rt::linux::Backend;
 use crate::rt::threaded::wall_ms;
@@ -44,6 +45,8 @@ struct NodeReport {
     metrics: Value,
     /// The warning of `/cluster` about members from different backups.
     restore_warning: Option<String>,
+    /// The backups on the node. They are requested only if its disk is full, or nearly so.
+    backups: Vec<BackupInfo>,
     /// The reason why some or all of the requests failed.
     error: Option<String>,
 }
@@ -129,6 +132,7 @@ fn query_node(node: &str, authorization: Option<&str>, ready: bool) -> NodeRepor
         ready: Value::Null,
         metrics: Value::Null,
         restore_warning: None,
+        backups: Vec::new(),
         error: None,
     };
     let server = match Server::find(node) {
@@ -168,6 +172,11 @@ fn query_node(node: &str, authorization: Option<&str>, ready: bool) -> NodeRepor
         let cluster: Value = serde_json::from_slice(&answer).unwrap_or_default();
         report.restore_warning = cluster["restore_warning"].as_str().map(str::to_owned);
     }
+    if report.lacks_space()
+        && let Ok((200, answer)) = once::get(&server, "/backup", authorization, REQUEST_TIMEOUT)
+    {
+        report.backups = serde_json::from_slice(&answer).unwrap_or_default();
+    }
     report
 }
 
@@ -193,6 +202,10 @@ impl NodeReport {
 
     fn count(&self, name: &str) -> Option<u64> {
         self.metrics[name].as_u64()
+    }
+
+    fn lacks_space(&self) -> bool {
+        self.count("shards_full") > Some(0) || self.count("shards_low") > Some(0)
     }
 
     /// The expiry of the node's certificate, in Unix seconds. `None` if the node has no TLS or does not report it.
@@ -262,6 +275,11 @@ impl NodeReport {
             let why = "the disk is nearly full: puts will soon be refused";
             problems.push(why.to_owned());
         }
+        if !self.backups.is_empty() {
+            let describe = |backup: &BackupInfo| format!("{} (up to {})", backup.name, show_size(backup.bytes));
+            let backups: Vec<String> = self.backups.iter().map(describe).collect();
+            problems.push(format!("backups take space, which kvstore backup -rm NAME frees: {}", backups.join(", ")));
+        }
         if self.dirty_slices() > 0 {
             let slices = self.dirty_slices();
             problems.push(format!("{slices} slices are still to be sent to other members"));
@@ -319,6 +337,7 @@ mod tests {
             ready: json!({"status": "ready", "reasons": []}),
             metrics: json!({"dirty_slices": 0}),
             restore_warning: None,
+            backups: Vec::new(),
             error: None,
         };
         assert_eq!(report.classify(false), Health::Healthy);
@@ -337,6 +356,7 @@ mod tests {
                 ready: Value::Null,
                 metrics,
                 restore_warning: None,
+                backups: Vec::new(),
                 error: None,
             };
             assert_eq!(report.row()[6], shown);

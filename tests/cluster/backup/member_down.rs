@@ -140,6 +140,10 @@ fn a_member_that_was_left_out_gets_the_group_separator_and_its_own_number_of_sha
     wait_for_status(dir, &ports);
     assert_eq!(run(dir, &format!("scan -r 1 -url {}", ports[2])), rows);
 
+    for name in ["NODE", "NODE.bak"] {
+        let first = ports[0].min(ports[1]);
+        fs::write(dir.join(format!("b/localhost_{first}/{name}")), "damaged").expect("it is ours");
+    }
     run(dir, &format!("restore b other -member localhost:{}", ports[2]));
     let [port] = crate::three_nodes::ports();
     let error = run_with_status(dir, &format!("-port {port} -dir other -group-separator /")).2;

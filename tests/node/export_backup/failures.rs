@@ -7,7 +7,8 @@ use serde_json::Value;
 
 use super::downloads::{combined_output, relayed};
 use super::{TestNode, rows};
-use crate::process::{Node, command, command_of, free_port, output};
+use crate::process::{Node, command, command_of, free_port, output, scratch};
+use crate::resource_limits::in_mount_namespace;
 use crate::start::refused;
 use crate::three_nodes::wait_until;
 
@@ -133,6 +134,27 @@ fn a_killed_run_leaves_a_leftover_while_a_slow_one_is_spared() {
         assert_eq!(names(&test_node), slow);
     });
     assert!(is_complete && names(&test_node).is_empty());
+}
+
+#[test]
+#[ignore = "long run"]
+fn the_status_of_a_full_disk_names_the_backups_on_it() {
+    let dir = scratch();
+    let mount = "mkdir -p data && mount -t tmpfs -o size=24m none data";
+    if !output(&mut in_mount_namespace(dir.path(), mount)).status.success() {
+        return println!("skipped: no tmpfs can be mounted");
+    }
+    let program = in_mount_namespace(dir.path(), &format!("{mount} && exec \"$0\" \"$@\""));
+    let node = Node::try_run(program, dir.path(), free_port(), &["-cores", "1"]).expect("it starts");
+    let test_node = TestNode(node, dir);
+    test_node.run_ok("backup monday");
+    assert!(!test_node.run_ok("status").contains("monday"));
+    let value: String = std::iter::repeat_with(fastrand::alphanumeric).take(200_000).collect();
+    let mut client = test_node.0.connect();
+    let refusal = (0..1000).find(|key| client.put(&key.to_string(), &value).expect("an answer").status == 507);
+    assert!(refusal.is_some());
+    let text = combined_output(&test_node.run_with_input("status", ""));
+    assert!(text.contains("the disk is") && text.contains(": monday ("), "{text}");
 }
 
 #[test]
