@@ -60,7 +60,7 @@ fn the_files_of_backups_keep_their_field_names() {
     }));
     assert_round_trip::<Restored>(&json!({"format": 1, "topology": "t", "replication": replication}));
     assert_round_trip::<BackupInfo>(&json!({
-        "name": "daily", "path": "/p", "complete": true, "began_ms": 1, "files": 2, "bytes": 3,
+        "name": "daily", "path": "/p", "complete": true, "began_ms": 1, "files": 2, "bytes": 3, "leftover": false,
     }));
 }
 

@@ -5,6 +5,7 @@ use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::MetadataExt;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::sync::{Mutex, mpsc};
@@ -43,9 +44,10 @@ pub(super) fn relayed<T>(node: &Node, alter: impl Fn(Vec<u8>) -> Vec<u8> + Send,
                 scope.spawn(move || pass_on(stream, head));
             }
         });
-        let result = client(address.port());
+        // The relay must end even if an assertion of the client fails.
+        let result = catch_unwind(AssertUnwindSafe(|| client(address.port())));
         drop(TcpStream::connect(address));
-        result
+        result.unwrap_or_else(|panic| resume_unwind(panic))
     })
 }
 

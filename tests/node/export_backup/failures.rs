@@ -107,7 +107,7 @@ fn stalled(test_node: &TestNode, dir: &str, meanwhile: impl FnOnce(&mut Child)) 
         end.recv().unwrap_or_default();
         all
     };
-    relayed(&test_node.0, stall, |port| {
+    relayed(&test_node.0, stall, move |port| {
         let mut backup = command(test_node.1.path());
         let mut child = backup.args(["backup", "-q", "-to", dir, &port.to_string()]).spawn();
         let child = child.as_mut().expect("it starts");
