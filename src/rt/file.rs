@@ -185,8 +185,8 @@ impl File {
         match (&self.0, buf.0) {
             (FileInner::Linux(file), BufInner::Aligned(buf)) => {
                 let whole_len = buf.len();
-                let buf = file.write_at(buf.with_len(len), pos).await?;
-                Ok(Buf(BufInner::Aligned(buf.with_len(whole_len))))
+                let buf = file.write_at(buf.select(0..len), pos).await?;
+                Ok(Buf(BufInner::Aligned(buf.select(0..whole_len))))
             }
             (FileInner::Sim(file), BufInner::Plain(bytes)) => {
                 file.write_at(bytes[..len].to_vec(), pos).await?;

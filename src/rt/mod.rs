@@ -18,7 +18,6 @@
 
 pub mod blocking_fs;
 mod epoll;
-mod fd_limit;
 pub mod file;
 pub mod jobs;
 pub(crate) mod linux;
@@ -31,6 +30,7 @@ pub mod notify;
 pub mod read_handle;
 pub mod reload;
 pub mod resolve;
+mod semaphore;
 pub mod sim;
 pub mod stop;
 mod tcp;

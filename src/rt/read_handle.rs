@@ -14,8 +14,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use super::fd_limit::FdPermit;
 use super::file::{File, Mode};
+use super::semaphore::Permits;
 use super::{Inner, Rt};
 
 /// A handle on a read-only file. The file must not be renamed or removed, because it may be reopened by its path.
@@ -31,7 +31,8 @@ impl Rt {
     /// Opens `path` for reading, now and later.
     pub async fn open_reader(&self, path: &Path) -> io::Result<ReadHandle> {
         let mut reader = ReadHandle { rt: self.clone(), path: path.to_owned(), len: 0, cached: RefCell::default() };
-        reader.len = reader.file().await?.0.len();
+        let len = reader.file().await?.0.len();
+        reader.len = len;
         Ok(reader)
     }
 }
@@ -55,12 +56,12 @@ impl ReadHandle {
     }
 
     /// Returns the open file. If it cannot stay open, also returns the permit that must be held until it is closed.
-    async fn file(&self) -> io::Result<(Rc<File>, Option<FdPermit>)> {
+    async fn file(&self) -> io::Result<(Rc<File>, Option<Permits<'_>>)> {
         if let Some(file) = &*self.cached.borrow() {
             return Ok((Rc::clone(file), None));
         }
         let permit = match &self.rt.0 {
-            Inner::Linux(core) => Some(core.fd_limiter().acquire().await),
+            Inner::Linux(core) => Some(core.temporary_files().acquire(1).await),
             Inner::Sim(_) => None,
         };
         let file = Rc::new(self.rt.open(&self.path, Mode::Read).await?);

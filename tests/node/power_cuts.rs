@@ -1,6 +1,8 @@
-//! Power cuts on a real file system. Unlike `kill -9`, they discard whatever has not been synced.
+//! Power cuts on a real file system. Unlike `kill -9`, they discard whatever has not been synced. The same
+//! disks serve to test a stalled device.
 
 mod commands;
+mod device_queue;
 mod disk;
 mod under_load;
 

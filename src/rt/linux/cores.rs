@@ -13,6 +13,7 @@ use std::{fmt, io};
 
 use super::alarm::Alarm;
 use super::backend::{Backend, Executor};
+use super::device_queue::{self, Share};
 use super::direct_io::Probe;
 use super::error::StartError;
 use super::io_threads::IoThreads;
@@ -80,6 +81,8 @@ pub(crate) struct Cores {
     pub(crate) direct_io_refusal: Option<io::Error>,
     /// False for offline commands, and on the epoll backend where AIO must not be tried.
     uses_rings: bool,
+    /// Each core's share of the device's queue.
+    shares: Vec<Share>,
     threads: Vec<CoreThread>,
 }
 
@@ -93,6 +96,7 @@ struct CoreThread {
 /// What a core is to run, and what it shares with the other cores.
 struct Assignment {
     shared: Shared,
+    share: Share,
     body: Box<dyn FnOnce(Rt) -> Task + Send>,
 }
 
@@ -124,6 +128,10 @@ impl Cores {
     pub(crate) fn start(backend: Option<Backend>, cpus: &[usize], data_dir: &Path) -> Result<Cores, StartError> {
         let mut cores = Cores::start_with(backend, cpus, &[Probe::create(data_dir)?])?;
         cores.uses_rings = cores.backend == Backend::IoUring || ring::may_try_aio();
+        // Otherwise only I/O threads submit to the device, and they may wait for it.
+        if cores.uses_rings && cores.direct_io_refusal.is_none() {
+            cores.shares = device_queue::shares(data_dir, cpus);
+        }
         Ok(cores)
     }
 
@@ -145,6 +153,7 @@ impl Cores {
             io_uring_refusal,
             direct_io_refusal: probes.iter().find_map(Probe::refusal),
             uses_rings: false,
+            shares: vec![Share::UNLIMITED; cpus.len()],
             threads,
         })
     }
@@ -195,10 +204,10 @@ impl Cores {
             memory_pool: MemoryPool::default(),
         };
         let mut running = Vec::new();
-        for (thread, body) in self.threads.into_iter().zip(bodies) {
+        for ((thread, share), body) in self.threads.into_iter().zip(self.shares).zip(bodies) {
             let (sender, result) = mpsc::sync_channel(1);
             let task = move |rt| -> Task { Box::pin(async move { sender.send(body(rt).await).unwrap_or_default() }) };
-            let assigned = thread.assign.send(Assignment { shared: shared.clone(), body: Box::new(task) });
+            let assigned = thread.assign.send(Assignment { shared: shared.clone(), share, body: Box::new(task) });
             assert!(assigned.is_ok(), "a started core waits for its body");
             running.push((thread.handle, result));
         }
@@ -277,8 +286,8 @@ fn prepare_core(
     create().map_err(|error: io::Error| cannot_start(index, &error))
 }
 
-async fn run_core(resources: Resources, Assignment { shared, body }: Assignment) {
-    let core = Core::start(resources, shared);
+async fn run_core(resources: Resources, Assignment { shared, share, body }: Assignment) {
+    let core = Core::start(resources, shared, share);
     body(Rt(Inner::Linux(core.clone()))).await;
     core.finish();
 }

@@ -37,11 +37,14 @@ impl Buf {
         Buf::Owned(bytes, start..start + len)
     }
 
-    /// Sets the length, up to the original one, without changing any byte.
-    pub(in crate::rt) fn with_len(self, len: usize) -> Buf {
+    /// Selects a range of the original buffer, without changing any byte. It must begin at a page.
+    pub(in crate::rt) fn select(self, range: Range<usize>) -> Buf {
         match self {
-            Buf::Owned(bytes, Range { start, .. }) => Buf::Owned(bytes, start..start + len),
-            Buf::Zeros(_) => Buf::Zeros(len),
+            Buf::Owned(bytes, _) => {
+                let start = bytes.as_ptr().align_offset(DISK_PAGE_BYTES);
+                Buf::Owned(bytes, start + range.start..start + range.end)
+            }
+            Buf::Zeros(_) => Buf::Zeros(range.len()),
         }
     }
 }
@@ -194,11 +197,12 @@ mod tests {
 
     #[test]
     fn a_shortened_buffer_keeps_its_bytes() {
-        let mut buf = Buf::zeroed(4);
-        buf.copy_from_slice(b"abcd");
-        let buf = buf.with_len(2);
-        assert_eq!(*buf, *b"ab");
-        assert_eq!(*buf.with_len(4), *b"abcd");
+        let mut buf = Buf::zeroed(DISK_PAGE_BYTES + 2);
+        buf[..2].copy_from_slice(b"ab");
+        buf[DISK_PAGE_BYTES..].copy_from_slice(b"cd");
+        let buf = buf.select(DISK_PAGE_BYTES..DISK_PAGE_BYTES + 2);
+        assert_eq!(*buf, *b"cd");
+        assert_eq!(*buf.select(0..2), *b"ab");
     }
 
     #[test]

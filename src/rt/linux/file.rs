@@ -127,20 +127,15 @@ impl File {
     /// Returns a buffer of `len` bytes, and how much of it was filled: less than all only at the end of the file.
     async fn read_sectors(&self, len: usize, pos: u64) -> io::Result<(Buf, usize)> {
         let is_long = len > SHORT_READ_BYTES_MAX;
-        if let Some(ring) = self.io_uring() {
-            let _counted = is_long.then(|| self.core.in_flight().on_thread());
-            let buf = Buf::zeroed(len);
-            return ring.run(Operation::Read, &self.descriptor, buf, pos).await;
-        }
-        if !is_long && let Some(buf) = self.read_with_aio(len, pos).await {
+        let has_io_uring = self.io_uring().is_some();
+        if !has_io_uring
+            && !is_long
+            && let Some(buf) = self.read_with_aio(len, pos).await
+        {
             return Ok((buf, len));
         }
-        let mut buf = Buf::zeroed(len);
-        let read = move |file: &std::fs::File| {
-            let count = retry_if_interrupted(|| file.read_at(&mut buf, pos))?;
-            Ok((buf, count))
-        };
-        self.blocking(Queue::Data, read).await
+        let _counted = is_long.then(|| self.core.in_flight().on_thread());
+        self.transfer(Operation::Read, Buf::zeroed(len), pos).await
     }
 
     /// Returns `None` unless AIO has read all bytes. It may fail or stop early to avoid blocking, so only a blocking
@@ -148,6 +143,10 @@ impl File {
     async fn read_with_aio(&self, len: usize, pos: u64) -> Option<Buf> {
         let ring = self.core.ring()?;
         if self.has_aio_failed.get() || !ring.is_loop_active() {
+            return None;
+        }
+        let (part_len, _permits) = self.core.request_limiter().admit(Operation::Read, len).await;
+        if part_len < len {
             return None;
         }
         let buf = Buf::zeroed(len);
@@ -163,37 +162,63 @@ impl File {
     pub(in crate::rt) async fn write_at(&self, buf: Buf, pos: u64) -> io::Result<Buf> {
         let len = buf.len();
         let in_flight = self.core.in_flight();
-        let (_counted, queue, operation) = match self.durability {
-            Durability::None => (in_flight.on_thread(), Queue::Data, Operation::Write),
+        let (_counted, operation) = match self.durability {
+            Durability::None => (in_flight.on_thread(), Operation::Write),
             durability => {
                 let flush = durability == Durability::Flush;
-                let operation = Operation::DurableWrite { flush };
-                (in_flight.durable_write(len), Queue::Log, operation)
+                (in_flight.durable_write(len), Operation::DurableWrite { flush })
             }
         };
-        let (buf, count) = match self.io_uring() {
-            Some(ring) => ring.run(operation, &self.descriptor, buf, pos).await?,
-            None => {
-                let write = move |file: &std::fs::File| {
-                    evict_on_error(file, || {
-                        let count = retry_if_interrupted(|| file.write_at(&buf, pos))?;
-                        if count == len && operation.is_flushed() {
-                            file.sync_data()?;
-                        }
-                        Ok((buf, count))
-                    })
-                };
-                self.blocking(queue, write).await?
-            }
-        };
+        let (buf, count) = self.transfer(operation, buf, pos).await?;
         if count < len {
-            // The disk is full, or file sizes are limited. The rest is not written separately: the caller relies on
-            // this being one write.
+            // The disk is full, or file sizes are limited.
             let why = format!("only {count} of {len} bytes written");
             return Err(io::Error::new(ErrorKind::StorageFull, why));
         }
         self.len.set(self.len.get().max(pos + len as u64));
         Ok(buf)
+    }
+
+    /// Reads or writes `buf`, in parts if it exceeds the core's share of the device's queue. Returns the buffer and the
+    /// number of bytes moved. A part that falls short is the last.
+    async fn transfer(&self, operation: Operation, mut buf: Buf, pos: u64) -> io::Result<(Buf, usize)> {
+        let len = buf.len();
+        let mut done = 0;
+        loop {
+            let (part_len, _permits) = self.core.request_limiter().admit(operation, len - done).await;
+            let end = done + part_len;
+            // The flush after the last part covers all of them.
+            let is_flush_deferred = operation.is_flushed() && end < len;
+            let operation = if is_flush_deferred { Operation::DurableWrite { flush: false } } else { operation };
+            let part = buf.select(done..end);
+            let part_pos = pos + done as u64;
+            let (part, count) = match self.io_uring() {
+                Some(ring) => ring.run(operation, &self.descriptor, part, part_pos).await?,
+                None => self.transfer_on_thread(operation, part, part_pos).await?,
+            };
+            done += count;
+            if done == len || done < end {
+                return Ok((part.select(0..len), done));
+            }
+            buf = part;
+        }
+    }
+
+    async fn transfer_on_thread(&self, operation: Operation, mut buf: Buf, pos: u64) -> io::Result<(Buf, usize)> {
+        let transfer = move |file: &std::fs::File| {
+            let count = match operation {
+                Operation::Read => retry_if_interrupted(|| file.read_at(&mut buf, pos))?,
+                Operation::Write | Operation::DurableWrite { .. } => evict_on_error(file, || {
+                    let count = retry_if_interrupted(|| file.write_at(&buf, pos))?;
+                    if count == buf.len() && operation.is_flushed() {
+                        file.sync_data()?;
+                    }
+                    Ok(count)
+                })?,
+            };
+            Ok((buf, count))
+        };
+        self.blocking(if operation.is_durable() { Queue::Log } else { Queue::Data }, transfer).await
     }
 
     pub(in crate::rt) async fn allocate(&self, bytes: u64) -> io::Result<()> {

@@ -12,6 +12,7 @@ mod alarm;
 mod backend;
 mod cgroup;
 mod cores;
+mod device_queue;
 mod direct_io;
 mod epoll_executor;
 mod error;
@@ -70,14 +71,15 @@ pub(crate) use usage::known_space;
 pub use usage::space;
 pub(super) use usage::{file_bytes_max, usage};
 
-use super::fd_limit::FdLimiter;
 use super::file::Mode;
 use super::memory_pool::MemoryPool;
+use super::semaphore::Semaphore;
 use super::stop::Stop;
 use super::threaded;
 use crate::base::time::Instant;
 use alarm::Alarm;
 use cores::{Resources, Shared};
+use device_queue::{RequestLimiter, Share};
 use in_flight::InFlight;
 use io_threads::{IoThreads, Queue};
 use ring::Ring;
@@ -86,6 +88,9 @@ use watchdog::Heartbeat;
 /// How long opening a file is retried while no descriptor is free. `OPEN_PAUSE` is the interval between attempts.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 const OPEN_PAUSE: Duration = Duration::from_millis(5);
+/// The most files that a core opens for a single read. With two cores and the lowest descriptor limit at which they
+/// start, this leaves enough descriptors for flushes and compactions.
+const TEMPORARY_FILES_MAX: usize = 4;
 
 /// One core of the running process; a cheap handle that never leaves its thread.
 #[derive(Clone)]
@@ -94,7 +99,8 @@ pub(super) struct Core(Rc<Inner>);
 struct Inner {
     own: Resources,
     shared: Shared,
-    fd_limiter: FdLimiter,
+    temporary_files: Semaphore,
+    request_limiter: RequestLimiter,
     in_flight: InFlight,
     /// An error says why the kernel gives no ring. Without one, the I/O threads read and write.
     ring: Option<io::Result<Ring>>,
@@ -106,12 +112,13 @@ struct Inner {
 
 impl Core {
     /// Called by the first task of the core's executor.
-    fn start(own: Resources, shared: Shared) -> Core {
+    fn start(own: Resources, shared: Shared, share: Share) -> Core {
         let core = Core(Rc::new(Inner {
             ring: shared.uses_rings.then(|| Ring::new(shared.backend)),
             own,
             shared,
-            fd_limiter: FdLimiter::default(),
+            temporary_files: Semaphore::new(TEMPORARY_FILES_MAX),
+            request_limiter: RequestLimiter::new(share),
             in_flight: InFlight::default(),
             reactor_ran_at: Cell::new(Instant(0)),
             submitted: Cell::new(Instant(0)),
@@ -149,8 +156,8 @@ impl Core {
         &self.0.shared.memory_pool
     }
 
-    pub(super) fn fd_limiter(&self) -> &FdLimiter {
-        &self.0.fd_limiter
+    pub(super) fn temporary_files(&self) -> &Semaphore {
+        &self.0.temporary_files
     }
 
     pub(super) fn trim_heap(&self) {
@@ -339,6 +346,10 @@ impl Core {
 
     fn io_threads(&self) -> &IoThreads {
         &self.0.own.io_threads
+    }
+
+    fn request_limiter(&self) -> &RequestLimiter {
+        &self.0.request_limiter
     }
 
     fn in_flight(&self) -> &InFlight {

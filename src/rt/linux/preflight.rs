@@ -4,7 +4,7 @@
 
 use std::io;
 use std::os::fd::RawFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
 use super::error::StartError;
@@ -155,8 +155,19 @@ pub fn random_u64() -> u64 {
 }
 
 /// The type of the file system `path` is on, as /proc/self/mountinfo names it.
-#[expect(clippy::disallowed_methods, reason = "files are rt's business")]
 pub fn file_system(path: &Path) -> String {
+    mount_of(path).map_or_else(|| "an unknown file system".to_owned(), |mount| mount.file_system)
+}
+
+/// A mounted file system.
+pub(super) struct Mount {
+    file_system: String,
+    /// The device, or any word for a file system that has none.
+    pub(super) source: PathBuf,
+}
+
+#[expect(clippy::disallowed_methods, reason = "files are rt's business")]
+pub(super) fn mount_of(path: &Path) -> Option<Mount> {
     let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
     // Spaces in paths are spelt as octal numbers, and so is the backslash that begins these.
     let mounts = String::from_utf8_lossy(&mounts);
@@ -167,12 +178,13 @@ pub fn file_system(path: &Path) -> String {
             let (left, right) = line.split_once(" - ")?;
             let point = left.split(' ').nth(4)?;
             let point = point.replace("\\040", " ").replace("\\134", "\\");
-            let name = right.split(' ').next()?;
-            path.starts_with(&point).then_some((point.len(), name))
+            let mut fields = right.split(' ');
+            let mount = Mount { file_system: fields.next()?.to_owned(), source: fields.next()?.into() };
+            path.starts_with(&point).then_some((point.len(), mount))
         })
         // The deepest mount point wins, and of several mounted on one point the last.
         .max_by_key(|(depth, _)| *depth)
-        .map_or_else(|| "an unknown file system".to_owned(), |(_, name)| name.to_owned())
+        .map(|(_, mount)| mount)
 }
 
 /// True if a write with O_DSYNC is durable on this device without a cache flush, because the device has no volatile

@@ -7,11 +7,12 @@
 #![expect(unsafe_code, reason = "unshare and the ioctl have no safe wrapper")]
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 
@@ -94,6 +95,34 @@ impl Disk {
     pub(super) fn sync(&self) {
         run("sync -f", &[self.root()]).expect("the disk has power");
     }
+
+    /// Returns the folder of the disk's loop device in `/sys`.
+    pub(super) fn device(&self) -> PathBuf {
+        let root = open_in_image(self.root(), &self.files.image).expect("the image is mounted");
+        sys_folder(root.metadata().expect("it is open").dev())
+    }
+
+    /// Freezes the cache. The loop device serves one request at a time, so all wait behind the next write.
+    pub(super) fn stall_at_next_write(&self) -> Stall {
+        assert!(open_in_image(&self.cache.root, &self.cache.image).is_some(), "this would freeze the host");
+        // The shell thaws the cache at the end of its input, even if this process is killed.
+        let script = r#"fsfreeze -f "$0" && { echo; read -r line; fsfreeze -u "$0"; }"#;
+        let mut shell = Command::new("sh");
+        shell.args(["-c", script]).arg(&self.cache.root).process_group(0);
+        let mut shell = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("a shell");
+        shell.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("the cache is frozen");
+        Stall(shell)
+    }
+}
+
+/// Keeps a disk stalled until it is dropped.
+pub(super) struct Stall(Child);
+
+impl Drop for Stall {
+    fn drop(&mut self) {
+        // Waiting closes the shell's input.
+        drop(self.0.wait());
+    }
 }
 
 /// A file system in an image file. Its loop device is detached when it is unmounted.
@@ -144,10 +173,12 @@ impl Drop for Ext4 {
 /// Opens `dir`, and returns the descriptor only if `fstat` places it on a loop device that is attached to `image`.
 fn open_in_image(dir: &Path, image: &Path) -> Option<File> {
     let dir = File::open(dir).ok()?;
-    let device = dir.metadata().ok()?.dev();
-    let (major, minor) = (libc::major(device), libc::minor(device));
-    let attached = fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/loop/backing_file"));
+    let attached = fs::read_to_string(sys_folder(dir.metadata().ok()?.dev()).join("loop/backing_file"));
     (Path::new(attached.ok()?.strip_suffix('\n')?) == image).then_some(dir)
+}
+
+fn sys_folder(device: u64) -> PathBuf {
+    format!("/sys/dev/block/{}:{}", libc::major(device), libc::minor(device)).into()
 }
 
 fn run(line: &str, paths: &[&Path]) -> io::Result<()> {

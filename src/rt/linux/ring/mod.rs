@@ -87,9 +87,13 @@ impl Operation {
         matches!(self, Operation::DurableWrite { flush: true })
     }
 
+    pub(super) fn is_durable(self) -> bool {
+        matches!(self, Operation::DurableWrite { .. })
+    }
+
     /// The index of the operation's lane.
     fn lane(self) -> usize {
-        usize::from(!matches!(self, Operation::DurableWrite { .. }))
+        usize::from(!self.is_durable())
     }
 }
 
@@ -204,8 +208,7 @@ impl Ring {
     fn begin(&self, transfer: Transfer) -> Awaited<'_> {
         let mut inner = self.inner.borrow_mut();
         let lane = transfer.operation.lane();
-        let is_urgent = matches!(transfer.operation, Operation::DurableWrite { .. })
-            && transfer.buf.len() >= LONG_DURABLE_WRITE_BYTES;
+        let is_urgent = transfer.operation.is_durable() && transfer.buf.len() >= LONG_DURABLE_WRITE_BYTES;
         let ticket = inner.transfers.insert(transfer);
         inner.lanes[lane].backlog.push_back(ticket);
         drop(inner);
