@@ -240,6 +240,19 @@ impl Planner<'_> {
         self.report(name).filter(|report| report.is_from_member(self.current, name))
     }
 
+    /// Returns what a member needs that has replied, but whose report does not count. Returns `None` if it is down.
+    fn remedy(&self, name: &str) -> Option<String> {
+        let report = self.report(name)?;
+        let replace = format!("kvstore cluster replace {name}");
+        Some(if !self.current.member(name)?.matches_directory(&report.node) {
+            format!("{name} answers with another data directory: correct its -dir, or {replace}")
+        } else if (report.era, report.number) == (self.current.era, self.current.number) {
+            format!("{name} runs on an old copy of its data directory: start it with an empty -dir, then {replace}")
+        } else {
+            format!("{name} answers, but is not in epoch {} of this cluster; its log says why", self.current.number)
+        })
+    }
+
     /// Checks that the nodes that leave are members, and that the nodes that join are not.
     fn check_names(&self) -> Result<(), ChangeError> {
         let current = self.current;
@@ -318,7 +331,12 @@ impl Planner<'_> {
         let all = epoch.list.seats.len();
         let needed = votes_needed(all, epoch.has_in_place_replacement());
         if replies < needed {
-            return Err(no_majority(replies, all, needed));
+            let mut absent = epoch.voters().filter(|config| self.member(&config.name).is_none());
+            let remedy = absent.find_map(|config| self.remedy(&config.name));
+            return Err(match (no_majority(replies, all, needed), remedy) {
+                (ChangeError::NotApplied(why), Some(remedy)) => ChangeError::NotApplied(format!("{why}; {remedy}")),
+                (error, _) => error,
+            });
         }
         let replication_factor = epoch.next.as_ref().map_or(0, Configuration::replication_factor);
         for config in epoch.members() {
@@ -382,10 +400,12 @@ impl Planner<'_> {
             let from = names[transfer.from.index()];
             let slices = transfer.slices.len();
             let Some(report) = self.member(from) else {
-                return refused(format!(
-                    "{from} is down and may have writes that no other has. Start it or, if its disk is gone for good, \
-                     remove or replace it with -lost"
-                ));
+                return refused(self.remedy(from).unwrap_or_else(|| {
+                    format!(
+                        "{from} is down and may have writes that no other has. Start it or, if its disk is gone for \
+                         good, remove or replace it with -lost"
+                    )
+                }));
             };
             let bytes = report.data_bytes / slices_owned[transfer.from.index()].max(1) as u64 * slices as u64;
             let (from, to) = (from.to_owned(), names[transfer.to.index()].to_owned());
@@ -410,7 +430,8 @@ impl Planner<'_> {
             let incoming = transfers.iter().filter(|transfer| transfer.to == *name);
             let Some(report) = report else {
                 if incoming.count() > 0 || !gained.is_empty() {
-                    return refused(format!("{name} is down and would get rows: start it"));
+                    let is_down = || format!("{name} is down and would get rows: start it");
+                    return refused(self.remedy(name).unwrap_or_else(is_down));
                 }
                 continue;
             };

@@ -52,6 +52,14 @@ fn without(names: &[&str], may_be_old: bool) -> (Epoch, Reports) {
 const ADD: &str = r#"{"add":["D:1"]}"#;
 
 #[test]
+fn a_member_that_answers_but_is_missing_from_the_majority_is_named() {
+    let mut cluster = with("c:1", |report| report.is_member = false);
+    cluster.1.remove("b:1");
+    let refusal = planned(&cluster, ADD);
+    assert!(matches!(&refusal, Err(ChangeError::NotApplied(why)) if why.contains("c:1 runs on an old")), "{refusal:?}");
+}
+
+#[test]
 fn refusals_say_what_to_do() {
     let joint = (planned(&stable_cluster(), ADD).unwrap().epoch, stable_cluster().1);
     for (cluster, request, words) in [
@@ -61,6 +69,13 @@ fn refusals_say_what_to_do() {
         (without(&["c:1"], true), ADD, "c:1 cannot be reached (it does not answer); start it"),
         (without(&["d:1"], true), ADD, "d:1 cannot be taken in: it does not answer"),
         (without(&["b:1"], false), r#"{"remove":["c:1"]}"#, "b:1 is down and would get rows"),
+        (with("c:1", |report| report.is_member = false), ADD, "c:1 runs on an old copy of its data directory: start"),
+        (with("c:1", |report| report.era = 8), ADD, "c:1 answers, but is not in epoch 0 of this cluster"),
+        (
+            with("b:1", |report| report.node = format_node_id(1)),
+            r#"{"remove":["c:1"]}"#,
+            "b:1 answers with another data directory: correct its -dir, or kvstore cluster replace b:1",
+        ),
         (with("c:1", |report| report.is_partial = true), ADD, "c:1 is still sending or receiving missing rows"),
         (
             with("d:1", |report| report.data_bytes = 12 * GB),

@@ -115,6 +115,7 @@ impl EpochState {
                 Err(ChangeError::Refused(format!("ask another member: {why}")))
             }
             (Role::Member, _) => Ok(self.epoch()),
+            (Role::RolledBack, Some(why)) => Err(ChangeError::Refused(format!("ask another member: {why}"))),
             _ => Err(ChangeError::Refused(format!("{} is no member: ask one that is", self.config.own_name()))),
         }
     }

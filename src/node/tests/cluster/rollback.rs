@@ -55,6 +55,10 @@ fn a_rolled_back_directory_serves_nothing_until_it_is_replaced() {
         cluster.world.run_for(SETTLE_TIME);
         cluster.assert_refuses(C, "old copy");
         assert!(cluster.request(A, &get("/get?key=late&r=3")).starts_with("503 "));
+        for node in [A, C] {
+            let refusal = cluster.request(node, &post("/cluster", r#"{"set":{"n":2}}"#));
+            assert!(refusal.starts_with("409 ") && refusal.contains("c:1 runs on an old copy"), "{seed}: {refusal}");
+        }
         // After this restart no peer remembers the rollback, and only the directory itself records it.
         (A..=C).for_each(|node| cluster.boot(node));
         cluster.assert_refuses(C, "old copy");
