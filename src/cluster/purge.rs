@@ -85,6 +85,8 @@ pub(crate) struct Observation<'a> {
     pub own_pass: Option<Pass>,
     /// All other members. During a membership change, these are the members of both configurations.
     pub peers: &'a [Peer],
+    /// True if the current membership change names members as lost. They are not among `peers`.
+    pub has_lost_members: bool,
 }
 
 /// The durations that the tracker works with.
@@ -218,7 +220,7 @@ impl Tracker {
 
     /// Sets `purgeable_ms` to the smallest `received_ms` of all members. It decreases if a member reports less than
     /// before, as one that was restored from a backup does. For a member that has not reported, the lowest limit that
-    /// any member knows is used.
+    /// any member knows is used. That includes lost members, because a cancelled change makes them members again.
     fn advance_purgeable(&mut self, seen: &Observation<'_>, stored: &Watermarks) {
         let known = seen.reported().map(|theirs| theirs.purgeable_ms);
         let known = known.fold(self.watermarks.purgeable_ms, u64::min);
@@ -226,6 +228,7 @@ impl Tracker {
             Some(report) => report.watermarks.received_ms,
             None => known,
         });
+        let received = received.chain(seen.has_lost_members.then_some(known));
         self.watermarks.purgeable_ms = received.fold(stored.received_ms, u64::min);
         self.reached_ms = self.reached_ms.max(self.watermarks.purgeable_ms);
     }

@@ -28,6 +28,7 @@ struct Node {
     stable_epoch: Option<u64>,
     own_pass: Option<Pass>,
     peers: [Peer; 2],
+    has_lost_members: bool,
 }
 
 impl Node {
@@ -40,6 +41,7 @@ impl Node {
             stable_epoch: Some(1),
             own_pass: None,
             peers: [peer(1), peer(2)],
+            has_lost_members: false,
         }
     }
 
@@ -53,6 +55,7 @@ impl Node {
             me: NodeId(0),
             own_pass: self.own_pass,
             peers: &self.peers,
+            has_lost_members: self.has_lost_members,
         };
         self.tracker.advance(&seen, &self.stored);
         self.stored = self.tracker.watermarks();
@@ -119,6 +122,18 @@ fn the_limit_survives_a_silent_member_and_falls_on_a_lower_report() {
     node.step(1_002);
     assert_eq!(node.limit_ms(), 500_000);
     assert_eq!(node.stored.purged_ms, 900_000);
+}
+
+#[test]
+fn a_lost_member_holds_the_limit_until_it_is_removed() {
+    let mut node = Node::new(Watermarks { received_ms: 990_000, ..all_at(900) }, false);
+    node.peers.iter_mut().for_each(|peer| peer.report = report(None, 990));
+    node.has_lost_members = true;
+    node.step(1_200);
+    assert_eq!(node.limit_ms(), 900_000);
+    node.has_lost_members = false;
+    node.step(1_201);
+    assert_eq!(node.limit_ms(), 990_000);
 }
 
 #[test]

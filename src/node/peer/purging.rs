@@ -231,7 +231,12 @@ impl PurgeController {
             me: peers.config.me,
             own_pass: Pass::of_all(&self.passes),
             peers: &others,
+            has_lost_members: !epoch.lost.is_empty(),
         };
+        // A node that has waited to join knew no other clock at its start.
+        if let Some(wall_ms) = peers.clocks.majority_wall_ms_if_behind(seen.now) {
+            self.tracker.set_first_baseline(wall_ms);
+        }
         self.tracker.advance(&seen, &stored);
         let by_age = self.age_rule_warning(peers);
         let blockage = self.tracker.blockage(&seen);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::membership::Files;
+use super::membership::{ADD_C, Files};
 use super::replication::{read_local, wait_for_peer_state, write};
 use super::{A, B, C, SETTLE_TIME, TestCluster, fill, ip_of, put_with};
 use crate::base::bugs;
@@ -14,6 +14,7 @@ use crate::base::bugs::Bug;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::member::NodeId;
 use crate::base::test_size::seeds;
+use crate::cluster::purge::Watermarks;
 use crate::cluster::ring::Ring;
 use crate::node::peer::purge_file;
 use crate::node::tests::client::{get, post};
@@ -74,6 +75,11 @@ fn warning(cluster: &TestCluster, node: u16) -> Value {
     let response = cluster.request(node, &get("/health"));
     let health: Value = serde_json::from_str(&response[4..]).expect("JSON");
     health["purge_warning"].clone()
+}
+
+fn watermarks(cluster: &TestCluster, node: u16) -> Watermarks {
+    let file = purge_file::decode(cluster.file(node, "PURGE").as_bytes());
+    file.expect("intact").expect("watermarks")
 }
 
 /// Deletes the keys while C is down for longer than `GC_GRACE`, and then restarts C.
@@ -296,12 +302,10 @@ fn a_new_directory_whose_clock_is_behind_is_not_taken_for_an_old_copy() {
     write(&cluster, A, ("k", Some("v")), 3);
     cluster.world.run_for(Duration::from_secs(2));
     let snapshot = cluster.snapshot(C);
-    let file = purge_file::decode(cluster.file(C, "PURGE").as_bytes());
-    assert_eq!(file.expect("intact").expect("watermarks").received_ms, 0);
+    assert_eq!(watermarks(&cluster, C).received_ms, 0);
     cluster.world.set_skew_ms(ip_of(C), 0);
     cluster.world.run_for(SETTLE_TIME);
-    let file = purge_file::decode(cluster.file(A, "PURGE").as_bytes());
-    assert!(file.expect("intact").expect("watermarks").purged_ms > 0);
+    assert!(watermarks(&cluster, A).purged_ms > 0);
     (A..=C).for_each(|node| cluster.world.kill(ip_of(node)));
     (A..=B).for_each(|node| cluster.boot(node));
     cluster.world.set_skew_ms(ip_of(C), -3_600_000);
@@ -309,6 +313,52 @@ fn a_new_directory_whose_clock_is_behind_is_not_taken_for_an_old_copy() {
     cluster.world.set_skew_ms(ip_of(C), 0);
     cluster.wait_for_health(C, "\"status\":\"ok\"");
     assert_eq!(read_local(&cluster, C, "k"), "200 v");
+}
+
+/// Without anti-entropy the node does not adopt its peers' watermarks, as when epochs follow each other quickly.
+#[test]
+fn a_joining_node_whose_clock_is_behind_is_not_taken_for_an_old_copy() {
+    let mut cluster = TestCluster::new(0);
+    cluster.members = 2;
+    cluster.gc_grace = Some(Duration::from_secs(4));
+    cluster.repair_every = Some(Duration::from_secs(2));
+    (A..=B).for_each(|node| cluster.boot(node));
+    wait_for_peer_state(&cluster, A, B, "up");
+    write(&cluster, A, ("k", Some("v")), 2);
+    cluster.world.run_for(SETTLE_TIME);
+    assert!(watermarks(&cluster, A).purged_ms > 0);
+    cluster.repair_every = None;
+    cluster.world.set_skew_ms(ip_of(C), -3_600_000);
+    cluster.boot(C);
+    cluster.apply_change(A, ADD_C);
+    cluster.boot(C);
+    cluster.world.run_for(Duration::from_secs(2));
+    assert_eq!(read_local(&cluster, C, "k"), "200 v");
+}
+
+#[test]
+fn a_member_is_not_taken_for_an_old_copy_after_its_removal_as_lost_is_cancelled() {
+    let mut cluster = TestCluster::new(0);
+    cluster.gc_grace = Some(Duration::from_secs(4));
+    cluster.repair_every = Some(Duration::from_secs(2));
+    cluster.adjust = Box::new(|config| config.cluster.as_mut().expect("a member").changes.move_rate = 1);
+    let cluster = cluster.started();
+    (0..10).for_each(|at| write(&cluster, A, (&format!("k{at}"), Some("v")), 3));
+    cluster.world.run_for(Duration::from_secs(2));
+    // A full disk keeps C from recording what it has received.
+    cluster.world.disk(ip_of(C)).set_capacity(0);
+    cluster.world.run_for(SETTLE_TIME);
+    cluster.world.kill(ip_of(C));
+    cluster.world.disk(ip_of(C)).heal();
+    let [of_a, of_c] = [A, C].map(|node| watermarks(&cluster, node));
+    assert!(of_a.received_ms > of_c.age_ms(), "{of_a:?} {of_c:?}");
+    cluster.request_change(A, r#"{"remove":["c:1"],"lost":["c:1"]}"#);
+    cluster.world.run_for(Duration::from_secs(5));
+    let cancelled = cluster.request(A, &get("/cluster").replacen("GET", "DELETE", 1));
+    assert!(cancelled.starts_with("202 "), "{cancelled}");
+    cluster.boot(C);
+    cluster.world.run_for(Duration::from_secs(2));
+    assert_eq!(read_local(&cluster, C, "k0"), "200 v");
 }
 
 #[test]
@@ -385,8 +435,7 @@ fn a_pass_does_not_count_while_rows_remain_to_be_sent_after_a_change_of_peers() 
     cluster.boot(A);
     let received_ms = || {
         cluster.world.run_for(2 * SETTLE_TIME);
-        let file = purge_file::decode(cluster.file(A, "PURGE").as_bytes());
-        file.expect("intact").expect("watermarks").received_ms
+        watermarks(&cluster, A).received_ms
     };
     assert_eq!(received_ms(), 0);
     assert!(cluster.metric(A, "dirty_slices") > 0 && cluster.metric(A, "repair_passes") > 0);
