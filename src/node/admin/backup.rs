@@ -302,7 +302,7 @@ fn plan_backup(core: &AdminContext<'_>, name: BackupName) -> Result<BackupPlan, 
         plan.is_whole_store = cluster.members.peers.member_table.epoch.members().count() == 1;
         plan.replication = Some(Replication { n, w, r });
         plan.metadata_files.push((members_file::FILE, members));
-        let watermarks = cluster.members.purge().stored.for_backup();
+        let watermarks = cluster.repair.purging.state().stored.for_backup();
         let file = watermarks.map(|watermarks| (purge_file::FILE, purge_file::encode(watermarks)));
         plan.metadata_files.extend(file);
     }

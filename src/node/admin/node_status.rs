@@ -128,8 +128,8 @@ impl StatusCollector {
                     .clone()
                     .map(|backup| RestoreReport { backup, accepted: members.known_members.replaced.clone() }),
                 view: members.view(),
-                purge_report: members.purge_report(),
-                purge_warning: members.purge().warning.clone(),
+                purge_report: cluster.repair.purging.report(members),
+                purge_warning: cluster.repair.purging.state().warning.clone(),
                 names: table.others.iter().map(|node| (*node, table.name(*node).to_owned())).collect(),
             }
         });

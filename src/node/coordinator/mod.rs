@@ -190,7 +190,7 @@ impl Coordinator {
             peers.check_for_clock_step(now, wall_ms);
             self.shards.skew_ms = peers.clocks.excessive_skew_ms();
             self.shards.shared.trust_clock(peers.clocks.is_confirmed());
-            let limit_ms = cluster.members.purge().limit_ms;
+            let limit_ms = cluster.repair.purging.state().limit_ms;
             self.shards.shared.limit_purging(limit_ms);
         }
     }

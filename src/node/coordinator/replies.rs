@@ -308,8 +308,8 @@ impl Coordinator {
             RequestKind::RangeRepair => repair.on_gap_page(&mut self.shards, members, ticket, response),
             RequestKind::IntegrityCheck => repair.on_integrity_response(&self.shards, members, ticket, &response),
             RequestKind::PurgeReport => {
-                if let Some(purging) = &mut repair.purging {
-                    purging.on_report(node, Instant(ticket), &response);
+                if let Some(controller) = &mut repair.purging.controller {
+                    controller.on_report(node, Instant(ticket), &response);
                 }
             }
             _ => repair.on_anti_entropy_response(&self.shards, members, ticket, response),

@@ -40,8 +40,8 @@ impl EventLoop<'_> {
 
     async fn become_ready(&mut self) {
         if let (Some((_, started)), Some(cluster)) = (&self.startup.announce, &mut self.coordinator.cluster) {
-            if let Some(purging) = &mut cluster.repair.purging {
-                purging.record_age_if_clock_is_behind(&cluster.members).await;
+            if let Some(controller) = &mut cluster.repair.purging.controller {
+                controller.record_age_if_clock_is_behind(&cluster.members).await;
             }
             cluster.clock_writer.init(&mut cluster.members, started.newest).await;
         }

@@ -247,7 +247,7 @@ impl EventLoop<'_> {
         self.with_reconfig(|reconfig, parts| match kind {
             MsgKind::MemberIdentity(name, node) => parts.members.on_member_met(&name, node),
             MsgKind::Rollback(rollback) => parts.members.set_rollback_state(rollback),
-            MsgKind::Purge(message) => parts.repair.on_purge_message(parts.members, from, *message),
+            MsgKind::Purge(message) => parts.repair.purging.on_message(parts.members, from, *message),
             MsgKind::ViewChanged(view) => parts.members.on_core_view(from, view),
             MsgKind::Epoch(message) => reconfig.on_epoch_msg(parts, from, *message),
             _ => {}

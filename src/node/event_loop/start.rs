@@ -23,7 +23,6 @@ use crate::node::peer::clock_bound;
 use crate::node::peer::membership::epoch_file::EpochFile;
 use crate::node::peer::membership::members_file::MembersFile;
 use crate::node::peer::purge_file;
-use crate::node::peer::purging::PurgeController;
 use crate::node::repair::handoff::ShardHints;
 use crate::node::repair::hint_log::HintLog;
 use crate::node::shards::Shards;
@@ -112,9 +111,7 @@ pub(in crate::node) async fn load_purge_state(
     let label = label.and_then(|bytes| BackupLabel::decode(&bytes).ok());
     let backup_ms = label.map_or(0, |label| label.began_ms);
     let age_ms = has_rows.then(|| found.newest.wall_ms().max(backup_ms));
-    let port = &mut coordinator.shards.port;
-    let purging = PurgeController::start(members, stored, age_ms, port).await;
-    cluster.repair.purging = Some(Box::new(purging));
+    cluster.repair.purging.start(members, stored, age_ms, &mut coordinator.shards.port).await;
     Ok(())
 }
 

@@ -13,10 +13,13 @@
 //!   data directory, which `membership::persistence` stores in the format of `membership::members_file`.
 //! - Serving: `membership::serving_state` decides whether this node may serve clients, and `membership::bootstrap`
 //!   tracks which replicas are still bootstrapping.
-//! - The file `CLOCK`: `clock_bound` keeps versions from going back after a restart, and `rollback_guard` detects a
-//!   rolled-back data directory, which `membership::rollback` then takes out of service.
-//! - Tombstones: `purging` decides which may be purged, and `purge_file` stores the watermarks.
+//! - Rollbacks: `rollback_guard` detects a rolled-back data directory, which `membership::rollback` then takes out of
+//!   service.
 //! - Reporting: `membership::view` merges the views of all cores, and `log_messages` words the log messages.
+//!
+//! Two types keep a file of their own, and borrow the `Membership`. `clock_bound::ClockWriter` keeps versions from
+//! going back after a restart. `purging::Purging` decides which tombstones may be purged, and stores its watermarks in
+//! the format of `purge_file`.
 //!
 //! Other modules choose the requests and interpret the responses (`node::coordinator`, `node::repair`), serve inbound
 //! links (`node::replica`), and encode the messages (`crate::wire`). The state machines that decide when a member is

@@ -17,6 +17,7 @@ use super::link::state::{PeerResponse, RequestKind};
 use super::membership::Membership;
 use super::membership::member_table::Role;
 use super::purge_file;
+use super::rollback_guard::TombstoneHistory;
 use super::small_file::SmallFile;
 use crate::base::hash::Map;
 use crate::base::limits::CLOCK_SKEW_MAX;
@@ -35,6 +36,14 @@ use crate::wire::protocol::watch::WatchMessage;
 const POLLS_PER_INTERVAL: u32 = 4;
 /// The longest pause between two requests for a member's report.
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// One core's part in the purging of tombstones.
+#[derive(Default)]
+pub(crate) struct Purging {
+    state: PurgeState,
+    /// Decides the state. Only core 0 has it.
+    pub controller: Option<Box<PurgeController>>,
+}
 
 /// The state from which core 0 decides the node's purge limit for tombstones.
 pub(crate) struct PurgeController {
@@ -70,15 +79,16 @@ impl ClusterConfig {
     }
 }
 
-impl PurgeController {
+impl Purging {
     /// Begins to track tombstones. It is called on core 0, before any core opens a link. `stored` is the content of
     /// `PURGE`. `age_ms` is the time up to which the rows of the directory reach, or `None` if it holds no rows.
     pub(crate) async fn start(
+        &mut self,
         members: &mut Membership,
         stored: Option<Watermarks>,
         age_ms: Option<u64>,
         port: &mut Port<Msg>,
-    ) -> PurgeController {
+    ) {
         let mut file = SmallFile::new(members.dir.join(purge_file::FILE));
         let watermarks =
             stored.unwrap_or(Watermarks { baseline_ms: age_ms.unwrap_or_default(), ..Watermarks::default() });
@@ -94,7 +104,7 @@ impl PurgeController {
             interval: members.config.comparing.every.unwrap_or_default(),
             settle: members.config.settle_time(),
         };
-        let mut purging = PurgeController {
+        let controller = PurgeController {
             tracker: Tracker::new(timing, members.rt.now(), watermarks, age_ms.is_none()),
             file,
             unwritten: None,
@@ -103,15 +113,74 @@ impl PurgeController {
             polls: Map::default(),
             shared: None,
         };
-        members.adopt_purge_state(PurgeState {
-            stored: watermarks,
-            started_empty: age_ms.is_none(),
-            ..PurgeState::default()
-        });
-        purging.advance(members, port);
-        purging
+        self.controller = Some(Box::new(controller));
+        self.state = PurgeState { stored: watermarks, started_empty: age_ms.is_none(), ..PurgeState::default() };
+        self.update_rollback_guard(members);
+        self.advance(members, port);
     }
 
+    /// Returns the purge limit and the watermarks, as core 0 has decided them.
+    pub(crate) fn state(&self) -> &PurgeState {
+        &self.state
+    }
+
+    /// Returns the report that this node sends to the other members.
+    pub(crate) fn report(&self, members: &Membership) -> PurgeReport {
+        PurgeReport {
+            repairs: members.config.comparing.every.is_some(),
+            watermarks: Watermarks { outdated: members.rollback_guard.tombstones.is_outdated, ..self.state.stored },
+            pass: self.state.pass.map(|pass| ReportedPass {
+                epoch: pass.epoch,
+                age_ms: millis(members.rt.now().since(pass.began)) + 1,
+                sent_ms: pass.sent_ms,
+            }),
+        }
+    }
+
+    /// Tells core 0 that this core has completed an anti-entropy pass.
+    pub(crate) fn on_pass(&mut self, pass: Pass, port: &mut Port<Msg>) {
+        match &mut self.controller {
+            Some(controller) => controller.passes[0] = Some(pass),
+            None => port.send(0, Msg(MsgKind::Purge(Box::new(PurgeMessage::Pass(pass))))),
+        }
+    }
+
+    /// Handles a message from another core.
+    pub(crate) fn on_message(&mut self, members: &mut Membership, core: usize, message: PurgeMessage) {
+        match (message, &mut self.controller) {
+            (PurgeMessage::Pass(pass), Some(controller)) => controller.passes[core] = Some(pass),
+            (PurgeMessage::Pass(_), None) => {}
+            (PurgeMessage::State(state), _) => {
+                self.state = state;
+                self.update_rollback_guard(members);
+            }
+        }
+    }
+
+    /// On core 0, advances the state. It runs with each heartbeat.
+    pub(crate) fn advance(&mut self, members: &mut Membership, port: &mut Port<Msg>) {
+        if let Some(controller) = &mut self.controller {
+            // A handshake may have found the directory outdated, which must be stored and sent to the other cores.
+            self.state.stored.outdated |= members.rollback_guard.tombstones.is_outdated;
+            controller.advance(&mut self.state, members, port);
+            self.update_rollback_guard(members);
+        }
+    }
+
+    /// Passes on what handshakes must know of the watermarks.
+    fn update_rollback_guard(&self, members: &mut Membership) {
+        let PurgeState { stored, started_empty, .. } = self.state;
+        members.rollback_guard.tombstones = TombstoneHistory {
+            age_ms: stored.age_ms(),
+            purged_ms: stored.purged_ms,
+            started_empty,
+            is_outdated: stored.outdated,
+        };
+        members.stop_serving_if_rolled_back();
+    }
+}
+
+impl PurgeController {
     /// Records the majority's time as the age of a new directory, if the local clock is behind. Call it before the
     /// first write of `CLOCK`, which then holds no real time. Without `PURGE`, the next start would take the age from
     /// there, and the directory would count as outdated.
@@ -128,31 +197,25 @@ impl PurgeController {
         }
     }
 
-    /// Polls the members, advances and stores the watermarks, and notifies the other cores of any change. It runs with
-    /// each heartbeat.
-    pub(crate) fn advance(&mut self, members: &mut Membership, port: &mut Port<Msg>) {
+    /// Polls the members, advances and stores the watermarks, and notifies the other cores of any change.
+    fn advance(&mut self, state: &mut PurgeState, members: &mut Membership, port: &mut Port<Msg>) {
         // With a replication factor of 1 there is no other replica to wait for, except in a joint epoch.
         let is_unreplicated = members.replication_factor() == 1 && members.peers.member_table.epoch.next.is_none();
         if members.peers.member_table.role != Role::Member {
-            members.purge.warning = None;
+            state.warning = None;
         } else if is_unreplicated {
-            members.purge.limit_ms = u64::MAX;
-            members.purge.warning = None;
+            state.limit_ms = u64::MAX;
+            state.warning = None;
         } else {
             self.poll_members(&mut members.peers);
-            self.decide_limit(members);
+            self.decide_limit(state, members);
         }
-        self.store_watermarks(members);
-        if self.shared.as_ref() != Some(&members.purge) {
-            let message = || MsgKind::Purge(Box::new(PurgeMessage::State(members.purge.clone())));
+        self.store_watermarks(&mut state.stored, &members.peers);
+        if self.shared.as_ref() != Some(state) {
+            let message = || MsgKind::Purge(Box::new(PurgeMessage::State(state.clone())));
             broadcast(&members.rt, port, message);
-            self.shared = Some(members.purge.clone());
+            self.shared = Some(state.clone());
         }
-    }
-
-    /// Records that a core has completed an anti-entropy pass.
-    pub(crate) fn on_pass(&mut self, core: usize, pass: Pass) {
-        self.passes[core] = Some(pass);
     }
 
     /// Asks the members that are up for their reports, unless this node purges by age anyway.
@@ -212,7 +275,7 @@ impl PurgeController {
     }
 
     /// Advances the tracker, and sets this node's purge limit and its warning for the operator.
-    fn decide_limit(&mut self, members: &mut Membership) {
+    fn decide_limit(&mut self, state: &mut PurgeState, members: &Membership) {
         let peers = &members.peers;
         let has_probed_peers = members.serving.has_probed_peers;
         let other = |node| Peer {
@@ -222,7 +285,7 @@ impl PurgeController {
         };
         let others: Vec<Peer> = peers.others().map(other).collect();
         let epoch = &peers.member_table.epoch;
-        let stored = members.purge.stored;
+        let stored = state.stored;
         let seen = Observation {
             now: peers.rt.now(),
             wall_ms: peers.rt.wall_ms(),
@@ -240,14 +303,13 @@ impl PurgeController {
         self.tracker.advance(&seen, &stored);
         let by_age = self.age_rule_warning(peers);
         let blockage = self.tracker.blockage(&seen);
-        let blocked = blockage.map(|blockage| members.blockage_warning(&blockage, seen.wall_ms));
+        let blocked = blockage.map(|blockage| blockage_warning(members, &blockage, seen.wall_ms));
         let reason = |warning: &Option<PurgeWarning>| warning.as_ref().map(|warning| warning.reason);
         if let Some(warning) = &by_age
-            && reason(&by_age) != reason(&members.purge.warning)
+            && reason(&by_age) != reason(&state.warning)
         {
             peers.logger.warn_once_a_minute("purge", &warning.message);
         }
-        let state = &mut members.purge;
         state.limit_ms = match by_age {
             Some(_) => u64::MAX,
             None => self.tracker.limit_ms(&stored),
@@ -270,9 +332,7 @@ impl PurgeController {
     }
 
     /// Writes the watermarks if they have changed, and puts them into effect once they are durable.
-    fn store_watermarks(&mut self, members: &mut Membership) {
-        let peers = &members.peers;
-        let stored = &mut members.purge.stored;
+    fn store_watermarks(&mut self, stored: &mut Watermarks, peers: &Peers) {
         if stored.outdated && !self.tracker.watermarks().outdated {
             self.tracker.mark_outdated();
             self.file.schedule_write(peers.rt.now());
@@ -295,46 +355,32 @@ impl PurgeController {
     }
 }
 
-impl Membership {
-    fn blockage_warning(&self, blockage: &Blockage, wall_ms: u64) -> PurgeWarning {
-        let reason = if blockage.are_down { Reason::MemberDown } else { Reason::RepairIncomplete };
-        let names = names_of(&self.peers, blockage.members.iter().copied());
-        let mut warning = PurgeWarning::new(reason, names, Some(blockage.since_ms));
-        warning.needs_attention = wall_ms.saturating_sub(blockage.since_ms) > millis(self.config.gc_grace);
-        // Several members that are down together are more likely cut off than lost.
-        if let [down] = blockage.members[..]
-            && blockage.are_down
-            && warning.needs_attention
-            && self.could_remove(down)
-        {
-            warning.suggest_removal();
-        }
-        warning
+/// Returns the warning that purging is held up.
+fn blockage_warning(members: &Membership, blockage: &Blockage, wall_ms: u64) -> PurgeWarning {
+    let reason = if blockage.are_down { Reason::MemberDown } else { Reason::RepairIncomplete };
+    let names = names_of(&members.peers, blockage.members.iter().copied());
+    let mut warning = PurgeWarning::new(reason, names, Some(blockage.since_ms));
+    warning.needs_attention = wall_ms.saturating_sub(blockage.since_ms) > millis(members.config.gc_grace);
+    // Several members that are down together are more likely cut off than lost.
+    if let [down] = blockage.members[..]
+        && blockage.are_down
+        && warning.needs_attention
+        && could_remove(members, down)
+    {
+        warning.suggest_removal();
     }
+    warning
+}
 
-    /// True if the others would agree to remove `down` without further arguments, as far as this node knows.
-    fn could_remove(&self, down: NodeId) -> bool {
-        let epoch = &self.peers.member_table.epoch;
-        let remaining = self.peers.others().count();
-        epoch.next.is_none()
-            && !epoch.has_zone_replicas()
-            && self.peers.supports_epochs(down)
-            && remaining >= votes_needed(remaining + 1, false)
-            && remaining >= usize::from(self.replicas_needed())
-    }
-
-    /// Returns the purge report that this node sends to the other members.
-    pub(crate) fn purge_report(&self) -> PurgeReport {
-        PurgeReport {
-            repairs: self.config.comparing.every.is_some(),
-            watermarks: self.purge.stored,
-            pass: self.purge.pass.map(|pass| ReportedPass {
-                epoch: pass.epoch,
-                age_ms: millis(self.rt.now().since(pass.began)) + 1,
-                sent_ms: pass.sent_ms,
-            }),
-        }
-    }
+/// True if the others would agree to remove `down` without further arguments, as far as this node knows.
+fn could_remove(members: &Membership, down: NodeId) -> bool {
+    let epoch = &members.peers.member_table.epoch;
+    let remaining = members.peers.others().count();
+    epoch.next.is_none()
+        && !epoch.has_zone_replicas()
+        && members.peers.supports_epochs(down)
+        && remaining >= votes_needed(remaining + 1, false)
+        && remaining >= usize::from(members.replicas_needed())
 }
 
 fn names_of(peers: &Peers, nodes: impl Iterator<Item = NodeId>) -> Vec<String> {

@@ -393,6 +393,6 @@ fn peer_summary(members: &Membership) -> PeerSummary {
         has_incomplete_replica: members.has_incomplete_replica(),
         not_serving_reason: members.may_serve(false).err().map(|not| not.why),
         is_list_confirmed: members.serving.is_list_confirmed,
-        is_rolled_back: members.is_rolled_back(),
+        is_rolled_back: members.rollback_guard.is_rolled_back(),
     }
 }

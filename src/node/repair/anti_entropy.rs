@@ -233,7 +233,7 @@ impl ReplicaRepair {
                 return self.drive_anti_entropy(shards, members, Event::Unreadable { upto });
             }
         };
-        let filter = repair_filter(shards, members);
+        let filter = repair_filter(shards, members, self.purging.state().limit_ms);
         driver.check_pass(shards, members);
         let theirs = peer_shard_of(members, job);
         let mut sum = RangeDigest::default();
@@ -387,9 +387,9 @@ fn pass_from_now(shards: &Shards, members: &Membership) -> Option<Pass> {
 /// Returns the filter for the rows to compare. It excludes rows so recent that they may still be in flight, and
 /// tombstones that may be purged. Any other tombstone is sent even to a replica that has no row for its key, because an
 /// old value may still reach that replica.
-fn repair_filter(shards: &Shards, members: &Membership) -> RepairFilter {
+fn repair_filter(shards: &Shards, members: &Membership, purge_limit_ms: u64) -> RepairFilter {
     let before = |span| Version::at_ms(shards.wall_ms.saturating_sub(millis(span))).hlc;
-    let replicated = Version::at_ms(members.purge().limit_ms).hlc;
+    let replicated = Version::at_ms(purge_limit_ms).hlc;
     RepairFilter {
         young_from: before(members.config.comparing.age_min),
         young_to: Version::at_ms(shards.wall_ms + millis(CLOCK_SKEW_MAX)).hlc,

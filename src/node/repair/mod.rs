@@ -31,12 +31,10 @@ use self::handoff::ShardHints;
 use self::range_repair::RangeRepair;
 use self::shard_rebuild::ShardRebuild;
 use super::peer::membership::Membership;
-use super::peer::purging::PurgeController;
+use super::peer::purging::Purging;
 use super::shards::Shards;
 use super::shared::counters::{Metric, Snapshot};
 use super::shared::mailbox::Mailbox;
-use super::shared::mesh::{Msg, MsgKind};
-use super::shared::purge_status::PurgeMessage;
 use crate::base::time::Instant;
 use crate::rt::Rt;
 
@@ -46,8 +44,8 @@ pub(crate) struct ReplicaRepair {
     pub hints: Vec<ShardHints>,
     /// The anti-entropy of this core's shards, or `None` if it is disabled.
     anti_entropy: Option<AntiEntropyDriver>,
-    /// Decides from complete anti-entropy passes which tombstones may be purged. Only core 0 has it.
-    pub purging: Option<Box<PurgeController>>,
+    /// Decides from complete anti-entropy passes which tombstones may be purged.
+    pub purging: Purging,
     range_repair: RangeRepair,
     shard_rebuild: ShardRebuild,
     calls: Rc<Mailbox<Call>>,
@@ -62,7 +60,7 @@ impl ReplicaRepair {
         ReplicaRepair {
             hints: Vec::new(),
             anti_entropy: interval.map(|interval| AntiEntropyDriver::new(rt, interval)),
-            purging: None,
+            purging: Purging::default(),
             range_repair: RangeRepair::new(rt.now()),
             shard_rebuild: ShardRebuild::new(rt.now()),
             calls: Rc::default(),
@@ -96,27 +94,10 @@ impl ReplicaRepair {
 
     /// Reports a complete anti-entropy pass to core 0 and, on core 0, advances the purge limit.
     pub(crate) fn poll_purging(&mut self, shards: &mut Shards, members: &mut Membership) {
-        let pass = self.anti_entropy.as_mut().and_then(AntiEntropyDriver::take_pass);
-        match (&mut self.purging, pass) {
-            (Some(purging), Some(pass)) => purging.on_pass(0, pass),
-            (None, Some(pass)) => {
-                let message = Box::new(PurgeMessage::Pass(pass));
-                shards.port.send(0, Msg(MsgKind::Purge(message)));
-            }
-            (_, None) => {}
+        if let Some(pass) = self.anti_entropy.as_mut().and_then(AntiEntropyDriver::take_pass) {
+            self.purging.on_pass(pass, &mut shards.port);
         }
-        if let Some(purging) = &mut self.purging {
-            purging.advance(members, &mut shards.port);
-        }
-    }
-
-    /// Handles a message from another core about the purging of tombstones.
-    pub(crate) fn on_purge_message(&mut self, members: &mut Membership, core: usize, message: PurgeMessage) {
-        match (message, &mut self.purging) {
-            (PurgeMessage::Pass(pass), Some(purging)) => purging.on_pass(core, pass),
-            (PurgeMessage::Pass(_), None) => {}
-            (PurgeMessage::State(state), _) => members.adopt_purge_state(state),
-        }
+        self.purging.advance(members, &mut shards.port);
     }
 
     /// Returns for each member whether this core's shards have dirty slices to send to it.

@@ -44,7 +44,8 @@ impl Membership {
             self.check_link_allowed(&mine, &theirs, epoch)?;
             // The connecting node is not authenticated yet, so its claim only prevents this link and does not stop the
             // node from serving.
-            if self.rollback_guard.is_behind(&self.peers, seen_generation) || self.may_lack_purged_tombstones(purged_ms)
+            let guard = &self.rollback_guard;
+            if guard.is_behind(&self.peers, seen_generation) || guard.may_lack_purged_tombstones(&self.peers, purged_ms)
             {
                 let why = "it may run on an old copy of its data directory";
                 return Err(HandshakeRejection::TryLater(why.to_owned()));
@@ -73,7 +74,7 @@ impl Membership {
         hello::put_protocol_version(head);
         epochs::put_epoch(head, self.peers.member_table.epoch.number);
         epochs::put_seen_generation(head, self.peers.generation_of(name));
-        epochs::put_purged(head, self.purge.stored.purged_ms);
+        epochs::put_purged(head, self.rollback_guard.tombstones.purged_ms);
         if self.known_members.replaced.contains(name) {
             hello::put_replaced(head);
         }
@@ -141,7 +142,8 @@ impl Membership {
             return self.peers.on_mismatch(net, link_id, &why);
         }
         self.known_members.meet(&name, node_uuid);
-        if self.detect_rollback(&name, handshake) {
+        if self.rollback_guard.check_handshake(&self.peers, &name, handshake) {
+            self.stop_serving_if_rolled_back();
             let why = "this node may run on an old copy of its directory";
             return self.peers.drop_link(net, link_id, why);
         }

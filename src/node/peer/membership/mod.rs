@@ -43,7 +43,6 @@ use crate::node::shared::backup_files::Origin;
 use crate::node::shared::cluster_view::ClusterView;
 use crate::node::shared::logging::Logger;
 use crate::node::shared::mesh::Failure;
-use crate::node::shared::purge_status::PurgeState;
 use crate::rt::Rt;
 use crate::rt::net::{Net, Token};
 
@@ -72,8 +71,6 @@ pub(crate) struct Membership {
     pub bootstrap: Bootstrap,
     pub serving: ServingGate,
     pub rollback_guard: RollbackGuard,
-    /// The purge limit for tombstones and its watermarks, as decided by core 0.
-    pub(super) purge: PurgeState,
     /// The view of the cluster that each core last reported, indexed by core.
     views: Vec<ClusterView>,
     /// The members that have been seen to use this node with all their cores, shortly after its start.
@@ -118,7 +115,6 @@ impl Membership {
             bootstrap: Bootstrap::new(config.topology.members().len(), config.me),
             serving: ServingGate::default(),
             rollback_guard: RollbackGuard::default(),
-            purge: PurgeState::default(),
             members_file_changed: false,
             rebalanced_slices: Vec::new(),
             dir: dir.to_owned(),
@@ -176,7 +172,7 @@ impl Membership {
     /// Returns this node's role in `epoch`. `is_rolled_back` says that the epoch file records a rollback; a rollback
     /// that this core has detected in another way counts too.
     pub(crate) fn role_in(&self, epoch: &Epoch, is_rolled_back: bool) -> Role {
-        Role::of(&self.config, epoch, self.peers.node_uuid(), is_rolled_back || self.is_rolled_back())
+        Role::of(&self.config, epoch, self.peers.node_uuid(), is_rolled_back || self.rollback_guard.is_rolled_back())
     }
 
     /// Adopts a new epoch while the node runs, and resets the links to new and lost members. Returns the members that
@@ -231,7 +227,7 @@ impl Membership {
 
     /// Does the periodic work of the links, whose timeouts may change the serving state.
     pub(crate) fn tick(&mut self, net: &mut Net) {
-        self.peers.tick(net, self.purge.stored.purged_ms);
+        self.peers.tick(net, self.rollback_guard.tombstones.purged_ms);
         self.update_serving_state();
         self.peers.flush(net);
     }
@@ -261,11 +257,6 @@ impl Membership {
         let has_dirty_slices =
             self.placement.number == 0 && self.views.iter().any(|view| view.has_dirty_slices.contains(&true));
         has_dirty_slices || self.bootstrap.incomplete_slices().is_some()
-    }
-
-    /// Returns the purge limit for tombstones and its watermarks.
-    pub(crate) fn purge(&self) -> &PurgeState {
-        &self.purge
     }
 
     /// Returns the replication factor N. While N changes, this is the larger of the two values.
