@@ -117,6 +117,7 @@ fn comment_warning(source: &Source, row: &Setting) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::config::load::apply_bytes;
     use crate::cli::config::settings::SETTINGS;
 
     fn environment(pairs: &[(&str, &str)]) -> impl Iterator<Item = (OsString, OsString)> {
@@ -243,16 +244,16 @@ mod tests {
         };
         let in_file = |value: &str| {
             let mut settings = Settings::defaults();
-            let file = env_file::parse(&format!("{GROUP_SEPARATOR}={value}\r\n")).ok()?;
-            settings.apply_file(".env", &file).unwrap();
-            Some(separator(settings))
+            apply_bytes(".env", format!("{GROUP_SEPARATOR}={value}\r\n").as_bytes(), true, &mut settings).unwrap();
+            settings.mistakable_separator.is_none().then(|| separator(settings))
         };
         for value in ["#", "##", " ", "\t", " # ", "#a"] {
             assert_eq!(in_environment(value).as_deref(), Some(value));
             assert_eq!(in_file(value), None, "{value:?}");
             assert_eq!(in_file(&format!("'{value}'")), Some(Some(value.to_owned())));
         }
-        for (value, expected) in [("", None), ("\r", None), ("''", None), ("  # none", None), (":: # a", Some("::"))] {
+        let unset = ["", "\r", "''", "  # none", "# no groups here"].map(|value| (value, None));
+        for (value, expected) in unset.into_iter().chain([(":: # a", Some("::"))]) {
             assert_eq!(in_environment(value).as_deref(), expected);
             assert_eq!(in_file(value).unwrap().as_deref(), expected);
         }

@@ -11,6 +11,8 @@
 //! Any other line is reported as malformed, and `crate::cli::config::load` decides whether that is an error.
 //! Variables are not expanded, and the environment of the process is never modified.
 
+use crate::base::limits::GROUP_SEPARATOR_BYTES_MAX;
+
 /// One `KEY=VALUE` assignment.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Assignment {
@@ -38,6 +40,8 @@ pub(in crate::cli) struct ParsedFile {
     pub(super) assignments: Vec<Assignment>,
     /// The malformed lines, each with its text before the `=`, or with all its text if it has no `=`.
     pub(super) malformed: Vec<(Malformed, String)>,
+    /// The line of the last `KEY_GROUP_SEPARATOR`, if its value is only a comment or white space.
+    pub(super) mistakable_separator: Option<usize>,
 }
 
 /// Returns all assignments in file order, or the first malformed line.
@@ -65,6 +69,10 @@ pub(super) fn parse_lenient(text: &str, is_setting: impl Fn(&str) -> bool) -> Pa
             match parse_assignment(line, &rest[start..], &is_setting) {
                 Ok((assignment, bytes)) => {
                     consumed = start + bytes;
+                    if assignment.key == GROUP_SEPARATOR {
+                        let raw = first.split_once('=').map_or("", |(_, raw)| raw.trim_end_matches('\r'));
+                        parsed.mistakable_separator = is_mistakable(raw).then_some(line);
+                    }
                     parsed.assignments.push(assignment);
                 }
                 Err(why) => {
@@ -100,9 +108,6 @@ fn parse_assignment(
     let raw = &text[head.len() + 1..];
     let blank = raw.len() - raw.trim_start_matches(is_blank).len();
     let (value, bytes) = parse_value(&raw[blank..])?;
-    if key == GROUP_SEPARATOR && is_mistakable(raw[..blank + bytes].trim_end_matches('\r')) {
-        return Err("KEY_GROUP_SEPARATOR is only a comment or white space; put it in quotes, or leave it empty");
-    }
     let mut more = raw[..blank + bytes].split('\n').skip(1);
     if more.any(|line| is_setting(name_before_equals(line))) {
         return Err(NOT_CLOSED);
@@ -114,11 +119,11 @@ fn parse_assignment(
 /// The one setting that cannot be corrected later, and for which `#` and a space are likely values.
 pub(super) const GROUP_SEPARATOR: &str = "KEY_GROUP_SEPARATOR";
 
-/// True if an unquoted value is only a comment or white space, and yet may be meant as a value. A comment of words that
-/// follows white space, as in `NAME=  # unused`, is not.
+/// True if an unquoted value is only a comment or white space, and yet may be meant as a separator. A comment that is
+/// too long for one is not, and neither is one of words after white space, as in `NAME=  # unused`.
 pub(in crate::cli) fn is_mistakable(raw: &str) -> bool {
     let is_remark = raw.starts_with(char::is_whitespace) && raw.contains(char::is_alphanumeric);
-    !raw.is_empty() && plain_value(raw).is_empty() && !is_remark
+    (1..=GROUP_SEPARATOR_BYTES_MAX).contains(&raw.len()) && plain_value(raw).is_empty() && !is_remark
 }
 
 const NOT_CLOSED: &str = "the quote is not closed";

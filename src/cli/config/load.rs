@@ -96,6 +96,8 @@ pub(in crate::cli) fn apply_bytes(
         ));
     }
     let mut warnings = settings.apply_file(path, &parsed.assignments).map_err(invalid_setting)?;
+    settings.mistakable_separator =
+        parsed.mistakable_separator.map(|line| Source::File { path: path.to_owned(), line });
     warnings.extend(unrelated.map(|(count, line)| {
         let lines = if count == 1 { "line is" } else { "lines are" };
         format!("{path}: {count} {lines} about no setting of kvstore (ignored), the first at {line}")

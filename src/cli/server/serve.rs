@@ -239,6 +239,15 @@ fn open_identity(settings: &Settings, cores: usize, log: &Log) -> Result<identit
     let shards = settings.shards.zip(Some(settings.source("KVSTORE_SHARDS")));
     let dir = Path::new(&settings.dir);
     let mut separator = settings.group_separator.zip(Some(settings.source("KEY_GROUP_SEPARATOR")));
+    if separator.is_none()
+        && let Some(source) = &settings.mistakable_separator
+        && identity::inspect(dir)?.identity.is_none()
+    {
+        return Err(StartError::new(
+            format!("{source}: KEY_GROUP_SEPARATOR is only a comment or white space"),
+            "put it in quotes, or leave it empty: a new directory keeps its separator for good",
+        ));
+    }
     // Release 0.10.0 took such a separator for a comment, and created directories without it.
     if let Some((requested, Source::Environment)) = separator
         && env_file::is_mistakable(&String::from(requested))
