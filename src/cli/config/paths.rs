@@ -16,10 +16,15 @@ use crate::rt::tree;
 /// The explanation that follows the expanded path in a hint.
 pub(super) const SHELL_EXPANSION_HINT: &str = "only a shell expands ~ and $ in a path";
 
-/// True for `s3://bucket/kv`, `user@host:/backups` and the like. A name such as `monday-03:15` is no address.
+/// True for `s3://bucket/kv`, `user@host:backups` and the like. A name such as `monday-03:15` is no address.
 fn is_address(path: &Path) -> bool {
     let path = path.to_string_lossy();
-    path.split_once('/').is_some_and(|(first, _)| first.len() > 1 && first.ends_with(':'))
+    let first = path.split('/').next().unwrap_or_default();
+    let has_scheme = first.len() > 1 && first.len() < path.len() && first.ends_with(':');
+    let login = first.split_once(':').and_then(|(login, _)| login.split_once('@'));
+    // In a name such as `kv@2026-12-26T03:15`, a time follows the `@`.
+    let has_login = login.is_some_and(|(_, host)| host.starts_with(char::is_alphabetic) || host.contains('.'));
+    has_scheme || has_login
 }
 
 /// Refuses an address in place of a path that a command creates.
@@ -157,11 +162,11 @@ mod tests {
     }
 
     #[test]
-    fn a_colon_makes_an_address_only_at_the_end_of_the_first_name() {
-        for address in ["s3://bucket/kv", "file:///backups", "me@host:/backups", "s3:https://host/bucket"] {
+    fn a_colon_makes_an_address_only_after_a_scheme_or_a_login() {
+        for address in ["s3://bucket/kv", "file:///backups", "me@host:/kv", "me@10.0.0.1:kv", "s3:https://host/kv"] {
             assert!(is_address(Path::new(address)), "{address}");
         }
-        for local in ["./s3://bucket", "/mnt/s3:/kv", "03:15", "2026-12-26T03:15/a", "localhost:8081", "a//b", ""] {
+        for local in ["./s3://bucket", "/mnt/s3:/kv", "kv@03:15", "2026-12-26T03:15/a", "localhost:8081", "a//b", ""] {
             assert!(!is_address(Path::new(local)), "{local}");
         }
     }
