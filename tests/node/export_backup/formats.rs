@@ -153,6 +153,7 @@ fn records_are_stored_whole_under_the_key_in_one_field() {
     let cases = [
         ("-key id", "{\"id\":\"k\"}\n{\"name\":\"b\"}\n".to_owned(), "line 2: the record has no field \"id\""),
         ("-key id", "[{\"id\":true}]".to_owned(), "not a text or a number"),
+        ("-key id", "name,kind\nAnn,x\nuser,id\n1,2\n".to_owned(), r#"no column "id", only ["kind", "name"]"#),
         ("-key id", "a;b\n1;2\n".to_owned(), r#"no column "id", only ["a", "b"]"#),
         ("-key id", "id,a,a\n".to_owned(), "two columns"),
         ("-key id", "id,a\n1\n".to_owned(), "too few fields"),

@@ -36,26 +36,33 @@ impl Layout {
     /// `key` is the header, so that the error can say what it lacks.
     pub(super) fn of(sample: &[u8]) -> Option<Layout> {
         let has_value = |record: &ByteRecord| has_column(record, "value") || has_column(record, "base64");
-        Layout::find(sample, IMPORT_HEADER_ROWS_MAX, |record| has_column(record, "key") && has_value(record))
-            .or_else(|| Layout::find(sample, 1, |record| has_column(record, "key") && record.len() > 1))
+        Layout::find(sample, IMPORT_HEADER_ROWS_MAX, |record, _| has_column(record, "key") && has_value(record))
+            .or_else(|| Layout::find(sample, 1, |record, _| has_column(record, "key") && record.len() > 1))
     }
 
     /// Finds the first record with the column `field`. If there is none, the first record is the header, so that the
     /// error can list its columns.
     pub(super) fn of_records(sample: &[u8], field: &str) -> Option<Layout> {
         let name = field.to_lowercase();
-        Layout::find(sample, IMPORT_HEADER_ROWS_MAX, |record| has_column(record, &name) && record.len() > 1)
-            .or_else(|| Layout::find(sample, 1, |record| record.len() > 1))
+        let width = |record: &ByteRecord| record.iter().filter(|cell| !cell.trim_ascii().is_empty()).count();
+        // A row of data may contain the name too, but it is no wider than the real header above it.
+        let is_header = |record: &ByteRecord, above: &[ByteRecord]| {
+            has_column(record, &name) && record.len() > 1 && above.iter().all(|title| width(title) < width(record))
+        };
+        Layout::find(sample, IMPORT_HEADER_ROWS_MAX, is_header)
+            .or_else(|| Layout::find(sample, 1, |record, _| record.len() > 1))
     }
 
-    /// Finds the earliest header among the first `rows` records, with any delimiter.
-    fn find(sample: &[u8], rows: usize, is_header: impl Fn(&ByteRecord) -> bool) -> Option<Layout> {
+    /// Finds the earliest header among the first `rows` records, with any delimiter. `is_header` gets a record and
+    /// those above it.
+    fn find(sample: &[u8], rows: usize, is_header: impl Fn(&ByteRecord, &[ByteRecord]) -> bool) -> Option<Layout> {
         let layouts = DELIMITERS.into_iter().filter_map(|delimiter| {
             let records = reader(sample, delimiter).into_byte_records().map_while(Result::ok);
             let records = records.filter(|record| !is_blank(record) && !is_delimiter_line(record));
             // A row of an export may contain what looks like a header.
             let records = records.take_while(|record| !record.as_slice().starts_with(b"{\""));
-            let preamble = records.take(rows).position(|record| is_header(&record))?;
+            let records: Vec<ByteRecord> = records.take(rows).collect();
+            let preamble = (0..records.len()).find(|at| is_header(&records[*at], &records[..*at]))?;
             Some(Layout { delimiter, preamble })
         });
         layouts.min_by_key(|layout| layout.preamble)
