@@ -40,15 +40,30 @@ fn fail(test_node: &TestNode) -> Output {
     output(command_of("bash", dir).args(["-c", &script]).arg(command(dir).get_program()))
 }
 
-#[test]
-fn a_download_counts_only_once_it_is_verified() {
-    let test_node = TestNode::with(&rows(3));
+/// Runs a backup whose download has a flipped bit.
+fn fail_with_damage(test_node: &TestNode) -> Output {
     let damage = |mut all: Vec<u8>| {
         let at = all.windows(5).position(|window| window == b"n0000").expect("a key");
         all[at] ^= 1;
         all
     };
-    let run = relayed(&test_node.0, damage, |port| test_node.run_with_input(&format!("backup -to b {port}"), ""));
+    relayed(&test_node.0, damage, |port| test_node.run_with_input(&format!("backup -to b {port}"), ""))
+}
+
+#[test]
+fn a_damaged_backup_does_not_replace_the_leftover_of_an_earlier_run() {
+    let test_node = TestNode::with(&rows(3));
+    fail(&test_node);
+    let earlier = names(&test_node);
+    let text = combined_output(&fail_with_damage(&test_node));
+    assert!(text.contains("is damaged") && text.contains(&format!("kvstore backup -rm {}", earlier[0])), "{text}");
+    assert_eq!(names(&test_node), earlier);
+}
+
+#[test]
+fn a_download_counts_only_once_it_is_verified() {
+    let test_node = TestNode::with(&rows(3));
+    let run = fail_with_damage(&test_node);
     assert_eq!(run.status.code(), Some(3), "{run:?}");
     assert_eq!(counted(&test_node), [false, false]);
     test_node.run_ok(&format!("backup -rm {}", names(&test_node)[0]));

@@ -55,6 +55,12 @@ struct BackupRun {
     stop: Stop,
 }
 
+/// The result of a download that has received all files.
+enum Download {
+    Verified(Comparison),
+    Damaged(StartError),
+}
+
 /// What the comparison with earlier backups has found.
 #[derive(Default)]
 struct Comparison {
@@ -83,11 +89,15 @@ pub(super) fn download(target: &Target, allow_down: bool, options: CommonOptions
     let (run, bytes) = BackupRun::make(&mut nodes, &dated, allow_down, &stop)?;
     let earlier = rotation.as_ref().map(|(rotation, _)| rotation.existing()).unwrap_or_default();
     let reporter = run.reporter();
-    let comparison = match reporter.during(Leftovers::All, || run.store(staging, &dir, &earlier, bytes)) {
-        Ok(comparison) => comparison,
+    let comparison = match reporter.during(Leftovers::AllButNewest, || run.store(staging, &dir, &earlier, bytes)) {
+        Ok(Download::Verified(comparison)) => comparison,
+        Ok(Download::Damaged(damage)) => {
+            reporter.end(DownloadState::Failed, Leftovers::AllButOldest);
+            return Err(run.with_leftovers(damage, &run.oldest_leftover()));
+        }
         Err(failure) => {
             reporter.end(DownloadState::Failed, Leftovers::AllButNewest);
-            return Err(run.with_leftovers(failure));
+            return Err(run.with_leftovers(failure, &run.name));
         }
     };
     run.end_verified();
@@ -189,7 +199,7 @@ impl BackupRun {
 
     /// Downloads and verifies the backups of all members, and publishes them as `dir`, which shares files with the
     /// `earlier` sets.
-    fn store(&self, staging: Staging, dir: &Path, earlier: &[PathBuf], bytes: u64) -> Result<Comparison, StartError> {
+    fn store(&self, staging: Staging, dir: &Path, earlier: &[PathBuf], bytes: u64) -> Result<Download, StartError> {
         let root = staging.path();
         let mut progress = Progress::start(self.options.quiet);
         if !earlier.is_empty() {
@@ -203,16 +213,16 @@ impl BackupRun {
                 mismatch => mismatch,
             };
             if let Some(location) = damage {
-                return Err(not_done(StartError::new(
+                return Ok(Download::Damaged(not_done(StartError::new(
                     format!("the backup from {} is damaged: {location}", member.url),
                     "if that happens again, kvstore check on the node's machine shows whether its disk is at fault",
-                )));
+                ))));
             }
             check_not_stopped(&self.stop)?;
         }
         self.set.write(&root)?;
         staging.publish().map_err(io_failure(dir))?;
-        Ok(comparison)
+        Ok(Download::Verified(comparison))
     }
 
     fn fetch_all(
@@ -290,13 +300,20 @@ impl BackupRun {
         }
     }
 
-    /// Adds to a failure's hint how to remove the backups that remain on the nodes.
-    fn with_leftovers(&self, failure: StartError) -> StartError {
+    /// Returns the name of the oldest backup that a failed run has left on the nodes, or else that of this run.
+    fn oldest_leftover(&self) -> String {
+        let listed = self.on_each(list).into_iter().flatten().flatten();
+        let oldest = listed.filter(|backup| backup.leftover).min_by_key(|backup| backup.began_ms);
+        oldest.map_or_else(|| self.name.clone(), |backup| backup.name)
+    }
+
+    /// Adds to a failure's hint how to remove the backup `kept`, which remains on the nodes.
+    fn with_leftovers(&self, failure: StartError, kept: &str) -> StartError {
         let urls: Vec<&str> = self.set.members.iter().map(|member| &*member.url).collect();
         let hint = format!(
-            "{}; nothing was stored, and the nodes keep the backup until the next run, or until: kvstore backup -rm {} {}",
+            "{}; nothing was stored, and the nodes keep a backup until the next run, or until: kvstore backup -rm {} {}",
             failure.hint,
-            self.name,
+            kept,
             urls.join(" ")
         );
         StartError { hint, ..failure }

@@ -20,11 +20,13 @@ use crate::rt::threaded::threads;
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Which leftovers to remove from a node.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub(super) enum Leftovers {
     All,
     /// The newest stays, because a failing cluster may have no other copy.
     AllButNewest,
+    /// The oldest stays, because the newest is damaged.
+    AllButOldest,
 }
 
 /// Reports the state of one run to all members in `set`.
@@ -37,8 +39,9 @@ impl Reporter<'_> {
     /// Removes `leftovers` and runs `work`. Meanwhile no other run takes this run's backups for leftovers.
     pub(super) fn during<T>(&self, leftovers: Leftovers, work: impl FnOnce() -> T) -> T {
         let members = self.report_to_all(DownloadState::Running);
-        let renew = |member: &&&MemberBackup| self.report(member, DownloadState::Running).unwrap_or_default();
-        threads::tick_during(&members, REPORT_INTERVAL, renew, || {
+        let renew = |member: &&MemberBackup| self.report(member, DownloadState::Running).unwrap_or_default();
+        // A member that has missed the first report gets the later ones too.
+        threads::tick_during(&self.set.members, REPORT_INTERVAL, renew, || {
             self.remove_from_all(&members, leftovers);
             work()
         })
@@ -71,10 +74,12 @@ impl Reporter<'_> {
         let mut backups = list(&mut node)?;
         backups.retain(|backup| backup.leftover);
         backups.sort_by_key(|backup| backup.began_ms);
-        if leftovers == Leftovers::AllButNewest {
-            backups.pop();
-        }
-        for backup in backups {
+        let kept = match leftovers {
+            Leftovers::All => None,
+            Leftovers::AllButNewest => backups.last(),
+            Leftovers::AllButOldest => backups.first(),
+        };
+        for backup in backups.iter().filter(|backup| kept.is_none_or(|kept| kept.name != backup.name)) {
             // Another run may have removed it, or a node may have been started on it.
             when_free(&mut node, &backup.name, remove).unwrap_or_default();
         }
