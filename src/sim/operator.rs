@@ -185,10 +185,10 @@ impl Operator {
         let members = self.members_and_spares(cluster).0;
         let node = self.move_rng.choice(members)?;
         let name = cluster.name(node);
-        let member = list.seats.iter_mut().find(|seat| seat.name == name)?;
+        let member = list.seats.iter_mut().find(|member| member.name == name)?;
         let zone = ZONES.into_iter().find(|zone| *zone != member.zone)?;
         zone.clone_into(&mut member.zone);
-        let zones = list.seats.iter().map(|seat| seat.zone.as_str()).collect();
+        let zones = list.seats.iter().map(|member| member.zone.as_str()).collect();
         let replicas = draw_replicas(&mut self.move_rng, list.n, zones).filter(|_| self.move_rng.bool());
         let mut set = BTreeMap::from([(format!("zone:{name}"), Setting::Text(zone.to_owned()))]);
         set.extend(replicas.map(|replicas| ("replicas".to_owned(), Setting::Text(replicas.to_string()))));
@@ -208,7 +208,7 @@ impl Operator {
         } else {
             self.plan.copies
         };
-        let zones = list.seats.iter().map(|seat| seat.zone.as_str()).collect();
+        let zones = list.seats.iter().map(|member| member.zone.as_str()).collect();
         let replicas = if list.has_zone_replicas() && rng.u8(..3) == 0 {
             total.to_string()
         } else {

@@ -54,7 +54,7 @@ impl ZoneView {
 
     /// Records the new configuration of a membership change.
     pub(super) fn on_change(&mut self, next: &Configuration) {
-        let present: BTreeSet<&str> = next.seats.iter().map(|seat| seat.zone.as_str()).collect();
+        let present: BTreeSet<&str> = next.seats.iter().map(|member| member.zone.as_str()).collect();
         let replicas = next.zone_replicas().ok().flatten();
         let has_all_keys = |zone: &str| match &replicas {
             Some(replicas) => replicas.of(zone) > 0,

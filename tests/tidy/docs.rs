@@ -181,7 +181,7 @@ fn codes_in(sources: &[Source], numbers: &str) -> BTreeMap<String, BTreeSet<u16>
             } else if let Some(before) = before.strip_suffix(',') {
                 status_of(before, sources, numbers)
             } else {
-                (refuses && before.ends_with('(')).then_some(Some(503))
+                (refuses && (before.ends_with('(') || before.ends_with("code:"))).then_some(Some(503))
             };
             if let Some(status) = status {
                 codes.entry(code).or_default().extend(status);

@@ -32,7 +32,7 @@ pub(super) fn apply(
     for (name, value) in &request.set {
         apply_one(next, &mut zone_replicas, name, &value.text())?;
     }
-    let members = next.seats.iter().map(|seat| (&*seat.name, &*seat.zone));
+    let members = next.seats.iter().map(|member| (&*member.name, &*member.zone));
     if let Some(Err(why)) = zone_replicas.as_ref().map(|replicas| replicas.check(members)) {
         return refused(format!(
             "{why}; change the members or their zones first, or add other replicas=.. to this command"

@@ -54,17 +54,13 @@ impl Store {
     ) -> Result<(Rc<Store>, Opened), LoadError> {
         let dir = options.dir.join(shard_dir(options.shard));
         let disk = rt.space(&dir);
-        let shards = shared.shards_on_disk();
-        let options = disk_space::fit_to_disk(options, disk, shards);
+        let options = disk_space::fit_to_disk(options, disk, shared.shards_on_disk());
         let started_at = rt.now();
-        let node = options.node_uuid;
-        let shard = options.shard;
-        let bytes = options.memtable_bytes;
-        let owner = Owner { node, shard };
+        let owner = Owner { node: options.node_uuid, shard: options.shard };
         let reserve = Rc::new(Reserve::find(rt, &dir, shared.reserve_bytes(&options, disk)).await);
         let found = RecoveredManifest::read(rt, &dir, owner).await?;
         let (gaps, listed) = found.contents.split_gaps_and_tables();
-        let blob_dir = BlobDir::new(rt, &dir.join("sst"), shard);
+        let blob_dir = BlobDir::new(rt, &dir.join("sst"), options.shard);
         let tables = open_tables(rt, &dir, &blob_dir, &listed).await?;
         let tables_done = rt.now();
         let next_table_id = (largest_file_id(rt, &dir).await? + 1).max(found.contents.next_file_id);
@@ -72,7 +68,7 @@ impl Store {
         let mut promises = listed_promises(&found.contents, shared);
         let wal_dir = dir.join("wal");
         let flushed_seq = found.contents.flushed_seq;
-        let replayed = state.replay(rt, &wal_dir, owner, flushed_seq, bytes, &mut promises);
+        let replayed = state.replay(rt, &wal_dir, owner, flushed_seq, options.memtable_bytes, &mut promises);
         let (replayed, unapplied_wal) = replayed.await?;
         let unapplied = unapplied_wal.iter().map(|wal| wal.max_version);
         let opened = Opened {
@@ -87,10 +83,7 @@ impl Store {
         if row_format > RowFormat::Plain {
             promises.resume(opened.max_version);
         }
-        let resume = replayed.resume;
-        let policy = options.wal_policy();
-        let log = shared.log();
-        let wal = Wal::new(rt, wal_dir, owner, policy, &resume, log, &reserve);
+        let wal = Wal::new(rt, wal_dir, owner, options.wal_policy(), &replayed.resume, shared.log(), &reserve);
         let store = Rc::new(Store {
             rt: rt.clone(),
             admission: Admission::new(rt, &options, shared, &wal, reserve),
@@ -120,7 +113,7 @@ impl Store {
             options,
         });
         // All files have been read intact once, so a later error does not show that a file is corrupt.
-        let writable = store.become_writable_when_possible(resume, unapplied_wal);
+        let writable = store.become_writable_when_possible(replayed.resume, unapplied_wal);
         writable.await.map_err(LoadError::inconclusive)?;
         Ok((store, opened))
     }

@@ -189,9 +189,8 @@ impl Membership {
         if old.is_empty() {
             return Ok(());
         }
-        let code = "upgrading";
         let why = format!("{requirement} on every member; nothing was done; upgrade and start {}", old.join(", "));
-        Err(NotServing { code, why })
+        Err(NotServing { code: "upgrading", why })
     }
 
     /// True if this node may act as a Paxos proposer, which assigns versions, for requests that do not come from its
