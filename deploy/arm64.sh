@@ -37,7 +37,7 @@ test_with_pages() {
     printf '#!%s\nexec %s"$@"\n' "$BASH" "$(printf '%q ' "${emulator[@]}" "$program")" >"$work/kvstore"
     chmod +x "$work/kvstore"
     KVSTORE_BIN=$work/kvstore .ci/smoke
-    KVSTORE_BIN=$work/kvstore cargo test --locked --test compat stored::
+    KVSTORE_BIN=$work/kvstore cargo test --locked --test processes -- --include-ignored compat::stored::
 }
 
 if [ -n "$qemu" ]; then

@@ -8,7 +8,7 @@ use std::process::Command;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::conda;
+use crate::cluster::conda;
 use crate::process::{command_of, output, scratch};
 use crate::three_nodes::{ThreeNodes, ports, wait_for_log, wait_until};
 

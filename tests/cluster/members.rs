@@ -9,7 +9,7 @@ use kvstore::checker::live::{Plan, summary};
 use kvstore::rt::stop::Stop;
 use kvstore::rt::threaded::Clock;
 
-use crate::six_nodes::SixNodes;
+use crate::cluster::six_nodes::SixNodes;
 
 use crate::three_nodes::{get, plan, wait_for_health, wait_for_log, wait_until};
 

@@ -1,6 +1,6 @@
 //! The behaviour of three nodes during network partitions.
 
-use crate::networks::Networks;
+use crate::cluster::networks::Networks;
 use crate::three_nodes::wait_until;
 
 #[test]

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
 
-use crate::conda;
+use crate::cluster::conda;
 use crate::process::{command_of, scratch};
 use crate::three_nodes::{ThreeNodes, wait_for_log, wait_until};
 

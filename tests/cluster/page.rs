@@ -6,9 +6,9 @@ mod other_sites;
 
 use serde_json::{Value, json};
 
-use crate::browser::Browser;
+use crate::cluster::browser::Browser;
+use crate::cluster::six_nodes::SixNodes;
 use crate::process::{Node, scratch};
-use crate::six_nodes::SixNodes;
 use crate::three_nodes::{peer_list, ports, put, start_member};
 
 const TOKEN: &str = "a-token-that-may-write";

@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::Value;
 
+use crate::cluster::six_nodes::SixNodes;
 use crate::process::{Node, command, output};
-use crate::six_nodes::SixNodes;
 use crate::three_nodes::{get, put, wait_for_health, wait_for_log, wait_until};
 
 /// A node keeps tombstones this long, although `GC_GRACE` is shorter.

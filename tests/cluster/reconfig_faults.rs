@@ -1,9 +1,9 @@
 //! Runs every kind of membership change in turn, each with a network partition and a `kill -9` during streaming. The
 //! clients of `kvstore verify` run all the time, in a namespace from which they reach every node.
 
-use crate::members::run_verified;
-use crate::networks::{Networks, wait_for_output};
-use crate::six_nodes::{assert_preloaded_keys, preloaded_row};
+use crate::cluster::members::run_verified;
+use crate::cluster::networks::{Networks, wait_for_output};
+use crate::cluster::six_nodes::{assert_preloaded_keys, preloaded_row};
 use crate::three_nodes::wait_until;
 
 /// The namespace of the clients and the operator. Each namespace with a lower number has a node.

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Child, Command};
 
-use crate::browser::Browser;
+use crate::cluster::browser::Browser;
 use crate::process::{command, scratch};
 use crate::three_nodes::{ThreeNodes, peer_list, ports, put, start_member, wait_until};
 

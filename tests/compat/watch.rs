@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use serde_json::Value;
 
+use crate::compat::rolling::released;
 use crate::process::{Node, WAIT_TIMEOUT, command, command_of, scratch};
-use crate::rolling::released;
 use crate::three_nodes::{peer_list, ports, put, wait_for_health};
 
 /// The lines of a stream, once its first line has arrived.

@@ -1,7 +1,7 @@
 //! Requests as real programs and people send them, and the responses that they get.
 
 use crate::client::Answer;
-use crate::server::{ConnectionEnd, GET, Server, get_request, put_request};
+use crate::http::server::{ConnectionEnd, GET, Server, get_request, put_request};
 
 /// Sends one request whose response must leave the connection open.
 fn expect_exchange(server: &Server, what: &str, head: &str, body: &[u8], status: u16) -> Answer {

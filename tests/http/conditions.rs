@@ -1,7 +1,7 @@
 //! Conditional writes and TTLs in the HTTP API.
 
-use crate::routes::expect_response;
-use crate::server::Server;
+use crate::http::routes::expect_response;
+use crate::http::server::Server;
 
 /// `head`: method, target and header fields, with ` | ` before each field.
 pub(crate) fn request(head: &str, body: &str) -> String {

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use kvstore::http::request::Method;
 
 use crate::client::{Answer, Connection};
-use crate::server::{ConnectionEnd, GET, Received, Server, get_request, put_request, sent_or_closed};
+use crate::http::server::{ConnectionEnd, GET, Received, Server, get_request, put_request, sent_or_closed};
 
 #[test]
 pub(crate) fn answers_come_in_order_and_reads_see_the_writes_before_them() {

@@ -1,9 +1,9 @@
 //! `If-Match` and `If-None-Match` with lists, foreign tags, and tags that a proxy has changed.
 
 use crate::client::Answer;
-use crate::conditions::request;
-use crate::routes::expect_response;
-use crate::server::{ConnectionEnd, GET, Server};
+use crate::http::conditions::request;
+use crate::http::routes::expect_response;
+use crate::http::server::{ConnectionEnd, GET, Server};
 
 /// Well-formed versions below and above every real one.
 const LOW: &str = "\"0000000000000001.00000001\"";

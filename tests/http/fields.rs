@@ -6,9 +6,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use crate::client::Answer;
-use crate::conditions::request;
-use crate::routes::expect_response;
-use crate::server::Server;
+use crate::http::conditions::request;
+use crate::http::routes::expect_response;
+use crate::http::server::Server;
 
 fn expect_exchange(server: &Server, head: &str, body: &str, status: u16) -> Answer {
     expect_response(server, &format!("{head} {body}"), &request(head, body), status)

@@ -4,7 +4,7 @@
 use fastrand::Rng;
 use kvstore::http::parser::{Next, Parser};
 
-use crate::scenarios::{body_limit, load, replay};
+use crate::http::scenarios::{body_limit, load, replay};
 use crate::test_size::sized;
 
 const FRAGMENTS: [&[u8]; 22] = [

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::conditions::request;
-use crate::routes::expect_response;
-use crate::server::Server;
+use crate::http::conditions::request;
+use crate::http::routes::expect_response;
+use crate::http::server::Server;
 
 const SEPARATORS: [char; 3] = ['\u{85}', '\u{2028}', '\u{2029}'];
 

@@ -3,9 +3,9 @@
 use serde_json::json;
 
 use crate::client::Answer;
-use crate::conditions::request;
-use crate::routes::expect_response;
-use crate::server::Server;
+use crate::http::conditions::request;
+use crate::http::routes::expect_response;
+use crate::http::server::Server;
 
 /// In byte order.
 const KEYS: [&str; 8] = ["p", "q é/1", "q é/2", "q%20", "q&a=b", "q+", "q+\0", "r"];

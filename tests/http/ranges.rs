@@ -1,8 +1,8 @@
 //! `Range` and `If-Range`.
 
-use crate::conditions::request;
-use crate::routes::expect_response;
-use crate::server::Server;
+use crate::http::conditions::request;
+use crate::http::routes::expect_response;
+use crate::http::server::Server;
 
 /// The rest of a `GET`, and the status, `Content-Range` and body of its response. Error texts are not compared.
 #[rustfmt::skip]
@@ -43,5 +43,5 @@ fn a_read_returns_its_range_if_its_conditions_hold() {
     }
     let head = request("HEAD /kv/k | Range: bytes=1-2", "");
     let want = [(kvstore::http::request::Method::Head, 200)];
-    server.exchange("HEAD", head.as_bytes(), &want, crate::server::ConnectionEnd::Kept);
+    server.exchange("HEAD", head.as_bytes(), &want, crate::http::server::ConnectionEnd::Kept);
 }

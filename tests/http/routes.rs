@@ -1,8 +1,8 @@
 //! The responses of the real binary to well-framed but invalid requests.
 
 use crate::client::Answer;
-use crate::conditions::request;
-use crate::server::{ConnectionEnd, GET, Server, get_request, put_request};
+use crate::http::conditions::request;
+use crate::http::server::{ConnectionEnd, GET, Server, get_request, put_request};
 
 pub(crate) fn expect_response(server: &Server, name: &str, request: &str, status: u16) -> Answer {
     let want = [(GET, status)];

@@ -5,9 +5,9 @@ use std::io::{self, ErrorKind};
 use kvstore::http::request::Method;
 
 use crate::client::{Answer, Connection};
+use crate::http::tls;
 use crate::process::{Node, scratch};
 use crate::test_ca::{self, Authority};
-use crate::tls;
 
 pub(crate) struct Server {
     node: Node,

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use crate::{conditions, connections, routes, wire};
+use crate::http::{conditions, connections, routes, wire};
 
 thread_local! {
     /// The servers that this test starts require TLS.

@@ -5,8 +5,8 @@ use std::slice::Iter;
 use kvstore::http::request::Method;
 
 use crate::client::Connection;
-use crate::scenarios::{Scenario, load};
-use crate::server::{Received, Server, sent_or_closed};
+use crate::http::scenarios::{Scenario, load};
+use crate::http::server::{Received, Server, sent_or_closed};
 
 /// Sends the pieces of a scenario. If the first event is `100 Continue`, consumes it and waits for it before the body.
 fn send_pieces(connection: &mut Connection, scenario: &Scenario, events: &mut Iter<'_, String>) {

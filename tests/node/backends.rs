@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::process::Command;
 
+use crate::node::start::refused;
 use crate::process::{Node, command, free_port, has_io_uring, output, scratch};
 use crate::seccomp;
-use crate::start::refused;
 
 /// Runs `body` on a thread for which `call` fails with `errno`. The programs that it starts inherit the filter.
 pub(crate) fn with_failing_syscall(call: libc::c_long, errno: i32, body: impl FnOnce() + Send) {

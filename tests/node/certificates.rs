@@ -5,11 +5,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::UNIX_EPOCH;
 
+use crate::node::real_clients::{is_installed, runs};
+use crate::node::start::refused;
+use crate::node::tls::assert_exit_and_output;
 use crate::process::{Node, command, output, scratch};
-use crate::real_clients::{is_installed, runs};
-use crate::start::refused;
 use crate::test_ca::{Authority, settings};
-use crate::tls::assert_exit_and_output;
 
 /// Shell functions. `root` makes `ca.pem`, and `issue NAME ISSUER` makes `NAME.pem`; further arguments go to openssl.
 const FUNCTIONS: &str = r#"

@@ -13,8 +13,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
+use crate::node::start::refused;
 use crate::process::{Node, command, free_port, scratch};
-use crate::start::refused;
 
 const TOKEN: &str = "a-token-of-all-clients";
 

@@ -1,6 +1,6 @@
 //! Tests `kvstore compact` on a real node.
 
-use crate::commands::{printed, run_with, url};
+use crate::node::commands::{printed, run_with, url};
 use crate::process::{Node, scratch};
 
 #[test]

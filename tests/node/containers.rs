@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use crate::backends::warnings;
+use crate::node::backends::warnings;
+use crate::node::resource_limits::in_mount_namespace;
 use crate::process::{Node, free_port, output, scratch};
-use crate::resource_limits::in_mount_namespace;
 
 /// Starts a node that finds `limit` in the file `name` of its control group. The file is on a private mount over the
 /// real hierarchy, so the kernel enforces nothing. `None` if that cannot be done here.

@@ -12,9 +12,9 @@ use std::process::{Command, Output};
 
 use tempfile::TempDir;
 
-use crate::commands::{drop_one_request, printed, run, run_with, url};
+use crate::node::commands::{drop_one_request, printed, run, run_with, url};
+use crate::node::start::refused;
 use crate::process::{Node, scratch};
-use crate::start::refused;
 use crate::three_nodes::ports;
 
 /// A node in a directory of its own.

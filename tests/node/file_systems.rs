@@ -3,9 +3,9 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use crate::backends::{warnings, with_failing_syscall};
+use crate::node::backends::{warnings, with_failing_syscall};
+use crate::node::resource_limits::in_mount_namespace;
 use crate::process::{Node, command, free_port, has_io_uring, output, scratch};
-use crate::resource_limits::in_mount_namespace;
 
 const KEYS: usize = 40;
 

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
+use crate::node::real_clients::{assert_success, is_installed, runs};
 use crate::process::{Node, scratch};
-use crate::real_clients::{assert_success, is_installed, runs};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 

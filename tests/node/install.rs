@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use crate::node::real_clients::{assert_success, is_installed, runs};
 use crate::process::scratch;
-use crate::real_clients::{assert_success, is_installed, runs};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_kvstore");
 

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use crate::node::reshard::expect;
 use crate::process::{Node, free_port, scratch};
-use crate::reshard::expect;
 
 const KEYS: &str = "-keys 200 -key-format u{seq:02}::{item:1}";
 

@@ -4,10 +4,10 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::commands::{printed, url};
+use crate::node::commands::{printed, url};
+use crate::node::tokens::{request, write};
 use crate::process::{Node, command, output, scratch};
 use crate::three_nodes::wait_until;
-use crate::tokens::{request, write};
 
 const BILLING: &str = "hush-the-token-of-billing";
 const SHOP: &str = "hush-the-token-of-the-shop";

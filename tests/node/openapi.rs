@@ -6,8 +6,8 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::client::Answer;
+use crate::node::real_clients::{assert_success, is_installed, runs};
 use crate::process::{Node, scratch};
-use crate::real_clients::{assert_success, is_installed, runs};
 
 /// The header fields of HTTP itself and those of every response, which the description leaves out.
 const COMMON_FIELDS: &str =

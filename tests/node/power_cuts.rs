@@ -8,7 +8,7 @@ mod under_load;
 
 use std::collections::BTreeMap;
 
-use crate::backends::with_failing_syscall;
+use crate::node::backends::with_failing_syscall;
 use crate::process::{Node, has_io_uring};
 
 type Rows = BTreeMap<String, String>;

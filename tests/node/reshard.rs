@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::Stdio;
 
+use crate::node::salvage::{files, run, start_filled_node, wrong_keys};
 use crate::process::{Node, command, free_port, output, scratch};
-use crate::salvage::{files, run, start_filled_node, wrong_keys};
 
 /// Runs a command, and expects this exit code and this text.
 pub(crate) fn expect(cwd: &Path, words: &str, code: i32, expected: &str) {

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::client::Connection;
+use crate::node::start::refused;
 use crate::process::{Node, command, free_port, output, scratch};
 use crate::seccomp;
-use crate::start::refused;
 
 /// Returns the program, to be started by a shell that first runs `before` (`ulimit`, say).
 fn command_after_shell(before: &str, cwd: &Path) -> Command {

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use crate::held_calls::intercept;
+use crate::node::held_calls::intercept;
 use crate::process::{Node, command, free_port, output, scratch};
 use crate::test_size::sized;
 use crate::three_nodes::ports;

@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::sync::mpsc::{self, Receiver};
 
-use crate::held_calls::{HeldCall, hold, next_call};
+use crate::node::held_calls::{HeldCall, hold, next_call};
 use crate::process::{Node, WAIT_TIMEOUT, scratch};
 
 /// The syncs of a log that holds this value are held up.

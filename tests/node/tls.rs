@@ -8,9 +8,9 @@ use std::process::Command;
 use std::sync::mpsc::{TryRecvError, channel};
 use std::time::Instant;
 
+use crate::node::real_clients::{is_installed, runs};
+use crate::node::start::refused;
 use crate::process::{Node, WAIT_TIMEOUT, command, output, scratch};
-use crate::real_clients::{is_installed, runs};
-use crate::start::refused;
 use crate::test_ca::{Authority, replace, settings};
 
 fn start(dir: &Path, mode: &str) -> (Authority, Node) {

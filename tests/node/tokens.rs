@@ -8,8 +8,8 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
 use crate::client::{Answer, Connection};
+use crate::node::start::refused;
 use crate::process::{Node, WAIT_TIMEOUT, command, output, scratch};
-use crate::start::refused;
 use crate::test_ca::replace;
 
 const OLD: &str = "the-old-token-of-all-clients";

@@ -29,7 +29,7 @@ fn exported_names(body: &str) -> Vec<&str> {
 /// What a public path that leads into `compat` names.
 #[derive(Clone, Copy, PartialEq)]
 enum Released {
-    /// The old name of an item, which is re-exported with a glob from `compat::aliases`.
+    /// The old name of an item, which is re-exported with a glob from `src/compat/aliases`.
     Alias,
     /// A frozen copy, which is re-exported by its name.
     FrozenCopy,
@@ -53,7 +53,7 @@ fn released_paths(sources: &[Source]) -> BTreeMap<Vec<String>, Released> {
     paths
 }
 
-/// Returns the code that `LAYER::*` or `LAYER::PART::*` names in `compat::aliases`.
+/// Returns the code that `LAYER::*` or `LAYER::PART::*` names in `src/compat/aliases`.
 fn aliases_at<'a>(path: &str, sources: &'a [Source]) -> &'a str {
     let mut segments = path.trim_end_matches("::*").split("::");
     let file = format!("src/compat/aliases/{}.rs", segments.next().unwrap_or(""));

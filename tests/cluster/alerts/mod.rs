@@ -6,9 +6,9 @@ mod backups;
 pub(crate) mod promtool;
 
 use self::promtool::{Expected, Workload};
-use crate::browser::Browser;
+use crate::cluster::browser::Browser;
+use crate::cluster::six_nodes::SixNodes;
 use crate::process::Node;
-use crate::six_nodes::SixNodes;
 use crate::three_nodes::{ThreeNodes, get, wait_until};
 
 fn scrape<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Vec<String> {

@@ -1,8 +1,8 @@
 //! Client commands that reach a node that is not a member, or a member that has missed writes.
 
 use super::run;
+use crate::cluster::six_nodes::SixNodes;
 use crate::process::{command, output, scratch};
-use crate::six_nodes::SixNodes;
 use crate::three_nodes::{ThreeNodes, wait_until};
 
 #[test]

@@ -8,8 +8,8 @@ use kvstore::base::checksummed;
 use serde_json::{Value, json};
 
 use super::run;
+use crate::cluster::six_nodes::SixNodes;
 use crate::process::{Node, command, output, scratch};
-use crate::six_nodes::SixNodes;
 use crate::test_ca::{Authority, settings};
 use crate::three_nodes::{ThreeNodes, get, peer_list, ports, start_member, wait_for_health, wait_until};
 

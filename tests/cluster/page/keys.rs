@@ -5,8 +5,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use super::{POLL_NOW, READ_TOKEN, TOKEN, assert_no_overflow, wait_for_element_text};
-use crate::browser::Browser;
 use crate::client::Answer;
+use crate::cluster::browser::Browser;
 use crate::process::{Node, scratch};
 use crate::test_ca::replace;
 use crate::three_nodes::wait_until;

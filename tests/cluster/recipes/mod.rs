@@ -9,7 +9,7 @@ mod sandbox;
 use self::pages::PAGES;
 use self::recipe::{Kind, Recipe, find};
 use self::sandbox::Sandbox;
-use crate::alerts::promtool::{self, Workload};
+use crate::cluster::alerts::promtool::{self, Workload};
 
 /// Blocks of one page that run one after the other in one sandbox.
 struct Page {

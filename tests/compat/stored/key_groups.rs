@@ -1,8 +1,8 @@
 //! Directories with a group separator: their keys stay where they are, and released programs keep away from them.
 
 use super::{assert_matches_listing, for_each_format, lock_ports, members, write_more};
+use crate::compat::rolling::{RELEASED, released};
 use crate::process::{Node, command_of, scratch};
-use crate::rolling::{RELEASED, released};
 use crate::three_nodes::{peer_list, ports};
 
 /// With N = 2 and two shards, a key is found only where its group has placed it.

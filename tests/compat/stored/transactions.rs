@@ -2,8 +2,8 @@
 
 use super::reshard::reshard;
 use super::{check_and_copy, check_single_node, for_each_format, manifest_format};
+use crate::compat::rolling::released;
 use crate::process::{Node, command_of};
-use crate::rolling::released;
 use crate::three_nodes::ports;
 
 #[test]

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use super::{printed, run, url};
+use crate::node::start::refused;
 use crate::process::{Node, scratch};
-use crate::start::refused;
 
 fn node_with_keys(dir: &Path) -> Node {
     let node = Node::start(dir, &[], &["-cores", "2"]);

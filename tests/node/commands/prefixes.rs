@@ -4,8 +4,8 @@ use std::io::{Read, Write};
 use std::net::TcpListener;
 
 use super::{printed, run, url};
+use crate::node::start::refused;
 use crate::process::{Node, command, output, scratch};
-use crate::start::refused;
 use crate::test_ca::replace;
 
 #[test]

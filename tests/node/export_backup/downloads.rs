@@ -11,9 +11,9 @@ use std::process::{Command, Output, Stdio};
 use std::sync::{Mutex, mpsc};
 
 use super::{TestNode, rows};
-use crate::commands::{printed, run};
+use crate::node::commands::{printed, run};
+use crate::node::start::refused;
 use crate::process::{Node, command, free_port, output, scratch};
-use crate::start::refused;
 
 /// Passes requests without a body on to a node while `client` runs with the relay's port. `alter` gets the complete
 /// answer to each download, and returns what the client is sent instead.

@@ -7,9 +7,9 @@ use serde_json::Value;
 
 use super::downloads::{combined_output, relayed};
 use super::{TestNode, rows};
+use crate::node::resource_limits::in_mount_namespace;
+use crate::node::start::refused;
 use crate::process::{Node, command, command_of, free_port, output, scratch};
-use crate::resource_limits::in_mount_namespace;
-use crate::start::refused;
 use crate::three_nodes::wait_until;
 
 /// A name that `kvstore backup -to` could have chosen.

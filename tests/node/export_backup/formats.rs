@@ -6,9 +6,9 @@ use std::process::Stdio;
 use serde_json::json;
 
 use super::{TestNode, rows};
-use crate::commands::{printed, url};
+use crate::node::commands::{printed, url};
+use crate::node::start::refused;
 use crate::process::command;
-use crate::start::refused;
 
 /// Imports the input into an empty node, and returns the rows that it has then.
 fn imported(test_node: &TestNode, flags: &str, input: &str) -> String {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::downloads::relayed;
 use super::{TestNode, rows};
-use crate::commands::printed;
+use crate::node::commands::printed;
 
 /// Stores values that cannot be compressed.
 fn append(test_node: &TestNode, prefix: &str, count: usize, bytes: usize) {

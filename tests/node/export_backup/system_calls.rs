@@ -4,7 +4,7 @@ use std::fs;
 use std::process::{Command, Output};
 
 use super::{TestNode, rows};
-use crate::commands::url;
+use crate::node::commands::url;
 use crate::process::{Node, command, free_port, output};
 
 /// Returns a node with three rows and the backup `b`, unless `strace` cannot run.

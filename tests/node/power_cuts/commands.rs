@@ -8,10 +8,10 @@ use std::path::Path;
 
 use super::disk::{Disk, cut_power, restore_power, with_disks};
 use super::{Rows, on_both_backends, scan, value};
-use crate::held_calls::intercept;
+use crate::node::held_calls::intercept;
+use crate::node::reshard::expect;
+use crate::node::salvage::run;
 use crate::process::Node;
-use crate::reshard::expect;
-use crate::salvage::run;
 use crate::three_nodes::{ports, put};
 
 /// Returns the number of syncs from one cut to the next. The first is random, so that repeated runs reach them all.

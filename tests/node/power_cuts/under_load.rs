@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use super::disk::{Disk, cut_power, restore_power, with_disks};
 use super::{Rows, on_both_backends, on_epoll, scan, value};
-use crate::backends::with_failing_syscall;
 use crate::client::Connection;
+use crate::node::backends::with_failing_syscall;
 use crate::process::Node;
 use crate::seccomp;
 use crate::three_nodes::{peer_list, ports, wait_for_health, wait_until};

@@ -4,19 +4,6 @@
 //! namespace. No test waits for a fixed time: each polls until the expected state is reached, and gives up after a
 //! minute.
 
-#![expect(clippy::disallowed_methods, reason = "these tests use real processes, files and sockets")]
-
-#[path = "../support/client.rs"]
-#[expect(dead_code, reason = "only tests/node reads raw bytes and interim responses")]
-mod client;
-#[path = "../support/process.rs"]
-#[expect(dead_code, reason = "only tests/node checks failed starts and shutdowns")]
-mod process;
-#[path = "../support/test_ca.rs"]
-mod test_ca;
-#[path = "../support/three_nodes.rs"]
-mod three_nodes;
-
 mod alerts;
 mod backup;
 mod browser;
