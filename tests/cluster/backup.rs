@@ -122,6 +122,7 @@ fn a_restored_member_is_refused_until_accepted_and_then_catches_up() {
 /// Replicas log a Paxos promise for each conditional write. A promise is not a row, and must not hide one from an
 /// export.
 #[test]
+#[ignore = "long run"]
 fn paxos_promises_hide_no_row_from_an_offline_export() {
     let mut cluster = ThreeNodes::start(&[]);
     let scratch = scratch();

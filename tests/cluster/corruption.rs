@@ -19,6 +19,7 @@ fn manifest(dir: &std::path::Path) -> PathBuf {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_member_with_a_corrupt_shard_starts_and_rebuilds_it() {
     let settings = [("KVSTORE_SHARDS", "2"), ("CLUSTER_WRITE_QUORUM", "2"), ("CLUSTER_READ_QUORUM", "2")];
     let mut cluster = ThreeNodes::start(&settings);

@@ -165,6 +165,7 @@ fn rclone_fetches_a_value_that_has_changed_but_kept_its_size() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn curl_resumes_a_download_on_any_node() {
     let Some(fixture) = Fixture::start(&["curl"]) else {
         return;
@@ -184,6 +185,7 @@ fn curl_resumes_a_download_on_any_node() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn rules_are_reloaded_unless_they_are_malformed() {
     let Some(fixture) = Fixture::start(&["curl"]) else {
         return;

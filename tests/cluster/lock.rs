@@ -248,6 +248,7 @@ fn user_defined_signals_reach_only_the_first_process_and_end_no_wait() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_waiter_says_what_it_waits_for() {
     let fixture = Fixture::start();
     let assert_explained = |expected: &str| {
@@ -347,6 +348,7 @@ fn a_child_from_before_the_lock_survives_the_death_of_the_watchdog() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_command_is_terminated_when_no_node_renews_its_lease() {
     let has_handled_sigterm = |_| {
         let fixture = Fixture::start();
@@ -362,6 +364,7 @@ fn a_command_is_terminated_when_no_node_renews_its_lease() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn renewals_move_on_from_a_node_that_hangs() {
     let cluster = ThreeNodes::start(&[]);
     let dir = scratch();

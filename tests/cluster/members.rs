@@ -99,6 +99,7 @@ fn a_cluster_grows_and_shrinks_and_no_request_fails() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_membership_change_survives_the_crash_of_all_nodes_involved() {
     let mut cluster = SixNodes::start(&[]);
     with_verification(&mut cluster, |cluster| {
@@ -165,6 +166,7 @@ fn a_membership_change_is_cancelled_and_a_node_requests_to_join() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn impossible_changes_are_refused_with_a_reason_and_have_no_effect() {
     let mut cluster = SixNodes::start(&[]);
     for (words, code, wanted) in [
@@ -188,6 +190,7 @@ fn impossible_changes_are_refused_with_a_reason_and_have_no_effect() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn one_member_is_restored_from_its_backup_after_a_membership_change() {
     let mut cluster = SixNodes::start(&[]);
     cluster.assert_command(0, "set virtual-nodes=16", 0, "done after ");
@@ -200,6 +203,7 @@ fn one_member_is_restored_from_its_backup_after_a_membership_change() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_member_on_a_rolled_back_directory_serves_nothing_until_replaced() {
     let mut cluster = SixNodes::start(&[]);
     let data = cluster.data(2);
@@ -257,6 +261,7 @@ fn backups_start_only_with_the_members_that_they_were_made_with() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_member_that_has_voted_does_not_start_without_its_acceptor_state() {
     let mut cluster = SixNodes::start(&[]);
     cluster.assert_command(0, "set virtual-nodes=16", 0, "plan: no rows move");

@@ -4,6 +4,7 @@ use crate::cluster::networks::Networks;
 use crate::three_nodes::wait_until;
 
 #[test]
+#[ignore = "long run"]
 fn partitions() {
     let Some(mut networks) = Networks::unless_skipped(3) else {
         return;

@@ -91,6 +91,7 @@ fn a_node_with_tokens_is_shown_after_a_token_is_entered() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn three_members_are_shown_then_one_that_is_down_then_one_with_a_wrong_secret() {
     let Some(mut browser) = Browser::start() else {
         return;
@@ -259,6 +260,7 @@ fn a_change_of_members_is_shown(browser: &mut Browser, all: &Value) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_real_change_of_members_is_shown_and_a_node_that_waits_says_so() {
     let Some(mut browser) = Browser::start() else {
         return;

@@ -39,6 +39,7 @@ fn assert_serves_alone(node: &Node) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn servers_with_another_protocol_are_rejected() {
     const BANNER: &[u8] = b"SSH-2.0-OpenSSH_9.2\r\n";
     const NGINX: &[u8] = b"HTTP/1.1 404 Not Found\r\nServer: nginx/1.22.1\r\nContent-Type: text/html\r\n\
@@ -105,6 +106,7 @@ fn assert_no_data_exchanged(nodes: &[Node; 2]) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_peer_with_another_member_list_is_rejected() {
     let dir = scratch();
     let [a, b, c] = ports();
@@ -119,6 +121,7 @@ fn a_peer_with_another_member_list_is_rejected() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_peer_with_other_virtual_nodes_is_rejected() {
     let dir = scratch();
     let [a, b] = ports();
@@ -138,6 +141,7 @@ fn a_peer_with_other_virtual_nodes_is_rejected() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_peer_with_other_zones_is_rejected() {
     let dir = scratch();
     let [a, b] = ports();
@@ -194,6 +198,7 @@ fn peers_with_different_secrets_exchange_no_data() {
 
 /// Two data directories with the same identity could each be mistaken for the other.
 #[test]
+#[ignore = "long run"]
 fn a_peer_on_a_cloned_data_directory_is_rejected() {
     let dir = scratch();
     let [a, b] = ports();

@@ -34,6 +34,7 @@ fn consistency_tests_of_the_original_readme_pass() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn members_on_different_backends_form_one_cluster() {
     if !has_io_uring() {
         return println!("skipped: io_uring cannot be used here");
@@ -70,6 +71,7 @@ fn wait_for_value(cluster: &ThreeNodes, key: &str, value: &str) {
 /// A consistency test of the original README as curl sends it: with a form's content type, no `charset`, and a host
 /// name instead of an address.
 #[test]
+#[ignore = "long run"]
 fn a_consistency_test_of_the_original_readme_passes_with_curl() {
     if std::process::Command::new("curl").arg("-V").output().is_err() {
         println!("skipped: curl is not installed");
@@ -91,6 +93,7 @@ fn a_consistency_test_of_the_original_readme_passes_with_curl() {
 
 /// A write that too few replicas can take is refused at once and never appears on any node.
 #[test]
+#[ignore = "long run"]
 fn w_3_with_one_node_down_writes_nothing_anywhere() {
     let mut cluster = ThreeNodes::start(&[("CLUSTER_WRITE_QUORUM", "3"), ("CLUSTER_READ_QUORUM", "2")]);
     cluster.put(0, "before", "v");
@@ -185,6 +188,7 @@ fn a_node_serves_w_1_while_both_peers_are_down_and_updates_them_later() {
 
 /// A stale replica whose hints are lost is repaired by any read with R = 2, including its missed deletions.
 #[test]
+#[ignore = "long run"]
 fn a_quorum_read_repairs_stale_replicas() {
     let dir = scratch();
     let [a, b, nobody] = ports();

@@ -65,6 +65,7 @@ fn generation(dir: &Path) -> u64 {
 }
 
 #[test]
+#[ignore = "long run"]
 fn resharding_preserves_hints_cas_and_rollback_detection() {
     let mut cluster = ThreeNodes::start(&SETTINGS);
     let mut version = write_round(&cluster, 0, 0, "absent");

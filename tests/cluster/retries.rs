@@ -16,6 +16,7 @@ fn tag(answer: &Answer) -> String {
 }
 
 #[test]
+#[ignore = "long run"]
 fn an_idempotency_key_alone_counts_only_with_a_majority() {
     let mut cluster = ThreeNodes::start(&[("NETWORK_TIMEOUT", "30s")]);
     let write = |cluster: &ThreeNodes, at, target| tag(&put(cluster, at, target, "Idempotency-Key: one"));

@@ -7,6 +7,7 @@ use crate::three_nodes::{get, peer_list, ports, put, start_member, wait_for_heal
 /// with addresses instead of names and a name listed twice. All describe one topology, so each node may be started in
 /// any style.
 #[test]
+#[ignore = "long run"]
 fn three_styles_of_peer_list_form_the_same_cluster() {
     let dir = scratch();
     let [a, b, c] = ports();

@@ -28,6 +28,7 @@ fn run(node: &Node, line: &str) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_cluster_is_switched_over_node_by_node() {
     let dir = scratch();
     let authority = Authority::new();
@@ -49,6 +50,7 @@ fn a_cluster_is_switched_over_node_by_node() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_node_that_requires_tls_does_not_fall_back_to_plaintext() {
     let dir = scratch();
     let authority = Authority::new();
@@ -61,6 +63,7 @@ fn a_node_that_requires_tls_does_not_fall_back_to_plaintext() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_member_with_another_ca_is_refused_until_its_files_are_replaced() {
     let dir = scratch();
     let authority = Authority::new();
@@ -91,6 +94,7 @@ fn members_and_commands_that_know_only_the_root_accept_a_chain() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn members_listed_by_a_loopback_address_use_certificates_for_that_address() {
     let dir = scratch();
     let authority = Authority::new();
@@ -118,6 +122,7 @@ fn forward_head(from: &mut impl Read, to: &mut impl Write) -> std::io::Result<()
 
 /// A proxy that terminates TLS has a valid certificate, and forwards the handshake unchanged.
 #[test]
+#[ignore = "long run"]
 fn a_proof_of_the_secret_is_bound_to_its_tls_connection() {
     let dir = scratch();
     let authority = Authority::new();

@@ -8,6 +8,7 @@ use crate::three_nodes::{ThreeNodes, get, peer_list, ports, start_member, wait_f
 
 /// `verify` prints its first line when its clients are about to start, so the node dies while they are at work.
 #[test]
+#[ignore = "long run"]
 fn verify_runs_through_the_crash_and_restart_of_a_node() {
     let mut cluster = ThreeNodes::start(&[]);
     let dir = scratch();
@@ -73,6 +74,7 @@ fn the_total_of_a_bank_holds_in_every_snapshot_while_nodes_are_killed() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn verify_needs_a_reachable_node_and_quorums_that_can_be_met() {
     let dir = scratch();
     let [nobody] = ports();

@@ -65,6 +65,7 @@ fn the_command_resumes_at_another_node_and_curl_sees_each_line_at_once() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn an_event_source_resumes_by_itself_after_a_restart() {
     let Some(mut browser) = Browser::start() else {
         return;

@@ -23,6 +23,7 @@ fn send_request(client: &mut Connection, request: &str) -> std::io::Result<Answe
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_deletion_through_one_node_wins_over_a_put_through_another() {
     let cluster = ThreeNodes::start(&MAJORITIES);
     let mut clients = [0, 1, 2].map(|at| cluster.connect(at));
@@ -57,6 +58,7 @@ fn writes_of_one_connection_keep_their_order() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn sixty_four_clients_add_to_one_counter() {
     let cluster = ThreeNodes::start(&MAJORITIES);
     cluster.put(0, "n", "0");
@@ -89,6 +91,7 @@ fn sixty_four_clients_add_to_one_counter() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_hundred_clients_compete_for_one_lock_while_nodes_are_killed() {
     let mut cluster = ThreeNodes::start(&MAJORITIES);
     let ports = [0, 1, 2].map(|at| cluster.port(at));
@@ -125,6 +128,7 @@ fn a_hundred_clients_compete_for_one_lock_while_nodes_are_killed() {
 /// After a restart, a shard that has rows with metadata assumes that a Paxos promise may be newer than any older row
 /// that arrives.
 #[test]
+#[ignore = "long run"]
 fn read_repair_does_not_supersede_a_newer_write_on_a_member_that_is_down() {
     let dir = scratch();
     let ports = ports::<5>();

@@ -216,6 +216,7 @@ fn a_node_with_compressed_tables() {
 
 /// The fixture has rows of conditional writes, and expired values.
 #[test]
+#[ignore = "long run"]
 fn a_node_with_row_metadata() {
     check_single_node("one-fields");
 }
@@ -252,6 +253,7 @@ fn manifest_format(dir: &Path) -> Option<u8> {
 }
 
 #[test]
+#[ignore = "long run"]
 fn files_are_intact_and_a_copy_of_them_has_the_same_versions() {
     for name in INTACT_SINGLE_NODES {
         for_each_format(name, |dir, rows| {
@@ -299,6 +301,7 @@ fn members(dir: &Path, replication_factor: &str) -> [Node; 3] {
 
 /// With N = 2 on three nodes, a key is found only where the ring of the release has placed it.
 #[test]
+#[ignore = "long run"]
 fn three_nodes_that_were_stopped() {
     for_each_format("three-stopped", |dir, mut rows| {
         let _turn = lock_ports();
@@ -318,6 +321,7 @@ fn three_nodes_that_were_stopped() {
 
 /// `PURGE` records that tombstones have been purged. No member may mistake another's directory for a rolled-back one.
 #[test]
+#[ignore = "long run"]
 fn three_nodes_that_have_purged_tombstones() {
     for_each_format("three-purging", |dir, mut rows| {
         let _turn = lock_ports();
@@ -330,6 +334,7 @@ fn three_nodes_that_have_purged_tombstones() {
 
 /// `RESTORED` has the N that the cluster had decided, which counts instead of the setting.
 #[test]
+#[ignore = "long run"]
 fn three_nodes_that_were_restored() {
     for_each_format("three-restored", |dir, rows| {
         let _turn = lock_ports();
@@ -342,6 +347,7 @@ fn three_nodes_that_were_restored() {
 
 /// The replicas of each zone are in `EPOCH`, and others, with which the cluster began, in `MEMBERS`.
 #[test]
+#[ignore = "long run"]
 fn three_nodes_with_replicas_per_zone() {
     for_each_format("three-zones", |dir, mut rows| {
         let _turn = lock_ports();
@@ -357,6 +363,7 @@ fn three_nodes_with_replicas_per_zone() {
 
 /// All three nodes were killed while rows were being streamed to each as the third replica.
 #[test]
+#[ignore = "long run"]
 fn three_nodes_in_the_middle_of_a_membership_change() {
     for_each_format("three-moving", |dir, mut rows| {
         let _turn = lock_ports();

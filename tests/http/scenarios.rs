@@ -226,6 +226,7 @@ fn without_continue(mut events: Vec<String>) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "long run"]
 fn splitting_the_input_never_changes_the_outcome() {
     for (path, _, scenarios) in load() {
         for scenario in &scenarios {

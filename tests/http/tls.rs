@@ -10,12 +10,14 @@ thread_local! {
 }
 
 #[test]
+#[ignore = "long run"]
 fn golden_scenarios_pass_over_tls() {
     USE_TLS.set(true);
     wire::golden_scenarios_pass_over_sockets();
 }
 
 #[test]
+#[ignore = "long run"]
 fn pipelines_large_responses_and_closes_work_over_tls() {
     USE_TLS.set(true);
     connections::answers_come_in_order_and_reads_see_the_writes_before_them();

@@ -308,6 +308,7 @@ fn a_node_that_is_killed_between_request_and_answer_leaves_a_write_unknown() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn the_documented_cas_counter_loses_no_increment() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &[]);

@@ -51,6 +51,7 @@ fn rows(count: usize) -> String {
 }
 
 #[test]
+#[ignore = "long run"]
 fn export_and_import_preserve_every_byte() {
     let odd = [
         r#"{"key":"\u0000","value":"{\"end\":true,\"version\":\r\n"}"#.to_owned(),

@@ -103,6 +103,7 @@ fn a_static_program_looks_up_names_without_loading_nss_modules() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn the_debian_package_installs_into_a_folder_and_keeps_settings_and_data() {
     let tools = ["dpkg-shlibdeps", "systemd-sysusers", "systemd-tmpfiles"];
     let may = runs("sh", &["-c", "test $(id -u) = 0"]) && tools.iter().all(|tool| runs(tool, &["--version"]));

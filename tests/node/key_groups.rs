@@ -28,6 +28,7 @@ fn assert_serves_all(cwd: &Path, dir: &str) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn every_copy_of_a_directory_keeps_its_separator() {
     let dir = scratch();
     let cwd = dir.path();

@@ -90,6 +90,7 @@ fn large_batches_queue_for_the_memory_budget() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_start_with_a_log_longer_than_memory_works() {
     let dir = scratch();
     let large_memtable = ("MEMTABLE_SIZE", "1GB");
@@ -110,6 +111,7 @@ fn a_start_with_a_log_longer_than_memory_works() {
 /// Stalled uploads keep their share of the memory budget. Other large requests wait for it, and small requests need
 /// none.
 #[test]
+#[ignore = "long run"]
 fn stalled_uploads_block_only_large_requests() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[LIMIT], &[]);

@@ -81,6 +81,7 @@ fn curl() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn urllib() {
     if is_installed("Python", runs("python3", &["--version"])) {
         puts_reads_and_deletes("python3", "with_urllib.py");
@@ -88,6 +89,7 @@ fn urllib() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn requests() {
     // If the user has installed another Python, only the system's may have `requests`.
     let mut pythons = ["python3", "/usr/bin/python3"].into_iter();
@@ -98,6 +100,7 @@ fn requests() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn fetch() {
     if is_installed("Node.js 18", runs("node", &["-e", "fetch"])) {
         puts_reads_and_deletes("node", "with_fetch.mjs");

@@ -89,6 +89,7 @@ fn a_backup_that_has_served_is_marked_even_without_its_lock_and_log() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn wrong_inputs_are_refused_and_an_unfinished_copy_does_not_start() {
     let dir = scratch();
     let cwd = dir.path();

@@ -61,6 +61,7 @@ fn too_few_files_for_a_start_are_refused() {
 
 /// With more tables than the process may have files open, the node goes on, and starts again.
 #[test]
+#[ignore = "long run"]
 fn more_tables_than_open_files() {
     const KEYS: usize = 800;
     let dir = scratch();

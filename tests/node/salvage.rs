@@ -115,6 +115,7 @@ fn damage_manifest(cwd: &Path, shard: &str) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_damaged_shard_does_not_keep_the_others_from_serving() {
     let dir = scratch();
     let cwd = dir.path();

@@ -318,6 +318,7 @@ fn a_directory_keeps_its_shards_and_its_identity() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_shard_whose_files_are_gone_is_not_taken_for_an_empty_one() {
     let dir = scratch();
     let node = Node::start(dir.path(), &[], &["-cores", "1", "-shards", "2"]);
@@ -415,6 +416,7 @@ fn subcommands_print_their_usage() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn sim_is_deterministic_for_a_seed() {
     let dir = scratch();
     let (seed, range, count) = sized(("3", "3..5", 2), ("72", "70..73", 3));

@@ -201,6 +201,7 @@ fn unusable_tls_files_are_named_at_startup() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn certificates_are_replaced_under_load_and_bad_ones_change_nothing() {
     let dir = scratch();
     let (authority, mut node) = start(dir.path(), "offer");

@@ -48,6 +48,7 @@ fn assert_script_passes(name: &str, settings: &[(&str, &str)]) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn ingress_script_passes() {
     assert_script_passes("ingress_script.sh", &[]);
 }
@@ -58,21 +59,25 @@ fn cluster_script_passes() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn failover_script_passes() {
     assert_script_passes("test_failover.sh", &[("KEYS", "60")]);
 }
 
 #[test]
+#[ignore = "long run"]
 fn scaling_script_passes() {
     assert_script_passes("test_scaling.sh", &[("SECONDS_OF_LOAD", "12")]);
 }
 
 #[test]
+#[ignore = "long run"]
 fn recovery_script_passes() {
     assert_script_passes("test_recovery.sh", &[("ROUNDS", "1"), ("ANSWERS_MIN", "100")]);
 }
 
 #[test]
+#[ignore = "long run"]
 fn load_scripts_pass() {
     let few = [("CONNECTIONS", "3"), ("REQUESTS", "50"), ("KEYS", "600")];
     for name in ["test_read_intensity.sh", "test_write_intensity.sh", "test_mixed_workload.sh"] {

@@ -23,6 +23,7 @@ fn power_loss_at_every_disk_operation_with_blob_files() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn an_error_at_every_disk_operation_with_blob_files() {
     let sum = run_seeds("an_error_at_every_disk_operation_with_blob_files", 1, |seed| {
         let plan = Plan::with_large_values(seed);

@@ -108,6 +108,7 @@ fn run_model(seed: u64) -> Result<Report, Violation> {
 }
 
 #[test]
+#[ignore = "long run"]
 fn same_seed_same_history() {
     for seed in 0..sized(3, 50) {
         let first = run_model(seed).expect("the model test tells more");

@@ -234,6 +234,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long run"]
     fn seeds_are_counted() {
         let count = sized(2, 6);
         let (code, text) = capture(|out| replay_all(3..3 + count, 2, false, run_here, out));

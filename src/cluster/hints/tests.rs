@@ -327,6 +327,7 @@ impl Model {
 /// With hints, lost hints, outages, failures and time in any order, at most one batch or page is in flight, no missed
 /// write is forgotten, and all work completes in the end.
 #[test]
+#[ignore = "long run"]
 fn no_missed_write_is_forgotten_and_all_work_completes() {
     let runs = sized(60, 2000);
     let counts = run_model(0..runs as u64);

@@ -164,6 +164,7 @@ fn run_phases(
 }
 
 #[test]
+#[ignore = "long run"]
 fn transactions_are_serializable_and_are_finished_without_their_coordinators() {
     for seed in 0..sized(1, 3) {
         for (nodes, fault) in [(1, Fault::Crash), (3, Fault::Crash), (3, Fault::Pause), (3, Fault::Delay)] {

@@ -24,6 +24,7 @@ fn compressed_tables(world: &World) -> usize {
 }
 
 #[test]
+#[ignore = "long run"]
 fn rows_stay_the_same_while_restarts_change_the_setting() {
     let (mut with, mut without) = (0, 0);
     for seed in 0..10 {

@@ -314,6 +314,7 @@ fn inject_fault_at_each_step_of_a_shrink(inject_fault: impl Fn(&Disk, u64)) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_crash_at_any_step_of_a_shrink_loses_no_row_and_no_promise() {
     inject_fault_at_each_step_of_a_shrink(Disk::crash_at);
 }

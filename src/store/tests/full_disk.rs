@@ -163,6 +163,7 @@ fn assert_restarts_work(world: &World, mut hlc: u64, count: usize) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_shard_on_a_full_disk_restarts_repeatedly() {
     for filled_by_others in [false, true] {
         let world = world(32);

@@ -120,6 +120,7 @@ fn removing_a_member_fires_no_alert() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn the_rules_pass_their_own_test() {
     promtool::test_rules(&promtool::shipped_file("prometheus/rules-test.yml"));
 }

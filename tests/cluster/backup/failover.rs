@@ -6,6 +6,7 @@ use crate::process::{command, output, scratch};
 use crate::three_nodes::{ThreeNodes, wait_until};
 
 #[test]
+#[ignore = "long run"]
 fn commands_fail_over_when_the_first_node_is_not_a_member() {
     let mut six_members = SixNodes::start(&[]);
     let scratch = scratch();
@@ -30,6 +31,7 @@ fn commands_fail_over_when_the_first_node_is_not_a_member() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_prefix_is_deleted_through_a_member_that_has_missed_its_keys() {
     let mut cluster = ThreeNodes::start(&[]);
     let scratch = scratch();

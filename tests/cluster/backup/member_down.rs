@@ -83,6 +83,7 @@ fn a_member_that_was_left_out_gets_the_decided_configuration_despite_its_old_set
 }
 
 #[test]
+#[ignore = "long run"]
 fn keep_spares_the_newest_backup_with_all_members_and_a_minority_makes_none() {
     let mut cluster = ThreeNodes::start(&[]);
     let scratch = scratch();

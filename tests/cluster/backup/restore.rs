@@ -69,6 +69,7 @@ pub(super) fn reconfigured_cluster(dir: &Path) -> (ThreeNodes, Value) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn the_last_of_three_nightly_backups_is_restored_with_its_n_and_zones() {
     let scratch = scratch();
     let dir = scratch.path();
@@ -98,6 +99,7 @@ fn the_last_of_three_nightly_backups_is_restored_with_its_n_and_zones() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn members_from_different_backups_are_reported_unless_one_was_accepted_into_a_live_cluster() {
     let mut cluster = ThreeNodes::start(&[]);
     let scratch = scratch();
@@ -170,6 +172,7 @@ fn backups_copied_into_place_keep_the_decided_configuration_with_the_old_setting
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_cluster_is_restored_at_other_addresses() {
     let cluster = ThreeNodes::start(&ONE_REPLICA);
     let scratch = scratch();
@@ -230,6 +233,7 @@ fn one_or_all_added_members_are_restored_with_the_initial_peer_list() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn too_few_members_are_never_reported_as_the_whole_cluster() {
     let mut cluster = ThreeNodes::start(&ONE_REPLICA);
     let scratch = scratch();

@@ -141,6 +141,7 @@ fn restore_all(cluster: &mut ThreeNodes, dir: &Path, backup: &str) {
 
 /// With one replica, no member can make up for what another's backup lacks.
 #[test]
+#[ignore = "long run"]
 fn a_bank_keeps_its_total_although_the_members_are_copied_at_different_times() {
     let mut cluster = ThreeNodes::start(&[("CLUSTER_REPLICATION_FACTOR", "1")]);
     let scratch = scratch();

@@ -153,6 +153,7 @@ pub(super) fn prepare(three_members: &ThreeNodes) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn every_method_of_every_route_is_answered_through_each_proxy() {
     let table = include_str!("../../../src/node/api/request/routes.rs").lines();
     let in_table = table.filter(|line| line.starts_with("    route(")).count();

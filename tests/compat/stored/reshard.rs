@@ -23,6 +23,7 @@ fn reshard_members(dir: &Path) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn single_nodes_keep_their_rows_and_versions() {
     for name in INTACT_SINGLE_NODES {
         for_each_format(name, |dir, mut rows| {

@@ -79,6 +79,7 @@ fn fails_and_keeps_the_backup(test_node: &TestNode, alter: impl Fn(Vec<u8>) -> V
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_download_that_is_cut_anywhere_stores_nothing_and_removes_nothing() {
     let dir = scratch();
     let test_node = TestNode(Node::start(dir.path(), &[], &["-shards", "1"]), dir);

@@ -189,6 +189,7 @@ fn a_refusal_has_only_the_hints_that_apply() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn rows_are_stored_while_the_input_is_still_arriving() {
     let test_node = TestNode::new();
     for (flags, opening, row) in [

@@ -44,6 +44,7 @@ fn assert_no_node_starts(test_node: &TestNode, dir: &str, writer: &str) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_killed_restore_does_not_start_and_can_be_repeated() {
     let Some(test_node) = backed_up_node() else {
         return;

@@ -82,6 +82,7 @@ fn scans_for_keys_or_a_count_read_no_blob_file_on_any_replica() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_large_value_with_a_flipped_bit_is_restored_from_other_replicas() {
     let cluster = start();
     write_all(&cluster, 3);

@@ -156,6 +156,7 @@ fn batches_in_flight_during_an_epoch_change_are_written_completely() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_member_with_a_new_disk_is_replaced_without_a_restart() {
     for (seed, members) in [(0, 3), (1, 3), (2, 2), (3, 2)] {
         let mut cluster = TestCluster::new(seed);

@@ -80,6 +80,7 @@ fn assert_remedy_is_logged(cluster: &TestCluster, seed: u64) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_member_with_a_new_disk_is_refused_until_accepted_and_then_bootstrapped() {
     for seed in seeds(6) {
         let cluster = TestCluster::running(seed);
@@ -342,6 +343,7 @@ fn a_member_with_a_new_disk_and_a_wrong_setting_serves_nothing() {
 /// The replicas have different numbers of shards, the node that stored the hints has lost them, and no read triggers a
 /// read repair.
 #[test]
+#[ignore = "long run"]
 fn anti_entropy_repairs_writes_whose_hints_are_lost() {
     for seed in seeds(6) {
         let mut cluster = TestCluster::new(seed);

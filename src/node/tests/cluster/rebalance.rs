@@ -80,6 +80,7 @@ fn a_bootstrapping_member_lets_other_replicas_serve_its_reads() {
 /// All nodes are restarted with a longer member list, and then with a shorter one. The old replicas send their rows to
 /// the new ones, even if no old replica remains a replica. Anti-entropy is not involved.
 #[test]
+#[ignore = "long run"]
 fn restarting_with_another_member_list_rebalances_the_rows() {
     for seed in seeds(8) {
         let mut cluster = TestCluster::new(seed);

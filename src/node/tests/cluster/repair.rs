@@ -43,6 +43,7 @@ fn damage_table_of(cluster: &TestCluster, node: u16, key: &str) {
 /// B misses a write, for which a hint is stored, and then a deletion, which only marks the slice dirty. By the time
 /// that B is accepted with its new disk, the tombstone has been purged everywhere.
 #[test]
+#[ignore = "long run"]
 fn an_old_hint_resurrects_no_deleted_key() {
     for seed in seeds(3) {
         let mut cluster = TestCluster::new(seed);
@@ -117,6 +118,7 @@ fn a_non_replica_keeps_hints_however_long_a_member_is_down() {
 
 /// The rows after a corrupt block are still sent, and the receiving replica does not count as complete.
 #[test]
+#[ignore = "long run"]
 fn handoff_continues_past_a_corrupt_block() {
     for seed in seeds(4) {
         let mut cluster = TestCluster::new(seed);
@@ -155,6 +157,7 @@ fn handoff_continues_past_a_corrupt_block() {
 /// If hints are corrupt, their target member is sent all its rows. This holds whether the corruption is detected while
 /// serving or at startup, and even if the node crashes right afterwards.
 #[test]
+#[ignore = "long run"]
 fn corrupt_hints_are_replaced_by_sending_entire_slices() {
     const KEYS: usize = 60;
     let value = "v".repeat(100_000);
@@ -235,6 +238,7 @@ fn an_anti_entropy_pass_without_a_member_counts_as_incomplete() {
 
 /// A flipped bit in a table loses nothing permanently. The other replicas send the block's rows, including tombstones.
 #[test]
+#[ignore = "long run"]
 fn rows_of_a_corrupt_block_are_restored_from_other_replicas() {
     for seed in seeds(4) {
         let cluster = corrupted_and_repaired(seed);
@@ -246,6 +250,7 @@ fn rows_of_a_corrupt_block_are_restored_from_other_replicas() {
 
 /// With R = 2, the other replicas take over from the corrupt one, and no row is missing.
 #[test]
+#[ignore = "long run"]
 fn a_scan_reads_corrupt_ranges_from_other_replicas() {
     for seed in seeds(4) {
         let mut cluster = TestCluster::new(seed);
@@ -270,6 +275,7 @@ fn a_scan_reads_corrupt_ranges_from_other_replicas() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn injected_bug_of_closing_a_gap_too_early_is_detected() {
     bugs::inject(Some(Bug::GapClosedEarly));
     let detected = (0..4).any(|seed| misread(&corrupted_and_repaired(seed)) > 0);

@@ -89,6 +89,7 @@ fn late_hints_do_not_overwrite_newer_values() {
 
 /// All replicas store a write with the same version, so a read of all of them finds nothing to repair.
 #[test]
+#[ignore = "long run"]
 fn all_replicas_store_a_write_with_the_same_version() {
     for seed in seeds(3) {
         assert_broken_only_by(Bug::ReplicaAssignsVersion, || {

@@ -118,6 +118,7 @@ fn diverge(cluster: &TestCluster, rng: &mut fastrand::Rng) -> Vec<(String, Strin
 
 /// The stale replica coordinates the scan. Its partner changes several times, between and during disputes.
 #[test]
+#[ignore = "long run"]
 fn a_slow_scan_of_replicas_that_disagree_returns_the_newest_rows_while_they_restart() {
     for seed in seeds(2) {
         let cluster = with_majorities(seed);

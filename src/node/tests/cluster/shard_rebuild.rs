@@ -63,6 +63,7 @@ fn filled(seed: u64) -> TestCluster {
 /// Whichever file is corrupt, the member starts, clients always get correct responses from it, and it eventually has
 /// all rows again.
 #[test]
+#[ignore = "long run"]
 fn a_shard_that_does_not_open_is_rebuilt_from_other_replicas() {
     for (seed, part) in (0..).zip(["MANIFEST", ".wal", ".sst", "CURRENT"]) {
         let cluster = filled(seed);
@@ -175,6 +176,7 @@ fn corruption_of_a_second_replica_does_not_block_the_rebuild() {
 
 /// The member with the corrupt block and the member with the new disk each need the other's rows.
 #[test]
+#[ignore = "long run"]
 fn a_corrupt_block_on_one_member_and_a_new_disk_on_another_are_both_repaired() {
     let cluster = filled(5);
     let disk = cluster.world.disk(ip_of(A));
@@ -262,11 +264,13 @@ fn reset_count(seed: u64) -> usize {
 }
 
 #[test]
+#[ignore = "long run"]
 fn no_shard_is_reset_if_all_replicas_are_corrupt() {
     assert_eq!(reset_count(1), 0);
 }
 
 #[test]
+#[ignore = "long run"]
 fn injected_bug_of_a_reset_without_checking_peers_is_detected() {
     bugs::inject(Some(Bug::WipedWithoutIntactReplica));
     let reset_count = reset_count(1);

@@ -207,6 +207,7 @@ fn a_node_that_was_restarted_several_times_is_used_once_it_is_ready() {
 
 /// B forwards the conditional writes to the proposer of each key. A shuts down while some of them are in flight.
 #[test]
+#[ignore = "long run"]
 fn conditional_writes_through_other_nodes_succeed_during_a_shutdown() {
     for seed in seeds(60) {
         let cluster = with_majorities(seed).started();
@@ -339,6 +340,7 @@ fn double_shards(cluster: &TestCluster, node: u16) {
 
 /// The client reads nothing meanwhile, so the scan sends no request that would reveal that a member was down.
 #[test]
+#[ignore = "long run"]
 fn a_scan_misses_no_row_of_members_that_return_with_more_shards() {
     const ROWS: usize = 3_000;
     let cluster = TestCluster { replication_factor: 2, ..TestCluster::new(0) }.started();

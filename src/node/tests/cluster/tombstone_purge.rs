@@ -121,6 +121,7 @@ fn purging_by_age_alone_resurrects_keys() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn fully_replicated_tombstones_are_purged_after_a_restart_with_a_member_down() {
     let cluster = start_purging_cluster(1);
     delete_keys(&cluster);

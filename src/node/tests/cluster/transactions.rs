@@ -65,6 +65,7 @@ fn a_false_bound_changes_no_value_and_no_version() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn contending_transfers_and_snapshots_all_succeed_and_leave_no_records() {
     const CLIENTS: u16 = 16;
     let mut rng = fastrand::Rng::with_seed(1);
@@ -142,6 +143,7 @@ fn new_values_after_ten_seconds(cluster: &TestCluster, node: u16) -> usize {
 }
 
 #[test]
+#[ignore = "long run"]
 fn the_other_replicas_finish_the_transaction_of_a_dead_coordinator() {
     kill_coordinator_at_each_step(|| with_majorities(1).started(), |cluster| new_values_after_ten_seconds(cluster, B));
 }

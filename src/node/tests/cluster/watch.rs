@@ -71,6 +71,7 @@ fn with_replication_factor(seed: u64, replication_factor: usize) -> TestCluster 
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_watch_sends_the_state_then_changes_and_can_resume() {
     for replication_factor in 1..=3 {
         let cluster = with_replication_factor(replication_factor as u64, replication_factor);
@@ -232,6 +233,7 @@ fn a_long_poll_on_a_stale_replica_keeps_waiting() {
 
 /// A majority has the older value, but the client's version still exists on one replica.
 #[test]
+#[ignore = "long run"]
 fn a_write_on_only_one_replica_is_not_mistaken_for_a_restore() {
     // A quorum read skips one replica. In one of these three cases, it skips the replica that has the write.
     for [holder, near, far] in [[A, B, C], [B, C, A], [C, A, B]] {

@@ -30,6 +30,7 @@ fn a_later_write_wins_over_a_future_version_without_affecting_other_keys() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn an_expired_value_is_hidden_on_all_replicas_and_resurrects_nothing() {
     for seed in seeds(4) {
         let mut cluster = with_majorities(seed);

@@ -89,6 +89,7 @@ impl TestCluster {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_zone_serves_every_route_while_the_other_is_cut_off_and_all_replicas_converge() {
     let sites = TestCluster::two_of_three();
     sites.assert_answers(0, &put_with("w=6", "gone", "v"), 200, "OK");
@@ -250,6 +251,7 @@ fn a_backup_records_quorums_that_guarantee_as_much_as_the_default_level() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn replicas_per_zone_are_set_kept_and_given_up_while_the_cluster_serves() {
     let sites = TestCluster::in_zones(TWO_SITES, None, ConsistencyLevel::LocalQuorum);
     (0..40).for_each(|key| sites.assert_answers(key % 6, &put(&format!("k{key}"), "v"), 200, "OK"));

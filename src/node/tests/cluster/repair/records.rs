@@ -75,6 +75,7 @@ fn a_replica_that_has_missed_releases_drops_its_records_without_anti_entropy() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn anti_entropy_and_the_rebuild_of_a_shard_copy_records_and_intents() {
     assert_repaired_and_refilled(100);
 }

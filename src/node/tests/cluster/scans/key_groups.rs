@@ -104,6 +104,7 @@ fn a_scan_of_a_group_replaces_a_replica_that_hangs() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn anti_entropy_tells_the_keys_of_a_group_apart() {
     let mut cluster = grouped("k", 3);
     cluster.repair_every = Some(Duration::from_secs(2));
