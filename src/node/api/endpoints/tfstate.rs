@@ -1,8 +1,8 @@
 //! `/tfstate/KEY`: changes the state of Terraform or OpenTofu, or its lock.
 //!
 //! A request reads the locks, decides, and writes in a transaction that requires them to be unchanged. If one has
-//! changed, the request begins again. Repeating any request is harmless, which matters because these programs retry
-//! after every server error.
+//! changed, the request begins again. Repeating a request with an `ID` is harmless, which matters because these
+//! programs retry after every server error.
 
 use std::collections::{BTreeMap, BTreeSet};
 

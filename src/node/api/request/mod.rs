@@ -138,7 +138,7 @@ fn decode_allowed<'a>(
     }
     if let (Some(scope), Ok(op)) = (scope, &mut decoded) {
         if let Op::TerraformState(request) = op {
-            // A token for `a/` may use the state `a/lock`, but neither see nor release the lock of `a`.
+            // A token for `a/` may use the state `a/lock`, but neither see nor release `a.lock`.
             request.locks.retain(|lock| scope.check(lock.key.as_bytes()).is_ok());
         }
         scope_check::check(scope, op)?;

@@ -112,7 +112,11 @@ pub(super) fn decode_body<'a>(request: &Request<'a>, head: StateHead) -> Result<
         Method::Unlock => (StateAction::Unlock { who: String::new() }, None),
         _ => return get(request, key.into_bytes().into(), ConsistencyLevel::Quorum, None),
     };
-    let locks = locks(&key, &action);
+    let mut locks = locks(&key, &action);
+    if request.method == Method::Unlock && id.is_none() {
+        // The lock at the other address may belong to a run on another state, which has not been saved yet.
+        locks.truncate(1);
+    }
     Ok(Op::TerraformState(Box::new(StateRequest { key, locks, id, action })))
 }
 

@@ -42,6 +42,16 @@ fn cursor(direction: u8, key: &str) -> String {
 }
 
 #[test]
+fn the_lock_address_of_a_state_reaches_no_lock_outside_the_prefix() {
+    let lock = r#"{"ID":"ada"}"#;
+    node_with(&Latest::new(credentials(&["b/"]))).assert_pipelined(&[
+        (by("all", &post("/tfstate/b", lock)), "200 "),
+        (by("app", &post("/tfstate/b/lock", "").replacen("POST", "DELETE", 1)), "200 "),
+        (by("all", &get("/kv/b.lock")), &format!("200 {lock}")),
+    ]);
+}
+
+#[test]
 fn a_refused_request_does_nothing_and_no_response_shows_another_key() {
     let node = node_with(&Latest::new(credentials(&["b/"])));
     let app = |request: String| by("app", &request);

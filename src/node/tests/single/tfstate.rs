@@ -79,6 +79,19 @@ fn a_state_has_one_lock_at_its_own_address_and_at_its_lock_address() {
 }
 
 #[test]
+fn a_forced_unlock_spares_the_lock_at_the_other_address() {
+    for (taken, other) in [("s/lock", "s"), ("s", "s/lock")] {
+        TestNode::new(0, 1, 1).assert_pipelined(&[
+            (send("LOCK", taken, ADA), "200 "),
+            (send("UNLOCK", other, ""), "200 "),
+            (get(&format!("/kv/{taken}.lock")), &format!("200 {ADA}")),
+            (send("UNLOCK", taken, ""), "200 "),
+            (get("/scan"), "200 {}"),
+        ]);
+    }
+}
+
+#[test]
 fn a_state_whose_name_ends_in_lock_has_a_lock_of_its_own() {
     TestNode::new(0, 2, 4).assert_pipelined(&[
         (send("LOCK", "s/lock", ADA), "200 "),
