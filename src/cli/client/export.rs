@@ -300,8 +300,8 @@ fn reopen(path: &Path, start: &mut Vec<u8>) -> std::io::Result<(AppendFile, u64)
             Ok(ExportLine::Row(_) | ExportLine::End(_)) if !line.ends_with(b"\n") => break,
             Ok(ExportLine::Row(row)) if row.key > last => {
                 last = row.key;
-                rows = rows + 1;
-                bytes = bytes + line.len() as u64;
+                rows += 1;
+                bytes += line.len() as u64;
                 continue;
             }
             Ok(ExportLine::End(_)) => "this export is complete".into(),

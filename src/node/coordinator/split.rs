@@ -60,7 +60,7 @@ impl Coordinator {
             _ => Err(Failure::Undecided),
         };
         split.outcome = Some(outcome);
-        split.parts_left = split.parts_left - 1;
+        split.parts_left -= 1;
         if split.parts_left == 0 {
             let client = split.client;
             self.pending.remove(ticket);

@@ -119,8 +119,8 @@ impl Feed {
             && bytes < SCAN_PAGE_BYTES
             && let Some(key) = self.expiries.take_expired()
         {
-            keys = keys + 1;
-            bytes = bytes + key.len();
+            keys += 1;
+            bytes += key.len();
             self.push_key(&key);
         }
         let next_ms = self.expiries.next_ms()?;

@@ -11,7 +11,6 @@ const CLIENT: &str = "127.0.0.7";
 
 #[test]
 #[ignore = "long run"]
-#[expect(clippy::print_stdout, reason = "the log must show what was skipped")]
 fn a_client_appears_with_its_own_address_whatever_it_claims() {
     if Command::new("curl").arg("--version").output().is_err() {
         println!("skipped: curl is not installed");

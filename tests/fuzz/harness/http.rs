@@ -43,7 +43,7 @@ PROPFIND /kv/a/
 OPTIONS *";
 
 #[rustfmt::skip]
-const WITH_BODY: [(&str, &str); 13] = [
+const WITH_BODY: [(&str, &str); 15] = [
     ("POST /put", r#"{"key":"a","value":"longer than one word"}"#),
     ("POST /batch", r#"{"items":[{"key":"a","value":"longer than one word"}, {"key":"b","value":""}]}"#),
     ("POST /put", r#"{"key":"a\u00e9","value":"v","ttl":"90s","if":"absent","w":2,"other":[{"a":-1.5},null]}"#),

@@ -1,6 +1,8 @@
 //! `kvstore backup -to`, `restore` and `check` with one node: downloads that go wrong, and directories that are
 //! misused.
 
+#![expect(clippy::disallowed_types, reason = "the threads of the relay share one closure")]
+
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};

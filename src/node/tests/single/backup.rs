@@ -102,8 +102,8 @@ fn power_loss_leaves_the_node_intact_and_the_backup_complete_or_unstartable() {
             let again = send_request(&node, &post("/backup?name=b", ""));
             assert!(again.starts_with("200 "), "{op}: {again}");
         }
-        op = op + 1;
-        made = made + u32::from(is_made);
+        op += 1;
+        made += u32::from(is_made);
     }
     assert!(op > 80, "a backup has more operations than {op}");
 }
