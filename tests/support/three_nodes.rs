@@ -136,12 +136,9 @@ impl ThreeNodes {
             nodes: [None, None, None],
             settings: settings.iter().map(own).collect(),
         };
-        // A node waits some seconds for peers that are not running, so all three start at once.
-        cluster.nodes = std::thread::scope(|scope| {
-            let cluster = &cluster;
-            let starting = [0, 1, 2].map(|at| scope.spawn(move || cluster.new_node(at, &[])));
-            starting.map(|thread| Some(thread.join().expect("the node starts")))
-        });
+        for at in 0..3 {
+            cluster.start_node(at);
+        }
         cluster.wait_until_healthy();
         cluster
     }
@@ -153,10 +150,6 @@ impl ThreeNodes {
 
     /// Starts a node that is not running, with additional flags.
     pub(crate) fn start_node_with(&mut self, at: usize, more: &[&str]) {
-        self.nodes[at] = Some(self.new_node(at, more));
-    }
-
-    fn new_node(&self, at: usize, more: &[&str]) -> Node {
         let others: Vec<u16> = (0..3).filter(|other| *other != at).map(|other| self.ports[other]).collect();
         let settings: Vec<(&str, &str)> =
             self.settings.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
@@ -168,7 +161,8 @@ impl ThreeNodes {
             flags.extend(["-cores", "1"]);
         }
         let name = format!("node{}", at + 1);
-        start_member(self.dir.path(), &name, self.ports[at], &settings, &flags)
+        let port = self.ports[at];
+        self.nodes[at] = Some(start_member(self.dir.path(), &name, port, &settings, &flags));
     }
 
     pub(crate) fn node(&self, at: usize) -> &Node {
