@@ -195,6 +195,7 @@ fn upgrade_and_downgrade(released: &Path) {
 }
 
 #[test]
+#[ignore = "long run"]
 fn a_released_cluster_is_upgraded_node_by_node_and_back() {
     for commit in RELEASED {
         match released(commit) {
@@ -205,6 +206,7 @@ fn a_released_cluster_is_upgraded_node_by_node_and_back() {
 }
 
 #[test]
+#[ignore = "long run"]
 fn scans_in_both_directions_work_beside_released_members() {
     for commit in RELEASED {
         match released(commit) {

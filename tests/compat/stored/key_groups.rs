@@ -21,7 +21,8 @@ fn three_nodes_with_key_groups() {
 
 #[test]
 fn released_programs_refuse_a_member_and_a_directory_with_a_separator() {
-    for commit in RELEASED {
+    // Later releases know key groups.
+    for commit in &RELEASED[..3] {
         let program = match released(commit) {
             Ok(program) => program,
             Err(why) => {
