@@ -123,6 +123,14 @@ pub(crate) enum Bug {
     PurgedByAgeAlone,
     /// An anti-entropy pass counts although it has skipped rows that could not be read.
     PartialPassCounts,
+    /// A row that arrives long after its version does not lower its shard's agreements.
+    LateRowIgnored,
+    /// An agreement is recorded before the rows have been compared.
+    AgreedBeforeCompared,
+    /// An agreement holds although the other replica has been rolled back.
+    PeerHistoryIgnored,
+    /// An agreement holds although the members have changed.
+    AgreementOutlivesEpoch,
     /// A node serves requests although a peer has purged tombstones that the node lacks.
     OutdatedServes,
     /// The row of several increments holds the result of the first one.

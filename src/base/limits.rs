@@ -251,6 +251,8 @@ pub const ANTI_ENTROPY_PAGES_MAX: usize = 16;
 /// Anti-entropy skips rows that are younger than this, or than `GC_GRACE` if that is less, because they may still be in
 /// flight.
 pub const ANTI_ENTROPY_AGE_MIN: Duration = Duration::from_secs(60);
+/// The default of `REPAIR_FULL_INTERVAL`.
+pub(crate) const REPAIR_FULL_INTERVAL_DEFAULT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The maximum number of members that a warning about tombstone purging names. Further members are only counted.
 pub(crate) const PURGE_MEMBERS_NAMED_MAX: usize = 8;
 /// The maximum bytes of hints that a node keeps for one peer. Further hints only mark their slices as dirty, and those

@@ -1,5 +1,7 @@
 //! Pure. The id by which one process refers to a member of the cluster.
 
+pub(crate) mod history;
+
 use std::fmt;
 
 /// The process-local id of a member. It is the member's index in the sorted member list from the flags, and members

@@ -40,6 +40,8 @@ pub(crate) struct ScanRange {
     /// If set, only the rows that are live at this time are returned, whatever `with_tombstones` says, and blocks
     /// without such a row are not read.
     pub live_at_ms: Option<u64>,
+    /// Rows with an earlier timestamp (`Version::hlc`) are left out, and tables without a later row are not read.
+    pub since: u64,
     pub projection: Projection,
 }
 

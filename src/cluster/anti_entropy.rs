@@ -15,10 +15,8 @@
 //! A core compares one page at a time, and then pauses for [`PAUSE_PER_WORK`] times as long as the page took. That time
 //! includes the other member's work and the waits in both queues, so a busy cluster is compared more slowly.
 //!
-//! The replicas do not remember up to which version they are equal. Comparing only newer rows would avoid most of the
-//! scan, but would never find rows that were lost below that version.
-//!
-//! This module does no I/O and persists nothing. After a restart, a pass starts from the beginning.
+//! A core has one schedule for its routine passes, and one for its full passes. What outlasts a pass or a restart is in
+//! `store::repair_state`.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -124,6 +122,11 @@ impl AntiEntropy {
     #[must_use]
     pub fn due(&self) -> Option<Instant> {
         self.began.is_none().then_some(self.due)
+    }
+
+    /// Abandons the current pass, and makes the next one due. No page may be in flight.
+    pub(crate) fn restart(&mut self, now: Instant) {
+        *self = AntiEntropy { due: now, ..AntiEntropy::new(now, self.interval) };
     }
 
     /// Handles a `Busy` reply to the current page by scheduling a retry. Returns false if the caller must report

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::partitioner::Partitioner;
-use crate::base::limits::BLOB_THRESHOLD_DEFAULT;
 use crate::base::limits::tunables::Tunables;
+use crate::base::limits::{BLOB_THRESHOLD_DEFAULT, REPAIR_FULL_INTERVAL_DEFAULT};
 use crate::node::api::auth::access_policy::AccessPolicy;
 use crate::node::api::monitor::MonitorConfig;
 use crate::node::peer::config::ClusterConfig;
@@ -54,6 +54,7 @@ pub async fn run(
         cluster: config.cluster,
         blob_threshold: Some(BLOB_THRESHOLD_DEFAULT),
         default_level: ConsistencyLevel::Default,
+        repair_full_interval: Some(REPAIR_FULL_INTERVAL_DEFAULT),
         monitor: MonitorConfig::default(),
     };
     run_core(rt, port, config, announce, log_handler).await

@@ -79,6 +79,7 @@ mod watch;
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::time::Duration;
 
 use self::admin::backup::update_backup_gauges;
 use self::api::auth::access_policy::AccessPolicy;
@@ -138,6 +139,8 @@ pub(crate) struct NodeConfig {
     pub tunables: Tunables,
     /// The consistency level of requests that name none.
     pub default_level: ConsistencyLevel,
+    /// The interval between full anti-entropy passes, or `None` if they begin only on request.
+    pub repair_full_interval: Option<Duration>,
     /// The addresses on which every core listens.
     pub listen: Vec<SocketAddr>,
     /// The access policy of the client API.
@@ -207,7 +210,7 @@ pub(crate) async fn run_core(
         let settings = (&cluster, config.default_level);
         let mut members = Membership::new(&rt, settings, identity, &dir, logger.clone());
         members.peers.requests_max = config.tunables.peer_requests_max;
-        Box::new(ClusterState::new(&rt, members))
+        Box::new(ClusterState::new(&rt, members, config.repair_full_interval))
     });
     let node = config.cluster.as_ref().map_or(0, |cluster| u32::from(cluster.me.0));
     let origin = node << ORIGIN_CORE_BITS | rt.core() as u32;

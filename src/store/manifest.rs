@@ -115,6 +115,11 @@ impl RecoveredManifest {
         Ok(RecoveredManifest { dir: dir.to_path_buf(), owner, contents, current, names })
     }
 
+    /// True if the manifest's directory has a file of this name.
+    pub(crate) fn is_beside(&self, file: &str) -> bool {
+        self.names.iter().any(|name| name == file)
+    }
+
     /// Starts a new manifest file, and returns the manifest for writing.
     pub(crate) async fn begin(self, rt: &Rt) -> Result<Manifest, FileError> {
         let manifest = self.into_manifest(rt, MANIFEST_BYTES);

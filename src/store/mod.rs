@@ -41,6 +41,7 @@ pub mod options;
 mod paxos;
 pub(crate) mod read;
 pub mod recovery;
+pub(crate) mod repair_state;
 pub(crate) mod scan;
 pub mod shared;
 pub mod space;
@@ -73,6 +74,8 @@ use self::options::Options;
 use self::paxos::acceptor::Acceptor;
 use self::paxos::promises::Promises;
 use self::recovery::gaps::Gaps;
+use self::repair_state::RepairState;
+use self::repair_state::file::RepairFile;
 use self::shared::Shared;
 use self::space::admission::Admission;
 use self::space::disk_space::DiskSpace;
@@ -112,6 +115,7 @@ pub struct Store {
     pub(crate) cleanup: Cleanup,
     pub(crate) manual_compaction: ManualCompaction,
     reclaimer: Reclaimer,
+    repair_file: Rc<RepairFile>,
     next_table_id: Cell<u64>,
     counters: Counters,
     /// A task is waiting to unlink replaced tables that are still being read.
@@ -145,6 +149,7 @@ pub(crate) struct State {
     /// Replaced tables that a reader may still hold.
     obsolete: Vec<Rc<Table>>,
     blobs: LiveBlobs,
+    repair: RepairState,
 }
 
 #[derive(Default)]
@@ -314,6 +319,13 @@ impl Store {
         stats
     }
 
+    /// Returns the length of the tables that have keys after `key` or, if that is `None`, of all tables.
+    pub(crate) fn table_bytes_after(&self, key: Option<&[u8]>) -> u64 {
+        let levels = self.levels();
+        let tables = levels.with_levels().map(|(_, table)| table.meta());
+        tables.filter(|table| Some(&table.largest[..]) > key).map(|table| table.bytes).sum()
+    }
+
     pub(crate) fn blob_stats(&self) -> BlobStats {
         self.state.borrow().blobs.stats(self.counters.collections.get())
     }
@@ -334,6 +346,8 @@ impl Store {
                 ended && !self.scheduler.has_running_jobs()
             })
             .await;
+        self.save_repair_state();
+        self.repair_file.wait_until_idle().await;
         // The next start needs disk space, whatever other programs write until then.
         self.admission.reserve.wait_until_idle().await;
         self.replenish_reserve().await;
@@ -353,6 +367,7 @@ impl State {
             return promises.record(row.key, row.entry.version);
         }
         promises.on_row_stored(row.key, row.entry.version);
+        self.repair.on_row(row.entry.version, seq);
         let late = row.entry.version <= self.sealed_max;
         let mut active = self.active.borrow_mut();
         active.insert(row.key, row.entry, late, seq);

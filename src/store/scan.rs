@@ -134,6 +134,7 @@ impl Store {
             direction: range.direction,
             last: self.last_before_gap(request)?.or_else(|| last.clone()),
             excluded: Vec::new(),
+            since: range.since,
         });
         let mut page = Page::default();
         loop {
@@ -204,6 +205,7 @@ impl Store {
         let mut merge = Merge::seek_in_direction(sources, &request.start, range.direction).await?;
         let Tunables { page_entries_max, skip_after_min, .. } = self.shared.tunables;
         let mut examined = 0;
+        let mut old_bytes = 0;
         let mut dead_run = DeadRun::new(skip_after_min);
         while let Some((key, stored)) = merge.head().filter(|(key, _)| !bounds.ends_before(key)) {
             let entry = stored.entry;
@@ -211,7 +213,10 @@ impl Store {
                 Some(now_ms) => entry.is_live(now_ms),
                 None => entry.value().is_some() || range.with_tombstones,
             };
-            if is_wanted {
+            if entry.version.hlc < range.since {
+                // A table that is not read may hold a tombstone for this row.
+                old_bytes += entry.value().map_or(0, <[u8]>::len);
+            } else if is_wanted {
                 dead_run = DeadRun::new(skip_after_min);
                 if range.in_slices(self.partitioner(), key) {
                     request.add_row(page, blobs, Row { key, entry }, merge.blob());
@@ -220,8 +225,8 @@ impl Store {
                 page.omits_dead_rows = range.live_at_ms.is_some();
             }
             examined += 1;
-            let is_full =
-                page.rows.len() >= request.rows_max || page.rows.byte_len() + blobs.bytes >= request.bytes_max;
+            let bytes = page.rows.byte_len() + blobs.bytes + old_bytes;
+            let is_full = page.rows.len() >= request.rows_max || bytes >= request.bytes_max;
             if is_full || examined >= page_entries_max {
                 page.resume = Some(key.into());
                 return Ok(());
@@ -274,6 +279,7 @@ impl Store {
         sources.extend(
             state
                 .memtables()
+                .filter(|memtable| memtable.borrow().max_version().hlc >= bounds.since)
                 .map(|memtable| Source::Memtable(MemtableCursor::new(memtable, refill).with_direction(direction))),
         );
         sources.extend(state.levels.level(0).iter().filter(overlaps).map(|table| {

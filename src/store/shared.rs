@@ -379,6 +379,7 @@ async fn run_maintenance(rt: Rt, shared: Weak<Shared>, tunables: Tunables) {
             store.scheduler.freeze_for_tombstones(&store);
             store.scheduler.schedule_verification(&store);
             store.reclaimer.on_maintenance();
+            store.save_repair_state();
             store.close_overwritten_gaps().await;
             store.shrink_if_idle().await;
             store.replenish_reserve().await;

@@ -141,6 +141,11 @@ impl Store {
         }
     }
 
+    /// Inserts the rest of the group that is being applied, in one step.
+    pub(super) fn complete_group(&self) {
+        self.apply_rows(usize::MAX, usize::MAX);
+    }
+
     /// Inserts the rest of a record within which a step has ended, so that no reader sees only a part of it.
     pub(crate) fn complete_record(&self) {
         if self.partial_record.get().is_some() {
@@ -197,7 +202,7 @@ impl Store {
     /// Freezes the active memtable, unless it is empty, and wakes the background lanes.
     fn queue_flush(&self) {
         // Recovery skips every group that a flushed memtable has seen, so the memtable must hold the whole group.
-        self.apply_rows(usize::MAX, usize::MAX);
+        self.complete_group();
         let mut state = self.state.borrow_mut();
         let wal_bytes = self.wal.stats().bytes;
         let filled = wal_bytes - std::mem::replace(&mut state.wal_bytes_before, wal_bytes);

@@ -15,7 +15,7 @@
 //! X-KV-Secret: yes     whether it has one          X-KV-Cores: 8
 //! X-KV-Fields: members=a:8081,..;n=3;vnodes=10     X-KV-Shards: 8
 //! X-KV-Dialler: 0      the initiator's core        X-KV-Replaced: yes   the initiator had another data directory
-//! X-KV-Speaks: 8       protocol version, in both   X-KV-Proof: 64 hex digits, only with a secret
+//! X-KV-Speaks: 9       protocol version, in both   X-KV-Proof: 64 hex digits, only with a secret
 //! ```
 //!
 //! The topology digest decides whether two nodes agree on the placement of replicas. The fields that it covers are sent
@@ -63,8 +63,10 @@ pub(crate) const PROTOCOL_VERSION_COUNTER_EXPIRY: u16 = 7;
 pub(crate) const PROTOCOL_VERSION_SCAN_SIZES: u16 = 8;
 /// The first protocol version with intents, records and the steps of transactions.
 pub(crate) const PROTOCOL_VERSION_TRANSACTIONS: u16 = 8;
+/// The first protocol version whose members report the history of a shard, and compare only its newer rows.
+pub(crate) const PROTOCOL_VERSION_HISTORY: u16 = 9;
 /// The protocol version of this release.
-pub const PROTOCOL_VERSION_CURRENT: u16 = PROTOCOL_VERSION_TRANSACTIONS;
+pub const PROTOCOL_VERSION_CURRENT: u16 = PROTOCOL_VERSION_HISTORY;
 
 /// The beginning of the text of a topology [`Mismatch`].
 pub const TOPOLOGY_MISMATCH_PREFIX: &str = "topology differs in";

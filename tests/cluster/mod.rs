@@ -25,6 +25,7 @@ mod quorum;
 mod recipes;
 mod reconfig_faults;
 mod relisted;
+mod repair;
 mod reshard;
 mod retries;
 mod six_nodes;

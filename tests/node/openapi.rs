@@ -92,6 +92,8 @@ const REQUESTS: &[(&str, &str, u16)] = &[
     ("GET /compact", "", 200),
     ("POST /compact", "", 200),
     ("POST /compact?shard=1", "", 400),
+    ("GET /repair", "", 200),
+    ("POST /repair", "", 409),
     ("GET /metrics", "", 200),
     ("GET /metrics?format=prometheus", "", 200),
     ("GET /cluster", "", 200),

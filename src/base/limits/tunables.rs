@@ -25,7 +25,7 @@ pub(crate) struct Tunables {
     pub maintenance_interval: Duration,
     /// The interval at which shards are checked for old memtables that never fill up.
     pub stale_memtable_interval: Duration,
-    /// A shard verifies the blobs of one table at this interval. Anti-entropy reads all tables, but no blob.
+    /// A shard verifies the blobs of one table at this interval. Anti-entropy reads no blob.
     pub verification_interval: Duration,
     /// The age from which data is unlikely to change soon. Even a small gain then justifies rewriting it.
     pub cold_after: Duration,

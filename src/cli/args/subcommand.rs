@@ -22,7 +22,7 @@ const fn command(
 }
 
 /// All subcommands, in the order of the help text.
-pub(in crate::cli) const COMMANDS: [Subcommand; 28] = [
+pub(in crate::cli) const COMMANDS: [Subcommand; 29] = [
     command("get", "kvstore get KEY", "print a value", &["read", "fetch", "show", "cat"]),
     command("put", "kvstore put KEY [VALUE]", "store a value", &["set", "write", "store", "add", "insert"]),
     command("del", "kvstore del KEY..", "delete keys", &["delete", "remove", "rm", "unset", "erase"]),
@@ -54,13 +54,14 @@ pub(in crate::cli) const COMMANDS: [Subcommand; 28] = [
         "free the disk space of deleted values",
         &["vacuum", "defrag", "gc", "reclaim"],
     ),
+    command("repair", "kvstore repair [URL..]", "compare all rows with the other replicas", &["scrub", "sync"]),
     command("cluster", "kvstore cluster [add ..]", "show and change the members", &["members", "nodes", "ring"]),
     command("status", "kvstore status [URL..]", "show the state of nodes", &["state", "health", "ping"]),
     command("top", "kvstore top [URL..]", "show the busiest keys and clients", &["hot", "hotkeys", "monitor"]),
     command("bench", "kvstore bench [flags] URL..", "run a benchmark", &["benchmark", "load"]),
     command("verify", "kvstore verify URL..", "check the consistency guarantees of a running cluster", &[]),
     command("check", "kvstore check DIR", "check the files of a stopped node for damage", &["fsck"]),
-    command("salvage", "kvstore salvage DIR OUT", "copy the readable data to a new directory", &["rescue", "repair"]),
+    command("salvage", "kvstore salvage DIR OUT", "copy the readable data to a new directory", &["rescue"]),
     command(
         "reshard",
         "kvstore reshard -shards N DIR OUT",

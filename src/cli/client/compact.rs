@@ -1,45 +1,25 @@
 //! `kvstore compact`: makes each named node free all the disk space that it can. The nodes take turns, so that only one
 //! replica is slowed down at a time.
 
-use std::time::Duration;
-
 use super::nodes::Nodes;
 use super::options::CommonOptions;
+use super::per_node::{POLL_INTERVAL_MAX, POLL_INTERVAL_MIN, for_each_node, request_status};
 use super::progress::{Progress, megabytes};
-use super::response::RequestKind;
-use super::{not_done, print};
 use crate::cli::StartError;
 use crate::http::request::Method;
-use crate::remote::Request;
 use crate::store::compaction::manual::CompactionStatus;
 
-/// The first and the longest pause between two requests for the status.
-const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
-const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
+const PATH: &str = "/compact";
 
-/// Compacts all nodes, even if some of them fail.
 pub(super) fn compact(options: CommonOptions) -> Result<(), StartError> {
-    let mut failures = Vec::new();
-    for node in Nodes::per_node(options)? {
-        let mut node = node.for_admin()?;
-        match compact_node(&mut node) {
-            Ok(freed) => {
-                print(format!("{}: freed {}\n", node.current(), megabytes(freed)).as_bytes())?;
-            }
-            Err(failure) => failures.push(failure),
-        }
-    }
-    let combined = failures
-        .into_iter()
-        .reduce(|first, next| StartError { error: format!("{}; {}", first.error, next.error), ..first });
-    combined.map_or(Ok(()), |failure| Err(not_done(failure)))
+    for_each_node(options, |node| compact_node(node).map(|freed| format!("freed {}", megabytes(freed))))
 }
 
 /// Starts the compaction of one node and waits for it. Returns the bytes that it has freed.
 fn compact_node(node: &mut Nodes) -> Result<u64, StartError> {
     let name = node.current().to_owned();
     let mut progress = Progress::start(node.options().quiet);
-    let mut status = request_status(node, Method::Post)?;
+    let mut status: CompactionStatus = request_status(node, Method::Post, PATH)?;
     let began_ms = status.began_ms;
     let mut pause = POLL_INTERVAL_MIN;
     while status.running && status.began_ms >= began_ms {
@@ -49,7 +29,7 @@ fn compact_node(node: &mut Nodes) -> Result<u64, StartError> {
         }
         node.sleep(pause);
         pause = POLL_INTERVAL_MAX.min(2 * pause);
-        status = request_status(node, Method::Get)?;
+        status = request_status(node, Method::Get, PATH)?;
     }
     freed_bytes(&name, began_ms, status)
 }
@@ -70,18 +50,6 @@ fn freed_bytes(node: &str, began_ms: Option<u64>, status: CompactionStatus) -> R
         }
         None => Ok(status.freed_bytes),
     }
-}
-
-fn request_status(node: &mut Nodes, method: Method) -> Result<CompactionStatus, StartError> {
-    // A compaction changes no data, so it is as safe to repeat as a read.
-    let response = node.call(Request::new(method, "/compact"), RequestKind::Read)?;
-    serde_json::from_slice(&response.body).map_err(|error| {
-        let node = node.current();
-        StartError::new(
-            format!("the response of {node} does not describe a compaction: {error}"),
-            "kvstore status shows its version",
-        )
-    })
 }
 
 #[cfg(test)]

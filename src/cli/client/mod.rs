@@ -1,7 +1,8 @@
 //! The client commands, which talk to a running node and serve both people and scripts. `kvstore get`, `put`, `del`,
 //! `scan` and `ls` read and write keys. `export`, `import` and `backup` work on all of the data, `watch` prints
 //! changes, and `cluster` changes the membership. `incr` and `expire` update a key, and `lock` runs a command under a
-//! lock. `txn` sends a transaction. `du` shows what takes the disk space, and `compact` frees it.
+//! lock. `txn` sends a transaction. `du` shows what takes the disk space, and `compact` frees it. `repair` compares
+//! the replicas.
 //!
 //! A command line is parsed into an action and the common options. The action sends its requests to the nodes, one
 //! after the other, and each response is mapped to success or to an exit code.
@@ -27,7 +28,9 @@ pub(super) mod ndjson;
 mod nodes;
 mod options;
 mod pages;
+mod per_node;
 pub(super) mod progress;
+mod repair;
 mod response;
 pub(super) mod syntax;
 mod top;
@@ -73,12 +76,13 @@ pub(super) enum Command {
     Import,
     Backup,
     Compact,
+    Repair,
     Top,
     Cluster,
 }
 
 impl Command {
-    const ALL: [Command; 17] = [
+    const ALL: [Command; 18] = [
         Command::Cluster,
         Command::Get,
         Command::Put,
@@ -95,6 +99,7 @@ impl Command {
         Command::Import,
         Command::Backup,
         Command::Compact,
+        Command::Repair,
         Command::Top,
     ];
 
@@ -115,6 +120,7 @@ impl Command {
             Command::Import => "import",
             Command::Backup => "backup",
             Command::Compact => "compact",
+            Command::Repair => "repair",
             Command::Top => "top",
             Command::Cluster => "cluster",
         }
@@ -184,6 +190,7 @@ fn perform(action: Action, options: CommonOptions) -> Result<u8, StartError> {
         Action::Import(import) => import::import(&import, &options)?,
         Action::Members(action) => members::members(action, options)?,
         Action::Compact => compact::compact(options)?,
+        Action::Repair => repair::repair(options)?,
         Action::Top(top) => top::top(&mut Nodes::new(options)?, top)?,
         Action::Backup(backup) => backup::backup(&backup, options)?,
     }

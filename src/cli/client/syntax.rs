@@ -21,6 +21,7 @@ pub(in crate::cli) fn syntax(command: Command) -> Syntax {
         Command::Import => bulk_command(import()),
         Command::Backup => bulk_command(backup()),
         Command::Compact => compact(),
+        Command::Repair => repair(),
         Command::Top => top(),
         Command::Cluster => cluster(),
     };
@@ -406,6 +407,25 @@ fn backup() -> Syntax {
             switch("allow-down", "leave out members that are down, if a majority of the replicas of every key remains"),
             switch("rm", "remove the backup NAME from the nodes; exit code 1 if it does not exist"),
             switch("list", "without NAME: list the backups on the nodes"),
+        ],
+        ..Syntax::default()
+    }
+}
+
+fn repair() -> Syntax {
+    Syntax {
+        usage: vec![("kvstore repair [flags] [URL..]", "")],
+        about: "Makes each named node compare all its rows with the other replicas and send what they lack, one node at a time.",
+        flags: vec![
+            URLS,
+            flag("timeout", "duration", "60s", "how long to wait for each answer; the repair may take longer"),
+            NO_PROGRESS,
+        ],
+        notes: vec![
+            "Name all members to repair the whole cluster. For the files of a stopped node, see kvstore salvage.",
+            "A node continues if this command is interrupted, and starts over if it is repeated.",
+            ADMIN_TOKEN_NOTE,
+            "Exit codes: 0 done, 2 usage, 3 not done or only partly done",
         ],
         ..Syntax::default()
     }

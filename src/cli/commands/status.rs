@@ -251,6 +251,18 @@ impl NodeReport {
         [node, state, peers, hints, l0, ops, errors, uptime, version, io]
     }
 
+    /// Says when each kind of anti-entropy pass last ended. Returns `None` until there is something to say.
+    fn repair_summary(&self) -> Option<String> {
+        let ended = |kind: &str| {
+            let ended_at = self.count(&format!("repair_{kind}_ended_at")).filter(|ended_at| *ended_at > 0)?;
+            Some(format!("last {kind} repair ended {}", log::format_time(ended_at.saturating_mul(1000))))
+        };
+        let remaining = self.count("repair_remaining_bytes").filter(|bytes| *bytes > 0);
+        let remaining = remaining.map(|bytes| format!("a full repair has {} to go", show_size(bytes)));
+        let parts: Vec<String> = [ended("routine"), ended("full"), remaining].into_iter().flatten().collect();
+        (!parts.is_empty()).then(|| parts.join(", "))
+    }
+
     /// Returns one sentence for each problem of the node.
     fn problems(&self) -> Vec<String> {
         let reasons = self.ready["reasons"].as_array().into_iter().flatten();
@@ -304,6 +316,7 @@ fn format_table(reports: &[NodeReport]) -> String {
     for node in reports {
         let expires_at = node.certificate_expiry().map(|expires_at| log::format_time(expires_at.saturating_mul(1000)));
         lines.extend(expires_at.map(|expires_at| format!("{}: certificate valid until {expires_at}", node.node)));
+        lines.extend(node.repair_summary().map(|summary| format!("{}: {summary}", node.node)));
         let problems = node.problems().into_iter();
         lines.extend(problems.map(|problem| format!("{}: {problem}", node.node)));
     }

@@ -54,7 +54,7 @@ impl AdminContext<'_> {
         snapshot.busy[WorkClass::Background as usize] = self.shards.rt.task_time();
         if let Some(cluster) = &self.cluster {
             cluster.members.peers.add_to(&mut snapshot);
-            cluster.repair.add_to(&mut snapshot);
+            cluster.repair.add_to(self.shards, &mut snapshot);
             cluster.reconfig.add_to(&mut snapshot);
         }
         snapshot

@@ -23,6 +23,8 @@ pub(crate) enum StatusPurpose {
     Metrics,
     /// The metrics in Prometheus format, with the resource usage of the process.
     Prometheus,
+    /// The state of anti-entropy.
+    Repair,
 }
 
 impl StatusPurpose {

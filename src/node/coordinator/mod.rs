@@ -50,6 +50,7 @@ mod write;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use self::admission::Admission;
 use self::batch::Batch;
@@ -74,7 +75,7 @@ use super::reconfig::Reconfig;
 use super::repair::ReplicaRepair;
 use super::shards::Shards;
 use super::shared::mailbox::{PeerRequestId, RequestId};
-use super::shared::mesh::{Failure, FreeSpace, Reply};
+use super::shared::mesh::{Failure, FreeSpace, MsgKind, Reply, broadcast};
 use super::sources::planner::SourcePlanner;
 use super::watch::{WatchContext, Watches};
 use crate::base::slab::Slab;
@@ -143,10 +144,10 @@ enum Pending {
 }
 
 impl ClusterState {
-    pub(crate) fn new(rt: &Rt, members: Membership) -> ClusterState {
+    pub(crate) fn new(rt: &Rt, members: Membership, repair_full_interval: Option<Duration>) -> ClusterState {
         ClusterState {
             clock_writer: ClockWriter::new(&members.dir),
-            repair: ReplicaRepair::new(rt, &members),
+            repair: ReplicaRepair::new(rt, &members, repair_full_interval),
             reconfig: Reconfig::new(),
             members,
             deadlines: VecDeque::new(),
@@ -236,6 +237,15 @@ impl Coordinator {
     #[inline]
     pub(crate) fn sampler(&mut self) -> &mut Sampler {
         &mut self.admin.top.sampler
+    }
+
+    /// Begins a full anti-entropy pass on all cores. Returns false if this node has no anti-entropy.
+    pub(crate) fn begin_full_pass(&mut self) -> bool {
+        let has_begun = self.cluster.as_mut().is_some_and(|cluster| cluster.repair.begin_full_pass(&self.shards));
+        if has_begun {
+            broadcast(&self.shards.rt, &mut self.shards.port, || MsgKind::BeginFullPass);
+        }
+        has_begun
     }
 
     /// Runs `work` on the operator's requests, and delivers the answers that it leaves.

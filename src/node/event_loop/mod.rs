@@ -274,6 +274,7 @@ impl<'r> EventLoop<'r> {
                 kind @ (MsgKind::MemberIdentity(..)
                 | MsgKind::Rollback(_)
                 | MsgKind::Purge(_)
+                | MsgKind::BeginFullPass
                 | MsgKind::ViewChanged(_)
                 | MsgKind::Epoch(_)) => self.on_membership_message(from, kind),
                 kind @ (MsgKind::WaitsRequest | MsgKind::Waits(_)) => self.on_waits_message(from, kind),

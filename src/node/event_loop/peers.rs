@@ -248,6 +248,9 @@ impl EventLoop<'_> {
             MsgKind::MemberIdentity(name, node) => parts.members.on_member_met(&name, node),
             MsgKind::Rollback(rollback) => parts.members.set_rollback_state(rollback),
             MsgKind::Purge(message) => parts.repair.purging.on_message(parts.members, from, *message),
+            MsgKind::BeginFullPass => {
+                parts.repair.begin_full_pass(parts.shards);
+            }
             MsgKind::ViewChanged(view) => parts.members.on_core_view(from, view),
             MsgKind::Epoch(message) => reconfig.on_epoch_msg(parts, from, *message),
             _ => {}

@@ -12,21 +12,25 @@
 //! Invariant: while the state machine waits for the result of a page, `AntiEntropyDriver::in_flight` is not `Nothing`.
 //! Code that takes the value out of that field must notify the state machine.
 //!
-//! A pass that has compared everything is reported to `peer::purging`, which decides from such passes when tombstones
-//! may be purged.
+//! The `routine` and the `full` pass have a schedule each, and take turns page by page. A routine pass thus begins only
+//! while no old row is in flight, on which purging relies.
 //!
 //! Local key ranges that are lost to corruption are skipped, and the pass continues after them; `repair::range_repair`
 //! repairs them. If the other member cannot read its rows, it is sent nothing, because it may have had newer ones (see
 //! `cluster::read`).
 
+mod full;
+mod plan;
+mod routine;
 mod send;
 
 use std::rc::Rc;
 use std::time::Duration;
 
+use self::full::FullPass;
+pub(crate) use self::plan::overlapping_shards;
+use self::routine::RoutinePass;
 use super::ReplicaRepair;
-use crate::base::bugs;
-use crate::base::bugs::Bug;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::{
     ANTI_ENTROPY_PAGE_BYTES_MAX, ANTI_ENTROPY_PAGE_ROWS, CLOCK_SKEW_MAX, FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX,
@@ -38,7 +42,6 @@ use crate::base::rows::Rows;
 use crate::base::scan::{Page, ScanRange};
 use crate::base::time::{Instant, millis};
 use crate::base::version::Version;
-use crate::cluster::PeerState;
 use crate::cluster::anti_entropy::{AntiEntropy, Event, FIRST_AFTER, Job, Step};
 use crate::cluster::purge::Pass;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
@@ -46,8 +49,10 @@ use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
 use crate::node::shared::counters::Metric;
 use crate::node::shared::mesh::ShardFilter;
+use crate::node::shared::repair_status::RepairStatus;
 use crate::rt::Rt;
 use crate::wire::anti_entropy::{Compare, KeyVersion, RangeDigest, RepairFilter};
+use crate::wire::hello::PROTOCOL_VERSION_HISTORY;
 use crate::wire::protocol::{Message, RefusalReason};
 
 /// A request fails if it has no response within this time.
@@ -61,21 +66,35 @@ const _: () = assert!(
 
 /// The anti-entropy state of one core.
 pub(crate) struct AntiEntropyDriver {
-    state: AntiEntropy,
+    routine: RoutinePass,
+    full: FullPass,
+    /// The pass to which `in_flight` belongs.
+    active: PassKind,
     in_flight: InFlight,
     /// The number of the latest request. Responses to earlier requests are ignored.
     request_id: u64,
-    /// The number of rows that were sent in this pass.
+    /// The number of rows that were sent since a pass last ended.
     sent: u64,
-    /// What the current pass will prove about tombstones if it completes, or `None` if it cannot prove anything.
-    pass: Option<Pass>,
-    /// A complete pass that has not been reported to core 0 yet.
-    completed: Option<Pass>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PassKind {
+    Routine,
+    Full,
 }
 
 /// The step that is in progress for the current page.
 enum InFlight {
     Nothing,
+    /// The peer's history has been requested before the first page of a job.
+    FirstHistory {
+        job: Job,
+        sent_at: Instant,
+    },
+    /// The peer's history has been requested after the last page of a job.
+    LastHistory {
+        sent_at: Instant,
+    },
     /// The local page is being read.
     Reading {
         job: Job,
@@ -84,7 +103,7 @@ enum InFlight {
     /// The checksum of the page has been sent, and awaits the peer's response.
     Comparing {
         page: ComparedPage,
-        since: Instant,
+        sent_at: Instant,
     },
     /// The values of the rows that the peer lacks are being read from blob files.
     ReadingBlobs {
@@ -94,7 +113,7 @@ enum InFlight {
     Writing {
         rows: u64,
         upto: Option<Box<[u8]>>,
-        since: Instant,
+        sent_at: Instant,
     },
 }
 
@@ -102,7 +121,10 @@ impl InFlight {
     /// Returns when the outstanding request to the peer was sent, or `None` if there is none.
     fn request_sent_at(&self) -> Option<Instant> {
         match self {
-            InFlight::Comparing { since, .. } | InFlight::Writing { since, .. } => Some(*since),
+            InFlight::FirstHistory { sent_at, .. }
+            | InFlight::LastHistory { sent_at }
+            | InFlight::Comparing { sent_at, .. }
+            | InFlight::Writing { sent_at, .. } => Some(*sent_at),
             InFlight::Nothing | InFlight::Reading { .. } | InFlight::ReadingBlobs { .. } => None,
         }
     }
@@ -122,29 +144,36 @@ struct ComparedPage {
 }
 
 impl AntiEntropyDriver {
-    pub(crate) fn new(rt: &Rt, interval: Duration) -> AntiEntropyDriver {
+    pub(crate) fn new(rt: &Rt, interval: Duration, full_interval: Option<Duration>) -> AntiEntropyDriver {
         // The first pass is delayed at random. Otherwise all cores of all members would begin at once after a start of
         // the whole cluster.
         let jitter = interval.min(FIRST_AFTER) / 4 * (rt.entropy() % 256) as u32 / 256;
+        let start = rt.now() + jitter;
         AntiEntropyDriver {
-            state: AntiEntropy::new(rt.now() + jitter, interval),
+            routine: RoutinePass::new(AntiEntropy::new(start, interval)),
+            full: FullPass::new(start, interval, full_interval),
+            active: PassKind::Routine,
             in_flight: InFlight::Nothing,
             request_id: 0,
             sent: 0,
-            pass: None,
-            completed: None,
         }
     }
 
     /// Takes the latest complete pass that has not been reported yet.
     pub(super) fn take_pass(&mut self) -> Option<Pass> {
-        self.completed.take()
+        self.routine.completed.take()
+    }
+
+    pub(super) fn status(&self, shards: &Shards) -> Option<RepairStatus> {
+        self.full.status(shards, self.routine.ended_ms)
     }
 
     /// Returns when [`ReplicaRepair::poll_anti_entropy`] is next due.
     pub(crate) fn due(&self) -> Instant {
-        let overdue = self.in_flight.request_sent_at().map(|since| since + REQUEST_TIMEOUT);
-        let due = overdue.or(self.state.due());
+        let overdue = self.in_flight.request_sent_at().map(|sent_at| sent_at + REQUEST_TIMEOUT);
+        // Neither pass is due while one has a page in flight.
+        let both = self.routine.schedule.due().zip(self.full.schedule.due());
+        let due = overdue.or(both.map(|(routine, full)| routine.min(full)));
         due.unwrap_or(Instant(u64::MAX))
     }
 }
@@ -152,39 +181,52 @@ impl AntiEntropyDriver {
 impl ReplicaRepair {
     /// Advances anti-entropy if a timer is due or a request has timed out.
     pub(crate) fn poll_anti_entropy(&mut self, shards: &Shards, members: &mut Membership, now: Instant) {
-        let due = self.anti_entropy.as_ref().filter(|driver| driver.due() <= now);
-        let event = match due.map(|driver| driver.in_flight.request_sent_at()) {
-            None => return,
-            Some(None) => Event::Tick,
-            Some(Some(_)) => Event::Failed,
+        let Some(driver) = self.anti_entropy.as_mut().filter(|driver| driver.due() <= now) else {
+            return;
         };
-        self.drive_anti_entropy(shards, members, event);
+        if driver.in_flight.request_sent_at().is_some() {
+            return self.drive_anti_entropy(shards, members, Event::Failed);
+        }
+        let is_full_first = driver.full.schedule.due() < driver.routine.schedule.due();
+        driver.active = if is_full_first { PassKind::Full } else { PassKind::Routine };
+        self.drive_anti_entropy(shards, members, Event::Tick);
     }
 
-    /// Passes an event to the state machine, and executes the step that it returns.
+    /// Begins a full pass of this core's shards. Returns false if anti-entropy is disabled.
+    pub(crate) fn begin_full_pass(&mut self, shards: &Shards) -> bool {
+        if let Some(driver) = &mut self.anti_entropy {
+            driver.full.request(shards);
+        }
+        self.anti_entropy.is_some()
+    }
+
+    /// Passes an event to the active pass, and executes the step that it returns.
     fn drive_anti_entropy(&mut self, shards: &Shards, members: &mut Membership, event: Event) {
-        let now = shards.rt.now();
+        let sent_at = shards.rt.now();
         let Some(driver) = &mut self.anti_entropy else {
             return;
         };
         driver.in_flight = InFlight::Nothing;
-        let mut step = driver.state.on(now, event);
-        if step == Step::Plan {
-            let (jobs, is_complete) = plan_jobs(shards, members);
-            // After a change of `-peers`, this node may hold rows for other members that no comparison covers. The pass
-            // then proves nothing about tombstones.
-            let is_rebalancing = self.hints.iter().any(|handoff| handoff.has_unshared_dirty_slices(members));
-            driver.pass = pass_from_now(shards, members).filter(|_| is_complete && !is_rebalancing);
-            if jobs.is_empty() {
-                // This core shares no keys with other members, so it has nothing to send.
-                driver.completed = driver.pass.take().or(driver.completed);
-            }
-            step = driver.state.on(now, Event::Planned { jobs, whole: is_complete });
+        if let Event::Done { upto: None } = event
+            && let Some(job) = driver.active_routine().and_then(|routine| routine.job_that_needs_position())
+        {
+            return self.request_history(shards, members, job, InFlight::LastHistory { sent_at });
         }
+        let step = match driver.active {
+            PassKind::Routine => driver.routine.on(shards, members, &self.hints, event),
+            PassKind::Full => driver.full.on(shards, members, event),
+        };
         match step {
             Step::Idle | Step::Plan => {}
-            Step::Ended { whole: is_complete } => driver.end_pass(shards, members, is_complete),
-            Step::Page { job, after } => self.read_page(shards, members, job, after),
+            Step::Ended { .. } => driver.log_sent_rows(shards),
+            Step::Page { job, after } => {
+                let has_history = members.peers.has_protocol_version(job.node, PROTOCOL_VERSION_HISTORY);
+                if driver.active == PassKind::Routine && after.is_none() && has_history {
+                    self.request_history(shards, members, job, InFlight::FirstHistory { job, sent_at });
+                } else {
+                    self.read_page(shards, members, job, after);
+                }
+            }
         }
     }
 
@@ -193,18 +235,20 @@ impl ReplicaRepair {
         let Some(store) = shards.store_at(job.at).map(Rc::clone) else {
             return self.drive_anti_entropy(shards, members, Event::Unreadable { upto: None });
         };
+        let Some(driver) = &mut self.anti_entropy else {
+            return;
+        };
         let range = Box::new(ScanRange {
             after,
             with_tombstones: true,
             is_background: true,
+            since: driver.active_routine().map_or(0, |routine| routine.since()),
             slices: Some(Box::new(members.shared_slices(job.node))),
             ..ScanRange::default()
         });
         let scanned = range.clone();
         let rows_max = members.config.comparing.rows;
-        if let Some(driver) = &mut self.anti_entropy {
-            driver.in_flight = InFlight::Reading { job, range };
-        }
+        driver.in_flight = InFlight::Reading { job, range };
         let calls = Rc::clone(&self.calls);
         let logger = shards.logger.clone();
         shards.rt.spawn(async move {
@@ -233,9 +277,12 @@ impl ReplicaRepair {
                 return self.drive_anti_entropy(shards, members, Event::Unreadable { upto });
             }
         };
-        let filter = repair_filter(shards, members, self.purging.state().limit_ms);
-        driver.check_pass(shards, members);
-        let theirs = peer_shard_of(members, job);
+        let mut filter = repair_filter(shards, members, self.purging.state().limit_ms);
+        if let Some(routine) = driver.active_routine() {
+            routine.check_pass(shards, members);
+            routine.on_filter(&mut filter, self.purging.state().is_by_age());
+        }
+        let theirs = peer_shard_filter(members, job);
         let mut sum = RangeDigest::default();
         let is_old_enough = |row: &Row<'_>| {
             let hash = shards.partitioner().hash(row.key);
@@ -252,7 +299,7 @@ impl ReplicaRepair {
         let Some(slices) = range.slices else {
             return self.drive_anti_entropy(shards, members, Event::Failed);
         };
-        let message = Message::Compare(Compare {
+        let compare = Compare {
             shard: job.shard,
             of: shards.owners.shards(),
             part: shards.first() + job.at as u16,
@@ -261,13 +308,17 @@ impl ReplicaRepair {
             after: range.after.as_deref(),
             to: last.key,
             slices,
-        });
-        if !driver.send_request(members, job.node, shards.partitioner().hash(last.key), &message) {
+        };
+        let message = Message::Compare { compare, since: range.since };
+        if !driver.send_request(members, job.node, Some(shards.partitioner().hash(last.key)), &message) {
             return self.drive_anti_entropy(shards, members, Event::Failed);
         }
+        if let Some(routine) = driver.active_routine() {
+            routine.on_compare_sent();
+        }
         let page = ComparedPage { job, rows, after: range.after, resume, filter };
-        let since = shards.rt.now();
-        driver.in_flight = InFlight::Comparing { page, since };
+        let sent_at = shards.rt.now();
+        driver.in_flight = InFlight::Comparing { page, sent_at };
     }
 
     /// Handles a member's response to the request with the number `request_id`.
@@ -286,11 +337,18 @@ impl ReplicaRepair {
             return;
         };
         let event = match (std::mem::replace(&mut driver.in_flight, InFlight::Nothing), response) {
+            (InFlight::FirstHistory { job, .. }, PeerResponse::History(history)) => {
+                return self.on_first_history(shards, members, job, &history);
+            }
+            (InFlight::LastHistory { .. }, PeerResponse::History(history)) => {
+                driver.routine.on_last_history(shards, members, &history);
+                Event::Done { upto: None }
+            }
             (InFlight::Comparing { page, .. }, PeerResponse::Same) => Event::Done { upto: page.resume },
             (InFlight::Comparing { page, .. }, PeerResponse::Refused(RefusalReason::Unreadable)) => {
                 Event::Unreadable { upto: page.resume }
             }
-            (_, PeerResponse::Refused(RefusalReason::Busy)) if driver.state.retry_when_less_busy(shards.rt.now()) => {
+            (_, PeerResponse::Refused(RefusalReason::Busy)) if driver.retry_when_less_busy(shards.rt.now()) => {
                 return;
             }
             (InFlight::Comparing { page, .. }, PeerResponse::KeyVersions { key_versions, resume }) => {
@@ -308,23 +366,20 @@ impl ReplicaRepair {
 }
 
 impl AntiEntropyDriver {
-    /// Lowers what the pass proves if the wall clock has gone back. It disqualifies the pass if the epoch has changed
-    /// or the clock is no longer confirmed.
-    fn check_pass(&mut self, shards: &Shards, members: &Membership) {
-        let both = self.pass.zip(pass_from_now(shards, members));
-        let both = both.filter(|(pass, now)| pass.epoch == now.epoch);
-        self.pass = both.map(|(pass, now)| Pass { sent_ms: pass.sent_ms.min(now.sent_ms), ..pass });
+    /// Returns the routine pass, if the current page belongs to it.
+    fn active_routine(&mut self) -> Option<&mut RoutinePass> {
+        (self.active == PassKind::Routine).then_some(&mut self.routine)
     }
 
-    /// Counts a finished pass and, if it was complete, keeps it for the report to core 0.
-    fn end_pass(&mut self, shards: &Shards, members: &Membership, is_complete: bool) {
-        self.check_pass(shards, members);
-        let counts = is_complete || bugs::is_active(Bug::PartialPassCounts);
-        if let Some(pass) = self.pass.take().filter(|_| counts) {
-            self.completed = Some(pass);
+    /// Schedules a retry of the current page. Returns false if the page has failed instead.
+    fn retry_when_less_busy(&mut self, now: Instant) -> bool {
+        match self.active {
+            PassKind::Routine => self.routine.schedule.retry_when_less_busy(now),
+            PassKind::Full => self.full.schedule.retry_when_less_busy(now),
         }
-        let metric = if is_complete { Metric::RepairPasses } else { Metric::RepairPassesIncomplete };
-        shards.counters.count(metric);
+    }
+
+    fn log_sent_rows(&mut self, shards: &Shards) {
         let sent = std::mem::take(&mut self.sent);
         if sent > 0 {
             let line = format!("repair: {sent} rows that other replicas lacked were sent to them");
@@ -337,51 +392,14 @@ impl AntiEntropyDriver {
         &mut self,
         members: &mut Membership,
         node: NodeId,
-        hash: PlacementHash,
+        hash: Option<PlacementHash>,
         message: &Message<'_>,
     ) -> bool {
         self.request_id += 1;
         let request = RequestKind::AntiEntropy.tag(self.request_id);
-        let sent = members.peers.send(node, Some(hash), request, message);
+        let sent = members.peers.send(node, hash, request, message);
         sent.is_ok()
     }
-}
-
-/// Plans a pass: pairs this core's shards with the overlapping shards of each other replica that is up, beginning with
-/// the member after this one. Also returns whether all replicas are up.
-fn plan_jobs(shards: &Shards, members: &Membership) -> (Vec<Job>, bool) {
-    // A node that does not serve may hold the data of another member. In a joint epoch, joining members would be sent
-    // every row twice.
-    if members.may_serve(false).is_err() || members.placement.next.is_some() {
-        return (Vec::new(), false);
-    }
-    let me = members.config.me;
-    let shard_count = shards.owners.shards();
-    let nodes = members.peers.member_table.names().len() as u16;
-    let others = (me.0 + 1..nodes).chain(0..me.0).map(NodeId);
-    let (others, unavailable): (Vec<NodeId>, Vec<NodeId>) = others
-        .filter(|node| !members.shared_slices(*node).is_empty())
-        .partition(|node| members.peers.state(*node) == PeerState::Up);
-    let mut jobs = Vec::new();
-    for (at, ours) in shards.owners.shards_of(shards.rt.core()).enumerate() {
-        for node in &others {
-            let theirs = overlapping_shards(ours, shard_count, members.peers.shards(*node));
-            jobs.extend(theirs.map(|shard| Job { at, node: *node, shard }));
-        }
-    }
-    (jobs, unavailable.is_empty())
-}
-
-/// Returns what a complete pass would prove if it began now. It proves nothing during a membership change, or while the
-/// clock, which determines the age of rows, is not confirmed.
-fn pass_from_now(shards: &Shards, members: &Membership) -> Option<Pass> {
-    let is_stable = members.placement.next.is_none();
-    let settle_ms = millis(members.config.settle_time());
-    (is_stable && members.peers.clocks.is_confirmed()).then(|| Pass {
-        epoch: members.placement.number,
-        began: shards.rt.now(),
-        sent_ms: shards.wall_ms.saturating_sub(settle_ms),
-    })
 }
 
 /// Returns the filter for the rows to compare. It excludes rows so recent that they may still be in flight, and
@@ -398,40 +416,6 @@ fn repair_filter(shards: &Shards, members: &Membership, purge_limit_ms: u64) -> 
 }
 
 /// Returns the part of the hash range that the other member's shard in `job` holds.
-fn peer_shard_of(members: &Membership, job: Job) -> ShardFilter {
+fn peer_shard_filter(members: &Membership, job: Job) -> ShardFilter {
     ShardFilter { shard_count: members.peers.shards(job.node).max(1), shard: job.shard }
-}
-
-/// Returns the shards of another member that share keys with the local shard `ours`. This node has `shard_count`
-/// shards, and the other member has `theirs`. Both divide the same range of hashes evenly.
-pub(crate) fn overlapping_shards(ours: u16, shard_count: u16, theirs: u16) -> std::ops::Range<u16> {
-    let ours = u32::from(ours);
-    let shard_count = u32::from(shard_count);
-    let theirs = u32::from(theirs);
-    let first = ours * theirs / shard_count;
-    let end = ((ours + 1) * theirs).div_ceil(shard_count);
-    first as u16..end as u16
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::base::hash::partitioner::Partitioner;
-
-    #[test]
-    fn every_key_is_in_one_pair_of_overlapping_shards() {
-        let mut rng = fastrand::Rng::with_seed(4);
-        for _ in 0..2_000 {
-            let shard_count = rng.u16(1..20);
-            let theirs = rng.u16(1..20);
-            let hash = Partitioner::UNGROUPED.hash(&rng.u64(..).to_le_bytes());
-            let pairs = (0..shard_count)
-                .flat_map(|ours| overlapping_shards(ours, shard_count, theirs).map(move |shard| (ours, shard)));
-            let pair = (hash.shard(shard_count), hash.shard(theirs));
-            let holding = pairs.filter(|found| *found == pair).count();
-            assert_eq!(holding, 1, "{shard_count} {theirs} {pair:?}");
-        }
-        assert_eq!(overlapping_shards(1, 4, 4), 1..2);
-        assert_eq!(overlapping_shards(0, 2, 3), 0..2);
-    }
 }

@@ -25,6 +25,7 @@ mod shard_rebuild;
 
 use std::rc::Rc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use self::anti_entropy::AntiEntropyDriver;
 use self::handoff::ShardHints;
@@ -55,11 +56,11 @@ pub(crate) struct ReplicaRepair {
 type Call = Box<dyn FnOnce(&mut ReplicaRepair, &mut Shards, &mut Membership)>;
 
 impl ReplicaRepair {
-    pub(crate) fn new(rt: &Rt, members: &Membership) -> ReplicaRepair {
+    pub(crate) fn new(rt: &Rt, members: &Membership, full_interval: Option<Duration>) -> ReplicaRepair {
         let interval = members.config.comparing.every;
         ReplicaRepair {
             hints: Vec::new(),
-            anti_entropy: interval.map(|interval| AntiEntropyDriver::new(rt, interval)),
+            anti_entropy: interval.map(|interval| AntiEntropyDriver::new(rt, interval, full_interval)),
             purging: Purging::default(),
             range_repair: RangeRepair::new(rt.now()),
             shard_rebuild: ShardRebuild::new(rt.now()),
@@ -121,8 +122,9 @@ impl ReplicaRepair {
         self.range_repair.reset();
     }
 
-    /// Adds the bytes of pending hints and the number of dirty slices to a core's metrics.
-    pub(crate) fn add_to(&self, snapshot: &mut Snapshot) {
+    /// Adds the bytes of pending hints, the number of dirty slices and the state of anti-entropy to a core's metrics.
+    pub(crate) fn add_to(&self, shards: &Shards, snapshot: &mut Snapshot) {
+        snapshot.repair = self.anti_entropy.as_ref().and_then(|driver| driver.status(shards));
         for hints in &self.hints {
             snapshot.add(Metric::HintBytes, hints.pending_bytes());
             snapshot.add(Metric::DirtySlices, hints.dirty_slice_count());

@@ -166,6 +166,7 @@ impl LinkContext<'_> {
             direction: options.direction,
             live_at_ms: options.live_at_ms.filter(|_| !strips_tombstones),
             projection: options.projection,
+            since: 0,
         };
         let rows_max = (scan.rows_max as usize).min(SCAN_PAGE_ROWS);
         self.shards.scan(scan.shard, range, rows_max, ReplyTo::Peer(request_id));
@@ -187,7 +188,12 @@ impl LinkContext<'_> {
     }
 
     /// Compares a key range for a peer's anti-entropy pass. The reply is sent later.
-    pub(super) fn compare(&mut self, request_id: PeerRequestId, compare: Compare<'_>) -> Result<(), RefusalReason> {
+    pub(super) fn compare(
+        &mut self,
+        request_id: PeerRequestId,
+        compare: Compare<'_>,
+        since: u64,
+    ) -> Result<(), RefusalReason> {
         self.check_shard(compare.shard)?;
         let config = &self.members.config.comparing;
         let request = CompareRequest {
@@ -201,12 +207,20 @@ impl LinkContext<'_> {
                 with_tombstones: true,
                 is_background: true,
                 slices: Some(compare.slices),
+                since,
                 ..ScanRange::default()
             },
             page_rows: config.rows,
             versions_max: config.heads_max,
         };
         self.shards.compare(request, ReplyTo::Peer(request_id));
+        Ok(())
+    }
+
+    /// Reports the history of a shard to a peer. The reply is sent later.
+    pub(super) fn report_history(&mut self, request_id: PeerRequestId, shard: u16) -> Result<(), RefusalReason> {
+        self.check_shard(shard)?;
+        self.shards.report_history(shard, ReplyTo::Peer(request_id));
         Ok(())
     }
 
@@ -247,6 +261,7 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
         Reply::Json(json) => send(&Message::Watch(WatchMessage::Status { json: json.as_bytes() })),
         Reply::Top(top) => send(&Message::Watch(WatchMessage::Top { json: top.to_json().as_bytes() })),
         Reply::EpochRpc(Some(json)) => send(&Message::Epoch(EpochMessage::RpcResponse(json))),
+        Reply::History(Ok(history)) => send(&Message::History(history.clone())),
         Reply::Compared(Ok(CompareResult::Same)) => send(&Message::Same),
         Reply::Compared(Ok(CompareResult::Differs { versions, resume })) => {
             send(&Message::KeyVersions { key_versions: versions.clone(), resume: resume.as_deref() })
@@ -259,6 +274,7 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
         | Reply::VersionBound(Err(failure))
         | Reply::Written(Err(failure))
         | Reply::Compared(Err(failure))
+        | Reply::History(Err(failure))
         | Reply::Changes(Err(failure))
         | Reply::Got(Err(failure))
         | Reply::Page(Err(failure)) => send(&failure_message(*failure)),

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::metrics::METRICS;
 pub(crate) use super::metrics::Metric;
+use super::repair_status::RepairStatus;
 use crate::base::histogram::LatencyHistogram;
 use crate::base::member::NodeId;
 use crate::cluster::latency::LatencyReport;
@@ -113,6 +114,7 @@ impl Counters {
             wal_syncs: LatencyHistogram::default(),
             busy: self.busy.each_ref().map(Cell::get),
             peers: Vec::new(),
+            repair: None,
         }
     }
 }
@@ -131,6 +133,8 @@ pub(crate) struct Snapshot {
     pub busy: [Duration; WORK_CLASSES],
     /// The latency of each node, by [`NodeId`]. Of several cores, this is the worst that any has measured.
     pub peers: Vec<LatencyReport>,
+    /// `None` without anti-entropy.
+    pub repair: Option<RepairStatus>,
 }
 
 impl Snapshot {
@@ -159,6 +163,7 @@ impl Snapshot {
         }
         self.reads.merge(&other.reads);
         self.wal_syncs.merge(&other.wal_syncs);
+        self.repair = self.repair.take().into_iter().chain(other.repair.clone()).reduce(RepairStatus::merge);
         for (mine, theirs) in self.peers.iter_mut().zip(&other.peers) {
             mine.merge_worst(*theirs);
         }

@@ -22,6 +22,7 @@ use crate::base::changefeed::{FeedRequest, FeedResponse};
 use crate::base::condition::proposal::{Command, Needed, Proposal, Verdict};
 use crate::base::hash::partitioner::{Partitioner, PlacementHash};
 use crate::base::member::NodeId;
+use crate::base::member::history::History;
 use crate::base::record::{OwnedEntry, OwnedRow};
 use crate::base::scan::{Page, ScanRange};
 use crate::base::version::Version;
@@ -63,6 +64,8 @@ pub(crate) enum MsgKind {
     /// From core 0: the state of rollback detection.
     Rollback(RollbackState),
     Purge(Box<PurgeMessage>),
+    /// An operator has requested a full anti-entropy pass.
+    BeginFullPass,
     /// The sender's current view of the cluster.
     ViewChanged(ClusterView),
     /// A message about a change of epoch.
@@ -117,6 +120,8 @@ pub(crate) enum LocalRequest {
     Scan { shard: u16, range: ScanRange, rows_max: usize },
     /// Compare a key range with a peer's, for anti-entropy.
     Compare(Box<CompareRequest>),
+    /// Report a shard's history, for anti-entropy.
+    History { shard: u16 },
     /// Read a shard's change feed.
     Changes(Box<FeedRequest>),
     /// Report on the manual compaction of the core's shards, after starting one if `starts` is true.
@@ -196,6 +201,7 @@ pub(crate) enum Reply {
     Page(Result<Page, Failure>),
     Changes(Result<Box<FeedResponse>, Failure>),
     Compared(Result<CompareResult, Failure>),
+    History(Result<History, Failure>),
     Snapshot(Box<Snapshot>),
     Top(Box<Top>),
     /// The status of this node for a peer, or of the cluster for a client.

@@ -12,6 +12,7 @@ pub(crate) mod mesh;
 pub(super) mod metrics;
 pub(super) mod purge_status;
 pub(super) mod quota;
+pub(crate) mod repair_status;
 pub(super) mod send_buffer;
 pub(crate) mod tar;
 pub(crate) mod top;

@@ -76,6 +76,13 @@ pub(crate) struct ReportedPass {
     pub sent_ms: u64,
 }
 
+impl PurgeState {
+    /// True if tombstones are purged whether or not all replicas have them.
+    pub(crate) fn is_by_age(&self) -> bool {
+        self.limit_ms == u64::MAX
+    }
+}
+
 impl From<Reason> for &'static str {
     fn from(reason: Reason) -> &'static str {
         match reason {

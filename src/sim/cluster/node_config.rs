@@ -72,6 +72,11 @@ impl SimCluster {
         Epoch::first(0, &self.topology(&self.initial_members()), self.plan.copies, node)
     }
 
+    /// Only a third of the seeds have full anti-entropy passes, which would hide the mistakes of routine ones.
+    pub(super) fn repair_full_interval(&self) -> Option<Duration> {
+        self.plan.seed.is_multiple_of(3).then_some(Duration::from_secs(10))
+    }
+
     pub(super) fn cluster_config(&self, node: u16) -> ClusterConfig {
         let plan = &self.plan;
         let is_joining = self.is_joining(node);

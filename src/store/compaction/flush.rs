@@ -42,6 +42,8 @@ pub(super) async fn flush_oldest(job: &Job<'_>) -> Result<(), JobError> {
     let count = memtables.len();
     let flushed_seq = newest.borrow().last_seq();
     let bytes: u64 = memtables.iter().map(|memtable| memtable.borrow().bytes()).sum();
+    store.repair_state_mut().on_flush();
+    store.save_repair_state();
     let meta = write_level_0(job, &memtables).await?;
     let table = job.new_tables.open(meta.clone()).await?;
     let edit = Edit {

@@ -40,12 +40,16 @@ pub(crate) struct TableFilter {
     pub(crate) last: Option<Box<[u8]>>,
     /// The ids of the tables that the scan skips.
     pub(crate) excluded: Vec<u64>,
+    /// The scan also skips the tables whose rows all have an earlier timestamp.
+    pub(crate) since: u64,
 }
 
 impl TableFilter {
     /// Returns true if the scan reaches `table` before it ends, and the table is not excluded.
     pub(crate) fn accepts(&self, table: &TableMeta) -> bool {
-        !self.ends_before(first_key(table, self.direction)) && !self.excluded.contains(&table.id)
+        !self.ends_before(first_key(table, self.direction))
+            && !self.excluded.contains(&table.id)
+            && table.max_version.hlc >= self.since
     }
 
     /// Returns true if the scan ends before it reaches `key`.

@@ -31,6 +31,8 @@ use crate::store::memtable::Memtable;
 use crate::store::options::Options;
 use crate::store::paxos::acceptor::Acceptor;
 use crate::store::paxos::promises::Promises;
+use crate::store::repair_state::RepairState;
+use crate::store::repair_state::file::RepairFile;
 use crate::store::shared::Shared;
 use crate::store::space::admission::Admission;
 use crate::store::space::disk_space;
@@ -64,11 +66,11 @@ impl Store {
         let tables = open_tables(rt, &dir, &blob_dir, &listed).await?;
         let tables_done = rt.now();
         let next_table_id = (largest_file_id(rt, &dir).await? + 1).max(found.contents.next_file_id);
-        let mut state = State::recovered(Levels::new(tables), gaps, &found.contents);
+        let repair_file = RepairFile::new(rt, &dir, owner);
+        let mut state = State::recovered(Levels::new(tables), gaps, &found.contents, repair_file.read(&found).await);
         let mut promises = listed_promises(&found.contents, shared);
         let wal_dir = dir.join("wal");
-        let flushed_seq = found.contents.flushed_seq;
-        let replayed = state.replay(rt, &wal_dir, owner, flushed_seq, options.memtable_bytes, &mut promises);
+        let replayed = state.replay(rt, &wal_dir, owner, &found.contents, options.memtable_bytes, &mut promises);
         let (replayed, unapplied_wal) = replayed.await?;
         let unapplied = unapplied_wal.iter().map(|wal| wal.max_version);
         let opened = Opened {
@@ -101,6 +103,7 @@ impl Store {
             cleanup: Cleanup::default(),
             manual_compaction: ManualCompaction::default(),
             reclaimer: Reclaimer::default(),
+            repair_file,
             next_table_id: Cell::new(next_table_id),
             counters: Counters::default(),
             has_unlink_task: Cell::new(false),
@@ -113,14 +116,13 @@ impl Store {
             options,
         });
         // All files have been read intact once, so a later error does not show that a file is corrupt.
-        let writable = store.become_writable_when_possible(replayed.resume, unapplied_wal);
-        writable.await.map_err(LoadError::inconclusive)?;
+        store.become_writable_when_possible(replayed.resume, unapplied_wal).await.map_err(LoadError::inconclusive)?;
         Ok((store, opened))
     }
 }
 
 impl State {
-    fn recovered(levels: Levels, gaps: Gaps, contents: &Contents) -> State {
+    fn recovered(levels: Levels, gaps: Gaps, contents: &Contents, repair: RepairState) -> State {
         let in_tables = levels.with_levels().map(|(_, table)| table.meta().max_version).max();
         let mut blobs = LiveBlobs::default();
         levels.with_levels().for_each(|(_, table)| blobs.add(table));
@@ -133,6 +135,7 @@ impl State {
             gaps,
             wal_bytes_before: 0,
             obsolete: Vec::new(),
+            repair,
         }
     }
 

@@ -262,9 +262,11 @@ impl<'a> Scrub<'a> {
         self.store.install_tables(&[meta.id], added, |state| {
             state.obsolete.retain(|other| other.meta().id != meta.id);
             gaps.into_iter().for_each(|gap| state.gaps.add(gap));
+            state.repair.on_rows_lost();
             // Watchers may have received rows that are now lost, so they must fetch the current state again.
             self.store.feed.end();
         });
+        self.store.save_repair_state();
         self.table.erase_from(self.store.shared.cache());
         quarantine_table(self.store, meta.id).await;
         let lost_rows = damage.iter().filter_map(|bad| bad.blob_row.as_ref());

@@ -277,3 +277,18 @@ fn a_scan_in_either_direction_fails_at_a_corrupt_block_and_at_its_gap() {
         shard.store.close().await;
     });
 }
+
+#[test]
+fn a_scan_since_a_time_omits_a_value_whose_tombstone_is_in_a_skipped_table() {
+    let world = world(1);
+    let rt = world.boot(1, 1).remove(0);
+    world.run(&rt, async {
+        let mut shard = TestShard::open(&rt, without_purging(), 0).await;
+        shard.write_entries(&[(b"gone".to_vec(), entry(&rt, 2, None, None))]).await;
+        shard.store.flush().await;
+        let new = (b"new".to_vec(), entry(&rt, 3, Some("v"), None));
+        shard.write_entries(&[(b"gone".to_vec(), entry(&rt, 1, Some("v"), None)), new.clone()]).await;
+        let range = ScanRange { since: new.1.version.hlc, with_tombstones: true, ..ScanRange::default() };
+        assert_eq!(shard.scan_all(range, 10).await.expect("readable").0, [new]);
+    });
+}

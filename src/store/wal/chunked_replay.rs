@@ -21,6 +21,7 @@ use crate::store::format::frame::{Header, Log};
 use crate::store::format::log_reader::LogReader;
 use crate::store::format::record::Ops;
 use crate::store::format::{Corrupt, Owner};
+use crate::store::manifest::Contents;
 use crate::store::paxos::promises::Promises;
 use crate::store::{FROZEN_MAX, State, Store};
 
@@ -39,16 +40,17 @@ pub(in crate::store) struct UnappliedWal {
 }
 
 impl State {
-    /// Validates all WAL groups after `flushed_seq`, and applies them until the memtables are full.
+    /// Validates all WAL groups that have not been flushed, and applies them until the memtables are full.
     pub(in crate::store) async fn replay(
         &mut self,
         rt: &Rt,
         wal_dir: &Path,
         owner: Owner,
-        flushed_seq: u64,
+        manifest: &Contents,
         memtable_bytes: u64,
         promises: &mut Promises,
     ) -> Result<(Replayed, Option<UnappliedWal>), LoadError> {
+        let flushed_seq = manifest.flushed_seq;
         let mut group = flushed_seq;
         let mut unapplied: Option<UnappliedWal> = None;
         let mut apply = |seq, op: Row<'_>| {
@@ -68,6 +70,7 @@ impl State {
             }
         };
         let replayed = replay::load(rt, wal_dir, owner, flushed_seq, &mut apply).await?;
+        self.repair.on_replayed(replayed.resume.next_seq - 1, !self.gaps.is_empty());
         if let Some(rest) = &mut unapplied {
             let files = replayed.resume.old_segments.iter();
             let files = files.filter(|file| file.last_seq > rest.after);

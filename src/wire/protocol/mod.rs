@@ -8,7 +8,7 @@
 //! 04, 07 Scan: see `scan`                     84 Got      one entry, or the state ABSENT alone
 //! 05 Proof  mac 32                            85 Digest   version, sum u32
 //!                                             86 Page     flags u8, [resume], rows; 89 if it omits dead rows
-//! 06 Compare                                  87 Same, 88 KeyVersions: see `anti_entropy`
+//! 06, 08 Compare, 09 HistoryRequest           87 Same, 88 KeyVersions, 8a History: see `anti_entropy`
 //! 10 to 14, 2c                                90 to 92, ac, ad: see `paxos`
 //! 18 to 1f                                    98 to 9f: see `watch`
 //! 20, 21                                      a1, a2: see `epochs`
@@ -44,6 +44,7 @@ use crate::base::codec::{Cursor, put_prefixed, put_version};
 use crate::base::limits::{
     FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_ROWS_MAX, ROW_VALUE_BYTES_MAX, SCAN_BOUND_BYTES_MAX,
 };
+use crate::base::member::history::History;
 use crate::base::record::{Entry, Row};
 use crate::base::slices::Slices;
 use crate::base::version::Version;
@@ -72,8 +73,10 @@ pub(crate) enum Message<'a> {
     Scan(Scan<'a>),
     /// Proves that the initiator knows the cluster secret. It is the first frame after the handshake, and has no reply.
     Proof { mac: Mac },
-    /// Compares a key range for anti-entropy.
-    Compare(Compare<'a>),
+    /// Compares a key range for anti-entropy, without the rows whose timestamp is less than `since`.
+    Compare { compare: Compare<'a>, since: u64 },
+    /// Requests the history of a shard.
+    HistoryRequest { shard: u16 },
 
     /// The reply to `Ping`, with the responder's wall clock and the bootstrap state of both nodes.
     Pong {
@@ -105,6 +108,8 @@ pub(crate) enum Message<'a> {
     /// The reply to `Compare` if the rows differ: the responder's key hashes and versions up to `resume` or, if that is
     /// `None`, in the entire range.
     KeyVersions { key_versions: Vec<KeyVersion>, resume: Option<&'a [u8]> },
+    /// The reply to `HistoryRequest`.
+    History(History),
 
     /// A message of compare-and-set or of majority reads and writes.
     Paxos(PaxosMessage<'a>),
@@ -166,6 +171,8 @@ const WRITE: u8 = 0x02;
 const READ: u8 = 0x03;
 const PROOF: u8 = 0x05;
 const COMPARE: u8 = 0x06;
+const COMPARE_SINCE: u8 = 0x08;
+const HISTORY_REQUEST: u8 = 0x09;
 const PONG: u8 = REPLY_BIT | 0x01;
 const WRITTEN: u8 = REPLY_BIT | 0x02;
 const REFUSED: u8 = REPLY_BIT | 0x03;
@@ -175,6 +182,7 @@ const PAGE: u8 = REPLY_BIT | 0x06;
 const SAME: u8 = REPLY_BIT | 0x07;
 const KEY_VERSIONS: u8 = REPLY_BIT | 0x08;
 const LIVE_PAGE: u8 = REPLY_BIT | 0x09;
+const HISTORY: u8 = REPLY_BIT | 0x0a;
 
 /// The only flag of `Read` and of `Page`.
 const SET: u8 = 1;
@@ -258,7 +266,10 @@ impl<'a> Message<'a> {
             Message::Digest { .. } => DIGEST,
             Message::Page { omits_dead_rows: true, .. } => LIVE_PAGE,
             Message::Page { .. } => PAGE,
-            Message::Compare(_) => COMPARE,
+            Message::Compare { since: 0, .. } => COMPARE,
+            Message::Compare { .. } => COMPARE_SINCE,
+            Message::HistoryRequest { .. } => HISTORY_REQUEST,
+            Message::History(_) => HISTORY,
             Message::Same => SAME,
             Message::KeyVersions { .. } => KEY_VERSIONS,
             Message::Paxos(paxos) => paxos.kind(),
@@ -290,7 +301,14 @@ impl<'a> Message<'a> {
             Message::Epoch(epoch) => epoch.put(out),
             Message::Proof { mac } => out.extend_from_slice(mac),
             Message::Ping | Message::Written | Message::Same | Message::Unknown(_) => {}
-            Message::Compare(compare) => compare.put(out),
+            Message::Compare { compare, since } => {
+                if *since > 0 {
+                    out.extend_from_slice(&since.to_le_bytes());
+                }
+                compare.put(out);
+            }
+            Message::HistoryRequest { shard } => out.extend_from_slice(&shard.to_le_bytes()),
+            Message::History(history) => anti_entropy::put_history(out, history),
             Message::KeyVersions { key_versions, resume } => anti_entropy::put_key_versions(out, key_versions, *resume),
             Message::Refused { why } => out.push(*why as u8),
             Message::Got { entry: None } => out.push(ABSENT),
@@ -329,7 +347,9 @@ impl<'a> Message<'a> {
             }
             PONG => read_pong(cursor)?.ending_at(cursor),
             WRITTEN => Message::Written.ending_at(cursor),
-            COMPARE => Message::Compare(Compare::read(cursor)?).ending_at(cursor),
+            COMPARE | COMPARE_SINCE => read_compare(kind, cursor)?.ending_at(cursor),
+            HISTORY_REQUEST => Message::HistoryRequest { shard: cursor.u16()? }.ending_at(cursor),
+            HISTORY => Message::History(anti_entropy::read_history(cursor)?).ending_at(cursor),
             SAME => Message::Same.ending_at(cursor),
             KEY_VERSIONS => {
                 let (key_versions, resume) = anti_entropy::read_key_versions(cursor)?;
@@ -393,6 +413,14 @@ pub fn sum(entry: &Entry<'_>) -> u32 {
 fn new_crc() -> crc32fast::Hasher {
     thread_local!(static EMPTY: crc32fast::Hasher = crc32fast::Hasher::new());
     EMPTY.with(Clone::clone)
+}
+
+fn read_compare<'a>(kind: u8, cursor: &mut Cursor<'a>) -> Result<Message<'a>, Malformed> {
+    let since = if kind == COMPARE_SINCE { cursor.u64()? } else { 0 };
+    if kind == COMPARE_SINCE && since == 0 {
+        return Err(Malformed);
+    }
+    Ok(Message::Compare { compare: Compare::read(cursor)?, since })
 }
 
 fn read_pong(cursor: &mut Cursor<'_>) -> Result<Message<'static>, Malformed> {

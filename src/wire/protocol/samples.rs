@@ -7,6 +7,7 @@ use super::*;
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Command, ConditionalWrite, Needed, Output, Proposal, Rejection, Verdict};
+use crate::base::member::history::Position;
 use crate::base::record::State;
 use crate::base::slices::Slice;
 use crate::wire::anti_entropy::{RangeDigest, RepairFilter};
@@ -42,7 +43,7 @@ fn slices() -> Slices {
     slices
 }
 
-fn compare(after: Option<&'static [u8]>) -> Compare<'static> {
+pub(super) fn compare(after: Option<&'static [u8]>) -> Compare<'static> {
     Compare {
         shard: 258,
         of: 3,
@@ -75,8 +76,8 @@ fn requests() -> Vec<Message<'static>> {
             ..scan
         }),
         Message::Proof { mac: std::array::from_fn(|at| at as u8) },
-        Message::Compare(compare(None)),
-        Message::Compare(compare(Some(b"m"))),
+        Message::Compare { compare: compare(None), since: 0 },
+        Message::Compare { compare: compare(Some(b"m")), since: 0 },
     ]
 }
 
@@ -209,6 +210,9 @@ pub(crate) fn since_version_5() -> Vec<Message<'static>> {
             options: Some(ScanOptions::default()),
         }),
         Message::Page { rows: rows().into(), resume: None, omits_dead_rows: true },
+        Message::Compare { compare: compare(None), since: 258 },
+        Message::HistoryRequest { shard: 258 },
+        Message::History(History(vec![Position { run: 3, seq: 4 }])),
         Message::Paxos(PaxosMessage::Cas {
             key: b"k",
             proposal: Proposal {

@@ -3,6 +3,7 @@
 use super::*;
 use crate::base::codec::put_varint;
 use crate::base::limits::VALUE_BYTES_MAX;
+use crate::base::member::history::Position;
 use crate::base::record::State;
 use crate::base::row_meta::Metadata;
 use crate::base::version::WALL_MS_MAX;
@@ -53,7 +54,7 @@ fn every_kind_round_trips_and_every_kind_has_a_sample() {
     for message in samples::all().into_iter().chain(samples::since_version_5()) {
         let kind = message.kind();
         assert_eq!(Message::read(kind, &body(&message)), Ok(message.clone()));
-        let is_request = samples::all()[..13].contains(&message) || matches!(kind, 0x07 | 0x10..=0x2c | 0x7f);
+        let is_request = samples::all()[..13].contains(&message) || matches!(kind, 0x07..=0x09 | 0x10..=0x2c | 0x7f);
         assert_eq!(message.is_reply(), !is_request, "{message:?}");
         sampled[usize::from(kind)] |= message != Message::Unknown(kind);
     }
@@ -62,6 +63,15 @@ fn every_kind_round_trips_and_every_kind_has_a_sample() {
         assert_eq!(known, sampled[usize::from(kind)], "kind {kind:#x}");
     }
     assert_eq!(Message::read(0x7f, b"anything"), Ok(Message::Unknown(0x7f)));
+}
+
+#[test]
+fn the_messages_of_routine_passes_have_stable_bytes() {
+    let compare = |since| Message::Compare { compare: samples::compare(None), since };
+    assert_encoding(&compare(258), 0x08, &[&258u64.to_le_bytes()[..], &body(&compare(0))].concat());
+    assert_encoding(&Message::HistoryRequest { shard: 258 }, 0x09, &[2, 1]);
+    let history = Message::History(History(vec![Position { run: 3, seq: 4 }]));
+    assert_encoding(&history, 0x8a, &[&[1][..], &3u64.to_le_bytes(), &4u64.to_le_bytes()].concat());
 }
 
 #[test]

@@ -73,6 +73,8 @@ pub(super) const CASES: &[Case] = &[
     case("POST /backup/download?name=nowhere&state=failed", "", &[200], "OK"),
     get("GET /compact", r#""freed_bytes""#),
     case("POST /compact", "", &[200], r#""running":true"#),
+    get("GET /repair", r#""remaining_bytes""#),
+    case("POST /repair", "", &[200], r#""full_began_ms":1"#),
     get("GET /openapi.json", r#""openapi""#),
     get("GET /ui", "<html"),
     get("GET /ui/page.js", "/cluster"),
@@ -130,8 +132,10 @@ impl Case {
     /// True if this response is acceptable during a restart. There is no such exception for reads of data.
     fn may_get_in_a_restart(&self, answer: &Answer) -> bool {
         let is_about_one_node = matches!(self.route(), "/health" | "/ready" | "/internal/peer")
-            || (matches!(self.route(), "/backup" | "/backup/hold" | "/backup/download" | "/cluster" | "/compact")
-                && self.method() != "GET");
+            || (matches!(
+                self.route(),
+                "/backup" | "/backup/hold" | "/backup/download" | "/cluster" | "/compact" | "/repair"
+            ) && self.method() != "GET");
         let is_from_a_proxy = answer.field("content-type") == Some("text/html");
         match answer.status {
             // The node closed the connection just as the proxy sent a write, which the proxy must not repeat.

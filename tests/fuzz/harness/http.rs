@@ -39,6 +39,7 @@ POST /expire?key=a&ends=1800000000000&if=present,0000000000000001.00000001
 POST /backup/hold?name=b&step=begin
 POST /backup/download?name=b&state=running
 POST /compact
+POST /repair
 PROPFIND /kv/a/
 OPTIONS *";
 

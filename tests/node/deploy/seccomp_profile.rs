@@ -100,6 +100,8 @@ fn run_all_commands(dir: &Path) {
     let input = std::fs::File::open(input).expect("it exists");
     let result = program("txn").stdin(input).output().expect("it starts");
     assert!(result.status.success(), "txn: {result:?}");
+    let refused = program("repair").output().expect("it starts");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("runs alone"), "repair: {refused:?}");
     let mut watch = program("watch").stdout(Stdio::piped()).spawn().expect("it starts");
     let first = BufReader::new(watch.stdout.take().expect("a pipe")).lines().next();
     watch.kill().expect("it is our child");
@@ -134,6 +136,6 @@ fn no_command_is_left_out() {
     let help = String::from_utf8_lossy(&help);
     let usages = help.lines().filter_map(|line| line.strip_prefix("       kvstore "));
     let listed: BTreeSet<_> = usages.map(|line| line.split(' ').next()).collect();
-    let tried = ONLINE.iter().chain(OFFLINE).chain(&["txn", "watch"]);
+    let tried = ONLINE.iter().chain(OFFLINE).chain(&["txn", "watch", "repair"]);
     assert_eq!(listed, tried.map(|line| line.split(' ').next()).collect());
 }

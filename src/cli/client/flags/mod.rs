@@ -85,6 +85,7 @@ pub(super) enum Action {
     Import(Import),
     Backup(Backup),
     Compact,
+    Repair,
     Top(TopOptions),
     Members(ClusterAction),
 }
@@ -103,6 +104,7 @@ pub(super) fn parse(
         | Command::Import
         | Command::Backup
         | Command::Compact
+        | Command::Repair
         | Command::Top
         | Command::Txn
         | Command::Cluster => "",
@@ -233,6 +235,7 @@ fn parse_action(command: Command, raw: &RawFlags) -> Result<Action, StartError> 
         (Command::Export, _) => bulk_args::export(raw).map(Action::Export),
         (Command::Import, _) => bulk_args::import(raw).map(Action::Import),
         (Command::Compact, _) => Ok(Action::Compact),
+        (Command::Repair, _) => Ok(Action::Repair),
         (Command::Top, _) => top(raw).map(Action::Top),
         (Command::Cluster, _) => cluster_args::members(raw).map(Action::Members),
         (Command::Backup, words) => bulk_args::backup(words.first(), raw).map(Action::Backup),
@@ -351,6 +354,7 @@ fn parse_common_options(action: &Action, raw: &RawFlags) -> Result<CommonOptions
         Action::Export(_)
         | Action::Import(_)
         | Action::Compact
+        | Action::Repair
         | Action::Top(_)
         | Action::Backup(Backup::List | Backup::Download { .. }) => 0,
         Action::Backup(_) => 1,

@@ -412,6 +412,15 @@ pub const SETTINGS: &[Setting] = &[
         set: |settings, text| store_valid(&mut settings.repair_interval, duration(text, 0, 7 * 24 * 3_600_000, "1h")),
     },
     Setting {
+        env: "REPAIR_FULL_INTERVAL",
+        flag: None,
+        default: "168h",
+        help: "interval of the anti-entropy passes that read all rows; 0s leaves them to kvstore repair",
+        set: |settings, text| {
+            store_valid(&mut settings.repair_full_interval, duration(text, 0, 365 * 24 * 3_600_000, "168h"))
+        },
+    },
+    Setting {
         env: "SLOW_REQUEST",
         flag: None,
         default: "1s",

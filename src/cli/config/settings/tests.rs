@@ -72,6 +72,7 @@ fn invalid_values_are_rejected_and_change_nothing() {
         ("COMPRESSION", &["zstd", "on", ""]),
         ("GC_GRACE", &["10d", "-1h"]),
         ("REPAIR_INTERVAL", &["1", "169h"]),
+        ("REPAIR_FULL_INTERVAL", &["1", "8761h"]),
         ("WAL_COMMIT_INTERVAL", &["5", "2s"]),
         ("WAL_MAX_BATCH_SIZE", &["0"]),
         ("CLUSTER_VIRTUAL_NODES", &["0"]),

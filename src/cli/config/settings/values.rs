@@ -76,6 +76,8 @@ pub(crate) struct Settings {
     pub network_timeout: Duration,
     /// The pause between anti-entropy passes. Zero disables anti-entropy.
     pub repair_interval: Duration,
+    /// The interval between full anti-entropy passes. With zero, they begin only on request.
+    pub repair_full_interval: Duration,
     pub batch_concurrency: usize,
     pub bloom_l0: u64,
     pub bloom_l1: u64,

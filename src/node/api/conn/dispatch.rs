@@ -95,6 +95,7 @@ impl Responder {
                 BackupResponse::start(context, request_id, *request).map(Box::new).map(State::Backup)
             }
             Op::Compaction { starts } => compaction(context, request_id, starts),
+            Op::Repair { starts } => repair(context, request_id, starts),
             Op::Cluster => cluster_status(context, request_id),
             Op::Reconfigure(request) => reconfigure(context, request_id, request),
             Op::Top { of_cluster } => top(context, request_id, of_cluster),
@@ -260,6 +261,14 @@ fn write_batch(
 fn compaction(context: &mut Context<'_>, request_id: RequestId, starts: bool) -> Result<State, ApiError> {
     context.coordinator.shards.request_compaction(starts, ReplyTo::Client(request_id))?;
     Ok(State::Admin)
+}
+
+/// Asks for the status of anti-entropy, after starting a full pass if `starts` is true.
+fn repair(context: &mut Context<'_>, request_id: RequestId, starts: bool) -> Result<State, ApiError> {
+    if starts && !context.coordinator.begin_full_pass() {
+        return Err(ApiError::RepairDisabled);
+    }
+    node_status(context, request_id, StatusPurpose::Repair)
 }
 
 /// Asks all members for their status.

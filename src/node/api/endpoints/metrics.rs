@@ -17,6 +17,7 @@ use crate::node::shared::cluster_view::PeerStatus;
 use crate::node::shared::counters::{READS_PER_TIMED, Snapshot, WORK_CLASSES};
 use crate::node::shared::metrics::{FAMILIES, JSON_NAMES};
 use crate::node::shared::purge_status::PurgeWarning;
+use crate::node::shared::repair_status::RepairStatus;
 use crate::rt::linux::Backend;
 use crate::rt::usage::Usage;
 
@@ -39,6 +40,12 @@ pub(in crate::node::api) fn write_json(out: &mut Vec<u8>, status: &NodeStatus) {
         let fields = format!("\"purge_held_seconds\":{held},\"purge_by_age\":{by_age},");
         out.extend_from_slice(fields.as_bytes());
     }
+    if let Some(repair) = &status.sum.repair {
+        for (kind, ended_at) in repair.ended_at() {
+            out.extend_from_slice(format!("\"repair_{kind}_ended_at\":{ended_at},").as_bytes());
+        }
+        out.extend_from_slice(format!("\"repair_remaining_bytes\":{},", repair.remaining_bytes).as_bytes());
+    }
     if let Some(backend) = status.backend {
         // Every value of this object is a number, which readers may rely on.
         let io_uring = u8::from(backend == Backend::IoUring);
@@ -48,6 +55,12 @@ pub(in crate::node::api) fn write_json(out: &mut Vec<u8>, status: &NodeStatus) {
     let shards = status.shards;
     let uptime = status.uptime.as_secs();
     out.extend_from_slice(format!("\"cores\":{cores},\"shards\":{shards},\"uptime_seconds\":{uptime}}}\n").as_bytes());
+}
+
+/// Appends the response to `/repair`.
+pub(in crate::node::api) fn write_repair_status(out: &mut Vec<u8>, status: &NodeStatus) {
+    let repair = status.sum.repair.clone().unwrap_or_default();
+    out.extend_from_slice(format!("{}\n", serde_json::json!(repair)).as_bytes());
 }
 
 /// Appends all metrics in the Prometheus text format.
@@ -64,6 +77,9 @@ pub(in crate::node::api) fn write_exposition(out: &mut Vec<u8>, status: &NodeSta
         put_members(out, members);
         put_latencies(out, members, &status.sum);
         put_purging(out, members, status.wall_ms);
+    }
+    if let Some(repair) = &status.sum.repair {
+        put_repair(out, repair);
     }
     if let Some(usage) = &status.usage {
         put_process(out, usage);
@@ -159,6 +175,14 @@ fn put_purging(out: &mut Vec<u8>, members: &MembersStatus, wall_ms: u64) {
     let help = "1 while tombstones are purged by age alone, so that deleted keys can come back.";
     let by_age = f64::from(u8::from(warning.is_some_and(PurgeWarning::is_by_age)));
     put(out, "kvstore_purge_by_age", help, [("", by_age)]);
+}
+
+fn put_repair(out: &mut Vec<u8>, repair: &RepairStatus) {
+    let ended = repair.ended_at().map(|(kind, ended_at)| (label("kind", kind), ended_at as f64));
+    let help = "When the last complete anti-entropy pass of this kind ended, or 0.";
+    put(out, "kvstore_repair_ended_timestamp_seconds", help, ended.iter().map(|(label, at)| (&**label, *at)));
+    let help = "Estimated bytes that the full anti-entropy pass has yet to compare.";
+    put(out, "kvstore_repair_remaining_bytes", help, [("", repair.remaining_bytes as f64)]);
 }
 
 fn put_process(out: &mut Vec<u8>, usage: &Usage) {

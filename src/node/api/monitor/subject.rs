@@ -42,6 +42,7 @@ impl<'o> Subject<'o> {
             },
             Op::Backup(_)
             | Op::Compaction { .. }
+            | Op::Repair { .. }
             | Op::Reconfigure(_)
             | Op::Metrics { .. }
             | Op::Top { .. }
@@ -84,6 +85,7 @@ pub(in crate::node::api) fn access_at<'o>(op: &'o Op<'_>, at: usize) -> (Option<
         Op::Scan { .. }
         | Op::Backup(_)
         | Op::Compaction { .. }
+        | Op::Repair { .. }
         | Op::OpenApi
         | Op::Collection(_)
         | Op::Page(_)
@@ -117,6 +119,7 @@ pub(super) fn audited_action(op: &Op<'_>, header_fields: &[u8]) -> Option<String
             format!("delete prefix {prefix} by a batch of {} keys", items.len())
         }
         Op::Compaction { starts: true } => "start compaction".to_owned(),
+        Op::Repair { starts: true } => "start repair".to_owned(),
         Op::Reconfigure(None) => "cancel membership change".to_owned(),
         Op::Reconfigure(Some(change)) if !change.dry_run => {
             let mut fields = serde_json::json!(change);
@@ -141,7 +144,7 @@ pub(super) fn audited_action(op: &Op<'_>, header_fields: &[u8]) -> Option<String
             }
             _ => return None,
         },
-        Op::Compaction { starts: false } | Op::Reconfigure(Some(_)) => return None,
+        Op::Compaction { starts: false } | Op::Repair { starts: false } | Op::Reconfigure(Some(_)) => return None,
         Op::Get { .. }
         | Op::Write(_)
         | Op::Transaction(_)

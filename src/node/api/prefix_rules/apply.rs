@@ -61,6 +61,7 @@ impl PrefixRules {
             Op::TerraformState(_) => None,
             Op::Backup(_)
             | Op::Compaction { .. }
+            | Op::Repair { .. }
             | Op::OpenApi
             | Op::Collection(_)
             | Op::Page(_)

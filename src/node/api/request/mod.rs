@@ -354,6 +354,9 @@ fn decode_other_route<'a>(route: &Route, request: &Request<'a>) -> Result<Decode
             let starts = request.method == Method::Post;
             parameters(request, &[]).map(|[]| Op::Compaction { starts })?
         }
+        (Target::Repair, Method::Get | Method::Head | Method::Post) => {
+            parameters(request, &[]).map(|[]| Op::Repair { starts: request.method == Method::Post })?
+        }
         (Target::Bytes, Method::Propfind) => collection(request)?,
         (Target::Top, Method::Get | Method::Head) => {
             let [cluster] = parameters(request, &routes::TOP_PARAMS)?;

@@ -58,6 +58,10 @@ pub(crate) enum Op<'a> {
     Compaction {
         starts: bool,
     },
+    /// The status of this node's anti-entropy, after starting a full pass if `starts` is true.
+    Repair {
+        starts: bool,
+    },
     /// The OpenAPI description of the API.
     OpenApi,
     /// `PROPFIND`: the description of a prefix as a WebDAV collection.
@@ -246,6 +250,7 @@ impl<'a> Op<'a> {
             Op::Watch(watch) => Op::Watch(watch),
             Op::Backup(request) => Op::Backup(request),
             Op::Compaction { starts } => Op::Compaction { starts },
+Op::Repair { starts } => Op::Repair { starts },
             Op::OpenApi => Op::OpenApi,
             Op::Collection(prefix) => Op::Collection(prefix),
             Op::Page(file) => Op::Page(file),
@@ -283,6 +288,7 @@ impl<'a> Op<'a> {
             Op::Watch(_) => ConsistencyLevel::Default,
             Op::Backup(_)
             | Op::Compaction { .. }
+            | Op::Repair { .. }
             | Op::OpenApi
             | Op::Collection(_)
             | Op::Page(_)
@@ -310,6 +316,7 @@ impl<'a> Op<'a> {
             | Op::TerraformState(_)
             | Op::MultiGet { .. }
             | Op::Compaction { .. }
+            | Op::Repair { .. }
             | Op::OpenApi
             | Op::Collection(_)
             | Op::Page(_)
@@ -328,7 +335,7 @@ impl<'a> Op<'a> {
     /// Returns how the operation accesses stored data.
     pub(crate) fn access(&self) -> Access {
         match self {
-            Op::Get { .. } | Op::Compaction { .. } | Op::Metrics { .. } => Access::Read,
+            Op::Get { .. } | Op::Compaction { .. } | Op::Repair { .. } | Op::Metrics { .. } => Access::Read,
             Op::Scan { .. } | Op::MultiGet { .. } | Op::Watch(_) | Op::Backup(_) => Access::Scan,
             // Like a scan, these wait for all earlier requests.
             Op::DeletePrefix(_) | Op::Transaction(_) | Op::TerraformState(_) => Access::Scan,

@@ -42,6 +42,7 @@ pub(in crate::node::api) enum Target {
     BackupHold,
     BackupDownload,
     Compact,
+    Repair,
     Metrics,
     Cluster,
     Top,
@@ -65,7 +66,8 @@ pub(in crate::node::api) const ROUTES: &[Route] = &[
     route(b"/batch", Target::Batch, "POST, OPTIONS", WRITER),
     route(b"/delete", Target::Delete, "POST, DELETE, OPTIONS", WRITER),
     route(b"/scan", Target::Scan, READS, READER),
-    // Writes to this route, `/tfstate`, `/cluster`, `/backup` and `/compact` need a higher right; see `required_right`.
+    // Writes to this route, `/tfstate`, `/cluster`, `/backup`, `/compact` and `/repair` need a higher right; see
+    // `required_right`.
     route(BYTES_PATH, Target::Bytes, "GET, HEAD, POST, PUT, DELETE, PROPFIND, OPTIONS", READER),
     route(b"/incr", Target::Increment, "POST, OPTIONS", WRITER),
     route(b"/expire", Target::Expire, "POST, OPTIONS", WRITER),
@@ -88,6 +90,7 @@ pub(in crate::node::api) const ROUTES: &[Route] = &[
     route(b"/backup/hold", Target::BackupHold, "POST, OPTIONS", WRITER),
     route(b"/backup/download", Target::BackupDownload, "POST, OPTIONS", WRITER),
     route(b"/compact", Target::Compact, "GET, HEAD, POST, OPTIONS", READER),
+    route(b"/repair", Target::Repair, "GET, HEAD, POST, OPTIONS", READER),
     route(b"/top", Target::Top, READS, READER),
     route(b"/openapi.json", Target::OpenApi, READS, READER),
     // A browser has no token until the status page has prompted for one.
@@ -150,6 +153,7 @@ pub(in crate::node::api) const ENDPOINTS: &str = "  POST /put             {\"key
   GET, POST, PUT, DELETE, LOCK, UNLOCK /tfstate/k
   GET, POST, DELETE /backup?name=n
   GET, POST /compact
+  GET, POST /repair
   GET  /openapi.json
   GET  /ui              (status page)
   GET  /metrics
@@ -193,6 +197,7 @@ impl Route {
             (Target::Top, _) => &TOP_PARAMS,
             (
                 Target::Compact
+                | Target::Repair
                 | Target::TerraformState
                 | Target::Cluster
                 | Target::Health
@@ -215,9 +220,8 @@ pub(in crate::node::api) fn required_right(route: Option<&Route>, method: Method
         (Some(Target::TerraformState), Method::Lock | Method::Unlock)
         | (Some(Target::Bytes | Target::TerraformState), Method::Post | Method::Put | Method::Delete)
         | (Some(Target::Backup), Method::Post | Method::Delete) => WRITER,
-        (Some(Target::Cluster), Method::Post | Method::Delete) | (Some(Target::Compact), Method::Post) => {
-            Some(Right::Admin)
-        }
+        (Some(Target::Cluster), Method::Post | Method::Delete)
+        | (Some(Target::Compact | Target::Repair), Method::Post) => Some(Right::Admin),
         _ => route.map_or(READER, |route| route.required_right),
     }
 }

@@ -22,7 +22,7 @@ pub(super) fn check(scope: &Scope, op: &Op<'_>) -> Result<(), ApiError> {
         Op::DeletePrefix(request) => scope.check(&request.prefix),
         Op::Collection(prefix) => scope.check(prefix),
         Op::Watch(watch) => scope.check(&watch.keys.prefix),
-        Op::Backup(_) | Op::Compaction { .. } | Op::Reconfigure(_) | Op::Top { .. } => {
+        Op::Backup(_) | Op::Compaction { .. } | Op::Repair { .. } | Op::Reconfigure(_) | Op::Top { .. } => {
             return Err(BadToken::Scoped.into());
         }
         // These responses contain neither keys nor values. A peer authenticates in its handshake.

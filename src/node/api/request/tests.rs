@@ -229,6 +229,7 @@ const RIGHTS: &[(&str, &str, Option<Right>)] = &[
     ("GET", "/backup", Some(Right::Read)),
     ("GET", "/top", Some(Right::Read)),
     ("GET", "/compact", Some(Right::Read)),
+    ("GET", "/repair", Some(Right::Read)),
     ("GET", "/metrics", Some(Right::Read)),
     ("GET", "/cluster", Some(Right::Read)),
     ("GET", "/openapi.json", Some(Right::Read)),
@@ -244,6 +245,7 @@ const RIGHTS: &[(&str, &str, Option<Right>)] = &[
     ("POST", "/backup/download", Some(Right::Write)),
     ("POST DELETE", "/cluster", Some(Right::Admin)),
     ("POST", "/compact", Some(Right::Admin)),
+    ("POST", "/repair", Some(Right::Admin)),
 ];
 
 #[test]

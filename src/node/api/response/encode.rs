@@ -181,6 +181,10 @@ impl Encoder {
     fn metrics(&self, out: &mut Vec<u8>, options: ResponseOptions, purpose: StatusPurpose, status: &NodeStatus) {
         let mut body = Vec::with_capacity(1024);
         let kind = match purpose {
+            StatusPurpose::Repair => {
+                metrics::write_repair_status(&mut body, status);
+                ContentType::Json
+            }
             StatusPurpose::Prometheus => {
                 metrics::write_exposition(&mut body, status);
                 ContentType::Metrics

@@ -43,6 +43,8 @@ const NO_WEBDAV: &str = "PROPFIND needs Depth: 0 and a path that ends in /; list
 
 const NOT_LOCKED: &str = "the request has an ID, but the state is not locked; nothing was done";
 
+const REPAIR_DISABLED: &str = "this node compares no replicas, because it runs alone or with REPAIR_INTERVAL=0s";
+
 const ENCODED: &str = "compressed bodies are not supported, because the value would come back without its \
                        Content-Encoding; nothing was stored; send it as it is";
 
@@ -137,6 +139,8 @@ pub(crate) enum ApiError {
     Declined(Declined),
     /// The write of a Terraform state names a lock, and there is none.
     NotLocked,
+    /// A repair is requested of a node without anti-entropy.
+    RepairDisabled,
     /// Only some items of a batch were written.
     PartialBatch(PartialBatch),
     /// The deletion of a prefix has failed, after it had certainly deleted this many keys.
@@ -514,6 +518,7 @@ impl ApiError {
             ApiError::Rejected { why, .. } => describe_rejection(*why),
             ApiError::Declined(declined) => describe_declined(declined),
             ApiError::NotLocked => (Status::Conflict, "not_locked", NOT_LOCKED.into()),
+            ApiError::RepairDisabled => (Status::Conflict, "repair_disabled", REPAIR_DISABLED.into()),
             ApiError::BadLevel => (bad, "bad_consistency", LEVELS.into()),
             ApiError::Denied(denied) => describe_denied(denied),
             ApiError::Parameter { name, known } => {

@@ -98,10 +98,10 @@ impl ReplicaRepair {
         let Some(driver) = &mut self.anti_entropy else {
             return;
         };
-        if driver.send_request(members, job.node, shards.partitioner().hash(first.key), &message) {
+        if driver.send_request(members, job.node, Some(shards.partitioner().hash(first.key)), &message) {
             let rows = rows.len() as u64;
-            let since = shards.rt.now();
-            driver.in_flight = InFlight::Writing { rows, upto, since };
+            let sent_at = shards.rt.now();
+            driver.in_flight = InFlight::Writing { rows, upto, sent_at };
         } else {
             self.drive_anti_entropy(shards, members, Event::Failed);
         }

@@ -1,5 +1,6 @@
 //! Tests of hinted handoff and repair when hints are outdated or unreadable, or when tables have corrupt blocks.
 
+mod passes;
 mod records;
 
 use super::replication::{read_local, wait_for_peer_state, write};

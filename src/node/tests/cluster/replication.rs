@@ -14,7 +14,7 @@ use crate::http::client::put_query_value;
 const ALL: [u16; NODES as usize] = [A, B, C];
 
 /// Runs a scenario twice. It must pass normally, and fail when `bug` is injected.
-fn assert_broken_only_by(bug: Bug, scenario: impl Fn() -> bool) {
+pub(super) fn assert_broken_only_by(bug: Bug, scenario: impl Fn() -> bool) {
     assert!(scenario());
     bugs::inject(Some(bug));
     let passed = scenario();

@@ -186,7 +186,8 @@ fn removing_a_member_is_suggested_only_when_purging_is_overdue_and_a_majority_is
 fn advances_without_readable_tables() -> bool {
     let cluster = start_purging_cluster(0);
     fill(&cluster, A, "w=3", 100);
-    cluster.world.run_for(SETTLE_TIME);
+    // The rows must be in tables, but too recent for any pass to have compared them.
+    cluster.world.run_for(Duration::from_millis(500));
     let disk = cluster.world.disk(ip_of(C));
     disk.rot_reads("/sst/", 1);
     cluster.world.run_for(2 * SETTLE_TIME);

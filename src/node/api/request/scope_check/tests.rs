@@ -51,6 +51,7 @@ const REQUESTS: &[(&str, &str, &str, Rule)] = &[
     ("GET HEAD", "/top", "", Rule::Never),
     ("GET HEAD", "/top?cluster=true", "", Rule::Never),
     ("GET HEAD POST", "/compact", "", Rule::Never),
+    ("GET HEAD POST", "/repair", "", Rule::Never),
     ("GET HEAD", "/backup", "", Rule::Never),
     ("GET HEAD POST DELETE", "/backup?name=n", "", Rule::Never),
     ("POST", "/backup/hold?name=n&step=begin", "", Rule::Never),

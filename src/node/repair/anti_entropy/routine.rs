@@ -1,0 +1,207 @@
+//! The routine pass, which compares only the rows that may have changed, and from which purging learns that the other
+//! replicas have this core's tombstones.
+//!
+//! A job asks for the history of the peer's shard before its first page, which shows whether their agreement still
+//! holds. It asks again after its last page, for the position at which the new agreement holds.
+
+use super::plan::{epoch_id, peer_shard, plan_jobs};
+use super::{InFlight, repair_filter};
+use crate::base::bugs;
+use crate::base::bugs::Bug;
+use crate::base::member::history::{History, Position};
+use crate::base::time::millis;
+use crate::base::version::Version;
+use crate::cluster::anti_entropy::{AntiEntropy, Event, Job, Step};
+use crate::cluster::purge::Pass;
+use crate::node::peer::membership::Membership;
+use crate::node::repair::ReplicaRepair;
+use crate::node::repair::handoff::ShardHints;
+use crate::node::shards::Shards;
+use crate::node::shared::counters::Metric;
+use crate::wire::anti_entropy::RepairFilter;
+use crate::wire::protocol::Message;
+
+/// The routine passes of one core.
+pub(super) struct RoutinePass {
+    pub schedule: AntiEntropy,
+    /// The comparison of the current job. It is `None` if the job compares all rows and leads to no agreement.
+    comparison: Option<Comparison>,
+    /// What the current pass will prove about tombstones if it completes, or `None` if it cannot prove anything.
+    pass: Option<Pass>,
+    /// A complete pass that has not been reported to core 0 yet.
+    pub completed: Option<Pass>,
+    /// When the last complete pass ended.
+    pub ended_ms: Option<u64>,
+}
+
+/// A job that leads to an agreement.
+struct Comparison {
+    job: Job,
+    /// Rows with an earlier timestamp are neither compared nor sent.
+    since: u64,
+    /// The pages so far have left out no row between `since` and this timestamp.
+    below: u64,
+    /// The position of the peer's shard before the first page.
+    position: Position,
+    /// True if the peer has been asked about rows since it was at `position`.
+    has_rows: bool,
+}
+
+impl RoutinePass {
+    pub(super) fn new(schedule: AntiEntropy) -> RoutinePass {
+        RoutinePass { schedule, comparison: None, pass: None, completed: None, ended_ms: None }
+    }
+
+    /// Handles an event, and returns what to do next. That is never [`Step::Plan`].
+    pub(super) fn on(&mut self, shards: &Shards, members: &Membership, hints: &[ShardHints], event: Event) -> Step {
+        let now = shards.rt.now();
+        match (&event, &mut self.comparison) {
+            (Event::Done { upto: None }, Some(comparison)) => comparison.record(shards, members),
+            (Event::Unreadable { .. }, Some(comparison)) => comparison.below = comparison.below.min(comparison.since),
+            _ => {}
+        }
+        let mut step = self.schedule.on(now, event);
+        if step == Step::Plan {
+            let (jobs, is_complete) = plan_jobs(shards, members);
+            // After a change of `-peers`, this node may hold rows for other members that no comparison covers. The pass
+            // then proves nothing about tombstones.
+            let is_rebalancing = hints.iter().any(|handoff| handoff.has_unshared_dirty_slices(members));
+            self.pass = pass_from_now(shards, members).filter(|_| is_complete && !is_rebalancing);
+            if jobs.is_empty() && is_complete {
+                // This core shares no keys with other members, so it has nothing to send.
+                self.completed = self.pass.take().or(self.completed);
+                self.ended_ms = Some(shards.wall_ms);
+            }
+            step = self.schedule.on(now, Event::Planned { jobs, whole: is_complete });
+        }
+        match step {
+            Step::Ended { whole: is_complete } => self.end_pass(shards, members, is_complete),
+            Step::Page { after: None, .. } => self.comparison = None,
+            Step::Page { .. } | Step::Idle | Step::Plan => {}
+        }
+        step
+    }
+
+    /// Returns the timestamp from which the current job compares rows.
+    pub(super) fn since(&self) -> u64 {
+        self.comparison.as_ref().map_or(0, |comparison| comparison.since)
+    }
+
+    /// Accounts for the filter of a page, and adapts it to the current job.
+    pub(super) fn on_filter(&mut self, filter: &mut RepairFilter, purges_by_age: bool) {
+        let Some(comparison) = &mut self.comparison else {
+            return;
+        };
+        comparison.below = if purges_by_age { 0 } else { comparison.below.min(filter.young_from) };
+        if comparison.since > 0 {
+            // The peer does not list its rows below `since`, so any tombstone may have an older row to replace.
+            filter.graves_from = filter.graves_from.min(comparison.since);
+        }
+    }
+
+    /// Notes that the peer has been asked about the rows of a page.
+    pub(super) fn on_compare_sent(&mut self) {
+        if let Some(comparison) = &mut self.comparison {
+            comparison.has_rows = true;
+        }
+    }
+
+    /// Returns the current job, if it cannot end without the peer's latest position.
+    pub(super) fn job_that_needs_position(&self) -> Option<Job> {
+        self.comparison.as_ref().filter(|comparison| comparison.has_rows).map(|comparison| comparison.job)
+    }
+
+    /// Ends the comparison with the history that the peer has reported after the last page. If its shard is in another
+    /// run by now, it may have lost the rows of earlier pages.
+    pub(super) fn on_last_history(&mut self, shards: &Shards, members: &Membership, history: &History) {
+        if let Some(comparison) = self.comparison.take()
+            && let Some(position) = history.latest()
+            && position.run == comparison.position.run
+        {
+            Comparison { position, ..comparison }.record(shards, members);
+        }
+    }
+
+    /// Lowers what the pass proves if the wall clock has gone back. It disqualifies the pass if the epoch has changed
+    /// or the clock is no longer confirmed.
+    pub(super) fn check_pass(&mut self, shards: &Shards, members: &Membership) {
+        let both = self.pass.zip(pass_from_now(shards, members));
+        let both = both.filter(|(pass, now)| pass.epoch == now.epoch);
+        self.pass = both.map(|(pass, now)| Pass { sent_ms: pass.sent_ms.min(now.sent_ms), ..pass });
+    }
+
+    /// Counts a finished pass and, if it was complete, keeps it for the report to core 0.
+    fn end_pass(&mut self, shards: &Shards, members: &Membership, is_complete: bool) {
+        self.check_pass(shards, members);
+        let counts = is_complete || bugs::is_active(Bug::PartialPassCounts);
+        if let Some(pass) = self.pass.take().filter(|_| counts) {
+            self.completed = Some(pass);
+        }
+        if is_complete {
+            self.ended_ms = Some(shards.wall_ms);
+        }
+        let metric = if is_complete { Metric::RepairPasses } else { Metric::RepairPassesIncomplete };
+        shards.counters.count(metric);
+    }
+}
+
+impl Comparison {
+    /// Records the agreement. It is stored at once only if repeating the job would take work.
+    fn record(&self, shards: &Shards, members: &Membership) {
+        if let Some(store) = shards.store_at(self.job.at) {
+            store.repair_state_mut().end_comparison(peer_shard(members, self.job), self.below, self.position);
+            if self.has_rows {
+                store.save_repair_state();
+            }
+        }
+    }
+}
+
+impl ReplicaRepair {
+    /// Asks for the history of the peer's shard in `job`, and waits for it in the state `in_flight`.
+    pub(super) fn request_history(&mut self, shards: &Shards, members: &mut Membership, job: Job, in_flight: InFlight) {
+        let Some(driver) = &mut self.anti_entropy else {
+            return;
+        };
+        if driver.send_request(members, job.node, None, &Message::HistoryRequest { shard: job.shard }) {
+            driver.in_flight = in_flight;
+        } else {
+            self.drive_anti_entropy(shards, members, Event::Failed);
+        }
+    }
+
+    /// Begins `job` with the history that the peer has reported.
+    pub(super) fn on_first_history(&mut self, shards: &Shards, members: &mut Membership, job: Job, history: &History) {
+        if let Some(driver) = &mut self.anti_entropy
+            && let Some(store) = shards.store_at(job.at)
+            && let Some(position) = history.latest()
+        {
+            let peer = peer_shard(members, job);
+            let agreed = store.repair_state_mut().begin_comparison(epoch_id(members), &peer, history);
+            let purge_state = self.purging.state();
+            let filter = repair_filter(shards, members, purge_state.limit_ms);
+            // Where tombstones may have been purged, a missing deletion shows only in the older row that it has left.
+            let purged = Version::at_ms(purge_state.stored.purged_ms).hlc;
+            let needs_all_rows = purge_state.is_by_age() || agreed < purged;
+            let since = if needs_all_rows { 0 } else { agreed };
+            let comparison = Comparison { job, since, below: filter.young_from, position, has_rows: false };
+            if bugs::is_active(Bug::AgreedBeforeCompared) {
+                comparison.record(shards, members);
+            }
+            driver.routine.comparison = Some(comparison);
+        }
+        self.read_page(shards, members, job, None);
+    }
+}
+
+/// Returns what a complete pass would prove if it began now. It proves nothing during a membership change, or while the
+/// clock, which determines the age of rows, is not confirmed.
+fn pass_from_now(shards: &Shards, members: &Membership) -> Option<Pass> {
+    let is_stable = members.placement.next.is_none();
+    let settle_ms = millis(members.config.settle_time());
+    (is_stable && members.peers.clocks.is_confirmed()).then(|| Pass {
+        epoch: members.placement.number,
+        began: shards.rt.now(),
+        sent_ms: shards.wall_ms.saturating_sub(settle_ms),
+    })
+}
