@@ -178,6 +178,9 @@ pub const SHUTDOWN_DRAIN_PERIOD: Duration = Duration::from_secs(1);
 
 /// The time that requests in flight get during a shutdown, after which their connections are closed.
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
+
+/// How long, in addition to twice `NETWORK_TIMEOUT`, a node that leaves the cluster waits for its clients' requests.
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long accepting pauses when the process has run out of file descriptors.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 /// The minimum interval between warnings that the process has run out of file descriptors.

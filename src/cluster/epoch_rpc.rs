@@ -43,8 +43,8 @@ pub struct Report {
     /// The node's epoch, if it is later than the one in the request.
     pub later: Option<Epoch>,
     pub is_member: bool,
-    /// True if the node belongs to no working cluster: it is waiting to join, was removed, or has never met a majority
-    /// of its member list.
+    /// True if the node belongs to no working cluster: it is waiting to join, was removed and is drained, or has never
+    /// met a majority of its member list.
     pub is_free: bool,
     /// True if the node is still bootstrapping or, in epoch 0, still has rows to send to another member.
     pub is_partial: bool,

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::connection::Connection;
+use super::excuses::Excuse;
 use super::plan::{OpMix, Plan};
 use super::recorder::Recorder;
 use super::scenarios::rolling_restart::is_ready;
@@ -183,12 +184,11 @@ impl Client {
             let text = format!("client {} {op:?}: {}", self.id, reply.show());
             self.recorder.step(complete, &text);
         }
-        if !done
-            && outside_zone.is_none()
-            && self.plan.faults.are_none()
-            && !self.recorder.is_misdirected(node, invoke, reply)
-        {
-            return Err("refused although nothing is wrong".to_owned());
+        if self.plan.faults.are_none() {
+            self.recorder.require(done, || match outside_zone {
+                Some(_) => Some(Excuse::NoLocalReplica),
+                None => self.recorder.excuses.for_refusal(node, invoke, reply),
+            })?;
         }
         for record in records {
             self.recorder.record(record);

@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::client::client_host;
 use super::cluster::SimCluster;
 use super::connection::Connection;
+use super::excuses::Excuse;
 use super::plan::Plan;
 use super::recorder::Recorder;
 use crate::base::time::Instant;
@@ -16,8 +17,8 @@ use crate::rt::Rt;
 
 /// A client that sends one request at a time. It counts as busy until [`ConditionalClient::finish`].
 pub(super) struct ConditionalClient {
-    /// True if transactions use the client's keys.
-    pub meets_transactions: bool,
+    /// True if conflicts with transactions can outlast the plan's timeout.
+    pub may_time_out: bool,
     pub rt: Rt,
     pub plan: Rc<Plan>,
     pub recorder: Rc<Recorder>,
@@ -29,7 +30,7 @@ impl ConditionalClient {
         let rt = cluster.world.boot(client_host(id), 1).remove(0);
         recorder.busy.update(|busy| busy + 1);
         ConditionalClient {
-            meets_transactions: false,
+            may_time_out: false,
             plan: Rc::clone(plan),
             recorder: Rc::clone(recorder),
             connection: Connection::new(&rt),
@@ -51,15 +52,17 @@ impl ConditionalClient {
         let timeout = self.plan.timeout * 2 + Duration::from_secs(1);
         let (reply, complete) = self.connection.send(node, &[request], timeout).await.remove(0);
         let is_done = matches!(reply, Reply::Answer { status: 200 | 404 | 412, .. });
-        // A transaction, or a request that waits for one, can outlast the whole removal of its node.
-        let has_lost_node = self.meets_transactions && self.recorder.is_unsettled(node, invoke);
-        let is_required = must_succeed
-            && !has_lost_node
-            && !self.recorder.is_excused(invoke, &reply)
-            && !self.recorder.is_misdirected(node, invoke, &reply);
-        let what = match interpret((invoke, complete), &reply) {
-            Ok(call) if is_done || !is_required => return (is_done, call),
-            Ok(_) => "refused although nothing is wrong".to_owned(),
+        let excuse = || {
+            let has_timed_out = self.may_time_out && complete.since(invoke) >= self.plan.timeout;
+            let excuses = &self.recorder.excuses;
+            excuses
+                .for_refusal(node, invoke, &reply)
+                .or(has_timed_out.then_some(Excuse::ShortTimeout))
+                .or_else(|| excuses.for_preemption(&self.plan, invoke, &reply))
+        };
+        let allowed = if must_succeed { self.recorder.require(is_done, excuse) } else { Ok(()) };
+        let what = match allowed.and(interpret((invoke, complete), &reply)) {
+            Ok(call) => return (is_done, call),
             Err(what) => what,
         };
         let text = format!("node {node}, {op:?}: {what}: {}", reply.show());

@@ -23,6 +23,7 @@ mod conditional_client;
 mod connection;
 mod counter_client;
 mod deleter;
+mod excuses;
 mod key_groups;
 mod local_quorum;
 mod nemesis;
@@ -116,7 +117,7 @@ fn run_recorded(
     recorder: &Rc<Recorder>,
 ) -> Result<report::Report, Violation> {
     let plan = Rc::new(plan.clone());
-    recorder.forgets_promises.set(variation.forgets_promises());
+    recorder.excuses.forgets_promises.set(variation.forgets_promises());
     let host = HostResources { variation, ..HostResources::of(&plan) };
     let mut cluster = SimCluster::new(&plan, partitioner, host, recorder);
     let simulated = run_phases(&mut cluster, &plan, added, recorder);
@@ -161,6 +162,7 @@ fn run_phases(
     until_all_serve(cluster)?;
     advance(cluster, CONNECT_WAIT)?;
     recorder.stable_members.replace((1..=plan.initial_members()).collect());
+    recorder.members.replace((1..=plan.initial_members()).collect());
     for id in 0..plan.clients {
         let rt = cluster.world.boot(client_host(id), 1).remove(0);
         rt.spawn(Client::new(&rt, id, plan, recorder).work());
@@ -182,6 +184,7 @@ fn run_phases(
     let made = added.has_backup.then(|| backup::start(cluster, plan, recorder));
     let healed_ms = run_faults(cluster, plan, upgrade, recorder)?;
     recorder.stable_members.take();
+    recorder.members.take();
     advance(cluster, CONVERGENCE_WAIT)?;
     until_all_serve(cluster)?;
     audit_keys(cluster, plan, added.transaction_clients, recorder)?;

@@ -101,7 +101,7 @@ impl Operator {
         }
         let epoch = self.latest();
         if self.in_flight.get() > 0 || epoch.next.is_some() || epoch.number != latest {
-            self.recorder.changing_until.set(cluster.world.now() + EPOCH_PROPAGATION_TIME);
+            self.recorder.excuses.changing_until.set(cluster.world.now() + EPOCH_PROPAGATION_TIME);
         }
         self.recorder.zones.borrow_mut().follow(cluster.names(), epoch);
         let stays = |name: &str| {
@@ -109,8 +109,9 @@ impl Operator {
         };
         let (stable, others): (Vec<u16>, Vec<u16>) = cluster.node_ids().partition(|node| stays(&cluster.name(*node)));
         self.recorder.stable_members.replace(stable);
+        self.recorder.members.replace(self.members_and_spares(cluster).0);
         let until = cluster.world.now() + EPOCH_PROPAGATION_TIME;
-        let mut unsettled_until = self.recorder.unsettled_until.borrow_mut();
+        let mut unsettled_until = self.recorder.excuses.unsettled_until.borrow_mut();
         unsettled_until.extend(others.into_iter().map(|node| (node, until)));
     }
 
@@ -278,7 +279,7 @@ impl Operator {
         let recorder = Rc::clone(&self.recorder);
         let in_flight = Rc::clone(&self.in_flight);
         in_flight.update(|in_flight| in_flight + 1);
-        recorder.changing_until.set(cluster.world.now() + EPOCH_PROPAGATION_TIME);
+        recorder.excuses.changing_until.set(cluster.world.now() + EPOCH_PROPAGATION_TIME);
         self.rt.spawn(async move {
             let mut connection = Connection::new(&rt);
             let (reply, at) = connection.send(node, &[request.into_bytes()], REQUEST_TIMEOUT).await.remove(0);

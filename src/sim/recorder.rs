@@ -4,6 +4,7 @@ use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
 
 use super::Violation;
+use super::excuses::{Excuse, Excuses};
 use super::plan::Plan;
 use super::report::Report;
 use super::zones::ZoneView;
@@ -11,7 +12,6 @@ use crate::base::time::Instant;
 use crate::checker::counters::call::CounterCall;
 use crate::checker::history::{Outcome, Record};
 use crate::checker::linearizability::{Call, CallResult};
-use crate::checker::response::Reply;
 use crate::checker::transactions::call as transaction;
 
 /// The number of steps in a failure report.
@@ -40,16 +40,13 @@ pub(super) struct Recorder {
     pub(super) busy: Cell<usize>,
     /// True during a rolling restart. The clients keep working until it is over.
     pub(super) rolling: Cell<bool>,
+    /// The members of the latest epoch, including those that join or leave.
+    pub(super) members: RefCell<Vec<u16>>,
     /// The nodes that are members both before and after the current membership change.
     pub(super) stable_members: RefCell<Vec<u16>>,
     /// When the operator last emptied each node to add it again. It is recorded only in plans without faults.
     pub(super) emptied_at: RefCell<BTreeMap<u16, Instant>>,
-    /// The time until which a membership change may be in progress, or not yet known to all members.
-    pub(super) changing_until: Cell<Instant>,
-    /// True if replicas forget fulfilled promises at once, so that a promise for another key can preempt a proposer.
-    pub(super) forgets_promises: Cell<bool>,
-    /// For each node that joins or leaves, the time until which it may refuse clients for that reason.
-    pub(super) unsettled_until: RefCell<BTreeMap<u16, Instant>>,
+    pub(super) excuses: Excuses,
     pub(super) zones: RefCell<ZoneView>,
 }
 
@@ -93,23 +90,14 @@ impl Recorder {
         histories.entry(group).or_default().push(call);
     }
 
-    /// True if a conditional write that began at `invoke` may fail in this way even without faults. When its replicas
-    /// change, a key gets another proposer, and for a moment it has two.
-    pub(super) fn is_excused(&self, invoke: Instant, reply: &Reply) -> bool {
-        let may_be_preempted = invoke < self.changing_until.get() || self.forgets_promises.get();
-        may_be_preempted && reply.show().contains("interrupted consensus")
-    }
-
-    /// True if `node` has refused a request that began at `invoke` because it was joining or leaving. Clients choose
-    /// their node by the latest epoch on any disk, and the node may be in another when the request arrives.
-    pub(super) fn is_misdirected(&self, node: u16, invoke: Instant, reply: &Reply) -> bool {
-        let reasons = ["is being added to the cluster", "is no member in epoch"];
-        self.is_unsettled(node, invoke) && reasons.iter().any(|reason| reply.show().contains(reason))
-    }
-
-    /// True if `node` has been joining or leaving at some time since `invoke`.
-    pub(super) fn is_unsettled(&self, node: u16, invoke: Instant) -> bool {
-        self.unsettled_until.borrow().get(&node) > Some(&invoke)
+    /// Counts a request that must succeed, and its excuse if it has failed. Returns an error if it has none.
+    pub(super) fn require(&self, is_done: bool, excuse: impl FnOnce() -> Option<Excuse>) -> Result<(), String> {
+        self.count(|counts| counts.required += 1);
+        if !is_done {
+            let excuse = excuse().ok_or("refused although nothing is wrong")?;
+            self.count(|counts| *excuse.counter(counts) += 1);
+        }
+        Ok(())
     }
 
     pub(super) fn records(&self) -> Ref<'_, [Record]> {
@@ -148,14 +136,11 @@ impl Recorder {
         self.violation.borrow_mut().get_or_insert(Violation(text));
     }
 
-    /// Returns the node that gets a request meant for `node`. In plans where no request may fail, that is a node that
-    /// remains a member.
+    /// Returns the node that gets a request meant for `node`. In plans where no request may fail, that is a member.
     pub(super) fn target_node(&self, plan: &Plan, node: u16) -> u16 {
-        let stable_members = self.stable_members.borrow();
-        match stable_members.len() {
-            count @ 1.. if plan.faults.are_none() && !stable_members.contains(&node) => {
-                stable_members[usize::from(node) % count]
-            }
+        let members = self.members.borrow();
+        match members.len() {
+            count @ 1.. if plan.faults.are_none() && !members.contains(&node) => members[usize::from(node) % count],
             _ => plan.target_node(node),
         }
     }
@@ -169,25 +154,5 @@ impl Recorder {
     pub(super) fn next_value(&self) -> u64 {
         self.last_value.set(self.last_value.get() + 1);
         self.last_value.get()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_may_refuse_clients_as_a_non_member_only_while_it_joins_or_leaves() {
-        let recorder = Recorder::default();
-        recorder.unsettled_until.borrow_mut().insert(2, Instant(10));
-        let is_misdirected = |node, at, text: &str| {
-            let reply = Reply::Answer { status: 503, version: None, body: text.into() };
-            recorder.is_misdirected(node, Instant(at), &reply)
-        };
-        for text in ["this node is being added to the cluster", "node2:8081 is no member in epoch 6"] {
-            assert!(is_misdirected(2, 9, text));
-            assert!(!is_misdirected(2, 10, text) && !is_misdirected(1, 9, text));
-        }
-        assert!(!is_misdirected(2, 9, "too few replicas can be read"));
     }
 }

@@ -75,6 +75,20 @@ pub struct Report {
     pub failures: u64,
     /// Reads of tables that returned a flipped bit.
     pub rotten: u64,
+    /// Requests that had to succeed, or else have one of the excuses that are counted here.
+    pub required: u64,
+    /// Requests that a joining or leaving node did not accept.
+    pub excused_not_member: u64,
+    /// Requests with `local_quorum` in a zone without a replica.
+    pub excused_no_local_replica: u64,
+    /// Requests whose conflicts with transactions outlasted a short `NETWORK_TIMEOUT`.
+    pub excused_short_timeout: u64,
+    /// Writes whose consensus was interrupted during a membership change.
+    pub excused_membership_change: u64,
+    /// Writes whose consensus was interrupted where replicas forget fulfilled promises at once.
+    pub excused_forgotten_promise: u64,
+    /// Writes whose consensus was interrupted at any other time, as when a slow proposer is skipped.
+    pub excused_slow_proposer: u64,
     /// A hash of the whole run, which is the same in every replay of a seed.
     pub trace: u64,
 }
@@ -129,5 +143,12 @@ impl Report {
         self.full += other.full;
         self.failures += other.failures;
         self.rotten += other.rotten;
+        self.required += other.required;
+        self.excused_not_member += other.excused_not_member;
+        self.excused_no_local_replica += other.excused_no_local_replica;
+        self.excused_short_timeout += other.excused_short_timeout;
+        self.excused_membership_change += other.excused_membership_change;
+        self.excused_forgotten_promise += other.excused_forgotten_promise;
+        self.excused_slow_proposer += other.excused_slow_proposer;
     }
 }

@@ -61,8 +61,7 @@ fn group_of(key: u16) -> Range<u16> {
 
 impl TransactionClient {
     fn new(cluster: &SimCluster, id: u16, plan: &Rc<Plan>, recorder: &Rc<Recorder>) -> TransactionClient {
-        let mut client = ConditionalClient::new(cluster, id, plan, recorder);
-        client.meets_transactions = true;
+        let client = ConditionalClient::new(cluster, id, plan, recorder);
         TransactionClient {
             client,
             workload: Workload::new(id, plan.seed),
@@ -84,8 +83,8 @@ impl TransactionClient {
     async fn work(mut self, mut draw: impl FnMut(&mut Workload, Range<u16>, u64) -> Operation) {
         let plan = Rc::clone(&self.client.plan);
         let recorder = Rc::clone(&self.client.recorder);
-        // Conflicts can outlast a short timeout even without faults.
-        let must_succeed = plan.faults.are_none() && plan.timeout > Duration::from_secs(1);
+        let must_succeed = plan.faults.are_none();
+        self.client.may_time_out = plan.timeout <= Duration::from_secs(1);
         for _ in 0..plan.bursts {
             let node = recorder.target_node(&plan, self.workload.rng.u16(1..=plan.nodes));
             let keys = self.current_group();

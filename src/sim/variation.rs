@@ -19,9 +19,6 @@ pub(super) struct Variation {
     pub(super) faults_added: Vec<AddedFault>,
     /// True if a file of each shard is damaged where the plan would flip one bit on a stopped node.
     pub(super) damages_files: bool,
-    /// True if no proposer is skipped as slow. Random stalls can make one seem so, and a change of proposers may make a
-    /// write `unknown`, which plans without faults forbid.
-    pub(super) keeps_slow_proposers: bool,
 }
 
 /// A limit, size or time that can be shrunk.
@@ -110,7 +107,6 @@ pub(super) fn draw(seed: u64) -> (Plan, Variation) {
         faults_off: subset(&mut rng, [0, 30, 70], faults),
         faults_added: subset(&mut rng, [0, 30, 60], AddedFault::tolerated_by(&plan)),
         damages_files: rng.u8(..3) > 0,
-        keeps_slow_proposers: plan.faults.are_none(),
     };
     (plan, variation)
 }
@@ -136,7 +132,6 @@ impl Variation {
         for limit in self.shrunk.iter().chain(overloading) {
             limit.shrink(config, starts);
         }
-        config.tunables.skips_slow_proposers = !self.keeps_slow_proposers;
     }
 
     /// True if requests can fail until the nodes are restarted.

@@ -299,16 +299,6 @@ fn injected_bugs_are_caught_by_watchers() {
     assert_clients_catch(injected_bugs::WATCH_BUGS);
 }
 
-/// The other membership bugs need a timing that clients seldom hit. Tests beside `src/cluster/placement.rs` and
-/// `src/node/tests/cluster/epoch_fence.rs` produce that timing.
-#[test]
-#[ignore = "long run"]
-fn injected_bugs_in_membership_changes_are_caught() {
-    assert_clients_catch(MEMBER_BUGS);
-}
-
-const MEMBER_BUGS: [Bug; 4] = [Bug::FlagsWin, Bug::NumberReused, Bug::OneListWrites, Bug::UnionQuorum];
-
 fn assert_clients_catch(bugs: impl IntoIterator<Item = Bug>) {
     let mut unseen = Vec::new();
     for bug in bugs {
@@ -358,34 +348,14 @@ fn may_show(bug: Bug, plan: &sim::plan::Plan) -> bool {
         Bug::OldCopyOverlooked => plan.repair_every.is_some() && plan.faults.end_nodes(),
         _ if injected_bugs::WATCH_BUGS.contains(&bug) => plan.is_watched(),
         Bug::LogNotDrained => plan.nodes == 1,
-        Bug::FlagsWin => plan.changes.is_some() && plan.faults.kills,
-        _ if MEMBER_BUGS.contains(&bug) => plan.changes.is_some() && plan.write_quorum + plan.read_quorum > plan.copies,
         _ if CAS_BUGS.contains(&bug) => plan.copies == 3,
         _ => true,
     }
 }
 
-/// Changes a plan to have many short membership changes, in which replicas miss writes that are read soon after.
-fn with_short_reconfigs(plan: sim::plan::Plan) -> sim::plan::Plan {
-    sim::plan::Plan {
-        clients: 8,
-        contenders: 0,
-        bursts: 100,
-        keys: 8,
-        think_ms_max: 50,
-        fault_ms: 20,
-        rolling: false,
-        repair_every: None,
-        value_bytes_max: 0,
-        changes: plan.changes.map(|changes| sim::plan::Changes { pause_ms: 20, move_rate: 64 << 20, ..changes }),
-        faults: Faults { resets: true, cuts: true, ..Faults::default() },
-        ..plan
-    }
-}
-
 /// Changes a plan so that the bug shows soon.
 fn plan_to_provoke(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
-    plan.changes = plan.changes.filter(|_| MEMBER_BUGS.contains(&bug));
+    plan.changes = None;
     match bug {
         // All disks have what is acknowledged, and a read asks only one of them. Little else goes wrong, so that much
         // is written before a disk is lost and read soon after.
@@ -404,7 +374,6 @@ fn plan_to_provoke(bug: Bug, mut plan: sim::plan::Plan) -> sim::plan::Plan {
             faults: Faults { new_disk: true, pauses: true, resets: true, ..Faults::default() },
             ..plan
         },
-        Bug::OneListWrites | Bug::UnionQuorum => with_short_reconfigs(plan),
         // Broken links make several nodes lead the same key.
         _ if CAS_BUGS.contains(&bug) => sim::plan::Plan {
             clients: 1,

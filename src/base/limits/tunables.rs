@@ -32,8 +32,6 @@ pub(crate) struct Tunables {
     /// After this many conflicts, a transaction also locks the keys that it only reads, and has priority over those
     /// that arrived later. If every retry had priority, each would abort further transactions.
     pub optimistic_attempts: u32,
-    /// True if another replica proposes in place of one that is persistently slow.
-    pub skips_slow_proposers: bool,
     /// The memory of the expiry indexes of watches. It counts towards that of scans, and leaves them at least half.
     pub expiry_index_bytes_per_core_max: usize,
     /// How long a background job works before it pauses.
@@ -63,7 +61,6 @@ impl Default for Tunables {
             verification_interval: Duration::from_secs(300),
             cold_after: Duration::from_secs(24 * 3600),
             optimistic_attempts: 2,
-            skips_slow_proposers: true,
             job_quantum: TIME_QUANTUM,
             memtable_bytes_large: MEMTABLE_BYTES_LARGE,
             expiry_index_bytes_per_core_max: SCAN_BYTES_PER_CORE_MAX / 2,

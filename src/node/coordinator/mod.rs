@@ -74,6 +74,7 @@ use super::peer::membership::Membership;
 use super::reconfig::Reconfig;
 use super::repair::ReplicaRepair;
 use super::shards::Shards;
+use super::shared::epoch_msg::DrainStep;
 use super::shared::mailbox::{PeerRequestId, RequestId};
 use super::shared::mesh::{Failure, FreeSpace, MsgKind, Reply, broadcast};
 use super::sources::planner::SourcePlanner;
@@ -198,13 +199,18 @@ impl Coordinator {
 
     /// True if a local connection or another core still waits for a reply.
     pub(crate) fn is_busy(&self) -> bool {
-        self.pending.len() > 0
-            || self.queries.is_busy()
-            || self.cas.is_busy()
-            || self.transactions.is_busy()
-            || self.scans.is_busy()
-            || self.shards.is_busy()
-            || self.admin.is_busy()
+        self.has_key_requests() || self.scans.is_busy() || self.shards.is_busy() || self.admin.is_busy()
+    }
+
+    /// True if this core coordinates a read, a write or a transaction.
+    pub(crate) fn has_key_requests(&self) -> bool {
+        self.pending.len() > 0 || self.queries.is_busy() || self.cas.is_busy() || self.transactions.is_busy()
+    }
+
+    /// Returns the current step if this node is being drained in order to leave the cluster.
+    #[inline]
+    pub(crate) fn drain_step(&self) -> Option<DrainStep> {
+        self.cluster.as_ref()?.members.serving.drain_step
     }
 
     pub(crate) fn now(&self) -> Instant {

@@ -12,6 +12,7 @@ use crate::node::coordinator::ClusterState;
 use crate::node::reconfig::{CoreParts, Reconfig};
 use crate::node::replica::link::{InboundLink, LinkClosed, LinkContext, StatusKind};
 use crate::node::shared::cluster_view::Connectivity;
+use crate::node::shared::epoch_msg::DrainStep;
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::{ConnectionTransfer, InboundPeer, Msg, MsgKind};
 use crate::rt::net::Token;
@@ -276,10 +277,28 @@ impl EventLoop<'_> {
         };
         let gone: Vec<Token> = links().filter(|(_, link)| is_over(link)).map(|(token, _)| *token).collect();
         gone.into_iter().for_each(|token| self.close_inbound_link(token, &LinkClosed::Disconnected));
-        if self.with_reconfig(|reconfig, parts| reconfig.poll(parts, oldest_inbound_epoch, ahead)) == Some(true) {
+        let finished = self.coordinator.drain_step().filter(|step| self.poll_drain(*step));
+        if self.with_reconfig(|reconfig, parts| reconfig.poll(parts, oldest_inbound_epoch, ahead, finished))
+            == Some(true)
+        {
             self.coordinator.watches().0.reset_sources();
             self.share_view();
         }
+    }
+
+    /// Returns true if this core has no work left for a step of the drain. Wakes long polls, so that they end early.
+    fn poll_drain(&mut self, step: DrainStep) -> bool {
+        if step == DrainStep::Proposals {
+            return !self.coordinator.has_key_requests();
+        }
+        let mut is_finished = true;
+        for (token, conn) in &mut self.clients.conns {
+            if conn.pipeline().delays_drain() {
+                self.coordinator.writable.push(*token);
+                is_finished = false;
+            }
+        }
+        is_finished
     }
 
     fn poll_handoffs(&mut self) {

@@ -3,6 +3,7 @@
 //!
 //! A change of this state is durable before it is revealed to another node or another core ([`EpochState::update`]).
 
+mod drain;
 mod key_groups;
 
 use std::cell::{Cell, RefCell};
@@ -109,6 +110,8 @@ struct CoreProgress {
     is_fenced: bool,
     /// True once the cores have been told to begin streaming and cleanup.
     is_streaming_started: bool,
+    /// True once this node has finished its requests in order to leave.
+    is_drained: bool,
     /// The number of slices that this node replicates, and the number that it streams, counted once for each receiver.
     /// Both are 0 in a stable epoch.
     slice_counts: (usize, usize),
@@ -236,7 +239,8 @@ impl EpochState {
 
     /// Adopts `epoch` in three cases: it is a later epoch of this node's cluster; this node is a restored backup (see
     /// [`EpochState::is_lone_backup`]); or the epoch adds this node, which is empty and belongs to no working cluster.
-    pub(super) async fn learn(&self, epoch: &Epoch) -> Result<(), String> {
+    /// A node that leaves with the epoch adopts it later, once it is drained.
+    pub(super) async fn learn(self: &Rc<Self>, epoch: &Epoch) -> Result<(), String> {
         let is_lone_backup = self.is_lone_backup(epoch).await;
         let should_adopt = |file: &EpochFile| {
             let own = self.epoch_of(file);
@@ -255,6 +259,10 @@ impl EpochState {
             return Ok(());
         }
         Placement::of(epoch)?;
+        if self.must_drain_for(epoch) {
+            self.start_drain(epoch.clone());
+            return Ok(());
+        }
         self.update(|file| {
             if should_adopt(file) {
                 self.apply_epoch(file, epoch);
@@ -307,6 +315,7 @@ impl EpochState {
         core_progress.fence_window = (first, now + WATERMARK_TIMEOUT + self.config.timeout);
         core_progress.is_fenced = false;
         core_progress.is_streaming_started = false;
+        core_progress.is_drained = false;
         let own = placement_with_id(&epoch, self.config.own_name()).filter(|_| self.role() == Role::Member);
         core_progress.slice_counts = own.map_or((0, 0), |(placement, me)| slice_counts(&placement, me));
         self.broadcast(EpochMsg::Adopt(epoch, self.file.borrow().is_rolled_back));
@@ -389,7 +398,7 @@ impl EpochState {
             era: own.era,
             number: own.number,
             is_member: self.role() == Role::Member,
-            is_free: self.is_unattached(),
+            is_free: self.is_unattached() || self.core_progress.borrow().is_drained,
             is_partial: self.peer_summary.borrow().has_incomplete_replica,
             has_handed_over: self.has_finished_streaming(),
             unclean: self.file.borrow().to_clean.clone(),

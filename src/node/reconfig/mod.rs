@@ -41,7 +41,7 @@ use super::peer::membership::member_table::Role;
 use super::repair::ReplicaRepair;
 use super::shards::{Barrier, Shards};
 use super::shared::counters::{Metric, Snapshot};
-use super::shared::epoch_msg::{CoreEpochStatus, EpochMsg};
+use super::shared::epoch_msg::{CoreEpochStatus, DrainStep, EpochMsg};
 use super::shared::mailbox::{Mailbox, ReplyTo};
 use super::shared::mesh::{Msg, MsgKind, Reply, broadcast};
 use crate::base::bugs;
@@ -238,6 +238,7 @@ impl Reconfig {
                 self.streaming = Streaming::start(parts.shards, parts.members, &streamed, &self.calls);
             }
             (EpochMsg::StartStreaming { .. }, _) => {}
+            (EpochMsg::Drain(step), _) => parts.members.serving.drain_step = Some(step),
         }
         self.poll_soon();
     }
@@ -266,7 +267,13 @@ impl Reconfig {
     /// Advances this core through the steps of the latest epoch as far as possible, and reports its progress to core 0.
     /// `inbound_watermark` is the oldest epoch watermark on the inbound links. `ahead` names the members that know a
     /// later epoch. Returns true if requests are routed by another placement from now on.
-    pub(crate) fn poll(&mut self, parts: &mut CoreParts<'_>, inbound_watermark: u64, ahead: Vec<String>) -> bool {
+    pub(crate) fn poll(
+        &mut self,
+        parts: &mut CoreParts<'_>,
+        inbound_watermark: u64,
+        ahead: Vec<String>,
+        finished_drain_step: Option<DrainStep>,
+    ) -> bool {
         let now = parts.shards.rt.now();
         let is_switched = self.switch_placement(parts, now);
         let members = &mut *parts.members;
@@ -280,6 +287,7 @@ impl Reconfig {
         let mut status = CoreEpochStatus {
             outbound_epoch: oldest_in_flight,
             inbound_epoch: inbound_watermark.min(number),
+            finished_drain_step,
             ..self.status.clone()
         };
         if self.fence.take_if(|fence| shards.has_passed(fence)).is_some() {
@@ -297,7 +305,8 @@ impl Reconfig {
         self.rpcs.poll(parts.net, &members.peers);
         let mut epoch_mismatch = std::mem::take(&mut members.peers.epoch_mismatch);
         epoch_mismatch.extend(ahead);
-        let is_settled = status.streaming_epoch == Some(number) && self.rpcs.is_idle();
+        let is_settled =
+            status.streaming_epoch == Some(number) && self.rpcs.is_idle() && members.serving.drain_step.is_none();
         if let Some(epoch_state) = &self.epoch_state {
             epoch_state.poll(peer_summary(members));
         }

@@ -4,7 +4,7 @@
 //! 1. Collect reports from all members and joining nodes, and plan the change.
 //! 2. Have the joint epoch decided, and announce it to all nodes.
 //! 3. Poll the senders until all report that they have finished streaming.
-//! 4. Have the stable epoch decided, and announce it.
+//! 4. Have the stable epoch decided, wait until the leaving nodes are drained, and announce it.
 //!
 //! The remaining work always follows from what is on the disks, so any member can continue for a proposer that has
 //! died. It does no harm if two members do so at once.
@@ -44,7 +44,12 @@ const EPOCH_SYNC_INTERVAL: Duration = Duration::from_millis(200);
 impl EpochState {
     /// Sends a membership RPC to all these nodes concurrently, and returns their reports. If this node is among them,
     /// it handles the request locally. A later epoch in a response is adopted.
-    async fn send_rpcs(self: &Rc<Self>, names: BTreeSet<&String>, epoch: &Epoch, operation: EpochOp) -> Reports {
+    pub(super) async fn send_rpcs(
+        self: &Rc<Self>,
+        names: BTreeSet<&String>,
+        epoch: &Epoch,
+        operation: EpochOp,
+    ) -> Reports {
         self.send_rpcs_for(names, epoch, operation, false).await
     }
 
@@ -237,9 +242,10 @@ impl EpochState {
         (result, responses)
     }
 
-    /// Announces a decided epoch. The joining nodes are told first, because the other members will connect to them. A
-    /// node that is not reached learns of the epoch through a handshake.
+    /// Announces a decided epoch. Leaving nodes are told first so that they can finish their requests, and joining
+    /// nodes because the others will connect to them. A node that is not reached learns of it through a handshake.
     async fn announce(self: &Rc<Self>, before: &Epoch, epoch: &Epoch) {
+        self.await_drains(before, epoch).await;
         self.send_rpcs(epoch.joining_members().map(|member| &member.name).collect(), epoch, EpochOp::Report).await;
         let all = before.members().chain(epoch.voters()).map(|member| &member.name);
         // A failure to write has been logged, and the other members will report the epoch again.

@@ -20,10 +20,21 @@ pub(crate) enum EpochMsg {
     /// From core 0: no core has a request of an older epoch in flight. Stream each shard from its position in
     /// `streamed`, and clean up the slices in `to_clean`.
     StartStreaming { number: u64, streamed: BTreeMap<u16, StreamProgress>, to_clean: Box<Slices> },
+    /// From core 0: the node is about to leave, so begin this step.
+    Drain(DrainStep),
     /// To core 0: the sender's progress.
     CoreEpochStatus(CoreEpochStatus),
     /// To core 0: the node with this name seems to be in another epoch.
     EpochMismatch(String),
+}
+
+/// A step in draining a node that leaves the cluster. In each, it refuses more work and finishes what it has accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum DrainStep {
+    /// The requests of its clients. It still proposes for other members, or its keys would have two proposers.
+    Clients,
+    /// All else that it coordinates, such as the conditional writes that other members have forwarded.
+    Proposals,
 }
 
 /// The progress of one core through a membership change.
@@ -43,6 +54,8 @@ pub(crate) struct CoreEpochStatus {
     /// replicates.
     pub cleanup_bytes: u64,
     pub data_bytes: u64,
+    /// The current step of a drain, if the core has no work left for it.
+    pub finished_drain_step: Option<DrainStep>,
 }
 
 /// The streaming progress of one shard.

@@ -44,6 +44,12 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// Returns true if the node only finishes the requests that it has started, because it is leaving the cluster.
+    #[inline]
+    pub(in crate::node::api) fn is_leaving(&self) -> bool {
+        self.coordinator.drain_step().is_some()
+    }
+
     /// Returns true if `op`, the next request of a connection, must be held back. The connection is woken when it is
     /// worth asking again.
     #[inline]

@@ -28,9 +28,10 @@ use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::RowFormat;
 use crate::node::coordinator::batch::{BatchItem, Content};
 use crate::node::coordinator::expiry::Expiry;
-use crate::node::coordinator::outcome::Outcome;
+use crate::node::coordinator::outcome::{Denied, Outcome};
 use crate::node::coordinator::read::ReadOptions;
 use crate::node::coordinator::scan::merge::ScanQuery;
+use crate::node::peer::membership::serving_state::NotServing;
 use crate::node::shared::cluster_view::Connectivity;
 use crate::node::shared::counters::{Counters, Metric, WriteKind};
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
@@ -45,6 +46,7 @@ impl Responder {
         let request_id = self.next_request_id();
         let waiting = match *op {
             _ if context.connectivity == Connectivity::Pending && op.accesses_keys() => Err(Failure::Closed.into()),
+            _ if context.is_leaving() && op.accesses_keys() => Err(leaving_error(op)),
             Op::Get { ref key, level, after, ref mut tags } => match context.coordinator.admission().read_quorum(level)
             {
                 Ok(needed) => {
@@ -209,6 +211,16 @@ impl Responder {
         };
         self.pipeline.push(Slot { options, state });
     }
+}
+
+/// Returns the error for a request that arrives while the node is being drained.
+#[cold]
+fn leaving_error(op: &Op<'_>) -> ApiError {
+    let write = match op {
+        Op::Transaction(request) => request.writes(),
+        _ => matches!(op, Op::Write(_) | Op::Batch(..) | Op::DeletePrefix(_) | Op::TerraformState(_)),
+    };
+    Denied::NotServing { why: NotServing::leaving(), write }.into()
 }
 
 /// Starts a scan.

@@ -359,6 +359,15 @@ impl Pipeline {
         states.any(|state| matches!(state, State::Watch(_) | State::PrefixDeletion(_)))
     }
 
+    /// Returns true if a request for keys has started and will end by itself, so that a leaving node waits for it.
+    pub(crate) fn delays_drain(&self) -> bool {
+        self.slots.iter().any(|slot| match &slot.state {
+            State::Admin | State::Backup(_) | State::Held(_) | State::Finished(_) | State::Encoded(_) => false,
+            State::Watch(watch) => watch.is_long_poll(),
+            _ => true,
+        })
+    }
+
     /// Returns the connection's watch. There is at most one.
     pub(crate) fn watch(&self) -> Option<&WatchResponse> {
         self.slots.iter().find_map(|slot| match &slot.state {

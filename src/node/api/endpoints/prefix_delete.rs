@@ -106,7 +106,7 @@ impl PrefixDeletion {
         options: ResponseOptions,
         client_closed: bool,
     ) -> StreamProgress {
-        let must_end = client_closed || context.stopping || context.now >= self.deadline;
+        let must_end = client_closed || context.stopping || context.is_leaving() || context.now >= self.deadline;
         let progress = self.advance(context, must_end);
         if let Some(id) = options.trace {
             context.monitor.note_deleted(id, self.deleted);

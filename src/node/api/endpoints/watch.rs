@@ -222,6 +222,10 @@ impl WatchResponse {
         out.push(b'\n');
     }
 
+    pub(in crate::node::api) fn is_long_poll(&self) -> bool {
+        matches!(self.request.mode, WatchMode::LongPoll(_))
+    }
+
     /// Advances a long poll, and writes its response once the key has changed or the wait is over.
     fn poll(
         &mut self,
@@ -232,7 +236,7 @@ impl WatchResponse {
     ) -> Result<StreamProgress, ApiError> {
         let encoder = context.encoder;
         let known = options.if_none_match;
-        let is_over = client_closed || context.stopping || self.deadline <= Some(context.now);
+        let is_over = client_closed || context.stopping || context.is_leaving() || self.deadline <= Some(context.now);
         loop {
             self.reading = match (self.reading, self.outcome.take()) {
                 (Some(_), None) => return Ok(StreamProgress::Waiting),

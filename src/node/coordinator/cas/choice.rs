@@ -46,11 +46,10 @@ impl Cas {
         }
         let uses_latency = peers.all_choose_proposers_by_latency();
         let successor = successors.get(order, now).filter(|_| uses_latency);
-        let skips_slow = uses_latency && core.shards.shared.tunables.skips_slow_proposers;
         let candidate = |node| Candidate {
             node,
             is_up: peers.state(node) == PeerState::Up,
-            is_slow: skips_slow && peers.latencies.is_persistently_slow(node),
+            is_slow: uses_latency && peers.latencies.is_persistently_slow(node),
             is_successor: successor == Some(node),
         };
         let mut replicas = [candidate(me); REPLICAS_MAX];

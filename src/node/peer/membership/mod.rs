@@ -202,6 +202,7 @@ impl Membership {
         }
         self.serving.is_list_confirmed |= epoch.number > 0;
         self.serving.routes_as_member &= role == Role::Member;
+        self.serving.drain_step = None;
         self.update_serving_state();
         joiners
     }

@@ -32,6 +32,7 @@ use crate::cluster::failure_detector::DOWN_AFTER;
 use crate::node::peer::link::peers::Peers;
 use crate::node::peer::log_messages;
 use crate::node::shared::cluster_view::Connectivity;
+use crate::node::shared::epoch_msg::DrainStep;
 use crate::wire::hello::PROTOCOL_VERSION_PAXOS;
 use crate::wire::protocol::cas::Upgrade;
 
@@ -58,6 +59,8 @@ pub(crate) struct ServingGate {
     /// True if another core has reported that it does not route as a member yet. No request may be passed to such a
     /// core.
     pub(super) has_non_member_core: bool,
+    /// Set while this node finishes its requests in order to leave the cluster.
+    pub drain_step: Option<DrainStep>,
     /// True once a majority of the members, this node included, has been seen with this node's member list. It is
     /// always true after epoch 0.
     pub is_list_confirmed: bool,
@@ -149,6 +152,14 @@ pub(crate) struct NotServing {
     pub why: String,
 }
 
+impl NotServing {
+    /// Returns the refusal of a new request by a node that is being drained.
+    pub(crate) fn leaving() -> NotServing {
+        let why = "this node is leaving the cluster; nothing was done; use another member".to_owned();
+        NotServing { code: "not_member", why }
+    }
+}
+
 impl Membership {
     /// Updates the serving state. When that confirms the member list, the members outside the list are retired.
     pub(super) fn update_serving_state(&mut self) {
@@ -196,7 +207,9 @@ impl Membership {
     /// True if this node may act as a Paxos proposer, which assigns versions, for requests that do not come from its
     /// own clients.
     pub(crate) fn may_propose(&self) -> bool {
-        self.serving.has_probed_peers && self.may_serve(true).is_ok()
+        self.serving.has_probed_peers
+            && self.serving.drain_step < Some(DrainStep::Proposals)
+            && self.may_serve(true).is_ok()
     }
 
     /// Checks whether a request for data may be executed. `write` says whether the request would change data.

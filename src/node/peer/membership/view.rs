@@ -102,11 +102,12 @@ impl Membership {
         };
         let epoch = &self.peers.member_table.epoch;
         let me = self.config.own_name();
+        let is_being_removed = epoch.next.as_ref().is_some_and(|next| next.member(me).is_none());
         let is_local = self.default_level == ConsistencyLevel::LocalQuorum;
         ClusterView {
             peers: nodes.map(peer_status).collect(),
             not_member: !self.serving.routes_as_member,
-            leaving: self.serving.routes_as_member && epoch.next.as_ref().is_some_and(|next| next.member(me).is_none()),
+            leaving: self.serving.routes_as_member && is_being_removed || self.serving.drain_step.is_some(),
             joining: self.serving.state == ServingState::Undecided
                 || !self.serving.has_probed_peers
                 || is_local && self.zone_coverage == ZoneCoverage::Filling,

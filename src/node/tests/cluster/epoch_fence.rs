@@ -72,7 +72,7 @@ impl<'t> Link<'t> {
 }
 
 /// Asserts that `guarantee` holds normally, and fails when `bug` is injected.
-fn assert_broken_only_by(bug: Bug, guarantee: impl Fn(u64) -> bool) {
+pub(super) fn assert_broken_only_by(bug: Bug, guarantee: impl Fn(u64) -> bool) {
     for seed in seeds(2) {
         bugs::inject(None);
         assert!(guarantee(seed), "seed {seed}");

@@ -1,18 +1,22 @@
 //! Tests of membership changes. Rows move to their new replicas, the stored epoch overrides the flags, and no node
 //! serves from an outdated data directory.
 
+mod drain;
+mod injected_bugs;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::{A, B, C, SETTLE_TIME, TestCluster, address, fill, ip_of};
+use super::{A, B, C, SETTLE_TIME, SHARDS, TestCluster, address, fill, ip_of};
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::member::NodeId;
 use crate::base::test_size::{seeds, sized};
-use crate::cluster::ring::{Ring, Topology};
+use crate::cluster::ring::{Member, Ring, Topology};
 use crate::http::request::Method;
 use crate::node::tests::client::{Client, get, post, put};
 use crate::rt::sim::disk::Fault;
 
+const D: u16 = 3;
 pub(super) const KEYS: usize = 400;
 pub(super) const ADD_C: &str = r#"{"add":["c:1"]}"#;
 
@@ -29,7 +33,32 @@ pub(super) fn two_members(seed: u64, replication_factor: usize) -> TestCluster {
     cluster
 }
 
+/// Starts a cluster in which A, B and C are members with W = R = 2, and D waits to be added.
+fn three_members(seed: u64) -> TestCluster {
+    let member = |name: &str| Member { name: name.to_owned(), zone: String::new() };
+    let mut cluster = TestCluster::of(seed, ["a:1", "b:1", "c:1", "d:1"].map(member).into(), SHARDS);
+    cluster.members = 3;
+    cluster.quorum = 2;
+    cluster.nodes().for_each(|node| cluster.boot(node));
+    (A..=C).for_each(|node| cluster.wait_for_health(node, "\"status\":\"ok\""));
+    cluster
+}
+
 impl TestCluster {
+    /// Restarts a member with this `MOVE_RATE`, so that a joint epoch lasts.
+    fn slow_down_streaming(&mut self, node: u16, bytes_per_second: u64) {
+        self.adjust = Box::new(move |config| config.cluster.as_mut().unwrap().changes.move_rate = bytes_per_second);
+        self.boot(node);
+        (A..self.members).for_each(|node| self.wait_for_health(node, "\"status\":\"ok\""));
+    }
+
+    /// Sends a request on a new connection, and leaves its response unread.
+    fn start_request(&self, node: u16, request: &str) -> Client {
+        let mut client = Client::connect(&self.client, address(node), self.world.seed());
+        self.world.run(&self.client, client.send(request.as_bytes()));
+        client
+    }
+
     /// Submits a membership change, and asserts that it is accepted.
     pub(super) fn request_change(&self, node: u16, request_change: &str) {
         let response = self.request(node, &post("/cluster", request_change));

@@ -1,0 +1,130 @@
+//! The failures that the manual allows although no fault is injected. Each is counted, so that it cannot become common
+//! unnoticed.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+
+use super::plan::Plan;
+use super::report::Report;
+use crate::base::time::Instant;
+use crate::checker::response::Reply;
+
+/// The texts with which a node that joins or leaves refuses a request.
+const REFUSALS: [&str; 4] =
+    ["waits to be taken in", "is being added to the cluster", "is leaving the cluster", "is no member in epoch"];
+
+/// The reason why a request may fail without faults.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Excuse {
+    NotMember,
+    NoLocalReplica,
+    ShortTimeout,
+    MembershipChange,
+    ForgottenPromise,
+    SlowProposer,
+}
+
+impl Excuse {
+    pub(super) fn counter(self, report: &mut Report) -> &mut u64 {
+        match self {
+            Excuse::NotMember => &mut report.excused_not_member,
+            Excuse::NoLocalReplica => &mut report.excused_no_local_replica,
+            Excuse::ShortTimeout => &mut report.excused_short_timeout,
+            Excuse::MembershipChange => &mut report.excused_membership_change,
+            Excuse::ForgottenPromise => &mut report.excused_forgotten_promise,
+            Excuse::SlowProposer => &mut report.excused_slow_proposer,
+        }
+    }
+}
+
+/// The state of a simulation that decides which excuses apply.
+#[derive(Default)]
+pub(super) struct Excuses {
+    /// The time until which a membership change may be in progress, or not yet known to all members.
+    pub(super) changing_until: Cell<Instant>,
+    /// True if replicas forget fulfilled promises at once, so that a promise for another key can preempt a proposer.
+    pub(super) forgets_promises: Cell<bool>,
+    /// For each node that joins or leaves, the time until which it may refuse clients for that reason.
+    pub(super) unsettled_until: RefCell<BTreeMap<u16, Instant>>,
+}
+
+impl Excuses {
+    /// Excuses a request that began at `invoke`, if `node` was joining or leaving and has not accepted it.
+    pub(super) fn for_refusal(&self, node: u16, invoke: Instant, reply: &Reply) -> Option<Excuse> {
+        let is_unsettled = self.unsettled_until.borrow().get(&node) > Some(&invoke);
+        let is_refused = REFUSALS.iter().any(|text| reply.show().contains(text));
+        (is_unsettled && is_refused).then_some(Excuse::NotMember)
+    }
+
+    /// Excuses a write that began at `invoke`, if it is `unknown` and its proposer may have been preempted.
+    pub(super) fn for_preemption(&self, plan: &Plan, invoke: Instant, reply: &Reply) -> Option<Excuse> {
+        if !reply.show().contains("interrupted consensus") {
+            None
+        } else if invoke < self.changing_until.get() {
+            Some(Excuse::MembershipChange)
+        } else if self.forgets_promises.get() {
+            Some(Excuse::ForgottenPromise)
+        } else {
+            // Random stalls can make a proposer seem slow at any time. It is skipped if the others are a majority.
+            (plan.nodes >= 3 && plan.faults.are_none()).then_some(Excuse::SlowProposer)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::rc::Rc;
+
+    use super::*;
+    use crate::sim::scenarios::selection::Scenarios;
+    use crate::sim::{key_groups, run_recorded, variation};
+
+    /// How often each excuse may be used in 10,000 requests.
+    const CEILINGS: [(Excuse, u64); 6] = [
+        (Excuse::NotMember, 400),
+        (Excuse::NoLocalReplica, 400),
+        (Excuse::ShortTimeout, 200),
+        (Excuse::MembershipChange, 15),
+        (Excuse::ForgottenPromise, 10),
+        (Excuse::SlowProposer, 3),
+    ];
+
+    #[test]
+    fn a_node_may_refuse_clients_as_a_non_member_only_while_it_joins_or_leaves() {
+        let excuses = Excuses::default();
+        excuses.unsettled_until.borrow_mut().insert(2, Instant(10));
+        let is_excused = |node, at, text: &str| {
+            let reply = Reply::Answer { status: 503, version: None, body: text.into() };
+            excuses.for_refusal(node, Instant(at), &reply).is_some()
+        };
+        for text in REFUSALS {
+            assert!(is_excused(2, 9, text));
+            assert!(!is_excused(2, 10, text) && !is_excused(1, 9, text));
+        }
+        assert!(!is_excused(2, 9, "too few replicas can be read"));
+    }
+
+    /// All of these clusters have transactions, and most have membership changes.
+    #[test]
+    #[ignore = "long run"]
+    fn every_excuse_stays_under_its_ceiling() {
+        let drawn = (0..).map(variation::draw);
+        let fault_free = drawn.filter(|(plan, _)| plan.faults.are_none() && plan.nodes > 1 && !plan.has_shortage());
+        let mut sum = Report::default();
+        for (mut plan, variation) in fault_free.take(20) {
+            plan.rolling = false;
+            if plan.changes.is_none() && plan.seed % 2 == 0 {
+                let mut rng = fastrand::Rng::with_seed(plan.seed);
+                plan = plan.changing(&mut rng);
+            }
+            let added = Scenarios { transaction_clients: 5, ..Scenarios::draw(&plan) };
+            let report = run_recorded(&plan, variation, key_groups::partitioner(&plan), added, &Rc::default());
+            sum.add(&report.unwrap_or_else(|violation| panic!("{}", violation.0)));
+        }
+        assert!(sum.changes > 0 && sum.committed > 0, "{sum:?}");
+        for (excuse, ceiling) in CEILINGS {
+            let count = *excuse.counter(&mut sum);
+            assert!(count <= (ceiling * sum.required).div_ceil(10_000), "{excuse:?}: {sum:?}");
+        }
+    }
+}
