@@ -5,7 +5,8 @@
 
 The members run on loopback with one core, MEMTABLE_SIZE=2MB and CACHE_SIZE=2MB, and hold values of 100 bytes. Each line
 gives the member that has read most, for its own passes and for those of the others, and the longest pass. The directory
-must be on a disk with direct I/O, or reads are not counted. The first pass compares all rows, and takes minutes.
+must be on a disk with direct I/O, or reads are not counted. Page faults of the program count too, so copy it to /dev/shm
+if memory is short. The first pass compares all rows, and takes minutes.
 """
 
 import argparse

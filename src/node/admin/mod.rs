@@ -102,6 +102,10 @@ impl Admin {
 
     fn deliver_status(&mut self, core: &mut AdminContext<'_>, (recipient, status): Collected) {
         match recipient {
+            StatusRecipient::Client(request_id, StatusPurpose::Repair) => {
+                let repair = serde_json::json!(status.sum.repair.unwrap_or_default());
+                core.reply(ReplyTo::Client(request_id), Reply::Json(format!("{repair}\n")));
+            }
             StatusRecipient::Client(request_id, purpose) => {
                 core.answers.push(Answer::Status(request_id, purpose, Box::new(status)));
             }

@@ -57,12 +57,6 @@ pub(in crate::node::api) fn write_json(out: &mut Vec<u8>, status: &NodeStatus) {
     out.extend_from_slice(format!("\"cores\":{cores},\"shards\":{shards},\"uptime_seconds\":{uptime}}}\n").as_bytes());
 }
 
-/// Appends the response to `/repair`.
-pub(in crate::node::api) fn write_repair_status(out: &mut Vec<u8>, status: &NodeStatus) {
-    let repair = status.sum.repair.clone().unwrap_or_default();
-    out.extend_from_slice(format!("{}\n", serde_json::json!(repair)).as_bytes());
-}
-
 /// Appends all metrics in the Prometheus text format.
 pub(in crate::node::api) fn write_exposition(out: &mut Vec<u8>, status: &NodeStatus) {
     for family in FAMILIES {

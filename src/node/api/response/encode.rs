@@ -180,19 +180,12 @@ impl Encoder {
 
     fn metrics(&self, out: &mut Vec<u8>, options: ResponseOptions, purpose: StatusPurpose, status: &NodeStatus) {
         let mut body = Vec::with_capacity(1024);
-        let kind = match purpose {
-            StatusPurpose::Repair => {
-                metrics::write_repair_status(&mut body, status);
-                ContentType::Json
-            }
-            StatusPurpose::Prometheus => {
-                metrics::write_exposition(&mut body, status);
-                ContentType::Metrics
-            }
-            StatusPurpose::Health | StatusPurpose::Metrics | StatusPurpose::FrontPage { .. } => {
-                metrics::write_json(&mut body, status);
-                ContentType::Json
-            }
+        let kind = if purpose == StatusPurpose::Prometheus {
+            metrics::write_exposition(&mut body, status);
+            ContentType::Metrics
+        } else {
+            metrics::write_json(&mut body, status);
+            ContentType::Json
         };
         // Without `Vary`, a cache could serve one format to a client that wants the other.
         let extra: [(&str, &[u8]); 1] = [("Vary", b"Accept")];
