@@ -170,6 +170,20 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: kvstore }
             exp_annotations: { summary: "members have vanished from the targets; kvstore cluster shows which" }
+  - name: indexes and filters outgrow the memory
+    interval: 5m
+    input_series:
+      - series: kvstore_unpinned_index_bytes{instance="a:1"}
+        values: "0x11 1048576x11"
+    alert_rule_test:
+      - alertname: KvstoreIndexesOnDisk
+        eval_time: 70m
+      - alertname: KvstoreIndexesOnDisk
+        eval_time: 100m
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: "a:1" }
+            exp_annotations:
+              summary: "a:1 has no memory for 1MiB of indexes and filters; a higher MEMORY_LIMIT would speed up reads"
   - name: a backup is downloaded, the node restarts, and the next backup is late
     interval: 5m
     input_series:

@@ -89,6 +89,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} writes faster than it compacts; reads get slower, then writes"
 
+      - alert: KvstoreIndexesOnDisk
+        expr: kvstore_unpinned_index_bytes > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            {{ $labels.instance }} has no memory for {{ $value | humanize1024 }}B of indexes and filters;
+            a higher MEMORY_LIMIT would speed up reads
+
       - alert: KvstoreSlowDisk
         expr: histogram_quantile(0.99, rate(kvstore_wal_sync_duration_seconds_bucket[5m])) > 0.05
         for: 10m

@@ -4,7 +4,7 @@
 //! ```text
 //!  MEMORY_LIMIT ─┬─ 2/5  writes: the memtables of the shards and of their hint stores
 //!                ├─ 3/10 requests: bodies, responses, scans, reads, queues to peers
-//!                └─ rest: table indexes and filters, which take what they need; then the block cache
+//!                └─ rest: table indexes and filters, as far as they fit, and the block cache
 //! ```
 //!
 //! The shares assume the worst case, in which all of them are used up at once. Settings for individual parts are upper

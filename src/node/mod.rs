@@ -129,10 +129,9 @@ pub(crate) struct NodeConfig {
     pub partitioner: Partitioner,
     /// The size of each core's block cache, in bytes.
     pub cache_bytes: u64,
-    /// Each core's limit, in bytes, for its block cache, table indexes and Bloom filters together. The cache shrinks to
-    /// stay within it.
+    /// Each core's limit, in bytes, for its block cache, table indexes and Bloom filters together.
     pub table_bytes: u64,
-    /// The compression of the tables in the lower levels.
+    /// The compression of the blob files, and of the tables below level 0.
     pub compression: Compression,
     /// The length from which values are stored in blob files, or `None` to keep all values in tables.
     pub blob_threshold: Option<usize>,

@@ -40,6 +40,8 @@ enum Limit {
     JobQuantum,
     Level0Stall,
     BlockCache,
+    /// Indexes and filters are read in tiny partitions. At every second start, those of a few tables are pinned.
+    TableMemory,
     MaintenanceIntervals,
     ChangeFeed,
     /// Only large data fills even the small index.
@@ -54,7 +56,7 @@ enum Limit {
 }
 
 /// The limits that no client may notice, except that `FulfilledPromises` can make a conditional write `unknown`.
-const HARMLESS: [Limit; 18] = [
+const HARMLESS: [Limit; 19] = [
     Limit::PageEntries,
     Limit::ScanPageBytes,
     Limit::SkipDistance,
@@ -73,6 +75,7 @@ const HARMLESS: [Limit; 18] = [
     Limit::ChangeFeed,
     Limit::HintSpace,
     Limit::SlowRequest,
+    Limit::TableMemory,
 ];
 /// The limits that make requests fail.
 const OVERLOADING: [Limit; 5] =
@@ -181,9 +184,11 @@ impl Limit {
                 tunables.memtable_bytes_large = 0;
             }
             Limit::Level0Stall => tunables.l0_files_wait_min = 0,
-            Limit::BlockCache => {
-                config.cache_bytes = 0;
-                config.table_bytes = 0;
+            Limit::BlockCache => config.cache_bytes = 0,
+            Limit::TableMemory => {
+                config.table_bytes = u64::from(starts % 2) * (6 << 10);
+                tunables.index_partition_blocks = 2;
+                tunables.filter_partition_lines = 1;
             }
             Limit::MaintenanceIntervals => {
                 tunables.maintenance_interval = Duration::from_secs(1);

@@ -3,6 +3,7 @@
 //! The boundary `b` separates the keys that are less than `b` from all others. A forward cursor that seeks to it finds
 //! the first key that is at least `b`, and a reverse cursor finds the last key that is less than `b`.
 
+use super::format::edit::TableMeta;
 use crate::base::limits::STORED_KEY_BYTES_MAX;
 use crate::base::scan::Direction;
 
@@ -55,6 +56,14 @@ impl SkipTarget {
             if self.direction == Direction::Reverse {
                 self.boundary.push(0);
             }
+        }
+    }
+
+    /// Pulls the target back so that no key of `table` is skipped.
+    pub(super) fn stop_before_table(&mut self, table: &TableMeta) {
+        match self.direction {
+            Direction::Forward => self.stop_before(&table.smallest),
+            Direction::Reverse => self.stop_before(&table.largest),
         }
     }
 

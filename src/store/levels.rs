@@ -102,7 +102,7 @@ impl Levels {
         upper.chain(lower.into_iter().flatten())
     }
 
-    /// Returns the tables whose key range contains `key` and whose Bloom filter does not rule it out, newest first.
+    /// Returns the tables whose key range contains `key` and that no pinned Bloom filter rules out, newest first.
     pub(crate) fn candidates<'a>(&'a self, key: &'a [u8], hash: KeyHash) -> impl Iterator<Item = &'a Rc<Table>> {
         let (upper, lower) = self.overlapping_by_level(key);
         // Each filter probe is a CPU cache miss. All filters are probed before any result is used, so that the misses

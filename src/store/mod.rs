@@ -66,7 +66,6 @@ use self::compaction::reclaim::Reclaimer;
 use self::compaction::scheduler::Scheduler;
 use self::feed::ChangeFeed;
 use self::format::row_format::RowFormat;
-use self::format::table::BlockHandle;
 use self::levels::Levels;
 use self::manifest::Manifest;
 use self::memtable::Memtable;
@@ -81,6 +80,7 @@ use self::space::admission::Admission;
 use self::space::disk_space::DiskSpace;
 use self::table::Table;
 use self::table::blobs::Blob;
+use self::table::lookup::Part;
 use self::wal::{Wal, WalStats};
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::record::Row;
@@ -187,17 +187,16 @@ pub struct OpenError(pub String, pub Option<io::ErrorKind>);
 pub struct Miss(Missing);
 
 enum Missing {
-    Block(Rc<Table>, BlockHandle),
+    Part(Rc<Table>, Part),
     Blob(Blob),
 }
 
 impl Miss {
-    /// Returns the length of the missing block or blob. That is at least the length of the value, unless the block
-    /// holds only a reference to it.
+    /// Returns the length of the missing block, partition or blob. The value may turn out to be longer.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match &self.0 {
-            Missing::Block(_, block) => block.bytes as usize,
+            Missing::Part(table, part) => table.location(*part).bytes as usize,
             Missing::Blob(blob) => blob.value_bytes(),
         }
     }

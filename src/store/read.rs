@@ -9,14 +9,16 @@ use std::rc::Rc;
 
 use super::error::FileError;
 use super::format::blob::{BlobRef, fingerprint};
-use super::format::block::{Block, StoredEntry};
-use super::format::table::BlockHandle;
+use super::format::block::StoredEntry;
 use super::merge::blobs::resolved;
 use super::recovery::gaps;
+use super::table::Table;
 use super::table::blobs::{Blob, BlobValue};
-use super::table::{Probe, Table};
+use super::table::lookup::{LoadedParts, Part};
+use super::table::pinned::Pin;
 use super::{Lookup, Miss, Missing, ReadError, Store};
 use crate::base::hash::KeyHash;
+use crate::base::limits::SMALL_REQUEST_BYTES_MAX;
 use crate::base::record::{Entry, OwnedEntry};
 use crate::base::version::Version;
 
@@ -61,8 +63,8 @@ impl Store {
         }
     }
 
-    /// Like [`Store::get_from_disk`], but returns `Disk` instead of reading a blob of more than `bytes_max`. The caller
-    /// can then reserve the memory, and call this again with the same `loaded`.
+    /// Like [`Store::get_from_disk`], but returns `Disk` instead of reading a blob or a large block of more than
+    /// `bytes_max`. The caller can then reserve the memory, and call this again with the same `loaded`.
     pub(crate) async fn get_within(
         &self,
         key: &[u8],
@@ -72,12 +74,14 @@ impl Store {
     ) -> Result<Lookup<Option<OwnedEntry>>, ReadError> {
         let cache = self.shared.cache();
         let failed = |error| self.on_read_error(error).for_key(key);
+        let part_bytes_max = bytes_max.max(SMALL_REQUEST_BYTES_MAX);
         loop {
             self.complete_record_of(key);
             match self.search(key, hash, loaded, |entry| entry.map(|entry| entry.to_owned()))? {
-                Lookup::Disk(Miss(Missing::Block(table, at))) => {
-                    let block = table.load(cache, at).await.map_err(failed)?;
-                    loaded.blocks.push((table.meta().id, at, block));
+                Lookup::Disk(Miss(Missing::Part(table, part)))
+                    if table.location(part).bytes as usize <= part_bytes_max =>
+                {
+                    table.load(cache, &mut loaded.parts, part).await.map_err(failed)?;
                 }
                 Lookup::Disk(Miss(Missing::Blob(blob))) if blob.value_bytes() <= bytes_max => {
                     let value = match blob.cached(cache) {
@@ -146,7 +150,7 @@ impl Store {
                 _ => {}
             }
         }
-        self.search_tables(state.levels.candidates(key, hash), key, loaded, best, answer)
+        self.search_tables(state.levels.candidates(key, hash), key, hash, loaded, best, answer)
     }
 
     /// Continues a search in the tables. `best` is the newest of the late entries so far. Only the blob of the newest
@@ -155,6 +159,7 @@ impl Store {
         &self,
         tables: impl Iterator<Item = &'t Rc<Table>>,
         key: &[u8],
+        hash: KeyHash,
         loaded: &Loaded,
         mut best: Option<OwnedEntry>,
         answer: impl FnOnce(Option<Entry<'_>>) -> Result<Lookup<R>, ReadError>,
@@ -167,18 +172,24 @@ impl Store {
             },
         };
         let mut best_blob = None;
-        for table in tables {
+        let cache = self.shared.cache();
+        let mut tables = tables.peekable();
+        while let Some(table) = tables.next() {
             if best.as_ref().is_some_and(|best| table.meta().max_version < best.version) {
                 continue;
             }
-            let block = match table.probe(self.shared.cache(), key) {
-                Probe::Block(block) => block,
-                Probe::Load(handle) => match loaded.block(table, handle) {
-                    Some(block) => block,
-                    None => {
-                        return Ok(Lookup::Disk(Miss(Missing::Block(Rc::clone(table), handle))));
-                    }
-                },
+            let missing = |part: Part| Ok(Lookup::Disk(Miss(Missing::Part(Rc::clone(table), part))));
+            // The last table has the key if it exists at all, so its filter is not worth a read.
+            if !table.is_pinned(Pin::Filter) && tables.peek().is_some() {
+                match table.probe_filter(cache, &loaded.parts, hash) {
+                    Ok(true) => {}
+                    Ok(false) => continue,
+                    Err(part) => return missing(part),
+                }
+            }
+            let block = match table.probe(cache, &loaded.parts, key) {
+                Ok(block) => block,
+                Err(part) => return missing(part),
             };
             let found = block.lookup(key);
             let found = found.map_err(|why| self.on_read_error(table.damaged_at(key, why)).for_key(key))?;
@@ -265,8 +276,7 @@ impl<'a> Found<'a> {
 /// The blocks and blobs that one lookup has read. They are kept here because the cache may be too small for them.
 #[derive(Default)]
 pub(crate) struct Loaded {
-    /// Each block with the id of its table and its location.
-    blocks: Vec<(u64, BlockHandle, Rc<Block>)>,
+    parts: LoadedParts,
     blobs: Vec<(BlobRef, BlobValue)>,
     blob_source: BlobSource,
 }
@@ -284,13 +294,7 @@ enum BlobSource {
 
 impl Loaded {
     const fn new(blob_source: BlobSource) -> Loaded {
-        Loaded { blocks: Vec::new(), blobs: Vec::new(), blob_source }
-    }
-
-    fn block(&self, table: &Table, handle: BlockHandle) -> Option<Rc<Block>> {
-        let mut blocks = self.blocks.iter();
-        let found = blocks.find(|(id, at, _)| *id == table.meta().id && *at == handle);
-        found.map(|(_, _, block)| Rc::clone(block))
+        Loaded { parts: Vec::new(), blobs: Vec::new(), blob_source }
     }
 }
 

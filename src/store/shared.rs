@@ -18,9 +18,10 @@ use super::format::compress::Compression;
 use super::options::Options;
 use super::space::disk_space;
 use super::table::cache::Cache;
+use super::table::memory::TableMemory;
 use crate::base::hash::partitioner::Partitioner;
+use crate::base::limits::WAL_QUEUE_BYTES_MAX;
 use crate::base::limits::tunables::Tunables;
-use crate::base::limits::{CACHE_BYTES_MIN, WAL_QUEUE_BYTES_MAX};
 use crate::base::notify::Notify;
 use crate::base::slices::Slices;
 use crate::rt::Rt;
@@ -30,13 +31,7 @@ use crate::rt::usage::Space;
 pub struct Shared {
     pub(crate) tunables: Tunables,
     completions: Completions,
-    cache: Rc<Cache>,
-    /// The configured capacity of the block cache.
-    cache_bytes: u64,
-    /// The memory budget for the block cache together with the indexes and Bloom filters of all tables.
-    table_memory_limit: Cell<u64>,
-    /// True once the operator has been warned that indexes and filters exceed their memory budget.
-    warned_of_memory_limit: Cell<bool>,
+    pub(super) table_memory: Rc<TableMemory>,
     partitioner: Cell<Partitioner>,
     compression: Cell<Compression>,
     blob_threshold: Cell<Option<usize>>,
@@ -77,10 +72,7 @@ impl Shared {
         let shared = Rc::new(Shared {
             tunables,
             completions: Completions::default(),
-            cache: Rc::new(Cache::new(cache_bytes)),
-            cache_bytes,
-            table_memory_limit: Cell::new(u64::MAX),
-            warned_of_memory_limit: Cell::new(false),
+            table_memory: TableMemory::new(rt, cache_bytes),
             partitioner: Cell::new(Partitioner::UNGROUPED),
             compression: Cell::default(),
             blob_threshold: Cell::new(None),
@@ -114,9 +106,10 @@ impl Shared {
     }
 
     /// Limits the memory of the block cache together with the indexes and filters of all tables. Indexes and filters
-    /// take what they need, and the cache gets the rest.
+    /// that do not fit are read on demand.
     pub fn limit_table_memory(&self, bytes: u64) {
-        self.table_memory_limit.set(bytes);
+        self.table_memory.limit.set(bytes);
+        self.fit_table_memory();
     }
 
     /// Sets how keys are placed, which is initially without groups. No open shard may have rows.
@@ -129,7 +122,7 @@ impl Shared {
         self.partitioner.get()
     }
 
-    /// Sets the compression of new tables in the deeper levels, which is initially off. Existing tables stay as they
+    /// Sets the compression of new tables below level 0, which is initially off. Existing tables stay as they
     /// are until a compaction rewrites them.
     pub fn compress_tables(&self, compression: Compression) {
         self.compression.set(compression);
@@ -149,23 +142,17 @@ impl Shared {
         self.blob_threshold.get()
     }
 
-    /// Resizes the block cache to the memory that indexes and filters leave. Called when the set of tables changes.
-    fn fit_cache(&self) {
-        let stores = self.stores.borrow();
-        let stores = stores.iter().filter_map(Weak::upgrade);
-        let pinned: u64 = stores.map(|store| store.levels().memory_bytes()).sum();
-        let limit = self.table_memory_limit.get();
-        let left = limit.saturating_sub(pinned);
-        let bytes = left.max(CACHE_BYTES_MIN).min(self.cache_bytes);
-        self.cache.resize(bytes);
-        if pinned > limit && !self.warned_of_memory_limit.replace(true) {
-            (self.log)(&format!(
-                "indexes and filters of tables take {} MiB on this core, but its share of MEMORY_LIMIT for them and \
-                 the block cache is {} MiB: raise the limit",
-                pinned >> 20,
-                limit >> 20
-            ));
-        }
+    /// Divides the memory for tables again. Called when the set of tables changes.
+    fn fit_table_memory(&self) {
+        let stores: Vec<_> = self.stores.borrow().iter().filter_map(Weak::upgrade).collect();
+        let trees: Vec<_> = stores.iter().map(|store| store.levels()).collect();
+        let sample_bytes = stores.iter().map(|store| store.reclaimer.memory_bytes()).sum();
+        self.table_memory.fit(&trees, sample_bytes);
+    }
+
+    /// Returns the memory that the indexes and filters which are read on demand would take.
+    pub(crate) fn unpinned_index_bytes(&self) -> u64 {
+        self.table_memory.shortfall()
     }
 
     /// Returns the queue of write outcomes and fatal errors of all shards of this core.
@@ -177,13 +164,13 @@ impl Shared {
     /// Returns the numbers of hits and misses of the block cache.
     #[must_use]
     pub fn cache_stats(&self) -> (u64, u64) {
-        self.cache.stats()
+        self.cache().stats()
     }
 
     /// Bytes of blocks in the cache.
     #[must_use]
     pub fn cache_bytes(&self) -> u64 {
-        self.cache.bytes()
+        self.cache().bytes()
     }
 
     /// Returns the number of flushes and compactions that failed and were postponed.
@@ -262,7 +249,7 @@ impl Shared {
     }
 
     pub(crate) fn cache(&self) -> &Rc<Cache> {
-        &self.cache
+        &self.table_memory.cache
     }
 
     /// Wakes the task of each lane, because a shard may have work for it.
@@ -277,7 +264,7 @@ impl Shared {
         let queue_bytes_max = self.queue_bytes_max.get();
         store.wal.set_queue_bytes_max(queue_bytes_max);
         self.stores.borrow_mut().push(Rc::downgrade(store));
-        self.fit_cache();
+        self.fit_table_memory();
         self.wake();
     }
 
@@ -407,7 +394,7 @@ async fn run_jobs(rt: Rt, shared: Rc<Shared>, lane: Lane) {
             shared.record_job_result(&rt, &store, lane, result);
         }
         store.update_admission();
-        shared.fit_cache();
+        shared.fit_table_memory();
         // A flush can create work for the compaction lane.
         shared.wake();
     }

@@ -58,11 +58,14 @@ struct MixedCluster {
     dir: TempDir,
     ports: [u16; 3],
     nodes: Vec<Node>,
+    /// False if the cluster began with 0.1.0, which cannot open compressed tables.
+    may_compress: bool,
 }
 
 impl MixedCluster {
     fn start(program: &Path) -> MixedCluster {
-        let mut mixed = MixedCluster { dir: scratch(), ports: ports(), nodes: Vec::new() };
+        let may_compress = !program.iter().any(|folder| folder == RELEASED[0]);
+        let mut mixed = MixedCluster { dir: scratch(), ports: ports(), nodes: Vec::new(), may_compress };
         for at in 0..3 {
             let node = mixed.member(at, Some(program));
             mixed.nodes.push(node);
@@ -91,6 +94,9 @@ impl MixedCluster {
             ("MEMTABLE_SIZE", "64KB"),
             ("REPAIR_INTERVAL", "1s"),
         ]);
+        if !self.may_compress {
+            run.env("COMPRESSION", "off");
+        }
         Node::try_run(run, &cwd, self.ports[at], &["-cores", "1"])
     }
 
@@ -437,7 +443,7 @@ fn blob_files_prevent_a_downgrade_until_they_are_turned_off() {
             Node::try_run(old, dir.path(), port, &["-cores", "1"])
         };
         let run_until = |threshold, blob_files| {
-            let settings = [("MEMTABLE_SIZE", "64KB"), ("BLOB_THRESHOLD", threshold)];
+            let settings = [("MEMTABLE_SIZE", "64KB"), ("BLOB_THRESHOLD", threshold), ("COMPRESSION", "off")];
             let node = Node::start(dir.path(), &settings, &["-cores", "1"]);
             put(&node, "/put", threshold, &value(0));
             wait_until(threshold, || {

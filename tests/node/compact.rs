@@ -26,3 +26,23 @@ fn compact_frees_overwritten_values_and_says_how_much() {
     assert_eq!(printed(&run("get k0", b""), 0), "short");
     assert!(run("get k7", b"").stdout == value);
 }
+
+#[test]
+fn compact_converts_tables_to_the_default_of_lz4_and_back() {
+    let dir = scratch();
+    let value = "words ".repeat(500);
+    let off = [("COMPRESSION", "off")];
+    for (start, settings) in [&off[..], &[], &off].into_iter().enumerate() {
+        let node = Node::start(dir.path(), settings, &["-cores", "1"]);
+        let run = |words: &[&[u8]]| printed(&run_with(dir.path(), &url(&node), words, b""), 0);
+        if start == 0 {
+            run(&[b"put", b"k", value.as_bytes()]);
+        }
+        run(&[b"compact", b"-q"]);
+        assert_eq!(run(&[b"get", b"k"]), value);
+        assert_eq!(node.stop().code(), Some(0));
+        let mut tables = std::fs::read_dir(dir.path().join("data/shards/0000/sst")).expect("the shard has tables");
+        let table = std::fs::read(tables.next().expect("a table").expect("readable").path()).expect("readable");
+        assert_eq!(String::from_utf8_lossy(&table).contains(&value), settings == off);
+    }
+}

@@ -34,6 +34,10 @@ pub(crate) struct Tunables {
     pub optimistic_attempts: u32,
     /// The memory of the expiry indexes of watches. It counts towards that of scans, and leaves them at least half.
     pub expiry_index_bytes_per_core_max: usize,
+    /// The number of data blocks that one partition of an index describes.
+    pub index_partition_blocks: usize,
+    /// The number of lines, of 64 bytes each, in one partition of a filter.
+    pub filter_partition_lines: usize,
     /// How long a background job works before it pauses.
     pub job_quantum: Duration,
     pub memtable_bytes_large: u64,
@@ -61,6 +65,8 @@ impl Default for Tunables {
             verification_interval: Duration::from_secs(300),
             cold_after: Duration::from_secs(24 * 3600),
             optimistic_attempts: 2,
+            index_partition_blocks: 256,
+            filter_partition_lines: 64,
             job_quantum: TIME_QUANTUM,
             memtable_bytes_large: MEMTABLE_BYTES_LARGE,
             expiry_index_bytes_per_core_max: SCAN_BYTES_PER_CORE_MAX / 2,

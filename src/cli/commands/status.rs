@@ -296,6 +296,12 @@ impl NodeReport {
             let slices = self.dirty_slices();
             problems.push(format!("{slices} slices are still to be sent to other members"));
         }
+        if let Some(bytes @ 1..) = self.count("unpinned_index_bytes") {
+            let size = show_size(bytes.next_multiple_of(1 << 20));
+            problems.push(format!(
+                "{size} of indexes and filters do not fit in memory: a higher MEMORY_LIMIT would speed up reads"
+            ));
+        }
         if self.count("reload_failed") == Some(1) {
             problems.push("a file of tokens, certificates or prefix rules cannot be used: its log says why".to_owned());
         }
@@ -340,6 +346,21 @@ fn as_json(reports: &[NodeReport]) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_that_reads_indexes_on_demand_is_healthy_but_asks_for_memory() {
+        let report = NodeReport {
+            node: "a:1".to_owned(),
+            health: json!({"status": "ok"}),
+            ready: json!({"status": "ready", "reasons": []}),
+            metrics: json!({"dirty_slices": 0, "unpinned_index_bytes": 5_000_000}),
+            restore_warning: None,
+            backups: Vec::new(),
+            error: None,
+        };
+        assert_eq!(report.classify(false), Health::Healthy);
+        assert!(report.problems()[0].starts_with("5 MB of indexes"), "{:?}", report.problems());
+    }
 
     /// An operator who continues an upgrade or wipes the next disk while members lack data could lose that data.
     #[test]

@@ -463,6 +463,7 @@ impl Shards {
             snapshot.add_shard(&store.stats(), store.blob_stats());
         }
         snapshot.add(Metric::ShardsClosed, self.closed().count() as u64);
+        snapshot.add(Metric::UnpinnedIndexBytes, self.shared.unpinned_index_bytes());
         let (hits, misses) = self.shared.cache_stats();
         if self.rt.core() == 0 {
             // All cores share this budget, so only one of them reports it.

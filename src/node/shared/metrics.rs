@@ -188,6 +188,9 @@ metrics! {
     "kvstore_index_bytes": "Indexes and filters of tables, in memory." {
         IndexBytes = 17, "index_bytes";
     }
+    "kvstore_unpinned_index_bytes": "Indexes and filters that do not fit in memory, and are read on demand." {
+        UnpinnedIndexBytes = 72, "unpinned_index_bytes";
+    }
     "kvstore_wal_syncs_total": "Durable writes to the write-ahead log, including marks and headers." {
         WalSyncs = 8, "wal_syncs";
     }

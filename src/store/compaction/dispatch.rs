@@ -64,6 +64,7 @@ async fn dispatch(job: &Job<'_>, work: &Work) -> Result<(), JobError> {
         }
         Work::Compact(plan) => compact(job, plan, Superseded::Keep).await,
         Work::Reclaim(plan) => compact(job, plan, Superseded::Drop).await,
+        Work::ExamineBlobs(table) => store.manual_compaction.examine_blobs(job, *table).await,
         Work::Manual { plan, upto } => {
             compact(job, plan, Superseded::Keep).await?;
             store.manual_compaction.on_compacted(upto);

@@ -43,10 +43,10 @@ pub(super) fn next_collection(store: &Store, state: &State) -> Option<Collection
     gc_picker::resume(&files, &paused, &policy).or_else(|| gc_picker::pick(&files, &policy))
 }
 
-/// Returns a collection of files with an id below `below` that have any garbage.
-pub(super) fn full_collection(store: &Store, state: &State, below: u64) -> Option<Collection> {
-    let files = collectable_files(state).filter(|file| file.id < below);
-    gc_picker::pick_any_garbage(files.collect(), &gc_policy(store, state))
+/// Returns a collection of files for which `is_due` is true.
+pub(super) fn full_collection(store: &Store, state: &State, is_due: impl Fn(&FileUsage) -> bool) -> Option<Collection> {
+    let files = collectable_files(state).filter(is_due);
+    gc_picker::pick_smallest(files.collect(), &gc_policy(store, state))
 }
 
 fn collectable_files(state: &State) -> impl Iterator<Item = FileUsage> {

@@ -118,10 +118,9 @@ pub(crate) fn pick(files: &[FileUsage], policy: &GcPolicy) -> Option<Collection>
     Collection::of(&chosen, is_overdue || policy.space == DiskSpace::Low)
 }
 
-/// Returns a collection of files that have any garbage. Those with the least to move go first, because they make space
-/// for the others.
-pub(crate) fn pick_any_garbage(mut files: Vec<FileUsage>, policy: &GcPolicy) -> Option<Collection> {
-    files.retain(|file| file.garbage_bytes() > 0);
+/// Returns a collection of some of `files`. Those with the least to move go first, because they make space for the
+/// others.
+pub(crate) fn pick_smallest(mut files: Vec<FileUsage>, policy: &GcPolicy) -> Option<Collection> {
     files.sort_by_key(|file| file.live_bytes);
     Collection::of(policy.within_budget(&files), false)
 }

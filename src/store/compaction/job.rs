@@ -72,6 +72,8 @@ pub(crate) enum Work {
     /// Release the WAL segments up to this group.
     ReleaseLog(u64),
     Compact(Compaction),
+    /// Find the blob files of this table that a manual compaction must convert.
+    ExamineBlobs(u64),
     /// A compaction that also drops the rows which other tables supersede.
     Reclaim(Compaction),
     /// A step of a manual compaction, which covers its level up to a key.

@@ -3,15 +3,22 @@
 //! It flushes the memtable, merges each level into the next, rewrites the tables of the last level that may have
 //! something to drop, and collects every blob file with garbage. These are ordinary jobs, which run when no other
 //! compaction is due. Each phase has a fixed end, so it finishes although writes continue. Its state is not persisted.
+//!
+//! It also converts the files that an earlier start has written under another setting of `COMPRESSION`.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::conversion::blob_files_to_convert;
 use super::gc::full_collection;
-use super::job::Work;
+use super::gc_picker::FileUsage;
+use super::job::{Job, JobError, Work};
 use super::picker::{self, Compaction, PickerPolicy};
+use crate::store::format::compress::Compression;
 use crate::store::format::edit::{LEVELS, TableMeta};
+use crate::store::table::Table;
 use crate::store::{State, Store};
 
 /// The state of the latest manual compaction of some shards. It is the response of `/compact`.
@@ -40,8 +47,9 @@ impl CompactionStatus {
 }
 
 /// The manual compaction of one shard.
-#[derive(Default)]
 pub(crate) struct ManualCompaction {
+    /// Files with this id or a higher one were created since the shard was opened.
+    first_id_of_boot: u64,
     run: RefCell<Option<Run>>,
     /// The result of the last run.
     result: RefCell<CompactionStatus>,
@@ -54,6 +62,8 @@ struct Run {
     /// Files with this id or a higher one were created after the flush.
     first_new_id: u64,
     phase: Phase,
+    /// The ids of the blob files that are collected for their compression.
+    blobs_to_convert: BTreeSet<u64>,
 }
 
 enum Phase {
@@ -66,11 +76,20 @@ enum Phase {
         after: Option<Vec<u8>>,
         last: Vec<u8>,
     },
+    /// The tables with an id from `next` to just below `end` are searched for blob files to convert.
+    ExamineBlobs {
+        next: u64,
+        end: u64,
+    },
     /// The blob files below this id are collected.
     Blobs(u64),
 }
 
 impl ManualCompaction {
+    pub(in crate::store) fn new(first_id_of_boot: u64) -> ManualCompaction {
+        ManualCompaction { first_id_of_boot, run: RefCell::default(), result: RefCell::default() }
+    }
+
     /// Starts a compaction. One that is running returns to its first phase, so that it covers the latest writes.
     pub(crate) fn start(&self, store: &Store) {
         store.freeze();
@@ -81,6 +100,7 @@ impl ManualCompaction {
             input_bytes: earlier.map_or(store.stats().table_bytes, |earlier| earlier.input_bytes),
             first_new_id: u64::MAX,
             phase: Phase::Flush(last_seq),
+            blobs_to_convert: BTreeSet::new(),
         }));
         if !store.is_writable.get() {
             self.end(store, Some("its disk rejects writes"));
@@ -129,6 +149,22 @@ impl ManualCompaction {
         }
     }
 
+    /// Runs the job of a [`Work::ExamineBlobs`].
+    pub(super) async fn examine_blobs(&self, job: &Job<'_>, id: u64) -> Result<(), JobError> {
+        let levels = job.store.levels();
+        let Some((_, table)) = levels.with_levels().find(|(_, table)| table.meta().id == id) else {
+            return Ok(());
+        };
+        let found = blob_files_to_convert(job, table, self.first_id_of_boot).await?;
+        if let Some(run) = &mut *self.run.borrow_mut()
+            && let Phase::ExamineBlobs { next, .. } = &mut run.phase
+        {
+            *next = id + 1;
+            run.blobs_to_convert.extend(found);
+        }
+        Ok(())
+    }
+
     /// Returns the next job, and ends the compaction if none is left. It may be called only while no compaction of this
     /// shard runs.
     pub(super) fn next_work(&self, store: &Store, state: &State, policy: &PickerPolicy) -> Option<Work> {
@@ -162,17 +198,29 @@ impl Run {
                     (0, plan.map(Work::Compact))
                 }
                 Phase::Level { level, .. } => {
-                    let mut ahead = levels[level].iter().filter(|meta| self.is_ahead(level, meta));
+                    let mut ahead = state.levels.level(level).iter().filter(|table| self.is_ahead(level, table.meta()));
                     let work = ahead.find_map(|table| {
                         Some(Work::Manual {
-                            plan: self.compaction_of(&levels, level, table, policy)?,
-                            upto: table.largest.clone(),
+                            plan: self
+                                .compaction_of(&levels, level, table.meta(), policy)
+                                .or_else(|| conversion_of(store, level, table))?,
+                            upto: table.meta().largest.clone(),
                         })
                     });
                     (level, work)
                 }
+                Phase::ExamineBlobs { next, end } => {
+                    let tables = state.levels.with_levels().filter(|(_, table)| has_earlier_blobs(store, table));
+                    let ids = tables.map(|(_, table)| table.meta().id);
+                    if let Some(id) = ids.filter(|id| (next..end).contains(id)).min() {
+                        return Some(Work::ExamineBlobs(id));
+                    }
+                    self.phase = Phase::Blobs(end);
+                    continue;
+                }
                 Phase::Blobs(below) => {
-                    return full_collection(store, state, below).map(Work::Collect);
+                    return full_collection(store, state, |file| file.id < below && self.collects(file))
+                        .map(Work::Collect);
                 }
             };
             if work.is_some() {
@@ -181,7 +229,7 @@ impl Run {
             let next = (level + 1..LEVELS).find_map(|level| {
                 Some(Phase::Level { level, after: None, last: levels[level].last()?.largest.clone() })
             });
-            self.phase = next.unwrap_or(Phase::Blobs(store.next_table_id.get()));
+            self.phase = next.unwrap_or(Phase::ExamineBlobs { next: 0, end: store.next_table_id.get() });
         }
     }
 
@@ -209,14 +257,30 @@ impl Run {
                 after.as_ref().is_none_or(|key| *key < table.largest && key < last) && table.smallest <= *last
             }
             Phase::Level { level, .. } => *level < at,
-            Phase::Blobs(_) => false,
+            Phase::ExamineBlobs { .. } | Phase::Blobs(_) => false,
         }
+    }
+
+    fn collects(&self, file: &FileUsage) -> bool {
+        file.garbage_bytes() > 0 || self.blobs_to_convert.contains(&file.id)
     }
 
     fn remaining_bytes(&self, state: &State) -> u64 {
         let tables = state.levels.with_levels();
         let tables = tables.filter(|(level, table)| self.is_ahead((*level).into(), table.meta()));
-        let files = state.blobs.usage().filter(|file| file.garbage_bytes() > 0);
+        let files = state.blobs.usage().filter(|file| self.collects(file));
         tables.map(|(_, table)| table.meta().bytes).chain(files.map(|file| file.live_bytes)).sum()
     }
+}
+
+/// Returns the rewrite of a table from an earlier start, unless it is compressed as the setting says.
+fn conversion_of(store: &Store, level: usize, table: &Table) -> Option<Compaction> {
+    let is_earlier = table.meta().id < store.manual_compaction.first_id_of_boot;
+    let compresses = store.shared.compression() != Compression::Off;
+    (is_earlier && table.footer().compressed != compresses).then(|| picker::in_place(level, table.meta()))
+}
+
+/// Returns true if `table` refers to a blob file from an earlier start.
+fn has_earlier_blobs(store: &Store, table: &Table) -> bool {
+    table.blob_files().first().is_some_and(|(file, _)| file.id() < store.manual_compaction.first_id_of_boot)
 }

@@ -2,6 +2,7 @@
 
 mod backoff;
 pub(super) mod cleanup;
+mod conversion;
 pub(super) mod dispatch;
 pub(super) mod expiry;
 mod flush;

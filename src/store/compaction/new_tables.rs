@@ -21,8 +21,6 @@ use crate::store::table::writer::{TablePolicy, TableWriter};
 
 /// The maximum size of a data block with more than one entry. A read that misses the cache fetches a whole block.
 pub(in crate::store) const BLOCK_BYTES_MAX: usize = 4 << 10;
-/// The first level with compressed tables. Tables in the levels above are read most often, and are soon rewritten.
-pub(crate) const COMPRESSED_FROM: usize = 2;
 
 /// The tables and blob files that a job has created, so that they can be removed if it fails.
 pub(crate) struct NewTables<'a> {
@@ -96,7 +94,8 @@ impl<'a> NewTables<'a> {
             keys_per_block_max: self.store.options.keys_per_block_max,
             block_bytes_max: BLOCK_BYTES_MAX,
             bloom: if is_last { bloom } else { bloom.for_upper_level() },
-            compression: if level >= COMPRESSED_FROM { self.store.shared.compression() } else { Compression::Off },
+            // Writers wait for flushes, whose tables are soon rewritten.
+            compression: if level > 0 { self.store.shared.compression() } else { Compression::Off },
         };
         let path = self.store.dir.join("sst").join(table_name(id) + TMP_SUFFIX);
         TableWriter::create(&self.store.rt, &path, id, policy).await.map_err(JobError::Disk)
@@ -119,9 +118,10 @@ impl<'a> NewTables<'a> {
 
     pub(crate) async fn open(&self, meta: TableMeta) -> Result<Rc<Table>, JobError> {
         let path = self.store.dir.join("sst").join(table_name(meta.id));
-        let table = Table::open_sharing(&self.store.rt, &path, &self.store.blob_dir, meta)
+        let table = Table::open_sharing(&self.store.rt, &path, &self.store.blob_dir, meta, &self.store.shared.tunables)
             .await
             .map_err(|failed| failed.error)?;
+        self.store.shared.table_memory.admit(&table);
         table.open_blob_files().await?;
         Ok(table)
     }

@@ -49,6 +49,9 @@ pub(crate) struct PickerPolicy {
     pub(crate) upper_bytes_max: u64,
     /// Target size of level 1.
     pub(crate) base_bytes: u64,
+    /// The bytes that compression has saved in each level. They count towards its size, or level 1 would hold many
+    /// more rows, which every compaction of level 0 rewrites.
+    pub(crate) saved_bytes: [u64; LEVELS],
     /// Tombstones of smaller versions may be dropped if no table holds an older version of their keys.
     pub(crate) purge_before: Version,
     /// A table whose versions are all below this one is cold: its last change was long ago.
@@ -112,7 +115,7 @@ fn score(levels: &[Vec<&TableMeta>], level: usize, policy: &PickerPolicy) -> f64
         return tables.len() as f64 / policy.l0_files_max.max(1) as f64;
     }
     let bytes: u64 = tables.iter().map(|table| table.bytes).sum();
-    bytes as f64 / policy.target_bytes(level).max(1) as f64
+    (bytes + policy.saved_bytes[level]) as f64 / policy.target_bytes(level).max(1) as f64
 }
 
 /// Returns a compaction of the oldest tables of level 0: MAX_L0_FILES of them, or more if they are small.
@@ -373,6 +376,7 @@ mod tests {
             expired_ms: 0,
             upper_bytes_max: u64::MAX,
             base_bytes: 100,
+            saved_bytes: [0; LEVELS],
             purge_before: version(500),
             cold_before: version(100),
         }
@@ -408,6 +412,14 @@ mod tests {
         let policy = PickerPolicy { upper_bytes_max: 0, ..policy() };
         let picked = pick(&[tables.iter().collect()], &policy);
         assert_eq!(picked.map(|(_, job)| job.upper), Some(vec![1]));
+    }
+
+    #[test]
+    fn a_level_is_as_full_as_it_would_be_without_compression() {
+        let tables = parse("1:a-z:40");
+        let levels = [Vec::new(), tables.iter().collect()];
+        assert!(pick(&levels, &policy()).is_none());
+        assert!(pick(&levels, &PickerPolicy { saved_bytes: [0, 60, 0, 0, 0], ..policy() }).is_some());
     }
 
     #[test]

@@ -25,7 +25,6 @@ use std::rc::Rc;
 
 use super::in_flight::InFlight;
 use super::job::{Job, JobError};
-use super::new_tables::COMPRESSED_FROM;
 use super::picker::Compaction;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
@@ -34,7 +33,6 @@ use crate::base::record::{Entry, OwnedEntry, Row};
 use crate::base::version::Version;
 use crate::store::Store;
 use crate::store::blob::separator::Separator;
-use crate::store::format::compress::Compression;
 use crate::store::format::edit::{Edit, LEVELS, TableMeta};
 use crate::store::merge::{LevelCursor, Merge, Source};
 use crate::store::space::disk_space::DiskSpace;
@@ -67,7 +65,7 @@ impl<'a> Compactor<'a> {
     /// Runs the compaction to completion. After a failure the tree is unchanged, except for the incremental steps that
     /// were installed.
     pub(super) async fn run(&self) -> Result<(), JobError> {
-        if self.plan.is_trivial_move && !self.should_rewrite_to_compress() {
+        if self.plan.is_trivial_move {
             let tables = self.tables_of(&self.plan.upper);
             self.replace_tables(&self.plan.upper, &[], tables).await?;
         } else {
@@ -75,14 +73,6 @@ impl<'a> Compactor<'a> {
         }
         self.store.counters.compactions.update(|count| count + 1);
         Ok(())
-    }
-
-    /// Returns true if a table that could simply be moved should be rewritten, because it enters the compressed levels
-    /// and there is enough disk space.
-    fn should_rewrite_to_compress(&self) -> bool {
-        let enters = self.plan.from < COMPRESSED_FROM && self.plan.to >= COMPRESSED_FROM;
-        let compresses = self.store.shared.compression() != Compression::Off;
-        enters && compresses && self.store.admission.space_state() == DiskSpace::Ample
     }
 
     /// Replaces the tables `upper` and `lower` with `added`, first in the manifest and then for readers.

@@ -223,7 +223,9 @@ fn next_to_drain(store: &Store, state: &State) -> Option<Compaction> {
 fn picker_policy(store: &Store, state: &State) -> PickerPolicy {
     let in_memory = state.memtables().filter_map(|memtable| memtable.borrow().min_version());
     let is_full = store.admission.space_state() == DiskSpace::Full;
+    let saved_bytes = |table: &Rc<Table>| table.saved_bytes(store.options.keys_per_block_max);
     PickerPolicy {
+        saved_bytes: std::array::from_fn(|level| state.levels.level(level).iter().map(saved_bytes).sum()),
         // An older write that is still in memory may need the tombstones.
         purge_before: in_memory.fold(store.purge_before(), Version::min),
         // On a full disk, even a compaction that frees little is worthwhile.

@@ -32,14 +32,16 @@ const BITS_PER_KEY: u64 = 10;
 /// The minimum bits per key above the last level, if the setting is in bits per table. The last level holds nearly all
 /// keys, while every other level adds its own false positives, so extra bits in those levels are cheap.
 const BITS_PER_KEY_UPPER_LEVELS: u64 = 16;
+/// A minimum in bits per table adds no bits per key beyond these, at which one probe in a thousand is a false positive.
+const BITS_PER_KEY_USEFUL: u64 = 16;
 const LINE_BITS: u64 = 512;
-const LINE_BYTES: usize = 64;
+pub(super) const LINE_BYTES: usize = 64;
 const PROBES: u32 = 6;
 
 impl BloomSize {
     /// Creates the rule from a `BLOOM_SIZE_*` setting. Up to 64, `setting` is the number of bits per key, and 0
     /// disables the filter. A larger value is the minimum number of bits per table (the original meaning of the
-    /// setting), which is raised to 10 bits per key if that is more.
+    /// setting), which is kept between 10 and 16 bits per key.
     #[must_use]
     pub const fn new(setting: u64) -> BloomSize {
         BloomSize { setting, per_key: BITS_PER_KEY }
@@ -57,8 +59,7 @@ impl BloomSize {
         let bits = if self.setting <= BITS_PER_KEY_MAX {
             keys.saturating_mul(self.setting)
         } else {
-            // More than 64 bits per key cost memory and gain nothing, so the minimum is capped for small tables.
-            let floor = self.setting.min(keys.saturating_mul(BITS_PER_KEY_MAX));
+            let floor = self.setting.min(keys.saturating_mul(BITS_PER_KEY_USEFUL));
             keys.saturating_mul(self.per_key).max(floor)
         };
         usize::try_from(bits.div_ceil(LINE_BITS)).expect("hashes of all keys fit in memory")
@@ -73,7 +74,23 @@ pub struct Filter {
 /// One aligned cache line of the filter, so that a lookup has only one cache miss.
 #[derive(Clone)]
 #[repr(align(64))]
-struct CacheLine([u64; 8]);
+pub(super) struct CacheLine([u64; 8]);
+
+impl CacheLine {
+    pub(super) fn decode(bytes: &[u8; LINE_BYTES]) -> CacheLine {
+        let (words, _) = bytes.as_chunks::<8>();
+        CacheLine(std::array::from_fn(|i| u64::from_le_bytes(words[i])))
+    }
+
+    #[inline]
+    pub(super) fn may_hold(&self, hash: u64) -> bool {
+        let mut missing = 0;
+        for (word, mask) in probes(hash) {
+            missing |= !self.0[word] & mask;
+        }
+        missing == 0
+    }
+}
 
 impl Filter {
     /// Returns an empty filter sized for this many keys.
@@ -87,14 +104,7 @@ impl Filter {
     #[inline]
     pub fn may_hold(&self, hash: KeyHash) -> bool {
         let hash = hash.bloom();
-        let Some(CacheLine(words)) = self.lines.get(line_of(hash, self.lines.len())) else {
-            return true; // no filter
-        };
-        let mut missing = 0;
-        for (word, mask) in probes(hash) {
-            missing |= !words[word] & mask;
-        }
-        missing == 0
+        self.lines.get(line_of(hash, self.lines.len())).is_none_or(|line| line.may_hold(hash))
     }
 
     /// Adds a key.
@@ -126,11 +136,7 @@ impl Filter {
         if lines.len() != count || !rest.is_empty() {
             return Err(Corrupt("the filter is not as long as it says"));
         }
-        let lines = lines.iter().map(|bytes| {
-            let (words, _) = bytes.as_chunks::<8>();
-            CacheLine(std::array::from_fn(|i| u64::from_le_bytes(words[i])))
-        });
-        Ok(Filter { lines: lines.collect() })
+        Ok(Filter { lines: lines.iter().map(CacheLine::decode).collect() })
     }
 
     /// Returns the memory that the filter occupies, in bytes.
@@ -140,7 +146,8 @@ impl Filter {
     }
 }
 
-fn line_of(hash: u64, lines: usize) -> usize {
+/// Returns the number of the line that has the bits of a key.
+pub(super) fn line_of(hash: u64, lines: usize) -> usize {
     ((u128::from(hash) * lines as u128) >> 64) as usize
 }
 
@@ -222,8 +229,8 @@ mod tests {
         assert_eq!(bits(0, 1000), 0);
         assert_eq!(bits(10, 512), 5120);
         assert_eq!(bits(650_000, 100_000), 1_000_448, "10 bits per key at least");
-        assert_eq!(bits(650_000, 20_000), 650_240);
-        assert_eq!(bits(650_000, 10), 1024, "a few keys need no 80 KB");
+        assert_eq!(bits(650_000, 50_000), 650_240);
+        assert_eq!(bits(650_000, 20_000), 320_000, "16 bits per key at most");
         let none = filter_of(BloomSize::new(0), [KeyHash::of(b"a")].into_iter());
         assert!(none.may_hold(KeyHash::of(b"b")));
     }

@@ -15,7 +15,7 @@ use lz4_flex::block::{CompressTable, compress_into_with_table, decompress_into, 
 use super::Corrupt;
 use crate::base::limits::COMPRESSED_PAYLOAD_BYTES_MAX;
 
-/// How new tables of the lower levels are compressed.
+/// How new blob files, and new tables below level 0, are compressed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Compression {
     #[default]
@@ -27,11 +27,21 @@ pub enum Compression {
 /// cost more than it saves.
 const GAIN_MIN: usize = 8;
 
-/// Compresses payloads, reusing its hash table and output buffer.
+/// After this many payloads in a row have stayed uncompressed, some are not even tried.
+const SKIP_AFTER: usize = 8;
+/// The most payloads that are skipped between two attempts.
+const SKIPPED_MAX: usize = 256;
+
+/// Compresses payloads, reusing its hash table and output buffer. The longer it fails, the fewer payloads it tries, so
+/// data that does not compress costs almost nothing.
 #[derive(Default)]
 pub(crate) struct Compressor {
     table: CompressTable,
     out: Vec<u8>,
+    /// The number of payloads since the last one that was compressed.
+    uncompressed_run: usize,
+    /// The number of payloads to skip before the next attempt.
+    to_skip: usize,
 }
 
 impl fmt::Debug for Compressor {
@@ -41,8 +51,8 @@ impl fmt::Debug for Compressor {
 }
 
 impl Compressor {
-    /// Replaces `payload` with its compressed form. Returns false, and leaves it unchanged, if it is too long or
-    /// shrinks too little.
+    /// Replaces `payload` with its compressed form. Returns false, and leaves it unchanged, if it is too long, is
+    /// skipped or shrinks too little.
     pub(crate) fn compress(&mut self, payload: &mut Vec<u8>) -> bool {
         let Some(compressed) = self.compressed(payload) else {
             return false;
@@ -52,9 +62,14 @@ impl Compressor {
         true
     }
 
-    /// Returns the compressed form of `payload`, or `None` if it is too long or shrinks too little.
+    /// Returns the compressed form of `payload`, or `None` if it is too long, is skipped or shrinks too little.
     pub(crate) fn compressed(&mut self, payload: &[u8]) -> Option<&[u8]> {
         if payload.len() > COMPRESSED_PAYLOAD_BYTES_MAX {
+            return None;
+        }
+        self.uncompressed_run += 1;
+        if self.to_skip > 0 {
+            self.to_skip -= 1;
             return None;
         }
         let length = (payload.len() as u32).to_le_bytes();
@@ -67,6 +82,11 @@ impl Compressor {
         let written = compress_into_with_table(payload, body, &mut self.table);
         let bytes = length.len() + written.expect("there is room for the worst case");
         let is_worthwhile = bytes <= payload.len() - payload.len() / GAIN_MIN;
+        if is_worthwhile {
+            self.uncompressed_run = 0;
+        } else if self.uncompressed_run >= SKIP_AFTER {
+            self.to_skip = (self.uncompressed_run / 2).min(SKIPPED_MAX);
+        }
         is_worthwhile.then(|| &self.out[..bytes])
     }
 }
@@ -109,6 +129,7 @@ mod tests {
             let noise = rng.u8(..=8);
             let plain = payload(&mut rng, len, noise);
             let mut bytes = plain.clone();
+            compressor.to_skip = 0;
             if compressor.compress(&mut bytes) {
                 assert!(bytes.len() <= len - len / 8);
                 assert_eq!(decompress(&bytes), Ok(plain));
@@ -118,6 +139,25 @@ mod tests {
             }
         }
         assert!((50..450).contains(&shrunk), "{shrunk}");
+    }
+
+    #[test]
+    fn random_payloads_are_seldom_tried_and_compression_resumes_after_them() {
+        let mut rng = Rng::with_seed(3);
+        let random = payload(&mut rng, 500, 8);
+        let text = payload(&mut rng, 500, 0);
+        let mut compressor = Compressor::default();
+        let mut attempts = 0;
+        for _ in 0..5000 {
+            attempts += usize::from(compressor.to_skip == 0);
+            assert!(compressor.compressed(&random).is_none());
+        }
+        assert!(attempts < 50, "{attempts}");
+        assert!((0..=SKIPPED_MAX).any(|_| compressor.compressed(&text).is_some()));
+        for _ in 0..100 {
+            assert!(compressor.compressed(&random).is_none());
+            assert!(compressor.compressed(&text).is_some());
+        }
     }
 
     #[test]

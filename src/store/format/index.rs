@@ -13,6 +13,8 @@
 //! Separators are not prefix-compressed against their predecessors. That would save a few bytes on disk, but the
 //! decoder's memory would no longer be bounded by the size of its input.
 
+use std::ops::Range;
+
 use super::Corrupt;
 use super::block::{BuiltBlock, common_prefix};
 use super::table::{BLOCK_TRAILER_BYTES, BlockHandle};
@@ -22,7 +24,7 @@ use crate::base::limits::STORED_KEY_BYTES_MAX;
 /// The minimum size of an index row: four varints of one byte each.
 const ROW_BYTES_MIN: usize = 4;
 
-/// The index of an open table, which stays in memory. It uses compact arrays, with no allocation per block.
+/// The index of a table, in memory. It uses compact arrays, with no allocation per block.
 pub struct SparseIndex {
     prefix: Box<[u8]>,
     /// The offset of each block, followed by the end of the last block.
@@ -46,6 +48,17 @@ impl SparseIndex {
         let mut cursor = Cursor::new(payload);
         let blocks = cursor.u32()? as usize;
         let prefix = cursor.prefixed()?;
+        SparseIndex::parse_rows(prefix, cursor.rest(), blocks, 0..data_end)
+    }
+
+    /// Decodes the rows of consecutive blocks, which must fill the range `data` of the file exactly.
+    pub(super) fn parse_rows(
+        prefix: &[u8],
+        rows: &[u8],
+        blocks: usize,
+        data: Range<u64>,
+    ) -> Result<SparseIndex, Corrupt> {
+        let mut cursor = Cursor::new(rows);
         if blocks == 0 || blocks > cursor.rest().len() / ROW_BYTES_MIN {
             return Err(Corrupt("the index cannot hold so many blocks"));
         }
@@ -59,11 +72,11 @@ impl SparseIndex {
             entries: 0,
             tombstones: 0,
         };
-        index.offsets.push(0);
+        index.offsets.push(data.start);
         let mut last = None;
         for block in 0..blocks {
             let separator = cursor.prefixed()?;
-            index.push_block(&mut cursor, data_end)?;
+            index.push_block(&mut cursor, data.end)?;
             if block == 0 {
                 continue;
             }
@@ -76,7 +89,7 @@ impl SparseIndex {
             let end = u32::try_from(index.slab.len()).map_err(|_| Corrupt("an index of 4 GiB"))?;
             index.separator_ends.push(end);
         }
-        if !cursor.is_empty() || index.offsets.last() != Some(&data_end) {
+        if !cursor.is_empty() || index.offsets.last() != Some(&data.end) {
             return Err(Corrupt("the index does not cover the blocks"));
         }
         index.slab.shrink_to_fit();

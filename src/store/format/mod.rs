@@ -24,6 +24,7 @@ pub mod frame;
 pub mod header_recovery;
 pub mod index;
 pub mod log_reader;
+pub(crate) mod partitions;
 pub mod record;
 pub(crate) mod row_format;
 pub mod table;

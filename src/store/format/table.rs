@@ -120,6 +120,14 @@ pub(crate) fn verify(block: &[u8], kind: BlockType, table: u64, offset: u64) -> 
     Ok((payload, compression))
 }
 
+/// Returns the length that a trailer states for its block, including itself. Nothing is verified.
+pub(crate) fn stated_block_bytes(trailer: &[u8]) -> Option<u32> {
+    let [_kind, _compression, rest @ ..] = trailer else {
+        return None;
+    };
+    u32::from_le_bytes(*rest.first_chunk()?).checked_add(BLOCK_TRAILER_BYTES as u32)
+}
+
 fn block_crc(covered: &[u8], table: u64, offset: u64) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&table.to_le_bytes());

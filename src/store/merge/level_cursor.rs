@@ -176,7 +176,7 @@ impl LevelCursor {
             if !target.skips(first_key(table.meta(), target.direction)) {
                 break;
             }
-            table.limit_skip(None, target);
+            table.limit_skip(target);
         }
     }
 

@@ -9,6 +9,7 @@ use std::collections::BinaryHeap;
 use std::rc::Rc;
 
 use super::ShardFiles;
+use crate::base::limits::tunables::Tunables;
 use crate::base::record::Row;
 use crate::rt::Rt;
 use crate::store::blob::BlobDir;
@@ -85,7 +86,7 @@ async fn sources(rt: &Rt, tree: &ShardFiles) -> Result<Vec<Source>, FileError> {
     let blob_dir = BlobDir::new(rt, &tree.path("sst"), shard);
     for (level, meta) in listed.into_values() {
         let path = tree.path("sst").join(table_name(meta.id));
-        let table = Table::open_sharing(rt, &path, &blob_dir, meta).await;
+        let table = Table::open_sharing(rt, &path, &blob_dir, meta, &Tunables::default()).await;
         let table = table.map_err(FileError::from);
         tables.push((level, table.map_err(with_data_dir(tree))?));
     }

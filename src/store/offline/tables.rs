@@ -16,6 +16,7 @@ use super::{Damage, KeyRange, Lost, ShardFiles, block_search, is_access_error, r
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::codec::Cursor;
+use crate::base::limits::tunables::Tunables;
 use crate::base::limits::{ROW_VALUE_BYTES_MAX, STORED_KEY_BYTES_MAX};
 use crate::rt::Rt;
 use crate::rt::file::{File, Mode};
@@ -57,7 +58,9 @@ pub(super) async fn read(
     let mut meta = meta_result.as_ref().ok().cloned();
     let blob_dir = BlobDir::new(rt, &tree.path("sst"), tree.owner.shard);
     let opened = match meta_result {
-        Ok(meta) => Table::open_sharing(rt, &path, &blob_dir, meta).await.map_err(FileError::from),
+        Ok(meta) => {
+            Table::open_sharing(rt, &path, &blob_dir, meta, &Tunables::default()).await.map_err(FileError::from)
+        }
         Err(error) => Err(error),
     };
     let mut sink = EntrySink { writer, blob_dir, bad_blobs: Vec::new(), count: 0, first: None, last: Vec::new() };
@@ -214,10 +217,11 @@ impl EntrySink<'_> {
 /// Reads a table whose index is intact. An unreadable block is retried once on its own, because a single bad page fails
 /// an entire longer read.
 async fn read_by_index(table: &Rc<Table>, sink: &mut EntrySink<'_>, gaps: &mut Vec<Gap>) -> Result<(), FileError> {
+    let index = table.whole_index().await?;
     let mut from = Vec::new();
     let mut tried = None;
     while let Err(error) = read_from(table, &from, sink).await? {
-        let [first, next] = table.index().bounds(error.offset);
+        let [first, next] = index.bounds(error.offset);
         from = sink.next().max(first.unwrap_or_default());
         if tried.replace(error.offset) != Some(error.offset) {
             continue;

@@ -63,7 +63,7 @@ impl Store {
         let found = RecoveredManifest::read(rt, &dir, owner).await?;
         let (gaps, listed) = found.contents.split_gaps_and_tables();
         let blob_dir = BlobDir::new(rt, &dir.join("sst"), options.shard);
-        let tables = open_tables(rt, &dir, &blob_dir, &listed).await?;
+        let tables = open_tables(rt, &dir, &blob_dir, &listed, shared).await?;
         let tables_done = rt.now();
         let next_table_id = (largest_file_id(rt, &dir).await? + 1).max(found.contents.next_file_id);
         let repair_file = RepairFile::new(rt, &dir, owner);
@@ -101,7 +101,7 @@ impl Store {
             blob_dir,
             state: RefCell::new(state),
             cleanup: Cleanup::default(),
-            manual_compaction: ManualCompaction::default(),
+            manual_compaction: ManualCompaction::new(next_table_id),
             reclaimer: Reclaimer::default(),
             repair_file,
             next_table_id: Cell::new(next_table_id),
@@ -163,12 +163,14 @@ async fn open_tables(
     dir: &Path,
     blob_dir: &Rc<BlobDir>,
     listed: &BTreeMap<u64, (u8, TableMeta)>,
+    shared: &Shared,
 ) -> Result<Vec<(u8, Rc<Table>)>, LoadError> {
     check_levels_disjoint(dir, listed)?;
     let mut tables = Vec::new();
     for (level, meta) in listed.values() {
         let path = dir.join("sst").join(table_name(meta.id));
-        let table = Table::open_sharing(rt, &path, blob_dir, meta.clone()).await?;
+        let table = Table::open_sharing(rt, &path, blob_dir, meta.clone(), &shared.tunables).await?;
+        shared.table_memory.admit(&table);
         table.open_blob_files().await?;
         tables.push((*level, table));
     }

@@ -7,6 +7,7 @@
 //! ```
 //!
 //! The blobs that the table refers to are read with it. A corrupt blob costs one row, and leaves a gap of one key.
+//! A corrupt index or filter costs no row, because the blocks can also be found by their trailers.
 //!
 //! Two scrubs must find the same wrong bytes, and the second one then reads them `CONFIRMING_READS` more times. If the
 //! bytes differ from one read to the next, the data on the disk is not corrupt: a cable, a controller or the memory is
@@ -18,6 +19,7 @@
 //! Fetching the lost rows, and deciding when they are complete, is done in `node/repair/range_repair.rs`.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
@@ -29,11 +31,12 @@ use crate::store::compaction::job::{Job, JobError};
 use crate::store::error::FileError;
 use crate::store::format::block::{Block, BlockCursor};
 use crate::store::format::edit::{Edit, GAPS, TableMeta};
-use crate::store::format::table::BlockHandle;
-use crate::store::format::{DAMAGED_SUFFIX, blob_name, table_name};
+use crate::store::format::table::{BLOCK_TRAILER_BYTES, BlockHandle, stated_block_bytes};
+use crate::store::format::{Corrupt, DAMAGED_SUFFIX, blob_name, table_name};
 use crate::store::levels::Levels;
-use crate::store::table::Table;
 use crate::store::table::blobs::Blob;
+use crate::store::table::index_range::IndexRange;
+use crate::store::table::{CorruptRange, Table};
 
 /// The minimum time between the two scrubs that find a corrupt block.
 const REREAD_DELAY: Duration = Duration::from_secs(1);
@@ -56,6 +59,16 @@ struct BadPart {
     block: BlockHandle,
     /// The row of a blob, or `None` for a block.
     blob_row: Option<BlobRow>,
+    /// The keys that are lost with a data block.
+    lost_range: Option<CorruptRange>,
+}
+
+/// The result of reading a table.
+#[derive(Default)]
+struct Findings {
+    damage: Vec<BadPart>,
+    /// The data blocks that can be read, in key order.
+    intact: Vec<BlockHandle>,
 }
 
 struct BlobRow {
@@ -108,7 +121,7 @@ impl<'a> Scrub<'a> {
     }
 
     async fn run(&self) -> Result<(), JobError> {
-        let damage = self.find_bad_parts(|| true).await?;
+        let Findings { damage, intact } = self.find_bad_parts(|| true).await?;
         let Some(first) = damage.first() else {
             self.table.mark_healthy();
             return Ok(());
@@ -121,7 +134,7 @@ impl<'a> Scrub<'a> {
             // The lane does not wait here. It retries the job after its backoff.
             return Err(JobError::Damaged(first.error.to_string()));
         }
-        let intact = self.copy_intact_blocks(&damage).await?;
+        let intact = self.copy_intact_blocks(&intact, &damage).await?;
         self.replace_corrupt_table(&damage, intact).await
     }
 
@@ -133,7 +146,7 @@ impl<'a> Scrub<'a> {
             for bad in damage.iter().filter(|bad| bad.checksum.is_some()) {
                 let read = match &bad.blob_row {
                     Some(row) => row.blob.read_raw().await,
-                    None => self.table.read(bad.block.offset, bad.block.bytes as usize).await,
+                    None => self.read(bad.block).await,
                 };
                 if checksum_of(&read) != bad.checksum {
                     return Ok(false);
@@ -144,20 +157,118 @@ impl<'a> Scrub<'a> {
         Ok(true)
     }
 
-    /// Reads the table with its blobs while `goes_on` returns true, and returns the parts that cannot be read.
-    async fn find_bad_parts(&self, goes_on: impl Fn() -> bool) -> Result<Vec<BadPart>, JobError> {
-        let mut damage = Vec::new();
-        let blocks = (0..).map_while(|number| self.table.index().handle(number));
-        for handle in blocks.take_while(|_| goes_on()) {
-            let read = self.table.read(handle.offset, handle.bytes as usize).await;
-            match check(handle, read, |bytes| self.table.parse_and_verify(&bytes, handle)) {
-                Ok(_) if self.table.blob_files().is_empty() => {}
-                Ok(block) => self.find_bad_blobs(handle, block, &mut damage).await?,
-                Err(bad) => damage.push(*bad),
+    async fn read(&self, at: BlockHandle) -> Result<Vec<u8>, FileError> {
+        self.table.read(at.offset, at.bytes as usize).await
+    }
+
+    /// Reads the table with its blobs while `goes_on` returns true.
+    async fn find_bad_parts(&self, goes_on: impl Fn() -> bool) -> Result<Findings, JobError> {
+        let mut findings = Findings::default();
+        if !goes_on() {
+            return Ok(findings);
+        }
+        let footer = self.table.footer();
+        if let Err(bad) = check(footer.filter, self.read(footer.filter).await, |bytes| self.table.parse_filter(&bytes))
+        {
+            findings.damage.push(*bad);
+        }
+        let index = match check(footer.index, self.read(footer.index).await, |bytes| self.table.parse_index(&bytes)) {
+            Ok(index) => Some(index),
+            Err(bad) => {
+                findings.damage.push(*bad);
+                self.table.pinned_index()
+            }
+        };
+        if let Some(index) = index {
+            self.read_by_index(&index, &goes_on, &mut findings).await?;
+            return Ok(findings);
+        }
+        let partitions = self.table.index_partitions();
+        for number in (0..partitions.count()).take_while(|_| goes_on()) {
+            let read = self.read(partitions.get(number).handle.at).await;
+            match read.and_then(|bytes| self.table.parse_index_partition(number, &bytes)) {
+                Ok(index) => self.read_by_index(&index, &goes_on, &mut findings).await?,
+                Err(_) => self.read_by_trailers(number, &mut findings).await?,
+            }
+        }
+        findings.intact.sort_unstable_by_key(|block| block.offset);
+        Ok(findings)
+    }
+
+    async fn read_by_index(
+        &self,
+        index: &IndexRange,
+        goes_on: impl Fn() -> bool,
+        findings: &mut Findings,
+    ) -> Result<(), JobError> {
+        for handle in index.handles().take_while(|_| goes_on()) {
+            match self.read_block(handle, |key| index.is_in_block(key, handle)).await {
+                Ok(block) => self.add_intact(handle, block, findings).await?,
+                Err(bad) => {
+                    let lost_range = Some(self.table.range_between(index.bounds(handle.offset)));
+                    findings.damage.push(BadPart { lost_range, ..*bad });
+                }
             }
             self.job.yield_if_due().await?;
         }
-        Ok(damage)
+        Ok(())
+    }
+
+    /// Reads the blocks of a corrupt partition of the index from last to first. If one is bad too, those before it
+    /// cannot be found, and are lost with it.
+    async fn read_by_trailers(&self, partition: usize, findings: &mut Findings) -> Result<(), JobError> {
+        let mut unread = self.table.index_partitions().get(partition).data.clone();
+        let [start, mut end] = self.table.index_partitions().bounds(partition);
+        while !unread.is_empty() {
+            let is_in_block = |key: &[u8]| start.as_deref() <= Some(key) && end.as_deref().is_none_or(|end| key < end);
+            let (handle, block) = match self.read_last_block(&unread, is_in_block).await {
+                Ok(found) => found,
+                Err(bad) => {
+                    let lost_range = Some(self.table.range_between([start, end]));
+                    findings.damage.push(BadPart { lost_range, ..*bad });
+                    return Ok(());
+                }
+            };
+            let mut entries = BlockCursor::new(Rc::clone(&block));
+            entries.step().map_err(|why| self.table.damaged(handle, why))?;
+            end = entries.key().map(|(key, _)| key.to_vec());
+            unread.end = handle.offset;
+            self.add_intact(handle, block, findings).await?;
+            self.job.yield_if_due().await?;
+        }
+        Ok(())
+    }
+
+    /// Reads the last data block in a range of the file.
+    async fn read_last_block(
+        &self,
+        range: &Range<u64>,
+        is_in_block: impl Fn(&[u8]) -> bool,
+    ) -> Result<(BlockHandle, Rc<Block>), Box<BadPart>> {
+        let last = |bytes: u32| BlockHandle { offset: range.end.saturating_sub(bytes.into()), bytes };
+        let trailer = last(BLOCK_TRAILER_BYTES as u32);
+        let handle = check(trailer, self.read(trailer).await, |read| {
+            let bytes = stated_block_bytes(&read).filter(|bytes| u64::from(*bytes) <= range.end - range.start);
+            bytes.map(last).ok_or_else(|| self.table.damaged(trailer, Corrupt("a block of an impossible length")))
+        })?;
+        Ok((handle, self.read_block(handle, is_in_block).await?))
+    }
+
+    async fn read_block(
+        &self,
+        handle: BlockHandle,
+        is_in_block: impl Fn(&[u8]) -> bool,
+    ) -> Result<Rc<Block>, Box<BadPart>> {
+        check(handle, self.read(handle).await, |bytes| self.table.parse_and_verify(&bytes, handle, is_in_block))
+    }
+
+    /// Records a data block that can be read, and reads its blobs.
+    async fn add_intact(&self, handle: BlockHandle, block: Rc<Block>, findings: &mut Findings) -> Result<(), JobError> {
+        findings.intact.push(handle);
+        if self.table.blob_files().is_empty() {
+            return Ok(());
+        }
+        self.find_bad_blobs(handle, block, &mut findings.damage).await
     }
 
     /// Reads the blobs that one block refers to, and adds those that cannot be read to `damage`.
@@ -186,18 +297,14 @@ impl<'a> Scrub<'a> {
     }
 
     /// Writes a copy of the table without the corrupt blocks and the rows of corrupt blobs.
-    async fn copy_intact_blocks(&self, damage: &[BadPart]) -> Result<IntactPart, JobError> {
-        let is_damaged =
-            |handle: &BlockHandle| damage.iter().any(|bad| bad.blob_row.is_none() && bad.error.offset == handle.offset);
+    async fn copy_intact_blocks(&self, blocks: &[BlockHandle], damage: &[BadPart]) -> Result<IntactPart, JobError> {
         let lost_rows = damage.iter().filter_map(|bad| bad.blob_row.as_ref());
         let lost_keys: BTreeSet<&[u8]> = lost_rows.map(|row| &row.key[..]).collect();
-        let blocks = (0..).map_while(|number| self.table.index().handle(number));
         let mut writer = None;
         let mut rows = 0;
         let is_cleaned_up = self.store.cleanup.filter(self.store.partitioner());
-        for handle in blocks.filter(|handle| !is_damaged(handle)) {
-            let bytes = self.table.read(handle.offset, handle.bytes as usize).await?;
-            let mut entries = BlockCursor::new(self.table.parse_and_verify(&bytes, handle)?);
+        for handle in blocks {
+            let mut entries = BlockCursor::new(self.table.read_block(*handle).await?);
             while entries.step().unwrap_or(false)
                 && let Some((key, stored)) = entries.head()
             {
@@ -269,6 +376,14 @@ impl<'a> Scrub<'a> {
         self.store.save_repair_state();
         self.table.erase_from(self.store.shared.cache());
         quarantine_table(self.store, meta.id).await;
+        if lost == 0 {
+            let shard = self.store.options.shard;
+            self.store.shared.log()(&format!(
+                "shard {shard}: a damaged table was rewritten without loss: {}",
+                damage[0].error
+            ));
+            return Ok(());
+        }
         let lost_rows = damage.iter().filter_map(|bad| bad.blob_row.as_ref());
         let files: BTreeSet<u64> = lost_rows.map(|row| row.blob.reference.file).collect();
         for file in files {
@@ -297,14 +412,14 @@ pub(super) async fn quarantine_table(store: &Store, table: u64) {
 }
 
 impl BadPart {
-    /// Returns the gap that this part of `table` leaves, with the id of the table.
+    /// Returns the gap that this part of `table` leaves, with the id of the table. An index or filter leaves none.
     fn gap(&self, table: &Table) -> Option<TableMeta> {
         let meta = table.meta();
         let ((smallest, largest), (min_version, max_version)) = match &self.blob_row {
             Some(row) => ((row.key.clone(), row.key.clone()), (row.version, row.version)),
             None => {
-                let range = table.corrupt_range(&self.error)?;
-                ((range.from, range.upto.into()), (meta.min_version, meta.max_version))
+                let range = self.lost_range.as_ref()?;
+                ((range.from.clone(), range.upto.to_vec()), (meta.min_version, meta.max_version))
             }
         };
         Some(TableMeta { bytes: 0, smallest, largest, entries: 0, tombstones: 0, min_version, max_version, ..*meta })
@@ -335,7 +450,13 @@ fn check<T>(
 ) -> Result<T, Box<BadPart>> {
     let checksum = checksum_of(&read);
     read.and_then(parse).map_err(|error| {
-        Box::new(BadPart { checksum: checksum.filter(|_| error.io.is_none()), error, block, blob_row: None })
+        Box::new(BadPart {
+            checksum: checksum.filter(|_| error.io.is_none()),
+            error,
+            block,
+            blob_row: None,
+            lost_range: None,
+        })
     })
 }
 

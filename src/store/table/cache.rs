@@ -13,6 +13,7 @@ use std::rc::Rc;
 use quick_cache::Weighter;
 use quick_cache::unsync::{self, DefaultLifecycle};
 
+use super::index_range::IndexRange;
 use crate::base::hash::FixedState;
 use crate::store::format::block::Block;
 
@@ -24,14 +25,19 @@ pub(crate) struct BlockId {
     pub offset: u64,
 }
 
+/// An entry of the cache.
 #[derive(Clone)]
-enum Cached {
+pub(crate) enum Cached {
     Block(Rc<Block>),
+    /// A partition of an index.
+    Index(Rc<IndexRange>),
+    /// The lines of a partition of a filter.
+    Filter(Rc<Vec<u8>>),
     /// A value from a blob file. It is not erased with its file, but ages out.
     Blob(Rc<Vec<u8>>),
 }
 
-/// A cache of parsed blocks and of values from blob files, with a capacity in bytes.
+/// A cache of parsed blocks, partitions and values from blob files, with a capacity in bytes.
 pub(crate) struct Cache {
     blocks: RefCell<unsync::Cache<BlockId, Cached, ByteWeighter, FixedState>>,
     hits: Cell<u64>,
@@ -48,7 +54,10 @@ impl Weighter<BlockId, Cached> for ByteWeighter {
     fn weight(&self, id: &BlockId, cached: &Cached) -> u64 {
         let bytes = match cached {
             Cached::Block(block) => block.memory_bytes(),
-            Cached::Blob(value) => (value.capacity() + size_of::<(Vec<u8>, [usize; 2])>()) as u64,
+            Cached::Index(index) => index.memory_bytes(),
+            Cached::Blob(bytes) | Cached::Filter(bytes) => {
+                (bytes.capacity() + size_of::<(Vec<u8>, [usize; 2])>()) as u64
+            }
         };
         bytes + size_of_val(id) as u64
     }
@@ -75,7 +84,7 @@ impl Cache {
     pub(crate) fn get(&self, id: BlockId) -> Option<Rc<Block>> {
         match self.get_any(id)? {
             Cached::Block(block) => Some(block),
-            Cached::Blob(_) => None,
+            _ => None,
         }
     }
 
@@ -83,12 +92,12 @@ impl Cache {
     pub(crate) fn get_blob(&self, id: BlockId) -> Option<Rc<Vec<u8>>> {
         match self.get_any(id)? {
             Cached::Blob(value) => Some(value),
-            Cached::Block(_) => None,
+            _ => None,
         }
     }
 
     #[inline]
-    fn get_any(&self, id: BlockId) -> Option<Cached> {
+    pub(super) fn get_any(&self, id: BlockId) -> Option<Cached> {
         let block = self.blocks.borrow().get(&id).cloned();
         let counter = match block {
             Some(_) => &self.hits,
@@ -99,11 +108,15 @@ impl Cache {
     }
 
     pub(crate) fn insert(&self, id: BlockId, block: Rc<Block>) {
-        self.blocks.borrow_mut().insert(id, Cached::Block(block));
+        self.insert_any(id, Cached::Block(block));
     }
 
     pub(crate) fn insert_blob(&self, id: BlockId, value: Rc<Vec<u8>>) {
-        self.blocks.borrow_mut().insert(id, Cached::Blob(value));
+        self.insert_any(id, Cached::Blob(value));
+    }
+
+    pub(super) fn insert_any(&self, id: BlockId, entry: Cached) {
+        self.blocks.borrow_mut().insert(id, entry);
     }
 
     pub(crate) fn erase(&self, id: BlockId) {

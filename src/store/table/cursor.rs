@@ -16,6 +16,7 @@ use std::rc::Rc;
 use super::Table;
 use super::blobs::Blob;
 use super::cache::{BLOCK_BYTES_TYPICAL, Cache};
+use super::index_range::IndexRange;
 use crate::base::scan::Direction;
 use crate::base::version::Version;
 use crate::store::boundary::{ABOVE_ALL_KEYS, SkipTarget};
@@ -33,7 +34,9 @@ pub(crate) struct TableCursor {
     at: Option<BlockCursor>,
     /// Present if the cursor moves in reverse.
     preceding: Option<PrecedingEntries>,
-    /// The number of the current block.
+    /// The index of the current block and its neighbours. It is `None` until a seek has found it.
+    index: Option<Rc<IndexRange>>,
+    /// The number of the current block in `index`.
     number: usize,
     /// Size of the first read.
     first_bytes: u64,
@@ -70,6 +73,7 @@ impl TableCursor {
             cache,
             at: None,
             preceding: None,
+            index: None,
             number: 0,
             first_bytes: 0,
             ahead: ReadAhead { start: 0, bytes: Vec::new(), next_bytes: 0, has_read_max: false },
@@ -109,11 +113,30 @@ impl TableCursor {
         self.ahead.next_bytes = self.first_bytes;
         self.ahead.has_read_max = false;
         self.next = None;
-        self.number = match self.preceding {
-            None => self.table.index().find(key),
-            Some(_) => self.table.index().find_below(key),
-        };
+        self.index = self.table.index_in_memory(self.cache.as_deref(), key, self.direction());
+        self.number = self.index.as_ref().map_or(0, |index| index.find(key, self.direction()));
         self.at = self.cached().map(BlockCursor::new);
+    }
+
+    /// Sets `index` and `number` for a seek to `key`, and reads a partition if necessary.
+    async fn load_index(&mut self, key: &[u8]) -> Result<(), FileError> {
+        let index = self.table.index_at(self.cache.as_deref(), key, self.direction()).await?;
+        self.number = index.find(key, self.direction());
+        self.index = Some(index);
+        Ok(())
+    }
+
+    fn direction(&self) -> Direction {
+        if self.preceding.is_some() { Direction::Reverse } else { Direction::Forward }
+    }
+
+    /// Returns the location of block `number`, or `None` beyond the end of `index`.
+    fn handle(&self, number: usize) -> Option<BlockHandle> {
+        self.index.as_ref()?.handle(number)
+    }
+
+    fn is_in_block(&self, key: &[u8], block: BlockHandle) -> bool {
+        self.index.as_ref().is_some_and(|index| index.is_in_block(key, block))
     }
 
     /// After `start_seek`, completes the seek if that needs no I/O. Returns false if `finish_seek` is needed.
@@ -131,8 +154,9 @@ impl TableCursor {
 
     /// Keys ascend within a block, so checking the current one on entering and on leaving it keeps a merge in order.
     fn check_key(&mut self) -> Result<(), FileError> {
-        let current = self.at.as_ref().zip(self.table.index().handle(self.number));
-        let checked = current.map_or(Ok(()), |(at, block)| self.table.check_key(at, block));
+        let current = self.at.as_ref().zip(self.handle(self.number));
+        let checked =
+            current.map_or(Ok(()), |(at, block)| self.table.check_key(at, block, |key| self.is_in_block(key, block)));
         checked.inspect_err(|_| self.at = None)
     }
 
@@ -140,7 +164,13 @@ impl TableCursor {
     /// cursor has no current entry.
     pub(in crate::store) async fn finish_seek(&mut self, key: &[u8]) -> Result<(), FileError> {
         if self.at.is_none() {
-            self.at = self.load().await?.map(BlockCursor::new);
+            if self.index.is_none() {
+                self.load_index(key).await?;
+                self.at = self.cached().map(BlockCursor::new);
+            }
+            if self.at.is_none() {
+                self.at = self.load().await?.map(BlockCursor::new);
+            }
             if self.seek_in_memory(key)? {
                 return Ok(());
             }
@@ -165,10 +195,18 @@ impl TableCursor {
 
     async fn enter_next_block(&mut self) -> Result<(), FileError> {
         self.check_key()?;
-        let Some((mut at, number)) = self.at.take().zip(self.block_after(self.number)) else {
+        let Some(mut at) = self.at.take() else {
             return Ok(());
         };
-        self.number = number;
+        if let Some(number) = self.block_after(self.number).filter(|number| self.handle(*number).is_some()) {
+            self.number = number;
+        } else if let Some(index) = self.index.take()
+            && let Some(boundary) = index.exit(self.direction())
+        {
+            self.load_index(boundary).await?;
+        } else {
+            return Ok(());
+        }
         let block = match self.cached() {
             None => self.load().await?,
             cached => cached,
@@ -203,14 +241,14 @@ impl TableCursor {
 
     /// Pulls `target` back so that the table has no live row between the current entry and the target.
     pub(in crate::store) fn limit_skip(&self, target: &mut SkipTarget) {
-        let Some((at, (key, _))) = self.at.as_ref().zip(self.key()) else {
+        let (Some(at), Some(index), Some((key, _))) = (&self.at, &self.index, self.key()) else {
             return;
         };
-        self.table.learn_expiry(self.number, at.block());
-        if self.table.may_be_live(self.number, target.now_ms) {
+        index.learn_expiry(self.number, at.block());
+        if index.may_be_live(self.number, target.now_ms) {
             target.stop_before(key)
         } else {
-            self.table.limit_skip(Some(self.number), target)
+            index.limit_skip(self.table.meta(), Some(self.number), target)
         }
     }
 
@@ -243,13 +281,13 @@ impl TableCursor {
 
     /// Returns the current block, if it is in the cache.
     fn cached(&self) -> Option<Rc<Block>> {
-        let handle = self.table.index().handle(self.number)?;
+        let handle = self.handle(self.number)?;
         self.cache.as_ref()?.get(self.table.block_id(handle.offset))
     }
 
     /// Loads the current block from the read-ahead buffer or from the file. Returns `None` after the last block.
     async fn load(&mut self) -> Result<Option<Rc<Block>>, FileError> {
-        let Some(handle) = self.table.index().handle(self.number) else {
+        let Some(handle) = self.handle(self.number) else {
             return Ok(None);
         };
         if self.ahead.get(handle).is_none() {
@@ -257,7 +295,7 @@ impl TableCursor {
         }
         let bytes = self.ahead.get(handle).unwrap_or_default();
         let block = if self.verifies_blocks {
-            self.table.parse_and_verify(bytes, handle)?
+            self.table.parse_and_verify(bytes, handle, |key| self.is_in_block(key, handle))?
         } else {
             self.table.parse(bytes, handle)?
         };
@@ -296,12 +334,11 @@ impl TableCursor {
     /// Starts to read the next window. A large value is not read in advance, because a merge already holds one of each
     /// table.
     fn begin_next(&mut self, start: u64) {
-        let index = self.table.index();
         let mut number = self.number;
-        while index.handle(number).is_some_and(|block| block.offset < start) {
+        while self.handle(number).is_some_and(|block| block.offset < start) {
             number += 1;
         }
-        let next = index.handle(number);
+        let next = self.handle(number);
         if let Some(block) = next.filter(|block| u64::from(block.bytes) <= AHEAD_BYTES_MAX) {
             let bytes = self.table.begin_read(start, self.window(number, block).1);
             self.next = Some(PendingRead { start, bytes });
@@ -313,7 +350,7 @@ impl TableCursor {
     fn window(&self, mut number: usize, first: BlockHandle) -> (u64, usize) {
         let (mut start, mut len) = (first.offset, u64::from(first.bytes));
         while let Some(next) = self.block_after(number)
-            && let Some(block) = self.table.index().handle(next)
+            && let Some(block) = self.handle(next)
             && len + u64::from(block.bytes) <= self.ahead.next_bytes
         {
             number = next;
@@ -324,7 +361,7 @@ impl TableCursor {
     }
 
     fn damaged(&self, why: Corrupt) -> FileError {
-        let block = self.table.index().handle(self.number);
+        let block = self.handle(self.number);
         self.table.damaged(block.expect("`at` is in a block of the table"), why)
     }
 }

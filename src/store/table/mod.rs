@@ -1,12 +1,8 @@
-//! An open table (SSTable). It finds the one block that may hold a key, and reads it.
+//! An open table (SSTable). The file opens only if it matches the manifest in length, id, key range, counts and
+//! versions.
 //!
-//! ```text
-//! may_hold(hash) ─ the filter says no ─▶ not here
-//! probe(key) ─ index: block n ─ in the cache? ─▶ Block      else ─▶ Load(n), the only step that waits
-//! ```
-//!
-//! The index and the Bloom filter stay in memory from `open` on, so a lookup reads at most one block. The file opens
-//! only if it matches the manifest in length, id, key range, counts and versions.
+//! While the index and the Bloom filter are pinned in memory, a lookup reads at most one block. `memory` decides what
+//! stays pinned, and `lookup` reads the rest on demand.
 //!
 //! A table does not decide whether a version that it holds is the newest in the tree, and does not retry a corrupt
 //! block.
@@ -15,18 +11,23 @@ pub(super) mod blobs;
 pub(super) mod cache;
 pub(super) mod cursor;
 pub(super) mod extents;
-mod liveness;
+pub(super) mod index_range;
+pub(super) mod lookup;
+pub(super) mod memory;
 pub(super) mod newer_rows;
+pub(super) mod pinned;
 pub(super) mod writer;
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use self::cache::{BlockId, Cache};
+use self::cache::{BLOCK_BYTES_TYPICAL, BlockId, Cache};
 use self::cursor::TableCursor;
-use self::liveness::BlockExpiries;
+use self::index_range::IndexRange;
+use self::pinned::Pinned;
 use super::blob::{BlobDir, BlobFile};
+use super::boundary::SkipTarget;
 use super::compaction::in_flight::InFlight;
 use super::error::{FileError, LoadError};
 use super::format::blob::decode_file_list;
@@ -34,10 +35,12 @@ use super::format::block::{Block, BlockCursor};
 use super::format::bloom::Filter;
 use super::format::edit::TableMeta;
 use super::format::index::SparseIndex;
+use super::format::partitions::{FilterPartitions, IndexPartitions};
 use super::format::table::{self, BlockHandle, BlockType, FOOTER_BYTES, Footer, UNKNOWN_FORMAT};
 use super::format::{Corrupt, shard_dir, table_name};
-use crate::base::hash::KeyHash;
 use crate::base::limits::STORED_KEY_BYTES_MAX;
+use crate::base::limits::tunables::Tunables;
+use crate::base::scan::Direction;
 use crate::base::time::Instant;
 use crate::rt::Rt;
 use crate::rt::read_handle::ReadHandle;
@@ -56,24 +59,18 @@ fn relative_path(shard: u16, table: u64) -> PathBuf {
     [&shard_dir(shard), "sst", &table_name(table)].iter().collect()
 }
 
-/// The block that would hold a key, if the table has that key.
-#[derive(Debug)]
-pub(crate) enum Probe {
-    /// The block is in the cache.
-    Block(Rc<Block>),
-    /// The block must be read with `Table::load`.
-    Load(BlockHandle),
-}
-
 /// An open table file.
 pub(crate) struct Table {
     rt: Rt,
     file: ReadHandle,
     shard: u16,
     meta: TableMeta,
-    index: SparseIndex,
-    filter: Filter,
-    expiries: BlockExpiries,
+    footer: Footer,
+    /// The number of data blocks.
+    blocks: u64,
+    pinned: Pinned,
+    index_partitions: IndexPartitions,
+    filter_partitions: FilterPartitions,
     /// The blob files that the table refers to, by ascending id, each with the number of bytes referred to.
     blob_files: Vec<(Rc<BlobFile>, u64)>,
     /// For [`Table::meta_with_blobs`]. `None` if the table has no blobs.
@@ -83,6 +80,11 @@ pub(crate) struct Table {
     /// The fingerprint of the bad blocks at the last scrub, and the time since which it has been the same.
     corruption: Cell<Option<(u32, Instant)>>,
 }
+
+/// The memory of an open table with its file handle and its entry in the manifest, apart from keys and partitions.
+const OPEN_TABLE_BYTES: usize = 1 << 10;
+/// The typical length of a row in a block that is limited by its number of rows.
+const SHORT_ROW_BYTES: u64 = 32;
 
 /// The length of the first read in `open`. It covers the footer and, for most tables, the index too.
 const TAIL_BYTES: u64 = 64 << 10;
@@ -136,7 +138,7 @@ impl Table {
     /// block cache.
     pub(crate) async fn open(rt: &Rt, path: &Path, shard: u16, meta: TableMeta) -> Result<Rc<Table>, FileError> {
         let blob_dir = BlobDir::new(rt, path.parent().unwrap_or(path), shard);
-        Ok(Table::open_sharing(rt, path, &blob_dir, meta).await?)
+        Ok(Table::open_sharing(rt, path, &blob_dir, meta, &Tunables::default()).await?)
     }
 
     /// Like [`Table::open`], but the table shares its blob files with the other tables of `blob_dir`.
@@ -145,6 +147,7 @@ impl Table {
         path: &Path,
         blob_dir: &Rc<BlobDir>,
         meta: TableMeta,
+        tunables: &Tunables,
     ) -> Result<Rc<Table>, LoadError> {
         let shard = blob_dir.shard;
         let name = relative_path(shard, meta.id);
@@ -157,10 +160,13 @@ impl Table {
             table::unseal(block.unwrap_or_default(), kind, meta.id, handle.offset)
                 .map_err(|why| damaged(handle.offset, why))
         };
-        let index = SparseIndex::parse(payload(footer.index, BlockType::Index)?, footer.index.offset)
+        let rows = payload(footer.index, BlockType::Index)?;
+        let index = SparseIndex::parse(rows, footer.index.offset).map_err(|why| damaged(footer.index.offset, why))?;
+        let index_partitions = IndexPartitions::new(rows, footer.index.offset, tunables.index_partition_blocks)
             .map_err(|why| damaged(footer.index.offset, why))?;
-        let filter = Filter::parse(payload(footer.filter, BlockType::Filter)?)
-            .map_err(|why| damaged(footer.filter.offset, why))?;
+        let lines = payload(footer.filter, BlockType::Filter)?;
+        let filter = Filter::parse(lines).map_err(|why| damaged(footer.filter.offset, why))?;
+        let filter_partitions = FilterPartitions::new(lines, footer.filter.offset, tunables.filter_partition_lines);
         let props = table::decode_props(payload(footer.props, BlockType::Props)?, &footer)
             .map_err(|why| damaged(footer.props.offset, why))?;
         if props != meta || index.counts() != (meta.entries, meta.tombstones) {
@@ -173,16 +179,20 @@ impl Table {
             blob_files.extend(files.into_iter().map(|(id, bytes)| (blob_dir.file(id), bytes)));
         }
         let bytes = meta.bytes + blob_files.iter().map(|(_, bytes)| bytes).sum::<u64>();
+        let own_bytes = OPEN_TABLE_BYTES + 2 * (meta.smallest.len() + meta.largest.len()) + size_of_val(&*blob_files);
+        let base_bytes = own_bytes as u64 + index_partitions.memory_bytes() + filter_partitions.memory_bytes();
         Ok(Rc::new(Table {
             meta_with_blobs: file_list.map(|_| Box::new(TableMeta { bytes, ..meta.clone() })),
             blob_files,
             rt: rt.clone(),
             file,
             shard,
-            expiries: BlockExpiries::new(&meta, &index),
+            footer,
+            blocks: index.blocks() as u64,
+            pinned: Pinned::new(IndexRange::new(&meta, index, [None, None]), filter, base_bytes),
             meta,
-            index,
-            filter,
+            index_partitions,
+            filter_partitions,
             suspect: Cell::new(false),
             corruption: Cell::new(None),
         }))
@@ -217,28 +227,18 @@ impl Table {
         self.meta_with_blobs.as_deref().unwrap_or(&self.meta)
     }
 
-    /// Probes the Bloom filter. Returns false if the key is certainly not in this table.
-    #[inline]
-    pub(crate) fn may_hold(&self, hash: KeyHash) -> bool {
-        self.filter.may_hold(hash)
+    pub(super) fn footer(&self) -> &Footer {
+        &self.footer
     }
 
-    /// Returns the block that would hold `key`, without any I/O or allocation.
-    pub(crate) fn probe(&self, cache: &Cache, key: &[u8]) -> Probe {
-        let handle = self.index.handle(self.index.find(key));
-        let handle = handle.expect("every key has a block");
-        match cache.get(self.block_id(handle.offset)) {
-            Some(block) => Probe::Block(block),
-            None => Probe::Load(handle),
+    /// Estimates the bytes that compression has saved in this table. The file does not record them, but its blocks were
+    /// nearly full.
+    pub(super) fn saved_bytes(&self, keys_per_block_max: usize) -> u64 {
+        if !self.footer.compressed {
+            return 0;
         }
-    }
-
-    /// Reads a block and puts it into the cache.
-    pub(crate) async fn load(&self, cache: &Cache, block: BlockHandle) -> Result<Rc<Block>, FileError> {
-        let bytes = self.read(block.offset, block.bytes as usize).await?;
-        let parsed = self.parse(&bytes, block)?;
-        cache.insert(self.block_id(block.offset), parsed.clone());
-        Ok(parsed)
+        let block_bytes = BLOCK_BYTES_TYPICAL.min(SHORT_ROW_BYTES.saturating_mul(keys_per_block_max as u64));
+        (self.blocks * block_bytes).saturating_sub(self.footer.index.offset)
     }
 
     /// Reads a block, bypassing the cache.
@@ -246,10 +246,10 @@ impl Table {
         self.parse(&self.read(block.offset, block.bytes as usize).await?, block)
     }
 
-    /// Removes the blocks of this table from the cache, after the table has been replaced.
+    /// Removes the data blocks of a replaced table from the cache. Unless the index is pinned, they age out instead.
     pub(crate) fn erase_from(&self, cache: &Cache) {
-        for offset in self.index.offsets() {
-            cache.erase(self.block_id(offset));
+        for block in self.pinned_index().iter().flat_map(|index| index.handles()) {
+            cache.erase(self.block_id(block.offset));
         }
     }
 
@@ -259,16 +259,17 @@ impl Table {
         TableCursor::new(self.clone(), cache)
     }
 
-    /// Bytes pinned in memory while the table is open.
-    pub(crate) fn memory_bytes(&self) -> u64 {
-        self.index.memory_bytes()
-            + self.filter.memory_bytes()
-            + self.expiries.memory_bytes()
-            + size_of_val(&*self.blob_files) as u64
+    /// Pulls `target` back so that a scan which has yet to enter this table skips none of its live rows.
+    pub(super) fn limit_skip(&self, target: &mut SkipTarget) {
+        match self.pinned_index() {
+            Some(index) => index.limit_skip(&self.meta, None, target),
+            None if self.meta.tombstones == self.meta.entries => {}
+            None => target.stop_before_table(&self.meta),
+        }
     }
 
-    pub(super) fn index(&self) -> &SparseIndex {
-        &self.index
+    pub(super) fn index_partitions(&self) -> &IndexPartitions {
+        &self.index_partitions
     }
 
     pub(super) fn block_id(&self, offset: u64) -> BlockId {
@@ -291,19 +292,28 @@ impl Table {
     }
 
     /// Returns the key range of the unreadable block that `error` names, or `None` if the error is about another table.
+    /// Unless the index is pinned, the range is that of the block's whole partition.
     pub(super) fn corrupt_range(&self, error: &FileError) -> Option<CorruptRange> {
         if error.file != relative_path(self.shard, self.meta.id) {
             return None;
         }
-        let [first, next] = self.index.bounds(error.offset);
-        Some(CorruptRange {
+        let bounds = match self.pinned_index().filter(|_| error.offset < self.footer.index.offset) {
+            Some(index) => index.bounds(error.offset),
+            None => self.index_partitions.bounds(self.index_partitions.find_offset(error.offset)?),
+        };
+        Some(self.range_between(bounds))
+    }
+
+    /// Returns the keys from `first` to just before `next`. `None` stands for an end of the table.
+    pub(super) fn range_between(&self, [first, next]: [Option<Vec<u8>>; 2]) -> CorruptRange {
+        CorruptRange {
             table: self.meta.id,
             from: first.unwrap_or_else(|| self.meta.smallest.clone()),
             upto: match next {
                 Some(next) => predecessor_key(&next),
                 None => self.meta.largest.as_slice().into(),
             },
-        })
+        }
     }
 
     /// Parses the data block that was read from `handle`.
@@ -315,22 +325,29 @@ impl Table {
     }
 
     /// Parses a data block and checks all its entries, so that none is used if one is malformed.
-    pub(super) fn parse_and_verify(&self, bytes: &[u8], handle: BlockHandle) -> Result<Rc<Block>, FileError> {
+    pub(super) fn parse_and_verify(
+        &self,
+        bytes: &[u8],
+        handle: BlockHandle,
+        is_in_block: impl Fn(&[u8]) -> bool,
+    ) -> Result<Rc<Block>, FileError> {
         let block = self.parse(bytes, handle)?;
         let mut entries = BlockCursor::new(Rc::clone(&block));
         let damaged = |why| self.damaged(handle, why);
         entries.step().map_err(damaged)?;
-        self.check_key(&entries, handle)?;
+        self.check_key(&entries, handle, &is_in_block)?;
         while entries.step().map_err(damaged)? {}
-        self.check_key(&entries, handle).map(|()| block)
+        self.check_key(&entries, handle, &is_in_block).map(|()| block)
     }
 
     /// Fails if the current key of `entries` is outside the range of its block or of the table.
-    fn check_key(&self, entries: &BlockCursor, block: BlockHandle) -> Result<(), FileError> {
-        let belongs = |key: &[u8]| {
-            (&*self.meta.smallest..=&*self.meta.largest).contains(&key)
-                && self.index.handle(self.index.find(key)) == Some(block)
-        };
+    fn check_key(
+        &self,
+        entries: &BlockCursor,
+        block: BlockHandle,
+        is_in_block: impl Fn(&[u8]) -> bool,
+    ) -> Result<(), FileError> {
+        let belongs = |key: &[u8]| (&*self.meta.smallest..=&*self.meta.largest).contains(&key) && is_in_block(key);
         if entries.key().is_none_or(|(key, _)| belongs(key)) {
             Ok(())
         } else {
@@ -345,9 +362,13 @@ impl Table {
     }
 
     /// Adds the file and the offset to an error that `Block::get` found in the block of `key`.
+    /// Unless the index is pinned, the offset is that of the first block of the key's partition.
     pub(crate) fn damaged_at(&self, key: &[u8], why: Corrupt) -> FileError {
-        let handle = self.index.handle(self.index.find(key));
-        self.damaged(handle.expect("every key has a block"), why)
+        let offset = match self.pinned_index() {
+            Some(index) => index.block_of(key).offset,
+            None => self.index_partitions.get(self.index_partitions.find(key, Direction::Forward)).data.start,
+        };
+        self.damaged(BlockHandle { offset, bytes: 0 }, why)
     }
 }
 
@@ -380,9 +401,12 @@ pub(super) fn successor_key(key: &[u8]) -> Vec<u8> {
 mod tests {
     use fastrand::Rng;
 
+    use super::lookup::Part;
+    use super::pinned::Pin;
     use super::writer::TablePolicy;
     use super::writer::fixture::{Rows, SMALL_BLOCKS, random_rows, write};
     use super::*;
+    use crate::base::hash::KeyHash;
     use crate::base::record::OwnedEntry;
     use crate::base::test_size::{seeds, sized};
     use crate::rt::sim::World;
@@ -403,9 +427,19 @@ mod tests {
         if !table.may_hold(KeyHash::of(key)) {
             return Ok(None);
         }
-        let block = match table.probe(cache, key) {
-            Probe::Block(block) => block,
-            Probe::Load(handle) => table.load(cache, handle).await?,
+        let mut loaded = Vec::new();
+        while !table.is_pinned(Pin::Filter) {
+            match table.probe_filter(cache, &loaded, KeyHash::of(key)) {
+                Ok(true) => break,
+                Ok(false) => return Ok(None),
+                Err(part) => table.load(cache, &mut loaded, part).await?,
+            }
+        }
+        let block = loop {
+            match table.probe(cache, &loaded, key) {
+                Ok(block) => break block,
+                Err(part) => table.load(cache, &mut loaded, part).await?,
+            }
         };
         let found = block.get(key).map_err(|why| table.damaged_at(key, why))?;
         Ok(found.map(|found| (found.entry.to_owned(), found.late)))
@@ -465,7 +499,14 @@ mod tests {
                 let path = PathBuf::from("/t.sst");
                 let meta = write(&rt, &path, seed, policy, &rows).await.unwrap();
                 check_meta(&meta, &rows, seed);
-                let table = Table::open(&rt, &path, 1, meta).await.unwrap();
+                let tunables = Tunables {
+                    index_partition_blocks: rng.usize(1..5),
+                    filter_partition_lines: rng.usize(1..5),
+                    ..Tunables::default()
+                };
+                let blob_dir = BlobDir::new(&rt, Path::new("/"), 1);
+                let table = Table::open_sharing(&rt, &path, &blob_dir, meta, &tunables).await.unwrap();
+                Pin::ALL.into_iter().filter(|_| rng.bool()).for_each(|pin| table.unpin(pin));
                 let mut keys: Vec<Vec<u8>> = rows.keys().cloned().collect();
                 keys.extend(rows.keys().flat_map(|key| neighbours(key)));
                 rng.shuffle(&mut keys);
@@ -623,8 +664,8 @@ mod tests {
             assert_eq!(world.disk(0).ops(), reads);
             assert_eq!(cache.stats(), (1, 1));
             table.erase_from(&cache);
-            let probe = table.probe(&cache, key);
-            assert!(matches!(probe, Probe::Load(_)));
+            let probe = table.probe(&cache, &Vec::new(), key);
+            assert!(matches!(probe, Err(Part::Block(_))));
         });
     }
 }

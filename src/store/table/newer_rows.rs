@@ -3,6 +3,8 @@
 use std::rc::Rc;
 
 use super::Table;
+use super::index_range::IndexRange;
+use crate::base::scan::Direction;
 use crate::base::version::Version;
 use crate::store::error::FileError;
 use crate::store::format::blob::BlobRef;
@@ -20,6 +22,7 @@ pub(crate) struct NewerRows {
 
 struct LastBlock {
     table: u64,
+    index: Rc<IndexRange>,
     handle: BlockHandle,
     block: Rc<Block>,
 }
@@ -48,17 +51,20 @@ impl NewerRows {
     }
 
     async fn block_of(&mut self, table: &Table, key: &[u8]) -> Result<Rc<Block>, FileError> {
-        let handle = table.index.handle(table.index.find(key));
         let id = table.meta.id;
-        let handle = handle.expect("every key has a block");
-        let mut kept = self.blocks.iter();
-        if let Some(last) = kept.find(|block| block.table == id && block.handle == handle) {
+        let last = self.blocks.iter().find(|last| last.table == id && last.index.contains(key));
+        let index = match last {
+            Some(last) => Rc::clone(&last.index),
+            None => table.index_at(None, key, Direction::Forward).await?,
+        };
+        let handle = index.block_of(key);
+        if let Some(last) = last.filter(|last| last.handle == handle) {
             return Ok(Rc::clone(&last.block));
         }
         self.blocks.retain(|block| block.table != id);
         self.blocks.truncate(BLOCKS_MAX - 1);
         let block = table.read_block(handle).await?;
-        let last = LastBlock { table: id, handle, block: Rc::clone(&block) };
+        let last = LastBlock { table: id, index, handle, block: Rc::clone(&block) };
         self.blocks.insert(0, last);
         Ok(block)
     }

@@ -57,6 +57,8 @@ pub(crate) struct TableWriter {
     compressor: Option<Compressor>,
     /// Whether any block is compressed.
     compressed: bool,
+    /// The length of the finished data blocks before compression.
+    uncompressed_bytes: u64,
     blob_files: FileList,
     /// The total length of the blobs that the table refers to.
     blob_bytes: u64,
@@ -90,6 +92,7 @@ impl TableWriter {
             expiry_stats: ExpiryStats::default(),
             compressor: (policy.compression == Compression::Lz4).then(Compressor::default),
             compressed: false,
+            uncompressed_bytes: 0,
             blob_files: FileList::new(),
             blob_bytes: 0,
         })
@@ -144,9 +147,10 @@ impl TableWriter {
         self.out.drain().await
     }
 
-    /// Returns the size of all data blocks so far, with their blobs. The index and the filter are added at the end.
+    /// Returns the size of all data blocks so far, with their blobs. Blocks count uncompressed, because the memory of a
+    /// writer grows with its rows.
     pub(crate) fn bytes(&self) -> u64 {
-        self.out.bytes() + self.block.bytes() as u64 + self.blob_bytes
+        self.uncompressed_bytes + self.block.bytes() as u64 + self.blob_bytes
     }
 
     /// Writes the rest and syncs the file. At least one entry must have been added (panics otherwise).
@@ -201,6 +205,7 @@ impl TableWriter {
         let mut block = self.block.finish();
         let offset = self.out.bytes();
         let payload = &mut block.payload;
+        self.uncompressed_bytes += (payload.len() + table::BLOCK_TRAILER_BYTES) as u64;
         let table = self.meta.id;
         match &mut self.compressor {
             None => table::seal(payload, BlockType::Data, table, offset),

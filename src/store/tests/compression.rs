@@ -1,15 +1,18 @@
 //! Tests of a shard whose lower levels are compressed, or were compressed until its last restart.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use fastrand::Rng;
 
-use super::{TestShard, options, world};
+use super::{LONG_WAIT, TestShard, options, world};
 use crate::base::scan::ScanRange;
 use crate::rt::sim::World;
 use crate::store::format::compress::Compression;
 use crate::store::format::table::{FOOTER_BYTES, Footer};
 use crate::store::format::table_id;
+use crate::store::options::Options;
+use crate::store::shared::Shared;
 
 /// Returns the number of tables that have compressed blocks.
 fn compressed_tables(world: &World) -> usize {
@@ -88,5 +91,37 @@ fn sequentially_written_rows_are_compressed_too() {
             shard.store.close().await;
         });
         assert_eq!(compressed_tables(&world) > 0, is_compressed);
+    }
+}
+
+#[test]
+fn a_manual_compaction_converts_tables_and_blob_files_both_ways_but_only_once() {
+    let world = world(2);
+    let rt = world.boot(1, 1).remove(0);
+    let rows = (0..40).map(|n| (format!("k{n:02}"), Some("words ".repeat([100, 1000][n % 2]))));
+    let expected: BTreeMap<_, _> = rows.collect();
+    let mut previous = None;
+    for setting in [Compression::Off, Compression::Lz4, Compression::Lz4, Compression::Off, Compression::Off] {
+        world.run(&rt, async {
+            let shared = Shared::new(&rt, 0, Rc::new(|_: &str| {}));
+            shared.compress_tables(setting);
+            shared.separate_values(Some(4096));
+            let mut shard = TestShard::open_on(&shared, &rt, Options { memtable_bytes: 1 << 20, ..options() }, 0).await;
+            for (key, value) in expected.iter().filter(|_| previous.is_none()) {
+                shard.write(&[(key, value.as_deref())]).await;
+            }
+            let store = &shard.store;
+            let next_id = store.next_table_id.get();
+            store.manual_compaction.start(store);
+            rt.sleep(LONG_WAIT).await;
+            let status = store.manual_compaction.status(store);
+            assert!(!status.running && status.failure.is_none(), "{status:?}");
+            assert_eq!(store.next_table_id.get() == next_id, previous == Some(setting));
+            assert_eq!(store.levels().level(1)[0].footer().compressed, setting == Compression::Lz4);
+            assert_eq!(store.blob_stats().bytes < 10_000, setting == Compression::Lz4);
+            assert_contents(&shard, &expected).await;
+            store.close().await;
+        });
+        previous = Some(setting);
     }
 }

@@ -33,6 +33,7 @@ mod reopening;
 mod row_meta;
 mod scans;
 mod table_boundaries;
+mod table_memory;
 mod transactions;
 mod write_throttling;
 

@@ -137,7 +137,11 @@ fn scans_in_both_directions_match_a_model() {
             ..without_purging()
         };
         world.run(&rt, async {
-            let mut shard = TestShard::open(&rt, options, 0).await;
+            let mut shard = if seed % 3 == 1 {
+                TestShard::open_limited(&rt, options, 0).await
+            } else {
+                TestShard::open(&rt, options, 0).await
+            };
             let mut model = Model::new();
             for round in 0..30 {
                 // Some runs arrive after newer ones, so that their rows are late.

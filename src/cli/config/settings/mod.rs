@@ -314,8 +314,8 @@ pub const SETTINGS: &[Setting] = &[
     Setting {
         env: "COMPRESSION",
         flag: None,
-        default: "off",
-        help: "compression of tables in level 2 and deeper: off or lz4; applies only to newly written tables",
+        default: "lz4",
+        help: "compression of stored data: lz4 or off; kvstore compact converts existing files",
         set: |settings, text| store_valid(&mut settings.compression, compression(text)),
     },
     Setting {
@@ -459,7 +459,7 @@ pub const SETTINGS: &[Setting] = &[
         env: "BLOOM_SIZE_L0",
         flag: None,
         default: "650000",
-        help: "Bloom filter size in level 0: bits per key if at most 64, otherwise minimum bits per table",
+        help: "Bloom filter size in level 0: bits per key if at most 64, otherwise bits per table (10 to 16 per key)",
         set: |settings, text| store_valid(&mut settings.bloom_l0, integer(text, 1..=1 << 32)),
     },
     Setting {

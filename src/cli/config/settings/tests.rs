@@ -26,7 +26,7 @@ fn defaults_match_the_original_implementation() {
     assert_eq!((settings.bloom_l0, settings.bloom_l1), (650_000, 3_000_000));
     assert_eq!(settings.gc_grace, Duration::from_secs(10 * 24 * 3600));
     assert_eq!(settings.cache_bytes, None);
-    assert_eq!(settings.compression, Compression::Off);
+    assert_eq!(settings.compression, Compression::Lz4);
     assert!(settings.listen.iter().all(IpAddr::is_loopback) && settings.listen.len() == 2);
 }
 

@@ -63,7 +63,7 @@ pub(crate) struct Settings {
     pub keys_per_block_max: usize,
     /// The total size of the block caches of all cores. If `None`, each core gets `CACHE_BYTES_PER_CORE`.
     pub cache_bytes: Option<u64>,
-    /// The compression of tables in level 2 and deeper.
+    /// The compression of blob files, and of tables below level 0.
     pub compression: Compression,
     pub gc_grace: Duration,
     pub wal_records_per_group_max: usize,

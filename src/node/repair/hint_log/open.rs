@@ -32,6 +32,8 @@ use crate::store::{OpenError, ReadError};
 /// Memtables and log segments are small, because hints are rare and each shard has such a store.
 const MEMTABLE_BYTES: u64 = 4 << 20;
 const WAL_SEGMENT_BYTES: u64 = 4 << 20;
+/// The memory for the indexes of a hint store's tables.
+const TABLE_MEMORY_BYTES: u64 = 256 << 10;
 /// The directory that holds the hints of all shards, relative to the data directory.
 const HINTS_DIR: &str = "hints";
 /// The page size of the scan that counts the hints at startup.
@@ -95,11 +97,13 @@ impl HintLog {
     ) -> Result<(Rc<HintLog>, Vec<Pending>), OpenError> {
         let last = last_folder(rt, &options.dir, options.shard).await;
         let last = last.map_err(|error| cannot_open(&error))?;
+        // Batches read the log sequentially, so a block cache would only hold what is never read again.
+        let shared = Shared::new(rt, 0, Rc::clone(&log));
+        shared.limit_table_memory(TABLE_MEMORY_BYTES);
         let hints = HintLog {
             rt: rt.clone(),
             options,
-            // Batches read the log sequentially, so a block cache would only hold what is never read again.
-            shared: Shared::new(rt, 0, Rc::clone(&log)),
+            shared,
             shard_count: Cell::new(1),
             space_check: Cell::new((Instant(0), true)),
             log,

@@ -31,6 +31,8 @@ use crate::store::{State, Store};
 const SAMPLED_BYTES_MIN: u64 = 16 << 10;
 /// The smallest gain that is worth any work is the target size of a table divided by this number.
 const GAIN_MIN_DIVISOR: u64 = 64;
+/// The memory of one sample with short keys.
+const SAMPLE_MEMORY_BYTES: u64 = 3 << 10;
 /// A survey makes way for the other jobs of its lane after this long.
 const SURVEY_STEP: Duration = Duration::from_millis(100);
 
@@ -99,6 +101,13 @@ impl Reclaimer {
     /// Returns the space that the planned rewrites are expected to free.
     pub(in crate::store) fn planned_bytes(&self) -> u64 {
         self.planned.borrow().values().sum()
+    }
+
+    /// Estimates the memory of the samples.
+    pub(in crate::store) fn memory_bytes(&self) -> u64 {
+        let tables = self.tables.borrow();
+        let samples = tables.values().flat_map(|table| table.blocks.iter().chain(&table.blobs));
+        samples.count() as u64 * SAMPLE_MEMORY_BYTES
     }
 
     /// Returns true if a survey is running or due.

@@ -77,11 +77,11 @@ fn value_bytes(entry: &Entry<'_>) -> usize {
 impl Sample {
     /// Samples the bytes of the table itself, which costs one read for each row.
     pub(super) async fn of_blocks(table: &Table) -> Result<Sample, JobError> {
-        let handles = || (0..).map_while(|number| table.index().handle(number));
+        let index = table.whole_index().await?;
         let mut rng = Rng::with_seed(table.meta().id);
         let mut sample = Sample::default();
-        let mut points = Points::new(&mut rng, handles().map(|handle| u64::from(handle.bytes)).sum());
-        for handle in handles() {
+        let mut points = Points::new(&mut rng, index.handles().map(|handle| u64::from(handle.bytes)).sum());
+        for handle in index.handles() {
             let weight = points.pass(handle.bytes.into());
             if weight == 0 {
                 continue;

@@ -1,0 +1,173 @@
+#!/usr/bin/env python3
+"""Measures what compression saves and costs, and the memory of a node whose indexes and filters do not fit.
+
+    benches/compare/tables.py target/release/kvstore [documents] [puts] [memory]
+
+`documents` needs RocksDB's `ldb`, `puts` needs valgrind, and `memory` needs 15 GB in TMPDIR.
+"""
+
+import contextlib
+import json
+import random
+import re
+import statistics
+import subprocess
+import sys
+import tempfile
+import uuid
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from instructions import Connection, get, post, wait_until_healthy
+from processes import Process, free_ports, output_of, running, wait_until_idle, wait_until_listening
+
+MIB = 1 << 20
+SETTINGS = ["off", "lz4"]
+DOCUMENTS = 300_000
+GETS = 20_000
+GET_ROUNDS = 15
+PUTS = 96_000
+MEMORY_KEYS = [45_000_000, 90_000_000]
+WORDS = "order parcel invoice delivery customer please before after door call leave office morning return gift"
+
+
+@dataclass
+class Node:
+    program: str
+    process: Process
+    port: int
+
+    def run(self, command: str, *flags: str) -> str:
+        return output_of([self.program, command, *flags, f"http://127.0.0.1:{self.port}"])
+
+    def bench(self, flags: str) -> None:
+        output_of([self.program, "bench", "-quiet", "-cpus", "1", *flags.split(), f"http://127.0.0.1:{self.port}"])
+
+    def metric(self, name: str) -> int:
+        return int(json.loads(Connection(self.port).request(get("/metrics")))[name])
+
+    def proc_field(self, file: str, name: str) -> int:
+        return int(Path(f"/proc/{self.process.pid}/{file}").read_text().partition(f"{name}:")[2].split()[0])
+
+    def cpu_ns(self) -> int:
+        threads = Path(f"/proc/{self.process.pid}/task").glob("*/schedstat")
+        return sum(int(path.read_text().split()[0]) for path in threads)
+
+    def cpu_us_per_get(self, keys: int, seed: int) -> float:
+        before = self.cpu_ns()
+        self.bench(f"-workload get -keys {keys} -n {GETS} -c 64 -seed {seed}")
+        return (self.cpu_ns() - before) / GETS / 1000
+
+
+@contextlib.contextmanager
+def start(program: str, folder: Path, prefix: Sequence[str]) -> Iterator[Node]:
+    """Runs a node on one core. `prefix` has its settings, and perhaps a program that runs it."""
+    folder.mkdir(exist_ok=True)
+    [port], log = free_ports(1), folder / "output.log"
+    with running(["env", *prefix, program, "-port", str(port), "-dir", "data", "-cores", "1"], log) as process:
+        wait_until_listening(process, port, log)
+        wait_until_healthy(port)
+        yield Node(program, process, port)
+
+
+def document(rng: random.Random) -> str:
+    """Returns an order of about 650 bytes."""
+    customer = rng.randrange(10**6)
+    order = {
+        "id": str(uuid.UUID(int=rng.getrandbits(128))),
+        "created_at": f"2025-{rng.randint(1, 12):02}-{rng.randint(1, 28):02}T{rng.randrange(24):02}:00:00Z",
+        "status": rng.choice(["open", "paid", "shipped", "returned"]),
+        "customer": {"id": customer, "email": f"user{customer}@example.com", "postcode": rng.randrange(10**5)},
+        "items": [
+            {"sku": f"SKU-{rng.randrange(10**6)}", "quantity": rng.randint(1, 5), "price": rng.randrange(10**4) / 100}
+            for _ in range(6)
+        ],
+        "note": " ".join(rng.choices(WORDS.split(), k=23)),
+    }
+    return json.dumps(order, separators=(",", ":"))
+
+
+def documents(program: str, folder: Path) -> None:
+    rng = random.Random(1)
+    rows = [(f"bench:{number:08}", document(rng)) for number in range(DOCUMENTS)]
+    print(f"documents: {sum(len(key) + len(value) for key, value in rows) / MIB:.1f} MiB")
+    lines = "".join(f"{key} ==> {value}\n" for key, value in rows)
+    load = ["ldb", f"--db={folder}/rocksdb", "--create_if_missing", "load", "--disable_wal", "--compact"]
+    subprocess.run(load, input=lines, text=True, check=True)
+    print(f"RocksDB: {sum(file.stat().st_size for file in folder.glob('rocksdb/*.sst')) / MIB:.1f} MiB")
+    with contextlib.ExitStack() as stack:
+        nodes = [
+            stack.enter_context(start(program, folder / setting, [f"COMPRESSION={setting}", "CACHE_SIZE=2MB"]))
+            for setting in SETTINGS
+        ]
+        for node in nodes:
+            for first in range(0, DOCUMENTS, 1000):
+                items = [{"key": key, "value": value} for key, value in rows[first : first + 1000]]
+                Connection(node.port).request(post("/batch", json.dumps({"items": items})))
+            node.run("compact", "-q")
+        rounds = [[node.cpu_us_per_get(DOCUMENTS, seed) for node in nodes] for seed in range(GET_ROUNDS)]
+        for setting, node, times in zip(SETTINGS, nodes, zip(*rounds, strict=True), strict=True):
+            cpu = f"{statistics.median(times):.1f} µs of CPU per GET ({min(times):.1f} to {max(times):.1f})"
+            print(f"{setting}: {node.metric('sstable_bytes') / MIB:.1f} MiB, {cpu}")
+
+
+def puts(program: str, folder: Path) -> None:
+    for setting in SETTINGS:
+        rng = random.Random(1)
+        prefix = [f"COMPRESSION={setting}", "MEMTABLE_SIZE=4MB", "IO_BACKEND=epoll", "valgrind", "--tool=callgrind"]
+        with start(program, folder / setting, prefix) as node:
+            connection = Connection(node.port)
+            for _ in range(PUTS // 64):
+                heads = [
+                    f"PUT /kv/{rng.randrange(10**9)} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 650\r\n\r\n"
+                    for _ in range(64)
+                ]
+                connection.socket.sendall(b"".join(head.encode() + rng.randbytes(650) for head in heads))
+                for _ in heads:
+                    connection.answer()
+            wait_until_idle([node.process], quiet_s=1)
+            compactions = node.metric("compactions")
+            node.process.terminate()
+            node.process.wait()
+        [count] = re.findall(r"Collected : (\d+)", (folder / setting / "output.log").read_text())
+        print(f"{setting}: {int(count) // PUTS} instructions per PUT of 650 random bytes, {compactions} compactions")
+
+
+def report_memory(node: Node, keys: int, when: str) -> None:
+    wait_until_idle([node.process], quiet_s=1)
+    read_before = node.proc_field("io", "read_bytes")
+    cpu_us = node.cpu_us_per_get(keys, seed=1000)
+    read_bytes = (node.proc_field("io", "read_bytes") - read_before) // GETS
+    tables, pinned, unpinned = (
+        node.metric(name) // MIB for name in ["sstable_bytes", "index_bytes", "unpinned_index_bytes"]
+    )
+    print(
+        f"{keys} keys {when}: peak {node.proc_field('status', 'VmHWM') >> 10} MiB; {node.metric('sstables')} tables of "
+        f"{tables} MiB, {pinned} pinned, {unpinned} not; a GET reads {read_bytes} bytes in {cpu_us:.0f} µs of CPU"
+    )
+
+
+def memory(program: str, folder: Path) -> None:
+    for keys in MEMORY_KEYS:
+        with tempfile.TemporaryDirectory(dir=folder) as place:
+            with start(program, Path(place), ["MEMORY_LIMIT=96MB"]) as node:
+                # Random overwrites follow the load, so that the levels overlap.
+                node.bench(f"-workload batch -keys {keys} -load -batch-size 1000 -n 3000 -c 4 -t 0")
+                report_memory(node, keys, "after the load")
+            with start(program, Path(place), ["MEMORY_LIMIT=96MB"]) as node:
+                report_memory(node, keys, "after a restart")
+                print(node.run("status"), end="")
+
+
+def main() -> None:
+    parts = {"documents": documents, "puts": puts, "memory": memory}
+    if len(sys.argv) < 2 or not set(sys.argv[2:]) <= set(parts):
+        sys.exit(__doc__)
+    for name in sys.argv[2:] or parts:
+        with tempfile.TemporaryDirectory() as folder:
+            parts[name](str(Path(sys.argv[1]).resolve()), Path(folder))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,140 @@
+//! Finds the one block of a table that may hold a key. What is neither pinned nor cached is read on demand.
+//!
+//! ```text
+//! filter, or its partition ─▶ index, or its partition ─▶ data block
+//! ```
+
+use std::rc::Rc;
+
+use super::Table;
+use super::cache::{BlockId, Cache, Cached};
+use super::index_range::IndexRange;
+use crate::base::hash::KeyHash;
+use crate::base::scan::Direction;
+use crate::store::error::FileError;
+use crate::store::format::block::Block;
+use crate::store::format::partitions::PartitionHandle;
+use crate::store::format::table::BlockHandle;
+
+/// A part of a table that a lookup must read with [`Table::load`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Part {
+    Filter(PartitionHandle),
+    /// The partition of the index with this number.
+    Index(usize),
+    Block(BlockHandle),
+}
+
+/// The parts that one lookup has read. It keeps them because the cache may be too small for them.
+pub(crate) type LoadedParts = Vec<(BlockId, Cached)>;
+
+impl Table {
+    /// Probes the Bloom filter if it is pinned. Returns false if the key is certainly not in this table.
+    #[inline]
+    pub(crate) fn may_hold(&self, hash: KeyHash) -> bool {
+        self.pinned.filter.borrow().as_ref().is_none_or(|filter| filter.may_hold(hash))
+    }
+
+    /// Like [`Table::may_hold`], for a filter that is not pinned. It returns the partition if that must be read first.
+    pub(crate) fn probe_filter(&self, cache: &Cache, loaded: &LoadedParts, hash: KeyHash) -> Result<bool, Part> {
+        let Some(partition) = self.filter_partitions.find(hash) else {
+            return Ok(true);
+        };
+        match self.in_memory(cache, loaded, partition.at) {
+            Some(Cached::Filter(lines)) => Ok(self.filter_partitions.may_hold(&lines, hash)),
+            _ => Err(Part::Filter(partition)),
+        }
+    }
+
+    /// Returns the block that would hold `key`, or the part that must be read first. It does no I/O or allocation.
+    pub(crate) fn probe(&self, cache: &Cache, loaded: &LoadedParts, key: &[u8]) -> Result<Rc<Block>, Part> {
+        let handle = match &*self.pinned.index.borrow() {
+            Some(index) => index.block_of(key),
+            None => {
+                let part = Part::Index(self.index_partitions.find(key, Direction::Forward));
+                match self.in_memory(cache, loaded, self.location(part)) {
+                    Some(Cached::Index(index)) => index.block_of(key),
+                    _ => return Err(part),
+                }
+            }
+        };
+        match self.in_memory(cache, loaded, handle) {
+            Some(Cached::Block(block)) => Ok(block),
+            _ => Err(Part::Block(handle)),
+        }
+    }
+
+    #[inline]
+    fn in_memory(&self, cache: &Cache, loaded: &LoadedParts, at: BlockHandle) -> Option<Cached> {
+        let id = self.block_id(at.offset);
+        // The cache is asked last, or it would take a part that this lookup has just read for one that is used often.
+        loaded.iter().find(|(other, _)| *other == id).map(|(_, part)| part.clone()).or_else(|| cache.get_any(id))
+    }
+
+    pub(crate) fn location(&self, part: Part) -> BlockHandle {
+        match part {
+            Part::Filter(partition) => partition.at,
+            Part::Index(number) => self.index_partitions.get(number).handle.at,
+            Part::Block(at) => at,
+        }
+    }
+
+    /// Reads a part, and adds it to the cache and to `loaded`.
+    pub(crate) async fn load(&self, cache: &Cache, loaded: &mut LoadedParts, part: Part) -> Result<(), FileError> {
+        let at = self.location(part);
+        let bytes = self.read(at.offset, at.bytes as usize).await?;
+        let parsed = match part {
+            Part::Filter(partition) => {
+                partition.verify(&bytes).map_err(|why| self.damaged(at, why))?;
+                Cached::Filter(Rc::new(bytes))
+            }
+            Part::Index(number) => Cached::Index(self.parse_index_partition(number, &bytes)?),
+            Part::Block(_) => Cached::Block(self.parse(&bytes, at)?),
+        };
+        let id = self.block_id(at.offset);
+        cache.insert_any(id, parsed.clone());
+        loaded.push((id, parsed));
+        Ok(())
+    }
+
+    /// Returns the index that a seek to `key` needs, if it is pinned or cached.
+    pub(super) fn index_in_memory(
+        &self,
+        cache: Option<&Cache>,
+        key: &[u8],
+        direction: Direction,
+    ) -> Option<Rc<IndexRange>> {
+        self.pinned_index().or_else(|| {
+            let at = self.location(Part::Index(self.index_partitions.find(key, direction)));
+            match cache?.get_any(self.block_id(at.offset))? {
+                Cached::Index(index) => Some(index),
+                _ => None,
+            }
+        })
+    }
+
+    /// Returns the index that a seek to `key` needs. A partition that must be read is added to `cache`.
+    pub(super) async fn index_at(
+        &self,
+        cache: Option<&Cache>,
+        key: &[u8],
+        direction: Direction,
+    ) -> Result<Rc<IndexRange>, FileError> {
+        if let Some(index) = self.index_in_memory(cache, key, direction) {
+            return Ok(index);
+        }
+        let number = self.index_partitions.find(key, direction);
+        let at = self.location(Part::Index(number));
+        let index = self.parse_index_partition(number, &self.read(at.offset, at.bytes as usize).await?)?;
+        if let Some(cache) = cache {
+            cache.insert_any(self.block_id(at.offset), Cached::Index(Rc::clone(&index)));
+        }
+        Ok(index)
+    }
+
+    pub(crate) fn parse_index_partition(&self, number: usize, bytes: &[u8]) -> Result<Rc<IndexRange>, FileError> {
+        let at = self.location(Part::Index(number));
+        let index = self.index_partitions.parse(number, bytes).map_err(|why| self.damaged(at, why))?;
+        Ok(Rc::new(IndexRange::new(&self.meta, index, self.index_partitions.bounds(number))))
+    }
+}
