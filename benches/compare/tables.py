@@ -28,7 +28,7 @@ DOCUMENTS = 300_000
 GETS = 20_000
 GET_ROUNDS = 15
 PUTS = 96_000
-MEMORY_KEYS = [45_000_000, 90_000_000]
+MEMORY_KEYS = 90_000_000
 WORDS = "order parcel invoice delivery customer please before after door call leave office morning return gift"
 
 
@@ -149,15 +149,13 @@ def report_memory(node: Node, keys: int, when: str) -> None:
 
 
 def memory(program: str, folder: Path) -> None:
-    for keys in MEMORY_KEYS:
-        with tempfile.TemporaryDirectory(dir=folder) as place:
-            with start(program, Path(place), ["MEMORY_LIMIT=96MB"]) as node:
-                # Random overwrites follow the load, so that the levels overlap.
-                node.bench(f"-workload batch -keys {keys} -load -batch-size 1000 -n 3000 -c 4 -t 0")
-                report_memory(node, keys, "after the load")
-            with start(program, Path(place), ["MEMORY_LIMIT=96MB"]) as node:
-                report_memory(node, keys, "after a restart")
-                print(node.run("status"), end="")
+    with start(program, folder, ["MEMORY_LIMIT=96MB"]) as node:
+        # Random overwrites follow the load, so that the levels overlap.
+        node.bench(f"-workload batch -keys {MEMORY_KEYS} -load -batch-size 1000 -n 1000 -c 4 -t 0")
+        report_memory(node, MEMORY_KEYS, "after the load")
+    with start(program, folder, ["MEMORY_LIMIT=96MB"]) as node:
+        report_memory(node, MEMORY_KEYS, "after a restart")
+        print(node.run("status"), end="")
 
 
 def main() -> None:
