@@ -129,6 +129,11 @@ impl AntiEntropy {
         *self = AntiEntropy { due: now, ..AntiEntropy::new(now, self.interval) };
     }
 
+    /// Counts the duration of the page in flight from now, because the time so far was no work and needs no pause.
+    pub(crate) fn begin_work(&mut self, now: Instant) {
+        self.began = self.began.map(|_| now);
+    }
+
     /// Handles a `Busy` reply to the current page by scheduling a retry. Returns false if the caller must report
     /// [`Event::Failed`] instead.
     pub(crate) fn retry_when_less_busy(&mut self, now: Instant) -> bool {

@@ -189,6 +189,7 @@ impl ReplicaRepair {
                 comparison.record(shards, members);
             }
             driver.routine.comparison = Some(comparison);
+            driver.routine.schedule.begin_work(shards.rt.now());
         }
         self.read_page(shards, members, job, None);
     }
