@@ -163,6 +163,10 @@ pub(crate) enum Bug {
     ReleaseTakenForAbort,
     /// A committed value is stored although a later write has replaced its intent.
     ApplyIgnoresIntent,
+    /// A transaction judges an expiry by the time before its read has waited for an intent.
+    TimeTakenBeforeWait,
+    /// A transaction relies on an expiry that slower clocks have not reached.
+    ExpiryNotMadeFinal,
 }
 
 thread_local! {

@@ -76,6 +76,13 @@ pub(crate) const TRANSACTION_ATTEMPT_MAX: Duration = Duration::from_secs(4);
 pub(crate) const TRANSACTIONS_PER_CORE_MAX: usize = 2048;
 /// The maximum number of keys that one transaction reads, locks or applies at a time.
 pub(crate) const TRANSACTION_KEYS_IN_FLIGHT_MAX: usize = 32;
+/// The maximum total length of the stored values that one transaction locks, validates or replaces at a time.
+pub(crate) const TRANSACTION_BYTES_IN_FLIGHT_MAX: usize = 16 << 20;
+/// A transaction that locks more keys than this first asks for the lengths of their values. A smaller one saves those
+/// requests, and may exceed `TRANSACTION_BYTES_IN_FLIGHT_MAX`.
+pub(crate) const TRANSACTION_UNMEASURED_KEYS_MAX: usize = 4;
+/// The maximum total length of the values in the answer to a rejected transaction. Others show only their length.
+pub(crate) const TRANSACTION_REJECTION_BYTES_MAX: usize = 1 << 20;
 /// The longest time that a transaction waits for a backup. It then gets 503.
 pub(crate) const TRANSACTION_HOLD_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The time for which a standalone node retries a transaction. A member uses `NETWORK_TIMEOUT`.

@@ -65,8 +65,10 @@ pub(crate) const PROTOCOL_VERSION_SCAN_SIZES: u16 = 8;
 pub(crate) const PROTOCOL_VERSION_TRANSACTIONS: u16 = 8;
 /// The first protocol version whose members report the history of a shard, and compare only its newer rows.
 pub(crate) const PROTOCOL_VERSION_HISTORY: u16 = 9;
+/// The first protocol version whose members apply a commit version, make an expiry final, and measure a value.
+pub(crate) const PROTOCOL_VERSION_COMMIT_VERSIONS: u16 = 9;
 /// The protocol version of this release.
-pub const PROTOCOL_VERSION_CURRENT: u16 = PROTOCOL_VERSION_HISTORY;
+pub const PROTOCOL_VERSION_CURRENT: u16 = PROTOCOL_VERSION_COMMIT_VERSIONS;
 
 /// The beginning of the text of a topology [`Mismatch`].
 pub const TOPOLOGY_MISMATCH_PREFIX: &str = "topology differs in";

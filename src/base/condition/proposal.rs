@@ -22,6 +22,10 @@ pub(crate) enum Command<E = OwnedEntry> {
     Read,
     /// Returns the row with any intent that it has.
     Peek,
+    /// Returns about the length of the value in the proposer's own replica, as [`Output::Integer`].
+    Measure,
+    /// Replaces the value with this version by its tombstone, once the row has no intent. The version stays.
+    Expire(Version),
     Write(ConditionalWrite<E>),
     /// A step of this transaction.
     Step(TransactionStep<E>, TransactionId),
@@ -137,6 +141,8 @@ impl<E> Proposal<E> {
         let command = match self.command {
             Command::Read => Command::Read,
             Command::Peek => Command::Peek,
+            Command::Measure => Command::Measure,
+            Command::Expire(version) => Command::Expire(version),
             Command::Write(ConditionalWrite { condition, if_present, effect, wants_expiry, ref change }) => {
                 let change = convert(change);
                 Command::Write(ConditionalWrite { condition, if_present, effect, wants_expiry, change })
@@ -206,6 +212,11 @@ impl Effect {
             Effect::Replace | Effect::Increment(_) => "",
         }
     }
+}
+
+impl Output {
+    /// The output of an apply whose intent may have been replaced by a write with a lower version than the commit's.
+    pub(crate) const OVERWRITTEN: Output = Output::Integer(1);
 }
 
 impl Verdict {

@@ -143,6 +143,9 @@ impl AdminClient {
         for warning in empty_zones::warnings(&before, change, &plan) {
             warn(self.quiet, &warning);
         }
+        if !change.lost.is_empty() {
+            self.print_line("a transaction in progress can stay half applied if its record is lost, as with N = 1")?;
+        }
         if change.dry_run {
             return Ok(());
         }

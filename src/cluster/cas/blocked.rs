@@ -17,10 +17,11 @@ pub(crate) const BLOCKED_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) struct Blocked<A> {
     /// In order of arrival.
     pub requests: Vec<Request<A>>,
-    intent: Option<TransactionId>,
+    /// The intent of the last chosen row.
+    pub intent: Option<TransactionId>,
     /// The first check that met this intent, or the last one that found it overdue.
     since: Option<Instant>,
-    was_overdue: bool,
+    pub was_overdue: bool,
 }
 
 impl<A> Blocked<A> {

@@ -16,7 +16,7 @@
 use std::time::Duration;
 
 use super::queue::{CasQueue, CasResult, ProposedRow};
-use crate::base::condition::proposal::{Needed, Proposal};
+use crate::base::condition::proposal::{Command, Needed, Proposal, TransactionStep};
 use crate::base::record::OwnedEntry;
 use crate::base::row_meta::TransactionId;
 use crate::base::time::Instant;
@@ -119,6 +119,10 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
 
     /// Queues a request for the next attempt. Returns false if the queue is full.
     pub(crate) fn enqueue(&mut self, waiter: A, proposal: Proposal, deadline: Instant) -> bool {
+        if let Command::Step(TransactionStep::Apply(row), _) = &proposal.command {
+            // The commit version comes from another clock, and no row is stored below the version that clients see.
+            self.seen = self.seen.max(row.as_entry().visible_version());
+        }
         let has_capacity = self.queue.has_capacity_for(&proposal.command);
         if has_capacity {
             self.queue.enqueue(waiter, proposal, deadline);
@@ -143,6 +147,21 @@ impl<A: Copy, F: Clone> Proposer<A, F> {
     /// True if requests wait for an intent, so that [`Proposer::check_blocked`] must be called periodically.
     pub(crate) fn has_blocked(&self) -> bool {
         self.queue.has_blocked()
+    }
+
+    /// See [`CasQueue::blocking_intent`].
+    pub(crate) fn blocking_intent(&self) -> Option<(TransactionId, bool)> {
+        self.queue.blocking_intent()
+    }
+
+    /// See [`CasQueue::expect_intent`].
+    pub(crate) fn expect_intent(&mut self, id: TransactionId) {
+        self.queue.expect_intent(id);
+    }
+
+    /// See [`CasQueue::fail_blocked`].
+    pub(crate) fn fail_blocked(&mut self, why: &F) {
+        self.queue.fail_blocked(why);
     }
 
     /// Returns the intent that blocks requests, if it is time to resolve it. An idle proposer must then be started, to

@@ -72,7 +72,7 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
                 queued < WAITING_PER_KEY_MAX
                     || others.filter(|request| !request.is_increment()).count() < WAITING_PER_KEY_MAX
             }
-            Command::Read | Command::Peek | Command::Step(..) => true,
+            Command::Read | Command::Peek | Command::Measure | Command::Expire(_) | Command::Step(..) => true,
         }
     }
 
@@ -107,6 +107,22 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         !self.blocked.requests.is_empty()
     }
 
+    /// Returns the intent for which requests wait, and whether its resolution has been started.
+    pub(crate) fn blocking_intent(&self) -> Option<(TransactionId, bool)> {
+        self.blocked.intent.filter(|_| self.has_blocked()).map(|id| (id, self.blocked.was_overdue))
+    }
+
+    /// Takes note of an intent that the key probably has, before any row is chosen.
+    pub(crate) fn expect_intent(&mut self, id: TransactionId) {
+        self.blocked.intent = Some(id);
+    }
+
+    /// Ends the blocked requests, because their intent cannot be resolved.
+    pub(crate) fn fail_blocked(&mut self, why: &F) {
+        let failed = self.blocked.requests.drain(..);
+        self.results.extend(failed.map(|request| (request.waiter, CasResult::Failed(why.clone()))));
+    }
+
     /// Ends the blocked requests that have waited too long. Returns the intent if it is time to resolve it.
     pub(crate) fn check_blocked(&mut self, now: Instant, timeout: Duration) -> Option<TransactionId> {
         let expired = self.blocked.take_expired(now, timeout);
@@ -123,7 +139,9 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
     pub(crate) fn expects_write(&self) -> bool {
         use TransactionStep::{Apply, Commit, Unlock};
         let mut commands = self.active.iter().map(|request| &request.proposal.command);
-        commands.any(|command| matches!(command, Command::Step(Apply(_) | Commit(_) | Unlock, _)))
+        // A round that finds an intent would delay its owner, and a new intent would block the other requests.
+        let can_lock = self.blocked.intent.is_none() && self.active.iter().all(|request| request.locks_for().is_some());
+        can_lock || commands.any(|command| matches!(command, Command::Step(Apply(_) | Commit(_) | Unlock, _)))
     }
 
     /// True if a proposal was sent and its outcome is unknown. A quorum read cannot settle that; a full Paxos round is

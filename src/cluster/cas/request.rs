@@ -5,10 +5,11 @@ use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Command, ConditionalWrite, Proposal, Rejection, TransactionStep, Verdict};
-use crate::base::record::OwnedEntry;
+use crate::base::record::{OwnedEntry, State};
 use crate::base::row_meta::{Lineage, Metadata, TransactionId};
 use crate::base::time::Instant;
 use crate::base::version::Version;
+use crate::cluster::transaction::record::has_values;
 use crate::cluster::transaction::step;
 
 /// One queued compare-and-set request.
@@ -53,11 +54,16 @@ impl<A> Request<A> {
     /// Evaluates this request against the key's current row.
     pub(super) fn evaluate(&self, current: &CurrentRow<'_>) -> Evaluation {
         match &self.proposal.command {
-            Command::Read if current.intent.is_some() => Evaluation::Blocked,
+            Command::Read | Command::Expire(_) if current.intent.is_some() => Evaluation::Blocked,
             Command::Read | Command::Peek => Evaluation::Read,
+            Command::Measure => unreachable!("it is answered without a queue"),
+            Command::Expire(version) if current.lineage.first == *version && !current.stored.is_deletion() => {
+                Evaluation::Write
+            }
+            Command::Expire(_) => Evaluation::Done(Verdict::written(current.stored.version)),
             Command::Write(write) => self.evaluate_write(write, current),
             Command::Step(step, id) if step::is_done(step, *id, current) => {
-                Evaluation::Done(Verdict::written(current.stored.version))
+                Evaluation::Done(step::verdict(step, current))
             }
             Command::Step(TransactionStep::Lock { .. }, _) if current.intent.is_some() => Evaluation::Blocked,
             Command::Step(..) => Evaluation::Write,
@@ -106,10 +112,19 @@ impl<A> Request<A> {
         match &self.proposal.command {
             Command::Write(write) => {
                 let (meta, content) = current.new_content(write.effect, write.change.as_entry());
+                let base = match write.condition {
+                    // The owner of the intent learns from `base` that a plain write has replaced it.
+                    Condition::Missed(version) if current.intent.is_some() => version,
+                    _ => current.lineage.base,
+                };
+                let lineage = lineage.map(|lineage| Lineage { base, ..lineage });
                 Metadata { lineage, ..meta }.wrap(ballot, content)
             }
+            Command::Expire(_) => {
+                Metadata { lineage: Some(current.lineage), ..Metadata::default() }.wrap(ballot, State::Deleted)
+            }
             Command::Step(step, id) => step::new_row(step, *id, current, ballot),
-            Command::Read | Command::Peek => unreachable!("a read never evaluates to a write"),
+            Command::Read | Command::Peek | Command::Measure => unreachable!("a read never evaluates to a write"),
         }
     }
 
@@ -152,8 +167,8 @@ impl<A> Request<A> {
         match &self.proposal.command {
             Command::Write(write) => !write.change.as_entry().is_deletion(),
             Command::Step(TransactionStep::Lock { adds_data }, _) => *adds_data,
-            Command::Step(TransactionStep::Commit(_), _) => true,
-            Command::Read | Command::Peek | Command::Step(..) => false,
+            Command::Step(TransactionStep::Commit(record), _) => has_values(record),
+            Command::Read | Command::Peek | Command::Measure | Command::Expire(_) | Command::Step(..) => false,
         }
     }
 }

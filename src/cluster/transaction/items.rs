@@ -26,6 +26,21 @@ pub(crate) struct Evaluated {
     pub result: ItemResult,
     /// The row for the committed record, if the item writes.
     pub new_row: Option<OwnedEntry>,
+    /// The stored version of the validated row. For a locked key, that is the ballot of the lock.
+    pub stored_version: Version,
+}
+
+impl Evaluated {
+    /// Gives a written key the commit version. A key whose version is beyond the clock's horizon keeps its ballot.
+    pub(crate) fn set_commit_version(&mut self, version: Version) {
+        let Some(row) = self.new_row.as_mut().filter(|_| version > self.stored_version) else {
+            return;
+        };
+        let (meta, state) = row.as_entry().metadata();
+        let lineage = meta.lineage.map(|lineage| Lineage { first: version, ..lineage });
+        *row = Metadata { lineage, ..meta }.wrap(Version::ZERO, state);
+        self.result.version = version;
+    }
 }
 
 impl Expected {
@@ -44,16 +59,21 @@ impl Expected {
     }
 }
 
+/// Returns what a read of this row shows to the client.
+pub(crate) fn read_result(row: &CurrentRow<'_>) -> ItemResult {
+    ItemResult { version: row.lineage.first, value: row.value().map(Box::from), ends_ms: row.ends_ms }
+}
+
 /// Evaluates an item on its validated row.
 ///
-/// A written key gets the stored version of its locked row. That is above the version which clients have seen, and
-/// below that of any write which replaces the intent.
+/// Until it has a commit version, a written key has the ballot of its lock. That is above the version which clients
+/// have seen, and below that of any write which replaces the intent.
 pub(crate) fn evaluate(item: &Item, row: &CurrentRow<'_>, now_ms: u64) -> Result<Evaluated, Rejection> {
-    let effect = item.write.as_ref().map_or(Effect::Replace, |write| write.effect);
+    let effect = item.effect();
+    let version = row.stored.version;
     row.check(item.condition, item.if_present, effect)?;
     let Some(write) = &item.write else {
-        let result = ItemResult { version: row.lineage.first, value: row.value().map(Box::from) };
-        return Ok(Evaluated { result, new_row: None });
+        return Ok(Evaluated { result: read_result(row), new_row: None, stored_version: version });
     };
     let (mut meta, mut state) = row.new_content(effect, write.change.as_entry());
     let mut sum = None;
@@ -61,10 +81,9 @@ pub(crate) fn evaluate(item: &Item, row: &CurrentRow<'_>, now_ms: u64) -> Result
         state = State::text(sum.insert(increment.add_to(row.count)?.to_string()));
         meta.ends_ms = if row.is_present() { row.ends_ms } else { increment.expiry_from(now_ms).or(meta.ends_ms) };
     }
-    let version = row.stored.version;
     let lineage = Some(Lineage { first: version, ..row.lineage });
     let new_row = Some(Metadata { lineage, ..meta }.wrap(Version::ZERO, state));
     let value = sum.map(|sum| sum.into_bytes().into());
-    let result = ItemResult { version, value };
-    Ok(Evaluated { result, new_row })
+    let result = ItemResult { version, value, ends_ms: None };
+    Ok(Evaluated { result, new_row, stored_version: version })
 }

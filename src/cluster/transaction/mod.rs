@@ -4,9 +4,11 @@
 //! - `record` is the row that decides a transaction's outcome.
 //! - `step` is what the proposer of a key or record does for a transaction.
 //! - `items` validates the rows that a transaction has read, and computes its new rows and its results.
+//! - `expiry` finds the expiries on which a transaction may not rely yet.
 //!
 //! The order of the steps is in `node::coordinator::transaction`.
 
+pub(crate) mod expiry;
 pub(crate) mod items;
 pub(crate) mod record;
 pub(super) mod step;

@@ -41,6 +41,12 @@ pub(crate) fn record_key(number: u64) -> [u8; 9] {
     key
 }
 
+/// True unless this committed record only deletes.
+pub(crate) fn has_values(record: &OwnedEntry) -> bool {
+    let has_value = |lock: &Lock<'_>| lock.new_row.is_some_and(|row| !row.is_deletion());
+    Record::of_row(record.as_entry()).is_none_or(|record| record.locks.iter().any(has_value))
+}
+
 impl<'a> Record<'a> {
     /// Decodes the row of a record key. Returns `None` if it holds no record.
     pub(crate) fn of_row(row: Entry<'a>) -> Option<Record<'a>> {
@@ -85,6 +91,12 @@ impl<'a> Record<'a> {
         let value = &bytes[..];
         let text = false;
         Metadata { lineage, ..Metadata::default() }.wrap(Version::ZERO, State::Live { value, text })
+    }
+
+    /// Like [`Record::to_row`], but with the lineage of a row that is written again, which a full disk accepts.
+    pub(crate) fn to_row_for_full_disk(&self) -> OwnedEntry {
+        let meta = Metadata { lineage: Some(Lineage::default()), ..Metadata::default() };
+        meta.wrap(Version::ZERO, self.to_row().as_entry().metadata().1)
     }
 
     /// Returns the row that replaces this transaction's intent on `key`, or `None` if the key keeps its value.

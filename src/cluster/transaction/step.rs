@@ -3,10 +3,10 @@
 //! A step recognises its own effect by the transaction's id in the row, not by lineage. A preempted proposer therefore
 //! simply evaluates it again.
 
-use super::record::{Record, RecordState};
+use super::record::{Record, RecordState, has_values};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::condition::proposal::TransactionStep;
+use crate::base::condition::proposal::{Output, TransactionStep, Verdict};
 use crate::base::record::{OwnedEntry, State};
 use crate::base::row_meta::{Lineage, Metadata, TransactionId};
 use crate::base::version::Version;
@@ -26,6 +26,18 @@ pub(in crate::cluster) fn is_done(step: &TransactionStep, id: TransactionId, cur
         }
         TransactionStep::Release => record().is_none(),
     }
+}
+
+/// Returns the result of a step that [is done](is_done).
+pub(in crate::cluster) fn verdict(step: &TransactionStep, current: &CurrentRow<'_>) -> Verdict {
+    let Lineage { first, base } = current.lineage;
+    let committed = match step {
+        TransactionStep::Apply(row) => row.as_entry().metadata().0.lineage,
+        _ => None,
+    };
+    // Only a plain write replaces an intent, and it changes `base`. A lower version is also what a purge leaves.
+    let is_overwritten = committed.is_some_and(|committed| base != committed.base || first < committed.first);
+    Verdict::new(current.stored.version, Ok(if is_overwritten { Output::OVERWRITTEN } else { Output::None }))
 }
 
 /// Returns the row that the step stores under `ballot`. It has lineage also on a standalone node.
@@ -51,10 +63,11 @@ pub(in crate::cluster) fn new_row(
             let (meta, state) = applied.as_entry().metadata();
             row(meta.lineage.map_or(ballot, |lineage| lineage.first), meta, state)
         }
+        // A record without values keeps `first`, so that a full disk accepts it as a row that is written again.
         TransactionStep::Commit(record) => {
-            row(ballot.with_meta(true), Metadata::default(), record.as_entry().metadata().1)
+            let first = if has_values(record) { ballot.with_meta(true) } else { first };
+            row(first, Metadata::default(), record.as_entry().metadata().1)
         }
-        // An abort keeps `first`, so that a full disk accepts it as a row that is written again.
         TransactionStep::Abort => {
             let locks = Record::of_row(current.stored).map_or(Vec::new(), |record| record.locks);
             let state = RecordState::Aborted;

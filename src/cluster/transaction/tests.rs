@@ -97,6 +97,32 @@ fn a_plain_write_replaces_an_intent_for_good() {
 }
 
 #[test]
+fn a_lock_needs_no_read_unless_the_key_probably_has_an_intent() {
+    for has_intent in [false, true] {
+        let mut queue = Key::default().queue;
+        if has_intent {
+            queue.expect_intent(id(1));
+        }
+        let command = Command::Step(TransactionStep::Lock { adds_data: true }, id(2));
+        queue.enqueue("lock", Proposal { command, needed: Needed::Majority }, Instant(u64::MAX));
+        queue.begin(Instant(0));
+        assert_eq!(queue.expects_write(), !has_intent);
+    }
+}
+
+#[test]
+fn an_expiry_waits_for_an_intent_keeps_the_version_and_spares_a_renewed_value() {
+    let mut key = Key::default();
+    key.send("put", put_if(Condition::Any, "old"));
+    key.lock("lock", 1);
+    assert!(key.send("expire", Command::Expire(ballot(1))).is_empty());
+    assert_eq!(key.step(Apply(committed("new", ballot(2))), 1), ["expire", "step"]);
+    assert_eq!(key.visible(), (ballot(2), State::text("new")));
+    key.send("expire", Command::Expire(ballot(2)));
+    assert_eq!(key.visible(), (ballot(2), State::Deleted));
+}
+
+#[test]
 fn the_oldest_transaction_gets_a_key_first_and_aborts_a_younger_owner_soon() {
     let mut key = Key::default();
     key.lock("owner", 5);

@@ -2,7 +2,7 @@
 //! as HTTP responses.
 
 use crate::base::condition::proposal::Verdict;
-use crate::base::condition::transaction::TransactionResult;
+use crate::base::condition::transaction::{Declined, TransactionResult};
 use crate::base::record::OwnedEntry;
 use crate::base::version::Version;
 use crate::node::admin::status::{NodeStatus, StatusPurpose};
@@ -62,6 +62,9 @@ impl Outcome {
             Outcome::Transaction(Ok(results)) => {
                 let values = results.iter().filter_map(|result| result.value.as_deref());
                 values.map(<[u8]>::len).sum()
+            }
+            Outcome::Transaction(Err(Declined::Rejected { all, .. })) => {
+                all.iter().filter_map(|item| item.found.value.as_deref()).map(<[u8]>::len).sum()
             }
             Outcome::Found(None)
             | Outcome::Transaction(Err(_))

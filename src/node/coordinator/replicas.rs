@@ -41,6 +41,11 @@ impl Replicas<'_> {
         self.members.is_none_or(Membership::may_propose)
     }
 
+    /// True unless a member is known to have a protocol version below `first`.
+    pub(super) fn all_have_protocol_version(self, first: u16) -> bool {
+        self.members.is_none_or(|members| !members.peers.any_predates(first))
+    }
+
     pub(super) fn me(self) -> Option<NodeId> {
         Some(self.members?.config.me)
     }

@@ -172,6 +172,23 @@ impl Coordinator {
         Ok(())
     }
 
+    /// Writes a row to a majority, for the only client that writes its key plainly. `newest` is the highest version
+    /// that this client has seen there, which saves the version query. A Paxos round that it has missed preempts the
+    /// write, which the key's proposer then repeats.
+    pub(super) fn write_own_key(&mut self, row: Row<'_>, newest: Version, reply_to: ReplyTo) -> Result<(), Failure> {
+        let hash = self.shards.partitioner().hash(row.key);
+        let shard = hash.shard(self.shards.owners.shards());
+        let needed = Required::majority(self.replicas().replication_factor());
+        if self.cluster.is_none() || !self.shards.owns(shard) {
+            return self.route_write(shard, needed, &mut [row], reply_to);
+        }
+        let rows = vec![OwnedRow::of(&row)];
+        let request = WriteRequest { client: reply_to, rows, hash, shard, needed, epoch: self.replicas().epoch() };
+        let version = self.shards.next_version_above(newest);
+        self.start_replication(request, version, Purpose::Plain, self.replicas().me());
+        Ok(())
+    }
+
     /// Routes rows of one shard to the core that owns it, where they are written with one common version. On a
     /// standalone node, rows of a local shard usually go straight to the log, without being copied. After `Ok`, the
     /// outcome is delivered later as a reply.

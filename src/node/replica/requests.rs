@@ -305,9 +305,10 @@ impl From<Failure> for RefusalReason {
             Failure::Unreadable | Failure::Damaged(_) => RefusalReason::Unreadable,
             Failure::Contended => RefusalReason::Contended,
             // Nothing was done, and another proposer may reach more replicas.
-            Failure::Unavailable { .. } | Failure::TimedOut { .. } | Failure::NotApplied { .. } => {
-                RefusalReason::Closed
-            }
+            Failure::Unavailable { .. }
+            | Failure::TimedOut { .. }
+            | Failure::NotApplied { .. }
+            | Failure::RecordUnreachable(_) => RefusalReason::Closed,
             Failure::Unknown
             | Failure::Uncertain { .. }
             | Failure::Undecided

@@ -18,6 +18,7 @@ mod barrier;
 mod compaction;
 mod cross_core;
 mod disk_read;
+mod estimates;
 pub(super) mod owners;
 mod pages;
 mod records;

@@ -249,6 +249,9 @@ pub(crate) enum Failure {
     Unreadable,
     /// The shard is closed because the file named in the text is corrupt. Nothing happened.
     Damaged(&'static str),
+    /// The request needs the record of a transaction, and too few of the members in this list are alive. Nothing
+    /// happened.
+    RecordUnreachable(&'static str),
     /// Too many conditional writes compete for this key; nothing happened.
     Contended,
     /// Failures or competing conditional writes interrupted the write, so it is unknown whether it took effect.

@@ -11,11 +11,12 @@
 //! update    = flags u8, effect       flags = 1 IF_PRESENT, 2 WANTS_EXPIRY (since protocol version 7; allows kind ae)
 //! effect    = 0 REPLACE | 1 KEEP_EXPIRY | 2 KEEP_VALUE | 3 INCREMENT by i64, min i64, max i64, ttl_ms u64 (0 = none)
 //!           | 4 PEEK | 5 STEP step, transaction id                                     (both since protocol version 8)
+//!           | 6 MEASURE | 7 EXPIRE version                                             (both since protocol version 9)
 //! step      = 0 LOCK | 1 APPLY | 2 UNLOCK | 3 COMMIT | 4 ABORT | 5 RELEASE
 //! rejection = 0 NO_VALUE | 1 NOT_AN_INTEGER | 2 OVERFLOW | 3 OUT_OF_BOUNDS
 //! ```
 //!
-//! Every command has the fields of a conditional write. A read has the condition NEVER, and a step has ANY. The entry
+//! Every command has the fields of a conditional write. A read has the condition NEVER, and the rest ANY. The entry
 //! is a tombstone if the command has none, but an empty text for a lock that adds data. `needed` is 0 for a majority.
 
 use std::num::NonZeroU64;
@@ -29,7 +30,10 @@ use crate::base::record::{Entry, State};
 use crate::base::row_meta::TransactionId;
 use crate::base::version::Version;
 use crate::wire::codec::{Malformed, put_entry, read_entry, read_flags, read_version};
-use crate::wire::hello::{PROTOCOL_VERSION_COUNTER_EXPIRY, PROTOCOL_VERSION_TRANSACTIONS, PROTOCOL_VERSION_UPDATES};
+use crate::wire::hello::{
+    PROTOCOL_VERSION_COMMIT_VERSIONS, PROTOCOL_VERSION_COUNTER_EXPIRY, PROTOCOL_VERSION_TRANSACTIONS,
+    PROTOCOL_VERSION_UPDATES,
+};
 
 pub(super) const REPLACE: u8 = 0x14;
 pub(super) const UPDATE: u8 = 0x2c;
@@ -43,6 +47,8 @@ const WANTS_EXPIRY: u8 = 2;
 
 const PEEK: u8 = 4;
 const STEP: u8 = 5;
+const MEASURE: u8 = 6;
+const EXPIRE: u8 = 7;
 
 /// The entry of a command that has none.
 pub(crate) const NO_ENTRY: Entry<'static> = Entry { version: Version::ZERO, state: State::Deleted };
@@ -65,6 +71,10 @@ impl Upgrade {
         let write = match &proposal.command {
             Command::Read => return None,
             Command::Peek | Command::Step(..) => return Some(Upgrade::TRANSACTIONS),
+            Command::Measure | Command::Expire(_) => {
+                let requirement = "this step of a transaction needs a kvstore later than 0.10.0";
+                return Some(Upgrade { protocol_version: PROTOCOL_VERSION_COMMIT_VERSIONS, requirement });
+            }
             Command::Write(write) => write,
         };
         match write.effect {
@@ -86,7 +96,7 @@ pub(super) fn proposal_kind(proposal: &Proposal<Entry<'_>>) -> u8 {
     match &proposal.command {
         Command::Read => REPLACE,
         Command::Write(write) if !write.is_update() => REPLACE,
-        Command::Write(_) | Command::Peek | Command::Step(..) => UPDATE,
+        Command::Write(_) | Command::Peek | Command::Measure | Command::Expire(_) | Command::Step(..) => UPDATE,
     }
 }
 
@@ -96,6 +106,15 @@ pub(super) fn put_proposal(out: &mut Vec<u8>, proposal: &Proposal<Entry<'_>>) {
         Command::Peek => {
             out.extend([0, PEEK]);
             (Condition::Never, NO_ENTRY)
+        }
+        Command::Measure => {
+            out.extend([0, MEASURE]);
+            (Condition::Any, NO_ENTRY)
+        }
+        Command::Expire(version) => {
+            out.extend([0, EXPIRE]);
+            put_version(out, *version);
+            (Condition::Any, NO_ENTRY)
         }
         Command::Write(write) => {
             if write.is_update() {
@@ -126,10 +145,9 @@ pub(super) fn read_proposal<'a>(kind: u8, cursor: &mut Cursor<'a>) -> Result<Pro
     }
     let flags = read_flags(cursor, IF_PRESENT | WANTS_EXPIRY)?;
     match cursor.u8()? {
-        PEEK => {
-            let (_, needed, _) = read_common_fields(cursor)?;
-            Ok(Proposal { command: Command::Peek, needed })
-        }
+        PEEK => read_without_entry(Command::Peek, cursor),
+        MEASURE => read_without_entry(Command::Measure, cursor),
+        EXPIRE => read_without_entry(Command::Expire(read_version(cursor)?), cursor),
         STEP => {
             let number = cursor.u8()?;
             let id = TransactionId::read(cursor)?;
@@ -145,6 +163,12 @@ pub(super) fn read_proposal<'a>(kind: u8, cursor: &mut Cursor<'a>) -> Result<Pro
             Ok(Proposal { command: Command::Write(write), needed })
         }
     }
+}
+
+/// Reads the rest of a proposal whose command has neither a condition nor an entry.
+fn read_without_entry<E>(command: Command<E>, cursor: &mut Cursor<'_>) -> Result<Proposal<E>, Malformed> {
+    let (_, needed, _) = read_common_fields(cursor)?;
+    Ok(Proposal { command, needed })
 }
 
 /// Reads the fields that both kinds of proposal have.
@@ -363,6 +387,9 @@ mod tests {
         };
         check(Command::Read, 0x14, &[5], State::Deleted);
         check(Command::Peek, 0x2c, &[0, 4, 5], State::Deleted);
+        check(Command::Measure, 0x2c, &[0, 6, 0], State::Deleted);
+        let expire = Command::Expire(Version { hlc: 5, origin: 9 });
+        check(expire, 0x2c, b"\0\x07\x05\0\0\0\0\0\0\0\x09\0\0\0\0", State::Deleted);
         let id = TransactionId { started_ms: 1, record: 2, attempt: 3 };
         let id_bytes = b"\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0";
         let row = Entry { version: Version::ZERO, state: State::text("v") };

@@ -76,3 +76,28 @@ fn members_decide_transactions_increments_and_conditions_together_with_0_10() {
         assert!(status == 200 && text.contains(r#""value":"11""#) && text.contains(r#""value":"2""#), "{text}");
     }
 }
+
+#[test]
+fn a_transaction_that_0_10_has_half_applied_is_finished_after_the_upgrade() {
+    let program = match released(RELEASED[3]) {
+        Ok(program) => program,
+        Err(why) => return println!("skipped: {why}"),
+    };
+    let mut mixed = MixedCluster::start(&program);
+    let items: Vec<String> = (0..128).map(|key| format!(r#"{{"key":"half/{key}","value":"v"}}"#)).collect();
+    let body = format!(r#"{{"items":[{}]}}"#, items.join(","));
+    let mut client = mixed.nodes[0].connect();
+    let writer = std::thread::spawn(move || {
+        (0..10).any(|_| !client.post("/txn", body.as_bytes()).is_ok_and(|answer| answer.status == 503))
+    });
+    let count = |node: &Node| get(node, "/scan?prefix=half/&count&r=1").1;
+    while count(&mixed.nodes[1]) == "{\"count\":0}\n" && !writer.is_finished() {}
+    mixed.nodes.clear();
+    assert!(writer.join().unwrap(), "the transaction was refused");
+
+    mixed.nodes = (0..3).map(|at| mixed.member(at, None)).collect();
+    wait_until("finished", || {
+        let (_, text) = get(&mixed.nodes[1], "/scan?prefix=half/&count&r=2");
+        (text == "{\"count\":128}\n").then_some(()).ok_or(text)
+    });
+}

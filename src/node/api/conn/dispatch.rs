@@ -86,9 +86,9 @@ impl Responder {
             Op::DeletePrefix(request) => {
                 PrefixDeletion::start(context, request_id, *request).map(Box::new).map(State::PrefixDeletion)
             }
-            Op::Transaction(request) => {
-                PendingTransaction::start(context, request_id, request).map(Box::new).map(State::Transaction)
-            }
+            Op::Transaction(request) => PendingTransaction::start(context, request_id, request, options.json)
+                .map(Box::new)
+                .map(State::Transaction),
             Op::TerraformState(request) => {
                 StateChange::start(context, request_id, *request).map(Box::new).map(State::Terraform)
             }

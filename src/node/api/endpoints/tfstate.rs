@@ -127,7 +127,7 @@ fn start(
     items: Vec<TransactionItem<'_>>,
 ) -> Result<PendingTransaction, ApiError> {
     let level = ConsistencyLevel::Quorum;
-    PendingTransaction::start(context, request_id, TransactionRequest { items, level })
+    PendingTransaction::start(context, request_id, TransactionRequest { items, level }, false)
 }
 
 /// Returns an item without a condition that writes `content`, or else reads.

@@ -29,6 +29,7 @@ impl PendingTransaction {
         context: &mut Context<'_>,
         request_id: RequestId,
         request: TransactionRequest<'_>,
+        lists_rejections: bool,
     ) -> Result<PendingTransaction, ApiError> {
         let coordinator = &mut *context.coordinator;
         let now_ms = context.encoder.now_ms;
@@ -45,7 +46,7 @@ impl PendingTransaction {
         context.encoder.counters.count(Metric::Transactions);
         let split = |item: TransactionItem<'_>| (to_item(&item, now_ms), Box::<str>::from(item.key));
         let (items, keys) = request.items.into_iter().map(split).unzip();
-        coordinator.start_transaction(request_id, items, needed);
+        coordinator.start_transaction(request_id, items, needed, lists_rejections);
         let writes_since = writes.then_some(context.now);
         Ok(PendingTransaction { keys, writes_since, outcome: None })
     }

@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use super::error::ApiError;
 use super::json;
+use super::transaction::put_rejected_items;
 use crate::base::condition::proposal::{Output, Verdict};
 use crate::base::record::{Entry, OwnedEntry, State};
 use crate::base::version::Version;
@@ -341,6 +342,9 @@ impl Encoder {
             let indexes: Vec<String> = items.iter().map(u32::to_string).collect();
             let list = format!(",\"failed_items\":[{}]", indexes.join(","));
             body.extend_from_slice(list.as_bytes());
+        }
+        if let ApiError::Declined(declined) = error {
+            put_rejected_items(&mut body, declined);
         }
         if let ApiError::PartialDeletion { deleted, .. } = error {
             body.extend(format!(",\"deleted\":{deleted}").bytes());

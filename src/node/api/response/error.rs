@@ -241,6 +241,15 @@ fn describe_failure(failure: Failure) -> (Status, &'static str, Cow<'static, str
             )
             .into(),
         ),
+        Failure::RecordUnreachable(members) => (
+            Status::ServiceUnavailable,
+            "unavailable",
+            format!(
+                "the request depends on a transaction whose record is on {members}, and too few of these members can \
+                 be reached; nothing was done; outcome: not_applied"
+            )
+            .into(),
+        ),
         Failure::Damaged(file) => (
             Status::ServiceUnavailable,
             "damaged",
@@ -291,11 +300,12 @@ fn describe_fixed_failure(failure: Failure) -> (Status, &'static str, &'static s
         Failure::Unreadable => {
             (Status::InternalServerError, "unreadable", "stored data cannot be read; see the node's log")
         }
-        // Only `Lost` reaches this arm. The others have counts or a file name in their message, so `describe_failure`
+        // Only `Lost` reaches this arm. The others have counts or names in their message, so `describe_failure`
         // handles them.
         Failure::Lost
         | Failure::Full(_)
         | Failure::Damaged(_)
+        | Failure::RecordUnreachable(_)
         | Failure::NotApplied { .. }
         | Failure::Uncertain { .. }
         | Failure::Unavailable { .. }
@@ -328,9 +338,17 @@ fn describe_rejection(why: Rejection) -> (Status, &'static str, Cow<'static, str
 
 fn describe_declined(declined: &Declined) -> (Status, &'static str, Cow<'static, str>) {
     match declined {
-        Declined::Rejected { item, why } => {
+        Declined::Rejected { item, why, .. } => {
             let (status, code, text) = describe_rejection(*why);
             (status, code, format!("items[{item}]: {text}").into())
+        }
+        Declined::LocksTooLarge { bytes } => {
+            let text = format!(
+                "the keys of this transaction hold {} MiB of values, which its locks could not rewrite in time; \
+                 nothing was done; split it, or raise NETWORK_TIMEOUT in a cluster",
+                bytes >> 20
+            );
+            (Status::BadRequest, "too_many_keys", text.into())
         }
         Declined::ReadsTooLarge => {
             let limit = TRANSACTION_READ_BYTES_MAX >> 20;

@@ -3,6 +3,7 @@
 //! - `forward` takes a request to the proposer that `choice` finds.
 //! - `rounds` drives the state machines of the keys for which this node is the proposer.
 //! - `any_of` and `preempted` handle writes that take several requests.
+//! - `reachable_records` finds the intents for which waiting is futile.
 //!
 //! Paxos uses the coordinator's reads, quorum queries and writes. A method of [`Cas`] that needs one of them returns a
 //! [`Step`], which `Coordinator::with_cas` starts.
@@ -11,6 +12,7 @@ mod any_of;
 mod choice;
 mod forward;
 mod preempted;
+mod reachable_records;
 mod rounds;
 mod waits;
 
@@ -19,6 +21,7 @@ use std::collections::{BTreeMap, VecDeque};
 use self::any_of::AnyOf;
 use self::forward::ForwardedCas;
 use self::preempted::{CONCURRENT_RESOLUTIONS_MAX, PreemptedWrite};
+use self::reachable_records::ReachableRecords;
 use self::rounds::{ReplicaRequest, Round, Step};
 use super::Coordinator;
 use super::context::{Purpose, RequestContext};
@@ -42,6 +45,7 @@ pub(super) struct Cas {
     /// The plain writes that are held back on a standalone node.
     held: VecDeque<WriteRequest>,
     successors: Successors,
+    pub records: ReachableRecords,
     /// The time of the last check for abandoned promises.
     last_sweep: Instant,
     /// The replies that the coordinator has yet to deliver.
@@ -60,6 +64,7 @@ impl Cas {
             preempted: Slab::new(),
             held: VecDeque::new(),
             successors: Successors::default(),
+            records: ReachableRecords::default(),
             last_sweep: Instant::default(),
             replies: VecDeque::new(),
             overdue_intent: None,

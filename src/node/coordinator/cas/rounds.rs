@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::{Cas, failure_reply};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
+use crate::base::condition::proposal::{Command, TransactionStep};
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::member::NodeId;
 use crate::base::record::{OwnedRow, Row};
@@ -81,6 +82,10 @@ impl Cas {
         reply_to: ReplyTo,
         cas: CasRequest,
     ) -> Option<Step> {
+        if cas.proposal.command == Command::Measure {
+            core.shards.measure(cas.key, reply_to);
+            return None;
+        }
         let timeout = core.cluster.as_ref().map(|cluster| cluster.members.config.timeout);
         let deadline = timeout.map_or(Instant(u64::MAX), |timeout| core.now() + timeout);
         let is_read = cas.proposal.command.is_read();
@@ -105,6 +110,11 @@ impl Cas {
             has_timer: false,
         });
         self.by_key.insert(round.key.clone(), round.ticket);
+        if let Command::Step(TransactionStep::Lock { .. }, _) = cas.proposal.command
+            && let Some(id) = core.shards.intent_in_memory(&round.key, round.hash)
+        {
+            round.proposer.expect_intent(id);
+        }
         round.proposer.enqueue(waiter, cas.proposal, deadline);
         self.resume(core, round, Event::Done)
     }
@@ -132,6 +142,11 @@ impl Cas {
     ) -> Option<Step> {
         let mut round = self.rounds.take(ticket)?;
         round.has_timer = false;
+        if let Some((id, is_overdue)) = round.proposer.blocking_intent()
+            && let Err(failure) = self.records.check(core, id, is_overdue)
+        {
+            round.proposer.fail_blocked(&failure);
+        }
         let overdue = round.proposer.check_blocked(core.now(), core.replicas().timeout());
         self.overdue_intent = overdue.map(|id| (round.key.clone(), id));
         if round.proposer.is_idle() {

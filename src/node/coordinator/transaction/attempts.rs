@@ -6,57 +6,32 @@
 //!   otherwise put back an intent that has been applied.
 //! - Once a commit may have been sent, the attempt counts as aborted only if its record says so.
 
-use std::time::Duration;
-
+use super::intents::{Intents, Sizes};
 use super::record_pool::RecordSlot;
-use super::registers::{RETRY_PAUSE, Registers};
+use super::registers::Registers;
+use super::retries::Transaction;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::condition::proposal::{Effect, Needed, Rejection};
+use crate::base::condition::proposal::{Needed, Rejection};
 use crate::base::condition::transaction::{Declined, Item, ItemResult};
-use crate::base::limits::{
-    SMALL_REQUEST_BYTES_MAX, TRANSACTION_ATTEMPT_MAX, TRANSACTION_HOLD_WAIT_MAX, TRANSACTION_READ_BYTES_MAX,
-};
-use crate::base::record::OwnedEntry;
+use crate::base::limits::{SMALL_REQUEST_BYTES_MAX, TRANSACTION_ATTEMPT_MAX, TRANSACTION_READ_BYTES_MAX};
 use crate::base::row_meta::TransactionId;
 use crate::base::time::Instant;
 use crate::cluster::cas::current_row::CurrentRow;
-use crate::cluster::transaction::items::{Evaluated, Expected, evaluate};
-use crate::cluster::transaction::record::{Lock, Record, RecordState};
-use crate::node::coordinator::Coordinator;
-use crate::node::coordinator::outcome::Outcome;
-use crate::node::shared::counters::Metric;
-use crate::node::shared::mailbox::RequestId;
+use crate::cluster::transaction::expiry::{Moment, RecentExpiry};
+use crate::cluster::transaction::items::{Evaluated, Expected, evaluate, read_result};
+use crate::cluster::transaction::record::{Record, RecordState};
 use crate::node::shared::mesh::Failure;
 use crate::rt::memory_pool::Grant;
 
 /// The number of attempts in which a record key whose replicas fail is replaced by another.
 const RECORD_KEYS_TRIED_MAX: u32 = 4;
-/// The upper bound of the random pause after a conflict grows by this much with each.
-const BACKOFF_STEP_US: u64 = 500;
-
-/// A client's transaction, across its attempts.
-pub(super) struct Transaction {
-    request_id: RequestId,
-    items: Vec<Item>,
-    needed: Needed,
-    record: Option<RecordSlot>,
-    /// For each item, true if locking its key would keep it from changing. An intent does not hold back plain writes,
-    /// and in a cluster it could undo one.
-    is_worth_locking: Vec<bool>,
-    /// False if the node cannot write, so that a transaction which only reads has to do without locks.
-    may_lock_reads: bool,
-    failed_attempts: u32,
-    /// The number of those that have met a conflict.
-    conflicts: u32,
-    arrived_ms: u64,
-    skew_ms: i64,
-}
 
 /// One attempt at a transaction.
-struct Attempt<'a> {
+pub(super) struct Attempt<'a> {
     registers: &'a Registers,
     transaction: &'a mut Transaction,
+    record: RecordSlot,
     id: TransactionId,
     began: Instant,
     /// The items whose keys this attempt locks, by ascending index.
@@ -69,8 +44,16 @@ struct Attempt<'a> {
 }
 
 /// Why an attempt has not succeeded.
-enum Stop {
+pub(super) enum Stop {
+    /// The item at this index cannot be applied to what was found under its key.
+    Rejected {
+        item: usize,
+        why: Rejection,
+        found: ItemResult,
+    },
     Declined(Declined),
+    /// The result would rest on the expiries of these items, which must become final first.
+    Expiring(Vec<(usize, RecentExpiry)>),
     /// Nothing was written, and another attempt may succeed.
     Retry(Failure),
     /// Nothing was written.
@@ -98,110 +81,17 @@ impl From<Failure> for Stop {
     }
 }
 
-impl Transaction {
-    pub(super) fn new(
-        coordinator: &Coordinator,
-        request_id: RequestId,
-        items: Vec<Item>,
-        needed: Needed,
-        record: RecordSlot,
-    ) -> Transaction {
-        Transaction {
-            request_id,
-            // The rows of a standalone node do not show whether a conditional write has made them.
-            is_worth_locking: vec![coordinator.cluster.is_none(); items.len()],
-            items,
-            needed,
-            record: Some(record),
-            may_lock_reads: coordinator.replicas().may_propose(),
-            failed_attempts: 0,
-            conflicts: 0,
-            arrived_ms: coordinator.shards.now_ms(),
-            skew_ms: coordinator.shards.skew_ms.unwrap_or(0),
-        }
-    }
-
-    /// Makes attempts until one is final or the timeout has passed, and answers the client.
-    pub(super) async fn run(mut self, registers: &Registers) {
-        let rt = &registers.rt;
-        let request_id = self.request_id;
-        let hold_deadline = rt.now() + TRANSACTION_HOLD_WAIT_MAX;
-        let mut began = rt.now();
-        let outcome = loop {
-            let locks = self.items_to_lock(registers);
-            let may_wait = || rt.now() < hold_deadline && !rt.stop().is_raised();
-            while !locks.is_empty() && registers.is_held() && may_wait() {
-                rt.sleep(RETRY_PAUSE).await;
-                began = rt.now();
-            }
-            let mut attempt = Attempt::new(registers, &mut self, locks);
-            let result = attempt.run().await;
-            // The client's next write must not race with the removal of the intents, which could undo it.
-            attempt.clean_up().await;
-            match result {
-                Ok(results) => break Outcome::Transaction(Ok(results)),
-                Err(Stop::Declined(why)) => break Outcome::Transaction(Err(why)),
-                Err(Stop::Retry(why)) if registers.may_retry(why, rt.now().since(began)) => {
-                    self.back_off(registers, why).await
-                }
-                Err(Stop::Retry(why) | Stop::Failed(why)) => break Outcome::Failed(why),
-                Err(Stop::Unknown) => break Outcome::Failed(Failure::Undecided),
-            }
-        };
-        if let Some(record) = self.record {
-            registers.records.put_back(record);
-        }
-        registers.calls.push(Box::new(move |coordinator| coordinator.outcomes.push((request_id, outcome))));
-    }
-
-    /// Counts a failed attempt, and waits before the next: briefly after a conflict, and longer after an overload.
-    async fn back_off(&mut self, registers: &Registers, why: Failure) {
-        registers.counters.count(Metric::TransactionRetries);
-        self.failed_attempts += 1;
-        let mut pause = RETRY_PAUSE * self.failed_attempts;
-        if why == Failure::Contended {
-            self.conflicts += 1;
-            let bound_us = BACKOFF_STEP_US * u64::from(self.conflicts);
-            pause = Duration::from_micros(1 + registers.rt.entropy() % bound_us);
-        }
-        registers.rt.sleep(pause).await;
-    }
-
-    fn items_to_lock(&self, registers: &Registers) -> Vec<usize> {
-        let locks_reads = self.may_lock_reads && self.conflicts >= registers.tunables.optimistic_attempts;
-        (0..self.items.len())
-            .filter(|at| self.items[*at].write.is_some() || locks_reads && self.is_worth_locking[*at])
-            .collect()
-    }
-
-    fn only_reads(&self) -> bool {
-        self.items.iter().all(|item| item.write.is_none())
-    }
-
-    fn now_ms(&self, registers: &Registers) -> u64 {
-        registers.rt.wall_ms().saturating_add_signed(self.skew_ms)
-    }
-
-    /// Returns the locks of these items, with the new rows of those that have been evaluated.
-    fn locks<'a>(&'a self, items: &[usize], evaluated: &'a [Evaluated]) -> Vec<Lock<'a>> {
-        let lock = |at: &usize| Lock {
-            key: &self.items[*at].key,
-            new_row: evaluated.get(*at).and_then(|evaluation| evaluation.new_row.as_ref()).map(OwnedEntry::as_entry),
-        };
-        items.iter().map(lock).collect()
-    }
-}
-
 impl<'a> Attempt<'a> {
-    fn new(registers: &'a Registers, transaction: &'a mut Transaction, locks: Vec<usize>) -> Attempt<'a> {
-        let started_ms = if transaction.conflicts < registers.tunables.optimistic_attempts {
-            transaction.now_ms(registers)
-        } else {
-            transaction.arrived_ms
-        };
-        let another = || registers.records.take(|| registers.rt.entropy());
+    pub(super) fn new(
+        registers: &'a Registers,
+        transaction: &'a mut Transaction,
+        mut record: RecordSlot,
+        started_ms: u64,
+        locks: Vec<usize>,
+    ) -> Attempt<'a> {
         Attempt {
-            id: transaction.record.get_or_insert_with(another).next_id(started_ms),
+            id: record.next_id(started_ms),
+            record,
             registers,
             transaction,
             began: registers.rt.now(),
@@ -212,32 +102,35 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    async fn run(&mut self) -> Result<Vec<ItemResult>, Stop> {
+    pub(super) async fn run(&mut self) -> Result<Vec<ItemResult>, Stop> {
         let registers = self.registers;
         let is_record_late = bugs::is_active(Bug::RecordBesideLocks);
         if let [item @ Item { write: None, .. }] = &self.transaction.items[..] {
             // One read is a snapshot by itself.
-            let now_ms = self.transaction.now_ms(registers);
+            let from_ms = self.transaction.now_ms(registers);
             let row = registers.read(&item.key).await?;
-            let evaluated = evaluate(item, &CurrentRow::of(row.as_ref(), now_ms), now_ms);
-            return Ok(vec![evaluated.map_err(rejected(0))?.result]);
+            let moment = self.moment_since(from_ms);
+            let row = CurrentRow::of(row.as_ref(), moment.to_ms);
+            return Ok(vec![evaluate_at(0, item, &row, moment)?.result]);
         }
         if !is_record_late {
             self.begin().await?;
         }
         let expected = self.read().await?;
         self.lock().await?;
-        let evaluated = self.validate(&expected).await?;
+        let mut evaluated = self.validate(&expected).await?;
         if is_record_late {
             self.begin().await?;
         }
         if !self.transaction.only_reads() {
-            self.commit_and_apply(&evaluated).await?;
+            self.commit(&mut evaluated).await?;
+            self.apply(&mut evaluated).await?;
         }
         Ok(evaluated.into_iter().map(|evaluation| evaluation.result).collect())
     }
 
-    /// Writes the pending record, if there are locks. That releases the previous record under its key.
+    /// Writes the pending record, if there are locks. That releases the previous record under its key. The values
+    /// to be locked are measured meanwhile.
     async fn begin(&mut self) -> Result<(), Stop> {
         if self.locks.is_empty() {
             return Ok(());
@@ -247,19 +140,25 @@ impl<'a> Attempt<'a> {
         }
         let record =
             Record { id: self.id, state: RecordState::Pending, locks: self.transaction.locks(&self.locks, &[]) };
-        let Err(failure) = self.registers.begin(&record).await else {
-            return Ok(());
-        };
+        let only_deletes = !self.transaction.only_reads() && !self.transaction.items.iter().any(Item::adds_data);
+        let write = self.registers.begin(&record, self.record.newest, only_deletes);
+        let (sizes, measured) = Sizes::measure(self.registers, &record.locks).await;
+        self.record.newest = write.verdict().await.map_err(|failure| self.on_begin_failed(failure))?.version;
+        self.transaction.sizes = sizes;
+        Ok(measured?)
+    }
+
+    fn on_begin_failed(&mut self, failure: Failure) -> Stop {
         // The write could still replace a later record, or the key's replicas are down.
         self.may_reuse_record = failure == Failure::Busy;
-        Err(match Stop::from(failure) {
+        match Stop::from(failure) {
             Stop::Failed(why) if self.transaction.failed_attempts < RECORD_KEYS_TRIED_MAX => Stop::Retry(why),
             Stop::Failed(_) if self.transaction.only_reads() => {
                 self.transaction.may_lock_reads = false;
                 CONFLICT
             }
             stop => stop,
-        })
+        }
     }
 
     /// Reads the keys that are not locked, and returns what validation must find for each item.
@@ -268,22 +167,27 @@ impl<'a> Attempt<'a> {
         let items = &self.transaction.items;
         let mut expected = vec![Expected::Intent(self.id); items.len()];
         let unlocked: Vec<usize> = (0..items.len()).filter(|at| self.locks.binary_search(at).is_err()).collect();
-        // A later time could find a value expired that has been renewed since its row was read.
-        let now_ms = self.transaction.now_ms(registers);
+        let from_ms = self.transaction.now_ms(registers);
+        let mut expiries = Vec::new();
         let mut read_bytes = 0;
         for wave in registers.waves(&unlocked, |at| registers.read(&items[*at].key)) {
             for (&at, read) in wave {
                 let item = &items[at];
                 let row = read.await?;
-                let row = CurrentRow::of(row.as_ref(), now_ms);
+                let moment = self.moment_since(from_ms);
+                let row = CurrentRow::of(row.as_ref(), moment.to_ms);
                 count_read(&mut read_bytes, item, &row)?;
-                row.check(item.condition, item.if_present, Effect::Replace).map_err(rejected(at))?;
+                if let Some(expiry) = RecentExpiry::of(&row, moment) {
+                    expiries.push((at, expiry));
+                } else if let Err(why) = row.check(item.condition, item.if_present, item.effect()) {
+                    return Err(Stop::Rejected { item: at, why, found: read_result(&row) });
+                }
                 expected[at] = Expected::unchanged(&row);
                 self.transaction.is_worth_locking[at] |= !row.is_plain();
             }
             self.check_duration()?;
         }
-        Ok(expected)
+        if expiries.is_empty() { Ok(expected) } else { Err(Stop::Expiring(expiries)) }
     }
 
     async fn lock(&mut self) -> Result<(), Stop> {
@@ -295,11 +199,15 @@ impl<'a> Attempt<'a> {
         let mut in_order = self.locks.clone();
         in_order.sort_by_key(|at| &items[*at].key);
         let start = |at: &usize| {
-            let write = items[*at].write.as_ref();
-            let adds_data = write.is_some_and(|write| !write.change.as_entry().is_deletion());
-            registers.lock(&items[*at].key, id, adds_data, write.map_or(Needed::Majority, |_| needed))
+            let item = &items[*at];
+            registers.lock(
+                &item.key,
+                id,
+                item.adds_data(),
+                if item.write.is_some() { needed } else { Needed::Majority },
+            )
         };
-        for wave in registers.waves(&in_order, start) {
+        for wave in registers.sized_waves(&in_order, |at| self.transaction.sizes.of(&items[*at].key), start) {
             // All locks are awaited, because the removal of an intent could overtake one.
             let mut failure = None;
             for (&at, lock) in wave {
@@ -317,71 +225,110 @@ impl<'a> Attempt<'a> {
         Ok(())
     }
 
-    /// Reads every key again, and evaluates its item. The transaction takes effect at the beginning of this step.
+    /// Reads every key again, and evaluates its item. The transaction takes effect at the beginning of this step or, if
+    /// a key is read only once, at that read.
     async fn validate(&mut self, expected: &[Expected]) -> Result<Vec<Evaluated>, Stop> {
         let registers = self.registers;
-        let mut evaluated = Vec::with_capacity(expected.len());
-        let now_ms = self.transaction.now_ms(registers);
+        let items = &self.transaction.items;
+        let sizes = &self.transaction.sizes;
+        let read_once = self.transaction.read_once;
+        let from_ms = self.transaction.now_ms(registers);
+        let mut moment = Moment { from_ms, to_ms: from_ms };
+        let others: Vec<usize> = (0..items.len()).filter(|at| read_once != Some(*at)).collect();
+        let peek = |at: &usize| registers.peek(&items[*at].key);
+        let later_waves = registers.sized_waves(&others, |at| sizes.of(&items[*at].key), peek);
+        let mut evaluated: Vec<Option<Evaluated>> = items.iter().map(|_| None).collect();
         let mut read_bytes = 0;
-        for wave in registers.waves(&self.transaction.items, |item| registers.peek(&item.key)) {
-            for (item, read) in wave {
-                let at = evaluated.len();
-                let row = read.await?;
-                let row = CurrentRow::of(row.as_ref(), now_ms);
-                if !expected[at].is_met_by(&row) {
-                    return Err(CONFLICT);
-                }
-                let bytes = count_read(&mut read_bytes, item, &row)?;
-                if bytes > 0 && read_bytes > SMALL_REQUEST_BYTES_MAX {
-                    let grant = registers.rt.memory_pool().take(bytes as u64);
-                    self.read_memory.push(grant.ok_or(Failure::Busy)?);
-                }
-                evaluated.push(evaluate(item, &row, now_ms).map_err(rejected(at))?);
+        for (&at, read) in registers.waves(read_once.as_slice(), peek).chain(later_waves).flatten() {
+            let item = &items[at];
+            let row = read.await?;
+            let is_read_once = read_once == Some(at);
+            if is_read_once {
+                moment = self.moment_since(from_ms);
             }
+            let row = CurrentRow::of(row.as_ref(), moment.to_ms);
+            let expected = if is_read_once { Expected::unchanged(&row) } else { expected[at] };
+            if !expected.is_met_by(&row) {
+                if is_read_once {
+                    // The key has an intent, and only a lock helps against other transactions.
+                    self.transaction.read_once = None;
+                } else if item.write.is_none() && row.is_plain() {
+                    self.transaction.read_once = Some(at);
+                }
+                return Err(CONFLICT);
+            }
+            let bytes = count_read(&mut read_bytes, item, &row)?;
+            if bytes > 0 && read_bytes > SMALL_REQUEST_BYTES_MAX {
+                let grant = registers.rt.memory_pool().take(bytes as u64);
+                self.read_memory.push(grant.ok_or(Failure::Busy)?);
+            }
+            evaluated[at] = Some(evaluate_at(at, item, &row, moment)?);
         }
         self.check_duration()?;
-        Ok(evaluated)
+        Ok(evaluated.into_iter().flatten().collect())
     }
 
-    async fn commit_and_apply(&mut self, evaluated: &[Evaluated]) -> Result<(), Stop> {
+    /// Gives the writes their version, and decides the transaction.
+    async fn commit(&mut self, evaluated: &mut [Evaluated]) -> Result<(), Stop> {
         let registers = self.registers;
         let id = self.id;
-        let needed = self.transaction.needed;
+        let seen = evaluated.iter().map(|evaluation| evaluation.stored_version).collect();
+        if let Some(version) = registers.commit_version(id.started_ms, seen).await {
+            evaluated.iter_mut().for_each(|evaluation| evaluation.set_commit_version(version));
+        }
         if registers.is_held() {
             return Err(Stop::Retry(Failure::Busy));
         }
-        let mut record =
+        let record =
             Record { id, state: RecordState::Committed, locks: self.transaction.locks(&self.locks, evaluated) };
         let row = match registers.commit(&record).await {
             Err(failure) if !failure.may_have_applied() => return Err(failure.into()),
             Err(_) => registers.retry(async || registers.abort(id).await).await,
             row => row,
         };
+        if let Ok(Some(row)) = &row {
+            self.record.newest = self.record.newest.max(row.version);
+        }
         let state = row.map(|row| Record::of(id, row.as_ref()).map(|record| record.state));
         if state == Ok(Some(RecordState::Aborted)) || state == Ok(None) && bugs::is_active(Bug::ReleaseTakenForAbort) {
             return Err(CONFLICT);
         }
         self.to_unlock.clear();
         self.may_reuse_record = false;
-        if state != Ok(Some(RecordState::Committed)) {
-            return Err(Stop::Unknown);
-        }
+        if state == Ok(Some(RecordState::Committed)) { Ok(()) } else { Err(Stop::Unknown) }
+    }
+
+    /// Stores the new values. The result for a key that a plain write has overwritten gets the ballot of its lock,
+    /// because that write may lie below the commit version.
+    async fn apply(&mut self, evaluated: &mut [Evaluated]) -> Result<(), Stop> {
+        let registers = self.registers;
+        let Transaction { items, sizes, needed, .. } = &*self.transaction;
         if bugs::is_active(Bug::RecordReleasedEarly) {
-            registers.release(id).await.ok();
+            registers.release(self.id).await.ok();
         }
-        let apply = async || registers.resolve(id, &mut record.locks, needed).await;
-        registers.retry(apply).await.map_err(|_| Stop::Unknown)?;
+        let mut intents = Intents::new(self.id, self.transaction.locks(&self.locks, evaluated), sizes);
+        registers.retry(async || intents.resolve(registers, *needed).await).await.map_err(|_| Stop::Unknown)?;
+        let is_overwritten = |at: &usize| intents.overwritten.contains(&&*items[*at].key);
+        let overwritten: Vec<usize> = self.locks.iter().copied().filter(is_overwritten).collect();
+        for at in overwritten {
+            evaluated[at].result.version = evaluated[at].stored_version;
+        }
         self.may_reuse_record = true;
         Ok(())
     }
 
-    /// Removes the intents of an attempt that cannot commit any more.
-    async fn clean_up(self) {
-        let mut locks = self.transaction.locks(&self.to_unlock, &[]);
-        let unlocked = self.registers.resolve(self.id, &mut locks, Needed::Majority).await;
-        if unlocked.is_err() || !self.may_reuse_record {
-            self.transaction.record = None;
-        }
+    /// Removes the intents of an attempt that cannot commit any more. Returns the record key if it may be reused.
+    pub(super) async fn clean_up(self) -> Option<RecordSlot> {
+        let mut intents = Intents::new(self.id, self.transaction.locks(&self.to_unlock, &[]), &self.transaction.sizes);
+        let unlocked = intents.resolve(self.registers, Needed::Majority).await;
+        (unlocked.is_ok() && self.may_reuse_record).then_some(self.record)
+    }
+
+    /// Returns the moment of a read that began at `from_ms` and has just ended.
+    fn moment_since(&self, from_ms: u64) -> Moment {
+        let now_ms = self.transaction.now_ms(self.registers);
+        let to_ms = if bugs::is_active(Bug::TimeTakenBeforeWait) { from_ms } else { now_ms };
+        Moment { from_ms, to_ms }
     }
 
     /// Fails if a key could have been created, deleted and purged since the attempt began. Validation would miss that,
@@ -403,6 +350,13 @@ fn count_read(total: &mut usize, item: &Item, row: &CurrentRow<'_>) -> Result<us
     if *total <= TRANSACTION_READ_BYTES_MAX { Ok(value.len()) } else { Err(Stop::Declined(Declined::ReadsTooLarge)) }
 }
 
-fn rejected(item: usize) -> impl FnOnce(Rejection) -> Stop {
-    move |why| Stop::Declined(Declined::Rejected { item, why })
+/// Evaluates the item with the index `at` on a row that was current at `moment`.
+fn evaluate_at(at: usize, item: &Item, row: &CurrentRow<'_>, moment: Moment) -> Result<Evaluated, Stop> {
+    let evaluated = evaluate(item, row, moment.to_ms);
+    // A commit that replaces an expired value makes its expiry final.
+    let is_replaced = item.write.is_some() && evaluated.is_ok();
+    match RecentExpiry::of(row, moment) {
+        Some(expiry) if !is_replaced || expiry.ends_ms > moment.from_ms => Err(Stop::Expiring(vec![(at, expiry)])),
+        _ => evaluated.map_err(|why| Stop::Rejected { item: at, why, found: read_result(row) }),
+    }
 }

@@ -1,24 +1,30 @@
 //! Transactions over any keys (docs/internals/transactions.md).
 //!
-//! - `attempts` takes a client's transaction through the protocol, and retries it after conflicts.
+//! - `attempts` takes a client's transaction through the protocol, and `retries` repeats that after conflicts.
+//! - `rejections` lists the items of a transaction that cannot be applied.
 //! - `recovery` resolves intents without their owner, and finishes and releases the records that nobody uses.
-//! - `registers` gives both access to keys and records.
+//! - `registers` gives access to keys and records, and `intents` to many locked keys.
 //! - `record_pool` has the record keys that this core reuses.
 //!
 //! Unlike other requests, a transaction is a task. It takes several Paxos rounds, beside which a task costs little, and
 //! its code can thus follow the protocol step by step.
 
 mod attempts;
+mod intents;
 mod record_pool;
 mod recovery;
 mod registers;
+mod rejections;
+mod retries;
 
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
-use self::attempts::Transaction;
+use self::record_pool::{RecordPool, RecordSlot};
 use self::recovery::{Finisher, SWEEP_INTERVAL};
 use self::registers::Registers;
+use self::retries::Transaction;
+use super::context::RequestContext;
 use super::outcome::Outcome;
 use super::replicas::Replicas;
 use super::{ClusterState, Coordinator};
@@ -26,17 +32,14 @@ use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::proposal::Needed;
 use crate::base::condition::transaction::Item;
+use crate::base::hash::partitioner::PlacementHash;
 use crate::base::limits::TRANSACTIONS_PER_CORE_MAX;
 use crate::base::record::OwnedEntry;
 use crate::base::row_meta::TransactionId;
 use crate::base::time::Instant;
-use crate::cluster::transaction::record::record_key;
 use crate::node::shards::Shards;
 use crate::node::shared::mailbox::{ReplyTo, RequestId};
 use crate::node::shared::mesh::{CasRequest, Failure, Reply};
-
-/// The number of random record keys among which a core looks for one that it proposes itself.
-const RECORD_CANDIDATES_MAX: usize = 1024;
 
 /// What the coordinator does with the result of work on transactions.
 pub(crate) type Done = Box<dyn FnOnce(&mut Coordinator, Result<(), Failure>)>;
@@ -44,6 +47,7 @@ pub(crate) type Done = Box<dyn FnOnce(&mut Coordinator, Result<(), Failure>)>;
 /// The transactions of one core.
 pub(super) struct Transactions {
     registers: Rc<Registers>,
+    records: RecordPool,
     finisher: Finisher,
     /// The number of running tasks, of clients and of recovery.
     tasks: usize,
@@ -56,6 +60,7 @@ impl Transactions {
         let timeout = Replicas { members }.timeout();
         Transactions {
             registers: Rc::new(Registers::new(shards, timeout)),
+            records: RecordPool::default(),
             finisher: Finisher::default(),
             tasks: 0,
             sweep_at: Instant::default(),
@@ -109,29 +114,34 @@ impl Transactions {
 }
 
 impl Coordinator {
-    /// Starts a client's transaction, whose rows must reach `needed` replicas. The outcome is delivered later.
-    pub(crate) fn start_transaction(&mut self, request_id: RequestId, items: Vec<Item>, needed: u16) {
+    /// Starts a client's transaction, whose rows must reach `needed` replicas. The outcome is delivered later. If it is
+    /// a rejection, `lists_rejections` asks for all items that cannot be applied.
+    pub(crate) fn start_transaction(
+        &mut self,
+        request_id: RequestId,
+        items: Vec<Item>,
+        needed: u16,
+        lists_rejections: bool,
+    ) {
         if self.transactions.tasks >= TRANSACTIONS_PER_CORE_MAX {
             return self.outcomes.push((request_id, Outcome::Failed(Failure::Busy)));
         }
-        let record = self.transactions.registers.records.take(|| self.local_record_number());
-        let transaction = Transaction::new(self, request_id, items, Needed::AtLeast(needed), record);
-        self.transactions.spawn(async move |registers| transaction.run(registers).await, |_, ()| {});
+        let transaction = Transaction::new(self, items, Needed::AtLeast(needed), lists_rejections);
+        self.transactions.spawn(
+            async move |registers| transaction.run(registers).await,
+            move |coordinator, (outcome, record)| {
+                if let Some(record) = record {
+                    coordinator.transactions.records.put_back(record);
+                }
+                coordinator.outcomes.push((request_id, outcome));
+            },
+        );
     }
 
-    /// Returns a random record number, if possible one whose commits need not be forwarded to another core or member.
-    fn local_record_number(&self) -> u64 {
-        let is_local = |number: &u64| {
-            let hash = self.shards.partitioner().hash(&record_key(*number));
-            self.shards.owns(hash.shard(self.shards.owners.shards()))
-                && self
-                    .replicas()
-                    .members
-                    .is_none_or(|members| members.placement.replicas(hash.slice()).first() == Some(&members.config.me))
-        };
-        let mut rng = fastrand::Rng::with_seed(self.shards.rt.entropy());
-        let local = (0..RECORD_CANDIDATES_MAX).map(|_| rng.u64(..)).find(is_local);
-        local.unwrap_or_else(|| rng.u64(..))
+    /// See [`RecordPool::take`].
+    fn take_record(&mut self, group: Option<PlacementHash>, prefers_local: bool) -> RecordSlot {
+        let core = RequestContext::new(&mut self.shards, &mut self.cluster);
+        self.transactions.records.take(&core, group, prefers_local)
     }
 
     /// Runs the calls that the tasks of transactions have queued, and returns their number.

@@ -1,21 +1,40 @@
-//! Pure. The record keys that one core reuses, because a key for each transaction would leave a tombstone for each.
+//! The record keys that one core reuses, because a key for each transaction would leave a tombstone for each.
 //!
 //! Writing the next record under a key releases the previous one. A key is therefore reused only if its transaction has
 //! left nothing to do. Otherwise it is dropped, and the finisher deletes its record.
 
-use std::cell::RefCell;
+use std::collections::BTreeMap;
 
+use crate::base::hash::partitioner::PlacementHash;
 use crate::base::row_meta::TransactionId;
+use crate::base::version::Version;
+use crate::cluster::REPLICAS_MAX;
+use crate::cluster::transaction::record::record_key;
+use crate::node::coordinator::context::RequestContext;
+
+/// The number of random record keys among which a core looks for one that it proposes itself.
+const LOCAL_CANDIDATES_MAX: usize = 1024;
+/// The number among which it looks for one with given replicas. That suffices even if they share only one slice.
+const GROUP_CANDIDATES_MAX: usize = 1 << 16;
+
+/// The replicas that the records of a pool have, or `None` if they may have any.
+type ReplicaSet = Option<[u32; REPLICAS_MAX]>;
 
 /// The exclusive use of one record key.
 pub(super) struct RecordSlot {
     number: u64,
     attempts: u32,
+    /// The highest version that the user of the key has seen there.
+    pub newest: Version,
+    replicas: ReplicaSet,
+    epoch: u64,
 }
 
 #[derive(Default)]
 pub(super) struct RecordPool {
-    free: RefCell<Vec<RecordSlot>>,
+    free: BTreeMap<ReplicaSet, Vec<RecordSlot>>,
+    /// The epoch in which the free keys were chosen. Another may give them other replicas.
+    epoch: u64,
 }
 
 impl RecordSlot {
@@ -27,15 +46,50 @@ impl RecordSlot {
 }
 
 impl RecordPool {
-    /// Takes the key that was used last, or else a new one with a random number.
-    pub(super) fn take(&self, random: impl FnOnce() -> u64) -> RecordSlot {
-        self.free.borrow_mut().pop().unwrap_or_else(|| RecordSlot { number: random(), attempts: 0 })
+    /// Takes the key that was used last, or else a new one. It has the replicas of `group`, if there is one. After a
+    /// failure, the caller no longer `prefers_local` keys, because the neighbours of this member may be down.
+    pub(super) fn take(
+        &mut self,
+        core: &RequestContext<'_>,
+        group: Option<PlacementHash>,
+        prefers_local: bool,
+    ) -> RecordSlot {
+        let epoch = core.replicas().epoch();
+        if std::mem::replace(&mut self.epoch, epoch) != epoch {
+            self.free.clear();
+        }
+        let replicas = group.map(|group| core.replicas().signature(group));
+        self.free.get_mut(&replicas).and_then(Vec::pop).unwrap_or_else(|| {
+            let number = choose_number(core, replicas, prefers_local);
+            RecordSlot { number, attempts: 0, newest: Version::ZERO, replicas, epoch }
+        })
     }
 
-    pub(super) fn put_back(&self, slot: RecordSlot) {
+    pub(super) fn put_back(&mut self, slot: RecordSlot) {
         // No single transaction can use up the other half of the ids.
-        if slot.attempts < u32::MAX / 2 {
-            self.free.borrow_mut().push(slot);
+        if slot.epoch == self.epoch && slot.attempts < u32::MAX / 2 {
+            self.free.entry(slot.replicas).or_default().push(slot);
         }
     }
+}
+
+/// Returns a random record number with these replicas. If possible, its writes need not be forwarded to another core,
+/// nor its commits to another member.
+fn choose_number(core: &RequestContext<'_>, replicas: ReplicaSet, prefers_local: bool) -> u64 {
+    let is_on_this_core = |hash: PlacementHash| core.shards.owns(hash.shard(core.shards.owners.shards()));
+    let is_proposed_here = |hash: PlacementHash| {
+        let members = core.replicas().members;
+        members.is_none_or(|members| members.placement.replicas(hash.slice()).first() == Some(&members.config.me))
+    };
+    let mut rng = fastrand::Rng::with_seed(core.shards.rt.entropy());
+    let mut search = |candidates: usize, is_preferred: &dyn Fn(PlacementHash) -> bool| {
+        (0..candidates).map(|_| rng.u64(..)).find(|number| {
+            let hash = core.shards.partitioner().hash(&record_key(*number));
+            is_preferred(hash) && replicas.is_none_or(|replicas| core.replicas().signature(hash) == replicas)
+        })
+    };
+    search(LOCAL_CANDIDATES_MAX, &|hash| is_on_this_core(hash) && (is_proposed_here(hash) || !prefers_local))
+        .or_else(|| search(GROUP_CANDIDATES_MAX, &is_on_this_core))
+        .or_else(|| search(GROUP_CANDIDATES_MAX, &|_| true))
+        .unwrap_or_else(|| rng.u64(..))
 }

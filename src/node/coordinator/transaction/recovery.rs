@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Done;
+use super::intents::{Intents, Sizes};
 use super::registers::Registers;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
@@ -169,7 +170,9 @@ async fn finish(registers: &Registers, key: &[u8], idle: Version) -> Result<(), 
 async fn resolve_remaining(registers: &Registers, id: TransactionId, locks: &[Lock<'_>]) -> Result<(), Failure> {
     let mut remaining = Vec::new();
     let mut result = Ok(());
-    for wave in registers.waves(locks, |lock| registers.peek(lock.key)) {
+    // A key that is unavailable must not keep the others locked.
+    let (sizes, _) = Sizes::measure(registers, locks).await;
+    for wave in registers.sized_waves(locks, |lock| sizes.of(lock.key), |lock| registers.peek(lock.key)) {
         for (lock, read) in wave {
             match read.await {
                 Ok(Some(row)) if row.as_entry().intent() == Some(id) => remaining.push(*lock),
@@ -178,7 +181,7 @@ async fn resolve_remaining(registers: &Registers, id: TransactionId, locks: &[Lo
         }
     }
     registers.counters.add(Metric::IntentsResolved, remaining.len() as u64);
-    registers.resolve(id, &mut remaining, Needed::Majority).await.and(result)
+    Intents::new(id, remaining, &sizes).resolve(registers, Needed::Majority).await.and(result)
 }
 
 /// True if an injected bug lets a reader return the value that it has found under an intent.

@@ -4,30 +4,31 @@
 //! not when it is awaited, so several can run at once.
 
 use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use super::record_pool::RecordPool;
-use crate::base::condition::proposal::{Command, Needed, Proposal, TransactionStep};
+use crate::base::condition::proposal::{Command, Needed, Proposal, TransactionStep, Verdict};
 use crate::base::limits::tunables::Tunables;
-use crate::base::limits::{SHUTDOWN_GRACE, SMALL_REQUEST_BYTES_MAX};
+use crate::base::limits::{SHUTDOWN_GRACE, SMALL_REQUEST_BYTES_MAX, TRANSACTION_BYTES_IN_FLIGHT_MAX};
 use crate::base::notify::Notify;
 use crate::base::record::{OwnedEntry, Row};
 use crate::base::row_meta::TransactionId;
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
-use crate::cluster::quorum::Required;
-use crate::cluster::transaction::record::{Lock, Record, record_key};
+use crate::base::version::Version;
+use crate::cluster::transaction::record::{Record, record_key};
 use crate::node::coordinator::Coordinator;
-use crate::node::coordinator::context::Purpose;
+use crate::node::coordinator::context::{Purpose, RequestContext};
 use crate::node::shards::Shards;
 use crate::node::shared::counters::Counters;
 use crate::node::shared::mailbox::{Mailbox, ReplyTo};
 use crate::node::shared::mesh::{CasRequest, Failure, Reply};
 use crate::rt::Rt;
 use crate::rt::memory_pool::Grant;
+use crate::wire::hello::PROTOCOL_VERSION_COMMIT_VERSIONS;
 
 /// The pause before a failed operation is repeated, and between two checks of a backup's hold.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(10);
@@ -45,7 +46,6 @@ pub(super) struct Registers {
     /// `NETWORK_TIMEOUT`, or its counterpart on a standalone node.
     pub timeout: Duration,
     pub tunables: Tunables,
-    pub records: RecordPool,
     /// The end of a backup's hold.
     pub held_until: Cell<Option<Instant>>,
     pub calls: Mailbox<Call>,
@@ -57,6 +57,7 @@ pub(super) struct Registers {
 struct Slot {
     is_read: bool,
     result: Option<OperationResult>,
+    verdict: Option<Verdict>,
     /// The memory of a large row that has been read, until the task takes it.
     memory: Option<Grant>,
     finished: Notify,
@@ -76,7 +77,6 @@ impl Registers {
             counters: Rc::clone(&shards.counters),
             timeout,
             tunables: shards.shared.tunables,
-            records: RecordPool::default(),
             held_until: Cell::new(None),
             calls: Mailbox::default(),
             operations: RefCell::new(Slab::new()),
@@ -107,15 +107,17 @@ impl Registers {
         })
     }
 
-    /// Writes a pending record to a majority.
-    pub(super) fn begin(&self, record: &Record<'_>) -> Operation<'_> {
-        let key = record_key(record.id.record);
-        let row = record.to_row();
+    /// Writes a pending record to a majority, with a version above `newest`. A full disk accepts it only if the
+    /// transaction `only_deletes`.
+    pub(super) fn begin(&self, record: &Record<'_>, newest: Version, only_deletes: bool) -> Operation<'_> {
+        let id = record.id;
+        let key = record_key(id.record);
+        let row = if only_deletes { record.to_row_for_full_disk() } else { record.to_row() };
         self.start(false, move |coordinator, reply_to| {
-            let shard = coordinator.shards.partitioner().hash(&key).shard(coordinator.shards.owners.shards());
-            let needed = Required::majority(coordinator.replicas().replication_factor());
-            let rows = &mut [Row { key: &key, entry: row.as_entry() }];
-            if let Err(failure) = coordinator.route_write(shard, needed, rows, reply_to) {
+            let core = RequestContext::new(&mut coordinator.shards, &mut coordinator.cluster);
+            let is_reachable = coordinator.cas.records.check(&core, id, false);
+            let row = Row { key: &key, entry: row.as_entry() };
+            if let Err(failure) = is_reachable.and_then(|()| coordinator.write_own_key(row, newest, reply_to)) {
                 coordinator.reply(reply_to, Reply::Written(Err(failure)));
             }
         })
@@ -142,30 +144,32 @@ impl Registers {
         self.change_record(TransactionStep::Release, id)
     }
 
-    /// Applies or removes a transaction's intents. The locks for which that fails stay in the list.
-    pub(super) async fn resolve(
-        &self,
-        id: TransactionId,
-        locks: &mut Vec<Lock<'_>>,
-        needed: Needed,
-    ) -> Result<(), Failure> {
-        let start = |lock: &Lock<'_>| {
-            let (step, needed) = match lock.new_row {
-                Some(row) => (TransactionStep::Apply(row.to_owned()), needed),
-                None => (TransactionStep::Unlock, Needed::Majority),
-            };
-            self.propose(lock.key, Command::Step(step, id), needed)
+    /// True if all members know commit versions, [`Command::Measure`] and [`Command::Expire`].
+    pub(super) async fn are_members_upgraded(&self) -> bool {
+        self.call(|coordinator| coordinator.replicas().all_have_protocol_version(PROTOCOL_VERSION_COMMIT_VERSIONS))
+            .await
+    }
+
+    /// Assigns a version above `started_ms`, and above those of `seen` that are within the clock's horizon. Returns
+    /// `None` while a member could apply it under a lower ballot.
+    pub(super) async fn commit_version(&self, started_ms: u64, seen: Vec<Version>) -> Option<Version> {
+        let assign = move |coordinator: &mut Coordinator| {
+            let horizon = coordinator.shards.horizon();
+            let within_horizon = seen.into_iter().filter(|version| *version <= horizon);
+            let highest = within_horizon.fold(Version::at_ms(started_ms), Version::max);
+            let is_upgraded = coordinator.replicas().all_have_protocol_version(PROTOCOL_VERSION_COMMIT_VERSIONS);
+            is_upgraded.then(|| coordinator.shards.next_version_above(highest).with_meta(true))
         };
-        let mut result = Ok(());
-        for wave in self.waves(&std::mem::take(locks), start) {
-            for (lock, operation) in wave {
-                if let Err(failure) = operation.await {
-                    locks.push(*lock);
-                    result = Err(failure);
-                }
-            }
-        }
-        result
+        self.call(assign).await
+    }
+
+    /// Has the event loop run `work`, and returns its result.
+    pub(super) async fn call<T: 'static>(&self, work: impl FnOnce(&mut Coordinator) -> T + 'static) -> T {
+        let results = Rc::new(Mailbox::default());
+        let sender = Rc::clone(&results);
+        self.calls.push(Box::new(move |coordinator| sender.push(work(coordinator))));
+        poll_fn(|cx| results.poll_any(cx)).await;
+        results.pop().expect("the mailbox is ready")
     }
 
     /// True if work that has failed after `elapsed` may be repeated. A stopping node repeats it only after a conflict,
@@ -192,6 +196,11 @@ impl Registers {
     pub(super) fn on_reply(&self, ticket: u64, reply: Reply) {
         if let Some(slot) = self.operations.borrow_mut().get_mut(ticket) {
             let length = |row: &OwnedEntry| row.as_entry().value().map_or(0, <[u8]>::len);
+            slot.verdict = match reply {
+                Reply::Written(Ok(version)) => Some(Verdict::written(version)),
+                Reply::Verdict(verdict) => Some(verdict),
+                _ => None,
+            };
             slot.result = Some(match reply {
                 // Only a read may be refused here, because `Busy` says that nothing has happened.
                 Reply::Got(Ok(Some(row))) if slot.is_read && length(&row) > SMALL_REQUEST_BYTES_MAX => {
@@ -211,7 +220,8 @@ impl Registers {
         self.propose(&record_key(id.record), Command::Step(step, id), Needed::Majority)
     }
 
-    fn propose(&self, key: &[u8], command: Command, needed: Needed) -> Operation<'_> {
+    /// Sends a command to the proposer of a key.
+    pub(super) fn propose(&self, key: &[u8], command: Command, needed: Needed) -> Operation<'_> {
         let is_read = command.is_read();
         let request = CasRequest::new(key.into(), Proposal { command, needed });
         self.start(is_read, |coordinator, reply_to| coordinator.start_cas(reply_to, request))
@@ -229,8 +239,33 @@ impl Registers {
         items: &'a [T],
         start: impl Fn(&'a T) -> Operation<'r>,
     ) -> impl Iterator<Item = Vec<(&'a T, Operation<'r>)>> {
-        let waves = items.chunks(self.tunables.transaction_keys_in_flight_max);
-        waves.map(move |wave| wave.iter().map(|item| (item, start(item))).collect())
+        self.sized_waves(items, |_| 0, start)
+    }
+
+    /// Like [`Registers::waves`], but a wave also ends before its items have too many `bytes`.
+    pub(super) fn sized_waves<'a, 'r, T>(
+        &self,
+        mut items: &'a [T],
+        bytes: impl Fn(&T) -> usize,
+        start: impl Fn(&'a T) -> Operation<'r>,
+    ) -> impl Iterator<Item = Vec<(&'a T, Operation<'r>)>> {
+        std::iter::from_fn(move || {
+            let mut total = 0;
+            let fitting = items.iter().take(self.tunables.transaction_keys_in_flight_max).take_while(|item| {
+                total += bytes(item);
+                total <= TRANSACTION_BYTES_IN_FLIGHT_MAX
+            });
+            let wave = items.split_off(..fitting.count().max(1))?;
+            Some(wave.iter().map(|item| (item, start(item))).collect())
+        })
+    }
+}
+
+impl Operation<'_> {
+    /// Waits for an operation that returns no row.
+    pub(super) async fn verdict(mut self) -> Result<Verdict, Failure> {
+        (&mut self).await?;
+        self.registers.operations.borrow().get(self.ticket).and_then(|slot| slot.verdict).ok_or(Failure::Undecided)
     }
 }
 

@@ -82,6 +82,10 @@ impl Peers {
         self.peers[node.index()].protocol_version.is_some_and(|version| version < first)
     }
 
+    pub(crate) fn any_predates(&self, first: u16) -> bool {
+        self.others().any(|node| self.predates(node, first))
+    }
+
     /// True unless a member that is not down runs a version that chooses proposers by ring order alone.
     pub(crate) fn all_choose_proposers_by_latency(&self) -> bool {
         self.member_table.others.iter().all(|node| {

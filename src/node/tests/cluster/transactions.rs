@@ -1,10 +1,15 @@
 //! Tests of the transaction protocol: contention, dead coordinators and the reuse of records.
 
+mod expiry;
+mod limits;
+mod versions;
+
 use std::cell::RefCell;
 
 use serde_json::{Value, json};
 
 use super::counters::on_every_kind_of_node;
+use super::scans::key_groups::grouped;
 use super::watch::{boot_standalone, standalone};
 use super::*;
 use crate::base::test_size::sized;
@@ -46,6 +51,23 @@ fn start_client(cluster: &TestCluster, node: u16, requests: Vec<String>) -> Rc<R
         }
     });
     responses
+}
+
+/// Lets A write 96 new keys with a prefix in one transaction, and kills it once the first is applied. The keys from
+/// `64` on then still have their intents.
+fn interrupt_apply(cluster: &TestCluster, prefix: &str, ttl: &str) {
+    let slow_down = |by| cluster.nodes().for_each(|node| cluster.world.disk(ip_of(node)).slow_down(by));
+    // The first transaction of a shard takes longer.
+    cluster.request(A, &txn((0..24).map(|key| json!({"key": format!("w{key}"), "delete": true}))));
+    slow_down(Duration::from_millis(20));
+    let items = (0..96).map(|key| json!({"key": format!("{prefix}{key:02}"), "value": "new", "ttl": ttl}));
+    let responses = start_client(cluster, A, vec![txn(items)]);
+    while !cluster.request(A, &get(&format!("/scan?prefix={prefix}&r=1"))).contains("new") {
+        assert!(responses.borrow().is_empty(), "{responses:?}");
+        cluster.world.run_for(Duration::from_millis(8));
+    }
+    cluster.world.kill(ip_of(A));
+    slow_down(Duration::ZERO);
 }
 
 #[test]

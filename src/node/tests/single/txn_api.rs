@@ -81,6 +81,31 @@ fn a_rejected_item_is_named_and_nothing_changes() {
 }
 
 #[test]
+fn a_rejection_lists_every_false_item_with_as_many_values_as_fit() {
+    let node = TestNode::new(1, 1, 2);
+    node.world.widen_sockets();
+    node.client(async |client: &mut Client| {
+        let large = "v".repeat(600_000);
+        let items = r#"{"key":"n","by":1,"ttl":60}, {"key":"a","value":"LARGE"}, {"key":"b","value":"LARGE"}"#;
+        run(client, &items.replace("LARGE", &large)).await;
+        let (_, read) = run(client, r#"{"key":"n"}"#).await;
+        let version = &read["items"][0]["version"];
+        let ends = read["items"][0]["ends"].as_u64().expect("an expiry");
+        let items = r#"{"key":"true","if":"absent"}, {"key":"n","by":1,"max":1}, {"key":"a","if":"absent"},
+                       {"key":"b","if":"absent"}, {"key":"never","if":"present","value":"v"}"#;
+        let (status, error) = run(client, items).await;
+        assert_eq!((status, &error["failed_items"]), (412, &json!([2])));
+        let listed = json!([
+            {"index": 1, "key": "n", "value": "1", "ends": ends, "version": version},
+            {"index": 2, "key": "a", "value": large, "version": version},
+            {"index": 3, "key": "b", "bytes": 600_000, "version": version},
+            {"index": 4, "key": "never", "version": "0000000000000000.00000000"},
+        ]);
+        assert!(error["items"] == listed, "{}", error.to_string().replace(&large, "LARGE"));
+    });
+}
+
+#[test]
 fn pipelined_transactions_and_plain_requests_keep_their_order() {
     let add = txn(r#"{"key":"n","by":1},{"key":"m","by":1}"#);
     let read = txn(r#"{"key":"n"}"#);

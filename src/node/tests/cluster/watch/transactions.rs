@@ -14,6 +14,20 @@ fn sorted_events(watch: &mut OpenRequest<'_>) -> Vec<String> {
 }
 
 #[test]
+fn an_expiry_that_a_transaction_makes_final_is_reported_as_a_deletion() {
+    let cluster = with_majorities(2).started();
+    let mut watch = cluster.open(B, "/watch?state=no", "");
+    assert!(watch.events(MOMENT).is_empty());
+    transact(&cluster, r#"{"key":"a","value":"1","ttl":"1s"}"#, "200");
+    let mut events = watch.events(Duration::from_millis(1_050));
+    transact(&cluster, r#"{"key":"a","if":"absent"}"#, "200");
+    events.extend(watch.events(Duration::from_secs(3)));
+    // The expiry and its tombstone may each give an event.
+    events.dedup();
+    assert_eq!(events, ["a=1", "-a"]);
+}
+
+#[test]
 fn a_commit_gives_one_event_for_each_written_key_and_an_abort_none() {
     let cluster = with_majorities(1).started();
     for key in ["a", "b", "c"] {

@@ -1,0 +1,46 @@
+//! Pure. Finds the expiries on which a transaction may not rely yet.
+//!
+//! Once a transaction has found a value expired, no later one may find it present, whichever clock it goes by. That
+//! holds if the row is a tombstone, or if the expiry has passed on every clock.
+
+use std::time::Duration;
+
+use crate::base::bugs;
+use crate::base::bugs::Bug;
+use crate::base::limits::CLOCK_SKEW_MAX;
+use crate::base::version::Version;
+use crate::cluster::cas::current_row::CurrentRow;
+
+/// The most by which two clocks differ that are both close enough to the majority's.
+const CLOCK_SPREAD_MS: u64 = 2 * CLOCK_SKEW_MAX.as_millis() as u64;
+
+/// The bounds, by the coordinator's clock, of a moment at which rows were current.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Moment {
+    pub from_ms: u64,
+    pub to_ms: u64,
+}
+
+/// The expiry of a stored value that another transaction could still have found present.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RecentExpiry {
+    pub version: Version,
+    pub ends_ms: u64,
+    /// True if the value comes from a plain write. In a cluster, a Paxos round could then undo the next such write.
+    pub is_plain: bool,
+}
+
+impl RecentExpiry {
+    pub(crate) fn of(row: &CurrentRow<'_>, moment: Moment) -> Option<RecentExpiry> {
+        let ends_ms = row.stored.metadata().0.ends_ms.filter(|_| !row.stored.is_deletion())?;
+        let expiry =
+            RecentExpiry { version: row.lineage.first, ends_ms, is_plain: row.lineage.first == row.lineage.base };
+        let is_recent = ends_ms <= moment.to_ms && !expiry.wait_from(moment.from_ms).is_zero();
+        (is_recent && !bugs::is_active(Bug::ExpiryNotMadeFinal)).then_some(expiry)
+    }
+
+    /// Returns how long it takes until the value has expired on every clock, given that it has on this one.
+    pub(crate) fn wait_from(self, now_ms: u64) -> Duration {
+        Duration::from_millis(CLOCK_SPREAD_MS.saturating_sub(now_ms.saturating_sub(self.ends_ms)))
+    }
+}

@@ -1,0 +1,87 @@
+//! Work on many intents of one transaction. Every step on a locked key moves its value, so the keys are taken in waves
+//! that bound the bytes in flight.
+
+use std::collections::BTreeMap;
+
+use super::registers::Registers;
+use crate::base::condition::proposal::{Command, Needed, Output, TransactionStep};
+use crate::base::limits::{SMALL_REQUEST_BYTES_MAX, TRANSACTION_UNMEASURED_KEYS_MAX, VALUE_BYTES_MAX};
+use crate::base::row_meta::TransactionId;
+use crate::cluster::transaction::record::Lock;
+use crate::node::shared::mesh::Failure;
+
+/// The lengths of the large values under the keys that a transaction locks.
+#[derive(Default)]
+pub(super) struct Sizes(BTreeMap<Box<[u8]>, usize>);
+
+/// The intents that a transaction has yet to apply or remove.
+pub(super) struct Intents<'a> {
+    id: TransactionId,
+    remaining: Vec<Lock<'a>>,
+    sizes: &'a Sizes,
+    /// The keys whose apply has had the result [`Output::OVERWRITTEN`].
+    pub overwritten: Vec<&'a [u8]>,
+}
+
+impl Sizes {
+    /// Asks the proposers of the keys, unless there are few keys or a member is too old. Returns the lengths that they
+    /// have told, and the failure of any other.
+    pub(super) async fn measure(registers: &Registers, locks: &[Lock<'_>]) -> (Sizes, Result<(), Failure>) {
+        let mut sizes = Sizes::default();
+        let mut result = Ok(());
+        if locks.len() <= TRANSACTION_UNMEASURED_KEYS_MAX || !registers.are_members_upgraded().await {
+            return (sizes, result);
+        }
+        for wave in registers.waves(locks, |lock| registers.propose(lock.key, Command::Measure, Needed::Majority)) {
+            for (lock, operation) in wave {
+                match operation.verdict().await.map(|verdict| verdict.result) {
+                    Ok(Ok(Output::Integer(bytes))) if bytes > SMALL_REQUEST_BYTES_MAX as i64 => {
+                        sizes.0.insert(lock.key.into(), VALUE_BYTES_MAX.min(bytes as usize));
+                    }
+                    other => result = result.and(other.map(drop)),
+                }
+            }
+        }
+        (sizes, result)
+    }
+
+    /// Returns the length of a key's value, or 0 unless it is known to be large.
+    pub(super) fn of(&self, key: &[u8]) -> usize {
+        self.0.get(key).copied().unwrap_or(0)
+    }
+
+    pub(super) fn total(&self) -> usize {
+        self.0.values().sum()
+    }
+}
+
+impl<'a> Intents<'a> {
+    pub(super) fn new(id: TransactionId, locks: Vec<Lock<'a>>, sizes: &'a Sizes) -> Intents<'a> {
+        Intents { id, remaining: locks, sizes, overwritten: Vec::new() }
+    }
+
+    /// Applies or removes the intents. Those for which that fails remain for the next call.
+    pub(super) async fn resolve(&mut self, registers: &Registers, needed: Needed) -> Result<(), Failure> {
+        let start = |lock: &Lock<'_>| {
+            let (step, needed) = match lock.new_row {
+                Some(row) => (TransactionStep::Apply(row.to_owned()), needed),
+                None => (TransactionStep::Unlock, Needed::Majority),
+            };
+            registers.propose(lock.key, Command::Step(step, self.id), needed)
+        };
+        let mut result = Ok(());
+        for wave in registers.sized_waves(&std::mem::take(&mut self.remaining), |lock| self.sizes.of(lock.key), start) {
+            for (lock, operation) in wave {
+                match operation.verdict().await {
+                    Ok(verdict) if verdict.result == Ok(Output::OVERWRITTEN) => self.overwritten.push(lock.key),
+                    Ok(_) => {}
+                    Err(failure) => {
+                        self.remaining.push(*lock);
+                        result = Err(failure);
+                    }
+                }
+            }
+        }
+        result
+    }
+}

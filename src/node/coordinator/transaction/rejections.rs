@@ -1,0 +1,40 @@
+//! Lists the items of a rejected transaction that cannot be applied, which saves the client a read before its retry.
+
+use super::intents::Sizes;
+use super::registers::Registers;
+use crate::base::condition::transaction::{Item, ItemResult, RejectedItem};
+use crate::base::limits::TRANSACTION_REJECTION_BYTES_MAX;
+use crate::cluster::cas::current_row::CurrentRow;
+use crate::cluster::transaction::items::read_result;
+use crate::node::shared::mesh::Failure;
+
+/// Returns the item `cause` with what the transaction has `found` there, and those of the others that one read shows to
+/// be rejected too.
+pub(super) async fn list(
+    registers: &Registers,
+    items: &[Item],
+    (cause, found): (usize, ItemResult),
+    sizes: &Sizes,
+    now_ms: u64,
+) -> Result<Vec<RejectedItem>, Failure> {
+    let mut bytes_left = TRANSACTION_REJECTION_BYTES_MAX;
+    let mut describe = |index: usize, mut found: ItemResult| {
+        let omitted_bytes = found.value.take_if(|value| value.len() > bytes_left).map(|value| value.len());
+        bytes_left -= found.value.as_deref().map_or(0, <[u8]>::len);
+        RejectedItem { index, key: items[index].key.clone(), found, omitted_bytes }
+    };
+    let mut rejected = vec![describe(cause, found)];
+    let others: Vec<usize> = (0..items.len()).filter(|at| *at != cause && items[*at].may_be_rejected()).collect();
+    for wave in registers.sized_waves(&others, |at| sizes.of(&items[*at].key), |at| registers.peek(&items[*at].key)) {
+        for (&at, read) in wave {
+            let item = &items[at];
+            let row = read.await?;
+            let row = CurrentRow::of(row.as_ref(), now_ms);
+            if row.check(item.condition, item.if_present, item.effect()).is_err() {
+                rejected.push(describe(at, read_result(&row)));
+            }
+        }
+    }
+    rejected.sort_by_key(|item| item.index);
+    Ok(rejected)
+}

@@ -1,0 +1,210 @@
+//! A client's transaction across its attempts: what each attempt locks, what happens between two, and when to give up.
+
+use std::time::Duration;
+
+use super::attempts::{Attempt, Stop};
+use super::intents::Sizes;
+use super::record_pool::RecordSlot;
+use super::registers::{RETRY_PAUSE, Registers};
+use super::rejections;
+use crate::base::condition::proposal::{Command, Needed};
+use crate::base::condition::transaction::{Declined, Item, ItemResult};
+use crate::base::hash::partitioner::PlacementHash;
+use crate::base::limits::{TRANSACTION_BYTES_IN_FLIGHT_MAX, TRANSACTION_HOLD_WAIT_MAX};
+use crate::base::record::OwnedEntry;
+use crate::cluster::transaction::expiry::RecentExpiry;
+use crate::cluster::transaction::items::Evaluated;
+use crate::cluster::transaction::record::Lock;
+use crate::node::coordinator::Coordinator;
+use crate::node::coordinator::outcome::Outcome;
+use crate::node::shared::counters::Metric;
+use crate::node::shared::mesh::Failure;
+
+/// The upper bound of the random pause after a conflict grows by this much with each.
+const BACKOFF_STEP_US: u64 = 500;
+
+/// A client's transaction, across its attempts.
+pub(super) struct Transaction {
+    pub items: Vec<Item>,
+    pub needed: Needed,
+    lists_rejections: bool,
+    /// The hash that places all keys, if they lie together, as those of one group do.
+    group: Option<PlacementHash>,
+    record: Option<RecordSlot>,
+    /// What the last attempt has measured.
+    pub sizes: Sizes,
+    /// For each item, true if locking its key would keep it from changing. An intent does not hold back plain writes,
+    /// and in a cluster it could undo one.
+    pub is_worth_locking: Vec<bool>,
+    /// An item that only reads, and whose key a plain write has changed. It is read between the locks and the
+    /// validation, and may change at any other time.
+    pub read_once: Option<usize>,
+    /// False if the node cannot write, so that a transaction which only reads has to do without Paxos rounds.
+    pub may_lock_reads: bool,
+    is_standalone: bool,
+    pub failed_attempts: u32,
+    /// The number of those that have met a conflict.
+    conflicts: u32,
+    arrived_ms: u64,
+    skew_ms: i64,
+}
+
+impl Transaction {
+    pub(super) fn new(
+        coordinator: &mut Coordinator,
+        items: Vec<Item>,
+        needed: Needed,
+        lists_rejections: bool,
+    ) -> Transaction {
+        let mut hashes = items.iter().map(|item| coordinator.shards.partitioner().hash(&item.key));
+        let group = hashes.next().filter(|first| hashes.all(|hash| hash.slice() == first.slice()));
+        let is_standalone = coordinator.cluster.is_none();
+        Transaction {
+            // The rows of a standalone node do not show whether a conditional write has made them.
+            is_worth_locking: vec![is_standalone; items.len()],
+            items,
+            needed,
+            lists_rejections,
+            group,
+            record: Some(coordinator.take_record(group, true)),
+            sizes: Sizes::default(),
+            read_once: None,
+            may_lock_reads: coordinator.replicas().may_propose(),
+            is_standalone,
+            failed_attempts: 0,
+            conflicts: 0,
+            arrived_ms: coordinator.shards.now_ms(),
+            skew_ms: coordinator.shards.skew_ms.unwrap_or(0),
+        }
+    }
+
+    /// Returns the answer for the client, and the record key if it may be reused.
+    pub(super) async fn run(mut self, registers: &Registers) -> (Outcome, Option<RecordSlot>) {
+        let outcome = match self.make_attempts(registers).await {
+            Ok(results) => Outcome::Transaction(Ok(results)),
+            Err(Stop::Rejected { item, why, found }) => {
+                let listing =
+                    rejections::list(registers, &self.items, (item, found), &self.sizes, self.now_ms(registers));
+                let all = if self.lists_rejections { listing.await.unwrap_or_default() } else { Vec::new() };
+                Outcome::Transaction(Err(Declined::Rejected { item, why, all }))
+            }
+            Err(Stop::Declined(why)) => Outcome::Transaction(Err(why)),
+            Err(Stop::Expiring(_)) => Outcome::Failed(Failure::Contended),
+            Err(Stop::Retry(why) | Stop::Failed(why)) => Outcome::Failed(why),
+            Err(Stop::Unknown) => Outcome::Failed(Failure::Undecided),
+        };
+        (outcome, self.record)
+    }
+
+    /// Makes attempts until one is final or the timeout has passed.
+    async fn make_attempts(&mut self, registers: &Registers) -> Result<Vec<ItemResult>, Stop> {
+        let rt = &registers.rt;
+        let hold_deadline = rt.now() + TRANSACTION_HOLD_WAIT_MAX;
+        let mut began = rt.now();
+        let mut has_met_expiry = false;
+        let mut longest_attempt = Duration::ZERO;
+        loop {
+            let locks = self.items_to_lock(registers);
+            let may_wait = || rt.now() < hold_deadline && !rt.stop().is_raised();
+            while !locks.is_empty() && registers.is_held() && may_wait() {
+                rt.sleep(RETRY_PAUSE).await;
+                began = rt.now();
+            }
+            let attempt_began = rt.now();
+            let result = self.attempt(registers, locks).await;
+            longest_attempt = longest_attempt.max(rt.now().since(attempt_began));
+            let may_retry = |why| registers.may_retry(why, rt.now().since(began));
+            // The wait for another transaction explains a quarter of the timeout, but not a half.
+            let bytes = self.sizes.total();
+            let is_too_large = bytes > TRANSACTION_BYTES_IN_FLIGHT_MAX && longest_attempt > registers.timeout / 2;
+            match result {
+                Err(Stop::Expiring(expiries)) if !has_met_expiry || may_retry(Failure::Contended) => {
+                    self.make_final(registers, &expiries).await;
+                    // The timeout may be shorter than one wait for the clocks.
+                    if !std::mem::replace(&mut has_met_expiry, true) {
+                        began = rt.now();
+                    }
+                }
+                Err(Stop::Retry(why)) if may_retry(why) => self.back_off(registers, why).await,
+                Err(Stop::Retry(Failure::Contended | Failure::Busy)) if is_too_large && !registers.is_held() => {
+                    return Err(Stop::Declined(Declined::LocksTooLarge { bytes }));
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn attempt(&mut self, registers: &Registers, locks: Vec<usize>) -> Result<Vec<ItemResult>, Stop> {
+        let group = self.group;
+        let record = match self.record.take() {
+            Some(record) => record,
+            None => registers.call(move |coordinator| coordinator.take_record(group, false)).await,
+        };
+        let is_optimistic = self.conflicts < registers.tunables.optimistic_attempts;
+        let started_ms = if is_optimistic { self.now_ms(registers) } else { self.arrived_ms };
+        let mut attempt = Attempt::new(registers, self, record, started_ms, locks);
+        let result = attempt.run().await;
+        // The client's next write must not race with the removal of the intents, which could undo it.
+        self.record = attempt.clean_up().await;
+        result
+    }
+
+    /// Stores the tombstones of these items' expired values. Where that is unsafe or fails, it waits until they have
+    /// expired on every clock.
+    async fn make_final(&self, registers: &Registers, expiries: &[(usize, RecentExpiry)]) {
+        let may_store = self.may_lock_reads && registers.are_members_upgraded().await;
+        let is_stored = |(_, expiry): &(usize, RecentExpiry)| may_store && (self.is_standalone || !expiry.is_plain);
+        let (stored, mut awaited): (Vec<_>, Vec<_>) = expiries.iter().copied().partition(is_stored);
+        let store = |(at, expiry): &(usize, RecentExpiry)| {
+            registers.propose(&self.items[*at].key, Command::Expire(expiry.version), Needed::Majority)
+        };
+        for wave in registers.waves(&stored, store) {
+            for (expiry, operation) in wave {
+                if operation.await.is_err() {
+                    awaited.push(*expiry);
+                }
+            }
+        }
+        let now_ms = self.now_ms(registers);
+        let wait = awaited.iter().map(|(_, expiry)| expiry.wait_from(now_ms)).max().unwrap_or_default();
+        if !wait.is_zero() {
+            registers.rt.sleep(wait).await;
+        }
+    }
+
+    /// Counts a failed attempt, and waits before the next: briefly after a conflict, and longer after an overload.
+    async fn back_off(&mut self, registers: &Registers, why: Failure) {
+        registers.counters.count(Metric::TransactionRetries);
+        self.failed_attempts += 1;
+        let mut pause = RETRY_PAUSE * self.failed_attempts;
+        if why == Failure::Contended {
+            self.conflicts += 1;
+            let bound_us = BACKOFF_STEP_US * u64::from(self.conflicts);
+            pause = Duration::from_micros(1 + registers.rt.entropy() % bound_us);
+        }
+        registers.rt.sleep(pause).await;
+    }
+
+    fn items_to_lock(&self, registers: &Registers) -> Vec<usize> {
+        let locks_reads = self.may_lock_reads && self.conflicts >= registers.tunables.optimistic_attempts;
+        let is_locked_read = |at: usize| locks_reads && self.is_worth_locking[at] && self.read_once != Some(at);
+        (0..self.items.len()).filter(|at| self.items[*at].write.is_some() || is_locked_read(*at)).collect()
+    }
+
+    pub(super) fn only_reads(&self) -> bool {
+        self.items.iter().all(|item| item.write.is_none())
+    }
+
+    pub(super) fn now_ms(&self, registers: &Registers) -> u64 {
+        registers.rt.wall_ms().saturating_add_signed(self.skew_ms)
+    }
+
+    /// Returns the locks of these items, with the new rows of those that have been evaluated.
+    pub(super) fn locks<'a>(&'a self, items: &[usize], evaluated: &'a [Evaluated]) -> Vec<Lock<'a>> {
+        let lock = |at: &usize| Lock {
+            key: &self.items[*at].key,
+            new_row: evaluated.get(*at).and_then(|evaluation| evaluation.new_row.as_ref()).map(OwnedEntry::as_entry),
+        };
+        items.iter().map(lock).collect()
+    }
+}
