@@ -223,6 +223,12 @@ impl<'a> Entry<'a> {
         self.client_view(now_ms).0.value().is_some()
     }
 
+    /// Returns true if clients see a value at `now_ms`, or may see one once the row's intent is resolved.
+    #[inline]
+    pub(crate) fn is_live_or_locked(&self, now_ms: u64) -> bool {
+        self.is_live(now_ms) || self.intent().is_some()
+    }
+
     /// Returns the tombstone that replaces this entry if it has expired by `now_ms`. The tombstone has the same
     /// version, so it still hides every older row that the value hid.
     #[must_use]

@@ -37,8 +37,8 @@ pub(crate) struct ScanRange {
     pub skips_gaps: bool,
     /// In reverse, a page begins at `to` or below `after`. Background scans only go forward.
     pub direction: Direction,
-    /// If set, only the rows that are live at this time are returned, whatever `with_tombstones` says, and blocks
-    /// without such a row are not read.
+    /// If set, only the rows that are live at this time or have an intent are returned, whatever `with_tombstones`
+    /// says, and blocks without such a row are not read.
     pub live_at_ms: Option<u64>,
     /// Rows with an earlier timestamp (`Version::hlc`) are left out, and tables without a later row are not read.
     pub since: u64,

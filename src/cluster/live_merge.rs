@@ -13,12 +13,15 @@
 //!
 //! After a dispute, each stream keeps asking for tombstones until one of its pages passes without a disagreement. A
 //! replica that has missed many deletions therefore costs one repeated page, and not one for each key.
+//!
+//! Replicas never leave out a row with an intent. If it is the newest of its key, a majority scan reads that key by
+//! itself, and continues with the result.
 
 use super::merge::{InvalidPage, Merge, Progress};
 use crate::base::hash::partitioner::{Partitioner, PlacementHash};
-use crate::base::record::Row;
+use crate::base::record::{Entry, Row};
 use crate::base::rows::Rows;
-use crate::base::scan::Direction;
+use crate::base::scan::{Direction, Projection};
 
 /// The merge of a scan from its start, or from its last dispute, on.
 pub(crate) struct LiveMerge {
@@ -29,9 +32,22 @@ pub(crate) struct LiveMerge {
     now_ms: u64,
     /// True if the merge begins at a disputed key.
     resolves_dispute: bool,
+    /// True if the merge reports the keys whose newest row has an intent.
+    pub awaits_intents: bool,
+    locked: Option<Locked>,
     streams: Vec<Stream>,
     /// The streams that have omitted rows.
     omitting: Vec<usize>,
+}
+
+/// The state of a key for whose intent the merge has stopped.
+enum Locked {
+    Awaited(Box<[u8]>),
+    /// The live row that has been read in its place.
+    Resolved {
+        row: Rows,
+        is_emitted: bool,
+    },
 }
 
 struct Stream {
@@ -66,7 +82,9 @@ pub(crate) enum Step<'a> {
     Row(Row<'a>),
     /// The next key that may be live. The driver must continue with [`LiveMerge::after_dispute`] from this key on.
     Disputed(&'a [u8]),
-    /// The merge cannot continue until a page arrives.
+    /// The next key has an intent. It is skipped, unless the driver calls [`LiveMerge::await_key`].
+    Locked(&'a [u8]),
+    /// The merge cannot continue until a page arrives, or the row of an awaited key.
     Blocked,
     Done,
 }
@@ -80,6 +98,8 @@ impl LiveMerge {
             direction,
             now_ms,
             resolves_dispute: false,
+            awaits_intents: false,
+            locked: None,
             streams: Vec::new(),
             omitting: Vec::new(),
         }
@@ -87,7 +107,11 @@ impl LiveMerge {
 
     /// Returns the merge that replaces this one after a dispute. Its streams must start at the disputed key.
     pub(crate) fn after_dispute(&self) -> LiveMerge {
-        LiveMerge { resolves_dispute: true, ..LiveMerge::new(self.partitioner, self.direction, self.now_ms) }
+        LiveMerge {
+            resolves_dispute: true,
+            awaits_intents: self.awaits_intents,
+            ..LiveMerge::new(self.partitioner, self.direction, self.now_ms)
+        }
     }
 
     /// Adds streams that start beyond the key `after`.
@@ -156,10 +180,59 @@ impl LiveMerge {
         Ok(())
     }
 
+    /// Blocks the merge at the key of the last [`Step::Locked`], until [`LiveMerge::add_unlocked`].
+    pub(crate) fn await_key(&mut self) {
+        self.locked = Some(Locked::Awaited(self.merge.last_row().key.into()));
+    }
+
+    pub(crate) fn awaited_key(&self) -> Option<&[u8]> {
+        match &self.locked {
+            Some(Locked::Awaited(key)) => Some(key),
+            _ => None,
+        }
+    }
+
+    /// Adds the result of the read of the awaited key.
+    pub(crate) fn add_unlocked(&mut self, entry: Option<Entry<'_>>, projection: Projection) {
+        let live = entry.filter(|entry| entry.is_live(self.now_ms));
+        self.locked = self.awaited_key().zip(live).map(|(key, entry)| {
+            let mut row = Rows::default();
+            match projection {
+                Projection::Values => row.push(Row { key, entry }),
+                Projection::Keys => row.push(Row { key, entry: entry.without_value() }),
+                Projection::Sizes => row.push_size(Row { key, entry }, None),
+            }
+            Locked::Resolved { row, is_emitted: false }
+        });
+    }
+
+    /// Returns the memory of all buffered rows.
+    pub(crate) fn held_bytes(&self) -> usize {
+        match &self.locked {
+            Some(Locked::Resolved { row, .. }) => self.merge.held_bytes() + row.memory_bytes(),
+            _ => self.merge.held_bytes(),
+        }
+    }
+
     /// Goes to the next key that is or may be live. `covers` says whether a stream reads the keys with a given hash.
     #[inline]
     pub(crate) fn next(&mut self, covers: impl Fn(usize, PlacementHash) -> bool) -> Step<'_> {
-        match self.merge.advance(|entry| entry.is_live(self.now_ms)) {
+        match self.locked {
+            None => {}
+            Some(Locked::Awaited(_)) => return Step::Blocked,
+            Some(Locked::Resolved { is_emitted: true, .. }) => self.locked = None,
+            Some(Locked::Resolved { ref row, ref mut is_emitted }) => {
+                *is_emitted = true;
+                return Step::Row(row.get(0).expect("it has one row"));
+            }
+        }
+        let mut is_locked = false;
+        let progress = self.merge.advance(|entry| {
+            is_locked = self.awaits_intents && entry.intent().is_some();
+            is_locked || entry.is_live(self.now_ms)
+        });
+        match progress {
+            Progress::Row if is_locked => Step::Locked(self.merge.last_row().key),
             Progress::Row if !self.omitting.is_empty() && self.is_disputed(covers) => {
                 Step::Disputed(self.merge.last_row().key)
             }

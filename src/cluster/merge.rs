@@ -242,7 +242,7 @@ impl Merge {
 
     /// Goes to the next key whose newest entry satisfies `is_live`.
     #[inline]
-    pub(super) fn advance(&mut self, is_live: impl Fn(Entry<'_>) -> bool) -> Progress {
+    pub(super) fn advance(&mut self, mut is_live: impl FnMut(Entry<'_>) -> bool) -> Progress {
         loop {
             self.drop_spent_pages();
             let Some(first) = self.top() else {

@@ -230,7 +230,7 @@ impl MemtableCursor {
         let mut examined = 0;
         let stops = |(_, slot): &(&KeyRef, &Slot)| {
             examined += 1;
-            examined >= SKIP_ENTRIES_MAX || slot.stored_entry().entry.is_live(target.now_ms)
+            examined >= SKIP_ENTRIES_MAX || slot.stored_entry().entry.is_live_or_locked(target.now_ms)
         };
         let current = KeyRef::probe(current);
         let boundary = KeyRef::probe(&target.boundary);

@@ -210,7 +210,7 @@ impl Store {
         while let Some((key, stored)) = merge.head().filter(|(key, _)| !bounds.ends_before(key)) {
             let entry = stored.entry;
             let is_wanted = match range.live_at_ms {
-                Some(now_ms) => entry.is_live(now_ms),
+                Some(now_ms) => entry.is_live_or_locked(now_ms),
                 None => entry.value().is_some() || range.with_tombstones,
             };
             if entry.version.hlc < range.since {

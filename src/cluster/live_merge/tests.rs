@@ -106,6 +106,7 @@ fn scan(rng: &mut Rng, replicas: &[Replica], direction: Direction, reports_omiss
         match merge.next(covers) {
             Step::Row(row) => scanned.rows.push((row.key.to_vec(), row.entry.to_owned())),
             Step::Done => return scanned,
+            Step::Locked(_) => panic!("no row has an intent"),
             Step::Disputed(key) => {
                 assert_ne!(start.replace(key.to_vec()).as_deref(), Some(key), "disputed twice");
                 merge = merge.after_dispute();

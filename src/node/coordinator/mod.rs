@@ -223,6 +223,7 @@ impl Coordinator {
             shards: &mut self.shards,
             cluster: self.cluster.as_deref_mut(),
             planner: &mut self.planner,
+            transactions: &mut self.transactions,
             writable: &mut self.writable,
         };
         (&mut self.scans, core)

@@ -28,7 +28,7 @@ pub(crate) struct IndexRange {
 
 /// The block has not been examined.
 const UNKNOWN: u64 = u64::MAX;
-/// The block has a value that does not expire.
+/// The block has a value that does not expire, or an intent.
 const NEVER: u64 = u64::MAX - 1;
 
 impl IndexRange {
@@ -140,6 +140,9 @@ fn last_expiry_ms(block: &Rc<Block>) -> Result<u64, Corrupt> {
         && cursor.step()?
         && let Some((_, stored)) = cursor.head()
     {
+        if stored.entry.intent().is_some() {
+            return Ok(NEVER);
+        }
         if !stored.entry.is_deletion() {
             let expiry_ms = stored.entry.metadata().0.ends_ms;
             last_ms = last_ms.max(expiry_ms.unwrap_or(NEVER));

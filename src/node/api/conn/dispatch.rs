@@ -236,7 +236,9 @@ fn scan(
     context.encoder.counters.count(Metric::Scans);
     let direction = query.direction;
     let (scans, mut core) = context.coordinator.scans();
-    let ticket = scans.start(&mut core, request_id.token, tenant, query, needed)?;
+    // With N = 1, one replica is a majority, but a client that asks for one does not want to wait.
+    let awaits_intents = needed.is_majority() && !matches!(level, ConsistencyLevel::One | ConsistencyLevel::Exactly(1));
+    let ticket = scans.start(&mut core, request_id.token, tenant, query, needed, awaits_intents)?;
     Ok(State::Scan(ScanResponse::new(ticket, row_format, direction)))
 }
 

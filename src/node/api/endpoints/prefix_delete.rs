@@ -200,7 +200,7 @@ impl PrefixDeletion {
             _ => coordinator.admission().read_quorum(ConsistencyLevel::Quorum)?,
         };
         let (scans, mut core) = coordinator.scans();
-        Ok(scans.start(&mut core, self.request_id.token, self.request.tenant, query, needed)?)
+        Ok(scans.start(&mut core, self.request_id.token, self.request.tenant, query, needed, needed.is_majority())?)
     }
 
     /// Starts to delete the listed keys that are within the limit, and returns their number.

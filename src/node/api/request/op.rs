@@ -250,7 +250,7 @@ impl<'a> Op<'a> {
             Op::Watch(watch) => Op::Watch(watch),
             Op::Backup(request) => Op::Backup(request),
             Op::Compaction { starts } => Op::Compaction { starts },
-Op::Repair { starts } => Op::Repair { starts },
+            Op::Repair { starts } => Op::Repair { starts },
             Op::OpenApi => Op::OpenApi,
             Op::Collection(prefix) => Op::Collection(prefix),
             Op::Page(file) => Op::Page(file),

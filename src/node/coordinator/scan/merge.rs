@@ -15,7 +15,7 @@ use self::listing::Listing;
 use crate::base::hash::partitioner::{Partitioner, PlacementHash};
 use crate::base::limits::{LISTING_ROWS_PER_ENTRY, PUT_BODY_BYTES_MAX, SCAN_PAGE_ROWS};
 use crate::base::member::NodeId;
-use crate::base::record::{RESERVED_KEY_BYTE, Row};
+use crate::base::record::{Entry, RESERVED_KEY_BYTE, Row};
 use crate::base::scan::{Direction, Page, Projection, ScanRange};
 use crate::base::slices::Slices;
 use crate::cluster::live_merge::{LiveMerge, Step};
@@ -119,6 +119,8 @@ pub(crate) enum ScanProgress {
     /// The scan must start again at a key, because replicas may disagree about that key, or for the second pass of a
     /// listing. The caller must choose sources for [`ScanMerge::resolve_dispute`].
     Disputed,
+    /// The next key has an intent. The caller must read [`ScanMerge::awaited_key`] for [`ScanMerge::add_unlocked`].
+    Locked,
     /// The response is complete.
     Done,
 }
@@ -180,6 +182,25 @@ impl ScanMerge {
         };
         scan.add_sources(sources.sources, None);
         scan
+    }
+
+    /// Makes the scan stop at each key with an intent.
+    pub(crate) fn await_intents(&mut self) {
+        self.merge.awaits_intents = true;
+    }
+
+    fn await_key(&mut self) -> ScanProgress {
+        self.merge.await_key();
+        ScanProgress::Locked
+    }
+
+    pub(crate) fn awaited_key(&self) -> Option<&[u8]> {
+        self.merge.awaited_key()
+    }
+
+    /// Adds the row that the awaited key has without its intent.
+    pub(crate) fn add_unlocked(&mut self, entry: Option<Entry<'_>>) {
+        self.merge.add_unlocked(entry, self.query.writer.projection);
     }
 
     /// True if the client has set a limit on the number of rows.
@@ -375,6 +396,7 @@ impl ScanMerge {
             let row = match self.merge.next(covers) {
                 Step::Row(row) => row,
                 Step::Disputed(key) => return self.query.restart_at(key),
+                Step::Locked(_) => return self.await_key(),
                 Step::Blocked => return ScanProgress::Blocked,
                 Step::Done => return self.end(out, None),
             };
@@ -401,7 +423,7 @@ impl ScanMerge {
         }
         // No short key directly precedes the last one, so the next page begins at a key that a source has named.
         let next_key = match self.merge.next(|_, _| false) {
-            Step::Row(Row { key, .. }) | Step::Disputed(key) => Some(key.to_vec()),
+            Step::Row(Row { key, .. }) | Step::Disputed(key) | Step::Locked(key) => Some(key.to_vec()),
             Step::Done => None,
             Step::Blocked => match self.merge.pages().current_key() {
                 Some(key) if *key < *self.last_key => Some(key.to_vec()),
@@ -423,7 +445,7 @@ impl ScanMerge {
     /// The bytes of the pages that are buffered in the merge, and of the rows that a listing has deferred.
     pub(crate) fn held_bytes(&self) -> usize {
         let listing = self.query.listing.as_deref();
-        self.merge.pages().held_bytes() + listing.map_or(0, Listing::held_bytes)
+        self.merge.held_bytes() + listing.map_or(0, Listing::held_bytes)
     }
 
     /// An upper bound for the bytes that the next [`ScanMerge::write`] appends.

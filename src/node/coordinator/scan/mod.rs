@@ -17,8 +17,10 @@ use self::merge::{ScanMerge, ScanQuery};
 use self::pending::PendingScan;
 use self::replicas::ScanReplicas;
 use super::ClusterState;
+use super::transaction::Transactions;
 use crate::base::limits::{RESERVED_SCANS_PER_CORE, RESERVED_SCANS_PER_TOKEN, SCAN_BUFFER_BYTES, SCANS_PER_CORE_MAX};
 use crate::base::member::NodeId;
+use crate::base::record::OwnedEntry;
 use crate::base::scan::Page;
 use crate::base::slab::Slab;
 use crate::cluster::quorum::Required;
@@ -35,6 +37,7 @@ pub(crate) struct ScanContext<'a> {
     /// `None` on a standalone node.
     pub cluster: Option<&'a mut ClusterState>,
     pub planner: &'a mut SourcePlanner,
+    pub(super) transactions: &'a mut Transactions,
     /// The connections that have output to send.
     pub writable: &'a mut Vec<Token>,
 }
@@ -110,6 +113,7 @@ impl Scans {
         tenant: Tenant,
         query: ScanQuery,
         needed: Required,
+        awaits_intents: bool,
     ) -> Result<u64, Failure> {
         if !self.quota.admits(tenant) {
             return Err(Failure::Busy);
@@ -118,7 +122,10 @@ impl Scans {
         let group = query.group(partitioner);
         let replicas = ScanReplicas::new(needed, group, core.epoch(), query.direction);
         let sources = replicas.choose(core, |_| false)?;
-        let merge = ScanMerge::new(partitioner, query, sources, core.shards.now_ms());
+        let mut merge = ScanMerge::new(partitioner, query, sources, core.shards.now_ms());
+        if awaits_intents {
+            merge.await_intents();
+        }
         let ticket = self.open.reserve();
         let mut scan = Box::new(PendingScan::new(ticket, connection, tenant, merge, replicas));
         scan.advance(core, SCAN_BUFFER_BYTES);
@@ -166,6 +173,17 @@ impl Scans {
     ) {
         if let Some(scan) = self.open.get_mut(ticket) {
             scan.on_peer_page(core, source, response);
+        }
+    }
+
+    pub(super) fn on_unlocked(
+        &mut self,
+        core: &mut ScanContext<'_>,
+        ticket: u64,
+        row: Result<Option<OwnedEntry>, Failure>,
+    ) {
+        if let Some(scan) = self.open.get_mut(ticket) {
+            scan.on_unlocked(core, row);
         }
     }
 

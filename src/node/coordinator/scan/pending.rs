@@ -7,6 +7,7 @@ use super::replicas::ScanReplicas;
 use super::{ScanChunk, ScanContext};
 use crate::base::limits::{SCAN_BUFFER_BYTES, SCAN_PAGE_BYTES};
 use crate::base::member::NodeId;
+use crate::base::record::OwnedEntry;
 use crate::base::scan::Page;
 use crate::cluster::merge::InvalidPage;
 use crate::node::coordinator::context::Timer;
@@ -91,6 +92,10 @@ impl PendingScan {
             let resolved = self.replicas.resolve_dispute(core, &mut self.merge);
             self.fail_on_error(core, resolved);
         }
+        if let Some(key) = self.merge.awaited_key().filter(|_| self.progress == ScanProgress::Locked) {
+            self.progress = ScanProgress::Blocked;
+            core.transactions.read_for_scan(self.ticket, key.into());
+        }
         // A page request that fails replaces its source, which can make further pages necessary.
         while self.failure.is_none()
             && let Some(request) = self.merge.next_page_request(|node, first| core.has_protocol_version(node, first))
@@ -171,6 +176,13 @@ impl PendingScan {
         self.resume(core);
     }
 
+    /// Handles the read of a key that had an intent.
+    pub(super) fn on_unlocked(&mut self, core: &mut ScanContext<'_>, row: Result<Option<OwnedEntry>, Failure>) {
+        let added = row.map(|row| self.merge.add_unlocked(row.as_ref().map(OwnedEntry::as_entry)));
+        self.fail_on_error(core, added);
+        self.resume(core);
+    }
+
     pub(super) fn next_chunk(&mut self, core: &mut ScanContext<'_>) -> ScanChunk<'_> {
         if self.taken {
             self.advance(core, SCAN_PAGE_BYTES);
@@ -221,7 +233,9 @@ impl PendingScan {
         self.failure.is_some()
             || match self.progress {
                 ScanProgress::Done | ScanProgress::Full => true,
-                ScanProgress::Blocked | ScanProgress::Disputed => self.is_streaming && !self.body.is_empty(),
+                ScanProgress::Blocked | ScanProgress::Disputed | ScanProgress::Locked => {
+                    self.is_streaming && !self.body.is_empty()
+                }
             }
     }
 

@@ -107,6 +107,17 @@ impl Transactions {
         });
     }
 
+    /// Reads a key for the scan with this ticket, once the key has no intent.
+    pub(super) fn read_for_scan(&mut self, ticket: u64, key: Box<[u8]>) {
+        self.spawn(
+            async move |registers| registers.retry(async || registers.read(&key).await).await,
+            move |coordinator, row| {
+                let (scans, mut core) = coordinator.scans();
+                scans.on_unlocked(&mut core, ticket, row);
+            },
+        );
+    }
+
     /// Resolves an intent that has blocked requests for too long. They ask again if this fails.
     pub(super) fn resolve_intent(&mut self, key: Box<[u8]>, id: TransactionId) {
         self.spawn(async move |registers| recovery::resolve_intent(registers, &key, id).await, |_, _| {});

@@ -2,6 +2,7 @@
 
 mod expiry;
 mod limits;
+mod scans;
 mod versions;
 
 use std::cell::RefCell;

@@ -189,9 +189,10 @@ impl ScanMerge {
         }
         while self.rows_left > 0 {
             let row = match self.merge.next(covers) {
-                Step::Row(Row { key, .. }) | Step::Disputed(key) if listing.skips(key) => continue,
+                Step::Row(Row { key, .. }) | Step::Disputed(key) | Step::Locked(key) if listing.skips(key) => continue,
                 Step::Row(row) => row,
                 Step::Disputed(key) => return self.query.restart_at(key),
+                Step::Locked(_) => return self.await_key(),
                 Step::Blocked => break,
                 Step::Done if listing.ignores_rows() => {
                     listing.flush(out);

@@ -118,6 +118,7 @@ impl Replicas {
             assert!(scan.query.listing.as_ref().unwrap().held_bytes() < query.bytes_max + 100);
             match progress {
                 ScanProgress::Done => break,
+                ScanProgress::Locked => panic!("no row has an intent"),
                 ScanProgress::Full => sent.append(&mut out),
                 ScanProgress::Disputed => {
                     requests.clear();
