@@ -88,6 +88,8 @@ mod tests {
         (Excuse::ForgottenPromise, 10),
         (Excuse::SlowProposer, 3),
     ];
+    /// The same for the excuse of the transaction checker.
+    const LOCK_BALLOT_CEILING: u64 = 10;
 
     #[test]
     fn a_node_may_refuse_clients_as_a_non_member_only_while_it_joins_or_leaves() {
@@ -122,6 +124,7 @@ mod tests {
             sum.add(&report.unwrap_or_else(|violation| panic!("{}", violation.0)));
         }
         assert!(sum.changes > 0 && sum.committed > 0, "{sum:?}");
+        assert!(sum.excused_lock_ballot <= (LOCK_BALLOT_CEILING * sum.required).div_ceil(10_000), "{sum:?}");
         for (excuse, ceiling) in CEILINGS {
             let count = *excuse.counter(&mut sum);
             assert!(count <= (ceiling * sum.required).div_ceil(10_000), "{excuse:?}: {sum:?}");

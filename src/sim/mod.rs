@@ -131,14 +131,14 @@ fn check_run(
     recorder: &Recorder,
     simulated: Result<(), Violation>,
 ) -> Result<report::Report, Violation> {
-    let mut report = recorder.counts();
-    report.rotten = cluster.rotten_reads();
-    report.trace = cluster.world.trace();
     let zone_of = |record: &history::Record| recorder.zones.borrow().zone_of(record);
     let checked = history::check_with_zones(&recorder.records(), &plan.rules(), &zone_of)
         .and_then(|()| linearizability::check(&recorder.calls.borrow(), plan.tolerance()))
         .and_then(|()| counters::check(&recorder.counter_calls.borrow(), plan.tolerance()))
-        .and_then(|()| transaction_client::check(recorder));
+        .and_then(|()| transaction_client::check(plan, recorder));
+    let mut report = recorder.counts();
+    report.rotten = cluster.rotten_reads();
+    report.trace = cluster.world.trace();
     let (key, what) = match (simulated, checked) {
         (Ok(()), Ok(())) => return Ok(report),
         (Err(violation), _) => (None, violation.0),

@@ -27,6 +27,7 @@ pub(super) struct Nemesis {
     rng: fastrand::Rng,
     allowed: Vec<FaultAction>,
     clients: u16,
+    skew_ms_max: i64,
     /// The only node that may terminate or have disk faults, or `None` if any node may.
     victim: Option<u16>,
     has_operator: bool,
@@ -43,6 +44,7 @@ impl Nemesis {
             rng: fastrand::Rng::with_seed(plan.seed ^ 0x6e65_6d65),
             allowed,
             clients: plan.clients,
+            skew_ms_max: plan.skew_ms_max(),
             victim: plan.victim,
             pause_ms: plan.fault_ms,
             has_operator: plan.changes.is_some(),
@@ -83,7 +85,7 @@ impl Nemesis {
                 self.next_at = now + Duration::from_millis(self.rng.u64(3_000..12_000));
             }
             FaultAction::SetClock => {
-                let skew_ms_max = [40, 400, 10_000, 3_600_000][self.rng.usize(..4)];
+                let skew_ms_max = [40, 400, 10_000, 3_600_000][self.rng.usize(..4)].min(self.skew_ms_max);
                 let skew_ms = self.rng.i64(-skew_ms_max..=skew_ms_max);
                 cluster.step(&format!("the clock of node {node} is {skew_ms} ms off"));
                 cluster.world.set_skew_ms(node, skew_ms);

@@ -132,6 +132,18 @@ impl Faults {
 }
 
 impl Plan {
+    /// Returns the most by which a clock is wrong. In a third of the plans with wrong clocks, they stay so close that
+    /// transactions must agree about expiry.
+    pub(super) fn skew_ms_max(&self) -> i64 {
+        if !self.faults.skews {
+            0
+        } else if fastrand::Rng::with_seed(self.seed ^ 0x736b_6577).u8(..3) == 0 {
+            200
+        } else {
+            i64::MAX
+        }
+    }
+
     /// Draws a plan with at most `nodes_max` nodes from `seed` alone.
     #[must_use]
     pub fn draw(seed: u64, nodes_max: u16) -> Plan {

@@ -47,6 +47,8 @@ pub struct Report {
     pub stops: u64,
     /// Processes that were paused.
     pub pauses: u64,
+    /// Histories in which the answer of a transaction had the ballot of a lock, although the value had been applied.
+    pub excused_lock_ballot: u64,
     /// Wall clocks that were set to a wrong time.
     pub skews: u64,
     /// Nodes that came back with a new disk.
@@ -129,6 +131,7 @@ impl Report {
         self.crashes += other.crashes;
         self.stops += other.stops;
         self.pauses += other.pauses;
+        self.excused_lock_ballot += other.excused_lock_ballot;
         self.skews += other.skews;
         self.new_disks += other.new_disks;
         self.flips += other.flips;

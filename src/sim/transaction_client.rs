@@ -13,12 +13,17 @@ use super::cluster::SimCluster;
 use super::conditional_client::ConditionalClient;
 use super::plan::Plan;
 use super::recorder::Recorder;
+use crate::base::limits::CLOCK_SKEW_MAX;
+use crate::base::time::Instant;
 use crate::checker::encoding::Keys;
 use crate::checker::record::Anomaly;
 use crate::checker::response::Reply;
 use crate::checker::transactions;
+use crate::checker::transactions::Versions;
 use crate::checker::transactions::call::{Action, Call, CallResult, Operation};
+use crate::checker::transactions::expiry::Clocks;
 use crate::checker::transactions::workload::Workload;
+use crate::rt::sim::wall_ms_at;
 
 /// The id of the client that audits. The other clients have the following ids.
 const AUDITOR_ID: u16 = 900;
@@ -26,6 +31,10 @@ const AUDITOR_ID: u16 = 900;
 const FIRST_KEY: u16 = 1_000;
 const KEYS_PER_GROUP: u16 = 3;
 const KEY_PREFIX: &str = "t";
+/// A core reads its clock once per iteration of its event loop, and in whole milliseconds.
+const CLOCK_LAG_MS: u64 = 5;
+/// A majority scan precedes one in this many requests.
+const SCAN_ONE_IN: u8 = 32;
 
 struct TransactionClient {
     client: ConditionalClient,
@@ -48,9 +57,20 @@ pub(super) fn audit(cluster: &SimCluster, plan: &Rc<Plan>, recorder: &Rc<Recorde
 }
 
 /// Checks the history of each group of keys.
-pub(super) fn check(recorder: &Recorder) -> Result<(), Anomaly> {
-    let histories = recorder.transaction_calls.borrow();
-    histories.iter().try_for_each(|(&key, calls)| transactions::check(calls).map_err(|text| Anomaly { key, text }))
+pub(super) fn check(plan: &Plan, recorder: &Recorder) -> Result<(), Anomaly> {
+    for (&key, calls) in recorder.transaction_calls.borrow().iter() {
+        let versions =
+            transactions::check(calls, clocks(plan).unwrap_or_default()).map_err(|text| Anomaly { key, text })?;
+        recorder.count(|counts| counts.excused_lock_ballot += u64::from(versions == Versions::OrLockBallot));
+    }
+    Ok(())
+}
+
+/// Returns `None` if the clocks may differ so much that nothing is guaranteed about expiry.
+fn clocks(plan: &Plan) -> Option<Clocks> {
+    let skew_ms = plan.skew_ms_max().unsigned_abs() + CLOCK_LAG_MS;
+    let origin_ms = wall_ms_at(Instant::default());
+    (Duration::from_millis(skew_ms) <= CLOCK_SKEW_MAX / 2).then_some(Clocks { origin_ms, skew_ms })
 }
 
 /// Returns the group that a key belongs to.
@@ -87,6 +107,10 @@ impl TransactionClient {
         self.client.may_time_out = plan.timeout <= Duration::from_secs(1);
         for _ in 0..plan.bursts {
             let node = recorder.target_node(&plan, self.workload.rng.u16(1..=plan.nodes));
+            if self.workload.rng.u8(..SCAN_ONE_IN) == 0 {
+                self.get(node, &format!("/scan?prefix={KEY_PREFIX}&consistency=quorum"), must_succeed).await;
+            }
+            self.workload.now_ms = clocks(&plan).map(|_| wall_ms_at(self.client.rt.now()));
             let keys = self.current_group();
             let operation = draw(&mut self.workload, keys, recorder.next_value());
             if let None | Some(CallResult::Unknown) = self.execute(node, operation, "quorum", must_succeed).await {
@@ -98,11 +122,10 @@ impl TransactionClient {
         self.client.finish();
     }
 
-    /// Compares a scan, which ignores intents, with reads, which resolve them. They differ if a write of a committed
-    /// transaction was still unapplied.
+    /// Checks that no record is left, before any request can finish a transaction. It then compares a scan with reads.
     async fn audit(mut self) {
-        let scanned = self.scan().await;
         self.audit_records().await;
+        let scanned = self.scan().await;
         for first in (FIRST_KEY..self.current_group().end).step_by(KEYS_PER_GROUP.into()) {
             let node = self.workload.rng.u16(1..=self.client.plan.nodes);
             for key in group_of(first) {
@@ -111,10 +134,9 @@ impl TransactionClient {
                 if let Some(CallResult::Done(states)) = self.execute(node, read, "all", true).await
                     && states[0].value.map(|balance| balance.to_string()).as_ref() != shown
                 {
-                    self.client.recorder.report_violation(format!(
-                        "a transaction was left unfinished: key {key} is {shown:?} in a scan, and then {}",
-                        states[0]
-                    ));
+                    self.client
+                        .recorder
+                        .report_violation(format!("key {key} is {shown:?} in a scan, and then {}", states[0]));
                 }
             }
             let items = group_of(first).map(|key| Action::Increment { by: 1, min: None }.on(key));

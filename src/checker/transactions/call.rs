@@ -20,6 +20,8 @@ pub(crate) struct Item {
     pub key: u16,
     pub action: Action,
     pub condition: Option<Condition>,
+    /// The expiry time of a value that is put.
+    pub ends_ms: Option<u64>,
 }
 
 /// A request to at least a majority of the replicas.
@@ -60,7 +62,7 @@ pub(crate) struct Call {
 impl Action {
     /// Returns an item without a condition.
     pub(crate) fn on(self, key: u16) -> Item {
-        Item { key, action: self, condition: None }
+        Item { key, action: self, condition: None, ends_ms: None }
     }
 
     /// Returns the value that this action leaves in a key that has the value `before`, regardless of any bound.
@@ -130,6 +132,7 @@ impl fmt::Display for Item {
             Action::Increment { by, min: None } => write!(f, "incr {key} by {by}"),
             Action::Increment { by, min: Some(min) } => write!(f, "incr {key} by {by} min {min}"),
         }?;
+        self.ends_ms.map_or(Ok(()), |ends_ms| write!(f, " until {ends_ms}"))?;
         self.condition.map_or(Ok(()), |condition| write!(f, " if {condition}"))
     }
 }

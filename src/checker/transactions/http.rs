@@ -51,6 +51,7 @@ fn single_request(item: &Item, keys: &Keys, consistency: &str) -> Request {
     put_query_value(&mut name, keys.name(item.key).as_bytes());
     let mut query = format!("consistency={consistency}");
     query.extend(item.condition.map(|condition| format!("&if={condition}")));
+    query.extend(item.ends_ms.map(|ends_ms| format!("&ends={ends_ms}")));
     let target = format!("/kv/{name}?{query}");
     match item.action {
         Action::Read => Request::new(Method::Get, target),
@@ -74,6 +75,9 @@ fn item_json(item: &Item, keys: &Keys) -> Value {
         Action::Increment { by, min } => json!({ "by": by, "min": min }),
     };
     json["key"] = keys.name(item.key).into();
+    if let Some(ends_ms) = item.ends_ms {
+        json["ends"] = ends_ms.into();
+    }
     if let Some(condition) = item.condition {
         json["if"] = condition.to_string().into();
     }

@@ -1,7 +1,6 @@
 //! Tests of the checker, with written and with generated histories.
 
 use super::call::Action::{Delete, Increment, Put, Read};
-use super::call::Operation;
 use super::workload::Workload;
 use super::*;
 use crate::base::condition::Condition;
@@ -9,6 +8,14 @@ use crate::base::test_size::sized;
 use crate::base::time::Instant;
 use crate::checker::encoding::Keys;
 use crate::checker::response::Reply;
+
+/// Checks a history with exact versions, on clocks that are up to 10 ms off.
+fn check(calls: &[Call]) -> Result<(), String> {
+    match super::check(calls, Clocks { origin_ms: 0, skew_ms: 10 })? {
+        Versions::Exact => Ok(()),
+        Versions::OrLockBallot => Err("a lock's ballot".to_owned()),
+    }
+}
 
 /// Returns a call of a transaction or, with one item, of a request for a single key. The times are in microseconds.
 fn call(span: (u64, u64), items: &[Item], result: CallResult) -> Call {
@@ -111,6 +118,24 @@ fn only_a_plain_write_that_nobody_reads_may_be_out_of_version_order() {
     assert_eq!(check(&calls), Ok(()));
     calls.push(get(5, 0, (7, 1)));
     assert!(check(&calls).is_err());
+}
+
+#[test]
+fn a_value_expires_within_the_skew_of_the_clocks_and_only_once_for_transactions() {
+    let lease = call((0, 1), &[Item { ends_ms: Some(100), ..Put(7).on(0) }], done(&[(7, 1)]));
+    let read = |at_ms: u64, value| get(at_ms * 1_000, 0, (value, 1));
+    let snapshot = |at_ms, value| Call { operation: Operation::snapshot(0..1), ..read(at_ms, value) };
+    let passes = |first, second| check(&[lease.clone(), first, second]).is_ok();
+    assert!(passes(snapshot(105, 7), snapshot(106, 0)) && passes(read(95, 0), snapshot(105, 7)));
+    assert!(!passes(snapshot(95, 0), snapshot(96, 7)) && !passes(snapshot(95, 0), read(96, 7)));
+    assert!(!passes(read(85, 0), read(120, 0)) && !passes(read(85, 7), snapshot(115, 7)));
+}
+
+#[test]
+fn only_a_write_that_is_overwritten_before_its_answer_may_have_a_lower_version_there() {
+    let with_put_at = |at| check(&[add_both(), get(2, 0, (1, 2)), call((at, 20), &[Put(7).on(0)], done(&[(7, 3)]))]);
+    assert_eq!(with_put_at(5).unwrap_err(), "a lock's ballot");
+    assert!(with_put_at(11).unwrap_err().starts_with("no serial order"));
 }
 
 /// Executes the workload serially, and reports overlapping times and some unknown outcomes.

@@ -12,13 +12,15 @@ const PUT_STEP: i64 = 1_000_000;
 /// One client of the workload.
 pub(crate) struct Workload {
     pub rng: fastrand::Rng,
+    /// The true wall time, or `None` if no value is to expire.
+    pub now_ms: Option<u64>,
     /// The state of each key that this client has seen last. Conditions are drawn from it, so that many are true.
     known: BTreeMap<u16, KeyState>,
 }
 
 impl Workload {
     pub(crate) fn new(id: u16, seed: u64) -> Workload {
-        Workload { rng: fastrand::Rng::with_seed((seed << 16) | u64::from(id)), known: BTreeMap::new() }
+        Workload { rng: fastrand::Rng::with_seed((seed << 16) | u64::from(id)), now_ms: None, known: BTreeMap::new() }
     }
 
     /// Draws an operation on some of `keys`, which are at least two. No other operation may use the number `unique`.
@@ -28,8 +30,9 @@ impl Workload {
         self.rng.shuffle(&mut keys);
         keys.truncate(self.rng.usize(2..=keys.len()));
         match self.rng.u8(..20) {
-            0..5 => Operation::Single(Action::Read.on(keys[0])),
-            5..8 => Operation::Single(Action::Put(unique * PUT_STEP).on(keys[0])),
+            0 => Operation::snapshot(keys.into_iter().take(1)),
+            1..5 => Operation::Single(Action::Read.on(keys[0])),
+            5..8 => Operation::Single(self.with_expiry(Action::Put(unique * PUT_STEP).on(keys[0]), 8)),
             8..10 => {
                 let item = self.write(keys[0], unique);
                 Operation::Single(self.with_condition(item, 2))
@@ -56,7 +59,15 @@ impl Workload {
             4 => Action::Increment { by: -unique, min: known.or(Some(0)) },
             _ => Action::Increment { by: unique, min: None },
         };
-        action.on(key)
+        self.with_expiry(action.on(key), 2)
+    }
+
+    /// Lets one of every `one_in` puts expire, often before its key is written again.
+    fn with_expiry(&mut self, item: Item, one_in: u8) -> Item {
+        let expires = matches!(item.action, Action::Put(_)) && self.rng.u8(..one_in) == 0;
+        let ttl_ms_max = [16, 64, 512][self.rng.usize(..3)];
+        let ends_ms = self.now_ms.filter(|_| expires).map(|now_ms| now_ms + self.rng.u64(1..ttl_ms_max));
+        Item { ends_ms, ..item }
     }
 
     /// Adds a condition to one of every `one_in` items.

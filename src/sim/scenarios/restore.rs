@@ -63,7 +63,7 @@ fn audit(
         .borrow_mut()
         .retain(|_, calls| calls.iter().filter(|call| call.result == CallResult::Unknown).count() <= UNKNOWN_MAX);
     history::check(&restored.records(), &plan.rules())
-        .and_then(|()| transaction_client::check(restored))
+        .and_then(|()| transaction_client::check(plan, restored))
         .map_err(|found| Violation(format!("key {}: {}", found.key, found.text)))
 }
 

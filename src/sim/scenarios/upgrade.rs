@@ -10,7 +10,7 @@ use crate::rt::sim::net::Rewrite;
 use crate::sim::cluster::SimCluster;
 use crate::sim::plan::Plan;
 use crate::sim::recorder::Recorder;
-use crate::wire::hello::{PROTOCOL_VERSION_CURRENT, PROTOCOL_VERSION_FIELD};
+use crate::wire::hello::{PROTOCOL_VERSION_CURRENT, PROTOCOL_VERSION_FIELD, PROTOCOL_VERSION_TRANSACTIONS};
 
 pub(in crate::sim) struct Upgrade {
     rng: fastrand::Rng,
@@ -19,7 +19,7 @@ pub(in crate::sim) struct Upgrade {
     /// When the next node is stopped, or `None` until its pause is drawn.
     next_at: Option<Instant>,
     pause_ms_max: u64,
-    /// True if the old nodes are always members, and no member forgets their version.
+    /// True if the old nodes lack transactions and are always members, and no member forgets their version.
     excludes_transactions: bool,
 }
 
@@ -43,7 +43,9 @@ impl Upgrade {
             next_at: None,
             pause_ms_max: workload_ms / old.len() as u64,
             old,
-            excludes_transactions: plan.changes.is_none() && !plan.faults.new_disk,
+            excludes_transactions: version < PROTOCOL_VERSION_TRANSACTIONS
+                && plan.changes.is_none()
+                && !plan.faults.new_disk,
         }
     }
 

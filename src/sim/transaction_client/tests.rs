@@ -5,7 +5,7 @@ use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::test_size::sized;
-use crate::base::time::Instant;
+use crate::checker::transactions::call::Item;
 use crate::sim::cluster::HostResources;
 use crate::sim::plan::Faults;
 use crate::sim::report::Report;
@@ -203,4 +203,62 @@ fn injected_bugs_in_transactions_are_caught() {
         assert_caught(bug, 1, Fault::Delay, scripts);
     }
     assert_caught(Bug::ReleaseTakenForAbort, 3, Fault::Pause, &["+a", "+b", "+c"]);
+}
+
+/// Sends each request of `script` through its node, so many milliseconds after the start, and checks the history. It
+/// does so for several groups of keys, so that their placement varies. `script` gets the first key and the start time.
+fn run_timed(
+    has_skews: bool,
+    prepare: impl Fn(&SimCluster),
+    script: impl Fn(u16, u64) -> [(u64, u16, Operation); 3],
+) -> Result<Report, Violation> {
+    let faults = Faults { skews: has_skews, ..Faults::default() };
+    let mut plans = (0..).map(|seed| Plan { copies: 1, timeout: Duration::from_secs(2), faults, ..plan(seed, 2) });
+    let plan = Rc::new(plans.find(|plan| clocks(plan).is_some()).unwrap());
+    let recorder = Rc::default();
+    let mut cluster = SimCluster::new(&plan, Partitioner::UNGROUPED, HostResources::of(&plan), &recorder);
+    until_all_serve(&mut cluster)?;
+    prepare(&cluster);
+    advance(&mut cluster, Duration::from_secs(2))?;
+    for first in (FIRST_KEY..).step_by(KEYS_PER_GROUP.into()).take(16) {
+        for (id, (delay_ms, node, operation)) in (AUDITOR_ID..).zip(script(first, wall_ms_at(cluster.world.now()))) {
+            let mut client = TransactionClient::new(&cluster, id, &plan, &recorder);
+            client.client.rt.clone().spawn(async move {
+                client.client.rt.sleep(Duration::from_millis(delay_ms)).await;
+                client.execute(node, operation, "quorum", true).await;
+                client.client.finish();
+            });
+        }
+        until_idle(&mut cluster, &recorder, |_| {})?;
+    }
+    check_run(&cluster, &plan, &recorder, Ok(()))
+}
+
+#[test]
+#[ignore = "long run"]
+fn injected_bugs_in_the_expiry_of_transactions_are_caught() {
+    let write = |key, ends_ms| {
+        let lease = Item { ends_ms: Some(ends_ms), ..Action::Put(1).on(key) };
+        Operation::Transaction(vec![lease, Action::Increment { by: 1, min: None }.on(key + 1)])
+    };
+    let read = |key| Operation::snapshot(key..key + 1);
+    let with_slow_clock = || {
+        let script = |key, now_ms| [(1, 1, write(key, now_ms + 100)), (110, 1, read(key)), (170, 2, read(key))];
+        run_timed(true, |cluster| cluster.world.set_skew_ms(2, -150), script)
+    };
+    // The write locks its second key only after a put that follows the expiry, so its first value is never visible.
+    let with_late_lock = || {
+        let put = |key| Operation::Single(Action::Put(7).on(key));
+        let script = |key, now_ms| [(1, 1, write(key, now_ms + 50)), (40, 1, read(key)), (60, 2, put(key + 1))];
+        run_timed(false, |cluster| cluster.world.delay_link(1, 2, Duration::from_millis(100)), script)
+    };
+    let cases: [(Bug, &dyn Fn() -> _); 2] =
+        [(Bug::ExpiryNotMadeFinal, &with_slow_clock), (Bug::TimeTakenBeforeWait, &with_late_lock)];
+    for (bug, run) in cases {
+        assert_eq!(run().err(), None, "without {bug:?}");
+        bugs::inject(Some(bug));
+        let result = run();
+        bugs::inject(None);
+        assert!(result.is_err_and(|violation| violation.0.contains("no serial order")), "{bug:?}");
+    }
 }
