@@ -28,10 +28,11 @@ pub(crate) struct JobProgress {
 }
 
 impl FullPassProgress {
-    /// True if a new pass should begin. A time far in the future came from a wrong clock, and delays nothing.
-    pub(crate) fn is_due(&self, wall_ms: u64, interval_ms: u64) -> bool {
+    /// True if a new pass should begin. A time far in the future came from a wrong clock, and delays nothing. An
+    /// unfinished pass is replaced only if it `lacks_member`, because it could then stay unfinished for ever.
+    pub(crate) fn is_due(&self, wall_ms: u64, interval_ms: u64, lacks_member: bool) -> bool {
         let last_ms = self.began_ms.or(self.created_ms);
-        !self.is_unfinished && last_ms.is_some_and(|last_ms| last_ms.abs_diff(wall_ms) >= interval_ms)
+        (!self.is_unfinished || lacks_member) && last_ms.is_some_and(|last_ms| last_ms.abs_diff(wall_ms) >= interval_ms)
     }
 
     /// Begins a pass, in place of any that is unfinished.

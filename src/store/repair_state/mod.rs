@@ -133,10 +133,11 @@ impl RepairState {
             self.stored.agreements.clear();
         }
         self.stored.epoch = epoch;
-        let agreement = self.stored.agreements.iter().find(|agreement| agreement.peer == *peer);
-        agreement
-            .filter(|agreement| history.includes(agreement.position) || bugs::is_active(Bug::PeerHistoryIgnored))
-            .map_or(0, |agreement| agreement.below)
+        // A void agreement is dropped, so that no later report can revive it.
+        let holds =
+            |agreement: &Agreement| history.includes(agreement.position) || bugs::is_active(Bug::PeerHistoryIgnored);
+        self.stored.agreements.retain(|agreement| agreement.peer != *peer || holds(agreement));
+        self.stored.agreements.iter().find(|agreement| agreement.peer == *peer).map_or(0, |agreement| agreement.below)
     }
 
     /// Ends the comparison. At `position`, `peer` had all rows below the timestamp `below` that were here when the

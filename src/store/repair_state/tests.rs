@@ -83,3 +83,18 @@ fn a_file_of_format_1_is_read_only_by_its_owner() {
     assert_eq!(begin(&mut state), 100);
     assert_eq!(state.full_pass().open_job(&peer()).unwrap().after.as_deref(), Some(&b"k"[..]));
 }
+
+#[test]
+fn an_agreement_that_was_found_void_stays_void() {
+    let mut state = agreed();
+    assert_eq!(state.begin_comparison(EPOCH, &peer(), &History(vec![Position { seq: 39, ..POSITION }])), 0);
+    assert_eq!(begin(&mut state), 0);
+}
+
+#[test]
+fn a_member_that_stays_down_does_not_prevent_the_next_full_pass() {
+    let mut progress = FullPassProgress::default();
+    progress.begin(0);
+    assert!(progress.is_due(100, 100, true));
+    assert!(!progress.is_due(99, 100, true) && !progress.is_due(100, 100, false));
+}

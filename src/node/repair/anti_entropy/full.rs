@@ -111,7 +111,7 @@ impl FullPass {
             if state.full_pass().created_ms.is_none() {
                 state.full_pass_mut().created_ms = Some(shards.wall_ms);
             }
-            if state.full_pass().is_due(shards.wall_ms, millis(interval)) {
+            if state.full_pass().is_due(shards.wall_ms, millis(interval), self.failure == Some(NOT_PLANNED)) {
                 state.full_pass_mut().begin(shards.wall_ms);
             }
         }
