@@ -32,6 +32,8 @@ pub struct Shared {
     pub(crate) tunables: Tunables,
     completions: Completions,
     pub(super) table_memory: Rc<TableMemory>,
+    /// True once the operator has been warned that the tables exceed their memory.
+    warned_of_memory_limit: Cell<bool>,
     partitioner: Cell<Partitioner>,
     compression: Cell<Compression>,
     blob_threshold: Cell<Option<usize>>,
@@ -73,6 +75,7 @@ impl Shared {
             tunables,
             completions: Completions::default(),
             table_memory: TableMemory::new(rt, cache_bytes),
+            warned_of_memory_limit: Cell::new(false),
             partitioner: Cell::new(Partitioner::UNGROUPED),
             compression: Cell::default(),
             blob_threshold: Cell::new(None),
@@ -147,7 +150,9 @@ impl Shared {
         let stores: Vec<_> = self.stores.borrow().iter().filter_map(Weak::upgrade).collect();
         let trees: Vec<_> = stores.iter().map(|store| store.levels()).collect();
         let sample_bytes = stores.iter().map(|store| store.reclaimer.memory_bytes()).sum();
-        self.table_memory.fit(&trees, sample_bytes);
+        if !self.table_memory.fit(&trees, sample_bytes) && !self.warned_of_memory_limit.replace(true) {
+            (self.log)("even without indexes, this core's tables exceed its share of MEMORY_LIMIT: raise the limit");
+        }
     }
 
     /// Returns the memory that the indexes and filters which are read on demand would take.

@@ -18,6 +18,7 @@ use super::job::{Job, JobError, Work};
 use super::picker::{self, Compaction, PickerPolicy};
 use crate::store::format::compress::Compression;
 use crate::store::format::edit::{LEVELS, TableMeta};
+use crate::store::space::disk_space::DiskSpace;
 use crate::store::table::Table;
 use crate::store::{State, Store};
 
@@ -181,7 +182,8 @@ impl ManualCompaction {
         let work = run.next_work(store, state, policy);
         drop(slot);
         if work.is_none() {
-            self.end(store, None);
+            let is_incomplete = state.levels.with_levels().any(|(_, table)| lacks_space_to_expand(store, table));
+            self.end(store, is_incomplete.then_some("its disk has no room to store all tables uncompressed"));
         }
         work
     }
@@ -277,7 +279,14 @@ impl Run {
 fn conversion_of(store: &Store, level: usize, table: &Table) -> Option<Compaction> {
     let is_earlier = table.meta().id < store.manual_compaction.first_id_of_boot;
     let compresses = store.shared.compression() != Compression::Off;
-    (is_earlier && table.footer().compressed != compresses).then(|| picker::in_place(level, table.meta()))
+    let is_due = is_earlier && table.footer().compressed != compresses && !lacks_space_to_expand(store, table);
+    is_due.then(|| picker::in_place(level, table.meta()))
+}
+
+/// Returns true if a table should no longer be compressed, but converting it could fill the disk.
+fn lacks_space_to_expand(store: &Store, table: &Table) -> bool {
+    let would_grow = table.footer().compressed && store.shared.compression() == Compression::Off;
+    would_grow && store.admission.space_state() != DiskSpace::Ample
 }
 
 /// Returns true if `table` refers to a blob file from an earlier start.

@@ -16,7 +16,7 @@ use std::ops::Bound;
 use super::listing::{self, Listing};
 use super::log::WalScanner;
 use super::merge_inputs::{MergeInputs, MergeOutput, TableFactory};
-use super::{Damage, ShardFiles};
+use super::{Damage, ShardFiles, tables};
 use crate::base::record::Row;
 use crate::base::version::Version;
 use crate::rt::Rt;
@@ -90,6 +90,11 @@ pub(crate) async fn salvage_shard(
     };
     let mut inputs = MergeInputs::new(tree, factory);
     for listed in &listing.tables {
+        // The copy of a compressed shard must not need more space than the original.
+        let footer = tables::footer(rt, &tree.path(&tree.table(listed.id)), listed.id).await;
+        if footer.is_ok_and(|(_, footer)| footer.compressed) {
+            inputs.factory.policy = layout.policy(Compression::Lz4);
+        }
         inputs.add(listed, &mut damages).await?;
     }
     add_log(rt, tree, &listing, &mut inputs, &mut damages, &mut |_| {}).await?;

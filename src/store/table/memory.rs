@@ -65,8 +65,8 @@ impl TableMemory {
     }
 
     /// Chooses what is pinned of the core's trees, and gives the rest of the memory to the cache. `other_bytes` is
-    /// further memory that counts towards the limit.
-    pub(crate) fn fit(self: &Rc<Self>, trees: &[Rc<Levels>], other_bytes: u64) {
+    /// further memory that counts towards the limit. Returns false if the tables exceed the limit even so.
+    pub(crate) fn fit(self: &Rc<Self>, trees: &[Rc<Levels>], other_bytes: u64) -> bool {
         let limit = self.limit.get();
         let pinned_max = limit - self.cache_bytes.min(limit / CACHE_DIVISOR);
         let tables_of = |level| trees.iter().flat_map(move |tree| tree.level(level));
@@ -94,6 +94,7 @@ impl TableMemory {
         if starts_task {
             self.rt.spawn(Rc::clone(self).pin_all());
         }
+        pinned <= limit
     }
 
     async fn pin_all(self: Rc<Self>) {

@@ -15,7 +15,7 @@ use crate::store::options::Options;
 use crate::store::shared::Shared;
 
 /// Returns the number of tables that have compressed blocks.
-fn compressed_tables(world: &World) -> usize {
+pub(super) fn compressed_tables(world: &World) -> usize {
     let files = world.disk(1).files().into_iter();
     let footers = files.filter_map(|(path, bytes)| {
         let id = table_id(path.file_name()?.to_str()?)?;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
+use super::compression::compressed_tables;
 use super::{TestShard, options, world};
 use crate::base::bugs::{Bug, inject};
 use crate::base::limits::DISK_PAGE_BYTES;
@@ -320,4 +321,18 @@ fn injected_bug_of_an_unreported_loss_is_detected() {
     let wrong = first_unreported_loss(Corruption::Byte, 20, 50);
     inject(None);
     assert!(wrong.is_some());
+}
+
+#[test]
+fn a_salvaged_shard_is_compressed_if_the_original_was() {
+    let mut compressed_shards = 0;
+    for seed in 0..4 {
+        let world = filled(seed).copy(seed);
+        let before = compressed_tables(&world);
+        let rt = world.boot(1, 1).remove(0);
+        world.run(&rt, run_salvage(&rt));
+        assert_eq!(compressed_tables(&world) > before, before > 0, "SEED={seed}");
+        compressed_shards += usize::from(before > 0);
+    }
+    assert!(compressed_shards > 0);
 }

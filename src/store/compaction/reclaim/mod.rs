@@ -49,6 +49,8 @@ pub(crate) struct Reclaimer {
     has_failed: Cell<bool>,
     /// The pressure at the start of the last survey, or `None` if the shard has changed since.
     surveyed_under: Cell<Option<Pressure>>,
+    /// The ids of the tables at the start of the last survey. All its samples share this set.
+    surveyed_ids: RefCell<Rc<BTreeSet<u64>>>,
     /// The ids of the tables that the running survey has yet to visit.
     unvisited: RefCell<BTreeSet<u64>>,
     tables: RefCell<BTreeMap<u64, SurveyedTable>>,
@@ -142,13 +144,14 @@ impl Reclaimer {
     pub(super) async fn survey(&self, job: &Job<'_>) -> Result<(), JobError> {
         let store = job.store;
         let levels = job.store.levels();
-        let ids: BTreeSet<u64> = levels.with_levels().map(|(_, table)| table.meta().id).collect();
         if self.unvisited.borrow().is_empty() {
+            let ids: BTreeSet<u64> = levels.with_levels().map(|(_, table)| table.meta().id).collect();
             self.may_survey.set(false);
             self.surveyed_under.set(Some(self.pressure(store)));
             self.unvisited.replace(ids.clone());
+            self.surveyed_ids.replace(Rc::new(ids));
         }
-        let ids = Rc::new(ids);
+        let ids = Rc::clone(&self.surveyed_ids.borrow());
         let until = store.rt.now() + SURVEY_STEP;
         for (_, table) in levels.with_levels() {
             if !self.unvisited.borrow().contains(&table.meta().id) {

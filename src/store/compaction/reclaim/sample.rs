@@ -137,8 +137,8 @@ impl Sample {
         Ok(sample)
     }
 
-    /// Looks for newer rows in the tables that have entered the tree since the last call. `ids` lists all tables of
-    /// `levels`, and `own` is the one that was sampled.
+    /// Looks for newer rows in the tables that have entered the tree since the last call. The next call skips those
+    /// in `ids`, and `own` is the one that was sampled.
     pub(super) async fn search(&mut self, own: u64, levels: &Levels, ids: &Rc<BTreeSet<u64>>) -> Result<(), JobError> {
         let mut newer_rows = NewerRows::default();
         for row in &mut self.rows {
