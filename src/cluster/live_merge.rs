@@ -33,7 +33,7 @@ pub(crate) struct LiveMerge {
     /// True if the merge begins at a disputed key.
     resolves_dispute: bool,
     /// True if the merge reports the keys whose newest row has an intent.
-    pub awaits_intents: bool,
+    pub waits_for_intents: bool,
     locked: Option<Locked>,
     streams: Vec<Stream>,
     /// The streams that have omitted rows.
@@ -82,7 +82,7 @@ pub(crate) enum Step<'a> {
     Row(Row<'a>),
     /// The next key that may be live. The driver must continue with [`LiveMerge::after_dispute`] from this key on.
     Disputed(&'a [u8]),
-    /// The next key has an intent. It is skipped, unless the driver calls [`LiveMerge::await_key`].
+    /// The next key has an intent. It is skipped, unless the driver calls [`LiveMerge::wait_for_key`].
     Locked(&'a [u8]),
     /// The merge cannot continue until a page arrives, or the row of an awaited key.
     Blocked,
@@ -98,7 +98,7 @@ impl LiveMerge {
             direction,
             now_ms,
             resolves_dispute: false,
-            awaits_intents: false,
+            waits_for_intents: false,
             locked: None,
             streams: Vec::new(),
             omitting: Vec::new(),
@@ -109,7 +109,7 @@ impl LiveMerge {
     pub(crate) fn after_dispute(&self) -> LiveMerge {
         LiveMerge {
             resolves_dispute: true,
-            awaits_intents: self.awaits_intents,
+            waits_for_intents: self.waits_for_intents,
             ..LiveMerge::new(self.partitioner, self.direction, self.now_ms)
         }
     }
@@ -181,11 +181,11 @@ impl LiveMerge {
     }
 
     /// Blocks the merge at the key of the last [`Step::Locked`], until [`LiveMerge::add_unlocked`].
-    pub(crate) fn await_key(&mut self) {
+    pub(crate) fn wait_for_key(&mut self) {
         self.locked = Some(Locked::Awaited(self.merge.last_row().key.into()));
     }
 
-    pub(crate) fn awaited_key(&self) -> Option<&[u8]> {
+    pub(crate) fn locked_key(&self) -> Option<&[u8]> {
         match &self.locked {
             Some(Locked::Awaited(key)) => Some(key),
             _ => None,
@@ -195,7 +195,7 @@ impl LiveMerge {
     /// Adds the result of the read of the awaited key.
     pub(crate) fn add_unlocked(&mut self, entry: Option<Entry<'_>>, projection: Projection) {
         let live = entry.filter(|entry| entry.is_live(self.now_ms));
-        self.locked = self.awaited_key().zip(live).map(|(key, entry)| {
+        self.locked = self.locked_key().zip(live).map(|(key, entry)| {
             let mut row = Rows::default();
             match projection {
                 Projection::Values => row.push(Row { key, entry }),
@@ -228,7 +228,7 @@ impl LiveMerge {
         }
         let mut is_locked = false;
         let progress = self.merge.advance(|entry| {
-            is_locked = self.awaits_intents && entry.intent().is_some();
+            is_locked = self.waits_for_intents && entry.intent().is_some();
             is_locked || entry.is_live(self.now_ms)
         });
         match progress {

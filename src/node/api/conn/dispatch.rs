@@ -237,8 +237,9 @@ fn scan(
     let direction = query.direction;
     let (scans, mut core) = context.coordinator.scans();
     // With N = 1, one replica is a majority, but a client that asks for one does not want to wait.
-    let awaits_intents = needed.is_majority() && !matches!(level, ConsistencyLevel::One | ConsistencyLevel::Exactly(1));
-    let ticket = scans.start(&mut core, request_id.token, tenant, query, needed, awaits_intents)?;
+    let waits_for_intents =
+        needed.is_majority() && !matches!(level, ConsistencyLevel::One | ConsistencyLevel::Exactly(1));
+    let ticket = scans.start(&mut core, request_id.token, tenant, query, needed, waits_for_intents)?;
     Ok(State::Scan(ScanResponse::new(ticket, row_format, direction)))
 }
 

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use super::error::ApiError;
 use super::json;
-use super::transaction::put_rejected_items;
+use super::row_format::put_rejected_items;
 use crate::base::condition::proposal::{Output, Verdict};
 use crate::base::record::{Entry, OwnedEntry, State};
 use crate::base::version::Version;

@@ -7,10 +7,12 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::encode::format_version;
 use super::json;
+use crate::base::condition::transaction::{Declined, ItemResult};
 use crate::base::record::{Row, State};
 use crate::base::scan::Projection;
 use crate::base::version::Version;
 use crate::http::server::response::ContentType;
+use crate::node::coordinator::batch::Content;
 use crate::node::coordinator::scan::merge::RowWriter;
 use crate::node::coordinator::scan::merge::listing::PrefixWriter;
 
@@ -182,6 +184,39 @@ fn end_line(out: &mut Vec<u8>, version: Version, expires_at_ms: Option<u64>) {
     out.extend_from_slice(b",\"version\":\"");
     out.extend_from_slice(&format_version(version));
     out.extend_from_slice(b"\"}\n");
+}
+
+/// Appends the field `items` to the error of a transaction, if its rejected items are known.
+pub(super) fn put_rejected_items(out: &mut Vec<u8>, declined: &Declined) {
+    let items = match declined {
+        Declined::Rejected { all, .. } if !all.is_empty() => all,
+        _ => return,
+    };
+    out.extend_from_slice(b",\"items\":");
+    for (at, item) in items.iter().enumerate() {
+        out.push(if at == 0 { b'[' } else { b',' });
+        out.extend(format!("{{\"index\":{},", item.index).bytes());
+        put_item_fields(out, &item.key, &item.found);
+        if let Some(bytes) = item.omitted_bytes {
+            out.extend(format!(",\"bytes\":{bytes}").bytes());
+        }
+        out.push(b'}');
+    }
+    out.push(b']');
+}
+
+/// Appends the key of a transaction's item, and what was found or written there.
+pub(super) fn put_item_fields(out: &mut Vec<u8>, key: &[u8], result: &ItemResult) {
+    out.extend_from_slice(b"\"key\":");
+    json::put_line_text(out, key);
+    if let Some(value) = &result.value {
+        put_value(out, Content::of(value).state());
+    }
+    if let Some(ends_ms) = result.ends_ms {
+        out.extend(format!(",\"ends\":{ends_ms}").bytes());
+    }
+    out.extend_from_slice(b",\"version\":");
+    json::put_text(out, &format_version(result.version));
 }
 
 /// Appends the field `value` for text, `base64` for other bytes, and nothing for a deletion.

@@ -119,7 +119,7 @@ pub(crate) enum ScanProgress {
     /// The scan must start again at a key, because replicas may disagree about that key, or for the second pass of a
     /// listing. The caller must choose sources for [`ScanMerge::resolve_dispute`].
     Disputed,
-    /// The next key has an intent. The caller must read [`ScanMerge::awaited_key`] for [`ScanMerge::add_unlocked`].
+    /// The next key has an intent. The caller must read [`ScanMerge::locked_key`] for [`ScanMerge::add_unlocked`].
     Locked,
     /// The response is complete.
     Done,
@@ -185,17 +185,17 @@ impl ScanMerge {
     }
 
     /// Makes the scan stop at each key with an intent.
-    pub(crate) fn await_intents(&mut self) {
-        self.merge.awaits_intents = true;
+    pub(crate) fn wait_for_intents(&mut self) {
+        self.merge.waits_for_intents = true;
     }
 
-    fn await_key(&mut self) -> ScanProgress {
-        self.merge.await_key();
+    fn wait_for_key(&mut self) -> ScanProgress {
+        self.merge.wait_for_key();
         ScanProgress::Locked
     }
 
-    pub(crate) fn awaited_key(&self) -> Option<&[u8]> {
-        self.merge.awaited_key()
+    pub(crate) fn locked_key(&self) -> Option<&[u8]> {
+        self.merge.locked_key()
     }
 
     /// Adds the row that the awaited key has without its intent.
@@ -396,7 +396,7 @@ impl ScanMerge {
             let row = match self.merge.next(covers) {
                 Step::Row(row) => row,
                 Step::Disputed(key) => return self.query.restart_at(key),
-                Step::Locked(_) => return self.await_key(),
+                Step::Locked(_) => return self.wait_for_key(),
                 Step::Blocked => return ScanProgress::Blocked,
                 Step::Done => return self.end(out, None),
             };

@@ -113,7 +113,7 @@ impl Scans {
         tenant: Tenant,
         query: ScanQuery,
         needed: Required,
-        awaits_intents: bool,
+        waits_for_intents: bool,
     ) -> Result<u64, Failure> {
         if !self.quota.admits(tenant) {
             return Err(Failure::Busy);
@@ -123,8 +123,8 @@ impl Scans {
         let replicas = ScanReplicas::new(needed, group, core.epoch(), query.direction);
         let sources = replicas.choose(core, |_| false)?;
         let mut merge = ScanMerge::new(partitioner, query, sources, core.shards.now_ms());
-        if awaits_intents {
-            merge.await_intents();
+        if waits_for_intents {
+            merge.wait_for_intents();
         }
         let ticket = self.open.reserve();
         let mut scan = Box::new(PendingScan::new(ticket, connection, tenant, merge, replicas));

@@ -92,7 +92,7 @@ impl PendingScan {
             let resolved = self.replicas.resolve_dispute(core, &mut self.merge);
             self.fail_on_error(core, resolved);
         }
-        if let Some(key) = self.merge.awaited_key().filter(|_| self.progress == ScanProgress::Locked) {
+        if let Some(key) = self.merge.locked_key().filter(|_| self.progress == ScanProgress::Locked) {
             self.progress = ScanProgress::Blocked;
             core.transactions.read_for_scan(self.ticket, key.into());
         }

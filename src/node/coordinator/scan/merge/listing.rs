@@ -192,7 +192,7 @@ impl ScanMerge {
                 Step::Row(Row { key, .. }) | Step::Disputed(key) | Step::Locked(key) if listing.skips(key) => continue,
                 Step::Row(row) => row,
                 Step::Disputed(key) => return self.query.restart_at(key),
-                Step::Locked(_) => return self.await_key(),
+                Step::Locked(_) => return self.wait_for_key(),
                 Step::Blocked => break,
                 Step::Done if listing.ignores_rows() => {
                     listing.flush(out);
