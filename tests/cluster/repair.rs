@@ -1,7 +1,7 @@
 //! Tests `kvstore repair` on real nodes.
 
 use crate::process::{command, output, scratch};
-use crate::three_nodes::ThreeNodes;
+use crate::three_nodes::{ThreeNodes, wait_until};
 
 #[test]
 fn repair_succeeds_only_with_all_replicas_and_status_says_when() {
@@ -16,7 +16,12 @@ fn repair_succeeds_only_with_all_replicas_and_status_says_when() {
         assert!(ended.status.code() == Some(code) && printed.contains(text), "{ended:?}");
     };
     assert_prints("repair", 0, "compared with all other replicas");
-    assert_prints("status", 0, "last full repair ended 20");
+    // A healthy node may not be ready yet, and `status` fails until it is.
+    wait_until("ready after a repair", || {
+        let ended = output(command(dir.path()).args(["status", &url]));
+        let is_shown = String::from_utf8_lossy(&ended.stdout).contains("last full repair ended 20");
+        if ended.status.success() && is_shown { Ok(()) } else { Err(format!("{ended:?}")) }
+    });
     nodes.kill(2);
     nodes.wait_until_failure_detected();
     assert_prints("repair", 3, "a member is down");
