@@ -250,8 +250,8 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         ProposedRow { row, needed }
     }
 
-    /// Returns the position of the first request that may write over `current`. If that is a lock, the oldest
-    /// transaction goes first.
+    /// Returns the position of the first request that may write over `current`. If that is a lock, a write that
+    /// has already waited for an intent goes first, and then the oldest transaction.
     fn next_writer(&self, current: &CurrentRow<'_>) -> Option<usize> {
         // If a request has already taken effect, the current row must be chosen first: a new row of another request
         // would hide that outcome.
@@ -262,10 +262,12 @@ impl<A: Copy, F: Clone> CasQueue<A, F> {
         let writers = self.active.iter().enumerate().filter(|(_, request)| {
             request.is_proposed() == is_in_doubt && request.evaluate(current) == Evaluation::Write
         });
-        match writers.clone().next()? {
-            (at, first) if first.locks_for().is_none() => Some(at),
-            _ => writers.filter_map(|(at, request)| Some((request.locks_for()?, at))).min().map(|(_, at)| at),
+        let (at, first) = writers.clone().next()?;
+        if first.locks_for().is_none() {
+            return Some(at);
         }
+        let rivals = writers.filter(|(_, request)| request.locks_for().is_some() || request.blocked_since.is_some());
+        rivals.min_by_key(|(_, request)| request.locks_for()).map(|(at, _)| at)
     }
 
     /// Handles an accept phase in which no replica stored the row of `ballot`. Each writing request fails with `why`,

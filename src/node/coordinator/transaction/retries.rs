@@ -22,6 +22,10 @@ use crate::node::shared::mesh::Failure;
 
 /// The upper bound of the random pause after a conflict grows by this much with each.
 const BACKOFF_STEP_US: u64 = 500;
+/// A wait for an expiry to pass on every clock is made in steps, because the value may be overwritten meanwhile.
+const EXPIRY_WAIT_STEP: Duration = Duration::from_millis(125);
+/// The steps of one whole wait do not count towards the timeout, which may be shorter.
+const UNCOUNTED_EXPIRY_WAITS: u32 = 8;
 
 /// A client's transaction, across its attempts.
 pub(super) struct Transaction {
@@ -101,7 +105,7 @@ impl Transaction {
         let rt = &registers.rt;
         let hold_deadline = rt.now() + TRANSACTION_HOLD_WAIT_MAX;
         let mut began = rt.now();
-        let mut has_met_expiry = false;
+        let mut expiry_waits = 0;
         let mut longest_attempt = Duration::ZERO;
         loop {
             let locks = self.items_to_lock(registers);
@@ -118,12 +122,13 @@ impl Transaction {
             let bytes = self.sizes.total();
             let is_too_large = bytes > TRANSACTION_BYTES_IN_FLIGHT_MAX && longest_attempt > registers.timeout / 2;
             match result {
-                Err(Stop::Expiring(expiries)) if !has_met_expiry || may_retry(Failure::Contended) => {
+                Err(Stop::Expiring(expiries)) if expiry_waits < UNCOUNTED_EXPIRY_WAITS => {
                     self.make_final(registers, &expiries).await;
-                    // The timeout may be shorter than one wait for the clocks.
-                    if !std::mem::replace(&mut has_met_expiry, true) {
-                        began = rt.now();
-                    }
+                    expiry_waits += 1;
+                    began = began + rt.now().since(attempt_began);
+                }
+                Err(Stop::Expiring(expiries)) if may_retry(Failure::Contended) => {
+                    self.make_final(registers, &expiries).await;
                 }
                 Err(Stop::Retry(why)) if may_retry(why) => self.back_off(registers, why).await,
                 Err(Stop::Retry(Failure::Contended | Failure::Busy)) if is_too_large && !registers.is_held() => {
@@ -149,8 +154,8 @@ impl Transaction {
         result
     }
 
-    /// Stores the tombstones of these items' expired values. Where that is unsafe or fails, it waits until they have
-    /// expired on every clock.
+    /// Stores the tombstones of these items' expired values. Where that is unsafe or fails, it waits one step for them
+    /// to expire on every clock.
     async fn make_final(&self, registers: &Registers, expiries: &[(usize, RecentExpiry)]) {
         let may_store = self.may_lock_reads && registers.are_members_upgraded().await;
         let is_stored = |(_, expiry): &(usize, RecentExpiry)| may_store && (self.is_standalone || !expiry.is_plain);
@@ -168,7 +173,7 @@ impl Transaction {
         let now_ms = self.now_ms(registers);
         let wait = awaited.iter().map(|(_, expiry)| expiry.wait_from(now_ms)).max().unwrap_or_default();
         if !wait.is_zero() {
-            registers.rt.sleep(wait).await;
+            registers.rt.sleep(wait.min(EXPIRY_WAIT_STEP)).await;
         }
     }
 
