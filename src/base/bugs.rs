@@ -128,7 +128,7 @@ pub(crate) enum Bug {
     /// An agreement is recorded before the rows have been compared.
     AgreedBeforeCompared,
     /// An agreement holds although the other replica has been rolled back.
-    PeerHistoryIgnored,
+    PeerTimelineIgnored,
     /// An agreement holds although the members have changed.
     AgreementOutlivesEpoch,
     /// A node serves requests although a peer has purged tombstones that the node lacks.

@@ -1,6 +1,6 @@
 //! Pure. The id by which one process refers to a member of the cluster.
 
-pub(crate) mod history;
+pub(crate) mod timeline;
 
 use std::fmt;
 

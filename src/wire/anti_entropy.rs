@@ -5,10 +5,10 @@
 //! 06 Compare  shard u16, of u16, part u16, young_from u64, young_to u64,
 //!             graves_from u64, rows u32, sum u64, flags u8, [after], to, slices 512
 //! 08 Compare  since u64 (not 0), and then as 06
-//! 09 HistoryRequest  shard u16
+//! 09 TimelineRequest  shard u16
 //! 87 Same
 //! 88 KeyVersions  flags u8, [resume], count varint, (key u64, version)*
-//! 8a History  count u8, (run u64, seq u64)*
+//! 8a Timeline  count u8, (run u64, seq u64)*
 //!
 //! flags = Compare: 1 AFTER    KeyVersions: 1 RESUME
 //! ```
@@ -27,7 +27,7 @@ use super::codec::{Malformed, read_array, read_bound, read_flags, read_key, read
 use crate::base::codec::{Cursor, put_prefixed, put_varint};
 use crate::base::hash::KeyHash;
 use crate::base::limits::MESSAGE_ROWS_MAX;
-use crate::base::member::history::{History, Position, RUNS_MAX};
+use crate::base::member::timeline::{Position, RUNS_MAX, Timeline};
 use crate::base::record::Entry;
 use crate::base::slices::{SLICES_BYTES, Slices};
 use crate::base::version::Version;
@@ -186,21 +186,21 @@ pub(super) fn read_key_versions<'a>(cursor: &mut Cursor<'a>) -> Result<(Vec<KeyV
     Ok((key_versions, resume))
 }
 
-pub(super) fn put_history(out: &mut Vec<u8>, history: &History) {
-    out.push(history.0.len() as u8);
-    for position in &history.0 {
+pub(super) fn put_timeline(out: &mut Vec<u8>, timeline: &Timeline) {
+    out.push(timeline.0.len() as u8);
+    for position in &timeline.0 {
         out.extend_from_slice(&position.run.to_le_bytes());
         out.extend_from_slice(&position.seq.to_le_bytes());
     }
 }
 
-pub(super) fn read_history(cursor: &mut Cursor<'_>) -> Result<History, Malformed> {
+pub(super) fn read_timeline(cursor: &mut Cursor<'_>) -> Result<Timeline, Malformed> {
     let count = usize::from(cursor.u8()?);
     if count > RUNS_MAX {
         return Err(Malformed);
     }
     let positions = (0..count).map(|_| Ok(Position { run: cursor.u64()?, seq: cursor.u64()? }));
-    positions.collect::<Result<_, _>>().map(History)
+    positions.collect::<Result<_, _>>().map(Timeline)
 }
 
 fn put_optional(out: &mut Vec<u8>, bound: Option<&[u8]>) {

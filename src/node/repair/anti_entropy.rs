@@ -52,7 +52,7 @@ use crate::node::shared::mesh::ShardFilter;
 use crate::node::shared::repair_status::RepairStatus;
 use crate::rt::Rt;
 use crate::wire::anti_entropy::{Compare, KeyVersion, RangeDigest, RepairFilter};
-use crate::wire::hello::PROTOCOL_VERSION_HISTORY;
+use crate::wire::hello::PROTOCOL_VERSION_TIMELINE;
 use crate::wire::protocol::{Message, RefusalReason};
 
 /// A request fails if it has no response within this time.
@@ -86,13 +86,13 @@ enum PassKind {
 /// The step that is in progress for the current page.
 enum InFlight {
     Nothing,
-    /// The peer's history has been requested before the first page of a job.
-    FirstHistory {
+    /// The peer's timeline has been requested before the first page of a job.
+    FirstTimeline {
         job: Job,
         sent_at: Instant,
     },
-    /// The peer's history has been requested after the last page of a job.
-    LastHistory {
+    /// The peer's timeline has been requested after the last page of a job.
+    LastTimeline {
         sent_at: Instant,
     },
     /// The local page is being read.
@@ -121,8 +121,8 @@ impl InFlight {
     /// Returns when the outstanding request to the peer was sent, or `None` if there is none.
     fn request_sent_at(&self) -> Option<Instant> {
         match self {
-            InFlight::FirstHistory { sent_at, .. }
-            | InFlight::LastHistory { sent_at }
+            InFlight::FirstTimeline { sent_at, .. }
+            | InFlight::LastTimeline { sent_at }
             | InFlight::Comparing { sent_at, .. }
             | InFlight::Writing { sent_at, .. } => Some(*sent_at),
             InFlight::Nothing | InFlight::Reading { .. } | InFlight::ReadingBlobs { .. } => None,
@@ -210,7 +210,7 @@ impl ReplicaRepair {
         if let Event::Done { upto: None } = event
             && let Some(job) = driver.active_routine().and_then(|routine| routine.job_that_needs_position())
         {
-            return self.request_history(shards, members, job, InFlight::LastHistory { sent_at });
+            return self.request_timeline(shards, members, job, InFlight::LastTimeline { sent_at });
         }
         let step = match driver.active {
             PassKind::Routine => driver.routine.on(shards, members, &self.hints, event),
@@ -220,9 +220,9 @@ impl ReplicaRepair {
             Step::Idle | Step::Plan => {}
             Step::Ended { .. } => driver.log_sent_rows(shards),
             Step::Page { job, after } => {
-                let has_history = members.peers.has_protocol_version(job.node, PROTOCOL_VERSION_HISTORY);
-                if driver.active == PassKind::Routine && after.is_none() && has_history {
-                    self.request_history(shards, members, job, InFlight::FirstHistory { job, sent_at });
+                let has_timeline = members.peers.has_protocol_version(job.node, PROTOCOL_VERSION_TIMELINE);
+                if driver.active == PassKind::Routine && after.is_none() && has_timeline {
+                    self.request_timeline(shards, members, job, InFlight::FirstTimeline { job, sent_at });
                 } else {
                     self.read_page(shards, members, job, after);
                 }
@@ -337,11 +337,11 @@ impl ReplicaRepair {
             return;
         };
         let event = match (std::mem::replace(&mut driver.in_flight, InFlight::Nothing), response) {
-            (InFlight::FirstHistory { job, .. }, PeerResponse::History(history)) => {
-                return self.on_first_history(shards, members, job, &history);
+            (InFlight::FirstTimeline { job, .. }, PeerResponse::Timeline(timeline)) => {
+                return self.on_first_timeline(shards, members, job, &timeline);
             }
-            (InFlight::LastHistory { .. }, PeerResponse::History(history)) => {
-                driver.routine.on_last_history(shards, members, &history);
+            (InFlight::LastTimeline { .. }, PeerResponse::Timeline(timeline)) => {
+                driver.routine.on_last_timeline(shards, members, &timeline);
                 Event::Done { upto: None }
             }
             (InFlight::Comparing { page, .. }, PeerResponse::Same) => Event::Done { upto: page.resume },

@@ -363,7 +363,7 @@ impl InboundLink {
             Message::Read { key, digest_only } => context.read(writer, key, *digest_only, PromiseCheck::Ignore),
             Message::Scan(scan) => context.scan(writer.request_id, scan.clone()),
             Message::Compare { compare, since } => context.compare(writer.request_id, compare.clone(), *since),
-            Message::HistoryRequest { shard } => context.report_history(writer.request_id, *shard),
+            Message::TimelineRequest { shard } => context.report_timeline(writer.request_id, *shard),
             Message::Watch(message) => context.serve_watch(writer.request_id, message),
             Message::Paxos(paxos) => context.serve_paxos(writer, paxos, peer_has_reported),
             _ => Err(RefusalReason::Unsupported),

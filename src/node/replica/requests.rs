@@ -217,10 +217,10 @@ impl LinkContext<'_> {
         Ok(())
     }
 
-    /// Reports the history of a shard to a peer. The reply is sent later.
-    pub(super) fn report_history(&mut self, request_id: PeerRequestId, shard: u16) -> Result<(), RefusalReason> {
+    /// Reports the timeline of a shard to a peer. The reply is sent later.
+    pub(super) fn report_timeline(&mut self, request_id: PeerRequestId, shard: u16) -> Result<(), RefusalReason> {
         self.check_shard(shard)?;
-        self.shards.report_history(shard, ReplyTo::Peer(request_id));
+        self.shards.report_timeline(shard, ReplyTo::Peer(request_id));
         Ok(())
     }
 
@@ -261,7 +261,7 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
         Reply::Json(json) => send(&Message::Watch(WatchMessage::Status { json: json.as_bytes() })),
         Reply::Top(top) => send(&Message::Watch(WatchMessage::Top { json: top.to_json().as_bytes() })),
         Reply::EpochRpc(Some(json)) => send(&Message::Epoch(EpochMessage::RpcResponse(json))),
-        Reply::History(Ok(history)) => send(&Message::History(history.clone())),
+        Reply::Timeline(Ok(timeline)) => send(&Message::Timeline(timeline.clone())),
         Reply::Compared(Ok(CompareResult::Same)) => send(&Message::Same),
         Reply::Compared(Ok(CompareResult::Differs { versions, resume })) => {
             send(&Message::KeyVersions { key_versions: versions.clone(), resume: resume.as_deref() })
@@ -274,7 +274,7 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
         | Reply::VersionBound(Err(failure))
         | Reply::Written(Err(failure))
         | Reply::Compared(Err(failure))
-        | Reply::History(Err(failure))
+        | Reply::Timeline(Err(failure))
         | Reply::Changes(Err(failure))
         | Reply::Got(Err(failure))
         | Reply::Page(Err(failure)) => send(&failure_message(*failure)),

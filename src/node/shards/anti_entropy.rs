@@ -20,14 +20,14 @@ use crate::store::Store;
 use crate::wire::anti_entropy::{KeyVersion, RangeDigest};
 
 impl Shards {
-    /// Reports the history of a shard, on the core that owns it. The result is delivered later as a reply.
-    pub(crate) fn report_history(&mut self, shard: u16, reply_to: ReplyTo) {
+    /// Reports the timeline of a shard, on the core that owns it. The result is delivered later as a reply.
+    pub(crate) fn report_timeline(&mut self, shard: u16, reply_to: ReplyTo) {
         let core = self.owners.core_of(shard);
         if core != self.rt.core() {
-            return self.send_request(core, reply_to, CoreRequest::Local(LocalRequest::History { shard }));
+            return self.send_request(core, reply_to, CoreRequest::Local(LocalRequest::Timeline { shard }));
         }
-        let history = self.local(shard).map(|store| store.report_history());
-        self.reply_soon(reply_to, Reply::History(history.ok_or(Failure::Closed)));
+        let timeline = self.local(shard).map(|store| store.report_timeline());
+        self.reply_soon(reply_to, Reply::Timeline(timeline.ok_or(Failure::Closed)));
     }
 
     /// Compares a range of a shard, on the core that owns it. The result is delivered later as a reply.

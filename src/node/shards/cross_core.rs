@@ -75,7 +75,7 @@ impl Shards {
             LocalRequest::Changes(follow) => self.read_changes(follow, reply_to),
             LocalRequest::Compaction { starts } => self.serve_compaction(starts, reply_to),
             LocalRequest::Compare(compare) => self.compare(*compare, reply_to),
-            LocalRequest::History { shard } => self.report_history(shard, reply_to),
+            LocalRequest::Timeline { shard } => self.report_timeline(shard, reply_to),
         }
     }
 

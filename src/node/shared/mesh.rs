@@ -22,7 +22,7 @@ use crate::base::changefeed::{FeedRequest, FeedResponse};
 use crate::base::condition::proposal::{Command, Needed, Proposal, Verdict};
 use crate::base::hash::partitioner::{Partitioner, PlacementHash};
 use crate::base::member::NodeId;
-use crate::base::member::history::History;
+use crate::base::member::timeline::Timeline;
 use crate::base::record::{OwnedEntry, OwnedRow};
 use crate::base::scan::{Page, ScanRange};
 use crate::base::version::Version;
@@ -120,8 +120,8 @@ pub(crate) enum LocalRequest {
     Scan { shard: u16, range: ScanRange, rows_max: usize },
     /// Compare a key range with a peer's, for anti-entropy.
     Compare(Box<CompareRequest>),
-    /// Report a shard's history, for anti-entropy.
-    History { shard: u16 },
+    /// Report a shard's timeline, for anti-entropy.
+    Timeline { shard: u16 },
     /// Read a shard's change feed.
     Changes(Box<FeedRequest>),
     /// Report on the manual compaction of the core's shards, after starting one if `starts` is true.
@@ -201,7 +201,7 @@ pub(crate) enum Reply {
     Page(Result<Page, Failure>),
     Changes(Result<Box<FeedResponse>, Failure>),
     Compared(Result<CompareResult, Failure>),
-    History(Result<History, Failure>),
+    Timeline(Result<Timeline, Failure>),
     Snapshot(Box<Snapshot>),
     Top(Box<Top>),
     /// The status of this node for a peer, or of the cluster for a client.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{RepairState, Stored};
 use crate::base::checksummed;
-use crate::base::member::history::History;
+use crate::base::member::timeline::Timeline;
 use crate::base::notify::Notify;
 use crate::rt::Rt;
 use crate::store::Store;
@@ -104,14 +104,14 @@ impl Store {
         RefMut::map(self.state.borrow_mut(), |state| &mut state.repair)
     }
 
-    /// Returns the history up to now for another member, and stores it if it has advanced.
-    pub(crate) fn report_history(&self) -> History {
-        let before = self.repair_state().stored.history.latest();
-        let history = self.repair_state_mut().report_history(|| self.rt.entropy());
-        if history.latest() != before {
+    /// Returns the timeline up to now for another member, and stores it if it has advanced.
+    pub(crate) fn report_timeline(&self) -> Timeline {
+        let before = self.repair_state().stored.timeline.latest();
+        let timeline = self.repair_state_mut().report_timeline(|| self.rt.entropy());
+        if timeline.latest() != before {
             self.save_repair_state();
         }
-        history
+        timeline
     }
 
     /// Starts to write the file, if the state has changed or the last write has failed.

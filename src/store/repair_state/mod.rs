@@ -1,4 +1,4 @@
-//! Pure. What anti-entropy knows about one shard: which of its rows the other replicas have, its own history, and the
+//! Pure. What anti-entropy knows about one shard: which of its rows the other replicas have, its own timeline, and the
 //! progress of its full pass.
 //!
 //! No guarantee depends on this state being stored in time, or at all. The stored form names the last WAL group that it
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use self::full_pass::FullPassProgress;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::member::history::{History, Position};
+use crate::base::member::timeline::{Position, Timeline};
 use crate::base::version::Version;
 
 /// Identifies a placement of the replicas.
@@ -49,7 +49,7 @@ struct Agreement {
 struct Stored {
     /// The last WAL group that is accounted for.
     seq: u64,
-    history: History,
+    timeline: Timeline,
     /// The epoch in which the agreements were reached.
     epoch: EpochId,
     agreements: Vec<Agreement>,
@@ -108,25 +108,25 @@ impl RepairState {
 
     /// Makes the comparisons in both directions start from the beginning.
     pub(super) fn on_rows_lost(&mut self) {
-        self.is_changed |= !self.stored.agreements.is_empty() || self.stored.history.latest().is_some();
-        self.stored.history = History::default();
+        self.is_changed |= !self.stored.agreements.is_empty() || self.stored.timeline.latest().is_some();
+        self.stored.timeline = Timeline::default();
         self.run = None;
         self.oldest_arrival = 0;
     }
 
-    /// Returns the history up to now, for another member.
-    fn report_history(&mut self, new_run: impl FnOnce() -> u64) -> History {
+    /// Returns the timeline up to now, for another member.
+    fn report_timeline(&mut self, new_run: impl FnOnce() -> u64) -> Timeline {
         let position = Position { run: *self.run.get_or_insert_with(new_run), seq: self.stored.seq };
-        if !self.stored.history.includes(position) {
-            self.stored.history.advance(position);
+        if !self.stored.timeline.includes(position) {
+            self.stored.timeline.advance(position);
             self.is_changed = true;
         }
-        self.stored.history.clone()
+        self.stored.timeline.clone()
     }
 
-    /// Begins a comparison with `peer`, which has reported `history`, and abandons any other. Returns the timestamp
+    /// Begins a comparison with `peer`, which has reported `timeline`, and abandons any other. Returns the timestamp
     /// from which rows must be compared.
-    pub(crate) fn begin_comparison(&mut self, epoch: EpochId, peer: &PeerShard, history: &History) -> u64 {
+    pub(crate) fn begin_comparison(&mut self, epoch: EpochId, peer: &PeerShard, timeline: &Timeline) -> u64 {
         self.cap_agreements();
         self.oldest_arrival = u64::MAX;
         if self.stored.epoch != epoch && !bugs::is_active(Bug::AgreementOutlivesEpoch) {
@@ -135,7 +135,7 @@ impl RepairState {
         self.stored.epoch = epoch;
         // A void agreement is dropped, so that no later report can revive it.
         let holds =
-            |agreement: &Agreement| history.includes(agreement.position) || bugs::is_active(Bug::PeerHistoryIgnored);
+            |agreement: &Agreement| timeline.includes(agreement.position) || bugs::is_active(Bug::PeerTimelineIgnored);
         self.stored.agreements.retain(|agreement| agreement.peer != *peer || holds(agreement));
         self.stored.agreements.iter().find(|agreement| agreement.peer == *peer).map_or(0, |agreement| agreement.below)
     }

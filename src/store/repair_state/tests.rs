@@ -14,7 +14,7 @@ fn version(hlc: u64) -> Version {
 }
 
 fn begin(state: &mut RepairState) -> u64 {
-    state.begin_comparison(EPOCH, &peer(), &History(vec![POSITION]))
+    state.begin_comparison(EPOCH, &peer(), &Timeline(vec![POSITION]))
 }
 
 /// Returns a shard with five WAL groups, whose rows below 100 the peer has.
@@ -49,28 +49,28 @@ fn recovery_accounts_for_the_groups_that_the_file_does_not() {
 
 #[test]
 fn unknown_and_lost_rows_end_the_agreements() {
-    for (flushed_seq, last_seq, has_gaps, since, keeps_history) in
+    for (flushed_seq, last_seq, has_gaps, since, keeps_timeline) in
         [(5, 5, false, 100, true), (6, 6, false, 0, true), (0, 4, false, 0, false), (5, 5, true, 0, false)]
     {
         let mut state = agreed();
-        let position = state.report_history(|| 1).latest().unwrap();
+        let position = state.report_timeline(|| 1).latest().unwrap();
         let mut state = RepairState::recovered(state.take_for_storing(), flushed_seq);
         state.on_replayed(last_seq, has_gaps);
         assert_eq!(begin(&mut state), since);
-        assert_eq!(state.report_history(|| 2).includes(position), keeps_history);
+        assert_eq!(state.report_timeline(|| 2).includes(position), keeps_timeline);
     }
 }
 
 #[test]
 fn a_snapshot_never_reaches_a_position_that_it_has_missed() {
     let mut state = agreed();
-    state.report_history(|| 1);
+    state.report_timeline(|| 1);
     let snapshot = state.take_for_storing();
     state.on_row(version(20), 6);
-    let missed = state.report_history(|| 1).latest().unwrap();
+    let missed = state.report_timeline(|| 1).latest().unwrap();
     let mut state = RepairState::recovered(snapshot, 5);
     state.on_row(version(300), 9);
-    assert!(!state.report_history(|| 2).includes(missed));
+    assert!(!state.report_timeline(|| 2).includes(missed));
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn a_file_of_format_1_is_read_only_by_its_owner() {
 #[test]
 fn an_agreement_that_was_found_void_stays_void() {
     let mut state = agreed();
-    assert_eq!(state.begin_comparison(EPOCH, &peer(), &History(vec![Position { seq: 39, ..POSITION }])), 0);
+    assert_eq!(state.begin_comparison(EPOCH, &peer(), &Timeline(vec![Position { seq: 39, ..POSITION }])), 0);
     assert_eq!(begin(&mut state), 0);
 }
 

@@ -8,7 +8,7 @@
 //! 04, 07 Scan: see `scan`                     84 Got      one entry, or the state ABSENT alone
 //! 05 Proof  mac 32                            85 Digest   version, sum u32
 //!                                             86 Page     flags u8, [resume], rows; 89 if it omits dead rows
-//! 06, 08 Compare, 09 HistoryRequest           87 Same, 88 KeyVersions, 8a History: see `anti_entropy`
+//! 06, 08 Compare, 09 TimelineRequest           87 Same, 88 KeyVersions, 8a Timeline: see `anti_entropy`
 //! 10 to 14, 2c                                90 to 92, ac, ad: see `paxos`
 //! 18 to 1f                                    98 to 9f: see `watch`
 //! 20, 21                                      a1, a2: see `epochs`
@@ -44,7 +44,7 @@ use crate::base::codec::{Cursor, put_prefixed, put_version};
 use crate::base::limits::{
     FRAME_BODY_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_ROWS_MAX, ROW_VALUE_BYTES_MAX, SCAN_BOUND_BYTES_MAX,
 };
-use crate::base::member::history::History;
+use crate::base::member::timeline::Timeline;
 use crate::base::record::{Entry, Row};
 use crate::base::slices::Slices;
 use crate::base::version::Version;
@@ -75,8 +75,8 @@ pub(crate) enum Message<'a> {
     Proof { mac: Mac },
     /// Compares a key range for anti-entropy, without the rows whose timestamp is less than `since`.
     Compare { compare: Compare<'a>, since: u64 },
-    /// Requests the history of a shard.
-    HistoryRequest { shard: u16 },
+    /// Requests the timeline of a shard.
+    TimelineRequest { shard: u16 },
 
     /// The reply to `Ping`, with the responder's wall clock and the bootstrap state of both nodes.
     Pong {
@@ -108,8 +108,8 @@ pub(crate) enum Message<'a> {
     /// The reply to `Compare` if the rows differ: the responder's key hashes and versions up to `resume` or, if that is
     /// `None`, in the entire range.
     KeyVersions { key_versions: Vec<KeyVersion>, resume: Option<&'a [u8]> },
-    /// The reply to `HistoryRequest`.
-    History(History),
+    /// The reply to `TimelineRequest`.
+    Timeline(Timeline),
 
     /// A message of compare-and-set or of majority reads and writes.
     Paxos(PaxosMessage<'a>),
@@ -172,7 +172,7 @@ const READ: u8 = 0x03;
 const PROOF: u8 = 0x05;
 const COMPARE: u8 = 0x06;
 const COMPARE_SINCE: u8 = 0x08;
-const HISTORY_REQUEST: u8 = 0x09;
+const TIMELINE_REQUEST: u8 = 0x09;
 const PONG: u8 = REPLY_BIT | 0x01;
 const WRITTEN: u8 = REPLY_BIT | 0x02;
 const REFUSED: u8 = REPLY_BIT | 0x03;
@@ -182,7 +182,7 @@ const PAGE: u8 = REPLY_BIT | 0x06;
 const SAME: u8 = REPLY_BIT | 0x07;
 const KEY_VERSIONS: u8 = REPLY_BIT | 0x08;
 const LIVE_PAGE: u8 = REPLY_BIT | 0x09;
-const HISTORY: u8 = REPLY_BIT | 0x0a;
+const TIMELINE: u8 = REPLY_BIT | 0x0a;
 
 /// The only flag of `Read` and of `Page`.
 const SET: u8 = 1;
@@ -268,8 +268,8 @@ impl<'a> Message<'a> {
             Message::Page { .. } => PAGE,
             Message::Compare { since: 0, .. } => COMPARE,
             Message::Compare { .. } => COMPARE_SINCE,
-            Message::HistoryRequest { .. } => HISTORY_REQUEST,
-            Message::History(_) => HISTORY,
+            Message::TimelineRequest { .. } => TIMELINE_REQUEST,
+            Message::Timeline(_) => TIMELINE,
             Message::Same => SAME,
             Message::KeyVersions { .. } => KEY_VERSIONS,
             Message::Paxos(paxos) => paxos.kind(),
@@ -307,8 +307,8 @@ impl<'a> Message<'a> {
                 }
                 compare.put(out);
             }
-            Message::HistoryRequest { shard } => out.extend_from_slice(&shard.to_le_bytes()),
-            Message::History(history) => anti_entropy::put_history(out, history),
+            Message::TimelineRequest { shard } => out.extend_from_slice(&shard.to_le_bytes()),
+            Message::Timeline(timeline) => anti_entropy::put_timeline(out, timeline),
             Message::KeyVersions { key_versions, resume } => anti_entropy::put_key_versions(out, key_versions, *resume),
             Message::Refused { why } => out.push(*why as u8),
             Message::Got { entry: None } => out.push(ABSENT),
@@ -348,8 +348,8 @@ impl<'a> Message<'a> {
             PONG => read_pong(cursor)?.ending_at(cursor),
             WRITTEN => Message::Written.ending_at(cursor),
             COMPARE | COMPARE_SINCE => read_compare(kind, cursor)?.ending_at(cursor),
-            HISTORY_REQUEST => Message::HistoryRequest { shard: cursor.u16()? }.ending_at(cursor),
-            HISTORY => Message::History(anti_entropy::read_history(cursor)?).ending_at(cursor),
+            TIMELINE_REQUEST => Message::TimelineRequest { shard: cursor.u16()? }.ending_at(cursor),
+            TIMELINE => Message::Timeline(anti_entropy::read_timeline(cursor)?).ending_at(cursor),
             SAME => Message::Same.ending_at(cursor),
             KEY_VERSIONS => {
                 let (key_versions, resume) = anti_entropy::read_key_versions(cursor)?;

@@ -7,7 +7,7 @@ use super::*;
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Command, ConditionalWrite, Needed, Output, Proposal, Rejection, Verdict};
-use crate::base::member::history::Position;
+use crate::base::member::timeline::Position;
 use crate::base::record::State;
 use crate::base::slices::Slice;
 use crate::wire::anti_entropy::{RangeDigest, RepairFilter};
@@ -211,8 +211,8 @@ pub(crate) fn since_version_5() -> Vec<Message<'static>> {
         }),
         Message::Page { rows: rows().into(), resume: None, omits_dead_rows: true },
         Message::Compare { compare: compare(None), since: 258 },
-        Message::HistoryRequest { shard: 258 },
-        Message::History(History(vec![Position { run: 3, seq: 4 }])),
+        Message::TimelineRequest { shard: 258 },
+        Message::Timeline(Timeline(vec![Position { run: 3, seq: 4 }])),
         Message::Paxos(PaxosMessage::Cas {
             key: b"k",
             proposal: Proposal {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::base::codec::put_varint;
 use crate::base::limits::VALUE_BYTES_MAX;
-use crate::base::member::history::Position;
+use crate::base::member::timeline::Position;
 use crate::base::record::State;
 use crate::base::row_meta::Metadata;
 use crate::base::version::WALL_MS_MAX;
@@ -69,9 +69,9 @@ fn every_kind_round_trips_and_every_kind_has_a_sample() {
 fn the_messages_of_routine_passes_have_stable_bytes() {
     let compare = |since| Message::Compare { compare: samples::compare(None), since };
     assert_encoding(&compare(258), 0x08, &[&258u64.to_le_bytes()[..], &body(&compare(0))].concat());
-    assert_encoding(&Message::HistoryRequest { shard: 258 }, 0x09, &[2, 1]);
-    let history = Message::History(History(vec![Position { run: 3, seq: 4 }]));
-    assert_encoding(&history, 0x8a, &[&[1][..], &3u64.to_le_bytes(), &4u64.to_le_bytes()].concat());
+    assert_encoding(&Message::TimelineRequest { shard: 258 }, 0x09, &[2, 1]);
+    let timeline = Message::Timeline(Timeline(vec![Position { run: 3, seq: 4 }]));
+    assert_encoding(&timeline, 0x8a, &[&[1][..], &3u64.to_le_bytes(), &4u64.to_le_bytes()].concat());
 }
 
 #[test]

@@ -7,7 +7,7 @@ use crate::base::changefeed::FeedResponse;
 use crate::base::condition::proposal::Verdict;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::member::NodeId;
-use crate::base::member::history::History;
+use crate::base::member::timeline::Timeline;
 use crate::base::record::OwnedEntry;
 use crate::base::scan::Page;
 use crate::base::slices::Slices;
@@ -185,8 +185,8 @@ pub(crate) enum PeerResponse {
         key_versions: Vec<KeyVersion>,
         resume: Option<Box<[u8]>>,
     },
-    /// The history of one of the peer's shards.
-    History(History),
+    /// The timeline of one of the peer's shards.
+    Timeline(Timeline),
     /// The response to a quorum query: a version that none of the keys exceeds, and whether the replica is incomplete.
     Bound {
         version: Version,
@@ -316,7 +316,7 @@ impl PeerResponse {
                 omits_dead_rows,
             }),
             Message::Same => PeerResponse::Same,
-            Message::History(ref mut history) => PeerResponse::History(std::mem::take(history)),
+            Message::Timeline(ref mut timeline) => PeerResponse::Timeline(std::mem::take(timeline)),
             Message::Watch(WatchMessage::FeedResponse(ref mut response)) => {
                 let rows = std::mem::take(&mut response.to_mut().rows);
                 PeerResponse::Changes(Box::new(FeedResponse { rows, ..**response }))

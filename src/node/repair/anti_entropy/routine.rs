@@ -1,14 +1,14 @@
 //! The routine pass, which compares only the rows that may have changed, and from which purging learns that the other
 //! replicas have this core's tombstones.
 //!
-//! A job asks for the history of the peer's shard before its first page, which shows whether their agreement still
+//! A job asks for the timeline of the peer's shard before its first page, which shows whether their agreement still
 //! holds. It asks again after its last page, for the position at which the new agreement holds.
 
 use super::plan::{epoch_id, peer_shard, plan_jobs};
 use super::{InFlight, repair_filter};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::member::history::{History, Position};
+use crate::base::member::timeline::{Position, Timeline};
 use crate::base::time::millis;
 use crate::base::version::Version;
 use crate::cluster::anti_entropy::{AntiEntropy, Event, Job, Step};
@@ -111,11 +111,11 @@ impl RoutinePass {
         self.comparison.as_ref().filter(|comparison| comparison.has_rows).map(|comparison| comparison.job)
     }
 
-    /// Ends the comparison with the history that the peer has reported after the last page. If its shard is in another
+    /// Ends the comparison with the timeline that the peer has reported after the last page. If its shard is in another
     /// run by now, it may have lost the rows of earlier pages.
-    pub(super) fn on_last_history(&mut self, shards: &Shards, members: &Membership, history: &History) {
+    pub(super) fn on_last_timeline(&mut self, shards: &Shards, members: &Membership, timeline: &Timeline) {
         if let Some(comparison) = self.comparison.take()
-            && let Some(position) = history.latest()
+            && let Some(position) = timeline.latest()
             && position.run == comparison.position.run
         {
             Comparison { position, ..comparison }.record(shards, members);
@@ -158,26 +158,38 @@ impl Comparison {
 }
 
 impl ReplicaRepair {
-    /// Asks for the history of the peer's shard in `job`, and waits for it in the state `in_flight`.
-    pub(super) fn request_history(&mut self, shards: &Shards, members: &mut Membership, job: Job, in_flight: InFlight) {
+    /// Asks for the timeline of the peer's shard in `job`, and waits for it in the state `in_flight`.
+    pub(super) fn request_timeline(
+        &mut self,
+        shards: &Shards,
+        members: &mut Membership,
+        job: Job,
+        in_flight: InFlight,
+    ) {
         let Some(driver) = &mut self.anti_entropy else {
             return;
         };
-        if driver.send_request(members, job.node, None, &Message::HistoryRequest { shard: job.shard }) {
+        if driver.send_request(members, job.node, None, &Message::TimelineRequest { shard: job.shard }) {
             driver.in_flight = in_flight;
         } else {
             self.drive_anti_entropy(shards, members, Event::Failed);
         }
     }
 
-    /// Begins `job` with the history that the peer has reported.
-    pub(super) fn on_first_history(&mut self, shards: &Shards, members: &mut Membership, job: Job, history: &History) {
+    /// Begins `job` with the timeline that the peer has reported.
+    pub(super) fn on_first_timeline(
+        &mut self,
+        shards: &Shards,
+        members: &mut Membership,
+        job: Job,
+        timeline: &Timeline,
+    ) {
         if let Some(driver) = &mut self.anti_entropy
             && let Some(store) = shards.store_at(job.at)
-            && let Some(position) = history.latest()
+            && let Some(position) = timeline.latest()
         {
             let peer = peer_shard(members, job);
-            let agreed = store.repair_state_mut().begin_comparison(epoch_id(members), &peer, history);
+            let agreed = store.repair_state_mut().begin_comparison(epoch_id(members), &peer, timeline);
             let purge_state = self.purging.state();
             let filter = repair_filter(shards, members, purge_state.limit_ms);
             // Where tombstones may have been purged, a missing deletion shows only in the older row that it has left.

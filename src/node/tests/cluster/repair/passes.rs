@@ -114,7 +114,7 @@ fn an_interrupted_comparison_is_repeated() {
 /// The snapshot is taken after B's own passes, so the tombstone is older than the agreements of both sides.
 #[test]
 fn a_member_that_returns_on_a_snapshot_is_sent_an_old_tombstone_again() {
-    assert_broken_only_by(Bug::PeerHistoryIgnored, || {
+    assert_broken_only_by(Bug::PeerTimelineIgnored, || {
         let mut cluster = start(2, 2);
         write(&cluster, A, ("gone", Some("old")), 2);
         miss_writes(&cluster, B, || write(&cluster, A, ("gone", None), 1));

@@ -1,9 +1,9 @@
-//! Pure. The history of a member's shard, from which another member learns whether the shard still has the rows that it
-//! had earlier. A shard that was rolled back, replaced or damaged does not.
+//! Pure. The timeline of a member's shard, from which another member learns whether the shard still has the rows that
+//! it had earlier. A shard that was rolled back, replaced or damaged does not.
 
 use serde::{Deserialize, Serialize};
 
-/// The maximum number of runs in a history.
+/// The maximum number of runs in a timeline.
 pub(crate) const RUNS_MAX: usize = 16;
 
 /// The state of a shard at one moment.
@@ -17,9 +17,9 @@ pub(crate) struct Position {
 
 /// The last position that a shard has reported in each of its recent runs, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct History(pub Vec<Position>);
+pub(crate) struct Timeline(pub Vec<Position>);
 
-impl History {
+impl Timeline {
     /// True if the shard has passed through `position`, and has lost no row since.
     pub(crate) fn includes(&self, position: Position) -> bool {
         self.0.iter().any(|last| last.run == position.run && last.seq >= position.seq)
