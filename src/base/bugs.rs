@@ -167,6 +167,26 @@ pub(crate) enum Bug {
     TimeTakenBeforeWait,
     /// A transaction relies on an expiry that slower clocks have not reached.
     ExpiryNotMadeFinal,
+    /// Each key of a transaction keeps the ballot of its lock as its version.
+    LockBallotAsVersion,
+    /// A commit version comes from the clock alone.
+    CommitVersionFromClock,
+    /// A read of the past chooses rows by their stored version.
+    PastByStoredVersion,
+    /// A row that loses on arrival is left out of history.
+    LateRowNotKept,
+    /// A read of the past ignores intents.
+    PastIgnoresIntents,
+    /// A read of the past ignores a commit whose ballot is later than its time.
+    RecordReadAtTime,
+    /// A read of the past believes any copy of a record that says that it has committed.
+    AnyCommitCounts,
+    /// A read of the past takes a pending record for an aborted one.
+    PendingRecordUndecided,
+    /// A read of the past does not wait until its time has passed on every clock.
+    PastReadDoesNotWait,
+    /// Streaming leaves out displaced rows.
+    HistoryNotStreamed,
 }
 
 thread_local! {

@@ -263,6 +263,23 @@ pub const ANTI_ENTROPY_PAGES_MAX: usize = 16;
 /// Anti-entropy skips rows that are younger than this, or than `GC_GRACE` if that is less, because they may still be in
 /// flight.
 pub const ANTI_ENTROPY_AGE_MIN: Duration = Duration::from_secs(60);
+/// The most by which two clocks differ that are both close enough to the majority's.
+pub(crate) const CLOCK_SPREAD_MS: u64 = 2 * CLOCK_SKEW_MAX.as_millis() as u64;
+/// How far the time of a read may lie ahead of the clock. The read waits for it.
+pub(crate) const READ_AHEAD_MS_MAX: u64 = 5_000;
+/// The maximum number of reads of the past that one core coordinates at a time.
+pub(crate) const PAST_READS_PER_CORE_MAX: usize = 1024;
+/// The windows that history may have. A read of `now` is a second old when it begins, and must end within its window.
+pub(crate) const HISTORY_WINDOWS: std::ops::RangeInclusive<Duration> =
+    Duration::from_secs(10)..=Duration::from_secs(3650 * 24 * 3600);
+/// The most entries in one page of `/history`, which is also the default.
+pub(crate) const HISTORY_PAGE_ENTRIES_MAX: usize = 100;
+/// History gives way to keep the size of the disk divided by this number free.
+pub(crate) const HISTORY_FREE_DIVISOR: u64 = 5;
+/// A page of displaced rows for another replica ends with the row that brings it to this size.
+pub(crate) const DISPLACED_PAGE_BYTES: usize = 1 << 20;
+/// Such a page also ends after this many keys or rows have been examined.
+pub(crate) const DISPLACED_PAGE_ROWS: usize = 8192;
 /// The default of `REPAIR_FULL_INTERVAL`.
 pub(crate) const REPAIR_FULL_INTERVAL_DEFAULT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The maximum number of members that a warning about tombstone purging names. Further members are only counted.

@@ -11,6 +11,7 @@ pub mod condition;
 pub mod consistency;
 pub mod hash;
 pub mod histogram;
+pub(crate) mod history;
 pub mod limits;
 pub mod member;
 pub(crate) mod notify;

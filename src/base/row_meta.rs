@@ -4,6 +4,7 @@
 //! ```text
 //! stored value = flags u8, [expiry ms u64], [idempotency hash u64], [first version, base version], [intent], value
 //! intent       = start ms u64, record u64, attempt u32
+//! value        = for a tombstone: nothing, or the time u64 at which the value that it replaces has expired
 //! flags        = 1 expiry, 2 idempotency hash, 4 lineage, 8 text, 16 intent, 64 promise, 128 deleted
 //! ```
 //!
@@ -45,6 +46,8 @@ pub(crate) struct Metadata {
     pub lineage: Option<Lineage>,
     /// The transaction that has locked the key. Its record says whether this row's value is still the current one.
     pub intent: Option<TransactionId>,
+    /// Set if the row is the tombstone of a value that expired at this time. Releases up to 0.10.0 ignore it.
+    pub expired_ms: Option<u64>,
 }
 
 /// Identifies one attempt of a transaction. An older transaction has a lower id.
@@ -115,6 +118,9 @@ impl Metadata {
             bytes[0] |= INTENT;
             intent.put(&mut bytes);
         }
+        if let Some(expired_ms) = self.expired_ms.filter(|_| flags == DELETED) {
+            bytes.extend_from_slice(&expired_ms.to_le_bytes());
+        }
         bytes.extend_from_slice(value);
         let value = bytes.into();
         let text = false;
@@ -137,11 +143,11 @@ impl Metadata {
             0 => None,
             _ => Some(TransactionId::read(&mut cursor)?),
         };
-        let state = match flags & DELETED {
-            0 => State::Live { value: cursor.rest(), text: flags & TEXT != 0 },
-            _ => State::Deleted,
+        let (state, expired_ms) = match flags & DELETED {
+            0 => (State::Live { value: cursor.rest(), text: flags & TEXT != 0 }, None),
+            _ => (State::Deleted, cursor.u64().ok()),
         };
-        Ok((Metadata { ends_ms, mark, lineage, intent }, state))
+        Ok((Metadata { ends_ms, mark, lineage, intent, expired_ms }, state))
     }
 
     fn is_expired(&self, now_ms: u64) -> bool {
@@ -233,12 +239,10 @@ impl<'a> Entry<'a> {
     /// version, so it still hides every older row that the value hid.
     #[must_use]
     #[inline]
-    pub fn expiry_tombstone(&self, now_ms: u64) -> Option<OwnedEntry> {
+    pub(crate) fn tombstone_if_expired(&self, now_ms: u64) -> Option<OwnedEntry> {
         let (meta, _) = self.metadata();
-        meta.is_expired(now_ms).then(|| OwnedEntry {
-            version: self.version,
-            ..Metadata { ends_ms: None, ..meta }.wrap(self.version, State::Deleted)
-        })
+        meta.is_expired(now_ms)
+            .then(|| Metadata { ends_ms: None, expired_ms: meta.ends_ms, ..meta }.wrap(self.version, State::Deleted))
     }
 
     /// Returns true if the entry may be stored on a full disk. That is the case for a tombstone, which frees space, and
@@ -275,6 +279,7 @@ mod tests {
 
     fn all() -> impl Iterator<Item = Metadata> {
         (0..16).map(|bits| Metadata {
+            expired_ms: None,
             ends_ms: (bits & 1 != 0).then_some(1000),
             mark: (bits & 2 != 0).then_some(0xabcd),
             lineage: (bits & 4 != 0).then_some(SAMPLE_LINEAGE),
@@ -316,13 +321,13 @@ mod tests {
             let row = meta.wrap(VERSION, State::text("xy"));
             let row = row.as_entry();
             assert_eq!(row.client_view(999).0.state, State::text("xy"));
-            assert_eq!(row.expiry_tombstone(999), None);
-            let tombstone = row.expiry_tombstone(1000).unwrap();
+            assert_eq!(row.tombstone_if_expired(999), None);
+            let tombstone = row.tombstone_if_expired(1000).unwrap();
             let tombstone = tombstone.as_entry();
             assert_eq!(tombstone.client_view(0), row.client_view(1000));
             assert_eq!(tombstone.intent(), meta.intent);
             assert!(tombstone.is_deletion() && tombstone.order(&row).is_gt());
-            assert_eq!((tombstone.version, tombstone.expiry_tombstone(u64::MAX)), (row.version, None));
+            assert_eq!((tombstone.version, tombstone.tombstone_if_expired(u64::MAX)), (row.version, None));
         }
     }
 }

@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use super::record::{Entry, Row, State};
 use super::rows::Rows;
 use super::slices::Slices;
+use crate::base::history::PastView;
 
 /// One page of a scan.
 #[derive(Debug, Default)]
@@ -43,6 +44,8 @@ pub(crate) struct ScanRange {
     /// Rows with an earlier timestamp (`Version::hlc`) are left out, and tables without a later row are not read.
     pub since: u64,
     pub projection: Projection,
+    /// If set, the page has the rows of an earlier time, always with tombstones.
+    pub past: Option<PastView>,
 }
 
 /// What the rows of a page hold after their metadata.
@@ -78,6 +81,15 @@ impl<'a> Entry<'a> {
 }
 
 impl Rows {
+    /// Appends a row that has its value, in the form of `projection`.
+    pub(crate) fn push_projected(&mut self, row: Row<'_>, projection: Projection) {
+        match projection {
+            Projection::Values => self.push(row),
+            Projection::Keys => self.push(Row { entry: row.entry.without_value(), ..row }),
+            Projection::Sizes => self.push_size(row, None),
+        }
+    }
+
     /// Appends a row in the form of [`Projection::Sizes`]. If it only refers to a blob, `blob_len` is the length of the
     /// stored value there, which includes the metadata.
     pub(crate) fn push_size(&mut self, row: Row<'_>, blob_len: Option<usize>) {

@@ -22,6 +22,7 @@ use crate::base::hash::partitioner::{Partitioner, PlacementHash};
 use crate::base::record::{Entry, Row};
 use crate::base::rows::Rows;
 use crate::base::scan::{Direction, Projection};
+use crate::base::version::Version;
 
 /// The merge of a scan from its start, or from its last dispute, on.
 pub(crate) struct LiveMerge {
@@ -32,12 +33,31 @@ pub(crate) struct LiveMerge {
     now_ms: u64,
     /// True if the merge begins at a disputed key.
     resolves_dispute: bool,
-    /// True if the merge reports the keys whose newest row has an intent.
-    pub waits_for_intents: bool,
+    pub isolation: Isolation,
     locked: Option<Locked>,
     streams: Vec<Stream>,
     /// The streams that have omitted rows.
     omitting: Vec<usize>,
+}
+
+/// What a scan sees of transactions, which decides the keys that the merge reports as locked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Isolation {
+    IgnoresIntents,
+    WaitsForIntents,
+    /// The scan shows the rows of this time.
+    Snapshot(Version),
+}
+
+impl Isolation {
+    pub(crate) fn of_present(waits_for_intents: bool) -> Isolation {
+        if waits_for_intents { Isolation::WaitsForIntents } else { Isolation::IgnoresIntents }
+    }
+
+    /// Returns the time of a scan of the past.
+    pub(crate) fn at(self) -> Option<Version> {
+        if let Isolation::Snapshot(at) = self { Some(at) } else { None }
+    }
 }
 
 /// The state of a key for whose intent the merge has stopped.
@@ -98,7 +118,7 @@ impl LiveMerge {
             direction,
             now_ms,
             resolves_dispute: false,
-            waits_for_intents: false,
+            isolation: Isolation::IgnoresIntents,
             locked: None,
             streams: Vec::new(),
             omitting: Vec::new(),
@@ -109,7 +129,7 @@ impl LiveMerge {
     pub(crate) fn after_dispute(&self) -> LiveMerge {
         LiveMerge {
             resolves_dispute: true,
-            waits_for_intents: self.waits_for_intents,
+            isolation: self.isolation,
             ..LiveMerge::new(self.partitioner, self.direction, self.now_ms)
         }
     }
@@ -197,11 +217,7 @@ impl LiveMerge {
         let live = entry.filter(|entry| entry.is_live(self.now_ms));
         self.locked = self.locked_key().zip(live).map(|(key, entry)| {
             let mut row = Rows::default();
-            match projection {
-                Projection::Values => row.push(Row { key, entry }),
-                Projection::Keys => row.push(Row { key, entry: entry.without_value() }),
-                Projection::Sizes => row.push_size(Row { key, entry }, None),
-            }
+            row.push_projected(Row { key, entry }, projection);
             Locked::Resolved { row, is_emitted: false }
         });
     }
@@ -228,7 +244,11 @@ impl LiveMerge {
         }
         let mut is_locked = false;
         let progress = self.merge.advance(|entry| {
-            is_locked = self.waits_for_intents && entry.intent().is_some();
+            is_locked = match self.isolation {
+                Isolation::IgnoresIntents => false,
+                Isolation::WaitsForIntents => entry.intent().is_some(),
+                Isolation::Snapshot(at) => entry.is_undecided_at(at),
+            };
             is_locked || entry.is_live(self.now_ms)
         });
         match progress {

@@ -31,12 +31,20 @@ impl RowMeta {
     /// Returns the entry that stores `state` with this metadata in front of it.
     #[must_use]
     pub fn wrap(&self, version: Version, state: State<'_>) -> OwnedEntry {
-        let meta = Metadata { ends_ms: self.ends_ms, mark: self.mark, lineage: self.lineage, intent: None };
+        let meta = Metadata { ends_ms: self.ends_ms, mark: self.mark, lineage: self.lineage, ..Metadata::default() };
         meta.wrap(version, state)
     }
 }
 
 impl<'a> Entry<'a> {
+    /// Returns a tombstone with the version of this entry, if that has expired by `now_ms`.
+    #[must_use]
+    pub fn expiry_tombstone(&self, now_ms: u64) -> Option<OwnedEntry> {
+        let (meta, _) = self.tombstone_if_expired(now_ms)?.as_entry().metadata();
+        let tombstone = Metadata { expired_ms: None, ..meta }.wrap(self.version, State::Deleted);
+        Some(OwnedEntry { version: self.version, ..tombstone })
+    }
+
     /// Returns the entry's metadata, and the value or tombstone that the client wrote.
     #[must_use]
     pub fn split_meta(&self) -> (RowMeta, State<'a>) {

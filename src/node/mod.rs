@@ -148,7 +148,7 @@ pub(crate) struct NodeConfig {
     pub monitor: MonitorConfig,
     /// The TLS settings, and the tokens that replace those of the access policy. They can be reloaded.
     pub credentials: Option<Latest<Credentials>>,
-    /// The rules of `PREFIX_RULES_FILE`, which can be reloaded.
+    /// The rules of `PREFIX_RULES_FILE`, which can be reloaded, together with `HISTORY`.
     pub prefix_rules: Option<Latest<PrefixRules>>,
     /// The cluster of which this node is a member, or `None` for a standalone node.
     pub cluster: Option<ClusterConfig>,
@@ -215,6 +215,7 @@ pub(crate) async fn run_core(
     let origin = node << ORIGIN_CORE_BITS | rt.core() as u32;
     let shards = Shards::new(&rt, owners, &shared, port, origin, logger);
     let mut coordinator = Coordinator::new(shards, cluster, dir);
+    coordinator.keep_history(config.prefix_rules.as_ref().map(|rules| rules.get().history).unwrap_or_default());
     let served = serve(&rt, &mut coordinator, config, announce).await;
     if served.is_err() {
         rt.stop().raise();

@@ -30,7 +30,7 @@ pub mod notify;
 pub mod read_handle;
 pub mod reload;
 pub mod resolve;
-mod semaphore;
+pub(crate) mod semaphore;
 pub mod sim;
 pub mod stop;
 mod tcp;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::task::{Poll, Waker};
 
-pub(super) struct Semaphore {
+pub(crate) struct Semaphore {
     free: Cell<usize>,
     last_ticket: Cell<u64>,
     /// The number of permits that each waiting task needs, and its waker, by ticket.
@@ -13,7 +13,7 @@ pub(super) struct Semaphore {
 }
 
 /// Permits of a [`Semaphore`], which are released when this is dropped.
-pub(super) struct Permits<'a> {
+pub(crate) struct Permits<'a> {
     semaphore: &'a Semaphore,
     count: usize,
     /// The ticket of a task that had to wait. It has the permits once the ticket is no longer among the waiting.
@@ -21,12 +21,12 @@ pub(super) struct Permits<'a> {
 }
 
 impl Semaphore {
-    pub(super) fn new(permits: usize) -> Semaphore {
+    pub(crate) fn new(permits: usize) -> Semaphore {
         Semaphore { free: Cell::new(permits), last_ticket: Cell::new(0), waiting: RefCell::default() }
     }
 
     /// Waits for `count` permits, which must not be more than the semaphore has in all.
-    pub(super) async fn acquire(&self, count: usize) -> Permits<'_> {
+    pub(crate) async fn acquire(&self, count: usize) -> Permits<'_> {
         if count <= self.free.get() && self.waiting.borrow().is_empty() {
             self.free.update(|free| free - count);
             return Permits { semaphore: self, count, ticket: None };

@@ -230,6 +230,14 @@ impl Manifest {
         Ok(())
     }
 
+    /// Returns checksums of the tables and the flushed WAL groups: now, and after `edit`.
+    pub(crate) async fn stamps(&self, edit: &Edit) -> [u64; 2] {
+        let guard = self.lock().await;
+        let contents = &guard.inner.contents;
+        let sum_after = contents.sum_after(edit).unwrap_or(contents.sum);
+        [contents.sum ^ contents.flushed_seq, sum_after ^ contents.flushed_seq.max(edit.flushed_seq.unwrap_or(0))]
+    }
+
     /// Returns the last WAL group that was in tables when the manifest was read.
     pub(crate) fn flushed_seq(&self) -> u64 {
         self.flushed_seq

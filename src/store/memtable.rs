@@ -55,6 +55,8 @@ pub struct Memtable {
     /// Sequence number of the last WAL group applied here.
     last_seq: u64,
     tombstones: u64,
+    /// The rows that have lost here and belong to history, under the keys of history tables.
+    pub(super) displaced: Option<Rc<RefCell<Memtable>>>,
 }
 
 /// The memory that one entry costs in addition to its bytes: its share of a tree node, its spans and its version.
@@ -64,6 +66,18 @@ impl Memtable {
     /// Inserts one row of WAL group `seq`, unless the key has a newer one. `late` is true if an older memtable or table
     /// may hold a higher version of the key.
     pub fn insert(&mut self, key: &[u8], entry: Entry<'_>, late: bool, seq: u64) {
+        self.insert_with(key, entry, (late, seq), |_, _| {});
+    }
+
+    /// Like [`Memtable::insert`]. If the key has a row, `on_conflict` gets it, and whether the new row replaces it.
+    #[inline]
+    pub(super) fn insert_with(
+        &mut self,
+        key: &[u8],
+        entry: Entry<'_>,
+        (late, seq): (bool, u64),
+        on_conflict: impl FnOnce(Entry<'_>, bool),
+    ) {
         self.last_seq = self.last_seq.max(seq);
         self.max_version = self.max_version.max(entry.version);
         let min_version = self.min_version.unwrap_or(entry.version);
@@ -74,7 +88,9 @@ impl Memtable {
                 let slot = map_entry.get_mut();
                 // SAFETY: the slot belongs to this table, so its span points into `self.arena`.
                 let existing = unsafe { slot.entry() };
-                if entry.order(&existing) == Ordering::Greater || bugs::is_active(Bug::LastArrivalWins) {
+                let replaces = entry.order(&existing) == Ordering::Greater || bugs::is_active(Bug::LastArrivalWins);
+                on_conflict(existing, replaces);
+                if replaces {
                     self.tombstones += is_tombstone(&entry);
                     self.tombstones -= is_tombstone(&existing);
                     *slot = Slot::new(&mut self.arena.borrow_mut(), entry, late);
@@ -115,6 +131,20 @@ impl Memtable {
         self.map.range(bounds).rev()
     }
 
+    /// Returns the greatest key below `boundary`, with its version.
+    pub(super) fn last_before(&self, boundary: &[u8]) -> Option<(&[u8], Version)> {
+        let (key, slot) = self.slots_in_reverse(Bound::Excluded(boundary)).next()?;
+        // SAFETY: keys in the map are stored in `self.arena`, which is borrowed.
+        Some((unsafe { key.bytes() }, slot.version()))
+    }
+
+    /// Removes a key. Its bytes stay in the arena.
+    pub(super) fn remove(&mut self, key: &[u8]) {
+        if let Some(slot) = self.map.remove(&KeyRef::probe(key)) {
+            self.tombstones -= u64::from(slot.stored_entry().entry.is_deletion());
+        }
+    }
+
     /// Returns the number of keys.
     pub(crate) fn entries(&self) -> u64 {
         self.map.len() as u64
@@ -122,7 +152,8 @@ impl Memtable {
 
     /// Frees the keys and values at once, and the tree as the returned iterator is consumed, one entry per item.
     pub(super) fn into_freeing(self) -> impl Iterator<Item = ()> + use<> {
-        self.map.into_iter().map(drop)
+        let displaced = self.displaced.and_then(Rc::into_inner).map(|displaced| displaced.into_inner().map);
+        self.map.into_iter().chain(displaced.into_iter().flatten()).map(drop)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -131,7 +162,11 @@ impl Memtable {
 
     /// Returns the accounted size of the memtable: the arena bytes in use, and a fixed cost per entry.
     pub fn bytes(&self) -> u64 {
-        self.arena.borrow().used_bytes + ENTRY_OVERHEAD_BYTES * self.map.len() as u64
+        self.arena.borrow().used_bytes + ENTRY_OVERHEAD_BYTES * self.map.len() as u64 + self.displaced_bytes()
+    }
+
+    pub(super) fn displaced_bytes(&self) -> u64 {
+        self.displaced.as_ref().map_or(0, |displaced| displaced.borrow().bytes())
     }
 
     pub fn max_version(&self) -> Version {

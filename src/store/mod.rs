@@ -32,6 +32,7 @@ pub mod completions;
 pub mod error;
 pub(crate) mod feed;
 pub mod format;
+pub(crate) mod history;
 mod levels;
 mod manifest;
 pub mod memtable;
@@ -82,11 +83,15 @@ use self::table::Table;
 use self::table::blobs::Blob;
 use self::table::lookup::Part;
 use self::wal::{Wal, WalStats};
+use crate::base::bugs::{self, Bug};
 use crate::base::hash::partitioner::Partitioner;
+use crate::base::history::windows::Windows;
 use crate::base::record::Row;
 use crate::base::version::Version;
 use crate::rt::Rt;
 use crate::rt::usage::Space;
+use crate::store::history::History;
+use crate::store::history::displaced::Keeper;
 
 #[doc(hidden)]
 pub use crate::compat::aliases::store::*;
@@ -114,6 +119,7 @@ pub struct Store {
     pub(crate) feed: ChangeFeed,
     pub(crate) cleanup: Cleanup,
     pub(crate) manual_compaction: ManualCompaction,
+    pub(crate) history: History,
     reclaimer: Reclaimer,
     repair_file: Rc<RepairFile>,
     next_table_id: Cell<u64>,
@@ -150,6 +156,9 @@ pub(crate) struct State {
     obsolete: Vec<Rc<Table>>,
     blobs: LiveBlobs,
     repair: RepairState,
+    /// `None` if no key has history.
+    windows: Option<Rc<Windows>>,
+    keeper: Keeper,
 }
 
 #[derive(Default)]
@@ -345,6 +354,8 @@ impl Store {
                 ended && !self.scheduler.has_running_jobs()
             })
             .await;
+        // If this fails, the next start finds a shorter history.
+        self.save_history().await.ok();
         self.save_repair_state();
         self.repair_file.wait_until_idle().await;
         // The next start needs disk space, whatever other programs write until then.
@@ -368,8 +379,27 @@ impl State {
         promises.on_row_stored(row.key, row.entry.version);
         self.repair.on_row(row.entry.version, seq);
         let late = row.entry.version <= self.sealed_max;
+        if self.windows.is_some() {
+            self.insert_with_history(row, late, seq);
+        } else {
+            self.active.borrow_mut().insert(row.key, row.entry, late, seq);
+        }
+    }
+
+    /// Inserts a row, and keeps the one that loses if its key has history.
+    #[inline(never)]
+    fn insert_with_history(&mut self, row: Row<'_>, late: bool, seq: u64) {
         let mut active = self.active.borrow_mut();
-        active.insert(row.key, row.entry, late, seq);
+        let kept = Rc::clone(active.displaced.get_or_insert_default());
+        active.insert_with(row.key, row.entry, (late, seq), |existing, is_replaced| {
+            let (entry, successor) = if is_replaced { (existing, row.entry) } else { (row.entry, existing) };
+            if let Some(windows) = self.windows.as_ref().filter(|windows| windows.has_history(row.key))
+                && (is_replaced || !bugs::is_active(Bug::LateRowNotKept))
+            {
+                let displaced = (Row { entry, ..row }, is_replaced);
+                self.keeper.on_displaced(&mut kept.borrow_mut(), windows, displaced, successor);
+            }
+        });
     }
 
     /// Queues the active memtable for its flush. Called only between WAL groups, so that a group is never split over

@@ -252,6 +252,11 @@ impl Store {
         Ok(())
     }
 
+    /// Returns the cursors for a page of about `rows` rows.
+    pub(super) fn sources_of_range(&self, range: &ScanRange, rows: usize, bounds: &Rc<TableFilter>) -> Vec<Source> {
+        self.scan_sources(&PageRequest::new(self, range, rows, usize::MAX), bounds)
+    }
+
     /// Returns the cursors that a page merges, newest first.
     fn scan_sources(&self, request: &PageRequest<'_>, bounds: &Rc<TableFilter>) -> Vec<Source> {
         let rows_max = request.rows_max;
@@ -332,7 +337,7 @@ impl<'a> PageRequest<'a> {
 
 impl ScanRange {
     /// Returns the boundary at which a page starts.
-    fn start(&self) -> Cow<'_, [u8]> {
+    pub(super) fn start(&self) -> Cow<'_, [u8]> {
         let after = self.after.as_deref();
         let direction = self.direction;
         let start = match direction {
@@ -349,7 +354,7 @@ impl ScanRange {
     }
 
     /// Whether `key` lies in one of the requested slices.
-    fn in_slices(&self, partitioner: Partitioner, key: &[u8]) -> bool {
+    pub(super) fn in_slices(&self, partitioner: Partitioner, key: &[u8]) -> bool {
         self.slices.as_ref().is_none_or(|slices| slices.contains(partitioner.hash(key).slice()))
     }
 }

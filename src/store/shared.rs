@@ -20,6 +20,7 @@ use super::space::disk_space;
 use super::table::cache::Cache;
 use super::table::memory::TableMemory;
 use crate::base::hash::partitioner::Partitioner;
+use crate::base::history::windows::Windows;
 use crate::base::limits::WAL_QUEUE_BYTES_MAX;
 use crate::base::limits::tunables::Tunables;
 use crate::base::notify::Notify;
@@ -37,6 +38,8 @@ pub struct Shared {
     partitioner: Cell<Partitioner>,
     compression: Cell<Compression>,
     blob_threshold: Cell<Option<usize>>,
+    /// `None` outside a node, where a shard's history is left as it is.
+    history_windows: RefCell<Option<Rc<Windows>>>,
     queue_bytes_max: Cell<usize>,
     /// For each lane, a notification that a shard may have work.
     work: [Notify; Lane::ALL.len()],
@@ -79,6 +82,7 @@ impl Shared {
             partitioner: Cell::new(Partitioner::UNGROUPED),
             compression: Cell::default(),
             blob_threshold: Cell::new(None),
+            history_windows: RefCell::default(),
             queue_bytes_max: Cell::new(WAL_QUEUE_BYTES_MAX.min(rt.memory_pool().size() as usize / 8)),
             work: Default::default(),
             last_served: Default::default(),
@@ -145,12 +149,23 @@ impl Shared {
         self.blob_threshold.get()
     }
 
+    /// Sets the windows of history for all shards. What they no longer cover is deleted.
+    pub(crate) fn keep_history(&self, windows: Windows) {
+        self.history_windows.replace(Some(Rc::new(windows)));
+        self.stores.borrow().iter().filter_map(Weak::upgrade).for_each(|store| store.apply_history_windows());
+    }
+
+    pub(crate) fn history_windows(&self) -> Rc<Windows> {
+        self.history_windows.borrow().clone().unwrap_or_default()
+    }
+
     /// Divides the memory for tables again. Called when the set of tables changes.
     fn fit_table_memory(&self) {
         let stores: Vec<_> = self.stores.borrow().iter().filter_map(Weak::upgrade).collect();
         let trees: Vec<_> = stores.iter().map(|store| store.levels()).collect();
-        let sample_bytes = stores.iter().map(|store| store.reclaimer.memory_bytes()).sum();
-        if !self.table_memory.fit(&trees, sample_bytes) && !self.warned_of_memory_limit.replace(true) {
+        let other_bytes =
+            stores.iter().map(|store| store.reclaimer.memory_bytes() + store.history.memory_bytes()).sum();
+        if !self.table_memory.fit(&trees, other_bytes) && !self.warned_of_memory_limit.replace(true) {
             (self.log)("even without indexes, this core's tables exceed its share of MEMORY_LIMIT: raise the limit");
         }
     }
@@ -269,6 +284,9 @@ impl Shared {
         let queue_bytes_max = self.queue_bytes_max.get();
         store.wal.set_queue_bytes_max(queue_bytes_max);
         self.stores.borrow_mut().push(Rc::downgrade(store));
+        if self.history_windows.borrow().is_some() {
+            store.apply_history_windows();
+        }
         self.fit_table_memory();
         self.wake();
     }

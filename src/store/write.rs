@@ -255,8 +255,12 @@ impl Store {
                 && !self.wal.stall().rejects_puts()
                 && self.reclaimer.needs_survey(self)
         };
-        let has_compaction =
-            || reclaimable > 0 || awaits_survey() || scheduler::next_compaction(self, &state).is_some();
+        let has_compaction = || {
+            reclaimable > 0
+                || self.history.can_free_space()
+                || awaits_survey()
+                || scheduler::next_compaction(self, &state).is_some()
+        };
         let may_free_blobs = || scheduler::may_free_blobs(self, &state);
         self.wal.set_stall(if is_writable {
             admission.write_stall(&state, &needs, &self.scheduler, reclaimable, has_compaction, may_free_blobs)

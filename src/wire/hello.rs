@@ -65,6 +65,8 @@ pub(crate) const PROTOCOL_VERSION_SCAN_SIZES: u16 = 8;
 pub(crate) const PROTOCOL_VERSION_TRANSACTIONS: u16 = 8;
 /// The first protocol version whose members report the timeline of a shard, and compare only its newer rows.
 pub(crate) const PROTOCOL_VERSION_TIMELINE: u16 = 9;
+/// The first protocol version whose members keep history.
+pub(crate) const PROTOCOL_VERSION_HISTORY: u16 = 9;
 /// The first protocol version whose members apply a commit version, make an expiry final, and measure a value.
 pub(crate) const PROTOCOL_VERSION_COMMIT_VERSIONS: u16 = 9;
 /// The protocol version of this release.

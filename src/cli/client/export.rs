@@ -13,6 +13,7 @@ use super::options::{CommonOptions, Range};
 use super::pages::Pages;
 use super::progress::Progress;
 use super::{ndjson, not_done, print, warn};
+use crate::base::condition::record::{Record, RecordState};
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::limits::SCAN_BUFFER_BYTES;
 use crate::base::record::{Entry, OwnedEntry, RESERVED_KEY_BYTE, Row, is_reserved_key};
@@ -25,7 +26,6 @@ use crate::cli::backups::set::BackupSet;
 use crate::cli::config::paths::check_input_path;
 use crate::cli::offline::offline_dir;
 use crate::cli::offline::offline_dir::OfflineDir;
-use crate::cluster::transaction::record::{Record, RecordState};
 use crate::node::api::response::row_format::{put_last_line, put_line};
 use crate::rt::blocking_fs::AppendFile;
 use crate::rt::{Rt, linux};
@@ -319,10 +319,10 @@ fn reopen(path: &Path, start: &mut Vec<u8>) -> std::io::Result<(AppendFile, u64)
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::condition::record::Lock;
     use crate::base::record::State;
     use crate::base::row_meta::Metadata;
     use crate::base::version::Version;
-    use crate::cluster::transaction::record::Lock;
 
     #[test]
     fn a_record_replaces_only_its_own_intents_and_only_if_it_is_committed() {

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::time::Duration;
 
 use super::Settings;
 use super::tokens::parse_prefix;
 use crate::base::consistency::ConsistencyLevel;
+use crate::base::history::windows::{WINDOW_FORMS, Windows, parse_window};
 use crate::base::limits::{PREFIX_RULES_MAX, SIZE_LIMITS_MAX};
 use crate::base::text;
 use crate::base::units::parse_size;
@@ -20,18 +22,20 @@ const HINT: &str = "name a file with lines such as prefix=cache/ ttl=30d consist
 /// One line of the file.
 struct Line {
     prefix: String,
-    /// `None` if the line has only a size limit, so that it hides no rule of a shorter prefix.
+    /// `None` if the line has only a size limit or history, so that it hides no rule of a shorter prefix.
     rule: Option<Rule>,
     max_bytes: Option<u64>,
+    history: Option<Duration>,
 }
 
-/// Returns the rules, or `None` if the setting is absent.
+/// Returns the rules, or `None` if neither the file nor `HISTORY` is set.
 pub(in crate::cli) fn load(settings: &Settings) -> Result<Option<PrefixRules>, StartError> {
     let Some(path) = &settings.prefix_rules_file else {
-        return Ok(None);
+        let history = Windows::uniform(settings.history);
+        return Ok(history.is_on().then(|| PrefixRules::new(&BTreeMap::new()).with_history(history)));
     };
     let rules = match blocking_fs::read_small(Path::new(path)) {
-        Ok(Some(bytes)) => parse(&bytes).map_err(|(line, why)| format!("{path}:{line} {why}")),
+        Ok(Some(bytes)) => parse(&bytes, settings.history).map_err(|(line, why)| format!("{path}:{line} {why}")),
         Ok(None) => Err(format!("{path} does not exist")),
         Err(error) => Err(format!("{path} cannot be used: {error}")),
     };
@@ -39,16 +43,17 @@ pub(in crate::cli) fn load(settings: &Settings) -> Result<Option<PrefixRules>, S
 }
 
 /// Parses the file. An error is the number of a line, and the rest of a sentence about it.
-fn parse(bytes: &[u8]) -> Result<PrefixRules, (usize, String)> {
+fn parse(bytes: &[u8], default_history: Duration) -> Result<PrefixRules, (usize, String)> {
     let mut prefixes = BTreeSet::new();
     let mut rules = BTreeMap::new();
     let mut size_limits = BTreeMap::new();
+    let mut windows = BTreeMap::new();
     for (number, line) in (1..).zip(text::decode(bytes).text.lines()) {
         let words = line.split_whitespace().take_while(|word| !word.starts_with('#'));
         if words.clone().next().is_none() {
             continue;
         }
-        let Line { prefix, rule, max_bytes } = parse_line(words).map_err(|why| (number, why))?;
+        let Line { prefix, rule, max_bytes, history } = parse_line(words).map_err(|why| (number, why))?;
         if !prefixes.insert(prefix.clone()) {
             return Err((number, "repeats the prefix of an earlier line".to_owned()));
         }
@@ -56,12 +61,13 @@ fn parse(bytes: &[u8]) -> Result<PrefixRules, (usize, String)> {
             return Err((number, format!("exceeds the limit of {PREFIX_RULES_MAX} rules")));
         }
         rules.extend(rule.map(|rule| (prefix.clone(), rule)));
+        windows.extend(history.map(|window| (prefix.clone(), window)));
         size_limits.extend(max_bytes.map(|bytes| (prefix, bytes)));
         if size_limits.len() > SIZE_LIMITS_MAX {
             return Err((number, format!("exceeds the limit of {SIZE_LIMITS_MAX} rules with max-size=")));
         }
     }
-    Ok(PrefixRules::new(&rules).with_size_limits(size_limits))
+    Ok(PrefixRules::new(&rules).with_size_limits(size_limits).with_history(Windows::new(default_history, &windows)))
 }
 
 fn parse_line<'a>(words: impl Iterator<Item = &'a str>) -> Result<Line, String> {
@@ -69,6 +75,8 @@ fn parse_line<'a>(words: impl Iterator<Item = &'a str>) -> Result<Line, String> 
     let mut ttl = None;
     let mut level = None;
     let mut max_bytes = None;
+    let mut history = None;
+    let bad_history = || format!("has a bad history: it is {WINDOW_FORMS}");
     for word in words {
         let (name, value) = word.split_once('=').unwrap_or_default();
         let is_repeated = match name {
@@ -76,22 +84,23 @@ fn parse_line<'a>(words: impl Iterator<Item = &'a str>) -> Result<Line, String> 
             "ttl" => ttl.replace(value).is_some(),
             "consistency" => level.replace(value).is_some(),
             "max-size" => max_bytes.replace(parse_max_size(value)?).is_some(),
-            _ => return Err("has another word than prefix=, ttl=, consistency= and max-size=".to_owned()),
+            "history" => history.replace(parse_window(value).ok_or_else(bad_history)?).is_some(),
+            _ => return Err("has another word than prefix=, ttl=, consistency=, history= and max-size=".to_owned()),
         };
         if is_repeated {
             return Err(format!("has {name}= twice"));
         }
     }
     let has_rule = ttl.or(level).is_some();
-    if !has_rule && max_bytes.is_none() {
-        return Err("has neither ttl= nor consistency= nor max-size=".to_owned());
+    if !has_rule && max_bytes.is_none() && history.is_none() {
+        return Err("has neither ttl= nor consistency= nor history= nor max-size=".to_owned());
     }
     let bad_ttl = || format!("has a bad ttl: {BAD_TTL}; or none");
     let bad_level = || format!("has another consistency than {}", ConsistencyLevel::NAMES);
     let ttl = ttl.filter(|text| *text != "none").map(|text| parse_ttl(text.as_bytes()).ok_or_else(bad_ttl));
     let level = level.map(|text| ConsistencyLevel::parse(text.as_bytes()).ok_or_else(bad_level));
     let rule = Rule { ttl: ttl.transpose()?, level: level.transpose()?.unwrap_or_default() };
-    Ok(Line { prefix: prefix.ok_or("has no prefix=")?, rule: has_rule.then_some(rule), max_bytes })
+    Ok(Line { prefix: prefix.ok_or("has no prefix=")?, rule: has_rule.then_some(rule), max_bytes, history })
 }
 
 fn parse_max_size(text: &str) -> Result<u64, &'static str> {
@@ -101,9 +110,20 @@ fn parse_max_size(text: &str) -> Result<u64, &'static str> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
+
+    fn parse(bytes: &[u8]) -> Result<PrefixRules, (usize, String)> {
+        super::parse(bytes, Duration::ZERO)
+    }
+
+    #[test]
+    fn history_and_the_other_rules_do_not_hide_each_other() {
+        let parsed = parse(b"prefix=a/ ttl=1m history=7d\nprefix=a/b/ history=off\nprefix=a/c/ ttl=2m").unwrap();
+        let windows = [("a/".to_owned(), Duration::from_secs(7 * 24 * 3600)), ("a/b/".to_owned(), Duration::ZERO)];
+        let without = parse(b"prefix=a/ ttl=1m\nprefix=a/c/ ttl=2m").unwrap();
+        assert_ne!(parsed.fingerprint(), without.fingerprint());
+        assert_eq!(parsed, without.with_history(Windows::new(Duration::ZERO, &windows.into())));
+    }
 
     #[test]
     fn a_file_from_any_editor_is_read() {
@@ -133,6 +153,7 @@ mod tests {
             ("prefix=b max-size=99999999999TB", "bad max-size"),
             ("prefix=b max-size=10 GB", "another word"),
             ("prefix=b max-size=1 max-size=2", "max-size= twice"),
+            ("prefix=b history=7", "bad history"),
             ("prefix=b", "neither"),
             ("prefix=b,ttl=1", "neither"),
             ("ttl=1", "no prefix"),

@@ -5,11 +5,11 @@ use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Command, ConditionalWrite, Proposal, Rejection, TransactionStep, Verdict};
+use crate::base::condition::record::has_values;
 use crate::base::record::{OwnedEntry, State};
 use crate::base::row_meta::{Lineage, Metadata, TransactionId};
 use crate::base::time::Instant;
 use crate::base::version::Version;
-use crate::cluster::transaction::record::has_values;
 use crate::cluster::transaction::step;
 
 /// One queued compare-and-set request.
@@ -121,7 +121,9 @@ impl<A> Request<A> {
                 Metadata { lineage, ..meta }.wrap(ballot, content)
             }
             Command::Expire(_) => {
-                Metadata { lineage: Some(current.lineage), ..Metadata::default() }.wrap(ballot, State::Deleted)
+                let expired_ms = current.stored.metadata().0.ends_ms;
+                Metadata { lineage: Some(current.lineage), expired_ms, ..Metadata::default() }
+                    .wrap(ballot, State::Deleted)
             }
             Command::Step(step, id) => step::new_row(step, *id, current, ballot),
             Command::Read | Command::Peek | Command::Measure => unreachable!("a read never evaluates to a write"),

@@ -7,12 +7,9 @@ use std::time::Duration;
 
 use crate::base::bugs;
 use crate::base::bugs::Bug;
-use crate::base::limits::CLOCK_SKEW_MAX;
+use crate::base::limits::CLOCK_SPREAD_MS;
 use crate::base::version::Version;
 use crate::cluster::cas::current_row::CurrentRow;
-
-/// The most by which two clocks differ that are both close enough to the majority's.
-const CLOCK_SPREAD_MS: u64 = 2 * CLOCK_SKEW_MAX.as_millis() as u64;
 
 /// The bounds, by the coordinator's clock, of a moment at which rows were current.
 #[derive(Clone, Copy, Debug)]

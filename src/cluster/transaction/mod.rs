@@ -1,7 +1,6 @@
 //! Pure. The decisions of transactions, which use two-phase commit with write intents
 //! (docs/internals/transactions.md).
 //!
-//! - `record` is the row that decides a transaction's outcome.
 //! - `step` is what the proposer of a key or record does for a transaction.
 //! - `items` validates the rows that a transaction has read, and computes its new rows and its results.
 //! - `expiry` finds the expiries on which a transaction may not rely yet.
@@ -10,7 +9,6 @@
 
 pub(crate) mod expiry;
 pub(crate) mod items;
-pub(crate) mod record;
 pub(super) mod step;
 
 #[cfg(test)]

@@ -3,10 +3,10 @@
 //! A step recognises its own effect by the transaction's id in the row, not by lineage. A preempted proposer therefore
 //! simply evaluates it again.
 
-use super::record::{Record, RecordState, has_values};
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::proposal::{Output, TransactionStep, Verdict};
+use crate::base::condition::record::{Record, RecordState, has_values};
 use crate::base::record::{OwnedEntry, State};
 use crate::base::row_meta::{Lineage, Metadata, TransactionId};
 use crate::base::version::Version;

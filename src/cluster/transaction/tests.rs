@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::record::{Lock, Record, RecordState};
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::TransactionStep::{self, Abort, Apply, Commit, Release, Unlock};
 use crate::base::condition::proposal::{Command, ConditionalWrite, Needed, Proposal};
+use crate::base::condition::record::{Lock, Record, RecordState};
 use crate::base::record::{OwnedEntry, State};
 use crate::base::row_meta::{Lineage, Metadata, TransactionId};
 use crate::base::time::Instant;

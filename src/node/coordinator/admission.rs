@@ -49,6 +49,15 @@ impl Admission<'_> {
         self.required_replicas(level, self.default_quorum(true)?)
     }
 
+    /// Returns R for a read of the past, which is a majority unless `level` asks for more.
+    pub(crate) fn past_quorum(self, level: ConsistencyLevel) -> Result<Required, Denied> {
+        let level = if level == ConsistencyLevel::LocalQuorum { ConsistencyLevel::Quorum } else { level };
+        let asked = self.required_acks(level, self.default_quorum(false)?)?;
+        let may = self.replicas.members.map_or(Ok(()), Membership::may_read_past);
+        may.map_err(|why| Denied::NotServing { why, write: false })?;
+        Ok(Required::Global(RequiredAcks { count: asked.count.max(majority(asked.of)), ..asked }))
+    }
+
     /// Returns W for a conditional write.
     pub(crate) fn cas_quorum(self, level: ConsistencyLevel) -> Result<u16, Denied> {
         self.majority_quorum(level, true)

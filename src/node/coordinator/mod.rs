@@ -11,6 +11,7 @@
 //! - `read` consults R replicas and does read repair. `local_read` handles reads that the local replica answers alone.
 //! - `multi_read` orders and paces the reads of a multi-get.
 //! - `scan` merges the rows of shards and replicas in key order.
+//! - `past` reads keys as they were at an earlier time, and keeps the history of the local shards complete.
 //! - `backup` does what backups need of transactions.
 //! - `timers` handles deadlines and hedged requests.
 //! - `replies` passes each reply to the request that waits for it.
@@ -35,6 +36,7 @@ pub(super) mod expiry;
 mod local_read;
 mod multi_read;
 pub(super) mod outcome;
+pub(super) mod past;
 mod quorum_query;
 pub(super) mod read;
 mod replicas;
@@ -82,6 +84,7 @@ use super::watch::{WatchContext, Watches};
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::cluster;
+use crate::node::coordinator::past::Past;
 use crate::rt::Rt;
 use crate::rt::memory_pool::Grant;
 use crate::rt::net::Token;
@@ -98,6 +101,7 @@ pub(crate) struct Coordinator {
     queries: QuorumQueries,
     cas: Cas,
     transactions: Transactions,
+    past: Past,
     /// The number of client reads that wait for the disk, another core or other replicas.
     pending_reads: usize,
     scans: Scans,
@@ -170,6 +174,7 @@ impl Coordinator {
             write_steps: SpareSteps::NONE,
             queries: QuorumQueries::new(),
             cas: Cas::new(),
+            past: Past::new(),
             pending_reads: 0,
             scans: Scans::new(),
             watches: Watches::new(),
@@ -194,6 +199,9 @@ impl Coordinator {
             self.shards.shared.trust_clock(peers.clocks.is_confirmed());
             let limit_ms = cluster.repair.purging.state().limit_ms;
             self.shards.shared.limit_purging(limit_ms);
+        }
+        if self.past.upkeep.wake_at().is_some() {
+            self.maintain_history(now);
         }
     }
 

@@ -20,6 +20,7 @@ pub(crate) enum Outcome {
     /// The proposer has applied or rejected a conditional write.
     Verdict(WriteKind, Verdict),
     Transaction(TransactionResult),
+    Past(Box<Result<PastRows, PastFailure>>),
     Failed(Failure),
     /// Some parts of a batch are durable, others are not.
     PartialBatch(Box<PartialBatch>),
@@ -27,6 +28,40 @@ pub(crate) enum Outcome {
     Backup(Box<BackupResult>),
     Json(String),
     Changed(Box<ChangeResult>),
+}
+
+/// The result of a read of the past.
+#[derive(Debug)]
+pub(crate) struct PastRows {
+    pub at: Version,
+    /// The row of each key in order, or the changes of one key from the newest on. The keys after those that exceed
+    /// `MGET_BYTES_MAX` are left out.
+    pub rows: Vec<Option<OwnedEntry>>,
+    /// The time at which a list of changes continues.
+    pub next: Option<Version>,
+}
+
+/// Why a read of the past has failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum PastFailure {
+    Failed(Failure),
+    /// The keys from this one on have no window on this node.
+    NoWindow(Box<[u8]>),
+    FutureVersion(Box<[u8]>),
+    TooFarAhead,
+}
+
+impl PastFailure {
+    /// Adds the key that was being read, where it is the cause.
+    pub(crate) fn of_key(failure: Failure, key: &[u8]) -> PastFailure {
+        if failure == Failure::FutureVersion { PastFailure::FutureVersion(key.into()) } else { failure.into() }
+    }
+}
+
+impl From<Failure> for PastFailure {
+    fn from(failure: Failure) -> PastFailure {
+        PastFailure::Failed(failure)
+    }
 }
 
 /// A batch that was written in part.
@@ -68,6 +103,7 @@ impl Outcome {
             }
             Outcome::Found(None)
             | Outcome::Transaction(Err(_))
+            | Outcome::Past(_)
             | Outcome::Written(..)
             | Outcome::Verdict(..)
             | Outcome::Failed(_)

@@ -156,6 +156,7 @@ impl Coordinator {
         match (reply_to, reply, &mut self.cluster) {
             (ReplyTo::Cas(ticket), reply, _) => self.with_cas(|cas, core| cas.on_step(core, ticket, reply)),
             (ReplyTo::BlockedCas(ticket), ..) => self.with_cas(|cas, core| cas.check_blocked(core, ticket)),
+            (ReplyTo::History(ticket), reply, _) => self.past.requests.on_reply(ticket, reply),
             (ReplyTo::Transaction(ticket), reply, _) => self.transactions.on_reply(ticket, reply),
             (ReplyTo::PreemptedWrite(ticket), reply, _) => {
                 self.with_cas(|cas, core| cas.on_row_resolved(core, ticket, &reply))
@@ -266,6 +267,7 @@ impl Coordinator {
             RequestKind::FullRow | RequestKind::Digest | RequestKind::ReadRepair => {
                 self.on_peer_read(ticket, node, kind, response);
             }
+            RequestKind::History => self.past.requests.on_peer_response(ticket, response),
             RequestKind::Watch => {
                 let (watches, mut core) = self.watches();
                 watches.on_peer_response(&mut core, ticket, response);

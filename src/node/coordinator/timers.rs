@@ -31,6 +31,7 @@ impl Coordinator {
         let local = [
             self.admin.wake_at(),
             self.watches.tick_at,
+            self.past.upkeep.wake_at(),
             self.transactions.wake_at(&self.shards),
             self.shards.subscribers_due_at(),
         ];
@@ -43,6 +44,7 @@ impl Coordinator {
             Timer::Query(ticket) => self.queries.is_pending(ticket),
             Timer::ForwardedCas(ticket) => self.cas.is_forwarded(ticket),
             Timer::Scan(ticket) => self.scans.is_open(ticket),
+            Timer::History(ticket) => self.past.requests.is_pending(ticket),
         };
         // Most requests are finished long before their deadline.
         for queue in [&mut cluster.deadlines, &mut cluster.hedges] {
@@ -77,7 +79,7 @@ impl Coordinator {
             match timer {
                 Timer::Query(ticket) => self.hedge_query(ticket),
                 Timer::Request(ticket) => self.on_read_event(ticket, read::Event::Hedge),
-                Timer::ForwardedCas(_) | Timer::Scan(_) => {}
+                Timer::ForwardedCas(_) | Timer::Scan(_) | Timer::History(_) => {}
             }
         }
         while let Some(timer) = self.cluster.as_mut().and_then(|cluster| pop_due(&mut cluster.deadlines, now)) {
@@ -88,6 +90,7 @@ impl Coordinator {
                     _ => {}
                 },
                 Timer::Query(ticket) => self.finish_query(ticket),
+                Timer::History(ticket) => self.past.requests.on_peer_response(ticket, PeerResponse::Lost),
                 Timer::ForwardedCas(ticket) => {
                     self.with_cas(|cas, core| cas.on_forwarded_response(core, ticket, PeerResponse::Lost))
                 }

@@ -24,6 +24,7 @@ impl EventLoop<'_> {
         if self.rt.core() == 0 {
             self.counters.set(Metric::PrefixRulesHash, new.fingerprint().into());
         }
+        self.coordinator.keep_history(new.history.clone());
         self.clients.encoder.prefix_rules = (!new.is_empty()).then_some(new);
     }
 

@@ -15,6 +15,7 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
+use crate::base::history::NEVER;
 use crate::base::member::NodeId;
 use crate::base::version::Version;
 use crate::node::NodeError;
@@ -125,6 +126,7 @@ pub(in crate::node) async fn open_shards(
     let mut started = Started::default();
     let openings = open_in_batches(rt, &coordinator.shards, options, &mut started).await;
     let has_other_replicas = coordinator.has_other_replicas();
+    let is_relisted = coordinator.cluster.as_ref().is_some_and(|cluster| cluster.members.is_relisted);
     let shards = &mut coordinator.shards;
     for (shard_options, opening) in openings {
         let shard = shard_options.shard;
@@ -134,6 +136,11 @@ pub(in crate::node) async fn open_shards(
                     shards.logger.warn(&format!(
                         "shard {shard}: dropped an unfinished write at the end of the log (it was never acknowledged)"
                     ));
+                }
+                if is_relisted && opened.max_version > Version::ZERO {
+                    // Only current rows move to their new replicas after such a change.
+                    store.history.update_coverage(|coverage| coverage.give_up(NEVER));
+                    store.save_history().await.ok();
                 }
                 started.tables += opened.tables;
                 started.wal_entries += opened.wal_entries;

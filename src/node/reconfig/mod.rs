@@ -48,7 +48,6 @@ use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::partitioner::Partitioner;
 use crate::base::member::NodeId;
-use crate::base::rows::Rows;
 use crate::base::slab::Slab;
 use crate::base::slices::Slices;
 use crate::base::time::Instant;
@@ -175,11 +174,19 @@ impl Reconfig {
     }
 
     /// Sends a streamed page to a member, and sets `response` when that has answered.
-    fn send_page(&mut self, parts: &mut CoreParts<'_>, node: NodeId, rows: &Rows, response: Rc<Oneshot<PeerResponse>>) {
+    fn send_page(
+        &mut self,
+        parts: &mut CoreParts<'_>,
+        node: NodeId,
+        page: &Message<'_>,
+        response: Rc<Oneshot<PeerResponse>>,
+    ) {
         let ticket = self.pages.insert(response);
-        let hash = rows.get(0).map(|row| parts.shards.partitioner().hash(row.key));
-        let write = Message::Write { rows: rows.iter().collect() };
-        if parts.members.peers.send(node, hash, RequestKind::Streaming.tag(ticket), &write).is_err() {
+        let hash = match page {
+            Message::Write { rows } => rows.first().map(|row| parts.shards.partitioner().hash(row.key)),
+            _ => None,
+        };
+        if parts.members.peers.send(node, hash, RequestKind::Streaming.tag(ticket), page).is_err() {
             self.on_response(ticket, PeerResponse::Lost);
         }
     }

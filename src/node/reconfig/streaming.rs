@@ -7,6 +7,8 @@
 //! nothing. Nothing is skipped: streaming waits for a receiver that is down, and for unreadable rows until other
 //! replicas have restored them.
 //!
+//! The displaced rows of a shard follow its current ones, which may be overwritten until they have been sent.
+//!
 //! Paxos promises are not streamed. A promise above its key's row may belong to a write that is still in flight and
 //! that no node has seen. The scan therefore begins only when a later round, with quorums in both configurations, has
 //! stored a row at or above each such promise (`Coordinator::sweep_promises`).
@@ -21,9 +23,11 @@ use super::oneshot::Oneshot;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::hash::partitioner::Partitioner;
+use crate::base::history::{DisplacedPage, PageEnd};
 use crate::base::rows::Rows;
 use crate::base::scan::{Page, ScanRange};
 use crate::base::slices::{Slice, Slices};
+use crate::base::time::Instant;
 use crate::cluster::placement::SliceTransfer;
 use crate::node::peer::link::state::PeerResponse;
 use crate::node::peer::membership::Membership;
@@ -33,6 +37,8 @@ use crate::node::shared::logging::Logger;
 use crate::node::shared::mailbox::Mailbox;
 use crate::rt::Rt;
 use crate::store::Store;
+use crate::wire::protocol::history::HistoryMessage;
+use crate::wire::protocol::{Message, RefusalReason};
 
 /// The maximum number of rows in a page. A receiver applies a page in one step, which takes its core about a
 /// millisecond.
@@ -163,7 +169,7 @@ impl Streaming {
             ..ScanRange::default()
         };
         let page_bytes = self.bytes_per_second.clamp(1, PAGE_BYTES as u64) as usize;
-        while !progress.is_done {
+        loop {
             let began = self.rt.now();
             let read = async || {
                 let page = self.store(shard_index).await?.scan_page(&range, PAGE_ROWS, page_bytes).await;
@@ -175,18 +181,69 @@ impl Streaming {
             let Page { rows, resume, .. } = self.retry(read).await?;
             let bytes = self.send(&rows).await?;
             progress.bytes += bytes;
-            progress.is_done = resume.is_none();
-            progress.after = resume.iter().flat_map(|key| key.iter().take(KEY_BYTES_KEPT).copied()).collect();
+            if let Some(key) = &resume {
+                progress.after = key.iter().take(KEY_BYTES_KEPT).copied().collect();
+            }
             range.after = resume;
             self.progress.borrow_mut().insert(shard, progress.clone());
-            // Pause at least as long as the page took, so that clients get at least half of this core and of the
-            // receivers' cores. Pause longer if the rate limit requires it.
-            let took = self.rt.now().since(began).clamp(Duration::from_micros(1), RETRY_MAX);
-            let allowed = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
-            self.rt.sleep(took.max(allowed.saturating_sub(took))).await;
+            self.pause_after_page(began, bytes).await;
+            if range.after.is_none() {
+                break;
+            }
         }
+        self.stream_history(shard_index, shard).await?;
+        self.progress.borrow_mut().entry(shard).or_default().is_done = true;
         self.calls.push(Box::new(|reconfig, _| reconfig.poll_soon()));
         Some(())
+    }
+
+    /// Pauses at least as long as the page took, so that clients get at least half of this core and of the receivers'
+    /// cores. It pauses longer if the rate limit requires that.
+    async fn pause_after_page(&self, began: Instant, bytes: u64) {
+        let took = self.rt.now().since(began).clamp(Duration::from_micros(1), RETRY_MAX);
+        let allowed = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
+        self.rt.sleep(took.max(allowed.saturating_sub(took))).await;
+    }
+
+    /// Streams the displaced rows of a shard. Even a shard without history sends the last page, from which its
+    /// receivers learn that they lack the past.
+    async fn stream_history(&self, shard_index: usize, shard: u16) -> Option<()> {
+        let mut after = Vec::new();
+        loop {
+            let began = self.rt.now();
+            let read = async || {
+                let page = self.store(shard_index).await?.displaced_page(&self.slices, &after).await;
+                page.map_err(|_| format!("part of the history of shard {shard} cannot be read"))
+            };
+            let page = self.retry(read).await?;
+            let mut bytes = 0;
+            for (transfer, name) in &self.transfers {
+                let is_theirs = |key: &[u8]| transfer.slices.contains(self.partitioner.hash(key).slice());
+                let theirs = page.filtered(|key| is_theirs(key) && !bugs::is_active(Bug::HistoryNotStreamed));
+                if !theirs.rows.is_empty() || matches!(theirs.end, PageEnd::Since(_)) {
+                    self.retry(async || self.send_displaced(transfer, name, &theirs).await).await?;
+                }
+                bytes += theirs.rows.byte_len() as u64;
+            }
+            self.progress.borrow_mut().entry(shard).or_default().bytes += bytes;
+            let PageEnd::Resume(position) = page.end else {
+                return Some(());
+            };
+            after = position;
+            self.pause_after_page(began, bytes).await;
+        }
+    }
+
+    async fn send_displaced(&self, transfer: &SliceTransfer, name: &str, page: &DisplacedPage) -> Result<(), String> {
+        let response = Oneshot::new();
+        let (node, sender) = (transfer.to, Rc::clone(&response));
+        let message = Message::History(HistoryMessage::Keep(Box::new(page.clone())));
+        self.calls.push(Box::new(move |reconfig, parts| reconfig.send_page(parts, node, &message, sender)));
+        match response.get().await {
+            // An older member keeps no history.
+            PeerResponse::Refused(RefusalReason::Unsupported) => Ok(()),
+            response => check_written(name, &response),
+        }
     }
 
     /// Waits until each key with an open Paxos promise in the streamed slices has a row at or above the promised
@@ -225,20 +282,27 @@ impl Streaming {
             } else {
                 let node = transfer.to;
                 let sender = Rc::clone(&response);
-                self.calls.push(Box::new(move |reconfig, parts| reconfig.send_page(parts, node, &theirs, sender)))
+                self.calls.push(Box::new(move |reconfig, parts| {
+                    reconfig.send_page(parts, node, &Message::Write { rows: theirs.iter().collect() }, sender)
+                }))
             }
             response
         };
         let in_flight: Vec<_> = self.transfers.iter().map(|(transfer, _)| Some(start_send(transfer))).collect();
         let bytes = bytes.get();
         for ((transfer, name), mut response) in self.transfers.iter().zip(in_flight) {
-            self.retry(async || match response.take().unwrap_or_else(|| start_send(transfer)).get().await {
-                PeerResponse::Written => Ok(()),
-                PeerResponse::Refused(why) => Err(format!("{name} refuses rows: {why:?}")),
-                _ => Err(format!("{name} cannot be reached")),
-            })
-            .await?;
+            let sent =
+                async || check_written(name, &response.take().unwrap_or_else(|| start_send(transfer)).get().await);
+            self.retry(sent).await?;
         }
         Some(bytes)
+    }
+}
+
+fn check_written(name: &str, response: &PeerResponse) -> Result<(), String> {
+    match response {
+        PeerResponse::Written => Ok(()),
+        PeerResponse::Refused(why) => Err(format!("{name} refuses rows: {why:?}")),
+        _ => Err(format!("{name} cannot be reached")),
     }
 }

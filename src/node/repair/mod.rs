@@ -20,7 +20,7 @@ pub(crate) mod anti_entropy;
 pub(super) mod handoff;
 pub mod hint_log;
 pub mod hint_row;
-mod range_repair;
+pub(super) mod range_repair;
 mod shard_rebuild;
 
 use std::rc::Rc;

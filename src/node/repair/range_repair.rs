@@ -259,7 +259,7 @@ impl ReplicaRepair {
 
 /// Returns the members, and their shards, that may have rows of the local shard with index `shard_index`. Returns
 /// `None` if there are none, if one of them is not up, or if this node is not serving.
-pub(super) fn repair_sources(
+pub(crate) fn repair_sources(
     shards: &Shards,
     members: &Membership,
     shard_index: usize,

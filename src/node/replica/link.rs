@@ -364,6 +364,7 @@ impl InboundLink {
             Message::Scan(scan) => context.scan(writer.request_id, scan.clone()),
             Message::Compare { compare, since } => context.compare(writer.request_id, compare.clone(), *since),
             Message::TimelineRequest { shard } => context.report_timeline(writer.request_id, *shard),
+            Message::History(message) => context.serve_history(writer.request_id, message),
             Message::Watch(message) => context.serve_watch(writer.request_id, message),
             Message::Paxos(paxos) => context.serve_paxos(writer, paxos, peer_has_reported),
             _ => Err(RefusalReason::Unsupported),

@@ -23,6 +23,7 @@ use crate::node::shared::mesh::{
 use crate::store::Lookup;
 use crate::wire::anti_entropy::Compare;
 use crate::wire::protocol::epochs::EpochMessage;
+use crate::wire::protocol::history::HistoryMessage;
 use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::scan::Scan;
 use crate::wire::protocol::watch::WatchMessage;
@@ -167,10 +168,32 @@ impl LinkContext<'_> {
             live_at_ms: options.live_at_ms.filter(|_| !strips_tombstones),
             projection: options.projection,
             since: 0,
+            past: options.past,
         };
         let rows_max = (scan.rows_max as usize).min(SCAN_PAGE_ROWS);
         self.shards.scan(scan.shard, range, rows_max, ReplyTo::Peer(request_id));
         Ok(())
+    }
+
+    /// Reads or stores a page of displaced rows for a peer. The reply is sent later.
+    pub(super) fn serve_history(
+        &mut self,
+        request_id: PeerRequestId,
+        message: &HistoryMessage,
+    ) -> Result<(), RefusalReason> {
+        let reply_to = ReplyTo::Peer(request_id);
+        match message {
+            HistoryMessage::Request(request) if self.members.is_incomplete_in_any(&request.slices) => {
+                Err(RefusalReason::Partial)
+            }
+            HistoryMessage::Request(request) => {
+                self.check_shard(request.shard)?;
+                self.shards.read_displaced(request.clone(), reply_to);
+                Ok(())
+            }
+            HistoryMessage::Keep(page) => Ok(self.shards.keep_displaced(page, reply_to)?),
+            HistoryMessage::Page(_) | HistoryMessage::NotCovered { .. } => Err(RefusalReason::Unsupported),
+        }
     }
 
     /// Reads the change feed of a shard for a peer. The reply is sent later.
@@ -258,6 +281,7 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
             });
         }
         Reply::Changes(Ok(changes)) => send(&Message::Watch(WatchMessage::FeedResponse(Cow::Borrowed(changes)))),
+        Reply::Displaced(Ok(page)) => send(&Message::History(HistoryMessage::Page(page.clone()))),
         Reply::Json(json) => send(&Message::Watch(WatchMessage::Status { json: json.as_bytes() })),
         Reply::Top(top) => send(&Message::Watch(WatchMessage::Top { json: top.to_json().as_bytes() })),
         Reply::EpochRpc(Some(json)) => send(&Message::Epoch(EpochMessage::RpcResponse(json))),
@@ -275,6 +299,7 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
         | Reply::Written(Err(failure))
         | Reply::Compared(Err(failure))
         | Reply::Timeline(Err(failure))
+        | Reply::Displaced(Err(failure))
         | Reply::Changes(Err(failure))
         | Reply::Got(Err(failure))
         | Reply::Page(Err(failure)) => send(&failure_message(*failure)),
@@ -292,6 +317,7 @@ pub(crate) fn with_message(reply: &Reply, digest: bool, send: impl FnOnce(&Messa
 fn failure_message(failure: Failure) -> Message<'static> {
     match failure {
         Failure::Preempted(by) => Message::Paxos(PaxosMessage::Preempted { by }),
+        Failure::NoHistory { since_ms } => Message::History(HistoryMessage::NotCovered { since_ms }),
         _ => Message::Refused { why: failure.into() },
     }
 }
@@ -316,6 +342,8 @@ impl From<Failure> for RefusalReason {
             | Failure::NoLocalReplica
             | Failure::ZoneFilling
             | Failure::Stale
+            | Failure::NoHistory { .. }
+            | Failure::FutureVersion
             | Failure::Preempted(_) => RefusalReason::Unknown,
         }
     }

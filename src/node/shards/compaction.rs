@@ -2,25 +2,14 @@
 
 use super::Shards;
 use crate::node::shared::mailbox::ReplyTo;
-use crate::node::shared::mesh::{CoreRequest, Failure, LocalRequest, Reply};
+use crate::node::shared::mesh::{Failure, LocalRequest, Reply};
 use crate::store::compaction::manual::CompactionStatus;
 
 impl Shards {
     /// Asks every core for the status of its manual compaction, after starting one if `starts` is true. The sum is
     /// delivered later as a reply.
     pub(crate) fn request_compaction(&mut self, starts: bool, reply_to: ReplyTo) -> Result<(), Failure> {
-        let cores = self.owners.cores();
-        (0..cores).try_for_each(|core| self.check_capacity(core))?;
-        let reply_to = self.gather(reply_to, cores, Reply::Compaction(Box::default()));
-        for core in 0..cores {
-            let request = LocalRequest::Compaction { starts };
-            if core == self.rt.core() {
-                self.serve(reply_to, request)
-            } else {
-                self.send_request(core, reply_to, CoreRequest::Local(request))
-            }
-        }
-        Ok(())
+        self.ask_all_cores(reply_to, Reply::Compaction(Box::default()), || LocalRequest::Compaction { starts })
     }
 
     /// Does this core's part of [`Shards::request_compaction`].

@@ -26,6 +26,26 @@ impl Shards {
         self.port.send(core, Msg(MsgKind::Request { ticket, request }));
     }
 
+    /// Sends a request to every core, including this one. Their replies are added to `initial`, and delivered as one.
+    pub(super) fn ask_all_cores(
+        &mut self,
+        reply_to: ReplyTo,
+        initial: Reply,
+        request: impl Fn() -> LocalRequest,
+    ) -> Result<(), Failure> {
+        let cores = self.owners.cores();
+        (0..cores).try_for_each(|core| self.check_capacity(core))?;
+        let reply_to = self.gather(reply_to, cores, initial);
+        for core in 0..cores {
+            if core == self.rt.core() {
+                self.serve(reply_to, request())
+            } else {
+                self.send_request(core, reply_to, CoreRequest::Local(request()))
+            }
+        }
+        Ok(())
+    }
+
     /// Handles a reply from another core, and returns it with its recipient.
     pub(crate) fn on_reply(&mut self, from: usize, ticket: u64, reply: Reply) -> Option<(ReplyTo, Reply)> {
         let is_page = matches!(reply, Reply::Page(_) | Reply::Changes(_));
@@ -72,6 +92,9 @@ impl Shards {
                 }
             }
             LocalRequest::Scan { shard, range, rows_max } => self.scan(shard, range, rows_max, reply_to),
+            LocalRequest::Displaced(request) => self.read_displaced(request, reply_to),
+            LocalRequest::KeepDisplaced(page) => self.keep_displaced_here(page, reply_to),
+            LocalRequest::AdvanceClock(past) => self.advance_clock(past, reply_to),
             LocalRequest::Changes(follow) => self.read_changes(follow, reply_to),
             LocalRequest::Compaction { starts } => self.serve_compaction(starts, reply_to),
             LocalRequest::Compare(compare) => self.compare(*compare, reply_to),

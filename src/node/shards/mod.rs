@@ -19,6 +19,7 @@ mod compaction;
 mod cross_core;
 mod disk_read;
 mod estimates;
+mod history;
 pub(super) mod owners;
 mod pages;
 mod records;
@@ -462,6 +463,10 @@ impl Shards {
         let mut snapshot = self.counters.snapshot();
         for (_, store) in self.open() {
             snapshot.add_shard(&store.stats(), store.blob_stats());
+            let history = store.history_stats(self.now_ms());
+            snapshot.add(Metric::HistoryBytes, history.bytes);
+            snapshot.raise(Metric::HistorySince, history.since_ms.div_ceil(1000));
+            snapshot.raise(Metric::HistoryShortfall, history.shortfall_ms.div_ceil(1000));
         }
         snapshot.add(Metric::ShardsClosed, self.closed().count() as u64);
         snapshot.add(Metric::UnpinnedIndexBytes, self.shared.unpinned_index_bytes());

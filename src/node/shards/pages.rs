@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use super::Shards;
+use super::history::past_failure;
 use crate::base::limits::SHORT_PAGE_ROWS_MAX;
 use crate::base::scan::{Page, ScanRange};
 use crate::node::shared::mailbox::ReplyTo;
@@ -87,12 +88,17 @@ impl Shards {
         let bytes_max = self.shared.tunables.scan_page_bytes;
         self.rt.start(async move {
             let _held = request.generation;
-            let page = match request.rows_max {
+            let range = &request.range;
+            let unreadable = |error| logger.unreadable(&error);
+            let reply = Reply::Page(match (request.rows_max, range.past) {
                 // A request for no rows only checks that the whole shard is readable.
-                0 => store.ensure_intact().map(|()| Page::default()),
-                rows_max => store.scan_page(&request.range, rows_max, bytes_max).await,
-            };
-            let reply = Reply::Page(page.map_err(|error| logger.unreadable(&error)));
+                (0, _) => store.ensure_intact().map(|()| Page::default()).map_err(unreadable),
+                (rows_max, None) => store.scan_page(range, rows_max, bytes_max).await.map_err(unreadable),
+                (rows_max, Some(view)) => {
+                    let page = Box::pin(store.past_page(range, view, rows_max, bytes_max)).await;
+                    page.map_err(|error| past_failure(&logger, &error))
+                }
+            });
             reading.update(|count| count - 1);
             mailbox.push((reply_to, reply));
         });

@@ -146,13 +146,22 @@ impl Snapshot {
         self.values[metric as usize]
     }
 
+    /// Updates a gauge that is the maximum of its parts.
+    pub(crate) fn raise(&mut self, metric: Metric, to: u64) {
+        self.values[metric as usize] = self.get(metric).max(to);
+    }
+
     /// All values, in the order of [`Metric`].
     pub(crate) fn values(&self) -> &[u64; METRICS] {
         &self.values
     }
 
     pub(crate) fn merge(&mut self, other: &Snapshot) {
-        for (mine, theirs) in self.values.iter_mut().zip(other.values) {
+        let mut summed = other.values;
+        for metric in [Metric::HistorySince, Metric::HistoryShortfall] {
+            self.raise(metric, std::mem::take(&mut summed[metric as usize]));
+        }
+        for (mine, theirs) in self.values.iter_mut().zip(summed) {
             *mine += theirs;
         }
         for (mine, theirs) in self.writes.iter_mut().zip(&other.writes) {

@@ -35,6 +35,8 @@ pub(crate) enum ReplyTo {
     BlockedCas(u64),
     /// The task of a transaction, for one of its operations.
     Transaction(u64),
+    /// A task that reads the past, for one of its requests.
+    History(u64),
     /// A plain write that was preempted by a Paxos promise, for one of its rows.
     PreemptedWrite(u64),
     /// A conditional write that accepts several versions, for its current attempt.

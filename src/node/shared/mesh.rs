@@ -21,6 +21,7 @@ use crate::base::bugs::Bug;
 use crate::base::changefeed::{FeedRequest, FeedResponse};
 use crate::base::condition::proposal::{Command, Needed, Proposal, Verdict};
 use crate::base::hash::partitioner::{Partitioner, PlacementHash};
+use crate::base::history::{DisplacedPage, DisplacedRequest};
 use crate::base::member::NodeId;
 use crate::base::member::timeline::Timeline;
 use crate::base::record::{OwnedEntry, OwnedRow};
@@ -122,6 +123,12 @@ pub(crate) enum LocalRequest {
     Compare(Box<CompareRequest>),
     /// Report a shard's timeline, for anti-entropy.
     Timeline { shard: u16 },
+    /// Read a page of displaced rows for another replica.
+    Displaced(Box<DisplacedRequest>),
+    /// Store the displaced rows that belong to the core's shards.
+    KeepDisplaced(Box<DisplacedPage>),
+    /// Advance the core's clock past this version, and return a version that none of its earlier ones exceeds.
+    AdvanceClock(Version),
     /// Read a shard's change feed.
     Changes(Box<FeedRequest>),
     /// Report on the manual compaction of the core's shards, after starting one if `starts` is true.
@@ -202,6 +209,7 @@ pub(crate) enum Reply {
     Changes(Result<Box<FeedResponse>, Failure>),
     Compared(Result<CompareResult, Failure>),
     Timeline(Result<Timeline, Failure>),
+    Displaced(Result<Box<DisplacedPage>, Failure>),
     Snapshot(Box<Snapshot>),
     Top(Box<Top>),
     /// The status of this node for a peer, or of the cluster for a client.
@@ -243,6 +251,10 @@ pub(crate) enum Failure {
     ZoneFilling,
     /// No readable replica has a version as new as the one that the client has seen.
     Stale,
+    /// The history of too many replicas is complete only since this later time, which may be `NEVER`.
+    NoHistory { since_ms: u64 },
+    /// A read of the past has met a key whose version is beyond the clock's horizon.
+    FutureVersion,
     /// A peer was lost in the middle of a scan.
     Lost,
     /// Data is corrupt or unreadable. This must never be reported as "not found".

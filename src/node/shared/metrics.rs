@@ -191,6 +191,15 @@ metrics! {
     "kvstore_unpinned_index_bytes": "Indexes and filters that do not fit in memory, and are read on demand." {
         UnpinnedIndexBytes = 72, "unpinned_index_bytes";
     }
+    "kvstore_history_bytes": "Displaced rows in history tables and in memory." {
+        HistoryBytes = 73, "history_bytes";
+    }
+    "kvstore_history_since_timestamp_seconds": "The earliest time that all shards can read, or 0 without history." {
+        HistorySince = 74, "history_since";
+    }
+    "kvstore_history_shortfall_seconds": "How much of the longest window is lost to a full disk or to damage." {
+        HistoryShortfall = 75, "history_shortfall_seconds";
+    }
     "kvstore_wal_syncs_total": "Durable writes to the write-ahead log, including marks and headers." {
         WalSyncs = 8, "wal_syncs";
     }

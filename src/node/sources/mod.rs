@@ -67,6 +67,7 @@ pub(super) fn page_request(shard: u16, range: &ScanRange, rows_max: usize, with_
             direction: range.direction,
             live_at_ms: range.live_at_ms,
             projection: range.projection,
+            past: range.past,
         }),
     })
 }

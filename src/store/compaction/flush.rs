@@ -15,6 +15,7 @@ use crate::base::record::Row;
 use crate::rt::Rt;
 use crate::store::blob::separator::Separator;
 use crate::store::format::edit::{Edit, TableMeta};
+use crate::store::history::archive::{Archive, Newest};
 use crate::store::memtable::{Memtable, MemtableCursor};
 use crate::store::merge::{Merge, Source};
 use crate::store::space::disk_space::DiskSpace;
@@ -46,6 +47,9 @@ pub(super) async fn flush_oldest(job: &Job<'_>) -> Result<(), JobError> {
     store.save_repair_state();
     let meta = write_level_0(job, &memtables).await?;
     let table = job.new_tables.open(meta.clone()).await?;
+    for displaced in memtables.iter().filter_map(|memtable| memtable.borrow().displaced.clone()) {
+        Archive::write_all(store, &displaced).await;
+    }
     let edit = Edit {
         added: vec![(0, meta)],
         flushed_seq: Some(flushed_seq),
@@ -78,6 +82,7 @@ async fn write_level_0(job: &Job<'_>, memtables: &[Rc<RefCell<Memtable>>]) -> Re
     let sources = newest_first.map(|memtable| Source::Memtable(MemtableCursor::new(memtable, STEP_ENTRIES)));
     let mut merge = Merge::seek(sources.collect(), b"").await?;
     let mut separator = Separator::new(job);
+    let mut archive = Archive::new(job.store);
     let mut steps = 0;
     while let Some((key, stored)) = merge.head() {
         if separator.takes(&stored.entry) {
@@ -85,6 +90,9 @@ async fn write_level_0(job: &Job<'_>, memtables: &[Rc<RefCell<Memtable>>]) -> Re
             added.await.map_err(JobError::Disk)?;
         } else {
             writer.add(key, stored.entry, stored.late);
+        }
+        if archive.wants(&merge, Newest::Kept) {
+            archive.add_dropped(&merge, Newest::Kept).await;
         }
         if writer.is_full() {
             writer.drain().await.map_err(JobError::Disk)?;
@@ -97,6 +105,7 @@ async fn write_level_0(job: &Job<'_>, memtables: &[Rc<RefCell<Memtable>>]) -> Re
             job.yield_if_due().await?;
         }
     }
+    archive.finish().await;
     separator.finish().await.map_err(JobError::Disk)?;
     job.new_tables.finish(writer).join().await.map_err(JobError::Disk)
 }

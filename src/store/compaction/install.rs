@@ -45,7 +45,12 @@ impl Store {
 
     /// Appends an edit to the manifest, and converts its error into that of a job.
     pub(crate) async fn commit_edit(&self, edit: Edit) -> Result<(), JobError> {
-        self.manifest.append(&edit).await.map_err(|error| match error {
+        let appended = if self.history.is_active() {
+            self.append_after_history(&edit).await
+        } else {
+            self.manifest.append(&edit).await
+        };
+        appended.map_err(|error| match error {
             AppendError::Unwritten(error) => JobError::Disk(error),
             AppendError::Unknown(error) => JobError::Manifest(format!("manifest: {error}")),
         })

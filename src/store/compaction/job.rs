@@ -98,7 +98,7 @@ pub(crate) struct Job<'a> {
 }
 
 impl<'a> Job<'a> {
-    pub(super) fn new(store: &'a Store, pace: &'a Pace) -> Job<'a> {
+    pub(in crate::store) fn new(store: &'a Store, pace: &'a Pace) -> Job<'a> {
         Job { store, new_tables: NewTables::new(store), pace }
     }
 

@@ -110,7 +110,8 @@ impl ManualCompaction {
 
     pub(crate) fn status(&self, store: &Store) -> CompactionStatus {
         match &*self.run.borrow() {
-            None => self.result.borrow().clone(),
+            // Values that history no longer covers must be gone from the disk by the end.
+            None => CompactionStatus { running: store.history.has_outdated_runs(), ..self.result.borrow().clone() },
             Some(run) => CompactionStatus {
                 running: true,
                 began_ms: Some(run.began_ms),

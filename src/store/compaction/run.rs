@@ -34,6 +34,8 @@ use crate::base::version::Version;
 use crate::store::Store;
 use crate::store::blob::separator::Separator;
 use crate::store::format::edit::{Edit, LEVELS, TableMeta};
+use crate::store::history::archive::{Archive, Newest};
+use crate::store::history::displaced::Successor;
 use crate::store::merge::{LevelCursor, Merge, Source};
 use crate::store::space::disk_space::DiskSpace;
 use crate::store::table::Table;
@@ -111,26 +113,36 @@ impl<'a> Compactor<'a> {
         let mut merge = Merge::seek(self.inputs(), b"").await?;
         let mut steps = 0u32;
         let mut newer_rows = NewerRows::default();
+        let mut archive = Archive::new(self.store);
         while let Some((key, stored)) = merge.head() {
             let is_low_on_space = may_not_fit || self.store.admission.space_state() > DiskSpace::Ample;
             if may_install_steps && is_low_on_space && outputs.is_worth_a_step() && lower.is_between(key) {
                 let tables = outputs.take().await?;
+                archive.finish().await;
                 self.replace_tables(&[], &lower.take_passed(key), tables).await?;
                 self.store.unlink_obsolete().await;
             }
-            let expired = stored.entry.expiry_tombstone(expired_ms);
+            let expired = stored.entry.tombstone_if_expired(expired_ms);
             let entry = expired.as_ref().map_or(stored.entry, OwnedEntry::as_entry);
             let purges = self.may_purge(key, &entry, purge_before)
                 || expired.is_some() && bugs::is_active(Bug::ExpiredWithoutTombstone);
             let needed = purges && merge.has_older_in(self.plan.upper.len());
-            if purges && !(needed && is_low_on_space) {
+            let newest = if purges && !(needed && is_low_on_space) {
                 may_install_steps &= !needed;
-            } else if !is_cleaned_up(key)
-                && (self.superseded == Superseded::Keep
-                    || !self.is_superseded(&mut newer_rows, key, stored.entry.version).await?)
+                Some(Newest::Purged(entry))
+            } else if is_cleaned_up(key) {
+                None
+            } else if self.superseded == Superseded::Drop
+                && let Some(successor) = self.find_successor(&mut newer_rows, key, entry.version).await?
             {
+                Some(Newest::Replaced(successor))
+            } else {
                 let is_reference = expired.is_none() && merge.blob().is_some();
                 outputs.add(key, entry, stored.late, is_reference).await?;
+                Some(if expired.is_some() { Newest::Replaced(Successor::of(entry)) } else { Newest::Kept })
+            };
+            if let Some(newest) = newest.filter(|newest| archive.wants(&merge, *newest)) {
+                archive.add_dropped(&merge, newest).await;
             }
             if !merge.step()? {
                 merge.advance().await?;
@@ -142,6 +154,7 @@ impl<'a> Compactor<'a> {
         }
         drop(merge);
         let tables = outputs.take().await?;
+        archive.finish().await;
         self.replace_tables(&self.plan.upper, &lower.take_all(), tables).await
     }
 
@@ -172,15 +185,20 @@ impl<'a> Compactor<'a> {
         self.plan.upper.contains(&id) || self.plan.lower.contains(&id)
     }
 
-    /// Returns true if a table outside the inputs has a row of `key` above `version`.
-    async fn is_superseded(&self, newer_rows: &mut NewerRows, key: &[u8], version: Version) -> Result<bool, JobError> {
+    /// Returns a row of `key` above `version` from a table outside the inputs, if there is one.
+    async fn find_successor(
+        &self,
+        newer_rows: &mut NewerRows,
+        key: &[u8],
+        version: Version,
+    ) -> Result<Option<Successor>, JobError> {
         let levels = self.store.levels();
-        for table in levels.candidates(key, KeyHash::of(key)) {
-            if !self.is_input(table.meta().id) && newer_rows.find(table, key, version).await?.is_some() {
-                return Ok(true);
+        for table in levels.candidates(key, KeyHash::of(key)).filter(|table| !self.is_input(table.meta().id)) {
+            if let Some((successor, _)) = newer_rows.find(table, key, version).await? {
+                return Ok(Some(successor));
             }
         }
-        Ok(false)
+        Ok(None)
     }
 
     /// Returns true if `entry` is a tombstone that may be purged, by the rules in the module header.

@@ -22,6 +22,7 @@ pub mod compress;
 pub mod edit;
 pub mod frame;
 pub mod header_recovery;
+pub(crate) mod history;
 pub mod index;
 pub mod log_reader;
 pub(crate) mod partitions;

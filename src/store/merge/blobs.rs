@@ -24,10 +24,7 @@ impl Source {
 
     /// Reads the current value if it is in a blob file.
     async fn read_blob(&self) -> Result<Option<BlobValue>, FileError> {
-        match self.blob() {
-            Some(blob) => blob.read(None).await.map(Some),
-            None => Ok(None),
-        }
+        read_if_any(self.blob()).await
     }
 
     /// Returns the length and the checksum of the current value.
@@ -39,12 +36,31 @@ impl Source {
     }
 }
 
+/// Reads a blob without the cache. The result is meant for [`resolved`].
+pub(crate) async fn read_if_any(blob: Option<Blob>) -> Result<Option<BlobValue>, FileError> {
+    match blob {
+        Some(blob) => blob.read(None).await.map(Some),
+        None => Ok(None),
+    }
+}
+
 /// Returns `entry` with the value that was read for it, if it is a reference.
 pub(crate) fn resolved<'a>(entry: Entry<'a>, value: Option<&'a BlobValue>) -> Entry<'a> {
     value.map_or(entry, |value| with_value(entry, value))
 }
 
 impl Merge {
+    /// Returns all entries of the current key, the winner first, each with its blob if it is a reference.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = (Entry<'_>, Option<Blob>)> {
+        let sources = self.current.iter().map(|at| &self.sources[*at]);
+        sources.filter_map(|source| Some((source.head()?.1.entry, source.blob())))
+    }
+
+    /// True if the current key has other entries than the winner.
+    pub(crate) fn has_losers(&self) -> bool {
+        self.current.len() > 1
+    }
+
     /// Returns the blob of the winning entry if that entry is a reference. [`Merge::head`] then returns the row
     /// metadata and the reference in place of the value.
     #[inline]

@@ -45,6 +45,11 @@ pub(crate) struct TableFilter {
 }
 
 impl TableFilter {
+    /// Returns a filter that accepts every table up to the key `last`.
+    pub(crate) fn up_to(direction: Direction, last: Option<Box<[u8]>>) -> Rc<TableFilter> {
+        Rc::new(TableFilter { direction, last, excluded: Vec::new(), since: 0 })
+    }
+
     /// Returns true if the scan reaches `table` before it ends, and the table is not excluded.
     pub(crate) fn accepts(&self, table: &TableMeta) -> bool {
         !self.ends_before(first_key(table, self.direction))

@@ -25,6 +25,8 @@ use crate::store::feed::ChangeFeed;
 use crate::store::format::edit::TableMeta;
 use crate::store::format::row_format::RowFormat;
 use crate::store::format::{CURRENT, Owner, TMP_SUFFIX, blob_id, shard_dir, table_id, table_name};
+use crate::store::history::History;
+use crate::store::history::displaced::Keeper;
 use crate::store::levels::Levels;
 use crate::store::manifest::{Contents, RecoveredManifest};
 use crate::store::memtable::Memtable;
@@ -63,23 +65,22 @@ impl Store {
         let found = RecoveredManifest::read(rt, &dir, owner).await?;
         let (gaps, listed) = found.contents.split_gaps_and_tables();
         let blob_dir = BlobDir::new(rt, &dir.join("sst"), options.shard);
-        let tables = open_tables(rt, &dir, &blob_dir, &listed, shared).await?;
+        let levels = Levels::new(open_tables(rt, &dir, &blob_dir, &listed, shared).await?);
         let tables_done = rt.now();
         let next_table_id = (largest_file_id(rt, &dir).await? + 1).max(found.contents.next_file_id);
         let repair_file = RepairFile::new(rt, &dir, owner);
-        let mut state = State::recovered(Levels::new(tables), gaps, &found.contents, repair_file.read(&found).await);
+        let mut state = State::recovered(levels, gaps, &found.contents, repair_file.read(&found).await, shared);
         let mut promises = listed_promises(&found.contents, shared);
         let wal_dir = dir.join("wal");
         let replayed = state.replay(rt, &wal_dir, owner, &found.contents, options.memtable_bytes, &mut promises);
         let (replayed, unapplied_wal) = replayed.await?;
-        let unapplied = unapplied_wal.iter().map(|wal| wal.max_version);
         let opened = Opened {
             tables: state.levels.with_levels().count() as u64,
             tables_time: tables_done - started_at,
             wal_entries: replayed.entries,
             wal_time: rt.now() - tables_done,
             torn_tail: replayed.torn_tail,
-            max_version: unapplied.fold(state.max_version(), Version::max),
+            max_version: unapplied_wal.iter().map(|wal| wal.max_version).fold(state.max_version(), Version::max),
         };
         let row_format = found.contents.row_format();
         if row_format > RowFormat::Plain {
@@ -91,6 +92,7 @@ impl Store {
             admission: Admission::new(rt, &options, shared, &wal, reserve),
             scheduler: Scheduler::default(),
             wal,
+            history: History::new(&dir, &found),
             manifest: found.into_manifest(rt, shared.manifest_bytes(disk)),
             applying: RefCell::default(),
             partial_record: Cell::default(),
@@ -122,7 +124,7 @@ impl Store {
 }
 
 impl State {
-    fn recovered(levels: Levels, gaps: Gaps, contents: &Contents, repair: RepairState) -> State {
+    fn recovered(levels: Levels, gaps: Gaps, contents: &Contents, repair: RepairState, shared: &Shared) -> State {
         let in_tables = levels.with_levels().map(|(_, table)| table.meta().max_version).max();
         let mut blobs = LiveBlobs::default();
         levels.with_levels().for_each(|(_, table)| blobs.add(table));
@@ -136,6 +138,8 @@ impl State {
             wal_bytes_before: 0,
             obsolete: Vec::new(),
             repair,
+            windows: Some(shared.history_windows()).filter(|windows| windows.is_on()),
+            keeper: Keeper::default(),
         }
     }
 

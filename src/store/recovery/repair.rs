@@ -14,6 +14,10 @@ impl Store {
         self.state.borrow().gaps.iter().cloned().collect()
     }
 
+    pub(crate) fn has_gaps(&self) -> bool {
+        !self.state.borrow().gaps.is_empty()
+    }
+
     /// Returns true if this shard has lost all its rows, and waits for those of the other replicas.
     #[must_use]
     pub fn is_wiped(&self) -> bool {

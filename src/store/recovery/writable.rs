@@ -34,6 +34,7 @@ impl Store {
             let error = io::Error::new(io::ErrorKind::FileTooLarge, why);
             return Err(FileError::io(&self.dir.join("wal"))(error));
         }
+        self.open_history().await?;
         let refused = match self.try_become_writable(&mut resume).await {
             Err(error) if error.io.is_some_and(still_allows_reads) => Some(error),
             result => {

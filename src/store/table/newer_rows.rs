@@ -10,6 +10,7 @@ use crate::store::error::FileError;
 use crate::store::format::blob::BlobRef;
 use crate::store::format::block::Block;
 use crate::store::format::table::BlockHandle;
+use crate::store::history::displaced::Successor;
 
 /// The number of tables whose last block is kept.
 const BLOCKS_MAX: usize = 8;
@@ -28,13 +29,14 @@ struct LastBlock {
 }
 
 impl NewerRows {
-    /// If `table` has a row of `key` above `version`, returns the length of its value, which is 0 for a tombstone.
+    /// If `table` has a row of `key` above `version`, returns it with the length of its value, which is 0 for a
+    /// tombstone.
     pub(crate) async fn find(
         &mut self,
         table: &Table,
         key: &[u8],
         version: Version,
-    ) -> Result<Option<usize>, FileError> {
+    ) -> Result<Option<(Successor, usize)>, FileError> {
         if table.meta.max_version <= version {
             return Ok(None);
         }
@@ -42,11 +44,12 @@ impl NewerRows {
         let found = block.lookup(key).map_err(|why| table.damaged_at(key, why))?;
         let newer = found.filter(|(stored, _)| stored.entry.version > version);
         Ok(newer.map(|(stored, is_reference)| {
-            if is_reference {
+            let bytes = if is_reference {
                 BlobRef::of(&stored.entry).value_bytes as usize
             } else {
                 stored.entry.value().map_or(0, <[u8]>::len)
-            }
+            };
+            (Successor::of(stored.entry), bytes)
         }))
     }
 

@@ -25,6 +25,7 @@ mod deletions;
 mod disk_faults;
 mod disk_footprint;
 mod full_disk;
+mod history;
 mod large_values;
 mod long_groups;
 mod malformed_files;

@@ -9,6 +9,7 @@
 //! 05 Proof  mac 32                            85 Digest   version, sum u32
 //!                                             86 Page     flags u8, [resume], rows; 89 if it omits dead rows
 //! 06, 08 Compare, 09 TimelineRequest           87 Same, 88 KeyVersions, 8a Timeline: see `anti_entropy`
+//! 0a, 0b                                      8b, 8c: see `history`
 //! 10 to 14, 2c                                90 to 92, ac, ad: see `paxos`
 //! 18 to 1f                                    98 to 9f: see `watch`
 //! 20, 21                                      a1, a2: see `epochs`
@@ -32,6 +33,7 @@
 pub(crate) mod cas;
 pub(crate) mod epochs;
 pub(crate) mod frame;
+pub(crate) mod history;
 pub(crate) mod paxos;
 pub(crate) mod scan;
 pub(crate) mod watch;
@@ -54,8 +56,10 @@ use crate::wire::codec::{
     ABSENT, ROW_BYTES_MIN, put_entry, put_rows, read_array, read_bound, read_entry, read_flags, read_key, read_rows,
     read_slices, read_version,
 };
+use crate::wire::hello::PROTOCOL_VERSION_HISTORY;
 use crate::wire::hello::{PROTOCOL_VERSION_PAXOS, PROTOCOL_VERSION_TRANSACTIONS};
 use crate::wire::proof::Mac;
+use crate::wire::protocol::history::HistoryMessage;
 use crate::wire::small_list::SmallList;
 
 pub use crate::wire::codec::Malformed;
@@ -66,17 +70,29 @@ pub(crate) enum Message<'a> {
     /// The heartbeat, which also requests the responder's wall clock.
     Ping,
     /// Stores the rows durably. A row that is older than the stored one has no effect.
-    Write { rows: SmallList<Row<'a>> },
+    Write {
+        rows: SmallList<Row<'a>>,
+    },
     /// Requests the row of a key. The reply is `Digest` if `digest_only` is set, and `Got` otherwise.
-    Read { key: &'a [u8], digest_only: bool },
+    Read {
+        key: &'a [u8],
+        digest_only: bool,
+    },
     /// Requests one page of a shard's rows.
     Scan(Scan<'a>),
     /// Proves that the initiator knows the cluster secret. It is the first frame after the handshake, and has no reply.
-    Proof { mac: Mac },
+    Proof {
+        mac: Mac,
+    },
     /// Compares a key range for anti-entropy, without the rows whose timestamp is less than `since`.
-    Compare { compare: Compare<'a>, since: u64 },
+    Compare {
+        compare: Compare<'a>,
+        since: u64,
+    },
     /// Requests the timeline of a shard.
-    TimelineRequest { shard: u16 },
+    TimelineRequest {
+        shard: u16,
+    },
 
     /// The reply to `Ping`, with the responder's wall clock and the bootstrap state of both nodes.
     Pong {
@@ -89,11 +105,18 @@ pub(crate) enum Message<'a> {
     /// All rows of the request are on stable storage.
     Written,
     /// The request was not carried out, or its outcome is unknown.
-    Refused { why: RefusalReason },
+    Refused {
+        why: RefusalReason,
+    },
     /// The row of a key, or `None` if the key was never written or its tombstone has been purged.
-    Got { entry: Option<Entry<'a>> },
+    Got {
+        entry: Option<Entry<'a>>,
+    },
     /// The version and the checksum ([`sum`]) of the row that `Got` would contain.
-    Digest { version: Version, sum: u32 },
+    Digest {
+        version: Version,
+        sum: u32,
+    },
     /// Rows in key order. The next page begins strictly after `resume`, which is `None` if the shard has no more rows
     /// in the range.
     Page {
@@ -107,10 +130,14 @@ pub(crate) enum Message<'a> {
     Same,
     /// The reply to `Compare` if the rows differ: the responder's key hashes and versions up to `resume` or, if that is
     /// `None`, in the entire range.
-    KeyVersions { key_versions: Vec<KeyVersion>, resume: Option<&'a [u8]> },
+    KeyVersions {
+        key_versions: Vec<KeyVersion>,
+        resume: Option<&'a [u8]>,
+    },
     /// The reply to `TimelineRequest`.
     Timeline(Timeline),
 
+    History(HistoryMessage),
     /// A message of compare-and-set or of majority reads and writes.
     Paxos(PaxosMessage<'a>),
     /// A status or change feed message.
@@ -224,6 +251,8 @@ impl<'a> Message<'a> {
             Message::Paxos(PaxosMessage::Cas { proposal, .. }) => {
                 cas::Upgrade::needed_for(proposal).is_some_and(|upgrade| version < upgrade.protocol_version)
             }
+            _ if version >= PROTOCOL_VERSION_HISTORY => false,
+            Message::Scan(scan) => scan.options.is_some_and(|options| options.past.is_some()),
             _ if version >= PROTOCOL_VERSION_TRANSACTIONS => false,
             _ => self.has_transaction_rows() || version < PROTOCOL_VERSION_PAXOS && self.has_row_meta(),
         }
@@ -272,6 +301,7 @@ impl<'a> Message<'a> {
             Message::Timeline(_) => TIMELINE,
             Message::Same => SAME,
             Message::KeyVersions { .. } => KEY_VERSIONS,
+            Message::History(history) => history.kind(),
             Message::Paxos(paxos) => paxos.kind(),
             Message::Watch(watch) => watch.kind(),
             Message::Epoch(epoch) => epoch.kind(),
@@ -296,6 +326,7 @@ impl<'a> Message<'a> {
                 put_prefixed(out, key);
             }
             Message::Scan(scan) => scan.put(out),
+            Message::History(history) => history.put(out),
             Message::Paxos(paxos) => paxos.put(out),
             Message::Watch(watch) => watch.put(out),
             Message::Epoch(epoch) => epoch.put(out),
@@ -377,6 +408,7 @@ impl<'a> Message<'a> {
                 }
                 .ending_at(cursor)
             }
+            0x0a | 0x0b | 0x8b | 0x8c => Message::History(HistoryMessage::read(kind, cursor)?).ending_at(cursor),
             0x18..=0x1f | 0x98..=0x9f => match WatchMessage::read(kind, cursor)? {
                 Some(watch) => Message::Watch(watch).ending_at(cursor),
                 None => Ok(Message::Unknown(kind)),

@@ -7,11 +7,14 @@ use super::*;
 use crate::base::changefeed::{FeedPosition, FeedRequest, FeedResponse, WatchedKeys};
 use crate::base::condition::Condition;
 use crate::base::condition::proposal::{Command, ConditionalWrite, Needed, Output, Proposal, Rejection, Verdict};
+use crate::base::history::key_times::KeyTimes;
+use crate::base::history::{DisplacedPage, DisplacedRequest, PageEnd};
 use crate::base::member::timeline::Position;
 use crate::base::record::State;
 use crate::base::slices::Slice;
 use crate::wire::anti_entropy::{RangeDigest, RepairFilter};
 use crate::wire::epochs::Generation;
+use crate::wire::protocol::history::HistoryMessage;
 
 fn version(hlc: u64) -> Version {
     Version { hlc, origin: 7 }
@@ -211,6 +214,14 @@ pub(crate) fn since_version_5() -> Vec<Message<'static>> {
         }),
         Message::Page { rows: rows().into(), resume: None, omits_dead_rows: true },
         Message::Compare { compare: compare(None), since: 258 },
+        Message::History(HistoryMessage::Request(Box::new(DisplacedRequest {
+            shard: 2,
+            slices: Slices::ALL,
+            after: vec![1],
+        }))),
+        Message::History(HistoryMessage::Keep(displaced_page(PageEnd::Resume(vec![1])))),
+        Message::History(HistoryMessage::Page(displaced_page(PageEnd::Since(KeyTimes::uniform(5))))),
+        Message::History(HistoryMessage::NotCovered { since_ms: 5 }),
         Message::TimelineRequest { shard: 258 },
         Message::Timeline(Timeline(vec![Position { run: 3, seq: 4 }])),
         Message::Paxos(PaxosMessage::Cas {
@@ -233,4 +244,8 @@ pub(crate) fn since_version_5() -> Vec<Message<'static>> {
             ..Verdict::new(version(5), Ok(Output::Integer(1)))
         })),
     ]
+}
+
+fn displaced_page(end: PageEnd) -> Box<DisplacedPage> {
+    Box::new(DisplacedPage { rows: [rows()[0]].into_iter().collect(), until_ms: vec![300], end })
 }

@@ -5,14 +5,19 @@
 //! 07 Scan  options, range
 //!
 //! range   = flags u8, shard u16, rows_max u32, [from], [after], [to], [slices 512]
-//! options = flags u8, [live_at_ms u64]
+//! options = flags u8, [live_at_ms u64], [past]
+//! past    = version, (00 state | 01 last change | 02 record, attempt u32)
 //! flags   = range: 1 FROM, 2 AFTER, 4 TO, 8 SLICES
-//!           options: 1 REVERSE, 2 KEYS_ONLY, 4 LIVE_ONLY (the time follows), 8 WITH_SIZES (only with KEYS_ONLY)
+//!           options: 1 REVERSE, 2 KEYS_ONLY, 4 LIVE_ONLY (the time follows), 8 WITH_SIZES (only with KEYS_ONLY),
+//!                    16 PAST
 //! ```
 
+use crate::base::codec::put_version;
 use crate::base::codec::{Cursor, put_prefixed};
+use crate::base::history::{PastView, Selection};
 use crate::base::scan::{Direction, Projection};
 use crate::base::slices::Slices;
+use crate::wire::codec::read_version;
 use crate::wire::codec::{Malformed, read_bound, read_flags, read_slices};
 
 /// A request for one page of a shard. The bounds are as in the store: `from` and `to` are inclusive, `after` is
@@ -40,6 +45,8 @@ pub(crate) struct ScanOptions {
     pub live_at_ms: Option<u64>,
     /// [`Projection::Sizes`] needs protocol version 8.
     pub projection: Projection,
+    /// Needs protocol version 9.
+    pub past: Option<PastView>,
 }
 
 pub(super) const SCAN: u8 = 0x04;
@@ -54,6 +61,7 @@ const REVERSE: u8 = 1;
 const KEYS_ONLY: u8 = 2;
 const LIVE_ONLY: u8 = 4;
 const WITH_SIZES: u8 = 8;
+const PAST: u8 = 16;
 
 impl<'a> Scan<'a> {
     /// A value of `rows_max` that requests no rows. The scan only checks that the entire shard is readable.
@@ -73,9 +81,13 @@ impl<'a> Scan<'a> {
                 flag(REVERSE, options.direction == Direction::Reverse)
                     | flag(KEYS_ONLY, options.projection != Projection::Values)
                     | flag(WITH_SIZES, options.projection == Projection::Sizes)
+                    | flag(PAST, options.past.is_some())
                     | flag(LIVE_ONLY, options.live_at_ms.is_some()),
             );
             out.extend(options.live_at_ms.into_iter().flat_map(u64::to_le_bytes));
+            if let Some(past) = options.past {
+                put_past(out, past);
+            }
         }
         out.push(
             flag(FROM, self.from.is_some())
@@ -108,14 +120,38 @@ impl<'a> Scan<'a> {
     }
 }
 
+fn put_past(out: &mut Vec<u8>, past: PastView) {
+    put_version(out, past.at);
+    match past.selection {
+        Selection::State => out.push(0),
+        Selection::LastChange => out.push(1),
+        Selection::Record { attempt } => {
+            out.push(2);
+            out.extend(attempt.to_le_bytes());
+        }
+    }
+}
+
+fn read_past(cursor: &mut Cursor<'_>) -> Result<PastView, Malformed> {
+    let at = read_version(cursor)?;
+    let selection = match cursor.u8()? {
+        0 => Selection::State,
+        1 => Selection::LastChange,
+        2 => Selection::Record { attempt: cursor.u32()? },
+        _ => return Err(Malformed),
+    };
+    Ok(PastView { at, selection })
+}
+
 fn read_options(cursor: &mut Cursor<'_>) -> Result<ScanOptions, Malformed> {
-    let flags = read_flags(cursor, REVERSE | KEYS_ONLY | LIVE_ONLY | WITH_SIZES)?;
+    let flags = read_flags(cursor, REVERSE | KEYS_ONLY | LIVE_ONLY | WITH_SIZES | PAST)?;
     Ok(ScanOptions {
         direction: match flags & REVERSE {
             0 => Direction::Forward,
             _ => Direction::Reverse,
         },
         live_at_ms: (flags & LIVE_ONLY != 0).then(|| cursor.u64()).transpose()?,
+        past: (flags & PAST != 0).then(|| read_past(cursor)).transpose()?,
         projection: match flags & (KEYS_ONLY | WITH_SIZES) {
             0 => Projection::Values,
             KEYS_ONLY => Projection::Keys,
@@ -146,12 +182,22 @@ mod tests {
     #[test]
     fn scan_options_and_live_pages_have_fixed_bytes() {
         let page = Message::Page { rows: Vec::new().into(), resume: Some(b"k"), omits_dead_rows: true };
-        let all =
-            scan(ScanOptions { direction: Direction::Reverse, live_at_ms: Some(0x0102), projection: Projection::Keys });
+        let all = scan(ScanOptions {
+            direction: Direction::Reverse,
+            live_at_ms: Some(0x0102),
+            projection: Projection::Keys,
+            past: None,
+        });
+        let view = PastView {
+            at: crate::base::version::Version { hlc: 5, origin: 6 },
+            selection: Selection::Record { attempt: 7 },
+        };
+        let past = scan(ScanOptions { past: Some(view), ..ScanOptions::default() });
         let sizes = scan(ScanOptions { projection: Projection::Sizes, ..ScanOptions::default() });
         let none = scan(ScanOptions::default());
         for (message, kind, body) in [
             (all, 0x07, &b"\x07\x02\x01\0\0\0\0\0\0\x01\x02\0\x03\0\0\0\x01a"[..]),
+            (past, 0x07, b"\x10\x05\0\0\0\0\0\0\0\x06\0\0\0\x02\x07\0\0\0\x01\x02\0\x03\0\0\0\x01a"),
             (none, 0x07, b"\0\x01\x02\0\x03\0\0\0\x01a"),
             (sizes, 0x07, b"\x0a\x01\x02\0\x03\0\0\0\x01a"),
             (page, 0x89, b"\x01\x01k\0"),

@@ -16,6 +16,7 @@ use super::parse::{
     slow_request, token,
 };
 use super::tls_settings;
+use crate::base::history::windows::{WINDOW_FORMS, parse_window};
 use crate::base::limits::SHARDS_MAX;
 use crate::cluster::ring::zone_replicas::ZoneReplicas;
 
@@ -177,6 +178,13 @@ pub const SETTINGS: &[Setting] = &[
         default: "",
         help: "alternative to ADMIN_TOKEN: a file with one token per line",
         set: |settings, text| store_valid(&mut settings.admin_token.file, path(text).map(Some)),
+    },
+    Setting {
+        env: "HISTORY",
+        flag: None,
+        default: "off",
+        help: "how long overwritten and deleted values stay readable, such as 24h or 7d",
+        set: |settings, text| store_valid(&mut settings.history, parse_window(text).ok_or_else(|| WINDOW_FORMS.into())),
     },
     Setting {
         env: "PREFIX_RULES_FILE",

@@ -36,6 +36,8 @@ pub(crate) struct Settings {
     /// The tokens that also allow membership changes.
     pub admin_token: TokenSource,
     pub prefix_rules_file: Option<String>,
+    /// The window of history for keys without a rule for it. Zero is off.
+    pub history: Duration,
     pub tls: TlsSettings,
     /// The data directory as the user wrote it, because the banner prints it.
     pub dir: String,

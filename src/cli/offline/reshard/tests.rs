@@ -86,6 +86,7 @@ fn any_entry(rng: &mut Rng) -> OwnedEntry {
         ends_ms: (rng.u8(..4) == 0 && state != State::Deleted).then_some(u64::MAX / 2),
         mark: (rng.u8(..4) == 0).then(|| rng.u64(..)),
         lineage: None,
+        expired_ms: None,
         intent: Metadata::locked(Version::ZERO).intent.filter(|_| value.len() == 40),
     };
     fields.wrap(Version::at_ms(rng.u64(1..1_000_000)), state)

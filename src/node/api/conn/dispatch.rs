@@ -9,11 +9,13 @@ use crate::base::consistency::ConsistencyLevel;
 use crate::base::record::{Entry, OwnedEntry, Row};
 use crate::base::version::Version;
 use crate::cluster::change::ChangeRequest;
+use crate::cluster::live_merge::Isolation;
 use crate::node::admin::change_membership;
 use crate::node::admin::status::{StatusPurpose, not_ready_reasons};
 use crate::node::api::endpoints::backup::BackupResponse;
 use crate::node::api::endpoints::collection;
 use crate::node::api::endpoints::mget::MultiGet;
+use crate::node::api::endpoints::past::PastRead;
 use crate::node::api::endpoints::prefix_delete::PrefixDeletion;
 use crate::node::api::endpoints::scan::{ScanResponse, scan_query};
 use crate::node::api::endpoints::tfstate::StateChange;
@@ -70,7 +72,7 @@ impl Responder {
         let waiting = match op {
             Op::Get { .. } | Op::Write(_) => unreachable!("`execute` starts it without moving it"),
             Op::Peer => unreachable!("the connection upgrades itself"),
-            Op::Scan { .. } | Op::MultiGet { .. } | Op::DeletePrefix(_) if context.is_memory_full => {
+            Op::Scan { .. } | Op::MultiGet { .. } | Op::Past(_) | Op::DeletePrefix(_) if context.is_memory_full => {
                 Err(Failure::Busy.into())
             }
             Op::Scan { from, to, rows_max, level, row_format, reverse, delimiter, tenant } => {
@@ -82,6 +84,7 @@ impl Responder {
                 let mget = MultiGet::new(keys, order, level, row_format);
                 return self.start_mget_wave(context, options, Box::new(mget));
             }
+            Op::Past(request) => PastRead::start(context, request_id, *request).map(Box::new).map(State::Past),
             Op::Batch(items, level) => write_batch(context, request_id, &items, level),
             Op::DeletePrefix(request) => {
                 PrefixDeletion::start(context, request_id, *request).map(Box::new).map(State::PrefixDeletion)
@@ -233,14 +236,11 @@ fn scan(
     tenant: Tenant,
 ) -> Result<State, ApiError> {
     let needed = context.coordinator.admission().read_quorum(level)?;
-    context.encoder.counters.count(Metric::Scans);
-    let direction = query.direction;
-    let (scans, mut core) = context.coordinator.scans();
     // With N = 1, one replica is a majority, but a client that asks for one does not want to wait.
     let waits_for_intents =
         needed.is_majority() && !matches!(level, ConsistencyLevel::One | ConsistencyLevel::Exactly(1));
-    let ticket = scans.start(&mut core, request_id.token, tenant, query, needed, waits_for_intents)?;
-    Ok(State::Scan(ScanResponse::new(ticket, row_format, direction)))
+    let isolation = Isolation::of_present(waits_for_intents);
+    Ok(State::Scan(ScanResponse::start(context, (request_id.token, tenant), (query, row_format), needed, isolation)?))
 }
 
 /// Starts a batch of writes.

@@ -17,6 +17,7 @@ use crate::base::record::OwnedEntry;
 use crate::base::time::Instant;
 use crate::node::api::endpoints::backup::BackupResponse;
 use crate::node::api::endpoints::mget::MultiGet;
+use crate::node::api::endpoints::past::PastRead;
 use crate::node::api::endpoints::prefix_delete::PrefixDeletion;
 use crate::node::api::endpoints::scan::ScanResponse;
 use crate::node::api::endpoints::tfstate::StateChange;
@@ -83,6 +84,8 @@ pub(crate) enum State {
     Held(Op<'static>),
     /// A scan. It sends its response in pieces once it is the first slot.
     Scan(ScanResponse),
+    /// A read of the past. It writes its response once it is the first slot.
+    Past(Box<PastRead>),
     /// The deletion of a prefix. It runs once it is the first slot, and counts as both a read and a write.
     PrefixDeletion(Box<PrefixDeletion>),
     /// A transaction. It counts as both a read and a write until its slot is removed, so nothing else runs beside it.
@@ -119,6 +122,7 @@ impl State {
             | State::Admin
             | State::Held(_)
             | State::Scan(_)
+            | State::Past(_)
             | State::PrefixDeletion(_)
             | State::Backup(_)
             | State::Watch(_)
@@ -134,6 +138,7 @@ impl State {
             State::Finished(_)
                 | State::Encoded(_)
                 | State::Scan(_)
+                | State::Past(_)
                 | State::PrefixDeletion(_)
                 | State::MultiGet(_)
                 | State::Backup(_)
@@ -145,7 +150,8 @@ impl State {
 
     /// Returns true if the request counts as an unanswered read until its slot is removed.
     fn is_read_until_removed(&self) -> bool {
-        matches!(self, State::Scan(_) | State::Backup(_) | State::MultiGet(_) | State::Watch(_)) || self.is_exclusive()
+        matches!(self, State::Scan(_) | State::Past(_) | State::Backup(_) | State::MultiGet(_) | State::Watch(_))
+            || self.is_exclusive()
     }
 
     /// Returns true if the request counts as both a read and a write until its slot is removed.
@@ -257,6 +263,7 @@ impl Pipeline {
     fn fill_part(&mut self, index: usize, outcome: Outcome) -> bool {
         match (&mut self.slots[index].state, outcome) {
             (State::Backup(response), Outcome::Backup(report)) => response.report = Some(report),
+            (State::Past(read), Outcome::Past(result)) => read.result = Some(*result),
             (State::Watch(response), outcome) => response.outcome = Some(outcome),
             (State::PrefixDeletion(deletion), outcome) => deletion.outcome = Some(outcome),
             (State::Terraform(change), outcome) => change.transaction.outcome = Some(outcome),
@@ -348,6 +355,7 @@ impl Pipeline {
     pub(crate) fn scans(&self) -> impl Iterator<Item = u64> {
         self.slots.iter().filter_map(|slot| match &slot.state {
             State::Scan(scan) => Some(scan.ticket),
+            State::Past(read) => read.scan.as_ref().map(|scan| scan.ticket),
             State::PrefixDeletion(deletion) => deletion.scan(),
             _ => None,
         })

@@ -254,12 +254,15 @@ impl Responder {
                 State::Finished(outcome) => context.encoder.encode_outcome(context.out, options, outcome),
                 State::Encoded(bytes) => context.out.extend_from_slice(bytes),
                 State::Scan(scan) => progress = scan.write_ready(context, options, bytes_max),
+                State::Past(read) => progress = read.write_ready(context, options, bytes_max),
                 State::Transaction(transaction) => progress = transaction.write_ready(context, options),
                 State::Terraform(change) => progress = change.write_ready(context, options),
                 State::Backup(response) => progress = response.write_ready(context, options),
                 State::Watch(response) => progress = response.write_ready(context, options, bytes_max, self.eof),
                 State::PrefixDeletion(deletion) => progress = deletion.write_ready(context, options, self.eof),
-                State::MultiGet(mget) if mget.unread.is_empty() => mget.encode(context.encoder, context.out, options),
+                State::MultiGet(mget) if mget.unread.is_empty() => {
+                    mget.encode(context.encoder, context.out, options, context.encoder.now_ms)
+                }
                 State::MultiGet(_) => {
                     if let Some(State::MultiGet(mget)) = self.pipeline.pop().map(|slot| slot.state) {
                         self.start_mget_wave(context, options, mget);

@@ -54,8 +54,14 @@ impl MultiGet {
         self.unread.clear();
     }
 
-    /// Appends the response to `out`, after all reads have finished.
-    pub(in crate::node::api) fn encode(&self, encoder: &Encoder, out: &mut Vec<u8>, options: ResponseOptions) {
+    /// Appends the response to `out`, after all reads have finished. It shows the values that are live at `time_ms`.
+    pub(in crate::node::api) fn encode(
+        &self,
+        encoder: &Encoder,
+        out: &mut Vec<u8>,
+        options: ResponseOptions,
+        time_ms: u64,
+    ) {
         let found = match &self.found {
             Ok(found) => found,
             Err(error) => return encoder.error(out, options, error),
@@ -65,7 +71,7 @@ impl MultiGet {
         let mut rows = 0;
         for (key, entry) in self.keys.iter().zip(found) {
             if let Some(entry) = entry.as_ref().map(OwnedEntry::as_entry)
-                && entry.is_live(encoder.now_ms)
+                && entry.is_live(time_ms)
             {
                 (writer.row)(&mut body, Row { key, entry }, rows == 0);
                 rows += 1;

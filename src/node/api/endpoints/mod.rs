@@ -6,6 +6,7 @@ pub(super) mod collection;
 pub(super) mod metrics;
 pub(super) mod mget;
 pub(super) mod openapi;
+pub(super) mod past;
 pub(super) mod prefix_delete;
 pub(super) mod scan;
 pub(super) mod scan_cursor;

@@ -15,6 +15,7 @@ use crate::base::consistency::ConsistencyLevel;
 use crate::base::limits::{BULK_BYTES_MIN, PREFIX_DELETE_TIME_MAX};
 use crate::base::scan::{Direction, Projection};
 use crate::base::time::Instant;
+use crate::cluster::live_merge::Isolation;
 use crate::cluster::quorum::Required;
 use crate::http::server::response::ContentType;
 use crate::node::api::conn::context::Context;
@@ -117,7 +118,7 @@ impl PrefixDeletion {
                 let more = self.next.is_some();
                 let body = format!("{{\"deleted\":{deleted},\"more\":{more}}}\n");
                 let date = &context.encoder.date;
-                let next = self.next.as_deref().map(|key| (key, false));
+                let next = self.next.as_deref().map(|key| (key, super::scan_cursor::encode(key, false, None)));
                 put_unchunked(context.out, date, (options, ContentType::Json), body.as_bytes(), next);
             }
             Ok(progress) => return progress,
@@ -200,7 +201,8 @@ impl PrefixDeletion {
             _ => coordinator.admission().read_quorum(ConsistencyLevel::Quorum)?,
         };
         let (scans, mut core) = coordinator.scans();
-        Ok(scans.start(&mut core, self.request_id.token, self.request.tenant, query, needed, needed.is_majority())?)
+        let isolation = Isolation::of_present(needed.is_majority());
+        Ok(scans.start(&mut core, self.request_id.token, self.request.tenant, query, needed, isolation)?)
     }
 
     /// Starts to delete the listed keys that are within the limit, and returns their number.

@@ -7,17 +7,25 @@ use std::borrow::Cow;
 
 use super::scan_cursor;
 use crate::base::scan::Direction;
+use crate::base::version::Version;
+use crate::cluster::live_merge::Isolation;
+use crate::cluster::quorum::Required;
 use crate::http::client::put_query_value;
 use crate::http::date::Date;
 use crate::http::server::response::{ContentType, Stream};
 use crate::http::server::status::Status;
 use crate::node::api::conn::context::Context;
 use crate::node::api::response::encode::ResponseOptions;
+use crate::node::api::response::error::ApiError;
 use crate::node::api::response::row_format::RowFormat;
+use crate::node::coordinator::outcome::PastFailure;
 use crate::node::coordinator::scan::ScanChunk;
 use crate::node::coordinator::scan::merge::ScanQuery;
 use crate::node::coordinator::scan::merge::listing::{Delimiter, Listing};
 use crate::node::shared::counters::Metric;
+use crate::node::shared::mesh::Failure;
+use crate::node::shared::quota::Tenant;
+use crate::rt::net::Token;
 
 /// The state of the response to a scan.
 pub(crate) struct ScanResponse {
@@ -27,6 +35,8 @@ pub(crate) struct ScanResponse {
     stream: Option<Stream>,
     kind: ContentType,
     direction: Direction,
+    /// The time of a scan of the past.
+    at: Option<Version>,
 }
 
 /// The state of a streamed response after a call such as [`ScanResponse::write_ready`].
@@ -64,7 +74,22 @@ pub(in crate::node::api) fn scan_query(
 
 impl ScanResponse {
     pub(in crate::node::api) fn new(ticket: u64, format: RowFormat, direction: Direction) -> ScanResponse {
-        ScanResponse { ticket, kind: format.kind(), stream: None, direction }
+        ScanResponse { ticket, kind: format.kind(), stream: None, direction, at: None }
+    }
+
+    /// Starts the scan of a connection.
+    pub(in crate::node::api) fn start(
+        context: &mut Context<'_>,
+        (connection, tenant): (Token, Tenant),
+        (query, format): (ScanQuery, RowFormat),
+        needed: Required,
+        isolation: Isolation,
+    ) -> Result<ScanResponse, Failure> {
+        context.encoder.counters.count(Metric::Scans);
+        let direction = query.direction;
+        let (scans, mut core) = context.coordinator.scans();
+        let ticket = scans.start(&mut core, connection, tenant, query, needed, isolation)?;
+        Ok(ScanResponse { at: isolation.at(), ..ScanResponse::new(ticket, format, direction) })
     }
 
     /// Appends the part of the response that is ready to the out buffer, until the buffer holds `bytes_max` bytes. It
@@ -101,7 +126,9 @@ impl ScanResponse {
                             stream.end(out);
                         }
                         None => {
-                            let next = next.map(|key| (key, self.direction == Direction::Reverse));
+                            let next = next.map(|key| {
+                                (key, scan_cursor::encode(key, self.direction == Direction::Reverse, self.at))
+                            });
                             put_unchunked(out, date, (options, self.kind), rows, next);
                         }
                     }
@@ -114,7 +141,8 @@ impl ScanResponse {
                     break StreamProgress::Aborted;
                 }
                 ScanChunk::Failed(failure) => {
-                    context.encoder.error(out, options, &failure.into());
+                    let key = scans.locked_key(self.ticket).unwrap_or_default();
+                    context.encoder.error(out, options, &ApiError::from(PastFailure::of_key(failure, key)));
                     break StreamProgress::Done;
                 }
             }
@@ -124,19 +152,18 @@ impl ScanResponse {
     }
 }
 
-/// Writes a response in one piece. `next` is the key at which the next page begins, and whether the scan is reversed.
+/// Writes a response in one piece. `next` is the key at which the next page begins, and its cursor.
 pub(super) fn put_unchunked(
     out: &mut Vec<u8>,
     date: &Date,
     (options, kind): (ResponseOptions, ContentType),
     body: &[u8],
-    next: Option<(&[u8], bool)>,
+    next: Option<(&[u8], String)>,
 ) {
-    let Some((key, reverse)) = next else {
+    let Some((key, cursor)) = next else {
         return options.frame.answer(out, date, Status::Ok, kind, &[], body);
     };
     let mut encoded = String::new();
-    let cursor = scan_cursor::encode(key, reverse);
     put_query_value(&mut encoded, key);
     let extra = [("X-Kv-Next", encoded.as_bytes()), ("X-KV-Cursor", cursor.as_bytes())];
     options.frame.answer(out, date, Status::Ok, kind, &extra, body);

@@ -33,6 +33,7 @@ impl<'o> Subject<'o> {
             Op::TerraformState(request) => Subject::Key(request.key.as_bytes()),
             Op::MultiGet { keys, .. } => Subject::Keys(keys.len()),
             Op::DeletePrefix(request) => Subject::Prefix(&request.prefix),
+            Op::Past(request) => Subject::of_past(&request.read),
             Op::Collection(prefix) => Subject::Prefix(prefix),
             Op::Watch(watch) if watch.keys.exact => Subject::Key(&watch.keys.prefix),
             Op::Watch(watch) => Subject::Prefix(&watch.keys.prefix),
@@ -55,6 +56,12 @@ impl<'o> Subject<'o> {
             | Op::Options { .. }
             | Op::Peer => Subject::None,
         }
+    }
+
+    /// Keeps the recursion out of [`Subject::of`], which could not be inlined with it.
+    #[inline(never)]
+    fn of_past(read: &'o Op<'_>) -> Subject<'o> {
+        Subject::of(read)
     }
 
     /// The number of accesses that `/top` counts.
@@ -81,6 +88,7 @@ pub(in crate::node::api) fn access_at<'o>(op: &'o Op<'_>, at: usize) -> (Option<
         Op::TerraformState(request) => (Some(request.key.as_bytes()), true),
         Op::MultiGet { keys, .. } => (Some(&keys[at]), false),
         Op::Watch(watch) => (watch.keys.exact.then_some(&watch.keys.prefix[..]), false),
+        Op::Past(request) => access_at(&request.read, at),
         Op::DeletePrefix(_) => (None, true),
         Op::Scan { .. }
         | Op::Backup(_)
@@ -151,6 +159,7 @@ pub(super) fn audited_action(op: &Op<'_>, header_fields: &[u8]) -> Option<String
         | Op::TerraformState(_)
         | Op::Scan { .. }
         | Op::MultiGet { .. }
+        | Op::Past(_)
         | Op::Watch(_)
         | Op::OpenApi
         | Op::Collection(_)

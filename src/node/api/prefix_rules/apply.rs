@@ -21,6 +21,7 @@ impl PrefixRules {
             Op::Get { key, level, .. } => read.fill(level, [self.of_key(key)]),
             Op::MultiGet { keys, level, .. } => read.fill(level, keys.iter().map(|key| self.of_key(key))),
             Op::Scan { from, to, level, .. } => read.fill(level, self.of_range(from.as_deref(), to.as_deref())),
+            Op::Past(request) => self.apply(&mut request.read, node),
             Op::Watch(watch) => match &mut watch.mode {
                 WatchMode::LongPoll(poll) => read.fill(&mut poll.level, [self.of_key(&watch.keys.prefix)]),
                 WatchMode::Lines | WatchMode::Events => None,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::base::consistency::ConsistencyLevel;
 use crate::base::hash::KeyHash;
+use crate::base::history::windows::Windows;
 use crate::base::quote::quoted;
 
 mod apply;
@@ -40,6 +41,8 @@ pub(crate) struct PrefixRules {
     intervals: Vec<Interval>,
     /// The most bytes for each prefix. Unlike the other rules, those of all prefixes of a key apply.
     pub size_limits: BTreeMap<String, u64>,
+    /// The windows of history, which include `HISTORY`.
+    pub history: Windows,
 }
 
 impl PrefixRules {
@@ -57,11 +60,19 @@ impl PrefixRules {
             let hash = KeyHash::of(format!("{:?} {prefix}", rule.level).as_bytes()).fingerprint();
             Interval { start, rule, prefix, id: RuleId(NonZeroU32::MIN | hash as u32) }
         };
-        PrefixRules { intervals: starts.into_iter().map(with_rule).collect(), size_limits: BTreeMap::new() }
+        PrefixRules {
+            intervals: starts.into_iter().map(with_rule).collect(),
+            size_limits: BTreeMap::new(),
+            history: Windows::default(),
+        }
     }
 
     pub(crate) fn with_size_limits(self, size_limits: BTreeMap<String, u64>) -> PrefixRules {
         PrefixRules { size_limits, ..self }
+    }
+
+    pub(crate) fn with_history(self, history: Windows) -> PrefixRules {
+        PrefixRules { history, ..self }
     }
 
     /// Says which level a rule sets, for an error message. Returns `None` if a reload has removed the rule.
@@ -79,7 +90,7 @@ impl PrefixRules {
     /// Returns the number by which members compare their rules, or 0 without rules. It depends only on their effect,
     /// and all releases must compute the same.
     pub(crate) fn fingerprint(&self) -> u32 {
-        if self.is_empty() {
+        if self.is_empty() && !self.history.is_on() {
             return 0;
         }
         let mut bytes = Vec::new();
@@ -92,6 +103,9 @@ impl PrefixRules {
         }
         for (prefix, max_bytes) in &self.size_limits {
             bytes.extend(format!("max-size {max_bytes} {} {prefix}", prefix.len()).bytes());
+        }
+        if self.history.is_on() {
+            bytes.extend(self.history.fingerprint.to_le_bytes());
         }
         (KeyHash::of(&bytes).fingerprint() as u32).max(1)
     }

@@ -20,6 +20,7 @@ use super::response::error::ApiError;
 use super::response::row_format::RowFormat;
 use super::ui;
 use crate::base::consistency::ConsistencyLevel;
+use crate::base::history::read_time::ReadTime;
 use crate::base::limits::{
     BATCH_BODY_BYTES_MAX, CHANGE_REQUEST_BYTES_MAX, KEY_BYTES_MAX, MGET_BODY_BYTES_MAX, PUT_BODY_BYTES_MAX,
     TRANSACTION_BODY_BYTES_MAX, VALUE_BYTES_MAX,
@@ -42,6 +43,7 @@ mod delete_query;
 pub(super) mod etags;
 mod multi_row_query;
 pub(super) mod op;
+mod past_query;
 pub(super) mod refused;
 pub(super) mod routes;
 mod scope_check;
@@ -67,7 +69,7 @@ enum DecodedHead<'a> {
     /// A deletion. If the key is `None`, it is in the body.
     Delete(Option<Cow<'a, [u8]>>, WriteOptions),
     DeletePrefix(Box<PrefixDeleteRequest>),
-    MultiGet(ConsistencyLevel, RowFormat),
+    MultiGet(ConsistencyLevel, RowFormat, Option<ReadTime>),
     Reconfigure,
 }
 
@@ -154,7 +156,9 @@ fn decode_body<'a>(request: &Request<'a>, head: DecodedHead<'a>) -> Result<Op<'a
         DecodedHead::Complete(op) => Ok(op),
         DecodedHead::WithoutBody(op) => Ok(update_query::check_no_body(request).map(|()| op)?),
         DecodedHead::DeletePrefix(deletion) => delete_query::prefix_body(request.body, deletion),
-        DecodedHead::MultiGet(level, format) => multi_row_query::mget_body(request.body, (level, format)),
+        DecodedHead::MultiGet(level, format, time) => {
+            Ok(multi_row_query::mget_body(request.body, (level, format))?.at(time))
+        }
         DecodedHead::Transaction(level) => transaction::decode_body(request.body, level),
         DecodedHead::TerraformState(head) => tfstate::decode_body(request, *head),
         DecodedHead::Reconfigure => {
@@ -333,8 +337,8 @@ fn decode_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<
         (Target::Watch, Method::Get | Method::Head) => watch_query::stream(request)?,
         (Target::MultiGet, Method::Get | Method::Head) => multi_row_query::mget(request)?,
         (Target::MultiGet, Method::Post) => {
-            let (level, format) = multi_row_query::mget_head(request)?;
-            return Ok(DecodedHead::MultiGet(level, format));
+            let (level, format, time) = multi_row_query::mget_head(request)?;
+            return Ok(DecodedHead::MultiGet(level, format, time));
         }
         _ => return decode_other_route(route, request),
     };
@@ -345,6 +349,7 @@ fn decode_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<
 fn decode_other_route<'a>(route: &Route, request: &Request<'a>) -> Result<DecodedHead<'a>, ApiError> {
     let op = match (route.target, request.method) {
         (Target::Metrics, Method::Get | Method::Head) => Op::Metrics { prometheus: wants_prometheus(request)? },
+        (Target::History, Method::Get | Method::Head) => past_query::history(request)?,
         (Target::Cluster, Method::Get | Method::Head) => Op::Cluster,
         (Target::Cluster, Method::Post) => {
             return parameters(request, &[]).map(|[]| DecodedHead::Reconfigure);
@@ -511,12 +516,18 @@ fn number<T: FromStr>(text: &[u8]) -> Option<T> {
 /// Decodes a read from `/get` or below `/kv/`.
 fn read<'a>(target: Target, request: &Request<'a>) -> Result<Op<'a>, ApiError> {
     if target == Target::Get {
-        let [key, consistency, replicas] = parameters(request, &routes::GET_PARAMS)?;
+        let [key, consistency, replicas, at] = parameters(request, &routes::GET_PARAMS)?;
         let key = key_from_query(key)?;
+        if let Some(at) = at {
+            return past_query::get(request, key, level(consistency, replicas)?, &at, false);
+        }
         return get(request, key, level(consistency, replicas)?, None);
     }
-    let [consistency, replicas, wait] = parameters(request, &routes::KV_GET_PARAMS)?;
+    let [consistency, replicas, wait, at] = parameters(request, &routes::KV_GET_PARAMS)?;
     let key = key_from_path(request.path)?;
+    if let Some(at) = at {
+        return past_query::get(request, key, level(consistency, replicas)?, &at, wait.is_some());
+    }
     get(request, key, level(consistency, replicas)?, wait)
 }
 

@@ -8,6 +8,7 @@ use super::routes::{MGET_PARAMS, MGET_POST_PARAMS, SCAN_PARAMS};
 use super::write_options::merge_levels;
 use super::{NO_KEY, bad_query, level, number, parameters, validate_key};
 use crate::base::consistency::ConsistencyLevel;
+use crate::base::history::read_time::ReadTime;
 use crate::base::limits::MGET_KEYS_MAX;
 use crate::http::query;
 use crate::http::server::request::Request;
@@ -21,7 +22,7 @@ use crate::node::coordinator::scan::merge::listing::Delimiter;
 /// Empty values count as absent, as in the original Go program. A `cursor` narrows the range to the keys that earlier
 /// pages have not covered.
 pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
-    let [start, end, prefix, limit, consistency, replicas, format, keys, count, reverse, cursor, delimiter, sizes] =
+    let [start, end, prefix, limit, consistency, replicas, format, keys, count, reverse, cursor, delimiter, sizes, at] =
         parameters(request, &SCAN_PARAMS)?;
     let delimiter = parse_delimiter(delimiter.as_deref(), prefix.as_deref())?;
     let present = |end: Option<Cow<'a, [u8]>>| end.filter(|end| !end.is_empty());
@@ -36,8 +37,14 @@ pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
     let keys = parse_switch(keys)?;
     let count = parse_switch(count)?;
     let reverse = parse_switch(reverse)?;
+    let mut time = parse_time(at)?;
     if let Some(cursor) = present(cursor) {
-        let next = Cow::Owned(scan_cursor::decode(&cursor, reverse)?);
+        let (next, cursor_time) = scan_cursor::decode_with_time(&cursor, reverse)?;
+        if time.is_some() && cursor_time.is_none() {
+            return Err(ApiError::BadParameter("cursor comes from a scan without at; give at on the first page"));
+        }
+        time = cursor_time.map(ReadTime::Fixed);
+        let next = Cow::Owned(next);
         if reverse {
             to = Some(to.into_iter().fold(next, Ord::min));
         } else {
@@ -51,7 +58,7 @@ pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
         }
         row_format => row_format,
     };
-    Ok(Op::Scan {
+    let scan = Op::Scan {
         from,
         to,
         rows_max,
@@ -60,7 +67,12 @@ pub(super) fn scan<'a>(request: &Request<'a>) -> Result<Op<'a>, ApiError> {
         reverse,
         delimiter,
         tenant: tenant_of(request.authorization),
-    })
+    };
+    Ok(scan.at(time))
+}
+
+fn parse_time(at: Option<Cow<'_, [u8]>>) -> Result<Option<ReadTime>, ApiError> {
+    at.map(|at| ReadTime::parse(&at).ok_or(ApiError::BadTime)).transpose()
 }
 
 pub(super) fn parse_limit(limit: &[u8]) -> Result<u64, ApiError> {
@@ -82,11 +94,11 @@ fn parse_delimiter(delimiter: Option<&[u8]>, prefix: Option<&[u8]>) -> Result<Op
 const AFTER_IN_MGET: ApiError = ApiError::BadParameter("X-KV-After is for a read of one key");
 
 /// Decodes the head of `POST /mget`.
-pub(super) fn mget_head(request: &Request<'_>) -> Result<(ConsistencyLevel, RowFormat), ApiError> {
-    let [format, consistency, replicas] = parameters(request, &MGET_POST_PARAMS)?;
+pub(super) fn mget_head(request: &Request<'_>) -> Result<(ConsistencyLevel, RowFormat, Option<ReadTime>), ApiError> {
+    let [format, consistency, replicas, at] = parameters(request, &MGET_POST_PARAMS)?;
     match request.after {
         Some(_) => Err(AFTER_IN_MGET),
-        None => Ok((level(consistency, replicas)?, row_format(format, false)?)),
+        None => Ok((level(consistency, replicas)?, row_format(format, false)?, parse_time(at)?)),
     }
 }
 
@@ -102,7 +114,7 @@ pub(super) fn mget_body(
 /// Decodes `GET /mget`.
 pub(super) fn mget(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
     let taken = query::take_many(request.query, &MGET_PARAMS);
-    let (keys, [_, format, consistency, replicas]) = taken.map_err(|bad| bad_query(bad, &MGET_PARAMS))?;
+    let (keys, [_, format, consistency, replicas, at]) = taken.map_err(|bad| bad_query(bad, &MGET_PARAMS))?;
     let keys = keys.into_iter().map(|key| validate_key(key, NO_KEY).map(Cow::into_owned));
     let mut keys = keys.collect::<Result<Vec<_>, _>>()?;
     keys.sort_unstable();
@@ -111,14 +123,15 @@ pub(super) fn mget(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
         0 => Err(ApiError::MissingKey(NO_KEY)),
         1..=MGET_KEYS_MAX if request.after.is_some() => Err(AFTER_IN_MGET),
         1..=MGET_KEYS_MAX => {
-            Ok(Op::MultiGet { keys, level: level(consistency, replicas)?, row_format: row_format(format, false)? })
+            let level = level(consistency, replicas)?;
+            Ok(Op::MultiGet { keys, level, row_format: row_format(format, false)? }.at(parse_time(at)?))
         }
         _ => Err(ApiError::TooManyKeys),
     }
 }
 
 /// Returns the row format for the parameters `format` and `keys`.
-fn row_format(format: Option<Cow<'_, [u8]>>, keys: bool) -> Result<RowFormat, ApiError> {
+pub(super) fn row_format(format: Option<Cow<'_, [u8]>>, keys: bool) -> Result<RowFormat, ApiError> {
     match (format.as_deref(), keys) {
         (None | Some(b"json"), false) => Ok(RowFormat::Object),
         (None | Some(b"json"), true) => Ok(RowFormat::Keys),

@@ -8,6 +8,7 @@ use super::write_options::WriteOptions;
 use crate::base::changefeed::WatchedKeys;
 use crate::base::condition::proposal::Effect;
 use crate::base::consistency::ConsistencyLevel;
+use crate::base::history::read_time::ReadTime;
 use crate::base::version::Version;
 use crate::cluster::change;
 use crate::node::api::response::row_format::RowFormat;
@@ -51,6 +52,7 @@ pub(crate) enum Op<'a> {
         level: ConsistencyLevel,
         row_format: RowFormat,
     },
+    Past(Box<PastRequest>),
     /// A watch stream or a long poll.
     Watch(Box<WatchRequest>),
     Backup(Box<BackupRequest>),
@@ -93,6 +95,23 @@ pub(crate) enum Op<'a> {
         allow: &'static str,
         requested_headers: Cow<'a, [u8]>,
     },
+}
+
+/// A decoded read of the past.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct PastRequest {
+    /// The same read of the present: a `Get`, a `MultiGet` or a `Scan`.
+    pub read: Op<'static>,
+    pub time: ReadTime,
+    /// Set if the request lists the changes of the key up to that time.
+    pub changes: Option<ChangesPage>,
+}
+
+/// The options of a page of `/history`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ChangesPage {
+    pub entries_max: usize,
+    pub row_format: RowFormat,
 }
 
 /// A decoded write of one key: a put, a deletion, or an operation that derives the new row from the current one.
@@ -221,6 +240,14 @@ impl<'a> Op<'a> {
         Op::Write(KeyWrite { key, content, effect, options })
     }
 
+    /// Turns a read into one of the past, if it has a time.
+    pub(super) fn at(self, time: Option<ReadTime>) -> Op<'a> {
+        match time {
+            Some(time) => Op::Past(Box::new(PastRequest { read: self.into_owned(), time, changes: None })),
+            None => self,
+        }
+    }
+
     /// Moves the operation out, and leaves a placeholder. Operations are large, so they are passed by reference until
     /// something has to keep one.
     pub(crate) fn take(&mut self) -> Op<'a> {
@@ -247,6 +274,7 @@ impl<'a> Op<'a> {
             Op::TerraformState(request) => Op::TerraformState(request),
             Op::DeletePrefix(request) => Op::DeletePrefix(request),
             Op::MultiGet { keys, level, row_format } => Op::MultiGet { keys, level, row_format },
+            Op::Past(request) => Op::Past(request),
             Op::Watch(watch) => Op::Watch(watch),
             Op::Backup(request) => Op::Backup(request),
             Op::Compaction { starts } => Op::Compaction { starts },
@@ -280,7 +308,8 @@ impl<'a> Op<'a> {
             Op::Get { level, .. } | Op::Scan { level, .. } | Op::MultiGet { level, .. } | Op::Batch(_, level) => *level,
             Op::DeletePrefix(request) if request.level == ConsistencyLevel::All => request.level,
             Op::Transaction(request) if request.level != ConsistencyLevel::Default => request.level,
-            Op::DeletePrefix(_) | Op::Transaction(_) | Op::TerraformState(_) => ConsistencyLevel::Quorum,
+            Op::Past(request) if request.read.startup_level() == Some(ConsistencyLevel::All) => ConsistencyLevel::All,
+            Op::DeletePrefix(_) | Op::Transaction(_) | Op::TerraformState(_) | Op::Past(_) => ConsistencyLevel::Quorum,
             Op::Write(write) => match write.options.level {
                 ConsistencyLevel::Default if write.options.condition.is_some() => ConsistencyLevel::Quorum,
                 level => level,
@@ -308,6 +337,7 @@ impl<'a> Op<'a> {
     pub(crate) fn is_streamed(&self) -> bool {
         match self {
             Op::Scan { .. } | Op::Backup(_) | Op::Watch(_) => true,
+            Op::Past(request) => matches!(request.read, Op::Scan { .. }),
             Op::Get { .. }
             | Op::Write(_)
             | Op::DeletePrefix(_)
@@ -336,7 +366,7 @@ impl<'a> Op<'a> {
     pub(crate) fn access(&self) -> Access {
         match self {
             Op::Get { .. } | Op::Compaction { .. } | Op::Repair { .. } | Op::Metrics { .. } => Access::Read,
-            Op::Scan { .. } | Op::MultiGet { .. } | Op::Watch(_) | Op::Backup(_) => Access::Scan,
+            Op::Scan { .. } | Op::MultiGet { .. } | Op::Past(_) | Op::Watch(_) | Op::Backup(_) => Access::Scan,
             // Like a scan, these wait for all earlier requests.
             Op::DeletePrefix(_) | Op::Transaction(_) | Op::TerraformState(_) => Access::Scan,
             Op::Write(_) | Op::Batch(..) => Access::Write,

@@ -32,7 +32,9 @@ impl<'t> Refused<'t> {
         let parameter = |name| query::get(head.query, name).ok().flatten();
         let key = route.and_then(|route| match route.target {
             Target::Bytes | Target::TerraformState => query::decode_path(&head.path[route.path.len()..]).ok(),
-            Target::Get | Target::Delete | Target::Increment | Target::Expire | Target::Watch => parameter("key"),
+            Target::Get | Target::History | Target::Delete | Target::Increment | Target::Expire | Target::Watch => {
+                parameter("key")
+            }
             _ => None,
         });
         let has_prefix = |route: &Route| matches!(route.target, Target::Delete | Target::Scan | Target::Watch);

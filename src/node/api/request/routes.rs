@@ -33,6 +33,7 @@ pub(in crate::node::api) enum Target {
     Transaction,
     TerraformState,
     Scan,
+    History,
     Watch,
     Delete,
     Increment,
@@ -75,6 +76,7 @@ pub(in crate::node::api) const ROUTES: &[Route] = &[
     route(b"/txn", Target::Transaction, "POST, OPTIONS", READER),
     // `POST /mget` only reads.
     route(MGET_PATH, Target::MultiGet, "GET, HEAD, POST, OPTIONS", READER),
+    route(b"/history", Target::History, READS, READER),
     route(b"/watch", Target::Watch, READS, READER),
     route(TFSTATE_PATH, Target::TerraformState, "GET, HEAD, POST, PUT, DELETE, LOCK, UNLOCK, OPTIONS", READER),
     route(b"/metrics", Target::Metrics, READS, READER),
@@ -100,8 +102,8 @@ pub(in crate::node::api) const ROUTES: &[Route] = &[
 ];
 
 // The query parameters of each endpoint. `Route::parameters` maps routes and methods to these lists.
-pub(super) const GET_PARAMS: [&str; 3] = ["key", "consistency", "r"];
-pub(super) const KV_GET_PARAMS: [&str; 3] = ["consistency", "r", "wait"];
+pub(super) const GET_PARAMS: [&str; 4] = ["key", "consistency", "r", "at"];
+pub(super) const KV_GET_PARAMS: [&str; 4] = ["consistency", "r", "wait", "at"];
 pub(super) const PUT_PARAMS: [&str; 5] = ["consistency", "w", "ttl", "ends", "if"];
 pub(super) const INCR_PARAMS: [&str; 9] = ["key", "by", "min", "max", "ttl", "ends", "consistency", "w", "if"];
 pub(super) const EXPIRE_PARAMS: [&str; 6] = ["key", "ttl", "ends", "if", "consistency", "w"];
@@ -109,9 +111,9 @@ pub(super) const BATCH_PARAMS: [&str; 4] = ["consistency", "w", "ttl", "ends"];
 pub(super) const TXN_PARAMS: [&str; 2] = ["consistency", "w"];
 pub(super) const KV_DELETE_PARAMS: [&str; 3] = ["consistency", "w", "if"];
 pub(super) const DELETE_PARAMS: [&str; 8] = ["key", "consistency", "w", "if", "prefix", "limit", "cursor", "start"];
-pub(super) const MGET_PARAMS: [&str; 4] = ["key", "format", "consistency", "r"];
-pub(super) const MGET_POST_PARAMS: [&str; 3] = ["format", "consistency", "r"];
-pub(super) const SCAN_PARAMS: [&str; 13] = [
+pub(super) const MGET_PARAMS: [&str; 5] = ["key", "format", "consistency", "r", "at"];
+pub(super) const MGET_POST_PARAMS: [&str; 4] = ["format", "consistency", "r", "at"];
+pub(super) const SCAN_PARAMS: [&str; 14] = [
     "start",
     "end",
     "prefix",
@@ -125,7 +127,9 @@ pub(super) const SCAN_PARAMS: [&str; 13] = [
     "cursor",
     "delimiter",
     "sizes",
+    "at",
 ];
+pub(super) const HISTORY_PARAMS: [&str; 6] = ["key", "limit", "cursor", "format", "consistency", "r"];
 pub(super) const TOP_PARAMS: [&str; 1] = ["cluster"];
 pub(super) const WATCH_PARAMS: [&str; 4] = ["prefix", "key", "after", "state"];
 pub(super) const TFSTATE_PARAMS: [&str; 1] = ["ID"];
@@ -145,6 +149,7 @@ pub(in crate::node::api) const ENDPOINTS: &str = "  POST /put             {\"key
   POST /batch           {\"items\":[{\"key\":\"k\",\"value\":\"v\"}]}
   POST /txn             {\"items\":[{\"key\":\"a\",\"by\":-5,\"min\":0},{\"key\":\"b\",\"by\":5}]}
   GET  /scan?start=a&end=z[&limit=n], /scan?prefix=a[&delimiter=/]
+  GET  /history?key=k, /get?key=k&at=-10m
   GET  /watch?prefix=a
   POST /delete?key=k, /delete?prefix=p
   POST /incr?key=k[&by=n]
@@ -188,6 +193,7 @@ impl Route {
             (Target::MultiGet, Method::Post) => &MGET_POST_PARAMS,
             (Target::MultiGet, _) => &MGET_PARAMS,
             (Target::Scan, _) => &SCAN_PARAMS,
+            (Target::History, _) => &HISTORY_PARAMS,
             (Target::Watch, _) => &WATCH_PARAMS,
             (Target::Backup, Method::Get) => &BACKUP_GET_PARAMS,
             (Target::Backup, _) => &BACKUP_PARAMS,

@@ -19,6 +19,7 @@ pub(super) fn check(scope: &Scope, op: &Op<'_>) -> Result<(), ApiError> {
         Op::TerraformState(request) => scope.check(request.key.as_bytes()),
         Op::MultiGet { keys, .. } => keys.iter().try_for_each(|key| scope.check(key)),
         Op::Scan { from, to, .. } => scope.check_range(from.as_deref(), to.as_deref()),
+        Op::Past(request) => return check(scope, &request.read),
         Op::DeletePrefix(request) => scope.check(&request.prefix),
         Op::Collection(prefix) => scope.check(prefix),
         Op::Watch(watch) => scope.check(&watch.keys.prefix),

@@ -170,7 +170,7 @@ impl Encoder {
             },
             Outcome::Transaction(Err(declined)) => self.error(out, options, &ApiError::Declined(declined.clone())),
             Outcome::Transaction(Ok(_)) => unreachable!("the slot of a transaction adds the keys"),
-            Outcome::Backup(_) => unreachable!("a backup slot encodes its own response"),
+            Outcome::Backup(_) | Outcome::Past(_) => unreachable!("its slot encodes its own response"),
             Outcome::Status(StatusPurpose::Health, status) => self.health(out, options, status),
             Outcome::Status(StatusPurpose::FrontPage { endpoints }, status) => {
                 self.root(out, options, status.state_name(), *endpoints);
@@ -196,8 +196,14 @@ impl Encoder {
     }
 
     /// Writes the response to a read: the value, or the plain `Not Found` of the original Go program.
+    #[inline]
     pub(crate) fn found(&self, out: &mut Vec<u8>, options: ResponseOptions, entry: Option<Entry<'_>>) {
-        let (entry, expires_at_ms) = entry.map(|entry| entry.client_view(self.now_ms)).unzip();
+        self.found_at(out, options, entry, self.now_ms);
+    }
+
+    /// Like [`Encoder::found`], but judges expiry as of `time_ms`.
+    pub(crate) fn found_at(&self, out: &mut Vec<u8>, options: ResponseOptions, entry: Option<Entry<'_>>, time_ms: u64) {
+        let (entry, expires_at_ms) = entry.map(|entry| entry.client_view(time_ms)).unzip();
         let live = entry.and_then(|entry| match entry.state {
             State::Live { value, text } => Some((entry.version, value, text)),
             State::Deleted => None,
@@ -223,7 +229,7 @@ impl Encoder {
         };
         options.frame.begin_answer(out, &self.date, status, kind);
         if let Some(ends_ms) = expires_at_ms.flatten() {
-            put_fields(out, &[(TTL_FIELD, self.seconds_until(ends_ms).as_bytes())]);
+            put_fields(out, &[(TTL_FIELD, seconds_between(time_ms, ends_ms).as_bytes())]);
         }
         let tag = ETag::of(version);
         let [version_field, tag_field] = tag.fields();
@@ -255,11 +261,6 @@ impl Encoder {
         frame.answer(out, &self.date, Status::NotFound, kind, extra, body);
     }
 
-    fn seconds_until(&self, ends_ms: u64) -> String {
-        let left_ms = ends_ms.saturating_sub(self.now_ms);
-        left_ms.div_ceil(1000).to_string()
-    }
-
     fn verdict(&self, out: &mut Vec<u8>, options: ResponseOptions, written: WriteKind, verdict: &Verdict) {
         let version = verdict.version;
         let ends_ms = verdict.ends_ms;
@@ -268,7 +269,7 @@ impl Encoder {
             Ok(Output::Integer(number)) => {
                 let version = format_version(version);
                 let body = number.to_string();
-                let ttl = ends_ms.map(|ms| self.seconds_until(ms)).unwrap_or_default();
+                let ttl = ends_ms.map(|ms| seconds_between(self.now_ms, ms)).unwrap_or_default();
                 let extra = [(VERSION_FIELD, &version[..]), (TTL_FIELD, ttl.as_bytes())];
                 let extra = &extra[..1 + usize::from(ends_ms.is_some())];
                 let frame = options.frame;
@@ -302,7 +303,7 @@ impl Encoder {
         let extra = current.iter().flat_map(ETag::fields);
         let mut extra: Vec<_> = extra.take(1 + usize::from(options.has_etag)).collect();
         let ttl = match error {
-            ApiError::Rejected { ends_ms, .. } => ends_ms.map(|ms| self.seconds_until(ms)),
+            ApiError::Rejected { ends_ms, .. } => ends_ms.map(|ms| seconds_between(self.now_ms, ms)),
             _ => None,
         };
         extra.extend(ttl.as_ref().map(|ttl| (TTL_FIELD, ttl.as_bytes())));
@@ -317,7 +318,10 @@ impl Encoder {
         if problem.status == Status::UnsupportedMediaType {
             extra.push(("Accept-Encoding", b"identity"));
         }
-        if options.is_read && matches!(error, ApiError::Store(failure) if *failure != Failure::NoLocalReplica) {
+        if options.is_read
+            && problem.status != Status::Gone
+            && matches!(error, ApiError::Store(failure) if *failure != Failure::NoLocalReplica)
+        {
             self.counters.count(Metric::ReadsFailed);
         }
         if error.is_overload() {
@@ -449,6 +453,10 @@ impl Encoder {
             _ => {}
         }
     }
+}
+
+fn seconds_between(time_ms: u64, ends_ms: u64) -> String {
+    ends_ms.saturating_sub(time_ms).div_ceil(1000).to_string()
 }
 
 /// Returns the body of the response to a successful write.

@@ -15,6 +15,8 @@ use crate::node::api::auth::scope::OutsideScope;
 use crate::node::api::auth::tokens::BadToken;
 use crate::node::api::request::bad_body::BodyError;
 use crate::node::api::request::routes::ENDPOINTS;
+use crate::node::api::response::past_errors;
+use crate::node::coordinator::outcome::PastFailure;
 use crate::node::coordinator::outcome::{Denied, PartialBatch};
 use crate::node::peer::link::accept::{HandshakeRejection, WRONG_IDENTITY_STATUS};
 use crate::node::shared::backup_files::BackupError;
@@ -141,6 +143,9 @@ pub(crate) enum ApiError {
     NotLocked,
     /// A repair is requested of a node without anti-entropy.
     RepairDisabled,
+    /// `at` has none of the forms of a time.
+    BadTime,
+    Past(PastFailure),
     /// Only some items of a batch were written.
     PartialBatch(PartialBatch),
     /// The deletion of a prefix has failed, after it had certainly deleted this many keys.
@@ -183,6 +188,12 @@ impl From<HandshakeRejection> for ApiError {
 impl From<Denied> for ApiError {
     fn from(denied: Denied) -> ApiError {
         ApiError::Denied(denied)
+    }
+}
+
+impl From<PastFailure> for ApiError {
+    fn from(failure: PastFailure) -> ApiError {
+        if let PastFailure::Failed(failure) = failure { failure.into() } else { ApiError::Past(failure) }
     }
 }
 
@@ -241,6 +252,8 @@ fn describe_failure(failure: Failure) -> (Status, &'static str, Cow<'static, str
             )
             .into(),
         ),
+        Failure::NoHistory { since_ms } => past_errors::not_covered(since_ms),
+        Failure::FutureVersion => past_errors::future_version(None),
         Failure::RecordUnreachable(members) => (
             Status::ServiceUnavailable,
             "unavailable",
@@ -306,6 +319,8 @@ fn describe_fixed_failure(failure: Failure) -> (Status, &'static str, &'static s
         | Failure::Full(_)
         | Failure::Damaged(_)
         | Failure::RecordUnreachable(_)
+        | Failure::NoHistory { .. }
+        | Failure::FutureVersion
         | Failure::NotApplied { .. }
         | Failure::Uncertain { .. }
         | Failure::Unavailable { .. }
@@ -491,6 +506,15 @@ fn describe_unsupported_condition() -> (Status, &'static str, Cow<'static, str>)
     (Status::NotImplemented, "conditional_write", CONDITIONAL.into())
 }
 
+fn describe_past(failure: &PastFailure) -> (Status, &'static str, Cow<'static, str>) {
+    match failure {
+        PastFailure::Failed(failure) => describe_failure(*failure),
+        PastFailure::NoWindow(key) => past_errors::no_window(key),
+        PastFailure::FutureVersion(key) => past_errors::future_version(Some(key)),
+        PastFailure::TooFarAhead => past_errors::too_far_ahead(),
+    }
+}
+
 impl ApiError {
     /// Returns the status, code and message of this error.
     pub(crate) fn problem(&self) -> Problem<'_> {
@@ -537,6 +561,8 @@ impl ApiError {
             ApiError::Declined(declined) => describe_declined(declined),
             ApiError::NotLocked => (Status::Conflict, "not_locked", NOT_LOCKED.into()),
             ApiError::RepairDisabled => (Status::Conflict, "repair_disabled", REPAIR_DISABLED.into()),
+            ApiError::BadTime => past_errors::bad_time(),
+            ApiError::Past(failure) => describe_past(failure),
             ApiError::BadLevel => (bad, "bad_consistency", LEVELS.into()),
             ApiError::Denied(denied) => describe_denied(denied),
             ApiError::Parameter { name, known } => {

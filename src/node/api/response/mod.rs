@@ -4,5 +4,6 @@ pub(in crate::node) mod encode;
 pub(super) mod error;
 mod failures;
 pub(crate) mod json;
+mod past_errors;
 pub(crate) mod row_format;
 mod transaction;

@@ -8,6 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use super::encode::format_version;
 use super::json;
 use crate::base::condition::transaction::{Declined, ItemResult};
+use crate::base::history::read_time::show_ms;
+use crate::base::record::Entry;
 use crate::base::record::{Row, State};
 use crate::base::scan::Projection;
 use crate::base::version::Version;
@@ -162,6 +164,18 @@ pub(crate) fn put_line(out: &mut Vec<u8>, row: Row<'_>, with_value: bool) {
         put_value(out, entry.state);
     }
     end_line(out, entry.version, expires_at_ms);
+}
+
+/// Appends a value or a deletion from the history of a key, as a JSON object.
+pub(in crate::node::api) fn put_change(out: &mut Vec<u8>, entry: Entry<'_>) {
+    let (entry, expires_at_ms) = entry.client_view(0);
+    out.extend(format!("{{\"time\":\"{}\"", show_ms(entry.version.wall_ms())).bytes());
+    if entry.state == State::Deleted {
+        out.extend_from_slice(b",\"deleted\":true");
+    }
+    put_value(out, entry.state);
+    end_line(out, entry.version, expires_at_ms);
+    out.pop();
 }
 
 /// Appends a row of [`Projection::Sizes`] as one NDJSON line.

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use crate::base::condition::record::record_key;
 use crate::base::row_meta::TransactionId;
 use crate::cluster::quorum::{Required, mask_of};
-use crate::cluster::transaction::record::record_key;
 use crate::cluster::{PeerState, REPLICAS_MAX, Target};
 use crate::node::coordinator::context::RequestContext;
 use crate::node::shared::cluster_view::NO_TARGET;

@@ -13,11 +13,14 @@ pub(crate) mod listing;
 
 use self::listing::Listing;
 use crate::base::hash::partitioner::{Partitioner, PlacementHash};
+use crate::base::history::{PastView, Selection};
 use crate::base::limits::{LISTING_ROWS_PER_ENTRY, PUT_BODY_BYTES_MAX, SCAN_PAGE_ROWS};
 use crate::base::member::NodeId;
 use crate::base::record::{Entry, RESERVED_KEY_BYTE, Row};
 use crate::base::scan::{Direction, Page, Projection, ScanRange};
 use crate::base::slices::Slices;
+use crate::base::version::Version;
+use crate::cluster::live_merge::Isolation;
 use crate::cluster::live_merge::{LiveMerge, Step};
 use crate::cluster::merge::InvalidPage;
 use crate::cluster::reverse_search::{PROBE_ROWS_MIN, ReverseSearch};
@@ -184,9 +187,13 @@ impl ScanMerge {
         scan
     }
 
-    /// Makes the scan stop at each key with an intent.
-    pub(crate) fn wait_for_intents(&mut self) {
-        self.merge.waits_for_intents = true;
+    pub(crate) fn set_isolation(&mut self, isolation: Isolation) {
+        self.merge.isolation = isolation;
+    }
+
+    /// Returns the time of a scan of the past.
+    pub(crate) fn at(&self) -> Option<Version> {
+        self.merge.isolation.at()
     }
 
     fn wait_for_key(&mut self) -> ScanProgress {
@@ -221,6 +228,7 @@ impl ScanMerge {
             }
         };
         let rows_max = self.page_rows();
+        let past = self.at().map(|at| PastView { at, selection: Selection::State });
         let stream = &mut self.streams[at];
         let query = &self.query;
         let source = stream.source.clone();
@@ -231,7 +239,7 @@ impl ScanMerge {
         }
         let ignores_rows = query.listing.as_deref().is_some_and(Listing::ignores_rows);
         let predates = |first| source.node.is_some_and(|node| !has_version(node, first));
-        let is_older = predates(PROTOCOL_VERSION_SCAN_OPTIONS);
+        let is_older = past.is_none() && predates(PROTOCOL_VERSION_SCAN_OPTIONS);
         if is_older && query.direction == Direction::Reverse && stream.search.is_none() {
             let bounds = [query.from.as_deref(), query.to.as_deref()];
             stream.search = Some(Box::new(ReverseSearch::new(bounds, after.as_deref())));
@@ -248,7 +256,8 @@ impl ScanMerge {
         let with_options = !is_older && stream.search.is_none();
         if with_options {
             range.direction = query.direction;
-            range.live_at_ms = (!with_tombstones).then_some(self.now_ms);
+            range.past = past;
+            range.live_at_ms = (!with_tombstones && past.is_none()).then_some(self.now_ms);
             range.projection = match query.writer.projection {
                 Projection::Values if ignores_rows => Projection::Keys,
                 Projection::Sizes if predates(PROTOCOL_VERSION_SCAN_SIZES) => Projection::Values,

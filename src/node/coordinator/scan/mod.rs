@@ -23,6 +23,7 @@ use crate::base::member::NodeId;
 use crate::base::record::OwnedEntry;
 use crate::base::scan::Page;
 use crate::base::slab::Slab;
+use crate::cluster::live_merge::Isolation;
 use crate::cluster::quorum::Required;
 use crate::node::peer::link::state::PeerResponse;
 use crate::node::shards::Shards;
@@ -113,7 +114,7 @@ impl Scans {
         tenant: Tenant,
         query: ScanQuery,
         needed: Required,
-        waits_for_intents: bool,
+        isolation: Isolation,
     ) -> Result<u64, Failure> {
         if !self.quota.admits(tenant) {
             return Err(Failure::Busy);
@@ -122,10 +123,9 @@ impl Scans {
         let group = query.group(partitioner);
         let replicas = ScanReplicas::new(needed, group, core.epoch(), query.direction);
         let sources = replicas.choose(core, |_| false)?;
-        let mut merge = ScanMerge::new(partitioner, query, sources, core.shards.now_ms());
-        if waits_for_intents {
-            merge.wait_for_intents();
-        }
+        let time_ms = isolation.at().map_or(core.shards.now_ms(), |at| at.wall_ms());
+        let mut merge = ScanMerge::new(partitioner, query, sources, time_ms);
+        merge.set_isolation(isolation);
         let ticket = self.open.reserve();
         let mut scan = Box::new(PendingScan::new(ticket, connection, tenant, merge, replicas));
         scan.advance(core, SCAN_BUFFER_BYTES);
@@ -141,6 +141,11 @@ impl Scans {
             Some(scan) => scan.next_chunk(core),
             None => ScanChunk::Failed(Failure::Lost),
         }
+    }
+
+    /// Returns the key that a scan was reading by itself when it failed, if any.
+    pub(crate) fn locked_key(&self, ticket: u64) -> Option<&[u8]> {
+        self.open.get(ticket)?.merge.locked_key()
     }
 
     /// Frees a scan that has finished or lost its connection.

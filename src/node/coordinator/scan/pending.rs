@@ -5,12 +5,14 @@ use std::cell::Cell;
 use super::merge::{PageRequest, ScanMerge, ScanProgress};
 use super::replicas::ScanReplicas;
 use super::{ScanChunk, ScanContext};
+use crate::base::history::Selection;
 use crate::base::limits::{SCAN_BUFFER_BYTES, SCAN_PAGE_BYTES};
 use crate::base::member::NodeId;
 use crate::base::record::OwnedEntry;
 use crate::base::scan::Page;
 use crate::cluster::merge::InvalidPage;
 use crate::node::coordinator::context::Timer;
+use crate::node::coordinator::past::read::PastReader;
 use crate::node::peer::link::state::{PeerResponse, RequestKind};
 use crate::node::shared::mailbox::ReplyTo;
 use crate::node::shared::mesh::Failure;
@@ -24,7 +26,7 @@ pub(super) struct PendingScan {
     ticket: u64,
     connection: Token,
     pub tenant: Tenant,
-    merge: ScanMerge,
+    pub merge: ScanMerge,
     /// The encoded rows for the client. If `taken` is set, the client has received them, and they are cleared before
     /// more are written.
     body: Vec<u8>,
@@ -94,7 +96,11 @@ impl PendingScan {
         }
         if let Some(key) = self.merge.locked_key().filter(|_| self.progress == ScanProgress::Locked) {
             self.progress = ScanProgress::Blocked;
-            core.transactions.read_for_scan(self.ticket, key.into());
+            let (key, at, needed) = (key.to_vec(), self.merge.at(), self.replicas.needed);
+            core.transactions.read_for_scan(self.ticket, async move |registers| match at {
+                Some(at) => PastReader { registers, needed }.state(&key, at, Selection::State).await,
+                None => registers.retry(async || registers.read(&key).await).await,
+            });
         }
         // A page request that fails replaces its source, which can make further pages necessary.
         while self.failure.is_none()
@@ -138,6 +144,7 @@ impl PendingScan {
                 cluster.members.peers.avoid_in_scans(node);
                 Err(self.replicas.unavailable_failure(&cluster.members))
             }
+            (PeerResponse::NotCovered { since_ms }, _) => Err(Failure::NoHistory { since_ms }),
             (PeerResponse::Refused(RefusalReason::Busy), _) => Err(Failure::Busy),
             _ => Err(Failure::Lost),
         };
@@ -167,6 +174,10 @@ impl PendingScan {
             (Err(why @ (Failure::Unreadable | Failure::Damaged(_))), Some(cluster)) => {
                 let me = cluster.members.config.me;
                 cluster.members.peers.avoid_in_scans(me);
+                self.replace_replica(core, me, why);
+            }
+            (Err(why @ Failure::NoHistory { .. }), Some(cluster)) => {
+                let me = cluster.members.config.me;
                 self.replace_replica(core, me, why);
             }
             (Err(failure), _) => {

@@ -26,7 +26,7 @@ use crate::node::sources::sources_of_plan;
 
 /// The peers that take part in one scan.
 pub(super) struct ScanReplicas {
-    needed: Required,
+    pub needed: Required,
     /// The key group that contains the whole range, if any.
     pub group: Option<PlacementHash>,
     /// The epoch in which the replicas were chosen.

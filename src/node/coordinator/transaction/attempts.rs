@@ -13,6 +13,7 @@ use super::retries::Transaction;
 use crate::base::bugs;
 use crate::base::bugs::Bug;
 use crate::base::condition::proposal::{Needed, Rejection};
+use crate::base::condition::record::{Record, RecordState};
 use crate::base::condition::transaction::{Declined, Item, ItemResult};
 use crate::base::limits::{SMALL_REQUEST_BYTES_MAX, TRANSACTION_ATTEMPT_MAX, TRANSACTION_READ_BYTES_MAX};
 use crate::base::row_meta::TransactionId;
@@ -20,7 +21,6 @@ use crate::base::time::Instant;
 use crate::cluster::cas::current_row::CurrentRow;
 use crate::cluster::transaction::expiry::{Moment, RecentExpiry};
 use crate::cluster::transaction::items::{Evaluated, Expected, evaluate, read_result};
-use crate::cluster::transaction::record::{Record, RecordState};
 use crate::node::shared::mesh::Failure;
 use crate::rt::memory_pool::Grant;
 

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use super::registers::Registers;
 use crate::base::condition::proposal::{Command, Needed, Output, TransactionStep};
+use crate::base::condition::record::Lock;
 use crate::base::limits::{SMALL_REQUEST_BYTES_MAX, TRANSACTION_UNMEASURED_KEYS_MAX, VALUE_BYTES_MAX};
 use crate::base::row_meta::TransactionId;
-use crate::cluster::transaction::record::Lock;
 use crate::node::shared::mesh::Failure;
 
 /// The lengths of the large values under the keys that a transaction locks.

@@ -13,7 +13,7 @@ mod attempts;
 mod intents;
 mod record_pool;
 mod recovery;
-mod registers;
+pub(super) mod registers;
 mod rejections;
 mod retries;
 
@@ -49,7 +49,7 @@ pub(super) struct Transactions {
     registers: Rc<Registers>,
     records: RecordPool,
     finisher: Finisher,
-    /// The number of running tasks, of clients and of recovery.
+    /// The number of running tasks, of clients, of recovery and of history.
     tasks: usize,
     sweep_at: Instant,
 }
@@ -91,7 +91,7 @@ impl Transactions {
     }
 
     /// Runs `work` in a task, and then `done` in the event loop.
-    fn spawn<T: 'static>(
+    pub(super) fn spawn<T: 'static>(
         &mut self,
         work: impl AsyncFnOnce(&Registers) -> T + 'static,
         done: impl FnOnce(&mut Coordinator, T) + 'static,
@@ -107,15 +107,16 @@ impl Transactions {
         });
     }
 
-    /// Reads a key for the scan with this ticket, once the key has no intent.
-    pub(super) fn read_for_scan(&mut self, ticket: u64, key: Box<[u8]>) {
-        self.spawn(
-            async move |registers| registers.retry(async || registers.read(&key).await).await,
-            move |coordinator, row| {
-                let (scans, mut core) = coordinator.scans();
-                scans.on_unlocked(&mut core, ticket, row);
-            },
-        );
+    /// Runs the read of a key that has an intent, for the scan with this ticket.
+    pub(super) fn read_for_scan(
+        &mut self,
+        ticket: u64,
+        read: impl AsyncFnOnce(&Registers) -> Result<Option<OwnedEntry>, Failure> + 'static,
+    ) {
+        self.spawn(read, move |coordinator, row| {
+            let (scans, mut core) = coordinator.scans();
+            scans.on_unlocked(&mut core, ticket, row);
+        });
     }
 
     /// Resolves an intent that has blocked requests for too long. They ask again if this fails.
@@ -134,7 +135,7 @@ impl Coordinator {
         needed: u16,
         lists_rejections: bool,
     ) {
-        if self.transactions.tasks >= TRANSACTIONS_PER_CORE_MAX {
+        if self.transactions.tasks - self.past.reads >= TRANSACTIONS_PER_CORE_MAX {
             return self.outcomes.push((request_id, Outcome::Failed(Failure::Busy)));
         }
         let transaction = Transaction::new(self, items, Needed::AtLeast(needed), lists_rejections);

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use crate::base::condition::record::record_key;
 use crate::base::hash::partitioner::PlacementHash;
 use crate::base::row_meta::TransactionId;
 use crate::base::version::Version;
 use crate::cluster::REPLICAS_MAX;
-use crate::cluster::transaction::record::record_key;
 use crate::node::coordinator::context::RequestContext;
 
 /// The number of random record keys among which a core looks for one that it proposes itself.

@@ -10,7 +10,10 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use crate::base::bugs::{self, Bug};
 use crate::base::condition::proposal::{Command, Needed, Proposal, TransactionStep, Verdict};
+use crate::base::condition::record::{Record, record_key};
+use crate::base::limits::CLOCK_SPREAD_MS;
 use crate::base::limits::tunables::Tunables;
 use crate::base::limits::{SHUTDOWN_GRACE, SMALL_REQUEST_BYTES_MAX, TRANSACTION_BYTES_IN_FLIGHT_MAX};
 use crate::base::notify::Notify;
@@ -19,7 +22,6 @@ use crate::base::row_meta::TransactionId;
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::base::version::Version;
-use crate::cluster::transaction::record::{Record, record_key};
 use crate::node::coordinator::Coordinator;
 use crate::node::coordinator::context::{Purpose, RequestContext};
 use crate::node::shards::Shards;
@@ -31,7 +33,7 @@ use crate::rt::memory_pool::Grant;
 use crate::wire::hello::PROTOCOL_VERSION_COMMIT_VERSIONS;
 
 /// The pause before a failed operation is repeated, and between two checks of a backup's hold.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(10);
+pub(in crate::node::coordinator) const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// What a task of a transaction has the event loop do.
 type Call = Box<dyn FnOnce(&mut Coordinator)>;
@@ -40,7 +42,7 @@ type Call = Box<dyn FnOnce(&mut Coordinator)>;
 type OperationResult = Result<Option<OwnedEntry>, Failure>;
 
 /// What the tasks of one core's transactions share.
-pub(super) struct Registers {
+pub(in crate::node::coordinator) struct Registers {
     pub rt: Rt,
     pub counters: Rc<Counters>,
     /// `NETWORK_TIMEOUT`, or its counterpart on a standalone node.
@@ -65,7 +67,7 @@ struct Slot {
 
 /// An operation in flight. If it is dropped, it goes on and its result is ignored.
 #[must_use]
-pub(super) struct Operation<'a> {
+pub(in crate::node::coordinator) struct Operation<'a> {
     registers: &'a Registers,
     ticket: u64,
 }
@@ -89,12 +91,12 @@ impl Registers {
     }
 
     /// Reads a key once it has no intent.
-    pub(super) fn read(&self, key: &[u8]) -> Operation<'_> {
+    pub(in crate::node::coordinator) fn read(&self, key: &[u8]) -> Operation<'_> {
         self.propose(key, Command::Read, Needed::Majority)
     }
 
     /// Reads a key with any intent that it has.
-    pub(super) fn peek(&self, key: &[u8]) -> Operation<'_> {
+    pub(in crate::node::coordinator) fn peek(&self, key: &[u8]) -> Operation<'_> {
         self.propose(key, Command::Peek, Needed::Majority)
     }
 
@@ -135,7 +137,7 @@ impl Registers {
     }
 
     /// Aborts a transaction unless it is decided, and returns the row of its record key.
-    pub(super) fn abort(&self, id: TransactionId) -> Operation<'_> {
+    pub(in crate::node::coordinator) fn abort(&self, id: TransactionId) -> Operation<'_> {
         self.change_record(TransactionStep::Abort, id)
     }
 
@@ -150,21 +152,35 @@ impl Registers {
             .await
     }
 
-    /// Assigns a version above `started_ms`, and above those of `seen` that are within the clock's horizon. Returns
+    /// Assigns a version above `started_ms`, and above those of `seen` that a correct clock can have given. Returns
     /// `None` while a member could apply it under a lower ballot.
     pub(super) async fn commit_version(&self, started_ms: u64, seen: Vec<Version>) -> Option<Version> {
         let assign = move |coordinator: &mut Coordinator| {
-            let horizon = coordinator.shards.horizon();
+            if bugs::is_active(Bug::CommitVersionFromClock) {
+                return Some(
+                    Version {
+                        origin: coordinator.shards.clock.current().origin,
+                        ..Version::at_ms(coordinator.shards.wall_ms)
+                    }
+                    .with_meta(true),
+                );
+            }
+            let fastest_clock = Version::end_of_ms(coordinator.shards.now_ms() + CLOCK_SPREAD_MS);
+            let horizon = coordinator.shards.horizon().max(fastest_clock);
             let within_horizon = seen.into_iter().filter(|version| *version <= horizon);
             let highest = within_horizon.fold(Version::at_ms(started_ms), Version::max);
             let is_upgraded = coordinator.replicas().all_have_protocol_version(PROTOCOL_VERSION_COMMIT_VERSIONS);
-            is_upgraded.then(|| coordinator.shards.next_version_above(highest).with_meta(true))
+            (is_upgraded && !bugs::is_active(Bug::LockBallotAsVersion))
+                .then(|| coordinator.shards.next_version_above(highest).with_meta(true))
         };
         self.call(assign).await
     }
 
     /// Has the event loop run `work`, and returns its result.
-    pub(super) async fn call<T: 'static>(&self, work: impl FnOnce(&mut Coordinator) -> T + 'static) -> T {
+    pub(in crate::node::coordinator) async fn call<T: 'static>(
+        &self,
+        work: impl FnOnce(&mut Coordinator) -> T + 'static,
+    ) -> T {
         let results = Rc::new(Mailbox::default());
         let sender = Rc::clone(&results);
         self.calls.push(Box::new(move |coordinator| sender.push(work(coordinator))));
@@ -180,7 +196,10 @@ impl Registers {
     }
 
     /// Repeats `work` until it succeeds, for as long as [`Registers::may_retry`] allows.
-    pub(super) async fn retry<T>(&self, mut work: impl AsyncFnMut() -> Result<T, Failure>) -> Result<T, Failure> {
+    pub(in crate::node::coordinator) async fn retry<T>(
+        &self,
+        mut work: impl AsyncFnMut() -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
         let began = self.rt.now();
         let mut pause = RETRY_PAUSE;
         loop {

@@ -6,6 +6,7 @@
 use crate::base::changefeed::FeedResponse;
 use crate::base::condition::proposal::Verdict;
 use crate::base::hash::partitioner::PlacementHash;
+use crate::base::history::DisplacedPage;
 use crate::base::member::NodeId;
 use crate::base::member::timeline::Timeline;
 use crate::base::record::OwnedEntry;
@@ -20,6 +21,7 @@ use crate::rt::net::Token;
 use crate::wire::anti_entropy::KeyVersion;
 use crate::wire::epochs::Generation;
 use crate::wire::proof::Mac;
+use crate::wire::protocol::history::HistoryMessage;
 use crate::wire::protocol::paxos::PaxosMessage;
 use crate::wire::protocol::watch::WatchMessage;
 use crate::wire::protocol::{Message, RefusalReason};
@@ -148,6 +150,8 @@ pub(crate) enum RequestKind {
     Handoff(usize),
     /// An anti-entropy comparison of this core's shards with the peer's, or the rows that it found missing.
     AntiEntropy,
+    /// A page for a task that reads the past, or that fetches displaced rows.
+    History,
     /// A page of rows to repair a gap in a local shard.
     RangeRepair,
     /// A check that all rows of one of the peer's shards are readable.
@@ -175,6 +179,10 @@ pub(crate) enum RequestKind {
 pub(crate) enum PeerResponse {
     Written,
     Refused(RefusalReason),
+    NotCovered {
+        since_ms: u64,
+    },
+    Displaced(Box<DisplacedPage>),
     Got(Option<OwnedEntry>),
     Digest(Digest),
     Page(Page),
@@ -315,6 +323,8 @@ impl PeerResponse {
                 resume: resume.map(Box::from),
                 omits_dead_rows,
             }),
+            Message::History(HistoryMessage::NotCovered { since_ms }) => PeerResponse::NotCovered { since_ms },
+            Message::History(HistoryMessage::Page(ref page)) => PeerResponse::Displaced(page.clone()),
             Message::Same => PeerResponse::Same,
             Message::Timeline(ref mut timeline) => PeerResponse::Timeline(std::mem::take(timeline)),
             Message::Watch(WatchMessage::FeedResponse(ref mut response)) => {

@@ -78,6 +78,8 @@ pub(crate) struct Membership {
     /// The slices that must be sent to each member because the member list in the settings has changed with this start,
     /// indexed by [`NodeId`].
     pub rebalanced_slices: Vec<Slices>,
+    /// True if the member list in the settings has changed with this start, and takes effect.
+    pub is_relisted: bool,
     /// The data directory.
     pub dir: PathBuf,
     /// The file `MEMBERS`, which records the members that this node has met and the slices that the local replica is
@@ -117,6 +119,7 @@ impl Membership {
             rollback_guard: RollbackGuard::default(),
             members_file_changed: false,
             rebalanced_slices: Vec::new(),
+            is_relisted: false,
             dir: dir.to_owned(),
             members_file: SmallFile::new(dir.join(members_file::FILE)),
         }
@@ -135,6 +138,7 @@ impl Membership {
             self.restore_members(members_file, &ring, epoch_file.epoch.is_some() || discarded.is_some());
         if let Some(before) = &discarded {
             self.rebalanced_slices = self.reform(&ring);
+            self.is_relisted = true;
             epoch_file = epoch_file.reformed(before.era);
         }
         epoch_file.is_reformed &= reforms;

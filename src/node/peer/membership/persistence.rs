@@ -60,6 +60,7 @@ impl Membership {
         let mut to_send = vec![Slices::NONE; now.0.members().len()];
         if let Some(before) = before.filter(|_| !is_decided) {
             if before != now {
+                self.is_relisted = true;
                 to_send = self.rebalance(&before, ring);
             }
             self.refill_members_without_backup(&before, ring, &mut to_send);

@@ -33,6 +33,7 @@ use crate::node::peer::link::peers::Peers;
 use crate::node::peer::log_messages;
 use crate::node::shared::cluster_view::Connectivity;
 use crate::node::shared::epoch_msg::DrainStep;
+use crate::wire::hello::PROTOCOL_VERSION_HISTORY;
 use crate::wire::hello::PROTOCOL_VERSION_PAXOS;
 use crate::wire::protocol::cas::Upgrade;
 
@@ -191,6 +192,11 @@ impl Membership {
     pub(crate) fn may_transact(&self) -> Result<(), NotServing> {
         let Upgrade { protocol_version, requirement } = Upgrade::TRANSACTIONS;
         self.check_upgraded(protocol_version, requirement)
+    }
+
+    /// Fails if a member is too old to keep history.
+    pub(crate) fn may_read_past(&self) -> Result<(), NotServing> {
+        self.check_upgraded(PROTOCOL_VERSION_HISTORY, "reading the past needs a version later than 0.10.0")
     }
 
     /// Fails if any other member has a protocol version below `first`. `requirement` begins the message.

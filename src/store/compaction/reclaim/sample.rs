@@ -145,7 +145,7 @@ impl Sample {
             for table in levels.candidates(&row.key, KeyHash::of(&row.key)) {
                 let id = table.meta().id;
                 if id != own && !self.searched.contains(&id) {
-                    let found = newer_rows.find(table, &row.key, row.version).await?;
+                    let found = newer_rows.find(table, &row.key, row.version).await?.map(|(_, bytes)| bytes);
                     row.successor_bytes = found.into_iter().chain(row.successor_bytes).min();
                 }
             }

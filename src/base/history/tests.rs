@@ -1,0 +1,48 @@
+//! Tests of times, windows and the begin of a row.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::read_time::{ReadTime, show_read_time};
+use super::windows::Windows;
+use crate::base::condition::record::record_key;
+use crate::base::record::State;
+use crate::base::row_meta::Metadata;
+use crate::base::version::Version;
+
+#[test]
+fn every_form_of_a_time_names_the_same_moment() {
+    let at = Version::end_of_ms(1_772_357_400_000);
+    let parse = |text: &str| ReadTime::parse(text.as_bytes())?.fixed(at.wall_ms() + 24 * 3_600_000);
+    let dates =
+        ["2026-03-01T09:30:00Z", "2026-03-01t10:30:00+01:00", "2026-03-01T10:30:00 01:00", "2026-03-01 04:30-05"];
+    for text in dates.into_iter().chain(["1772357400000", "-1d", "-24h", &show_read_time(at)]) {
+        assert_eq!(parse(text), Some(at), "{text}");
+    }
+    assert_eq!(parse(&show_read_time(at.predecessor())), Some(at.predecessor()));
+    for text in ["", "2026-03-01", "2026-03-01T09:30:00", "2026-03-01 09:30", "10m", "-10", "ffffffffffffffff.00000000"]
+    {
+        assert_eq!(ReadTime::parse(text.as_bytes()), None, "{text}");
+    }
+}
+
+#[test]
+fn the_longest_prefix_gives_the_window_and_records_have_the_longest_of_all() {
+    let rules = [("a/", 70), ("a/tmp/", 0)].map(|(prefix, ms)| (prefix.to_owned(), Duration::from_millis(ms)));
+    let windows = Windows::new(Duration::from_millis(10), &BTreeMap::from(rules));
+    let keys: [&[u8]; 6] = [b"a", b"a/1", b"a/tmp/1", b"a/z", b"a0", &record_key(7)];
+    assert_eq!(keys.map(|key| windows.ms.of_key(key)), [10, 70, 0, 70, 10, 70]);
+    let of_prefix: Vec<u64> = windows.ms.of_range(Some(b"a/"), Some(b"a/\xff")).map(|(_, ms)| ms).collect();
+    assert_eq!(of_prefix, [70, 0, 70]);
+    assert!(windows.is_on() && !Windows::default().is_on());
+}
+
+#[test]
+fn the_tombstone_of_an_expired_value_begins_at_the_expiry_also_if_it_is_stored_again() {
+    let value = Metadata { ends_ms: Some(50), ..Metadata::default() }.wrap(Version::at_ms(10), State::text("v"));
+    let tombstone = value.as_entry().tombstone_if_expired(90).unwrap();
+    let (meta, state) = tombstone.as_entry().metadata();
+    let lineage = Metadata::rewritten(value.version).lineage;
+    let again = Metadata { lineage, ..meta }.wrap(Version::at_ms(99), state);
+    assert_eq!([value, tombstone, again].map(|row| row.as_entry().begin().wall_ms()), [10, 50, 50]);
+}

@@ -1,0 +1,149 @@
+//! The responses to reads with `at=`, and to `/history`.
+
+use super::mget::MultiGet;
+use super::scan::{ScanResponse, StreamProgress, scan_query};
+use super::scan_cursor;
+use crate::base::history::read_time::show_read_time;
+use crate::base::record::OwnedEntry;
+use crate::base::version::Version;
+use crate::cluster::live_merge::Isolation;
+use crate::cluster::quorum::Required;
+use crate::http::server::status::Status;
+use crate::node::api::conn::context::Context;
+use crate::node::api::request::op::{Op, PastRequest};
+use crate::node::api::response::encode::ResponseOptions;
+use crate::node::api::response::error::ApiError;
+use crate::node::api::response::row_format::{RowFormat, put_change, put_last_line};
+use crate::node::coordinator::outcome::{Outcome, PastFailure, PastRows};
+use crate::node::coordinator::past::PastQuery;
+use crate::node::shared::counters::Metric;
+use crate::node::shared::mailbox::RequestId;
+use crate::rt::net::Token;
+
+pub(crate) struct PastRead {
+    connection: Token,
+    request: PastRequest,
+    needed: Required,
+    pub result: Option<Result<PastRows, PastFailure>>,
+    pub scan: Option<ScanResponse>,
+    /// The time of the read, from when it is known until the head of the response has been written.
+    unsent_time: Option<Version>,
+}
+
+impl PastRead {
+    pub(in crate::node::api) fn start(
+        context: &mut Context<'_>,
+        request_id: RequestId,
+        request: PastRequest,
+    ) -> Result<PastRead, ApiError> {
+        let (query, level) = match (&request.read, request.changes) {
+            (Op::Get { key, level, .. }, Some(page)) => {
+                (PastQuery::Changes { key: key.to_vec(), entries_max: page.entries_max }, level)
+            }
+            (Op::Get { key, level, .. }, None) => (PastQuery::Keys(vec![key.to_vec()]), level),
+            (Op::MultiGet { keys, level, .. }, _) => (PastQuery::Keys(keys.clone()), level),
+            (Op::Scan { from, to, level, .. }, _) => {
+                (PastQuery::Range([from, to].map(|bound| bound.as_deref().map(Vec::from))), level)
+            }
+            _ => unreachable!("only these reads take a time"),
+        };
+        let needed = context.coordinator.admission().past_quorum(*level)?;
+        if let PastQuery::Keys(keys) = &query {
+            context.encoder.counters.add(Metric::Reads, keys.len() as u64);
+        }
+        context.coordinator.read_past(request_id, query, request.time, needed)?;
+        Ok(PastRead { connection: request_id.token, request, needed, result: None, scan: None, unsent_time: None })
+    }
+
+    /// Appends what is ready of the response. It must be called only for the first request in a pipeline.
+    pub(in crate::node::api) fn write_ready(
+        &mut self,
+        context: &mut Context<'_>,
+        options: ResponseOptions,
+        bytes_max: usize,
+    ) -> StreamProgress {
+        let response_start = context.out.len();
+        if self.scan.is_none() {
+            if let (Some(Ok(_)), Op::Scan { tenant, .. }) = (&self.result, &self.request.read)
+                && !context.admit_scan(self.connection, *tenant)
+            {
+                return StreamProgress::Waiting;
+            }
+            let Some(result) = self.result.take() else {
+                return StreamProgress::Waiting;
+            };
+            if let Err(failure) = result.and_then(|found| self.answer(context, options, found)) {
+                context.encoder.error(context.out, options, &failure.into());
+            }
+        }
+        let progress = self.scan.as_mut().map(|scan| scan.write_ready(context, options, bytes_max));
+        if let Some(at) = self.unsent_time.take_if(|_| context.out.len() > response_start) {
+            insert_time_field(context.out, response_start, at);
+        }
+        progress.unwrap_or(StreamProgress::Done)
+    }
+
+    /// Writes the response, or starts the scan that will.
+    fn answer(
+        &mut self,
+        context: &mut Context<'_>,
+        options: ResponseOptions,
+        found: PastRows,
+    ) -> Result<(), PastFailure> {
+        if let Some(page) = self.request.changes {
+            put_changes(context, options, page.row_format, &found);
+            return Ok(());
+        }
+        let PastRows { at, rows, .. } = found;
+        self.unsent_time = Some(at);
+        match self.request.read.take() {
+            Op::Get { tags, .. } => {
+                let entry = rows[0].as_ref().map(OwnedEntry::as_entry);
+                let options = tags.map_or(options, |tags| tags.select(options, entry));
+                context.encoder.found_at(context.out, options, entry, at.wall_ms());
+            }
+            Op::MultiGet { keys, level, row_format } => {
+                let mut mget = MultiGet::new(keys, Vec::new(), level, row_format);
+                rows.into_iter().enumerate().for_each(|(index, row)| mget.record(index, Outcome::Found(row)));
+                mget.encode(context.encoder, context.out, options, at.wall_ms());
+            }
+            Op::Scan { from, to, rows_max, row_format, reverse, delimiter, tenant, .. } => {
+                let query = (scan_query([from, to], rows_max, row_format, reverse, delimiter), row_format);
+                let client = (self.connection, tenant);
+                self.scan = Some(ScanResponse::start(context, client, query, self.needed, Isolation::Snapshot(at))?);
+            }
+            _ => unreachable!("only these reads take a time"),
+        }
+        Ok(())
+    }
+}
+
+/// Adds `X-KV-At` after the status line of a response, so that the encoders of ordinary reads need not know it.
+fn insert_time_field(out: &mut Vec<u8>, response_start: usize, at: Version) {
+    let status_line = out[response_start..].split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
+    let position = response_start + status_line.len();
+    out.splice(position..position, format!("X-KV-At: {}\r\n", show_read_time(at)).into_bytes());
+}
+
+/// Writes a page of `/history`, as a JSON array or as NDJSON.
+fn put_changes(context: &mut Context<'_>, options: ResponseOptions, format: RowFormat, page: &PastRows) {
+    let changes = page.rows.iter().flatten().map(OwnedEntry::as_entry);
+    let mut body = Vec::new();
+    if format == RowFormat::Lines {
+        for entry in changes {
+            put_change(&mut body, entry);
+            body.push(b'\n');
+        }
+        put_last_line(&mut body, page.rows.len() as u64, page.next.is_some());
+    } else {
+        body.push(b'[');
+        for (index, entry) in changes.enumerate() {
+            body.extend((index > 0).then_some(b','));
+            put_change(&mut body, entry);
+        }
+        body.extend_from_slice(b"]\n");
+    }
+    let cursor = page.next.map(|at| scan_cursor::encode(b"", true, Some(at)));
+    let extra = cursor.as_ref().map(|cursor| ("X-KV-Cursor", cursor.as_bytes()));
+    options.frame.answer(context.out, &context.encoder.date, Status::Ok, format.kind(), extra.as_slice(), &body);
+}

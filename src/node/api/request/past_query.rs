@@ -1,0 +1,48 @@
+//! Pure. Decodes `at=` and the query of `/history`.
+
+use std::borrow::Cow;
+
+use super::multi_row_query::{parse_limit, row_format};
+use super::op::{ChangesPage, Op, PastRequest};
+use super::routes::HISTORY_PARAMS;
+use super::{key_from_query, level, parameters};
+use crate::base::consistency::ConsistencyLevel;
+use crate::base::history::read_time::ReadTime;
+use crate::base::limits::HISTORY_PAGE_ENTRIES_MAX;
+use crate::base::version::Version;
+use crate::http::server::request::Request;
+use crate::node::api::endpoints::scan_cursor::{self, BAD_CURSOR};
+use crate::node::api::response::error::ApiError;
+
+/// Decodes the read of one key at a time.
+#[cold]
+pub(super) fn get<'a>(
+    request: &Request<'_>,
+    key: Cow<'a, [u8]>,
+    level: ConsistencyLevel,
+    at: &[u8],
+    has_wait: bool,
+) -> Result<Op<'a>, ApiError> {
+    if has_wait || request.after.is_some() {
+        return Err(ApiError::BadParameter("at cannot be combined with wait or X-KV-After"));
+    }
+    let time = ReadTime::parse(at).ok_or(ApiError::BadTime)?;
+    Ok(super::get(request, key, level, None)?.at(Some(time)))
+}
+
+pub(super) fn history(request: &Request<'_>) -> Result<Op<'static>, ApiError> {
+    let [key, limit, cursor, format, consistency, replicas] = parameters(request, &HISTORY_PARAMS)?;
+    let key = key_from_query(key)?.into_owned();
+    let limit = limit.as_deref().map(parse_limit).transpose()?.unwrap_or(u64::MAX);
+    let time = match cursor.filter(|cursor| !cursor.is_empty()) {
+        None => ReadTime::Now,
+        Some(cursor) => match scan_cursor::decode_with_time(&cursor, true) {
+            Ok((next_key, Some(at))) if next_key.is_empty() => ReadTime::Fixed(at),
+            _ => return Err(BAD_CURSOR),
+        },
+    };
+    let entries_max = limit.min(HISTORY_PAGE_ENTRIES_MAX as u64) as usize;
+    let changes = Some(ChangesPage { entries_max, row_format: row_format(format, false)? });
+    let read = Op::Get { key: key.into(), level: level(consistency, replicas)?, after: Version::ZERO, tags: None };
+    Ok(Op::Past(Box::new(PastRequest { read, time, changes })))
+}

@@ -1,0 +1,46 @@
+//! Pure. The errors of reads of the past.
+
+use std::borrow::Cow;
+
+use crate::base::history::NEVER;
+use crate::base::history::read_time::READ_TIME_FORMS;
+use crate::base::limits::READ_AHEAD_MS_MAX;
+use crate::base::quote::quoted;
+use crate::base::time::show_time;
+use crate::http::server::status::Status;
+
+type Description = (Status, &'static str, Cow<'static, str>);
+
+const SETTINGS: &str = "set HISTORY, or history= for their prefix in PREFIX_RULES_FILE";
+
+pub(super) fn bad_time() -> Description {
+    (Status::BadRequest, "bad_time", format!("at is {READ_TIME_FORMS}").into())
+}
+
+pub(super) fn too_far_ahead() -> Description {
+    let text = format!("at is more than {} s ahead of this node's clock", READ_AHEAD_MS_MAX / 1000);
+    (Status::BadRequest, "bad_time", text.into())
+}
+
+pub(super) fn no_window(key: &[u8]) -> Description {
+    let example = if key.is_empty() { String::new() } else { format!(", such as {}", quoted(key)) };
+    (Status::Gone, "no_history", format!("the request covers keys without history{example}; {SETTINGS}").into())
+}
+
+pub(super) fn not_covered(since_ms: u64) -> Description {
+    let text = if since_ms == NEVER {
+        format!("too few replicas keep history for these keys; on every member, {SETTINGS}")
+    } else {
+        format!(
+            "history does not reach back that far; the earliest time is {}",
+            show_time(since_ms.saturating_add(999))
+        )
+    };
+    (Status::Gone, "no_history", text.into())
+}
+
+pub(super) fn future_version(key: Option<&[u8]>) -> Description {
+    let key = key.map_or("a key".to_owned(), |key| quoted(key).to_string());
+    let text = format!("{key} has a version from a clock that was ahead, so its past is unknown until that time");
+    (Status::Conflict, "future_version", text.into())
+}

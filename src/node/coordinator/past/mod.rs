@@ -1,0 +1,110 @@
+//! Reads of the past (docs/internals/history.md).
+//!
+//! - `time` fixes the time of a read, and waits until it has passed.
+//! - `read` finds the state of one key at a time. A scan uses it for the keys that have an intent.
+//! - `requests` lets a task ask replicas for pages.
+//! - `upkeep` tells the local shards since when their history is complete, and `refill` fetches what they have lost.
+//!
+//! These reads run as tasks of transactions, because they may have to decide one.
+
+pub(super) mod read;
+mod refill;
+mod requests;
+mod time;
+mod upkeep;
+
+use self::read::PastReader;
+use self::requests::Requests;
+use self::upkeep::Upkeep;
+use super::Coordinator;
+use super::outcome::{Outcome, PastFailure, PastRows};
+use super::transaction::registers::Registers;
+use crate::base::history::read_time::ReadTime;
+use crate::base::limits::PAST_READS_PER_CORE_MAX;
+use crate::cluster::quorum::Required;
+use crate::node::shared::mailbox::RequestId;
+use crate::node::shared::mesh::Failure;
+
+/// What a client wants to know of the past.
+pub(crate) enum PastQuery {
+    Keys(Vec<Vec<u8>>),
+    /// The time for a scan between these inclusive bounds, once the scan may start.
+    Range([Option<Vec<u8>>; 2]),
+    /// The values and deletions of a key up to the time.
+    Changes {
+        key: Vec<u8>,
+        entries_max: usize,
+    },
+}
+
+/// One core's state for history.
+pub(super) struct Past {
+    /// The number of running reads.
+    pub reads: usize,
+    pub requests: Requests,
+    pub upkeep: Upkeep,
+}
+
+impl Past {
+    pub(super) fn new() -> Past {
+        Past { reads: 0, requests: Requests::new(), upkeep: Upkeep::default() }
+    }
+}
+
+impl Coordinator {
+    /// Starts a read of the past, whose outcome is delivered later.
+    pub(crate) fn read_past(
+        &mut self,
+        request_id: RequestId,
+        query: PastQuery,
+        time: ReadTime,
+        needed: Required,
+    ) -> Result<(), PastFailure> {
+        let now_ms = self.shards.now_ms();
+        let fixed = time.fixed(now_ms);
+        let since_ms = now_ms.saturating_sub(self.shortest_window_ms(&query)?);
+        let lists_changes = matches!(query, PastQuery::Changes { .. });
+        if fixed.is_some_and(|at| at.wall_ms() < since_ms) && !lists_changes {
+            return Err(Failure::NoHistory { since_ms }.into());
+        }
+        if self.past.reads >= PAST_READS_PER_CORE_MAX {
+            return Err(Failure::Busy.into());
+        }
+        self.past.reads += 1;
+        let clocks = time::Clocks { now_ms, is_standalone: self.cluster.is_none() };
+        let read = async move |registers: &Registers| {
+            let at = clocks.choose(registers, fixed).await?;
+            if !lists_changes {
+                clocks.wait_for(registers, at).await?;
+            }
+            let reader = PastReader { registers, needed };
+            match query {
+                PastQuery::Keys(keys) => reader.states(&keys, at).await,
+                PastQuery::Range(_) => Ok(PastRows { at, rows: Vec::new(), next: None }),
+                PastQuery::Changes { key, entries_max } => reader.changes(&key, at, entries_max, fixed.is_none()).await,
+            }
+        };
+        self.transactions.spawn(read, move |coordinator, result| {
+            coordinator.past.reads -= 1;
+            coordinator.outcomes.push((request_id, Outcome::Past(Box::new(result))));
+        });
+        Ok(())
+    }
+
+    fn shortest_window_ms(&self, query: &PastQuery) -> Result<u64, PastFailure> {
+        let windows = self.shards.shared.history_windows();
+        let by_window = |(_, ms): &(&[u8], u64)| *ms;
+        let shortest = match query {
+            PastQuery::Keys(keys) => keys.iter().map(|key| (&key[..], windows.ms.of_key(key))).min_by_key(by_window),
+            PastQuery::Changes { key, .. } => Some((&key[..], windows.ms.of_key(key))),
+            PastQuery::Range([from, to]) => {
+                let shortest = windows.ms.of_range(from.as_deref(), to.as_deref()).min_by_key(by_window);
+                shortest.map(|(start, ms)| (start.max(from.as_deref().unwrap_or_default()), ms))
+            }
+        };
+        match shortest {
+            Some((key, 0)) => Err(PastFailure::NoWindow(key.into())),
+            _ => Ok(shortest.map_or(u64::MAX, |(_, ms)| ms)),
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! Finds the state of a key at an earlier time: the highest row of a majority among those that had begun, or the value
+//! of the transaction whose intent that row has.
+
+use std::future::poll_fn;
+use std::task::Poll;
+
+use crate::base::bugs::{self, Bug};
+use crate::base::condition::record::{Record, RecordState, record_key};
+use crate::base::history::{NEVER, PastView, Selection};
+use crate::base::limits::{MGET_BYTES_MAX, SCAN_BUFFER_BYTES};
+use crate::base::record::OwnedEntry;
+use crate::base::row_meta::TransactionId;
+use crate::base::scan::ScanRange;
+use crate::base::version::Version;
+use crate::cluster::quorum::Required;
+use crate::node::coordinator::outcome::{PastFailure, PastRows};
+use crate::node::coordinator::transaction::registers::{RETRY_PAUSE, Registers};
+use crate::node::shared::mesh::Failure;
+
+/// The number of keys of one request that are read at a time.
+const WAVE_KEYS: usize = 16;
+
+pub(in crate::node::coordinator) struct PastReader<'a> {
+    pub registers: &'a Registers,
+    pub needed: Required,
+}
+
+impl PastReader<'_> {
+    pub(super) async fn states(&self, keys: &[Vec<u8>], at: Version) -> Result<PastRows, PastFailure> {
+        let mut rows = Vec::new();
+        let mut bytes = 0;
+        for wave in keys.chunks(WAVE_KEYS) {
+            let found = join_all(wave.iter().map(|key| self.state(key, at, Selection::State))).await;
+            for (key, row) in wave.iter().zip(found) {
+                let row = row.map_err(|failure| PastFailure::of_key(failure, key))?;
+                bytes += row.as_ref().map_or(0, value_bytes);
+                rows.push(row);
+            }
+            if bytes > MGET_BYTES_MAX {
+                break;
+            }
+        }
+        Ok(PastRows { at, rows, next: None })
+    }
+
+    /// Lists the changes of a key from `at` backwards, by reading its state just before each. The list ends where
+    /// history does, but the first page fails if there is none at all.
+    pub(super) async fn changes(
+        &self,
+        key: &[u8],
+        at: Version,
+        entries_max: usize,
+        is_first_page: bool,
+    ) -> Result<PastRows, PastFailure> {
+        let mut page = PastRows { at, rows: Vec::new(), next: None };
+        let mut time = at;
+        let mut bytes = 0;
+        for reads in 0.. {
+            let row = match self.state(key, time, Selection::LastChange).await {
+                Ok(Some(row)) => row,
+                Ok(None) => break,
+                Err(Failure::NoHistory { .. }) if reads > 0 || !is_first_page => break,
+                Err(failure) => return Err(PastFailure::of_key(failure, key)),
+            };
+            if page.rows.len() >= entries_max || bytes >= SCAN_BUFFER_BYTES || reads > 4 * entries_max {
+                page.next = Some(time);
+                break;
+            }
+            let entry = row.as_entry();
+            time = entry.begin().predecessor();
+            // Neither an expiry nor a round on an absent key is a write.
+            if entry.begin() == entry.visible_version() {
+                bytes += value_bytes(&row);
+                page.rows.push(Some(row));
+            }
+        }
+        Ok(page)
+    }
+
+    /// Returns the row that `key` had at `at`. The caller judges its expiry.
+    pub(in crate::node::coordinator) async fn state(
+        &self,
+        key: &[u8],
+        at: Version,
+        selection: Selection,
+    ) -> Result<Option<OwnedEntry>, Failure> {
+        let row = highest(self.rows(key, PastView { at, selection }).await?);
+        let Some(entry) = row.as_ref().map(OwnedEntry::as_entry).filter(|entry| entry.is_undecided_at(at)) else {
+            return Ok(row);
+        };
+        let id = entry.intent().filter(|_| entry.begin() <= at).ok_or(Failure::FutureVersion)?;
+        let outcome = Box::pin(self.outcome(id, at)).await?;
+        let outcome = outcome.filter(|record| record.version <= at || !bugs::is_active(Bug::RecordReadAtTime));
+        let Some(record) = Record::of(id, outcome.as_ref()).filter(|record| record.state == RecordState::Committed)
+        else {
+            return Ok(row);
+        };
+        // A replica of the record whose rules give this key no history has left it out.
+        let lock = record.locks.iter().find(|lock| lock.key == key).ok_or(Failure::NoHistory { since_ms: NEVER })?;
+        let committed = lock.new_row.filter(|new_row| new_row.visible_version() <= at);
+        Ok(committed.map(|new_row| new_row.to_owned()).or(row))
+    }
+
+    /// Decides a transaction if it is still pending, and returns the last row of its record.
+    async fn outcome(&self, id: TransactionId, at: Version) -> Result<Option<OwnedEntry>, Failure> {
+        let registers = self.registers;
+        let key = record_key(id.record);
+        let state_of = |row: Option<&OwnedEntry>| Record::of(id, row).map(|record| record.state);
+        let view = PastView { at, selection: Selection::Record { attempt: id.attempt } };
+        if bugs::is_active(Bug::AnyCommitCounts) {
+            let mut copies = self.rows(&key, view).await?.into_iter();
+            if let Some(copy) = copies.find(|copy| state_of(Some(copy)) == Some(RecordState::Committed)) {
+                return Ok(Some(copy));
+            }
+        }
+        let abort_at = registers.rt.now() + registers.timeout / 4;
+        loop {
+            let ask =
+                async || if registers.rt.now() < abort_at { registers.peek(&key) } else { registers.abort(id) }.await;
+            // The failures of a write would tell the client that its request may have had an effect.
+            let row =
+                registers.retry(ask).await.map_err(|why| if why.may_have_applied() { Failure::Lost } else { why })?;
+            match state_of(row.as_ref()) {
+                Some(RecordState::Pending) if !bugs::is_active(Bug::PendingRecordUndecided) => {}
+                Some(_) => return Ok(row),
+                None => return self.rows(&key, view).await.map(highest),
+            }
+            registers.rt.sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Returns the rows of enough replicas. If one of them fails, the others are asked again together with another.
+    async fn rows(&self, key: &[u8], view: PastView) -> Result<Vec<OwnedEntry>, Failure> {
+        let needed = self.needed;
+        let mut excluded = Vec::new();
+        let mut failures = Vec::new();
+        loop {
+            let range =
+                ScanRange { from: Some(key.into()), to: Some(key.into()), past: Some(view), ..ScanRange::default() };
+            let failed_before = excluded.clone();
+            let asked =
+                self.registers.call(move |coordinator| coordinator.request_rows(&range, needed, &failed_before));
+            let responses = asked.await.map_err(|unavailable| self.cause(&failures, unavailable))?;
+            let failure_count = failures.len();
+            let mut rows = Vec::new();
+            for (node, response) in responses {
+                match response.row().await {
+                    Ok(row) => rows.extend(row),
+                    Err(failure) => {
+                        excluded.push(node);
+                        failures.push(failure);
+                    }
+                }
+            }
+            if failures.len() == failure_count {
+                return Ok(rows);
+            }
+        }
+    }
+
+    /// Explains why too few replicas are left. History counts as missing only if it would not help that the others
+    /// come back.
+    fn cause(&self, failures: &[Failure], unavailable: Failure) -> Failure {
+        let since_of = |failure: &Failure| match failure {
+            Failure::NoHistory { since_ms } => Some(*since_ms),
+            _ => None,
+        };
+        let mut times: Vec<u64> = failures.iter().filter_map(since_of).collect();
+        times.sort_unstable();
+        let spare_replicas = match self.needed {
+            Required::Global(acks) => acks.of - acks.count,
+            Required::LocalQuorum => 0,
+        };
+        match times.last().filter(|_| times.len() > spare_replicas.into()) {
+            Some(&since_ms) => Failure::NoHistory { since_ms },
+            None => *failures.iter().find(|failure| since_of(failure).is_none()).unwrap_or(&unavailable),
+        }
+    }
+}
+
+fn highest(rows: Vec<OwnedEntry>) -> Option<OwnedEntry> {
+    rows.into_iter().max_by(|one, other| one.as_entry().order(&other.as_entry()))
+}
+
+fn value_bytes(row: &OwnedEntry) -> usize {
+    row.as_entry().value().map_or(0, <[u8]>::len)
+}
+
+/// Runs futures side by side, and returns their results in order.
+async fn join_all<F: Future>(futures: impl Iterator<Item = F>) -> impl Iterator<Item = F::Output> {
+    let mut running: Vec<_> = futures.map(|future| (Box::pin(future), None)).collect();
+    poll_fn(|cx| {
+        for (future, result) in running.iter_mut().filter(|(_, result)| result.is_none()) {
+            if let Poll::Ready(output) = future.as_mut().poll(cx) {
+                *result = Some(output);
+            }
+        }
+        if running.iter().all(|(_, result)| result.is_some()) { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await;
+    running.into_iter().filter_map(|(_, result)| result)
+}

@@ -1,0 +1,110 @@
+//! Tells the local shards the time, and what the state of the cluster means for their history.
+
+use std::time::Duration;
+
+use super::refill::Refill;
+use crate::base::history::NEVER;
+use crate::base::history::windows::Windows;
+use crate::base::limits::CLOCK_SPREAD_MS;
+use crate::base::time::Instant;
+use crate::node::coordinator::Coordinator;
+use crate::node::peer::membership::Membership;
+use crate::node::shards::Shards;
+use crate::store::Store;
+use crate::wire::hello::PROTOCOL_VERSION_HISTORY;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+pub(in crate::node::coordinator) struct Upkeep {
+    /// `None` without history.
+    due: Option<Instant>,
+    /// What the shards were last told.
+    facts: Facts,
+    is_refilling: bool,
+    /// A refill that has been interrupted.
+    suspended: Option<Refill>,
+}
+
+/// The state of a member, as far as history depends on it. The default is that of a standalone node.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Facts {
+    /// The transactions of an older member have no commit version, so no history can be kept.
+    has_older_member: bool,
+    is_clock_doubtful: bool,
+    is_bootstrapping: bool,
+    /// This node joins in the current epoch, so streaming brings it the past of all its keys.
+    is_joining: bool,
+}
+
+impl Upkeep {
+    pub(in crate::node::coordinator) fn wake_at(&self) -> Option<Instant> {
+        self.due
+    }
+}
+
+impl Facts {
+    fn of(members: &Membership) -> Facts {
+        let table = &members.peers.member_table;
+        let has_joined_now = || table.own_member().is_some_and(|own| own.since == table.epoch.number);
+        Facts {
+            has_older_member: members.peers.any_predates(PROTOCOL_VERSION_HISTORY),
+            is_clock_doubtful: !members.peers.clocks.is_confirmed(),
+            is_bootstrapping: members.bootstrap.incomplete_slices().is_some(),
+            is_joining: table.epoch.next.is_some() && has_joined_now(),
+        }
+    }
+
+    fn apply_to(self, store: &Store, shards: &Shards) {
+        let has_current_rows = !self.is_bootstrapping && !store.has_gaps();
+        store.history.update_coverage(|coverage| {
+            if self.has_older_member {
+                coverage.give_up(NEVER);
+            }
+            if !has_current_rows {
+                coverage.lost_ms = NEVER;
+            }
+            if self.is_joining {
+                coverage.created_ms = 0;
+            }
+        });
+        if !self.has_older_member && !self.is_clock_doubtful {
+            let horizon_ms = shards.horizon().wall_ms().max(shards.wall_ms + CLOCK_SPREAD_MS);
+            let newest_ms = store.newest_version().wall_ms().min(horizon_ms);
+            store.history.advance(shards.wall_ms, shards.wall_ms.max(newest_ms + 1), has_current_rows);
+        }
+    }
+}
+
+impl Coordinator {
+    /// Sets the windows of history.
+    pub(crate) fn keep_history(&mut self, windows: Windows) {
+        self.past.upkeep.due = windows.is_on().then(|| self.now());
+        self.shards.shared.keep_history(windows);
+    }
+
+    /// Runs in each iteration of the event loop while history is on.
+    #[inline(never)]
+    pub(in crate::node::coordinator) fn maintain_history(&mut self, now: Instant) {
+        let facts = self.cluster.as_ref().map(|cluster| Facts::of(&cluster.members)).unwrap_or_default();
+        let upkeep = &mut self.past.upkeep;
+        if facts == upkeep.facts && upkeep.due > Some(now) {
+            return;
+        }
+        upkeep.facts = facts;
+        upkeep.due = Some(now + INTERVAL);
+        self.shards.open().for_each(|(_, store)| facts.apply_to(store, &self.shards));
+        if !upkeep.is_refilling
+            && !self.shards.rt.stop().is_raised()
+            && let Some(cluster) = &self.cluster
+            && let Some(refill) = Refill::next(&self.shards, &cluster.members, &mut upkeep.suspended)
+        {
+            upkeep.is_refilling = true;
+            let on_end = |coordinator: &mut Coordinator, suspended| {
+                coordinator.past.upkeep.is_refilling = false;
+                coordinator.past.upkeep.suspended = suspended;
+            };
+            self.transactions.spawn(async move |registers| refill.run(registers).await, on_end);
+        }
+    }
+}

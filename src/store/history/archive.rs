@@ -1,0 +1,135 @@
+//! Takes the rows that a flush or a compaction drops, and makes a run of them. If that fails, history is shortened.
+
+use std::cell::RefCell;
+use std::io;
+use std::ops::Bound;
+use std::rc::Rc;
+
+use super::displaced::{CLOCK_MARGIN_MS, Keeper, Successor};
+use super::writer::RunWriter;
+use crate::base::record::{Entry, Row};
+use crate::store::Store;
+use crate::store::format::history::has_subject;
+use crate::store::memtable::{Memtable, MemtableCursor};
+use crate::store::merge::Merge;
+use crate::store::merge::blobs::{read_if_any, resolved};
+
+/// The number of rows that are copied from memory between two yields.
+const STEP_ROWS: usize = 256;
+
+/// What a job does with the newest row that its inputs have of a key.
+#[derive(Clone, Copy)]
+pub(in crate::store) enum Newest<'a> {
+    Kept,
+    /// It is dropped for this row: the tombstone of its expiry, or a newer row outside the inputs.
+    Replaced(Successor),
+    /// It is, or has just become, this tombstone, which is purged.
+    Purged(Entry<'a>),
+}
+
+pub(in crate::store) struct Archive<'a> {
+    store: &'a Store,
+    writer: RunWriter<'a>,
+    has_failed: bool,
+}
+
+impl<'a> Archive<'a> {
+    pub(in crate::store) fn new(store: &'a Store) -> Archive<'a> {
+        Archive { store, writer: RunWriter::new(store), has_failed: false }
+    }
+
+    /// Returns false if [`Archive::add_dropped`] would have nothing to do.
+    #[inline]
+    pub(in crate::store) fn wants(&self, merge: &Merge, newest: Newest<'_>) -> bool {
+        self.store.history.is_active() && (merge.has_losers() || !matches!(newest, Newest::Kept))
+    }
+
+    /// Adds the rows of the merge's current key that the job drops.
+    pub(in crate::store) async fn add_dropped(&mut self, merge: &Merge, newest: Newest<'_>) {
+        let history = &self.store.history;
+        let (key, stored) = merge.head().expect("the merge is at a key");
+        let (successor, staying) = match newest {
+            Newest::Kept => (Successor::of(stored.entry), 1),
+            Newest::Replaced(successor) => (successor, 0),
+            Newest::Purged(tombstone) => (Successor::of(tombstone), 0),
+        };
+        let with_until = |(entry, blob)| Some((entry, blob, successor.until_ms(Row { key, entry })?));
+        let mut dropped: Vec<_> = merge.entries().skip(staying).filter_map(with_until).collect();
+        if let Newest::Purged(tombstone) = newest {
+            // Another replica may have missed it, and keep the older value up to a write that has followed since.
+            dropped.push((tombstone, None, self.store.rt.wall_ms().max(tombstone.begin().wall_ms()) + CLOCK_MARGIN_MS));
+        }
+        let since_ms = history.coverage().since.of_key(key);
+        dropped.retain(|(.., until_ms)| *until_ms >= since_ms);
+        let mut keeper = Keeper::default();
+        match dropped[..] {
+            [] => return,
+            [(entry, None, until_ms)] if has_subject(key) => {
+                return self.add(keeper.key_of(Row { key, entry }, until_ms), entry).await;
+            }
+            _ => {}
+        }
+        let mut kept = Memtable::default();
+        for (entry, blob, until_ms) in dropped {
+            match read_if_any(blob).await {
+                Ok(value) => {
+                    let row = Row { key, entry: resolved(entry, value.as_ref()) };
+                    keeper.keep(&mut kept, &history.windows(), row, until_ms);
+                }
+                Err(error) => {
+                    self.store.warn_of_history(&format!("a part is lost: {error}"));
+                    history.shorten(until_ms);
+                }
+            }
+        }
+        for (stored_key, stored) in kept.range(Bound::Unbounded) {
+            self.add(stored_key, stored.entry).await;
+        }
+    }
+
+    /// Makes a run of rows that already have the keys of history tables.
+    pub(in crate::store) async fn write_all(store: &Store, kept: &Rc<RefCell<Memtable>>) {
+        let mut archive = Archive::new(store);
+        let mut cursor = MemtableCursor::new(kept, STEP_ROWS);
+        cursor.seek(Bound::Unbounded);
+        let mut rows = 0;
+        while let Some((stored_key, stored)) = cursor.head() {
+            archive.add(stored_key, stored.entry).await;
+            cursor.advance();
+            rows += 1;
+            if rows % STEP_ROWS == 0 {
+                store.rt.yield_now().await;
+            }
+        }
+        archive.finish().await;
+    }
+
+    async fn add(&mut self, stored_key: &[u8], entry: Entry<'_>) {
+        if self.writer.admit(stored_key)
+            && !self.has_failed
+            && let Err(error) = self.writer.add(stored_key, entry).await
+        {
+            Box::pin(self.fail(&error)).await;
+        }
+    }
+
+    async fn fail(&mut self, error: &io::Error) {
+        if error.kind() != io::ErrorKind::StorageFull {
+            self.store.warn_of_history(&format!("a part is lost, because it cannot be written: {error}"));
+        }
+        self.has_failed = true;
+        self.writer.discard();
+        self.store.unlink_history().await;
+    }
+
+    /// Ends the run, and begins another. It must be called before the added rows leave the tree.
+    pub(in crate::store) async fn finish(&mut self) {
+        if let Err(error) = self.writer.install().await {
+            self.fail(&error).await;
+        }
+        if self.has_failed {
+            self.store.history.shorten(self.writer.times.until_ms);
+        }
+        *self = Archive::new(self.store);
+    }
+}

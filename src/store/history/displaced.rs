@@ -1,0 +1,117 @@
+//! Pure. Decides which displaced rows are kept, and sorts them in memory under the keys of history tables.
+//!
+//! A row is *dominated* by one of its key that has a higher version and begins no later. No read ever chooses it, and
+//! no run holds both. Within a run, the versions of a key therefore descend with its begins, so one seek finds the row
+//! for any time.
+
+use std::ops::Bound;
+
+use crate::base::condition::record::{Lock, Record};
+use crate::base::history::windows::Windows;
+use crate::base::limits::CLOCK_SPREAD_MS;
+use crate::base::record::{Entry, Row, is_reserved_key};
+use crate::base::version::Version;
+use crate::store::format::history::{
+    HistoryKey, has_subject, put_record_subject, put_subject, put_times, without_until,
+};
+use crate::store::memtable::Memtable;
+
+/// How long a row is kept beyond an event that other clocks may have timed.
+pub(super) const CLOCK_MARGIN_MS: u64 = 2 * CLOCK_SPREAD_MS;
+
+/// The row that takes the place of others.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Successor {
+    version: Version,
+    begin: Version,
+}
+
+impl Successor {
+    pub(crate) fn of(entry: Entry<'_>) -> Successor {
+        Successor { version: entry.version, begin: entry.begin() }
+    }
+
+    /// Returns the last millisecond for which a read may need a row that this one displaces, if there is any.
+    pub(super) fn until_ms(self, displaced: Row<'_>) -> Option<u64> {
+        if is_reserved_key(displaced.key) {
+            // A record is replaced only after all its intents are.
+            return Some(self.version.wall_ms() + CLOCK_MARGIN_MS);
+        }
+        (self.begin > displaced.entry.begin()).then_some(self.begin.wall_ms())
+    }
+}
+
+/// Turns displaced rows into those of history tables.
+#[derive(Default)]
+pub(crate) struct Keeper {
+    key: Vec<u8>,
+}
+
+impl Keeper {
+    /// Returns the key under which a client's row is kept.
+    pub(super) fn key_of(&mut self, row: Row<'_>, until_ms: u64) -> &[u8] {
+        self.key.clear();
+        put_subject(&mut self.key, row.key);
+        put_times(&mut self.key, row.entry.begin(), until_ms);
+        &self.key
+    }
+
+    /// Adds a row that has lost to `successor` in a memtable. `was_current` is false if it has lost on arrival.
+    pub(crate) fn on_displaced(
+        &mut self,
+        kept: &mut Memtable,
+        windows: &Windows,
+        (row, was_current): (Row<'_>, bool),
+        successor: Entry<'_>,
+    ) {
+        let Some(until_ms) = Successor::of(successor).until_ms(row) else {
+            return;
+        };
+        // Such a row has the highest version so far, and only a tombstone can begin later than its version.
+        if was_current && !row.entry.version.has_meta() && kept.tombstones() == 0 && has_subject(row.key) {
+            kept.insert(self.key_of(row, until_ms), row.entry, false, 0);
+        } else {
+            self.keep(kept, windows, row, until_ms);
+        }
+    }
+
+    /// Adds a row. A record loses the keys that have no history, with their values.
+    pub(super) fn keep(&mut self, kept: &mut Memtable, windows: &Windows, row: Row<'_>, until_ms: u64) {
+        if has_subject(row.key) {
+            insert_undominated(kept, self.key_of(row, until_ms), row.entry);
+        } else if let Some(mut record) = Record::of_row(row.entry).filter(|_| is_reserved_key(row.key)) {
+            record.locks.retain(|Lock { key, .. }| windows.has_history(key));
+            self.key.clear();
+            put_record_subject(&mut self.key, row.key, record.id.attempt);
+            put_times(&mut self.key, Version::ZERO, until_ms);
+            let shortened = record.to_row();
+            let shortened = row.entry.metadata().0.wrap(row.entry.version, shortened.as_entry().metadata().1);
+            insert_undominated(kept, &self.key, shortened.as_entry());
+        }
+    }
+}
+
+/// Inserts a row unless it is dominated, and removes those that it dominates.
+fn insert_undominated(kept: &mut Memtable, stored_key: &[u8], entry: Entry<'_>) {
+    let key = HistoryKey::of(stored_key);
+    let boundary = without_until(stored_key);
+    let next = kept.range(Bound::Included(boundary)).next().map(|(next, stored)| (next, stored.entry.version));
+    if let Some((next, version)) = next.filter(|(next, _)| HistoryKey::of(next).subject == key.subject) {
+        let has_same_begin = next.starts_with(boundary);
+        if version > entry.version || version == entry.version && has_same_begin && next <= stored_key {
+            return;
+        }
+        if has_same_begin {
+            let dominated = next.to_vec();
+            kept.remove(&dominated);
+        }
+    }
+    while let Some((later, version)) = kept.last_before(boundary)
+        && HistoryKey::of(later).subject == key.subject
+        && version < entry.version
+    {
+        let dominated = later.to_vec();
+        kept.remove(&dominated);
+    }
+    kept.insert(stored_key, entry, false, 0);
+}

@@ -1,0 +1,244 @@
+//! The folder `history` of a shard: opens it, keeps its `INDEX` in step with the manifest, and frees its space.
+//!
+//! `INDEX` is written before each edit of the manifest, and names the manifest's state before and after that edit. If a
+//! shard opens in any other state, rows have been dropped without being kept, by an older version or after a failed
+//! write. Its history then begins again.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+use std::rc::Rc;
+
+use super::History;
+use super::coverage::Coverage;
+use super::run::Run;
+use crate::base::hash::KeyHash;
+use crate::base::history::NEVER;
+use crate::base::limits::HISTORY_FREE_DIVISOR;
+use crate::rt::semaphore::Semaphore;
+use crate::store::Store;
+use crate::store::error::FileError;
+use crate::store::format::edit::{Edit, TableMeta};
+use crate::store::format::history::Index;
+use crate::store::format::{Corrupt, table_id, table_name};
+use crate::store::manifest::{AppendError, RecoveredManifest};
+use crate::store::space::disk_space::DiskSpace;
+use crate::store::table::Table;
+use crate::store::table::pinned::Pin;
+
+const DIR: &str = "history";
+const INDEX: &str = "INDEX";
+
+impl History {
+    pub(in crate::store) fn new(shard_dir: &Path, manifest: &RecoveredManifest) -> History {
+        History {
+            dir: shard_dir.join(DIR),
+            windows: RefCell::default(),
+            coverage: RefCell::new(Coverage::none()),
+            runs: RefCell::default(),
+            retired: RefCell::default(),
+            orphans: RefCell::default(),
+            unlinking_bytes: Cell::new(0),
+            expired_at_ms: Cell::new(0),
+            shortened_to_ms: Cell::new(0),
+            is_active: Cell::new(false),
+            has_dir: Cell::new(manifest.is_beside(DIR)),
+            is_index_outdated: Cell::new(false),
+            index_lock: Semaphore::new(1),
+        }
+    }
+}
+
+impl Store {
+    /// Reads the folder, without changing it. What is damaged or missing there is given up, but an I/O error is
+    /// returned.
+    pub(in crate::store) async fn open_history(&self) -> Result<(), FileError> {
+        let history = &self.history;
+        if self.state.borrow().max_version().hlc == 0 {
+            history.update_coverage(|coverage| *coverage = Coverage::of_empty_shard(self.rt.wall_ms()));
+        }
+        if !history.has_dir.get() {
+            return Ok(());
+        }
+        let names = self.rt.list(&history.dir).await.map_err(FileError::io(&history.dir))?;
+        let mut unlisted: BTreeSet<String> = names.into_iter().collect();
+        for id in unlisted.iter().filter_map(|name| table_id(name)) {
+            self.next_table_id.update(|next| next.max(id.saturating_add(1)));
+        }
+        if unlisted.remove(INDEX) && self.state.borrow().windows.is_some() {
+            let path = history.dir.join(INDEX);
+            let bytes = self.rt.read_file(&path).await.map_err(FileError::io(&path))?;
+            match self.validate(Index::decode(&bytes)).await {
+                Ok(index) => self.open_runs(index).await?,
+                Err(Corrupt(why)) => {
+                    self.warn_of_history(&format!("it begins again, because {INDEX} cannot be used: {why}"));
+                    history.shortened_to_ms.set(self.rt.wall_ms());
+                }
+            }
+        }
+        for table in history.runs.borrow().iter().flat_map(|run| run.tables()) {
+            unlisted.remove(&table_name(table.meta().id));
+        }
+        history.orphans.borrow_mut().extend(unlisted.into_iter().filter(|name| table_id(name).is_some()));
+        Ok(())
+    }
+
+    async fn validate(&self, decoded: Result<Index, Corrupt>) -> Result<Index, Corrupt> {
+        let index = decoded?;
+        let [stamp, _] = self.manifest.stamps(&Edit::default()).await;
+        if index.owner != self.history_owner() {
+            Err(Corrupt("it belongs to another shard"))
+        } else if !index.stamps.contains(&stamp) {
+            Err(Corrupt("the shard has been changed without it"))
+        } else {
+            Ok(index)
+        }
+    }
+
+    async fn open_runs(&self, index: Index) -> Result<(), FileError> {
+        let history = &self.history;
+        let Index { since, created_ms, lost_ms, shortened_to_ms, runs, .. } = index;
+        history.coverage.replace(Coverage { since, created_ms, lost_ms });
+        history.shortened_to_ms.set(shortened_to_ms);
+        for (times, metas) in runs {
+            let mut tables = Vec::new();
+            for meta in metas {
+                match self.open_history_table(meta).await {
+                    Ok(table) => tables.push(table),
+                    Err(error) if error.io.is_some_and(|kind| kind != io::ErrorKind::NotFound) => return Err(error),
+                    Err(error) => {
+                        self.warn_of_history(&format!("a part is lost: {error}"));
+                        history.shorten(times.until_ms);
+                    }
+                }
+            }
+            history.add(Run::new(times, tables));
+        }
+        Ok(())
+    }
+
+    /// Opens a table, whose index is read on demand.
+    pub(super) async fn open_history_table(&self, meta: TableMeta) -> Result<Rc<Table>, FileError> {
+        let path = self.history.dir.join(table_name(meta.id));
+        let opened = Table::open_sharing(&self.rt, &path, &self.blob_dir, meta, &self.shared.tunables).await;
+        let table = opened.map_err(|failed| in_history_dir(failed.error))?;
+        Pin::ALL.into_iter().for_each(|pin| table.unpin(pin));
+        self.shared.table_memory.admit(&table);
+        Ok(table)
+    }
+
+    pub(super) fn warn_of_history(&self, what: &str) {
+        self.shared.log()(&format!("history of shard {}: {what}", self.options.shard));
+    }
+
+    fn history_owner(&self) -> u64 {
+        KeyHash::of(&self.options.node_uuid.to_le_bytes()).fingerprint() ^ u64::from(self.options.shard)
+    }
+
+    /// Appends an edit to the manifest, after writing `INDEX` for it.
+    pub(in crate::store) async fn append_after_history(&self, edit: &Edit) -> Result<(), AppendError> {
+        let _lock = self.history.index_lock.acquire(1).await;
+        // After a failure, the maintenance task writes it again.
+        self.write_index(edit).await.ok();
+        self.manifest.append(edit).await
+    }
+
+    /// Writes `INDEX`, unless it is up to date.
+    pub(crate) async fn save_history(&self) -> io::Result<()> {
+        let _lock = self.history.index_lock.acquire(1).await;
+        let is_due = self.history.is_index_outdated.get() && self.history.is_active();
+        if is_due { self.write_index(&Edit::default()).await } else { Ok(()) }
+    }
+
+    async fn write_index(&self, edit: &Edit) -> io::Result<()> {
+        let history = &self.history;
+        let stamps = self.manifest.stamps(edit).await;
+        if self.has_gaps() {
+            history.update_coverage(|coverage| coverage.lost_ms = NEVER);
+        }
+        let Coverage { since, created_ms, lost_ms } = history.coverage().clone();
+        let metas = |run: &Run| run.tables().iter().map(|table| table.meta().clone()).collect();
+        let runs = history.runs.borrow().iter().map(|run| (run.times, metas(run))).collect();
+        let shortened_to_ms = history.shortened_to_ms.get();
+        let index = Index { owner: self.history_owner(), stamps, created_ms, lost_ms, shortened_to_ms, since, runs };
+        history.is_index_outdated.set(false);
+        let written = async {
+            self.create_history_dir().await?;
+            self.rt.replace(&history.dir.join(INDEX), &index.encode()).await
+        };
+        written.await.inspect_err(|_| history.is_index_outdated.set(true))
+    }
+
+    pub(super) async fn create_history_dir(&self) -> io::Result<()> {
+        if !self.history.has_dir.get() {
+            self.rt.create_dir(&self.history.dir).await?;
+            self.history.has_dir.set(true);
+        }
+        Ok(())
+    }
+
+    /// Removes the folder with all that is left in it.
+    pub(super) async fn remove_history_dir(&self) -> io::Result<()> {
+        let history = &self.history;
+        let _lock = history.index_lock.acquire(1).await;
+        history.is_index_outdated.set(true);
+        for name in self.rt.list(&history.dir).await? {
+            self.rt.remove(&history.dir.join(name)).await?;
+        }
+        self.rt.remove_dir(&history.dir).await?;
+        history.has_dir.set(false);
+        Ok(())
+    }
+
+    /// Unlinks the files that no run and no reader needs. A failure leaves an orphan for the next start.
+    pub(super) async fn unlink_history(&self) {
+        let history = &self.history;
+        let mut names = history.orphans.take();
+        let mut bytes = 0;
+        for run in history.retired.borrow_mut().extract_if(.., |run| !run.is_in_use()) {
+            bytes += run.bytes;
+            names.extend(run.tables().iter().map(|table| table_name(table.meta().id)));
+        }
+        history.unlinking_bytes.update(|sum| sum + bytes);
+        // The space is freed even if this fails. A start gives up the runs whose files it does not find.
+        self.save_history().await.ok();
+        for name in &names {
+            self.rt.remove(&history.dir.join(name)).await.ok();
+        }
+        history.unlinking_bytes.update(|sum| sum - bytes);
+        if !names.is_empty() {
+            self.update_admission();
+        }
+    }
+
+    /// Gives up the oldest runs while the disk is too full. Returns true if history may grow afterwards.
+    pub(super) async fn make_room_for_history(&self) -> bool {
+        let history = &self.history;
+        while self.is_too_full_for_history() {
+            let Some(until_ms) = history.runs.borrow().iter().map(|run| run.times.until_ms).min() else {
+                return false;
+            };
+            history.shorten(until_ms);
+            history.retire(|run| run.times.until_ms <= until_ms);
+            self.unlink_history().await;
+        }
+        true
+    }
+
+    /// The runs that await their unlinking count as free space, unless writes are about to be refused.
+    fn is_too_full_for_history(&self) -> bool {
+        let retired: u64 = self.history.retired.borrow().iter().map(|run| run.bytes).sum();
+        let freed = retired + self.history.unlinking_bytes.get();
+        self.admission.space_state() > DiskSpace::Ample
+            || self.disk_space().is_some_and(|disk| disk.free_bytes + freed < disk.total_bytes / HISTORY_FREE_DIVISOR)
+    }
+}
+
+/// Corrects the error of a history table, which takes itself for one in `sst`.
+pub(super) fn in_history_dir(mut error: FileError) -> FileError {
+    if let (Some(folder), Some(name)) = (error.file.parent(), error.file.file_name()) {
+        error.file = folder.with_file_name(DIR).join(name);
+    }
+    error
+}

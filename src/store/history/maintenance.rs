@@ -1,0 +1,165 @@
+//! The task that looks after a shard's history: it deletes, rewrites and merges runs, and gives up damaged ones.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use super::files::in_history_dir;
+use super::run::Run;
+use super::writer::RunWriter;
+use super::{History, HistoryStats};
+use crate::base::scan::Direction;
+use crate::base::version::Version;
+use crate::rt::Rt;
+use crate::store::Store;
+use crate::store::compaction::job::{Job, JobError};
+use crate::store::compaction::pace::Pace;
+use crate::store::format::history::HistoryKey;
+use crate::store::merge::{Merge, TableFilter};
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// The pause after a merge has failed for another reason than damage.
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+/// The number of runs of similar size that are merged into one.
+const MERGED_RUNS: usize = 4;
+/// A run is merged only while it has less than one part in this many of the history. That bounds both the number of
+/// runs, and how much has to be deleted at once.
+const PARTS: u64 = 32;
+
+impl Store {
+    /// Applies the core's windows, and starts the task if it has work.
+    pub(in crate::store) fn apply_history_windows(self: &Rc<Self>) {
+        let history = &self.history;
+        let windows = self.shared.history_windows();
+        // The WAL has been replayed with the earlier windows, if these have changed while the shard was being opened.
+        let earlier = self.state.borrow().windows.clone().unwrap_or_default();
+        history
+            .update_coverage(|coverage| [&earlier, &windows].into_iter().for_each(|each| coverage.restrict_to(each)));
+        if (windows.is_on() || history.has_dir.get()) && !history.is_active.replace(true) {
+            self.rt.spawn(maintain(self.rt.clone(), Rc::downgrade(self)));
+        }
+        self.state.borrow_mut().windows = windows.is_on().then(|| Rc::clone(&windows));
+        history.windows.replace(windows);
+    }
+
+    pub(crate) fn history_stats(&self, now_ms: u64) -> HistoryStats {
+        let in_memory = self.state.borrow().memtables().map(|memtable| memtable.borrow().displaced_bytes()).sum();
+        self.history.stats(now_ms, in_memory)
+    }
+
+    /// Deletes the runs that nobody can read or that must give way, and the folder once history is off.
+    async fn prune_history(&self) {
+        let history = &self.history;
+        let since_ms = history.coverage().since.min();
+        history.retire(|run| run.times.until_ms < since_ms);
+        self.unlink_history().await;
+        self.make_room_for_history().await;
+        if !history.windows().is_on() && !history.can_free_space() && self.remove_history_dir().await.is_ok() {
+            history.is_active.set(history.windows().is_on());
+        }
+    }
+}
+
+async fn maintain(rt: Rt, store: Weak<Store>) {
+    let mut merge_at = rt.now();
+    loop {
+        rt.sleep(INTERVAL).await;
+        let Some(store) = store.upgrade().filter(|store| !store.closing.get()) else {
+            return;
+        };
+        let pace = Pace::new(&rt, store.shared.tunables.job_quantum);
+        store.scheduler.job_started();
+        store.prune_history().await;
+        while rt.now() >= merge_at
+            && let Some(inputs) = store.history.runs_to_rewrite()
+        {
+            if pace.drive(rewrite(&Job::new(&store, &pace), inputs)).await.is_err() {
+                merge_at = rt.now() + RETRY_AFTER;
+            }
+            store.prune_history().await;
+        }
+        store.scheduler.job_ended();
+        if !store.history.is_active() {
+            return;
+        }
+    }
+}
+
+impl History {
+    /// Returns one run that may be damaged or has rows to drop, or else the oldest few small runs of a similar size.
+    fn runs_to_rewrite(&self) -> Option<Vec<Rc<Run>>> {
+        let mut runs = self.runs.borrow().clone();
+        let is_due = |run: &&Rc<Run>| {
+            run.times.windows != self.windows.borrow().fingerprint
+                || run.times.until_ms.saturating_add(run.times.shortest_window_ms) < self.expired_at_ms.get()
+                || is_suspect(run)
+        };
+        if let Some(run) = runs.iter().find(is_due) {
+            return Some(vec![Rc::clone(run)]);
+        }
+        let small_bytes = self.disk_bytes() / PARTS;
+        runs.sort_by_key(|run| run.times.until_ms);
+        let mut by_size: BTreeMap<u32, Vec<Rc<Run>>> = BTreeMap::new();
+        for run in runs.into_iter().filter(|run| run.bytes <= small_bytes) {
+            by_size.entry(run.bytes.max(1).ilog(MERGED_RUNS as u64)).or_default().push(run);
+        }
+        by_size.values().find_map(|similar| Some(similar.get(..MERGED_RUNS)?.to_vec()))
+    }
+}
+
+fn is_suspect(run: &Run) -> bool {
+    run.tables().iter().any(|table| table.is_suspect())
+}
+
+/// Replaces `inputs` with one run. If a suspect run is found damaged again, it is given up.
+async fn rewrite(job: &Job<'_>, inputs: Vec<Rc<Run>>) -> Result<(), JobError> {
+    let history = &job.store.history;
+    let was_suspect = is_suspect(&inputs[0]);
+    match merge_runs(job, &inputs).await {
+        Err(JobError::Damaged(why)) if was_suspect => {
+            job.store.warn_of_history(&format!("a part is lost: {why}"));
+            history.shorten(inputs[0].times.until_ms);
+        }
+        result => result?,
+    }
+    history.retire(|run| inputs.iter().any(|input| Rc::ptr_eq(input, run)));
+    Ok(())
+}
+
+/// Writes the rows of `inputs` that are needed and not dominated to a new run. It takes those of a key by descending
+/// version, so a row is dominated unless it begins before the last one that was not.
+async fn merge_runs(job: &Job<'_>, inputs: &[Rc<Run>]) -> Result<(), JobError> {
+    let filter = TableFilter::up_to(Direction::Forward, None);
+    let mut cursors = Vec::new();
+    for run in inputs {
+        cursors.push(Merge::seek(vec![run.source(&filter, usize::MAX, None)], b"").await.map_err(in_history_dir)?);
+    }
+    let mut writer = RunWriter::new(job.store);
+    let mut last_subject = Vec::new();
+    let mut last_begin = Version::ZERO;
+    for step in 1u64.. {
+        let heads = cursors.iter().enumerate().filter_map(|(at, cursor)| Some((at, cursor.head()?)));
+        let first = heads.min_by_key(|(_, (key, row))| (HistoryKey::of(key).subject, Reverse(row.entry.version), *key));
+        let Some((at, (stored_key, stored))) = first else {
+            break;
+        };
+        let key = HistoryKey::of(stored_key);
+        if key.subject != last_subject || key.begin < last_begin {
+            key.subject.clone_into(&mut last_subject);
+            last_begin = key.begin;
+            if writer.admit(stored_key) {
+                writer.add(stored_key, stored.entry).await.map_err(JobError::Disk)?;
+            }
+        }
+        cursors[at].advance().await.map_err(in_history_dir)?;
+        if step.is_multiple_of(16) {
+            job.yield_if_due().await?;
+            // An input that has given way must be unlinked, or further runs would be given up for its space.
+            if job.store.history.retired.borrow().iter().any(|run| inputs.iter().any(|input| Rc::ptr_eq(input, run))) {
+                return Err(JobError::Retry);
+            }
+        }
+    }
+    writer.install().await.map_err(JobError::Disk)
+}

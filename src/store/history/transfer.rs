@@ -1,0 +1,165 @@
+//! Reads the displaced rows of a shard for another replica, and takes in those of one.
+//!
+//! The pages first cover the rows that are still in the tree below newer ones, and then history. Rows move only in that
+//! direction, so none is missed.
+//!
+//! ```text
+//! position = 00, version, key        in the tree: the rows of this key up to this version have been sent
+//!          | 01, key                 in history: the rows up to this key of a history table have been sent
+//! ```
+
+use std::cell::RefCell;
+use std::io;
+use std::rc::Rc;
+
+use super::archive::Archive;
+use super::displaced::{Keeper, Successor};
+use super::files::in_history_dir;
+use super::read::PastError;
+use crate::base::codec::{Cursor, put_version};
+use crate::base::history::{DisplacedPage, PageEnd};
+use crate::base::limits::{DISPLACED_PAGE_BYTES, DISPLACED_PAGE_ROWS};
+use crate::base::record::Row;
+use crate::base::rows::Rows;
+use crate::base::scan::{Direction, ScanRange};
+use crate::base::slices::Slices;
+use crate::base::version::Version;
+use crate::store::Store;
+use crate::store::error::FileError;
+use crate::store::format::history::HistoryKey;
+use crate::store::memtable::Memtable;
+use crate::store::merge::blobs::{read_if_any, resolved};
+use crate::store::merge::{Merge, TableFilter};
+
+const IN_TREE: u8 = 0;
+const IN_HISTORY: u8 = 1;
+/// The number of rows that are read ahead in each part of history.
+const READ_AHEAD_ROWS: usize = 64;
+/// With this many runs, a shard takes no further page until it has merged some.
+const RUNS_MAX: usize = 128;
+
+impl Store {
+    /// Returns the next page of the displaced rows of `slices`. `after` is empty for the first page.
+    pub(crate) async fn displaced_page(&self, slices: &Slices, after: &[u8]) -> Result<DisplacedPage, PastError> {
+        let mut export = Export { store: self, slices, rows: Rows::default(), until_ms: Vec::new(), examined: 0 };
+        let resume = match after {
+            _ if !self.history.windows().is_on() => Ok(None),
+            [IN_HISTORY, key @ ..] => export.read_history(key).await.map_err(in_history_dir),
+            _ => export.read_tree(after.get(1..).unwrap_or_default()).await.map(Some),
+        };
+        let resume = resume.map_err(|error| PastError::Unreadable(self.on_read_error(error)))?;
+        if self.lacks_current_rows() {
+            return Err(PastError::Incomplete);
+        }
+        let end = resume.map_or_else(|| PageEnd::Since(self.history.coverage().readable()), PageEnd::Resume);
+        Ok(DisplacedPage { rows: export.rows, until_ms: export.until_ms, end })
+    }
+
+    /// Makes the rows of a page durable. The shard needs its sender only for the times
+    /// before `needed_before_ms`, and for those its history reaches no further back than the sender's.
+    pub(crate) async fn keep_displaced(&self, page: &DisplacedPage, needed_before_ms: u64) -> io::Result<()> {
+        let history = &self.history;
+        if self.closing.get() || history.runs.borrow().len() >= RUNS_MAX {
+            return Err(io::ErrorKind::ResourceBusy.into());
+        }
+        self.scheduler.job_started();
+        let windows = history.windows();
+        let mut keeper = Keeper::default();
+        let mut kept = Memtable::default();
+        for (row, until_ms) in page.rows.iter().zip(&page.until_ms) {
+            keeper.keep(&mut kept, &windows, row, *until_ms);
+        }
+        Archive::write_all(self, &Rc::new(RefCell::new(kept))).await;
+        if let PageEnd::Since(theirs) = &page.end {
+            let later = |own: u64, theirs: u64| own.max(theirs.min(needed_before_ms));
+            history.update_coverage(|coverage| coverage.since = coverage.since.combined(theirs, later));
+        }
+        let saved = self.save_history().await;
+        self.scheduler.job_ended();
+        saved
+    }
+}
+
+/// A page that is being read.
+struct Export<'a> {
+    store: &'a Store,
+    slices: &'a Slices,
+    rows: Rows,
+    until_ms: Vec<u64>,
+    examined: usize,
+}
+
+impl Export<'_> {
+    fn is_wanted(&self, key: &[u8], until_ms: u64) -> bool {
+        until_ms >= self.store.history.coverage().since.of_key(key)
+            && self.slices.contains(self.store.partitioner().hash(key).slice())
+    }
+
+    fn push(&mut self, row: Row<'_>, until_ms: u64) {
+        self.rows.push(row);
+        self.until_ms.push(until_ms);
+    }
+
+    /// Counts a step, and returns true if the page must end with it.
+    fn is_full_after_step(&mut self) -> bool {
+        self.examined += 1;
+        let steps_max = DISPLACED_PAGE_ROWS.min(2 * self.store.shared.tunables.page_entries_max);
+        self.examined >= steps_max || self.rows.byte_len() >= DISPLACED_PAGE_BYTES
+    }
+
+    /// Returns the position of the next page.
+    async fn read_tree(&mut self, after: &[u8]) -> Result<Vec<u8>, FileError> {
+        let mut cursor = Cursor::new(after);
+        let sent = cursor.version().unwrap_or_default();
+        let first_key = cursor.rest();
+        let range = ScanRange { from: Some(first_key.into()), is_background: true, ..ScanRange::default() };
+        let filter = TableFilter::up_to(Direction::Forward, None);
+        let sources = self.store.sources_of_range(&range, DISPLACED_PAGE_ROWS, &filter);
+        let mut merge = Merge::seek(sources, first_key).await?;
+        while let Some((key, newest)) = merge.head() {
+            let successor = Successor::of(newest.entry);
+            let is_unsent = |version: Version| key != first_key || version > sent;
+            let mut entries: Vec<_> = merge.entries().filter(|(entry, _)| is_unsent(entry.version)).collect();
+            entries.sort_by_key(|(entry, _)| (entry.version, entry.begin()));
+            entries.dedup_by_key(|(entry, _)| (entry.version, entry.begin()));
+            // A value and the tombstone of its expiry have one version, so a page must not end between them.
+            for same_version in entries.chunk_by(|(one, _), (other, _)| one.version == other.version) {
+                for (entry, blob) in same_version {
+                    let until_ms = successor.until_ms(Row { key, entry: *entry });
+                    if let Some(until_ms) = until_ms.filter(|until_ms| self.is_wanted(key, *until_ms)) {
+                        let value = read_if_any(blob.clone()).await?;
+                        self.push(Row { key, entry: resolved(*entry, value.as_ref()) }, until_ms);
+                    }
+                }
+                if self.is_full_after_step() {
+                    let mut position = vec![IN_TREE];
+                    put_version(&mut position, same_version[0].0.version);
+                    return Ok([&position, key].concat());
+                }
+            }
+            merge.advance().await?;
+        }
+        Ok(vec![IN_HISTORY])
+    }
+
+    /// Returns the position of the next page, if there is one.
+    async fn read_history(&mut self, after: &[u8]) -> Result<Option<Vec<u8>>, FileError> {
+        let filter = TableFilter::up_to(Direction::Forward, None);
+        let parts = self.store.history_parts(0);
+        let sources = parts.iter().map(|part| part.source(&filter, READ_AHEAD_ROWS, None)).collect();
+        let mut merge = Merge::seek(sources, &[after, &[0]].concat()).await?;
+        let mut key = Vec::new();
+        while let Some((stored_key, stored)) = merge.head() {
+            let found = HistoryKey::of(stored_key);
+            found.copy_row_key(&mut key);
+            if self.is_wanted(&key, found.until_ms) {
+                self.push(Row { key: &key, entry: stored.entry }, found.until_ms);
+            }
+            if self.is_full_after_step() {
+                return Ok(Some([&[IN_HISTORY], stored_key].concat()));
+            }
+            merge.advance().await?;
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,288 @@
+//! The history of one shard, against a model that keeps every row.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::time::Duration;
+
+use fastrand::Rng;
+
+use super::{TestShard, options, world};
+use crate::base::history::windows::Windows;
+use crate::base::history::{NEVER, PageEnd, PastView, Selection};
+use crate::base::record::{Entry, OwnedEntry, Row, State};
+use crate::base::row_meta::Metadata;
+use crate::base::scan::{Direction, ScanRange};
+use crate::base::slices::Slices;
+use crate::base::version::Version;
+use crate::rt::Rt;
+use crate::rt::sim::World;
+use crate::store::format::initial_current;
+use crate::store::history::read::PastError;
+use crate::store::options::Options;
+use crate::store::shared::Shared;
+
+const HOUR: Duration = Duration::from_secs(3600);
+/// The keys begin with each other, and have the lowest and nearly the highest bytes.
+const KEYS: [&str; 7] = ["a", "a\0", "a\0\0b", "a\u{1}", "ab", "b", "\u{10ffff}"];
+
+type Values = BTreeMap<Vec<u8>, Vec<u8>>;
+
+async fn open(rt: &Rt, options: Options, windows: Windows) -> TestShard {
+    let shared = Shared::new(rt, 64 << 10, Rc::new(|_: &str| {}));
+    shared.separate_values(Some(200));
+    shared.keep_history(windows);
+    let shard = TestShard::open_on(&shared, rt, options, 0).await;
+    shard.pass(Duration::from_millis(1)).await;
+    shard
+}
+
+impl TestShard {
+    /// Lets time pass, and tells history so as a node does.
+    async fn pass(&self, time: Duration) {
+        let rt = &self.store.rt;
+        rt.sleep(time).await;
+        self.store.history.advance(rt.wall_ms(), rt.wall_ms(), true);
+    }
+
+    async fn store_row(&mut self, key: &str, entry: Entry<'_>) {
+        self.store.write(&[Row { key: key.as_bytes(), entry }], 0).expect("it is accepted");
+        self.in_flight += 1;
+        self.wait_for_writes(0).await;
+    }
+
+    async fn put_now(&mut self, key: &str, value: &str) -> Version {
+        self.pass(Duration::from_millis(2)).await;
+        let version = Version::at_ms(self.store.rt.wall_ms());
+        self.store_row(key, Entry { version, state: State::text(value) }).await;
+        version
+    }
+
+    /// Returns the live values of a range at a time, or the time since which it can be read.
+    async fn values_at(&self, mut range: ScanRange, at: Version) -> Result<Values, u64> {
+        let mut values = Values::new();
+        loop {
+            let page = match self.store.past_page(&range, PastView { at, selection: Selection::State }, 3, 600).await {
+                Err(PastError::NotCovered { since_ms }) => return Err(since_ms),
+                page => page.expect("it is readable"),
+            };
+            for row in page.rows.iter() {
+                values.extend(value_at(row.entry, at).map(|value| (row.key.to_vec(), value)));
+            }
+            range.after = page.resume;
+            if range.after.is_none() {
+                return Ok(values);
+            }
+        }
+    }
+
+    async fn value_at(&self, key: &str, at: Version) -> Result<Option<String>, u64> {
+        let values = self.values_at(between(key, key), at).await?;
+        Ok(values.into_values().next().map(|value| String::from_utf8(value).unwrap()))
+    }
+}
+
+fn between(from: &str, to: &str) -> ScanRange {
+    ScanRange { from: Some(from.as_bytes().into()), to: Some(to.as_bytes().into()), ..ScanRange::default() }
+}
+
+fn value_at(entry: Entry<'_>, at: Version) -> Option<Vec<u8>> {
+    entry.client_view(at.wall_ms()).0.value().map(Vec::from)
+}
+
+fn history_tables(world: &World) -> Vec<PathBuf> {
+    let paths = world.disk(1).files().into_iter().map(|(path, _)| path);
+    paths.filter(|path| path.parent().unwrap().ends_with("history") && path.extension().is_some()).collect()
+}
+
+/// Every row that has been acknowledged.
+#[derive(Default)]
+struct Model(Vec<(&'static str, OwnedEntry)>);
+
+impl Model {
+    /// Writes a value or a tombstone, which may be late or expire, or stores a recent row again.
+    async fn write(&mut self, shard: &mut TestShard, rng: &mut Rng) {
+        shard.pass(Duration::from_millis(50)).await;
+        let now_ms = shard.store.rt.wall_ms();
+        let version = Version { origin: self.0.len() as u32, ..Version::at_ms(now_ms - rng.u64(..2) * rng.u64(..400)) };
+        let value = format!("{:1$}", self.0.len(), rng.usize(..250));
+        let key = KEYS[rng.usize(..KEYS.len()) * rng.usize(..2)];
+        let recent = self.0.iter().rev().nth(rng.usize(..4)).filter(|_| rng.u8(..5) == 0);
+        let (key, row) = if let Some((key, row)) = recent {
+            let (meta, state) = row.as_entry().metadata();
+            let lineage = Metadata::rewritten(row.as_entry().visible_version()).lineage;
+            (*key, Metadata { lineage, ..meta }.wrap(Version { hlc: Version::at_ms(now_ms).hlc, ..version }, state))
+        } else if rng.u8(..5) == 0 {
+            (key, Entry { version, state: State::Deleted }.to_owned())
+        } else {
+            let ends_ms = (rng.u8(..4) == 0).then(|| now_ms + rng.u64(1..500));
+            (key, Metadata { ends_ms, ..Metadata::default() }.wrap(version, State::text(&value)))
+        };
+        shard.store_row(key, row.as_entry()).await;
+        self.0.push((key, row));
+    }
+
+    async fn check(&self, shard: &TestShard, rng: &mut Rng) {
+        let at = Version::end_of_ms(self.0[rng.usize(..self.0.len())].1.version.wall_ms() + rng.u64(..60));
+        let first = rng.usize(..KEYS.len());
+        let keys = &KEYS[first..=rng.usize(first..KEYS.len())];
+        let state = |key: &&str| {
+            let rows = self.0.iter().filter(|(other, _)| other == key).map(|(_, row)| row.as_entry());
+            let row = rows.filter(|row| row.visible_version() <= at).max_by_key(|row| row.version)?;
+            Some((key.as_bytes().to_vec(), value_at(row, at)?))
+        };
+        let expected: Values = keys.iter().filter_map(state).collect();
+        for direction in [Direction::Forward, Direction::Reverse] {
+            let range = ScanRange { direction, ..between(keys[0], keys[keys.len() - 1]) };
+            assert_eq!(shard.values_at(range, at).await.as_ref(), Ok(&expected), "{keys:?} at {at}, {direction:?}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "long run"]
+fn the_past_matches_a_model_through_compactions_purges_power_cuts_and_a_transfer() {
+    for seed in 0..8 {
+        let world = world(seed);
+        let mut rng = Rng::with_seed(seed);
+        let mut model = Model::default();
+        let memtable_bytes = if seed % 2 == 0 { 1 << 10 } else { 16 << 10 };
+        let options = Options { gc_grace: Duration::from_secs(1), memtable_bytes, ..options() };
+        for _ in 0..3 {
+            let rt = world.boot(1, 1).remove(0);
+            world.run(&rt, async {
+                let mut shard = open(&rt, options.clone(), Windows::uniform(HOUR)).await;
+                shard.pass(Duration::from_millis(if model.0.is_empty() { 1000 } else { 1 })).await;
+                for _ in 0..150 {
+                    model.write(&mut shard, &mut rng).await;
+                    model.check(&shard, &mut rng).await;
+                }
+                model.write(&mut shard, &mut rng).await;
+            });
+            world.run_for(Duration::from_micros(rng.u64(1..5000)));
+            world.crash(1);
+        }
+        let (path, bytes) = initial_current(1);
+        world.disk(1).write(&options.dir.join(path), &bytes);
+        let rt = world.boot(1, 1).remove(0);
+        world.run(&rt, async {
+            let sender = open(&rt, options.clone(), Windows::uniform(HOUR)).await;
+            let mut receiver = open(&rt, Options { shard: 1, ..options.clone() }, Windows::uniform(HOUR)).await;
+            transfer(&sender, &mut receiver).await;
+            for _ in 0..100 {
+                model.check(&receiver, &mut rng).await;
+            }
+        });
+    }
+}
+
+async fn transfer(sender: &TestShard, receiver: &mut TestShard) {
+    let all = ScanRange { with_tombstones: true, ..ScanRange::default() };
+    for row in sender.store.scan_page(&all, 100, 1 << 20).await.unwrap().rows.iter() {
+        receiver.store_row(str::from_utf8(row.key).unwrap(), row.entry).await;
+    }
+    receiver.store.history.update_coverage(|coverage| coverage.created_ms = 0);
+    let mut end = PageEnd::Resume(Vec::new());
+    while let PageEnd::Resume(after) = end {
+        let page = sender.store.displaced_page(&Slices::ALL, &after).await.unwrap();
+        receiver.store.keep_displaced(&page, NEVER).await.unwrap();
+        end = page.end;
+    }
+}
+
+#[test]
+fn rows_leave_the_disk_with_their_own_window_and_when_history_is_turned_off() {
+    let world = world(1);
+    let rt = world.boot(1, 1).remove(0);
+    let is_stored = |text: &str| {
+        let has_text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).contains(text);
+        history_tables(&world).iter().any(|path| world.disk(1).read(path).is_some_and(has_text))
+    };
+    let with_rule = |prefix: &str, seconds| Windows::new(HOUR, &[(prefix.into(), Duration::from_secs(seconds))].into());
+    world.run(&rt, async {
+        let mut shard = open(&rt, options(), with_rule("brief", 10)).await;
+        let keys = ["brief", "long", "secret"];
+        let mut at = Version::ZERO;
+        for key in keys {
+            at = shard.put_now(key, key).await;
+        }
+        for key in keys {
+            shard.put_now(key, "new").await;
+        }
+        shard.store.flush().await;
+        assert_eq!(keys.map(is_stored), [true; 3]);
+        shard.pass(Duration::from_secs(11)).await;
+        shard.pass(Duration::from_secs(1)).await;
+        assert_eq!(keys.map(is_stored), [false, true, true]);
+        shard.shared.keep_history(with_rule("secret", 0));
+        shard.pass(Duration::from_secs(1)).await;
+        assert_eq!(keys.map(is_stored), [false, true, false]);
+        assert_eq!(shard.value_at("long", at).await, Ok(Some("long".into())));
+        assert_eq!(shard.value_at("secret", at).await, Err(NEVER));
+        assert!(shard.value_at("brief", at).await.is_err(), "a longer window brings nothing back");
+        shard.shared.keep_history(Windows::default());
+        shard.pass(Duration::from_secs(1)).await;
+        assert!(world.disk(1).files().iter().all(|(path, _)| !path.to_string_lossy().contains("history")));
+    });
+}
+
+#[test]
+fn history_begins_again_after_a_program_without_it_has_dropped_rows() {
+    let world = world(2);
+    let rt = world.boot(1, 1).remove(0);
+    world.run(&rt, async {
+        let mut shard = open(&rt, options(), Windows::uniform(HOUR)).await;
+        let at = shard.put_now("k", "1").await;
+        shard.store.close().await;
+        let mut older = TestShard::open(&rt, options(), 0).await;
+        let overwritten = older.put_now("k", "2").await;
+        older.store.flush().await;
+        older.store.close().await;
+        let shard = open(&rt, options(), Windows::uniform(HOUR)).await;
+        assert!(shard.value_at("k", at).await.unwrap_err() > overwritten.wall_ms());
+    });
+}
+
+#[test]
+fn a_damaged_run_is_an_error_and_then_shortens_history() {
+    let world = world(3);
+    let rt = world.boot(1, 1).remove(0);
+    world.run(&rt, async {
+        let mut shard = open(&rt, options(), Windows::uniform(HOUR)).await;
+        let at = shard.put_now("k", "1").await;
+        let overwritten = shard.put_now("k", "2").await;
+        shard.store.flush().await;
+        assert!(world.disk(1).flip(&history_tables(&world)[0], 5, 1));
+        let read = shard.store.past_page(&between("k", "k"), PastView { at, selection: Selection::State }, 1, 1).await;
+        assert!(matches!(read, Err(PastError::Unreadable(error)) if error.file.contains("history/")));
+        shard.pass(Duration::from_secs(1)).await;
+        assert_eq!(shard.value_at("k", at).await, Err(overwritten.wall_ms() + 1));
+        assert!(shard.store.history_stats(rt.wall_ms()).shortfall_ms > 0 && history_tables(&world).is_empty());
+    });
+}
+
+#[test]
+#[ignore = "long run"]
+fn history_gives_way_oldest_first_and_no_put_is_refused() {
+    const CAPACITY: u64 = 16 << 20;
+    let world = world(4);
+    world.disk(1).set_capacity(CAPACITY);
+    let rt = world.boot(1, 1).remove(0);
+    world.run(&rt, async {
+        let mut shard = open(&rt, Options { memtable_bytes: 128 << 10, ..options() }, Windows::uniform(HOUR)).await;
+        let value = |number: usize| format!("{number:16000}");
+        let mut versions = Vec::new();
+        for number in 0..3000 {
+            versions.push(shard.put_now("k", &value(number)).await);
+        }
+        shard.pass(Duration::from_secs(2)).await;
+        assert!(shard.store.disk_space().unwrap().free_bytes >= CAPACITY / 5);
+        let since_ms = shard.value_at("k", versions[0]).await.unwrap_err();
+        let first = versions.partition_point(|version| version.wall_ms() < since_ms);
+        assert!(first < 2600, "only the values from {first} on are kept");
+        for number in (first..3000).step_by(37) {
+            assert!(shard.value_at("k", versions[number]).await == Ok(Some(value(number))), "value {number}");
+        }
+        assert!(shard.store.history_stats(rt.wall_ms()).shortfall_ms > 0);
+    });
+}
