@@ -201,6 +201,10 @@ impl Cas {
                 }
                 Action::Read => return Some(ReplicaRequest::Read),
                 Action::ReserveVersions { above, count } => {
+                    if is_standalone {
+                        // Plain writes go by this clock alone, so it must follow a commit version of another core.
+                        shards.clock.observe(above);
+                    }
                     Event::Reserved(shards.reserve_versions_above(above, count))
                 }
                 Action::Prepare { ballot, only_adds_data } => {
