@@ -145,8 +145,10 @@ impl Transaction {
             Some(record) => record,
             None => registers.call(move |coordinator| coordinator.take_record(group, false)).await,
         };
-        let is_optimistic = self.conflicts < registers.tunables.optimistic_attempts;
-        let started_ms = if is_optimistic { self.now_ms(registers) } else { self.arrived_ms };
+        let now_ms = self.now_ms(registers);
+        let has_waited_long = Duration::from_millis(now_ms.saturating_sub(self.arrived_ms)) > registers.timeout / 8;
+        let is_starving = has_waited_long || self.conflicts >= registers.tunables.optimistic_attempts;
+        let started_ms = if is_starving { self.arrived_ms } else { now_ms };
         let mut attempt = Attempt::new(registers, self, record, started_ms, locks);
         let result = attempt.run().await;
         // The client's next write must not race with the removal of the intents, which could undo it.
