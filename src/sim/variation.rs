@@ -104,13 +104,17 @@ pub(super) fn draw(seed: u64) -> (Plan, Variation) {
         faults.remove(rng.usize(..faults.len()));
     }
     let limits = |all: &'static [Limit]| all.iter().copied().filter(|limit| limit.suits(&plan));
-    let variation = Variation {
+    let mut variation = Variation {
         shrunk: subset(&mut rng, [10, 25, 50], limits(&HARMLESS)),
         shrunk_until_healed: subset(&mut rng, [0, 0, 30], limits(&OVERLOADING)),
         faults_off: subset(&mut rng, [0, 30, 70], faults),
         faults_added: subset(&mut rng, [0, 30, 60], AddedFault::tolerated_by(&plan)),
         damages_files: rng.u8(..3) > 0,
     };
+    if plan.rolling && plan.timeout < Duration::from_secs(1) {
+        // No request may fail, but a log that is replayed into tiny memtables stalls writes beyond this timeout.
+        variation.shrunk.retain(|limit| *limit != Limit::Memtable);
+    }
     (plan, variation)
 }
 
