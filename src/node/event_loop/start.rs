@@ -15,7 +15,6 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use crate::base::history::NEVER;
 use crate::base::member::NodeId;
 use crate::base::version::Version;
 use crate::node::NodeError;
@@ -139,7 +138,7 @@ pub(in crate::node) async fn open_shards(
                 }
                 if is_relisted && opened.max_version > Version::ZERO {
                     // Only current rows move to their new replicas after such a change.
-                    store.history.update_coverage(|coverage| coverage.give_up(NEVER));
+                    store.history.restart(rt.wall_ms());
                     store.save_history().await.ok();
                 }
                 started.tables += opened.tables;

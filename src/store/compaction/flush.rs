@@ -48,7 +48,7 @@ pub(super) async fn flush_oldest(job: &Job<'_>) -> Result<(), JobError> {
     let meta = write_level_0(job, &memtables).await?;
     let table = job.new_tables.open(meta.clone()).await?;
     for displaced in memtables.iter().filter_map(|memtable| memtable.borrow().displaced.clone()) {
-        Archive::write_all(store, &displaced).await;
+        Archive::write_all(store, &displaced).await.map_err(JobError::Disk)?;
     }
     let edit = Edit {
         added: vec![(0, meta)],
@@ -105,7 +105,7 @@ async fn write_level_0(job: &Job<'_>, memtables: &[Rc<RefCell<Memtable>>]) -> Re
             job.yield_if_due().await?;
         }
     }
-    archive.finish().await;
+    archive.finish().await.map_err(JobError::Disk)?;
     separator.finish().await.map_err(JobError::Disk)?;
     job.new_tables.finish(writer).join().await.map_err(JobError::Disk)
 }

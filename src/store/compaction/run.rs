@@ -118,7 +118,7 @@ impl<'a> Compactor<'a> {
             let is_low_on_space = may_not_fit || self.store.admission.space_state() > DiskSpace::Ample;
             if may_install_steps && is_low_on_space && outputs.is_worth_a_step() && lower.is_between(key) {
                 let tables = outputs.take().await?;
-                archive.finish().await;
+                archive.finish().await.map_err(JobError::Disk)?;
                 self.replace_tables(&[], &lower.take_passed(key), tables).await?;
                 self.store.unlink_obsolete().await;
             }
@@ -154,7 +154,7 @@ impl<'a> Compactor<'a> {
         }
         drop(merge);
         let tables = outputs.take().await?;
-        archive.finish().await;
+        archive.finish().await.map_err(JobError::Disk)?;
         self.replace_tables(&self.plan.upper, &lower.take_all(), tables).await
     }
 

@@ -1,4 +1,4 @@
-//! Takes the rows that a flush or a compaction drops, and makes a run of them. If that fails, history is shortened.
+//! Takes the rows that a flush or a compaction drops, and makes a run of them.
 
 use std::cell::RefCell;
 use std::io;
@@ -16,6 +16,8 @@ use crate::store::merge::blobs::{read_if_any, resolved};
 
 /// The number of rows that are copied from memory between two yields.
 const STEP_ROWS: usize = 256;
+/// The number of jobs in a row that are repeated because their run could not be written.
+const FAILED_WRITES_MAX: u32 = 3;
 
 /// What a job does with the newest row that its inputs have of a key.
 #[derive(Clone, Copy)]
@@ -30,12 +32,12 @@ pub(in crate::store) enum Newest<'a> {
 pub(in crate::store) struct Archive<'a> {
     store: &'a Store,
     writer: RunWriter<'a>,
-    has_failed: bool,
+    failure: Option<io::Error>,
 }
 
 impl<'a> Archive<'a> {
     pub(in crate::store) fn new(store: &'a Store) -> Archive<'a> {
-        Archive { store, writer: RunWriter::new(store), has_failed: false }
+        Archive { store, writer: RunWriter::new(store), failure: None }
     }
 
     /// Returns false if [`Archive::add_dropped`] would have nothing to do.
@@ -88,7 +90,7 @@ impl<'a> Archive<'a> {
     }
 
     /// Makes a run of rows that already have the keys of history tables.
-    pub(in crate::store) async fn write_all(store: &Store, kept: &Rc<RefCell<Memtable>>) {
+    pub(in crate::store) async fn write_all(store: &Store, kept: &Rc<RefCell<Memtable>>) -> io::Result<()> {
         let mut archive = Archive::new(store);
         let mut cursor = MemtableCursor::new(kept, STEP_ROWS);
         cursor.seek(Bound::Unbounded);
@@ -101,35 +103,46 @@ impl<'a> Archive<'a> {
                 store.rt.yield_now().await;
             }
         }
-        archive.finish().await;
+        archive.finish().await
     }
 
     async fn add(&mut self, stored_key: &[u8], entry: Entry<'_>) {
         if self.writer.admit(stored_key)
-            && !self.has_failed
+            && self.failure.is_none()
             && let Err(error) = self.writer.add(stored_key, entry).await
         {
-            Box::pin(self.fail(&error)).await;
+            Box::pin(self.fail(error)).await;
         }
     }
 
-    async fn fail(&mut self, error: &io::Error) {
-        if error.kind() != io::ErrorKind::StorageFull {
-            self.store.warn_of_history(&format!("a part is lost, because it cannot be written: {error}"));
-        }
-        self.has_failed = true;
+    async fn fail(&mut self, error: io::Error) {
+        self.failure = Some(error);
         self.writer.discard();
         self.store.unlink_history().await;
     }
 
-    /// Ends the run, and begins another. It must be called before the added rows leave the tree.
-    pub(in crate::store) async fn finish(&mut self) {
+    /// Ends the run, and begins another. The added rows may leave the tree only after this has succeeded. If the disk
+    /// is full or keeps failing, it succeeds by shortening history.
+    pub(in crate::store) async fn finish(&mut self) -> io::Result<()> {
         if let Err(error) = self.writer.install().await {
-            self.fail(&error).await;
+            self.fail(error).await;
         }
-        if self.has_failed {
-            self.store.history.shorten(self.writer.times.until_ms);
+        let history = &self.store.history;
+        let until_ms = self.writer.times.until_ms;
+        match self.failure.take() {
+            None if until_ms == 0 => {}
+            None => history.failed_writes.set(0),
+            Some(error) if error.kind() == io::ErrorKind::StorageFull => history.shorten(until_ms),
+            Some(error) if history.failed_writes.get() < FAILED_WRITES_MAX => {
+                history.failed_writes.update(|count| count + 1);
+                return Err(error);
+            }
+            Some(error) => {
+                self.store.warn_of_history(&format!("a part is lost, because it cannot be written: {error}"));
+                history.shorten(until_ms);
+            }
         }
         *self = Archive::new(self.store);
+        Ok(())
     }
 }

@@ -36,7 +36,7 @@ impl Coverage {
     }
 
     /// Records that rows have been dropped which reads may need up to `until_ms`.
-    pub(crate) fn give_up(&mut self, until_ms: u64) {
+    pub(super) fn give_up(&mut self, until_ms: u64) {
         self.since = self.since.at_least(until_ms.saturating_add(1));
     }
 

@@ -6,10 +6,10 @@
 
 use std::ops::Bound;
 
-use crate::base::condition::record::{Lock, Record};
+use crate::base::condition::record::Record;
 use crate::base::history::windows::Windows;
 use crate::base::limits::CLOCK_SPREAD_MS;
-use crate::base::record::{Entry, Row, is_reserved_key};
+use crate::base::record::{Entry, OwnedEntry, Row, is_reserved_key};
 use crate::base::version::Version;
 use crate::store::format::history::{
     HistoryKey, has_subject, put_record_subject, put_subject, put_times, without_until,
@@ -75,20 +75,26 @@ impl Keeper {
         }
     }
 
-    /// Adds a row. A record loses the keys that have no history, with their values.
+    /// Adds a row of any kind.
     pub(super) fn keep(&mut self, kept: &mut Memtable, windows: &Windows, row: Row<'_>, until_ms: u64) {
         if has_subject(row.key) {
             insert_undominated(kept, self.key_of(row, until_ms), row.entry);
-        } else if let Some(mut record) = Record::of_row(row.entry).filter(|_| is_reserved_key(row.key)) {
-            record.locks.retain(|Lock { key, .. }| windows.has_history(key));
+        } else if is_reserved_key(row.key)
+            && let Some((attempt, record)) = reduced_record(row.entry, windows)
+        {
             self.key.clear();
-            put_record_subject(&mut self.key, row.key, record.id.attempt);
+            put_record_subject(&mut self.key, row.key, attempt);
             put_times(&mut self.key, Version::ZERO, until_ms);
-            let shortened = record.to_row();
-            let shortened = row.entry.metadata().0.wrap(row.entry.version, shortened.as_entry().metadata().1);
-            insert_undominated(kept, &self.key, shortened.as_entry());
+            insert_undominated(kept, &self.key, record.as_entry());
         }
     }
+}
+
+/// Returns the attempt of a record, and its row without the keys that have no history and their values.
+pub(super) fn reduced_record(entry: Entry<'_>, windows: &Windows) -> Option<(u32, OwnedEntry)> {
+    let mut record = Record::of_row(entry)?;
+    record.locks.retain(|lock| windows.has_history(lock.key));
+    Some((record.id.attempt, entry.metadata().0.wrap(entry.version, record.to_row().as_entry().metadata().1)))
 }
 
 /// Inserts a row unless it is dominated, and removes those that it dominates.

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::rc::Rc;
+use std::time::Duration;
 
 use super::History;
 use super::coverage::Coverage;
@@ -29,6 +30,8 @@ use crate::store::table::pinned::Pin;
 
 const DIR: &str = "history";
 const INDEX: &str = "INDEX";
+/// A table that does not open is tried again after this time, because the fault may not lie in the file.
+const REREAD_DELAY: Duration = Duration::from_millis(100);
 
 impl History {
     pub(in crate::store) fn new(shard_dir: &Path, manifest: &RecoveredManifest) -> History {
@@ -42,6 +45,7 @@ impl History {
             unlinking_bytes: Cell::new(0),
             expired_at_ms: Cell::new(0),
             shortened_to_ms: Cell::new(0),
+            failed_writes: Cell::new(0),
             is_active: Cell::new(false),
             has_dir: Cell::new(manifest.is_beside(DIR)),
             is_index_outdated: Cell::new(false),
@@ -51,8 +55,7 @@ impl History {
 }
 
 impl Store {
-    /// Reads the folder, without changing it. What is damaged or missing there is given up, but an I/O error is
-    /// returned.
+    /// Reads the folder, without changing it. What is damaged or missing there is given up.
     pub(in crate::store) async fn open_history(&self) -> Result<(), FileError> {
         let history = &self.history;
         if self.state.borrow().max_version().hlc == 0 {
@@ -104,9 +107,14 @@ impl Store {
         for (times, metas) in runs {
             let mut tables = Vec::new();
             for meta in metas {
-                match self.open_history_table(meta).await {
+                let mut opened = self.open_history_table(meta.clone()).await;
+                if opened.as_ref().is_err_and(|error| error.io != Some(io::ErrorKind::NotFound)) {
+                    self.rt.sleep(REREAD_DELAY).await;
+                    opened = self.open_history_table(meta).await;
+                }
+                match opened {
                     Ok(table) => tables.push(table),
-                    Err(error) if error.io.is_some_and(|kind| kind != io::ErrorKind::NotFound) => return Err(error),
+                    Err(error) if is_no_damage(&error) => return Err(error),
                     Err(error) => {
                         self.warn_of_history(&format!("a part is lost: {error}"));
                         history.shorten(times.until_ms);
@@ -212,27 +220,34 @@ impl Store {
         }
     }
 
-    /// Gives up the oldest runs while the disk is too full. Returns true if history may grow afterwards.
-    pub(super) async fn make_room_for_history(&self) -> bool {
-        let history = &self.history;
-        while self.is_too_full_for_history() {
-            let Some(until_ms) = history.runs.borrow().iter().map(|run| run.times.until_ms).min() else {
-                return false;
-            };
-            history.shorten(until_ms);
-            history.retire(|run| run.times.until_ms <= until_ms);
-            self.unlink_history().await;
-        }
-        true
+    /// Gives up the oldest runs for this shard's share of the space that the disk lacks. The others do the same.
+    pub(super) fn give_up_share_of_history(&self) {
+        let retired_bytes = || self.history.retired.borrow().iter().map(|run| run.bytes).sum::<u64>();
+        let share = self.bytes_over_history_limit().div_ceil(self.shared.shards_on_disk());
+        while retired_bytes() < share && self.history.give_up_oldest() {}
     }
 
-    /// The runs that await their unlinking count as free space, unless writes are about to be refused.
-    fn is_too_full_for_history(&self) -> bool {
-        let retired: u64 = self.history.retired.borrow().iter().map(|run| run.bytes).sum();
-        let freed = retired + self.history.unlinking_bytes.get();
-        self.admission.space_state() > DiskSpace::Ample
-            || self.disk_space().is_some_and(|disk| disk.free_bytes + freed < disk.total_bytes / HISTORY_FREE_DIVISOR)
+    /// Gives up runs at once while puts are about to be refused. Returns true if the disk has room for more history,
+    /// or if older runs can give way to it.
+    pub(super) async fn may_history_grow(&self) -> bool {
+        while self.admission.space_state() > DiskSpace::Ample {
+            if !self.history.give_up_oldest() {
+                return false;
+            }
+            self.unlink_history().await;
+        }
+        self.bytes_over_history_limit() == 0 || self.history.can_free_space()
     }
+
+    fn bytes_over_history_limit(&self) -> u64 {
+        self.disk_space().map_or(0, |disk| (disk.total_bytes / HISTORY_FREE_DIVISOR).saturating_sub(disk.free_bytes))
+    }
+}
+
+/// True if the error says nothing about the file, because the process lacks descriptors, memory or rights.
+pub(super) fn is_no_damage(error: &FileError) -> bool {
+    use io::ErrorKind::{OutOfMemory, PermissionDenied, ResourceBusy};
+    matches!(error.io, Some(ResourceBusy | OutOfMemory | PermissionDenied))
 }
 
 /// Corrects the error of a history table, which takes itself for one in `sst`.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use super::files::in_history_dir;
+use super::files::{in_history_dir, is_no_damage};
 use super::run::Run;
 use super::writer::RunWriter;
 use super::{History, HistoryStats};
@@ -15,12 +15,15 @@ use crate::rt::Rt;
 use crate::store::Store;
 use crate::store::compaction::job::{Job, JobError};
 use crate::store::compaction::pace::Pace;
+use crate::store::error::FileError;
 use crate::store::format::history::HistoryKey;
 use crate::store::merge::{Merge, TableFilter};
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The pause after a merge has failed for another reason than damage.
+/// The pause after a merge has failed.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
+/// A run is given up when this many rewrites could not read it.
+const FAILED_READS_MAX: u32 = 3;
 /// The number of runs of similar size that are merged into one.
 const MERGED_RUNS: usize = 4;
 /// A run is merged only while it has less than one part in this many of the history. That bounds both the number of
@@ -41,6 +44,7 @@ impl Store {
         }
         self.state.borrow_mut().windows = windows.is_on().then(|| Rc::clone(&windows));
         history.windows.replace(windows);
+        history.expired_at_ms.set(0);
     }
 
     pub(crate) fn history_stats(&self, now_ms: u64) -> HistoryStats {
@@ -53,8 +57,9 @@ impl Store {
         let history = &self.history;
         let since_ms = history.coverage().since.min();
         history.retire(|run| run.times.until_ms < since_ms);
+        self.give_up_share_of_history();
         self.unlink_history().await;
-        self.make_room_for_history().await;
+        self.may_history_grow().await;
         if !history.windows().is_on() && !history.can_free_space() && self.remove_history_dir().await.is_ok() {
             history.is_active.set(history.windows().is_on());
         }
@@ -112,12 +117,15 @@ fn is_suspect(run: &Run) -> bool {
     run.tables().iter().any(|table| table.is_suspect())
 }
 
-/// Replaces `inputs` with one run. If a suspect run is found damaged again, it is given up.
+/// Replaces `inputs` with one run. A run that stays unreadable is given up.
 async fn rewrite(job: &Job<'_>, inputs: Vec<Rc<Run>>) -> Result<(), JobError> {
     let history = &job.store.history;
-    let was_suspect = is_suspect(&inputs[0]);
     match merge_runs(job, &inputs).await {
-        Err(JobError::Damaged(why)) if was_suspect => {
+        Err(JobError::Damaged(why)) if inputs.len() == 1 => {
+            inputs[0].failed_reads.update(|count| count + 1);
+            if inputs[0].failed_reads.get() < FAILED_READS_MAX {
+                return Err(JobError::Damaged(why));
+            }
             job.store.warn_of_history(&format!("a part is lost: {why}"));
             history.shorten(inputs[0].times.until_ms);
         }
@@ -127,17 +135,22 @@ async fn rewrite(job: &Job<'_>, inputs: Vec<Rc<Run>>) -> Result<(), JobError> {
     Ok(())
 }
 
+fn unreadable(error: FileError) -> JobError {
+    if is_no_damage(&error) { error.into() } else { JobError::Damaged(in_history_dir(error).to_string()) }
+}
+
 /// Writes the rows of `inputs` that are needed and not dominated to a new run. It takes those of a key by descending
 /// version, so a row is dominated unless it begins before the last one that was not.
 async fn merge_runs(job: &Job<'_>, inputs: &[Rc<Run>]) -> Result<(), JobError> {
     let filter = TableFilter::up_to(Direction::Forward, None);
     let mut cursors = Vec::new();
     for run in inputs {
-        cursors.push(Merge::seek(vec![run.source(&filter, usize::MAX, None)], b"").await.map_err(in_history_dir)?);
+        cursors.push(Merge::seek(vec![run.source(&filter, usize::MAX, None)], b"").await.map_err(unreadable)?);
     }
     let mut writer = RunWriter::new(job.store);
     let mut last_subject = Vec::new();
     let mut last_begin = Version::ZERO;
+    let mut prune_at = job.store.rt.now() + INTERVAL;
     for step in 1u64.. {
         let heads = cursors.iter().enumerate().filter_map(|(at, cursor)| Some((at, cursor.head()?)));
         let first = heads.min_by_key(|(_, (key, row))| (HistoryKey::of(key).subject, Reverse(row.entry.version), *key));
@@ -152,9 +165,13 @@ async fn merge_runs(job: &Job<'_>, inputs: &[Rc<Run>]) -> Result<(), JobError> {
                 writer.add(stored_key, stored.entry).await.map_err(JobError::Disk)?;
             }
         }
-        cursors[at].advance().await.map_err(in_history_dir)?;
+        cursors[at].advance().await.map_err(unreadable)?;
         if step.is_multiple_of(16) {
             job.yield_if_due().await?;
+            if job.store.rt.now() >= prune_at {
+                job.store.prune_history().await;
+                prune_at = job.store.rt.now() + INTERVAL;
+            }
             // An input that has given way must be unlinked, or further runs would be given up for its space.
             if job.store.history.retired.borrow().iter().any(|run| inputs.iter().any(|input| Rc::ptr_eq(input, run))) {
                 return Err(JobError::Retry);

@@ -9,7 +9,7 @@
 //! Invariants:
 //! - A row enters history before it leaves the tree, or else the coverage says that it is gone. A reader therefore
 //!   looks at the tree first, at history next, and at the coverage last.
-//! - No failure here fails a flush or a compaction. It only shortens history.
+//! - A failure here delays a flush or a compaction only briefly. After that, it shortens history.
 
 pub(super) mod archive;
 pub(crate) mod coverage;
@@ -27,6 +27,7 @@ use std::rc::Rc;
 
 use self::coverage::Coverage;
 use self::run::Run;
+use crate::base::history::NEVER;
 use crate::base::history::windows::Windows;
 use crate::rt::semaphore::Semaphore;
 
@@ -45,6 +46,8 @@ pub(crate) struct History {
     expired_at_ms: Cell<u64>,
     /// The latest time that has been given up within its window, for lack of space or after an error.
     shortened_to_ms: Cell<u64>,
+    /// The number of runs in a row that could not be written, although the disk had room.
+    failed_writes: Cell<u32>,
     /// True while the maintenance task runs. `INDEX` is then written before each edit of the manifest.
     is_active: Cell<bool>,
     has_dir: Cell<bool>,
@@ -97,6 +100,28 @@ impl History {
     fn shorten(&self, until_ms: u64) {
         self.update_coverage(|coverage| coverage.give_up(until_ms));
         self.shortened_to_ms.update(|ms| ms.max(until_ms));
+    }
+
+    /// Gives up all history, which begins again with the next [`History::advance`].
+    pub(crate) fn restart(&self, now_ms: u64) {
+        if self.can_free_space() {
+            self.shortened_to_ms.set(now_ms);
+        }
+        self.update_coverage(|coverage| coverage.give_up(NEVER));
+    }
+
+    fn has_runs_before(&self, time_ms: u64) -> bool {
+        self.runs.borrow().iter().any(|run| run.times.until_ms < time_ms)
+    }
+
+    /// Returns false if there is no run.
+    fn give_up_oldest(&self) -> bool {
+        let Some(until_ms) = self.runs.borrow().iter().map(|run| run.times.until_ms).min() else {
+            return false;
+        };
+        self.shorten(until_ms);
+        self.retire(|run| run.times.until_ms <= until_ms);
+        true
     }
 
     fn add(&self, run: Rc<Run>) {

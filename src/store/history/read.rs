@@ -85,7 +85,8 @@ impl Store {
 
     /// True while a shard with history waits for current rows from other replicas.
     pub(super) fn lacks_current_rows(&self) -> bool {
-        (self.has_gaps() || self.history.coverage().lost_ms == NEVER) && self.history.windows().is_on()
+        let coverage = self.history.coverage();
+        (self.has_gaps() || coverage.lost_ms == NEVER) && coverage.since.min() != NEVER
     }
 
     /// Returns the parts of history that may have rows for `time_ms` or later.

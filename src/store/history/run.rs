@@ -1,5 +1,6 @@
 //! A run: history tables with disjoint keys, which one job has written.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use crate::store::format::history::RunTimes;
@@ -15,12 +16,19 @@ pub(super) struct Run {
     levels: Rc<Levels>,
     pub times: RunTimes,
     pub bytes: u64,
+    /// The number of rewrites that could not read it.
+    pub failed_reads: Cell<u32>,
 }
 
 impl Run {
     pub(super) fn new(times: RunTimes, tables: Vec<Rc<Table>>) -> Rc<Run> {
         let bytes = tables.iter().map(|table| table.meta().bytes).sum();
-        Rc::new(Run { levels: Rc::new(Levels::new(tables.into_iter().map(|table| (LEVEL, table)))), times, bytes })
+        Rc::new(Run {
+            levels: Rc::new(Levels::new(tables.into_iter().map(|table| (LEVEL, table)))),
+            times,
+            bytes,
+            failed_reads: Cell::new(0),
+        })
     }
 
     pub(super) fn tables(&self) -> &[Rc<Table>] {

@@ -37,6 +37,8 @@ const IN_HISTORY: u8 = 1;
 const READ_AHEAD_ROWS: usize = 64;
 /// With this many runs, a shard takes no further page until it has merged some.
 const RUNS_MAX: usize = 128;
+/// The histories of healthy members may begin this far apart.
+const UNREPORTED_LOSS_MS: u64 = 60_000;
 
 impl Store {
     /// Returns the next page of the displaced rows of `slices`. `after` is empty for the first page.
@@ -69,14 +71,20 @@ impl Store {
         for (row, until_ms) in page.rows.iter().zip(&page.until_ms) {
             keeper.keep(&mut kept, &windows, row, *until_ms);
         }
-        Archive::write_all(self, &Rc::new(RefCell::new(kept))).await;
+        let written = Archive::write_all(self, &Rc::new(RefCell::new(kept))).await;
         if let PageEnd::Since(theirs) = &page.end {
             let later = |own: u64, theirs: u64| own.max(theirs.min(needed_before_ms));
+            let before_ms = history.coverage().since.min().max(history.coverage().created_ms);
             history.update_coverage(|coverage| coverage.since = coverage.since.combined(theirs, later));
+            let after_ms = history.coverage().since.min().min(self.rt.wall_ms());
+            if after_ms.saturating_sub(before_ms) > UNREPORTED_LOSS_MS && history.has_runs_before(after_ms) {
+                self.warn_of_history("a part is lost, because a member that has sent rows has a shorter history");
+                history.shorten(after_ms);
+            }
         }
         let saved = self.save_history().await;
         self.scheduler.job_ended();
-        saved
+        written.and(saved)
     }
 }
 

@@ -3,9 +3,10 @@
 use std::io;
 use std::rc::Rc;
 
+use super::displaced::reduced_record;
 use super::run::Run;
 use crate::base::history::windows::Windows;
-use crate::base::record::Entry;
+use crate::base::record::{Entry, OwnedEntry, is_reserved_key};
 use crate::store::Store;
 use crate::store::compaction::new_tables::BLOCK_BYTES_MAX;
 use crate::store::format::bloom::BloomSize;
@@ -45,13 +46,15 @@ impl<'a> RunWriter<'a> {
         true
     }
 
-    /// Adds a row that has been admitted.
+    /// Adds the row that has just been admitted.
     pub(super) async fn add(&mut self, stored_key: &[u8], entry: Entry<'_>) -> io::Result<()> {
         if self.writer.is_none() {
             Box::pin(self.begin_table()).await?;
         }
         let writer = self.writer.as_mut().expect("a table has begun");
-        writer.add(stored_key, entry, false);
+        // The windows may have changed since a record entered history.
+        let reduced = is_reserved_key(&self.row_key).then(|| Some(reduced_record(entry, &self.windows)?.1)).flatten();
+        writer.add(stored_key, reduced.as_ref().map_or(entry, OwnedEntry::as_entry), false);
         if writer.bytes() >= self.store.table_bytes_target() {
             Box::pin(self.finish_table()).await?;
         } else if writer.is_full() {
@@ -62,7 +65,7 @@ impl<'a> RunWriter<'a> {
     }
 
     async fn check_room(&self) -> io::Result<()> {
-        if self.store.make_room_for_history().await { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
+        if self.store.may_history_grow().await { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
     }
 
     async fn begin_table(&mut self) -> io::Result<()> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use super::{TestShard, options, world};
+use crate::base::condition::record::{Lock, Record, RecordState, record_key};
 use crate::base::history::windows::Windows;
 use crate::base::history::{NEVER, PageEnd, PastView, Selection};
 use crate::base::record::{Entry, OwnedEntry, Row, State};
@@ -17,6 +18,7 @@ use crate::base::slices::Slices;
 use crate::base::version::Version;
 use crate::rt::Rt;
 use crate::rt::sim::World;
+use crate::rt::sim::disk::Fault;
 use crate::store::format::initial_current;
 use crate::store::history::read::PastError;
 use crate::store::options::Options;
@@ -45,8 +47,8 @@ impl TestShard {
         self.store.history.advance(rt.wall_ms(), rt.wall_ms(), true);
     }
 
-    async fn store_row(&mut self, key: &str, entry: Entry<'_>) {
-        self.store.write(&[Row { key: key.as_bytes(), entry }], 0).expect("it is accepted");
+    async fn store_row(&mut self, key: impl AsRef<[u8]>, entry: Entry<'_>) {
+        self.store.write(&[Row { key: key.as_ref(), entry }], 0).expect("it is accepted");
         self.in_flight += 1;
         self.wait_for_writes(0).await;
     }
@@ -179,7 +181,7 @@ fn the_past_matches_a_model_through_compactions_purges_power_cuts_and_a_transfer
 async fn transfer(sender: &TestShard, receiver: &mut TestShard) {
     let all = ScanRange { with_tombstones: true, ..ScanRange::default() };
     for row in sender.store.scan_page(&all, 100, 1 << 20).await.unwrap().rows.iter() {
-        receiver.store_row(str::from_utf8(row.key).unwrap(), row.entry).await;
+        receiver.store_row(row.key, row.entry).await;
     }
     receiver.store.history.update_coverage(|coverage| coverage.created_ms = 0);
     let mut end = PageEnd::Resume(Vec::new());
@@ -209,9 +211,13 @@ fn rows_leave_the_disk_with_their_own_window_and_when_history_is_turned_off() {
         for key in keys {
             shard.put_now(key, "new").await;
         }
+        let locks = vec![Lock { key: b"secret", new_row: Some(Entry { version: at, state: State::text("secret") }) }];
+        let record = Record { id: Metadata::locked(at).intent.unwrap(), state: RecordState::Committed, locks }.to_row();
+        shard.store_row(record_key(2), Entry { version: at.with_meta(true), ..record.as_entry() }).await;
+        shard.store_row(record_key(2), Entry { version: Version::at_ms(rt.wall_ms()), state: State::Deleted }).await;
         shard.store.flush().await;
         assert_eq!(keys.map(is_stored), [true; 3]);
-        shard.pass(Duration::from_secs(11)).await;
+        shard.pass(Duration::from_secs(13)).await;
         shard.pass(Duration::from_secs(1)).await;
         assert_eq!(keys.map(is_stored), [false, true, true]);
         shard.shared.keep_history(with_rule("secret", 0));
@@ -255,7 +261,7 @@ fn a_damaged_run_is_an_error_and_then_shortens_history() {
         assert!(world.disk(1).flip(&history_tables(&world)[0], 5, 1));
         let read = shard.store.past_page(&between("k", "k"), PastView { at, selection: Selection::State }, 1, 1).await;
         assert!(matches!(read, Err(PastError::Unreadable(error)) if error.file.contains("history/")));
-        shard.pass(Duration::from_secs(1)).await;
+        shard.pass(Duration::from_secs(30)).await;
         assert_eq!(shard.value_at("k", at).await, Err(overwritten.wall_ms() + 1));
         assert!(shard.store.history_stats(rt.wall_ms()).shortfall_ms > 0 && history_tables(&world).is_empty());
     });
@@ -285,4 +291,22 @@ fn history_gives_way_oldest_first_and_no_put_is_refused() {
         }
         assert!(shard.store.history_stats(rt.wall_ms()).shortfall_ms > 0);
     });
+}
+
+#[test]
+fn one_disk_error_during_a_flush_loses_no_history() {
+    for failing in 0..30 {
+        let world = world(5);
+        let rt = world.boot(1, 1).remove(0);
+        world.run(&rt, async {
+            let mut shard = open(&rt, options(), Windows::uniform(HOUR)).await;
+            let at = shard.put_now("k", "1").await;
+            shard.put_now("k", "2").await;
+            shard.pass(Duration::from_secs(1)).await;
+            world.disk(1).fail_at(world.disk(1).ops() + failing, Fault::Io);
+            shard.store.flush().await;
+            world.disk(1).heal();
+            assert_eq!(shard.value_at("k", at).await, Ok(Some("1".into())), "operation {failing}");
+        });
+    }
 }

@@ -55,6 +55,7 @@ impl PastReader<'_> {
         let mut page = PastRows { at, rows: Vec::new(), next: None };
         let mut time = at;
         let mut bytes = 0;
+        let mut was_found_absent = false;
         for reads in 0.. {
             let row = match self.state(key, time, Selection::LastChange).await {
                 Ok(Some(row)) => row,
@@ -68,8 +69,11 @@ impl PastReader<'_> {
             }
             let entry = row.as_entry();
             time = entry.begin().predecessor();
+            // A later round would have found a value that had been chosen, or else its tombstone.
+            let is_unchosen = was_found_absent && entry.metadata().0.lineage.is_some() && !entry.is_deletion();
+            was_found_absent = is_unchosen || entry.visible_version().hlc == 0;
             // Neither an expiry nor a round on an absent key is a write.
-            if entry.begin() == entry.visible_version() {
+            if entry.begin() == entry.visible_version() && !is_unchosen {
                 bytes += value_bytes(&row);
                 page.rows.push(Some(row));
             }
@@ -171,7 +175,7 @@ impl PastReader<'_> {
             Required::Global(acks) => acks.of - acks.count,
             Required::LocalQuorum => 0,
         };
-        match times.last().filter(|_| times.len() > spare_replicas.into()) {
+        match times.iter().nth_back(spare_replicas.into()) {
             Some(&since_ms) => Failure::NoHistory { since_ms },
             None => *failures.iter().find(|failure| since_of(failure).is_none()).unwrap_or(&unavailable),
         }

@@ -6,7 +6,7 @@ use super::refill::Refill;
 use crate::base::history::NEVER;
 use crate::base::history::windows::Windows;
 use crate::base::limits::CLOCK_SPREAD_MS;
-use crate::base::time::Instant;
+use crate::base::time::{Instant, millis};
 use crate::node::coordinator::Coordinator;
 use crate::node::peer::membership::Membership;
 use crate::node::shards::Shards;
@@ -14,6 +14,8 @@ use crate::store::Store;
 use crate::wire::hello::PROTOCOL_VERSION_HISTORY;
 
 const INTERVAL: Duration = Duration::from_millis(500);
+/// After the wall clock has stepped forward, windows move this many times as fast as time passes.
+const CATCH_UP_FACTOR: u32 = 10;
 
 #[derive(Default)]
 pub(in crate::node::coordinator) struct Upkeep {
@@ -21,6 +23,8 @@ pub(in crate::node::coordinator) struct Upkeep {
     due: Option<Instant>,
     /// What the shards were last told.
     facts: Facts,
+    /// The time by which windows were last applied, and when.
+    expired: Option<(u64, Instant)>,
     is_refilling: bool,
     /// A refill that has been interrupted.
     suspended: Option<Refill>,
@@ -41,6 +45,15 @@ impl Upkeep {
     pub(in crate::node::coordinator) fn wake_at(&self) -> Option<Instant> {
         self.due
     }
+
+    /// Returns the time by which windows are applied. It follows a step of the wall clock only gradually, so that a
+    /// brief error deletes little.
+    fn expiry_ms(&mut self, now: Instant, wall_ms: u64) -> u64 {
+        let reachable_ms = self.expired.map_or(wall_ms, |(ms, at)| ms + millis(CATCH_UP_FACTOR * now.since(at)));
+        let expiry_ms = wall_ms.min(reachable_ms);
+        self.expired = Some((self.expired.map_or(expiry_ms, |(ms, _)| ms.max(expiry_ms)), now));
+        expiry_ms
+    }
 }
 
 impl Facts {
@@ -55,12 +68,12 @@ impl Facts {
         }
     }
 
-    fn apply_to(self, store: &Store, shards: &Shards) {
+    fn apply_to(self, store: &Store, shards: &Shards, expiry_ms: u64) {
         let has_current_rows = !self.is_bootstrapping && !store.has_gaps();
+        if self.has_older_member {
+            store.history.restart(shards.wall_ms);
+        }
         store.history.update_coverage(|coverage| {
-            if self.has_older_member {
-                coverage.give_up(NEVER);
-            }
             if !has_current_rows {
                 coverage.lost_ms = NEVER;
             }
@@ -71,7 +84,7 @@ impl Facts {
         if !self.has_older_member && !self.is_clock_doubtful {
             let horizon_ms = shards.horizon().wall_ms().max(shards.wall_ms + CLOCK_SPREAD_MS);
             let newest_ms = store.newest_version().wall_ms().min(horizon_ms);
-            store.history.advance(shards.wall_ms, shards.wall_ms.max(newest_ms + 1), has_current_rows);
+            store.history.advance(expiry_ms, shards.wall_ms.max(newest_ms + 1), has_current_rows);
         }
     }
 }
@@ -91,9 +104,13 @@ impl Coordinator {
         if facts == upkeep.facts && upkeep.due > Some(now) {
             return;
         }
+        if facts.has_older_member && !upkeep.facts.has_older_member && self.shards.rt.core() == 0 {
+            self.shards.logger.warn("no history is kept while a member has version 0.10.0 or an earlier one");
+        }
         upkeep.facts = facts;
+        let expiry_ms = upkeep.expiry_ms(now, self.shards.wall_ms);
         upkeep.due = Some(now + INTERVAL);
-        self.shards.open().for_each(|(_, store)| facts.apply_to(store, &self.shards));
+        self.shards.open().for_each(|(_, store)| facts.apply_to(store, &self.shards, expiry_ms));
         if !upkeep.is_refilling
             && !self.shards.rt.stop().is_raised()
             && let Some(cluster) = &self.cluster
